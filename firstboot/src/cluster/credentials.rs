@@ -15,6 +15,7 @@ use super::daemons;
 use super::members::Members;
 use crate::host::files;
 use crate::host::outcome::Class;
+use crate::host::ssh_keys::Key;
 use crate::host::system::{Sysroot, System};
 
 /// The host keys that all nodes know.
@@ -41,7 +42,7 @@ pub fn missing(root: &Sysroot) -> Result<Vec<String>> {
         }
     }
     let known = text(root, KNOWN)?;
-    let is_known = |key: &String| known.lines().any(|line| line.split(' ').any(|word| word == key));
+    let is_known = |own: &String| known.lines().filter_map(Key::read).any(|key| key.material == own);
     if !own_keys(root).iter().any(is_known) {
         missing.push(KNOWN.to_owned());
     }
@@ -116,7 +117,7 @@ fn own_keys(root: &Sysroot) -> Vec<String> {
     names
         .filter(|file| file.starts_with("ssh_host_") && file.ends_with("_key.pub"))
         .filter_map(|file| root.attribute(&format!("/etc/ssh/{file}")))
-        .filter_map(|line| line.split_whitespace().nth(1).map(ToOwned::to_owned))
+        .filter_map(|line| Key::read(&line).map(|key| key.material.to_owned()))
         .collect()
 }
 

@@ -10,6 +10,7 @@ use crate::cluster::enrol::protocol::Welcome;
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
+use crate::host::ssh_keys::Key;
 use crate::host::system::System;
 use crate::site::values;
 
@@ -36,7 +37,7 @@ pub fn own_key(system: &System) -> Result<String> {
         files::rename(&root.path(&half_public), &root.path(PUBLIC))?;
         files::rename(&root.path(HALF), &root.path(KEY))?;
     }
-    let found = root.attribute(PUBLIC).filter(|key| key.starts_with("ssh-") && !key.contains('\n'));
+    let found = root.attribute(PUBLIC).filter(|key| Key::read(key).is_some() && !key.contains('\n'));
     if let Some(key) = found {
         return Ok(key);
     }
@@ -85,8 +86,7 @@ fn lines(welcome: &Welcome) -> Result<String> {
         .map_err(|wanted| bad(format!("found the name {:?}, {wanted}", welcome.master)))?;
     let mut text = String::new();
     for key in &welcome.host_keys {
-        if key.chars().any(char::is_control) || key.split(' ').count() < 2 || key.starts_with(['@', '#', ' '])
-        {
+        if key.chars().any(char::is_control) || Key::read(key).is_none_or(|key| !key.before.is_empty()) {
             return Err(bad("found a host key that is none, wanted `TYPE BASE64`".to_owned()));
         }
         text.extend([&welcome.address.to_string(), ",", &welcome.master, " ", key, "\n"]);
@@ -117,6 +117,7 @@ mod tests {
             ("m", &["ssh-rsa AAAA\nevil ssh-rsa BBBB"]),
             ("m", &["@cert-authority x"]),
             ("m", &["ssh-rsa"]),
+            ("m", &["other-host ssh-rsa AAAA"]),
             ("m,evil", &["ssh-rsa AAAA"]),
         ] {
             assert_eq!(Class::of(&lines(&welcome(master, keys)).unwrap_err()), Class::BadInput, "{keys:?}");
