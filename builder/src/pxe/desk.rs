@@ -2,7 +2,7 @@
 
 use super::http::{Answer, Desk};
 use super::menu::{self, LOADERS, Loader, SERVER};
-use super::register::{Given, Machine, Machines, Register, TIMES, Verdict, judge};
+use super::register::{Given, Machine, Machines, Register, Verdict, judge};
 use super::show::{Event, Show, now};
 use super::{cpio, dnsmasq, guard, memory, neighbours};
 use crate::pxe::folder::Folder;
@@ -161,7 +161,7 @@ impl Office {
                     }
                     tell(
                         Event::Site,
-                        &format!("was given the site's data, time {} of {TIMES}", TIMES.saturating_sub(left)),
+                        &format!("was given the site's data, and may get them {left} times more"),
                     );
                 }
                 let name = netboot::SITE.trim_start_matches('/');

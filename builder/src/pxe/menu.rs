@@ -67,7 +67,7 @@ impl Start {
     }
 
     /// Everything that is loaded behind the kernel, in this order. The site's data come last: they are
-    /// given only a few times, and not for a download that fails.
+    /// given once, and not for a download that fails.
     fn behind(&self) -> Vec<String> {
         (0..self.initrds).map(initrd).chain([IMAGE.to_owned(), SITE.to_owned()]).collect()
     }

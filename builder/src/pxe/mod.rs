@@ -124,6 +124,9 @@ pub struct AllowArgs {
     /// Install even over a finished installation: ALL DATA ON THE SYSTEM DISK IS LOST
     #[arg(long)]
     pub reinstall: bool,
+    /// Give them the site's data up to N times, so that they go on by themselves if the power goes
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    pub times: u8,
 }
 
 /// Stands for all servers of the site file.
@@ -162,7 +165,7 @@ pub fn pxe(args: &PxeArgs) -> Result<()> {
             serve::serve(&request, &Interrupt::install()?)
         }
         (Some(PxeCommand::Allow(given)), ..) => {
-            output::text(&serve::let_install(&given.folder, &given.macs, given.reinstall)?)
+            output::text(&serve::let_install(&given.folder, &given.macs, given.reinstall, given.times)?)
         }
         (None, Some(iso), Some(out)) => {
             let firstboot = args.firstboot.as_deref();

@@ -8,10 +8,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// How often a server that was allowed gets the site's data. More than once, because its power may go while
-/// it installs.
-pub const TIMES: u8 = 3;
-
 /// One server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
@@ -52,12 +48,12 @@ pub enum Verdict {
 impl Machine {
     /// One that was allowed and has not come yet.
     pub fn allowed() -> Self {
-        Self { left: TIMES, ..Self::default() }
+        Self { left: 1, ..Self::default() }
     }
 
-    /// Lets it install once more, whatever it did before.
-    pub fn allow(&mut self, reinstall: bool) {
-        (self.left, self.installed, self.reinstall) = (TIMES, None, reinstall);
+    /// Lets it begin to install so many `times` more, whatever it did before.
+    pub fn allow(&mut self, reinstall: bool, times: u8) {
+        (self.left, self.installed, self.reinstall) = (times, None, reinstall);
     }
 }
 

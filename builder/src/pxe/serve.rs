@@ -233,12 +233,12 @@ fn prepare(
 
 /// `cias-builder pxe allow`: lets servers install, also those that did before. With `reinstall` even a
 /// finished installation is overwritten.
-pub fn let_install(folder: &Path, macs: &[String], reinstall: bool) -> Result<String> {
+pub fn let_install(folder: &Path, macs: &[String], reinstall: bool, times: u8) -> Result<String> {
     let folder = Folder::open(folder)?;
     let register = Register { path: folder.private("machines.json") };
     register.change(|machines| {
         for mac in macs {
-            machines.entry(mac.clone()).or_default().allow(reinstall);
+            machines.entry(mac.clone()).or_default().allow(reinstall, times);
         }
     })?;
     files::make_folder(&folder.path.join(TFTP), 0o755)?;

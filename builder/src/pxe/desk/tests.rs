@@ -64,6 +64,7 @@ fn a_server_installs_and_then_only_looks_at_its_disk() {
     let site = Site::new();
     assert_eq!(site.ask(MENU), "ipxe installs from 10.0.0.1:81");
     assert!(site.ask("site.cpio").contains("the site"));
+    assert!(site.get("site.cpio", "127.0.0.1").is_none(), "whoever takes its address next gets nothing");
     assert!(site.ask(MENU).contains("chain tftp://10.0.0.1/cias.0"));
     site.office.installed(Ipv4Addr::LOCALHOST).unwrap();
     assert!(site.ask(MENU).contains("chain tftp://10.0.0.1/cias.0"));
@@ -72,9 +73,10 @@ fn a_server_installs_and_then_only_looks_at_its_disk() {
 }
 
 #[test]
-fn an_interrupted_installation_goes_on_but_not_for_ever() {
+fn an_interrupted_installation_goes_on_as_often_as_was_allowed() {
     let site = Site::new();
-    for _ in 0..TIMES {
+    site.office.register.change(|machines| machines.get_mut(MAC).unwrap().allow(false, 3)).unwrap();
+    for _ in 0..3 {
         assert_eq!(site.ask("looked.ipxe?memory="), "ipxe installs from 10.0.0.1:81");
         assert_eq!(site.ask("pxelinux.cfg/01-52-54-00-ca-00-0a"), "pxelinux installs from 10.0.0.1:81");
         assert!(site.ask("site.cpio").contains("the site"));
@@ -85,14 +87,14 @@ fn an_interrupted_installation_goes_on_but_not_for_ever() {
             && site.ask("why.txt").contains(&format!("allow {MAC}"))
     );
     assert!(site.get("site.cpio", "127.0.0.1").is_none());
-    assert_eq!(site.office.register.read().unwrap()[MAC].given.len(), usize::from(TIMES));
+    assert_eq!(site.office.register.read().unwrap()[MAC].given.len(), 3);
 }
 
 #[test]
 fn an_installed_server_installs_again_once_if_that_was_allowed() {
     let site = Site::new();
     site.office.installed(Ipv4Addr::LOCALHOST).unwrap();
-    site.office.register.change(|machines| machines.get_mut(MAC).unwrap().allow(true)).unwrap();
+    site.office.register.change(|machines| machines.get_mut(MAC).unwrap().allow(true, 1)).unwrap();
     // The guard still finds the old system, and tells so before it reads that it does not count.
     site.office.installed(Ipv4Addr::LOCALHOST).unwrap();
     for menu in [MENU, "pxelinux.cfg/default"] {

@@ -116,7 +116,7 @@ fn a_listed_server_gets_menu_image_and_site_and_the_end_is_clean() {
     let wanted = [
         "installs",
         "has 100% of the image",
-        "was given the site's data, time 1 of 3",
+        "was given the site's data, and may get them 0 times more",
         "starts its installed system",
     ];
     assert_eq!(told, wanted, "{events}");
