@@ -19,7 +19,7 @@ const INIT: [(&str, &str); 2] = [
     ("/etc/init.d/cias-provision", include_str!("../../overlay/init.d/cias-provision")),
 ];
 
-const MANUALS: [(&str, &str); 23] = [
+const MANUALS: [(&str, &str); 26] = [
     ("cias", include_str!("../../docs/man/cias.8")),
     ("cias-agent", include_str!("../../docs/man/cias-agent.8")),
     ("cias-backup-gateway", include_str!("../../docs/man/cias-backup-gateway.8")),
@@ -32,10 +32,12 @@ const MANUALS: [(&str, &str); 23] = [
     ("cias-enrol-open", include_str!("../../docs/man/cias-enrol-open.8")),
     ("cias-export-vms", include_str!("../../docs/man/cias-export-vms.8")),
     ("cias-facts", include_str!("../../docs/man/cias-facts.8")),
+    ("cias-guard", include_str!("../../docs/man/cias-guard.8")),
     ("cias-notify", include_str!("../../docs/man/cias-notify.8")),
     ("cias-notify-test", include_str!("../../docs/man/cias-notify-test.8")),
     ("cias-plan", include_str!("../../docs/man/cias-plan.8")),
     ("cias-promote", include_str!("../../docs/man/cias-promote.8")),
+    ("cias-release", include_str!("../../docs/man/cias-release.8")),
     ("cias-run", include_str!("../../docs/man/cias-run.8")),
     ("cias-setup", include_str!("../../docs/man/cias-setup.8")),
     ("cias-simulate", include_str!("../../docs/man/cias-simulate.8")),
@@ -43,6 +45,7 @@ const MANUALS: [(&str, &str); 23] = [
     ("cias-status", include_str!("../../docs/man/cias-status.8")),
     ("cias-support", include_str!("../../docs/man/cias-support.8")),
     ("cias-switch", include_str!("../../docs/man/cias-switch.8")),
+    ("cias-witness", include_str!("../../docs/man/cias-witness.8")),
 ];
 
 /// The fields of the control file, with their continued lines.

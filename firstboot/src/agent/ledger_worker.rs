@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::Result;
 
 use crate::cluster::members::{self, Members};
-use crate::cluster::{ledger_store, lone, nodes, torn};
+use crate::cluster::{enrol, ledger_store, lone, nodes, torn};
 use crate::election::MachineId;
 use crate::election::frame::{MOST_KEY, Offer, Refusal};
 use crate::election::ledger::{Entry, Held, Ledger, State};
@@ -20,9 +20,11 @@ use crate::host::files::NO_QUORUM;
 use crate::host::log::Log;
 use crate::host::outcome::Class;
 use crate::host::runner::Host;
+use crate::host::ssh_keys::Key;
 use crate::host::system::{Sysroot, System};
 use crate::site::{HardwareId, NodeAddress, Site};
 use crate::state::journal;
+use crate::state::role::Office;
 
 /// The most requests that may wait. Further ones are dropped, and those machines ask again.
 const MOST: usize = 4096;
@@ -84,8 +86,8 @@ pub struct LedgerWorker {
     pub log: Arc<Log>,
     /// Why the enrolment service did not run at the last try, and when that was.
     pub trouble: Mutex<Option<(String, Instant)>>,
-    /// When this node last wrote its status for the other nodes.
-    pub word: Mutex<Option<Instant>>,
+    /// When this node last wrote its status for the other nodes, and whether as the Master.
+    pub word: Mutex<Option<(Instant, bool)>>,
     /// When this founder last tried to regain the quorum as the only node.
     pub regained: lone::Regained,
     /// Keeps the enrolment service running; replaced in tests.
@@ -175,16 +177,20 @@ impl LedgerWorker {
     fn stand(&self) -> Result<Standing> {
         let state = journal::read(&self.root)?.unwrap_or_default();
         let (Some(role), Some(place)) = (state.role, state.place) else { return Ok(Standing::Away) };
+        let is_master = Office::of(&self.root, Some(role)).is_master();
+        if !is_master {
+            self.with_system(enrol::service::end)?;
+        }
         let members = Members::read(&self.root)?.unwrap_or_default();
         let cluster = &self.site.site.cluster_name;
         if !members.is_quorate_in(cluster) || !members::is_writable(&self.root) {
-            if role.is_master() {
+            if is_master {
                 self.regain_quorum(cluster, &members, &place);
             }
             return Ok(Standing::Away);
         }
-        self.leave_word(&members.name, role.is_master());
-        if !role.is_master() {
+        self.leave_word(&members.name, is_master);
+        if !is_master {
             return Ok(Standing::Member);
         }
         let ledger = ledger_store::read(&self.root)?;
@@ -212,11 +218,11 @@ impl LedgerWorker {
     /// Writes what `cias status` shows about this node on the others, once every `nodes::EVERY`.
     fn leave_word(&self, name: &str, is_master: bool) {
         let mut last = self.word.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.is_some_and(|last: Instant| last.elapsed() < nodes::EVERY) {
+        if last.is_some_and(|(at, was_master)| was_master == is_master && at.elapsed() < nodes::EVERY) {
             return;
         }
         match nodes::leave_word(&self.root, name, is_master) {
-            Ok(()) => *last = Some(Instant::now()),
+            Ok(()) => *last = Some((Instant::now(), is_master)),
             Err(error) => self.log.note(&format!("warning: {error:#}")),
         }
     }
@@ -350,7 +356,7 @@ impl LedgerWorker {
 fn host_key(root: &Sysroot) -> String {
     let read = |kind: &str| {
         let text = root.attribute(&format!("/etc/ssh/ssh_host_{kind}_key.pub"))?;
-        let key = text.split_whitespace().take(2).collect::<Vec<_>>().join(" ");
+        let key = Key::read(&text).map(|key| format!("{} {}", key.kind, key.material))?;
         (key.len() <= MOST_KEY).then_some(key)
     };
     ["rsa", "ecdsa"].into_iter().find_map(read).unwrap_or_default()

@@ -14,7 +14,6 @@ use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
 use crate::master::mend::{self, Trouble};
 use crate::master::role;
-use crate::master::verdict::{self, Verdict};
 use crate::notify;
 
 /// The pause after each check.
@@ -34,8 +33,7 @@ fn keep_fresh(root: Sysroot, log: Arc<Log>, time_scale: u32) -> Sender<()> {
 fn keep_well(root: Sysroot, log: Arc<Log>, time_scale: u32) -> Sender<()> {
     let (begin, mut keeper) = (Instant::now(), Keeper::default());
     repeat(time_scale, move || {
-        // Read as keepalived reads it: if a check was too slow, the last verdict stays valid for its time.
-        let may = matches!(verdict::read(&root), Ok(Some(Verdict::Yes)));
+        let may = role::expects_addresses(&root);
         let Some(trouble) = keeper.due(mend::trouble(&root, may), begin.elapsed() * time_scale) else {
             return;
         };
@@ -119,6 +117,7 @@ mod tests {
 
     use super::*;
     use crate::host::wait::await_until;
+    use crate::master::verdict::{self, Verdict};
     use crate::services::keepalived::conf;
     use crate::tree::Tree;
 

@@ -17,20 +17,18 @@ mod vrrp;
 mod work;
 
 use std::fs::File;
-use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nix::fcntl::Flock;
-use sha2::{Digest, Sha256};
 
 use crate::cluster::enrol;
 use crate::converge::identity::server;
 use crate::election::frame::Codec;
 use crate::election::rank::Progress;
 use crate::election::state::Me;
-use crate::election::{Draw, Nonce, eligibility};
+use crate::election::{eligibility, nonces};
 use crate::facts::{Facts, minimum};
 use crate::host::files;
 use crate::host::interrupt::Interrupt;
@@ -184,32 +182,10 @@ fn lock(root: &Sysroot) -> Result<Flock<File>> {
     })
 }
 
-/// Draws unpredictable nonces that do not repeat. They derive from one secret that the kernel draws now, so
-/// no later read can fail.
-fn nonces() -> Result<Draw> {
-    let mut secret = [0; 32];
-    File::open("/dev/urandom")
-        .and_then(|mut source| source.read_exact(&mut secret))
-        .context("reading /dev/urandom")?;
-    let mut count = 0_u64;
-    Ok(Box::new(move || {
-        count += 1;
-        let digest = Sha256::new().chain_update(secret).chain_update(count.to_be_bytes()).finalize();
-        Nonce(digest.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
-    }))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::host::outcome::tests::assert_fails;
-
-    #[test]
-    fn nonces_do_not_repeat_nor_follow_from_each_other() {
-        let (mut one, mut two) = (nonces().unwrap(), nonces().unwrap());
-        let drawn: std::collections::HashSet<Nonce> = (0..1000).flat_map(|_| [one(), two()]).collect();
-        assert_eq!(drawn.len(), 2000);
-    }
 
     #[test]
     fn a_machine_is_not_hurried() {

@@ -1,9 +1,8 @@
 //! The program and the site file that the agent was started from. When one of them changes, the agent ends
 //! and init starts it anew.
 
-use std::path::Path;
-
 use crate::cluster::enrol::site_copy;
+use crate::host::startup;
 use crate::host::system::Sysroot;
 use crate::site::decode::decode;
 use crate::site::installed;
@@ -22,7 +21,7 @@ impl Origin {
 
     /// What has changed, if an agent that is started now would behave differently.
     pub fn change(&mut self, root: &Sysroot) -> Option<&'static str> {
-        if is_gone(Path::new("/proc/self/exe")) {
+        if startup::is_replaced() {
             return Some("its program was replaced");
         }
         self.has_another_site(root).then_some("/etc/cias/site.toml has changed")
@@ -47,15 +46,8 @@ fn text(root: &Sysroot) -> Option<String> {
     path.is_file().then(|| std::fs::read(path).ok()).flatten().map(|bytes| decode(&bytes).text)
 }
 
-/// Was the file that this link of proc(5) leads to deleted or replaced?
-fn is_gone(link: &Path) -> bool {
-    use std::os::unix::ffi::OsStrExt;
-    std::fs::read_link(link).is_ok_and(|target| target.as_os_str().as_bytes().ends_with(b" (deleted)"))
-}
-
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
 
     use super::*;
     use crate::host::files;
@@ -91,23 +83,5 @@ mod tests {
         let mut origin = Origin::look(&root);
         std::fs::remove_file(root.path(installed::FILE)).unwrap();
         assert_eq!(origin.change(&root), None, "it is gone");
-    }
-
-    #[test]
-    fn a_program_that_was_replaced_is_noticed() {
-        let folder = tempfile::tempdir().unwrap();
-        let (old, new) = (folder.path().join("program"), folder.path().join("new"));
-        for path in [&old, &new] {
-            std::fs::copy("/bin/sleep", path).unwrap();
-        }
-        let mut child = std::process::Command::new(&old).arg("60").spawn().unwrap();
-        let link = PathBuf::from(format!("/proc/{}/exe", child.id()));
-        let before = is_gone(&link);
-        // dpkg replaces a program like this.
-        std::fs::rename(&new, &old).unwrap();
-        let after = is_gone(&link);
-        child.kill().unwrap();
-        child.wait().unwrap();
-        assert_eq!((before, after), (false, true));
     }
 }

@@ -15,6 +15,7 @@ use crate::services::moosefs::steps;
 use crate::site::Site;
 use crate::state::engine;
 use crate::state::journal::{self, State};
+use crate::state::role::Office;
 use crate::status::{At, Overall, Status, at_work};
 
 /// How often it checks.
@@ -68,7 +69,7 @@ impl Supervisor {
         // Successful commands do not belong in the log four times a minute.
         let host = Host::new(|_| {});
         let system = System { root: self.root.clone(), runner: &host, log: &self.log };
-        steps::missing(&self.site, &place, role, &system)
+        steps::missing(&self.site, &place, Office::of(&self.root, Some(role)), &system)
     }
 }
 

@@ -37,8 +37,9 @@ use crate::host::port;
 use crate::host::system::Sysroot;
 use crate::notify::Mailed;
 use crate::state::agent::AgentState;
-use crate::state::port_delay;
 use crate::state::runtime::{Dropped as Counts, Leader, RuntimeStatus};
+use crate::state::{port_delay, role};
+use crate::status::votes::Votes;
 
 /// How often the agent checks the ports and publishes its status.
 const LOOK: Duration = Duration::from_secs(1);
@@ -102,6 +103,8 @@ pub(super) struct Agent<'a> {
     counts: Counts,
     shown: RuntimeStatus,
     written: RuntimeStatus,
+    /// The vote as the banner shows it.
+    votes: Option<Votes>,
 }
 
 impl<'a> Agent<'a> {
@@ -125,6 +128,13 @@ impl<'a> Agent<'a> {
         let mut machine = ElectionState::new(me, timing, parts.draw, fastrand::u64(..), Duration::ZERO);
         if let Some(held) = parts.held {
             machine.set_offered(held);
+        }
+        if let Some(offer) = &memory.offer {
+            machine.set_master(offer.master);
+        }
+        // A founder that listened first would take the Master of its own cluster for a rival, and stop.
+        if role::is_voting(root) {
+            machine.set_member(false, Duration::ZERO);
         }
         if memory.stopped.is_some() {
             machine.set_stopped();
@@ -161,6 +171,7 @@ impl<'a> Agent<'a> {
             counts: Counts::default(),
             shown,
             written: RuntimeStatus::default(),
+            votes: None,
         })
     }
 
@@ -176,6 +187,9 @@ impl<'a> Agent<'a> {
             self.step_back(stopped.is_retired)?;
         } else if rank.phase == Phase::Offered {
             self.begin()?;
+        } else if rank.phase == Phase::Member {
+            self.begin()?;
+            self.go_on_later();
         } else if self.memory.elected && self.memory.progress == Progress::Nothing {
             self.doubt("was elected before it was started anew, and nothing was begun".to_owned())?;
         }
@@ -235,6 +249,7 @@ impl<'a> Agent<'a> {
             self.begin()?;
         }
         self.follow_master(now)?;
+        self.follow_votes(now)?;
         if let Some(lost) = self.watch.lost() {
             self.mend(&lost)?;
         }

@@ -19,9 +19,9 @@ use crate::host::system::{Sysroot, System};
 use crate::host::text::{line, lines};
 use crate::install::survey::Survey;
 use crate::install::{postinstall, preinstall, unattended};
-use crate::master::guard::simulate as guard;
+use crate::master::guard::{process, simulate as guard, witness};
 use crate::master::transitions::{self, Moved};
-use crate::master::{role, services};
+use crate::master::{role, services, steward, switch};
 use crate::services::{backup, inventory};
 use crate::status::{Status, banner};
 use crate::{agent, diagnostics, notify};
@@ -51,11 +51,17 @@ pub fn dispatch(cli: Cli) -> Result<()> {
             print(output.json, &survey, || survey.report.show())
         }
         Command::Enrol(what) => enrol(&root, what),
-        Command::Promote => transitions::moved(&root, Moved::Here),
+        Command::Guard => process::run(&root),
+        Command::Steward => steward::run(&root),
+        Command::Witness(cli::Witness { key: Some(key), listen, .. }) => witness::run(&key, listen),
+        Command::Witness(_) => tell(&witness::key(&root)?),
+        Command::Promote(given) if given.alone => tell(&switch::go_on_alone(&root, std::io::stdin().lock())?),
+        Command::Promote(_) => transitions::moved(&root, Moved::Here),
         Command::Demote => transitions::moved(&root, Moved::Away),
         Command::BackupGateway(given) => tell(&backup::run(&root, Duration::from_mins(given.wait))?),
         Command::ExportVms => tell(&inventory::export::run(&root, role::is_master)?),
-        Command::Switch => tell(&transitions::switch(&root)?),
+        Command::Switch(given) => tell(&switch::switch(&root, given.node.as_deref(), given.force)?),
+        Command::Release => tell(&switch::release(&root)?),
         Command::Notify(cli::Notify::Test(output)) => {
             let tested = notify::test::test(&root)?;
             print(output.json, &tested, || tested.show())?;

@@ -2,6 +2,7 @@
 
 pub mod commands;
 mod enrol;
+mod master;
 mod notify;
 
 use std::ffi::OsString;
@@ -16,6 +17,7 @@ use crate::master::guard::simulate as guard;
 use crate::services::inventory::names;
 
 pub use enrol::Enrol;
+pub use master::{Promote, Switch, Witness};
 pub use notify::Notify;
 
 /// Turns a freshly installed Proxmox VE server into a node of its cluster
@@ -99,21 +101,48 @@ Examples:
   cias enrol approve pve-rack-a-1-1")]
     #[command(subcommand)]
     Enrol(Enrol),
-    /// Follow the Master's addresses: they have come to this node
+    /// Vote for the Master, and hold its lease; init keeps it running
+    ///
+    /// A node is the Master while a majority has voted for it within the last 3 seconds; otherwise its kernel closes the ports of the
+    /// metadata server. The nodes begin to vote once there are two and each has a guard. `cias status` shows the votes, and
+    /// /var/log/cias/master.log keeps what happened. Needs root.
+    #[command(after_long_help = "\
+Exit codes: 0 its program or the site file was replaced; 1 not root; 6 the guard
+runs already.
+
+Examples:
+  cias guard --help")]
+    Guard,
+    /// Bring about what the guard has decided; init keeps it running
+    #[command(hide = true)]
+    Steward,
+    /// Be the third voter of a site with two nodes
+    ///
+    /// Runs on any Linux outside of the cluster, as any user, at the address that `network.witness` names. It only votes, and knows
+    /// no other secret of the site than its own key. Its last vote is kept beside the key, on a disk that must survive a restart.
+    #[command(after_long_help = "\
+Exit codes: 0 the key is printed; 1 it cannot listen or write; 3 the key is
+missing or wrong; 5 its file of votes is damaged; 6 it runs already.
+
+Examples:
+  cias witness --print-key
+  cias witness --key witness.key")]
+    Witness(Witness),
+    /// Follow the Master's addresses to this node, or go on alone
     ///
     /// keepalived runs it. If the role address is still here after half a second, what comes from the site's address outside leaves by
-    /// the gateway there from then on. The agent has the metadata server of `MooseFS` go on if `cias demote` ended it. Only the
-    /// founder can be the Master and get the addresses. Needs root.
+    /// the gateway there from then on. The metadata server follows once this node has the votes. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done, or the address is not here; 1 a command failed;
-3 /etc/cias/site.toml is missing or wrong; 4 a program is missing.
+3 /etc/cias/site.toml is missing or wrong; 4 a program is missing; with --alone:
+5 refused, and nothing was changed; 6 the guard is silent.
 
 Examples:
   cias promote")]
-    Promote,
+    Promote(Promote),
     /// Follow the Master's addresses: they have left this node
     ///
-    /// keepalived runs it. Takes away what `cias promote` added, and ends the metadata server of `MooseFS`; while the role address is here it
+    /// keepalived runs it. Takes away what `cias promote` added, and before the nodes vote it ends the metadata server; while the role address is here it
     /// refuses. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done, or nothing was there; 1 a command failed;
@@ -150,16 +179,30 @@ is not mounted, or another `cias export-vms` is at work.
 Examples:
   cias export-vms")]
     ExportVms,
-    /// Make this node the Master by hand
+    /// Make a node the Master by hand
     ///
-    /// Only the founder can be the Master: on any other node it refuses. `dlll_cias-switch_to_master.sh` is the same. Needs root.
+    /// The Master closes its ports and ends its metadata server in order, and the other node goes on with every change. Writers wait
+    /// for some seconds. That node then has the priority 254 until `cias release`. Guests stay where they are. Works on any node;
+    /// `dlll_cias-switch_to_master.sh` is the same. Needs root.
     #[command(after_long_help = "\
-Exit codes: 0 this node is the Master; 3 /etc/cias/site.toml is missing or
-wrong; 5 it is not, and nothing was changed.
+Exit codes: 0 the node is the Master; 1 it did not take over; 3 no such node, or
+/etc/cias/site.toml is missing or wrong; 5 refused, and nothing was changed;
+6 the guard is silent.
 
 Examples:
   cias switch")]
-    Switch,
+    Switch(Switch),
+    /// End the priority of a switch by hand
+    ///
+    /// The Master stays the Master, unless its own priority is 0, but no longer takes the role back after a failure. Works on any
+    /// node. Needs root.
+    #[command(after_long_help = "\
+Exit codes: 0 done, or nothing was to do; 1 a node did not answer;
+3 /etc/cias/site.toml is missing or wrong; 6 the guard is silent.
+
+Examples:
+  cias release")]
+    Release,
     /// See whether messages reach the administrator
     ///
     /// A node tells of a founding, of each join and refusal, and of its own failures: by mail to `notify.mail` (else `site.mail`), and by a

@@ -209,6 +209,12 @@ impl Step for Alone {
     }
 }
 
+/// Tells all machines on `port` that this one has `address`.
+pub fn announce(port: &str, address: Ipv4Addr) -> Result<()> {
+    let Some(link) = Link::of_type(port, ETHERTYPE)? else { return Ok(()) };
+    link.send(&[&HEAD[..], &link.address(), &address.octets(), &[0; 6], &address.octets()].concat()).map(drop)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

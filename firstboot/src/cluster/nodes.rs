@@ -49,6 +49,11 @@ pub struct Row {
     pub last_contact: Option<u64>,
 }
 
+/// The word for a node's role.
+pub fn role(is_master: bool) -> &'static str {
+    if is_master { "Master" } else { "node" }
+}
+
 fn file(name: &str) -> String {
     format!("/etc/pve/nodes/{name}/cias.json")
 }
@@ -57,7 +62,7 @@ fn file(name: &str) -> String {
 pub fn leave_word(root: &Sysroot, name: &str, is_master: bool) -> Result<()> {
     let contact = Contact {
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        role: if is_master { "Master" } else { "node" }.to_owned(),
+        role: role(is_master).to_owned(),
         at: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs()),
     };
     let text = serde_json::to_string(&contact).context("writing the node's word as JSON")?;

@@ -12,6 +12,7 @@ use crate::host::system::{Sysroot, System};
 use crate::host::text::write_line;
 use crate::site::{Site, installed};
 use crate::state::journal;
+use crate::state::role::Office;
 use crate::state::step::{Finding, Step};
 
 /// What would be done.
@@ -83,7 +84,7 @@ fn plan_for(root: &Sysroot, site: &Site) -> Result<Planned> {
         .map(|stage| {
             let steps = match stage {
                 Stage::Identity => plan.steps(),
-                Stage::Provision => provision::steps(site, &to_be),
+                Stage::Provision => provision::steps(site, &to_be, Office::of(root, to_be.role)),
             };
             let settled = settled && stage == Stage::Identity;
             Ok(PlannedStage { name: stage.name(), settled, steps: look(&steps, &system)? })

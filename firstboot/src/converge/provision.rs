@@ -17,11 +17,12 @@ use crate::services::moosefs;
 use crate::services::storage::step::Storages;
 use crate::site::Site;
 use crate::state::journal::{Role, State};
+use crate::state::role::Office;
 use crate::state::step::{Finding, Step};
 
 /// The stage's steps for `site` on the node that `state` describes, in their order. A node that is not
 /// settled has no cluster steps yet.
-pub fn steps(site: &Site, state: &State) -> Vec<Box<dyn Step>> {
+pub fn steps(site: &Site, state: &State, office: Office) -> Vec<Box<dyn Step>> {
     let mut steps: Vec<Box<dyn Step>> = vec![Box::new(Alone)];
     // Early, so that failures of later steps can be mailed.
     if let Some(relay) = Relay::new(site) {
@@ -41,12 +42,12 @@ pub fn steps(site: &Site, state: &State) -> Vec<Box<dyn Step>> {
     // Starts guests on the node's own disks as soon as there is quorum, even if a later step fails.
     steps.push(Box::new(Early::new(site)));
     steps.push(Box::new(Keepalived::new(site, place)));
-    steps.extend(moosefs::steps::steps(site, place, role));
-    if role.is_master() {
+    steps.extend(moosefs::steps::steps(site, place, office));
+    if office.is_master() {
         steps.push(Box::new(Storages::new(site)));
     }
     steps.push(Box::new(Keep));
-    steps.push(Box::new(Folders::new(site, role)));
+    steps.push(Box::new(Folders::new(site, office)));
     steps.push(Box::new(Guests::new(site)));
     steps
 }
@@ -82,7 +83,7 @@ mod tests {
         let site = example_site();
         let place = role.map(|_| site.founder_place(None));
         let state = State { place, role, ..State::default() };
-        steps(&site, &state).iter().map(|step| step.name().to_owned()).collect()
+        steps(&site, &state, Office::None).iter().map(|step| step.name().to_owned()).collect()
     }
 
     #[test]

@@ -22,6 +22,7 @@ use crate::site::installed;
 use crate::state::agent::{self, Stopped};
 use crate::state::engine;
 use crate::state::journal::{self, Journal, Progress, State};
+use crate::state::role::Office;
 use crate::status::{self, Status, banner};
 
 /// How long to wait for the drivers of the network ports.
@@ -225,6 +226,6 @@ fn provision(system: &System, journal: &mut Journal) -> Result<()> {
         ));
     }
     let site = installed::load(&system.root)?;
-    let steps = provision::steps(&site, journal.state());
+    let steps = provision::steps(&site, journal.state(), Office::of(&system.root, journal.state().role));
     engine::run(journal::PROVISION, &steps, system, journal)
 }

@@ -4,7 +4,8 @@ use super::part::PACKED;
 use crate::cluster;
 use crate::facts::packages::{Package, packages};
 use crate::host::system::Sysroot;
-use crate::state::{journal, runtime};
+use crate::master::guard::view;
+use crate::state::{journal, role, runtime};
 
 /// A file to take.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,9 +17,11 @@ pub struct Source {
 }
 
 /// Files to take, whether they exist or not.
-const FILES: [&str; 9] = [
+const FILES: [&str; 11] = [
     journal::FILE,
     runtime::FILE,
+    role::VIEW,
+    view::REPORT,
     "/etc/network/interfaces",
     "/etc/hosts",
     "/etc/fstab",

@@ -164,32 +164,45 @@ impl Codec {
     pub fn encode(&self, frame: &Frame) -> Result<Vec<u8>> {
         let mut body = Writer::default();
         let kind = frame.body.write(&mut body);
-        let total = u16::try_from(HEAD + body.0.len() + SEAL).unwrap_or(u16::MAX);
+        self.wrap(kind, frame.from, frame.nonce, &body.0)
+    }
+
+    /// The bytes of a frame of any kind: header, `body` and signature.
+    pub fn wrap(&self, kind: u8, from: MachineId, nonce: Nonce, body: &[u8]) -> Result<Vec<u8>> {
+        let total = u16::try_from(HEAD + body.len() + SEAL).unwrap_or(u16::MAX);
         let mut out = Writer::default();
         out.bytes(MAGIC).byte(VERSION).byte(kind).bytes(&total.to_be_bytes()).bytes(&self.tag);
-        out.bytes(&frame.from.0).bytes(&frame.nonce.0.to_be_bytes()).bytes(&body.0);
+        out.bytes(&from.0).bytes(&nonce.0.to_be_bytes()).bytes(body);
         let seal = self.seal(&out.0)?;
         Ok(out.bytes(&seal).0.clone())
     }
 
     /// Verifies and reads a frame. Bytes after it are Ethernet's padding.
     pub fn decode(&self, bytes: &[u8]) -> Result<Frame, Dropped> {
+        let (kind, from, nonce, body) = self.verify(bytes)?;
+        Ok(Frame { from, nonce, body: Body::read(kind, from, body).ok_or(Dropped::Malformed)? })
+    }
+
+    /// Verifies a frame of any kind, and returns what [`Codec::wrap`] was given.
+    pub fn verify<'b>(&self, bytes: &'b [u8]) -> Result<(u8, MachineId, Nonce, &'b [u8]), Dropped> {
         let (head, signed, seal) = split(bytes).ok_or(Dropped::Malformed)?;
         if head.tag != self.tag {
             return Err(Dropped::Foreign);
         }
         let wanted = self.seal(signed).map_err(|_| Dropped::Forged)?;
-        // Compare all bytes: the time must not tell how much of a forged signature was right.
-        let difference = wanted.iter().zip(seal).fold(0, |sum, (a, b)| sum | (a ^ b));
-        if difference != 0 {
+        if !is_same_seal(&wanted, seal) {
             return Err(Dropped::Forged);
         }
         if head.version != VERSION {
             return Err(Dropped::Version(head.version));
         }
-        let body = Body::read(head.kind, head.from, &signed[HEAD..]).ok_or(Dropped::Malformed)?;
-        Ok(Frame { from: head.from, nonce: head.nonce, body })
+        Ok((head.kind, head.from, head.nonce, &signed[HEAD..]))
     }
+}
+
+/// Compares all bytes of two signatures: the time must not tell how much of a forged one was right.
+pub fn is_same_seal(wanted: &[u8], found: &[u8]) -> bool {
+    wanted.len() == found.len() && wanted.iter().zip(found).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0
 }
 
 impl std::fmt::Debug for Codec {

@@ -23,7 +23,10 @@ pub mod timing;
 mod wire;
 
 use std::fmt;
+use std::fs::File;
+use std::io::Read;
 
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -75,15 +78,37 @@ impl TryFrom<String> for MachineId {
 }
 
 /// A number sent only once: a machine that echoes it has heard it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Nonce(pub u64);
 
 /// Draws nonces. They must not repeat, or a replayed frame counts as new.
 pub type Draw = Box<dyn FnMut() -> Nonce + Send>;
 
+/// Draws unpredictable nonces that do not repeat. They derive from one secret that the kernel draws now, so
+/// no later read can fail.
+pub fn nonces() -> Result<Draw> {
+    let mut secret = [0; 32];
+    File::open("/dev/urandom")
+        .and_then(|mut source| source.read_exact(&mut secret))
+        .context("reading /dev/urandom")?;
+    let mut count = 0_u64;
+    Ok(Box::new(move || {
+        count += 1;
+        let digest = Sha256::new().chain_update(secret).chain_update(count.to_be_bytes()).finalize();
+        Nonce(digest.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+    }))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nonces_do_not_repeat_nor_follow_from_each_other() {
+        let (mut one, mut two) = (nonces().unwrap(), nonces().unwrap());
+        let drawn: std::collections::HashSet<Nonce> = (0..1000).flat_map(|_| [one(), two()]).collect();
+        assert_eq!(drawn.len(), 2000);
+    }
 
     #[test]
     fn a_machine_is_known_by_its_lowest_address_in_any_spelling() {

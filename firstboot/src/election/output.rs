@@ -34,6 +34,8 @@ pub enum Output {
     Refused(String, Duration),
     /// After a refusal, a Master confirmed this machine's place.
     Confirmed,
+    /// Another node than the one that gave this machine its place is the Master now, at this address.
+    MasterMoved(std::net::Ipv4Addr),
     /// The Master says that this machine's place was taken from it for good.
     Retired(String),
     /// Another machine uses this one's id. Reported once.

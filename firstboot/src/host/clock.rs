@@ -1,7 +1,7 @@
-//! Sets the clock of a server that joins: certificates, keys and corosync need the Master's time, and a dead
-//! battery must not keep a server out.
+//! The machine's clocks. A server that joins gets the Master's time: certificates, keys and corosync need it,
+//! and a dead battery must not keep a server out.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use nix::sys::time::TimeSpec;
@@ -39,6 +39,17 @@ pub fn keep(system: &System) {
             system.log.say(&format!("agent: warning: {error:#}"));
         }
     }
+}
+
+/// The time by a clock that nobody sets, and that all processes of this boot share.
+pub fn monotonic() -> Duration {
+    // Every Linux has this clock.
+    ClockId::CLOCK_MONOTONIC.now().map_or(Duration::ZERO, Duration::from)
+}
+
+/// How long ago that time of [`monotonic`] was.
+pub fn since(then: Duration) -> Duration {
+    monotonic().saturating_sub(then)
 }
 
 #[cfg(test)]

@@ -33,6 +33,25 @@ pub fn write_by(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> Result<(
     replace_by(path, mode, None, fill)
 }
 
+/// Overwrites a part of a file in place, which needs no journal of the file system. The disk has it when this
+/// returns; a power cut may tear it.
+pub fn overwrite(path: &Path, offset: u64, bytes: &[u8]) -> Result<()> {
+    use std::os::unix::fs::FileExt;
+    let shown = path.display();
+    failpoint::hit(&format!("overwrite {shown} before"));
+    let write = |file: File| file.write_all_at(bytes, offset).and_then(|()| file.sync_data());
+    OpenOptions::new().write(true).open(path).and_then(write).with_context(|| format!("writing {shown}"))?;
+    failpoint::hit(&format!("overwrite {shown} after"));
+    Ok(())
+}
+
+/// Writes `word` to a file of the kernel, of which a power cut leaves nothing.
+pub fn tell_kernel(path: &Path, word: &str) -> Result<()> {
+    let file = OpenOptions::new().write(true).open(path);
+    file.and_then(|mut file| file.write_all(word.as_bytes()))
+        .with_context(|| format!("writing {}", path.display()))
+}
+
 /// Copies a file with its mode and owner; one that is not there is fine.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     let read = || Ok::<_, std::io::Error>((std::fs::read(from)?, std::fs::metadata(from)?));

@@ -71,6 +71,11 @@ impl Sysroot {
         Ok(files::decoded(&bytes))
     }
 
+    /// The value in a file of JSON; nothing if it is not there or has another one.
+    pub fn json<T: serde::de::DeserializeOwned>(&self, absolute: &str) -> Option<T> {
+        serde_json::from_slice(&std::fs::read(self.path(absolute)).ok()?).ok()
+    }
+
     /// The sorted names in a folder; none if it is not there.
     pub fn names(&self, absolute: &str) -> Vec<String> {
         let entries = std::fs::read_dir(self.path(absolute)).into_iter().flatten().flatten();

@@ -14,6 +14,24 @@ pub const LOOK: Duration = Duration::from_millis(500);
 pub fn await_until<T>(
     runner: &dyn Runner,
     limit: Duration,
+    look: impl FnMut() -> Option<T>,
+) -> Result<Option<T>> {
+    await_each(runner, LOOK, limit, look)
+}
+
+/// The same with ten times as many looks, for what clients wait for.
+pub fn await_soon<T>(
+    runner: &dyn Runner,
+    limit: Duration,
+    look: impl FnMut() -> Option<T>,
+) -> Result<Option<T>> {
+    await_each(runner, LOOK / 10, limit, look)
+}
+
+fn await_each<T>(
+    runner: &dyn Runner,
+    each: Duration,
+    limit: Duration,
     mut look: impl FnMut() -> Option<T>,
 ) -> Result<Option<T>> {
     let mut left = limit;
@@ -22,7 +40,7 @@ pub fn await_until<T>(
         if found.is_some() || left.is_zero() {
             return Ok(found);
         }
-        let pause = LOOK.min(left);
+        let pause = each.min(left);
         runner.sleep(pause)?;
         left -= pause;
     }

@@ -92,6 +92,11 @@ pub fn mend(system: &System, trouble: Trouble, may: bool) -> Result<()> {
     }
 }
 
+/// Removes the Master's addresses from a node whose keepalived does not run.
+pub(super) fn release_addresses(system: &System) -> Result<()> {
+    release(system, &addresses(&system.root))
+}
+
 /// Removes the addresses that a killed keepalived has left, because the new one does not know of them.
 fn release(system: &System, addresses: &[(Ipv4Addr, u8)]) -> Result<()> {
     let here: Vec<_> = addresses.iter().filter(|(address, _)| port::has(*address).unwrap_or(false)).collect();

@@ -3,9 +3,12 @@
 pub mod bring_up;
 pub mod guard;
 pub mod mend;
+mod resident;
 pub mod role;
 pub mod route;
 pub mod services;
 pub mod step_down;
+pub mod steward;
+pub mod switch;
 pub mod transitions;
 pub mod verdict;

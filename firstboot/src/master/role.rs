@@ -1,4 +1,6 @@
-//! May this node have the Master's addresses? The agent has that checked every few seconds. keepalived's
+//! May this node have the Master's addresses? Once the nodes vote, the guard alone says so.
+//!
+//! Before that only the founder may. The agent has that checked every few seconds. keepalived's
 //! health script, `cias check-master`, only reads the result ([`super::verdict`]), because it must end in
 //! time even on a busy machine. This static program starts faster than a shell.
 //!
@@ -10,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use nix::sys::stat::{Mode, umask};
 
+use super::guard::view::View;
 use super::verdict::{self, HOLDS, Moment, Verdict};
 use crate::cluster::ledger_store;
 use crate::cluster::members::{self, Members};
@@ -21,6 +24,7 @@ use crate::host::runner::{Command, Host, Runner};
 use crate::host::system::{Sysroot, System};
 use crate::services::keepalived::conf::PROGRAM;
 use crate::site::{NodeAddress, Site, installed};
+use crate::state::role::{Office, is_voting};
 use crate::state::{agent, journal, runtime};
 
 /// How long `cias check-master` waits for a check of its own: less than
@@ -39,16 +43,43 @@ pub fn set_mask() {
 /// does a check of its own.
 pub fn check(root: &Sysroot) -> Result<()> {
     set_mask();
+    if let Some(answer) = ask_guard(root) {
+        return answer.map(drop);
+    }
     match verdict::read(root)? {
         None => look_beside(root, &["--look"], LIMIT),
         Some(verdict) => verdict.against().map_or(Ok(()), |reason| Err(Class::TryLater.error(reason))),
     }
 }
 
+/// The guard's view if it lets this node have the addresses, else its reason; nothing before the nodes vote.
+fn ask_guard(root: &Sysroot) -> Option<Result<View>> {
+    let view = View::last(root).filter(|view| view.roster.is_some());
+    (view.is_some() || is_voting(root)).then(|| match view.filter(View::is_fresh) {
+        None => Err(Class::TryLater.error("the guard of this node is silent: `cias status` tells why")),
+        Some(View { against: Some(reason), .. }) => {
+            Err(Class::TryLater.error(format!("this node cannot be the Master: {reason}")))
+        }
+        Some(view) => Ok(view),
+    })
+}
+
+/// Should keepalived have brought the addresses to this node by now?
+pub fn expects_addresses(root: &Sysroot) -> bool {
+    match ask_guard(root) {
+        Some(answer) => answer.is_ok_and(|view| view.leader().is_none_or(|(id, _)| id == view.me)),
+        // Read as keepalived reads it: if a check was too slow, the last verdict stays valid for its time.
+        None => matches!(verdict::read(root), Ok(Some(Verdict::Yes))),
+    }
+}
+
 /// Has another process do the check and write the result for the health script. It is given up once its
 /// result would be too old. On a node that is not the founder, no process is needed.
 pub fn refresh(root: &Sysroot) -> Result<()> {
-    let Err(error) = founders_place(root) else {
+    if let Some(answer) = ask_guard(root) {
+        return answer.map(drop);
+    }
+    let Err(error) = masters_place(root) else {
         return look_beside(root, &["--look", "--keep"], Duration::from_secs(HOLDS));
     };
     let reason = format!("{error:#}");
@@ -100,15 +131,16 @@ fn look_as(system: &System, keeps: bool) -> Result<()> {
     found
 }
 
-/// The place of this node, if it is the founder.
-fn founders_place(root: &Sysroot) -> Result<NodeAddress> {
+/// The place of this node, if it has the Master's office.
+fn masters_place(root: &Sysroot) -> Result<NodeAddress> {
     let state = journal::read(root)?.unwrap_or_default();
-    match (state.role, state.place) {
-        (Some(role), Some(place)) if role.is_master() => Ok(place),
-        _ => {
-            Err(Class::TryLater.error("this node is not the founder, and only the founder can be the Master"))
-        }
-    }
+    state.place.filter(|_| Office::of(root, state.role).is_master()).ok_or_else(|| {
+        Class::TryLater.error(if is_voting(root) {
+            "the nodes do not vote for this one"
+        } else {
+            "this node is not the founder, and only the founder can be the Master until the nodes vote"
+        })
+    })
 }
 
 /// Is this node the Master? An error of [`Class::TryLater`] says why not.
@@ -118,7 +150,7 @@ pub fn is_master(system: &System, site: &Site) -> Result<()> {
     if let Some(stopped) = agent::stopped(root, system.runner)? {
         return no(format!("this machine has stopped: {}", stopped.reason));
     }
-    let place = founders_place(root)?;
+    let place = masters_place(root)?;
     members::needs_mounted(root)?;
     let members = Members::read(root)?.unwrap_or_default();
     if !members.is_quorate_in(&site.site.cluster_name) || !members::is_writable(root) {

@@ -6,6 +6,7 @@
 //!
 //! Only what cannot wait is done here, because it adds load to a busy machine: the routes, and the end of a
 //! metadata server whose addresses are gone. The agent starts one when it sees that the addresses have come.
+//! Once the nodes vote, the metadata server is the steward's business.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -15,9 +16,7 @@ use anyhow::Result;
 use super::role;
 use super::route::Way;
 use super::services::{self, Occasion};
-use crate::host::log::Log;
 use crate::host::outcome::Class;
-use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
 use crate::host::{command, files, port};
 use crate::site::{Site, installed};
@@ -50,17 +49,6 @@ pub fn moved(root: &Sysroot, how: Moved) -> Result<()> {
         Moved::Away => "cias demote",
     };
     command::logged(root, command, LOG, |system| in_turn(system, how))
-}
-
-/// `cias switch`: reports whether this node is the Master. Only the founder can be.
-pub fn switch(root: &Sysroot) -> Result<String> {
-    root.needs_root("cias switch")?;
-    let (host, log) = (Host::new(|_| ()), Log::silent());
-    let site = installed::load(root)?;
-    role::is_master(&System { root: root.clone(), runner: &host, log: &log }, &site).map_err(|error| {
-        Class::Refused.error(format!("this node is not made the Master, and nothing was changed: {error:#}"))
-    })?;
-    Ok("this node is the Master already".to_owned())
 }
 
 fn in_turn(system: &System, how: Moved) -> Result<()> {

@@ -30,6 +30,12 @@ pub enum Kind {
     ForeignVrrp,
     /// This machine does nothing more until a person has looked.
     Stopped,
+    /// A node has taken the Master's role over.
+    MasterMoved,
+    /// A node had the votes, and could not take over.
+    TakeoverFailed,
+    /// A former Master has changes that its successor did not get.
+    ChangesLost,
     /// A test message, sent by `cias notify test`.
     Test,
 }
@@ -55,7 +61,7 @@ pub struct Event {
     pub next_try: Option<String>,
     /// What a person can do.
     pub way_out: String,
-    /// Details of the machine, such as its MAC addresses, serial number and address.
+    /// Details of the machine, such as its MAC addresses, serial number and address, or a timeline.
     pub machine: Option<String>,
     /// When it happened, as in RFC 3339; empty until the event is first sent.
     #[serde(default)]
@@ -205,6 +211,37 @@ impl Event {
         let subject = "this machine has stopped".to_owned();
         let event = Self::new(Kind::Stopped, site, here.pair(), subject, reason);
         Self { way_out: way_out.to_owned(), ..event }
+    }
+
+    /// This node, `here`, has become the Master in `reign`.
+    pub fn master_moved(site: &Site, here: &Here, reign: u64, timeline: &[String]) -> Self {
+        let reason =
+            format!("{} has the Master's addresses and the metadata server, in reign {reign}.", here.node);
+        let event =
+            Self::new(Kind::MasterMoved, site, here.pair(), format!("{} is the Master", here.node), &reason);
+        let way_out = "`cias status` shows which nodes are silent; their guests are not started elsewhere";
+        Self { way_out: way_out.to_owned(), machine: Some(about(timeline)), ..event }
+    }
+
+    /// This node, `here`, had a majority and could not take over.
+    pub fn takeover_failed(site: &Site, here: &Here, reason: &str, timeline: &[String]) -> Self {
+        let subject = format!("{} cannot take over as the Master", here.node);
+        let way_out = "switch the last Master on; if it is gone for good, `cias promote --alone` goes on with what is there";
+        Self {
+            next_try: Some("the nodes try in turn".to_owned()),
+            way_out: way_out.to_owned(),
+            machine: Some(about(timeline)),
+            ..Self::new(Kind::TakeoverFailed, site, here.pair(), subject, reason)
+        }
+    }
+
+    /// This former Master, `here`, made `count` changes that nobody else has; `file` lists them.
+    pub fn changes_lost(site: &Site, here: &Here, count: usize, file: &str) -> Self {
+        let reason =
+            format!("{} made {count} changes as the Master that its successor did not get.", here.node);
+        let subject = "the last changes of a former Master are lost".to_owned();
+        let way_out = format!("{file} on that node lists them: check the files that it names");
+        Self { way_out, ..Self::new(Kind::ChangesLost, site, here.pair(), subject, &reason) }
     }
 
     /// Somebody on this node, `here`, wants to see whether messages arrive.

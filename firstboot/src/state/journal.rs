@@ -107,11 +107,6 @@ pub enum Role {
 }
 
 impl Role {
-    /// Does a node of this role do the Master's work? Only the founder does; this is the one place that says so.
-    pub fn is_master(self) -> bool {
-        self == Self::Founder
-    }
-
     /// As in messages.
     pub fn word(self) -> &'static str {
         match self {

@@ -4,5 +4,6 @@ pub mod agent;
 pub mod engine;
 pub mod journal;
 pub mod port_delay;
+pub mod role;
 pub mod runtime;
 pub mod step;

@@ -20,6 +20,7 @@ use crate::host::system::{Sysroot, System};
 use crate::host::text::{line, message};
 use crate::site::installed;
 use crate::state::runtime::{self, Agent};
+use crate::status::votes::Votes;
 use crate::status::{Overall, Status};
 
 /// The text above the login prompt (agetty).
@@ -104,8 +105,9 @@ pub fn restore(root: &Sysroot) -> Result<()> {
 }
 
 fn write(root: &Sysroot, status: &Status) -> Result<()> {
-    let lines: Vec<String> =
-        lines(status).into_iter().chain(status.agent.iter().flat_map(agent_lines)).collect();
+    let mut lines = lines(status);
+    lines.extend(status.agent.iter().flat_map(agent_lines));
+    lines.extend(Votes::read(root).iter().filter(|votes| votes.active).flat_map(Votes::lines));
     files::write_if_changed(&root.path(FILE), text(status, &lines)?, 0o644).map(drop)
 }
 

@@ -1,6 +1,7 @@
 //! The state of this node, from the journal; every user may read it.
 
 pub mod banner;
+pub mod votes;
 pub mod web_urls;
 
 use std::fmt;
@@ -17,6 +18,7 @@ use crate::host::text::{message, write_line};
 use crate::master::{transitions, verdict};
 use crate::state::journal::{self, Progress, Stage, State};
 use crate::state::{agent, runtime};
+use votes::Votes;
 
 /// How far a node is.
 #[derive(Clone, Debug, Serialize)]
@@ -51,6 +53,8 @@ pub struct Status {
     pub ports: Option<String>,
     /// The Master's role address; `None` before keepalived ran.
     pub role_address: Option<RoleAddress>,
+    /// The vote for the Master; `None` if no guard has run since the boot.
+    pub votes: Option<Votes>,
     /// What the agent published; `None` if it has not run since the boot.
     pub agent: Option<runtime::Agent>,
     /// All nodes of the cluster, as this node knows them.
@@ -130,11 +134,17 @@ impl Status {
         let meanwhile = root.attribute(runtime::MEANWHILE).filter(|_| status.state == Overall::Working);
         let agent = runtime::read(root)?;
         let status = status.stopped(agent.as_ref().and_then(|agent| agent.published.stopped.as_deref()));
-        let (nodes, nodes_hidden) = match nodes::read(root) {
+        let (mut nodes, nodes_hidden) = match nodes::read(root) {
             Ok(nodes) => (nodes, None),
             Err(error) => (Vec::new(), Some(format!("{error:#}"))),
         };
-        let is_founder = status.role == journal::Role::Founder.word();
+        let votes = Votes::read(root);
+        let active = votes.as_ref().filter(|votes| votes.active);
+        // The last word of a dead Master still says that it is one.
+        for (row, votes) in nodes.iter_mut().filter_map(|row| Some((row, active?))) {
+            nodes::role(votes.master.as_ref() == Some(&row.name)).clone_into(&mut row.role);
+        }
+        let is_founder = active.is_none() && status.role == journal::Role::Founder.word();
         // A user who may not read the verdict is told nothing about it.
         let against = || verdict::read(root).ok().flatten().filter(|_| is_founder)?.against();
         let role_address = transitions::role_address(root).map(|(address, here)| RoleAddress {
@@ -146,6 +156,7 @@ impl Status {
             web_urls::read(root, &nodes, role_address.as_ref().map(|role| role.address), status.address);
         Ok(Self {
             agent,
+            votes,
             role_address,
             error: status.error.clone().or(meanwhile),
             pages,
@@ -186,6 +197,7 @@ impl Status {
             stages: journal.stages.clone(),
             ports: journal.ports.clone(),
             role_address: None,
+            votes: None,
             agent: None,
             nodes: Vec::new(),
             nodes_hidden: None,
@@ -250,6 +262,9 @@ impl fmt::Display for Status {
             let here = if *here { "here" } else { "not here" };
             let against = against.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
             write_line(out, format_args!("the Master's address {address} is {here}{against}"))?;
+        }
+        for line in self.votes.iter().flat_map(Votes::lines) {
+            write_line(out, format_args!("{line}"))?;
         }
         if let Some(agent) = &self.agent {
             write!(out, "{agent}")?;

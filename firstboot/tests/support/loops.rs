@@ -211,7 +211,7 @@ impl Machine {
             let mut bytes = vec![0; length];
             file.seek(SeekFrom::Start(block)).unwrap();
             file.read_exact(&mut bytes).unwrap();
-            if bytes.iter().any(|byte| *byte != 0) {
+            if bytes != vec![0; length] {
                 hash.update(block.to_le_bytes());
                 hash.update(&bytes);
             }

@@ -38,6 +38,8 @@ pub fn calls(script: &str) -> Vec<Vec<String>> {
 pub fn calls_of(text: &str) -> Vec<Vec<String>> {
     let mut found = Vec::new();
     collect(&tree(text), &mut found);
+    // The script's own functions are no programs; what they call was found.
+    found.retain(|words| !text.contains(&format!("\n{}() {{", words[0])));
     found
 }
 

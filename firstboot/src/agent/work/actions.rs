@@ -15,9 +15,10 @@ use crate::election::output::Output;
 use crate::election::rank::Phase;
 use crate::host::{clock, port};
 use crate::master::bring_up::Ended;
+use crate::master::guard::view::View;
 use crate::notify::event::OTHER_VRRP_WAY_OUT;
 use crate::state::agent::{Kept, Stopped};
-use crate::state::{engine, journal};
+use crate::state::{engine, journal, role};
 use crate::status::{Overall, Status, at_work};
 
 /// How long the `cias run` of a boot has before the agent checks whether all is done.
@@ -56,6 +57,8 @@ impl Agent<'_> {
                     self.stop(Stopped { reason: crate::site::visible(&reason), is_retired: true })?;
                     self.step_back(true)?;
                 }
+                // The Master before or after this one is heard for some seconds longer than it has the role.
+                Output::Rival(other) if View::last(self.root).is_some_and(|view| view.knows(other)) => {}
                 Output::Rival(other) => {
                     self.reporter.say(&format!("another founder or Master is there: {other}"));
                     self.tell(News::Rival(other));
@@ -80,6 +83,11 @@ impl Agent<'_> {
                     self.shown.refused = Some(crate::site::visible(&refused));
                 }
                 Output::Confirmed => self.shown.refused = None,
+                Output::MasterMoved(master) => {
+                    self.reporter.say(&format!("the Master is at {master} now"));
+                    self.memory.offer.iter_mut().for_each(|offer| offer.master = master);
+                    self.remember()?;
+                }
                 Output::Twin => {
                     if !self.shown.twin {
                         self.reporter.say("another machine says to be this one: two network ports have the same address, or a recorded frame is played back");
@@ -181,7 +189,7 @@ impl Agent<'_> {
         self.again = None;
         let rank = self.machine.rank();
         let founds = rank.is_founder() && (self.is_pinned || self.memory.elected);
-        let is_decided = founds || self.memory.offer.is_some();
+        let is_decided = founds || self.memory.offer.is_some() || role::is_voting(self.root);
         if is_decided && !self.is_stopped() && self.job.is_none() && self.state()?.state != Overall::Done {
             self.reporter.say("runs `cias run`");
             self.start_errand(Task::Arrive { stepped: self.memory.stepped })?;
@@ -190,7 +198,7 @@ impl Agent<'_> {
     }
 
     /// Plans a `cias run` for what the one of the boot may leave undone.
-    fn go_on_later(&mut self) {
+    pub(super) fn go_on_later(&mut self) {
         if self.job.is_none() && self.again.is_none() && self.doubt.is_none() {
             self.again = Some(self.clock.elapsed() + AFTER_BOOT / self.time_scale);
         }

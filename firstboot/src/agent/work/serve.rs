@@ -11,6 +11,9 @@ use crate::election::frame::{Refusal, longest_text};
 use crate::election::rank::{Phase, Progress};
 use crate::notify;
 use crate::site::HardwareId;
+use crate::state::role::{self, Office};
+use crate::status::banner;
+use crate::status::votes::Votes;
 
 /// How often the agent checks how this node stands.
 pub(super) const STAND: Duration = Duration::from_secs(2);
@@ -56,6 +59,28 @@ impl Agent<'_> {
         }
     }
 
+    /// Follows the guard, also while `/etc/pve` hangs: a node that has lost the role no longer says that it serves,
+    /// and a `cias run` that waits for a Master goes on once there is one.
+    pub(super) fn follow_votes(&mut self, now: Duration) -> Result<()> {
+        let votes = Votes::read(self.root).filter(|votes| votes.active);
+        if votes.is_some()
+            && self.machine.rank().phase == Phase::Serving
+            && !Office::of(self.root, None).is_master()
+        {
+            self.stand(Standing::Member, now)?;
+        }
+        if votes != self.votes {
+            let has_master =
+                |votes: &Option<Votes>| votes.as_ref().is_some_and(|votes| votes.master.is_some());
+            if has_master(&votes) && !has_master(&self.votes) && self.backoff.last() > Duration::ZERO {
+                self.again = self.again.map(|_| now);
+            }
+            self.votes = votes;
+            banner::refresh(self.root);
+        }
+        Ok(())
+    }
+
     /// A member stays one without quorum: a Master then still sends, but gives no places.
     fn stand(&mut self, standing: Standing, now: Duration) -> Result<()> {
         let phase = self.machine.rank().phase;
@@ -67,7 +92,7 @@ impl Agent<'_> {
             (Standing::Serving, _) => true,
             (Standing::Member, _) => false,
         };
-        if serves && self.memory.progress != Progress::Founded {
+        if serves && !role::is_voting(self.root) && self.memory.progress != Progress::Founded {
             self.memory.progress = Progress::Founded;
             self.remember()?;
             if self.unwritten.is_some() {

@@ -293,6 +293,7 @@ impl<'a> World<'a> {
                 Output::Rival(other) => self.tell_of(at, "has a rival:", other),
                 Output::Retired(reason) => self.fail(&format!("node {at} lost its place: {reason}")),
                 Output::Refused(reason, _) => self.tell(at, &format!("is refused: {reason}")),
+                Output::MasterMoved(_) => self.tell(at, "has another Master"),
                 Output::Confirmed => self.tell(at, "has its place confirmed"),
                 Output::Twin => self.fail(&format!("node {at} met itself")),
             }

@@ -76,6 +76,8 @@ pub struct ElectionState {
     next: Duration,
     /// The address that a Master gave it.
     holds: Option<Ipv4Addr>,
+    /// The address of the Master that it is to join.
+    joins: Option<Ipv4Addr>,
     /// When it last asked a Master.
     asked_at: Option<Duration>,
     /// When to ask a Master again whether its address is still valid.
@@ -109,6 +111,7 @@ impl ElectionState {
             echoes: ToEcho::default(),
             next,
             holds: None,
+            joins: None,
             asked_at: None,
             confirm: now,
             refused: None,
@@ -190,6 +193,11 @@ impl ElectionState {
     pub fn set_offered(&mut self, holds: Ipv4Addr) {
         self.phase = Phase::Offered;
         self.holds = Some(holds);
+    }
+
+    /// Restores, after a restart, the address of the Master that gave it its place.
+    pub fn set_master(&mut self, master: Ipv4Addr) {
+        self.joins = Some(master);
     }
 
     /// Restores, after a restart, that it has stopped.

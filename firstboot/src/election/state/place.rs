@@ -43,6 +43,11 @@ impl ElectionState {
         } else if self.refused.is_some() {
             out.push(Output::Confirmed);
         }
+        if self.phase == Phase::Offered
+            && self.joins.replace(offer.master).is_some_and(|last| last != offer.master)
+        {
+            out.push(Output::MasterMoved(offer.master));
+        }
         self.refused = None;
         self.confirm = now + self.timing.confirmed;
     }

@@ -29,12 +29,13 @@ fn refusals_are_told_and_asked_again_after_growing_pauses() {
 }
 
 #[test]
-fn a_doubt_about_a_place_is_told_and_so_is_its_end() {
+fn a_doubt_about_a_place_is_told_and_so_are_its_end_and_another_master() {
     let mut wire = Wire::new();
     wire.add(50, |_| ());
     wire.serve(0);
     wire.add(90, |_| ());
     wire.machines[1].set_offered([10, 254, 1, 1].into());
+    wire.machines[1].set_master([10, 254, 1, 9].into());
     let mut told = Vec::new();
     while wire.now < 1300 * SECOND {
         wire.run(SECOND / 10);
@@ -61,6 +62,10 @@ fn a_doubt_about_a_place_is_told_and_so_is_its_end() {
         }
     }
     let doubt = Output::Refused("another port?".into(), Duration::from_mins(10));
-    assert_eq!(told, [doubt, Output::Confirmed], "and a place that stands is nothing to tell");
+    assert_eq!(
+        told,
+        [doubt, Output::Confirmed, Output::MasterMoved([10, 254, 0, 1].into())],
+        "and a place that stands is nothing to tell"
+    );
     assert_eq!(wire.phases()[1], Phase::Offered);
 }

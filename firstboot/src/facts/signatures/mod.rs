@@ -258,8 +258,7 @@ fn first_not_zero(ends: &Ends) -> Option<u64> {
     // Most bytes are zero, which is checked much faster for whole pieces than byte by byte.
     const PIECE: usize = 4096;
     let first = |bytes: &[u8]| {
-        let before =
-            bytes.chunks(PIECE).take_while(|piece| piece.iter().fold(0, |all, byte| all | byte) == 0);
+        let before = bytes.chunks(PIECE).take_while(|piece| *piece == [0; PIECE]);
         let from = before.map(<[u8]>::len).sum::<usize>();
         bytes[from..].iter().position(|byte| *byte != 0).map(|at| (from + at) as u64)
     };

@@ -60,6 +60,14 @@ pub const TABLE: &[Row] = &[
         source: "CU src/chroot.c, inferred: NEWROOT and a command since 1992",
     },
     Row {
+        program: "chrt",
+        package: "util-linux",
+        version: "2.20.1",
+        options: &["-r", "-p"],
+        values: &[],
+        source: "schedutils' manual since 1.0, inferred",
+    },
+    Row {
         program: "cias-firstboot",
         package: "cias-firstboot",
         version: env!("CARGO_PKG_VERSION"),
@@ -130,6 +138,14 @@ pub const TABLE: &[Row] = &[
         options: &["addr", "link", "route", "rule"],
         values: &[],
         source: "IP ip/ip.c, ip/iproute.c and ip/iprule.c, read; `link`: ip/iplink.c of a public copy of 2012, read",
+    },
+    Row {
+        program: "iptables-restore",
+        package: "iptables",
+        version: "1.4.14",
+        options: &["--noflush"],
+        values: &[],
+        source: "iptables' manual since 1.2, inferred",
     },
     Row { program: "kill", package: "procps", version: "3.3.3", options: &[], values: &[], source: "POSIX" },
     Row {

@@ -17,7 +17,7 @@ pub struct Ballot {
 }
 
 /// What guards tell each other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
     /// "I am here", each second.
     Hello,
@@ -32,10 +32,12 @@ pub enum Message {
     },
     /// "You do not: I have voted in this reign since."
     Later(Reign),
+    /// "My ports are closed, and this reign is over for good: your vote is free."
+    Resign(Reign),
 }
 
 /// A question for votes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ask {
     /// The term that the node has or wants.
     pub reign: Reign,

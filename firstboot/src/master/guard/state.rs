@@ -16,6 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::message::{Ask, Ballot, Message, Reign};
 use super::timing::Timing;
 use super::voters::Voters;
@@ -25,9 +27,11 @@ use crate::election::{Draw, MachineId, Nonce};
 pub const SLOTS: usize = 2;
 
 /// What a node is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Phase {
     /// It votes.
+    #[default]
     Voter,
     /// It has the role's address and asks for votes.
     Candidate,
@@ -164,6 +168,45 @@ impl Guard {
         self.ballot
     }
 
+    /// The reign of the metadata with which its metadata server runs.
+    pub fn serves(&self) -> Option<Reign> {
+        self.serves
+    }
+
+    /// keepalived has another priority now.
+    pub fn set_priority(&mut self, priority: u8) {
+        self.start.priority = priority;
+    }
+
+    /// Goes on with other voters. Answers to earlier questions no longer count.
+    pub fn set_voters(&mut self, voters: Voters) {
+        self.start.voters = voters;
+        self.rounds.clear();
+    }
+
+    /// Is this the Master, and has a majority of the present voters voted for it since they were set?
+    pub fn may_change_voters(&self) -> bool {
+        self.phase == Phase::Master && self.rounds.iter().any(|round| round.is_won)
+    }
+
+    /// Takes this vote as its last one: on the founder when the nodes begin to vote, or by a person's word.
+    pub fn begin_at(&mut self, ballot: Ballot, serves: Option<Reign>) {
+        (self.ballot, self.serves) = (ballot, serves);
+    }
+
+    /// Ends its reign for good. The ports are closed first, so that the votes need not run out.
+    pub fn resign(&mut self, now: Duration) -> Vec<Output> {
+        let mut out = vec![Output::Close];
+        self.end(now, &mut out);
+        self.enter(Phase::Voter, now);
+        self.rounds.clear();
+        if self.ballot.to == Some(self.start.me) {
+            (self.open, self.bound) = (now, now);
+            out.push(Output::Tell(Message::Resign(self.ballot.reign)));
+        }
+        out
+    }
+
     /// May keepalived give this node the role's address? That is so if it could become Master.
     pub fn may_have_address(&self, now: Duration) -> bool {
         let Timing { steady, silent, returns, .. } = self.start.timing;
@@ -274,7 +317,8 @@ impl Guard {
         }
         heard.1 = now;
         match message {
-            Message::Hello => {}
+            Message::Resign(reign) if self.ballot == (Ballot { reign, to: Some(from) }) => self.bound = now,
+            Message::Hello | Message::Resign(_) => {}
             Message::Ask(ask) => self.answer(from, ask, now, &mut out),
             Message::Vote { reign, round } => {
                 if let Some(found) =

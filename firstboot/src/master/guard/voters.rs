@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use crate::election::MachineId;
 
 /// The voters with the weight of each.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voters(BTreeMap<MachineId, u8>);
 
 impl Voters {
@@ -17,6 +19,26 @@ impl Voters {
             *weight = 2;
         }
         Self(weights)
+    }
+
+    /// How many there are.
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The lists that are one vote nearer to `wanted`. Those with a vote less come first, so that no list is
+    /// longer than it must be.
+    pub fn steps_towards<'v>(&'v self, wanted: &'v Self) -> impl Iterator<Item = Self> + 'v {
+        let weight = |voters: &Self, id: &MachineId| voters.0.get(id).copied().unwrap_or(0);
+        let less =
+            self.0.iter().filter(move |(id, now)| **now > weight(wanted, id)).map(|(id, now)| (id, now - 1));
+        let more = wanted.0.iter().filter(move |(id, then)| **then > weight(self, id));
+        less.chain(more.map(move |(id, _)| (id, weight(self, id) + 1))).map(|(id, new)| {
+            let mut next = self.clone();
+            next.0.insert(*id, new);
+            next.0.retain(|_, weight| *weight > 0);
+            next
+        })
     }
 
     /// Is it one of them?

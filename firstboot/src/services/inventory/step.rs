@@ -1,4 +1,4 @@
-//! The step *keep the management folders*: the founder writes them, every other node gets the files from the
+//! The step *keep the management folders*: the Master writes them, every other node gets the files from the
 //! Master.
 
 use std::net::Ipv4Addr;
@@ -14,7 +14,7 @@ use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::system::{Sysroot, System};
 use crate::site::Site;
-use crate::state::journal::Role;
+use crate::state::role::Office;
 use crate::state::step::{Finding, Step};
 
 /// The output is discarded: it is in the log, and mostly says only that this node is not the Master.
@@ -27,13 +27,13 @@ const CRON: Table = Table {
 /// The step.
 pub struct Folders {
     site: Site,
-    role: Role,
+    office: Office,
 }
 
 impl Folders {
-    /// For a node of this role in the cluster of the site.
-    pub fn new(site: &Site, role: Role) -> Self {
-        Self { site: site.clone(), role }
+    /// For a node of this office in the cluster of the site.
+    pub fn new(site: &Site, office: Office) -> Self {
+        Self { site: site.clone(), office }
     }
 
     /// The address from which the files are copied.
@@ -61,7 +61,7 @@ impl Step for Folders {
                 CRON.path
             ));
         }
-        if self.role.is_master() {
+        if self.office.is_master() {
             finding.todo.extend(Wanted::of(root, &self.site)?.todo(root));
             return Ok(finding);
         }
@@ -90,7 +90,7 @@ impl Step for Folders {
         names::lead(root, OWN)?;
         files::make_folder(&root.path("/etc/cron.d"), 0o755)?;
         CRON.write(root)?;
-        if self.role.is_master() {
+        if self.office.is_master() {
             Wanted::of(root, &self.site)?.write(root)?;
             return Ok(Vec::new());
         }

@@ -16,7 +16,7 @@ use crate::host::runner::Output;
 use crate::host::runner::fake::Fake;
 use crate::host::system::{Sysroot, System};
 use crate::site::{NodeAddress, Site};
-use crate::state::journal::Role;
+use crate::state::role::Office;
 use crate::state::step::{Finding, Step};
 use crate::tree::Tree;
 use crate::tree::cluster::join;
@@ -114,7 +114,7 @@ fn the_founder_writes_both_folders_and_a_node_gets_its_own_from_it() {
     let fake = rsync(founder.clone(), &other);
     let system = fake.on(founder.clone());
     // Four links and two files in each of two folders, and cron's lines.
-    assert_eq!(applied(&Folders::new(&whole.1, Role::Founder), &system), 13);
+    assert_eq!(applied(&Folders::new(&whole.1, Office::Founder), &system), 13);
     for folder in [OWN, SHARED] {
         assert!(founder.text(&format!("{folder}/{}", guests::NAME)).unwrap().ends_with("\n100 me qemu -\n"));
     }
@@ -124,7 +124,7 @@ fn the_founder_writes_both_folders_and_a_node_gets_its_own_from_it() {
     let founders = Arc::new(Mutex::new(whole.0));
     let fake = rsync(root.clone(), &founders);
     let system = fake.on(root.clone());
-    assert_eq!(applied(&Folders::new(&whole.1, Role::Node), &system), 7);
+    assert_eq!(applied(&Folders::new(&whole.1, Office::None), &system), 7);
     assert_eq!(
         root.text("/data/cias/cias-network.conf").unwrap(),
         founder.text("/data/cias/cias-network.conf").unwrap()
@@ -135,7 +135,7 @@ fn the_founder_writes_both_folders_and_a_node_gets_its_own_from_it() {
     let cron = root.path("/etc/cron.d/cias-export");
     let added = std::fs::read_to_string(&cron).unwrap() + "1 1 * * * root /root/pages\n";
     std::fs::write(&cron, added.replace("*/5", "*/9")).unwrap();
-    assert_eq!(applied(&Folders::new(&whole.1, Role::Node), &system), 1);
+    assert_eq!(applied(&Folders::new(&whole.1, Office::None), &system), 1);
     assert_eq!(std::fs::read_to_string(&cron).unwrap(), added);
 }
 
@@ -144,7 +144,7 @@ fn before_the_cluster_is_there_it_is_planned_and_too_early() {
     let (tree, fake) = (Tree::from_text("/etc/pve/\n"), Fake::default());
     let system = fake.on(tree.root());
     // Two files, and cron's lines.
-    for role in [Role::Founder, Role::Node] {
+    for role in [Office::Founder, Office::None] {
         let step = Folders::new(&master().1, role);
         assert_eq!(step.check(&system).unwrap().todo.len(), 3);
         assert_eq!(Class::of(&step.apply(&system).unwrap_err()), Class::TryLater);
@@ -159,7 +159,7 @@ fn a_master_that_does_not_answer_keeps_no_node_from_being_one() {
     let fake =
         Fake::default().fails("rsync", 255, "ssh: connect to host 10.254.0.1 port 22: No route to host");
     let system = fake.on(root);
-    let step = Folders::new(&whole.1, Role::Node);
+    let step = Folders::new(&whole.1, Office::None);
     assert!(step.check(&system).unwrap().warnings[0].contains("No route to host"));
     assert!(step.apply(&system).unwrap()[0].contains("No route to host"));
     let done = step.check(&system).unwrap();

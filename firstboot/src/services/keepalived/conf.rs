@@ -30,7 +30,7 @@ pub const INTERVAL: u64 = 2;
 
 /// Above every priority that can be configured. It is not 255, which means the owner of an address: two nodes
 /// could both be that.
-const MANUAL: u8 = 254;
+pub const MANUAL: u8 = 254;
 
 /// How a node takes part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +71,13 @@ pub fn addresses(text: &str) -> Vec<(Ipv4Addr, u8)> {
         Some((address.parse().ok()?, prefix.parse().ok()?))
     };
     blocks(instance, "virtual_ipaddress").filter_map(address).collect()
+}
+
+/// The priority in such a file; 0 if it has none.
+pub fn priority(text: &str) -> u8 {
+    let entries = parse(text).unwrap_or_default().into_iter().filter_map(|entry| entry.block).flatten();
+    let mut found = entries.filter(|entry| entry.words[0] == "priority");
+    found.find_map(|entry| entry.words.get(1)?.parse().ok()).unwrap_or(0)
 }
 
 /// The virtual router id: `network.vrid`, or one from the site's key, so that two sites on one network rarely

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use rustix::process::{Pid, setpriority_process};
 
 use crate::cluster::daemons;
 use crate::host::files;
@@ -57,6 +58,15 @@ pub fn running(root: &Sysroot) -> Running {
 
 fn children(root: &Sysroot) -> impl Iterator<Item = &'static str> {
     CHILDREN.into_iter().filter(|file| root.runs(file, SERVICE))
+}
+
+/// Has its adverts and its health script go before the machine's other work, so that a busy Master keeps the role.
+pub fn favour(root: &Sysroot) {
+    let processes = children(root).filter_map(|file| Pid::from_raw(root.attribute(file)?.parse().ok()?));
+    for process in processes {
+        // It may have ended just now.
+        let _ = setpriority_process(Some(process), -15);
+    }
 }
 
 /// Stops all of its processes until the next boot.

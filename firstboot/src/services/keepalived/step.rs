@@ -15,6 +15,7 @@ use crate::host::files;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::site::{NodeAddress, Site};
+use crate::state::role::Office;
 use crate::state::step::{Finding, Step};
 use crate::state::{journal, runtime};
 
@@ -24,6 +25,9 @@ const BEFORE: &str = "/etc/keepalived/keepalived.conf.before";
 /// The folder with the site's secrets. keepalived needs no file in it: what it runs as another user than root
 /// reads [`runtime::FOLDER`].
 const SECRETS: &str = "/etc/cias";
+
+/// This file exists from `cias switch` to this node until `cias release`.
+const SWITCHED: &str = "/var/lib/cias/switched";
 
 /// The step.
 pub struct Keepalived {
@@ -145,8 +149,18 @@ impl Keepalived {
         Self { site: site.clone(), place: place.clone() }
     }
 
+    /// Has this node take the addresses from any other one, or gives it its own priority back.
+    pub fn set_manual(&self, system: &System, is_manual: bool) -> Result<()> {
+        let path = system.root.path(SWITCHED);
+        if is_manual { files::write(&path, "", 0o644) } else { files::remove(&path) }?;
+        self.apply(system).map(drop)
+    }
+
     /// What the file should say; nothing if this node takes no part.
     fn wanted(&self, system: &System) -> Result<Option<String>> {
+        if system.root.has(SWITCHED) {
+            return conf::conf(&self.site, &self.place.name, Mode::Manual, PROGRAM).map(Some);
+        }
         let facts = Facts::gather(&system.root, system.runner);
         let misses = || minimum::look(&system.root, &facts.hardware);
         let priority = priority(&self.site, &facts.who(), &self.place, misses)?;
@@ -160,8 +174,9 @@ impl Keepalived {
         Ok((!files::is(&root.path(MANUAL_FILE), &text, 0o600)).then_some(text))
     }
 
-    fn is_master(system: &System) -> Result<bool> {
-        Ok(journal::read(&system.root)?.and_then(|state| state.role).is_some_and(journal::Role::is_master))
+    fn is_only_master(system: &System) -> Result<bool> {
+        Ok(Office::of(&system.root, journal::read(&system.root)?.and_then(|state| state.role))
+            == Office::Founder)
     }
 
     fn apply_one(system: &System, deed: Action, wanted: &str) -> Result<()> {
@@ -201,7 +216,7 @@ impl Keepalived {
         }
         let wanted = self.wanted(system)?;
         let mut warnings = Vec::new();
-        if wanted.is_none() && Self::is_master(system)? {
+        if wanted.is_none() && Self::is_only_master(system)? {
             warnings.push(format!("this founder's priority is 0, so that keepalived is not started and nobody has {vip}: role.priority or an entry of nodes.machine in site.toml gives it one"));
         }
         let seen = Seen::look(&system.root)?;

@@ -4,15 +4,18 @@
 use std::fs::File;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use nix::fcntl::Flock;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use rustix::process::{FlockType, fcntl_getlk};
 
-use super::shutdown;
+use super::{DATA, shutdown};
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::{Command, Runner};
 use crate::host::system::{Sysroot, System};
-use crate::host::wait::await_until;
+use crate::host::wait::{await_soon, await_until};
 use crate::state::runtime;
 
 /// How long a daemon may take to start or stop: the metadata server reads or writes all its metadata then.
@@ -72,6 +75,28 @@ impl Daemon {
         Ok(output.stdout.contains(&word) || output.stderr.contains(&word))
     }
 
+    /// The process that holds its lock file, found without starting a program.
+    pub fn process(self, root: &Sysroot) -> Option<Pid> {
+        let file = File::open(root.path(&format!("{DATA}/.{}.lock", self.name()))).ok()?;
+        let holder = fcntl_getlk(&file, &FlockType::WriteLock.into()).ok()??.pid?;
+        Some(Pid::from_raw(holder.as_raw_nonzero().get()))
+    }
+
+    /// Ends it by `signal`, and returns as soon as it has ended. Its own `stop` looks only once a second.
+    pub fn end_by(self, system: &System, signal: Signal, limit: Duration) -> Result<()> {
+        let Some(process) = self.process(&system.root) else { return Ok(()) };
+        system.log.note(&format!("{}: ends by {signal}", self.name()));
+        // It may have ended just now.
+        let _ = kill(process, signal);
+        await_soon(system.runner, limit, || self.process(&system.root).is_none().then_some(()))?
+            .with_context(|| format!("{} still runs {} s after {signal}", self.name(), limit.as_secs()))
+    }
+
+    /// This file exists while the steward has it stopped, and nobody else may start it.
+    pub fn held(self) -> String {
+        format!("/run/cias/{}-held", self.name())
+    }
+
     /// Runs the daemon's program with `word`. Afterwards the daemon must run or not, as `should_run` says.
     pub fn has_it(self, system: &System, word: &str, should_run: bool) -> Result<()> {
         if should_run {
@@ -107,7 +132,7 @@ impl Daemon {
     /// The command after which it runs with its current files; nothing if it does already.
     pub fn missing(self, system: &System) -> Result<Option<&'static str>> {
         Ok(match (self.runs(system.runner)?, system.root.has(&self.unread())) {
-            (false, _) => Some("start"),
+            (false, _) => Some("start").filter(|_| !system.root.has(&self.held())),
             (true, true) => Some("reload"),
             (true, false) => None,
         })

@@ -1,17 +1,18 @@
-//! `MooseFS` joins the disks of all nodes into one file system. The founder runs its metadata server; every
+//! `MooseFS` joins the disks of all nodes into one file system. The Master runs its metadata server; every
 //! node runs a chunkserver, a metalogger and the mount.
 //!
 //! The two supported dialects differ in names, settings and answers ([`dialect`]). Decisions are pure
-//! functions ([`decide`]); the steps ([`steps`]) only look and act. No other node can take the metadata
-//! server over yet.
+//! functions ([`decide`]); the steps ([`steps`]) only look and act.
 
 pub mod ask;
+pub mod changes;
 pub mod conf;
 pub mod daemon;
 pub mod decide;
 pub mod detect;
 pub mod dialect;
 pub mod found;
+pub mod history;
 pub mod keys;
 pub mod metadata;
 pub mod parse;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use super::changes::number;
 use super::dialect::Dialect;
 use super::metadata::{self, version_of};
 use super::{DATA, USER};
@@ -47,12 +48,6 @@ fn read(bytes: &[u8], base: u64) -> Log<'_> {
     let known = lines().take_while(|line| number(line).is_some_and(|number| number < base));
     let rest = &whole[known.map(<[u8]>::len).sum()..];
     Log { whole, rest, last: lines().next_back().and_then(number) }
-}
-
-/// The number of the change in a line: `VERSION: TIME|OP(args):result`.
-fn number(line: &[u8]) -> Option<u64> {
-    let word = line.split(|byte| *byte == b':').next()?;
-    std::str::from_utf8(word).ok()?.parse().ok()
 }
 
 /// Those of `names` that are the metadata server's own logs.
@@ -102,24 +97,44 @@ pub fn restore(system: &System, dialect: &dyn Dialect, account: (u32, u32)) -> R
         files::set_owner(&copy, account)?;
     }
     let result = stage.join(metadata::ENDED);
-    if wanted == base {
-        let mut from = open(&at(metadata::RUNNING))?;
-        files::write_by(&result, 0o640, |to| std::io::copy(&mut from, to).map(drop).context("copying it"))?;
-    } else {
-        let output = run(system, dialect, &stage, &used)?;
-        if output.code != 0 || !result.exists() {
-            return Err(refuse(&format!("it cannot be restored: {}", output.failure())));
-        }
-    }
-    confirm(&result, wanted)?;
+    replay(system, dialect, &stage, if wanted == base { &[] } else { &used }, wanted)?
+        .map_err(|why| refuse(&why))?;
     files::set_owner(&result, account)?;
-    open(&result)?.sync_all().with_context(|| format!("syncing {}", result.display()))?;
     files::rename(&result, &at(metadata::ENDED))?;
     system.log.say(&format!(
         "MooseFS: the metadata is restored to version {wanted}, {} changes after its last file",
         wanted - base
     ));
     files::remove_folder(&stage)
+}
+
+/// Makes [`metadata::ENDED`] of the version `wanted` in `stage`, from [`metadata::RUNNING`] and the `logs` there.
+/// The inner error says why these files do not give that.
+pub fn replay(
+    system: &System,
+    dialect: &dyn Dialect,
+    stage: &Path,
+    logs: &[&str],
+    wanted: u64,
+) -> Result<Result<(), String>> {
+    let result = stage.join(metadata::ENDED);
+    if logs.is_empty() {
+        let mut from = open(&stage.join(metadata::RUNNING))?;
+        files::write_by(&result, 0o640, |to| std::io::copy(&mut from, to).map(drop).context("copying it"))?;
+    } else {
+        let output = run(system, dialect, stage, logs)?;
+        if output.code != 0 || !result.exists() {
+            return Ok(Err(format!("it cannot be restored: {}", output.failure())));
+        }
+    }
+    let mut file = open(&result)?;
+    file.sync_all().with_context(|| format!("syncing {}", result.display()))?;
+    let found = match whole_version(&mut file) {
+        Ok(found) if found == wanted => return Ok(Ok(())),
+        Ok(found) => format!("has version {found}"),
+        Err(found) => found,
+    };
+    Ok(Err(format!("what was restored {found}, wanted {wanted}, one more than the last change in its logs")))
 }
 
 fn open(path: &Path) -> Result<fs::File> {
@@ -160,27 +175,17 @@ fn run(system: &System, dialect: &dyn Dialect, stage: &Path, logs: &[&str]) -> R
 /// The end of a complete file of metadata; version 1.5 has 16 zeros instead.
 const END: &[u8; 16] = b"[MFS EOF MARKER]";
 
-/// Checks that the file is complete and has all changes.
-fn confirm(result: &Path, wanted: u64) -> Result<()> {
-    let mut bytes = [0; 24];
-    let mut end = [0; 16];
-    let mut file = open(result)?;
-    let read = file
-        .read_exact(&mut bytes)
+/// The version of a whole file of metadata, which is rewound; the error says what else it is.
+pub(super) fn whole_version(file: &mut fs::File) -> Result<u64, String> {
+    let (mut bytes, mut end) = ([0; 24], [0; 16]);
+    file.read_exact(&mut bytes)
         .and_then(|()| file.seek(SeekFrom::End(-16)))
-        .and_then(|_| file.read_exact(&mut end));
-    if read.is_err() {
-        return Err(refuse("what was restored is shorter than its header"));
-    }
-    let found = metadata::version(&bytes)?;
+        .and_then(|_| file.read_exact(&mut end))
+        .and_then(|()| file.rewind())
+        .map_err(|_| "is shorter than its header")?;
+    let found = metadata::version(&bytes).map_err(|error| format!("is no metadata ({error})"))?;
     let is_whole = end == *END || bytes.starts_with(b"MFSM 1.5") && end == [0; 16];
-    if found != wanted || !is_whole {
-        let shown = if is_whole { "" } else { ", and it is not whole" };
-        return Err(refuse(&format!(
-            "what was restored has version {found}{shown}, wanted {wanted}, one more than the last change in its logs"
-        )));
-    }
-    Ok(())
+    if is_whole { Ok(found) } else { Err(format!("has version {found}, and it is not whole")) }
 }
 
 #[cfg(test)]

@@ -6,17 +6,18 @@ use super::conf::{File, MARK};
 use super::daemon::{Daemon, master_turn};
 use super::{DATA, ask, detect, metadata, web};
 use crate::host::system::System;
-use crate::state::journal::{self, Role};
+use crate::state::journal;
+use crate::state::role::Office;
 
 /// Starts the metadata server from the file that it wrote when it stopped, if this is the founder and the
-/// role address `is_here`; returns whether it did. No other node takes the metadata over, so that this file
+/// role address `is_here`; returns whether it did. The nodes do not vote yet, so that this file
 /// is the newest. Anything else, such as a restore, is left to `cias run`, which may be about to configure
 /// `MooseFS`.
 pub fn resume(system: &System, is_here: impl Fn() -> Result<bool>) -> Result<bool> {
     let root = &system.root;
     let state = journal::read(root)?.unwrap_or_default();
     let Some(dialect) = detect::dialect(root)? else { return Ok(false) };
-    if !state.role.is_some_and(Role::is_master) || !Daemon::Master.is_installed(root) {
+    if Office::of(root, state.role) != Office::Founder || !Daemon::Master.is_installed(root) {
         return Ok(false);
     }
     let _turn = master_turn(root)?;

@@ -12,6 +12,7 @@ use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::host::{files, outcome};
 use crate::site::installed;
+use crate::state::role;
 
 /// This file exists while all services are stopped on purpose. A boot or the start of a daemon removes it.
 const ENDED: &str = "/run/cias/services-ended";
@@ -36,8 +37,12 @@ fn end_daemon(system: &System, daemon: Daemon) -> Result<()> {
     Ok(())
 }
 
-/// Stops the metadata server alone.
+/// Stops the metadata server alone, unless the nodes vote: it then runs on behind closed ports until the steward
+/// ends it.
 pub fn end_metadata_server(system: &System) -> Result<()> {
+    if role::is_voting(&system.root) {
+        return Ok(());
+    }
     let _turn = master_turn(&system.root)?;
     end_daemon(system, Daemon::Master)
 }
@@ -52,7 +57,7 @@ pub fn end(system: &System) -> Result<()> {
 }
 
 /// Were all services stopped on purpose, and none started since?
-pub(super) fn were_ended(root: &Sysroot) -> bool {
+pub fn were_ended(root: &Sysroot) -> bool {
     root.has(ENDED)
 }
 

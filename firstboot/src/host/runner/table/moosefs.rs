@@ -61,7 +61,7 @@ pub(super) const MFSMOUNT: Row = Row {
     package: "mfs-client",
     version: "1.6.27",
     options: &["-o"],
-    values: &[("-o", &["mfsmaster", "mfsport", "mfsbind", "mfsfsyncmintime"])],
+    values: &[("-o", &["mfsmaster", "mfsport", "mfsbind", "mfsioretries", "mfsfsyncmintime"])],
     source: "MF mfsmount/main.c, read; `mfsfsyncmintime`: 3.0 alone (facts.md 18)",
 };
 

@@ -85,6 +85,8 @@ pub struct Plan {
     pub troubles: Vec<Trouble>,
     /// Only the Master loses power, for good, to measure how long nobody can write.
     pub is_measured: bool,
+    /// A Master without the address ends its reign, and does not wait for the address to come back.
+    pub resigns: bool,
     /// A defect that is built in on purpose.
     pub defect: Option<Defect>,
 }
@@ -110,6 +112,7 @@ impl Plan {
                 pause: Duration::ZERO,
                 troubles: vec![trouble],
                 is_measured: true,
+                resigns: false,
                 defect,
             };
         }
@@ -158,6 +161,7 @@ impl Plan {
             pause: Duration::from_millis([0, 100, 1000, 10_000][rng.usize(0..4)]),
             troubles,
             is_measured: false,
+            resigns: defect.is_none() && rng.bool(),
             defect,
         }
     }

@@ -286,6 +286,10 @@ impl World<'_> {
                 if let Some(server) = node.server.filter(|server| !server.is_admitted) {
                     out.extend(guard.restored(server.reign, &copies, clock));
                 }
+                // As in a switch by hand, a node that has lost the address gives its votes back.
+                if self.plan.resigns && guard.serves().is_some() && !node.vrrp.has_address {
+                    out.extend(guard.resign(clock));
+                }
                 node.verdict = (now, guard.may_have_address(clock));
                 out
             } else {

@@ -1,5 +1,5 @@
 //! The step *set the copies and the trash time*. Each node raises the number of copies once its chunkserver
-//! is connected; the founder does the rest.
+//! is connected; the Master does the rest.
 
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use crate::host::outcome::Class;
 use crate::host::runner::{Command, Runner};
 use crate::host::system::System;
 use crate::host::wait::await_until;
+use crate::state::role::Office;
 use crate::state::step::Finding;
 
 /// Folders of `MooseFS` that Proxmox VE and this program use.
@@ -72,7 +73,7 @@ fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Acti
     if !is_known(node, &servers) && data_disks(system)?.iter().any(DataDisk::is_usable) {
         deeds.push(Action::Await);
     }
-    if node.is_master {
+    if node.office.is_master() {
         let missing = FOLDERS.into_iter().filter(|name| !system.root.has(&format!("{POINT}/{name}")));
         deeds.extend(missing.map(Action::Folder));
         let wanted = trash_time(node.site.moosefs.trash_time, dialect.trash_unit());
@@ -80,8 +81,8 @@ fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Acti
         deeds.extend((now != wanted.to_string()).then_some(Action::TrashTime(wanted)));
     }
     let now = told(system.runner, Command::new("mfsgetgoal").arg(&point))?;
-    let is_first =
-        node.is_master && !metadata::is_a_base(metadata::version_of(&system.root, metadata::RUNNING)?);
+    let is_first = node.office == Office::Founder
+        && !metadata::is_a_base(metadata::version_of(&system.root, metadata::RUNNING)?);
     // In 3.0 the answer may be the name of a storage class, which a person has set: it stays.
     let raised = now.parse().ok().and_then(|now| goal(node.site.moosefs.goal, now, &servers, is_first));
     deeds.extend(raised.map(Action::Goal));

@@ -1,5 +1,5 @@
-//! The step *run the metadata server*, on the founder: only while it has the role address, and only from its
-//! own metadata.
+//! The step *run the metadata server*, on the Master. The founder starts it while it has the role address,
+//! from its own metadata. Once the nodes vote, only the steward starts or ends it.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -15,6 +15,7 @@ use crate::host::outcome::Class;
 use crate::host::system::System;
 use crate::host::wait::await_until;
 use crate::services::moosefs::shutdown;
+use crate::state::role;
 use crate::state::step::Finding;
 
 /// How long keepalived may take to set the role address: its health script must pass twice, and then it
@@ -50,7 +51,7 @@ fn require_address(node: &Node) -> Result<()> {
 /// Stops a metadata server that runs without the role address: only the Master may run one.
 fn require_or_end(node: &Node, system: &System) -> Result<()> {
     let result = await_address(node, system);
-    if result.is_err() && Daemon::Master.runs(system.runner)? {
+    if result.is_err() && !role::is_voting(&system.root) && Daemon::Master.runs(system.runner)? {
         shutdown::end_master(system)?;
     }
     result
@@ -64,6 +65,11 @@ fn start(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
     // server.
     if Daemon::Master.runs(system.runner)? {
         return Ok(());
+    }
+    if role::is_voting(&system.root) {
+        return Err(Class::TryLater.error(
+            "mfsmaster does not run, and the node that gets the votes starts it: `cias status` shows them",
+        ));
     }
     // The address may have left during the wait for the lock. Nobody would then stop the server again.
     require_address(node)?;

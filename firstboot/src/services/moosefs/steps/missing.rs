@@ -8,15 +8,15 @@ use super::{Node, Own, Part, daemons, mount};
 use crate::host::system::System;
 use crate::services::moosefs::shutdown;
 use crate::site::{NodeAddress, Site};
-use crate::state::journal::Role;
+use crate::state::role::Office;
 
 /// A sentence for each stopped daemon and for a lost mount, on the node at `place`. There is none if all was
 /// stopped on purpose or `MooseFS` is not installed. The metadata server counts only on the node with the
 /// role address, and the mount only while a metadata server answers: otherwise they could not be restored
 /// now.
-pub fn missing(site: &Site, place: &NodeAddress, role: Role, system: &System) -> Result<Vec<String>> {
+pub fn missing(site: &Site, place: &NodeAddress, office: Office, system: &System) -> Result<Vec<String>> {
     let (site, place) = (site.clone(), place.clone());
-    of(&Node { site, place, is_master: role.is_master(), net: std::sync::Arc::new(Own) }, system)
+    of(&Node { site, place, office, net: std::sync::Arc::new(Own) }, system)
 }
 
 pub(super) fn of(node: &Node, system: &System) -> Result<Vec<String>> {
@@ -26,7 +26,7 @@ pub(super) fn of(node: &Node, system: &System) -> Result<Vec<String>> {
     }
     let mut lost = daemons::Daemons.check(node, dialect, system)?.todo;
     let vip = node.site.network.vip;
-    if node.is_master && node.net.has(vip)? && !Daemon::Master.runs(system.runner)? {
+    if node.office == Office::Founder && node.net.has(vip)? && !Daemon::Master.runs(system.runner)? {
         lost.push(Daemon::Master.sentence("start"));
     }
     if node.net.answers(vip, ask::PORT) {

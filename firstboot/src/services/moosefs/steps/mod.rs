@@ -41,7 +41,7 @@ use crate::host::system::{Sysroot, System};
 use crate::host::{hosts, port};
 use crate::services::disks::FOLDER;
 use crate::site::{NodeAddress, Site};
-use crate::state::journal::Role;
+use crate::state::role::Office;
 use crate::state::step::{Finding, Step};
 
 /// What the steps ask about the network and the mount. Tests replace it.
@@ -86,7 +86,7 @@ impl Net for Own {
 struct Node {
     site: Site,
     place: NodeAddress,
-    is_master: bool,
+    office: Office,
     net: Arc<dyn Net>,
 }
 
@@ -129,19 +129,19 @@ impl<P: Part> Step for Whole<P> {
 }
 
 /// The steps of the node at `place`, in their order.
-pub fn steps(site: &Site, place: &NodeAddress, role: Role) -> Vec<Box<dyn Step>> {
+pub fn steps(site: &Site, place: &NodeAddress, office: Office) -> Vec<Box<dyn Step>> {
     let (site, place) = (site.clone(), place.clone());
-    of(&Node { site, place, is_master: role.is_master(), net: Arc::new(Own) })
+    of(&Node { site, place, office, net: Arc::new(Own) })
 }
 
 fn of(node: &Node) -> Vec<Box<dyn Step>> {
     let mut steps = vec![whole(node, files::Files, true), whole(node, daemons::Daemons, false)];
-    if node.is_master {
+    if node.office.is_master() {
         steps.push(whole(node, master::Master, false));
     }
     steps.push(whole(node, mount::Mount, false));
     steps.push(whole(node, copies::Copies, false));
-    if node.is_master {
+    if node.office == Office::Founder {
         steps.push(whole(node, base::FirstChanges, false));
     }
     steps.push(whole(node, base::Fetched, false));
@@ -181,7 +181,7 @@ fn state(root: &Sysroot, point: &str) -> State {
 }
 
 /// User and group id of the daemons' account.
-pub(super) fn account(root: &Sysroot) -> Result<(u32, u32)> {
+pub fn account(root: &Sysroot) -> Result<(u32, u32)> {
     let passwd = root.text("/etc/passwd")?;
     let numbers = passwd.lines().find_map(|line| {
         let mut fields = line.strip_prefix(USER)?.strip_prefix(':')?.split(':').skip(1);

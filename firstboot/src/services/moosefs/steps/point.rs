@@ -137,7 +137,7 @@ mod tests {
         let world = world(&V1_6);
         let site = example_site();
         let place = site.founder_place(None);
-        let node = Node { site, place, is_master: true, net: world.clone() };
+        let node = Node { site, place, office: crate::state::role::Office::Founder, net: world.clone() };
         fs::create_dir_all(world.tree.root().path("/mnt/mfs/a")).unwrap();
         let fake = fake(&world);
         let system = fake.on(world.tree.root());

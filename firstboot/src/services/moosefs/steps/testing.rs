@@ -12,6 +12,7 @@ use super::*;
 use crate::host::runner::Output;
 use crate::host::runner::fake::Fake;
 use crate::site::tests::example_site;
+use crate::state::role::Office;
 use crate::state::step;
 use crate::tree::Tree;
 use crate::tree::cluster::join;
@@ -269,7 +270,8 @@ pub(super) fn run(world: &Arc<World>, is_master: bool, fake: &Fake) -> Result<Ve
     let net: Arc<dyn Net> = world.clone();
     let system = fake.on(world.tree.root());
     let point: Box<dyn Step> = Box::new(Point);
-    for step in [point].into_iter().chain(of(&Node { site, place, is_master, net })) {
+    let office = if is_master { Office::Founder } else { Office::None };
+    for step in [point].into_iter().chain(of(&Node { site, place, office, net })) {
         step::tests::run(step.as_ref(), &system)?;
     }
     Ok(deeds(world, fake))

@@ -26,7 +26,7 @@ fn where_it_is_not_installed_one_warning_says_so_and_nothing_is_done() {
     assert_eq!(run(&world, true, &fake).unwrap(), [""; 0]);
     let site = example_site();
     let system = fake.on(world.tree.root());
-    let steps = steps(&site, &site.founder_place(None), Role::Founder);
+    let steps = steps(&site, &site.founder_place(None), Office::Founder);
     let warnings: Vec<String> = steps.iter().flat_map(|step| step.check(&system).unwrap().warnings).collect();
     assert!(warnings.len() == 1 && warnings[0].contains("found none of its packages"), "{warnings:?}");
 }
@@ -111,7 +111,7 @@ fn a_broken_disk_does_not_keep_the_others_away() {
             let fake = fake(&world);
             let system = fake.on(root);
             let site = example_site();
-            let steps = steps(&site, &site.founder_place(None), Role::Founder);
+            let steps = steps(&site, &site.founder_place(None), Office::Founder);
             let warnings = steps[1].check(&system).unwrap().warnings;
             assert!(warnings.len() == 1 && warnings[0].contains(said), "{warnings:?}");
         }
@@ -203,7 +203,7 @@ fn a_metadata_server_that_somebody_else_starts_meanwhile_is_left_alone() {
         let (site, root) = (example_site(), world.tree.root());
         let (place, net) = (site.founder_place(None), world.clone());
         let system = fake.on(root.clone());
-        let node = Node { site, place, is_master: true, net };
+        let node = Node { site, place, office: Office::Founder, net };
         master::Master.apply(&node, dialect, &system).unwrap();
         assert_eq!(deeds(&world, &fake), [""; 0], "{}", dialect.version());
         assert!(!root.has(&format!("{DATA}/{}", metadata::ENDED)), "nothing is restored beside it");
@@ -307,7 +307,7 @@ fn what_has_ended_since_is_seen_and_what_was_ended_on_purpose_is_not() {
         let site = example_site();
         let place = site.founder_place(None);
         let net: Arc<dyn Net> = world.clone();
-        let node = Node { site, place, is_master: true, net };
+        let node = Node { site, place, office: Office::Founder, net };
         let lost = || {
             let fake = fake(&world);
             missing::of(&node, &fake.on(world.tree.root())).unwrap()

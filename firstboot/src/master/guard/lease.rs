@@ -1,0 +1,142 @@
+//! The kernel's part: rules that close the metadata server's ports unless the guard keeps them open.
+//!
+//! The rules never change. They look into lists of `xt_recent`, which the guard writes without starting a
+//! program, and whose entries the kernel dates itself.
+
+use std::net::Ipv4Addr;
+
+use anyhow::Result;
+
+use super::state::SLOTS;
+use super::timing::Timing;
+use crate::host::files;
+use crate::host::runner::{Command, Runner};
+use crate::host::system::Sysroot;
+
+/// Where the kernel shows the lists. Each is there as long as a rule names it.
+const LISTS: &str = "/proc/net/xt_recent";
+
+/// The ports for metaloggers, chunkservers and clients.
+const PORTS: &str = "9419:9421";
+
+/// For each direction: the kernel's chain, ours, and the options for this node's port, for its address, and for
+/// looking that address up in a list.
+const WAYS: [[&str; 5]; 2] =
+    [["INPUT", "cias-in", "--dport", "-d", "--rdest"], ["OUTPUT", "cias-out", "--sport", "-s", "--rsource"]];
+
+/// Who may reach the metadata server while the lease lasts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Admitted {
+    /// Nobody: a server that runs has metadata of an earlier reign.
+    Nobody,
+    /// Chunkservers and metaloggers.
+    Servers,
+    /// Clients, too.
+    All,
+}
+
+/// The lease of one node.
+pub struct Lease {
+    root: Sysroot,
+    /// The addresses at which its metadata server is reached.
+    addresses: Vec<Ipv4Addr>,
+    admitted: Option<Admitted>,
+}
+
+impl Lease {
+    /// For a node with these addresses.
+    pub fn new(root: &Sysroot, addresses: Vec<Ipv4Addr>) -> Self {
+        Self { root: root.clone(), addresses, admitted: None }
+    }
+
+    fn has(&self, list: &str) -> bool {
+        self.root.has(&format!("{LISTS}/{list}"))
+    }
+
+    /// Makes the rules without putting them in force, which shows that this kernel has what they need.
+    pub fn prepare(&mut self, runner: &dyn Runner) -> Result<()> {
+        if self.has("cias-clients") && self.has("cias-closed") {
+            return Ok(());
+        }
+        self.admitted = None;
+        restore(runner, &rules())
+    }
+
+    /// Puts the rules in force, also after somebody has removed them.
+    pub fn enforce(&mut self, runner: &dyn Runner) -> Result<()> {
+        self.prepare(runner)?;
+        // Each jump names an empty list of its own, which shows that the jump is there.
+        let missing = WAYS.iter().filter(|[_, own, ..]| !self.has(own));
+        let jumps = missing.map(|[chain, own, port, ..]| {
+            format!("-I {chain} -p tcp {port} {PORTS} -m recent ! --rcheck --name {own} -j {own}")
+        });
+        let jumps: Vec<String> = jumps.collect();
+        if jumps.is_empty() { Ok(()) } else { restore(runner, &jumps) }
+    }
+
+    /// Takes a slot's word back, and has its term begin now.
+    pub fn stamp(&self, slot: usize) -> Result<()> {
+        self.set(&format!("given{slot}"), false)?;
+        self.set(&format!("asked{slot}"), true)
+    }
+
+    /// Opens the ports for the rest of this slot's term.
+    pub fn open(&self, slot: usize) -> Result<()> {
+        self.set(&format!("given{slot}"), true)
+    }
+
+    /// Closes the ports now.
+    pub fn close(&self) -> Result<()> {
+        (0..SLOTS).try_for_each(|slot| self.set(&format!("given{slot}"), false))
+    }
+
+    /// Says who gets in while the ports are open.
+    pub fn admit(&mut self, who: Admitted) -> Result<()> {
+        if self.admitted.replace(who) != Some(who) {
+            self.set("clients", who == Admitted::All)?;
+            self.set("servers", who >= Admitted::Servers)?;
+        }
+        Ok(())
+    }
+
+    fn set(&self, list: &str, is_listed: bool) -> Result<()> {
+        let path = self.root.path(&format!("{LISTS}/cias-{list}"));
+        if !is_listed {
+            return files::tell_kernel(&path, "/\n");
+        }
+        self.addresses.iter().try_for_each(|address| files::tell_kernel(&path, &format!("+{address}\n")))
+    }
+}
+
+/// The rules of our chains. Those who may not come in are reset, because clients try again sooner after a reset
+/// than after silence. The steward itself reaches the server at 127.0.0.1.
+fn rules() -> Vec<String> {
+    const RESET: &str = "-j REJECT --reject-with tcp-reset";
+    let seconds = Timing::default().gate.as_secs();
+    let mut rules: Vec<String> = WAYS.iter().map(|[_, own, ..]| format!(":{own} - [0:0]")).collect();
+    rules.extend(WAYS.map(|[_, own, _, address, _]| format!("-A {own} {address} 127.0.0.1 -j RETURN")));
+    rules.extend([
+        format!("-A cias-in -p tcp -m recent ! --rcheck --rdest --name cias-servers {RESET}"),
+        format!("-A cias-in -p tcp --dport 9421 -m recent ! --rcheck --rdest --name cias-clients {RESET}"),
+        "-A cias-out -p tcp --tcp-flags RST RST -j RETURN".to_owned(),
+    ]);
+    for [_, own, _, _, side] in WAYS {
+        rules.extend((0..SLOTS).map(|slot| {
+            format!(
+                "-A {own} -m recent --rcheck {side} --seconds {seconds} --name cias-asked{slot} \
+                 -m recent --rcheck {side} --name cias-given{slot} -j RETURN"
+            )
+        }));
+    }
+    rules.extend(
+        ["-A cias-in -j DROP", "-A cias-out -m recent ! --rcheck --name cias-closed -j DROP"]
+            .map(String::from),
+    );
+    rules
+}
+
+/// Applies all `rules` at once, and leaves those of others alone.
+fn restore(runner: &dyn Runner, rules: &[String]) -> Result<()> {
+    let text = format!("*filter\n{}\nCOMMIT\n", rules.join("\n"));
+    runner.run(&Command::new("iptables-restore").arg("--noflush").stdin(text)).map(drop)
+}

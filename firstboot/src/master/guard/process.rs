@@ -1,0 +1,317 @@
+//! `cias guard`: asks for votes, gives its own, and renews the kernel's lease.
+//!
+//! It must answer within seconds on a machine under any load. So it is locked in memory, runs in real time,
+//! writes nothing to a disk but its votes, and leaves all that may take long to the steward.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::Result;
+use nix::sys::mman::{MlockAllFlags, mlockall};
+
+use super::lease::{Admitted, Lease};
+use super::message::{Ballot, Message, Reign};
+use super::roster::{Present, Roster};
+use super::seat::Seat;
+use super::sockets::Sockets;
+use super::state::{Output, Phase};
+use super::timing::Timing;
+use super::view::{self, ALERT, ALONE, CALM, Report, Stage, TROUBLE, View};
+use super::voters::Voters;
+use super::wire::{self, Card, Heard};
+use super::witness;
+use crate::election::{MachineId, nonces};
+use crate::host::runner::{Command, Host, Runner};
+use crate::host::system::Sysroot;
+use crate::host::{clock, files, port};
+use crate::master::resident::{self, Node};
+use crate::services::keepalived::conf::MANUAL;
+use crate::services::moosefs::history::FIRST;
+use crate::state::role::{VIEW, VOTES};
+
+/// A steward that was silent for so long is dead.
+const STEWARD: Duration = Duration::from_secs(15);
+
+/// How many reigns a node skips that goes on alone: more than the others can have begun without it.
+const SKIPPED: Reign = 100_000;
+
+/// Runs until its program or the site file is replaced.
+pub fn run(root: &Sysroot) -> Result<()> {
+    resident::run(root, "guard", |node| {
+        let mut process = Process::new(node)?;
+        files::remove(&root.path(TROUBLE))?;
+        // A container may allow neither. The guard is then as safe, and gives the role up sooner under load.
+        let _ = mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE);
+        let _ = process.host.output(&Command::new("chrt").args([
+            "-r",
+            "-p",
+            "10",
+            &std::process::id().to_string(),
+        ]));
+        while !node.is_outdated() {
+            let due = clock::monotonic() + process.look()?;
+            process.listen(due)?;
+        }
+        Ok(())
+    })
+}
+
+struct Process<'n> {
+    node: &'n Node,
+    host: Host<'static>,
+    seat: Seat,
+    sockets: Sockets,
+    lease: Lease,
+    report: Report,
+    has_address: bool,
+    /// As in [`View`].
+    serves: Option<Reign>,
+    /// Until when keepalived must not run.
+    rests: Duration,
+    /// What it last told all others of itself.
+    told: Card,
+}
+
+impl<'n> Process<'n> {
+    fn new(node: &'n Node) -> Result<Self> {
+        let (root, network, host) = (&node.root, &node.site.network, Host::new(|_| ()));
+        let outside = network.wan_address.map(|wan| wan.address);
+        let addresses: Vec<Ipv4Addr> = [network.vip, node.place.address].into_iter().chain(outside).collect();
+        let mut lease = Lease::new(root, addresses);
+        lease.prepare(&host)?;
+        let last = View::last(root);
+        let (key, serves) = (wire::key(&node.site.secrets.key)?, last.as_ref().and_then(|last| last.serves));
+        let mut seat = Seat::open(node.id, &key, root.path(VOTES), serves, last.is_none())?;
+        if let Some(last) = last {
+            seat.reach(last.card.mark)?;
+            seat.peers = last.peers;
+        }
+        Ok(Self {
+            serves: seat.guard.serves(),
+            sockets: Sockets::open(network.witness)?,
+            report: Report::default(),
+            has_address: false,
+            rests: Duration::ZERO,
+            told: Card::default(),
+            node,
+            host,
+            seat,
+            lease,
+        })
+    }
+
+    /// Does what is due, and returns the time until it must look again.
+    fn look(&mut self) -> Result<Duration> {
+        self.report = Report::last(&self.node.root);
+        self.has_address = port::has(self.node.site.network.vip)?;
+        self.seat.guard.set_priority(self.report.priority);
+        self.change_voters()?;
+        if self.seat.roster.is_some() {
+            self.lease.prepare(&self.host)?;
+            self.admit()?;
+            self.lease.enforce(&self.host)?;
+            self.seat.reach(self.report.mark)?;
+            self.follow_steward()?;
+        }
+        let may_ask = self.has_address && self.unfit().is_none();
+        let out = self.seat.guard.tick(clock::monotonic(), may_ask);
+        self.carry_out(out)?;
+        if self.card() != self.told {
+            self.send(None, Message::Hello)?;
+        }
+        Ok(if self.publish()?.is_calm() { CALM } else { ALERT })
+    }
+
+    /// Answers frames until the time `due`, or until some node is in another phase.
+    fn listen(&mut self, due: Duration) -> Result<()> {
+        let mut is_news = false;
+        while let Some(left) = due.checked_sub(clock::monotonic()).filter(|_| !is_news) {
+            for frame in self.sockets.receive(left)? {
+                let now = clock::monotonic();
+                match self.seat.wire.read(&frame, now)? {
+                    Heard::Nothing => {}
+                    Heard::Reply(reply) => self.sockets.send(&reply)?,
+                    Heard::Letter(from, letter) => {
+                        is_news |= self
+                            .seat
+                            .peers
+                            .get(&from)
+                            .is_some_and(|peer| peer.card.phase != letter.card.phase);
+                        let is_member = self.report.members.as_ref().is_some_and(|all| all.contains(&from));
+                        let out = self.seat.hear(from, *letter, is_member, now)?;
+                        self.carry_out(out)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// This node, and the others that are heard now and whose card `fits`.
+    fn those(&self, fits: impl Fn(&Card) -> bool) -> BTreeSet<MachineId> {
+        let now = clock::monotonic();
+        let others = self.seat.peers.iter().filter(|(_, peer)| peer.lives(now) && fits(&peer.card));
+        others.map(|(id, _)| *id).chain([self.seat.me]).collect()
+    }
+
+    /// Makes the first list of voters on the founder, a forced one, or the Master's next one.
+    fn change_voters(&mut self) -> Result<()> {
+        let (me, ballot) = (self.seat.me, self.seat.guard.ballot());
+        let (members, voters) = (self.report.members.as_ref(), Voters::new([me], me));
+        let Some(roster) = self.seat.roster.clone() else {
+            let have_guards =
+                members.is_some_and(|all| all.len() > 1 && all.is_subset(&self.those(|_| true)));
+            if !(have_guards && self.report.may_begin && self.has_address) {
+                return Ok(());
+            }
+            self.serves = Some(FIRST);
+            self.seat.guard.begin_at(Ballot { reign: FIRST, to: Some(me) }, self.serves);
+            self.publish()?;
+            let cluster = u32::try_from(nonces()?().0 >> 32)?;
+            return self.seat.adopt(Roster {
+                cluster,
+                version: (FIRST, 1),
+                founder: me,
+                voters,
+                is_forced: false,
+            });
+        };
+        if self.node.root.has(ALONE) {
+            files::remove(&self.node.root.path(ALONE))?;
+            self.resign()?;
+            let reign = ballot.reign.max(roster.version.0) + SKIPPED;
+            self.seat.guard.begin_at(Ballot { reign, to: Some(me) }, None);
+            self.rests = Duration::ZERO;
+            return self.seat.adopt(Roster { version: (reign, 1), voters, is_forced: true, ..roster });
+        }
+        if !self.seat.guard.may_change_voters() {
+            return Ok(());
+        }
+        let stays = |id: &&MachineId| self.seat.peers.get(id).is_none_or(|peer| !peer.card.is_leaving);
+        let present = members.map(|all| Present {
+            members: all.iter().filter(stays).copied().collect(),
+            witness: self.node.site.network.witness.map(|_| witness::ID),
+            followers: self.those(|card| card.ballot == ballot),
+        });
+        roster.next(me, ballot.reign, present.as_ref()).map_or(Ok(()), |next| self.seat.adopt(next))
+    }
+
+    /// Lets clients in once the steward is ready, or gives the role up.
+    fn follow_steward(&mut self) -> Result<()> {
+        let (now, reign) = (clock::monotonic(), self.seat.guard.ballot().reign);
+        if self.serves.is_none() && self.seat.guard.phase() != Phase::Taker {
+            return Ok(());
+        }
+        let is_switch = |card: &Card| card.phase == Phase::Candidate && card.priority == MANUAL;
+        if self.unfit().is_some() || !self.has_address && self.those(is_switch).len() > 1 {
+            return self.resign();
+        }
+        match self.report.stage_of(reign) {
+            Some(Stage::Lost) => self.resign(),
+            Some(Stage::Failed) => {
+                self.rests = now + Timing::default().rest;
+                self.resign()
+            }
+            Some(Stage::Ready) => {
+                // A witness has no metadata. It knows of the new history, so that no older one is restored.
+                let has = |card: &Card| if card.address.is_some() { card.history } else { card.mark.history };
+                let copies = self.those(|card| has(card) == reign);
+                let out = self.seat.guard.restored(reign, &copies, now);
+                self.carry_out(out)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn resign(&mut self) -> Result<()> {
+        let out = self.seat.guard.resign(clock::monotonic());
+        self.carry_out(out)
+    }
+
+    /// Why this node cannot be the Master, whatever the others say. One that serves needs no steward.
+    fn unfit(&self) -> Option<&'static str> {
+        if self.report.is_leaving {
+            Some("its services were ended: `cias run` starts them again")
+        } else if !self.seat.roster.as_ref().is_some_and(|roster| roster.voters.has(self.seat.me)) {
+            Some("it has no vote: a Master gives it one")
+        } else if self.serves.is_some() {
+            None
+        } else if self.report.at.is_zero() || clock::since(self.report.at) > STEWARD {
+            Some("its steward does not run: /etc/inittab starts it")
+        } else {
+            (clock::monotonic() < self.rests).then_some("it has tried in vain, and lets another node try")
+        }
+    }
+
+    fn carry_out(&mut self, out: Vec<Output>) -> Result<()> {
+        for output in out {
+            match output {
+                Output::Stamp(slot) => {
+                    self.lease.stamp(slot)?;
+                    let out = self.seat.guard.stamped(clock::monotonic());
+                    self.carry_out(out)?;
+                }
+                Output::Save(_) => self.seat.save()?,
+                Output::Tell(message) => self.send(None, message)?,
+                Output::Answer(to, message) => self.send(Some(to), message)?,
+                Output::Open(slot) => self.lease.open(slot)?,
+                Output::Close => self.lease.close()?,
+                Output::Admit(reign) => self.serve(Some(reign))?,
+                Output::TakeOver(_) | Output::End => self.serve(None)?,
+                Output::StopAddress => self.rests = Duration::MAX,
+                Output::StartAddress => self.rests = Duration::ZERO,
+                Output::RestAddress => self.rests = clock::monotonic() + Timing::default().rest,
+            }
+        }
+        Ok(())
+    }
+
+    /// Published at once: a guard that is started after this one must not go on with a reign that has ended.
+    fn serve(&mut self, reign: Option<Reign>) -> Result<()> {
+        self.serves = reign;
+        self.admit()?;
+        self.publish().map(drop)
+    }
+
+    fn admit(&mut self) -> Result<()> {
+        let guard = &self.seat.guard;
+        self.lease.admit(match (self.serves, guard.phase(), self.report.stage_of(guard.ballot().reign)) {
+            (Some(_), ..) => Admitted::All,
+            (None, Phase::Taker, Some(Stage::Started | Stage::Ready)) => Admitted::Servers,
+            _ => Admitted::Nobody,
+        })
+    }
+
+    fn card(&self) -> Card {
+        let Report { priority, history, has_chunks, is_leaving, .. } = self.report;
+        let (name, address) = (self.node.place.name.clone(), Some(self.node.place.address));
+        Card { name, address, priority, history, has_chunks, is_leaving, ..self.seat.card() }
+    }
+
+    fn send(&mut self, to: Option<MachineId>, message: Message) -> Result<()> {
+        if to.is_none() {
+            self.told = self.card();
+        }
+        let frame = self.seat.frame(to, self.card(), message)?;
+        self.sockets.send(&frame)
+    }
+
+    fn publish(&self) -> Result<View> {
+        let (at, guard) = (clock::monotonic(), &self.seat.guard);
+        let outvoted = "it hears no majority of the voters, or waits for the last Master after a boot";
+        let view = View {
+            at,
+            me: self.seat.me,
+            card: self.card(),
+            is_master: self.serves.is_some() && self.has_address && guard.phase() != Phase::Lapsed,
+            serves: self.serves,
+            against: self.unfit().or((!guard.may_have_address(at)).then_some(outvoted)).map(String::from),
+            rests: at < self.rests || self.report.is_leaving,
+            witness: self.node.site.network.witness,
+            roster: self.seat.roster.clone(),
+            peers: self.seat.peers.clone(),
+        };
+        view::publish(&self.node.root, VIEW, &view).map(|()| view)
+    }
+}

@@ -1,0 +1,91 @@
+//! `cias witness`: a machine outside the cluster that votes, and never asks for votes.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use super::message::Message;
+use super::seat::Seat;
+use super::state::Output;
+use super::wire::{self, Card, Heard};
+use crate::election::{MachineId, frame};
+use crate::host::log::Log;
+use crate::host::outcome::Class;
+use crate::host::system::Sysroot;
+use crate::host::{clock, files};
+use crate::site::decode::decode;
+use crate::site::installed;
+
+/// The witness among the voters. A site has one at most, so that it needs no id of its own.
+pub const ID: MachineId = MachineId([0xff; 16]);
+
+/// How often it saves how far the metadata is. A router's flash memory does not bear many writes.
+const SAVE: Duration = Duration::from_mins(10);
+
+/// The key for the witness of this node's site.
+pub fn key(root: &Sysroot) -> Result<String> {
+    root.needs_root("cias witness --print-key")?;
+    wire::key(&installed::load(root)?.secrets.key)
+}
+
+/// Answers at `listen` until it is killed, with the key in `key_file` and its memory beside that.
+pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
+    let key = read_key(key_file)?;
+    let memory = key_file.with_added_extension("votes");
+    let busy = || format!("another witness runs with {}: end it first", key_file.display());
+    let _lock = files::lock(&key_file.with_added_extension("lock"), busy)?;
+    let socket = UdpSocket::bind(listen).with_context(|| format!("listening on UDP {listen}"))?;
+    let log = Log::stderr();
+    log.say(&format!("witness: listens on UDP {listen}, and keeps its votes in {}", memory.display()));
+    let mut seat = Seat::open(ID, &key, memory, None, false)?;
+    let (mut buffer, mut saved) = ([0; frame::MOST], clock::monotonic());
+    loop {
+        let (length, sender) = socket.recv_from(&mut buffer).context("receiving")?;
+        if let Some(reply) = answer(&mut seat, &buffer[..length], &log)? {
+            // The node asks again.
+            let _ = socket.send_to(&reply, sender);
+        }
+        if clock::since(saved) >= SAVE {
+            seat.save()?;
+            saved = clock::monotonic();
+        }
+    }
+}
+
+fn answer(seat: &mut Seat, frame: &[u8], log: &Log) -> Result<Option<Vec<u8>>> {
+    let now = clock::monotonic();
+    let (from, letter) = match seat.wire.read(frame, now)? {
+        Heard::Nothing => return Ok(None),
+        Heard::Reply(reply) => return Ok(Some(reply)),
+        Heard::Letter(from, letter) => (from, *letter),
+    };
+    let (name, mut message) = (letter.card.name.clone(), Message::Hello);
+    for output in seat.hear(from, letter, true, now)? {
+        match output {
+            Output::Save(ballot) => {
+                seat.save()?;
+                log.say(&format!("witness: votes for {name} in reign {}", ballot.reign));
+            }
+            Output::Answer(_, answer) => message = answer,
+            _ => {}
+        }
+    }
+    seat.frame(Some(from), Card { name: "the witness".to_owned(), ..seat.card() }, message).map(Some)
+}
+
+fn read_key(path: &Path) -> Result<String> {
+    let bad = |found: String| {
+        Class::BadInput.error(format!(
+            "{}: found {found}, wanted the 64 hexadecimal digits that `cias witness --print-key` prints on a node",
+            path.display()
+        ))
+    };
+    let bytes = std::fs::read(path).map_err(|error| bad(format!("it unreadable ({error})")))?;
+    let key = decode(&bytes).text.trim().to_owned();
+    if key.len() != 64 || !key.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err(bad(format!("{} other bytes", bytes.len())));
+    }
+    Ok(key)
+}

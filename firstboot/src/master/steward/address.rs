@@ -1,0 +1,73 @@
+//! Keeps keepalived and the guard from disagreeing: a node that may not be Master lets go of the addresses.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::Steward;
+use crate::cluster::address_conflict;
+use crate::host::system::System;
+use crate::host::{clock, files};
+use crate::master::guard::view::View;
+use crate::master::mend;
+use crate::services::keepalived::BRIDGE;
+use crate::services::keepalived::service::{self, Running};
+
+/// This file exists while the steward has keepalived stopped. One that a person has stopped stays so.
+const STOPPED: &str = "/run/cias/keepalived-rests";
+
+/// How often the Master announces its address. Neighbours may have heard a former Master in between.
+const ANNOUNCE: Duration = Duration::from_secs(5);
+
+/// Runs until the process must end, and logs each change of the guard's state.
+pub(super) fn keep(steward: &Steward) {
+    let root = &steward.node.root;
+    let (mut announced, mut told) = (Duration::ZERO, String::new());
+    steward.repeat(|view| {
+        let must_rest = view.rests || !view.is_fresh();
+        let may_start = !must_rest && root.has(&format!("/sys/class/net/{BRIDGE}"));
+        match service::running(root) {
+            Running::Crashed => steward.logged(stop)?,
+            Running::Yes if must_rest => steward.logged(stop)?,
+            Running::No | Running::Yes if may_start && root.has(STOPPED) => steward.logged(|system| {
+                service::start(system)?;
+                files::remove(&root.path(STOPPED))
+            })?,
+            Running::No | Running::Yes => {}
+        }
+        let sentence = sentence(view);
+        if sentence != told {
+            told = sentence;
+            steward.logged(|system| {
+                system.log.note(&told);
+                Ok(())
+            })?;
+        }
+        if view.is_master && !must_rest && clock::since(announced) >= ANNOUNCE {
+            announced = clock::monotonic();
+            service::favour(root);
+            address_conflict::announce(BRIDGE, steward.node.site.network.vip)?;
+        }
+        Ok(())
+    });
+}
+
+/// Ends keepalived, and takes away the addresses that a killed one has left.
+fn stop(system: &System) -> Result<()> {
+    files::write(&system.root.path(STOPPED), "", 0o644)?;
+    service::end(system).and(mend::release_addresses(system))
+}
+
+fn sentence(view: &View) -> String {
+    if !view.is_fresh() {
+        return "guard: is silent".to_owned();
+    }
+    let heard: Vec<&str> =
+        view.living().filter(|(id, _)| view.is_voter(*id)).map(|(_, card)| &*card.name).collect();
+    format!(
+        "guard: {:?} in reign {}, hears the voters {}",
+        view.card.phase,
+        view.card.ballot.reign,
+        heard.join(", ")
+    )
+}

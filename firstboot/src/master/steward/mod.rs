@@ -1,0 +1,177 @@
+//! The steward: the process that brings about what the guard has decided. It moves the metadata, and starts and
+//! stops keepalived and the metadata server.
+//!
+//! It remembers no orders. Each of its threads compares the guard's [`View`] with what is there, again and
+//! again, so that it may be killed at any moment.
+
+mod address;
+pub mod channel;
+mod follow;
+mod report;
+pub mod serve;
+mod sources;
+mod takeover;
+
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use nix::sys::signal::Signal;
+
+use super::guard::message::Reign;
+use super::guard::state::Phase;
+use super::guard::view::{self, ALERT, CALM, REPORT, Report, Stage, TROUBLE, View};
+use super::resident::{self, Node};
+use crate::host::system::{Sysroot, System};
+use crate::host::{clock, command, files};
+use crate::notify::{self, Event};
+use crate::services::moosefs::daemon::{Daemon, master_turn};
+use crate::services::moosefs::dialect::Dialect;
+use crate::services::moosefs::{detect, history, shutdown, web};
+
+/// Its log, which also tells what the guard does.
+pub const LOG: &str = "/var/log/cias/master.log";
+
+/// The pause after an error.
+const RETRY: Duration = Duration::from_secs(3);
+
+/// What its threads share.
+struct Steward {
+    node: Node,
+    dialect: &'static dyn Dialect,
+    report: Mutex<Report>,
+    /// Held while the files of metadata are read or replaced.
+    files: Mutex<()>,
+}
+
+/// Runs until its program or the site file is replaced.
+pub fn run(root: &Sysroot) -> Result<()> {
+    resident::run(root, "steward", |node| {
+        let dialect = detect::dialect(root)?.context("MooseFS is not installed")?;
+        let listener = TcpListener::bind((node.place.address, channel::PORT))
+            .with_context(|| format!("listening on {} port {}", node.place.address, channel::PORT))?;
+        let mut report = Report::last(root);
+        if let Some((_, stage @ (Stage::Begun | Stage::Started))) = &mut report.stage {
+            *stage = Stage::Lost;
+        }
+        let steward =
+            Arc::new(Steward { node: node.clone(), dialect, report: report.into(), files: Mutex::default() });
+        if history::is_unfinished(root) || root.has(&Daemon::Metalogger.held()) {
+            steward.logged(|system| steward.replace_files(system, history::finish))?;
+        }
+        files::remove(&root.path(view::STEWARD_TROUBLE))?;
+        steward.beside(move |steward| serve::listen(steward, &listener));
+        steward.beside(|steward| report::keep_fresh(steward));
+        steward.beside(|steward| report::keep_members(steward));
+        steward.beside(|steward| address::keep(steward));
+        steward.repeat(|view| steward.keep_metadata(view));
+        Ok(())
+    })
+}
+
+impl Steward {
+    fn beside(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) {
+        let steward = self.clone();
+        std::thread::spawn(move || work(&steward));
+    }
+
+    /// Does `work` with the log, which is open only meanwhile: a shutdown must find no file open for writing.
+    fn logged<T>(&self, work: impl FnOnce(&System) -> Result<T>) -> Result<T> {
+        command::logged(&self.node.root, "steward", LOG, work)
+    }
+
+    /// Calls `keep` with the guard's last view while the nodes vote, until this process must end.
+    fn repeat(&self, mut keep: impl FnMut(&View) -> Result<()>) {
+        while !self.node.is_outdated() {
+            let view = View::last(&self.node.root).filter(|view| view.roster.is_some());
+            std::thread::sleep(match &view {
+                Some(view) if keep(view).is_err() => RETRY,
+                Some(view) if !view.is_calm() => ALERT,
+                _ => CALM,
+            });
+        }
+    }
+
+    /// Changes the report, and hands it to the guard.
+    fn tell(&self, change: impl FnOnce(&mut Report)) -> Result<()> {
+        let mut report = locked(&self.report);
+        change(&mut report);
+        report.at = clock::monotonic();
+        view::publish(&self.node.root, REPORT, &*report)
+    }
+
+    fn reach(&self, reign: Reign, stage: Stage) -> Result<()> {
+        self.tell(|report| report.stage = Some((reign, stage)))
+    }
+
+    /// Tells the administrator, without waiting for a mail server.
+    fn notify(
+        self: &Arc<Self>,
+        tell: fn(&System, &crate::site::Site, Event) -> Vec<notify::Way>,
+        event: Event,
+    ) {
+        self.beside(move |steward| {
+            drop(steward.logged(|system| Ok(tell(system, &steward.node.site, event))));
+        });
+    }
+
+    /// Has the metadata server run where the guard says, and this node follow the Master's history.
+    fn keep_metadata(self: &Arc<Self>, view: &View) -> Result<()> {
+        let root = &self.node.root;
+        let runs = Daemon::Master.process(root).is_some();
+        if !view.is_fresh() {
+            // A guard that fails may have lost the kernel's rules, and then nothing else closes the ports.
+            return if runs && root.has(TROUBLE) { self.logged(end_server) } else { Ok(()) };
+        }
+        if shutdown::were_ended(root) {
+            // Until it has given its vote back, a majority may need this node's copy.
+            return if view.card.is_leaving && view.is_voter(view.me) {
+                follow::keep(self, view)
+            } else {
+                Ok(())
+            };
+        }
+        let Some(reign) = view.serves.or(view.takes()) else {
+            if runs {
+                self.logged(end_server)?;
+                self.beside(|steward| drop(steward.logged(web::end)));
+            }
+            return follow::keep(self, view);
+        };
+        let stage = locked(&self.report).stage_of(reign);
+        match stage {
+            None if view.card.phase == Phase::Taker => {
+                self.logged(|system| takeover::run(self, system, view, reign))
+            }
+            None | Some(Stage::Ready) if !runs => self.reach(reign, Stage::Lost),
+            _ => Ok(()),
+        }
+    }
+
+    /// Does a `change` of the files of metadata while the metalogger does not run: it would mix two histories.
+    fn replace_files(&self, system: &System, change: impl FnOnce(&Sysroot) -> Result<()>) -> Result<()> {
+        let (root, _files) = (&system.root, locked(&self.files));
+        let held = root.path(&Daemon::Metalogger.held());
+        files::write(&held, "", 0o644)?;
+        // It writes out each second what it got, and its Master has been silent for longer.
+        Daemon::Metalogger.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
+        history::finish(root)?;
+        change(root)?;
+        let history = history::Label::read(root)?.reign;
+        self.tell(|report| report.history = history)?;
+        files::remove(&held)?;
+        if shutdown::were_ended(root) { Ok(()) } else { Daemon::Metalogger.has_it(system, "start", true) }
+    }
+}
+
+/// Ends the metadata server, in order if it can: its last file then has every change.
+fn end_server(system: &System) -> Result<()> {
+    let _turn = master_turn(&system.root)?;
+    let end = |signal| Daemon::Master.end_by(system, signal, Duration::from_mins(1));
+    end(Signal::SIGTERM).or_else(|_| end(Signal::SIGKILL))
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

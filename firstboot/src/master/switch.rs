@@ -1,0 +1,205 @@
+//! The role moves because a person says so: `cias switch`, `cias release`, `cias promote --alone`, a shutdown.
+
+use std::io::BufRead;
+use std::net::SocketAddrV4;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use super::guard::state::Phase;
+use super::guard::view::{ALONE, View};
+use super::guard::wire::Card;
+use super::role;
+use super::steward::LOG;
+use super::steward::channel::Channel;
+use super::steward::serve::{Request, ask};
+use crate::election::MachineId;
+use crate::host::outcome::Class;
+use crate::host::system::{Sysroot, System};
+use crate::host::wait::await_until;
+use crate::host::{command, files};
+use crate::services::keepalived::conf::MANUAL;
+use crate::services::moosefs::{self, detect};
+use crate::site::{Site, installed};
+use crate::state::role::is_voting;
+
+/// How long a takeover may take.
+const TAKEOVER: Duration = Duration::from_mins(5);
+
+/// How long a node that shuts down waits for the others to go on without it.
+const LEAVE: Duration = Duration::from_secs(45);
+
+fn refused(why: &str) -> anyhow::Error {
+    Class::Refused.error(format!("the role is not moved, and nothing was changed: {why}"))
+}
+
+fn view(root: &Sysroot) -> Result<View> {
+    if !is_voting(root) {
+        return Err(refused(
+            "the nodes do not vote yet, so that the founder stays the Master: `cias status` tells why",
+        ));
+    }
+    View::read(root)
+        .ok_or_else(|| Class::TryLater.error("the guard of this node is silent: `cias status` tells why"))
+}
+
+/// `cias switch`: makes the node with this name or address the Master, or else this one.
+pub fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Result<String> {
+    command::logged(root, "cias switch", LOG, |system| {
+        let site = installed::load(root)?;
+        if node.is_none() && !is_voting(root) {
+            role::is_master(system, &site).map_err(|error| refused(&format!("{error:#}")))?;
+            return Ok("this node is the Master already".to_owned());
+        }
+        let view = view(root)?;
+        let (id, card) = find(&view, node)?;
+        let name = if id == view.me { "this node" } else { &card.name };
+        if card.phase == Phase::Master {
+            return Ok(format!("{name} is the Master already"));
+        }
+        if !view.is_voter(id) || card.is_leaving {
+            return Err(refused(&format!(
+                "{name} has no vote, or shuts down: `cias status` there tells more"
+            )));
+        }
+        let doubts = if is_forced { Vec::new() } else { doubts(system, &site, &view, card)? };
+        if !doubts.is_empty() {
+            return Err(refused(&format!("{}; --force switches all the same", doubts.join("; "))));
+        }
+        release_all(&site, &view)?;
+        system.log.say(&format!("switch: {name} takes the addresses, and then the metadata"));
+        set_manual(&site, card, true)?;
+        // A node that cannot take over must not go on taking the addresses from one that can.
+        await_master(system, id, name).inspect_err(|_| drop(set_manual(&site, card, false)))?;
+        Ok(format!("{name} is the Master, and takes the role back after a failure until `cias release`"))
+    })
+}
+
+fn find<'v>(view: &'v View, node: Option<&str>) -> Result<(MachineId, &'v Card)> {
+    let Some(node) = node else { return Ok((view.me, &view.card)) };
+    let nodes = || view.living().filter(|(_, card)| card.address.is_some());
+    let name = node.split('.').next().unwrap_or(node);
+    nodes()
+        .find(|(_, card)| card.name.eq_ignore_ascii_case(name) || card.address == node.parse().ok())
+        .ok_or_else(|| {
+            let names: Vec<&str> = nodes().map(|(_, card)| &*card.name).collect();
+            Class::BadInput
+                .error(format!("found the node {node:?}, wanted one that is heard now: {}", names.join(", ")))
+        })
+}
+
+/// What speaks against a switch to the node with this `card`.
+fn doubts(system: &System, site: &Site, view: &View, card: &Card) -> Result<Vec<String>> {
+    let mut doubts = Vec::new();
+    if card.priority == 0 {
+        doubts.push(format!("{} has the priority 0, by site.toml or for its hardware", card.name));
+    }
+    if view.leader().is_none_or(|(_, leader)| leader.phase != Phase::Master) {
+        doubts.push("no Master serves now that could hand over".to_owned());
+        return Ok(doubts);
+    }
+    let dialect = detect::dialect(&system.root)?.context("MooseFS is not installed")?;
+    let servers =
+        moosefs::ask::chunkservers(dialect, SocketAddrV4::new(site.network.vip, moosefs::ask::PORT))?;
+    let away = servers.iter().filter(|server| !server.is_connected);
+    doubts.extend(away.map(|server| format!("the chunkserver at {} is away", server.address)));
+    Ok(doubts)
+}
+
+fn set_manual(site: &Site, card: &Card, is_manual: bool) -> Result<()> {
+    let mut channel =
+        Channel::connect(card.address.context("a witness has no keepalived")?, &site.secrets.key, &|_| true)?;
+    ask(&mut channel, Request::Manual(is_manual))
+        .with_context(|| format!("setting keepalived up on {}", card.name))
+}
+
+fn await_master(system: &System, id: MachineId, name: &str) -> Result<()> {
+    let serves =
+        |view: &View| view.leader().is_some_and(|(leader, card)| leader == id && card.phase == Phase::Master);
+    await_until(system.runner, TAKEOVER, || View::read(&system.root).filter(serves))?.map(drop).ok_or_else(
+        || {
+            Class::Failed.error(format!(
+                "{name} is not the Master after {} s: {LOG} there tells why",
+                TAKEOVER.as_secs()
+            ))
+        },
+    )
+}
+
+/// Gives each living node its own priority back, and returns the names of those that had another one.
+fn release_all<'v>(site: &Site, view: &'v View) -> Result<Vec<&'v str>> {
+    let manual = view.living().filter(|(_, card)| card.priority == MANUAL);
+    manual.map(|(_, card)| set_manual(site, card, false).map(|()| &*card.name)).collect()
+}
+
+/// `cias release`: ends what `cias switch` has set.
+pub fn release(root: &Sysroot) -> Result<String> {
+    command::logged(root, "cias release", LOG, |_| {
+        let site = installed::load(root)?;
+        let names =
+            if is_voting(root) { release_all(&site, &view(root)?)?.join(", ") } else { String::new() };
+        Ok(if names.is_empty() {
+            "no node that is heard has the priority of a switch by hand".to_owned()
+        } else {
+            format!("{names} has its own priority again")
+        })
+    })
+}
+
+/// `cias promote --alone`: makes this node the only voter, once the cluster's name was read from `answer`.
+pub fn go_on_alone(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
+    command::logged(root, "cias promote --alone", LOG, |system| {
+        let site = installed::load(root)?;
+        let without_master = || {
+            let view = view(root)?;
+            match view.leader().filter(|(_, card)| card.phase == Phase::Master) {
+                Some((_, card)) => {
+                    Err(refused(&format!("{} is the Master: `cias switch` moves the role", card.name)))
+                }
+                None => Ok(view),
+            }
+        };
+        without_master()?;
+        let cluster = &site.site.cluster_name;
+        eprintln!(
+            "This node becomes the Master without a majority, with the freshest metadata that it can reach.\n\
+             All that only the silent nodes have IS LOST: they set it aside when they return.\n\
+             If they are only cut off, there are TWO MASTERS. Make sure that they are off.\n\
+             Type the cluster's name, {cluster}, to go on:"
+        );
+        let mut typed = String::new();
+        answer.read_line(&mut typed).context("reading the answer")?;
+        if typed.trim() != cluster {
+            return Err(refused(&format!("found the answer {:?}, wanted {cluster}", typed.trim())));
+        }
+        let view = without_master()?;
+        if view.card.priority == 0 {
+            set_manual(&site, &view.card, true)?;
+        }
+        files::write(&root.path(ALONE), "", 0o644)?;
+        await_master(system, view.me, "this node")?;
+        Ok("this node is the Master; each node that returns gets its vote back".to_owned())
+    })
+}
+
+/// Waits until the others have taken this node off the list of voters, so that they keep their majority while it
+/// is off. Its guard asks for that as soon as its services have ended.
+pub(super) fn give_vote_back(system: &System) -> Result<()> {
+    let is_awaited = |view: View| {
+        let has_heir = view.living().any(|(id, card)| id != view.me && card.priority > 0 && !card.is_leaving);
+        let living = view.living().map(|(id, _)| id).collect();
+        has_heir
+            && view.is_voter(view.me)
+            && view.roster.is_some_and(|roster| roster.voters.is_majority(&living))
+    };
+    if await_until(system.runner, LEAVE, || {
+        (!View::read(&system.root).is_some_and(is_awaited)).then_some(())
+    })?
+    .is_none()
+    {
+        system.log.say(
+            "warning: no Master has taken this node's vote back, so that it counts as silent while it is off",
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,116 @@
+//! Logs of changes to the metadata, whose lines are `NUMBER: TIME|OPERATION(ARGUMENTS):RESULT`
+//! (docs/facts.md 18). Pure.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+
+/// For how many seconds the metadata server locks a chunk for its writer.
+const LOCKED: u64 = 120;
+
+/// The number of the change in a line.
+pub fn number(line: &[u8]) -> Option<u64> {
+    let word = line.split(|byte| *byte == b':').next()?;
+    std::str::from_utf8(word).ok()?.parse().ok()
+}
+
+/// The complete lines of a log, with their numbers. A power cut leaves a line without an end, or zeros.
+pub fn lines(log: &[u8]) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
+    let all = log.split_inclusive(|byte| *byte == b'\n');
+    all.filter(|line| line.ends_with(b"\n") && !line.contains(&0))
+        .filter_map(|line| Some((number(line)?, line)))
+}
+
+/// The time of a change, its operation, and the rest of its line.
+fn parts(line: &[u8]) -> Option<(u64, &str, &str)> {
+    let (time, change) = std::str::from_utf8(line).ok()?.split_once(": ")?.1.split_once('|')?;
+    let (operation, rest) = change.split_once('(')?;
+    Some((time.parse().ok()?, operation, rest.trim_end()))
+}
+
+/// Does the line change what a user sees? A metadata server without clients writes the others by itself.
+pub fn is_by_a_user(line: &[u8]) -> bool {
+    const OPERATIONS: [&str; 11] = [
+        "APPEND", "ATTR", "CREATE", "LENGTH", "LINK", "MOVE", "SNAPSHOT", "SYMLINK", "TRUNC", "UNLINK",
+        "WRITE",
+    ];
+    parts(line).is_some_and(|(_, operation, _)| OPERATIONS.contains(&operation))
+}
+
+/// What several logs know beyond a file of metadata.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Joined {
+    /// The changes that the file lacks, each once, up to the first one that no log has.
+    pub log: Vec<u8>,
+    /// The number of the next change, which is the version of the metadata after `log`.
+    pub next: u64,
+    /// Lines to follow `log`, which unlock each chunk that was being written. Its writer may never have heard
+    /// that it has the lock, and would wait for it for two minutes.
+    pub unlocks: Vec<u8>,
+}
+
+/// Joins `logs` for a file of the version `base`. Two texts for one number are two histories, and an error.
+pub fn join<'a>(logs: impl IntoIterator<Item = &'a [u8]>, base: u64) -> Result<Joined> {
+    let mut all = BTreeMap::new();
+    for (number, line) in logs.into_iter().flat_map(lines) {
+        let is_same = *all.entry(number).or_insert(line) == line;
+        ensure!(is_same || number < base, "found two texts for change {number}, wanted one history");
+    }
+    let mut joined = Joined { next: base, ..Joined::default() };
+    while let Some(line) = all.get(&joined.next) {
+        joined.log.extend(*line);
+        joined.next += 1;
+    }
+    let (mut locked, mut now) = (BTreeMap::new(), 0);
+    for (time, operation, rest) in all.range(..joined.next).filter_map(|(_, line)| parts(line)) {
+        now = time;
+        match operation {
+            "WRITE" | "TRUNC" => locked.extend(rest.rsplit_once("):").map(|(_, chunk)| (chunk, time))),
+            "UNLOCK" => drop(locked.remove(rest.trim_end_matches(')'))),
+            _ => {}
+        }
+    }
+    locked.retain(|_, since| *since + LOCKED > now);
+    for (number, chunk) in (joined.next..).zip(locked.keys()) {
+        joined.unlocks.extend(format!("{number}: {now}|UNLOCK({chunk})\n").bytes());
+    }
+    Ok(joined)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn joined(logs: &[&str], base: u64) -> Result<Joined> {
+        join(logs.iter().map(|log| log.as_bytes()), base)
+    }
+
+    #[test]
+    fn logs_are_joined_from_the_base_to_the_first_hole() {
+        for (logs, wanted, next) in [
+            (&["4: a\n5: b\n6: c\n"][..], "5: b\n6: c\n", 7),
+            (&["6: c\n7: d\n", "5: b\n6: c\n"], "5: b\n6: c\n7: d\n", 8),
+            (&["5: b\n6: torn"], "5: b\n", 6),
+            (&["5: b\n6: \0\0\0c\n"], "5: b\n", 6),
+            (&["5: b\n7: d\n"], "5: b\n", 6),
+            (&["4: a\n", "4: other\n"], "", 5),
+            (&[], "", 5),
+        ] {
+            let found = joined(logs, 5).unwrap();
+            assert_eq!((&found.log[..], found.next), (wanted.as_bytes(), next), "{logs:?}");
+        }
+    }
+
+    #[test]
+    fn two_histories_are_refused() {
+        let error = joined(&["5: b\n", "5: other\n"], 5).unwrap_err().to_string();
+        assert!(error.contains("change 5"), "{error}");
+    }
+
+    #[test]
+    fn only_chunks_that_are_still_locked_are_unlocked() {
+        let log = "3: 100|WRITE(1,0,1):70\n4: 290|WRITE(2,0,1):71\n5: 300|WRITE(3,0,1):72\n\
+                   6: 300|WRITE(4,0,1,0):73\n7: 301|UNLOCK(72)\n9: 302|UNLOCK(73)\n";
+        assert_eq!(joined(&[log], 5).unwrap().unlocks, b"8: 301|UNLOCK(71)\n9: 301|UNLOCK(73)\n");
+    }
+}

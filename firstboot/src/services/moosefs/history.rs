@@ -1,0 +1,240 @@
+//! The metadata that a node has, and which history it belongs to.
+//!
+//! Each takeover begins a new history, whose changes have the same numbers as the last ones of the dead Master.
+//! So all files in [`DATA`] belong to one history, a label says which, and they are only replaced together:
+//! the new ones are made in [`INCOMING`], one rename makes them count, and [`finish`] moves them in place, also
+//! after a power cut.
+
+use std::fs::{self, File};
+use std::io::{Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+
+use super::changes::{self, Joined};
+use super::metadata::{self, ENDED, FETCHED, RUNNING};
+use super::{DATA, restore, steps};
+use crate::host::files;
+use crate::host::system::Sysroot;
+
+/// The reign of the history that the founder began.
+pub const FIRST: u64 = 1;
+
+/// The name of the label.
+const LABEL: &str = "history.json";
+
+/// Where the files of a new history are made.
+pub const INCOMING: &str = "/var/lib/mfs/incoming";
+/// The same folder once it is complete.
+const COMPLETE: &str = "/var/lib/mfs/incoming.complete";
+/// The same folder once the old files are set aside.
+const CLEARED: &str = "/var/lib/mfs/incoming.cleared";
+
+/// How the folders with earlier histories begin; the number of the reign that replaced them follows.
+const ASIDE: &str = "before-reign-";
+/// How many of them are kept, and how many ends of histories a label knows.
+const KEPT: usize = 5;
+
+/// The clients' sessions as the metadata server and the metalogger of 1.6.27 keep them.
+pub const SESSIONS: [&str; 2] = ["sessions.mfs", "sessions_ml.mfs"];
+
+/// A point in the metadata. Any point of a later history is later.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Mark {
+    /// The reign that began the history.
+    pub history: u64,
+    /// The number of the next change.
+    pub version: u64,
+}
+
+/// Which history the files belong to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Label {
+    /// The reign that began it.
+    pub reign: u64,
+    /// Where the histories before it were left, the latest first.
+    pub after: Vec<Mark>,
+}
+
+impl Label {
+    /// This node's label.
+    pub fn read(root: &Sysroot) -> Result<Self> {
+        Ok(Self::of(root, DATA)?.unwrap_or(Self { reign: FIRST, after: Vec::new() }))
+    }
+
+    fn of(root: &Sysroot, folder: &str) -> Result<Option<Self>> {
+        let path = format!("{folder}/{LABEL}");
+        let text = files::edited(&root.path(&path))?;
+        text.map(|text| serde_json::from_str(&text).with_context(|| format!("reading {path}"))).transpose()
+    }
+
+    /// The label of the history that `reign` begins at this `version` of this one.
+    #[must_use]
+    pub fn followed_by(&self, reign: u64, version: u64) -> Self {
+        let left = Mark { history: self.reign, version };
+        Self { reign, after: std::iter::once(left).chain(self.after.iter().copied()).take(KEPT).collect() }
+    }
+}
+
+/// What a node has, in short.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    /// Its history.
+    pub label: Label,
+    /// The version to which it can be restored.
+    pub version: u64,
+    /// The metadata server of this history ran on this node.
+    pub is_origin: bool,
+    /// That server ended in order, so that no change is missing.
+    pub is_complete: bool,
+}
+
+impl Summary {
+    /// How far it reaches.
+    pub fn mark(&self) -> Mark {
+        Mark { history: self.label.reign, version: self.version }
+    }
+}
+
+/// What a node has.
+pub struct Holding {
+    /// The same in short.
+    pub summary: Summary,
+    /// The newest whole file of metadata.
+    pub base: File,
+    /// The changes since.
+    pub changes: Joined,
+    /// The clients' sessions; 3.0 has them in the metadata.
+    pub sessions: Vec<u8>,
+}
+
+fn path(root: &Sysroot, name: &str) -> PathBuf {
+    root.path(&format!("{DATA}/{name}"))
+}
+
+/// Reads what this node has; an error says why nothing can be restored from it.
+pub fn holding(root: &Sysroot) -> Result<Holding> {
+    let whole = [FETCHED, RUNNING, ENDED].into_iter().filter_map(|name| {
+        let mut file = File::open(path(root, name)).ok()?;
+        let version =
+            restore::whole_version(&mut file).ok().filter(|found| metadata::is_a_base(Some(*found)))?;
+        Some((version, name, file))
+    });
+    let (version, name, base) = whole
+        .max_by_key(|(version, ..)| *version)
+        .with_context(|| format!("{DATA}: found no whole file of metadata with a change in it"))?;
+    let is_origin = [ENDED, RUNNING].iter().any(|name| path(root, name).exists());
+    // The last log before the base tells which of its chunks are locked.
+    let logs = logs(root, version - 1)?;
+    let join = |prefix: &str| {
+        let chosen = logs.iter().filter(|(name, _)| name.starts_with(prefix));
+        changes::join(chosen.map(|(_, bytes)| &bytes[..]), version)
+    };
+    // A founder that lost power before the nodes voted went on from its own logs, whatever its metalogger had.
+    let changes =
+        join("changelog").or_else(|error| if is_origin { join("changelog.") } else { Err(error) })?;
+    let sessions = SESSIONS.iter().find_map(|name| fs::read(path(root, name)).ok()).unwrap_or_default();
+    // A file that was restored and never served has the same name, and no log of the server beside it.
+    let is_complete = name == ENDED && logs.iter().any(|(name, _)| name.starts_with("changelog."));
+    let summary = Summary { label: Label::read(root)?, version: changes.next, is_origin, is_complete };
+    Ok(Holding { summary, base, changes, sessions })
+}
+
+/// The logs that may have changes from the number `from` on, with their names.
+fn logs(root: &Sysroot, from: u64) -> Result<Vec<(String, Vec<u8>)>> {
+    let mut found = Vec::new();
+    for name in metadata::names(root, DATA)? {
+        let path = path(root, &name);
+        let is_log = name.starts_with("changelog") && path.extension().is_some_and(|end| end == "mfs");
+        if is_log && last_change(&path).is_none_or(|last| last >= from) {
+            found.extend(metadata::found(&name, fs::read(path))?.map(|bytes| (name, bytes)));
+        }
+    }
+    Ok(found)
+}
+
+/// The number of the last change in a log, from its last lines alone.
+fn last_change(path: &Path) -> Option<u64> {
+    const TAIL: u64 = 4096;
+    let mut file = File::open(path).ok()?;
+    let start = file.seek(SeekFrom::Start(file.metadata().ok()?.len().saturating_sub(TAIL))).ok()?;
+    let mut tail = Vec::new();
+    file.read_to_end(&mut tail).ok()?;
+    let first = if start == 0 { 0 } else { tail.iter().position(|byte| *byte == b'\n')? + 1 };
+    changes::lines(&tail[first..]).next_back().map(|(number, _)| number)
+}
+
+/// The version that the metadata server of this node has reached; nothing if its current log is empty.
+pub fn reached(root: &Sysroot) -> Option<u64> {
+    last_change(&path(root, "changelog.0.mfs")).map(|last| last + 1)
+}
+
+/// The changes by users that this node has and the history `new` has not.
+pub fn lost(root: &Sysroot, new: &Label) -> Result<Vec<u8>> {
+    let own = Label::read(root)?.reign;
+    let Some(left) = new.after.iter().find(|left| left.history == own) else { return Ok(Vec::new()) };
+    // A metalogger that missed the takeover may have changes of the new history behind those of the old one.
+    let logs = logs(root, left.version)?;
+    let own = logs.iter().filter(|(name, _)| name.starts_with("changelog."));
+    let log = changes::join(own.map(|(_, bytes)| &bytes[..]), left.version)?.log;
+    let lines = changes::lines(&log).map(|(_, line)| line);
+    Ok(lines.filter(|line| changes::is_by_a_user(line)).flatten().copied().collect())
+}
+
+/// Makes [`INCOMING`] anew, empty.
+pub fn begin(root: &Sysroot) -> Result<PathBuf> {
+    let folder = root.path(INCOMING);
+    files::remove_folder(&folder)?;
+    files::make_folder(&folder, 0o750)?;
+    files::set_owner(&folder, steps::account(root)?)?;
+    Ok(folder)
+}
+
+/// Replaces this node's metadata by the files in [`INCOMING`]. Neither metalogger nor metadata server may run.
+pub fn replace(root: &Sysroot, label: &Label) -> Result<()> {
+    files::write(&root.path(INCOMING).join(LABEL), serde_json::to_vec(label)?, 0o644)?;
+    files::rename(&root.path(INCOMING), &root.path(COMPLETE))?;
+    finish(root)
+}
+
+/// Was a [`replace`] cut short?
+pub fn is_unfinished(root: &Sysroot) -> bool {
+    root.has(COMPLETE) || root.has(CLEARED)
+}
+
+/// The folder with the files that this `reign` has replaced.
+pub fn aside(reign: u64) -> String {
+    format!("{DATA}/{ASIDE}{reign}")
+}
+
+/// Does what is left of a [`replace`].
+pub fn finish(root: &Sysroot) -> Result<()> {
+    if let Some(label) = Label::of(root, COMPLETE)? {
+        let aside = root.path(&aside(label.reign));
+        files::make_folder(&aside, 0o750)?;
+        let names = metadata::names(root, DATA)?;
+        let old = metadata::known(names.iter().map(String::as_str)).into_iter();
+        for name in old.chain(SESSIONS).chain([LABEL]).filter(|name| path(root, name).exists()) {
+            files::rename(&path(root, name), &aside.join(name))?;
+        }
+        files::rename(&root.path(COMPLETE), &root.path(CLEARED))?;
+    }
+    for name in metadata::names(root, CLEARED)? {
+        let new = root.path(CLEARED).join(&name);
+        files::set_owner(&new, steps::account(root)?)?;
+        files::rename(&new, &path(root, &name))?;
+    }
+    let names = metadata::names(root, DATA)?;
+    let mut reigns: Vec<u64> =
+        names.iter().filter_map(|name| name.strip_prefix(ASIDE)?.parse().ok()).collect();
+    reigns.sort_unstable();
+    for reign in reigns.into_iter().rev().skip(KEPT) {
+        files::remove_folder(&root.path(&aside(reign)))?;
+    }
+    files::remove_folder(&root.path(CLEARED))
+}
+
+#[cfg(test)]
+#[path = "history_tests.rs"]
+mod tests;

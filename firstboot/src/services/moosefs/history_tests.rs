@@ -1,0 +1,82 @@
+use super::*;
+use crate::tree::Tree;
+
+fn node(files: &[(&str, &[u8])]) -> Tree {
+    let (user, group) = (nix::unistd::getuid(), nix::unistd::getgid());
+    let tree = Tree::from_text(&format!("/etc/passwd = mfs:x:{user}:{group}::/:\n{DATA}/\n"));
+    for (name, bytes) in files {
+        crate::tree::cluster::put(&path(&tree.root(), name), bytes);
+    }
+    tree
+}
+
+fn file(version: u64) -> Vec<u8> {
+    [&b"MFSM 2.0"[..], &version.to_be_bytes(), &[0; 8], b"[MFS EOF MARKER]"].concat()
+}
+
+#[test]
+fn a_node_offers_its_newest_whole_file_with_all_its_logs() {
+    let (five, nine) = (&file(5)[..], &file(9)[..]);
+    for (files, wanted) in [
+        (
+            vec![(FETCHED, five), ("changelog_ml_back.0.mfs", b"5: a\n"), ("changelog_ml.0.mfs", b"6: b\n")],
+            Some((7, false, false)),
+        ),
+        (vec![(FETCHED, five), ("changelog_ml.tmp", b"5: a\n")], Some((5, false, false))),
+        (vec![(RUNNING, five), (FETCHED, nine)], Some((9, true, false))),
+        (vec![(RUNNING, &nine[..30]), (FETCHED, five)], Some((5, true, false))),
+        (vec![(ENDED, nine), ("changelog.1.mfs", b"8: a\n")], Some((9, true, true))),
+        (vec![(ENDED, nine)], Some((9, true, false))),
+        (vec![(FETCHED, five), ("changelog_ml.0.mfs", b"5: a\n5: b\n")], None),
+        (vec![(FETCHED, &file(1)), (ENDED, metadata::EMPTY)], None),
+    ] {
+        let found = holding(&node(&files).root()).ok().map(|found| found.summary);
+        assert_eq!(found.map(|it| (it.version, it.is_origin, it.is_complete)), wanted, "{files:?}");
+    }
+}
+
+#[test]
+fn a_former_master_lists_what_users_changed_after_the_takeover() {
+    let log = b"5: 9|CREATE(1,kept):7\n6: 9|CREATE(1,lost):8\n7: 9|FREEINODES():0\n";
+    let tree = node(&[("changelog.0.mfs", log)]);
+    let new = Label::read(&tree.root()).unwrap().followed_by(2, 6).followed_by(3, 99);
+    assert_eq!(lost(&tree.root(), &new).unwrap(), b"6: 9|CREATE(1,lost):8\n");
+}
+
+#[test]
+fn a_replacement_that_was_cut_short_anywhere_ends_with_the_new_files_and_keeps_the_old_ones() {
+    let (log, label) = ("changelog_ml.0.mfs", &br#"{"reign":2,"after":[]}"#[..]);
+    let (complete, cleared, aside) = ("incoming.complete", "incoming.cleared", "before-reign-2");
+    for places in [
+        [".", ".", complete, complete],
+        [aside, ".", complete, complete],
+        [aside, aside, complete, complete],
+        [aside, aside, cleared, cleared],
+        [aside, aside, ".", cleared],
+    ] {
+        let names: Vec<_> = places
+            .iter()
+            .zip([log, FETCHED, LABEL, FETCHED])
+            .map(|(at, name)| format!("{at}/{name}"))
+            .collect();
+        let contents = [&b"log"[..], b"old", label, b"new"];
+        let tree = node(&names.iter().map(String::as_str).zip(contents).collect::<Vec<_>>());
+        let root = tree.root();
+        assert!(is_unfinished(&root));
+        finish(&root).unwrap();
+        assert_eq!(root.names(DATA), [aside, LABEL, FETCHED], "{places:?}");
+        assert_eq!(fs::read(path(&root, FETCHED)).unwrap(), b"new");
+        assert_eq!(fs::read(path(&root, aside).join(FETCHED)).unwrap(), b"old");
+    }
+}
+
+#[test]
+fn only_the_last_histories_are_kept() {
+    let tree = node(&[]);
+    for reign in 6..=12 {
+        begin(&tree.root()).unwrap();
+        replace(&tree.root(), &Label { reign, after: Vec::new() }).unwrap();
+    }
+    let kept: Vec<u64> = (6..=12).filter(|reign| tree.root().has(&aside(*reign))).collect();
+    assert_eq!(kept, [8, 9, 10, 11, 12]);
+}
