@@ -15,7 +15,7 @@ use crate::shadow::{self, Shadow};
 use crate::sums::{self, Sums};
 use crate::workplace::{self, Workplace};
 use crate::{binary, bootmenu, check, copy, family, firstboot_package, packages, stream, verify};
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use cias_firstboot::host::interrupt::Interrupt;
 use cias_firstboot::host::modes;
 use cias_firstboot::host::runner::{Host, Runner};
@@ -23,7 +23,7 @@ use cias_firstboot::site;
 use serde::Serialize;
 use std::mem;
 use std::path::PathBuf;
-use std::thread::{self, ScopedJoinHandle};
+use std::thread;
 
 /// What to build.
 #[derive(Clone, Debug)]
@@ -96,11 +96,14 @@ fn steps(
         // build.
         let hash = || copying::hash_of_vendor(&work.image, size, &overwritten, &kept, &others);
         let check = known.map(|wanted| (wanted, scope.spawn(hash)));
+        // The hash takes longest, and needs a processor of its own. On Linux this holds for this thread and its
+        // commands alone; if it is refused, the build only takes longer.
+        let _ = rustix::process::nice(5);
         let ready = Ready::new(request, prepared, runner, work, interrupt);
         let ready = ready.inspect_err(|_| others.stop().ask())?;
-        let made = joined(copy).and_then(|(sha256, sums)| ready.finish(progress, sha256, &sums));
+        let made = copy::joined(copy)?.and_then(|(sha256, sums)| ready.finish(progress, sha256, &sums));
         let Some((wanted, check)) = check else { return made };
-        match joined(check) {
+        match copy::joined(check)? {
             Ok(found) => copying::matches(&request.iso.display().to_string(), wanted, &found).and(made),
             // If both failed, the error of the build says more.
             Err(error) => made.and(Err(error)),
@@ -108,11 +111,6 @@ fn steps(
     })?;
     work.finish(&request.out, request.force, progress, interrupt)?;
     Ok(report)
-}
-
-/// What the thread returned.
-fn joined<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
-    thread.join().map_err(|_| anyhow!("a thread of the build panicked"))?
 }
 
 /// What is read and checked before anything is written.
@@ -237,7 +235,13 @@ impl<'a> Ready<'a> {
         shadow.carry_over(&work.file)?;
 
         let described = manifest::Source { sha256: sha256.clone(), ..self.described };
-        let sums_file = |bytes| Added { path: sums::PATH.to_owned(), mode: 0o644, bytes, of_site: false };
+        let sums_file = |bytes| Added {
+            path: sums::PATH.to_owned(),
+            mode: 0o644,
+            bytes,
+            of_site: false,
+            ..Added::default()
+        };
         plan.fill([sums_file(sums.to_bytes())]);
         plan.remove(manifest::PATH);
         let installed = sums.installed(source)?;

@@ -14,15 +14,18 @@ use std::io::{Read, Write};
 use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::mpsc;
-use std::thread;
+use std::thread::{self, ScopedJoinHandle};
 
 /// Bytes per step: large enough to be quick, small enough to notice Ctrl-C soon.
-const STEP: usize = 1 << 20;
+const STEP: usize = 512 << 10;
 /// How many steps may be read before they are hashed.
 const AHEAD: usize = 4;
-/// The kernel is asked to write to the disk each time that this many bytes were copied.
-const FLUSH: u64 = 32 << 20;
+/// How many steps may be written before they are hashed: so few that the kernel still has them in its cache.
+const LEAD: usize = 32;
+/// The copy is synced each time that this many bytes more are written, unless the disk is still busy.
+const FLUSH: u64 = 16 << 20;
 
+const WRITING: &str = "writing the copy of the image";
 const READING: &str = "reading the image";
 
 /// Makes the new, empty `target` share all bytes of `source`, where the file system can.
@@ -32,6 +35,9 @@ pub fn share(source: &Path, target: &File) -> Result<bool> {
 }
 
 /// Copies `input` into the new, empty `target` and passes all bytes to `see`; returns their SHA-256 in hex.
+///
+/// The hash is taken from the kernel's cache of the copy. Buffers that go from one processor to the other and
+/// back would make reading three times as slow.
 pub fn copy_and_hash(
     input: &mut impl Read,
     mut target: &File,
@@ -40,28 +46,47 @@ pub fn copy_and_hash(
     phase: &mut Phase,
 ) -> Result<String> {
     thread::scope(|scope| {
-        let (filled, ranges) = mpsc::channel();
-        let flushed = target;
-        scope.spawn(move || {
-            for at in ranges {
-                // The kernel drops only written pages from its cache, so this makes it write them. It may
-                // ignore the hint.
-                let _ = fadvise(flushed, at, NonZeroU64::new(FLUSH), Advice::DontNeed);
+        let (to_hash, written) = mpsc::sync_channel(LEAD);
+        let hasher = scope.spawn(move || Hasher::large().of_parts(target, written));
+        let (to_sync, due) = mpsc::sync_channel(1);
+        let syncer = scope.spawn(move || due.iter().try_for_each(|written| flush(target, written)));
+        let (mut buffer, mut at) = (vec![0; STEP], 0);
+        loop {
+            interrupt.check()?;
+            let count = fill(input, &mut buffer).context(READING)?;
+            see(&buffer[..count]);
+            target.write_all(&buffer[..count]).context(WRITING)?;
+            phase.add(count as u64);
+            let end = at + count as u64;
+            // The threads end early only for an error, which is read below.
+            if count == 0 || at / FLUSH < end / FLUSH {
+                let _ = to_sync.try_send(end);
             }
-        });
-        let (mut told, mut written) = (0, 0);
-        let (sha256, _) = consume(Hasher::large(), input, interrupt, phase, |bytes| {
-            see(bytes);
-            target.write_all(bytes).context("writing the copy of the image")?;
-            written += bytes.len() as u64;
-            while written - told >= FLUSH {
-                filled.send(told).context("asking for the copy to be written")?;
-                told += FLUSH;
+            if count == 0 || to_hash.send(at..end).is_err() {
+                break;
             }
-            Ok(())
-        })?;
-        Ok(sha256)
+            at = end;
+        }
+        drop((to_hash, to_sync));
+        joined(syncer)?.context(WRITING)?;
+        Ok(hex(&joined(hasher)??))
     })
+}
+
+/// Syncs a copy of which so many bytes are `written`. That also empties the disk's own cache, which the last sync
+/// would otherwise do for the whole image.
+fn flush(target: &File, written: u64) -> std::io::Result<()> {
+    target.sync_data()?;
+    if let hashed @ Some(_) = NonZeroU64::new(written.saturating_sub(((LEAD + 2) * STEP) as u64)) {
+        // The next bytes then get the same memory. The kernel may ignore the hint.
+        let _ = fadvise(target, 0, hashed, Advice::DontNeed);
+    }
+    Ok(())
+}
+
+/// What a thread returned.
+pub fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> Result<T> {
+    thread.join().map_err(|_| anyhow!("a thread of the build panicked"))
 }
 
 /// SHA-256 of all that `input` gives, in hex, and its length.
@@ -148,7 +173,7 @@ fn consume(
             }
         }
         drop(full);
-        let sum = hasher.join().map_err(|_| anyhow!("the thread that hashes panicked"))??;
+        let sum = joined(hasher)??;
         Ok((hex(&sum), total))
     })
 }

@@ -67,7 +67,13 @@ impl Screen {
             (BUILD, 0o644, build.into_bytes()),
             (&self.path, 0o644, notice.into_bytes()),
         ]
-        .map(|(path, mode, bytes)| Added { path: path.to_owned(), mode, bytes, of_site: true })
+        .map(|(path, mode, bytes)| Added {
+            path: path.to_owned(),
+            mode,
+            bytes,
+            of_site: true,
+            ..Added::default()
+        })
     }
 }
 

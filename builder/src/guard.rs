@@ -148,6 +148,10 @@ pub fn image(
         source.resolve(&path).map_or(path, |entry| entry.path.clone())
     };
     let config = config(subject, menu.normal()?, path)?;
+    // grub-mkimage syncs what it writes, which on a disk would wait for the copy of the image.
+    let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir_in(folder));
+    let scratch = scratch.with_context(|| format!("making a folder in {}", folder.display()))?;
+    let folder = scratch.path();
     let (memdisk, core) = (folder.join("guard.tar"), folder.join("guard.img"));
     let archive = archive(&config).context("packing GRUB's configuration")?;
     // Not `files::write`: its syncs would wait for the copy of the image, too.
@@ -161,12 +165,8 @@ pub fn image(
         .args(MODULES);
     runner.run(&call).context("making the guard")?;
     let mut bytes = Vec::new();
-    for part in [Path::new(PARTS).join(HEAD), core.clone()] {
+    for part in [Path::new(PARTS).join(HEAD), core] {
         bytes.extend(std::fs::read(&part).with_context(|| format!("reading {}", part.display()))?);
-    }
-    // Nor are they removed by `files::remove`, which syncs the folder.
-    for temporary in [memdisk, core] {
-        std::fs::remove_file(&temporary).with_context(|| format!("removing {}", temporary.display()))?;
     }
     Ok(bytes)
 }

@@ -12,6 +12,10 @@ use clap::Parser;
 use std::path::Path;
 use std::process::ExitCode;
 
+/// The allocator of musl maps and unmaps memory for each package that is read, which stalls all other threads.
+#[global_allocator]
+static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
+
 fn main() -> ExitCode {
     let cli = outcome::parsed(Cli::try_parse());
     conclude(match cli.command {

@@ -39,7 +39,7 @@ const PERL: [(&str, &str); 6] = [
 ];
 
 /// A file that is added.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Added {
     /// Absolute path on the image.
     pub path: String,
@@ -49,6 +49,8 @@ pub struct Added {
     pub bytes: Vec<u8>,
     /// Whether the content follows from the site. Its length is the same for every site.
     pub of_site: bool,
+    /// SHA-256 of the content, once a manifest has asked for it: a build makes three.
+    pub sha256: std::cell::OnceCell<String>,
 }
 
 /// A file of the vendor's that is moved aside; its blocks stay where they are.
@@ -189,7 +191,7 @@ pub fn changes(image: &Image, boot: &BootFiles, additions: Additions) -> Result<
 impl Plan {
     /// Adds a file.
     pub fn add(&mut self, path: &str, mode: u32, bytes: Vec<u8>) {
-        self.added.push(Added { path: path.to_owned(), mode, bytes, of_site: false });
+        self.added.push(Added { path: path.to_owned(), mode, bytes, of_site: false, ..Added::default() });
     }
 
     /// Puts files in the place of those that were blank until now.

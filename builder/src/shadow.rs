@@ -36,7 +36,8 @@ impl Shadow {
         let mut at = 0;
         for stretch in sums::stretches(image)? {
             shadow.put(image, at, stretch.start as u64)?;
-            at = stretch.end as u64;
+            // The rest of a file's last block is padding.
+            at = (stretch.end as u64).next_multiple_of(BLOCK);
         }
         shadow.put(image, at, image.size())?;
         for (start, bytes) in image.entries().filter_map(|entry| read_part(image, entry)) {

@@ -16,7 +16,7 @@ const LIMIT: u64 = 16 << 20;
 
 /// How many bytes of a package are read to find its control archive, which comes first: at first, and at
 /// most.
-const STARTS: [u64; 2] = [64 << 10, 4 << 20];
+const STARTS: [u64; 3] = [8 << 10, 64 << 10, 4 << 20];
 
 /// A package that was read to its end, so that its checksums were compared.
 #[derive(Clone, Debug)]
