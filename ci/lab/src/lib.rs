@@ -13,5 +13,6 @@ pub mod scenario;
 pub mod share;
 pub mod sink;
 pub mod site;
+pub mod soak;
 pub mod volume;
 pub mod wait;

@@ -74,6 +74,8 @@ enum Command {
         #[command(flatten)]
         with: With,
     },
+    /// Has the Master of a cluster in namespaces fail under load, round after round
+    Soak(lab::soak::Options),
     /// Runs what CI runs of scenarios and long checks, most worth first, and names what it had no time for
     Ci {
         /// The time that there is, in seconds
@@ -120,11 +122,12 @@ fn main() -> ExitCode {
         }
         Command::Test { names, .. } if names == ["list"] => {
             for each in ALL {
-                let in_ci = LIST.iter().any(|job| job.name == each.name);
+                let in_ci = each.name == "one-node" || LIST.iter().any(|job| job.name == each.name);
                 println!("{:14} {}{}", each.name, each.shows, if in_ci { " (CI)" } else { "" });
             }
             Ok(())
         }
+        Command::Soak(options) => lab::soak::run(&options, &cli.work),
         Command::Ci { seconds } => lab::ci::run(Duration::from_secs(seconds)),
         Command::Test { names, slower, processor, seconds, with } => {
             let end = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));

@@ -36,7 +36,8 @@ impl Net {
         net.host.run(&Command::new("ip").args(["netns", "add", &net.name]))?;
         for line in [
             "link set lo up",
-            "link add lan type bridge forward_delay 0 stp_state 0 mcast_snooping 0",
+            // A bridge without an address of its own takes another one when a port goes.
+            "link add lan address 52:54:00:c0:00:fe type bridge forward_delay 0 stp_state 0 mcast_snooping 0",
             &format!("address add {GATEWAY}/8 dev lan"),
             "link set lan up",
         ] {
@@ -69,6 +70,12 @@ impl Net {
     pub fn link(&self, name: &str, up: bool) -> Result<()> {
         let state = if up { "up" } else { "down" };
         self.run(&Command::new("ip").args(["link", "set", name, state])).map(drop)
+    }
+
+    /// Has a port pass everything or nothing, while its link stays up.
+    pub fn connect(&self, name: &str, is_connected: bool) -> Result<()> {
+        let bridge = if is_connected { "master lan" } else { "nomaster" };
+        self.run(&Command::new("ip").args(["link", "set", name]).args(bridge.split(' '))).map(drop)
     }
 
     /// Lets multicast through to these ports, or drops it as a switch with IGMP snooping and no querier does.

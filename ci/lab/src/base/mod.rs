@@ -123,7 +123,7 @@ fn make(wanted: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
 }
 
 /// Writes a file of the image with its mode, and makes its folders.
-fn put(root: &Path, path: &str, mode: u32, content: impl AsRef<[u8]>) -> Result<()> {
+pub(crate) fn put(root: &Path, path: &str, mode: u32, content: impl AsRef<[u8]>) -> Result<()> {
     use std::os::unix::fs::PermissionsExt;
     let full = root.join(path.trim_start_matches('/'));
     let write = || -> std::io::Result<()> {

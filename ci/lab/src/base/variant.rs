@@ -6,7 +6,7 @@
 pub enum Variant {
     /// What a server needs to be installed, and to found or join a cluster.
     Plain,
-    /// Also an NFS client, postfix and wget, as the vendor's base system has them, and the packages of the
+    /// Also an NFS client, postfix, wget and iptables, as the vendor's base system has them, and the packages of the
     /// site's profile: keepalived and `MooseFS`.
     Services,
     /// As plain, but only a CD drive starts it, and its kernel has drivers for USB.
@@ -31,7 +31,7 @@ impl Variant {
     pub(super) fn packages(self) -> &'static [&'static str] {
         match self {
             Self::Plain | Self::Media => &[],
-            Self::Services => &["nfs-common", "rpcbind", "postfix", "wget"],
+            Self::Services => &["nfs-common", "rpcbind", "postfix", "wget", "iptables"],
         }
     }
 
@@ -39,7 +39,9 @@ impl Variant {
     pub(super) fn modules(self) -> &'static [&'static str] {
         match self {
             Self::Plain | Self::Media => &[],
-            Self::Services => &["nfs", "nfsv3", "nfsv4"],
+            Self::Services => {
+                &["nfs", "nfsv3", "nfsv4", "nft_compat", "xt_recent", "xt_tcpudp", "ipt_REJECT"]
+            }
         }
     }
 

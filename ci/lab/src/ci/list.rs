@@ -35,33 +35,26 @@ const fn command(name: &'static str, seconds: u32, words: &'static [&'static str
     Job { name, work: Work::Command(words), seconds, alone: false }
 }
 
-/// All jobs. If there is too little time for one, those after it may still be short enough.
+/// The node's program as it is released.
+const NODE: &str = "target/x86_64-unknown-linux-musl/release/cias-firstboot";
+
+/// All jobs but the scenario `one-node`, which `ci/test` runs itself.
+/// If there is too little time for one, those after it may still be short enough.
 pub const LIST: &[Job] = &[
-    scenario("one-node", 213),
+    command("simulated guards", 20, &[NODE, "simulate", "guard", "--runs", "1000"]),
+    command("model of the guard", 30, &["ci/model/check"]),
     alone("services", 610),
+    alone("master-killed", 220),
+    alone("master-isolated", 120),
     alone("three-nodes", 36),
-    // It mounts and unmounts loop devices; the mount namespace of a server beside it would keep copies.
-    Job { alone: true, ..command("old target", 330, &["ci/old-target"]) },
+    // Its tests take both processors.
+    Job { alone: true, ..command("old target", 300, &["ci/old-target"]) },
     scenario("busy-disks", 101),
     scenario("refused", 27),
     scenario("package", 11),
-    scenario("tool", 150),
+    scenario("tool", 300),
     scenario("pxe", 310),
     scenario("media", 120),
-    scenario("medium-left-in", 320),
-    scenario("power-cut-disks", 494),
-    scenario("join-interrupted", 694),
-    command(
-        "simulated sites",
-        67,
-        &["target/x86_64-unknown-linux-musl/release/cias-firstboot", "simulate", "--runs", "2000"],
-    ),
-    command(
-        "simulated guards",
-        20,
-        &["target/x86_64-unknown-linux-musl/release/cias-firstboot", "simulate", "guard", "--runs", "1000"],
-    ),
-    command("model of the guard", 30, &["ci/model/check"]),
     command(
         "documents",
         68,
@@ -69,9 +62,9 @@ pub const LIST: &[Job] = &[
             "cargo",
             "test",
             "--locked",
+            "--workspace",
+            "--all-features",
             "-q",
-            "-p",
-            "lab",
             "--test",
             "it",
             "--",
@@ -80,6 +73,15 @@ pub const LIST: &[Job] = &[
             "--nocapture",
         ],
     ),
+    command(
+        "failovers in namespaces",
+        240,
+        &["target/debug/lab", "soak", "by-hand", "programs-hang", "witness", "last-node", "shutdown"],
+    ),
+    scenario("medium-left-in", 320),
+    scenario("power-cut-disks", 494),
+    scenario("join-interrupted", 694),
+    command("simulated sites", 67, &[NODE, "simulate", "--runs", "2000"]),
     scenario("power-cut-install", 474),
     scenario("attacker", 168),
     scenario("power-cut-identity", 357),

@@ -78,6 +78,7 @@ pub fn run(budget: Duration) -> Result<()> {
                 .iter()
                 .find(|(other, _)| *other == job)
                 .map_or(Duration::ZERO, |(_, since)| since.elapsed());
+            eprintln!("lab: {} has ended after {} s", job.name, took.as_secs());
             running.retain(|(other, _)| *other != job);
             ended.push((job, End::of(status.code(), took, order::expected(&job, slower))));
         }
@@ -137,7 +138,6 @@ fn conclude(ended: &[(Job, End)], waiting: &[Job]) -> Result<()> {
     let skipped = not_begun.len() + cut.len();
     println!("{} passed, {} failed, {skipped} skipped", names(End::Passed).len(), failed.len());
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
-    ensure!(!names(End::Passed).is_empty(), "there was no time for a single one");
     Ok(())
 }
 

@@ -5,6 +5,7 @@ mod attacker;
 mod busy;
 mod cluster;
 mod demo;
+mod failover;
 mod fleet;
 mod guard;
 pub mod install_run;
@@ -76,6 +77,18 @@ pub const ALL: &[Scenario] = &[
         shows: "three servers switched on together become one cluster: one founder, two that join, nobody else gets in",
         image: Variant::Services,
         run: three::three_nodes,
+    },
+    Scenario {
+        name: "master-killed",
+        shows: "the Master of three loses power: another node takes over, writers go on, and it returns as a node",
+        image: Variant::Services,
+        run: failover::killed,
+    },
+    Scenario {
+        name: "master-isolated",
+        shows: "the same with a Master that is cut off and runs on",
+        image: Variant::Services,
+        run: failover::isolated,
     },
     Scenario {
         name: "one-node",

@@ -150,6 +150,13 @@ pub fn three(lab: &Lab, name: &str) -> Result<Fleet> {
         up(fleet, guests, &NODES, &mut phases)?;
         phases.end(&fleet.folder.join(PHASES))?;
         snapshots::whole(fleet, &NODES)?;
+        snapshots::holds(
+            fleet,
+            guests,
+            NODES[0],
+            "grep -q '3 of 3 voters are heard' /etc/issue",
+            "vote of all nodes",
+        )?;
         environment.has_told(fleet, guests, &NODES)
     })
 }

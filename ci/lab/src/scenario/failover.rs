@@ -1,0 +1,114 @@
+//! The Master of three nodes fails, and comes back. `lab soak` counts what is lost; here the whole node takes
+//! part, with its boot, its agent and the cluster of Proxmox VE.
+
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+
+use super::fleet::Fleet;
+use super::install_run::BOOT;
+use super::services_snapshots::{self, Environment, is_posted};
+use super::snapshots::{self, NODES};
+use super::{Lab, services_checks};
+use crate::guest::{self, Guest};
+use crate::soak::load::Probe;
+
+/// Writes files, and notes the checksum of each one whose `fsync` has returned.
+const WRITER: &str = "for i in $(seq 9999); do f=/mnt/mfs/a/$HOSTNAME-$i; [ ! -e /root/enough ] || break; \
+    seq $i 9999 | dd of=$f conv=fsync && seq $i 9999 | md5sum | sed s,-,$f, >>/root/written; sleep 3; done";
+
+/// The Master loses power, and is switched on again.
+pub fn killed(lab: &Lab) -> Result<()> {
+    run(lab, "master-killed", false)
+}
+
+/// The Master's ports of the switch pass nothing for a while.
+pub fn isolated(lab: &Lab) -> Result<()> {
+    run(lab, "master-isolated", true)
+}
+
+fn run(lab: &Lab, name: &str, lives: bool) -> Result<()> {
+    let fleet = services_snapshots::three(lab, name)?;
+    let environment = Environment::start(&fleet)?;
+    let mut guests = fleet.start(0..3)?;
+    let probe =
+        Probe::start(&fleet.net, NODES.iter().map(|address| address.parse()).collect::<Result<_, _>>()?)?;
+    for address in &NODES[1..] {
+        fleet
+            .node(address)
+            .ask(&format!("touch /root/written; setsid bash -c '{WRITER}' >/dev/null 2>&1 </dev/null &"))?;
+        snapshots::holds(&fleet, &mut guests, address, "cias check-master", "node that could take over")?;
+    }
+    writers_go_on(&fleet, &mut guests)?;
+
+    let index = fleet.at(NODES[0])?;
+    let (old, begin) = (Some(guests.remove(index)).filter(|_| lives), Instant::now());
+    let connect = |is_connected| {
+        old.iter().flat_map(Guest::ports).try_for_each(|port| fleet.net.connect(port, is_connected))
+    };
+    connect(false)?;
+    let moved = guest::all(&mut guests, "post of the new Master", BOOT, |_| {
+        Ok(environment
+            .posts
+            .received()
+            .iter()
+            .find(|post| is_posted(post, "master-moved"))
+            .map(crate::sink::http::Post::json))
+    })?;
+    eprintln!(
+        "lab: {name}: told after {} s:\n{}",
+        begin.elapsed().as_secs(),
+        moved["machine"].as_str().unwrap_or_default()
+    );
+    let first = if moved["node"] == fleet.node(NODES[1]).ask("hostname -f")? { 1 } else { 2 };
+    let order = [NODES[first], NODES[3 - first], NODES[0]];
+    writers_go_on(&fleet, &mut guests)?;
+    let serves = "grep -q '\"phase\": \"serving\"' /run/cias/agent.json && [ -e /run/cias/enrol-sshd.pid ]";
+    snapshots::holds(&fleet, &mut guests, order[0], serves, "new Master that lets servers join")?;
+    for address in &NODES[1..] {
+        fleet.node(address).ask("touch /root/enough")?;
+    }
+
+    connect(true)?;
+    guests.push(old.map_or_else(|| fleet.boot(index), Ok)?);
+    is_back(&fleet, &mut guests, &order)?;
+    for event in ["rival", "stopped", "takeover-failed"] {
+        let posts = environment.posts.received();
+        ensure!(!posts.iter().any(|post| is_posted(post, event)), "found the event {event} in {posts:?}");
+    }
+    probe.end()
+}
+
+fn writers_go_on(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
+    NODES[1..].iter().try_for_each(|address| {
+        let before = fleet.node(address).ask("wc -l </root/written")?;
+        snapshots::holds(
+            fleet,
+            guests,
+            address,
+            &format!("[ $(wc -l </root/written) -gt $(({before} + 1)) ]"),
+            "writer",
+        )
+    })
+}
+
+/// The former Master, the last of `order`, is an ordinary node and reads what the others wrote.
+fn is_back(fleet: &Fleet, guests: &mut [Guest], order: &[&str; 3]) -> Result<()> {
+    let old = fleet.node(NODES[0]);
+    guest::all(guests, "answer of the former Master", BOOT, |_| {
+        Ok(fleet.net.answers(NODES[0])?.then_some(()))
+    })?;
+    let is_node = "grep -q ' /mnt/mfs fuse' /proc/mounts && grep -q '\"phase\": \"member\"' /run/cias/agent.json \
+        && ls /var/lib/mfs/before-reign-*/metadata.mfs* && grep -q '3 of 3 voters are heard' /etc/issue";
+    snapshots::holds(fleet, guests, NODES[0], is_node, "former Master that is a node")?;
+    guest::all(guests, "former Master that is done", BOOT, |_| Ok(old.is_done()?.then_some(())))?;
+    services_checks::addresses(fleet, order)?;
+    old.equals("ss -Hltn 'sport = :9421' | wc -l", "0")?;
+    for address in &NODES[1..] {
+        let written = fleet.node(address).ask("cat /root/written")?;
+        let whole: usize = old.told("md5sum -c | grep -c ': OK$'", &written)?.parse()?;
+        // A writer has one file at most within the Master's last second.
+        ensure!(whole + 1 >= written.lines().count(), "found {whole} of these files whole:\n{written}");
+    }
+    Ok(())
+}

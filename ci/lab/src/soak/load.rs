@@ -1,0 +1,115 @@
+//! What goes on during a round: writers that note each acknowledged file, and a probe for two Masters.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::net::{Ipv4Addr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use cias_firstboot::services::moosefs::ask::PORT;
+use nix::sched::{CloneFlags, unshare};
+
+use crate::net::Net;
+
+/// The pause of a writer after each file, which leaves processors for the nodes.
+const PACE: Duration = Duration::from_millis(20);
+
+/// How often the probe tries all nodes.
+const PROBE: Duration = Duration::from_millis(100);
+
+/// A file whose `fsync` has returned.
+#[derive(Clone, Debug)]
+pub struct Written {
+    /// Its name.
+    pub name: String,
+    /// When it was created.
+    pub begun: Instant,
+    /// When `fsync` returned.
+    pub acknowledged: Instant,
+}
+
+/// Each name has its own content and length.
+fn content(name: &str) -> String {
+    format!("{name}\n").repeat(100 + name.bytes().map(usize::from).sum::<usize>())
+}
+
+impl Written {
+    /// Is it whole in the file system that is mounted at `point`?
+    pub fn is_in(&self, point: &Path) -> bool {
+        fs::read_to_string(point.join(&self.name)).is_ok_and(|found| found == content(&self.name))
+    }
+}
+
+/// A thread that writes one file after the other, until this is dropped.
+pub struct Writer(Arc<Mutex<Vec<Written>>>);
+
+impl Writer {
+    /// Writes files whose names begin with `prefix` below `point`.
+    pub fn start(point: PathBuf, prefix: String) -> Result<Self> {
+        let all = Arc::new(Mutex::new(Vec::new()));
+        let noted = Arc::downgrade(&all);
+        let (tell, told) = mpsc::channel();
+        thread::spawn(move || {
+            // A program that the lab starts would inherit the open file, and wait for the Master when it closes that.
+            let _ = tell.send(unshare(CloneFlags::CLONE_FILES));
+            for number in 0..u32::MAX {
+                let (name, begun) = (format!("{prefix}-{number}"), Instant::now());
+                let write =
+                    |mut file: File| file.write_all(content(&name).as_bytes()).and_then(|()| file.sync_all());
+                let is_written = File::create(point.join(&name)).and_then(write).is_ok();
+                let Some(noted) = noted.upgrade() else { return };
+                let written = is_written.then(|| Written { name, begun, acknowledged: Instant::now() });
+                noted.lock().unwrap_or_else(PoisonError::into_inner).extend(written);
+                thread::sleep(PACE);
+            }
+        });
+        told.recv()??;
+        Ok(Self(all))
+    }
+
+    /// What it has written so far.
+    pub fn written(&self) -> Vec<Written> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Tries the clients' port of all nodes, again and again.
+pub struct Probe {
+    is_over: Arc<AtomicBool>,
+    thread: JoinHandle<Result<()>>,
+}
+
+impl Probe {
+    /// Begins with the nodes at these addresses.
+    pub fn start(net: &Net, addresses: Vec<Ipv4Addr>) -> Result<Self> {
+        let is_over = Arc::new(AtomicBool::new(false));
+        let flag = Arc::downgrade(&is_over);
+        let watch = move || {
+            let answers =
+                |address: &&Ipv4Addr| TcpStream::connect_timeout(&(**address, PORT).into(), PROBE).is_ok();
+            let mut was_answered = false;
+            while flag.upgrade().is_some_and(|is_over| !is_over.load(Ordering::Relaxed)) {
+                let begin = Instant::now();
+                let open: Vec<_> = addresses.iter().filter(answers).collect();
+                // The first one is tried again, because the role may have moved between two tries.
+                ensure!(open.len() < 2 || !answers(&open[0]), "found two Masters: {open:?} answer at once");
+                was_answered |= !open.is_empty();
+                thread::sleep(PROBE.saturating_sub(begin.elapsed()));
+            }
+            ensure!(was_answered, "the probe never reached a metadata server");
+            Ok(())
+        };
+        // A thread is born in the network of its parent.
+        Ok(Self { is_over, thread: net.enter(|| Ok(thread::spawn(watch)))? })
+    }
+
+    /// Fails if two nodes ever answered at once.
+    pub fn end(self) -> Result<()> {
+        self.is_over.store(true, Ordering::Relaxed);
+        self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+}

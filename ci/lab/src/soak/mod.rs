@@ -1,0 +1,134 @@
+//! `lab soak`: rounds in which the Master of a cluster in namespaces fails under load (docs/failover.md).
+
+mod faults;
+pub mod load;
+mod node;
+mod round;
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use clap::builder::PossibleValuesParser;
+use serde::{Deserialize, Serialize};
+
+use self::faults::{ALL, Fault};
+use self::load::Probe;
+use self::node::Recipe;
+use self::round::{Figures, Round};
+use crate::cache;
+use crate::net::{GATEWAY, Net};
+
+/// How long the writers work before a fault, in milliseconds. Each keepalived has seen its node fit by then.
+const BEFORE: std::ops::Range<u64> = 5000..7000;
+
+/// What to run.
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// The faults, which take turns; else all
+    #[arg(value_parser = PossibleValuesParser::new(ALL.iter().map(|fault| fault.name)))]
+    faults: Vec<String>,
+    /// How many rounds; else one for each fault
+    #[arg(long)]
+    rounds: Option<usize>,
+    /// Seed of the first round, from which its times are drawn; the others follow
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Add each round to this file, and leave out those that it has
+    #[arg(long, value_name = "FILE")]
+    results: Option<PathBuf>,
+    /// Use the programs of `MooseFS` 1.6.27 in this folder, built for /etc and /var/lib
+    #[arg(long, value_name = "DIR")]
+    old_moosefs: Option<PathBuf>,
+    /// The cias-firstboot to test
+    #[arg(long, default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot")]
+    firstboot: PathBuf,
+}
+
+/// A line of the file of results.
+#[derive(Debug, Serialize, Deserialize)]
+struct Passed {
+    fault: String,
+    seed: u64,
+    #[serde(flatten)]
+    figures: Figures,
+}
+
+/// Runs the rounds below `work`, up to the first that fails, and prints a table of all results.
+pub fn run(options: &Options, work: &Path) -> Result<()> {
+    let is_chosen =
+        |fault: &&Fault| options.faults.is_empty() || options.faults.iter().any(|name| name == fault.name);
+    let chosen: Vec<&Fault> = ALL.iter().filter(is_chosen).collect();
+    let earlier = options.results.as_ref().and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
+    let mut all: Vec<Passed> = earlier.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    for (seed, fault) in
+        (options.seed..).zip(chosen.iter().cycle()).take(options.rounds.unwrap_or(chosen.len()))
+    {
+        if all.iter().any(|passed| (&*passed.fault, passed.seed) == (fault.name, seed)) {
+            continue;
+        }
+        let (folder, begin) =
+            (std::path::absolute(work.join(format!("soak/{}-{seed}", fault.name)))?, Instant::now());
+        let figures = one(fault, seed, &folder, options).with_context(|| {
+            format!("`lab soak {} --seed {seed}`, whose nodes are below {}", fault.name, folder.display())
+        })?;
+        eprintln!("lab: soak: {} with seed {seed} passed in {} s", fault.name, begin.elapsed().as_secs());
+        let passed = Passed { fault: fault.name.to_owned(), seed, figures };
+        if let Some(file) = &options.results {
+            let line = serde_json::to_string(&passed)? + "\n";
+            let opened = File::options().create(true).append(true).open(file);
+            opened
+                .and_then(|mut opened| opened.write_all(line.as_bytes()))
+                .with_context(|| format!("writing {}", file.display()))?;
+        }
+        all.push(passed);
+    }
+    print_table(&all);
+    Ok(())
+}
+
+fn one(fault: &Fault, seed: u64, folder: &Path, options: &Options) -> Result<Figures> {
+    fastrand::seed(seed);
+    cache::remove(folder)?;
+    let net = Net::new()?;
+    let site = include_str!("../../../../firstboot/tests/support/site.toml");
+    let site =
+        format!("{site}[role]\npriority = 50\n[network]\ngateway = \"10.0.0.1\"\nwitness = \"{GATEWAY}\"\n");
+    let (firstboot, old_moosefs) =
+        (&std::path::absolute(&options.firstboot)?, options.old_moosefs.as_deref());
+    let mut round = Round::form(&net, &Recipe { folder, firstboot, old_moosefs, site, count: fault.nodes })?;
+    let probe = Probe::start(&net, round.nodes.iter().map(|node| node.place.address).collect())?;
+    std::thread::sleep(Duration::from_millis(fastrand::u64(BEFORE)));
+    let begin = Instant::now();
+    let figures = (fault.run)(&mut round).and_then(|()| round.judge(begin));
+    let figures = probe.end().and(figures)?;
+    // The logs stay.
+    for (node, part) in
+        (0..fault.nodes).flat_map(|node| ["etc", "mnt", "usr", "var/lib"].map(|part| (node, part)))
+    {
+        cache::remove(&folder.join(format!("node-{node}/{part}")))?;
+    }
+    Ok(figures)
+}
+
+fn print_table(all: &[Passed]) {
+    println!(
+        "| fault | rounds | quickest writer, median | slowest writer, most | files | lost |\n|---|--:|--:|--:|--:|--:|"
+    );
+    for Fault { name, .. } in ALL {
+        let mut rounds: Vec<Figures> =
+            all.iter().filter(|it| it.fault == *name).map(|it| it.figures).collect();
+        rounds.sort_by(|one, other| one.quickest.total_cmp(&other.quickest));
+        let Some(median) = rounds.get(rounds.len() / 2) else { continue };
+        let slowest = rounds.iter().map(|round| round.slowest).fold(0.0, f64::max);
+        let (files, lost) =
+            rounds.iter().fold((0, 0), |(files, lost), round| (files + round.files, lost + round.lost));
+        println!(
+            "| {name} | {} | {:.1} s | {slowest:.1} s | {files} | {lost} |",
+            rounds.len(),
+            median.quickest
+        );
+    }
+}

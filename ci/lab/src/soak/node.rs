@@ -1,0 +1,242 @@
+//! A stand-in for a node, in namespaces: real keepalived, `MooseFS`, guard and steward, with a plain folder in
+//! place of `/etc/pve`. It has no agent and never runs `cias run`, so that nothing looks at this machine's disks.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::{self, Child, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_firstboot::election::MachineId;
+use cias_firstboot::election::ledger::{Entry, Ledger, State};
+use cias_firstboot::host::files;
+use cias_firstboot::host::runner::{Command, Host, Output, Runner};
+use cias_firstboot::host::system::Sysroot;
+use cias_firstboot::master::guard::view::View;
+use cias_firstboot::services::keepalived::conf::{self as keepalived, Mode};
+use cias_firstboot::services::moosefs::dialect::{Dialect, V1_6};
+use cias_firstboot::services::moosefs::{conf as moosefs, detect};
+use cias_firstboot::site::{self, NodeAddress};
+use cias_firstboot::state::journal::{self, Journal, Progress, Role, Stage};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::net::Net;
+use crate::wait;
+
+/// What the nodes of a round are made from.
+pub struct Recipe<'a> {
+    /// Where their folders are.
+    pub folder: &'a Path,
+    /// The program under test.
+    pub firstboot: &'a Path,
+    /// The programs of `MooseFS` 1.6.27, to be used in place of this machine's.
+    pub old_moosefs: Option<&'a Path>,
+    /// The text of the site file.
+    pub site: String,
+    /// How many there are.
+    pub count: u8,
+}
+
+/// Makes a node's folder `$1` from this machine's files and the program `$2`.
+const COPY: &str = "mkdir -p \"$1\" && cd \"$1\" && mkdir -p usr var/lib/dpkg var/lib/mfs var/log mnt/mfs mnt/new mnt/disk \
+    && cp -a /etc . && cp -a /usr/sbin usr && cp /var/lib/dpkg/status var/lib/dpkg && cp \"$2\" usr/sbin/cias-firstboot \
+    && ln -s cias-firstboot usr/sbin/cias && chown mfs:mfs var/lib/mfs mnt/disk && mkdir -p etc/pve/nodes && ln -s nodes etc/pve/local";
+
+const PATH: &str = "/usr/sbin:/usr/bin";
+
+const SENDMAIL: &str = "#!/bin/sh\n# A stand-in for sendmail.\ncat >>/var/log/mails\n";
+
+/// One node.
+pub struct Node<'n> {
+    net: &'n Net,
+    number: u8,
+    /// Its name and address.
+    pub place: NodeAddress,
+    /// Its disk.
+    pub folder: PathBuf,
+    /// What started it, and its first process, while it is on.
+    running: Option<(Child, Pid)>,
+}
+
+fn place(number: u8) -> NodeAddress {
+    let (row, position) = if number == 0 { (0, 1) } else { (1, number) };
+    let name = format!("pve-rack-a-{row}-{position}");
+    NodeAddress { address: Ipv4Addr::new(10, 254, row, position), fqdn: format!("{name}.example.com"), name }
+}
+
+impl<'n> Node<'n> {
+    /// A node with the files that `cias run` leaves on a member of the cluster; number 0 is the founder.
+    pub fn install(net: &'n Net, recipe: &Recipe, number: u8) -> Result<Self> {
+        let (own, folder) = (place(number), recipe.folder.join(format!("node-{number}")));
+        let paths = [&folder, recipe.firstboot].map(|path| path.display().to_string());
+        Host::unchecked(|_| ()).run(&Command::new("sh").args(["-c", COPY, "sh"]).args(paths))?;
+        let root = Sysroot::new(&folder);
+        let put = |path: &str, mode, text: &str| crate::base::put(&folder, path, mode, text);
+        put(site::installed::FILE, 0o600, &recipe.site)?;
+        let site = site::installed::load(&root)?;
+        put("/usr/sbin/sendmail", 0o755, SENDMAIL)?;
+        put("/etc/hostname", 0o644, &own.name)?;
+        put("/etc/hosts", 0o644, &format!("127.0.0.1 localhost\n{} cias-pve-master\n", site.network.vip))?;
+        put(
+            keepalived::FILE,
+            0o600,
+            &keepalived::conf(&site, &own.name, Mode::Usual(50 - number), keepalived::PROGRAM)?,
+        )?;
+        if let Some(programs) = recipe.old_moosefs {
+            let paths = [programs.join("."), folder.join("usr/sbin")].map(|path| path.display().to_string());
+            Host::unchecked(|_| ())
+                .run(&Command::new("cp").args(["-a", "--remove-destination"]).args(paths))?;
+            let entry = |name: &&'static str| {
+                ["Package: ", name, "\nStatus: install ok installed\nVersion: 1.6.27\n\n"]
+            };
+            put("/var/lib/dpkg/status", 0o644, &V1_6.packages().iter().flat_map(entry).collect::<String>())?;
+        }
+        let dialect = detect::dialect(&root)?.context("found no MooseFS on this machine: run ci/setup")?;
+        let disks =
+            [moosefs::DataDisk { point: "/mnt/disk".to_owned(), size: 0, state: moosefs::State::Good }];
+        for file in moosefs::File::ALL {
+            put(&file.path(), 0o644, &moosefs::conf(dialect, file, &site, &own, &disks)?)?;
+        }
+        let (mut ledger, mut nodes) = (Ledger::default(), Vec::new());
+        for other in 0..recipe.count {
+            ledger.enter(Entry {
+                machine: MachineId([other; 16]),
+                state: State::Member,
+                place: place(other),
+                serial: None,
+            })?;
+            nodes.push(format!("<clusternode name=\"{}\"/>\n", place(other).name));
+        }
+        put("/etc/pve/cluster.conf", 0o644, &nodes.concat())?;
+        put("/etc/pve/.members", 0o644, &serde_json::json!({"nodename": own.name}).to_string())?;
+        for (row, text) in ledger.files()? {
+            put(&format!("/etc/pve/priv/cias/ledger/{row}"), 0o600, &text)?;
+        }
+        Journal::open(&root)?.update(|state| {
+            (state.id, state.place) = (Some(MachineId([number; 16])), Some(own.clone()));
+            state.role = Some(if number == 0 { Role::Founder } else { Role::Node });
+            let name = journal::PROVISION.to_owned();
+            state.stages = vec![Stage {
+                name,
+                progress: Progress::Done,
+                reason: None,
+                steps: Vec::new(),
+                resumed: None,
+            }];
+        })?;
+        files::write(&folder.join("etc/no-guard"), "", 0o644)?;
+        Ok(Self { net, number, place: own, folder, running: None })
+    }
+
+    fn port(&self) -> String {
+        format!("port{}", self.number)
+    }
+
+    /// Switches it on. Of its daemons only guard and steward start.
+    pub fn power_on(&mut self) -> Result<()> {
+        let console = File::options().create(true).append(true).open(self.folder.join("console"))?;
+        let mut child = process::Command::new("setpriv")
+            .args([
+                "--pdeathsig",
+                "KILL",
+                "unshare",
+                "--net",
+                "--mount",
+                "--pid",
+                "--kill-child",
+                "--mount-proc",
+            ])
+            .args(["sh", "-c", include_str!("boot.sh"), "boot"])
+            .env("PATH", PATH)
+            .arg(&self.folder)
+            .arg(self.place.address.to_string())
+            .stdin(Stdio::piped())
+            .stdout(console.try_clone()?)
+            .stderr(console)
+            .spawn()
+            .context("starting unshare")?;
+        let (children, cable) = (format!("/proc/{0}/task/{0}/children", child.id()), child.stdin.take());
+        let first =
+            wait::until(Duration::from_secs(30), || Ok(fs::read_to_string(&children)?.trim().parse().ok()))?;
+        let first = Pid::from_raw(first.context("the node has no first process")?);
+        self.running = Some((child, first));
+        let (port, number) = (self.port(), self.number);
+        let add = format!(
+            "link add {port} type veth peer name bond0 address 52:54:00:cc:00:{number:02x} netns {first}"
+        );
+        self.net.run(&Command::new("ip").args(add.split(' ')))?;
+        self.net.link(&port, true)?;
+        self.connect(true)?;
+        writeln!(cable.context("finding the node's input")?)?;
+        let booted =
+            wait::until(Duration::from_secs(30), || Ok(self.root()?.has("/run/booted").then_some(())))?;
+        booted.with_context(|| format!("the node did not boot: see {}/console", self.folder.display()))
+    }
+
+    /// Cuts its power. The others hear nothing of that; what its programs wrote stays, unlike on a real disk.
+    pub fn power_off(&mut self) -> Result<()> {
+        let Some((mut child, first)) = self.running.take() else { return Ok(()) };
+        let unplugged = self.net.untap(&self.port());
+        kill(first, Signal::SIGKILL)?;
+        child.wait()?;
+        unplugged
+    }
+
+    /// Has its port of the switch pass everything or nothing. Its link stays up.
+    pub fn connect(&self, is_connected: bool) -> Result<()> {
+        self.net.connect(&self.port(), is_connected)
+    }
+
+    fn first(&self) -> Result<Pid> {
+        self.running.as_ref().map(|(_, first)| *first).with_context(|| format!("{} is off", self.place.name))
+    }
+
+    /// Its files as its own programs see them.
+    pub fn root(&self) -> Result<Sysroot> {
+        Ok(Sysroot::new(format!("/proc/{}/root", self.first()?)))
+    }
+
+    /// What its guard says now.
+    pub fn view(&self) -> Option<View> {
+        View::read(&self.root().ok()?)
+    }
+
+    fn inside(&self, line: &str) -> Result<Command> {
+        let words = ["--target", &self.first()?.to_string(), "--net", "--mount", "--pid", "sh", "-c", line];
+        Ok(Command::new("nsenter").args(words).env("PATH", PATH).limit(wait::here(Duration::from_mins(2))))
+    }
+
+    /// The output of a line that must succeed there.
+    pub fn run(&self, line: &str) -> Result<String> {
+        Ok(Host::unchecked(|_| ()).run(&self.inside(line)?)?.stdout)
+    }
+
+    /// Runs a line there, whatever its exit code.
+    pub fn output(&self, line: &str) -> Result<Output> {
+        Host::unchecked(|_| ()).output(&self.inside(line)?)
+    }
+
+    /// Mounts `MooseFS` at `point`, as soon as the metadata server lets it.
+    pub fn mount(&self, point: &str) -> Result<()> {
+        let line = format!("mfsmount {point} -o mfsmaster=cias-pve-master,mfsbind={}", self.place.address);
+        let mounted =
+            wait::until(Duration::from_mins(1), || Ok((self.output(&line)?.code == 0).then_some(())))?;
+        mounted.map_or_else(|| self.run(&line).map(drop), Ok)
+    }
+
+    /// All mails that it has sent.
+    pub fn mails(&self) -> String {
+        fs::read_to_string(self.folder.join("var/log/mails")).unwrap_or_default()
+    }
+}
+
+impl Drop for Node<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = self.power_off() {
+            eprintln!("lab: {error:#}");
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! One round: a cluster under load, what a fault can do to it, and the verdict.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use cias_firstboot::master::guard::view::View;
+use cias_firstboot::master::verdict::{self, Moment};
+use cias_firstboot::services::moosefs::metadata;
+use serde::{Deserialize, Serialize};
+
+use super::load::{Writer, Written};
+use super::node::{Node, Recipe};
+use crate::net::Net;
+use crate::wait;
+
+/// The longest that anything may take. A writer that waits for the lock of a chunk takes longer.
+const LIMIT: Duration = Duration::from_secs(100);
+
+/// What was acknowledged within this time before a fault may be lost.
+const LAST_SECOND: Duration = Duration::from_secs(1);
+
+/// The most files that may be lost so.
+const MOST_LOST: usize = 20;
+
+/// Starts the daemons of a node, as `cias run` does at a boot. The steward may be starting the metalogger, too.
+const DAEMONS: &str = "service keepalived start && mfschunkserver start \
+    && { [ -e /run/cias/mfsmetalogger-held ] || mfsmetalogger start || true; }";
+
+/// What a round has measured.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Figures {
+    /// The longest pause of the quickest writer, in seconds.
+    pub quickest: f64,
+    /// The longest pause of the slowest one.
+    pub slowest: f64,
+    /// How many files were acknowledged.
+    pub files: usize,
+    /// How many of them were lost, all within a second of a fault.
+    pub lost: usize,
+}
+
+/// A cluster under load.
+pub struct Round<'n> {
+    /// Its segment.
+    pub net: &'n Net,
+    /// Its nodes; the founder is the first.
+    pub nodes: Vec<Node<'n>>,
+    /// The writers of each node that is on.
+    writers: Vec<(usize, Writer)>,
+    /// What the writers of nodes wrote that went off.
+    written: Vec<Written>,
+    /// From when to when each fault was made by which the Master could lose its last changes.
+    faults: Vec<(Instant, Instant)>,
+}
+
+impl<'n> Round<'n> {
+    /// Forms a cluster without guards, as earlier versions did, with writers on all nodes but the founder. Then
+    /// the nodes get their guards one by one.
+    pub fn form(net: &'n Net, recipe: &Recipe) -> Result<Self> {
+        let mut nodes: Vec<_> =
+            (0..recipe.count).map(|number| Node::install(net, recipe, number)).collect::<Result<_>>()?;
+        nodes.iter_mut().try_for_each(Node::power_on)?;
+        let mut round = Self { net, nodes, writers: Vec::new(), written: Vec::new(), faults: Vec::new() };
+        let founder = &round.nodes[0];
+        founder.run("mkdir -p /run/cias")?;
+        round.until("the founder's verdict", |_| true)?;
+        founder.run("service keepalived start")?;
+        round.until("the founder's address", |_| founder.run("ip address | grep vmbr0:m").is_ok())?;
+        founder.run(
+            "printf 'MFSM NEW' >/var/lib/mfs/metadata.mfs && chown mfs /var/lib/mfs/* && mfsmaster start",
+        )?;
+        founder.mount("/mnt/mfs")?;
+        founder.run("mfssetgoal 2 /mnt/mfs && mkdir /mnt/mfs/a && mfsmaster stop && mfsmaster start")?;
+        for node in &round.nodes {
+            node.run(DAEMONS)?;
+        }
+        for at in 1..round.nodes.len() {
+            round.write_on(at)?;
+        }
+        round.writers_go_on()?;
+        for node in &round.nodes {
+            let root = node.root()?;
+            round.until("a copy of the metadata", |_| {
+                metadata::version_of(&root, metadata::FETCHED).is_ok_and(metadata::is_a_base)
+            })?;
+            ensure!(
+                round.views().all(|(_, view)| view.roster.is_none()),
+                "the nodes vote before all have a guard"
+            );
+            node.run("rm /etc/no-guard")?;
+            round.until("a guard", |_| node.view().is_some())?;
+        }
+        round.whole(round.nodes.len())?;
+        ensure!(round.reign()? == 1, "the Master changed when the nodes began to vote");
+        Ok(round)
+    }
+
+    fn views(&self) -> impl Iterator<Item = (usize, View)> {
+        self.nodes.iter().enumerate().filter_map(|(at, node)| Some((at, node.view()?)))
+    }
+
+    /// Waits for a condition. Until the nodes vote it keeps the founder's verdict fresh, as its agent would.
+    pub fn until(&self, what: &str, mut holds: impl FnMut(&Self) -> bool) -> Result<()> {
+        let look = || {
+            if !self.nodes[0].folder.join("var/lib/cias/votes").exists() {
+                verdict::write(&self.nodes[0].root()?, &Moment::now()?, None)?;
+            }
+            Ok(holds(self).then_some(()))
+        };
+        wait::until(LIMIT, look)?.with_context(|| format!("waited in vain for {what}"))
+    }
+
+    /// The node that says that it is the Master.
+    pub fn master(&self) -> Option<usize> {
+        self.views().find(|(_, view)| view.is_master).map(|(at, _)| at)
+    }
+
+    /// The Master's reign.
+    pub fn reign(&self) -> Result<u64> {
+        self.views()
+            .find(|(_, view)| view.is_master)
+            .and_then(|(_, view)| view.serves)
+            .context("there is no Master")
+    }
+
+    /// Waits until another node than `old` is the Master, and returns it.
+    pub fn successor(&self, old: usize) -> Result<usize> {
+        self.until("another Master", |round| round.master().is_some_and(|new| new != old))?;
+        self.master().context("the new Master is gone")
+    }
+
+    /// Waits until there are so many `voters` and a Master, and each node that is on could succeed it.
+    pub fn whole(&self, voters: usize) -> Result<()> {
+        self.until(&format!("a whole cluster of {voters} voters"), |round| {
+            let is_ready = |view: View| {
+                let follows = view.leader().is_some_and(|(_, card)| card.history == view.card.history);
+                let is_fit = view.against.is_none() || voters == 2;
+                follows && is_fit && view.roster.is_some_and(|roster| roster.voters.count() == voters)
+            };
+            let mut on = round.nodes.iter().filter(|node| node.root().is_ok());
+            round.master().is_some() && on.all(|node| node.view().is_some_and(is_ready))
+        })
+    }
+
+    /// Mounts the file system on a node, and starts two writers there.
+    pub fn write_on(&mut self, at: usize) -> Result<()> {
+        self.nodes[at].mount("/mnt/mfs")?;
+        for number in 0..2 {
+            let prefix = format!("{at}-{number}-{}", self.written.len());
+            self.writers.push((at, Writer::start(self.nodes[at].root()?.path("/mnt/mfs/a"), prefix)?));
+        }
+        Ok(())
+    }
+
+    /// Waits until each writer has written some more files.
+    pub fn writers_go_on(&self) -> Result<()> {
+        let now = Instant::now();
+        let goes_on = |writer: &Writer| writer.written().iter().filter(|file| file.begun > now).count() >= 10;
+        self.until("all writers", |round| round.writers.iter().all(|(_, writer)| goes_on(writer)))
+    }
+
+    /// Makes a `fault` by which the Master's last changes may be lost.
+    pub fn strike(&mut self, fault: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+        let begin = Instant::now();
+        fault(self)?;
+        self.faults.push((begin, Instant::now()));
+        Ok(())
+    }
+
+    /// Cuts a node's power.
+    pub fn power_off(&mut self, at: usize) -> Result<()> {
+        self.nodes[at].power_off()?;
+        let gone = self.writers.extract_if(.., |(node, _)| *node == at);
+        self.written.extend(gone.flat_map(|(_, writer)| writer.written()));
+        Ok(())
+    }
+
+    /// Switches a node on, with its daemons.
+    pub fn boot(&mut self, at: usize) -> Result<()> {
+        self.nodes[at].power_on()?;
+        self.nodes[at].run(DAEMONS).map(drop)
+    }
+
+    /// Waits until a node has mailed this text.
+    pub fn mails(&self, at: usize, text: &str) -> Result<()> {
+        self.until(&format!("a mail with {text:?}"), |round| round.nodes[at].mails().contains(text))
+    }
+
+    /// Reads all acknowledged files through a new mount. Pauses count from `begin` on.
+    pub fn judge(mut self, begin: Instant) -> Result<Figures> {
+        self.writers_go_on()?;
+        let mut pauses = Vec::new();
+        for (_, writer) in std::mem::take(&mut self.writers) {
+            let written = writer.written();
+            let times: Vec<_> =
+                [begin].into_iter().chain(written.iter().map(|file| file.acknowledged.max(begin))).collect();
+            pauses.extend(times.windows(2).map(|pair| pair[1] - pair[0]).max());
+            self.written.extend(written);
+        }
+        let node = &self.nodes[self.master().context("there is no Master")?];
+        node.mount("/mnt/new")?;
+        let point = node.root()?.path("/mnt/new/a");
+        let lost: Vec<&Written> = self.written.iter().filter(|file| !file.is_in(&point)).collect();
+        let is_excused = |file: &&Written| {
+            self.faults.iter().any(|(from, to)| file.acknowledged + LAST_SECOND > *from && file.begun < *to)
+        };
+        ensure!(
+            lost.iter().all(is_excused) && lost.len() <= MOST_LOST,
+            "lost or damaged, with faults at {:?}: {lost:?}",
+            self.faults
+        );
+        let seconds =
+            |pause: Option<&Duration>| pause.map(Duration::as_secs_f64).context("no writer is left");
+        let (quickest, slowest) = (seconds(pauses.iter().min())?, seconds(pauses.iter().max())?);
+        Ok(Figures { quickest, slowest, files: self.written.len(), lost: lost.len() })
+    }
+}
