@@ -7,6 +7,8 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::backoff::Backoff;
+use crate::cluster::members;
+use crate::converge::provision;
 use crate::host::log::Log;
 use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
@@ -63,14 +65,27 @@ impl Supervisor {
     fn look(&self) -> Result<Vec<String>> {
         let state = journal::read(&self.root)?.unwrap_or_default();
         let is_watched = is_watched(&self.root, &state);
-        let (Some(role), Some(place), true) = (state.role, state.place, is_watched) else {
+        let (Some(role), Some(place), true) = (state.role, &state.place, is_watched) else {
             return Ok(Vec::new());
         };
         // Successful commands do not belong in the log four times a minute.
         let host = Host::new(|_| {});
         let system = System { root: self.root.clone(), runner: &host, log: &self.log };
-        steps::missing(&self.site, &place, Office::of(&self.root, Some(role)), &system)
+        let office = Office::of(&self.root, Some(role));
+        let mut lost = steps::missing(&self.site, place, office, &system)?;
+        if office == Office::Elected && members::is_writable(&self.root) {
+            lost.extend(left_out(&self.site, &state, office));
+        }
+        Ok(lost)
     }
+}
+
+/// The steps of this `office` that the last `cias run` did not have, because the node was not the Master then.
+fn left_out(site: &Site, state: &State, office: Office) -> Vec<String> {
+    let had = |name: &str| state.stages.iter().flat_map(|stage| &stage.steps).any(|step| step.name == name);
+    let as_node = provision::steps(site, state, Office::None);
+    let names = provision::steps(site, state, office).into_iter().map(|step| step.name().to_owned());
+    names.filter(|name| !had(name) && as_node.iter().all(|step| step.name() != name)).collect()
 }
 
 /// Has `cias run` finished, apart from guests that do not start?

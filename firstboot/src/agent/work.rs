@@ -86,6 +86,8 @@ pub(super) struct Agent<'a> {
     watch: Watch,
     /// When the agent last asked how this node stands in the cluster.
     stood: Option<Duration>,
+    /// It has seen the cluster with quorum since its start.
+    had_quorum: bool,
     job: Option<Job>,
     /// Set while this machine must stop founding and it is not known yet whether anything was begun. If
     /// nothing was, this sentence is reported.
@@ -158,6 +160,7 @@ impl<'a> Agent<'a> {
             news: parts.notifier.start(),
             watch: parts.supervisor.start(),
             stood: None,
+            had_quorum: false,
             job: None,
             doubt: None,
             again: None,

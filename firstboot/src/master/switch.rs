@@ -4,7 +4,7 @@ use std::io::BufRead;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::guard::state::Phase;
 use super::guard::view::{ALONE, View};
@@ -113,17 +113,19 @@ fn set_manual(site: &Site, card: &Card, is_manual: bool) -> Result<()> {
         .with_context(|| format!("setting keepalived up on {}", card.name))
 }
 
+/// Waits for the end of this node's next takeover, which must succeed.
 fn await_master(system: &System, id: MachineId, name: &str) -> Result<()> {
-    let serves =
-        |view: &View| view.leader().is_some_and(|(leader, card)| leader == id && card.phase == Phase::Master);
-    await_until(system.runner, TAKEOVER, || View::read(&system.root).filter(serves))?.map(drop).ok_or_else(
-        || {
-            Class::Failed.error(format!(
-                "{name} is not the Master after {} s: {LOG} there tells why",
-                TAKEOVER.as_secs()
-            ))
-        },
-    )
+    let mut has_begun = false;
+    let has_succeeded = await_until(system.runner, TAKEOVER, || {
+        match View::read(&system.root)?.living().find(|(other, _)| *other == id).map(|(_, card)| card.phase) {
+            Some(Phase::Master) => return Some(true),
+            Some(Phase::Voter) | None if has_begun => return Some(false),
+            phase => has_begun |= phase == Some(Phase::Taker),
+        }
+        None
+    })?;
+    ensure!(has_succeeded == Some(true), "{name} has not become the Master: {LOG} there tells why");
+    Ok(())
 }
 
 /// Gives each living node its own priority back, and returns the names of those that had another one.

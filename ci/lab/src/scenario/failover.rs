@@ -72,6 +72,9 @@ fn run(lab: &Lab, name: &str, lives: bool) -> Result<()> {
     connect(true)?;
     guests.push(old.map_or_else(|| fleet.boot(index), Ok)?);
     is_back(&fleet, &mut guests, &order)?;
+    let has_run =
+        "grep -q 'run the metadata server' /var/lib/cias/journal.json && cias status | grep -q '): done'";
+    snapshots::holds(&fleet, &mut guests, order[0], has_run, "new Master that has done a Master's steps")?;
     for event in ["rival", "stopped", "takeover-failed"] {
         let posts = environment.posts.received();
         ensure!(!posts.iter().any(|post| is_posted(post, event)), "found the event {event} in {posts:?}");

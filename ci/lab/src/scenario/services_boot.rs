@@ -66,8 +66,11 @@ pub fn cold_boot(lab: &Lab) -> Result<()> {
         services_snapshots::up(&fleet, &mut guests, &NODES, &mut phases)?;
         phases.end(&fleet.folder.join(PHASES))?;
         snapshots::whole(&fleet, &NODES)?;
-        shown::addresses(&fleet, &NODES)?;
-        shown::moosefs(&fleet, &mut guests, &NODES, 2)?;
+        // The role moves if the Master shuts down before the others, or comes late.
+        let (master, mut master_first) = (fleet.at(VIP)?, NODES);
+        master_first.rotate_left(servers.iter().position(|server| *server == master).unwrap_or(0));
+        shown::addresses(&fleet, &master_first)?;
+        shown::moosefs(&fleet, &mut guests, &master_first, 2)?;
         for address in NODES {
             let after = fleet.node(address).ask(FILES)?;
             ensure!(after == before, "{}: {address}: found:\n{after}\nwanted:\n{before}", order.what);
@@ -108,11 +111,8 @@ fn first_are_up(fleet: &Fleet, guests: &mut [Guest], order: &Order) -> Result<()
             Ok(members.filter(|members| members.is_quorate_in(CLUSTER) == is_majority).map(drop))
         })?;
     }
-    if !order.first.is_empty() {
-        ensure!(
-            !fleet.net.answers(VIP)?,
-            "somebody has the role address before the Master and a majority are there"
-        );
+    if order.first.len() == 1 {
+        ensure!(!fleet.net.answers(VIP)?, "somebody has the role address before a majority is there");
     }
     Ok(())
 }

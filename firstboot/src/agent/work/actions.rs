@@ -39,7 +39,10 @@ impl Agent<'_> {
                     self.reporter.say(&format!("is now {}", phase.name()));
                     if matches!(phase, Phase::Founder | Phase::Offered | Phase::Member | Phase::Serving) {
                         self.shown.refused = None;
-                        self.go_on_later();
+                        // A change of the Master is no boot, and a planned run would hold repairs back.
+                        if !role::is_voting(self.root) {
+                            self.go_on_later();
+                        }
                     }
                     self.publish(true);
                 }
@@ -266,7 +269,7 @@ impl Agent<'_> {
         self.machine.rank().phase == Phase::Stopped || self.memory.stopped.is_some()
     }
 
-    fn state(&self) -> Result<Status> {
+    pub(super) fn state(&self) -> Result<Status> {
         Ok(Status::of(&journal::read(self.root)?.unwrap_or_default(), false))
     }
 

@@ -12,8 +12,8 @@ use crate::election::rank::{Phase, Progress};
 use crate::notify;
 use crate::site::HardwareId;
 use crate::state::role::{self, Office};
-use crate::status::banner;
 use crate::status::votes::Votes;
+use crate::status::{Overall, banner};
 
 /// How often the agent checks how this node stands.
 pub(super) const STAND: Duration = Duration::from_secs(2);
@@ -72,8 +72,8 @@ impl Agent<'_> {
         if votes != self.votes {
             let has_master =
                 |votes: &Option<Votes>| votes.as_ref().is_some_and(|votes| votes.master.is_some());
-            if has_master(&votes) && !has_master(&self.votes) && self.backoff.last() > Duration::ZERO {
-                self.again = self.again.map(|_| now);
+            if has_master(&votes) && !has_master(&self.votes) && self.state()?.state == Overall::Waiting {
+                self.again = Some(now);
             }
             self.votes = votes;
             banner::refresh(self.root);
@@ -83,6 +83,13 @@ impl Agent<'_> {
 
     /// A member stays one without quorum: a Master then still sends, but gives no places.
     fn stand(&mut self, standing: Standing, now: Duration) -> Result<()> {
+        // A node that votes is a member from its start on, and its boot may have taken long to get this far.
+        if standing != Standing::Away
+            && !std::mem::replace(&mut self.had_quorum, true)
+            && role::is_voting(self.root)
+        {
+            self.go_on_later();
+        }
         let phase = self.machine.rank().phase;
         let serves = match (standing, phase) {
             (_, Phase::Stopped)

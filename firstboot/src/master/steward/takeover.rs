@@ -127,8 +127,11 @@ impl Takeover<'_> {
 
     /// Returns whether the condition came to hold within `limit`.
     fn wait(&self, limit: Duration, mut holds: impl FnMut(&View) -> bool) -> Result<bool> {
-        let look = || self.view().map(|view| holds(&view).then_some(())).transpose();
-        Ok(await_soon(self.system.runner, limit, look)?.transpose()?.is_some())
+        // A look may take seconds itself.
+        let end = clock::monotonic() + limit;
+        let mut judge = |view: View| Some(holds(&view)).filter(|holds| *holds || clock::monotonic() > end);
+        await_soon(self.system.runner, limit, || self.view().map(&mut judge).transpose())?
+            .unwrap_or(Ok(false))
     }
 
     /// Waits until no node is `lacking` something, and goes on without those that take too long.
