@@ -110,6 +110,11 @@ struct Meter {
 
 impl Runner for Meter {
     fn output(&self, call: &Command) -> Result<Output> {
+        // This machine may have no udev, and must load no drivers for a benchmark. Each loop device is a disk of its own.
+        if ["udevadm", "modprobe"].contains(&call.program()) {
+            let name = call.arguments().last().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+            return Ok(Output { stdout: format!("ID_WWN={name}\n"), ..Output::default() });
+        }
         let device = call.arguments().last().and_then(|arg| arg.strip_prefix("/dev/"));
         let Some(device) = device.filter(|_| call.program() == "mkfs.ext3") else {
             return self.host.output(call);
