@@ -19,10 +19,11 @@ const INIT: [(&str, &str); 2] = [
     ("/etc/init.d/cias-provision", include_str!("../../overlay/init.d/cias-provision")),
 ];
 
-const MANUALS: [(&str, &str); 26] = [
+const MANUALS: [(&str, &str); 27] = [
     ("cias", include_str!("../../docs/man/cias.8")),
     ("cias-agent", include_str!("../../docs/man/cias-agent.8")),
     ("cias-backup-gateway", include_str!("../../docs/man/cias-backup-gateway.8")),
+    ("cias-dead", include_str!("../../docs/man/cias-dead.8")),
     ("cias-demote", include_str!("../../docs/man/cias-demote.8")),
     ("cias-enrol", include_str!("../../docs/man/cias-enrol.8")),
     ("cias-enrol-approve", include_str!("../../docs/man/cias-enrol-approve.8")),

@@ -40,3 +40,10 @@ pub struct Witness {
     #[arg(long, value_name = "ADDRESS:PORT", default_value_t = (Ipv4Addr::UNSPECIFIED, WITNESS_PORT).into())]
     pub listen: SocketAddr,
 }
+
+/// Options of `dead`.
+#[derive(Debug, Args)]
+pub struct Dead {
+    /// Name of the node that is off
+    pub node: String,
+}

@@ -17,7 +17,7 @@ use crate::master::guard::simulate as guard;
 use crate::services::inventory::names;
 
 pub use enrol::Enrol;
-pub use master::{Promote, Switch, Witness};
+pub use master::{Dead, Promote, Switch, Witness};
 pub use notify::Notify;
 
 /// Turns a freshly installed Proxmox VE server into a node of its cluster
@@ -203,6 +203,17 @@ Exit codes: 0 done, or nothing was to do; 1 a node did not answer;
 Examples:
   cias release")]
     Release,
+    /// Say that a node is off, so that its virtual machines start elsewhere
+    ///
+    /// For a node that had no armed watchdog or was shut down, and for sites with `guests.takeover = "leave"`. It says what will happen, and wants
+    /// the node's name typed. Needs root.
+    #[command(after_long_help = "\
+Exit codes: 0 the Master has taken it; 3 no such node; 5 the node is heard,
+or another name was typed; 6 there is no Master.
+
+Examples:
+  cias dead pve-rack-a-1-2")]
+    Dead(Dead),
     /// See whether messages reach the administrator
     ///
     /// A node tells of a founding, of each join and refusal, and of its own failures: by mail to `notify.mail` (else `site.mail`), and by a

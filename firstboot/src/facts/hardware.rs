@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::host::system::Sysroot;
+use crate::host::watchdog;
 use crate::site;
 
 /// Processor, memory, firmware and software of a machine.
@@ -28,6 +29,8 @@ pub struct Hardware {
     pub pve_version: Option<String>,
     /// Release of the running kernel.
     pub kernel: Option<String>,
+    /// The watchdog whose driver is loaded.
+    pub watchdog: Option<String>,
 }
 
 impl Hardware {
@@ -54,6 +57,7 @@ impl Hardware {
                 .attribute("/var/lib/dpkg/status")
                 .and_then(|status| version(&status, "pve-manager")),
             kernel: root.attribute("/proc/sys/kernel/osrelease"),
+            watchdog: watchdog::name(root),
         }
     }
 }

@@ -41,6 +41,7 @@ impl Report {
             ("virtualisation", known(&hardware.virtualisation)),
             ("memory", format!("{} MiB", hardware.memory >> 20)),
             ("kernel", known(&hardware.kernel)),
+            ("watchdog", hardware.watchdog.clone().unwrap_or_else(|| "none; the guard loads softdog".into())),
             ("proxmox ve", known(&hardware.pve_version)),
         ] {
             line(&mut text, format_args!("{key:15} {value}"));

@@ -35,3 +35,8 @@ pub fn hit(name: &str) {
 /// Passes the point `name`; without the feature `failpoints` nothing happens.
 #[cfg(not(feature = "failpoints"))]
 pub fn hit(_name: &str) {}
+
+/// Is this precaution left out, so that `lab soak --without` shows what it prevents? Never in a release.
+pub fn is_left_out(precaution: &str) -> bool {
+    cfg!(feature = "failpoints") && std::env::var("CIAS_WITHOUT").is_ok_and(|name| name == precaution)
+}

@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use nix::unistd::Pid;
+use rustix::process::{FlockType, fcntl_getlk};
 
 use super::outcome::Class;
 use super::{failpoint, modes};
@@ -220,7 +222,7 @@ pub fn remove(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Renames a file within its folder and replaces a file that has the new name.
+/// Renames a file within its file system and replaces a file that has the new name.
 pub fn rename(from: &Path, to: &Path) -> Result<()> {
     let shown = from.display();
     failpoint::hit(&format!("rename {shown} before"));
@@ -296,6 +298,12 @@ fn flock(path: &Path, how: FlockArg) -> Result<Flock<File>> {
         .open(path)
         .with_context(|| format!("opening {shown}"))?;
     Flock::lock(file, how).map_err(|(_, error)| error).with_context(|| format!("locking {shown}"))
+}
+
+/// The process that holds a POSIX lock on this file, as daemons do for as long as they run.
+pub fn holder(path: &Path) -> Option<Pid> {
+    let holder = fcntl_getlk(File::open(path).ok()?, &FlockType::WriteLock.into()).ok()??.pid?;
+    Some(Pid::from_raw(holder.as_raw_nonzero().get()))
 }
 
 /// Makes the entries of the folder that holds `path` durable.

@@ -22,3 +22,4 @@ pub mod startup;
 pub mod system;
 pub mod text;
 pub mod wait;
+pub mod watchdog;

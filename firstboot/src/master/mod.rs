@@ -1,7 +1,9 @@
 //! Which node is the Master, and what moves with that role.
 
 pub mod bring_up;
+pub mod dead;
 pub mod guard;
+pub mod guests;
 pub mod mend;
 mod resident;
 pub mod role;

@@ -35,11 +35,12 @@ pub struct Node {
     /// Its machine.
     pub id: MachineId,
     is_outdated: Arc<AtomicBool>,
+    is_ended: Arc<AtomicBool>,
 }
 
 impl Node {
     /// An error says why this node cannot vote yet.
-    fn read(root: &Sysroot) -> Result<Self> {
+    fn read(root: &Sysroot, is_ended: Arc<AtomicBool>) -> Result<Self> {
         let has_packages = root.has(keepalived::service::DAEMON) && Daemon::Master.is_installed(root);
         ensure!(has_packages, "keepalived or MooseFS is not installed");
         let has_metadata =
@@ -47,12 +48,19 @@ impl Node {
         ensure!(has_metadata, "this node has no metadata yet");
         let state = journal::read(root)?.unwrap_or_default();
         let (id, place) = state.id(&[]).zip(state.place).context("this node has no address yet")?;
-        Ok(Self { root: root.clone(), site: installed::load(root)?, place, id, is_outdated: Arc::default() })
+        Ok(Self {
+            root: root.clone(),
+            site: installed::load(root)?,
+            place,
+            id,
+            is_outdated: Arc::default(),
+            is_ended,
+        })
     }
 
-    /// Must the process end, so that init starts it anew?
+    /// Must the process end: because init says so, or to be started anew?
     pub fn is_outdated(&self) -> bool {
-        self.is_outdated.load(Ordering::Relaxed)
+        self.is_outdated.load(Ordering::Relaxed) || self.is_ended.load(Ordering::Relaxed)
     }
 
     /// Watches in a thread, as it reads the disk. A site file that is wrong may still be edited, and ends nothing.
@@ -86,9 +94,14 @@ pub fn run(root: &Sysroot, name: &str, work: impl Fn(&Node) -> Result<()>) -> Re
     let _lock = files::lock(&file(".lock"), busy)?;
     files::make_folder(&root.path(SPARED), 0o755)?;
     files::write(&root.path(&format!("{SPARED}/cias-{name}")), format!("{}\n", std::process::id()), 0o644)?;
-    while !startup::is_replaced() {
+    // The guard must disarm the watchdog first.
+    let is_ended = Arc::new(AtomicBool::new(false));
+    signal_hook::flag::register(signal_hook::consts::SIGTERM, is_ended.clone())?;
+    while !startup::is_replaced() && !is_ended.load(Ordering::Relaxed) {
         let before = stamp(root);
-        let Err(error) = Node::read(root).inspect(|node| node.watch(before)).and_then(|node| work(&node))
+        let Err(error) = Node::read(root, is_ended.clone())
+            .inspect(|node| node.watch(before))
+            .and_then(|node| work(&node))
         else {
             break;
         };

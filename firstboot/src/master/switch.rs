@@ -109,7 +109,7 @@ fn doubts(system: &System, site: &Site, view: &View, card: &Card) -> Result<Vec<
 fn set_manual(site: &Site, card: &Card, is_manual: bool) -> Result<()> {
     let mut channel =
         Channel::connect(card.address.context("a witness has no keepalived")?, &site.secrets.key, &|_| true)?;
-    ask(&mut channel, Request::Manual(is_manual))
+    ask(&mut channel, &Request::Manual(is_manual))
         .with_context(|| format!("setting keepalived up on {}", card.name))
 }
 

@@ -36,6 +36,8 @@ pub enum Kind {
     TakeoverFailed,
     /// A former Master has changes that its successor did not get.
     ChangesLost,
+    /// Guests were started on other nodes, or stay down.
+    GuestsMoved,
     /// A test message, sent by `cias notify test`.
     Test,
 }
@@ -219,8 +221,22 @@ impl Event {
             format!("{} has the Master's addresses and the metadata server, in reign {reign}.", here.node);
         let event =
             Self::new(Kind::MasterMoved, site, here.pair(), format!("{} is the Master", here.node), &reason);
-        let way_out = "`cias status` shows which nodes are silent; their guests are not started elsewhere";
+        let way_out = "`cias status` shows which nodes are silent";
         Self { way_out: way_out.to_owned(), machine: Some(about(timeline)), ..event }
+    }
+
+    /// This Master, `here`, has seen to the guests of another node; `lines` has one for each.
+    pub fn guests_moved(site: &Site, here: &Here, lines: &[String]) -> Self {
+        let subject = "guests have changed their node, or stay down".to_owned();
+        let event = Self::new(
+            Kind::GuestsMoved,
+            site,
+            here.pair(),
+            subject,
+            "Their node is silent, or no longer the Master.",
+        );
+        let way_out = "check each guest that is named; `cias status` shows which nodes are silent";
+        Self { way_out: way_out.to_owned(), machine: Some(about(lines)), ..event }
     }
 
     /// This node, `here`, had a majority and could not take over.

@@ -47,6 +47,10 @@ pub struct Site {
     pub nodes: Nodes,
     /// `[role]`
     pub role: Role,
+    /// `[master]`
+    pub master: Master,
+    /// `[guests]`
+    pub guests: Guests,
     /// `[install]`
     pub install: Install,
     /// `[disks]`
@@ -256,6 +260,34 @@ pub struct Moosefs {
     pub trash_time: u32,
     /// Hosts that may mount.
     pub networks: Vec<Network>,
+}
+
+/// `[master]`
+#[derive(Clone, Debug, Serialize)]
+pub struct Master {
+    /// `auto` or `off`.
+    pub watchdog: String,
+}
+
+impl Master {
+    /// Is a machine restarted whose guard is dead?
+    pub fn wants_watchdog(&self) -> bool {
+        self.watchdog == "auto"
+    }
+}
+
+/// `[guests]`
+#[derive(Clone, Debug, Serialize)]
+pub struct Guests {
+    /// `restart` or `leave`.
+    pub takeover: String,
+}
+
+impl Guests {
+    /// Are the guests of a silent node frozen there, and started elsewhere?
+    pub fn restart(&self) -> bool {
+        self.takeover == "restart"
+    }
 }
 
 /// `[backup]`: the two schedules, as cron writes times.

@@ -27,6 +27,10 @@ pub struct Votes {
     pub heard: Vec<String>,
     /// The site's witness.
     pub witness: Option<Witness>,
+    /// This node's watchdog is armed.
+    pub watchdog: bool,
+    /// The guests that are frozen on this node.
+    pub frozen: Vec<u32>,
     /// What keeps the role from moving.
     pub warnings: Vec<String>,
 }
@@ -88,6 +92,14 @@ impl Votes {
                 Some("no majority is heard: switch more nodes on, or see `cias promote --help`".to_owned())
             }
         };
+        let unarmed = view
+            .guests
+            .trouble
+            .as_ref()
+            .map(|why| format!("if this node dies, its guests wait for `cias dead`: {why}"));
+        let frozen: Vec<u32> = view.guests.frozen.iter().copied().collect();
+        let why = report.stays_frozen.as_deref().unwrap_or("the Master is being asked");
+        let stay = (!frozen.is_empty()).then(|| format!("the guests {frozen:?} are FROZEN: {why}"));
         let heard = view.living().filter(|(id, _)| view.is_voter(*id));
         Self {
             active: true,
@@ -101,13 +113,16 @@ impl Votes {
                 heard: is_living(witness::ID),
                 votes: view.is_voter(witness::ID),
             }),
-            warnings: warning.into_iter().collect(),
+            watchdog: view.guests.is_armed,
+            warnings: warning.into_iter().chain(unarmed).chain(stay).collect(),
+            frozen,
         }
     }
 
     /// The lines for a person.
     pub fn lines(&self) -> Vec<String> {
-        let heard = format!("{} of {} voters are heard", self.heard.len(), self.voters);
+        let watchdog = if self.watchdog { "armed" } else { "off" };
+        let heard = format!("{} of {} voters are heard; watchdog {watchdog}", self.heard.len(), self.voters);
         let by_hand = if self.by_hand { ", by hand until `cias release`" } else { "" };
         let mut lines = vec![match &self.master {
             Some(master) => {

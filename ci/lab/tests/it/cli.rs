@@ -17,7 +17,7 @@ fn programs() -> [(Command, &'static str); 2] {
 }
 
 /// Commands whose examples need more than a node without a cluster, as documents are tried on; and what they need.
-const NOT_RUN: [(&str, &str); 13] = [
+const NOT_RUN: [(&str, &str); 14] = [
     ("cias backup-gateway", "needs MooseFS"),
     ("cias demote", "changes the routes of a Master"),
     ("cias enrol", "needs a cluster"),
@@ -26,6 +26,7 @@ const NOT_RUN: [(&str, &str); 13] = [
     ("cias promote", "changes the routes of a Master"),
     ("cias setup", "needs a server that was installed by hand"),
     ("cias switch", "needs a cluster"),
+    ("cias dead", "needs a cluster"),
     ("cias witness", "runs until it is ended"),
     ("cias-builder match", "needs the facts of a machine"),
     ("cias-builder packages", "needs a mirror"),

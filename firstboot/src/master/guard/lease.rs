@@ -9,6 +9,7 @@ use anyhow::Result;
 
 use super::state::SLOTS;
 use super::timing::Timing;
+use crate::host::failpoint::is_left_out;
 use crate::host::files;
 use crate::host::runner::{Command, Runner};
 use crate::host::system::Sysroot;
@@ -18,6 +19,9 @@ const LISTS: &str = "/proc/net/xt_recent";
 
 /// The ports for metaloggers, chunkservers and clients.
 const PORTS: &str = "9419:9421";
+
+/// The ports by which a node begins a write to shared storage: those of `MooseFS` and of NFS.
+const STORAGE: [u16; 2] = [9421, 2049];
 
 /// For each direction: the kernel's chain, ours, and the options for this node's port, for its address, and for
 /// looking that address up in a list.
@@ -41,12 +45,13 @@ pub struct Lease {
     /// The addresses at which its metadata server is reached.
     addresses: Vec<Ipv4Addr>,
     admitted: Option<Admitted>,
+    is_holding: Option<bool>,
 }
 
 impl Lease {
     /// For a node with these addresses.
     pub fn new(root: &Sysroot, addresses: Vec<Ipv4Addr>) -> Self {
-        Self { root: root.clone(), addresses, admitted: None }
+        Self { root: root.clone(), addresses, admitted: None, is_holding: None }
     }
 
     fn has(&self, list: &str) -> bool {
@@ -70,7 +75,13 @@ impl Lease {
         let jumps = missing.map(|[chain, own, port, ..]| {
             format!("-I {chain} -p tcp {port} {PORTS} -m recent ! --rcheck --name {own} -j {own}")
         });
-        let jumps: Vec<String> = jumps.collect();
+        let mut jumps: Vec<String> = jumps.collect();
+        if !self.has("cias-frozen") {
+            self.is_holding = None;
+            jumps.extend(STORAGE.map(|port| {
+                format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rsource --name cias-frozen -j DROP")
+            }));
+        }
         if jumps.is_empty() { Ok(()) } else { restore(runner, &jumps) }
     }
 
@@ -99,6 +110,16 @@ impl Lease {
         Ok(())
     }
 
+    /// Keeps this node from shared storage, or lets it back. Its mounts repeat the last writes of frozen guests
+    /// for ever, and those guests may have run elsewhere since.
+    pub fn hold_writes(&mut self, is_holding: bool) -> Result<()> {
+        if self.is_holding.replace(is_holding) == Some(is_holding) || is_left_out("hold") {
+            Ok(())
+        } else {
+            self.set("frozen", is_holding)
+        }
+    }
+
     fn set(&self, list: &str, is_listed: bool) -> Result<()> {
         let path = self.root.path(&format!("{LISTS}/cias-{list}"));
         if !is_listed {
@@ -112,7 +133,7 @@ impl Lease {
 /// than after silence. The steward itself reaches the server at 127.0.0.1.
 fn rules() -> Vec<String> {
     const RESET: &str = "-j REJECT --reject-with tcp-reset";
-    let seconds = Timing::default().gate.as_secs();
+    let seconds = if is_left_out("lease") { 3600 } else { Timing::default().gate.as_secs() };
     let mut rules: Vec<String> = WAYS.iter().map(|[_, own, ..]| format!(":{own} - [0:0]")).collect();
     rules.extend(WAYS.map(|[_, own, _, address, _]| format!("-A {own} {address} 127.0.0.1 -j RETURN")));
     rules.extend([

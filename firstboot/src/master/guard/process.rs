@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::Result;
 use nix::sys::mman::{MlockAllFlags, mlockall};
 
+use super::keeper::Keeper;
 use super::lease::{Admitted, Lease};
 use super::message::{Ballot, Message, Reign};
 use super::roster::{Present, Roster};
@@ -19,12 +20,12 @@ use super::state::{Output, Phase};
 use super::timing::Timing;
 use super::view::{self, ALERT, ALONE, CALM, Report, Stage, TROUBLE, View};
 use super::voters::Voters;
-use super::wire::{self, Card, Heard};
+use super::wire::{self, Card, Heard, Word};
 use super::witness;
 use crate::election::{MachineId, nonces};
 use crate::host::runner::{Command, Host, Runner};
 use crate::host::system::Sysroot;
-use crate::host::{clock, files, port};
+use crate::host::{clock, files, port, watchdog};
 use crate::master::resident::{self, Node};
 use crate::services::keepalived::conf::MANUAL;
 use crate::services::moosefs::history::FIRST;
@@ -49,7 +50,7 @@ pub fn run(root: &Sysroot) -> Result<()> {
             "10",
             &std::process::id().to_string(),
         ]));
-        while !node.is_outdated() {
+        while !node.is_outdated() || process.keeper.kept.is_armed {
             let due = clock::monotonic() + process.look()?;
             process.listen(due)?;
         }
@@ -63,6 +64,9 @@ struct Process<'n> {
     seat: Seat,
     sockets: Sockets,
     lease: Lease,
+    keeper: Keeper,
+    /// The reign in which it has a majority, since when it has that without a gap, and when it last looked.
+    leads: Option<(Reign, Duration, Duration)>,
     report: Report,
     has_address: bool,
     /// As in [`View`].
@@ -83,6 +87,10 @@ impl<'n> Process<'n> {
         let last = View::last(root);
         let (key, serves) = (wire::key(&node.site.secrets.key)?, last.as_ref().and_then(|last| last.serves));
         let mut seat = Seat::open(node.id, &key, root.path(VOTES), serves, last.is_none())?;
+        if node.site.master.wants_watchdog() {
+            watchdog::provide(root, &host);
+        }
+        let keeper = Keeper::new(root, last.as_ref().map(|last| last.guests.clone()).unwrap_or_default())?;
         if let Some(last) = last {
             seat.reach(last.card.mark)?;
             seat.peers = last.peers;
@@ -98,6 +106,8 @@ impl<'n> Process<'n> {
             host,
             seat,
             lease,
+            keeper,
+            leads: None,
         })
     }
 
@@ -120,6 +130,7 @@ impl<'n> Process<'n> {
         if self.card() != self.told {
             self.send(None, Message::Hello)?;
         }
+        self.keep_guests()?;
         Ok(if self.publish()?.is_calm() { CALM } else { ALERT })
     }
 
@@ -132,6 +143,7 @@ impl<'n> Process<'n> {
                 match self.seat.wire.read(&frame, now)? {
                     Heard::Nothing => {}
                     Heard::Reply(reply) => self.sockets.send(&reply)?,
+                    Heard::Word(from, word) => self.hear_word(from, word, now)?,
                     Heard::Letter(from, letter) => {
                         is_news |= self
                             .seat
@@ -142,6 +154,49 @@ impl<'n> Process<'n> {
                         let out = self.seat.hear(from, *letter, is_member, now)?;
                         self.carry_out(out)?;
                     }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Freezes or thaws the guests, feeds the watchdog, and sends this node's pulse.
+    fn keep_guests(&mut self) -> Result<()> {
+        let (site, is_voting) = (&self.node.site, self.seat.roster.is_some());
+        let may_freeze = is_voting && site.guests.restart();
+        if let Some(at) = self.report.revived {
+            self.keeper.kept.life.revive(at);
+        }
+        self.keeper.keep_guests(may_freeze);
+        if is_voting {
+            self.lease.hold_writes(!self.keeper.kept.frozen.is_empty())?;
+        }
+        let stays = is_voting && !self.report.is_leaving && !self.node.is_outdated();
+        self.keeper.keep_watchdog(stays && site.master.wants_watchdog(), may_freeze)?;
+
+        let number = self.keeper.pulse().filter(|_| is_voting);
+        let (now, reign) = (clock::monotonic(), self.seat.guard.ballot().reign);
+        // A guard that has stalled has heard nobody meanwhile.
+        let unbroken =
+            self.leads.filter(|(of, _, looked)| *of == reign && *looked + Timing::default().gate > now);
+        self.leads =
+            self.seat.guard.leads(now).then(|| (reign, unbroken.map_or(now, |(_, since, _)| since), now));
+        let Some(number) = number else { return Ok(()) };
+        if self.leads.is_some() {
+            self.keeper.kept.life.prolong(number, now);
+        }
+        self.sockets.send(&self.seat.wire.say(None, Word::Pulse(number, self.keeper.kept.pulse.clone()))?)
+    }
+
+    /// Only its letters show that the sender belongs to this cluster.
+    fn hear_word(&mut self, from: MachineId, word: Word, now: Duration) -> Result<()> {
+        let Some(peer) = self.seat.peers.get_mut(&from).filter(|peer| peer.lives(now)) else { return Ok(()) };
+        match word {
+            Word::GoOn(number) => self.keeper.kept.life.prolong(number, now),
+            Word::Pulse(number, pulse) => {
+                peer.pulse = Some((now, pulse));
+                if self.seat.guard.leads(now) {
+                    self.sockets.send(&self.seat.wire.say(Some(from), Word::GoOn(number))?)?;
                 }
             }
         }
@@ -311,6 +366,8 @@ impl<'n> Process<'n> {
             witness: self.node.site.network.witness,
             roster: self.seat.roster.clone(),
             peers: self.seat.peers.clone(),
+            leads: self.leads.filter(|_| guard.leads(at)).map(|(_, since, _)| since),
+            guests: self.keeper.kept.clone(),
         };
         view::publish(&self.node.root, VIEW, &view).map(|()| view)
     }

@@ -16,6 +16,7 @@ use super::timing::Timing;
 use super::wire::{Card, Letter, Wire};
 use crate::election::{MachineId, nonces};
 use crate::host::clock;
+use crate::master::guests::life::Pulse;
 use crate::services::moosefs::history::Mark;
 
 /// Another guard.
@@ -25,6 +26,8 @@ pub struct Peer {
     pub card: Card,
     /// When that was, by [`clock::monotonic`].
     pub heard: Duration,
+    /// When its last pulse came, and what that said.
+    pub pulse: Option<(Duration, Pulse)>,
 }
 
 impl Peer {
@@ -96,7 +99,8 @@ impl Seat {
             }
             self.reach(card.mark)?;
         }
-        self.peers.insert(from, Peer { card, heard: now });
+        let pulse = self.peers.remove(&from).and_then(|peer| peer.pulse);
+        self.peers.insert(from, Peer { card, heard: now, pulse });
         let is_outdated = order.is_lt() && matches!(message, Message::Ask(_));
         Ok(self.guard.hear(from, if is_outdated { Message::Hello } else { message }, now))
     }

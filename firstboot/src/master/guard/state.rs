@@ -163,6 +163,11 @@ impl Guard {
         self.phase
     }
 
+    /// Has it a majority at the time `now`, so that no other node can have one?
+    pub fn leads(&self, now: Duration) -> bool {
+        matches!(self.phase, Phase::Taker | Phase::Master) && now < self.open
+    }
+
     /// Its last vote.
     pub fn ballot(&self) -> Ballot {
         self.ballot

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
+use super::keeper::Kept;
 use super::message::Reign;
 use super::roster::Roster;
 use super::seat::Peer;
@@ -16,6 +17,7 @@ use super::wire::Card;
 use crate::election::MachineId;
 use crate::host::system::Sysroot;
 use crate::host::{clock, files};
+use crate::master::guests::life::Pulse;
 use crate::services::keepalived::conf::MANUAL;
 use crate::services::moosefs::history::Mark;
 use crate::state::role::{FRESH, VIEW};
@@ -61,6 +63,10 @@ pub struct View {
     pub roster: Option<Roster>,
     /// The others.
     pub peers: BTreeMap<MachineId, Peer>,
+    /// Since when it has had a majority without a gap.
+    pub leads: Option<Duration>,
+    /// This node's guests and its watchdog.
+    pub guests: Kept,
 }
 
 impl View {
@@ -83,6 +89,14 @@ impl View {
     pub fn living(&self) -> impl Iterator<Item = (MachineId, &Card)> {
         let others = self.peers.iter().filter(|(_, peer)| peer.lives(self.at));
         [(self.me, &self.card)].into_iter().chain(others.map(|(id, peer)| (*id, &peer.card)))
+    }
+
+    /// All nodes whose pulse is heard now, this one first.
+    pub fn hosts(&self) -> impl Iterator<Item = (&Card, &Pulse)> {
+        let others = self.peers.values().filter_map(|peer| {
+            peer.pulse.as_ref().filter(|(at, _)| *at + FRESH > self.at).map(|(_, pulse)| (&peer.card, pulse))
+        });
+        [(&self.card, &self.guests.pulse)].into_iter().chain(others)
     }
 
     /// The node that is the Master, or takes the role over.
@@ -157,6 +171,10 @@ pub struct Report {
     pub stage: Option<(Reign, Stage)>,
     /// Why the last takeover failed.
     pub failure: Option<String>,
+    /// When all guests on this node were last known to be its own.
+    pub revived: Option<Duration>,
+    /// Why that cannot be found out now.
+    pub stays_frozen: Option<String>,
 }
 
 impl Report {

@@ -17,6 +17,7 @@ use super::state::Phase;
 use super::timing::Timing;
 use crate::election::frame::Codec;
 use crate::election::{Draw, MachineId, Nonce};
+use crate::master::guests::life::Pulse;
 use crate::services::moosefs::history::Mark;
 use crate::site::region::keyed_hash;
 
@@ -73,8 +74,18 @@ pub struct Letter {
     pub message: Message,
 }
 
+/// What the guards say of guests.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Word {
+    /// A node's pulse, with a number that it has just drawn.
+    Pulse(Nonce, Pulse),
+    /// The Master repeats that number.
+    GoOn(Nonce),
+}
+
 #[derive(Serialize, Deserialize)]
 enum Body {
+    Word(Word),
     Letter(Box<Letter>),
     Challenge(Nonce),
     Proof(Nonce),
@@ -85,6 +96,8 @@ enum Body {
 pub enum Heard {
     /// A new letter.
     Letter(MachineId, Box<Letter>),
+    /// A new word.
+    Word(MachineId, Word),
     /// This frame is to be sent back.
     Reply(Vec<u8>),
     /// Nothing.
@@ -115,6 +128,11 @@ impl Wire {
         self.frame(to, &Body::Letter(Box::new(letter)))
     }
 
+    /// The frame of a word to one guard, or to all.
+    pub fn say(&mut self, to: Option<MachineId>, word: Word) -> Result<Vec<u8>> {
+        self.frame(to, &Body::Word(word))
+    }
+
     fn frame(&mut self, to: Option<MachineId>, body: &Body) -> Result<Vec<u8>> {
         self.sent = self.sent.wrapping_add(1);
         self.codec.wrap(KIND, self.me, Nonce(self.sent), &serde_json::to_vec(&(to, body))?)
@@ -140,7 +158,13 @@ impl Wire {
                 self.believed.insert(from, (number, now));
                 return Ok(Heard::Letter(from, letter));
             }
-            Body::Letter(_) => Body::Challenge(self.challenges.entry(from).or_insert(((self.draw)(), now)).0),
+            Body::Word(word) if self.believed.get(&from).is_some_and(goes_on) => {
+                self.believed.insert(from, (number, now));
+                return Ok(Heard::Word(from, word));
+            }
+            Body::Letter(_) | Body::Word(_) => {
+                Body::Challenge(self.challenges.entry(from).or_insert(((self.draw)(), now)).0)
+            }
             Body::Challenge(drawn) => Body::Proof(drawn),
             Body::Proof(repeated) => {
                 if self.challenges.get(&from).is_some_and(|(drawn, _)| *drawn == repeated) {
@@ -216,5 +240,8 @@ mod tests {
         let message = Message::Ask(Ask { reign: most, round: Nonce(most), priority: 254 });
         let length = wire(1, "a").write(Some(id), Letter { card, roster, message }).unwrap().len();
         assert!(length <= 1472, "{length}");
+        let guests = (0..u32::MAX).rev().take(crate::master::guests::life::MOST).collect();
+        let pulse = Word::Pulse(Nonce(most), Pulse { guests, memory: most, ..Pulse::default() });
+        assert!(wire(1, "a").say(None, pulse).unwrap().len() <= 1472);
     }
 }

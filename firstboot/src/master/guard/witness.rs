@@ -57,7 +57,7 @@ pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
 fn answer(seat: &mut Seat, frame: &[u8], log: &Log) -> Result<Option<Vec<u8>>> {
     let now = clock::monotonic();
     let (from, letter) = match seat.wire.read(frame, now)? {
-        Heard::Nothing => return Ok(None),
+        Heard::Nothing | Heard::Word(..) => return Ok(None),
         Heard::Reply(reply) => return Ok(Some(reply)),
         Heard::Letter(from, letter) => (from, *letter),
     };

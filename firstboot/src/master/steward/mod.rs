@@ -1,5 +1,5 @@
 //! The steward: the process that brings about what the guard has decided. It moves the metadata, and starts and
-//! stops keepalived and the metadata server.
+//! stops keepalived and the metadata server. It also moves guests.
 //!
 //! It remembers no orders. Each of its threads compares the guard's [`View`] with what is there, again and
 //! again, so that it may be killed at any moment.
@@ -7,8 +7,11 @@
 mod address;
 pub mod channel;
 mod follow;
+mod hosting;
+mod rehome;
 mod report;
 pub mod serve;
+mod silence;
 mod sources;
 mod takeover;
 
@@ -23,6 +26,7 @@ use super::guard::message::Reign;
 use super::guard::state::Phase;
 use super::guard::view::{self, ALERT, CALM, REPORT, Report, Stage, TROUBLE, View};
 use super::resident::{self, Node};
+use crate::cluster::members::Members;
 use crate::host::system::{Sysroot, System};
 use crate::host::{clock, command, files};
 use crate::notify::{self, Event};
@@ -43,6 +47,11 @@ struct Steward {
     report: Mutex<Report>,
     /// Held while the files of metadata are read or replaced.
     files: Mutex<()>,
+    /// Held while a guest is taken from a node, or a node is told which guests it has.
+    owners: Mutex<()>,
+    silence: Mutex<silence::Silence>,
+    /// The timeline of a takeover, while it waits for the lines about guests.
+    untold: Mutex<Option<(Reign, Vec<String>)>>,
 }
 
 /// Runs until its program or the site file is replaced.
@@ -55,8 +64,15 @@ pub fn run(root: &Sysroot) -> Result<()> {
         if let Some((_, stage @ (Stage::Begun | Stage::Started))) = &mut report.stage {
             *stage = Stage::Lost;
         }
-        let steward =
-            Arc::new(Steward { node: node.clone(), dialect, report: report.into(), files: Mutex::default() });
+        let steward = Arc::new(Steward {
+            node: node.clone(),
+            dialect,
+            report: report.into(),
+            files: Mutex::default(),
+            owners: Mutex::default(),
+            silence: Mutex::default(),
+            untold: Mutex::default(),
+        });
         if history::is_unfinished(root) || root.has(&Daemon::Metalogger.held()) {
             steward.logged(|system| steward.replace_files(system, history::finish))?;
         }
@@ -65,6 +81,12 @@ pub fn run(root: &Sysroot) -> Result<()> {
         steward.beside(|steward| report::keep_fresh(steward));
         steward.beside(|steward| report::keep_members(steward));
         steward.beside(|steward| address::keep(steward));
+        steward.beside(|steward| steward.each_second(|view| hosting::revive(steward, view)));
+        steward.beside(|steward| steward.each_second(|view| hosting::carry_on(steward, view)));
+        steward.beside(|steward| {
+            let mut rehoming = rehome::Rehoming::default();
+            steward.each_second(|view| rehoming.keep(steward, view));
+        });
         steward.repeat(|view| steward.keep_metadata(view));
         Ok(())
     })
@@ -91,6 +113,31 @@ impl Steward {
                 _ => CALM,
             });
         }
+    }
+
+    /// The same for guests, which can wait a second, and only with a guard that lives. An error is logged once.
+    fn each_second(&self, mut keep: impl FnMut(&View) -> Result<()>) {
+        let mut last = None;
+        while !self.node.is_outdated() {
+            let view = View::read(&self.node.root).filter(|view| view.roster.is_some());
+            let error =
+                view.and_then(|view| keep(&view).err()).map(|error| format!("guests: wait: {error:#}"));
+            if let Some(new) = error.as_ref().filter(|_| error != last) {
+                let _ = self.logged(|system| {
+                    system.log.note(new);
+                    Ok(())
+                });
+            }
+            last = error;
+            std::thread::sleep(Duration::from_secs(1));
+        }
+    }
+
+    /// Who is online in Proxmox VE; an error without quorum, as `/etc/pve` may then be old.
+    fn quorate_members(&self) -> Result<Members> {
+        let members = Members::read(&self.node.root)?
+            .filter(|members| members.is_quorate_in(&self.node.site.site.cluster_name));
+        members.context("/etc/pve has no quorum: `pvecm status` counts the votes")
     }
 
     /// Changes the report, and hands it to the guard.

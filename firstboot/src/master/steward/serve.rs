@@ -10,7 +10,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::channel::Channel;
-use super::{Steward, end_server, locked};
+use super::{Steward, end_server, locked, rehome};
+use crate::election::MachineId;
 use crate::host::system::System;
 use crate::master::guard::view::View;
 use crate::services::keepalived::step::Keepalived;
@@ -23,7 +24,7 @@ const GREETING: Duration = Duration::from_secs(10);
 const AT_ONCE: usize = 8;
 
 /// What a steward is asked for.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     /// A [`history::Summary`] of its metadata.
     Summary,
@@ -31,11 +32,15 @@ pub enum Request {
     Metadata,
     /// That its keepalived takes the addresses from any other node, or does so no longer.
     Manual(bool),
+    /// Of the Master: which guests belong to this node.
+    Guests(MachineId),
+    /// Of the Master: that it counts the node of this name as off.
+    Dead(String),
 }
 
 /// Asks the other end, and returns the first part of its answer.
-pub fn ask<T: DeserializeOwned>(channel: &mut Channel, request: Request) -> Result<T> {
-    channel.say(&request)?;
+pub fn ask<T: DeserializeOwned>(channel: &mut Channel, request: &Request) -> Result<T> {
+    channel.say(request)?;
     channel.hear::<Result<T, String>>()?.map_err(|reason| anyhow!(reason))
 }
 
@@ -61,10 +66,15 @@ fn answer(steward: &Steward, stream: TcpStream) -> Result<()> {
     let mut channel = Channel::new(stream, &node.site.secrets.key, &|silence| silence < GREETING)?;
     let request = channel.hear()?;
     let reason = |error: &anyhow::Error| format!("{error:#}");
-    if let Request::Manual(is_manual) = request {
-        let done =
-            steward.logged(|system| Keepalived::new(&node.site, &node.place).set_manual(system, is_manual));
-        return channel.say(&done.as_ref().map_err(reason));
+    match &request {
+        Request::Manual(is_manual) => {
+            let done = steward
+                .logged(|system| Keepalived::new(&node.site, &node.place).set_manual(system, *is_manual));
+            return channel.say(&done.as_ref().map_err(reason));
+        }
+        Request::Guests(of) => return channel.say(&rehome::ownership(steward, *of).as_ref().map_err(reason)),
+        Request::Dead(name) => return channel.say(&rehome::declare(steward, name).as_ref().map_err(reason)),
+        Request::Summary | Request::Metadata => {}
     }
     let holding = steward.logged(|system| read(steward, system));
     channel.say(&holding.as_ref().map(|holding| &holding.summary).map_err(reason))?;

@@ -10,6 +10,7 @@ use super::Steward;
 use super::channel::Channel;
 use super::serve::{Request, ask};
 use crate::election::MachineId;
+use crate::host::failpoint::is_left_out;
 use crate::host::files;
 use crate::host::system::System;
 use crate::master::guard::state::Phase;
@@ -38,7 +39,7 @@ pub(super) struct Fetched {
 }
 
 /// Talks with a node's steward for as long as the guard hears that node, or no silence is longer than `grace`.
-fn talk<T>(
+pub(super) fn talk<T>(
     steward: &Steward,
     (id, card): (MachineId, &Card),
     grace: Duration,
@@ -63,7 +64,7 @@ pub(super) fn survey<'v>(steward: &Steward, system: &System, view: &'v View) -> 
     let answers: Vec<Result<Source>> = std::thread::scope(|scope| {
         let begin = |(id, card)| {
             scope.spawn(move || {
-                let summary = talk(steward, (id, card), ASKED, |channel| ask(channel, Request::Summary))?;
+                let summary = talk(steward, (id, card), ASKED, |channel| ask(channel, &Request::Summary))?;
                 Ok(Source { id, card, summary })
             })
         };
@@ -97,6 +98,9 @@ pub(super) fn survey<'v>(steward: &Steward, system: &System, view: &'v View) -> 
 /// The sources that may be restored from, the freshest first. The metadata is known to have reached `known`.
 /// Less than that will do only where the Master of that time has no more itself, as after a power cut.
 pub(super) fn choose<'s, 'v>(sources: &'s [Source<'v>], known: Mark) -> Result<Vec<&'s Source<'v>>> {
+    if is_left_out("reign") {
+        return Ok(sources.iter().max_by_key(|source| source.summary.version).into_iter().collect());
+    }
     let best = sources.iter().map(|source| source.summary.mark()).max().unwrap_or_default();
     let has_origin =
         sources.iter().any(|source| source.summary.is_origin && source.summary.label.reign == known.history);
@@ -117,7 +121,7 @@ pub(super) fn choose<'s, 'v>(sources: &'s [Source<'v>], known: Mark) -> Result<V
 /// Fetches a node's metadata; its file is written to `base`.
 pub(super) fn fetch(steward: &Steward, from: (MachineId, &Card), base: &Path) -> Result<Fetched> {
     talk(steward, from, FETCHED, |channel| {
-        let summary: Summary = ask(channel, Request::Metadata)?;
+        let summary: Summary = ask(channel, &Request::Metadata)?;
         files::write_by(base, 0o640, |file| channel.receive(file))?;
         let mut parts = [Vec::new(), Vec::new(), Vec::new()];
         parts.iter_mut().try_for_each(|part| channel.receive(part))?;

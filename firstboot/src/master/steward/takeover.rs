@@ -12,7 +12,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, anyhow, ensure};
 
 use super::sources::{self, Fetched, Source};
-use super::{Steward, end_server, follow};
+use super::{Steward, end_server, follow, locked, rehome};
+use crate::host::failpoint::is_left_out;
 use crate::host::runner::Command;
 use crate::host::system::System;
 use crate::host::wait::await_soon;
@@ -31,6 +32,9 @@ const OTHERS: Duration = Duration::from_secs(30);
 
 /// How long the new server may refuse mounts: 1.6.27 does for two minutes while chunks are missing.
 const MOUNT: Duration = Duration::from_secs(150);
+
+/// How long the mail waits for the guests. Those that take longer get one of their own.
+const GUESTS: Duration = Duration::from_mins(3);
 
 /// Where the steward mounts the file system behind the gate.
 const POINT: &str = "/run/cias/takeover";
@@ -55,7 +59,13 @@ pub(super) fn run(steward: &Arc<Steward>, system: &System, view: &View, reign: R
     steward.tell(|report| report.failure.clone_from(&failure))?;
     match failure {
         None => {
-            steward.notify(notify::tell, Event::master_moved(site, &here, reign, &takeover.timeline));
+            let waits = takeover.view().is_ok_and(|view| rehome::is_expected(steward, &view));
+            tell_timeline(steward, |_| true);
+            *locked(&steward.untold) = Some((reign, takeover.timeline));
+            steward.beside(move |steward| {
+                std::thread::sleep(if waits { GUESTS } else { Duration::ZERO });
+                tell_timeline(steward, |of| of == reign);
+            });
             steward.beside(|steward| {
                 let listens = || ask::answers(web::HOST, web::PORT);
                 drop(steward.logged(|system| web::start(system, steward.dialect, listens)));
@@ -73,6 +83,14 @@ pub(super) fn run(steward: &Arc<Steward>, system: &System, view: &View, reign: R
         }
     }
     Ok(())
+}
+
+/// Tells of a takeover whose reign `is_meant`, unless that was done together with the guests.
+fn tell_timeline(steward: &Arc<Steward>, is_meant: impl Fn(Reign) -> bool) {
+    if let Some((reign, timeline)) = locked(&steward.untold).take_if(|(reign, _)| is_meant(*reign)) {
+        let here = notify::here(&steward.node.root);
+        steward.notify(notify::tell, Event::master_moved(&steward.node.site, &here, reign, &timeline));
+    }
 }
 
 impl Takeover<'_> {
@@ -104,10 +122,12 @@ impl Takeover<'_> {
             behind.map(|(_, card)| card.name.clone()).collect()
         })?;
         steward.reach(reign, Stage::Started)?;
-        if !summary.is_complete {
+        if !summary.is_complete && !is_left_out("skip") {
             self.skip_numbers()?;
         }
-        self.await_chunkservers()?;
+        if !is_left_out("gate") {
+            self.await_chunkservers()?;
+        }
         steward.tell(|report| {
             (report.stage, report.mark) = (Some((reign, Stage::Ready)), Mark { history: reign, version: 0 });
         })?;
@@ -178,7 +198,7 @@ impl Takeover<'_> {
         let whole = [&changes.log[..], &changes.unlocks].concat();
         let mut restored = self.replay(&folder, &whole, changes.next + unlocked);
         // A chunk that was deleted since cannot be unlocked, and that ends the restore.
-        if restored.is_err() && std::mem::take(&mut unlocked) > 0 {
+        if (restored.is_err() || is_left_out("unlock")) && std::mem::take(&mut unlocked) > 0 {
             restored = self.replay(&folder, &changes.log, changes.next);
         }
         restored?;

@@ -5,21 +5,26 @@ use crate::services::storage::schedule::GATEWAY;
 /// How many digits each part of the time has, and what follows it: `2014_03_10-02_00_01`.
 const TIME: [(usize, &str); 6] = [(4, "_"), (2, "_"), (2, "-"), (2, "_"), (2, "_"), (2, "")];
 
-/// The newest archive by the time in its name. Only uncompressed ones count, as the schedule makes them. A
-/// `.dat` or `.tmp` with the same time means that the backup is still running or was cut off (docs/facts.md
-/// 19).
+/// The gateway's newest archive. Only uncompressed ones count, as the schedule makes them.
 pub fn newest(names: &[String]) -> Option<&str> {
+    newest_of(names, GATEWAY, &[".vma"])
+}
+
+/// A guest's newest archive with one of these endings, by the time in its name. A `.dat` or `.tmp` with the same
+/// time means that the backup is still running or was cut off (docs/facts.md 19).
+pub fn newest_of<'n>(names: &'n [String], id: u32, endings: &[&str]) -> Option<&'n str> {
     let is_open = |time: &str| {
-        let with = |end: &str| format!("vzdump-qemu-{GATEWAY}-{time}.{end}");
+        let with = |end: &str| format!("vzdump-qemu-{id}-{time}.{end}");
         names.iter().any(|name| *name == with("dat") || *name == with("tmp"))
     };
     // All times have the same width, so that they sort as text.
-    let all = names.iter().filter_map(|name| Some((time(name)?, name.as_str())));
+    let all = names.iter().filter_map(|name| Some((time(name, id, endings)?, name.as_str())));
     all.filter(|(time, _)| !is_open(time)).max().map(|(_, name)| name)
 }
 
-fn time(name: &str) -> Option<&str> {
-    let time = name.strip_prefix(&format!("vzdump-qemu-{GATEWAY}-"))?.strip_suffix(".vma")?;
+fn time<'n>(name: &'n str, id: u32, endings: &[&str]) -> Option<&'n str> {
+    let rest = name.strip_prefix(&format!("vzdump-qemu-{id}-"))?;
+    let time = endings.iter().find_map(|ending| rest.strip_suffix(ending))?;
     let mut rest = time;
     for (digits, end) in TIME {
         let (number, more) = rest.split_at_checked(digits)?;

@@ -8,7 +8,6 @@ use anyhow::{Context, Result};
 use nix::fcntl::Flock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use rustix::process::{FlockType, fcntl_getlk};
 
 use super::{DATA, shutdown};
 use crate::host::files;
@@ -77,9 +76,7 @@ impl Daemon {
 
     /// The process that holds its lock file, found without starting a program.
     pub fn process(self, root: &Sysroot) -> Option<Pid> {
-        let file = File::open(root.path(&format!("{DATA}/.{}.lock", self.name()))).ok()?;
-        let holder = fcntl_getlk(&file, &FlockType::WriteLock.into()).ok()??.pid?;
-        Some(Pid::from_raw(holder.as_raw_nonzero().get()))
+        files::holder(&root.path(&format!("{DATA}/.{}.lock", self.name())))
     }
 
     /// Ends it by `signal`, and returns as soon as it has ended. Its own `stop` looks only once a second.

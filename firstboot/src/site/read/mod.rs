@@ -12,7 +12,7 @@ use super::ports;
 use super::reader::Section;
 use super::shown::Show;
 use super::values::{self as judge, Network};
-use super::{Backup, Enrol, General, Moosefs, Net, Notify, PortRules, Role, Secrets, Site};
+use super::{Backup, Enrol, General, Guests, Master, Moosefs, Net, Notify, PortRules, Role, Secrets, Site};
 
 const BOND_MODES: &[&str] =
     &["balance-rr", "active-backup", "balance-xor", "broadcast", "802.3ad", "balance-tlb", "balance-alb"];
@@ -72,6 +72,8 @@ pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
         network,
         nodes: servers::nodes(&root.section("nodes")),
         role: role(&root.section("role")),
+        master: master(&root.section("master")),
+        guests: guests(&root.section("guests")),
         install: servers::install(&root.section("install")),
         disks: servers::disks(&root.section("disks")),
         moosefs: moosefs(&root.section("moosefs"), nodes_network),
@@ -257,6 +259,18 @@ fn moosefs(section: &Section, nodes: Network) -> Moosefs {
     }
     section.finish();
     moosefs
+}
+
+fn master(section: &Section) -> Master {
+    let watchdog = or(section.text("watchdog", judge::word(&["auto", "off"])), "auto");
+    section.finish();
+    Master { watchdog }
+}
+
+fn guests(section: &Section) -> Guests {
+    let takeover = or(section.text("takeover", judge::word(&["restart", "leave"])), "restart");
+    section.finish();
+    Guests { takeover }
 }
 
 fn backup(section: &Section) -> Backup {

@@ -1,0 +1,49 @@
+//! `cias dead`: a person says that a node is off, so that its guests start elsewhere.
+
+use std::io::BufRead;
+
+use anyhow::{Context, Result};
+
+use super::guard::view::View;
+use super::steward::LOG;
+use super::steward::channel::Channel;
+use super::steward::serve::Request;
+use crate::cluster::conf;
+use crate::host::command;
+use crate::host::outcome::Class;
+use crate::host::system::Sysroot;
+use crate::site::installed;
+
+/// Tells the Master, once the node's name was read from `answer` again.
+pub fn run(root: &Sysroot, node: &str, mut answer: impl BufRead) -> Result<String> {
+    command::logged(root, "cias dead", LOG, |_| {
+        let (site, nodes) = (installed::load(root)?, conf::nodes(root));
+        let is_named = |name: &str, typed: &str| {
+            typed.trim().split('.').next().is_some_and(|typed| typed.eq_ignore_ascii_case(name))
+        };
+        let name = nodes.iter().find(|name| is_named(name, node)).ok_or_else(|| {
+            Class::BadInput
+                .error(format!("found the node {node:?}, wanted one of the cluster: {}", nodes.join(", ")))
+        })?;
+        let master = View::read(root).and_then(|view| view.leader()?.1.address);
+        let master = master
+            .ok_or_else(|| Class::TryLater.error("no elected Master is heard: `cias status` tells why"))?;
+        eprintln!(
+            "The virtual machines that ran on {name}, or start at its boot, are started on other nodes.\n\
+             If it is only cut off, they RUN TWICE AND DESTROY THEIR DISKS. Make sure that it is off.\n\
+             Type its name to go on:"
+        );
+        let mut typed = String::new();
+        answer.read_line(&mut typed).context("reading the answer")?;
+        let refused = |why: String| Class::Refused.error(format!("no guest is moved: {why}"));
+        if !is_named(name, &typed) {
+            return Err(refused(format!("found the answer {:?}, wanted {name}", typed.trim())));
+        }
+        let mut channel = Channel::connect(master, &site.secrets.key, &|_| true)?;
+        channel.say(&Request::Dead(name.clone()))?;
+        channel.hear::<Result<(), String>>()?.map_err(refused)?;
+        Ok(format!(
+            "the Master takes the guests of {name} within a minute; a mail and its {LOG} tell where they run"
+        ))
+    })
+}

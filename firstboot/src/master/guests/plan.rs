@@ -1,0 +1,50 @@
+//! Where a guest of a dead node goes, and how. Pure.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::config::{Config, Disks};
+use super::moves::Way;
+use crate::services::storage::schedule::GATEWAY;
+
+/// What a node keeps of its memory for itself, in MiB.
+const RESERVE: u64 = 1024;
+
+/// The living nodes. The sums are our own, because the figures of Proxmox VE lag.
+#[derive(Clone, Debug)]
+pub struct Room {
+    /// The Master's name.
+    pub master: String,
+    /// Each node's memory less that of its guests, in MiB.
+    pub free: BTreeMap<String, u64>,
+}
+
+impl Room {
+    /// The node and the way for a guest, or why it stays down. The gateway goes to the Master, any other guest only
+    /// if no other node has room for it.
+    pub fn place(
+        &mut self,
+        id: u32,
+        guest: &Config,
+        archive: impl FnOnce() -> Option<String>,
+    ) -> Result<(String, Way), &'static str> {
+        if guest.has_devices {
+            return Err("it uses a card or a disk of that machine");
+        }
+        let way = if guest.disks == Disks::Shared {
+            Way::Shared
+        } else {
+            Way::Restore(
+                archive()
+                    .ok_or("a disk of it is on that machine, and no archive of it was found on MooseFS")?,
+            )
+        };
+        let fitting = self.free.iter_mut().filter(|(name, free)| {
+            if id == GATEWAY { **name == self.master } else { free.saturating_sub(RESERVE) >= guest.memory }
+        });
+        let best = fitting.min_by_key(|(name, free)| (**name == self.master, Reverse(**free)));
+        let (name, free) = best.ok_or("no node has enough free memory")?;
+        *free = free.saturating_sub(guest.memory);
+        Ok((name.clone(), way))
+    }
+}
