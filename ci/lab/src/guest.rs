@@ -8,6 +8,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::json;
 
 use crate::machine::{Machine, Medium};
@@ -244,6 +246,12 @@ impl<'n> Guest<'n> {
     /// Resumes or pauses the server; the guest does not notice.
     pub fn run(&self, on: bool) -> Result<()> {
         self.qmp(if on { "cont" } else { "stop" }, &json!({})).map(drop)
+    }
+
+    /// Has the machine hang, or go on. Unlike in a pause its clock runs on.
+    pub fn hang(&self, hangs: bool) -> Result<()> {
+        let signal = if hangs { Signal::SIGSTOP } else { Signal::SIGCONT };
+        Ok(kill(Pid::from_raw(self.qemu.id().try_into()?), signal)?)
     }
 
     /// Saves the state of a paused server to a file. The state only fits the disks as they are now, so the

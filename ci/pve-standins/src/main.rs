@@ -1,5 +1,5 @@
 //! Stand-ins for programs of Proxmox VE 3.2 that have no Debian package: pmxcfs, pvecm and cman, which form a
-//! cluster; pvesm and vma; and qm, pvectl, vzdump and startall for guests that do nothing. All are one
+//! cluster; pvesm and vma; and qm, qmrestore, kvm, pvectl, vzdump and startall for guests. All are one
 //! program, which goes by the name under which it is called, or by the first word in `pve-standins NAME ...`.
 //!
 //! Written from the facts (docs/facts.md), not from the vendor's code. Where it differs on purpose:
@@ -40,8 +40,7 @@ use std::process::ExitCode;
 
 use args::Args;
 
-const NAMES: &str =
-    "pmxcfs, create_pmxcfs_db, pvecm, pvesm, vma, qm, pvectl, vzdump, startall, cman_tool, cmand, cman-init";
+const NAMES: &str = "pmxcfs, create_pmxcfs_db, pvecm, pvesm, vma, qm, qmrestore, kvm, pvectl, vzdump, startall, cman_tool, cmand, cman-init";
 
 fn main() -> ExitCode {
     let mut words = std::env::args();
@@ -58,6 +57,8 @@ fn main() -> ExitCode {
         "vma" => vma::run(args),
         "qm" => guests::tool::run(args, db::vm::Kind::Qemu),
         "pvectl" => guests::tool::run(args, db::vm::Kind::OpenVz),
+        "qmrestore" => guests::transfer::restore(args),
+        "kvm" => guests::kvm::run(args),
         "vzdump" => guests::vzdump::run(&args),
         "startall" => guests::startall::run(&args),
         "cman_tool" => cman::tool::run(args),

@@ -64,6 +64,12 @@ fn show(file: &str, name: &str) -> Result<u8> {
     Ok(0)
 }
 
+/// The configuration of the guest in an archive.
+pub fn config(file: &Path) -> Result<String> {
+    let found = configs(&read(file)?)?.into_iter().find(|(name, _)| name == USUAL);
+    Ok(String::from_utf8(found.context("unable to find configuration data")?.1)?)
+}
+
 fn create(file: &str, config: Option<&str>) -> Result<u8> {
     let path =
         Path::new(config.context("the stand-in of vma makes archives of a configuration: name one with -c")?);

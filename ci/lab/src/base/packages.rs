@@ -95,7 +95,7 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
     manager.add("/etc/init.d/pvebanner", 0o755, Content::Bytes(BANNER_INIT.into()));
     // The vendor has most of these in libpve-storage-perl, qemu-server and pve-qemu-kvm, on which pve-manager
     // depends.
-    for name in ["pvesm", "qm"] {
+    for name in ["pvesm", "qm", "qmrestore"] {
         manager.add(&format!("/usr/sbin/{name}"), 0o777, Content::Link("../bin/pve-standins".to_owned()));
     }
     for name in ["pvectl", "vma", "vzdump"] {

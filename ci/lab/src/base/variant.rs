@@ -40,7 +40,7 @@ impl Variant {
         match self {
             Self::Plain | Self::Media => &[],
             Self::Services => {
-                &["nfs", "nfsv3", "nfsv4", "nft_compat", "xt_recent", "xt_tcpudp", "ipt_REJECT"]
+                &["nfs", "nfsv3", "nfsv4", "nft_compat", "xt_recent", "xt_tcpudp", "ipt_REJECT", "softdog"]
             }
         }
     }

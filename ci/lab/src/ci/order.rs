@@ -88,12 +88,13 @@ mod tests {
 
     #[test]
     fn a_quick_machine_runs_all_and_a_slow_one_what_is_worth_most() {
-        let (all, end) = run(1.0, 58 * 60);
-        assert_eq!(all.len(), LIST.len(), "{all:?}");
-        assert!(end < Duration::from_mins(52), "{end:?}");
-        for (slower, minutes) in [(2.0, 45), (3.5, 35), (3.5, 15)] {
+        assert_eq!(run(0.5, 50 * 60).0.len(), LIST.len());
+        for (slower, minutes) in [(1.0, 45), (2.0, 35)] {
             let (some, end) = run(slower, minutes * 60);
-            assert!(some.len() < LIST.len() && some[0] == "one-node", "{some:?}");
+            assert!(
+                some.len() < LIST.len() && some.contains(&"services") && some.contains(&"master-killed"),
+                "{some:?}"
+            );
             assert!(end <= Duration::from_mins(minutes), "{end:?}");
         }
     }

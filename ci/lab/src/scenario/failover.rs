@@ -11,42 +11,59 @@ use super::services_snapshots::{self, Environment, is_posted};
 use super::snapshots::{self, NODES};
 use super::{Lab, services_checks};
 use crate::guest::{self, Guest};
+use crate::soak::guests::{KEEP_GATEWAY, creation};
 use crate::soak::load::Probe;
 
 /// Writes files, and notes the checksum of each one whose `fsync` has returned.
 const WRITER: &str = "for i in $(seq 9999); do f=/mnt/mfs/a/$HOSTNAME-$i; [ ! -e /root/enough ] || break; \
     seq $i 9999 | dd of=$f conv=fsync && seq $i 9999 | md5sum | sed s,-,$f, >>/root/written; sleep 3; done";
 
+/// What happens to the Master.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    Killed,
+    Isolated,
+    Hung,
+}
+
 /// The Master loses power, and is switched on again.
 pub fn killed(lab: &Lab) -> Result<()> {
-    run(lab, "master-killed", false)
+    run(lab, "master-killed", Fault::Killed)
 }
 
 /// The Master's ports of the switch pass nothing for a while.
 pub fn isolated(lab: &Lab) -> Result<()> {
-    run(lab, "master-isolated", true)
+    run(lab, "master-isolated", Fault::Isolated)
 }
 
-fn run(lab: &Lab, name: &str, lives: bool) -> Result<()> {
+/// The Master's machine does nothing for a while.
+pub fn hung(lab: &Lab) -> Result<()> {
+    run(lab, "master-hung", Fault::Hung)
+}
+
+fn run(lab: &Lab, name: &str, fault: Fault) -> Result<()> {
     let fleet = services_snapshots::three(lab, name)?;
     let environment = Environment::start(&fleet)?;
     let mut guests = fleet.start(0..3)?;
     let probe =
         Probe::start(&fleet.net, NODES.iter().map(|address| address.parse()).collect::<Result<_, _>>()?)?;
+    start_writers(&fleet)?;
+    for (id, storage) in [(100, "local"), (101, "a_mfs")] {
+        fleet.node(NODES[0]).ask(&creation(id, storage, "/root"))?;
+    }
     for address in &NODES[1..] {
-        fleet
-            .node(address)
-            .ask(&format!("touch /root/written; setsid bash -c '{WRITER}' >/dev/null 2>&1 </dev/null &"))?;
+        fleet.node(address).ask(&format!("mkdir -p /var/lib/vz/dump && {KEEP_GATEWAY}"))?;
         snapshots::holds(&fleet, &mut guests, address, "cias check-master", "node that could take over")?;
     }
     writers_go_on(&fleet, &mut guests)?;
 
     let index = fleet.at(NODES[0])?;
-    let (old, begin) = (Some(guests.remove(index)).filter(|_| lives), Instant::now());
-    let connect = |is_connected| {
-        old.iter().flat_map(Guest::ports).try_for_each(|port| fleet.net.connect(port, is_connected))
+    let (old, begin) = (Some(guests.remove(index)).filter(|_| fault != Fault::Killed), Instant::now());
+    let lasts = |lasts: bool| match &old {
+        Some(old) if fault == Fault::Hung => old.hang(lasts),
+        _ => old.iter().flat_map(Guest::ports).try_for_each(|port| fleet.net.connect(port, !lasts)),
     };
-    connect(false)?;
+    lasts(true)?;
     let moved = guest::all(&mut guests, "post of the new Master", BOOT, |_| {
         Ok(environment
             .posts
@@ -69,9 +86,19 @@ fn run(lab: &Lab, name: &str, lives: bool) -> Result<()> {
         fleet.node(address).ask("touch /root/enough")?;
     }
 
-    connect(true)?;
-    guests.push(old.map_or_else(|| fleet.boot(index), Ok)?);
+    for (address, id) in [(order[0], 100), (order[1], 101)] {
+        let writes = format!("[ $(wc -l </root/guest-{id}) -gt 2 ]");
+        snapshots::holds(&fleet, &mut guests, address, &writes, "guest on its new node")?;
+    }
+    lasts(false)?;
+    let mut old = old.map_or_else(|| fleet.boot(index), Ok)?;
+    // One that has run on must restart by itself.
+    old.wait_for("GNU GRUB", BOOT)?;
+    guests.push(old);
     is_back(&fleet, &mut guests, &order)?;
+    fleet.node(NODES[0]).equals("qm list | wc -l", "0")?;
+    let blocks = fleet.node(order[1]).ask("qm stop 101 && sed '$d' /root/guest-101")?;
+    fleet.node(NODES[0]).contains("cat /mnt/mfs/a/images/101/disk.raw", &blocks)?;
     let has_run =
         "grep -q 'run the metadata server' /var/lib/cias/journal.json && cias status | grep -q '): done'";
     snapshots::holds(&fleet, &mut guests, order[0], has_run, "new Master that has done a Master's steps")?;
@@ -82,7 +109,14 @@ fn run(lab: &Lab, name: &str, lives: bool) -> Result<()> {
     probe.end()
 }
 
-fn writers_go_on(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
+/// Starts a writer on each node but the founder.
+pub fn start_writers(fleet: &Fleet) -> Result<()> {
+    let line = format!("touch /root/written; setsid bash -c '{WRITER}' >/dev/null 2>&1 </dev/null &");
+    NODES[1..].iter().try_for_each(|address| fleet.node(address).ask(&line).map(drop))
+}
+
+/// Waits until each of them has written two more files.
+pub fn writers_go_on(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
     NODES[1..].iter().try_for_each(|address| {
         let before = fleet.node(address).ask("wc -l </root/written")?;
         snapshots::holds(

@@ -31,6 +31,7 @@ mod sites;
 mod snapshots;
 mod three;
 mod tool;
+mod upgrade;
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -89,6 +90,18 @@ pub const ALL: &[Scenario] = &[
         shows: "the same with a Master that is cut off and runs on",
         image: Variant::Services,
         run: failover::isolated,
+    },
+    Scenario {
+        name: "master-hung",
+        shows: "the same with a Master whose machine hangs and comes back: its watchdog restarts it",
+        image: Variant::Services,
+        run: failover::hung,
+    },
+    Scenario {
+        name: "upgrade",
+        shows: "three nodes of an earlier release are upgraded one by one under writers; ci/upgrade runs it",
+        image: Variant::Services,
+        run: upgrade::upgrade,
     },
     Scenario {
         name: "one-node",

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use cias_firstboot::master::guard::state::Phase;
 
 use super::round::Round;
+use super::{guests, metadata};
 
 /// One kind of round.
 pub struct Fault {
@@ -38,19 +39,33 @@ pub const ALL: &[Fault] = &[
     Fault { name: "killed-twice", nodes: 3, run: killed_twice },
     Fault { name: "freshest-elsewhere", nodes: 3, run: freshest_elsewhere },
     Fault { name: "other-node-dead", nodes: 3, run: |round| keeps_its_reign(round, other_node_dead) },
-    Fault { name: "switch-off", nodes: 3, run: switch_off },
+    Fault { name: "switch-off", nodes: 3, run: guests::switch_off },
     Fault { name: "site-off", nodes: 3, run: site_off },
     Fault { name: "witness", nodes: 2, run: witness },
     Fault { name: "last-node", nodes: 2, run: last_node },
     Fault { name: "shutdown", nodes: 2, run: shutdown },
+    Fault { name: "write-unfinished", nodes: 3, run: metadata::write_unfinished },
+    Fault { name: "file-unlogged", nodes: 3, run: metadata::file_unlogged },
+    Fault { name: "chunkserver-late", nodes: 3, run: metadata::chunkserver_late },
+    Fault { name: "old-history-longer", nodes: 3, run: metadata::old_history_longer },
+    Fault { name: "guests-killed", nodes: 3, run: guests::killed },
+    Fault { name: "guests-isolated", nodes: 3, run: guests::isolated },
+    Fault { name: "guests-guard-hangs", nodes: 3, run: guests::guard_hangs },
+    Fault { name: "guests-by-hand", nodes: 3, run: guests::by_hand },
+    Fault { name: "guests-left", nodes: 2, run: guests::left },
+    Fault { name: CUT, nodes: 2, run: metadata::takeover_cut },
 ];
 
-/// The process ids of guard and steward, for a shell on the node.
-const GUARD: &str = "$(cat /run/sendsigs.omit.d/cias-guard)";
-const STEWARD: &str = "$(cat /run/sendsigs.omit.d/cias-steward)";
+/// The fault that runs only if it is named: it takes long, and needs a program with failpoints.
+pub const CUT: &str = "takeover-cut";
+
+/// The guard's process id, for a shell on the node.
+pub const GUARD: &str = "$(cat /run/sendsigs.omit.d/cias-guard)";
+/// The steward's.
+pub const STEWARD: &str = "$(cat /run/sendsigs.omit.d/cias-steward)";
 
 /// The same of a daemon of `MooseFS`.
-fn process(daemon: &str) -> String {
+pub fn process(daemon: &str) -> String {
     format!("$({daemon} test 2>&1 | sed -n 's/.* pid: //p')")
 }
 
@@ -197,14 +212,6 @@ fn other_node_dead(round: &mut Round) -> Result<()> {
         .until("a warning", |round| round.nodes[0].run("cias status | grep 'no node takes over'").is_ok())?;
     round.writers_go_on()?;
     round.boot(2)
-}
-
-fn switch_off(round: &mut Round) -> Result<()> {
-    round.strike(|round| round.nodes.iter().try_for_each(|node| node.connect(false)))?;
-    sleep(Duration::from_mins(1));
-    ensure!(round.master().is_none(), "there is a Master without a majority");
-    round.nodes.iter().try_for_each(|node| node.connect(true))?;
-    round.whole(3)
 }
 
 fn site_off(round: &mut Round) -> Result<()> {

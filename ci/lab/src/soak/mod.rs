@@ -1,8 +1,11 @@
 //! `lab soak`: rounds in which the Master of a cluster in namespaces fails under load (docs/failover.md).
 
 mod faults;
+pub mod guests;
 pub mod load;
+mod metadata;
 mod node;
+mod pve;
 mod round;
 
 use std::fs::{self, File};
@@ -14,7 +17,7 @@ use anyhow::{Context, Result};
 use clap::builder::PossibleValuesParser;
 use serde::{Deserialize, Serialize};
 
-use self::faults::{ALL, Fault};
+use self::faults::{ALL, CUT, Fault};
 use self::load::Probe;
 use self::node::Recipe;
 use self::round::{Figures, Round};
@@ -27,7 +30,7 @@ const BEFORE: std::ops::Range<u64> = 5000..7000;
 /// What to run.
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// The faults, which take turns; else all
+    /// The faults, which take turns; else all but takeover-cut
     #[arg(value_parser = PossibleValuesParser::new(ALL.iter().map(|fault| fault.name)))]
     faults: Vec<String>,
     /// How many rounds; else one for each fault
@@ -42,7 +45,10 @@ pub struct Options {
     /// Use the programs of `MooseFS` 1.6.27 in this folder, built for /etc and /var/lib
     #[arg(long, value_name = "DIR")]
     old_moosefs: Option<PathBuf>,
-    /// The cias-firstboot to test
+    /// Leave a precaution out, to see a round fail
+    #[arg(long, requires = "firstboot", conflicts_with = "results", value_parser = ["lease", "unlock", "gate", "skip", "reign", "freeze", "hold"])]
+    without: Option<String>,
+    /// The cias-firstboot to test; --without and takeover-cut need one with the cargo feature `failpoints`
     #[arg(long, default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot")]
     firstboot: PathBuf,
 }
@@ -58,8 +64,9 @@ struct Passed {
 
 /// Runs the rounds below `work`, up to the first that fails, and prints a table of all results.
 pub fn run(options: &Options, work: &Path) -> Result<()> {
-    let is_chosen =
-        |fault: &&Fault| options.faults.is_empty() || options.faults.iter().any(|name| name == fault.name);
+    let is_chosen = |fault: &&Fault| {
+        options.faults.is_empty() && fault.name != CUT || options.faults.iter().any(|name| name == fault.name)
+    };
     let chosen: Vec<&Fault> = ALL.iter().filter(is_chosen).collect();
     let earlier = options.results.as_ref().and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
     let mut all: Vec<Passed> = earlier.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
@@ -98,7 +105,17 @@ fn one(fault: &Fault, seed: u64, folder: &Path, options: &Options) -> Result<Fig
         format!("{site}[role]\npriority = 50\n[network]\ngateway = \"10.0.0.1\"\nwitness = \"{GATEWAY}\"\n");
     let (firstboot, old_moosefs) =
         (&std::path::absolute(&options.firstboot)?, options.old_moosefs.as_deref());
-    let mut round = Round::form(&net, &Recipe { folder, firstboot, old_moosefs, site, count: fault.nodes })?;
+    let mut round = Round::form(
+        &net,
+        &Recipe {
+            folder,
+            firstboot,
+            old_moosefs,
+            without: options.without.as_deref().unwrap_or_default(),
+            site,
+            count: fault.nodes,
+        },
+    )?;
     let probe = Probe::start(&net, round.nodes.iter().map(|node| node.place.address).collect())?;
     std::thread::sleep(Duration::from_millis(fastrand::u64(BEFORE)));
     let begin = Instant::now();
@@ -115,7 +132,7 @@ fn one(fault: &Fault, seed: u64, folder: &Path, options: &Options) -> Result<Fig
 
 fn print_table(all: &[Passed]) {
     println!(
-        "| fault | rounds | quickest writer, median | slowest writer, most | files | lost |\n|---|--:|--:|--:|--:|--:|"
+        "| fault | rounds | quickest writer, median | slowest writer, most | files | lost | guests, most |\n|---|--:|--:|--:|--:|--:|--:|"
     );
     for Fault { name, .. } in ALL {
         let mut rounds: Vec<Figures> =
@@ -123,10 +140,12 @@ fn print_table(all: &[Passed]) {
         rounds.sort_by(|one, other| one.quickest.total_cmp(&other.quickest));
         let Some(median) = rounds.get(rounds.len() / 2) else { continue };
         let slowest = rounds.iter().map(|round| round.slowest).fold(0.0, f64::max);
+        let guests = rounds.iter().filter_map(|round| round.guests).reduce(f64::max);
+        let guests = guests.map(|seconds| format!("{seconds:.0} s")).unwrap_or_default();
         let (files, lost) =
             rounds.iter().fold((0, 0), |(files, lost), round| (files + round.files, lost + round.lost));
         println!(
-            "| {name} | {} | {:.1} s | {slowest:.1} s | {files} | {lost} |",
+            "| {name} | {} | {:.1} s | {slowest:.1} s | {files} | {lost} | {guests} |",
             rounds.len(),
             median.quickest
         );

@@ -1,6 +1,7 @@
-//! A stand-in for a node, in namespaces: real keepalived, `MooseFS`, guard and steward, with a plain folder in
-//! place of `/etc/pve`. It has no agent and never runs `cias run`, so that nothing looks at this machine's disks.
+//! A stand-in for a node, in namespaces: real keepalived, `MooseFS`, guard and steward.
+//! It has no agent and never runs `cias run`, so that nothing looks at this machine's disks.
 
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -23,6 +24,7 @@ use cias_firstboot::state::journal::{self, Journal, Progress, Role, Stage};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::pve;
 use crate::net::Net;
 use crate::wait;
 
@@ -34,6 +36,8 @@ pub struct Recipe<'a> {
     pub firstboot: &'a Path,
     /// The programs of `MooseFS` 1.6.27, to be used in place of this machine's.
     pub old_moosefs: Option<&'a Path>,
+    /// The precaution that their program leaves out; mostly empty.
+    pub without: &'a str,
     /// The text of the site file.
     pub site: String,
     /// How many there are.
@@ -41,13 +45,11 @@ pub struct Recipe<'a> {
 }
 
 /// Makes a node's folder `$1` from this machine's files and the program `$2`.
-const COPY: &str = "mkdir -p \"$1\" && cd \"$1\" && mkdir -p usr var/lib/dpkg var/lib/mfs var/log mnt/mfs mnt/new mnt/disk \
+const COPY: &str = "mkdir -p \"$1\" && cd \"$1\" && mkdir -p usr var/lib/dpkg var/lib/mfs var/log mnt/mfs mnt/new mnt/guests mnt/disk \
     && cp -a /etc . && cp -a /usr/sbin usr && cp /var/lib/dpkg/status var/lib/dpkg && cp \"$2\" usr/sbin/cias-firstboot \
-    && ln -s cias-firstboot usr/sbin/cias && chown mfs:mfs var/lib/mfs mnt/disk && mkdir -p etc/pve/nodes && ln -s nodes etc/pve/local";
+    && ln -s cias-firstboot usr/sbin/cias && chown mfs:mfs var/lib/mfs mnt/disk";
 
 const PATH: &str = "/usr/sbin:/usr/bin";
-
-const SENDMAIL: &str = "#!/bin/sh\n# A stand-in for sendmail.\ncat >>/var/log/mails\n";
 
 /// One node.
 pub struct Node<'n> {
@@ -59,6 +61,8 @@ pub struct Node<'n> {
     pub folder: PathBuf,
     /// What started it, and its first process, while it is on.
     running: Option<(Child, Pid)>,
+    is_connected: Cell<bool>,
+    without: String,
 }
 
 fn place(number: u8) -> NodeAddress {
@@ -77,7 +81,7 @@ impl<'n> Node<'n> {
         let put = |path: &str, mode, text: &str| crate::base::put(&folder, path, mode, text);
         put(site::installed::FILE, 0o600, &recipe.site)?;
         let site = site::installed::load(&root)?;
-        put("/usr/sbin/sendmail", 0o755, SENDMAIL)?;
+        pve::install(&folder, &own.name, &own.address.to_string())?;
         put("/etc/hostname", 0o644, &own.name)?;
         put("/etc/hosts", 0o644, &format!("127.0.0.1 localhost\n{} cias-pve-master\n", site.network.vip))?;
         put(
@@ -111,9 +115,8 @@ impl<'n> Node<'n> {
             nodes.push(format!("<clusternode name=\"{}\"/>\n", place(other).name));
         }
         put("/etc/pve/cluster.conf", 0o644, &nodes.concat())?;
-        put("/etc/pve/.members", 0o644, &serde_json::json!({"nodename": own.name}).to_string())?;
         for (row, text) in ledger.files()? {
-            put(&format!("/etc/pve/priv/cias/ledger/{row}"), 0o600, &text)?;
+            put(&format!("/../pve/priv/cias/ledger/{row}"), 0o600, &text)?;
         }
         Journal::open(&root)?.update(|state| {
             (state.id, state.place) = (Some(MachineId([number; 16])), Some(own.clone()));
@@ -128,7 +131,15 @@ impl<'n> Node<'n> {
             }];
         })?;
         files::write(&folder.join("etc/no-guard"), "", 0o644)?;
-        Ok(Self { net, number, place: own, folder, running: None })
+        Ok(Self {
+            net,
+            number,
+            place: own,
+            folder,
+            running: None,
+            is_connected: Cell::default(),
+            without: recipe.without.to_owned(),
+        })
     }
 
     fn port(&self) -> String {
@@ -146,11 +157,13 @@ impl<'n> Node<'n> {
                 "--net",
                 "--mount",
                 "--pid",
+                "--uts",
                 "--kill-child",
                 "--mount-proc",
             ])
             .args(["sh", "-c", include_str!("boot.sh"), "boot"])
             .env("PATH", PATH)
+            .env("CIAS_WITHOUT", &self.without)
             .arg(&self.folder)
             .arg(self.place.address.to_string())
             .stdin(Stdio::piped())
@@ -187,7 +200,18 @@ impl<'n> Node<'n> {
 
     /// Has its port of the switch pass everything or nothing. Its link stays up.
     pub fn connect(&self, is_connected: bool) -> Result<()> {
+        self.is_connected.set(is_connected);
         self.net.connect(&self.port(), is_connected)
+    }
+
+    /// Is it on, and connected?
+    pub fn is_reached(&self) -> bool {
+        self.running.is_some() && self.is_connected.get()
+    }
+
+    /// Would its watchdog, or its steward, have restarted a real machine?
+    pub fn wants_reset(&self) -> bool {
+        self.root().is_ok_and(|root| root.has("/run/reset"))
     }
 
     fn first(&self) -> Result<Pid> {
@@ -205,7 +229,8 @@ impl<'n> Node<'n> {
     }
 
     fn inside(&self, line: &str) -> Result<Command> {
-        let words = ["--target", &self.first()?.to_string(), "--net", "--mount", "--pid", "sh", "-c", line];
+        let words =
+            ["--target", &self.first()?.to_string(), "--net", "--mount", "--pid", "--uts", "sh", "-c", line];
         Ok(Command::new("nsenter").args(words).env("PATH", PATH).limit(wait::here(Duration::from_mins(2))))
     }
 
@@ -219,7 +244,7 @@ impl<'n> Node<'n> {
         Host::unchecked(|_| ()).output(&self.inside(line)?)
     }
 
-    /// Mounts `MooseFS` at `point`, as soon as the metadata server lets it.
+    /// Mounts `MooseFS` at `point`, which options may follow, as soon as the metadata server lets it.
     pub fn mount(&self, point: &str) -> Result<()> {
         let line = format!("mfsmount {point} -o mfsmaster=cias-pve-master,mfsbind={}", self.place.address);
         let mounted =

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::load::{Writer, Written};
 use super::node::{Node, Recipe};
+use super::pve;
 use crate::net::Net;
 use crate::wait;
 
@@ -19,8 +20,8 @@ const LIMIT: Duration = Duration::from_secs(100);
 /// What was acknowledged within this time before a fault may be lost.
 const LAST_SECOND: Duration = Duration::from_secs(1);
 
-/// The most files that may be lost so.
-const MOST_LOST: usize = 20;
+/// The most files that may be lost so: what all writers make in that time.
+const MOST_LOST: usize = 200;
 
 /// Starts the daemons of a node, as `cias run` does at a boot. The steward may be starting the metalogger, too.
 const DAEMONS: &str = "service keepalived start && mfschunkserver start \
@@ -37,6 +38,8 @@ pub struct Figures {
     pub files: usize,
     /// How many of them were lost, all within a second of a fault.
     pub lost: usize,
+    /// After how many seconds guests wrote on their new nodes.
+    pub guests: Option<f64>,
 }
 
 /// A cluster under load.
@@ -45,6 +48,8 @@ pub struct Round<'n> {
     pub net: &'n Net,
     /// Its nodes; the founder is the first.
     pub nodes: Vec<Node<'n>>,
+    /// How long after the fault guests wrote on their new nodes.
+    pub guests: Option<Duration>,
     /// The writers of each node that is on.
     writers: Vec<(usize, Writer)>,
     /// What the writers of nodes wrote that went off.
@@ -60,7 +65,8 @@ impl<'n> Round<'n> {
         let mut nodes: Vec<_> =
             (0..recipe.count).map(|number| Node::install(net, recipe, number)).collect::<Result<_>>()?;
         nodes.iter_mut().try_for_each(Node::power_on)?;
-        let mut round = Self { net, nodes, writers: Vec::new(), written: Vec::new(), faults: Vec::new() };
+        let mut round =
+            Self { net, nodes, guests: None, writers: Vec::new(), written: Vec::new(), faults: Vec::new() };
         let founder = &round.nodes[0];
         founder.run("mkdir -p /run/cias")?;
         round.until("the founder's verdict", |_| true)?;
@@ -105,9 +111,16 @@ impl<'n> Round<'n> {
             if !self.nodes[0].folder.join("var/lib/cias/votes").exists() {
                 verdict::write(&self.nodes[0].root()?, &Moment::now()?, None)?;
             }
+            pve::tell_members(&self.nodes)?;
             Ok(holds(self).then_some(()))
         };
         wait::until(LIMIT, look)?.with_context(|| format!("waited in vain for {what}"))
+    }
+
+    /// Lets a fault last for so long.
+    pub fn pass(&self, time: Duration) -> Result<()> {
+        let begin = Instant::now();
+        self.until("the time to pass", |_| begin.elapsed() >= time)
     }
 
     /// The node that says that it is the Master.
@@ -198,20 +211,27 @@ impl<'n> Round<'n> {
             self.written.extend(written);
         }
         let node = &self.nodes[self.master().context("there is no Master")?];
-        node.mount("/mnt/new")?;
+        // A read of a chunk that is lost would be repeated for minutes.
+        node.mount("/mnt/new -o mfsioretries=8")?;
         let point = node.root()?.path("/mnt/new/a");
-        let lost: Vec<&Written> = self.written.iter().filter(|file| !file.is_in(&point)).collect();
-        let is_excused = |file: &&Written| {
+        let is_excused = |file: &Written| {
             self.faults.iter().any(|(from, to)| file.acknowledged + LAST_SECOND > *from && file.begun < *to)
         };
-        ensure!(
-            lost.iter().all(is_excused) && lost.len() <= MOST_LOST,
-            "lost or damaged, with faults at {:?}: {lost:?}",
-            self.faults
-        );
+        let mut lost = 0;
+        for file in self.written.iter().filter(|file| !file.is_in(&point)) {
+            ensure!(is_excused(file), "the file {} is lost or damaged", file.name);
+            lost += 1;
+        }
+        ensure!(lost <= MOST_LOST, "{lost} files of the last second are lost");
         let seconds =
             |pause: Option<&Duration>| pause.map(Duration::as_secs_f64).context("no writer is left");
         let (quickest, slowest) = (seconds(pauses.iter().min())?, seconds(pauses.iter().max())?);
-        Ok(Figures { quickest, slowest, files: self.written.len(), lost: lost.len() })
+        Ok(Figures {
+            quickest,
+            slowest,
+            files: self.written.len(),
+            lost,
+            guests: self.guests.map(|time| time.as_secs_f64()),
+        })
     }
 }

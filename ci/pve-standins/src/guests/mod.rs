@@ -1,11 +1,13 @@
 //! Stand-ins for the programs that list, start and back up this node's guests: `qm`, `pvectl`, `vzdump`, and
-//! `startall` behind the service pve-manager (docs/facts.md 8, 16 and 19). A running guest is a process
-//! that sleeps.
+//! `startall` behind the service pve-manager (docs/facts.md 8, 16 and 19).
 
+pub mod kvm;
 pub mod startall;
 pub mod tool;
+pub mod transfer;
 pub mod vzdump;
 
+use std::io::Read;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -57,12 +59,13 @@ impl Guest {
     }
 
     fn pid_file(&self, host: &Host) -> PathBuf {
-        host.path(&format!("/var/run/qemu-server/{}.pid", self.id))
+        let folder = if self.kind == Kind::Qemu { "qemu-server" } else { "openvz" };
+        host.path(&format!("/var/run/{folder}/{}.pid", self.id))
     }
 
     /// The name under which its process runs.
     fn process(&self) -> String {
-        format!("guest-{}", self.id)
+        format!("guest-{}/kvm", self.id)
     }
 
     /// The id of its process, if it runs.
@@ -83,13 +86,20 @@ impl Guest {
         for volume in self.volumes() {
             ensure!(pvesm::file_of(host, volume)?.exists(), "volume '{volume}' does not exist");
         }
-        let mut command = Command::new("sleep");
-        command.arg0(self.process()).arg("infinity").process_group(0).current_dir("/");
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let pid = command.spawn().context("start failed")?.id();
         let file = self.pid_file(host);
         std::fs::create_dir_all(file.with_file_name("")).context("making its folder")?;
-        std::fs::write(&file, format!("{pid}\n")).context("writing its process id")
+        let mut command = Command::new(std::env::current_exe()?);
+        command.arg0(self.process()).arg("-pidfile").arg(file).args(self.value("args:").split_whitespace());
+        if let Some(volume) = self.volumes().next() {
+            command.arg("-drive").arg(pvesm::file_of(host, volume)?);
+        }
+        command
+            .process_group(0)
+            .current_dir("/")
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
+        command.spawn()?.stdout.context("finding its output")?.read_exact(&mut [0]).context("start failed")
     }
 
     /// Ends it.

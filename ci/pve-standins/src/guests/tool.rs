@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail};
 
-use super::{Guest, all, find};
+use super::{Guest, all, find, transfer};
 use crate::args::Args;
 use crate::db::vm::Kind;
 use crate::host::Host;
@@ -20,11 +20,17 @@ pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
         return Ok(0);
     }
     let Some(id) = args.next() else { bail!("400 not enough arguments") };
+    let target = if command == "migrate" { args.next().unwrap_or_default() } else { String::new() };
+    if command == "shutdown" {
+        drop(["-timeout", "-forceStop"].map(|option| args.value(option)));
+    }
     args.end()?;
     let guest = || find(&host, kind, &id);
     match (command.as_str(), kind) {
         ("start", _) => guest()?.start(&host)?,
         ("stop", _) => guest()?.stop(&host)?,
+        ("shutdown", _) => guest()?.require_unlocked().and_then(|()| guest()?.stop(&host))?,
+        ("migrate", Kind::Qemu) => transfer::migrate(&host, &guest()?, &target)?,
         ("status", Kind::Qemu) => println!("status: {}", status(&host, &guest()?)),
         ("unlock", Kind::Qemu) => guest()?.lock(false)?,
         _ => bail!("ERROR: unknown command '{command}'"),

@@ -1,0 +1,232 @@
+//! Faults of nodes that have guests. Each guest writes blocks to its disk, and notes them in a journal that all
+//! nodes reach, whatever became of the network.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+
+use super::faults::GUARD;
+use super::round::Round;
+
+/// Keeps an archive of the gateway, as `cias backup-gateway` does.
+pub const KEEP_GATEWAY: &str = "cat /etc/pve/nodes/*/qemu-server/100.conf >/run/qemu-server.conf \
+    && vma create /var/lib/vz/dump/zentyal.tar.vma -c /run/qemu-server.conf";
+
+/// A line for a node's shell that makes and starts a guest with its disk on `local` or `a_mfs`. Its journal is in
+/// this folder.
+pub fn creation(id: u32, storage: &str, journals: &str) -> String {
+    let folder = format!("{}/images/{id}", if storage == "local" { "/var/lib/vz" } else { "/mnt/mfs/a" });
+    format!(
+        "mkdir -p {folder} && : >{folder}/disk.raw && printf '%s\\n' 'memory: 32' 'onboot: 1' 'args: -journal {journals}/guest-{id}' \
+         'virtio0: {storage}:{id}/disk.raw' >/etc/pve/local/qemu-server/{id}.conf && qm start {id}"
+    )
+}
+
+/// Starts a guest on a node, and waits until all nodes know it.
+fn create(round: &Round, at: usize, id: u32, storage: &str) -> Result<()> {
+    round.nodes[at].run(&creation(id, storage, "/mnt/all"))?;
+    writes_on(round, at, id)
+}
+
+fn journal(round: &Round, id: u32) -> String {
+    fs::read_to_string(round.nodes[0].folder.join(format!("../guest-{id}"))).unwrap_or_default()
+}
+
+/// Waits until a guest has written some more blocks on this node, and all nodes that hear it know that it runs.
+fn writes_on(round: &Round, at: usize, id: u32) -> Result<()> {
+    let (node, name) = (&round.nodes[at], &round.nodes[at].place.name);
+    let before = journal(round, id).matches(name).count();
+    round.until(&format!("the guest {id} on {name}"), |round| {
+        let mut views = round
+            .nodes
+            .iter()
+            .filter(|other| node.is_reached() && other.is_reached())
+            .filter_map(super::node::Node::view);
+        journal(round, id).matches(name).count() > before + 1
+            && views.all(|view| {
+                view.hosts().any(|(card, pulse)| card.name == *name && pulse.guests.contains(&id))
+            })
+    })
+}
+
+/// The same for a guest of a dead node. If that died within a write, the chunk stays locked for two minutes.
+fn moves_to(round: &Round, at: usize, id: u32) -> Result<()> {
+    round.until("the guest's start", |round| journal(round, id).contains(&round.nodes[at].place.name))?;
+    writes_on(round, at, id)
+}
+
+/// A guest ran on these nodes, one after the other. If it `keeps` its disk, no block of that is spoilt.
+fn ran_on(round: &Round, id: u32, nodes: &[usize], keeps: bool) -> Result<()> {
+    let last = &round.nodes[nodes[nodes.len() - 1]];
+    last.run(&format!("qm stop {id}"))?;
+    let journal = journal(round, id);
+    let mut found: Vec<&str> = journal.lines().map(|line| line[9..].trim()).collect();
+    found.dedup();
+    ensure!(
+        found.iter().eq(nodes.iter().map(|at| &round.nodes[*at].place.name)),
+        "found the guest {id} on {found:?}, wanted the nodes {nodes:?}"
+    );
+    if keeps {
+        last.mount("/mnt/guests")?;
+        let disk = last.run(&format!("cat /var/lib/vz/images/{id}/disk.raw || cat /mnt/guests/a/images/{id}/disk.raw; umount /mnt/guests"))?;
+        let mut blocks: BTreeMap<&str, &str> =
+            journal.split_inclusive('\n').map(|line| (&line[..8], line)).collect();
+        // It may have been stopped before its last one.
+        blocks.pop_last();
+        ensure!(
+            disk.starts_with(&blocks.into_values().collect::<String>()),
+            "found the disk of the guest {id} spoilt:\n{disk}"
+        );
+    }
+    Ok(())
+}
+
+/// Waits until a node asks for a reset, and cuts its power.
+fn resets(round: &mut Round, at: usize) -> Result<()> {
+    round.until("a reset", |round| round.nodes[at].wants_reset())?;
+    round.power_off(at)
+}
+
+/// The Master loses power, with a guest of each kind.
+pub fn killed(round: &mut Round) -> Result<()> {
+    for (id, storage) in [(104, "a_mfs"), (100, "local"), (101, "a_mfs"), (102, "local"), (103, "local")] {
+        create(round, 0, id, storage)?;
+        round.nodes[0].run("qm stop 104")?;
+    }
+    round.nodes.iter().try_for_each(|node| node.run(KEEP_GATEWAY).map(drop))?;
+    round.nodes[0].run(
+        "cd /etc/pve/local/qemu-server && echo 'lock: backup' >>101.conf && cp 102.conf /run/qemu-server.conf && mkdir /mnt/mfs/a/dump \
+         && vma create /mnt/mfs/a/dump/vzdump-qemu-102-2026_01_04-02_00_01.vma -c /run/qemu-server.conf",
+    )?;
+    writes_on(round, 0, 101)?;
+    let begin = Instant::now();
+    round.strike(|round| round.power_off(0))?;
+    let new = round.successor(0)?;
+    let wanted = [(100, new), (101, 3 - new), (102, 3 - new)];
+    round.until("the guests", |round| {
+        wanted.iter().all(|(id, at)| journal(round, *id).matches(&round.nodes[*at].place.name).count() > 1)
+    })?;
+    round.guests = Some(begin.elapsed());
+    for text in [
+        "clients write again",
+        "zentyal.tar.vma",
+        "with its own disks",
+        "guest 103 of pve-rack-a-0-1 STAYS DOWN",
+    ] {
+        round.mails(new, text)?;
+    }
+    ensure!(round.nodes[new].mails().matches("Subject:").count() == 1, "found more than one mail");
+    round.boot(0)?;
+    round.whole(3)?;
+    round.nodes[0]
+        .run("cd /etc/pve/local/qemu-server && ls 100.conf.dead 102.conf.dead 104.conf && qm start 103")?;
+    writes_on(round, 0, 103)?;
+    wanted.iter().try_for_each(|(id, at)| ran_on(round, *id, &[0, *at], *id == 101))
+}
+
+/// A node is cut off and comes back, with a write of its guest still in its mount.
+pub fn isolated(round: &mut Round) -> Result<()> {
+    create(round, 2, 101, "a_mfs")?;
+    create(round, 2, 100, "local")?;
+    round.nodes[0].run(KEEP_GATEWAY)?;
+    let begin = Instant::now();
+    round.nodes[2].connect(false)?;
+    moves_to(round, 1, 101)?;
+    round.guests = Some(begin.elapsed());
+    round.nodes[2].run("cias status | grep 'FROZEN: no Master is heard'")?;
+    round.nodes[2].connect(true)?;
+    round.until("a reset", |round| round.nodes[2].wants_reset())?;
+    // A reset may come late, and the mount tries again meanwhile.
+    round.pass(Duration::from_secs(20))?;
+    resets(round, 2)?;
+    round.boot(2)?;
+    round.until("an empty journal", |round| {
+        round.nodes[0]
+            .run("! find /etc/pve/priv/cias/moves /etc/pve/priv/cias/taken -type f | grep .")
+            .is_ok()
+    })?;
+    ran_on(round, 100, &[2, 0], false)?;
+    ran_on(round, 101, &[2, 1], true)
+}
+
+/// A guard that is ended in order disarms the watchdog. One that hangs leaves the guests to it.
+pub fn guard_hangs(round: &mut Round) -> Result<()> {
+    create(round, 2, 101, "a_mfs")?;
+    round.nodes[2].run(&format!("touch /etc/no-guard && kill {GUARD}"))?;
+    round.pass(Duration::from_secs(15))?;
+    ensure!(!round.nodes[2].wants_reset(), "the watchdog stays armed after its guard was ended");
+    round.nodes[2].run("rm /etc/no-guard")?;
+    round.until("the watchdog", |round| round.nodes[2].run("cias status | grep 'watchdog armed'").is_ok())?;
+    writes_on(round, 2, 101)?;
+    let begin = Instant::now();
+    round.nodes[2].run(&format!("kill -STOP {GUARD}"))?;
+    resets(round, 2)?;
+    moves_to(round, 1, 101)?;
+    round.guests = Some(begin.elapsed());
+    ran_on(round, 101, &[2, 1], true)
+}
+
+/// The gateway goes with the role, and other guests stay.
+pub fn by_hand(round: &mut Round) -> Result<()> {
+    create(round, 0, 100, "local")?;
+    create(round, 0, 101, "a_mfs")?;
+    let begin = Instant::now();
+    round.nodes[1].run("cias switch")?;
+    writes_on(round, 1, 100)?;
+    round.guests = Some(begin.elapsed());
+    round.mails(1, "runs on pve-rack-a-1-1, migrated")?;
+    writes_on(round, 0, 101)?;
+    ran_on(round, 100, &[0, 1], true)?;
+    ran_on(round, 101, &[0], true)
+}
+
+/// The switch passes nothing for a minute. All guests freeze and go on, and no machine restarts.
+pub fn switch_off(round: &mut Round) -> Result<()> {
+    create(round, 0, 102, "local")?;
+    create(round, 2, 101, "a_mfs")?;
+    round.strike(|round| round.nodes.iter().try_for_each(|node| node.connect(false)))?;
+    round.pass(Duration::from_secs(15))?;
+    let frozen = journal(round, 102);
+    round.pass(Duration::from_secs(45))?;
+    ensure!(round.master().is_none(), "there is a Master without a majority");
+    ensure!(journal(round, 102) == frozen, "a guest runs without a Master");
+    round.nodes.iter().try_for_each(|node| node.connect(true))?;
+    round.whole(3)?;
+    for (id, at) in [(102, 0), (101, 2)] {
+        writes_on(round, at, id)?;
+        ran_on(round, id, &[at], true)?;
+        ensure!(!round.nodes[at].wants_reset(), "a machine restarts without need");
+    }
+    Ok(())
+}
+
+/// With `leave` the guests of the second of two nodes run on while it is cut off, and move by a person's word.
+pub fn left(round: &mut Round) -> Result<()> {
+    for node in &round.nodes {
+        node.run("printf '[guests]\\ntakeover = \"leave\"\\n[master]\\nwatchdog = \"off\"\\n' >>/etc/cias/site.toml")?;
+        round.until("the new site", |_| node.run("cias status | grep 'watchdog off'").is_ok())?;
+    }
+    round.whole(2)?;
+    create(round, 1, 101, "a_mfs")?;
+    create(round, 1, 102, "local")?;
+    let dead = |round: &Round, name: &str, typed: &str, wanted| {
+        let said = round.nodes[0].output(&format!("echo {typed} | cias dead {name}"))?;
+        ensure!(said.code == wanted, "found {said:?}, wanted the exit code {wanted}");
+        Ok(())
+    };
+    dead(round, "nobody", "nobody", 3)?;
+    dead(round, "pve-rack-a-1-1", "pve-rack-a-1-1", 5)?;
+    round.nodes[1].connect(false)?;
+    round.mails(0, "`cias dead pve-rack-a-1-1`")?;
+    writes_on(round, 1, 102)?;
+    round.power_off(1)?;
+    dead(round, "pve-rack-a-1-1", "yes", 5)?;
+    dead(round, "PVE-RACK-A-1-1.example.com", "pve-rack-a-1-1", 0)?;
+    writes_on(round, 0, 101)?;
+    round.boot(1)?;
+    round.whole(2)?;
+    round.write_on(1)?;
+    ran_on(round, 101, &[1, 0], true)
+}

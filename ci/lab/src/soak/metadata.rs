@@ -1,0 +1,126 @@
+//! Faults at the worst moment for the metadata, each of which needs one precaution of the takeover.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::faults::{STEWARD, process};
+use super::round::Round;
+
+/// Keeps the Master's further changes from its metaloggers.
+const UNLOGGED: &str = "iptables -I OUTPUT -p tcp --sport 9419 -j DROP";
+
+/// The end of a write reaches no metalogger, so that its chunk is locked in their copies.
+pub fn write_unfinished(round: &mut Round) -> Result<()> {
+    const WRITE: &str = "echo line | timeout -s KILL 60 dd of=/mnt/mfs/locked conv=fsync,notrunc";
+    let chunkservers = |round: &Round, signal: &str| {
+        let mut on = round.nodes.iter().filter(|node| node.is_reached());
+        on.try_for_each(|node| node.run(&format!("kill -{signal} {}", process("mfschunkserver"))).map(drop))
+    };
+    round.nodes[0].run(WRITE)?;
+    round.strike(|round| {
+        chunkservers(round, "STOP")?;
+        let number =
+            round.nodes[0].run(&format!("stat -c %i /mnt/mfs/locked; ({WRITE}) >/dev/null 2>&1 &"))?;
+        let is_logged =
+            format!("[ $(grep -c '|WRITE({},' /var/lib/mfs/changelog_ml.0.mfs) -ge 2 ]", number.trim());
+        round.until("the write's beginning", |round| round.nodes[1].run(&is_logged).is_ok())?;
+        round.power_off(0)?;
+        chunkservers(round, "CONT")
+    })?;
+    round.nodes[1].run(&format!("({WRITE} && : >/run/written) >/dev/null 2>&1 &"))?;
+    round.until("a write to the chunk that was locked", |round| {
+        round.nodes[1].run("[ -e /run/written ]").is_ok()
+    })
+}
+
+/// A client goes on writing to a file whose creation no metalogger has got.
+pub fn file_unlogged(round: &mut Round) -> Result<()> {
+    round.strike(|round| {
+        round.nodes[0].run(UNLOGGED)?;
+        round.nodes[1].run(
+            "mkfifo /run/opened /run/go; (exec 3>/mnt/mfs/one 4>/mnt/mfs/two 5>/mnt/mfs/three; : >/run/opened; cat /run/go; \
+             for file in 3 4 5; do echo rubbish | dd conv=fsync >&$file; done; : >/run/written) >/dev/null 2>&1 & cat /run/opened",
+        )?;
+        round.power_off(0)
+    })?;
+    round.successor(0)?;
+    round.writers_go_on()?;
+    round.nodes[1].run(": >/run/go")?;
+    round.until("the late writes", |round| round.nodes[1].run("[ -e /run/written ]").is_ok())
+}
+
+/// The only living chunkserver that has the chunks of the Master's last moment comes late.
+pub fn chunkserver_late(round: &mut Round) -> Result<()> {
+    const LATE: &str = "OUTPUT -p tcp --dport 9420 -j REJECT --reject-with tcp-reset";
+    round.nodes[1].run("mfschunkserver stop")?;
+    round.writers_go_on()?;
+    round.strike(|round| {
+        round.nodes[0].run(UNLOGGED)?;
+        round.writers_go_on()?;
+        round.power_off(0)
+    })?;
+    round.nodes[2].run(&format!("iptables -I {LATE}"))?;
+    round.nodes[1].run("mfschunkserver start")?;
+    round.pass(Duration::from_secs(25))?;
+    round.nodes[2].run(&format!("iptables -D {LATE}"))?;
+    round.successor(0)?;
+    round.until("the chunkserver", |round| {
+        round.nodes[2].run("ss -Htn state established '( dport = :9420 )' | grep .").is_ok()
+    })
+}
+
+/// A Master that is cut off makes more changes than its successor, and is back when that one has died.
+pub fn old_history_longer(round: &mut Round) -> Result<()> {
+    round.strike(|round| round.nodes[0].connect(false))?;
+    // By this address its lease does not end the changes, as if the machine were quicker.
+    round.nodes[0].run(
+        "mfsmount /mnt/guests -o mfsmaster=127.0.0.1,mfsbind=10.254.0.1 && cd /mnt/guests && seq 30000 | xargs -P 4 -n 2500 mkdir",
+    )?;
+    round.power_off(0)?;
+    let second = round.successor(0)?;
+    round.writers_go_on()?;
+    round.pass(Duration::from_secs(2))?;
+    round.strike(|round| round.power_off(second))?;
+    round.boot(0)?;
+    round.successor(second)?;
+    round.boot(second)?;
+    round.whole(3)
+}
+
+/// The steward is killed after each write and each command of a takeover, one after the other.
+pub fn takeover_cut(round: &mut Round) -> Result<()> {
+    // The next steward begins with these variables. Then the end of the metadata server has it take over.
+    let takeover = |round: &mut Round, variables: &str| {
+        let reign = round.reign()?;
+        std::fs::write(round.nodes[0].root()?.path("/run/steward-variables"), variables)?;
+        let old = round.nodes[0].run(&format!("echo {STEWARD}; kill -KILL {STEWARD}"))?;
+        let is_another = |round: &Round, old: &str| {
+            round.nodes[0].run(&format!("[ {STEWARD} != {} ]", old.trim())).is_ok()
+        };
+        round.until("a new steward", |round| is_another(round, &old))?;
+        let new = round.nodes[0].run(&format!("echo {STEWARD}"))?;
+        round
+            .strike(|round| round.nodes[0].run(&format!("kill -KILL {}", process("mfsmaster"))).map(drop))?;
+        round.until("a new reign", |round| round.reign().is_ok_and(|new| new > reign))?;
+        round.whole(2)?;
+        round.writers_go_on().map(|()| is_another(round, &new))
+    };
+    // The first takeover finds other files than all later ones.
+    takeover(round, "")?;
+    takeover(round, "CIAS_FAILPOINT_LIST=/run/points")?;
+    let list =
+        round.nodes[0].run("cat /run/points").context("the program has no failpoints: see `--firstboot`")?;
+    let listed = format!("reign-{}", round.reign()?);
+    let points: BTreeSet<&str> =
+        list.lines().filter(|point| point.contains("mfs") && point.ends_with(" after")).collect();
+    let mut cuts = 0;
+    for point in &points {
+        let point = point.replace(&listed, &format!("reign-{}", round.reign()? + 1));
+        cuts += usize::from(takeover(round, &format!("CIAS_FAILPOINT={point}")).context(point)?);
+    }
+    eprintln!("lab: soak: the steward was killed at {cuts} of {} points", points.len());
+    ensure!(cuts * 4 > points.len() * 3, "too few points were reached again");
+    Ok(())
+}

@@ -1,0 +1,44 @@
+//! A stand-in for the process of a running guest. Like QEMU it holds a lock on the file with its process id.
+//!
+//! With `-journal FILE` it writes numbered blocks to its disk, going on from those that are there, and notes each in
+//! that file first. So two that run at once spoil each other's blocks, and the journal shows it.
+
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use rustix::fs::{FlockOperation, fcntl_lock};
+
+use crate::args::Args;
+
+/// The length of a block, which is one line.
+const BLOCK: u64 = 32;
+
+/// The pause after each block.
+const PACE: Duration = Duration::from_millis(500);
+
+/// Runs until it is killed. It prints a line once it holds the lock.
+pub fn run(mut args: Args) -> Result<u8> {
+    let mut file = File::create(args.value("-pidfile").context("-pidfile is missing")?)?;
+    fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).context("Could not acquire pid file")?;
+    writeln!(file, "{}", std::process::id())?;
+    println!();
+    let Some((journal, disk)) = args.value("-journal").zip(args.value("-drive")) else {
+        loop {
+            std::thread::park();
+        }
+    };
+    let (mut journal, disk) =
+        (File::options().create(true).append(true).open(journal)?, File::options().write(true).open(disk)?);
+    let node = crate::host::Host::new().name();
+    for number in disk.metadata()?.len() / BLOCK..u64::MAX {
+        let block = format!("{number:08} {node:22.22}\n");
+        journal.write_all(block.as_bytes())?;
+        disk.write_all_at(block.as_bytes(), number * BLOCK)?;
+        disk.sync_all()?;
+        std::thread::sleep(PACE);
+    }
+    Ok(0)
+}

@@ -1,0 +1,56 @@
+//! Stand-ins for `qm migrate` of a stopped guest, and for `qmrestore`, which makes empty disks.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+
+use super::Guest;
+use crate::args::Args;
+use crate::db::vm::Kind;
+use crate::host::Host;
+use crate::{pvesm, vma};
+
+const NO_QUORUM: &str = "cluster not ready - no quorum?";
+
+/// Copies the disks of the storage `local` to the node `target`, and then gives it the configuration.
+pub fn migrate(host: &Host, guest: &Guest, target: &str) -> Result<()> {
+    ensure!(target != host.name(), "target is local node.");
+    ensure!(pvesm::is_quorate(host), NO_QUORUM);
+    let members: serde_json::Value = serde_json::from_slice(&fs::read(host.path("/etc/pve/.members"))?)?;
+    let address = members["nodelist"][target]["ip"]
+        .as_str()
+        .with_context(|| format!("no such cluster node '{target}'"))?;
+    guest.require_unlocked()?;
+    ensure!(guest.pid(host).is_none(), "cant migrate running VM without --online");
+    let local = guest.volumes().filter(|volume| volume.starts_with("local:"));
+    let disks = local.map(|volume| pvesm::file_of(host, volume)).collect::<Result<Vec<_>>>()?;
+    for disk in &disks {
+        host.run("rsync", &["--relative", &disk.to_string_lossy(), &format!("root@{address}:/")])?;
+    }
+    fs::rename(&guest.file, host.path(&format!("/etc/pve/nodes/{target}/qemu-server/{}.conf", guest.id)))?;
+    Ok(disks.iter().try_for_each(fs::remove_file)?)
+}
+
+/// Like the vendor's it notices only at its end that another node has the guest's number.
+pub fn restore(mut args: Args) -> Result<u8> {
+    let (host, storage) = (Host::new(), args.value("-storage"));
+    let (archive, id) = args.next().zip(args.next()).context("400 not enough arguments")?;
+    args.end()?;
+    ensure!(pvesm::is_quorate(&host), NO_QUORUM);
+    let file = host.path(&format!("/etc/pve/local/qemu-server/{id}.conf"));
+    ensure!(!file.exists(), "unable to restore vm {id}: config file already exists");
+    let old = Guest { id: id.parse()?, kind: Kind::Qemu, file, text: vma::config(&host.path(&archive))? };
+    let mut text = old.text.clone();
+    for volume in old.volumes() {
+        let storage = storage.as_deref().or(volume.split(':').next()).unwrap_or_default();
+        let mut names = (1..100).map(|number| format!("{storage}:{id}/vm-{id}-disk-{number}.raw"));
+        let new = names
+            .find(|name| pvesm::file_of(&host, name).is_ok_and(|disk| !disk.exists()))
+            .context("unable to allocate an image")?;
+        let disk = pvesm::file_of(&host, &new)?;
+        fs::create_dir_all(disk.with_file_name(""))?;
+        fs::write(disk, "")?;
+        text = text.replace(volume, &new);
+    }
+    Guest { text, ..old }.lock(false).map(|()| 0)
+}
