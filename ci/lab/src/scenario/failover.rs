@@ -87,9 +87,10 @@ fn run(lab: &Lab, name: &str, fault: Fault) -> Result<()> {
     }
 
     for (address, id) in [(order[0], 100), (order[1], 101)] {
-        let writes = format!("[ $(wc -l </root/guest-{id}) -gt 2 ]");
+        let writes = format!("[ $(wc -l </root/guest-{id}) -gt 2 ] && qm stop {id}");
         snapshots::holds(&fleet, &mut guests, address, &writes, "guest on its new node")?;
     }
+    let blocks = fleet.node(order[1]).ask("sed '$d' /root/guest-101")?;
     lasts(false)?;
     let mut old = old.map_or_else(|| fleet.boot(index), Ok)?;
     // One that has run on must restart by itself.
@@ -97,7 +98,6 @@ fn run(lab: &Lab, name: &str, fault: Fault) -> Result<()> {
     guests.push(old);
     is_back(&fleet, &mut guests, &order)?;
     fleet.node(NODES[0]).equals("qm list | wc -l", "0")?;
-    let blocks = fleet.node(order[1]).ask("qm stop 101 && sed '$d' /root/guest-101")?;
     fleet.node(NODES[0]).contains("cat /mnt/mfs/a/images/101/disk.raw", &blocks)?;
     let has_run =
         "grep -q 'run the metadata server' /var/lib/cias/journal.json && cias status | grep -q '): done'";

@@ -210,7 +210,8 @@ impl<'n> Round<'n> {
             pauses.extend(times.windows(2).map(|pair| pair[1] - pair[0]).max());
             self.written.extend(written);
         }
-        let node = &self.nodes[self.master().context("there is no Master")?];
+        // A mount prefers its own node's chunkserver, and the last node's is the one that faults keep away.
+        let node = self.nodes.iter().rfind(|node| node.is_reached()).context("all nodes are off")?;
         // A read of a chunk that is lost would be repeated for minutes.
         node.mount("/mnt/new -o mfsioretries=8")?;
         let point = node.root()?.path("/mnt/new/a");

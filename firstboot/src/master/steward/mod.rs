@@ -40,6 +40,11 @@ pub const LOG: &str = "/var/log/cias/master.log";
 /// The pause after an error.
 const RETRY: Duration = Duration::from_secs(3);
 
+const SECOND: Duration = Duration::from_secs(1);
+
+/// How often `/etc/pve` is read while no node is silent.
+const OWNERS: Duration = Duration::from_secs(8);
+
 /// What its threads share.
 struct Steward {
     node: Node,
@@ -81,11 +86,11 @@ pub fn run(root: &Sysroot) -> Result<()> {
         steward.beside(|steward| report::keep_fresh(steward));
         steward.beside(|steward| report::keep_members(steward));
         steward.beside(|steward| address::keep(steward));
-        steward.beside(|steward| steward.each_second(|view| hosting::revive(steward, view)));
-        steward.beside(|steward| steward.each_second(|view| hosting::carry_on(steward, view)));
+        steward.beside(|steward| steward.watch(SECOND, |view| hosting::revive(steward, view)));
+        steward.beside(|steward| steward.watch(OWNERS, |view| hosting::carry_on(steward, view)));
         steward.beside(|steward| {
             let mut rehoming = rehome::Rehoming::default();
-            steward.each_second(|view| rehoming.keep(steward, view));
+            steward.watch(OWNERS, |view| rehoming.keep(steward, view));
         });
         steward.repeat(|view| steward.keep_metadata(view));
         Ok(())
@@ -115,11 +120,14 @@ impl Steward {
         }
     }
 
-    /// The same for guests, which can wait a second, and only with a guard that lives. An error is logged once.
-    fn each_second(&self, mut keep: impl FnMut(&View) -> Result<()>) {
+    /// The same for guests, and only with a guard that lives: each second, or with the pause `calm` while all
+    /// nodes are heard. An error is logged once.
+    fn watch(&self, calm: Duration, mut keep: impl FnMut(&View) -> Result<()>) {
         let mut last = None;
         while !self.node.is_outdated() {
             let view = View::read(&self.node.root).filter(|view| view.roster.is_some());
+            let is_calm =
+                view.as_ref().is_none_or(|view| view.peers.values().all(|peer| peer.lives(view.at)));
             let error =
                 view.and_then(|view| keep(&view).err()).map(|error| format!("guests: wait: {error:#}"));
             if let Some(new) = error.as_ref().filter(|_| error != last) {
@@ -129,7 +137,7 @@ impl Steward {
                 });
             }
             last = error;
-            std::thread::sleep(Duration::from_secs(1));
+            std::thread::sleep(if is_calm { calm } else { SECOND });
         }
     }
 
