@@ -61,7 +61,14 @@ fn stays_out(guest: &mut Guest) -> Result<()> {
 /// Waits until the Master's configuration has the node `name`: it has begun to join, and is not in yet.
 fn begun(fleet: &Fleet, guests: &mut [Guest], name: &str) -> Result<()> {
     let there = format!("grep -q {name} /etc/pve/cluster.conf");
-    snapshots::holds(fleet, guests, NODES[0], &there, &format!("{name} in the Master's configuration"))?;
+    snapshots::holds_within(
+        fleet,
+        guests,
+        NODES[0],
+        &there,
+        &format!("{name} in the Master's configuration"),
+        0.2,
+    )?;
     let members = snapshots::members(fleet, NODES[0])?.context("asking the Master")?;
     ensure!(
         !members.is_online(name),

@@ -104,7 +104,22 @@ pub fn joined(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], phases: &
 /// Waits until a shell condition holds on the node at `address`. The node itself polls it, because a short
 /// moment would be over before ssh gets there.
 pub fn holds(fleet: &Fleet, guests: &mut [Guest], address: &str, condition: &str, what: &str) -> Result<()> {
-    let look = format!("for i in $(seq 300); do if {condition}; then exit 0; fi; sleep 0.2; done; exit 1");
+    // Each look starts programs, which takes much of an emulated processor.
+    holds_within(fleet, guests, address, condition, what, 2.0)
+}
+
+/// The same with a look each so many `seconds`.
+pub fn holds_within(
+    fleet: &Fleet,
+    guests: &mut [Guest],
+    address: &str,
+    condition: &str,
+    what: &str,
+    seconds: f32,
+) -> Result<()> {
+    let look = format!(
+        "while [ $SECONDS -lt 60 ]; do if {condition}; then exit 0; fi; sleep {seconds}; done; exit 1"
+    );
     guest::all(guests, what, BOOT, |_| Ok(fleet.node(address).try_ask(&look)?.map(drop)))
 }
 

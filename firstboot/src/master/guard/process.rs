@@ -34,6 +34,10 @@ use crate::state::role::{VIEW, VOTES};
 /// A steward that was silent for so long is dead.
 const STEWARD: Duration = Duration::from_secs(15);
 
+/// Its real-time priority, which is that of corosync. With a lower one it would get no turn on a single processor
+/// while corosync is busy, and the watchdog would restart a healthy machine.
+const PRIORITY: &str = "99";
+
 /// How many reigns a node skips that goes on alone: more than the others can have begun without it.
 const SKIPPED: Reign = 100_000;
 
@@ -47,7 +51,7 @@ pub fn run(root: &Sysroot) -> Result<()> {
         let _ = process.host.output(&Command::new("chrt").args([
             "-r",
             "-p",
-            "10",
+            PRIORITY,
             &std::process::id().to_string(),
         ]));
         while !node.is_outdated() || process.keeper.kept.is_armed {
