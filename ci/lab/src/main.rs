@@ -186,8 +186,7 @@ fn chosen(names: &[String]) -> Result<Vec<&'static Scenario>> {
     let mut list = Vec::new();
     for name in names {
         let before = list.len();
-        // An upgrade needs earlier programs, which ci/upgrade builds.
-        list.extend(ALL.iter().filter(|each| name == "all" && each.name != "upgrade" || name == each.name));
+        list.extend(ALL.iter().filter(|each| name == "all" || name == each.name));
         if list.len() == before {
             let known: Vec<&str> = ALL.iter().map(|each| each.name).collect();
             return Err(Class::Usage

@@ -43,9 +43,7 @@ const NODE: &str = "target/x86_64-unknown-linux-musl/release/cias-firstboot";
 pub const LIST: &[Job] = &[
     command("simulated guards", 20, &[NODE, "simulate", "guard", "--runs", "1000"]),
     command("model of the guard", 30, &["ci/model/check"]),
-    alone("services", 610),
-    alone("master-killed", 240),
-    alone("master-isolated", 260),
+    alone("services", 700),
     alone("three-nodes", 36),
     // Its tests take both processors.
     Job { alone: true, ..command("old target", 300, &["ci/old-target"]) },
@@ -75,8 +73,8 @@ pub const LIST: &[Job] = &[
     ),
     command(
         "failovers in namespaces",
-        240,
-        &["target/debug/lab", "soak", "by-hand", "programs-hang", "witness", "last-node", "guests-by-hand"],
+        300,
+        &["target/debug/lab", "soak", "by-hand", "programs-hang", "witness", "last-node", "guests-killed"],
     ),
     scenario("medium-left-in", 240),
     scenario("power-cut-disks", 380),

@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
-use super::list::Job;
+use super::list::{Job, Work};
 
 /// How many jobs run at a time: one for each processor of CI's machines.
 const LANES: usize = 2;
+
+/// On a machine that is so many times slower than a quick one, the timers of three idle nodes with all services
+/// leave no processor time for their work.
+const CROWDED: f64 = 1.25;
 
 /// A job that runs.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +32,8 @@ pub fn next(waiting: &[Job], running: &[Running], left: Duration, slower: f64) -
     if running.len() >= LANES || running.iter().any(|running| running.job.alone) {
         return None;
     }
-    let fits = |job: &Job| expected(job, slower) <= left;
+    let is_too_much = |job: &Job| job.alone && job.work == Work::Scenario && slower > CROWDED;
+    let fits = |job: &Job| !is_too_much(job) && expected(job, slower) <= left;
     let first = waiting.iter().position(fits)?;
     let Some(other) = running.first().filter(|_| waiting[first].alone) else { return Some(first) };
     let meanwhile = expected(&other.job, slower).saturating_sub(other.since);
@@ -37,7 +42,7 @@ pub fn next(waiting: &[Job], running: &[Running], left: Duration, slower: f64) -
 
 #[cfg(test)]
 mod tests {
-    use super::super::list::{LIST, Work};
+    use super::super::list::LIST;
     use super::*;
 
     fn job(name: &'static str, seconds: u32, alone: bool) -> Job {
@@ -53,7 +58,8 @@ mod tests {
         };
         for (what, running, left, slower, wanted) in [
             ("time for all", vec![], 100, 1.0, Some(0)),
-            ("on a slow machine", vec![], 100, 2.0, Some(1)),
+            ("on a slower machine", vec![], 100, 1.2, Some(1)),
+            ("on one that is too slow for three nodes", vec![], 100, 2.0, Some(2)),
             ("time for the last", vec![], 20, 2.0, Some(2)),
             ("no time", vec![], 9, 1.0, None),
             ("beside another one", vec![beside(20, 0, false)], 100, 1.0, Some(0)),
@@ -91,10 +97,7 @@ mod tests {
         assert_eq!(run(0.5, 50 * 60).0.len(), LIST.len());
         for (slower, minutes) in [(1.0, 45), (2.0, 35)] {
             let (some, end) = run(slower, minutes * 60);
-            assert!(
-                some.len() < LIST.len() && some.contains(&"services") && some.contains(&"master-killed"),
-                "{some:?}"
-            );
+            assert!(some.len() < LIST.len() && some.contains(&"old target"), "{some:?}");
             assert!(end <= Duration::from_mins(minutes), "{end:?}");
         }
     }

@@ -110,13 +110,13 @@ fn run(lab: &Lab, name: &str, fault: Fault) -> Result<()> {
 }
 
 /// Starts a writer on each node but the founder.
-pub fn start_writers(fleet: &Fleet) -> Result<()> {
+fn start_writers(fleet: &Fleet) -> Result<()> {
     let line = format!("touch /root/written; setsid bash -c '{WRITER}' >/dev/null 2>&1 </dev/null &");
     NODES[1..].iter().try_for_each(|address| fleet.node(address).ask(&line).map(drop))
 }
 
 /// Waits until each of them has written two more files.
-pub fn writers_go_on(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
+fn writers_go_on(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
     NODES[1..].iter().try_for_each(|address| {
         let before = fleet.node(address).ask("wc -l </root/written")?;
         snapshots::holds(

@@ -91,21 +91,16 @@ fn is_the_persons(run: &InstallRun, server: &ByHand) -> Result<()> {
     server.says(run, "readlink /usr/sbin/dlll_cias-setup.sh", "cias-firstboot")
 }
 
-/// Our package on this image.
-pub fn package(iso: &std::path::Path) -> Result<Vec<u8>> {
-    let image = Image::open(iso)?;
+/// Removes the package and installs it on the running system, as after a medium that is not ours.
+fn gets_the_package(run: &InstallRun, server: &ByHand) -> Result<()> {
+    let image = Image::open(&run.iso)?;
     let is_ours = |entry: &&Entry| entry.path.starts_with("/proxmox/packages/cias-firstboot_");
     let entry = image.children("/proxmox/packages").find(is_ours).context("finding our package")?;
     let mut package = Vec::new();
     image.reader(entry)?.read_to_end(&mut package).context("reading our package")?;
-    Ok(package)
-}
-
-/// Removes the package and installs it on the running system, as after a medium that is not ours.
-fn gets_the_package(run: &InstallRun, server: &ByHand) -> Result<()> {
     let there =
         "dpkg -P cias-firstboot >&2 && test ! -e /usr/sbin/cias-firstboot && base64 -d >/root/cias.deb";
-    server.takes(run, there, &STANDARD.encode(package(&run.iso)?), "")?;
+    server.takes(run, there, &STANDARD.encode(package), "")?;
     server.says(run, "dpkg -i /root/cias.deb >&2 && readlink /usr/sbin/dlll_cias-setup.sh", "cias-firstboot")
 }
 

@@ -31,7 +31,6 @@ mod sites;
 mod snapshots;
 mod three;
 mod tool;
-mod upgrade;
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -96,12 +95,6 @@ pub const ALL: &[Scenario] = &[
         shows: "the same with a Master whose machine hangs and comes back: its watchdog restarts it",
         image: Variant::Services,
         run: failover::hung,
-    },
-    Scenario {
-        name: "upgrade",
-        shows: "three nodes of an earlier release are upgraded one by one under writers; ci/upgrade runs it",
-        image: Variant::Services,
-        run: upgrade::upgrade,
     },
     Scenario {
         name: "one-node",

@@ -99,13 +99,12 @@ fn members(text: &str, addresses: &BTreeMap<u32, IpAddr>) -> BTreeMap<u32, Reach
 }
 
 /// corosync.conf for today's corosync. Its own quorum is only for people to look at; cman's rules decide.
-/// In real time it can take a node's only processor for many seconds when a member returns.
 fn text(conf: &ClusterConf) -> Result<String> {
     let (name, version, token) = (&conf.name, conf.version, conf.token.unwrap_or(TOKEN));
     let mut text = format!(
         "# Written by a stand-in for cman from cluster.conf.\ntotem {{\n    version: 2\n    cluster_name: {name}\n    \
          config_version: {version}\n    transport: knet\n    token: {token}\n    crypto_cipher: aes256\n    \
-         crypto_hash: sha256\n    keyfile: {KEY}\n}}\nsystem {{\n    sched_rr: no\n    priority: -10\n}}\nnodelist {{\n"
+         crypto_hash: sha256\n    keyfile: {KEY}\n}}\nnodelist {{\n"
     );
     for node in &conf.nodes {
         let Some(address) = &node.address else {
