@@ -23,7 +23,12 @@ pub(super) fn of_image(shop: &Shop, options: &Options) -> Result<String> {
     let mut parts: Vec<Vec<u8>> = RECIPE.iter().map(|text| text.as_bytes().to_vec()).collect();
     let placed = [image::STANDINS, strict::INSTALLER, strict::NODE].concat();
     parts.extend(placed.iter().map(|(_, text)| text.as_bytes().to_vec()));
-    parts.extend([packages::STANDINS, &[node::POSTFIX]].concat().iter().map(|text| text.as_bytes().to_vec()));
+    parts.extend(
+        [packages::STANDINS, &[node::POSTFIX, node::COARSE_TIMERS]]
+            .concat()
+            .iter()
+            .map(|text| text.as_bytes().to_vec()),
+    );
     parts.push(std::fs::read(standins).with_context(|| format!("reading {}", standins.display()))?);
     let packages = [roots::INSTALLER, roots::NODE, more, &[options.variant.kernel()]].concat();
     parts.push(versions(shop, &packages)?.into_bytes());

@@ -10,6 +10,9 @@ use super::{put, strict};
 /// The stand-in for `postfix` and `postsuper` on images without postfix.
 pub const POSTFIX: &str = include_str!("../../standins/postfix");
 
+/// What stands before the daemons of `MooseFS` that every node runs.
+pub const COARSE_TIMERS: &str = include_str!("../../standins/coarse-timers");
+
 /// Kernel parameters of installed nodes and of the installer: fast under emulation, with output on both
 /// consoles. Without `no_timer_check` the kernel tests the timer by counting ticks, which fails in an
 /// emulator on a loaded machine: "IO-APIC + timer doesn't work", and a panic.
@@ -39,6 +42,9 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
         put(root, "/usr/sbin/postfix", 0o755, POSTFIX)?;
         put(root, "/usr/sbin/postsuper", 0o755, POSTFIX)?;
         put(root, "/etc/postfix/dynamicmaps.cf", 0o644, "")?;
+    }
+    if variant.profile().is_some() {
+        coarsen_timers(root)?;
     }
     strict::place(root, strict::NODE)?;
     put(root, "/etc/hostname", 0o644, "base\n")?;
@@ -77,6 +83,17 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
     std::os::unix::fs::symlink("../init.d/lab-ssh-keys", root.join("etc/rcS.d/S19lab-ssh-keys"))
         .context("linking lab-ssh-keys")?;
     Ok(())
+}
+
+/// Has dpkg install those daemons behind [`COARSE_TIMERS`].
+fn coarsen_timers(root: &Path) -> Result<()> {
+    let mut diversions = std::fs::read_to_string(root.join("var/lib/dpkg/diversions"))?;
+    for (folder, name) in [("sbin", "mfschunkserver"), ("sbin", "mfsmetalogger"), ("bin", "mfsmount")] {
+        let path = format!("/usr/{folder}/{name}");
+        put(root, &path, 0o755, COARSE_TIMERS)?;
+        diversions.extend([&path, "\n/usr/libexec/", name, "\n:\n"]);
+    }
+    put(root, "/var/lib/dpkg/diversions", 0o644, diversions)
 }
 
 const SSH_KEYS: &str = "#!/bin/sh
