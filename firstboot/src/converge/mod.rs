@@ -1,7 +1,6 @@
 //! Configures a node as its site file says.
 
 pub mod adopt;
-pub mod anew;
 pub mod identity;
 pub mod node;
 pub mod plan;

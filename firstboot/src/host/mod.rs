@@ -11,7 +11,6 @@ pub mod hosts;
 pub mod interrupt;
 pub mod log;
 pub mod modes;
-pub mod mounts;
 pub mod outcome;
 pub mod port;
 pub mod quote;

@@ -7,7 +7,7 @@
 //! at what really runs.
 
 mod memory;
-pub mod own;
+mod own;
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -217,9 +217,6 @@ impl fmt::Display for Agent {
     }
 }
 
-/// This file exists once a Master has said in this boot that this node still has its place.
-pub const CONFIRMED: &str = "/run/cias/place-confirmed";
-
 #[cfg(test)]
 mod tests {
     use super::*;

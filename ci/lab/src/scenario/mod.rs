@@ -16,8 +16,7 @@ mod links;
 mod manual;
 mod media;
 mod one_node;
-mod operations;
-pub(crate) mod package;
+mod package;
 mod person;
 mod power;
 mod probes;
@@ -52,8 +51,6 @@ pub struct Lab {
     pub programs: Programs,
     /// Limit on each server's processor time in a cluster, in percent of one processor; `None` is no limit.
     pub processor: Option<u8>,
-    /// What servers in containers run in place of the package's program.
-    pub unpacked: Option<PathBuf>,
 }
 
 /// One scenario.
@@ -68,12 +65,7 @@ pub struct Scenario {
 }
 
 /// All scenarios.
-pub fn all() -> impl Iterator<Item = &'static Scenario> {
-    EMULATED.iter().chain(operations::ALL)
-}
-
-/// Those whose servers run in QEMU.
-const EMULATED: &[Scenario] = &[
+pub const ALL: &[Scenario] = &[
     Scenario {
         name: "services",
         shows: "three nodes: addresses, MooseFS with two copies, storages, schedules, the NAS and mail, from power-on",

@@ -82,8 +82,6 @@ pub struct ElectionState {
     asked_at: Option<Duration>,
     /// When to ask a Master again whether its address is still valid.
     confirm: Duration,
-    /// When a Master last said so.
-    confirmed: Option<Duration>,
     refused: Option<(Duration, Duration)>,
     rivals: Vec<MachineId>,
     /// Something that it began as founder may still be running.
@@ -116,7 +114,6 @@ impl ElectionState {
             joins: None,
             asked_at: None,
             confirm: now,
-            confirmed: None,
             refused: None,
             rivals: Vec::new(),
             in_doubt: false,

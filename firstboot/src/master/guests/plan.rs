@@ -34,21 +34,17 @@ impl Room {
         let way = if guest.disks == Disks::Shared {
             Way::Shared
         } else {
-            Way::Restore(archive().ok_or(
-                "a disk of it is on that machine, and no archive of it was found on MooseFS or a NAS",
-            )?)
+            Way::Restore(
+                archive()
+                    .ok_or("a disk of it is on that machine, and no archive of it was found on MooseFS")?,
+            )
         };
-        Ok((self.choose(id, guest.memory)?, way))
-    }
-
-    /// The node for a guest that needs so much `memory`, which is then taken there.
-    pub fn choose(&mut self, id: u32, memory: u64) -> Result<String, &'static str> {
         let fitting = self.free.iter_mut().filter(|(name, free)| {
-            if id == GATEWAY { **name == self.master } else { free.saturating_sub(RESERVE) >= memory }
+            if id == GATEWAY { **name == self.master } else { free.saturating_sub(RESERVE) >= guest.memory }
         });
         let best = fitting.min_by_key(|(name, free)| (**name == self.master, Reverse(**free)));
         let (name, free) = best.ok_or("no node has enough free memory")?;
-        *free = free.saturating_sub(memory);
-        Ok(name.clone())
+        *free = free.saturating_sub(guest.memory);
+        Ok((name.clone(), way))
     }
 }

@@ -6,7 +6,6 @@
 
 pub mod ask;
 pub mod changes;
-pub mod chunks;
 pub mod conf;
 pub mod daemon;
 pub mod decide;
