@@ -21,5 +21,6 @@ pub mod ssh_keys;
 pub mod startup;
 pub mod system;
 pub mod text;
+pub mod tickle;
 pub mod wait;
 pub mod watchdog;

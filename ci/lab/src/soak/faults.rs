@@ -2,7 +2,7 @@
 
 use std::process::{self, Stdio};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use cias_firstboot::master::guard::state::Phase;
@@ -24,6 +24,7 @@ pub struct Fault {
 pub const ALL: &[Fault] = &[
     Fault { name: "killed", nodes: 3, run: killed },
     Fault { name: "isolated", nodes: 3, run: isolated },
+    Fault { name: "hung", nodes: 3, run: hung },
     Fault { name: "by-hand", nodes: 3, run: by_hand },
     Fault { name: "guard-stalls-2s", nodes: 3, run: |round| keeps_its_reign(round, |round| stall(round, 2)) },
     Fault { name: "guard-stalls-5s", nodes: 3, run: |round| stall(round, 5) },
@@ -110,6 +111,31 @@ fn isolated(round: &mut Round) -> Result<()> {
     is_back(round, 0, 3)?;
     round.mails(0, "its successor did not get")?;
     round.nodes[0].run("grep too-late /var/log/cias/lost-before-reign-*.txt").map(drop)
+}
+
+/// The whole machine hangs. Its keepalived, which has the highest priority, is the first program to go on.
+fn hung(round: &mut Round) -> Result<()> {
+    const KEEPALIVED: &str = "$(cat /run/keepalived.pid /run/vrrp.pid)";
+    round.strike(|round| {
+        round.nodes[0].connect(false).and_then(|()| round.nodes[0].run("kill -STOP -1").map(drop))
+    })?;
+    let new = round.successor(0)?;
+    round.writers_go_on()?;
+    let reign = round.reign()?;
+    round.nodes[0].connect(true)?;
+    round.nodes[0].run(&format!("kill -CONT {KEEPALIVED}"))?;
+    let woken = Instant::now();
+    round.until("some adverts", |round| {
+        round.master() != Some(new) || woken.elapsed() > Duration::from_secs(4)
+    })?;
+    ensure!(
+        round.master() == Some(new),
+        "the former Master's keepalived has taken the address from its successor"
+    );
+    round.nodes[0].run("kill -CONT -1")?;
+    is_back(round, 0, 3)?;
+    ensure!(round.reign()? == reign, "the role has moved again");
+    Ok(())
 }
 
 /// Both spellings of the original plan's script, and the command for another node. Nothing may be lost.

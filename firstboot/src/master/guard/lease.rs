@@ -3,6 +3,7 @@
 //! The rules never change. They look into lists of `xt_recent`, which the guard writes without starting a
 //! program, and whose entries the kernel dates itself.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
@@ -13,12 +14,16 @@ use crate::host::failpoint::is_left_out;
 use crate::host::files;
 use crate::host::runner::{Command, Runner};
 use crate::host::system::Sysroot;
+use crate::services::keepalived::advert::PROTOCOL as VRRP;
+use crate::services::moosefs::CHUNKS;
 
 /// Where the kernel shows the lists. Each is there as long as a rule names it.
 const LISTS: &str = "/proc/net/xt_recent";
 
 /// The ports for metaloggers, chunkservers and clients.
 const PORTS: &str = "9419:9421";
+
+const RESET: &str = "-j REJECT --reject-with tcp-reset";
 
 /// The ports by which a node begins a write to shared storage: those of `MooseFS` and of NFS.
 const STORAGE: [u16; 2] = [9421, 2049];
@@ -44,14 +49,24 @@ pub struct Lease {
     root: Sysroot,
     /// The addresses at which its metadata server is reached.
     addresses: Vec<Ipv4Addr>,
+    is_prepared: bool,
     admitted: Option<Admitted>,
     is_holding: Option<bool>,
+    /// What was last put into the lists of other nodes.
+    renewed: BTreeMap<&'static str, Vec<Ipv4Addr>>,
 }
 
 impl Lease {
     /// For a node with these addresses.
     pub fn new(root: &Sysroot, addresses: Vec<Ipv4Addr>) -> Self {
-        Self { root: root.clone(), addresses, admitted: None, is_holding: None }
+        Self {
+            root: root.clone(),
+            addresses,
+            is_prepared: false,
+            admitted: None,
+            is_holding: None,
+            renewed: BTreeMap::new(),
+        }
     }
 
     fn has(&self, list: &str) -> bool {
@@ -60,11 +75,12 @@ impl Lease {
 
     /// Makes the rules without putting them in force, which shows that this kernel has what they need.
     pub fn prepare(&mut self, runner: &dyn Runner) -> Result<()> {
-        if self.has("cias-clients") && self.has("cias-closed") {
+        // A guard that has just started replaces the rules, which may be those of another version.
+        if self.is_prepared && self.has("cias-clients") && self.has("cias-closed") {
             return Ok(());
         }
         self.admitted = None;
-        restore(runner, &rules())
+        restore(runner, &rules()).inspect(|()| self.is_prepared = true)
     }
 
     /// Puts the rules in force, also after somebody has removed them.
@@ -81,6 +97,15 @@ impl Lease {
             jumps.extend(STORAGE.map(|port| {
                 format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rsource --name cias-frozen -j DROP")
             }));
+        }
+        let recent = format!("-m recent --rcheck --seconds {}", Timing::default().gate.as_secs());
+        if !self.has("cias-ignored") {
+            jumps.push(format!("-I INPUT -p {VRRP} {recent} --rsource --name cias-ignored -j DROP"));
+        }
+        if !self.has("cias-silent") {
+            jumps.push(format!(
+                "-I OUTPUT -p tcp --dport {CHUNKS} {recent} --rdest --name cias-silent {RESET}"
+            ));
         }
         if jumps.is_empty() { Ok(()) } else { restore(runner, &jumps) }
     }
@@ -120,26 +145,55 @@ impl Lease {
         }
     }
 
-    fn set(&self, list: &str, is_listed: bool) -> Result<()> {
-        let path = self.root.path(&format!("{LISTS}/cias-{list}"));
-        if !is_listed {
-            return files::tell_kernel(&path, "/\n");
+    /// Keeps the adverts of these `nodes` from this node's keepalived for one more term. It would give the
+    /// addresses up to any higher priority, such as that of a former Master that wakes from a hang.
+    pub fn ignore_adverts(&mut self, nodes: Vec<Ipv4Addr>) -> Result<()> {
+        self.renew("ignored", nodes)
+    }
+
+    /// Has connections to the chunkservers of these `nodes` fail at once, for one more term. A write that is passed
+    /// on to a dead one would otherwise wait for 25 s.
+    pub fn refuse_chunkservers(&mut self, nodes: Vec<Ipv4Addr>) -> Result<()> {
+        self.renew("silent", nodes)
+    }
+
+    fn renew(&mut self, list: &'static str, nodes: Vec<Ipv4Addr>) -> Result<()> {
+        if self.renewed.get(list) != Some(&nodes) {
+            self.set(list, false)?;
         }
-        self.addresses.iter().try_for_each(|address| files::tell_kernel(&path, &format!("+{address}\n")))
+        self.add(list, &nodes)?;
+        self.renewed.insert(list, nodes);
+        Ok(())
+    }
+
+    fn set(&self, list: &str, is_listed: bool) -> Result<()> {
+        if is_listed { self.add(list, &self.addresses) } else { self.tell(list, "/") }
+    }
+
+    fn add(&self, list: &str, addresses: &[Ipv4Addr]) -> Result<()> {
+        addresses.iter().try_for_each(|address| self.tell(list, &format!("+{address}")))
+    }
+
+    fn tell(&self, list: &str, word: &str) -> Result<()> {
+        files::tell_kernel(&self.root.path(&format!("{LISTS}/cias-{list}")), &format!("{word}\n"))
     }
 }
 
 /// The rules of our chains. Those who may not come in are reset, because clients try again sooner after a reset
-/// than after silence. The steward itself reaches the server at 127.0.0.1.
+/// than after silence. But a client's connection to the last Master is kept waiting until it can have a new one
+/// (`steward::reconnect`). The steward itself reaches the server at 127.0.0.1.
 fn rules() -> Vec<String> {
-    const RESET: &str = "-j REJECT --reject-with tcp-reset";
     let seconds = if is_left_out("lease") { 3600 } else { Timing::default().gate.as_secs() };
     let mut rules: Vec<String> = WAYS.iter().map(|[_, own, ..]| format!(":{own} - [0:0]")).collect();
     rules.extend(WAYS.map(|[_, own, _, address, _]| format!("-A {own} {address} 127.0.0.1 -j RETURN")));
     rules.extend([
+        "-A cias-in -p tcp --dport 9421 ! --syn -m recent ! --rcheck --rdest --name cias-clients -j DROP"
+            .to_owned(),
         format!("-A cias-in -p tcp -m recent ! --rcheck --rdest --name cias-servers {RESET}"),
         format!("-A cias-in -p tcp --dport 9421 -m recent ! --rcheck --rdest --name cias-clients {RESET}"),
         "-A cias-out -p tcp --tcp-flags RST RST -j RETURN".to_owned(),
+        // What `host::tickle` sends.
+        "-A cias-out -o lo -p tcp --tcp-flags URG URG -j RETURN".to_owned(),
     ]);
     for [_, own, _, _, side] in WAYS {
         rules.extend((0..SLOTS).map(|slot| {

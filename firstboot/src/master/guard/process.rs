@@ -14,7 +14,7 @@ use super::keeper::Keeper;
 use super::lease::{Admitted, Lease};
 use super::message::{Ballot, Message, Reign};
 use super::roster::{Present, Roster};
-use super::seat::Seat;
+use super::seat::{Seat, just_silent};
 use super::sockets::Sockets;
 use super::state::{Output, Phase};
 use super::timing::Timing;
@@ -131,6 +131,7 @@ impl<'n> Process<'n> {
         let may_ask = self.has_address && self.unfit().is_none();
         let out = self.seat.guard.tick(clock::monotonic(), may_ask);
         self.carry_out(out)?;
+        self.list_peers()?;
         if self.card() != self.told {
             self.send(None, Message::Hello)?;
         }
@@ -162,6 +163,18 @@ impl<'n> Process<'n> {
             }
         }
         Ok(())
+    }
+
+    /// Tells the kernel who cannot take the addresses from this node, and who has just died. While this node has a
+    /// majority, only a switch by hand takes them.
+    fn list_peers(&mut self) -> Result<()> {
+        if self.seat.roster.is_none() {
+            return Ok(());
+        }
+        let (now, peers) = (clock::monotonic(), &self.seat.peers);
+        let others = peers.values().filter(|peer| self.seat.guard.leads(now) && peer.card.priority != MANUAL);
+        self.lease.ignore_adverts(others.filter_map(|peer| peer.card.address).collect())?;
+        self.lease.refuse_chunkservers(just_silent(peers, now))
     }
 
     /// Freezes or thaws the guests, feeds the watchdog, and sends this node's pulse.

@@ -2,6 +2,7 @@
 //! vote on their disk before they give it.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -35,6 +36,14 @@ impl Peer {
     pub fn lives(&self, now: Duration) -> bool {
         now.saturating_sub(self.heard) < Timing::default().silent
     }
+}
+
+/// The addresses of those that have just fallen silent. Later the metadata server has noticed that itself, unless
+/// only their guard has ended, and then their chunkservers must be reached again.
+pub fn just_silent(peers: &BTreeMap<MachineId, Peer>, now: Duration) -> Vec<Ipv4Addr> {
+    const NOTICED: Duration = Duration::from_secs(12);
+    let silent = peers.values().filter(|peer| !peer.lives(now) && now < peer.heard + NOTICED);
+    silent.filter_map(|peer| peer.card.address).collect()
 }
 
 /// One machine's part in the vote.

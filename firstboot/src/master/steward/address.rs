@@ -8,7 +8,8 @@ use super::Steward;
 use crate::cluster::address_conflict;
 use crate::host::system::System;
 use crate::host::{clock, files};
-use crate::master::guard::view::View;
+use crate::master::guard::state::Phase;
+use crate::master::guard::view::{CALM, View};
 use crate::master::mend;
 use crate::services::keepalived::BRIDGE;
 use crate::services::keepalived::service::{self, Running};
@@ -22,7 +23,7 @@ const ANNOUNCE: Duration = Duration::from_secs(5);
 /// Runs until the process must end, and logs each change of the guard's state.
 pub(super) fn keep(steward: &Steward) {
     let root = &steward.node.root;
-    let (mut announced, mut told) = (Duration::ZERO, String::new());
+    let (mut announced, mut is_contested, mut told) = (Duration::ZERO, false, String::new());
     steward.repeat(|view| {
         let must_rest = view.rests || !view.is_fresh();
         let may_start = !must_rest && root.has(&format!("/sys/class/net/{BRIDGE}"));
@@ -43,8 +44,11 @@ pub(super) fn keep(steward: &Steward) {
                 Ok(())
             })?;
         }
-        if view.is_master && !must_rest && clock::since(announced) >= ANNOUNCE {
-            announced = clock::monotonic();
+        // A node that is no voter has the address, too, and has announced it.
+        is_contested |= view.living().any(|(id, card)| id != view.me && card.phase != Phase::Voter);
+        let has_role = view.is_master || view.takes().is_some();
+        if has_role && !must_rest && clock::since(announced) >= if is_contested { CALM } else { ANNOUNCE } {
+            (announced, is_contested) = (clock::monotonic(), false);
             service::favour(root);
             address_conflict::announce(BRIDGE, steward.node.site.network.vip)?;
         }

@@ -8,6 +8,7 @@ mod address;
 pub mod channel;
 mod follow;
 mod hosting;
+mod reconnect;
 mod rehome;
 mod report;
 pub mod serve;
@@ -20,7 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
 
 use super::guard::message::Reign;
 use super::guard::state::Phase;
@@ -28,9 +29,10 @@ use super::guard::view::{self, ALERT, CALM, REPORT, Report, Stage, TROUBLE, View
 use super::resident::{self, Node};
 use crate::cluster::members::Members;
 use crate::host::system::{Sysroot, System};
+use crate::host::wait::await_soon;
 use crate::host::{clock, command, files};
 use crate::notify::{self, Event};
-use crate::services::moosefs::daemon::{Daemon, master_turn};
+use crate::services::moosefs::daemon::{self, Daemon, master_turn};
 use crate::services::moosefs::dialect::Dialect;
 use crate::services::moosefs::{detect, history, shutdown, web};
 
@@ -86,6 +88,7 @@ pub fn run(root: &Sysroot) -> Result<()> {
         steward.beside(|steward| report::keep_fresh(steward));
         steward.beside(|steward| report::keep_members(steward));
         steward.beside(|steward| address::keep(steward));
+        steward.beside(|steward| reconnect::keep(steward));
         steward.beside(|steward| steward.watch(SECOND, |view| hosting::revive(steward, view)));
         steward.beside(|steward| steward.watch(OWNERS, |view| hosting::carry_on(steward, view)));
         steward.beside(|steward| {
@@ -223,7 +226,20 @@ impl Steward {
 /// Ends the metadata server, in order if it can: its last file then has every change.
 fn end_server(system: &System) -> Result<()> {
     let _turn = master_turn(&system.root)?;
-    let end = |signal| Daemon::Master.end_by(system, signal, Duration::from_mins(1));
+    let (root, limit) = (&system.root, Duration::from_mins(1));
+    // Before it saves, 3.0 gives the writer of its log three seconds. It does not wait for one that has ended.
+    if let Some((server, writer)) = Daemon::Master.process(root).zip(daemon::log_writer(root)) {
+        let mut last = None;
+        let is_idle = || {
+            let reached = history::reached(root);
+            (last.replace(reached) == Some(reached)).then_some(())
+        };
+        if await_soon(system.runner, SECOND, is_idle)?.is_some() {
+            // Either may have ended just now.
+            let _ = kill(server, Signal::SIGTERM).and_then(|()| kill(writer, Signal::SIGKILL));
+        }
+    }
+    let end = |signal| Daemon::Master.end_by(system, signal, limit);
     end(Signal::SIGTERM).or_else(|_| end(Signal::SIGKILL))
 }
 

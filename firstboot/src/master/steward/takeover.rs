@@ -122,9 +122,22 @@ impl Takeover<'_> {
             behind.map(|(_, card)| card.name.clone()).collect()
         })?;
         steward.reach(reign, Stage::Started)?;
-        if !summary.is_complete && !is_left_out("skip") {
-            self.skip_numbers()?;
+        if summary.is_complete || is_left_out("skip") {
+            return self.open();
         }
+        self.mount()?;
+        let folder = system.root.path(POINT).join(".cias-skipped");
+        let opened = self.skip_numbers(&folder).and_then(|()| self.open());
+        // Clients need not wait for this, and what is left now goes with the next takeover.
+        if let Err(error) = files::remove_folder(&folder).and(self.unmount()) {
+            system.log.note(&format!("warning: {error:#}"));
+        }
+        opened
+    }
+
+    /// Has the guard let clients in.
+    fn open(&mut self) -> Result<()> {
+        let (steward, reign) = (self.steward, self.reign);
         if !is_left_out("gate") {
             self.await_chunkservers()?;
         }
@@ -243,31 +256,35 @@ impl Takeover<'_> {
         Ok(())
     }
 
-    /// The dead Master may have given numbers to files that the metadata does not know and clients still write
-    /// to. Files that are made and deleted now take those numbers out of use for a day.
-    fn skip_numbers(&mut self) -> Result<()> {
-        let (runner, point) = (self.system.runner, self.system.root.path(POINT));
-        let shown = point.display().to_string();
-        let unmount = || runner.output(&Command::new("umount").args(["--no-canonicalize", "-l", &shown]));
+    /// Mounts the file system at [`POINT`], behind the gate.
+    fn mount(&self) -> Result<()> {
+        let point = self.system.root.path(POINT);
         if self.system.root.text("/proc/mounts")?.contains(POINT) {
-            unmount()?;
+            self.unmount()?;
         }
         files::make_folder(&point, 0o700)?;
         let options =
             format!("mfsmaster=127.0.0.1,mfsbind={},mfsioretries=3", self.steward.node.place.address);
+        let call = Command::new("mfsmount").args([&point.display().to_string(), "-o", &options]);
         let mut mounted = Ok(());
         self.wait(MOUNT, |_| {
-            mounted = runner.run(&Command::new("mfsmount").args([&shown, "-o", &options])).map(drop);
+            mounted = self.system.runner.run(&call).map(drop);
             mounted.is_ok()
         })?;
-        mounted?;
-        let folder = point.join(".cias-skipped");
-        let skipped = files::make_folder(&folder, 0o700).and_then(|()| {
-            let link = |number| files::symlink(&folder.join(format!("{}-{number}", self.reign)), ".");
-            (0..SKIPPED).try_for_each(link).and_then(|()| files::remove_folder(&folder))
-        });
-        unmount()?;
-        skipped?;
+        mounted
+    }
+
+    fn unmount(&self) -> Result<()> {
+        let point = self.system.root.path(POINT).display().to_string();
+        self.system.runner.output(&Command::new("umount").args(["--no-canonicalize", "-l", &point])).map(drop)
+    }
+
+    /// The dead Master may have given numbers to files that the metadata does not know and clients still write
+    /// to. Files that are made in `folder` now take those numbers, which rest for a day once they are deleted.
+    fn skip_numbers(&mut self, folder: &Path) -> Result<()> {
+        files::make_folder(folder, 0o700)?;
+        let link = |number| files::symlink(&folder.join(format!("{}-{number}", self.reign)), ".");
+        (0..SKIPPED).try_for_each(link)?;
         self.note(&format!("{SKIPPED} numbers of files skipped"));
         Ok(())
     }

@@ -32,6 +32,11 @@ pub fn master_turn(root: &Sysroot) -> Result<Flock<File>> {
     files::lock_in_turn(&root.path(TURN))
 }
 
+/// The process that writes the log of the metadata server; 1.6.27 has none.
+pub fn log_writer(root: &Sysroot) -> Option<Pid> {
+    files::holder(&root.path(&format!("{DATA}/.bgwriter.lock")))
+}
+
 /// A daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Daemon {

@@ -30,3 +30,6 @@ pub const DATA: &str = "/var/lib/mfs";
 
 /// The account that the daemons run as.
 pub const USER: &str = "mfs";
+
+/// The port of a chunkserver.
+pub const CHUNKS: u16 = 9422;
