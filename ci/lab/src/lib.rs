@@ -11,6 +11,7 @@ pub mod phases;
 pub mod qmp;
 pub mod scenario;
 pub mod share;
+pub mod sibling;
 pub mod sink;
 pub mod site;
 pub mod soak;

@@ -173,24 +173,29 @@ fn boot(shop: &Shop, kernel: &Kernel, tree: &Path) -> Result<()> {
     );
     put(tree, &format!("{folder}/isolinux.cfg"), 0o644, menu)?;
 
-    let root = tree.with_file_name(".initrd");
+    let init = STANDINS.iter().find(|(path, _)| *path == "/init").map_or("", |(_, text)| text);
+    initrd(shop, kernel, INITRD, init, &tree.join("boot/isolinux/initrd.img"))
+}
+
+/// Writes an initrd to `file` in which busybox runs the script `init`, with these modules of the kernel.
+pub(super) fn initrd(shop: &Shop, kernel: &Kernel, names: &[&str], init: &str, file: &Path) -> Result<()> {
+    let root = file.with_file_name(".initrd");
     remove(&root)?;
     let modules = kernel.folder.join("lib/modules").join(&kernel.release);
     let mut list = Vec::new();
-    for path in with_needs(&modules, INITRD)? {
+    for path in with_needs(&modules, names)? {
         let name = path.rsplit('/').next().unwrap_or(&path).to_owned();
         put(&root, &format!("/modules/{name}"), 0o644, std::fs::read(modules.join(&path))?)?;
         list.push(name);
     }
     put(&root, "/modules.list", 0o644, list.join("\n") + "\n")?;
     put(&root, "/bin/busybox", 0o755, std::fs::read("/bin/busybox")?)?;
-    let init = STANDINS.iter().find(|(path, _)| *path == "/init").map_or("", |(_, text)| text);
     put(&root, "/init", 0o755, init)?;
     put(&root, "/.pve-cd-id.txt", 0o644, MEDIUM_ID)?;
     shop.shell(&format!(
-        "cd {} && mkdir -p proc sys dev mnt && find . -exec touch -h -d @{EPOCH} {{}} + && find . | sort | cpio --quiet --reproducible -o -H newc -R 0:0 | gzip -9n >{}{folder}/initrd.img",
+        "cd {} && mkdir -p proc sys dev mnt && find . -exec touch -h -d @{EPOCH} {{}} + && find . | sort | cpio --quiet --reproducible -o -H newc -R 0:0 | gzip -9n >{}",
         root.display(),
-        tree.display()
+        file.display()
     ))?;
     remove(&root)
 }

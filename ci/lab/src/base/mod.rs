@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+pub use node::WORDS as KERNEL_WORDS;
 pub use variant::Variant;
 
 use crate::cache;
@@ -84,8 +85,20 @@ pub fn ensure(options: &Options) -> Result<Base> {
 
 /// A tar of minimal Debian with apt, made once for each version; it lies beside the image.
 pub fn debian(base: &Base) -> Result<PathBuf> {
-    let cache = base.iso.parent().context("finding the cache")?.to_owned();
-    roots::ensure(&Shop { cache, host: Host::unchecked(|_| ()) }, "debian", &["apt"])
+    roots::ensure(&Shop::of(base)?, "debian", &["apt"])
+}
+
+/// A folder with `vmlinuz` and `initrd.img` of a node's guest ([`crate::sibling`]); it lies beside the image.
+pub fn sibling(base: &Base) -> Result<PathBuf> {
+    let (shop, init) = (Shop::of(base)?, include_str!("../../standins/sibling"));
+    let kernel = kernel::ensure(&shop, Variant::Services.kernel(), Variant::Services.modules())?;
+    let key = cache::key(&[base.iso.as_os_str().as_encoded_bytes(), init.as_bytes()]);
+    let folder = shop.cache.join(format!("sibling-{key}"));
+    make(&folder, |part| {
+        put(part, "vmlinuz", 0o644, std::fs::read(kernel.folder.join("vmlinuz"))?)?;
+        image::initrd(&shop, &kernel, &["virtio_pci", "virtio_blk"], init, &part.join("initrd.img"))
+    })?;
+    Ok(folder)
 }
 
 /// Where caches are, and how commands are run.
@@ -95,6 +108,12 @@ struct Shop {
 }
 
 impl Shop {
+    /// The one that made this image.
+    fn of(base: &Base) -> Result<Self> {
+        let cache = base.iso.parent().context("finding the cache")?.to_owned();
+        Ok(Self { cache, host: Host::unchecked(|_| ()) })
+    }
+
     /// Runs a shell line with pipes in it; it ends at the first failing part.
     fn shell(&self, line: &str) -> Result<String> {
         let call = Command::new("bash")

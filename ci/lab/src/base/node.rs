@@ -87,7 +87,8 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
 
 /// Has dpkg install those daemons behind [`COARSE_TIMERS`].
 fn coarsen_timers(root: &Path) -> Result<()> {
-    let mut diversions = std::fs::read_to_string(root.join("var/lib/dpkg/diversions"))?;
+    let mut diversions = std::fs::read_to_string(root.join("var/lib/dpkg/diversions"))
+        .with_context(|| format!("reading var/lib/dpkg/diversions in {}", root.display()))?;
     for (folder, name) in [("sbin", "mfschunkserver"), ("sbin", "mfsmetalogger"), ("bin", "mfsmount")] {
         let path = format!("/usr/{folder}/{name}");
         put(root, &path, 0o755, COARSE_TIMERS)?;

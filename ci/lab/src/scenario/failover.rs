@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::fleet::Fleet;
 use super::install_run::BOOT;
@@ -11,12 +11,19 @@ use super::services_snapshots::{self, Environment, is_posted};
 use super::snapshots::{self, NODES};
 use super::{Lab, services_checks};
 use crate::guest::{self, Guest};
+use crate::sibling::Sibling;
 use crate::soak::guests::{KEEP_GATEWAY, creation};
 use crate::soak::load::Probe;
 
 /// Writes files, and notes the checksum of each one whose `fsync` has returned.
 const WRITER: &str = "for i in $(seq 9999); do f=/mnt/mfs/a/$HOSTNAME-$i; [ ! -e /root/enough ] || break; \
     seq $i 9999 | dd of=$f conv=fsync && seq $i 9999 | md5sum | sed s,-,$f, >>/root/written; sleep 3; done";
+
+/// The disk of the guest on `MooseFS`.
+const DISK: &str = "/mnt/mfs/a/images/101/disk.raw";
+
+/// Prints its blocks, a line each.
+const BLOCKS: &str = "tr -d '\\0' </mnt/mfs/a/images/101/disk.raw";
 
 /// What happens to the Master.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,17 +52,46 @@ fn run(lab: &Lab, name: &str, fault: Fault) -> Result<()> {
     let fleet = services_snapshots::three(lab, name)?;
     let environment = Environment::start(&fleet)?;
     let mut guests = fleet.start(0..3)?;
+    let result = fail_over(lab, &fleet, &environment, &mut guests, fault);
+    keep_logs(&fleet);
+    result
+}
+
+/// Copies the logs of the nodes that answer into the scenario's folder: their disks go with the saved state.
+fn keep_logs(fleet: &Fleet) {
+    const LOGS: &str =
+        "cd /var/log && tail -n 400 cias/master.log cias/agent.log && grep -hi 'keepalived\\|mfs' syslog";
+    for address in NODES.into_iter().filter(|address| fleet.net.answers(address).unwrap_or(false)) {
+        let logs = fleet.net.ssh(address, &fleet.key, LOGS, "");
+        let file = fleet.folder.join(format!("{address}.log"));
+        if let Err(error) = logs.and_then(|logs| Ok(std::fs::write(&file, logs.stdout)?)) {
+            eprintln!("lab: writing {}: {error:#}", file.display());
+        }
+    }
+}
+
+fn fail_over<'f>(
+    lab: &Lab,
+    fleet: &'f Fleet,
+    environment: &Environment,
+    guests: &mut Vec<Guest<'f>>,
+    fault: Fault,
+) -> Result<()> {
     let probe =
         Probe::start(&fleet.net, NODES.iter().map(|address| address.parse()).collect::<Result<_, _>>()?)?;
-    start_writers(&fleet)?;
-    for (id, storage) in [(100, "local"), (101, "a_mfs")] {
-        fleet.node(NODES[0]).ask(&creation(id, storage, "/root"))?;
-    }
+    start_writers(fleet)?;
+    let founder = fleet.node(NODES[0]).ask("hostname")?;
+    let create = |id: u16, storage| {
+        let sibling = Sibling::new(&fleet.net, &lab.base, id, &fleet.folder)?;
+        fleet.node(NODES[0]).ask(&creation(id.into(), storage, &sibling.options())).map(|_| sibling)
+    };
+    let (gateway, shared) = (create(100, "local")?, create(101, "a_mfs")?);
     for address in &NODES[1..] {
         fleet.node(address).ask(&format!("mkdir -p /var/lib/vz/dump && {KEEP_GATEWAY}"))?;
-        snapshots::holds(&fleet, &mut guests, address, "cias check-master", "node that could take over")?;
+        snapshots::holds(fleet, guests, address, "cias check-master", "node that could take over")?;
     }
-    writers_go_on(&fleet, &mut guests)?;
+    writers_go_on(fleet, guests)?;
+    [&gateway, &shared].iter().try_for_each(|sibling| writes_on(guests, sibling, &founder))?;
 
     let index = fleet.at(NODES[0])?;
     let (old, begin) = (Some(guests.remove(index)).filter(|_| fault != Fault::Killed), Instant::now());
@@ -64,7 +100,7 @@ fn run(lab: &Lab, name: &str, fault: Fault) -> Result<()> {
         _ => old.iter().flat_map(Guest::ports).try_for_each(|port| fleet.net.connect(port, !lasts)),
     };
     lasts(true)?;
-    let moved = guest::all(&mut guests, "post of the new Master", BOOT, |_| {
+    let moved = guest::all(guests, "post of the new Master", BOOT, |_| {
         Ok(environment
             .posts
             .received()
@@ -73,40 +109,67 @@ fn run(lab: &Lab, name: &str, fault: Fault) -> Result<()> {
             .map(crate::sink::http::Post::json))
     })?;
     eprintln!(
-        "lab: {name}: told after {} s:\n{}",
+        "lab: told after {} s:\n{}",
         begin.elapsed().as_secs(),
         moved["machine"].as_str().unwrap_or_default()
     );
     let first = if moved["node"] == fleet.node(NODES[1]).ask("hostname -f")? { 1 } else { 2 };
     let order = [NODES[first], NODES[3 - first], NODES[0]];
-    writers_go_on(&fleet, &mut guests)?;
+    writers_go_on(fleet, guests)?;
     let serves = "grep -q '\"phase\": \"serving\"' /run/cias/agent.json && [ -e /run/cias/enrol-sshd.pid ]";
-    snapshots::holds(&fleet, &mut guests, order[0], serves, "new Master that lets servers join")?;
+    snapshots::holds(fleet, guests, order[0], serves, "new Master that lets servers join")?;
     for address in &NODES[1..] {
         fleet.node(address).ask("touch /root/enough")?;
     }
 
-    for (address, id) in [(order[0], 100), (order[1], 101)] {
-        let writes = format!("[ $(wc -l </root/guest-{id}) -gt 2 ] && qm stop {id}");
-        snapshots::holds(&fleet, &mut guests, address, &writes, "guest on its new node")?;
+    for (address, id, sibling) in [(order[0], 100, &gateway), (order[1], 101, &shared)] {
+        let name = fleet.node(address).ask("hostname")?;
+        writes_on(guests, sibling, &name)?;
+        ensure!(
+            sibling.nodes() == [&*founder, &name],
+            "found the guest {id} started on {:?}",
+            sibling.nodes()
+        );
+        fleet.node(address).ask(&format!("qm stop {id}"))?;
     }
-    let blocks = fleet.node(order[1]).ask("sed '$d' /root/guest-101")?;
     lasts(false)?;
     let mut old = old.map_or_else(|| fleet.boot(index), Ok)?;
     // One that has run on must restart by itself.
     old.wait_for("GNU GRUB", BOOT)?;
     guests.push(old);
-    is_back(&fleet, &mut guests, &order)?;
+    is_back(fleet, guests, &order)?;
     fleet.node(NODES[0]).equals("qm list | wc -l", "0")?;
-    fleet.node(NODES[0]).contains("cat /mnt/mfs/a/images/101/disk.raw", &blocks)?;
+    shared.judge(&fleet.node(NODES[0]).ask(BLOCKS)?)?;
+    let reign = "grep -q 'is the Master in reign 2;' /etc/issue";
+    fleet.node(order[0]).ask(reign).context("the role has moved more than once")?;
     let has_run =
         "grep -q 'run the metadata server' /var/lib/cias/journal.json && cias status | grep -q '): done'";
-    snapshots::holds(&fleet, &mut guests, order[0], has_run, "new Master that has done a Master's steps")?;
+    snapshots::holds(fleet, guests, order[0], has_run, "new Master that has done a Master's steps")?;
     for event in ["rival", "stopped", "takeover-failed"] {
         let posts = environment.posts.received();
         ensure!(!posts.iter().any(|post| is_posted(post, event)), "found the event {event} in {posts:?}");
     }
+    if fault == Fault::Killed {
+        twice_is_noticed(fleet, guests, &shared, &order)?;
+    }
     probe.end()
+}
+
+/// Waits until a guest has written two blocks on the node with this name.
+fn writes_on(guests: &mut [Guest], sibling: &Sibling, node: &str) -> Result<()> {
+    guest::all(guests, &format!("guest on {node}"), BOOT, |_| Ok((sibling.blocks_on(node) > 1).then_some(())))
+}
+
+/// The check of the guest's disk can fail: two nodes run it at once, behind the back of Proxmox VE.
+fn twice_is_noticed(fleet: &Fleet, guests: &mut [Guest], sibling: &Sibling, order: &[&str; 3]) -> Result<()> {
+    let start = format!("exec -a kvm qm -pidfile /run/twice {} -drive {DISK}", sibling.options());
+    for address in &order[1..] {
+        fleet.node(address).ask(&format!("setsid -f bash -c '{start}' >/dev/null 2>&1 </dev/null"))?;
+    }
+    let is_refused = |blocks: String| sibling.judge(&blocks).is_err().then_some(());
+    guest::all(guests, "spoilt disk of a guest that runs twice", BOOT, |_| {
+        Ok(sibling.has_spoilt().then(|| fleet.node(order[0]).ask(BLOCKS)).transpose()?.and_then(is_refused))
+    })
 }
 
 /// Starts a writer on each node but the founder.

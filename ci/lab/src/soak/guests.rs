@@ -14,19 +14,19 @@ use super::round::Round;
 pub const KEEP_GATEWAY: &str = "cat /etc/pve/nodes/*/qemu-server/100.conf >/run/qemu-server.conf \
     && vma create /var/lib/vz/dump/zentyal.tar.vma -c /run/qemu-server.conf";
 
-/// A line for a node's shell that makes and starts a guest with its disk on `local` or `a_mfs`. Its journal is in
-/// this folder.
-pub fn creation(id: u32, storage: &str, journals: &str) -> String {
+/// A line for a node's shell that makes and starts a guest with its disk on `local` or `a_mfs`, and these
+/// `options` of `kvm`.
+pub fn creation(id: u32, storage: &str, options: &str) -> String {
     let folder = format!("{}/images/{id}", if storage == "local" { "/var/lib/vz" } else { "/mnt/mfs/a" });
     format!(
-        "mkdir -p {folder} && : >{folder}/disk.raw && printf '%s\\n' 'memory: 32' 'onboot: 1' 'args: -journal {journals}/guest-{id}' \
+        "mkdir -p {folder} && : >{folder}/disk.raw && printf '%s\\n' 'memory: 32' 'onboot: 1' 'args: {options}' \
          'virtio0: {storage}:{id}/disk.raw' >/etc/pve/local/qemu-server/{id}.conf && qm start {id}"
     )
 }
 
 /// Starts a guest on a node, and waits until all nodes know it.
 fn create(round: &Round, at: usize, id: u32, storage: &str) -> Result<()> {
-    round.nodes[at].run(&creation(id, storage, "/mnt/all"))?;
+    round.nodes[at].run(&creation(id, storage, &format!("-journal /mnt/all/guest-{id}")))?;
     writes_on(round, at, id)
 }
 

@@ -1,7 +1,10 @@
 //! A stand-in for the process of a running guest. Like QEMU it holds a lock on the file with its process id.
 //!
 //! With `-journal FILE` it writes numbered blocks to its disk, going on from those that are there, and notes each in
-//! that file first. So two that run at once spoil each other's blocks, and the journal shows it.
+//! that file first. So two that run at once spoil each other's blocks, and the journal shows it. With
+//! `-sibling ADDRESS:PORT` a real guest does that.
+
+mod sibling;
 
 use std::fs::File;
 use std::io::Write;
@@ -25,6 +28,14 @@ pub fn run(mut args: Args) -> Result<u8> {
     fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).context("Could not acquire pid file")?;
     writeln!(file, "{}", std::process::id())?;
     println!();
+    let node = crate::host::Host::new().name();
+    if let Some(lab) = args.value("-sibling") {
+        let disk = File::options()
+            .read(true)
+            .write(true)
+            .open(args.value("-drive").context("-drive is missing")?)?;
+        return sibling::serve(&lab, &node, &disk).map(|()| 0);
+    }
     let Some((journal, disk)) = args.value("-journal").zip(args.value("-drive")) else {
         loop {
             std::thread::park();
@@ -32,7 +43,6 @@ pub fn run(mut args: Args) -> Result<u8> {
     };
     let (mut journal, disk) =
         (File::options().create(true).append(true).open(journal)?, File::options().write(true).open(disk)?);
-    let node = crate::host::Host::new().name();
     for number in disk.metadata()?.len() / BLOCK..u64::MAX {
         let block = format!("{number:08} {node:22.22}\n");
         journal.write_all(block.as_bytes())?;

@@ -1,0 +1,146 @@
+//! Guests of nodes in QEMU. Each runs in a QEMU of its own beside the nodes, on a disk that the stand-in of `kvm`
+//! serves from inside its node. `standins/sibling` is what it does.
+
+use std::fs::File;
+use std::io::Read;
+use std::net::{TcpListener, TcpStream};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::socket::{Shutdown, shutdown};
+use sha2::{Digest, Sha256};
+
+use crate::base::{self, Base};
+use crate::net::{GATEWAY, Net};
+
+/// One start of a guest.
+struct Started {
+    node: String,
+    console: PathBuf,
+    qemu: Child,
+}
+
+impl Drop for Started {
+    fn drop(&mut self) {
+        // It ends by itself when its disk is gone.
+        let _ = self.qemu.kill();
+        let _ = self.qemu.wait();
+    }
+}
+
+/// One guest, which starts whenever a node asks for it, until this is dropped.
+pub struct Sibling {
+    port: u16,
+    listener: Arc<TcpListener>,
+    starts: Arc<Mutex<Vec<Started>>>,
+}
+
+impl Sibling {
+    /// The guest with this number. Its consoles are in `folder`.
+    pub fn new(net: &Net, base: &Base, id: u16, folder: &Path) -> Result<Self> {
+        let port = 10_000 + id;
+        let listener = Arc::new(net.enter(|| Ok(TcpListener::bind((GATEWAY, port))?))?);
+        let sibling = Self { port, listener: listener.clone(), starts: Arc::default() };
+        let (system, folder, starts) =
+            (base::sibling(base)?, folder.to_owned(), Arc::downgrade(&sibling.starts));
+        std::thread::spawn(move || {
+            // `accept` fails once the listener is shut down by `drop`.
+            for (number, disk) in listener.incoming().map_while(Result::ok).enumerate() {
+                match (
+                    start(&system, disk, folder.join(format!("guest-{id}-{number}.console"))),
+                    starts.upgrade(),
+                ) {
+                    (Ok(started), Some(starts)) => locked(&starts).push(started),
+                    (Ok(_), None) => {}
+                    (Err(error), _) => eprintln!("lab: the guest {id} does not start: {error:#}"),
+                }
+            }
+        });
+        Ok(sibling)
+    }
+
+    /// The options by which the stand-in of `kvm` runs it.
+    pub fn options(&self) -> String {
+        format!("-sibling {GATEWAY}:{}", self.port)
+    }
+
+    /// For each of its starts: the node's name, and what it has printed.
+    fn consoles(&self) -> Vec<(String, String)> {
+        let read = |start: &Started| {
+            (start.node.clone(), std::fs::read_to_string(&start.console).unwrap_or_default())
+        };
+        locked(&self.starts).iter().map(read).collect()
+    }
+
+    /// The nodes on which it was started, in that order.
+    pub fn nodes(&self) -> Vec<String> {
+        locked(&self.starts).iter().map(|start| start.node.clone()).collect()
+    }
+
+    /// How many blocks it has written on this node.
+    pub fn blocks_on(&self, node: &str) -> usize {
+        self.consoles().iter().filter(|(on, _)| on == node).map(|(_, said)| acknowledged(said).count()).sum()
+    }
+
+    /// Has it found that it runs twice?
+    pub fn has_spoilt(&self) -> bool {
+        self.consoles().iter().any(|(_, said)| said.contains("spoilt"))
+    }
+
+    /// Fails unless each of these `blocks` of its disk has its checksum, and all are there that it has written.
+    pub fn judge(&self, blocks: &str) -> Result<()> {
+        for block in blocks.lines() {
+            let (text, sum) = block.rsplit_once(' ').unwrap_or_default();
+            let wanted = format!("{:x}", Sha256::digest(format!("{text}\n")));
+            ensure!(sum == wanted, "found the guest's block {block:?} spoilt");
+        }
+        for (_, said) in self.consoles() {
+            for block in acknowledged(&said) {
+                ensure!(blocks.lines().any(|found| found == block), "found the guest's block {block:?} lost");
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Sibling {
+    fn drop(&mut self) {
+        if let Err(error) = shutdown(self.listener.as_raw_fd(), Shutdown::Both) {
+            eprintln!("lab: shutting a listener down: {error}");
+        }
+    }
+}
+
+fn locked(starts: &Mutex<Vec<Started>>) -> MutexGuard<'_, Vec<Started>> {
+    starts.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The blocks of which a console says that the disk has taken them.
+fn acknowledged(console: &str) -> impl Iterator<Item = &str> {
+    console.split_inclusive('\n').filter_map(|line| line.strip_prefix("wrote ")?.strip_suffix("\r\n"))
+}
+
+/// Starts the `system` on a connection that brings a line with the node's name, and then the disk.
+fn start(system: &Path, mut disk: TcpStream, console: PathBuf) -> Result<Started> {
+    let (mut node, mut byte) = (String::new(), [0]);
+    while disk.read_exact(&mut byte).map(|()| byte != *b"\n").context("reading the node's name")? {
+        node.push(byte[0].into());
+    }
+    let log = File::create(&console).with_context(|| format!("making {}", console.display()))?;
+    let qemu = Command::new("setpriv")
+        .args("--pdeathsig KILL qemu-system-x86_64 -nodefaults -display none -no-reboot -m 128".split(' '))
+        .args("-kernel vmlinuz -initrd initrd.img -serial file:/dev/stdout".split(' '))
+        .args("-blockdev driver=nbd,node-name=disk,server.type=fd,server.str=0".split(' '))
+        .args(["-device", "virtio-blk-pci,drive=disk", "-append"])
+        .arg(format!("{} panic=-1 NODE={node}", base::KERNEL_WORDS))
+        .current_dir(system)
+        .stdin(OwnedFd::from(disk))
+        .stdout(log)
+        .stderr(File::create(console.with_extension("qemu"))?)
+        .spawn()
+        .context("starting QEMU")?;
+    Ok(Started { node, console, qemu })
+}
