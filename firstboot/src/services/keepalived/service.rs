@@ -61,11 +61,12 @@ fn children(root: &Sysroot) -> impl Iterator<Item = &'static str> {
 }
 
 /// Has its adverts and its health script go before the machine's other work, so that a busy Master keeps the role.
+/// The daemons of `MooseFS` run at -19.
 pub fn favour(root: &Sysroot) {
     let processes = children(root).filter_map(|file| Pid::from_raw(root.attribute(file)?.parse().ok()?));
     for process in processes {
         // It may have ended just now.
-        let _ = setpriority_process(Some(process), -15);
+        let _ = setpriority_process(Some(process), -20);
     }
 }
 
