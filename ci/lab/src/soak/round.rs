@@ -80,6 +80,13 @@ impl<'n> Round<'n> {
         for node in &round.nodes {
             node.run(DAEMONS)?;
         }
+        // What is written before has one copy, and goes with that node.
+        let has_all_copies = format!(
+            "cd /mnt/mfs && rm -f probe && mfssetgoal {0} . >/dev/null && echo >probe && mfssetgoal 2 . >/dev/null \
+             && [ $(mfsfileinfo probe | grep -c 'copy ') = {0} ]",
+            round.nodes.len()
+        );
+        round.until("all chunkservers", |_| founder.run(&has_all_copies).is_ok())?;
         for at in 1..round.nodes.len() {
             round.write_on(at)?;
         }
