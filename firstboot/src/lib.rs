@@ -7,7 +7,9 @@ pub mod cli; // What was typed, and the function that does it.
 
 pub mod agent; // The process that runs as long as the machine does.
 
-pub mod diagnostics; // `cias support`: what a helper needs to know, without secrets.
+pub mod operations; // What changes a running cluster: leave, remove, rebuild, watchers, new site files and versions.
+
+pub mod diagnostics; // What is wrong: `cias doctor`, and `cias support` for a helper.
 
 pub mod converge; // Brings a node to what its site file says.
 

@@ -113,7 +113,7 @@ fn init_keeps_the_agent_from_the_first_boot_script_on_and_writes_the_banner_betw
         run(root.path(), "postinst", &["configure", version]);
         assert_eq!(
             ids(),
-            ["id", "si", "cias", "ciag", "ciaw", "l0", "l2", "l6", "ciab", "z6", "1"],
+            ["id", "si", "cias", "ciag", "ciaw", "ciav", "l0", "l2", "l6", "ciab", "z6", "1"],
             "{version:?}"
         );
     }
@@ -128,7 +128,7 @@ fn init_keeps_the_agent_from_the_first_boot_script_on_and_writes_the_banner_betw
     // Somebody's own table, which has other ids.
     fs::write(&inittab, "r2:2:wait:/etc/init.d/rc 2\n").unwrap();
     run(root.path(), "postinst", &["configure", "0.1.0"]);
-    assert_eq!(ids(), ["r2", "cias", "ciag", "ciaw", "ciab"]);
+    assert_eq!(ids(), ["r2", "cias", "ciag", "ciaw", "ciav", "ciab"]);
 }
 
 /// The scripts that are held back must be there when ours is configured, and their own packages' scripts must have run.

@@ -9,6 +9,7 @@ pub mod nas;
 pub mod net;
 pub mod phases;
 pub mod qmp;
+pub mod rack;
 pub mod scenario;
 pub mod share;
 pub mod sink;

@@ -9,7 +9,7 @@ use cias_firstboot::host::outcome::{Class, conclude};
 use clap::{Parser, Subcommand};
 use lab::base::{self, Variant};
 use lab::ci::list::LIST;
-use lab::scenario::{ALL, Lab, Scenario, install_run};
+use lab::scenario::{Lab, Scenario, all, install_run};
 use lab::site::Programs;
 use lab::wait::{Late, Patience, TimeIsUp};
 
@@ -95,6 +95,9 @@ struct With {
     /// The static cias-firstboot to test
     #[arg(long, default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot")]
     firstboot: PathBuf,
+    /// What servers in containers run in its place, such as a debug build with the cargo feature `failpoints`
+    #[arg(long, value_name = "PROGRAM")]
+    unpacked: Option<PathBuf>,
 }
 
 /// Upper bound for how many times slower than a quick one a machine of CI may be.
@@ -121,7 +124,7 @@ fn main() -> ExitCode {
             lab.and_then(|lab| lab::scenario::demo(&lab, disks, nics))
         }
         Command::Test { names, .. } if names == ["list"] => {
-            for each in ALL {
+            for each in all() {
                 let in_ci = each.name == "one-node" || LIST.iter().any(|job| job.name == each.name);
                 println!("{:14} {}{}", each.name, each.shows, if in_ci { " (CI)" } else { "" });
             }
@@ -149,6 +152,7 @@ struct Bench {
     options: base::Options,
     programs: Programs,
     processor: Option<u8>,
+    unpacked: Option<PathBuf>,
 }
 
 impl Bench {
@@ -168,7 +172,7 @@ impl Bench {
         };
         let (installer, standins) = (with.installer, standins.to_owned());
         let options = base::Options { work, installer, standins, variant: Variant::Plain };
-        Ok(Self { options, programs, processor: None })
+        Ok(Self { options, programs, processor: None, unpacked: with.unpacked })
     }
 
     fn folder(&self) -> PathBuf {
@@ -178,7 +182,13 @@ impl Bench {
     fn lab(&self, variant: Variant) -> Result<Lab> {
         let base = base::ensure(&base::Options { variant, ..self.options.clone() })?;
         let folder = self.folder().join(variant.folder());
-        Ok(Lab { folder, base, programs: self.programs.clone(), processor: self.processor })
+        Ok(Lab {
+            folder,
+            base,
+            programs: self.programs.clone(),
+            processor: self.processor,
+            unpacked: self.unpacked.clone(),
+        })
     }
 }
 
@@ -186,9 +196,9 @@ fn chosen(names: &[String]) -> Result<Vec<&'static Scenario>> {
     let mut list = Vec::new();
     for name in names {
         let before = list.len();
-        list.extend(ALL.iter().filter(|each| name == "all" || name == each.name));
+        list.extend(all().filter(|each| name == "all" || name == each.name));
         if list.len() == before {
-            let known: Vec<&str> = ALL.iter().map(|each| each.name).collect();
+            let known: Vec<&str> = all().map(|each| each.name).collect();
             return Err(Class::Usage
                 .error(format!("found the scenario {name}, wanted one of: all, {}", known.join(", "))));
         }

@@ -52,10 +52,16 @@ impl Net {
         for name in listed.lines().filter_map(|line| line.split_whitespace().next()) {
             let gone = |id: &str| !Path::new("/proc").join(id).exists();
             if name.strip_prefix(PREFIX).is_some_and(gone) {
-                self.host.run(&Command::new("ip").args(["netns", "delete", name]))?;
+                // Another lab may be quicker.
+                self.host.output(&Command::new("ip").args(["netns", "delete", name]))?;
             }
         }
         Ok(())
+    }
+
+    /// The name of its namespace.
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     /// Plugs a new tap device into the bridge.

@@ -73,6 +73,10 @@ pub fn make(programs: &Programs, folder: &Path, change: impl FnOnce(&mut Documen
     document["role"]["priority"] = value(50);
     document["install"]["disk"]["serial"] = value(SYSTEM);
     document["install"]["countdown"] = value(2);
+    // Earlier releases do not have this section. With it the nodes ping nothing outside the lab.
+    if document.contains_key("power") {
+        document["power"]["targets"] = value(toml_edit::Array::new());
+    }
     change(&mut document);
     files::write(&site.file, document.to_string(), 0o600)?;
     Ok(site)

@@ -18,7 +18,7 @@ const WAITED_FOR: &str = "PVE_STANDINS_WAITED_FOR";
 pub fn background(args: &Args, foreground: &str) -> Result<u8> {
     let log = OpenOptions::new().create(true).append(true).open(LOG);
     let mut child = Command::new(std::env::current_exe().context("finding the own program")?)
-        .arg(&args.program)
+        .arg0(&args.program)
         .arg(foreground)
         .args(&args.words)
         .env(WAITED_FOR, "1")

@@ -9,7 +9,7 @@ use crate::host::clock;
 use crate::host::log::Log;
 use crate::host::runner::{Cancel, Host};
 use crate::host::system::{Sysroot, System};
-use crate::master::bring_up::{Ended, arrive, leave, provision};
+use crate::master::bring_up::{Ended, arrive, begin_anew, leave, provision};
 use crate::master::step_down::withdraw;
 
 /// What there is to do.
@@ -24,6 +24,8 @@ pub enum Task {
     Mend,
     /// A node that was removed from its cluster ends its services.
     Leave,
+    /// Restart a removed node, which then joins as a new one.
+    BeginAnew,
     /// A founder that has stopped for another one gives up its address and services.
     Withdraw,
 }
@@ -50,6 +52,7 @@ impl Job {
                     arrive(&system)
                 }
                 Task::Mend => provision(&system),
+                Task::BeginAnew => begin_anew(&system),
                 Task::Leave => leave(&system),
                 Task::Withdraw => withdraw(&system),
             }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Result;
 
+use crate::cluster::enrol::returning;
 use crate::cluster::members::{self, Members};
 use crate::cluster::{enrol, ledger_store, lone, nodes, torn};
 use crate::election::MachineId;
@@ -23,8 +24,8 @@ use crate::host::runner::Host;
 use crate::host::ssh_keys::Key;
 use crate::host::system::{Sysroot, System};
 use crate::site::{HardwareId, NodeAddress, Site};
-use crate::state::journal;
 use crate::state::role::Office;
+use crate::state::{journal, pause};
 
 /// The most requests that may wait. Further ones are dropped, and those machines ask again.
 const MOST: usize = 4096;
@@ -177,6 +178,7 @@ impl LedgerWorker {
     fn stand(&self) -> Result<Standing> {
         let state = journal::read(&self.root)?.unwrap_or_default();
         let (Some(role), Some(place)) = (state.role, state.place) else { return Ok(Standing::Away) };
+        pause::check(&self.root)?;
         let is_master = Office::of(&self.root, Some(role)).is_master();
         if !is_master {
             self.with_system(enrol::service::end)?;
@@ -318,6 +320,9 @@ impl LedgerWorker {
         if let Some(address) = request.holds {
             return match ledger.held(asking.from, address) {
                 Held::Stands(place) => Ok(place.clone()),
+                Held::Retired if returning::is_allowed(&self.root, asking.from) => {
+                    Err((format!("the node with {address} was removed: {}", returning::INVITATION), true))
+                }
                 Held::Retired => Err((
                     format!(
                         "{address} was taken from its node, which was removed from the cluster for good: install this server anew, with \

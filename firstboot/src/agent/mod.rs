@@ -10,8 +10,10 @@ mod job;
 mod ledger_worker;
 mod lookout;
 mod notifier;
+mod old_media;
 mod origin;
 mod reporter;
+mod rounds;
 mod supervisor;
 mod vrrp;
 mod work;
@@ -39,6 +41,8 @@ use crate::host::system::{Sysroot, System};
 use crate::host::text::message;
 use crate::site::installed;
 use crate::state::journal::{self, Role};
+use crate::state::pause::LEFT;
+use crate::state::role::is_voting;
 use crate::state::{agent, runtime};
 
 use reporter::Reporter;
@@ -75,6 +79,11 @@ pub fn run(request: &Request) -> Result<()> {
     }
     let log = Arc::new(Log::to_file(&path)?);
     let interrupt = Interrupt::install()?;
+    if root.has(LEFT) {
+        pause(&interrupt);
+        return Ok(());
+    }
+    rounds::start(root, &log);
     let _lookout = lookout::start(root, &log, request.time_scale);
     let Err(error) = prepare(request, &log).and_then(|mut agent| agent.work(&interrupt)) else {
         return Ok(());
@@ -129,7 +138,13 @@ fn prepare<'a>(request: &'a Request, log: &'a Arc<Log>) -> Result<work::Agent<'a
         who,
         release: facts.hardware.pve_version.unwrap_or_default(),
     };
-    let settled = state.place.as_ref().filter(|_| role == Some(Role::Node)).map(|place| place.address);
+    old_media::start(root, log, &me, &site.secrets.key);
+    // Once the nodes vote, the founder can be removed like any other node.
+    let settled = state
+        .place
+        .as_ref()
+        .filter(|_| role == Some(Role::Node) || is_voting(root))
+        .map(|place| place.address);
     let worker = ledger_worker::LedgerWorker {
         root: root.clone(),
         site: site.clone(),

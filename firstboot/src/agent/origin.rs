@@ -6,6 +6,7 @@ use crate::host::startup;
 use crate::host::system::Sysroot;
 use crate::site::decode::decode;
 use crate::site::installed;
+use crate::state::pause;
 use crate::status::at_work;
 
 /// The site file as it was at the start.
@@ -23,6 +24,9 @@ impl Origin {
     pub fn change(&mut self, root: &Sysroot) -> Option<&'static str> {
         if startup::is_replaced() {
             return Some("its program was replaced");
+        }
+        if root.has(pause::LEFT) {
+            return Some("this node has left its cluster");
         }
         self.has_another_site(root).then_some("/etc/cias/site.toml has changed")
     }

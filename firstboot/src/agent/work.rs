@@ -33,11 +33,11 @@ use crate::election::state::{ElectionState, Me};
 use crate::election::timing::Timing;
 use crate::host::interrupt::Interrupt;
 use crate::host::log::Log;
-use crate::host::port;
 use crate::host::system::Sysroot;
+use crate::host::{files, port};
 use crate::notify::Mailed;
 use crate::state::agent::AgentState;
-use crate::state::runtime::{Dropped as Counts, Leader, RuntimeStatus};
+use crate::state::runtime::{CONFIRMED, Dropped as Counts, Leader, RuntimeStatus};
 use crate::state::{port_delay, role};
 use crate::status::votes::Votes;
 
@@ -239,6 +239,10 @@ impl<'a> Agent<'a> {
         self.shown.deaf_until = port_delay::told(self.root, self.shown.deaf_until, self.time_scale);
         if self.unwritten.is_some() {
             self.remember()?;
+        }
+        if self.machine.is_confirmed() && !self.root.has(CONFIRMED) {
+            // Without the file a boot only waits longer.
+            let _ = files::write(&self.root.path(CONFIRMED), "", 0o644);
         }
         self.note_begun()?;
         self.resolve()?;

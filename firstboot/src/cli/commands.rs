@@ -51,6 +51,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
             print(output.json, &survey, || survey.report.show())
         }
         Command::Enrol(what) => enrol(&root, what),
+        Command::Operation(operation) => cli::operations::dispatch(&root, operation),
         Command::Guard => process::run(&root),
         Command::Steward => steward::run(&root),
         Command::Witness(cli::Witness { key: Some(key), listen, .. }) => witness::run(&key, listen),
@@ -170,7 +171,7 @@ fn broke(seed: u64, what: &str) -> anyhow::Error {
 }
 
 /// Data goes to standard output.
-fn print(json: bool, value: &impl Serialize, text: impl Fn() -> String) -> Result<()> {
+pub(super) fn print(json: bool, value: &impl Serialize, text: impl Fn() -> String) -> Result<()> {
     let text = || lines(&text());
     let text =
         if json { serde_json::to_string_pretty(value).context("writing JSON")? + "\n" } else { text() };

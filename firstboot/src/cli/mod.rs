@@ -4,6 +4,7 @@ pub mod commands;
 mod enrol;
 mod master;
 mod notify;
+mod operations;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -182,7 +183,7 @@ Examples:
     /// Make a node the Master by hand
     ///
     /// The Master closes its ports and ends its metadata server in order, and the other node goes on with every change. Writers wait
-    /// for some seconds. That node then has the priority 254 until `cias release`. Guests stay where they are. Works on any node;
+    /// for some seconds. That node then has the priority 254 until `cias release`. Of the guests only VM 100 moves. Works on any node;
     /// `dlll_cias-switch_to_master.sh` is the same. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 the node is the Master; 1 it did not take over; 3 no such node, or
@@ -214,6 +215,9 @@ or another name was typed; 6 there is no Master.
 Examples:
   cias dead pve-rack-a-1-2")]
     Dead(Dead),
+    /// What looks after a running cluster.
+    #[command(flatten)]
+    Operation(operations::Operation),
     /// See whether messages reach the administrator
     ///
     /// A node tells of a founding, of each join and refusal, and of its own failures: by mail to `notify.mail` (else `site.mail`), and by a

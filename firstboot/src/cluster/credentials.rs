@@ -19,7 +19,7 @@ use crate::host::ssh_keys::Key;
 use crate::host::system::{Sysroot, System};
 
 /// The host keys that all nodes know.
-const KNOWN: &str = "/etc/pve/priv/known_hosts";
+pub const KNOWN: &str = "/etc/pve/priv/known_hosts";
 
 /// Where ssh looks for them: a link to [`KNOWN`].
 const LINK: &str = "/etc/ssh/ssh_known_hosts";

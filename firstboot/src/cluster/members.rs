@@ -16,10 +16,10 @@ use crate::host::system::Sysroot;
 pub const FILE: &str = "/etc/pve/.members";
 
 /// The cluster's list of its nodes. Each node has a copy outside of the cluster's file system, too.
-pub(super) const CONF: &str = "/etc/pve/cluster.conf";
+pub const CONF: &str = "/etc/pve/cluster.conf";
 
 /// This node's copy of it.
-pub(super) const COPY: &str = "/etc/cluster/cluster.conf";
+pub const COPY: &str = "/etc/cluster/cluster.conf";
 
 /// The owner's permission to write in a mode.
 const OWNER_WRITES: u32 = 0o200;

@@ -1,6 +1,7 @@
 //! Configures a node as its site file says.
 
 pub mod adopt;
+pub mod anew;
 pub mod identity;
 pub mod node;
 pub mod plan;

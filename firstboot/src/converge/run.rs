@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::identity::server::{self, Marks, Server};
 use super::identity::{self, Plan};
 use super::node::{self, Stage};
-use super::{adopt, provision};
+use super::{adopt, anew, provision};
 use crate::facts::Facts;
 use crate::host::files;
 use crate::host::interrupt::Interrupt;
@@ -20,9 +20,9 @@ use crate::master::step_down::withdraw;
 use crate::notify::{self, Event};
 use crate::site::installed;
 use crate::state::agent::{self, Stopped};
-use crate::state::engine;
 use crate::state::journal::{self, Journal, Progress, State};
 use crate::state::role::Office;
+use crate::state::{engine, pause};
 use crate::status::{self, Status, banner};
 
 /// How long to wait for the drivers of the network ports.
@@ -51,6 +51,7 @@ pub fn run(request: &Request) -> Result<()> {
     let interrupt = Interrupt::install()?;
     let host = Host::new(|line| log.note(line)).stopped_by(interrupt.stop());
     let system = System { root: request.root.clone(), runner: &host, log: &log };
+    anew::forget_the_past(&system, &mut journal)?;
     let stopped = agent::stopped(&system.root, system.runner)?;
     let result = match &stopped {
         Some(stopped) => refuse_a_stopped_one(&system, stopped),
@@ -220,6 +221,7 @@ fn refuse_another_place(plan: &Plan, journal: &Journal) -> Result<()> {
 }
 
 fn provision(system: &System, journal: &mut Journal) -> Result<()> {
+    pause::check(&system.root)?;
     if !journal.state().is_settled() {
         return Err(Class::TryLater.error(
             "who this node is must be settled first: `cias status` tells why it is not, `cias run --stage identity` tries again",

@@ -1,6 +1,7 @@
 //! `cias support`: writes a bundle of logs and facts for somebody who is asked for help, without any secret.
 
 mod bundle;
+pub mod doctor;
 mod filter;
 mod marks;
 mod part;

@@ -2,7 +2,8 @@
 //!
 //! They exist only with the cargo feature `failpoints`; in a release [`hit`] is empty. `CIAS_FAILPOINT=NAME`
 //! kills the process at the point of that name, `CIAS_FAILPOINT=#N` at the N-th point reached (from 1), and
-//! `CIAS_FAILPOINT_LIST=FILE` appends the name of each point reached to FILE.
+//! `CIAS_FAILPOINT_LIST=FILE` appends the name of each point reached to FILE. `CIAS_FAILPOINT_EACH=FILE`
+//! kills it after the first write to a disk that FILE does not have yet, and adds that.
 #![cfg_attr(
     feature = "failpoints",
     expect(clippy::disallowed_methods, reason = "the list of points, in tests alone")
@@ -26,10 +27,29 @@ pub fn hit(name: &str) {
         }
     }
     let wanted = std::env::var("CIAS_FAILPOINT").unwrap_or_default();
-    if wanted == name || wanted == format!("#{count}") {
+    if wanted == name || wanted == format!("#{count}") || is_next_write(name) {
         // No destructor and no flush runs after this: that is what a power cut looks like to a process.
         let _ = nix::sys::signal::kill(nix::unistd::Pid::this(), nix::sys::signal::Signal::SIGKILL);
     }
+}
+
+#[cfg(feature = "failpoints")]
+fn is_next_write(name: &str) -> bool {
+    let Some(list) = std::env::var_os("CIAS_FAILPOINT_EACH") else { return false };
+    let is_write = ["write /", "rename /", "remove /", "sync /"].iter().any(|verb| name.starts_with(verb));
+    // Names with the time in them are new at each run.
+    let line = name
+        .split('/')
+        .filter(|part| part.matches(char::is_numeric).count() < 9)
+        .collect::<Vec<_>>()
+        .join("/")
+        + "\n";
+    let known = std::fs::read_to_string(&list).unwrap_or_default();
+    is_write
+        && name.ends_with(" after")
+        && !name.contains(" /run/")
+        && !known.contains(&line)
+        && std::fs::write(list, known + &line).is_ok()
 }
 
 /// Passes the point `name`; without the feature `failpoints` nothing happens.

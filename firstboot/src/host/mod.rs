@@ -11,6 +11,7 @@ pub mod hosts;
 pub mod interrupt;
 pub mod log;
 pub mod modes;
+pub mod mounts;
 pub mod outcome;
 pub mod port;
 pub mod quote;

@@ -98,6 +98,15 @@ impl Sysroot {
             .is_some_and(|stat| stat.contains(&format!(" ({name}) ")))
     }
 
+    /// The processes whose command line `fits`.
+    pub fn processes(&self, fits: impl Fn(&[&str]) -> bool) -> Vec<nix::unistd::Pid> {
+        let process = |name: &String| {
+            let (id, line) = (name.parse().ok()?, self.attribute(&format!("/proc/{name}/cmdline"))?);
+            fits(&line.split('\0').collect::<Vec<_>>()).then_some(nix::unistd::Pid::from_raw(id))
+        };
+        self.names("/proc").iter().filter_map(process).collect()
+    }
+
     /// Is there anything at `absolute`, be it a dangling link?
     pub fn has(&self, absolute: &str) -> bool {
         std::fs::symlink_metadata(self.path(absolute)).is_ok()

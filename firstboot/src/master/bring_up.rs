@@ -13,8 +13,8 @@ use crate::cluster::address_conflict;
 use crate::host::outcome::Class;
 use crate::host::runner::{Command, Output};
 use crate::host::system::{Sysroot, System};
-use crate::host::{port, service};
-use crate::state::journal;
+use crate::host::{files, port, service};
+use crate::state::{journal, pause};
 
 /// Enough to format many large disks.
 const LIMIT: Duration = Duration::from_hours(24);
@@ -44,6 +44,9 @@ impl Ended {
 
 /// Does all of it. What is already done is left as it is.
 pub fn arrive(system: &System) -> Ended {
+    if let Err(error) = pause::check(&system.root) {
+        return Ended::TryLater(error.to_string());
+    }
     let identity = judge(system.runner.output(&run(&system.root, "identity")));
     if identity != Ended::Done {
         return identity;
@@ -120,6 +123,16 @@ fn start(system: &System, addresses: &[Ipv4Addr]) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Marks a removed node for its next boot, and restarts it. Frozen guests must write nothing more, so nothing is shut down.
+pub fn begin_anew(system: &System) -> Ended {
+    let root = &system.root;
+    let restart = || {
+        files::write(&root.path(pause::ANEW), journal::place(root)?.name, 0o644)?;
+        system.runner.run(&Command::new("reboot").args(["-f", "-n"]))
+    };
+    restart().map_or_else(|error| failed(&error), |_| Ended::Left)
 }
 
 #[cfg(test)]

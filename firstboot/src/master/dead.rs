@@ -1,6 +1,7 @@
 //! `cias dead`: a person says that a node is off, so that its guests start elsewhere.
 
 use std::io::BufRead;
+use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
 
@@ -12,7 +13,7 @@ use crate::cluster::conf;
 use crate::host::command;
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
-use crate::site::installed;
+use crate::site::{Site, installed};
 
 /// Tells the Master, once the node's name was read from `answer` again.
 pub fn run(root: &Sysroot, node: &str, mut answer: impl BufRead) -> Result<String> {
@@ -39,11 +40,18 @@ pub fn run(root: &Sysroot, node: &str, mut answer: impl BufRead) -> Result<Strin
         if !is_named(name, &typed) {
             return Err(refused(format!("found the answer {:?}, wanted {name}", typed.trim())));
         }
-        let mut channel = Channel::connect(master, &site.secrets.key, &|_| true)?;
-        channel.say(&Request::Dead(name.clone()))?;
-        channel.hear::<Result<(), String>>()?.map_err(refused)?;
+        declare(&site, master, name)?;
         Ok(format!(
             "the Master takes the guests of {name} within a minute; a mail and its {LOG} tell where they run"
         ))
     })
+}
+
+/// Tells the Master at this address that the node `name` is off. It refuses if it knows better.
+pub fn declare(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
+    let mut channel = Channel::connect(master, &site.secrets.key, &|_| true)?;
+    channel.say(&Request::Dead(name.to_owned()))?;
+    channel
+        .hear::<Result<(), String>>()?
+        .map_err(|why| Class::Refused.error(format!("no guest is moved: {why}")))
 }

@@ -15,7 +15,7 @@ use crate::services::keepalived;
 use crate::services::moosefs::daemon::Daemon;
 use crate::services::moosefs::metadata;
 use crate::site::{NodeAddress, Site, installed};
-use crate::state::{journal, role, runtime};
+use crate::state::{journal, pause, role, runtime};
 
 /// How often they look whether they can begin, or must end.
 const LOOK: Duration = Duration::from_secs(2);
@@ -41,6 +41,7 @@ pub struct Node {
 impl Node {
     /// An error says why this node cannot vote yet.
     fn read(root: &Sysroot, is_ended: Arc<AtomicBool>) -> Result<Self> {
+        ensure!(!root.has(pause::LEFT), "this node has left its cluster");
         let has_packages = root.has(keepalived::service::DAEMON) && Daemon::Master.is_installed(root);
         ensure!(has_packages, "keepalived or MooseFS is not installed");
         let has_metadata =
@@ -69,7 +70,7 @@ impl Node {
         std::thread::spawn(move || {
             while let Some(flag) = flag.upgrade() {
                 let has_changed = stamp(&root) != before && installed::load(&root).is_ok();
-                flag.store(has_changed || startup::is_replaced(), Ordering::Relaxed);
+                flag.store(has_changed || root.has(pause::LEFT) || startup::is_replaced(), Ordering::Relaxed);
                 drop(flag);
                 std::thread::sleep(LOOK);
             }

@@ -38,6 +38,20 @@ pub enum Kind {
     ChangesLost,
     /// Guests were started on other nodes, or stay down.
     GuestsMoved,
+    /// A node has left the cluster.
+    Left,
+    /// A silent node was removed.
+    Removed,
+    /// Nodes are silent, and a person must decide about them.
+    NodesSilent,
+    /// `cias doctor` has found something new.
+    Findings,
+    /// The cluster was founded anew.
+    Rebuilt,
+    /// The power seems to be off, or is back.
+    Power,
+    /// A mount that hung was made anew.
+    Remounted,
     /// A test message, sent by `cias notify test`.
     Test,
 }
@@ -258,6 +272,19 @@ impl Event {
         let subject = "the last changes of a former Master are lost".to_owned();
         let way_out = format!("{file} on that node lists them: check the files that it names");
         Self { way_out, ..Self::new(Kind::ChangesLost, site, here.pair(), subject, &reason) }
+    }
+
+    /// What a command or a watcher on this node, `here`, has done or seen, with a line for each detail.
+    pub fn report(
+        kind: Kind,
+        site: &Site,
+        here: &Here,
+        subject: &str,
+        way_out: &str,
+        lines: &[String],
+    ) -> Self {
+        let event = Self::new(kind, site, here.pair(), subject.to_owned(), &format!("{subject}."));
+        Self { way_out: way_out.to_owned(), machine: Some(about(lines)), ..event }
     }
 
     /// Somebody on this node, `here`, wants to see whether messages arrive.

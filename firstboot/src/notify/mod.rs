@@ -125,6 +125,16 @@ pub fn tell(system: &System, site: &Site, event: Event) -> Vec<Way> {
     later
 }
 
+/// Mails the event to another `address`, once. Returns a sentence if that fails.
+pub fn mail_to(system: &System, site: &Site, address: String, event: Event) -> Option<String> {
+    let mut site = site.clone();
+    site.notify.mail = Some(address);
+    match mail::send(system, &site, &host(&system.root), &stamped(event).plain()) {
+        Sent::Taken => None,
+        Sent::Later(why) | Sent::Never(why) => Some(format!("{} has got no mail: {why}", mail::to(&site))),
+    }
+}
+
 /// As [`tell`] for a failure of this node, but only if none with the same [`gist`] was told within the hour.
 pub fn tell_once(system: &System, site: &Site, event: Event) -> Vec<Way> {
     let key = format!("{:?} {}", event.event, gist(&event.reason));

@@ -7,7 +7,7 @@
 //! at what really runs.
 
 mod memory;
-mod own;
+pub mod own;
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -10,6 +10,9 @@ use crate::host::system::Sysroot;
 /// Its path.
 pub const FILE: &str = "/etc/cias/site.toml";
 
+/// This file exists on a server that was removed from its cluster, which lives on. Whatever `role.founder` says, it founds no second one.
+pub const NEVER_FOUNDS: &str = "/var/lib/cias/never-founds";
+
 /// Reads the site file. If it is missing or not readable, the error says what to do.
 pub fn load(root: &Sysroot) -> Result<Site> {
     let path = root.path(FILE);
@@ -27,5 +30,9 @@ pub fn load(root: &Sysroot) -> Result<Site> {
         }
         _ => {}
     }
-    Ok(super::load_of_node(&path)?.site)
+    let mut site = super::load_of_node(&path)?.site;
+    if root.has(NEVER_FOUNDS) {
+        (site.role.founder_mac, site.role.founder_serial) = (None, Some(NEVER_FOUNDS.to_owned()));
+    }
+    Ok(site)
 }

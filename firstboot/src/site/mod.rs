@@ -51,6 +51,10 @@ pub struct Site {
     pub master: Master,
     /// `[guests]`
     pub guests: Guests,
+    /// `[watch]`
+    pub watch: Watch,
+    /// `[power]`
+    pub power: Power,
     /// `[install]`
     pub install: Install,
     /// `[disks]`
@@ -347,6 +351,22 @@ impl Nas {
         let [a, b, _, _] = Self::NETWORK.base.octets();
         Ipv4Addr::new(a, b, row, pos)
     }
+}
+
+/// When a silent node is removed.
+#[derive(Clone, Debug, Serialize)]
+pub struct Watch {
+    /// So long after the Master has first found it silent; 0 is never.
+    pub minutes: u16,
+}
+
+/// How a power cut is recognised.
+#[derive(Clone, Debug, Serialize)]
+pub struct Power {
+    /// Addresses that fall silent with the power.
+    pub targets: Vec<Ipv4Addr>,
+    /// How long after that the servers shut down; 0 is never.
+    pub minutes: u16,
 }
 
 #[cfg(test)]

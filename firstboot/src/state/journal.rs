@@ -261,6 +261,14 @@ pub fn read(root: &Sysroot) -> Result<Option<State>> {
     parse(&bytes).map(Some)
 }
 
+/// This node's name and address.
+pub fn place(root: &Sysroot) -> Result<NodeAddress> {
+    let place = read(root)?.and_then(|state| state.place);
+    place.ok_or_else(|| {
+        Class::TryLater.error("this server is no node of a cluster yet: `cias status` tells why")
+    })
+}
+
 /// Parses the journal.
 pub fn parse(bytes: &[u8]) -> Result<State> {
     let state: State = serde_json::from_slice(bytes).with_context(|| format!("reading {FILE}"))?;

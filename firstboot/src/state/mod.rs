@@ -3,6 +3,7 @@
 pub mod agent;
 pub mod engine;
 pub mod journal;
+pub mod pause;
 pub mod port_delay;
 pub mod role;
 pub mod runtime;

@@ -217,6 +217,9 @@ impl fmt::Display for Agent {
     }
 }
 
+/// This file exists once a Master has said in this boot that this node still has its place.
+pub const CONFIRMED: &str = "/run/cias/place-confirmed";
+
 #[cfg(test)]
 mod tests {
     use super::*;

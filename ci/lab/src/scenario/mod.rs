@@ -16,7 +16,8 @@ mod links;
 mod manual;
 mod media;
 mod one_node;
-mod package;
+mod operations;
+pub(crate) mod package;
 mod person;
 mod power;
 mod probes;
@@ -51,6 +52,8 @@ pub struct Lab {
     pub programs: Programs,
     /// Limit on each server's processor time in a cluster, in percent of one processor; `None` is no limit.
     pub processor: Option<u8>,
+    /// What servers in containers run in place of the package's program.
+    pub unpacked: Option<PathBuf>,
 }
 
 /// One scenario.
@@ -65,7 +68,12 @@ pub struct Scenario {
 }
 
 /// All scenarios.
-pub const ALL: &[Scenario] = &[
+pub fn all() -> impl Iterator<Item = &'static Scenario> {
+    EMULATED.iter().chain(operations::ALL)
+}
+
+/// Those whose servers run in QEMU.
+const EMULATED: &[Scenario] = &[
     Scenario {
         name: "services",
         shows: "three nodes: addresses, MooseFS with two copies, storages, schedules, the NAS and mail, from power-on",

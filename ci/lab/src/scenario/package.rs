@@ -112,7 +112,7 @@ pub fn package(lab: &Lab) -> Result<()> {
 }
 
 /// Unpacks the base system into `root`, copies the image's packages to its `/tmp`, and returns their names.
-fn unpack(image: &Image, root: &Path) -> Result<Vec<String>> {
+pub fn unpack(image: &Image, root: &Path) -> Result<Vec<String>> {
     std::fs::create_dir_all(root).with_context(|| format!("making {}", root.display()))?;
     let extract = |path: &str, to: &Path| -> Result<()> {
         let entry = image.get(path).with_context(|| format!("finding {path}"))?;

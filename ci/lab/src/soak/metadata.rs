@@ -38,6 +38,7 @@ pub fn write_unfinished(round: &mut Round) -> Result<()> {
 /// A client goes on writing to a file whose creation no metalogger has got.
 pub fn file_unlogged(round: &mut Round) -> Result<()> {
     round.strike(|round| {
+        round.is_unlogged = true;
         round.nodes[0].run(UNLOGGED)?;
         round.nodes[1].run(
             "mkfifo /run/opened /run/go; (exec 3>/mnt/mfs/one 4>/mnt/mfs/two 5>/mnt/mfs/three; : >/run/opened; cat /run/go; \
@@ -57,6 +58,7 @@ pub fn chunkserver_late(round: &mut Round) -> Result<()> {
     round.nodes[1].run("mfschunkserver stop")?;
     round.writers_go_on()?;
     round.strike(|round| {
+        round.is_unlogged = true;
         round.nodes[0].run(UNLOGGED)?;
         round.writers_go_on()?;
         round.power_off(0)

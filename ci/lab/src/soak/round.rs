@@ -20,8 +20,8 @@ const LIMIT: Duration = Duration::from_secs(100);
 /// What was acknowledged within this time before a fault may be lost.
 const LAST_SECOND: Duration = Duration::from_secs(1);
 
-/// The most files that may be lost so: what all writers make in that time.
-const MOST_LOST: usize = 200;
+/// The most files that may be lost so: what was on its way to the metaloggers.
+const MOST_LOST: usize = 20;
 
 /// Starts the daemons of a node, as `cias run` does at a boot. The steward may be starting the metalogger, too.
 const DAEMONS: &str = "service keepalived start && mfschunkserver start \
@@ -50,6 +50,8 @@ pub struct Round<'n> {
     pub nodes: Vec<Node<'n>>,
     /// How long after the fault guests wrote on their new nodes.
     pub guests: Option<Duration>,
+    /// The fault keeps the whole last second from the metaloggers.
+    pub is_unlogged: bool,
     /// The writers of each node that is on.
     writers: Vec<(usize, Writer)>,
     /// What the writers of nodes wrote that went off.
@@ -65,8 +67,15 @@ impl<'n> Round<'n> {
         let mut nodes: Vec<_> =
             (0..recipe.count).map(|number| Node::install(net, recipe, number)).collect::<Result<_>>()?;
         nodes.iter_mut().try_for_each(Node::power_on)?;
-        let mut round =
-            Self { net, nodes, guests: None, writers: Vec::new(), written: Vec::new(), faults: Vec::new() };
+        let mut round = Self {
+            net,
+            nodes,
+            guests: None,
+            is_unlogged: false,
+            writers: Vec::new(),
+            written: Vec::new(),
+            faults: Vec::new(),
+        };
         let founder = &round.nodes[0];
         founder.run("mkdir -p /run/cias")?;
         round.until("the founder's verdict", |_| true)?;
@@ -223,7 +232,7 @@ impl<'n> Round<'n> {
             ensure!(is_excused(file), "the file {} is lost or damaged", file.name);
             lost += 1;
         }
-        ensure!(lost <= MOST_LOST, "{lost} files of the last second are lost");
+        ensure!(lost <= MOST_LOST || self.is_unlogged, "{lost} files of the last second are lost");
         let seconds =
             |pause: Option<&Duration>| pause.map(Duration::as_secs_f64).context("no writer is left");
         let (quickest, slowest) = (seconds(pauses.iter().min())?, seconds(pauses.iter().max())?);

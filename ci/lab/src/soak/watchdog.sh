@@ -4,5 +4,5 @@ term=()
 while read -r -n 1 "${term[@]}" food; do
     if [ "$food" = V ]; then term=(); else term=(-t 10); fi
 done
-reboot
+reboot -f -n
 cat >/dev/null

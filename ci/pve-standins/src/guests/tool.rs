@@ -24,13 +24,14 @@ pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
     if command == "shutdown" {
         drop(["-timeout", "-forceStop"].map(|option| args.value(option)));
     }
+    let is_online = command == "migrate" && args.value("-online").is_some();
     args.end()?;
     let guest = || find(&host, kind, &id);
     match (command.as_str(), kind) {
         ("start", _) => guest()?.start(&host)?,
         ("stop", _) => guest()?.stop(&host)?,
         ("shutdown", _) => guest()?.require_unlocked().and_then(|()| guest()?.stop(&host))?,
-        ("migrate", Kind::Qemu) => transfer::migrate(&host, &guest()?, &target)?,
+        ("migrate", _) => transfer::migrate(&host, &guest()?, &target, is_online)?,
         ("status", Kind::Qemu) => println!("status: {}", status(&host, &guest()?)),
         ("unlock", Kind::Qemu) => guest()?.lock(false)?,
         _ => bail!("ERROR: unknown command '{command}'"),

@@ -1,4 +1,4 @@
-//! Stand-ins for `qm migrate` of a stopped guest, and for `qmrestore`, which makes empty disks.
+//! Stand-ins for `qm migrate`, which stops a running guest and starts it on the other node, and for `qmrestore`, which makes empty disks.
 
 use std::fs;
 
@@ -13,7 +13,7 @@ use crate::{pvesm, vma};
 const NO_QUORUM: &str = "cluster not ready - no quorum?";
 
 /// Copies the disks of the storage `local` to the node `target`, and then gives it the configuration.
-pub fn migrate(host: &Host, guest: &Guest, target: &str) -> Result<()> {
+pub fn migrate(host: &Host, guest: &Guest, target: &str, is_online: bool) -> Result<()> {
     ensure!(target != host.name(), "target is local node.");
     ensure!(pvesm::is_quorate(host), NO_QUORUM);
     let members: serde_json::Value = serde_json::from_slice(&fs::read(host.path("/etc/pve/.members"))?)?;
@@ -21,13 +21,20 @@ pub fn migrate(host: &Host, guest: &Guest, target: &str) -> Result<()> {
         .as_str()
         .with_context(|| format!("no such cluster node '{target}'"))?;
     guest.require_unlocked()?;
-    ensure!(guest.pid(host).is_none(), "cant migrate running VM without --online");
+    let runs = guest.pid(host).is_some();
+    ensure!(!runs || is_online, "cant migrate running VM without --online");
     let local = guest.volumes().filter(|volume| volume.starts_with("local:"));
     let disks = local.map(|volume| pvesm::file_of(host, volume)).collect::<Result<Vec<_>>>()?;
+    ensure!(!runs || disks.is_empty(), "can't do online migration - VM uses local disks");
+    guest.stop(host)?;
     for disk in &disks {
         host.run("rsync", &["--relative", &disk.to_string_lossy(), &format!("root@{address}:/")])?;
     }
-    fs::rename(&guest.file, host.path(&format!("/etc/pve/nodes/{target}/qemu-server/{}.conf", guest.id)))?;
+    let below = guest.file.strip_prefix(host.path("/etc/pve/local"))?;
+    fs::rename(&guest.file, host.path(&format!("/etc/pve/nodes/{target}")).join(below))?;
+    if runs {
+        host.run("ssh", &["-o", "BatchMode=yes", address, "qm", "start", &guest.id.to_string()])?;
+    }
     Ok(disks.iter().try_for_each(fs::remove_file)?)
 }
 

@@ -9,6 +9,7 @@ use crate::agent::backoff::{Backoff, LONGEST};
 use crate::agent::job::{Job, Task};
 use crate::agent::notifier::News;
 use crate::agent::supervisor::waits_for_guests_alone;
+use crate::cluster::enrol::returning::INVITATION;
 use crate::election::MachineId;
 use crate::election::eligibility::PINNED;
 use crate::election::output::Output;
@@ -18,7 +19,7 @@ use crate::master::bring_up::Ended;
 use crate::master::guard::view::View;
 use crate::notify::event::OTHER_VRRP_WAY_OUT;
 use crate::state::agent::{Kept, Stopped};
-use crate::state::{engine, journal, role};
+use crate::state::{engine, journal, pause, role};
 use crate::status::{Overall, Status, at_work};
 
 /// How long the `cias run` of a boot has before the agent checks whether all is done.
@@ -56,6 +57,11 @@ impl Agent<'_> {
                     self.doubt(format!("yields to {other}; nothing was begun here"))?;
                 }
                 Output::Stopped(other) => self.stop_for(other)?,
+                Output::Retired(_) if self.root.has(pause::LEFT) => {}
+                Output::Retired(reason) if reason.ends_with(INVITATION) && !self.root.has(pause::ANEW) => {
+                    self.reporter.say(&crate::site::visible(&reason));
+                    self.start_errand(Task::BeginAnew)?;
+                }
                 Output::Retired(reason) => {
                     self.stop(Stopped { reason: crate::site::visible(&reason), is_retired: true })?;
                     self.step_back(true)?;

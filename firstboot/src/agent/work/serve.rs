@@ -11,6 +11,7 @@ use crate::election::frame::{Refusal, longest_text};
 use crate::election::rank::{Phase, Progress};
 use crate::notify;
 use crate::site::HardwareId;
+use crate::state::journal;
 use crate::state::role::{self, Office};
 use crate::status::votes::Votes;
 use crate::status::{Overall, banner};
@@ -70,10 +71,19 @@ impl Agent<'_> {
             self.stand(Standing::Member, now)?;
         }
         if votes != self.votes {
+            if votes.is_some()
+                && let Ok(place) = journal::place(self.root)
+            {
+                self.machine.set_held(place.address);
+            }
             let has_master =
                 |votes: &Option<Votes>| votes.as_ref().is_some_and(|votes| votes.master.is_some());
-            if has_master(&votes) && !has_master(&self.votes) && self.state()?.state == Overall::Waiting {
-                self.again = Some(now);
+            if has_master(&votes) && !has_master(&self.votes) {
+                // It may have been removed while it was cut off.
+                self.machine.doubt_place(now);
+                if self.state()?.state == Overall::Waiting {
+                    self.again = Some(now);
+                }
             }
             self.votes = votes;
             banner::refresh(self.root);

@@ -5,6 +5,7 @@ pub mod keys;
 pub mod manage;
 pub mod policy;
 pub mod protocol;
+pub mod returning;
 pub mod serve;
 pub mod service;
 pub mod site_copy;

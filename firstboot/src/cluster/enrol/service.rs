@@ -105,7 +105,7 @@ fn items(root: &Sysroot, site: &Site, listen: Ipv4Addr, command: &str) -> Result
     let shown = |path: &str| root.path(path).display().to_string();
     let values = json!({
         "port": site.enrol.port, "listen": listen, "folder": shown(FOLDER), "pid_file": shown(PID_FILE), "command": command,
-        "key": site.secrets.join_key_public,
+        "keys": ([vec![site.secrets.join_key_public.clone()], super::returning::keys(root)].concat()),
     });
     let config =
         render("sshd_config", include_str!("../../../../overlay/templates/enrol-sshd_config.j2"), &values)?;

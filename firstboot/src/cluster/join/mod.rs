@@ -2,7 +2,7 @@
 
 mod rollback;
 mod session;
-mod trust;
+pub mod trust;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use crate::state::runtime::MEANWHILE;
 use crate::state::step::{Finding, Step};
 
 /// How long `pvecm add` may take: by itself it waits for quorum for ever.
-const ADD: Duration = Duration::from_mins(5);
+pub const ADD: Duration = Duration::from_mins(5);
 
 /// Asks whether multicast passes; tests replace it.
 type Probe = fn(&str, &str, Ipv4Addr) -> Result<Outcome>;

@@ -4,7 +4,7 @@
 use anyhow::Result;
 
 use crate::cluster::daemons::{self, AUTHKEY};
-use crate::cluster::{disk, keys, members};
+use crate::cluster::{database, disk, keys, members};
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
 
@@ -12,9 +12,6 @@ const DATABASE: &str = "/var/lib/pve-cluster";
 
 /// The prefix that the old database's files get; the next rollback replaces them.
 const ASIDE: &str = "cias-before-";
-
-/// Services that have the old database open.
-const DAEMONS: [&str; 4] = ["pvedaemon", "pveproxy", "pvestatd", "spiceproxy"];
 
 /// Is there anything of a cluster on this node?
 pub fn is_needed(root: &Sysroot) -> bool {
@@ -42,7 +39,7 @@ pub fn roll_back(system: &System) -> Result<()> {
     daemons::service(system, &["pve-cluster", "start"])?;
     daemons::await_mount(system)?;
     keys::restore(root)?;
-    daemons::restart(system, &DAEMONS)?;
+    daemons::restart(system, &database::READERS)?;
     // The next try copies the keys anew: a person may remove one in the meantime.
     disk::sync(root)?;
     keys::forget(root)

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use super::trust;
 use crate::cluster::enrol::protocol::{self, Ask, FromMaster, FromNode, Welcome};
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::{Cancel, Command, Dialog};
 use crate::host::system::System;
 use crate::site::Site;
+use crate::site::keys::FORGOTTEN;
 
 /// In memory, so that it does not survive a power cut.
 const FOLDER: &str = "/run/cias/join";
@@ -46,7 +48,10 @@ impl Session {
         let path = |name: &str| system.root.path(&format!("{FOLDER}/{name}"));
         let (key, known) = (path("key"), path("known_hosts"));
         files::make_folder(&system.root.path(FOLDER), 0o700)?;
-        files::write(&key, format!("{}\n", site.secrets.join_key.trim()), 0o600)?;
+        // A node that was removed has no join key any more, and the Master knows its own.
+        let has_none = site.secrets.join_key == FORGOTTEN;
+        let secret = if has_none { system.root.text(trust::KEY)? } else { site.secrets.join_key.clone() };
+        files::write(&key, format!("{}\n", secret.trim()), 0o600)?;
         files::write(&known, format!("{ALIAS} {}\n", site.secrets.enrol_host_key_public.trim()), 0o600)?;
         let mut call = Command::new("ssh").args(["-T", "-p", &site.enrol.port.to_string(), "-i"]);
         call = call.arg(key.display().to_string());

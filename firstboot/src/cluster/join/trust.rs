@@ -15,7 +15,7 @@ use crate::host::system::System;
 use crate::site::values;
 
 const FOLDER: &str = "/root/.ssh";
-const KEY: &str = "/root/.ssh/id_rsa";
+pub(super) const KEY: &str = "/root/.ssh/id_rsa";
 const PUBLIC: &str = "/root/.ssh/id_rsa.pub";
 const KNOWN: &str = "/root/.ssh/known_hosts";
 

@@ -109,10 +109,15 @@ impl Ends {
 /// Asks from the interface with the address `own` whether multicast passes for the cluster `cluster`; `key`
 /// is the site's.
 pub fn probe(key: &str, cluster: &str, own: Ipv4Addr) -> Result<Outcome> {
+    probe_within(key, cluster, own, LIMIT)
+}
+
+/// The same for at most `limit`.
+pub fn probe_within(key: &str, cluster: &str, own: Ipv4Addr, limit: Duration) -> Result<Outcome> {
     let ends = Ends::open(cluster, own, PAUSE / 4)?;
     let (begin, mut asked) = (Instant::now(), BTreeSet::<Nonce>::new());
     let (mut answered, mut sent, mut next) = (BTreeSet::new(), 0, Duration::ZERO);
-    while begin.elapsed() < LIMIT && answered.len() < WANTED {
+    while begin.elapsed() < limit && answered.len() < WANTED {
         if begin.elapsed() >= next {
             next += PAUSE;
             let nonce = fastrand::u128(..).to_be_bytes();

@@ -7,6 +7,8 @@ mod guards;
 pub mod rename;
 mod secrets;
 
+pub(super) use rename::hold_services;
+
 use std::io::Write;
 use std::path::PathBuf;
 

@@ -98,6 +98,11 @@ impl Step for Keep {
     }
 }
 
+/// Keeps the services of Proxmox VE from starting until the identity is settled.
+pub fn hold_services(system: &System) -> Result<()> {
+    Hold.apply(system).map(drop)
+}
+
 /// Keeps the services from starting, as the package does under the installer; *identity* releases them.
 struct Hold;
 

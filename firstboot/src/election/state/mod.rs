@@ -82,6 +82,8 @@ pub struct ElectionState {
     asked_at: Option<Duration>,
     /// When to ask a Master again whether its address is still valid.
     confirm: Duration,
+    /// When a Master last said so.
+    confirmed: Option<Duration>,
     refused: Option<(Duration, Duration)>,
     rivals: Vec<MachineId>,
     /// Something that it began as founder may still be running.
@@ -114,6 +116,7 @@ impl ElectionState {
             joins: None,
             asked_at: None,
             confirm: now,
+            confirmed: None,
             refused: None,
             rivals: Vec::new(),
             in_doubt: false,

@@ -49,6 +49,7 @@ impl ElectionState {
             out.push(Output::MasterMoved(offer.master));
         }
         self.refused = None;
+        self.confirmed = Some(now);
         self.confirm = now + self.timing.confirmed;
     }
 
@@ -72,6 +73,21 @@ impl ElectionState {
                 out.push(Output::Refused(refusal.reason.clone(), pause));
             }
         }
+    }
+
+    /// Has a Master given or confirmed its place since its start?
+    pub fn is_confirmed(&self) -> bool {
+        self.confirmed.is_some()
+    }
+
+    /// Reports the address of a founder whose nodes have begun to vote: it can be removed from now on.
+    pub fn set_held(&mut self, address: std::net::Ipv4Addr) {
+        self.holds = Some(address);
+    }
+
+    /// Has it ask at once whether its place stands.
+    pub fn doubt_place(&mut self, now: Duration) {
+        self.confirm = now;
     }
 
     /// Is it an answer to what was asked a moment ago?

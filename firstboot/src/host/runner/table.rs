@@ -35,6 +35,14 @@ pub struct Row {
 /// What goes through the runner, sorted by program.
 pub const TABLE: &[Row] = &[
     Row {
+        program: "apcaccess",
+        package: "apcupsd",
+        version: "3.14.10",
+        options: &["status"],
+        values: &[],
+        source: "apcupsd's manual, inferred",
+    },
+    Row {
         program: "blockdev",
         package: "util-linux",
         version: "2.20.1",
@@ -71,7 +79,7 @@ pub const TABLE: &[Row] = &[
         program: "cias-firstboot",
         package: "cias-firstboot",
         version: env!("CARGO_PKG_VERSION"),
-        options: &["run", "--stage", "--root", "check-master", "--look", "--keep"],
+        options: &["run", "--stage", "--root", "check-master", "--look", "--keep", "watch", "status"],
         values: &[],
         source: "this repository",
     },
@@ -82,6 +90,22 @@ pub const TABLE: &[Row] = &[
         options: &[],
         values: &[],
         source: "PC data/src/create_pmxcfs_db.c, read",
+    },
+    Row {
+        program: "dpkg",
+        package: "dpkg",
+        version: "1.16.18",
+        options: &["-i", "--force-confold"],
+        values: &[],
+        source: "dpkg's manual since 1.10, inferred",
+    },
+    Row {
+        program: "dpkg-deb",
+        package: "dpkg",
+        version: "1.16.18",
+        options: &["-f", "-b", "-Zgzip"],
+        values: &[],
+        source: "dpkg's manual since 1.14, inferred",
     },
     Row {
         program: "ethtool",
@@ -190,6 +214,14 @@ pub const TABLE: &[Row] = &[
         source: "UL mount/mount.c, read",
     },
     Row {
+        program: "openssl",
+        package: "openssl",
+        version: "1.0.1e",
+        options: &["verify", "-CAfile"],
+        values: &[],
+        source: "OpenSSL's manual since 0.9, inferred",
+    },
+    Row {
         program: "ping",
         package: "iputils-ping",
         version: "20101006",
@@ -206,6 +238,14 @@ pub const TABLE: &[Row] = &[
         source: "postfix's manual since 1.0, inferred",
     },
     Row {
+        program: "poweroff",
+        package: "sysvinit",
+        version: "2.88",
+        options: &[],
+        values: &[],
+        source: "sysvinit's manual, inferred",
+    },
+    Row {
         program: "pvecm",
         package: "pve-cluster",
         version: "3.0",
@@ -217,7 +257,7 @@ pub const TABLE: &[Row] = &[
         program: "pvectl",
         package: "pve-manager",
         version: "3.2",
-        options: &["list", "start"],
+        options: &["list", "start", "shutdown", "migrate", "-timeout", "-forceStop"],
         values: &[],
         source: "PM bin/pvectl, read (facts.md 8)",
     },
@@ -244,7 +284,7 @@ pub const TABLE: &[Row] = &[
         program: "qm",
         package: "qemu-server",
         version: "3.1",
-        options: &["list", "start", "unlock", "shutdown", "migrate", "-timeout", "-forceStop"],
+        options: &["list", "start", "unlock", "shutdown", "migrate", "-online", "-timeout", "-forceStop"],
         values: &[],
         source: "QS qm, read (facts.md 8)",
     },
@@ -297,6 +337,7 @@ pub const TABLE: &[Row] = &[
             "-o",
             &[
                 "BatchMode",
+                "BindAddress",
                 "IdentitiesOnly",
                 "StrictHostKeyChecking",
                 "UserKnownHostsFile",
@@ -313,8 +354,8 @@ pub const TABLE: &[Row] = &[
         program: "ssh-keygen",
         package: "openssh-client",
         version: "6.0p1",
-        options: &["-q", "-t", "-b", "-N", "-f", "-R", "-y"],
-        values: &[("-t", &["rsa"])],
+        options: &["-q", "-t", "-b", "-N", "-f", "-R", "-y", "-m", "-C"],
+        values: &[("-t", &["rsa", "ecdsa"])],
         source: "ssh-keygen's manual of OpenSSH 5 and 9, inferred",
     },
     Row {
@@ -342,6 +383,14 @@ pub const TABLE: &[Row] = &[
         ],
         values: &[],
         source: "dpkg's manual since 1.10, inferred",
+    },
+    Row {
+        program: "stat",
+        package: "coreutils",
+        version: "8.13",
+        options: &["-f"],
+        values: &[],
+        source: "coreutils' manual since 5.0, inferred",
     },
     Row {
         program: "sync",
@@ -376,6 +425,14 @@ pub const TABLE: &[Row] = &[
         source: "SV debian/src/sysv-rc/sbin/update-rc.d, read in a public copy",
     },
     Row {
+        program: "upsc",
+        package: "nut-client",
+        version: "2.6.4",
+        options: &["-l"],
+        values: &[],
+        source: "NUT's manual since 2.2, inferred",
+    },
+    Row {
         program: "vgchange",
         package: "lvm2",
         version: "2.02.95",
@@ -398,6 +455,14 @@ pub const TABLE: &[Row] = &[
         options: &["config"],
         values: &[],
         source: "the vendor's patch vma.c for QEMU 1.7, inferred (facts.md 19)",
+    },
+    Row {
+        program: "vzdump",
+        package: "pve-manager",
+        version: "3.2",
+        options: &["-mode", "-compress", "-storage"],
+        values: &[],
+        source: "PM bin/vzdump, read (facts.md 19)",
     },
     Row {
         program: "wget",

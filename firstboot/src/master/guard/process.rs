@@ -121,6 +121,7 @@ impl<'n> Process<'n> {
         self.has_address = port::has(self.node.site.network.vip)?;
         self.seat.guard.set_priority(self.report.priority);
         self.change_voters()?;
+        self.forget_removed();
         if self.seat.roster.is_some() {
             self.lease.prepare(&self.host)?;
             self.admit()?;
@@ -254,6 +255,16 @@ impl<'n> Process<'n> {
             followers: self.those(|card| card.ballot == ballot),
         });
         roster.next(me, ballot.reign, present.as_ref()).map_or(Ok(()), |next| self.seat.adopt(next))
+    }
+
+    /// Forgets silent nodes that are neither members nor voters any more.
+    fn forget_removed(&mut self) {
+        if let (Some(members), Some(roster)) = (&self.report.members, &self.seat.roster) {
+            let now = clock::monotonic();
+            self.seat
+                .peers
+                .retain(|id, peer| peer.lives(now) || members.contains(id) || roster.voters.has(*id));
+        }
     }
 
     /// Lets clients in once the steward is ready, or gives the role up.

@@ -105,6 +105,11 @@ impl View {
         leading.max_by_key(|(_, card)| card.ballot.reign)
     }
 
+    /// Is the node of this name heard now?
+    pub fn hears(&self, name: &str) -> bool {
+        self.living().any(|(_, card)| card.name == name)
+    }
+
     /// Is the role at rest? Otherwise guard and steward look more often.
     pub fn is_calm(&self) -> bool {
         let is_recent =
@@ -175,6 +180,21 @@ pub struct Report {
     pub revived: Option<Duration>,
     /// Why that cannot be found out now.
     pub stays_frozen: Option<String>,
+    /// On the Master: the silent nodes whose guests it has seen to, by their names.
+    #[serde(default)]
+    pub gone: BTreeMap<String, Certainty>,
+}
+
+/// How sure the Master is that no guest runs on a silent node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Certainty {
+    /// It is not.
+    Unsure,
+    /// None ran there, or its guard or its watchdog has stopped them.
+    Guarded,
+    /// It was told that the node is off.
+    Declared,
 }
 
 impl Report {

@@ -14,7 +14,7 @@ use crate::host::system::{Sysroot, System};
 use crate::services::storage::schedule::GATEWAY;
 
 /// How long the disks of a guest may take to be copied.
-const COPY: Duration = Duration::from_hours(12);
+pub const COPY: Duration = Duration::from_hours(12);
 
 /// How long any other command may take.
 const COMMAND: Duration = Duration::from_mins(5);
@@ -101,12 +101,14 @@ fn hand_over(system: &System, open: &Move) -> Result<()> {
     }
 }
 
-fn restore(system: &System, id: u32, archive: &str) -> Result<()> {
+/// Makes a guest of this node from an archive.
+pub fn restore(system: &System, id: u32, archive: &str) -> Result<()> {
     let command = Command::new("qmrestore").args([archive, &id.to_string()]).limit(COPY);
     system.runner.run(&if id == GATEWAY { command.args(["-storage", "local"]) } else { command }).map(drop)
 }
 
-fn start(system: &System, me: &str, id: u32) -> Result<()> {
+/// Starts a virtual machine of this node, `me`, unless it runs.
+pub fn start(system: &System, me: &str, id: u32) -> Result<()> {
     let root = &system.root;
     if processes::running(root).contains_key(&id) {
         return Ok(());

@@ -34,17 +34,21 @@ impl Room {
         let way = if guest.disks == Disks::Shared {
             Way::Shared
         } else {
-            Way::Restore(
-                archive()
-                    .ok_or("a disk of it is on that machine, and no archive of it was found on MooseFS")?,
-            )
+            Way::Restore(archive().ok_or(
+                "a disk of it is on that machine, and no archive of it was found on MooseFS or a NAS",
+            )?)
         };
+        Ok((self.choose(id, guest.memory)?, way))
+    }
+
+    /// The node for a guest that needs so much `memory`, which is then taken there.
+    pub fn choose(&mut self, id: u32, memory: u64) -> Result<String, &'static str> {
         let fitting = self.free.iter_mut().filter(|(name, free)| {
-            if id == GATEWAY { **name == self.master } else { free.saturating_sub(RESERVE) >= guest.memory }
+            if id == GATEWAY { **name == self.master } else { free.saturating_sub(RESERVE) >= memory }
         });
         let best = fitting.min_by_key(|(name, free)| (**name == self.master, Reverse(**free)));
         let (name, free) = best.ok_or("no node has enough free memory")?;
-        *free = free.saturating_sub(guest.memory);
-        Ok((name.clone(), way))
+        *free = free.saturating_sub(memory);
+        Ok(name.clone())
     }
 }

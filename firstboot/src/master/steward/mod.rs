@@ -15,6 +15,8 @@ mod silence;
 mod sources;
 mod takeover;
 
+pub use rehome::room;
+
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -33,6 +35,7 @@ use crate::notify::{self, Event};
 use crate::services::moosefs::daemon::{Daemon, master_turn};
 use crate::services::moosefs::dialect::Dialect;
 use crate::services::moosefs::{detect, history, shutdown, web};
+use crate::state::pause;
 
 /// Its log, which also tells what the guard does.
 pub const LOG: &str = "/var/log/cias/master.log";
@@ -143,6 +146,7 @@ impl Steward {
 
     /// Who is online in Proxmox VE; an error without quorum, as `/etc/pve` may then be old.
     fn quorate_members(&self) -> Result<Members> {
+        pause::check(&self.node.root)?;
         let members = Members::read(&self.node.root)?
             .filter(|members| members.is_quorate_in(&self.node.site.site.cluster_name));
         members.context("/etc/pve has no quorum: `pvecm status` counts the votes")

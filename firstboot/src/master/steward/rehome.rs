@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::silence::{self, Gone};
 use super::{Steward, locked};
 use crate::cluster::members::Members;
-use crate::cluster::{conf, lone};
+use crate::cluster::{conf, lone, peers};
 use crate::election::MachineId;
 use crate::host::clock;
 use crate::host::runner::Host;
@@ -18,7 +18,7 @@ use crate::master::guard::message::Reign;
 use crate::master::guard::view::View;
 use crate::master::guests::carry::{line, part};
 use crate::master::guests::config::{self, Config};
-use crate::master::guests::life::LIFE;
+use crate::master::guests::life::{LIFE, WAIT};
 use crate::master::guests::moves::{self, Move, Ownership, Way};
 use crate::master::guests::plan::Room;
 use crate::notify::{self, Event};
@@ -43,10 +43,12 @@ impl Rehoming {
         let root = &steward.node.root;
         let Some(members) = Members::read(root)? else { return Ok(()) };
         locked(&steward.silence).see(&members, view.at);
+        let gone = gone(steward, &members);
+        let handled = gone.iter().filter(|(name, gone)| self.handled.get(*name) == Some(gone));
+        locked(&steward.report).gone = handled.map(|(name, gone)| (name.clone(), gone.certainty())).collect();
         if !view.is_master {
             return Ok(());
         }
-        let gone = gone(steward, &members);
         if members.lacks_quorum_in(&steward.node.site.site.cluster_name)
             && silence::may_lower_quorum(&members, &gone)
         {
@@ -194,13 +196,18 @@ fn gateway_at<'v>(steward: &Steward, view: &'v View) -> Option<&'v str> {
 pub(super) fn is_expected(steward: &Steward, view: &View) -> bool {
     let mut silent =
         view.peers.values().filter(|peer| !peer.lives(view.at)).filter_map(|peer| peer.pulse.as_ref());
-    silent.any(|(_, pulse)| !pulse.guests.is_empty())
+    // The last Master has seen to those that have been silent for long.
+    silent.any(|(at, pulse)| !pulse.guests.is_empty() && *at + WAIT * 3 > view.at)
         || gateway_at(steward, view).is_some_and(|name| name != view.card.name)
 }
 
 /// The nodes that can take guests, less the memory of those that run there or are on their way.
-fn room(root: &Sysroot, view: &View, open: &[Move]) -> Room {
-    let fit = view.hosts().filter(|(card, pulse)| pulse.has_life && !card.is_leaving);
+pub fn room(root: &Sysroot, view: &View, open: &[Move]) -> Room {
+    let fit = view.hosts().filter(|(card, pulse)| {
+        pulse.has_life
+            && !card.is_leaving
+            && (card.name == view.card.name || !root.has(&peers::maintenance(&card.name)))
+    });
     let free = fit.map(|(card, pulse)| {
         let coming = || open.iter().filter(|each| each.to == card.name);
         let ids: BTreeSet<u32> = pulse.guests.iter().copied().chain(coming().map(|each| each.id)).collect();
@@ -211,7 +218,7 @@ fn room(root: &Sysroot, view: &View, open: &[Move]) -> Room {
         let guests = files.filter_map(|file| Config::read(root, &file).ok());
         (card.name.clone(), guests.fold(pulse.memory, |free, guest| free.saturating_sub(guest.memory)))
     });
-    Room { master: view.card.name.clone(), free: free.collect() }
+    Room { master: view.leader().map_or(&view.card, |(_, card)| card).name.clone(), free: free.collect() }
 }
 
 /// Tells a node whose life has ended which guests are its own. None of them is taken during its new life, because
@@ -240,7 +247,7 @@ pub(super) fn declare(steward: &Steward, name: &str) -> Result<()> {
     let root = &steward.node.root;
     let members = Members::read(root)?.context("/etc/pve is not mounted on the Master")?;
     let view = View::read(root).filter(|view| view.is_master).context("the Master changes just now")?;
-    ensure!(view.living().all(|(_, card)| card.name != name), "the Master hears the guard of {name}");
+    ensure!(!view.hears(name), "the Master hears the guard of {name}");
     ensure!(
         !members.is_online(name),
         "Proxmox VE counts {name} as online, which it does for up to 22 s after its end"

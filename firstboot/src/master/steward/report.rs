@@ -17,8 +17,8 @@ use crate::services::moosefs::conf::File;
 use crate::services::moosefs::daemon::Daemon;
 use crate::services::moosefs::history::{self, Label, Mark};
 use crate::services::moosefs::shutdown;
-use crate::state::journal;
 use crate::state::role::{self, Office};
+use crate::state::{journal, pause};
 
 /// A successor may lack the changes of so long before the Master's end, and no older ones.
 const LAG: Duration = Duration::from_secs(5);
@@ -87,5 +87,6 @@ fn read_members(root: &Sysroot) -> Option<BTreeSet<MachineId>> {
     let (ledger, names) = (ledger_store::read(root).ok()?, conf::nodes(root));
     let both =
         ledger.entries().filter(|entry| entry.state == State::Member && names.contains(&entry.place.name));
-    members::is_writable(root).then(|| both.map(|entry| entry.machine).collect())
+    (members::is_writable(root) && pause::check(root).is_ok())
+        .then(|| both.map(|entry| entry.machine).collect())
 }

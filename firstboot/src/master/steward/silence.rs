@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::cluster::members::Members;
-use crate::master::guard::view::View;
+use crate::master::guard::view::{Certainty, View};
 use crate::master::guests::life::WAIT;
 
 /// What the guard cannot know of the other nodes. All times are those of `clock::monotonic`.
@@ -27,6 +27,18 @@ pub(super) struct Gone {
     pub is_guarded: bool,
     /// When a person said that it is off.
     pub declared: Option<Duration>,
+}
+
+impl Gone {
+    pub fn certainty(&self) -> Certainty {
+        match self.declared {
+            Some(_) => Certainty::Declared,
+            None if self.is_guarded || self.ran.as_ref().is_some_and(BTreeSet::is_empty) => {
+                Certainty::Guarded
+            }
+            None => Certainty::Unsure,
+        }
+    }
 }
 
 impl Silence {

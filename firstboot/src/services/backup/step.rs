@@ -14,7 +14,7 @@ use crate::state::step::{Finding, Step};
 const PROGRAM: &str = "/usr/sbin/cias-firstboot";
 
 /// Two hours after the backups start; the command waits until they are finished. Cron mails its errors.
-const CRON: Table = Table {
+pub const CRON: Table = Table {
     path: "/etc/cron.d/cias",
     line: "0 4 * * 1 root export PATH=/usr/sbin:/usr/bin:/sbin:/bin; test ! -x /usr/sbin/cias-firstboot || cias-firstboot backup-gateway >/dev/null",
     command: "backup-gateway",

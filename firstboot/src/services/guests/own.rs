@@ -19,10 +19,11 @@ const LIST: Duration = Duration::from_mins(2);
 const PAUSE: Duration = Duration::from_secs(3);
 
 /// The name of Proxmox VE's task that starts all guests.
-const STARTALL: &[u8] = b"startall";
+const STARTALL: &str = "startall";
 
 /// What sort of guest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Kind {
     /// A virtual machine of KVM.
     Machine,
@@ -42,11 +43,17 @@ impl Kind {
         }
     }
 
-    const fn folder(self) -> &'static str {
+    /// The folder of their configurations, in that of each node.
+    pub const fn folder(self) -> &'static str {
         match self {
-            Self::Machine => "/etc/pve/local/qemu-server",
-            Self::Container => "/etc/pve/local/openvz",
+            Self::Machine => "qemu-server",
+            Self::Container => "openvz",
         }
+    }
+
+    /// The configuration of such a guest while it belongs to this node.
+    pub fn file(self, node: &str, id: u32) -> String {
+        format!("/etc/pve/nodes/{node}/{}/{id}.conf", self.folder())
     }
 
     /// How many columns follow the status in the output of `list`. It is counted from the end, because the
@@ -88,9 +95,10 @@ pub fn all(root: &Sysroot) -> Result<Vec<Guest>> {
     let managed = conf::managed_guests(root);
     let mut guests = Vec::new();
     for kind in Kind::ALL {
-        for name in root.names(kind.folder()) {
+        let folder = format!("/etc/pve/local/{}", kind.folder());
+        for name in root.names(&folder) {
             let Some(id) = name.strip_suffix(".conf").and_then(|id| id.parse().ok()) else { continue };
-            let mut guest = guest(id, kind, &root.text(&format!("{}/{name}", kind.folder()))?, &on_moosefs);
+            let mut guest = guest(id, kind, &root.text(&format!("{folder}/{name}"))?, &on_moosefs);
             guest.starts_at_boot &= !managed.contains(&id);
             guests.push(guest);
         }
@@ -139,12 +147,8 @@ fn guest(id: u32, kind: Kind, text: &str, on_moosefs: &BTreeSet<String>) -> Gues
 /// Is Proxmox VE still starting guests? It may pause for minutes between two, and nobody else may start the
 /// next one meanwhile.
 pub fn are_being_started(root: &Sysroot) -> bool {
-    let is_at_it = |pid: &String| {
-        // The word is in the command line of `pvesh` and in the title of its task.
-        let line = std::fs::read(root.path(&format!("/proc/{pid}/cmdline"))).unwrap_or_default();
-        line.windows(STARTALL.len()).any(|word| word == STARTALL)
-    };
-    root.names("/proc").iter().filter(|name| name.bytes().all(|byte| byte.is_ascii_digit())).any(is_at_it)
+    // The word is in the command line of `pvesh` and in the title of its task.
+    !root.processes(|words| words.iter().any(|word| word.contains(STARTALL))).is_empty()
 }
 
 /// The guests of that sort that run on this node.

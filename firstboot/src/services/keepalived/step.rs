@@ -27,7 +27,7 @@ const BEFORE: &str = "/etc/keepalived/keepalived.conf.before";
 const SECRETS: &str = "/etc/cias";
 
 /// This file exists from `cias switch` to this node until `cias release`.
-const SWITCHED: &str = "/var/lib/cias/switched";
+pub const SWITCHED: &str = "/var/lib/cias/switched";
 
 /// The step.
 pub struct Keepalived {

@@ -16,8 +16,8 @@ pub const PORT: u16 = 9421;
 /// How long it may take to answer.
 const LIMIT: Duration = Duration::from_secs(5);
 
-const LIST: u32 = 500;
-const LISTED: u32 = 501;
+/// The question for the chunkservers. Each answer has the number after that of its question.
+pub(super) const LIST: u32 = 500;
 
 /// An empty message, which may come at any time.
 const NOTHING: u32 = 0;
@@ -36,17 +36,25 @@ fn connect(server: SocketAddrV4) -> Result<TcpStream> {
 
 /// All chunkservers that the metadata server at `server` knows, also those that are away.
 pub fn chunkservers(dialect: &dyn Dialect, server: SocketAddrV4) -> Result<Vec<Chunkserver>> {
-    let ask = || {
-        let mut stream = connect(server)?;
-        stream.set_read_timeout(Some(LIMIT))?;
-        stream.set_write_timeout(Some(LIMIT))?;
-        stream.write_all(&[LIST.to_be_bytes(), 0_u32.to_be_bytes()].concat())?;
-        read(dialect, &mut stream)
-    };
+    let ask = || read(dialect, &mut send(server, LIST, &[])?);
     ask().with_context(|| format!("asking mfsmaster at {server} for its chunkservers"))
 }
 
-fn read(dialect: &dyn Dialect, stream: &mut impl Read) -> Result<Vec<Chunkserver>> {
+/// The answer to any question.
+pub(super) fn question(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<Vec<u8>> {
+    let ask = || answer(kind + 1, &mut send(server, kind, body)?);
+    ask().with_context(|| format!("asking mfsmaster at {server}"))
+}
+
+fn send(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<TcpStream> {
+    let mut stream = connect(server)?;
+    stream.set_read_timeout(Some(LIMIT))?;
+    stream.set_write_timeout(Some(LIMIT))?;
+    stream.write_all(&[&kind.to_be_bytes(), &u32::try_from(body.len())?.to_be_bytes(), body].concat())?;
+    Ok(stream)
+}
+
+fn answer(wanted: u32, stream: &mut impl Read) -> Result<Vec<u8>> {
     let mut word = || -> Result<u32> {
         let mut bytes = [0; 4];
         stream.read_exact(&mut bytes)?;
@@ -54,15 +62,20 @@ fn read(dialect: &dyn Dialect, stream: &mut impl Read) -> Result<Vec<Chunkserver
     };
     let length = loop {
         match (word()?, usize::try_from(word()?)?) {
-            (LISTED, length) if length <= LONGEST => break length,
+            (kind, length) if kind == wanted && length <= LONGEST => break length,
             (NOTHING, 0) => {}
             (NOTHING, 4) => drop(word()?),
-            (other, length) => bail!("found message {other} of {length} bytes, wanted {LISTED}"),
+            (other, length) => bail!("found message {other} of {length} bytes, wanted {wanted}"),
         }
     };
     let mut records = vec![0; length];
     stream.read_exact(&mut records)?;
-    let size = dialect.record();
+    Ok(records)
+}
+
+fn read(dialect: &dyn Dialect, stream: &mut impl Read) -> Result<Vec<Chunkserver>> {
+    let records = answer(LIST + 1, stream)?;
+    let (length, size) = (records.len(), dialect.record());
     ensure!(
         length % size == 0,
         "found a list of {length} bytes, wanted records of {size} as version {} has them",
@@ -72,7 +85,7 @@ fn read(dialect: &dyn Dialect, stream: &mut impl Read) -> Result<Vec<Chunkserver
 }
 
 /// One record: a byte whose lowest bit means disconnected, three bytes of version, and the address.
-fn chunkserver(record: &[u8]) -> Chunkserver {
+pub(super) fn chunkserver(record: &[u8]) -> Chunkserver {
     let mut address = [0; 4];
     address.copy_from_slice(&record[4..8]);
     Chunkserver { address: address.into(), is_connected: record[0] & 1 == 0 }
@@ -102,10 +115,10 @@ mod tests {
         (away[0], away[7]) = (5, 2);
         let there = Chunkserver { address: [10, 254, 0, 1].into(), is_connected: true };
         let gone = Chunkserver { address: [10, 254, 0, 2].into(), is_connected: false };
-        let list = message(LISTED, &[recorded.clone(), away].concat());
+        let list = message((LIST + 1), &[recorded.clone(), away].concat());
         assert_eq!(read(&V3_0, &mut &list[..]).unwrap(), [there, gone]);
-        assert_eq!(read(&V3_0, &mut &message(LISTED, b"")[..]).unwrap(), []);
-        let one = message(LISTED, &recorded[..54]);
+        assert_eq!(read(&V3_0, &mut &message((LIST + 1), b"")[..]).unwrap(), []);
+        let one = message((LIST + 1), &recorded[..54]);
         assert_eq!(read(&V1_6, &mut &one[..]).unwrap(), [there]);
         let quiet = [message(NOTHING, b""), message(NOTHING, &[0; 4]), one.clone()].concat();
         assert_eq!(read(&V1_6, &mut &quiet[..]).unwrap(), [there]);
@@ -113,7 +126,7 @@ mod tests {
             (one.clone(), "records of 69 as version 3.0"),
             (message(777, b"xx"), "message 777 of 2 bytes"),
             (list[..40].to_vec(), "failed to fill"),
-            ([LISTED.to_be_bytes(), u32::MAX.to_be_bytes()].concat(), "message 501 of 4294967295"),
+            ([(LIST + 1).to_be_bytes(), u32::MAX.to_be_bytes()].concat(), "message 501 of 4294967295"),
         ] {
             let said = format!("{:#}", read(&V3_0, &mut &answer[..]).unwrap_err());
             assert!(said.contains(wanted), "{said}");

@@ -11,6 +11,9 @@ use crate::site::{NodeAddress, Site};
 /// Where they are.
 pub const FOLDER: &str = "/etc/mfs";
 
+/// While this file exists, the chunks of all disks of this node are copied to other nodes.
+pub const DRAINING: &str = "/var/lib/cias/draining";
+
 /// Every file that this program wrote begins with this.
 pub const MARK: &str = "# Written by cias ";
 

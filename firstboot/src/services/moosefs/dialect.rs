@@ -31,6 +31,9 @@ pub trait Dialect: Debug + Sync {
     /// The size of one chunkserver's record in the metadata server's list.
     fn record(&self) -> usize;
 
+    /// Where the sizes begin in that record.
+    fn figures(&self) -> usize;
+
     /// The pages of the web view.
     fn pages(&self) -> &'static str;
 
@@ -87,6 +90,10 @@ impl Dialect for V1_6 {
 
     fn record(&self) -> usize {
         54
+    }
+
+    fn figures(&self) -> usize {
+        10
     }
 
     fn pages(&self) -> &'static str {
@@ -148,6 +155,10 @@ impl Dialect for V3_0 {
 
     fn record(&self) -> usize {
         69
+    }
+
+    fn figures(&self) -> usize {
+        12
     }
 
     fn pages(&self) -> &'static str {

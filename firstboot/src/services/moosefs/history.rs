@@ -235,6 +235,18 @@ pub fn finish(root: &Sysroot) -> Result<()> {
     files::remove_folder(&root.path(CLEARED))
 }
 
+/// The version that the metalogger of this node has reached.
+pub fn logged(root: &Sysroot) -> u64 {
+    let changes = ["changelog_ml.0.mfs", "changelog_ml.1.mfs"]
+        .map(|name| last_change(&path(root, name)).map(|last| last + 1));
+    changes
+        .into_iter()
+        .chain(metadata::version_of(root, metadata::FETCHED))
+        .flatten()
+        .max()
+        .unwrap_or_default()
+}
+
 #[cfg(test)]
 #[path = "history_tests.rs"]
 mod tests;

@@ -6,6 +6,7 @@
 
 pub mod ask;
 pub mod changes;
+pub mod chunks;
 pub mod conf;
 pub mod daemon;
 pub mod decide;

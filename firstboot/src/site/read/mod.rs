@@ -12,13 +12,16 @@ use super::ports;
 use super::reader::Section;
 use super::shown::Show;
 use super::values::{self as judge, Network};
-use super::{Backup, Enrol, General, Guests, Master, Moosefs, Net, Notify, PortRules, Role, Secrets, Site};
+use super::{
+    Backup, Enrol, General, Guests, Master, Moosefs, Net, Notify, PortRules, Power, Role, Secrets, Site,
+    Watch,
+};
 
 const BOND_MODES: &[&str] =
     &["balance-rr", "active-backup", "balance-xor", "broadcast", "802.3ad", "balance-tlb", "balance-alb"];
 
 /// Sections of the design that no command uses yet.
-const NOT_YET: [&str; 3] = ["gateway", "power", "watch"];
+const NOT_YET: [&str; 1] = ["gateway"];
 
 /// TCP ports of a node on which something else listens: ssh, portmap, the SPICE proxy, the web console,
 /// `MooseFS`, and dlm.
@@ -74,6 +77,8 @@ pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
         role: role(&root.section("role")),
         master: master(&root.section("master")),
         guests: guests(&root.section("guests")),
+        watch: watch(&root.section("watch")),
+        power: power(&root.section("power")),
         install: servers::install(&root.section("install")),
         disks: servers::disks(&root.section("disks")),
         moosefs: moosefs(&root.section("moosefs"), nodes_network),
@@ -271,6 +276,21 @@ fn guests(section: &Section) -> Guests {
     let takeover = or(section.text("takeover", judge::word(&["restart", "leave"])), "restart");
     section.finish();
     Guests { takeover }
+}
+
+fn watch(section: &Section) -> Watch {
+    let minutes = narrow(section.number("minutes", 0..=43_200), 30);
+    section.finish();
+    Watch { minutes }
+}
+
+fn power(section: &Section) -> Power {
+    let targets = section
+        .texts("targets", Show::Value, judge::address)
+        .unwrap_or_else(|| vec![Ipv4Addr::new(8, 8, 8, 8)]);
+    let minutes = narrow(section.number("minutes", 0..=1440), 15);
+    section.finish();
+    Power { targets, minutes }
 }
 
 fn backup(section: &Section) -> Backup {

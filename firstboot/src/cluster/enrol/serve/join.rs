@@ -10,7 +10,7 @@ use super::talk::{Heard, Talk};
 use super::{LIMIT, Session};
 use crate::cluster::enrol::keys::{self, PublicKey};
 use crate::cluster::enrol::protocol::{Ask, FromMaster, FromNode, Refused, Welcome};
-use crate::cluster::enrol::store;
+use crate::cluster::enrol::{returning, store};
 use crate::cluster::members::{self, Members};
 use crate::cluster::probe::Responder;
 use crate::cluster::size::{Room, room};
@@ -103,6 +103,9 @@ impl Session<'_> {
 
     fn tell_joined(&self, ask: &Ask, name: &str) {
         self.note(&format!("{name} has joined"));
+        if let Err(error) = returning::forget(&self.system.root, ask.machine) {
+            self.note(&format!("warning: {error:#}"));
+        }
         let members = Members::read(&self.system.root).ok().flatten();
         let warning = members.and_then(|members| warning(&members, name));
         if let Some(warning) = &warning {

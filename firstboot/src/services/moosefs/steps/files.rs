@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 
-use super::super::conf::{FOLDER, File, MARK, conf};
+use super::super::conf::{DRAINING, FOLDER, File, MARK, State, conf};
 use super::super::daemon::Daemon;
 use super::super::dialect::Dialect;
 use super::super::parse::parse;
@@ -68,7 +68,10 @@ fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Acti
     let scripts = dialect.scripts().iter().copied();
     let started = scripts.filter(|script| service::starts(&system.root, script));
     let mut deeds: Vec<Action> = started.map(Action::Disable).collect();
-    let disks = data_disks(system)?;
+    let mut disks = data_disks(system)?;
+    for disk in disks.iter_mut().filter(|disk| disk.is_usable() && system.root.has(DRAINING)) {
+        disk.state = State::ReadOnly;
+    }
     for file in File::ALL {
         let wanted = conf(dialect, file, &node.site, &node.place, &disks)?;
         let found = system.root.has(&file.path()).then(|| system.root.text(&file.path())).transpose()?;

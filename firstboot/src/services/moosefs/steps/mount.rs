@@ -8,6 +8,7 @@ use anyhow::Result;
 use super::super::dialect::Dialect;
 use super::super::{MASTER, ask};
 use super::{Node, Part, point, require_master};
+use crate::host::mounts;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
@@ -40,28 +41,17 @@ pub enum Mounted {
 
 /// What the kernel says is mounted at [`POINT`]. The last mount counts, because it hides the others.
 pub fn mounted(root: &Sysroot) -> Mounted {
-    let mounts = root.attribute("/proc/mounts").unwrap_or_default();
-    let entry = |line: &str| {
-        let words: Vec<&str> = line.split(' ').collect();
-        let (source, point, kind) = (*words.first()?, *words.get(1)?, *words.get(2)?);
-        (point == POINT).then(|| {
-            // Where the kernel knows no subtypes, libfuse puts them before the source, with `#` as `\043`.
-            let is_ours = kind == "fuse.mfs" || kind == "fuse" && source.starts_with("mfs\\043");
-            if is_ours { Mounted::MooseFs } else { Mounted::Other(kind.to_owned()) }
-        })
+    let Some(mount) = mounts::all(root).into_iter().rfind(|mount| mount.point == POINT) else {
+        return Mounted::Nothing;
     };
-    mounts.lines().filter_map(entry).next_back().unwrap_or(Mounted::Nothing)
+    // Where the kernel knows no subtypes, libfuse puts them before the source, with `#` as `\043`.
+    let is_ours = mount.kind == "fuse.mfs" || mount.kind == "fuse" && mount.source.starts_with("mfs\\043");
+    if is_ours { Mounted::MooseFs } else { Mounted::Other(mount.kind) }
 }
 
 /// Is this mount point read-only? The kernel remounts a file system so when it finds errors.
 pub(super) fn is_read_only(root: &Sysroot, point: &str) -> bool {
-    let mounts = root.attribute("/proc/mounts").unwrap_or_default();
-    let options = |line: &str| {
-        let mut words = line.split(' ').skip(1);
-        (words.next()? == point).then(|| words.nth(1).map(str::to_owned))?
-    };
-    let last = mounts.lines().filter_map(options).next_back();
-    last.is_some_and(|options| options.split(',').any(|option| option == "ro"))
+    mounts::all(root).iter().rfind(|mount| mount.point == point).is_some_and(|mount| mount.is_read_only)
 }
 
 /// Has the process behind the mount ended? Asked only while a metadata server answers: otherwise an intact

@@ -1,0 +1,52 @@
+//! The system disk of a server in a container: the base system and the packages of a remastered image.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_builder::iso9660::Image;
+use cias_firstboot::host::runner::{Command, Host, Runner};
+
+use crate::base::put;
+use crate::scenario::{Lab, install_run, package};
+use crate::{cache, site, wait};
+
+const INSTALL: &str = include_str!("install.sh");
+const WATCHDOG: &str = include_str!("../soak/watchdog.sh");
+
+/// The folder with the disk `system`, the site file and our package `cias.deb`.
+pub fn ensure(lab: &Lab) -> Result<PathBuf> {
+    let (folder, mut parts) = (lab.folder.join("container"), install_run::of_installation(lab)?);
+    parts.extend([INSTALL, WATCHDOG, include_str!("image.rs")].map(Vec::from));
+    cache::ensure(&folder, &parts, || {
+        let (iso, root) = (folder.join("cluster.iso"), folder.join("root"));
+        site::remaster(&lab.programs, &lab.base, &site::make(&lab.programs, &folder, |_| ())?, &iso)?;
+        package::unpack(&Image::open(&iso)?, &root)?;
+        put(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG)?;
+        let run = |command: Command| {
+            Host::unchecked(|_| ()).run(&command.limit(wait::here(Duration::from_mins(10))))
+        };
+        let shown = |path: &Path| path.display().to_string();
+        run(Command::new("unshare").args([
+            "--net",
+            "--uts",
+            "--pid",
+            "--fork",
+            "chroot",
+            &shown(&root),
+            "bash",
+            "-c",
+            INSTALL,
+        ]))?;
+        std::fs::copy(root.join("root/cias.deb"), folder.join("cias.deb"))?;
+        run(Command::new("mkfs.ext4").args([
+            "-q",
+            "-d",
+            &shown(&root),
+            &shown(&folder.join("system")),
+            "4G",
+        ]))?;
+        [iso, root].iter().try_for_each(|path| cache::remove(path))
+    })?;
+    Ok(folder)
+}

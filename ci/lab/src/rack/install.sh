@@ -1,0 +1,26 @@
+#!/bin/bash
+# A stand-in for the vendor's installer, for servers in containers: installs the packages in /tmp of the base system that is the root.
+set -euo pipefail
+export DEBIAN_FRONTEND=noninteractive
+echo cias.auto >/proc/cmdline
+printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
+chmod +x /usr/sbin/policy-rc.d
+: >/proxmox_install_mode
+rm /tmp/{pve-kernel,proxmox-ve}-*
+dpkg --force-unsafe-io --force-confold -i /tmp/*.deb
+mv /tmp/cias-firstboot_* /root/cias.deb
+rm /proc/cmdline /usr/sbin/policy-rc.d /proxmox_install_mode /tmp/*.deb
+for service in /etc/init.d/moosefs-*; do update-rc.d "${service##*/}" disable; done
+printf '%s\n' myhostname=base 'inet_interfaces = loopback-only' >/etc/postfix/main.cf
+echo '127.0.0.1 localhost' >/etc/hosts
+mkdir -p /var/lib/vz/dump
+ln -sf /proc/mounts /etc/mtab
+
+# The kernel is the lab's own: nothing may set it up, or take it down.
+cd /etc/init.d
+sed -i '1a exit 0' udev hwclock.sh check*.sh mount* umount* kmod procps brightness mdadm* acpid rpcbind nfs-common bootlogs urandom
+for program in /usr/bin/udevadm /usr/sbin/modprobe /usr/sbin/hwclock /usr/bin/sync /etc/network/if-*.d/ifenslave; do
+    ln -sf /bin/true "$program"
+done
+sed -i '/getty/d' /etc/inittab
+sed -i '/imklog/d' /etc/rsyslog.conf

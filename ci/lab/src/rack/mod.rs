@@ -1,0 +1,182 @@
+//! Stand-ins for whole servers, in containers: the lab's base system with our package, from init on, at the speed of
+//! this machine. They share its kernel and its clock, and have one port in place of a bond.
+
+pub mod image;
+mod server;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use cias_firstboot::host::runner::Command;
+use toml_edit::{DocumentMut, value};
+
+pub use self::server::Server;
+use crate::net::Net;
+use crate::scenario::Lab;
+use crate::sink::Sink;
+use crate::sink::smtp::{self, Mail};
+use crate::{cache, wait};
+
+/// The longest that anything may take.
+const LIMIT: Duration = Duration::from_mins(4);
+
+/// The lab's own address in the LAN, where the mail relay is.
+pub const RELAY: &str = crate::net::GATEWAY;
+
+/// The router outside, which the lab stands for.
+pub const UPSTREAM: &str = "192.168.56.1";
+
+/// The names that the first nodes get, by the plan.
+pub const NAMES: [&str; 4] = ["pve-rack-a-0-1", "pve-rack-a-1-1", "pve-rack-a-1-2", "pve-rack-a-1-3"];
+
+/// Servers on one segment.
+pub struct Rack<'n> {
+    /// The servers, in the order of [`NAMES`] once they are a cluster.
+    pub servers: Vec<Server<'n>>,
+    /// The segment.
+    pub net: &'n Net,
+    /// The site file that new servers get.
+    pub site: DocumentMut,
+    lab: &'n Lab,
+    name: &'n str,
+    image: PathBuf,
+    mails: Sink<Mail>,
+    begin: Instant,
+}
+
+impl<'n> Rack<'n> {
+    /// An empty one for the scenario `name`. Its first server is the pinned founder.
+    pub fn new(lab: &'n Lab, net: &'n Net, name: &'n str) -> Result<Self> {
+        let image = image::ensure(lab)?;
+        cache::remove(&lab.folder.join(name))?;
+        let mut site: DocumentMut = std::fs::read_to_string(image.join("site.toml"))?.parse()?;
+        site["role"]["founder"]["serial"] = value("LAB-0");
+        site["network"]["wan_address"] = value("192.168.56.101/24");
+        site["network"]["wan_gateway"] = value(UPSTREAM);
+        site["notify"]["relay"] = value(RELAY);
+        let rack = Self {
+            servers: Vec::new(),
+            net,
+            site,
+            lab,
+            name,
+            image,
+            mails: smtp::listen(net)?,
+            begin: Instant::now(),
+        };
+        rack.address("add", UPSTREAM).map(|()| rack)
+    }
+
+    /// Has the lab `add` or `delete` an address of its own.
+    pub fn address(&self, word: &str, address: &str) -> Result<()> {
+        self.net
+            .run(&Command::new("ip").args(["address", word, &format!("{address}/24"), "dev", "lan"]))
+            .map(drop)
+    }
+
+    /// One more server that was installed and never started.
+    pub fn add(&mut self) -> Result<&Server<'n>> {
+        let number = self.servers.len();
+        let server = Server::new(
+            self.net,
+            number,
+            self.lab.folder.join(format!("{}/{number}", self.name)),
+            &self.image.join("system"),
+        )?;
+        server.put("/etc/cias/site.toml", 0o600, self.site.to_string())?;
+        if let Some(program) = &self.lab.unpacked {
+            server.put(
+                "/usr/sbin/cias-firstboot",
+                0o755,
+                std::fs::read(program).with_context(|| format!("reading {}", program.display()))?,
+            )?;
+        }
+        self.servers.push(server);
+        Ok(&self.servers[number])
+    }
+
+    /// Switches servers on until there are so many, and waits until all are done.
+    pub fn fill(&mut self, count: usize) -> Result<()> {
+        while self.servers.len() < count {
+            self.add()?.power_on()?;
+        }
+        self.are_done()?;
+        self.servers.sort_by_cached_key(|server| server.run("hostname").ok());
+        Ok(())
+    }
+
+    fn are_done(&self) -> Result<()> {
+        self.on_each("grep ' /mnt/mfs ' /proc/mounts && cias status && cias status --json | grep '\"state\": \"done\"'")
+    }
+
+    /// Waits until a line succeeds on each server that is on.
+    pub fn on_each(&self, line: &str) -> Result<()> {
+        (0..self.servers.len())
+            .try_for_each(|at| if self.servers[at].is_on()? { self.holds(at, line) } else { Ok(()) })
+    }
+
+    /// Waits until the servers that are on are a sound cluster of so many.
+    pub fn whole(&self, count: usize) -> Result<()> {
+        self.are_done()?;
+        self.on_each(&format!("cias status; cias status | grep 'is the Master.*; {count} of {count} voter' && [ $(grep -c cias-member /root/.ssh/authorized_keys2) = {count} ]"))?;
+        self.on_each(&format!("[ $(grep -c '\"online\": 1' /etc/pve/.members) = {count} ] && [ $(grep -c '<clusternode ' /etc/pve/cluster.conf) = {count} ]"))?;
+        let on = self.servers.iter().position(|server| server.is_on().is_ok_and(|is_on| is_on));
+        // MooseFS takes up to five minutes to make the copies of a node that is gone.
+        self.holds(on.context("all servers are off")?, "said=$(cias doctor 2>/dev/null); echo \"$said\"; ! grep -qv -e '^nothing is wrong' -e ' 0 of them none: MooseFS' <<<\"$said\"")?;
+        self.note(&format!("a sound cluster of {count}"));
+        Ok(())
+    }
+
+    /// Waits until `look` succeeds. In the end its last error counts.
+    pub fn until<T>(&self, mut look: impl FnMut() -> Result<T>) -> Result<T> {
+        let found = wait::until(LIMIT, || {
+            self.servers.iter().try_for_each(|server| server.is_on().map(drop))?;
+            // Each look starts programs, which the servers need the processors for.
+            Ok(look().inspect_err(|_| std::thread::sleep(Duration::from_millis(300))).ok())
+        })?;
+        found.map_or_else(look, Ok)
+    }
+
+    /// Waits until a line succeeds on a server.
+    pub fn holds(&self, at: usize, line: &str) -> Result<()> {
+        self.until(|| self.servers[at].run(line).map(drop))
+    }
+
+    /// Waits until a server has switched itself off.
+    pub fn goes_off(&self, at: usize) -> Result<()> {
+        self.until(|| if self.servers[at].is_on()? { bail!("server {at} is still on") } else { Ok(()) })
+    }
+
+    /// How many mails have each of `parts`.
+    pub fn count(&self, parts: &[&str]) -> usize {
+        self.mails.received().iter().filter(|mail| parts.iter().all(|part| mail.text.contains(part))).count()
+    }
+
+    /// Waits for such a mail.
+    pub fn mails(&self, parts: &[&str]) -> Result<()> {
+        self.until(|| {
+            if self.count(parts) > 0 {
+                Ok(())
+            } else {
+                bail!("found no mail with {parts:?} in {:#?}", self.mails.received())
+            }
+        })
+    }
+
+    /// Runs a line as an administrator does, and prints what it says and how long it takes. It must say each of `parts`.
+    pub fn show(&self, at: usize, line: &str, parts: &[&str]) -> Result<()> {
+        let (begin, said) = (Instant::now(), self.servers[at].ends(line, 0, parts)?);
+        self.note(&format!(
+            "`{line}` took {:.1} s\n    {}",
+            begin.elapsed().as_secs_f32(),
+            said.replace('\n', "\n    ")
+        ));
+        Ok(())
+    }
+
+    /// Prints how far the scenario is.
+    pub fn note(&self, what: &str) {
+        eprintln!("lab: {}: at {} s: {what}", self.name, self.begin.elapsed().as_secs());
+    }
+}

@@ -1,0 +1,188 @@
+//! One server in a container.
+
+use std::cell::RefCell;
+use std::fs::{self, File};
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{self, Child, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cias_firstboot::host::runner::{Command, Host, Output, Runner};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::net::Net;
+use crate::scenario::install_run;
+use crate::{base, cache, wait};
+
+/// What stands before each of its programs, which must change neither this machine's clock nor its kernel.
+const CONFINED: [&str; 7] = [
+    "setpriv",
+    "--bounding-set",
+    "-sys_time,-sys_module,-sys_rawio,-syslog",
+    "env",
+    "-i",
+    "PATH=/usr/sbin:/usr/bin",
+    "HOME=/root",
+];
+
+/// A server.
+pub struct Server<'n> {
+    net: &'n Net,
+    number: usize,
+    folder: PathBuf,
+    /// The parent of its init, while it is on.
+    running: RefCell<Option<Child>>,
+}
+
+impl<'n> Server<'n> {
+    /// One with a copy of this `system` disk, and a blank data disk.
+    pub(super) fn new(net: &'n Net, number: usize, folder: PathBuf, system: &Path) -> Result<Self> {
+        fs::create_dir_all(folder.join("root"))?;
+        install_run::copy(system, &folder.join("system"))?;
+        File::create(folder.join("data"))?.set_len(8 << 30)?;
+        Ok(Self { net, number, folder, running: RefCell::default() })
+    }
+
+    /// Its port of the switch.
+    pub fn port(&self) -> String {
+        format!("port{}", self.number)
+    }
+
+    /// Writes a file of it: at once, or when it is switched on.
+    pub fn put(&self, path: &str, mode: u32, content: impl AsRef<[u8]>) -> Result<()> {
+        let root =
+            self.init().map_or(self.folder.join("changes"), |init| format!("/proc/{init}/root").into());
+        base::put(&root, path, mode, content)
+    }
+
+    /// Switches it on, once the kernel has let go of its disks.
+    pub fn power_on(&self) -> Result<()> {
+        let in_use = |disk| {
+            Host::unchecked(|_| ())
+                .run(&Command::new("losetup").arg("-j").arg(self.folder.join(disk).display().to_string()))
+        };
+        wait::until(Duration::from_mins(1), || {
+            Ok((in_use("system")?.stdout + &in_use("data")?.stdout).is_empty().then_some(()))
+        })?
+        .context("its disks stay in use")?;
+        // The kernel may have removed it already.
+        let _ = self.net.untap(&self.port());
+        let console = File::options().create(true).append(true).open(self.folder.join("console"))?;
+        let child = process::Command::new("setpriv")
+            .args([
+                "--pdeathsig",
+                "KILL",
+                "unshare",
+                "--net",
+                "--mount",
+                "--pid",
+                "--uts",
+                "--ipc",
+                "--kill-child",
+                "--mount-proc",
+            ])
+            .args(["bash", "-c", include_str!("boot.sh"), "boot"])
+            .arg(&self.folder)
+            .args([&self.number.to_string(), self.net.name()])
+            .args(CONFINED)
+            .arg("/sbin/init")
+            .stdin(Stdio::null())
+            .stdout(console.try_clone()?)
+            .stderr(console)
+            .spawn()?;
+        self.running.replace(Some(child));
+        wait::until(Duration::from_mins(1), || Ok(self.init()))?
+            .map(drop)
+            .with_context(|| format!("it does not boot: {}", self.console()))
+    }
+
+    fn first(&self) -> Option<Pid> {
+        let parent = self.running.borrow().as_ref()?.id();
+        fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
+            .map(Pid::from_raw)
+    }
+
+    /// Its first process, once that is init: before, it still sees this machine's files.
+    fn init(&self) -> Option<Pid> {
+        self.first().filter(|first| {
+            fs::read_to_string(format!("/proc/{first}/comm")).is_ok_and(|name| name == "init\n")
+        })
+    }
+
+    /// Cuts its power. What its programs wrote stays, unlike on a real disk.
+    pub fn power_off(&self) -> Result<()> {
+        if let Some(first) = self.first() {
+            let _ = self.net.untap(&self.port());
+            kill(first, Signal::SIGKILL)?;
+        }
+        self.running.take().map(|mut child| child.wait()).transpose()?;
+        Ok(())
+    }
+
+    /// Is it on? One that has asked for a reboot, which the kernel tells by SIGHUP, is started again.
+    pub fn is_on(&self) -> Result<bool> {
+        let ended = self.running.borrow_mut().as_mut().map(Child::try_wait).transpose()?.flatten();
+        if let Some(status) = ended {
+            self.running.take();
+            if status.signal() == Some(Signal::SIGHUP as i32) {
+                self.power_on()?;
+            }
+        }
+        Ok(self.running.borrow().is_some())
+    }
+
+    /// All that its console has shown.
+    pub fn console(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.folder.join("console")).unwrap_or_default()).into_owned()
+    }
+
+    /// Runs a line in root's shell, whatever its exit code.
+    pub fn output(&self, line: &str) -> Result<Output> {
+        let init = self.init().with_context(|| format!("server {} is off", self.number))?.to_string();
+        let enter = Command::new("nsenter")
+            .args(["--target", &init, "--net", "--mount", "--pid", "--uts", "--ipc", "--root", "--wd"]);
+        Host::unchecked(|_| ()).output(
+            &enter.args(CONFINED).args(["bash", "-c", line]).limit(wait::here(Duration::from_mins(12))),
+        )
+    }
+
+    /// All that a line prints, which must end with `code` and print each of `parts`.
+    pub fn ends(&self, line: &str, code: i32, parts: &[&str]) -> Result<String> {
+        let output = self.output(line)?;
+        let said = output.stderr + &output.stdout;
+        ensure!(
+            output.code == code && parts.iter().all(|part| said.contains(part)),
+            "server {}: `{line}`: wanted exit code {code} and {parts:?}, found {}:\n{said}",
+            self.number,
+            output.code
+        );
+        Ok(said.trim().to_owned())
+    }
+
+    /// The same for a line that must succeed.
+    pub fn run(&self, line: &str) -> Result<String> {
+        self.ends(line, 0, &[])
+    }
+}
+
+impl Drop for Server<'_> {
+    /// Its logs stay.
+    fn drop(&mut self) {
+        let logs = format!("rdump /var/log {}", self.folder.display());
+        let copy = Command::new("debugfs")
+            .args(["-c", "-R", &logs])
+            .arg(self.folder.join("system").display().to_string());
+        let ended = self.power_off().and_then(|()| Host::unchecked(|_| ()).run(&copy));
+        if let Err(error) = ended.and_then(|_| {
+            ["system", "data"].iter().try_for_each(|disk| cache::remove(&self.folder.join(disk)))
+        }) {
+            eprintln!("lab: {error:#}");
+        }
+    }
+}

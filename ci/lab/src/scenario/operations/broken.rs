@@ -1,0 +1,66 @@
+//! Clusters whose `/etc/pve` is broken.
+
+use anyhow::{Result, ensure};
+
+use super::findings::{cure, finds};
+use super::{guest, runs_on};
+use crate::rack::Rack;
+
+const DAMAGE: &str =
+    "service pve-cluster stop && echo rubbish >/var/lib/pve-cluster/config.db && ! service pve-cluster start";
+
+/// A NAS with the only archive of guest 103. Its folder stands for the mount, as containers have no NFS.
+const NAS: &str = "vzdump 103 -storage a_mfs && mkdir -p /mnt/pve/nas/dump && mv /mnt/mfs/a/dump/*-103-* /mnt/pve/nas/dump \
+    && pvesm add nas -type dir -path /mnt/pve/nas -content backup && : >/mnt/pve/nas/dump/vzdump-qemu-103-2099_01_01-00_00_00.vma.dat";
+
+pub fn database_corrupt(rack: &mut Rack) -> Result<()> {
+    [(1, 101, "a_mfs"), (2, 102, "local"), (2, 103, "local")]
+        .into_iter()
+        .try_for_each(|(at, id, storage)| guest(rack, at, id, storage))?;
+    rack.servers[2].run(&format!("{NAS} && qm stop 102 && qm stop 103 && rm /var/lib/vz/images/103/*"))?;
+    let process = || rack.servers[1].run("pgrep -f ^guest-101");
+    let before = process()?;
+    rack.servers[1].run(DAMAGE)?;
+    cure(rack, 0, "pmxcfs-down", "")?;
+    rack.servers[1].run("qm status 101 && grep rubbish /var/lib/cias/saved/*/config.db")?;
+
+    rack.on_each("grep -q /mnt/pve/nas /var/lib/cias/etc-pve.json")?;
+    rack.servers.iter().try_for_each(|server| server.run(DAMAGE).map(drop))?;
+    rack.show(
+        1,
+        "cias rebuild --dry-run && [ ! -e /etc/pve/local ]",
+        &["guest 103 belongs to pve-rack-a-1-2"],
+    )?;
+    rack.show(
+        1,
+        "echo DLLL-CIAS | cias rebuild",
+        &["guest 103 is on pve-rack-a-1-2, RESTORED from /mnt/pve/nas"],
+    )?;
+    rack.whole(3)?;
+    [102, 103].into_iter().try_for_each(|id| runs_on(rack, id, 2))?;
+    ensure!(process()? == before, "guest 101 did not run on");
+    rack.on_each("grep rubbish /var/lib/cias/saved/*-rebuild/config.db")?;
+    rack.mails(&["the cluster was rebuilt"])
+}
+
+pub fn two_histories(rack: &mut Rack) -> Result<()> {
+    guest(rack, 1, 101, "a_mfs")?;
+    rack.servers[2].run("service cman stop; service pve-cluster stop; pmxcfs -l")?;
+    rack.holds(0, "echo 'user:ann@pve:1:0::::::' >/etc/pve/user.cfg")?;
+    guest(rack, 0, 102, "local")?;
+    guest(rack, 2, 103, "local")?;
+    rack.servers[2]
+        .run("qm stop 103 && echo 'name: renamed' >>/etc/pve/nodes/pve-rack-a-1-1/qemu-server/101.conf")?;
+    finds(rack, 2, "two-histories")?;
+    rack.servers[0].ends("cias doctor --fix", 1, &["cias rebuild"])?;
+    rack.servers[1].run("service ssh stop")?;
+    rack.servers[0].ends("cias rebuild --yes", 5, &["--without pve-rack-a-1-1"])?;
+    rack.servers[0].ends("cias rebuild --yes --without pve-rack-a-1-1", 5, &["is heard"])?;
+    rack.servers[1].run("service ssh start")?;
+    cure(rack, 0, "two-histories", "DLLL-CIAS")?;
+    rack.whole(3)?;
+    [(101, 1), (102, 0), (103, 2)].into_iter().try_for_each(|(id, at)| runs_on(rack, id, at))?;
+    rack.on_each("grep ann /etc/pve/user.cfg && grep renamed /etc/pve/nodes/*/qemu-server/101.conf")?;
+    rack.servers[0].ends("tar tf /var/lib/cias/saved/*/etc-pve.tar", 0, &["pve-rack-a-1-2/cluster.conf"])?;
+    rack.mails(&["guest 101 differs between the nodes"])
+}

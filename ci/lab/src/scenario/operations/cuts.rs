@@ -1,0 +1,61 @@
+//! Operations that are killed after each of their writes, on whichever node, and run again.
+
+use anyhow::{Result, ensure};
+
+use super::{day_two, going, guest, runs_on};
+use crate::rack::{NAMES, Rack};
+
+const VARIABLE: &str = "CIAS_FAILPOINT_EACH=/run/cut";
+
+/// Runs a line until it succeeds. Each run ends at the first write at which none has ended yet.
+fn cut(rack: &Rack, at: usize, line: &str) -> Result<()> {
+    rack.on_each(&format!("echo {VARIABLE} >/etc/environment; : >/run/cut"))?;
+    let count = || {
+        rack.servers
+            .iter()
+            .filter_map(|server| server.run("wc -l </run/cut").ok()?.parse::<usize>().ok())
+            .sum::<usize>()
+    };
+    let mut cuts = 0;
+    while let Err(error) = rack.servers[at].run(&format!("{VARIABLE} {line}")) {
+        if std::mem::replace(&mut cuts, count()) == cuts {
+            return Err(
+                error.context(format!("after these cuts:\n{}", rack.servers[at].run("cat /run/cut")?))
+            );
+        }
+    }
+    ensure!(cuts > 0, "the program has no failpoints: see --unpacked");
+    rack.note(&format!("`{line}` was killed {cuts} times"));
+    rack.on_each(": >/etc/environment")
+}
+
+pub fn leave(rack: &mut Rack) -> Result<()> {
+    going::populate(rack, 2)?;
+    rack.servers[2].power_off()?;
+    rack.holds(0, "cias status | grep '2 of 3 voters'")?;
+    cut(rack, 1, "cias remove pve-rack-a-1-2 --yes")?;
+    going::are_adopted(rack, 0, NAMES[2])?;
+    rack.whole(2)?;
+    [(100, "local"), (105, "a_mfs")].into_iter().try_for_each(|(id, storage)| guest(rack, 0, id, storage))?;
+    cut(rack, 0, "cias leave --stay --yes")?;
+    rack.servers[0].run("touch /etc/pve/alone && [ ! -e /etc/pve/cluster.conf ] && ! pgrep corosync")?;
+    rack.servers[0].power_off()?;
+    rack.whole(1)?;
+    rack.mails(&["pve-rack-a-0-1 has left"])?;
+    [100, 101, 105].into_iter().try_for_each(|id| runs_on(rack, id, 1))
+}
+
+pub fn rebuild(rack: &mut Rack) -> Result<()> {
+    [(101, "a_mfs"), (102, "local")].into_iter().try_for_each(|(id, storage)| guest(rack, 1, id, storage))?;
+    rack.servers[1].run(day_two::EDIT)?;
+    cut(rack, 1, "cias site apply /root/new.toml --yes")?;
+    rack.on_each("grep 'priority 6' /etc/keepalived/keepalived.conf")?;
+    cut(rack, 1, "cias rotate --yes --out /run/site-$$.toml")?;
+    let key = rack.servers[1].run("grep '^key =' $(ls -t /run/site-*.toml | head -1)")?;
+    rack.on_each(&format!("grep -F '{key}' /etc/cias/site.toml"))?;
+    rack.whole(2)?;
+    rack.servers[1].run("vzdump 102 -storage a_mfs && qm stop 102 && rm /var/lib/vz/images/102/*")?;
+    cut(rack, 0, "cias rebuild --yes")?;
+    rack.whole(2)?;
+    [101, 102].into_iter().try_for_each(|id| runs_on(rack, id, 1))
+}

@@ -1,0 +1,112 @@
+//! A running cluster gets another site file, other secrets, another version.
+
+use anyhow::{Result, ensure};
+
+use super::{guest, runs_on};
+use crate::net::Net;
+use crate::rack::{Rack, image};
+use crate::scenario::Lab;
+use crate::site::Programs;
+use crate::soak::guests::creation;
+
+/// Where `ci/upgrade` puts the earlier programs.
+const EARLIER: &str = "target/lab/earlier";
+
+/// Writes `/root/new.toml`, with another priority.
+pub const EDIT: &str = "umask 077; sed 's/^priority = 50/priority = 60/' /etc/cias/site.toml >/root/new.toml";
+
+/// Makes the version 9 of the package, and a version 10 whose program fails.
+const PACKAGES: &str = "cd /root && dpkg-deb -R cias.deb tree && cp /usr/sbin/cias-firstboot tree/usr/sbin && for version in 9 10; do \
+    sed -i \"s/^Version: .*/Version: $version/\" tree/DEBIAN/control && dpkg-deb -Znone -b tree $version.deb && cp /bin/false tree/usr/sbin/cias-firstboot; done";
+
+/// Waits until guest 101 has written more. All that it wrote is on its disk.
+fn writes(rack: &Rack, at: usize) -> Result<()> {
+    let before = rack.servers[at].run("wc -l </root/guest-101")?;
+    rack.holds(at, &format!("[ $(wc -l </root/guest-101) -gt $(({before} + 2)) ]"))?;
+    rack.servers[at]
+        .run(&format!("cmp -n $(({before} * 32)) /root/guest-101 /mnt/mfs/a/images/101/disk.raw"))
+        .map(drop)
+}
+
+pub fn run(rack: &mut Rack) -> Result<()> {
+    guest(rack, 2, 101, "a_mfs")?;
+    let second = &rack.servers[1];
+    second.run(EDIT)?;
+    for (edit, code, said) in [
+        ("s/^domain = .*/domain = \"example.org\"/", 5, "site.domain: found"),
+        ("s/^vrrp_password.*/vrrp_password = \"abcdefgh\"/", 5, "cias rotate"),
+        ("s/= 60/= 600/", 3, "role.priority"),
+    ] {
+        second.ends(
+            &format!(
+                "umask 077; sed '{edit}' /root/new.toml >/root/bad.toml; cias site apply /root/bad.toml --yes"
+            ),
+            code,
+            &[said],
+        )?;
+    }
+    rack.show(
+        1,
+        "cias site apply /root/new.toml --dry-run && grep -q '^priority = 50' /etc/cias/site.toml",
+        &["pve-rack-a-0-1: changes role.priority", "keepalived.conf"],
+    )?;
+    rack.show(1, "cias site apply /root/new.toml --yes", &[])?;
+    rack.on_each("grep 'priority 6' /etc/keepalived/keepalived.conf")?;
+
+    second.run(PACKAGES)?;
+    second.ends("cias upgrade /root/new.toml", 3, &["no Debian package"])?;
+    rack.show(1, "cias upgrade /root/9.deb --yes", &["pve-rack-a-0-1 has 9"])?;
+    rack.show(1, "cias upgrade --back --yes", &[concat!("pve-rack-a-0-1 has ", env!("CARGO_PKG_VERSION"))])?;
+    second.ends("cias upgrade /root/10.deb --yes", 1, &["stopped after 0 nodes", "the old one is back"])?;
+    rack.whole(3)?;
+    second.ends("cias status", 0, &["in reign 1;"])?;
+
+    let old = second.run("grep '^key =' /etc/cias/site.toml")?;
+    rack.show(1, "cias rotate --yes", &["old media are refused"])?;
+    let new = second.run("cat /root/site-rotated.toml")?;
+    rack.on_each(&format!("! grep -F '{old}' /etc/cias/site.toml && [ $(grep -c 'BEGIN.*PRIVATE' /etc/cias/site.toml) = 1 ] && ! grep -rE \"PRIVATE|$(sed -n 's/^key = \"\\(.*\\)\"/\\1/p' /etc/cias/site.toml)\" /var/log/cias"))?;
+    rack.whole(3)?;
+    rack.add()?.power_on()?;
+    rack.holds(3, "cias status; cias status | grep 'has replaced'")?;
+    rack.servers[3].put("/etc/cias/site.toml", 0o600, new)?;
+    rack.whole(4)?;
+    runs_on(rack, 101, 2)?;
+    writes(rack, 2)
+}
+
+/// The founder stays the Master with the same metadata server, and hands over once all nodes vote.
+pub fn from_earlier(lab: &Lab) -> Result<()> {
+    let earlier = std::path::absolute(EARLIER)?;
+    let programs =
+        Programs { builder: earlier.join("cias-builder"), firstboot: earlier.join("cias-firstboot") };
+    ensure!(programs.builder.exists(), "found no programs in {EARLIER}: run `ci/upgrade COMMIT`");
+    let old = Lab {
+        folder: lab.folder.join("earlier"),
+        base: lab.base.clone(),
+        programs,
+        processor: None,
+        unpacked: None,
+    };
+    let (net, package) = (Net::new()?, std::fs::read(image::ensure(lab)?.join("cias.deb"))?);
+    let mut rack = Rack::new(&old, &net, "upgrade")?;
+    rack.fill(3)?;
+    let (founder, server) = (&rack.servers[0], "pgrep -xo mfsmaster");
+    let (before, has_guard) = (founder.run(server)?, founder.run("cias guard --help").is_ok());
+    rack.servers[2].run(&creation(101, "a_mfs", "/root"))?;
+    for at in [1, 0, 2] {
+        ensure!(
+            has_guard || founder.run("[ ! -e /var/lib/cias/votes ]").is_ok(),
+            "the nodes vote before all have a guard"
+        );
+        rack.servers[at].put("/root/cias.deb", 0o600, &package)?;
+        rack.servers[at]
+            .run("dpkg -i /root/cias.deb && printf '[power]\\ntargets = []\\n' >>/etc/cias/site.toml")?;
+        rack.holds(at, "[ -e /run/cias/guard.json ] && cias run")?;
+        writes(&rack, 2)?;
+    }
+    rack.whole(3)?;
+    ensure!(founder.run(server)? == before, "the metadata server was restarted");
+    rack.show(0, "cias switch pve-rack-a-1-1", &[])?;
+    rack.servers[2].run("! grep 'frozen were {1' /var/log/cias/master.log")?;
+    writes(&rack, 2)
+}

@@ -1,0 +1,121 @@
+//! Each finding of the doctor, but for a wrong clock: containers share theirs, so `three-nodes` has that.
+
+use anyhow::{Context, Result, ensure};
+use serde::Deserialize;
+
+use super::guest;
+use crate::rack::{NAMES, Rack};
+
+/// The finding, the server, and what is done there to get it.
+const FAULTS: &[(&str, usize, &str)] = &[
+    ("cron", 1, "echo '0 25 * * 7 root vzdump 101' >>/etc/pve/vzdump.cron"),
+    ("lock", 1, "echo 'lock: backup' >>/etc/pve/local/qemu-server/101.conf"),
+    ("lock", 1, "echo 'lock: snapshot' >>/etc/pve/local/qemu-server/101.conf"),
+    ("credentials", 1, "rm /etc/pve/local/pve-ssl.key"),
+    (
+        "credentials",
+        2,
+        "cd /etc/pve/local && openssl req -x509 -key pve-ssl.key -subj /CN=other >pve-ssl.pem",
+    ),
+    ("credentials", 2, "sed -i \"/root@$HOSTNAME/d\" /etc/pve/priv/authorized_keys"),
+    ("credentials", 1, "rm /etc/ssh/ssh_host_* && service lab-ssh-keys start && service ssh restart"),
+    ("host-name", 2, "sed -i s/^10.254.1.2/10.254.9.9/ /etc/hosts"),
+    ("cluster-conf", 2, "rm /etc/cluster/cluster.conf"),
+    (
+        "cluster-conf",
+        1,
+        "sed -i 's/config_version=\"[0-9]*\"/config_version=\"1\"/' /etc/cluster/cluster.conf",
+    ),
+    (
+        "cluster-conf",
+        2,
+        "service pve-cluster stop; rm /var/lib/pve-cluster/config.db* /etc/cluster/cluster.conf; service pve-cluster start",
+    ),
+    ("pmxcfs-behind", 2, "service cman stop"),
+    ("cluster-key", 2, "service cman stop; pvecm keygen /var/lib/pve-cluster/corosync.authkey"),
+    ("pmxcfs-down", 2, "kill -KILL $(cat /run/pve-cluster.pid)"),
+    ("no-quorum", 1, "ssh 10.254.1.2 service cman stop; service cman stop"),
+    ("silent", 2, "service ssh stop"),
+    ("silent", 2, "kill -STOP $(cat /run/pve-cluster.pid)"),
+    ("metalogger", 1, "kill -STOP $(pgrep -x mfsmetalogger); mkdir /mnt/mfs/a/new"),
+    ("mount", 2, "kill -STOP $(pgrep -x mfsmount)"),
+    // The mark keeps the agent from being quicker than the doctor.
+    ("chunks", 2, ": >/run/cias/services-ended; mfschunkserver stop"),
+    ("disk", 2, "until mfschunkserver stop; mount -o remount,ro /dev/xvdb; do :; done"),
+    ("metadata-server", 0, "kill -STOP $(pgrep -x mfsmaster)"),
+];
+
+/// A finding as `cias doctor --json` has it.
+#[derive(Debug, Deserialize)]
+pub struct Finding {
+    kind: String,
+    node: String,
+    found: String,
+    pub cure: Option<String>,
+}
+
+fn examine(rack: &Rack, on: usize) -> Result<Vec<Finding>> {
+    let output = rack.servers[on].output("cias doctor --json")?;
+    let mut report: serde_json::Value = serde_json::from_str(&output.stdout)?;
+    let findings: Vec<Finding> = serde_json::from_value(report["findings"].take()).context(output.stderr)?;
+    ensure!(
+        output.code == i32::from(!findings.is_empty()),
+        "found the exit code {} for {findings:?}",
+        output.code
+    );
+    Ok(findings)
+}
+
+/// Waits until the doctor `on` a server has a finding of this kind.
+pub fn finds(rack: &Rack, on: usize, kind: &str) -> Result<Finding> {
+    let finding = rack.until(|| {
+        let mut all = examine(rack, on)?;
+        let at = all
+            .iter()
+            .position(|finding| finding.kind == kind)
+            .with_context(|| format!("wanted {kind}, found {all:#?}"))?;
+        Ok(all.swap_remove(at))
+    })?;
+    rack.note(&format!("{}: {}", finding.node, finding.found));
+    Ok(finding)
+}
+
+fn is_gone(rack: &Rack, on: usize, kind: &str) -> Result<()> {
+    rack.until(|| {
+        let all = examine(rack, on)?;
+        ensure!(all.iter().all(|finding| finding.kind != kind), "{kind} is not cured: {all:#?}");
+        Ok(())
+    })
+}
+
+/// Waits for a finding, runs its cure with this `answer` to its question, and waits until it is gone.
+pub fn cure(rack: &Rack, on: usize, kind: &str, answer: &str) -> Result<()> {
+    let Finding { node, cure, .. } = finds(rack, on, kind)?;
+    let at = NAMES.iter().position(|name| *name == node).context(node)?;
+    // `--fix` ends with 1 while anything else is wrong.
+    rack.show(at, &format!("({}) <<<'{answer}' || [ $? = 1 ]", cure.context("it has no cure")?), &[])?;
+    is_gone(rack, on, kind)
+}
+
+pub fn each(rack: &mut Rack) -> Result<()> {
+    guest(rack, 1, 101, "local")?;
+    rack.show(1, "cias doctor", &["nothing is wrong"])?;
+    rack.address("add", "10.254.1.2")?;
+    finds(rack, 2, "stranger")?;
+    rack.address("delete", "10.254.1.2")?;
+    let multicast = |word| rack.servers[1].run(&format!("iptables {word} INPUT -d 239.192.0.0/16 -j DROP"));
+    multicast("-I")?;
+    finds(rack, 0, "multicast")?;
+    multicast("-D")?;
+    rack.whole(3)?;
+    rack.servers[0]
+        .run("printf '# no end' >>/etc/pve/vzdump.cron; for look in 1 2 3; do cias watch health; done")?;
+    rack.mails(&["NO BACKUP RUNS", "cias doctor --fix"])?;
+    for (kind, at, fault) in FAULTS {
+        rack.servers[*at].run(fault)?;
+        cure(rack, 0, kind, "").context(*fault)?;
+    }
+    rack.mails(&["/mnt/mfs hung on pve-rack-a-1-2"])?;
+    ensure!(rack.count(&["its last line has no end"]) == 1, "one finding was mailed twice");
+    rack.whole(3)
+}

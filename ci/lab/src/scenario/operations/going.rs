@@ -1,0 +1,173 @@
+//! Nodes that go, for a while or for good.
+
+use anyhow::{Result, ensure};
+
+use super::findings::{cure, finds};
+use super::{guest, runs, runs_on};
+use crate::rack::{NAMES, Rack};
+
+const CONTAINER: &str = "echo 'VE_PRIVATE=\"/mnt/mfs/a/private/$VEID\"' >/etc/pve/local/openvz/110.conf && echo 'ONBOOT=\"yes\"' >>/etc/pve/local/openvz/110.conf && pvectl start 110";
+
+pub fn leave(rack: &mut Rack) -> Result<()> {
+    let first = &rack.servers[0];
+    for (id, storage) in [(100, "local"), (101, "a_mfs"), (102, "local"), (103, "local")] {
+        guest(rack, 0, id, storage)?;
+    }
+    first.run(CONTAINER)?;
+    // Some of these have their only copy on each node.
+    first.run("qm stop 103 && mkdir /mnt/mfs/one && mfssetgoal 1 /mnt/mfs/one && for i in {1..12}; do echo $i >/mnt/mfs/one/$i; done")?;
+    first.ends(
+        "echo 'hostpci0: 01:00.0' >/etc/pve/local/qemu-server/104.conf; cias leave --yes",
+        5,
+        &["guest 104 cannot move"],
+    )?;
+    first.ends(
+        "rm /etc/pve/local/qemu-server/104.conf; echo no | cias leave",
+        5,
+        &["found the answer \"no\""],
+    )?;
+    rack.show(
+        0,
+        "cias leave --dry-run",
+        &[
+            "guest 101 goes to pve-rack-a-1-2 while it runs",
+            "guest 102 goes to pve-rack-a-1-2 and is SHUT DOWN",
+        ],
+    )?;
+    runs_on(rack, 101, 0)?;
+    rack.show(0, "hostname | cias leave --mail night@example.com", &["has left the cluster"])?;
+    rack.goes_off(0)?;
+    for to in ["To: night@", "To: admin@"] {
+        rack.mails(&[to, "pve-rack-a-0-1 has left", "guest 102 is on"])?;
+    }
+    rack.whole(2)?;
+    [(100, 1), (101, 2), (102, 2)].into_iter().try_for_each(|(id, at)| runs_on(rack, id, at))?;
+    rack.servers[2].run("qm status 103 | grep stopped && grep -q 0-1 /var/lib/vz/images/102/disk.raw && pvectl list | grep running")?;
+    rack.on_each(
+        "vma config /var/lib/vz/dump/zentyal.tar.vma && cat /mnt/mfs/one/{1..12} | cmp - <(seq 12)",
+    )?;
+
+    first.power_on()?;
+    rack.holds(0, "cias status | grep 'has left its cluster' && [ -e /etc/pve/local ] && ! pgrep 'corosync|keepalived|mfs'")?;
+    first.ends(
+        "ssh -o BatchMode=yes -o StrictHostKeyChecking=no 10.254.1.1 true",
+        255,
+        &["Permission denied"],
+    )?;
+    first.power_off()?;
+    rack.show(2, "cias leave --stay --yes", &["chunks keep 1 of 2 copies", "runs on alone"])?;
+    rack.servers[2].run("touch /etc/pve/alone && ! pgrep 'corosync|keepalived'")?;
+    rack.servers[2].power_off()?;
+    rack.whole(1)?;
+    rack.servers[1]
+        .ends("cat /mnt/mfs/one/{1..12} | cmp - <(seq 12) && cias leave --yes", 5, &["the only node"])
+        .map(drop)
+}
+
+/// Gives a node one guest of each fate: it runs on, is restored, or is lost with the node.
+pub fn populate(rack: &Rack, at: usize) -> Result<()> {
+    for (id, storage) in [(101, "a_mfs"), (102, "local"), (103, "local"), (104, "a_mfs")] {
+        guest(rack, at, id, storage)?;
+    }
+    rack.servers[at].run(&format!("qm stop 102 && qm stop 104 && sed -i /onboot/d /etc/pve/local/qemu-server/10[24].conf && vzdump 102 -storage a_mfs && {CONTAINER}"))?;
+    rack.on_each("grep -F '\"guests\":[101,103]' /run/cias/guard.json")
+}
+
+/// What must have become of them.
+pub fn are_adopted(rack: &Rack, on: usize, name: &str) -> Result<()> {
+    runs(rack, 101)?;
+    rack.servers[on].run(&format!("cd /etc/pve && ls nodes/*/qemu-server/{{102,104}}.conf nodes/*/openvz/110.conf priv/cias/removed/{name}/qemu-server-103.conf && [ ! -e nodes/{name} ] && ! grep {name} priv/authorized_keys"))?;
+    rack.mails(&[&format!("{name} was removed"), "qemu-server-103.conf"])
+}
+
+pub fn remove_dead(rack: &mut Rack) -> Result<()> {
+    populate(rack, 0)?;
+    let starts = "grep -c pve-rack-a-0-1 /var/lib/pve-cluster/started-as";
+    let before = rack.servers[0].run(starts)?;
+    rack.servers[0].power_off()?;
+    finds(rack, 1, "silent")?;
+    rack.holds(1, "cias status | grep 'pve-rack-a-1-. is the Master'")?;
+    rack.servers[1].ends("cias remove nobody", 3, &NAMES[..3])?;
+    rack.servers[1].ends("cias remove 10.254.0.1", 5, &["MAKE SURE"])?;
+    rack.show(1, "cias remove pve-rack-a-0-1 --yes", &["guest 102 is on", "RESTORED", "left to you"])?;
+    are_adopted(rack, 1, NAMES[0])?;
+    rack.whole(2)?;
+
+    rack.servers[0].power_on()?;
+    rack.holds(0, "hostname | grep pve-rack-a-1-3")?;
+    rack.whole(3)?;
+    ensure!(rack.servers[0].run(starts)? == before, "the removed node has started pmxcfs under its old name");
+    rack.servers[0].run("[ -s /var/lib/vz/removed-pve-rack-a-0-1/images/103/disk.raw ] && [ -z \"$(qm list)\" ] && [ -z \"$(ls /etc/pve/priv/cias/returning)\" ]")?;
+    rack.show(2, "cias remove pve-rack-a-0-1 --yes", &["is no member any more"])?;
+    rack.whole(3)?;
+    ensure!(rack.count(&["was removed"]) == 1, "the removal was mailed twice");
+    Ok(())
+}
+
+pub fn maintenance(rack: &mut Rack) -> Result<()> {
+    guest(rack, 0, 101, "a_mfs")?;
+    rack.show(0, "cias maintenance on", &["guest 101 is on pve-rack-a-1-2", "pve-rack-a-1-1 is the Master"])?;
+    rack.servers[0].run("poweroff")?;
+    rack.goes_off(0)?;
+    rack.holds(1, "cias watch nodes | grep 'in maintenance' && cias doctor")?;
+    rack.show(1, "cias watch nodes --later 999", &["in maintenance"])?;
+    rack.servers[0].power_on()?;
+    rack.whole(3)?;
+    rack.show(0, "cias maintenance off", &["guest 101 is on pve-rack-a-0-1"])?;
+    runs_on(rack, 101, 0)?;
+
+    // It is cut off and runs on, with its guest frozen.
+    rack.holds(1, "grep -E '0-1[^[]*\\[[^[]*\\[101\\]' /run/cias/guard.json")?;
+    rack.net.connect(&rack.servers[0].port(), false)?;
+    rack.holds(1, "cias watch nodes | grep 'more minutes' && grep guarded /run/cias/steward.json")?;
+    rack.show(1, "cias watch nodes --later 25", &["more minutes"])?;
+    rack.show(
+        1,
+        "cias watch nodes --later 30 --dry-run && grep -q 0-1 /etc/pve/cluster.conf",
+        &["is removed"],
+    )?;
+    rack.show(1, "cias watch nodes --later 30", &["is no member any more"])?;
+    rack.holds(1, "cias status | grep '2 of 2 voters'")?;
+    runs_on(rack, 101, 2)?;
+    rack.servers[2].power_off()?;
+    rack.holds(1, "cias watch nodes | grep 'more minutes'")?;
+    rack.show(1, "cias watch nodes --later 30", &["only two nodes"])?;
+    rack.mails(&["pve-rack-a-1-2 is silent", "`cias remove pve-rack-a-1-2`"])?;
+    rack.servers[2].power_on()?;
+    rack.net.connect(&rack.servers[0].port(), true)?;
+    rack.holds(0, "hostname | grep pve-rack-a-1-3")?;
+    rack.whole(3)?;
+    runs(rack, 101).map(drop)
+}
+
+pub fn one_left(rack: &mut Rack) -> Result<()> {
+    rack.servers[0].run("mfssetgoal -r 3 /mnt/mfs/a")?;
+    (0..3).zip(101..).try_for_each(|(at, id)| guest(rack, at, id, "a_mfs"))?;
+    rack.servers[..2].iter().try_for_each(crate::rack::Server::power_off)?;
+    cure(rack, 2, "no-master", "DLLL-CIAS")?;
+    cure(rack, 2, "no-quorum", NAMES[0])?;
+    rack.show(2, "cias watch nodes && cias watch nodes --later 30", &["several nodes were silent at once"])?;
+    rack.show(
+        2,
+        &format!("echo {} | {}", NAMES[0], finds(rack, 2, "silent")?.cure.unwrap_or_default()),
+        &[],
+    )?;
+    rack.show(2, "cias rebuild --without pve-rack-a-1-1 --yes", &["pve-rack-a-1-1 is no member any more"])?;
+    rack.whole(1)?;
+    (101..104).try_for_each(|id| runs_on(rack, id, 2))
+}
+
+pub fn half_joined(rack: &mut Rack) -> Result<()> {
+    // Its join stops once it is in cluster.conf.
+    let third = rack.add()?;
+    third.put("/usr/sbin/scp", 0o755, "#!/bin/sh\nrm /usr/sbin/scp\nexec sleep 999\n")?;
+    third.power_on()?;
+    rack.holds(2, "[ ! -e /usr/sbin/scp ]")?;
+    [0, 2].iter().try_for_each(|at| rack.servers[*at].power_off())?;
+    rack.servers[0].power_on()?;
+    cure(rack, 1, "half-joined", NAMES[2])?;
+    rack.whole(2)?;
+    rack.servers[2].power_on()?;
+    rack.holds(2, "hostname | grep pve-rack-a-1-3")?;
+    rack.whole(3)
+}

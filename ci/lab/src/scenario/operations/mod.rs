@@ -1,0 +1,153 @@
+//! The days after the first, on servers in containers (docs/operations.md).
+
+mod broken;
+mod cuts;
+mod day_two;
+mod findings;
+mod going;
+mod power;
+
+use anyhow::Result;
+
+use super::{Lab, Scenario};
+use crate::base::Variant;
+use crate::net::Net;
+use crate::rack::Rack;
+use crate::soak::guests::creation;
+
+/// A scenario that begins with a sound cluster of so many nodes.
+macro_rules! scenario {
+    ($name:literal, $count:literal, $run:path, $shows:literal) => {
+        Scenario {
+            name: $name,
+            shows: $shows,
+            image: Variant::Services,
+            run: |lab| formed(lab, $name, $count, $run),
+        }
+    };
+}
+
+/// All of them.
+pub const ALL: &[Scenario] = &[
+    scenario!(
+        "leave",
+        3,
+        going::leave,
+        "the Master gives guests, role and chunks away and powers off; a second node leaves and runs on alone"
+    ),
+    scenario!(
+        "remove-dead",
+        3,
+        going::remove_dead,
+        "the dead founder is removed, boots again and joins as a new node"
+    ),
+    scenario!(
+        "maintenance",
+        3,
+        going::maintenance,
+        "a node in maintenance is off without alarm and gets its guests back; without that it is removed"
+    ),
+    scenario!(
+        "one-left-of-three",
+        3,
+        going::one_left,
+        "the last node goes on alone with all guests, by the doctor's commands"
+    ),
+    scenario!(
+        "half-joined",
+        2,
+        going::half_joined,
+        "a server that dies within its join together with the Master is found and removed"
+    ),
+    scenario!(
+        "database-corrupt",
+        3,
+        broken::database_corrupt,
+        "the doctor mends one damaged database, and a rebuild all three"
+    ),
+    scenario!(
+        "two-histories",
+        3,
+        broken::two_histories,
+        "both sides have written to /etc/pve, and a rebuild keeps the guests of both"
+    ),
+    scenario!("doctor", 3, findings::each, "each fault is found, and the printed command cures it"),
+    scenario!(
+        "power-flicker",
+        2,
+        power::flicker,
+        "a silent gateway does nothing, and a shutdown is called off when the line returns"
+    ),
+    scenario!(
+        "whole-site-power-loss",
+        3,
+        power::loss,
+        "guests, nodes and Master end in this order, and all is back with the power"
+    ),
+    scenario!(
+        "day-two",
+        3,
+        day_two::run,
+        "a new site file, new secrets, a new version and the way back, under a guest that writes"
+    ),
+    scenario!(
+        "leave-cut",
+        3,
+        cuts::leave,
+        "`cias remove` and `cias leave` are killed after each write; needs --unpacked"
+    ),
+    scenario!(
+        "rebuild-cut",
+        2,
+        cuts::rebuild,
+        "the same for `cias site apply`, `cias rotate` and `cias rebuild`"
+    ),
+    Scenario {
+        name: "upgrade",
+        shows: "three nodes of an earlier release get today's package one by one; ci/upgrade runs it",
+        image: Variant::Services,
+        run: day_two::from_earlier,
+    },
+];
+
+/// A file on `MooseFS` must outlive each scenario.
+fn formed(lab: &Lab, name: &str, count: usize, run: fn(&mut Rack) -> Result<()>) -> Result<()> {
+    let net = Net::new()?;
+    let mut rack = Rack::new(lab, &net, name)?;
+    // The nodes' own watcher must ask nothing but the lab.
+    rack.site["power"]["targets"] = toml_edit::value(toml_edit::Array::from_iter([power::INTERNET]));
+    rack.fill(count)?;
+    rack.whole(count)?;
+    rack.servers[0].run(&format!(
+        "cd /mnt/mfs/a && : >kept && mfssetgoal {} kept && seq 99999 | dd of=kept conv=fsync",
+        if name == "one-left-of-three" { 3 } else { 2 }
+    ))?;
+    run(&mut rack)?;
+    rack.on_each("seq 99999 | cmp - /mnt/mfs/a/kept")
+}
+
+/// Starts a guest that writes to its disk, and waits until all nodes know that it runs.
+fn guest(rack: &Rack, at: usize, id: u32, storage: &str) -> Result<()> {
+    rack.servers[at].run(&creation(id, storage, "/root"))?;
+    rack.on_each(&format!("grep -E '\"guests\":\\[[0-9,]*{id}' /run/cias/guard.json"))
+}
+
+/// Waits until a guest runs on exactly one server, and returns that.
+fn runs(rack: &Rack, id: u32) -> Result<usize> {
+    rack.until(|| {
+        let runs_there = |at: &usize| {
+            rack.servers[*at].run(&format!("pgrep -r S,R,D -f '^guest-{id}/kvm' && qm status {id}")).is_ok()
+        };
+        match (0..rack.servers.len()).filter(runs_there).collect::<Vec<_>>()[..] {
+            [at] => Ok(at),
+            ref found => anyhow::bail!("found guest {id} on the servers {found:?}, wanted one"),
+        }
+    })
+}
+
+/// The same for this server.
+fn runs_on(rack: &Rack, id: u32, at: usize) -> Result<()> {
+    let found = runs(rack, id)?;
+    anyhow::ensure!(found == at, "found guest {id} on server {found}, wanted {at}");
+    Ok(())
+}

@@ -1,0 +1,82 @@
+//! The building loses its power, and the servers run on batteries.
+
+use anyhow::{Result, ensure};
+
+use super::{guest, runs_on};
+use crate::net::GATEWAY;
+use crate::rack::{Rack, UPSTREAM};
+
+/// The address by which the lab stands for the internet.
+pub const INTERNET: &str = "192.0.2.1";
+
+fn line(rack: &Rack, word: &str) -> Result<()> {
+    [UPSTREAM, INTERNET].iter().try_for_each(|address| rack.address(word, address))
+}
+
+fn ups(rack: &Rack, at: usize, status: &str) -> Result<()> {
+    rack.servers[at].put(
+        "/usr/sbin/apcaccess",
+        0o755,
+        format!("#!/bin/sh\n# A stand-in for apcupsd.\necho 'STATUS   : {status}'\n"),
+    )
+}
+
+pub fn flicker(rack: &mut Rack) -> Result<()> {
+    let is_on = "cias watch power && cias watch power --later 99 | grep 'the power is on'";
+    rack.address("add", INTERNET)?;
+    rack.on_each(is_on)?;
+    let gateway = |word| rack.on_each(&format!("iptables {word} INPUT -s {GATEWAY},{INTERNET} -j DROP"));
+    gateway("-I")?;
+    rack.on_each(is_on)?;
+    gateway("-D")?;
+
+    line(rack, "delete")?;
+    rack.show(0, "cias watch power", &["the site shuts down in 15 minutes"])?;
+    rack.mails(&["the power seems to be off"])?;
+    rack.show(0, "cias watch power --later 15 --dry-run", &["shuts down now"])?;
+    rack.servers[1].run(is_on)?;
+    line(rack, "add")?;
+    rack.show(0, "cias watch power --later 15", &["the power is on"])?;
+    rack.mails(&["the shutdown is called off"])?;
+
+    ups(rack, 0, "ONLINE")?;
+    line(rack, "delete")?;
+    rack.servers[0].run(is_on)?;
+    line(rack, "add")?;
+    ups(rack, 1, "ONBATT")?;
+    rack.show(1, "cias watch power", &["the UPS runs on its battery: this node shuts down in 24 minutes"])?;
+    ups(rack, 1, "ONLINE")?;
+    rack.servers[1].run(is_on)?;
+    rack.whole(2)
+}
+
+pub fn loss(rack: &mut Rack) -> Result<()> {
+    (0..3).zip(101..).try_for_each(|(at, id)| guest(rack, at, id, "a_mfs"))?;
+    rack.address("add", INTERNET)?;
+    rack.on_each("cias watch power")?;
+    line(rack, "delete")?;
+    rack.show(0, "cias watch power && cias watch power --later 15", &["the site shuts down now"])?;
+    (0..3).try_for_each(|at| rack.goes_off(at))?;
+    rack.note("all servers are off");
+    line(rack, "add")?;
+    rack.servers.iter().rev().try_for_each(crate::rack::Server::power_on)?;
+    rack.whole(3)?;
+    (0..3).zip(101..).try_for_each(|(at, id)| runs_on(rack, id, at))?;
+    let times = |what: &str| -> Result<Vec<String>> {
+        rack.servers
+            .iter()
+            .map(|server| {
+                server.run(&format!(
+                    "set -o pipefail; grep -hm1 '{what}' /var/log/cias/operations.log | cut -c-20"
+                ))
+            })
+            .collect()
+    };
+    let (guests, off) = (times("qm shutdown")?, times("poweroff")?);
+    ensure!(
+        guests.iter().max() <= off.iter().min() && off[1..].iter().all(|node| *node < off[0]),
+        "guests ended at {guests:?}, nodes at {off:?}"
+    );
+    ensure!(rack.count(&["are lost"]) == 0, "changes were lost");
+    Ok(())
+}

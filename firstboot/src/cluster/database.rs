@@ -1,0 +1,108 @@
+//! Gives a node another database of the cluster's file system. The old one is kept.
+
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use serde::{Deserialize, Serialize};
+
+use super::MOUNT;
+use super::daemons::{self, AUTHKEY};
+use super::members::{CONF, COPY};
+use crate::host::runner::Command;
+use crate::host::system::{Sysroot, System};
+use crate::host::wait::await_soon;
+use crate::host::{files, mounts};
+
+/// Where all goes that a repair or a removal has replaced. Nothing deletes it.
+pub const SAVED: &str = "/var/lib/cias/saved";
+
+/// The journal comes first: one that is left beside a new database would be replayed into it.
+const FILES: [&str; 5] = [
+    "/var/lib/pve-cluster/config.db-wal",
+    "/var/lib/pve-cluster/config.db-shm",
+    "/var/lib/pve-cluster/config.db",
+    COPY,
+    AUTHKEY,
+];
+
+/// Services that have the database open.
+pub const READERS: [&str; 4] = ["pvedaemon", "pveproxy", "pvestatd", "spiceproxy"];
+
+/// How long pmxcfs may take to end after a signal.
+const END: Duration = Duration::from_secs(10);
+
+/// What a member needs to fetch the database from the others.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Membership {
+    conf: String,
+    key: Vec<u8>,
+}
+
+impl Membership {
+    /// This node's.
+    pub fn read(root: &Sysroot) -> Result<Self> {
+        Ok(Self { conf: root.text(CONF)?, key: std::fs::read(root.path(AUTHKEY))? })
+    }
+}
+
+/// Makes a new folder below [`SAVED`].
+pub fn new_folder(root: &Sysroot, occasion: &str) -> Result<String> {
+    let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string().replace(':', "");
+    let folder = format!("{SAVED}/{time}-{occasion}");
+    files::make_folder(&root.path(&folder), 0o700).map(|()| folder)
+}
+
+/// Ends cman and pmxcfs, also one that hangs. Guests run on.
+pub fn stop(system: &System) -> Result<()> {
+    let running =
+        || system.root.processes(|words| words.first().is_some_and(|program| program.ends_with("pmxcfs")));
+    for signal in [Signal::SIGTERM, Signal::SIGKILL] {
+        for process in running() {
+            // It may have ended just now.
+            let _ = kill(process, signal);
+        }
+        await_soon(system.runner, END, || running().is_empty().then_some(()))?;
+    }
+    ensure!(running().is_empty(), "pmxcfs does not end: restart this machine");
+    if mounts::all(&system.root).iter().any(|mount| mount.point == MOUNT) {
+        system.runner.run(&Command::new("umount").args(["--no-canonicalize", "-l", MOUNT]))?;
+    }
+    daemons::service(system, &["cman", "stop"]).map(drop)
+}
+
+/// Moves the database and what makes this node a member into `folder`, while pmxcfs does not run.
+pub fn set_aside(root: &Sysroot, folder: &str) -> Result<()> {
+    // All are copied before the first one goes, so that one folder has a database with its journal.
+    for path in FILES {
+        let name = path.rsplit('/').next().unwrap_or(path);
+        files::copy(&root.path(path), &root.path(&format!("{folder}/{name}")))?;
+    }
+    // FUSE does not mount over files that a program wrote there meanwhile.
+    for name in root.names(MOUNT) {
+        files::rename(&root.path(&format!("{MOUNT}/{name}")), &root.path(&format!("{folder}/stray-{name}")))?;
+    }
+    FILES.iter().try_for_each(|path| files::remove(&root.path(path)))
+}
+
+/// Starts with an empty database: alone, or as a member, which then gets that of the others. Returns where the old one is.
+pub fn renew(system: &System, occasion: &str, membership: Option<&Membership>) -> Result<String> {
+    let root = &system.root;
+    stop(system)?;
+    let folder = new_folder(root, occasion)?;
+    set_aside(root, &folder)?;
+    if let Some(Membership { conf, key }) = membership {
+        files::write(&root.path(AUTHKEY), key, 0o400)?;
+        files::make_folder(&root.path("/etc/cluster"), 0o755)?;
+        files::write(&root.path(COPY), files::encoded(conf), 0o640)?;
+    }
+    start(system).map(|()| folder)
+}
+
+/// Starts pmxcfs, and cman on a member.
+pub fn start(system: &System) -> Result<()> {
+    daemons::service(system, &["pve-cluster", "start"])?;
+    daemons::await_mount(system)?;
+    daemons::service(system, &["cman", "start"])?;
+    daemons::restart(system, &READERS)
+}

@@ -1,0 +1,72 @@
+//! A removed node that boots again: it starts no service of the cluster, and becomes a new node.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::adopt;
+use crate::cluster::{database, last_cluster, members, peers};
+use crate::host::system::{Sysroot, System};
+use crate::host::wait::await_until;
+use crate::host::{command, files, log};
+use crate::services::{keepalived, moosefs};
+use crate::site::installed;
+use crate::state::journal::{Journal, State};
+use crate::state::{agent, pause, role, runtime};
+
+/// How long a boot waits for a Master. After a power cut of the whole site there is none.
+const MASTER: Duration = Duration::from_secs(20);
+
+/// How long it waits for the restart of a removed node.
+const RESTART: Duration = Duration::from_mins(2);
+
+/// Holds the boot scripts back until a Master has said that this node is still a member.
+pub fn await_verdict(root: &Sysroot) -> Result<()> {
+    if peers::all(root).len() < 2 || pause::check(root).is_err() || members::is_mounted(root) {
+        return Ok(());
+    }
+    command::logged(root, "cias await-verdict", log::FILE, |system| {
+        await_until(system.runner, MASTER, || {
+            (root.has(runtime::CONFIRMED) || root.has(pause::ANEW)).then_some(())
+        })?;
+        await_until(system.runner, RESTART, || (!root.has(pause::ANEW)).then_some(())).map(drop)
+    })
+}
+
+/// Sets aside all that made this server the removed node, at the start of a boot, when nothing uses it. Its data disks stay.
+pub(super) fn forget_the_past(system: &System, journal: &mut Journal) -> Result<()> {
+    let root = &system.root;
+    let Some(name) = root.attribute(pause::ANEW).filter(|_| !root.has(runtime::FILE)) else { return Ok(()) };
+    files::write(&root.path(installed::NEVER_FOUNDS), "", 0o644)?;
+    adopt::hold_services(system)?;
+    let saved = database::new_folder(root, "removed")?;
+    database::set_aside(root, &saved)?;
+    let guests = format!("/var/lib/vz/removed-{name}");
+    for kind in ["images", "private"] {
+        move_all(root, &format!("/var/lib/vz/{kind}"), &format!("{guests}/{kind}"))?;
+    }
+    move_all(root, moosefs::DATA, &format!("{saved}/mfs"))?;
+    peers::keep(root, &[])?;
+    for path in [
+        keepalived::conf::FILE,
+        keepalived::step::SWITCHED,
+        moosefs::conf::DRAINING,
+        role::VOTES,
+        last_cluster::FILE,
+        agent::FILE,
+    ] {
+        files::remove(&root.path(path))?;
+    }
+    journal.update(|state| *state = State::default())?;
+    system.log.say(&format!(
+        "this server is no longer {name}: its guests' disks are in {guests}, its database in {saved}"
+    ));
+    files::remove(&root.path(pause::ANEW))
+}
+
+fn move_all(root: &Sysroot, from: &str, to: &str) -> Result<()> {
+    root.names(from).iter().try_for_each(|name| {
+        files::make_folder(&root.path(to), 0o700)?;
+        files::rename(&root.path(&format!("{from}/{name}")), &root.path(&format!("{to}/{name}")))
+    })
+}

@@ -1,0 +1,167 @@
+//! `cias doctor`: what is wrong in the cluster, and what mends it. Each node examines itself, all at the same time,
+//! and the one that asks compares their charts.
+
+mod chart;
+mod compare;
+mod configuration;
+mod finding;
+mod fix;
+mod storage;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, to_value};
+
+use self::chart::Chart;
+use self::compare::Patient;
+pub use self::finding::Finding;
+use self::fix::Fix;
+pub use self::storage::shared_mounts;
+use crate::cluster::database::Membership;
+use crate::cluster::peers::{self, Peer};
+use crate::cluster::probe::Responder;
+use crate::cluster::remote;
+use crate::host::outcome::Class;
+use crate::host::system::{Sysroot, System};
+use crate::host::wait::await_until;
+use crate::host::{clock, command, crew};
+use crate::master::guard::view::View;
+use crate::site::installed;
+use crate::state::{journal, pause};
+
+const LOG: &str = "/var/log/cias/operations.log";
+
+/// How long a person waits for a node's chart, and how long the agent does.
+const ANSWER: [Duration; 2] = [Duration::from_millis(4700), Duration::from_mins(1)];
+
+/// How long a fix may take.
+const FIX: Duration = Duration::from_mins(15);
+
+/// What the doctor asks of a node.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Request {
+    Chart { tries_multicast: bool },
+    Fix(Fix),
+    Membership,
+}
+
+fn answer(system: &System, request: &Request) -> Result<Value> {
+    Ok(match request {
+        Request::Chart { tries_multicast } => to_value(Chart::take(system, *tries_multicast)?),
+        Request::Fix(fix) => to_value(fix.apply(system)?),
+        Request::Membership => to_value(Membership::read(&system.root)?),
+    }?)
+}
+
+fn ask<T: serde::de::DeserializeOwned>(
+    system: &System,
+    peer: &Peer,
+    request: &Request,
+    limit: Duration,
+) -> Result<T> {
+    if peer.name == journal::place(&system.root)?.name {
+        return Ok(serde_json::from_value(answer(system, request)?)?);
+    }
+    remote::call(system, peer, "consult", request, limit)
+}
+
+/// `cias consult`: answers another node's doctor.
+pub fn consult(root: &Sysroot) -> Result<()> {
+    remote::serve(|request| command::logged(root, "cias consult", LOG, |system| answer(system, &request)))
+}
+
+/// All members. A node whose join was never complete knows only itself.
+fn members(root: &Sysroot) -> Result<Vec<Peer>> {
+    let (place, all) = (journal::place(root)?, peers::all(root));
+    Ok(if all.is_empty() {
+        vec![Peer { name: place.name, address: place.address, keys: None, in_maintenance: false }]
+    } else {
+        all
+    })
+}
+
+/// All findings. Multicast is only tried `by_hand`, because a join at that moment needs the same port.
+pub fn examine(system: &System, by_hand: bool) -> Result<Vec<Finding>> {
+    let root = &system.root;
+    pause::check(root)?;
+    let (site, me, view) = (installed::load(root)?, journal::place(root)?, View::read(root));
+    let responder = by_hand
+        .then(|| Responder::start(&site.secrets.key, &site.site.cluster_name, me.address).ok())
+        .flatten();
+    let patients = crew::each(&members(root)?, 128, |peer| {
+        let request = Request::Chart { tries_multicast: responder.is_some() && peer.name != me.name };
+        let chart: Result<Chart> = ask(system, peer, &request, ANSWER[usize::from(!by_hand)]);
+        let ahead = chart.as_ref().map_or(0, |chart| chart.time - chart::time());
+        let is_heard = view.as_ref().is_some_and(|view| view.hears(&peer.name));
+        Patient { peer: peer.clone(), chart: chart.map_err(|error| format!("{error:#}")), ahead, is_heard }
+    });
+    Ok(compare::findings(&me.name, &patients))
+}
+
+/// What the command prints.
+#[derive(Debug, Serialize)]
+pub struct Report {
+    /// What `--fix` has done.
+    pub fixed: Vec<String>,
+    /// What is wrong now.
+    pub findings: Vec<Finding>,
+}
+
+impl Report {
+    /// For people.
+    pub fn show(&self) -> String {
+        let none = self.findings.is_empty().then(|| "nothing is wrong".to_owned());
+        let fixed = self.fixed.iter().map(|line| format!("done on {line}"));
+        fixed
+            .chain(self.findings.iter().flat_map(Finding::lines))
+            .chain(none)
+            .map(|line| line + "\n")
+            .collect()
+    }
+
+    /// Fails if there is a finding.
+    pub fn judge(&self) -> Result<()> {
+        match self.findings.len() {
+            0 => Ok(()),
+            count => Err(Class::Failed
+                .error(format!("findings: {count}; begin with the first, from which others may follow"))),
+        }
+    }
+}
+
+/// Examines, and if it `fixes`, does what loses no data: one fix at a time, as each may change what is found.
+pub fn run(root: &Sysroot, fixes: bool) -> Result<Report> {
+    command::logged(root, "cias doctor", LOG, |system| {
+        let (mut report, mut tried) =
+            (Report { fixed: Vec::new(), findings: examine(system, true)? }, Vec::new());
+        let due = |finding: &Finding| Some((finding.node.clone(), finding.fix.clone()?));
+        while let Some(next) =
+            report.findings.iter().filter_map(due).find(|next| fixes && !tried.contains(next))
+        {
+            let (node, fix) = &next;
+            let sentence = format!("{node}: {}", fix.sentence());
+            system.log.say(&sentence);
+            for peer in members(root)?.iter().filter(|peer| peer.name == *node) {
+                match ask(system, peer, &Request::Fix(fix.clone()), FIX) {
+                    Ok(()) => report.fixed.push(sentence.clone()),
+                    Err(error) => system.log.say(&format!("warning: that failed: {error:#}")),
+                }
+            }
+            // Daemons take a moment to catch up.
+            let begin = clock::monotonic();
+            let lasts = |findings: &Vec<Finding>| {
+                findings.iter().filter_map(due).any(|still| still == next)
+                    && clock::since(begin).as_secs() < 20
+            };
+            let settled = await_until(system.runner, FIX, || {
+                Some(examine(system, true)).filter(|found| !found.as_ref().is_ok_and(lasts))
+            })?;
+            report.findings = settled.transpose()?.unwrap_or(report.findings);
+            tried.push(next);
+        }
+        Ok(report)
+    })
+}

@@ -1,0 +1,141 @@
+//! What can be wrong with disks, mounts and `MooseFS`.
+
+use std::sync::mpsc::channel;
+
+use anyhow::Result;
+
+use super::chart::{Node, PROMPT, Test};
+use super::finding::{Finding, Kind};
+use super::fix::Fix;
+use crate::cluster::peers;
+use crate::host::system::{Sysroot, System};
+use crate::host::{crew, mounts, quote};
+use crate::master::guard::view::View;
+use crate::master::guests::config::NAS;
+use crate::services::disks;
+use crate::services::moosefs::chunks::Server;
+use crate::services::moosefs::daemon::Daemon;
+use crate::services::moosefs::steps::POINT;
+use crate::services::moosefs::{detect, history};
+
+pub const TESTS: [(&str, Test); 4] = [
+    ("the disks", data_disks),
+    ("the mounts", hanging),
+    ("the metalogger", metalogger),
+    ("the chunks", chunks),
+];
+
+/// Where `MooseFS` and each NAS are mounted now.
+pub fn shared_mounts(root: &Sysroot) -> Vec<String> {
+    mounts::all(root)
+        .into_iter()
+        .map(|mount| mount.point)
+        .filter(|point| point == POINT || point.starts_with(NAS))
+        .collect()
+}
+
+fn data_disks(system: &System, node: &Node) -> Result<Vec<Finding>> {
+    let (root, mounts) = (&system.root, mounts::all(&system.root));
+    let finding = |point: &String| match mounts.iter().rfind(|mount| mount.point == *point) {
+        None => {
+            let found = format!(
+                "the data disk {point} is not mounted; if you have replaced it, take its line out of /etc/fstab"
+            );
+            Some(node.finding(Kind::Disk, found).cured_by("cias run"))
+        }
+        Some(mount) if mount.is_read_only || std::fs::read_dir(root.path(point)).is_err() => {
+            let found = format!(
+                "the data disk {point} has had errors, and takes no more chunks: replace it if `dmesg` blames the hardware"
+            );
+            let cure = format!(
+                "mfschunkserver stop; umount {} && e2fsck -p {}; cias run",
+                quote::word(point),
+                quote::word(&mount.source)
+            );
+            Some(node.finding(Kind::Disk, found).cured_by(cure))
+        }
+        Some(_) => None,
+    };
+    Ok(disks::points(root)?.iter().filter_map(finding).collect())
+}
+
+fn hanging(system: &System, node: &Node) -> Result<Vec<Finding>> {
+    let points = shared_mounts(&system.root);
+    let hangs = |point: &String| {
+        let found = format!(
+            "{point} does not answer, and all that use it wait; the cure acts if another node reads it, and loses what is not yet written"
+        );
+        (!mounts::answers(system, point, PROMPT))
+            .then(|| node.finding(Kind::Mount, found).cured_by("cias watch mounts"))
+    };
+    let mut all: Vec<Finding> = crew::each(&points, 32, hangs).into_iter().flatten().collect();
+    if detect::dialect(&system.root)?.is_some() && points.iter().all(|point| point != POINT) {
+        all.push(
+            node.finding(
+                Kind::Mount,
+                format!("{POINT} is not mounted, so that guests with a disk there do not start"),
+            )
+            .cured_by("cias run"),
+        );
+    }
+    Ok(all)
+}
+
+/// The guard knows where the metadata server was some seconds ago.
+fn metalogger(system: &System, node: &Node) -> Result<Vec<Finding>> {
+    let root = &system.root;
+    let Some(view) = View::read(root).filter(|view| view.leader().is_some()) else { return Ok(Vec::new()) };
+    let behind = view.card.mark.version.saturating_sub(history::logged(root));
+    let found = match Daemon::Metalogger.process(root) {
+        None => "does not run".to_owned(),
+        Some(_) if behind > 0 && history::Label::read(root)?.reign == view.card.mark.history => {
+            format!("is {behind} changes behind")
+        }
+        Some(_) => return Ok(Vec::new()),
+    };
+    Ok(vec![
+        node.finding(
+            Kind::Metalogger,
+            format!("its metalogger {found}: a takeover has one copy less to choose from"),
+        )
+        .fixed_by(Fix::Metalogger),
+    ])
+}
+
+/// The Master asks for all nodes.
+fn chunks(system: &System, node: &Node) -> Result<Vec<Finding>> {
+    let root = &system.root;
+    if !node.is_master || detect::dialect(root)?.is_none() {
+        return Ok(Vec::new());
+    }
+    let ((tell, told), server) = (channel(), Server::of(root, &node.site)?);
+    std::thread::spawn(move || {
+        drop(tell.send(server.usage().and_then(|usage| Ok((usage, server.matrix(true)?)))))
+    });
+    let Ok(Ok((usage, matrix))) = told.recv_timeout(PROMPT) else {
+        let finding = node.finding(Kind::MetadataServer, "the metadata server does not answer, and all of MooseFS waits; if that lasts, end it, and it is restored from its log");
+        return Ok(vec![
+            finding.cured_by(
+                Daemon::Master
+                    .process(root)
+                    .map_or("cias run".to_owned(), |process| format!("kill -KILL {process}")),
+            ),
+        ]);
+    };
+    let members = peers::all(root);
+    let away: Vec<_> = members
+        .iter()
+        .filter(|peer| usage.iter().any(|each| each.address == peer.address && !each.is_connected))
+        .collect();
+    let (short, missing) = (matrix.short(usize::MAX), matrix.missing());
+    let count = format!("{short} chunks have too few copies, {missing} of them none");
+    let finding = |peer: &&peers::Peer| {
+        Finding::new(Kind::Chunks, &peer.name, format!("its chunkserver is away; {count}"))
+            .cured_by("cias run")
+    };
+    let mut all: Vec<Finding> = away.iter().map(finding).collect();
+    if missing > 0 || short > 0 && away.is_empty() {
+        all.push(node.finding(Kind::Chunks, format!("{count}: MooseFS makes copies by itself if a node has one and another has room; else add a node, or restore the files")));
+    }
+    Ok(all)
+}

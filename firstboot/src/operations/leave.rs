@@ -1,0 +1,113 @@
+//! `cias leave`: this node gives away all that it has, and leaves the cluster for good.
+
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+
+use super::evacuate::Evacuation;
+use super::member::{Manner, Member, Outcome, refused};
+use super::order::Order;
+use super::watch::power;
+use super::{drain, maintenance};
+use crate::cluster::enrol::keys as shared_keys;
+use crate::cluster::peers::{self, Keys, Peer};
+use crate::cluster::{daemons, database, keys, members};
+use crate::host::files;
+use crate::host::runner::Command;
+use crate::master::services::{self, Occasion};
+use crate::services::{backup, keepalived};
+use crate::state::pause::LEFT;
+
+/// What a node that leaves tells the Master.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Farewell {
+    pub name: String,
+    /// Who gets a mail besides the administrator.
+    pub mail: Option<String>,
+    pub done: Outcome,
+}
+
+/// Leaves, and switches the machine off unless it `stays`.
+pub fn run(member: &Member, mail: Option<String>, stays: bool, manner: Manner) -> Result<Outcome> {
+    let (root, name, _lock) = (member.root, &member.place.name, member.lock()?);
+    let end = if stays { "runs on alone" } else { "is switched off" };
+    let last = Outcome::of([format!("{name} leaves the cluster for good, and {end}")]);
+    if !root.has(LEFT) {
+        if member.members()?.len() < 2 {
+            return Err(refused("this is the only node of its cluster"));
+        }
+        let (evacuation, chunks) = (Evacuation::plan(member, true)?, drain::plan(member)?);
+        let mut plan = evacuation.plan.clone();
+        plan.add(chunks.clone());
+        plan.add(last);
+        if !member.may_begin(manner, &plan, name)? {
+            return Ok(plan);
+        }
+        maintenance::mark(member, name, &evacuation.trips)?;
+        let mut done = evacuation.carry_out(member)?;
+        done.left = chunks.left;
+        drain::run(member)?;
+        // Guests or the role may have come here in those hours.
+        done.add(Evacuation::plan(member, true)?.carry_out(member)?);
+        keys::keep(root)?;
+        services::end(member.system, Occasion::Shutdown)?;
+        files::write(
+            &root.path(LEFT),
+            serde_json::to_vec(&Farewell { name: name.clone(), mail, done })?,
+            0o600,
+        )?;
+    } else if !member.may_begin(manner, &last, name)? {
+        return Ok(last);
+    }
+    let mut done = depart(member, &root.json(LEFT).with_context(|| format!("reading {LEFT}"))?)?;
+    done.steps.push(format!("{name} has left the cluster, and {end}"));
+    if !stays {
+        power::off(member)?;
+    }
+    Ok(done)
+}
+
+/// Ends all that votes, has the Master forget this node, and gives it an empty database.
+fn depart(member: &Member, farewell: &Farewell) -> Result<Outcome> {
+    let (root, system) = (member.root, member.system);
+    system.runner.run(&Command::new("update-rc.d").args([keepalived::service::SERVICE, "disable"]))?;
+    keepalived::service::end(system)?;
+    files::remove(&root.path(backup::step::CRON.path))?;
+    // With `remove` the others lower their quorum.
+    for words in [&["rgmanager", "stop"][..], &["clvm", "stop"], &["cman", "stop", "remove"]] {
+        daemons::service(system, words)?;
+    }
+    let others: Vec<Peer> = peers::all(root).into_iter().filter(|peer| peer.name != farewell.name).collect();
+    let mut done = farewell.done.clone();
+    if members::has_cluster(root) {
+        let told = |peer| {
+            member
+                .order(peer, Order::Forget(farewell.clone()))
+                .inspect_err(|error| member.say(&format!("warning: {error:#}")))
+                .ok()
+        };
+        match others.iter().find_map(told) {
+            Some(all) => done = all,
+            None => done.left.push(format!(
+                "if `cias status` on another node still has this one as a member: `cias remove {}` there",
+                farewell.name
+            )),
+        }
+        done.steps.push(format!("its old database is in {}", database::renew(system, "left", None)?));
+    }
+    database::start(system)?;
+    keys::restore(root)?;
+    for gone in others.iter().filter_map(|peer| peer.keys.as_ref()) {
+        forget_keys(member, shared_keys::FILE, gone)?;
+    }
+    crate::cluster::disk::sync(root)?;
+    keys::forget(root)?;
+    peers::keep(root, &[]).map(|()| done)
+}
+
+/// Takes the lines with any of a node's keys out of a file in `/etc/pve`.
+pub(super) fn forget_keys(member: &Member, file: &str, keys: &Keys) -> Result<()> {
+    let path = member.root.path(file);
+    let text = files::edited(&path)?.unwrap_or_default();
+    let stays = |line: &&str| !keys.host.iter().chain([&keys.root]).any(|key| line.contains(key));
+    files::write_shared(&path, files::encoded(&text.split_inclusive('\n').filter(stays).collect::<String>()))
+}

@@ -1,0 +1,16 @@
+//! What changes a running cluster (docs/operations.md). Each command may be killed at any moment and run again.
+
+pub mod apply;
+mod drain;
+mod evacuate;
+pub mod leave;
+pub mod maintenance;
+mod member;
+pub mod order;
+pub mod rebuild;
+pub mod remove;
+pub mod rotate;
+pub mod upgrade;
+pub mod watch;
+
+pub use member::{Manner, Member, Outcome};

@@ -1,0 +1,117 @@
+//! How many copies the chunks have and how full the chunkservers are, as the metadata server counts it.
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use anyhow::{Context, Result, ensure};
+
+use super::ask::{self, LIST};
+use super::detect;
+use super::dialect::Dialect;
+use crate::host::system::Sysroot;
+use crate::site::Site;
+
+const MATRIX: u32 = 516;
+const REMOVE: u32 = 524;
+
+/// The port of each chunkserver.
+const CHUNKSERVER: u16 = 9422;
+
+/// Goals and copies are counted from 0 to 10.
+const SIDE: usize = 11;
+
+/// The metadata server.
+pub struct Server {
+    address: SocketAddrV4,
+    dialect: &'static dyn Dialect,
+}
+
+/// A chunkserver. Sizes are in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Usage {
+    /// Its node.
+    pub address: Ipv4Addr,
+    /// Is it there now?
+    pub is_connected: bool,
+    /// What it holds, at most.
+    pub held: u64,
+    /// The size of its disks, without those that are being drained.
+    pub size: u64,
+    /// What is free on those.
+    pub free: u64,
+}
+
+/// The number of chunks for each goal and each number of copies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Matrix(Vec<u64>);
+
+impl Matrix {
+    /// How many chunks have fewer copies than their goal, and fewer than `enough`.
+    pub fn short(&self, enough: usize) -> u64 {
+        self.0.chunks(SIDE).enumerate().flat_map(|(goal, row)| &row[..goal.min(enough)]).sum()
+    }
+
+    /// How many have no copy.
+    pub fn missing(&self) -> u64 {
+        self.short(1)
+    }
+}
+
+fn number(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+}
+
+impl Server {
+    /// That of the site.
+    pub fn of(root: &Sysroot, site: &Site) -> Result<Self> {
+        let dialect = detect::dialect(root)?.context("MooseFS is not installed")?;
+        Ok(Self { address: SocketAddrV4::new(site.network.vip, ask::PORT), dialect })
+    }
+
+    /// All chunkservers, also those that are away.
+    pub fn usage(&self) -> Result<Vec<Usage>> {
+        const CHUNK: u64 = 64 << 20;
+        let usage = |record: &[u8]| {
+            let (known, figures) = (ask::chunkserver(record), &record[self.dialect.figures()..]);
+            let [used, size, chunks, drained, _, drained_chunks] =
+                [0..8, 8..16, 16..20, 20..28, 28..36, 36..40].map(|at| number(&figures[at]));
+            // What is kept free on each disk counts as used.
+            let held = (used + drained).min((chunks + drained_chunks) * CHUNK);
+            Usage {
+                address: known.address,
+                is_connected: known.is_connected,
+                held,
+                size,
+                free: size.saturating_sub(used),
+            }
+        };
+        Ok(ask::question(self.address, LIST, &[])?.chunks_exact(self.dialect.record()).map(usage).collect())
+    }
+
+    /// The chunks. Unless `counts_drained`, a copy on a disk that is being drained is none.
+    pub fn matrix(&self, counts_drained: bool) -> Result<Matrix> {
+        const LENGTH: usize = SIDE * SIDE * 4;
+        let answer = ask::question(self.address, MATRIX, &[u8::from(!counts_drained)])?;
+        ensure!(answer.len() == LENGTH, "found a table of chunks of {} bytes, wanted {LENGTH}", answer.len());
+        Ok(Matrix(answer.chunks(4).map(number).collect()))
+    }
+
+    /// Takes a chunkserver that is away off the list. 3.0 then no longer waits for it before it makes new copies.
+    pub fn forget(&self, node: Ipv4Addr) -> Result<()> {
+        ask::question(self.address, REMOVE, &[&node.octets()[..], &CHUNKSERVER.to_be_bytes()].concat())
+            .map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunks_are_short_of_their_goal_or_of_what_is_possible() {
+        let mut matrix = Matrix(vec![0; SIDE * SIDE]);
+        for (goal, copies, count) in [(0, 0, 1), (2, 0, 10), (2, 1, 100), (2, 2, 1000), (3, 2, 10_000)] {
+            matrix.0[goal * SIDE + copies] = count;
+        }
+        assert_eq!([matrix.missing(), matrix.short(2), matrix.short(9)], [10, 110, 10_110]);
+    }
+}
