@@ -39,6 +39,41 @@ pub fn examine<T>(
     })
 }
 
+/// The text of the file at `path`, which has at most `limit` bytes. `way_out` says how to get such a file.
+pub fn text(path: &Path, limit: usize, way_out: &str) -> anyhow::Result<String> {
+    let file = path.display().to_string();
+    let source = source::read_at_most(path, limit).map_err(|found| {
+        let wanted = format!("a plain file of at most {limit} bytes");
+        Class::BadInput.error(format!("{}: found {found}, wanted {wanted}: {way_out}", visible(&file)))
+    })?;
+    let findings = Findings::new(&file, &source.text);
+    is_text(&source, &findings, way_out);
+    match findings.finish().findings.first() {
+        Some(finding) => Err(Class::BadInput.error(finding.to_string())),
+        None => Ok(source.text),
+    }
+}
+
+/// As [`examine`] for a `text` that came from `file`. Warnings come with the value.
+pub fn examine_text<T>(
+    file: &str,
+    text: &str,
+    read: impl FnOnce(&Section<'_, '_>) -> T,
+) -> Result<(T, Vec<String>), Vec<Finding>> {
+    let findings = Findings::new(file, text);
+    let value = findings.parse().map(|document| {
+        let root = Section::root(document.as_table(), &findings);
+        let value = read(&root);
+        root.finish();
+        value
+    });
+    let judged = findings.finish();
+    match value {
+        Some(value) if judged.findings.is_empty() => Ok((value, judged.warnings)),
+        _ => Err(judged.findings),
+    }
+}
+
 /// The error that carries `findings` of the file at `path`; `again` is the command to run once they are
 /// mended.
 pub fn refusal(path: &Path, again: &str, findings: &[Finding]) -> anyhow::Error {

@@ -184,7 +184,7 @@ impl Findings {
     }
 
     /// Warns about `path`, whose value is allowed; `sentence` says what it leads to.
-    pub(super) fn warn(&self, path: &str, sentence: &str) {
+    pub fn warn(&self, path: &str, sentence: &str) {
         let place = self.places.borrow().of(path);
         let file = if self.file.is_empty() { String::new() } else { format!("{}:", self.file) };
         let line = format!("{file}{}:{}: {}: {sentence}", place.0, place.1, shown(path));

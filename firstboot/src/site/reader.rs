@@ -66,6 +66,46 @@ impl<'d, 'f> Section<'d, 'f> {
         array.iter().enumerate().map(section).collect()
     }
 
+    /// As [`Section::sections`], but the tables may also be written as a list: `key = [{ }, { }]`.
+    pub fn rows(&self, key: &'static str) -> Vec<Section<'d, 'f>> {
+        let Some(array) = self.item(key).and_then(Item::as_array) else { return self.sections(key) };
+        let row = |(index, value): (usize, &'d Value)| {
+            let path = format!("{}[{index}]", self.path_of(key));
+            let offset = value.span().map_or(self.offset, |span| span.start);
+            self.findings.place(&path, offset);
+            let Some(table) = value.as_inline_table() else {
+                self.findings.note(&path, Show::Value.value(value), "a table in { }");
+                return None;
+            };
+            let table = Some(table as &dyn TableLike);
+            Some(Section { table, path, offset, known: RefCell::default(), findings: self.findings })
+        };
+        array.iter().enumerate().filter_map(row).collect()
+    }
+
+    /// The entries of a table whose keys the user chooses, and whose values are strings. It takes the place
+    /// of [`Section::finish`].
+    pub fn pairs<K, V>(
+        &self,
+        accept_key: impl Fn(&str) -> Result<K, String>,
+        accept: impl Fn(&str) -> Result<V, String>,
+    ) -> Vec<(K, V)> {
+        let pair = |(key, item): (&str, &Item)| {
+            let name = shown::name(key);
+            self.findings.place(&self.path_of(&name), self.offset_of(key));
+            let found = || item.as_value().map_or_else(|| kind(item), |value| Show::Value.value(value));
+            let key = accept_key(key).map_err(|wanted| self.note(&name, "an unknown key", wanted));
+            let value = item.as_str().ok_or_else(|| "a string in quotes".to_owned()).and_then(&accept);
+            key.ok().zip(value.map_err(|wanted| self.note(&name, found(), wanted)).ok())
+        };
+        self.table.iter().flat_map(|table| table.iter()).filter_map(pair).collect()
+    }
+
+    /// The path of this table, as `nodes.machine[0]`.
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
     /// Where findings of this file go.
     pub fn findings(&self) -> &'f Findings {
         self.findings

@@ -36,35 +36,40 @@ impl Source {
 
 /// Reads the file at `path`; the error is what was found instead of a plain file that can be read.
 pub(super) fn read(path: &Path) -> Result<Source, String> {
+    read_at_most(path, LIMIT)
+}
+
+/// As [`read`], for a file of at most `limit` bytes.
+pub(super) fn read_at_most(path: &Path, limit: usize) -> Result<Source, String> {
     let unreadable = |error: std::io::Error| match error.kind() {
         ErrorKind::NotFound => "no file".to_owned(),
         _ => format!("a file that can't be read ({error})"),
     };
     // To open a device may already do something, and to open a pipe would wait for its writer.
-    plain(&path.metadata().map_err(unreadable)?)?;
+    plain(&path.metadata().map_err(unreadable)?, limit)?;
     let flags = OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let file = File::options().read(true).custom_flags(flags.bits()).open(path).map_err(unreadable)?;
     let metadata = file.metadata().map_err(unreadable)?;
-    plain(&metadata)?;
+    plain(&metadata, limit)?;
     let mut bytes = Vec::new();
     // It may grow meanwhile, and some files of the kernel do not tell their length.
-    file.take(LIMIT as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-    if bytes.len() > LIMIT {
-        return Err(format!("a file of more than {LIMIT} bytes"));
+    file.take(limit as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    if bytes.len() > limit {
+        return Err(format!("a file of more than {limit} bytes"));
     }
     let mode = metadata.permissions().mode() & 0o777;
     let Decoded { text, broken } = decode(&bytes);
     Ok(Source { text, broken, mode })
 }
 
-fn plain(metadata: &Metadata) -> Result<(), String> {
+fn plain(metadata: &Metadata, limit: usize) -> Result<(), String> {
     let kind = metadata.file_type();
     let found = match kind {
         _ if kind.is_dir() => "a folder",
         _ if kind.is_fifo() => "a pipe",
         _ if kind.is_socket() => "a socket",
         _ if !kind.is_file() => "a device",
-        _ if metadata.len() > LIMIT as u64 => return Err(format!("a file of {} bytes", metadata.len())),
+        _ if metadata.len() > limit as u64 => return Err(format!("a file of {} bytes", metadata.len())),
         _ => return Ok(()),
     };
     Err(found.to_owned())

@@ -281,7 +281,7 @@ pub fn domain(text: &str) -> Judged<String> {
 }
 
 /// The name of a domain, or of a host in one: labels with dots between them.
-fn dotted(text: &str) -> Judged<String> {
+pub fn dotted(text: &str) -> Judged<String> {
     // What ends with a number is an IP address, or meant to be one.
     let number = |part: &str| part.chars().all(|c| c.is_ascii_digit());
     let good = text.len() <= 190
