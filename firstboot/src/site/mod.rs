@@ -117,6 +117,15 @@ pub struct Secrets {
     pub vrrp_password: String,
     /// The password of `notify.relay_user`.
     pub relay_password: Option<String>,
+    /// The site key of before the first `cias rotate`, by which the data disks are still known.
+    pub disk_key: Option<String>,
+}
+
+impl Secrets {
+    /// The key by which the site's data disks are known.
+    pub fn key_of_disks(&self) -> &str {
+        self.disk_key.as_ref().unwrap_or(&self.key)
+    }
 }
 
 impl std::fmt::Debug for Secrets {

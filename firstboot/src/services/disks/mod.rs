@@ -153,7 +153,12 @@ impl DataDisks {
     /// The data disks as `site` wants them.
     pub fn new(site: &Site) -> Self {
         let failed = Mutex::new(BTreeMap::new());
-        Self { wanted: site.disks.clone(), key: site.secrets.key.clone(), also: Vec::new(), failed }
+        Self {
+            wanted: site.disks.clone(),
+            key: site.secrets.key_of_disks().to_owned(),
+            also: Vec::new(),
+            failed,
+        }
     }
 
     /// Counts devices with these names as disks, although they have no hardware behind them.

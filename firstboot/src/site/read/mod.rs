@@ -169,6 +169,7 @@ fn secrets(section: &Section) -> Secrets {
         relay_password: section
             .has("relay_password")
             .then(|| secret("relay_password", judge::relay_password)),
+        disk_key: section.has("disk_key").then(|| secret("disk_key", judge::key)),
     };
     section.finish();
     keys::judge_pairs(&secrets, section.findings());
