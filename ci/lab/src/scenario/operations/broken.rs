@@ -1,10 +1,10 @@
-//! Clusters whose `/etc/pve` is broken.
+//! Clusters whose `/etc/pve` is broken, or that have lost nodes at a bad moment.
 
 use anyhow::{Result, ensure};
 
 use super::findings::{cure, finds};
 use super::{guest, runs_on};
-use crate::rack::Rack;
+use crate::rack::{NAMES, Rack, Server};
 
 const DAMAGE: &str =
     "service pve-cluster stop && echo rubbish >/var/lib/pve-cluster/config.db && ! service pve-cluster start";
@@ -63,4 +63,36 @@ pub fn two_histories(rack: &mut Rack) -> Result<()> {
     rack.on_each("grep ann /etc/pve/user.cfg && grep renamed /etc/pve/nodes/*/qemu-server/101.conf")?;
     rack.servers[0].ends("tar tf /var/lib/cias/saved/*/etc-pve.tar", 0, &["pve-rack-a-1-2/cluster.conf"])?;
     rack.mails(&["guest 101 differs between the nodes"])
+}
+
+pub fn one_left(rack: &mut Rack) -> Result<()> {
+    rack.servers[0].run("mfssetgoal -r 3 /mnt/mfs/a")?;
+    (0..3).zip(101..).try_for_each(|(at, id)| guest(rack, at, id, "a_mfs"))?;
+    rack.servers[..2].iter().try_for_each(Server::power_off)?;
+    cure(rack, 2, "no-master", "DLLL-CIAS")?;
+    cure(rack, 2, "no-quorum", NAMES[0])?;
+    rack.show(2, "cias watch nodes && cias watch nodes --later 30", &["several nodes were silent at once"])?;
+    rack.show(
+        2,
+        &format!("echo {} | {}", NAMES[0], finds(rack, 2, "silent")?.cure.unwrap_or_default()),
+        &[],
+    )?;
+    rack.show(2, "cias rebuild --without pve-rack-a-1-1 --yes", &["pve-rack-a-1-1 is no member any more"])?;
+    rack.whole(1)?;
+    (101..104).try_for_each(|id| runs_on(rack, id, 2))
+}
+
+pub fn half_joined(rack: &mut Rack) -> Result<()> {
+    // Its join stops once it is in cluster.conf.
+    let third = rack.add()?;
+    third.put("/usr/sbin/scp", 0o755, "#!/bin/sh\nrm /usr/sbin/scp\nexec sleep 999\n")?;
+    third.power_on()?;
+    rack.holds(2, "[ ! -e /usr/sbin/scp ]")?;
+    [0, 2].iter().try_for_each(|at| rack.servers[*at].power_off())?;
+    rack.servers[0].power_on()?;
+    cure(rack, 1, "half-joined", NAMES[2])?;
+    rack.whole(2)?;
+    rack.servers[2].power_on()?;
+    rack.holds(2, "hostname | grep pve-rack-a-1-3")?;
+    rack.whole(3)
 }

@@ -50,13 +50,13 @@ pub const ALL: &[Scenario] = &[
     scenario!(
         "one-left-of-three",
         3,
-        going::one_left,
+        broken::one_left,
         "the last node goes on alone with all guests, by the doctor's commands"
     ),
     scenario!(
         "half-joined",
         2,
-        going::half_joined,
+        broken::half_joined,
         "a server that dies within its join together with the Master is found and removed"
     ),
     scenario!(
