@@ -11,7 +11,8 @@ system=$(losetup --show -f system) data=$(losetup --show -P -f data)
 exec 8<"$system" 9<"$data"
 losetup -d "$system" "$data"
 mount -o barrier=0 "$system" root
-cp -a --remove-destination changes/. root && rm -rf changes/*
+tar -C changes -c . | tar -C root -x --no-overwrite-dir
+rm -rf changes/*
 cd root
 for folder in dev sys run; do mount -t tmpfs -o mode=755 tmpfs $folder; done
 mkdir -p sys/{.kernel,class/{dmi/id,watchdog/watchdog0,net/eth0/device}} dev/{shm,pts} run/lock

@@ -14,7 +14,7 @@ use crate::{cache, site, wait};
 const INSTALL: &str = include_str!("install.sh");
 const WATCHDOG: &str = include_str!("../soak/watchdog.sh");
 
-/// The folder with the disk `system`, the site file and our package `cias.deb`.
+/// The folder with the disk `system`, a blank disk `data`, the site file and our package `cias.deb`.
 pub fn ensure(lab: &Lab) -> Result<PathBuf> {
     let (folder, mut parts) = (lab.folder.join("container"), install_run::of_installation(lab)?);
     parts.extend([INSTALL, WATCHDOG, include_str!("image.rs")].map(Vec::from));
@@ -29,6 +29,8 @@ pub fn ensure(lab: &Lab) -> Result<PathBuf> {
         let shown = |path: &Path| path.display().to_string();
         run(Command::new("unshare").args([
             "--net",
+            "--mount",
+            "--ipc",
             "--uts",
             "--pid",
             "--fork",
@@ -46,6 +48,7 @@ pub fn ensure(lab: &Lab) -> Result<PathBuf> {
             &shown(&folder.join("system")),
             "4G",
         ]))?;
+        std::fs::File::create(folder.join("data"))?.set_len(8 << 30)?;
         [iso, root].iter().try_for_each(|path| cache::remove(path))
     })?;
     Ok(folder)

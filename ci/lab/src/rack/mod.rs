@@ -2,9 +2,10 @@
 //! this machine. They share its kernel and its clock, and have one port in place of a bond.
 
 pub mod image;
+mod saved;
 mod server;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -26,6 +27,9 @@ pub const RELAY: &str = crate::net::GATEWAY;
 
 /// The router outside, which the lab stands for.
 pub const UPSTREAM: &str = "192.168.56.1";
+
+/// The address by which the lab stands for the internet, once a scenario adds it.
+pub const INTERNET: &str = "192.0.2.1";
 
 /// The names that the first nodes get, by the plan.
 pub const NAMES: [&str; 4] = ["pve-rack-a-0-1", "pve-rack-a-1-1", "pve-rack-a-1-2", "pve-rack-a-1-3"];
@@ -55,6 +59,10 @@ impl<'n> Rack<'n> {
         site["network"]["wan_address"] = value("192.168.56.101/24");
         site["network"]["wan_gateway"] = value(UPSTREAM);
         site["notify"]["relay"] = value(RELAY);
+        // Earlier releases do not have this section.
+        if site.contains_key("power") {
+            site["power"]["targets"] = value(toml_edit::Array::from_iter([INTERNET]));
+        }
         let rack = Self {
             servers: Vec::new(),
             net,
@@ -77,37 +85,42 @@ impl<'n> Rack<'n> {
 
     /// One more server that was installed and never started.
     pub fn add(&mut self) -> Result<&Server<'n>> {
+        let (disks, site) = (self.image.clone(), self.site.to_string());
+        let server = self.add_with(&disks)?;
+        server.put("/etc/cias/site.toml", 0o600, site).map(|()| server)
+    }
+
+    /// One more server with copies of the disks in this folder. It gets the program of `--unpacked`, and the stand-ins
+    /// that lie beside that.
+    fn add_with(&mut self, disks: &Path) -> Result<&Server<'n>> {
         let number = self.servers.len();
-        let server = Server::new(
-            self.net,
-            number,
-            self.lab.folder.join(format!("{}/{number}", self.name)),
-            &self.image.join("system"),
-        )?;
-        server.put("/etc/cias/site.toml", 0o600, self.site.to_string())?;
+        let folder = self.lab.folder.join(format!("{}/{number}", self.name));
+        let server = Server::new(self.net, number, folder, disks)?;
         if let Some(program) = &self.lab.unpacked {
-            server.put(
-                "/usr/sbin/cias-firstboot",
-                0o755,
-                std::fs::read(program).with_context(|| format!("reading {}", program.display()))?,
-            )?;
+            let read =
+                |path: &Path| std::fs::read(path).with_context(|| format!("reading {}", path.display()));
+            server.put("/usr/sbin/cias-firstboot", 0o755, read(program)?)?;
+            if let Ok(standins) = read(&program.with_file_name("pve-standins")) {
+                server.put("/usr/bin/pve-standins", 0o755, standins)?;
+            }
         }
         self.servers.push(server);
         Ok(&self.servers[number])
     }
 
-    /// Switches servers on until there are so many, and waits until all are done.
+    /// Switches new servers on until there are so many, and waits until all are done. Each gets its name before the next
+    /// one starts.
     pub fn fill(&mut self, count: usize) -> Result<()> {
-        while self.servers.len() < count {
+        for at in self.servers.len()..count {
             self.add()?.power_on()?;
+            // A join that finds no sshd on the founder pauses for half a minute.
+            self.holds(at, if at == 0 { "[ -e /run/sshd.pid ]" } else { "hostname | grep ^pve-" })?;
         }
-        self.are_done()?;
-        self.servers.sort_by_cached_key(|server| server.run("hostname").ok());
-        Ok(())
+        self.are_done()
     }
 
     fn are_done(&self) -> Result<()> {
-        self.on_each("grep ' /mnt/mfs ' /proc/mounts && cias status && cias status --json | grep '\"state\": \"done\"'")
+        self.on_each("grep ' /mnt/mfs ' /proc/mounts && cias status --json | grep '\"state\": \"done\"' || { cias status; false; }")
     }
 
     /// Waits until a line succeeds on each server that is on.
@@ -116,11 +129,16 @@ impl<'n> Rack<'n> {
             .try_for_each(|at| if self.servers[at].is_on()? { self.holds(at, line) } else { Ok(()) })
     }
 
-    /// Waits until the servers that are on are a sound cluster of so many.
-    pub fn whole(&self, count: usize) -> Result<()> {
+    /// Waits until the servers that are on are a cluster of so many, in which all vote and know each other's keys.
+    pub fn are_joined(&self, count: usize) -> Result<()> {
         self.are_done()?;
-        self.on_each(&format!("cias status; cias status | grep 'is the Master.*; {count} of {count} voter' && [ $(grep -c cias-member /root/.ssh/authorized_keys2) = {count} ]"))?;
-        self.on_each(&format!("[ $(grep -c '\"online\": 1' /etc/pve/.members) = {count} ] && [ $(grep -c '<clusternode ' /etc/pve/cluster.conf) = {count} ]"))?;
+        self.on_each(&format!("said=$(cias status); echo \"$said\"; grep -q 'is the Master.*; {count} of {count} voter' <<<\"$said\" && [ $(grep -c cias-member /root/.ssh/authorized_keys2) = {count} ]"))?;
+        self.on_each(&format!("[ $(grep -c '\"online\": 1' /etc/pve/.members) = {count} ] && [ $(grep -c '<clusternode ' /etc/pve/cluster.conf) = {count} ]"))
+    }
+
+    /// The same, and until the doctor finds nothing.
+    pub fn whole(&self, count: usize) -> Result<()> {
+        self.are_joined(count)?;
         let on = self.servers.iter().position(|server| server.is_on().is_ok_and(|is_on| is_on));
         // MooseFS takes up to five minutes to make the copies of a node that is gone.
         self.holds(on.context("all servers are off")?, "said=$(cias doctor 2>/dev/null); echo \"$said\"; ! grep -qv -e '^nothing is wrong' -e ' 0 of them none: MooseFS' <<<\"$said\"")?;
@@ -133,7 +151,7 @@ impl<'n> Rack<'n> {
         let found = wait::until(LIMIT, || {
             self.servers.iter().try_for_each(|server| server.is_on().map(drop))?;
             // Each look starts programs, which the servers need the processors for.
-            Ok(look().inspect_err(|_| std::thread::sleep(Duration::from_millis(300))).ok())
+            Ok(look().inspect_err(|_| std::thread::sleep(Duration::from_millis(500))).ok())
         })?;
         found.map_or_else(look, Ok)
     }

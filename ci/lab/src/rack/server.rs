@@ -16,16 +16,19 @@ use crate::net::Net;
 use crate::scenario::install_run;
 use crate::{base, cache, wait};
 
-/// What stands before each of its programs, which must change neither this machine's clock nor its kernel.
+/// What stands before each of its programs, which must reach neither this machine's clock, nor its kernel or devices.
 const CONFINED: [&str; 7] = [
     "setpriv",
     "--bounding-set",
-    "-sys_time,-sys_module,-sys_rawio,-syslog",
+    "-sys_time,-mknod,-sys_module,-sys_rawio,-syslog",
     "env",
     "-i",
     "PATH=/usr/sbin:/usr/bin",
     "HOME=/root",
 ];
+
+/// The files of its two disks.
+const DISKS: [&str; 2] = ["system", "data"];
 
 /// A server.
 pub struct Server<'n> {
@@ -37,12 +40,28 @@ pub struct Server<'n> {
 }
 
 impl<'n> Server<'n> {
-    /// One with a copy of this `system` disk, and a blank data disk.
-    pub(super) fn new(net: &'n Net, number: usize, folder: PathBuf, system: &Path) -> Result<Self> {
-        fs::create_dir_all(folder.join("root"))?;
-        install_run::copy(system, &folder.join("system"))?;
-        File::create(folder.join("data"))?.set_len(8 << 30)?;
+    /// One with copies of the `disks` in that folder.
+    pub(super) fn new(net: &'n Net, number: usize, folder: PathBuf, disks: &Path) -> Result<Self> {
+        ["root", "changes"].iter().try_for_each(|name| fs::create_dir_all(folder.join(name)))?;
+        DISKS.iter().try_for_each(|disk| install_run::copy(&disks.join(disk), &folder.join(disk)))?;
         Ok(Self { net, number, folder, running: RefCell::default() })
+    }
+
+    /// Copies the disks of one that is off into this folder.
+    pub(super) fn save(&self, to: &Path) -> Result<()> {
+        self.await_disks()?;
+        fs::create_dir_all(to)?;
+        DISKS.iter().try_for_each(|disk| install_run::copy(&self.folder.join(disk), &to.join(disk)))
+    }
+
+    /// Waits until the kernel has let go of its disks.
+    fn await_disks(&self) -> Result<()> {
+        let is_free = |disk| {
+            let call = Command::new("losetup").arg("-j").arg(self.folder.join(disk).display().to_string());
+            Host::unchecked(|_| ()).run(&call).is_ok_and(|output| output.stdout.is_empty())
+        };
+        wait::until(Duration::from_mins(1), || Ok(DISKS.into_iter().all(is_free).then_some(())))?
+            .with_context(|| format!("the disks of server {} stay in use", self.number))
     }
 
     /// Its port of the switch.
@@ -57,16 +76,9 @@ impl<'n> Server<'n> {
         base::put(&root, path, mode, content)
     }
 
-    /// Switches it on, once the kernel has let go of its disks.
+    /// Switches it on.
     pub fn power_on(&self) -> Result<()> {
-        let in_use = |disk| {
-            Host::unchecked(|_| ())
-                .run(&Command::new("losetup").arg("-j").arg(self.folder.join(disk).display().to_string()))
-        };
-        wait::until(Duration::from_mins(1), || {
-            Ok((in_use("system")?.stdout + &in_use("data")?.stdout).is_empty().then_some(()))
-        })?
-        .context("its disks stay in use")?;
+        self.await_disks()?;
         // The kernel may have removed it already.
         let _ = self.net.untap(&self.port());
         let console = File::options().create(true).append(true).open(self.folder.join("console"))?;
@@ -87,7 +99,8 @@ impl<'n> Server<'n> {
             .arg(&self.folder)
             .args([&self.number.to_string(), self.net.name()])
             .args(CONFINED)
-            .arg("/sbin/init")
+            // Otherwise init mounts the kernel's own /sys over ours, to look for a policy.
+            .args(["SELINUX_INIT=YES", "/sbin/init"])
             .stdin(Stdio::null())
             .stdout(console.try_clone()?)
             .stderr(console)
@@ -179,9 +192,9 @@ impl Drop for Server<'_> {
             .args(["-c", "-R", &logs])
             .arg(self.folder.join("system").display().to_string());
         let ended = self.power_off().and_then(|()| Host::unchecked(|_| ()).run(&copy));
-        if let Err(error) = ended.and_then(|_| {
-            ["system", "data"].iter().try_for_each(|disk| cache::remove(&self.folder.join(disk)))
-        }) {
+        if let Err(error) =
+            ended.and_then(|_| DISKS.iter().try_for_each(|disk| cache::remove(&self.folder.join(disk))))
+        {
             eprintln!("lab: {error:#}");
         }
     }

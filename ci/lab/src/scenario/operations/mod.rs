@@ -114,10 +114,7 @@ pub const ALL: &[Scenario] = &[
 fn formed(lab: &Lab, name: &str, count: usize, run: fn(&mut Rack) -> Result<()>) -> Result<()> {
     let net = Net::new()?;
     let mut rack = Rack::new(lab, &net, name)?;
-    // The nodes' own watcher must ask nothing but the lab.
-    rack.site["power"]["targets"] = toml_edit::value(toml_edit::Array::from_iter([power::INTERNET]));
-    rack.fill(count)?;
-    rack.whole(count)?;
+    rack.form(count)?;
     rack.servers[0].run(&format!(
         "cd /mnt/mfs/a && : >kept && mfssetgoal {} kept && seq 99999 | dd of=kept conv=fsync",
         if name == "one-left-of-three" { 3 } else { 2 }

@@ -4,10 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::{guest, runs_on};
 use crate::net::GATEWAY;
-use crate::rack::{Rack, UPSTREAM};
-
-/// The address by which the lab stands for the internet.
-pub const INTERNET: &str = "192.0.2.1";
+use crate::rack::{INTERNET, Rack, UPSTREAM};
 
 fn line(rack: &Rack, word: &str) -> Result<()> {
     [UPSTREAM, INTERNET].iter().try_for_each(|address| rack.address(word, address))
