@@ -112,6 +112,30 @@ pub fn find(system: &System, name: &str, address: Ipv4Addr, surely: bool) -> Res
     Ok(None)
 }
 
+/// The Ethernet address of the other machine on the wire of the port `name` that answers for `address`. Unlike in
+/// [`find`], one that only asks for it does not count: nodes may ask at the same time.
+pub fn holder(name: &str, address: Ipv4Addr) -> Result<Option<String>> {
+    let Some(link) = Link::of_type(name, ETHERTYPE)? else { return Ok(None) };
+    let own = own_addresses()?;
+    for _ in 0..QUESTIONS {
+        link.send(&question(link.address(), address))?;
+        let end = Instant::now() + PATIENCE;
+        while let Some(left) = end.checked_duration_since(Instant::now()) {
+            match link.receive()? {
+                Received::Frame(packet) => {
+                    let from = sender(&packet).filter(|_| packet[14..18] == address.octets());
+                    if let Some(from) = from.filter(|mac| !own.contains(mac)) {
+                        return Ok(Some(from.map(|byte| format!("{byte:02x}")).join(":")));
+                    }
+                }
+                Received::Nothing => wait(&link, left)?,
+                Received::Lost => return Ok(None),
+            }
+        }
+    }
+    Ok(None)
+}
+
 /// What is known about the port.
 #[derive(Debug, PartialEq, Eq)]
 struct Port {
