@@ -77,6 +77,7 @@ fn guests_spread_over_the_nodes_and_the_master_is_the_last_choice() {
     let guest = Config {
         memory: 4096,
         disks: Disks::Shared,
+        files: Vec::new(),
         has_devices: false,
         starts_at_boot: false,
         lock: String::new(),

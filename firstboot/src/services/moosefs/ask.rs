@@ -115,10 +115,10 @@ mod tests {
         (away[0], away[7]) = (5, 2);
         let there = Chunkserver { address: [10, 254, 0, 1].into(), is_connected: true };
         let gone = Chunkserver { address: [10, 254, 0, 2].into(), is_connected: false };
-        let list = message((LIST + 1), &[recorded.clone(), away].concat());
+        let list = message(LIST + 1, &[recorded.clone(), away].concat());
         assert_eq!(read(&V3_0, &mut &list[..]).unwrap(), [there, gone]);
-        assert_eq!(read(&V3_0, &mut &message((LIST + 1), b"")[..]).unwrap(), []);
-        let one = message((LIST + 1), &recorded[..54]);
+        assert_eq!(read(&V3_0, &mut &message(LIST + 1, b"")[..]).unwrap(), []);
+        let one = message(LIST + 1, &recorded[..54]);
         assert_eq!(read(&V1_6, &mut &one[..]).unwrap(), [there]);
         let quiet = [message(NOTHING, b""), message(NOTHING, &[0; 4]), one.clone()].concat();
         assert_eq!(read(&V1_6, &mut &quiet[..]).unwrap(), [there]);
