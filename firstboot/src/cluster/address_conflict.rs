@@ -31,14 +31,26 @@ const QUESTIONS: u32 = 3;
 /// How long after each question an answer is awaited.
 const PATIENCE: Duration = Duration::from_millis(700);
 
+/// The same in a [`glance`].
+const GLANCE: Duration = Duration::from_millis(150);
+
 /// An Ethernet address.
 type Mac = [u8; 6];
 
 /// The head of a question: Ethernet, IPv4, addresses of six and four bytes, operation 1.
 const HEAD: [u8; 8] = [0, 1, 8, 0, 6, 4, 0, 1];
 
+/// The wanted Ethernet address in a [`knock`].
+const KNOCK: Mac = [0xff; 6];
+
 fn question(from: Mac, address: Ipv4Addr) -> Vec<u8> {
     [&HEAD[..], &from, &[0; 4], &[0; 6], &address.octets()].concat()
+}
+
+/// A question that only wants an answer. The field that a probe leaves empty tells it from one
+/// of a machine that is about to take the address.
+fn knock(from: Mac, address: Ipv4Addr) -> Vec<u8> {
+    [&HEAD[..], &from, &[0; 4], &KNOCK, &address.octets()].concat()
 }
 
 /// Who sent this packet, if it is one of address resolution.
@@ -52,7 +64,7 @@ fn claims(packet: &[u8], address: Ipv4Addr) -> Option<Mac> {
     let wanted = address.octets();
     let mac = sender(packet)?;
     let (kind, sender, target) = (packet[7], &packet[14..18], &packet[24..28]);
-    let is_probe = kind == 1 && sender == [0; 4] && target == wanted;
+    let is_probe = kind == 1 && sender == [0; 4] && target == wanted && packet[18..24] != KNOCK;
     (sender == wanted || is_probe).then_some(mac)
 }
 
@@ -78,8 +90,9 @@ pub fn find(system: &System, name: &str, address: Ipv4Addr, surely: bool) -> Res
     while port.questions > 0 {
         // Fails if this program was asked to stop meanwhile.
         system.runner.sleep(Duration::ZERO)?;
-        for asked in std::iter::once(&address).chain(others.iter().filter(|_| !port.is_open)) {
-            link.send(&question(link.address(), *asked))?;
+        link.send(&question(link.address(), address))?;
+        for other in others.iter().filter(|_| !port.is_open) {
+            link.send(&knock(link.address(), *other))?;
         }
         let end = Instant::now() + PATIENCE;
         let mut opened = false;
@@ -115,11 +128,20 @@ pub fn find(system: &System, name: &str, address: Ipv4Addr, surely: bool) -> Res
 /// The Ethernet address of the other machine on the wire of the port `name` that answers for `address`. Unlike in
 /// [`find`], one that only asks for it does not count: nodes may ask at the same time.
 pub fn holder(name: &str, address: Ipv4Addr) -> Result<Option<String>> {
+    holder_within(name, address, PATIENCE)
+}
+
+/// The same in half a second, for an address that this node has had for long.
+pub fn glance(address: Ipv4Addr) -> Result<Option<String>> {
+    holder_within(BRIDGE, address, GLANCE)
+}
+
+fn holder_within(name: &str, address: Ipv4Addr, patience: Duration) -> Result<Option<String>> {
     let Some(link) = Link::of_type(name, ETHERTYPE)? else { return Ok(None) };
     let own = own_addresses()?;
     for _ in 0..QUESTIONS {
-        link.send(&question(link.address(), address))?;
-        let end = Instant::now() + PATIENCE;
+        link.send(&knock(link.address(), address))?;
+        let end = Instant::now() + patience;
         while let Some(left) = end.checked_duration_since(Instant::now()) {
             match link.receive()? {
                 Received::Frame(packet) => {
@@ -260,6 +282,7 @@ mod tests {
             ("a question for the address", packet(1, other, theirs, ours), None),
             ("cut off", packet(2, other, ours, [0; 4])[..27].to_vec(), None),
             ("another protocol", [&[0, 1, 8, 1][..], &packet(2, other, ours, ours)[4..]].concat(), None),
+            ("another node tries its port", knock(other, address), None),
             ("our own probe", question(me, address), Some(me)),
         ] {
             assert_eq!(claims(&bytes, address), wanted, "{what}");
