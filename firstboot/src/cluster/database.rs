@@ -1,18 +1,23 @@
 //! Gives a node another database of the cluster's file system. The old one is kept.
 
+use std::fs::File;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, ensure};
+use nix::fcntl::Flock;
 use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::MOUNT;
 use super::daemons::{self, AUTHKEY};
 use super::members::{CONF, COPY};
+use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::await_soon;
 use crate::host::{files, mounts};
+use crate::state::journal;
 
 /// Where all goes that a repair or a removal has replaced. Nothing deletes it.
 pub const SAVED: &str = "/var/lib/cias/saved";
@@ -29,7 +34,7 @@ const FILES: [&str; 5] = [
 /// Services that have the database open.
 pub const READERS: [&str; 4] = ["pvedaemon", "pveproxy", "pvestatd", "spiceproxy"];
 
-/// How long pmxcfs may take to end after a signal.
+/// How long a daemon may take to end after a signal.
 const END: Duration = Duration::from_secs(10);
 
 /// What a member needs to fetch the database from the others.
@@ -53,10 +58,22 @@ pub fn new_folder(root: &Sysroot, occasion: &str) -> Result<String> {
     files::make_folder(&root.path(&folder), 0o700).map(|()| folder)
 }
 
-/// Ends cman and pmxcfs, also one that hangs. Guests run on.
-pub fn stop(system: &System) -> Result<()> {
-    let running =
-        || system.root.processes(|words| words.first().is_some_and(|program| program.ends_with("pmxcfs")));
+/// Keeps `cias run` from starting what is being taken apart. One that is at work ends first.
+fn turn(system: &System) -> Result<Flock<File>> {
+    let lock = system.root.path(journal::LOCK);
+    files::lock(&lock, String::new).or_else(|_| {
+        system.log.say("waits until `cias run` has ended on this node");
+        files::lock_in_turn(&lock)
+    })
+}
+
+fn running(root: &Sysroot, names: &[&str]) -> Vec<Pid> {
+    root.processes(|words| words[0].rsplit('/').next().is_some_and(|program| names.contains(&program)))
+}
+
+/// Ends the programs of these names, also those that hang.
+fn end(system: &System, names: &[&str]) -> Result<()> {
+    let running = || running(&system.root, names);
     for signal in [Signal::SIGTERM, Signal::SIGKILL] {
         for process in running() {
             // It may have ended just now.
@@ -64,11 +81,46 @@ pub fn stop(system: &System) -> Result<()> {
         }
         await_soon(system.runner, END, || running().is_empty().then_some(()))?;
     }
-    ensure!(running().is_empty(), "pmxcfs does not end: restart this machine");
+    ensure!(running().is_empty(), "{} does not end: restart this machine", names[0]);
+    Ok(())
+}
+
+/// Fails if cman cannot be ended here without harm to guests.
+pub fn require_stoppable(root: &Sysroot) -> Result<()> {
+    if running(root, &["rgmanager"]).is_empty() {
+        return Ok(());
+    }
+    Err(Class::Refused.error(
+        "rgmanager runs, which would have this node fenced when cman ends: `service rgmanager stop` moves or ends its guests first",
+    ))
+}
+
+/// Ends cman and pmxcfs. Guests run on.
+pub fn stop(system: &System) -> Result<()> {
+    require_stoppable(&system.root)?;
+    end(system, &["pmxcfs"])?;
     if mounts::all(&system.root).iter().any(|mount| mount.point == MOUNT) {
         system.runner.run(&Command::new("umount").args(["--no-canonicalize", "-l", MOUNT]))?;
     }
-    daemons::service(system, &["cman", "stop"]).map(drop)
+    clvm(system, "stop")?;
+    daemons::service(system, &["cman", "stop"])?;
+    // The script does nothing without cluster.conf, and gives up where a daemon hangs.
+    end(system, &["corosync", "fenced", "dlm_controld"])
+}
+
+/// cman does not end while clvm uses it.
+fn clvm(system: &System, word: &str) -> Result<()> {
+    if system.root.has("/etc/init.d/clvm") {
+        daemons::service(system, &["clvm", word])?;
+    }
+    Ok(())
+}
+
+/// Starts both anew with the database that is there.
+pub fn restart(system: &System) -> Result<()> {
+    let _turn = turn(system)?;
+    stop(system)?;
+    start(system)
 }
 
 /// Moves the database and what makes this node a member into `folder`, while pmxcfs does not run.
@@ -87,7 +139,7 @@ pub fn set_aside(root: &Sysroot, folder: &str) -> Result<()> {
 
 /// Starts with an empty database: alone, or as a member, which then gets that of the others. Returns where the old one is.
 pub fn renew(system: &System, occasion: &str, membership: Option<&Membership>) -> Result<String> {
-    let root = &system.root;
+    let (root, _turn) = (&system.root, turn(system)?);
     stop(system)?;
     let folder = new_folder(root, occasion)?;
     set_aside(root, &folder)?;
@@ -101,8 +153,10 @@ pub fn renew(system: &System, occasion: &str, membership: Option<&Membership>) -
 
 /// Starts pmxcfs, and cman on a member.
 pub fn start(system: &System) -> Result<()> {
-    daemons::service(system, &["pve-cluster", "start"])?;
+    let said = daemons::service(system, &["pve-cluster", "start"])?;
+    ensure!(!running(&system.root, &["pmxcfs"]).is_empty(), "pmxcfs does not start ({said})");
     daemons::await_mount(system)?;
     daemons::service(system, &["cman", "start"])?;
+    clvm(system, "start")?;
     daemons::restart(system, &READERS)
 }
