@@ -13,8 +13,16 @@ use crate::site::{Site, installed};
 const SITES: &str = "/etc/cias";
 
 /// Keys of a site file whose values are secrets.
-const KEYS: [&str; 7] =
-    ["key", "join_key", "enrol_host_key", "vrrp_password", "relay_password", "root_password_hash", "webhook"];
+const KEYS: [&str; 8] = [
+    "key",
+    "disk_key",
+    "join_key",
+    "enrol_host_key",
+    "vrrp_password",
+    "relay_password",
+    "root_password_hash",
+    "webhook",
+];
 
 /// Files that are secrets as a whole.
 const FILES: [&str; 9] = [
@@ -75,6 +83,7 @@ fn of_site(site: &Site) -> Vec<Vec<u8>> {
         site.site.root_password_hash.clone(),
     ];
     all.extend(secrets.relay_password.clone());
+    all.extend(secrets.disk_key.clone());
     all.extend(site.notify.webhook.iter().filter_map(|url| of_url(url)));
     all.into_iter().map(String::into_bytes).collect()
 }

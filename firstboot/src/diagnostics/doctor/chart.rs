@@ -1,9 +1,9 @@
 //! A node examines itself. Each test has its own thread and all have one deadline, since anything may hang.
 
 use std::sync::mpsc::channel;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -13,20 +13,46 @@ use crate::cluster::daemons::AUTHKEY;
 use crate::cluster::members::{self, Members};
 use crate::cluster::{FOLDER, address_conflict, probe};
 use crate::host::log::Log;
-use crate::host::runner::Host;
+use crate::host::runner::{Command, Host};
 use crate::host::system::{Sysroot, System};
-use crate::host::{hosts, mounts, port};
+use crate::host::{crew, hosts, mounts, port};
 use crate::master::guard::view::View;
 use crate::services::keepalived::BRIDGE;
 use crate::site::{NodeAddress, Site, installed};
 use crate::state::journal;
+use crate::state::pause::REBUILDING;
 use crate::state::role::{Office, is_voting};
 
-/// How long a file system or a server may take to answer.
-pub const PROMPT: Duration = Duration::from_millis(2500);
+/// How long the doctor waits for what does not answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Pace {
+    /// A person wants the answer in five seconds.
+    Quick,
+    /// Something is done or mailed upon it, so that a busy node must not pass for a broken one.
+    Patient,
+}
 
-/// How long all tests may take.
-const DEADLINE: Duration = Duration::from_millis(3500);
+impl Pace {
+    fn of(self, milliseconds: u64) -> Duration {
+        Duration::from_millis(milliseconds) * if self == Self::Quick { 1 } else { 5 }
+    }
+
+    /// For a file system or a server.
+    pub fn prompt(self) -> Duration {
+        self.of(2500)
+    }
+
+    /// For all tests of a node.
+    fn tests(self) -> Duration {
+        self.of(3300)
+    }
+
+    /// For another node's chart.
+    pub fn chart(self) -> Duration {
+        self.of(4500)
+    }
+}
 
 /// The state of a node's `/etc/pve`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,8 +83,10 @@ pub struct Chart {
     /// A checksum of its key for corosync.
     pub key: String,
     pub is_master: bool,
-    /// The nodes vote, and it hears no Master.
-    pub lacks_master: bool,
+    /// Does its guard hear a Master? Nothing while the nodes do not vote.
+    pub hears_master: Option<bool>,
+    /// The node whose rebuild has taken this one apart.
+    pub rebuilder: Option<String>,
     /// What it can tell without the others.
     pub findings: Vec<Finding>,
 }
@@ -69,6 +97,7 @@ pub struct Node {
     pub site: Site,
     pub place: NodeAddress,
     pub is_master: bool,
+    pub pace: Pace,
 }
 
 impl Node {
@@ -79,22 +108,22 @@ impl Node {
 
 pub type Test = fn(&System, &Node) -> Result<Vec<Finding>>;
 
-/// This machine's clock.
-pub fn time() -> i64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs().cast_signed())
+/// This machine's clock, read by the program that also sets it.
+pub fn time(system: &System) -> Result<i64> {
+    let said = system.runner.run(&Command::new("date").arg("+%s"))?.stdout;
+    said.trim().parse().with_context(|| format!("`date +%s`: found {said:?}, wanted a number"))
 }
 
 impl Chart {
-    pub fn take(system: &System, tries_multicast: bool) -> Result<Self> {
-        let (root, end) = (&system.root, Instant::now() + DEADLINE);
+    pub fn take(system: &System, pace: Pace, tries_multicast: bool) -> Result<Self> {
+        let (root, end) = (&system.root, Instant::now() + pace.tests());
         let is_master = Office::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
-        let node = Node { site: installed::load(root)?, place: journal::place(root)?, is_master };
+        let node = Node { site: installed::load(root)?, place: journal::place(root)?, is_master, pace };
         let start = |(what, test): (&'static str, Test)| {
             let ((tell, told), root, node) = (channel(), root.clone(), node.clone());
             std::thread::spawn(move || {
-                drop(
-                    tell.send(test(&System { root, runner: &Host::new(|_| ()), log: &Log::silent() }, &node)),
-                )
+                let system = System { root, runner: &Host::new(|_| ()), log: &Log::silent() };
+                drop(tell.send(test(&system, &node)));
             });
             (what, told)
         };
@@ -102,7 +131,7 @@ impl Chart {
         tests.extend(storage::TESTS);
         tests.extend(tries_multicast.then_some(("multicast", multicast as Test)));
         let mut running: Vec<_> = tests.into_iter().map(start).collect();
-        let members = mounts::answers(system, members::FILE, PROMPT)
+        let members = mounts::answers(system, members::FILE, pace.prompt())
             .then(|| Members::read(root).ok().flatten())
             .flatten();
         let pmxcfs = members.as_ref().map_or(Pmxcfs::Down, |members| state(root, members));
@@ -126,8 +155,10 @@ impl Chart {
             findings: findings.collect(),
             online: members.nodes.keys().filter(|name| members.is_online(name)).cloned().collect(),
             key: format!("{:x}", Sha256::digest(std::fs::read(root.path(AUTHKEY)).unwrap_or_default())),
-            lacks_master: is_voting(root) && View::read(root).is_none_or(|view| view.leader().is_none()),
-            time: time(),
+            hears_master: is_voting(root)
+                .then(|| View::read(root).is_some_and(|view| view.leader().is_some())),
+            rebuilder: root.attribute(REBUILDING),
+            time: time(system)?,
             pmxcfs,
             is_master,
         })
@@ -145,15 +176,16 @@ fn state(root: &Sysroot, members: &Members) -> Pmxcfs {
 }
 
 /// Each node asks for the addresses that it has: whoever answers is a stranger.
-fn strangers(system: &System, node: &Node) -> Result<Vec<Finding>> {
+fn strangers(_: &System, node: &Node) -> Result<Vec<Finding>> {
     let own: Vec<_> = port::addresses().into_iter().filter(|own| own.port.starts_with(BRIDGE)).collect();
-    let found =
-        crate::host::crew::each(&own, 8, |own| address_conflict::find(system, BRIDGE, own.address, false));
-    found
-        .into_iter()
-        .filter_map(Result::transpose)
-        .map(|sentence| Ok(node.finding(Kind::Stranger, sentence?)))
-        .collect()
+    let finding = |address, holder| {
+        let found = format!(
+            "the machine with the network port {holder} answers for its address {address}, and gets some of its packets: give that machine another address, or unplug it"
+        );
+        node.finding(Kind::Stranger, found)
+    };
+    let look = |address| Ok(address_conflict::glance(address)?.map(|holder| finding(address, holder)));
+    crew::each(&own, 8, |own| look(own.address)).into_iter().filter_map(Result::transpose).collect()
 }
 
 fn host_name(system: &System, node: &Node) -> Result<Vec<Finding>> {
@@ -171,15 +203,24 @@ fn host_name(system: &System, node: &Node) -> Result<Vec<Finding>> {
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "it is a `Test`")]
-fn multicast(_: &System, node: &Node) -> Result<Vec<Finding>> {
+fn multicast(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let cluster = &node.site.site.cluster_name;
     // The port is taken while this node lets another one in, or runs a doctor itself.
-    let Ok(outcome) = probe::probe_within(&node.site.secrets.key, cluster, node.place.address, PROMPT) else {
+    let Ok(outcome) =
+        probe::probe_within(&node.site.secrets.key, cluster, node.place.address, node.pace.prompt())
+    else {
         return Ok(Vec::new());
     };
     let found = format!(
-        "multicast to {} does not pass, without which it drops out of the cluster: give the switch an IGMP querier, or switch its IGMP snooping off",
+        "multicast to {} does not pass between it and the node that asks, without which it drops out of the cluster: give the switch an IGMP querier, or switch its IGMP snooping off",
         probe::group(cluster)
     );
-    Ok((!outcome.passes()).then(|| node.finding(Kind::Multicast, found)).into_iter().collect())
+    let mut finding = node.finding(Kind::Multicast, found);
+    // A bridge that snoops forgets the group, too, where nobody asks for it.
+    let snooping = format!("/sys/class/net/{BRIDGE}/bridge/multicast_snooping");
+    if system.root.attribute(&snooping).is_some_and(|value| value == "1") {
+        finding.found.push_str("; the cure switches off that of its own bridge, until its next boot");
+        finding = finding.cured_by(format!("echo 0 >{snooping}"));
+    }
+    Ok((!outcome.passes()).then_some(finding).into_iter().collect())
 }

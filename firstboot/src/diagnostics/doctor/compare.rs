@@ -32,19 +32,25 @@ pub fn findings(me: &str, patients: &[Patient]) -> Vec<Finding> {
         .collect();
     let mut all: Vec<Finding> = answered.iter().flat_map(|(_, chart)| chart.findings.clone()).collect();
     all.retain(|finding| silent.iter().all(|peer| peer.name != finding.node));
-    all.extend(
-        two_histories(me, &answered)
-            .map_or_else(|| databases(me, &answered, &silent), |finding| vec![finding]),
-    );
+    let overall = rebuilding(&answered).or_else(|| two_histories(me, &answered));
+    // A node that cannot reach the others would lose its own files by a cure, and get none.
+    let is_cut_off = |node: &str| all.iter().any(|cause| cause.node == node && cause.kind <= Kind::Multicast);
+    let held_back = |finding: Finding| if is_cut_off(&finding.node) { finding.uncured() } else { finding };
+    let of_databases: Vec<Finding> = match overall {
+        Some(finding) => vec![finding],
+        None => databases(me, &answered, &silent).into_iter().map(held_back).collect(),
+    };
+    all.extend(of_databases);
     all.extend(clocks(&answered));
-    all.extend(masters(me, &answered, !silent.is_empty()));
+    all.extend(masters(me, &answered, silent.len() * 2 >= patients.len()));
     for Patient { peer, chart, is_heard, .. } in
         patients.iter().filter(|patient| !patient.peer.in_maintenance)
     {
         all.extend(chart.as_ref().err().map(|why| {
             if *is_heard {
-                let found =
-                    format!("it lives, but ssh fails, as when its /etc/pve hangs; use its console ({why})");
+                let found = format!(
+                    "it lives, but ssh fails or is slow, as when its /etc/pve hangs; use its console ({why})"
+                );
                 Finding::new(Kind::Silent, &peer.name, found).cured_by("service ssh start; cias doctor --fix")
             } else {
                 let found =
@@ -59,6 +65,14 @@ pub fn findings(me: &str, patients: &[Patient]) -> Vec<Finding> {
     });
     all.sort_by_key(|finding| finding.kind);
     all
+}
+
+fn rebuilding(answered: &[Answered]) -> Option<Finding> {
+    let (patient, founder) =
+        answered.iter().find_map(|(patient, chart)| Some((patient, chart.rebuilder.as_ref()?)))?;
+    let found =
+        format!("its rebuild has taken {} out of the cluster, and is not complete", patient.peer.name);
+    Some(Finding::new(Kind::Rebuilding, founder, found).cured_by("cias rebuild"))
 }
 
 /// When two such sides meet, pmxcfs throws all changes of one away.
@@ -89,7 +103,12 @@ fn databases(me: &str, answered: &[Answered], silent: &[&Peer]) -> Vec<Finding> 
         let finding = |kind, found: &str| Finding::new(kind, &patient.peer.name, found);
         let fetch = |(donor, _): &Answered| Fix::FetchFrom(donor.peer.name.clone());
         all.push(match (chart.pmxcfs, quorate) {
-            (Pmxcfs::Down, _) => finding(Kind::PmxcfsDown, "pmxcfs does not run, or hangs: there is no /etc/pve, and no guest can be started").fixed_by(quorate.map_or(Fix::Restart, fetch)),
+            (Pmxcfs::Down, _) => {
+                // Where nobody has quorum, its own database may be the newest.
+                let own_first = donor.map(|(donor, _)| Fix::RestartOrFetchFrom(donor.peer.name.clone()));
+                let fix = quorate.map(fetch).or(own_first).unwrap_or(Fix::Restart);
+                finding(Kind::PmxcfsDown, "pmxcfs does not run, or hangs: there is no /etc/pve, and no guest can be started").fixed_by(fix)
+            }
             (Pmxcfs::Empty, _) => {
                 let empty = finding(Kind::ClusterConf, "its /etc/pve lacks the cluster's files, so that it knows no guests");
                 if let Some(donor) = donor { empty.fixed_by(fetch(donor)) } else { empty.cured_by("cias rebuild") }
@@ -105,18 +124,19 @@ fn databases(me: &str, answered: &[Answered], silent: &[&Peer]) -> Vec<Finding> 
         let finding = |why: String| {
             Finding::new(Kind::NoQuorum, me, format!("no quorum, so that /etc/pve is read-only: {why}"))
         };
+        let has_votes = answered.iter().any(|(_, chart)| chart.hears_master.is_some());
         all.extend(silent.iter().map(|Peer { name, .. }| {
-            finding(format!("the vote of {name} is missing; switch it on, or say that it is off"))
-                .cured_by(format!("cias dead {name}"))
+            finding(format!("the vote of {name} is missing; switch it on, or make sure that it is off"))
+                .cured_by(if has_votes { format!("cias dead {name}") } else { "pvecm expected 1".to_owned() })
         }));
         all.extend(silent.is_empty().then(|| finding("all nodes live, and their cman do not find each other; if multicast passes, found the cluster anew".to_owned()).cured_by("cias rebuild")));
     }
     all
 }
 
-fn masters(me: &str, answered: &[Answered], are_some_silent: bool) -> Vec<Finding> {
-    let lacking: Vec<_> = answered.iter().filter(|(_, chart)| chart.lacks_master).collect();
-    if are_some_silent && lacking.len() == answered.len() {
+fn masters(me: &str, answered: &[Answered], lack_a_majority: bool) -> Vec<Finding> {
+    let lacking: Vec<_> = answered.iter().filter(|(_, chart)| chart.hears_master == Some(false)).collect();
+    if lack_a_majority && lacking.len() == answered.len() {
         let found = "there is no Master, so that MooseFS waits and guests may be frozen: switch more nodes on, or go on without them";
         return vec![Finding::new(Kind::NoMaster, me, found).cured_by("cias promote --alone")];
     }
@@ -146,4 +166,102 @@ fn clocks(answered: &[Answered]) -> Vec<Finding> {
             Finding::new(Kind::Clock, &patient.peer.name, found).cured_by(format!("date -s @$(ssh {} date +%s) && hwclock --systohc --utc", right.peer.address))
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A node by words: the state of its pmxcfs or `off`, and what else is odd about it.
+    fn patient((name, words): (&str, &str)) -> Patient {
+        let has = |word| words.split(' ').any(|each| each == word);
+        let chart = serde_json::from_value(words.split(' ').next().into()).map(|pmxcfs| Chart {
+            time: 0,
+            pmxcfs,
+            online: ["a", "b", "c"].into_iter().filter(|_| !has("apart")).map(String::from).collect(),
+            key: has("other-key").to_string(),
+            is_master: has("master"),
+            hears_master: (!has("no-votes")).then_some(!has("no-master")),
+            rebuilder: has("rebuilt").then(|| "c".to_owned()),
+            findings: has("no-multicast")
+                .then(|| Finding::new(Kind::Multicast, name, ""))
+                .into_iter()
+                .collect(),
+        });
+        let address = [10, 0, 0, name.as_bytes()[0]].into();
+        Patient {
+            peer: Peer { name: name.to_owned(), address, keys: None, in_maintenance: has("maintenance") },
+            chart: chart.map_err(|error| error.to_string()),
+            ahead: words.split(' ').find_map(|word| word.parse().ok()).unwrap_or(0),
+            is_heard: !has("off"),
+        }
+    }
+
+    /// The findings of the doctor on `a`: node, kind and cure of each.
+    fn found(nodes: &str) -> String {
+        let patients: Vec<_> = ["a", "b", "c"].into_iter().zip(nodes.split(", ")).map(patient).collect();
+        let shown = |Finding { node, kind, fix, cure, .. }| {
+            let cure = fix.map(|fix: Fix| format!("{fix:?}")).or(cure).unwrap_or("-".to_owned());
+            format!("{node} {kind:?} {}", cure.replace('"', ""))
+        };
+        findings("a", &patients).into_iter().map(shown).collect::<Vec<_>>().join(" | ")
+    }
+
+    #[test]
+    fn a_database_is_only_replaced_by_one_that_cannot_be_older() {
+        for (nodes, wanted) in [
+            ("quorate, quorate, quorate", ""),
+            ("quorate, quorate, down", "c PmxcfsDown FetchFrom(a)"),
+            ("outvoted, down", "b PmxcfsDown RestartOrFetchFrom(a)"),
+            ("down, down", "a PmxcfsDown Restart | b PmxcfsDown Restart"),
+            ("outvoted, empty", "b ClusterConf FetchFrom(a)"),
+            ("empty", "a ClusterConf cias rebuild"),
+            ("quorate, quorate, unconnected", "c PmxcfsBehind FetchFrom(a)"),
+            ("quorate, quorate, outvoted other-key", "c ClusterKey FetchFrom(a)"),
+            ("quorate, quorate, outvoted no-multicast", "c Multicast - | c PmxcfsBehind -"),
+            ("outvoted, unconnected", "b NoQuorum Restart"),
+            ("quorate apart, quorate apart, outvoted", "a TwoHistories cias rebuild"),
+            ("quorate apart, down, alone apart", "a TwoHistories cias rebuild"),
+            ("quorate, empty rebuilt, quorate", "c Rebuilding cias rebuild"),
+        ] {
+            assert_eq!(found(nodes), wanted, "{nodes}");
+        }
+    }
+
+    #[test]
+    fn what_silent_nodes_mean_depends_on_the_majority() {
+        for (nodes, wanted) in [
+            ("quorate, quorate, off", "a Silent cias remove c"),
+            ("quorate, quorate, off maintenance", ""),
+            ("quorate, quorate, heard", "c Silent service ssh start; cias doctor --fix"),
+            ("outvoted, outvoted", "a NoQuorum cias rebuild"),
+            ("outvoted, off", "a NoQuorum cias dead b | a Silent cias remove b"),
+            ("outvoted no-votes, off", "a NoQuorum pvecm expected 1 | a Silent cias remove b"),
+            (
+                "outvoted no-master, off",
+                "a NoMaster cias promote --alone | a NoQuorum cias dead b | a Silent cias remove b",
+            ),
+            (
+                "quorate no-master, quorate no-master, off",
+                "a NoMaster - | b NoMaster - | a Silent cias remove c",
+            ),
+        ] {
+            assert_eq!(found(nodes), wanted, "{nodes}");
+        }
+    }
+
+    #[test]
+    fn the_middle_clock_counts_and_of_two_the_masters() {
+        for (nodes, wanted) in [
+            ("quorate, quorate 5, quorate -5", None),
+            ("quorate, quorate, quorate -6", Some(('c', 97))),
+            ("quorate master, quorate 90, quorate 90", Some(('a', 98))),
+            ("quorate, quorate master 90", Some(('a', 98))),
+        ] {
+            let cure = |(node, right)| {
+                format!("{node} Clock date -s @$(ssh 10.0.0.{right} date +%s) && hwclock --systohc --utc")
+            };
+            assert_eq!(found(nodes), wanted.map(cure).unwrap_or_default(), "{nodes}");
+        }
+    }
 }

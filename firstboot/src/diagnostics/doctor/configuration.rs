@@ -17,6 +17,9 @@ use crate::master::guests::config::{self, Config};
 /// The backups' table for cron.
 pub const SCHEDULE: &str = "/etc/pve/vzdump.cron";
 
+/// The link to it in cron's own folder, which `pvecm updatecerts` makes.
+const LINK: &str = "/etc/cron.d/vzdump";
+
 pub const TESTS: [(&str, Test); 4] = [
     ("cluster.conf", cluster_conf),
     ("keys and certificates", keys),
@@ -125,6 +128,10 @@ pub fn sound_schedule(text: &str) -> String {
 }
 
 fn schedule(system: &System, node: &Node) -> Result<Vec<Finding>> {
+    if system.root.has(SCHEDULE) && !system.root.has(LINK) {
+        let found = format!("{LINK} is missing, by which cron finds {SCHEDULE}: NO BACKUP RUNS on this node");
+        return Ok(vec![node.finding(Kind::Cron, found).fixed_by(Fix::Credentials)]);
+    }
     let text = crate::host::files::edited(&system.root.path(SCHEDULE))?.unwrap_or_default();
     if !node.is_master || sound_schedule(&text) == text {
         return Ok(Vec::new());

@@ -11,6 +11,7 @@ pub(super) enum Kind {
     Stranger,
     HostName,
     Multicast,
+    Rebuilding,
     TwoHistories,
     PmxcfsDown,
     ClusterConf,
@@ -57,6 +58,11 @@ impl Finding {
 
     pub(super) fn fixed_by(self, fix: Fix) -> Self {
         Self { fix: Some(fix), ..self.cured_by("cias doctor --fix") }
+    }
+
+    /// The same without a cure.
+    pub(super) fn uncured(self) -> Self {
+        Self { cure: None, fix: None, ..self }
     }
 
     /// For people.

@@ -22,6 +22,7 @@ use crate::state::journal;
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Fix {
     Restart,
+    RestartOrFetchFrom(String),
     FetchFrom(String),
     ClusterConf,
     Credentials,
@@ -34,6 +35,12 @@ impl Fix {
     pub fn sentence(&self) -> String {
         match self {
             Self::Restart => "restart pmxcfs and cman".to_owned(),
+            Self::RestartOrFetchFrom(node) => {
+                format!(
+                    "restart pmxcfs and cman; if that fails, {}",
+                    Self::FetchFrom(node.clone()).sentence()
+                )
+            }
             Self::FetchFrom(node) => {
                 format!("keep the database below {}, and fetch that of {node}", database::SAVED)
             }
@@ -48,15 +55,9 @@ impl Fix {
     pub fn apply(&self, system: &System) -> Result<()> {
         let root = &system.root;
         match self {
-            Self::Restart => database::stop(system)
-                .and_then(|()| database::start(system))
-                .context("if its database is damaged: `cias rebuild`"),
-            Self::FetchFrom(node) => {
-                // An empty database never wins against that of the others, whatever was written to the old one.
-                let membership = super::ask(system, &peers::find(root, node)?, &Request::Membership, FIX)?;
-                database::renew(system, "doctor", Some(&membership))?;
-                daemons::await_quorum(system, &installed::load(root)?.site.cluster_name)
-            }
+            Self::Restart => database::restart(system).context("if its database is damaged: `cias rebuild`"),
+            Self::RestartOrFetchFrom(node) => database::restart(system).or_else(|_| fetch(system, node)),
+            Self::FetchFrom(node) => fetch(system, node),
             Self::ClusterConf if torn::is_torn(root) => torn::undo(system),
             Self::ClusterConf if root.has(CONF) => {
                 files::write(&root.path(COPY), files::encoded(&root.text(CONF)?), 0o640)
@@ -84,4 +85,14 @@ impl Fix {
             }
         }
     }
+}
+
+/// An empty database never wins against that of the others, whatever was written to the old one.
+fn fetch(system: &System, node: &str) -> Result<()> {
+    let root = &system.root;
+    let membership = super::ask(system, &peers::find(root, node)?, &Request::Membership, FIX)?;
+    database::renew(system, "doctor", Some(&membership))?;
+    daemons::await_quorum(system, &installed::load(root)?.site.cluster_name)?;
+    // They were started before the certificate was there.
+    daemons::restart(system, &database::READERS)
 }

@@ -14,7 +14,7 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
 
-use self::chart::Chart;
+use self::chart::{Chart, Pace};
 use self::compare::Patient;
 pub use self::finding::Finding;
 use self::fix::Fix;
@@ -25,16 +25,15 @@ use crate::cluster::probe::Responder;
 use crate::cluster::remote;
 use crate::host::outcome::Class;
 use crate::host::system::{Sysroot, System};
-use crate::host::wait::await_until;
-use crate::host::{clock, command, crew};
+use crate::host::{clock, command, crew, wait};
 use crate::master::guard::view::View;
 use crate::site::installed;
 use crate::state::{journal, pause};
 
 const LOG: &str = "/var/log/cias/operations.log";
 
-/// How long a person waits for a node's chart, and how long the agent does.
-const ANSWER: [Duration; 2] = [Duration::from_millis(4700), Duration::from_mins(1)];
+/// How long daemons may take to catch up after a fix.
+const CATCH_UP: Duration = Duration::from_secs(20);
 
 /// How long a fix may take.
 const FIX: Duration = Duration::from_mins(15);
@@ -43,14 +42,14 @@ const FIX: Duration = Duration::from_mins(15);
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Request {
-    Chart { tries_multicast: bool },
+    Chart { pace: Pace, tries_multicast: bool },
     Fix(Fix),
     Membership,
 }
 
 fn answer(system: &System, request: &Request) -> Result<Value> {
     Ok(match request {
-        Request::Chart { tries_multicast } => to_value(Chart::take(system, *tries_multicast)?),
+        Request::Chart { pace, tries_multicast } => to_value(Chart::take(system, *pace, *tries_multicast)?),
         Request::Fix(fix) => to_value(fix.apply(system)?),
         Request::Membership => to_value(Membership::read(&system.root)?),
     }?)
@@ -85,6 +84,10 @@ fn members(root: &Sysroot) -> Result<Vec<Peer>> {
 
 /// All findings. Multicast is only tried `by_hand`, because a join at that moment needs the same port.
 pub fn examine(system: &System, by_hand: bool) -> Result<Vec<Finding>> {
+    examine_at(system, if by_hand { Pace::Quick } else { Pace::Patient }, by_hand)
+}
+
+fn examine_at(system: &System, pace: Pace, by_hand: bool) -> Result<Vec<Finding>> {
     let root = &system.root;
     pause::check(root)?;
     let (site, me, view) = (installed::load(root)?, journal::place(root)?, View::read(root));
@@ -92,9 +95,10 @@ pub fn examine(system: &System, by_hand: bool) -> Result<Vec<Finding>> {
         .then(|| Responder::start(&site.secrets.key, &site.site.cluster_name, me.address).ok())
         .flatten();
     let patients = crew::each(&members(root)?, 128, |peer| {
-        let request = Request::Chart { tries_multicast: responder.is_some() && peer.name != me.name };
-        let chart: Result<Chart> = ask(system, peer, &request, ANSWER[usize::from(!by_hand)]);
-        let ahead = chart.as_ref().map_or(0, |chart| chart.time - chart::time());
+        let request = Request::Chart { pace, tries_multicast: responder.is_some() && peer.name != me.name };
+        let chart: Result<Chart> = ask(system, peer, &request, pace.chart());
+        let ahead =
+            chart.as_ref().ok().zip(chart::time(system).ok()).map_or(0, |(chart, own)| chart.time - own);
         let is_heard = view.as_ref().is_some_and(|view| view.hears(&peer.name));
         Patient { peer: peer.clone(), chart: chart.map_err(|error| format!("{error:#}")), ahead, is_heard }
     });
@@ -135,31 +139,37 @@ impl Report {
 /// Examines, and if it `fixes`, does what loses no data: one fix at a time, as each may change what is found.
 pub fn run(root: &Sysroot, fixes: bool) -> Result<Report> {
     command::logged(root, "cias doctor", LOG, |system| {
-        let (mut report, mut tried) =
-            (Report { fixed: Vec::new(), findings: examine(system, true)? }, Vec::new());
+        let look = || examine_at(system, if fixes { Pace::Patient } else { Pace::Quick }, true);
+        let (mut report, mut tried) = (Report { fixed: Vec::new(), findings: look()? }, Vec::new());
         let due = |finding: &Finding| Some((finding.node.clone(), finding.fix.clone()?));
-        while let Some(next) =
-            report.findings.iter().filter_map(due).find(|next| fixes && !tried.contains(next))
+        let is_new = |next: &(String, Fix), tried: &[_]| fixes && !tried.contains(next);
+        while let Some((found, next)) = report
+            .findings
+            .iter()
+            .find_map(|finding| Some((&finding.found, due(finding).filter(|next| is_new(next, &tried))?)))
         {
             let (node, fix) = &next;
             let sentence = format!("{node}: {}", fix.sentence());
+            system.log.say(&format!("{node}: {found}"));
             system.log.say(&sentence);
+            let mut patience = Duration::ZERO;
             for peer in members(root)?.iter().filter(|peer| peer.name == *node) {
                 match ask(system, peer, &Request::Fix(fix.clone()), FIX) {
-                    Ok(()) => report.fixed.push(sentence.clone()),
+                    Ok(()) => {
+                        report.fixed.push(sentence.clone());
+                        patience = CATCH_UP;
+                    }
                     Err(error) => system.log.say(&format!("warning: that failed: {error:#}")),
                 }
             }
-            // Daemons take a moment to catch up.
             let begin = clock::monotonic();
-            let lasts = |findings: &Vec<Finding>| {
-                findings.iter().filter_map(due).any(|still| still == next)
-                    && clock::since(begin).as_secs() < 20
-            };
-            let settled = await_until(system.runner, FIX, || {
-                Some(examine(system, true)).filter(|found| !found.as_ref().is_ok_and(lasts))
-            })?;
-            report.findings = settled.transpose()?.unwrap_or(report.findings);
+            report.findings = look()?;
+            while report.findings.iter().filter_map(due).any(|still| still == next)
+                && clock::since(begin) < patience
+            {
+                system.runner.sleep(wait::LOOK)?;
+                report.findings = look()?;
+            }
             tried.push(next);
         }
         Ok(report)

@@ -4,10 +4,11 @@ use std::sync::mpsc::channel;
 
 use anyhow::Result;
 
-use super::chart::{Node, PROMPT, Test};
+use super::chart::{Node, Test};
 use super::finding::{Finding, Kind};
 use super::fix::Fix;
 use crate::cluster::peers;
+use crate::host::mounts::Mount;
 use crate::host::system::{Sysroot, System};
 use crate::host::{crew, mounts, quote};
 use crate::master::guard::view::View;
@@ -17,6 +18,7 @@ use crate::services::moosefs::chunks::Server;
 use crate::services::moosefs::daemon::Daemon;
 use crate::services::moosefs::steps::POINT;
 use crate::services::moosefs::{detect, history};
+use crate::state::role::is_voting;
 
 pub const TESTS: [(&str, Test); 4] = [
     ("the disks", data_disks),
@@ -56,7 +58,19 @@ fn data_disks(system: &System, node: &Node) -> Result<Vec<Finding>> {
         }
         Some(_) => None,
     };
-    Ok(disks::points(root)?.iter().filter_map(finding).collect())
+    let system_disk = failed_systems(&mounts).map(|point| {
+        let found = format!("{point} on its system disk takes no more writes, as after errors: a boot checks the file system; replace the disk if `dmesg` blames the hardware");
+        node.finding(Kind::Disk, found).cured_by("reboot")
+    });
+    Ok(system_disk.chain(disks::points(root)?.iter().filter_map(finding)).collect())
+}
+
+/// The file systems of the system disk that the kernel has made read-only.
+fn failed_systems(mounts: &[Mount]) -> impl Iterator<Item = &'static str> {
+    let is_read_only = |point: &&str| {
+        mounts.iter().rfind(|mount| mount.point == *point).is_some_and(|mount| mount.is_read_only)
+    };
+    ["/", "/var/lib/vz"].into_iter().filter(is_read_only)
 }
 
 fn hanging(system: &System, node: &Node) -> Result<Vec<Finding>> {
@@ -65,7 +79,7 @@ fn hanging(system: &System, node: &Node) -> Result<Vec<Finding>> {
         let found = format!(
             "{point} does not answer, and all that use it wait; the cure acts if another node reads it, and loses what is not yet written"
         );
-        (!mounts::answers(system, point, PROMPT))
+        (!mounts::answers(system, point, node.pace.prompt()))
             .then(|| node.finding(Kind::Mount, found).cured_by("cias watch mounts"))
     };
     let mut all: Vec<Finding> = crew::each(&points, 32, hangs).into_iter().flatten().collect();
@@ -110,9 +124,9 @@ fn chunks(system: &System, node: &Node) -> Result<Vec<Finding>> {
     }
     let ((tell, told), server) = (channel(), Server::of(root, &node.site)?);
     std::thread::spawn(move || {
-        drop(tell.send(server.usage().and_then(|usage| Ok((usage, server.matrix(true)?)))))
+        drop(tell.send(server.usage().and_then(|usage| Ok((usage, server.matrix(true)?)))));
     });
-    let Ok(Ok((usage, matrix))) = told.recv_timeout(PROMPT) else {
+    let Ok(Ok((usage, matrix))) = told.recv_timeout(node.pace.prompt()) else {
         let finding = node.finding(Kind::MetadataServer, "the metadata server does not answer, and all of MooseFS waits; if that lasts, end it, and it is restored from its log");
         return Ok(vec![
             finding.cured_by(
@@ -133,9 +147,31 @@ fn chunks(system: &System, node: &Node) -> Result<Vec<Finding>> {
         Finding::new(Kind::Chunks, &peer.name, format!("its chunkserver is away; {count}"))
             .cured_by("cias run")
     };
-    let mut all: Vec<Finding> = away.iter().map(finding).collect();
-    if missing > 0 || short > 0 && away.is_empty() {
+    let view = View::read(root);
+    let lives =
+        |peer: &&&peers::Peer| view.as_ref().is_none_or(|view| !is_voting(root) || view.hears(&peer.name));
+    let mut all: Vec<Finding> = away.iter().filter(lives).map(finding).collect();
+    let is_explained = !all.is_empty() || away.iter().any(|peer| peer.in_maintenance);
+    if missing > 0 || short > 0 && !is_explained {
         all.push(node.finding(Kind::Chunks, format!("{count}: MooseFS makes copies by itself if a node has one and another has room; else add a node, or restore the files")));
     }
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::Tree;
+
+    #[test]
+    fn the_last_mount_tells_whether_the_system_disk_takes_writes() {
+        for (table, wanted) in [
+            ("rootfs / rootfs ro\n/dev/a / ext3 rw,errors=remount-ro\n/dev/c /cdrom iso9660 ro", ""),
+            ("rootfs / rootfs rw\n/dev/a / ext3 ro,errors=remount-ro\n/dev/b /var/lib/vz ext3 rw", "/"),
+            ("/dev/a / ext3 rw\n/dev/b /var/lib/vz ext3 ro", "/var/lib/vz"),
+        ] {
+            let tree = Tree::from_text(&format!("/proc/mounts = {}", table.replace('\n', "\n ")));
+            assert_eq!(failed_systems(&mounts::all(&tree.root())).collect::<String>(), wanted, "{table}");
+        }
+    }
 }

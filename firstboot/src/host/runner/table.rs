@@ -92,6 +92,14 @@ pub const TABLE: &[Row] = &[
         source: "PC data/src/create_pmxcfs_db.c, read",
     },
     Row {
+        program: "date",
+        package: "coreutils",
+        version: "8.13",
+        options: &[],
+        values: &[],
+        source: "POSIX; `+%s`: coreutils' manual since 5.0, inferred",
+    },
+    Row {
         program: "dpkg",
         package: "dpkg",
         version: "1.16.18",
@@ -268,6 +276,7 @@ pub const TABLE: &[Row] = &[
         options: &[
             "add",
             "set",
+            "status",
             "-type",
             "-path",
             "-server",
