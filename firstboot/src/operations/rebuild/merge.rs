@@ -18,7 +18,7 @@ pub struct Holdings {
     pub files: Snapshot,
     /// Its `/etc/pve` takes writes.
     pub is_written_to: bool,
-    /// The virtual machines that run there.
+    /// The guests that run there.
     pub running: BTreeSet<u32>,
     /// The guests that have files on its own disk.
     pub local: BTreeSet<u32>,
@@ -26,10 +26,12 @@ pub struct Holdings {
     pub members: Vec<String>,
     /// The node that has begun a rebuild there.
     pub rebuilder: Option<String>,
+    /// Why it cannot take part now.
+    pub obstacle: Option<String>,
 }
 
 /// The new `/etc/pve`.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub struct Merged {
     /// The text of each path.
     pub files: BTreeMap<String, String>,
@@ -112,16 +114,15 @@ fn owner<'a>(
             .map(|(name, _)| name.as_str())
             .collect::<Vec<_>>()
     };
+    let is_local = |line: &str| line.contains(&format!(" local:{id}/")) && !line.starts_with("unused");
     // What another node has of a guest of a lost node is only left over from earlier.
     let goes_by_disks =
-        all.contains_key(named) && (text.contains(" local:") || text.contains("/var/lib/vz/private"));
+        all.contains_key(named) && (text.lines().any(is_local) || text.contains("/var/lib/vz/private"));
     match (&those(|each| &each.running)[..], &those(|each| &each.local)[..]) {
         ([node], _) => Ok(node),
         ([], [node]) if goes_by_disks => Ok(node),
         ([], _) => Ok(named),
-        (nodes, _) => {
-            Err(format!("guest {id} runs on {}: `qm stop {id}` on all but one", nodes.join(" and ")))
-        }
+        (nodes, _) => Err(format!("guest {id} runs on {}: end it on all but one", nodes.join(" and "))),
     }
 }
 
@@ -161,7 +162,7 @@ mod tests {
                 "it runs twice",
                 "at=1 a@1 runs",
                 "at=1 runs",
-                "guest 101 runs on a and b: `qm stop 101` on all but one",
+                "guest 101 runs on a and b: end it on all but one",
             ),
             ("nothing is left", "", "", "no node has the cluster's files, nor a copy of them"),
         ] {

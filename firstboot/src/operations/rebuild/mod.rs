@@ -1,6 +1,7 @@
 //! `cias rebuild`: founds the cluster of Proxmox VE anew on this node, from the freshest files that any member has.
 //! `MooseFS` and the guard are not touched, and guests run on.
 
+mod guests;
 mod merge;
 pub(super) mod part;
 
@@ -10,31 +11,31 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use self::merge::{Holdings, Merged};
-use super::evacuate::Arrival;
 use super::member::{Manner, Member, Outcome, SETTLE, refused};
 use super::order::Order;
 use crate::cluster::create::pvecm;
 use crate::cluster::peers::{self, Peer};
 use crate::cluster::{MOUNT, database, disk, lone};
-use crate::host::{crew, files, mounts};
+use crate::host::{crew, files};
 use crate::master::guard::view::View;
-use crate::master::guests::config::{self, Config};
 use crate::notify::event;
-use crate::services::guests::own::{self, Kind};
-use crate::services::moosefs::steps::{Mounted, mounted};
 
 /// The rebuild that is under way.
 const JOURNAL: &str = "/var/lib/cias/rebuild.json";
 
-#[derive(Serialize, Deserialize)]
+/// So many nodes are asked at a time.
+const CREW: usize = 16;
+
+#[derive(Default, Serialize, Deserialize)]
 struct Journal {
     /// The members of the new cluster.
     members: Vec<Peer>,
     /// Those that are off for good.
     lost: BTreeSet<String>,
-    merged: Merged,
-    /// The steps that are done.
-    done: BTreeSet<String>,
+    /// What is left to a person, once the new cluster is founded.
+    founded: Option<Vec<String>>,
+    /// The members that have joined it.
+    joined: BTreeSet<String>,
 }
 
 impl Journal {
@@ -42,42 +43,35 @@ impl Journal {
         files::write(&member.root.path(JOURNAL), serde_json::to_vec(self)?, 0o600)
     }
 
-    /// Does a step unless it is done.
-    fn once(&mut self, member: &Member, step: String, work: impl FnOnce(&Self) -> Result<()>) -> Result<()> {
-        if self.done.contains(&step) {
-            return Ok(());
-        }
-        member.say(&step);
-        work(self).context("the rebuild is not complete, and `cias rebuild` here goes on")?;
-        self.done.insert(step);
-        self.write(member)
+    /// The members that have yet to join the `founder`.
+    fn outside(&self, founder: &str) -> Vec<Peer> {
+        self.members
+            .iter()
+            .filter(|peer| peer.name != founder && !self.joined.contains(&peer.name))
+            .cloned()
+            .collect()
     }
 
-    fn plan(&self, founder: &str) -> Outcome {
-        let mut plan = Outcome::of([format!("each node keeps its database below {}", database::SAVED)]);
-        plan.steps.push(format!(
-            "{founder} founds the cluster with the files of {}",
-            self.merged.sources.join(", ")
-        ));
-        plan.steps.extend(
-            self.members
-                .iter()
-                .filter(|peer| peer.name != founder)
-                .map(|peer| format!("{} joins", peer.name)),
+    /// What is still to do. There is nothing `merged` once the cluster is founded.
+    fn plan(&self, founder: &str, merged: Option<Merged>) -> Outcome {
+        let mut plan = Outcome::of([match &merged {
+            Some(Merged { sources, .. }) => format!(
+                "each node keeps its database below {}, and {founder} founds the cluster with the files of {}",
+                database::SAVED,
+                sources.join(", ")
+            ),
+            None => format!("{founder} has founded the cluster, and goes on"),
+        }]);
+        let Merged { files, doubts, .. } = merged.unwrap_or_default();
+        plan.steps.extend(self.outside(founder).iter().map(|peer| format!("{} joins", peer.name)));
+        let guests = files.keys().filter_map(|path| merge::guest(path));
+        plan.steps.extend(guests.map(|(node, _, id)| format!("guest {id} belongs to {node}")));
+        plan.steps.push(
+            "guests that start at boot are started; one whose disk is gone is RESTORED first".to_owned(),
         );
-        plan.steps.extend(
-            self.merged
-                .files
-                .keys()
-                .filter_map(|path| merge::guest(path))
-                .map(|(node, _, id)| format!("guest {id} belongs to {node}")),
-        );
-        plan.steps.extend(
-            self.lost
-                .iter()
-                .map(|name| format!("{name} MUST BE OFF: it is removed, and its guests go to the others")),
-        );
-        plan.left.clone_from(&self.merged.doubts);
+        let removed = |name| format!("{name} MUST BE OFF: it is removed, and its guests go to the others");
+        plan.steps.extend(self.lost.iter().map(removed));
+        plan.left = doubts;
         plan
     }
 }
@@ -85,50 +79,83 @@ impl Journal {
 /// Rebuilds, or goes on with that. The nodes `without` are off for good.
 pub fn run(member: &Member, without: &[String], manner: Manner) -> Result<Outcome> {
     let (root, me, _lock) = (member.root, &member.place.name, member.lock()?);
-    let begun: Option<Journal> = root.json(JOURNAL);
-    let is_known = |typed: &&String| begun.as_ref().is_some_and(|journal| journal.lost.contains(*typed));
-    let lost = without
-        .iter()
-        .filter(|typed| !is_known(typed))
-        .map(|typed| Ok(peers::find(root, typed)?.name))
-        .collect::<Result<BTreeSet<_>>>()?;
-    for name in &lost {
-        if member.view()?.hears(name) {
+    let mut journal =
+        root.json(JOURNAL).unwrap_or_else(|| Journal { members: peers::all(root), ..Journal::default() });
+    if journal.members.iter().all(|peer| peer.name != *me) {
+        return Err(refused(
+            "this node has never been in a cluster with quorum under this version, and knows no members",
+        ));
+    }
+    for typed in without {
+        if !journal.lost.contains(typed) {
+            journal.lost.insert(peers::find(root, typed)?.name);
+        }
+    }
+    for name in &journal.lost {
+        if journal.members.iter().any(|peer| peer.name == *name) && member.view()?.hears(name) {
             return Err(refused(format!("--without names {name}, which is heard: switch it off first")));
         }
     }
-    let (mut journal, holdings) = match begun {
-        Some(journal) => (journal, BTreeMap::new()),
-        None => gather(member, &lost)?,
-    };
-    journal.members.retain(|peer| !lost.contains(&peer.name));
-    journal.lost.extend(lost);
-    let plan = journal.plan(me);
+    journal.members.retain(|peer| !journal.lost.contains(&peer.name));
+    let merged = journal.founded.is_none().then(|| merge::merge(&gather(member, &journal)?).map_err(refused));
+    let plan = journal.plan(me, merged.transpose()?);
     if !member.may_begin(manner, &plan, &member.site.site.cluster_name)? {
         return Ok(plan);
     }
-    save(member, &holdings)?;
     journal.write(member)?;
-    form(member, &mut journal)?;
-    let mut done = Outcome {
-        steps: vec![format!("the cluster is founded anew, with {} nodes", journal.members.len())],
-        left: plan.left,
-    };
-    for peer in &journal.members {
-        done.add(member.order(peer, Order::Resume)?);
-    }
-    for name in &journal.lost {
-        done.add(member.order(&member.master()?, Order::Remove(name.clone()))?);
-    }
+    let done = carry_out(member, &mut journal)
+        .context("the rebuild is not complete, and `cias rebuild` here goes on")?;
     let way_out = format!("check the guests; {} on each node has what was there before", database::SAVED);
     member.tell(event::Kind::Rebuilt, "the cluster was rebuilt", &way_out, &done.lines());
     files::remove(&root.path(JOURNAL)).map(|()| done)
 }
 
+fn carry_out(member: &Member, journal: &mut Journal) -> Result<Outcome> {
+    let founder = journal.members.iter().find(|peer| peer.name == member.place.name).cloned();
+    let founder = founder.context("this node is no member")?;
+    if journal.founded.is_none() {
+        journal.founded = Some(found(member, journal)?);
+        journal.write(member)?;
+    }
+    for peer in journal.outside(&founder.name) {
+        member.say(&format!("{} joins", peer.name));
+        regain_quorum(member)?;
+        member.order::<()>(&peer, Order::Join(founder.clone()))?;
+        journal.joined.insert(peer.name);
+        journal.write(member)?;
+    }
+    if !journal.lost.is_empty() {
+        regain_quorum(member)?;
+    }
+    let mut done = Outcome {
+        steps: vec![format!("the cluster is founded anew, and has the nodes {}", names(&journal.members))],
+        left: journal.founded.clone().unwrap_or_default(),
+    };
+    member.say("each node sees to its services and guests");
+    for resumed in crew::each(&journal.members, CREW, |peer| member.order(peer, Order::Resume)) {
+        done.add(resumed?);
+    }
+    for name in &journal.lost {
+        done.add(member.order(&member.master()?, Order::Remove(name.clone()))?);
+    }
+    Ok(done)
+}
+
+fn names(peers: &[Peer]) -> String {
+    peers.iter().map(|peer| &*peer.name).collect::<Vec<_>>().join(", ")
+}
+
+/// A join that was cut short, or a node that died after its own, has left a vote that is missing now.
+fn regain_quorum(member: &Member) -> Result<()> {
+    if member.quorum().is_none() {
+        lone::expect_one(member.system.runner)?;
+    }
+    member.until("a quorum", SETTLE, || member.quorum()).map(drop)
+}
+
 /// Asks each member what it has. All must answer: a silent one may run guests, and would come back with the old cluster.
-fn gather(member: &Member, lost: &BTreeSet<String>) -> Result<(Journal, BTreeMap<String, Holdings>)> {
-    let members: Vec<Peer> =
-        peers::all(member.root).into_iter().filter(|peer| !lost.contains(&peer.name)).collect();
+fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holdings>> {
+    let Journal { members, lost, .. } = journal;
     if let Some(old) = members.iter().find(|peer| peer.keys.is_none()) {
         return Err(refused(format!(
             "{} has never told its ssh keys, without which it cannot be reached meanwhile: upgrade it",
@@ -136,9 +163,8 @@ fn gather(member: &Member, lost: &BTreeSet<String>) -> Result<(Journal, BTreeMap
         )));
     }
     let mut all = BTreeMap::new();
-    for (peer, answer) in
-        members.iter().zip(crew::each(&members, 16, |peer| member.order::<Holdings>(peer, Order::Holdings)))
-    {
+    let answers = crew::each(members, CREW, |peer| member.order::<Holdings>(peer, Order::Holdings));
+    for (peer, answer) in members.iter().zip(answers) {
         let holdings = answer.map_err(|error| {
             refused(format!("{error:#}; if it is off for good, add `--without {}`", peer.name))
         })?;
@@ -147,34 +173,50 @@ fn gather(member: &Member, lost: &BTreeSet<String>) -> Result<(Journal, BTreeMap
         {
             return Err(refused(format!("{other} has begun a rebuild: `cias rebuild` there goes on")));
         }
+        if let Some(obstacle) = &holdings.obstacle {
+            return Err(refused(format!("{}: {obstacle}", peer.name)));
+        }
         all.insert(peer.name.clone(), holdings);
     }
     let view = View::read(member.root);
     let heard = view.iter().flat_map(View::hosts).map(|(card, _)| &card.name);
-    if let Some(new) = heard
-        .chain(all.values().flat_map(|holdings| &holdings.members))
-        .find(|name| !all.contains_key(*name) && !lost.contains(*name))
-    {
+    let mut named = heard.chain(all.values().flat_map(|holdings| &holdings.members));
+    if let Some(new) = named.find(|name| !all.contains_key(*name) && !lost.contains(*name)) {
         return Err(refused(format!(
             "this node does not have {new} as a member, and others do: run it on one of those"
         )));
     }
-    Ok((
-        Journal {
-            members,
-            lost: lost.clone(),
-            merged: merge::merge(&all).map_err(refused)?,
-            done: BTreeSet::new(),
-        },
-        all,
-    ))
+    Ok(all)
 }
 
-/// Keeps each node's `/etc/pve` as a tar file that a person can read.
-fn save(member: &Member, all: &BTreeMap<String, Holdings>) -> Result<()> {
-    if all.is_empty() {
-        return Ok(());
+/// Takes the old cluster apart, founds the new one here, and returns what is left to a person.
+fn found(member: &Member, journal: &Journal) -> Result<Vec<String>> {
+    let (root, me) = (member.root, &member.place.name);
+    member.say("each node sets its database aside");
+    let dissolved =
+        crew::each(&journal.members, CREW, |peer| member.order(peer, Order::Dissolve(me.clone())));
+    dissolved.into_iter().collect::<Result<()>>()?;
+    // Asked anew, because the old cluster has taken writes since the plan was shown.
+    let all = gather(member, journal)?;
+    let (archive, Merged { files, mut doubts, .. }) =
+        (save(member, &all)?, merge::merge(&all).map_err(refused)?);
+    member.say("this node founds the cluster");
+    // Before it is a cluster, so that nobody ever sees one without its ledger and its guests.
+    for (path, text) in &files {
+        files::write_shared(&root.path(&format!("{MOUNT}/{path}")), files::encoded(text))?;
     }
+    let said =
+        pvecm(member.system.runner, &["create", &member.site.site.cluster_name], |call| call.limit(SETTLE))?;
+    member.until(&format!("the new cluster ({said})"), SETTLE, || member.quorum())?;
+    disk::sync_membership(root)?;
+    if !doubts.is_empty() {
+        doubts.push(format!("compare what each node had, which is in {archive} on {me}"));
+    }
+    Ok(doubts)
+}
+
+/// Keeps each node's `/etc/pve` in a tar file that a person can read, and returns its path.
+fn save(member: &Member, all: &BTreeMap<String, Holdings>) -> Result<String> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, holdings) in all {
         for (path, file) in &holdings.files.0 {
@@ -187,90 +229,6 @@ fn save(member: &Member, all: &BTreeMap<String, Holdings>) -> Result<()> {
             archive.append_data(&mut header, format!("{name}/{path}"), &bytes[..])?;
         }
     }
-    let folder = database::new_folder(member.root, "all-nodes")?;
-    files::write(&member.root.path(&format!("{folder}/etc-pve.tar")), archive.into_inner()?, 0o600)
-}
-
-fn form(member: &Member, journal: &mut Journal) -> Result<()> {
-    let (founder, others): (Vec<Peer>, Vec<Peer>) =
-        journal.members.iter().cloned().partition(|peer| peer.name == member.place.name);
-    let founder = founder.first().context("this node is no member")?;
-    let dissolve = |peer| member.order::<()>(peer, Order::Dissolve(founder.name.clone()));
-    for peer in &others {
-        journal.once(member, format!("{} sets its database aside", peer.name), |_| dissolve(peer))?;
-    }
-    journal.once(member, "this node founds the cluster".to_owned(), |journal| {
-        dissolve(founder)?;
-        // Before it is a cluster, so that nobody ever sees one without its ledger and its guests.
-        for (path, text) in &journal.merged.files {
-            files::write_shared(&member.root.path(&format!("{MOUNT}/{path}")), files::encoded(text))?;
-        }
-        let said = pvecm(member.system.runner, &["create", &member.site.site.cluster_name], |call| {
-            call.limit(SETTLE)
-        })?;
-        member.until(&format!("the new cluster ({said})"), SETTLE, || member.quorum())?;
-        disk::sync_membership(member.root)
-    })?;
-    for peer in &others {
-        journal.once(member, format!("{} joins", peer.name), |_| {
-            // A join that was cut short may have left a vote that is missing now.
-            if member.quorum().is_none() {
-                lone::expect_one(member.system.runner)?;
-            }
-            member.order(peer, Order::Join(founder.clone()))
-        })?;
-    }
-    Ok(())
-}
-
-/// Restores those of this node's guests whose disks are gone, and starts those that start at boot.
-fn revive_guests(member: &Member) -> Result<Outcome> {
-    let (root, me, mut done) = (member.root, &member.place.name, Outcome::default());
-    // The disks on a storage that is not mounted are not gone.
-    let is_gone = |file: &String| {
-        let is_reached = !file.starts_with("/mnt/")
-            || mounts::all(root).iter().any(|mount| {
-                mount.point.starts_with("/mnt/") && file.starts_with(&format!("{}/", mount.point))
-            });
-        is_reached && root.path(file).try_exists().is_ok_and(|exists| !exists)
-    };
-    for file in root.names(&format!("{MOUNT}/nodes/{me}/qemu-server")) {
-        // The restore of an earlier try was cut short.
-        if let Some(id) = file
-            .strip_suffix(".conf.gone")
-            .and_then(|id| id.parse().ok())
-            .filter(|id| config::owner(root, *id).is_none())
-        {
-            files::rename(
-                &root.path(&format!("{}.gone", config::file(me, id))),
-                &root.path(&config::file(me, id)),
-            )?;
-        }
-    }
-    for own::Guest { id, kind, starts_at_boot, is_on_moosefs, .. } in own::all(root)? {
-        if own::running(member.system, kind)?.contains(&id)
-            || is_on_moosefs && mounted(root) != Mounted::MooseFs
-        {
-            continue;
-        }
-        let (file, mut archive) = (kind.file(me, id), None);
-        if Config::read(root, &file)?.files.iter().any(is_gone) {
-            let Some(found) = config::archive(root, id).filter(|_| kind == Kind::Machine) else {
-                done.left
-                    .push(format!("a disk of guest {id} on {me} is gone, and no archive of it was found"));
-                continue;
-            };
-            files::rename(&root.path(&file), &root.path(&format!("{file}.gone")))?;
-            archive = Some(found);
-        }
-        let arrival = Arrival { id, kind, archive, starts: starts_at_boot };
-        match (super::evacuate::receive(member, &arrival), arrival.archive) {
-            (Err(error), _) => done.left.push(format!("guest {id} on {me}: {error:#}")),
-            (Ok(()), Some(archive)) => {
-                done.steps.push(format!("guest {id} is on {me}, RESTORED from {archive}"))
-            }
-            (Ok(()), None) => done.steps.extend(starts_at_boot.then(|| format!("guest {id} runs on {me}"))),
-        }
-    }
-    Ok(done)
+    let path = format!("{}/etc-pve.tar", database::new_folder(member.root, "all-nodes")?);
+    files::write(&member.root.path(&path), archive.into_inner()?, 0o600).map(|()| path)
 }

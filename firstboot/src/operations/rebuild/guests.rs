@@ -1,0 +1,104 @@
+//! The guests of a node after a rebuild: they start where their disks are, or come back from an archive.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::cluster::MOUNT;
+use crate::host::runner::Command;
+use crate::host::system::Sysroot;
+use crate::host::{files, mounts};
+use crate::master::guests::config::{self, Config};
+use crate::operations::evacuate::{self, Arrival};
+use crate::operations::member::{Member, Outcome};
+use crate::services::guests::own::{self, Guest, Kind};
+use crate::services::moosefs::steps::{Mounted, mounted};
+
+/// What is added to the name of a configuration, so that its number is free for a restore.
+const ASIDE: &str = ".gone";
+
+/// Restores those of this node's guests whose disks are gone, and starts those that start at boot.
+pub fn revive(member: &Member) -> Result<Outcome> {
+    let (root, me, mut done) = (member.root, &member.place.name, Outcome::default());
+    // The restore of an earlier try may have been cut short.
+    put_back(member)?;
+    // It mounts each NAS, which nothing has done after a boot without the cluster's files.
+    let _ = member.system.runner.output(&Command::new("pvesm").arg("status").limit(Duration::from_mins(1)));
+    for kind in Kind::ALL {
+        let running = own::running(member.system, kind)?;
+        for guest in own::all(root)?.iter().filter(|guest| guest.kind == kind && !running.contains(&guest.id))
+        {
+            match revive_one(member, guest) {
+                Ok(step) => done.steps.extend(step),
+                Err(error) => done.left.push(format!("guest {} on {me}: {error:#}", guest.id)),
+            }
+        }
+    }
+    put_back(member).map(|()| done)
+}
+
+fn revive_one(member: &Member, guest: &Guest) -> Result<Option<String>> {
+    let (root, me, &Guest { id, kind, starts_at_boot: starts, .. }) =
+        (member.root, &member.place.name, guest);
+    anyhow::ensure!(
+        !guest.is_on_moosefs || mounted(root) == Mounted::MooseFs,
+        "it stays off, as MooseFS is not mounted: `cias doctor` tells why"
+    );
+    let (file, mut archive) = (kind.file(me, id), None);
+    if let Some(disk) = Config::read(root, &file)?.files.iter().find(|disk| is_gone(root, disk)) {
+        archive = config::archive(root, id).filter(|_| kind == Kind::Machine);
+        anyhow::ensure!(
+            archive.is_some(),
+            "its disk {disk} is gone, and it has no archive that `qmrestore` takes"
+        );
+        files::rename(&root.path(&file), &root.path(&format!("{file}{ASIDE}")))?;
+    }
+    let arrival = Arrival { id, kind, archive, starts };
+    evacuate::receive(member, &arrival)?;
+    Ok(match arrival.archive {
+        Some(archive) => Some(format!("guest {id} is on {me}, RESTORED from {archive}")),
+        None => starts.then(|| format!("guest {id} runs on {me}")),
+    })
+}
+
+/// Gives each guest that was not restored its configuration back.
+fn put_back(member: &Member) -> Result<()> {
+    let (root, me) = (member.root, &member.place.name);
+    let names = root.names(&format!("{MOUNT}/nodes/{me}/qemu-server"));
+    let aside = names.iter().filter_map(|name| name.strip_suffix(ASIDE)?.strip_suffix(".conf")?.parse().ok());
+    aside.filter(|id| config::owner(root, *id).is_none()).try_for_each(|id| {
+        let file = config::file(me, id);
+        files::rename(&root.path(&format!("{file}{ASIDE}")), &root.path(&file))
+    })
+}
+
+/// A disk on a storage that is not mounted is not gone.
+fn is_gone(root: &Sysroot, disk: &str) -> bool {
+    let holds = |mount: &mounts::Mount| {
+        mount.point.starts_with("/mnt/") && disk.starts_with(&format!("{}/", mount.point))
+    };
+    let is_reached = !disk.starts_with("/mnt/") || mounts::all(root).iter().any(holds);
+    is_reached && root.path(disk).try_exists().is_ok_and(|exists| !exists)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::Tree;
+
+    #[test]
+    fn a_disk_is_only_gone_from_a_storage_that_is_there() {
+        let tree = Tree::from_text(
+            "/proc/mounts = /dev/a / ext3 rw\n nas:/a /mnt/pve/nas nfs rw\n/var/lib/vz/images/101/here.raw size 0",
+        );
+        for (disk, wanted) in [
+            ("/var/lib/vz/images/101/here.raw", false),
+            ("/var/lib/vz/images/101/other.raw", true),
+            ("/mnt/pve/nas/images/101/disk.raw", true),
+            ("/mnt/pve/nas2/images/101/disk.raw", false),
+            ("/mnt/mfs/a/images/101/disk.raw", false),
+        ] {
+            assert_eq!(is_gone(&tree.root(), disk), wanted, "{disk}");
+        }
+    }
+}
