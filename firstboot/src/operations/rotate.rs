@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use toml_edit::{DocumentMut, value};
@@ -36,6 +37,13 @@ pub(super) struct Keys {
     values: Vec<(String, String)>,
 }
 
+impl Keys {
+    /// The new site key.
+    fn key(&self) -> &str {
+        self.values.iter().find(|(name, _)| name == "key").map_or("", |(_, key)| key)
+    }
+}
+
 /// The site keys that old media may have.
 pub fn former_keys(root: &Sysroot) -> Vec<String> {
     root.attribute(FORMER).unwrap_or_default().lines().rev().take(ANSWERED).map(str::to_owned).collect()
@@ -44,15 +52,19 @@ pub fn former_keys(root: &Sysroot) -> Vec<String> {
 /// Rotates, and writes the site file for new media to `out`.
 pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
     let (root, _lock, members) = (member.root, member.lock()?, member.members()?);
-    let begun: Option<Keys> = root.json(UNDER_WAY);
-    if out.exists() && begun.is_none() {
+    // Another node may have rotated since.
+    let begun = root
+        .json::<Keys>(UNDER_WAY)
+        .filter(|keys| [&*keys.former, keys.key()].contains(&&*member.site.secrets.key));
+    let is_own = |keys: &Keys| std::fs::read_to_string(out).is_ok_and(|text| text.contains(keys.key()));
+    if out.exists() && !begun.as_ref().is_some_and(is_own) {
         return Err(refused(format!(
             "{} is there already: move it away, or name another file with --out",
             out.display()
         )));
     }
     // A node that kept the old key would be cut off.
-    members.iter().try_for_each(|peer| member.order::<String>(peer, Order::Version).map(drop))?;
+    members.iter().try_for_each(|peer| member.order::<IgnoredAny>(peer, Order::Version).map(drop))?;
     let mut plan = Outcome::of([format!(
         "all {} nodes get a new site key, join key, enrolment key and VRRP password; writers may wait for some seconds",
         members.len()
@@ -111,6 +123,8 @@ fn draw(member: &Member) -> Result<Keys> {
         .context("reading /dev/urandom")?;
     let [key, password] = [&random[..32], &random[32..]].map(|bytes| format!("{:x}", Sha256::digest(bytes)));
     let mut values = vec![("key".to_owned(), key), ("vrrp_password".to_owned(), password[..8].to_owned())];
+    // Data disks that are moved, or outlive an installation, must not pass for another site's.
+    values.push(("disk_key".to_owned(), member.site.secrets.key_of_disks().to_owned()));
     let folder = member.root.path("/run/cias/rotation");
     files::remove_folder(&folder)?;
     files::make_folder(&folder, 0o700)?;

@@ -6,9 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use super::member::{Manner, Member, Outcome};
 use super::order::Order;
+use crate::cluster::disk;
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
@@ -28,35 +31,67 @@ const PREVIOUS: &str = "/var/lib/cias/previous.deb";
 /// No package of ours is nearly as large.
 const LARGEST: u64 = 64 << 20;
 
-/// Installs the package at `path`; without one, what each node had before.
+/// The checksum of the package of the last upgrade that has begun, on whichever node.
+const LAST: &str = "/etc/pve/priv/cias/upgrade";
+
+/// What a node has.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Versions {
+    installed: String,
+    /// What it had before the last upgrade, if that has reached it.
+    before: Option<String>,
+}
+
+/// Installs the package at `path`; without one, takes the last upgrade back.
 pub fn run(member: &Member, path: Option<&Path>, manner: Manner) -> Result<Outcome> {
     let (new, package) = path.map(|path| read(member, path)).transpose()?.unzip();
     let (_lock, members, mut plan) = (member.lock()?, member.members()?, Outcome::default());
+    let mut due = Vec::new();
     for peer in &members {
-        let old: String = member.order(peer, Order::Version)?;
-        plan.steps.push(format!(
-            "{} goes from {old} to {}",
-            peer.name,
-            new.as_deref().unwrap_or("what it had before")
-        ));
+        let Versions { installed, before } = member.order(peer, Order::Version)?;
+        plan.steps.push(match new.clone().or(before) {
+            Some(to) => {
+                due.push(peer);
+                format!("{} goes from {installed} to {to}", peer.name)
+            }
+            None => format!("{} keeps {installed}: it has no upgrade to take back", peer.name),
+        });
     }
-    if !member.may_begin(manner, &plan, "yes")? {
+    if due.is_empty() || !member.may_begin(manner, &plan, "yes")? {
         return Ok(plan);
     }
-    let mut done = Outcome::default();
-    for peer in &members {
+    if let Some(package) = &package {
+        files::write_shared(&member.root.path(LAST), checksum(package))?;
+        disk::sync(member.root)?;
+    }
+    let (text, mut done) = (package.map(|package| STANDARD.encode(package)), Outcome::default());
+    for peer in due {
         member.say(&format!("{} installs", peer.name));
-        let installed = member.order::<String>(peer, Order::Upgrade(package.clone()));
-        let version = installed.with_context(|| {
-            format!("stopped after {} nodes, which `cias upgrade --back` takes back", done.steps.len())
+        let version = member.order::<String>(peer, Order::Upgrade(text.clone())).with_context(|| {
+            let back = if text.is_some() && !done.steps.is_empty() {
+                "; `cias upgrade --back` takes them back"
+            } else {
+                ""
+            };
+            format!("stopped after {} of {} nodes{back}", done.steps.len(), members.len())
         })?;
         done.steps.push(format!("{} has {version}", peer.name));
     }
     Ok(done)
 }
 
-/// The version of a package, and its bytes in base64.
-fn read(member: &Member, path: &Path) -> Result<(String, String)> {
+fn checksum(package: &[u8]) -> String {
+    format!("{:x}", Sha256::digest(package))
+}
+
+/// A field of a package.
+fn field(member: &Member, path: &Path, name: &str) -> Result<String> {
+    let call = Command::new("dpkg-deb").args(["-f", &path.display().to_string(), name]);
+    Ok(member.system.runner.run(&call)?.stdout.trim().to_owned())
+}
+
+/// The version of a package, and its bytes.
+fn read(member: &Member, path: &Path) -> Result<(String, Vec<u8>)> {
     let path = std::path::absolute(path)?;
     let bad = |found: String| {
         Class::BadInput.error(format!(
@@ -67,15 +102,9 @@ fn read(member: &Member, path: &Path) -> Result<(String, String)> {
     if !path.metadata().is_ok_and(|file| file.is_file() && file.len() <= LARGEST) {
         return Err(bad(format!("no file of up to {} MiB", LARGEST >> 20)));
     }
-    let field = |name| {
-        member
-            .system
-            .runner
-            .run(&Command::new("dpkg-deb").args(["-f", &path.display().to_string(), name]))
-            .map(|output| output.stdout.trim().to_owned())
-    };
+    let field = |name| field(member, &path, name);
     match field("Package") {
-        Ok(name) if name == PACKAGE => Ok((field("Version")?, STANDARD.encode(std::fs::read(&path)?))),
+        Ok(name) if name == PACKAGE => Ok((field("Version")?, std::fs::read(&path)?)),
         Ok(name) => Err(bad(format!("the package {name:?}"))),
         Err(_) => Err(bad("no Debian package".to_owned())),
     }
@@ -90,8 +119,18 @@ fn record(member: &Member) -> String {
         .to_owned()
 }
 
-/// The version that is installed here.
-pub(super) fn version(member: &Member) -> String {
+/// This node's versions.
+pub(super) fn version(member: &Member) -> Versions {
+    let (root, last) = (member.root, member.root.attribute(LAST));
+    let is_last =
+        |file: &&str| std::fs::read(root.path(file)).is_ok_and(|package| Some(checksum(&package)) == last);
+    // What is left of an earlier upgrade would take a node further back than the others.
+    let before =
+        [NEXT, CURRENT].iter().any(is_last).then(|| field(member, &root.path(PREVIOUS), "Version").ok());
+    Versions { installed: installed(member), before: before.flatten() }
+}
+
+fn installed(member: &Member) -> String {
     record(member)
         .lines()
         .find_map(|line| line.strip_prefix("Version: "))
@@ -110,9 +149,10 @@ pub(super) fn install(member: &Member, package: Option<&str>) -> Result<String> 
     match package.map(|package| STANDARD.decode(package)).transpose()? {
         None if root.has(PREVIOUS) => back()?,
         None => {}
+        Some(bytes) if has(member, &bytes) => {}
         Some(bytes) => {
-            // After a try that was cut short, and for the same package again, the way back is there already.
-            if !root.has(NEXT) && !files::is(&root.path(CURRENT), &bytes, 0o600) {
+            // After a try that was cut short the way back is there already.
+            if !root.has(NEXT) {
                 repack(member).context("packing the installed version for the way back")?;
             }
             files::write(&root.path(NEXT), bytes, 0o600)?;
@@ -124,7 +164,15 @@ pub(super) fn install(member: &Member, package: Option<&str>) -> Result<String> 
             files::rename(&root.path(NEXT), &root.path(CURRENT))?;
         }
     }
-    Ok(version(member))
+    Ok(installed(member))
+}
+
+/// Has an upgrade installed this very package here, and nobody another one since?
+fn has(member: &Member, package: &[u8]) -> bool {
+    let current = member.root.path(CURRENT);
+    !member.root.has(NEXT)
+        && files::is(&current, package, 0o600)
+        && field(member, &current, "Version").is_ok_and(|version| version == installed(member))
 }
 
 /// Installs a package, and waits until the node works with it.
@@ -150,13 +198,18 @@ fn repack(member: &Member) -> Result<()> {
     files::make_folder(&tree.join("DEBIAN"), 0o755)?;
     for path in root.text(&format!("{info}.list"))?.lines().filter(|path| *path != "/.") {
         let (from, to) = (root.path(path), tree.join(path.trim_start_matches('/')));
+        files::make_folder(to.parent().unwrap_or(&tree), 0o755)?;
         match std::fs::read_link(&from) {
             _ if from.is_dir() => files::make_folder(&to, 0o755)?,
             Ok(target) => files::symlink(&to, &target.to_string_lossy())?,
             Err(_) => files::copy(&from, &to)?,
         }
     }
-    for name in ["conffiles", "postinst", "postrm", "prerm"] {
+    // A package must have each of its files of configuration, of which a person may have removed one.
+    let listed = root.attribute(&format!("{info}.conffiles")).unwrap_or_default();
+    let kept: String = listed.lines().filter(|path| root.has(path)).flat_map(|path| [path, "\n"]).collect();
+    files::write(&tree.join("DEBIAN/conffiles"), kept, 0o644)?;
+    for name in ["postinst", "postrm", "prerm"] {
         files::copy(&root.path(&format!("{info}.{name}")), &tree.join("DEBIAN").join(name))?;
     }
     let record = record(member) + "\n";
