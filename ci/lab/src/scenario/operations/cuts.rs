@@ -8,7 +8,7 @@ use crate::rack::{NAMES, Rack};
 const VARIABLE: &str = "CIAS_FAILPOINT_EACH=/run/cut";
 
 /// Runs a line until it succeeds. Each run ends at the first write at which none has ended yet.
-fn cut(rack: &Rack, at: usize, line: &str) -> Result<()> {
+pub(super) fn cut(rack: &Rack, at: usize, line: &str) -> Result<()> {
     rack.on_each(&format!("echo {VARIABLE} >/etc/environment; : >/run/cut"))?;
     let count = || {
         rack.servers
@@ -52,7 +52,7 @@ pub fn rebuild(rack: &mut Rack) -> Result<()> {
     rack.on_each("grep 'priority 6' /etc/keepalived/keepalived.conf")?;
     cut(rack, 1, "cias rotate --yes --out /run/site-$$.toml")?;
     let key = rack.servers[1].run("grep '^key =' $(ls -t /run/site-*.toml | head -1)")?;
-    rack.on_each(&format!("grep -F '{key}' /etc/cias/site.toml"))?;
+    rack.on_each(&format!("grep -xF '{key}' /etc/cias/site.toml"))?;
     rack.whole(2)?;
     rack.servers[1].run("vzdump 102 -storage a_mfs && qm stop 102 && rm /var/lib/vz/images/102/*")?;
     cut(rack, 0, "cias rebuild --yes")?;

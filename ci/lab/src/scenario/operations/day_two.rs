@@ -15,9 +15,10 @@ const EARLIER: &str = "target/lab/earlier";
 /// Writes `/root/new.toml`, with another priority.
 pub const EDIT: &str = "umask 077; sed 's/^priority = 50/priority = 60/' /etc/cias/site.toml >/root/new.toml";
 
-/// Makes the version 9 of the package, and a version 10 whose program fails.
-const PACKAGES: &str = "cd /root && dpkg-deb -R cias.deb tree && cp /usr/sbin/cias-firstboot tree/usr/sbin && for version in 9 10; do \
-    sed -i \"s/^Version: .*/Version: $version/\" tree/DEBIAN/control && dpkg-deb -Znone -b tree $version.deb && cp /bin/false tree/usr/sbin/cias-firstboot; done";
+/// Makes the versions 8 and 9 of the package, and a version 10 whose program fails.
+const PACKAGES: &str = "cd /root && dpkg-deb -R cias.deb tree && cp /usr/sbin/cias-firstboot tree/usr/sbin && for version in 8 9 10; do \
+    sed -i \"s/^Version: .*/Version: $version/\" tree/DEBIAN/control && dpkg-deb -Znone -b tree $version.deb; \
+    [ $version != 9 ] || cp /bin/false tree/usr/sbin/cias-firstboot; done";
 
 /// Waits until guest 101 has written more. All that it wrote is on its disk.
 fn writes(rack: &Rack, at: usize) -> Result<()> {
@@ -35,6 +36,7 @@ pub fn run(rack: &mut Rack) -> Result<()> {
     for (edit, code, said) in [
         ("s/^domain = .*/domain = \"example.org\"/", 5, "site.domain: found"),
         ("s/^vrrp_password.*/vrrp_password = \"abcdefgh\"/", 5, "cias rotate"),
+        ("s/^rack = .*/rack = \"z\"/", 5, "a node keeps its name"),
         ("s/= 60/= 600/", 3, "role.priority"),
     ] {
         second.ends(
@@ -55,17 +57,29 @@ pub fn run(rack: &mut Rack) -> Result<()> {
 
     second.run(PACKAGES)?;
     second.ends("cias upgrade /root/new.toml", 3, &["no Debian package"])?;
-    rack.show(1, "cias upgrade /root/9.deb --yes", &["pve-rack-a-0-1 has 9"])?;
+    rack.show(1, "cias upgrade /root/8.deb --yes", &["pve-rack-a-0-1 has 8"])?;
     rack.show(1, "cias upgrade --back --yes", &[concat!("pve-rack-a-0-1 has ", env!("CARGO_PKG_VERSION"))])?;
-    second.ends("cias upgrade /root/10.deb --yes", 1, &["stopped after 0 nodes", "the old one is back"])?;
+    rack.show(1, "cias upgrade /root/9.deb --yes", &["pve-rack-a-0-1 has 9"])?;
+    second.ends(
+        "cias upgrade /root/10.deb --yes",
+        1,
+        &["stopped after 0 of 3 nodes", "the old one is back"],
+    )?;
+    rack.show(1, "cias upgrade --back --yes", &["pve-rack-a-1-1 keeps 9", "pve-rack-a-0-1 keeps 9"])?;
     rack.whole(3)?;
     second.ends("cias status", 0, &["in reign 1;"])?;
 
     let old = second.run("grep '^key =' /etc/cias/site.toml")?;
     rack.show(1, "cias rotate --yes", &["old media are refused"])?;
     let new = second.run("cat /root/site-rotated.toml")?;
-    rack.on_each(&format!("! grep -F '{old}' /etc/cias/site.toml && [ $(grep -c 'BEGIN.*PRIVATE' /etc/cias/site.toml) = 1 ] && ! grep -rE \"PRIVATE|$(sed -n 's/^key = \"\\(.*\\)\"/\\1/p' /etc/cias/site.toml)\" /var/log/cias"))?;
+    rack.on_each(&format!("! grep -xF '{old}' /etc/cias/site.toml && [ $(grep -c 'BEGIN.*PRIVATE' /etc/cias/site.toml) = 1 ] && ! grep -rE \"PRIVATE|$(sed -n 's/^key = \"\\(.*\\)\"/\\1/p' /etc/cias/site.toml)\" /var/log/cias"))?;
     rack.whole(3)?;
+    // A data disk that fstab does not have, as after a new installation, is still the site's.
+    second.ends(
+        "sed -i.all '\\,/data/,d' /etc/fstab; cias plan; mv /etc/fstab.all /etc/fstab",
+        0,
+        &["which is ours"],
+    )?;
     rack.add()?.power_on()?;
     rack.holds(3, "cias status; cias status | grep 'has replaced'")?;
     rack.servers[3].put("/etc/cias/site.toml", 0o600, new)?;

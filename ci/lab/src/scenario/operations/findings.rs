@@ -1,4 +1,4 @@
-//! Each finding of the doctor, but for a wrong clock: containers share theirs, so `three-nodes` has that.
+//! Each finding of the doctor, and its cure.
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
@@ -9,6 +9,8 @@ use crate::rack::{NAMES, Rack};
 /// The finding, the server, and what is done there to get it.
 const FAULTS: &[(&str, usize, &str)] = &[
     ("cron", 1, "echo '0 25 * * 7 root vzdump 101' >>/etc/pve/vzdump.cron"),
+    ("cron", 2, "rm /etc/cron.d/vzdump"),
+    ("clock", 2, "echo 3600 >/run/ahead"),
     ("lock", 1, "echo 'lock: backup' >>/etc/pve/local/qemu-server/101.conf"),
     ("lock", 1, "echo 'lock: snapshot' >>/etc/pve/local/qemu-server/101.conf"),
     ("credentials", 1, "rm /etc/pve/local/pve-ssl.key"),
@@ -44,6 +46,15 @@ const FAULTS: &[(&str, usize, &str)] = &[
     ("disk", 2, "until mfschunkserver stop; mount -o remount,ro /dev/xvdb; do :; done"),
     ("metadata-server", 0, "kill -STOP $(pgrep -x mfsmaster)"),
 ];
+
+/// A stand-in for a server's own clock, as containers share the machine's: `date` is ahead by the seconds in a file.
+const DATE: &str = r#"#!/bin/sh
+case $1 in
+    +%s) echo $(($(/usr/bin/date +%s) + $(cat /run/ahead 2>/dev/null || echo 0))) ;;
+    -s) echo $((${2#@} - $(/usr/bin/date +%s))) >/run/ahead ;;
+    *) exec /usr/bin/date "$@" ;;
+esac
+"#;
 
 /// A finding as `cias doctor --json` has it.
 #[derive(Debug, Deserialize)]
@@ -99,6 +110,8 @@ pub fn cure(rack: &Rack, on: usize, kind: &str, answer: &str) -> Result<()> {
 
 pub fn each(rack: &mut Rack) -> Result<()> {
     guest(rack, 1, 101, "local")?;
+    rack.servers[2].put("/usr/local/sbin/date", 0o755, DATE)?;
+    rack.servers[2].put("/usr/sbin/date", 0o755, DATE)?;
     rack.show(1, "cias doctor", &["nothing is wrong"])?;
     rack.address("add", "10.254.1.2")?;
     finds(rack, 2, "stranger")?;
