@@ -12,7 +12,7 @@ fn run(root: &Path, script: &str, args: &[&str]) -> String {
             .unwrap();
     let shown = root.display();
     let mut inside = text;
-    for path in ["/etc/", "/var/", "/proc/", "/run/", "/proxmox_install_mode"] {
+    for path in ["/etc/", "/var/", "/proc/", "/run/", "/root/", "/proxmox_install_mode"] {
         inside = inside.replace(path, &format!("{shown}{path}"));
     }
     let path = root.join(script);
@@ -152,8 +152,12 @@ fn only_a_purge_removes_the_site_and_what_cron_runs() {
     for file in &files {
         fs::write(file, "x").unwrap();
     }
+    let keys = root.path().join("root/.ssh/authorized_keys2");
+    fs::create_dir_all(keys.parent().unwrap()).unwrap();
+    fs::write(&keys, "ssh-rsa AAAA ann\nfrom=\"10.254.1.1\" ssh-rsa BBBB cias-member\n").unwrap();
     assert_eq!(run(root.path(), "postrm", &["remove"]), "");
     assert!(files.iter().all(|file| file.exists()));
     assert_eq!(run(root.path(), "postrm", &["purge"]), "cias-identity remove\ncias-provision remove\n");
     assert!(!root.path().join("etc/cias").exists() && !files.iter().any(|file| file.exists()));
+    assert_eq!(fs::read_to_string(keys).unwrap(), "ssh-rsa AAAA ann\n");
 }
