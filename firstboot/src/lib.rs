@@ -21,6 +21,8 @@ pub mod services; // What a node does for the site: disks, file system, storages
 
 pub mod cluster; // The cluster of Proxmox VE: founding, joining, members.
 
+pub mod gateway; // VM 100: `router.toml`, what is rendered from it, and its way into force.
+
 pub mod notify; // Mail and webhook.
 
 pub mod install; // The installation of a server, from the medium to the first boot.

@@ -52,6 +52,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         }
         Command::Enrol(what) => enrol(&root, what),
         Command::Operation(operation) => cli::operations::dispatch(&root, operation),
+        Command::Gateway(what) => cli::gateway::dispatch(&root, what),
         Command::Guard => process::run(&root),
         Command::Steward => steward::run(&root),
         Command::Witness(cli::Witness { key: Some(key), listen, .. }) => witness::run(&key, listen),

@@ -2,6 +2,7 @@
 
 pub mod commands;
 mod enrol;
+mod gateway;
 mod master;
 mod notify;
 mod operations;
@@ -102,6 +103,12 @@ Examples:
   cias enrol approve pve-rack-a-1-1")]
     #[command(subcommand)]
     Enrol(Enrol),
+    /// Give guests names and ports at the gateway, VM 100
+    ///
+    /// One file, router.toml, says what the gateway forwards, proxies, names and leases. The Master keeps it, every node has a
+    /// copy in /etc/cias-router, and a change is in force within seconds.
+    #[command(subcommand, after_long_help = gateway::changes(&["cias gateway vm add 101 --domain www.example.com", "cias gateway table"]))]
+    Gateway(gateway::Gateway),
     /// Vote for the Master, and hold its lease; init keeps it running
     ///
     /// A node is the Master while a majority has voted for it within the last 3 seconds; otherwise its kernel closes the ports of the
@@ -482,7 +489,9 @@ pub fn arguments(typed: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut rest = typed.into_iter();
     let name = rest.next().unwrap_or_default();
     let mut rest = rest.peekable();
-    let words = Path::new(&name).file_name().and_then(|name| names::words(name, rest.peek()));
+    let words = Path::new(&name)
+        .file_name()
+        .and_then(|name| names::words(name, rest.peek()).or_else(|| gateway::words(name)));
     words.unwrap_or_else(|| vec![name]).into_iter().chain(rest).collect()
 }
 

@@ -1,0 +1,366 @@
+//! `cias gateway`: the commands around `router.toml`.
+
+use std::ffi::{OsStr, OsString};
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::Output;
+use super::commands::print;
+use crate::gateway::edit::{self, Action, Row, Setting};
+use crate::gateway::forwards::Table;
+use crate::gateway::load::{self, Loaded};
+use crate::gateway::render::Rendered;
+use crate::gateway::{FILE, appliance, change, copy, names, script, store};
+use crate::host::log::Log;
+use crate::host::outcome::Class;
+use crate::host::runner::Host;
+use crate::host::system::{Sysroot, System};
+use crate::site::{Interface, values};
+
+/// The end of the help of a command that only reads.
+fn reads(examples: &[&str]) -> String {
+    let examples = examples.join("\n  ");
+    format!("Exit codes: 0 done; 1 failed; 3 the file is missing or has findings.\n\nExamples:\n  {examples}")
+}
+
+/// The end of the help of a command that makes a version.
+pub fn changes(examples: &[&str]) -> String {
+    format!(
+        "Exit codes: 0 in force; 1 it failed in the gateway, and was taken back; 3 a\n\
+         value is wrong; 5 it would undo a newer change; 6 the Master, the quorum or the\n\
+         gateway is missing.\n\nExamples:\n  {}",
+        examples.join("\n  ")
+    )
+}
+
+/// What to do.
+#[derive(Debug, Subcommand)]
+pub enum Gateway {
+    /// Report all that is wrong in a router.toml
+    ///
+    /// Each finding has its line and column. Warnings, such as a day of expiry that has passed, go to standard error.
+    #[command(after_long_help = reads(&["cias gateway check", "cias gateway check router.toml --json"]))]
+    Check(Reading),
+    /// Write the files of nftables, HAProxy and dnsmasq, and use none
+    #[command(after_long_help = reads(&["cias gateway render router.toml --out rendered"]))]
+    Render {
+        /// The folder for them
+        #[arg(long, value_name = "DIR")]
+        out: PathBuf,
+        /// What to read.
+        #[command(flatten)]
+        reading: Reading,
+    },
+    /// Show which port outside leads where
+    #[command(after_long_help = reads(&["cias gateway table"]))]
+    Table(Reading),
+    /// Show the names as lines of /etc/hosts
+    ///
+    /// They serve clients until the domain is delegated to the gateway.
+    #[command(after_long_help = reads(&["cias gateway hosts", "cias gateway hosts --inside"]))]
+    Hosts {
+        /// The names in the LAN, instead of those for the world
+        #[arg(long)]
+        inside: bool,
+        /// What to read.
+        #[command(flatten)]
+        reading: Reading,
+    },
+    /// Put an edited router.toml in force
+    ///
+    /// The Master keeps it as a new version. The gateway checks it, switches, tests itself, and goes back on failure.
+    /// Open connections stay. Works on any node and in the gateway. Needs root.
+    #[command(after_long_help = changes(&["cias gateway apply", "cias gateway apply router.toml"]))]
+    Apply(Reading),
+    /// Add, change or remove a guest
+    ///
+    /// Its address and its ports follow from its number: 101 has 10.0.1.1 and the ports 101xx. Needs root.
+    #[command(after_long_help = changes(&[
+        "cias gateway vm add 101 --domain www.example.com",
+        "cias gateway vm set 101 --set services.rdp.enable=true",
+        "cias gateway vm remove 101",
+    ]))]
+    Vm {
+        /// What to do.
+        #[command(flatten)]
+        editing: Editing,
+        /// The guest's number, or its address
+        vmid: String,
+        /// Its name outside
+        #[arg(long, value_name = "NAME")]
+        domain: Option<String>,
+        /// Its card, which then gets its address by DHCP
+        #[arg(long)]
+        mac: Option<String>,
+        /// An outside address of its own, with all ports
+        #[arg(long, value_name = "IP")]
+        direct: Option<String>,
+    },
+    /// Add, change or remove a NAS
+    ///
+    /// Those of site.toml are there by themselves. Needs root.
+    #[command(after_long_help = changes(&["cias gateway nas add store --ip 10.253.1.1 --domain nas.example.com"]))]
+    Nas {
+        /// What to do.
+        #[command(flatten)]
+        editing: Editing,
+        /// Its host name
+        name: String,
+        /// Its address in the LAN
+        #[arg(long)]
+        ip: Option<String>,
+        /// Its name outside
+        #[arg(long, value_name = "NAME")]
+        domain: Option<String>,
+    },
+    /// Add, change or remove a name that leads to a URL
+    #[command(after_long_help = changes(&["cias gateway redirect add old.example.com --url https://www.example.org"]))]
+    Redirect {
+        /// What to do.
+        #[command(flatten)]
+        editing: Editing,
+        /// The name
+        domain: String,
+        /// Where it leads; if that has no path, the request's is added
+        #[arg(long)]
+        url: Option<String>,
+    },
+    /// Add, change or remove a name for any address
+    #[command(after_long_help = changes(&["cias gateway dns add mail.example.com --ip 192.168.56.250"]))]
+    Dns {
+        /// What to do.
+        #[command(flatten)]
+        editing: Editing,
+        /// The name
+        domain: String,
+        /// Its address
+        #[arg(long)]
+        ip: Option<String>,
+    },
+    /// List the ten versions that are kept
+    #[command(after_long_help = reads(&["cias gateway versions"]))]
+    Versions(Output),
+    /// Print a version of router.toml
+    #[command(after_long_help = reads(&["cias gateway show", "cias gateway show 1"]))]
+    Show {
+        /// Its number; else the newest
+        version: Option<u64>,
+    },
+    /// Go back to an earlier version
+    ///
+    /// Its text becomes a new version, so that this can be undone, too. Needs root.
+    #[command(after_long_help = changes(&["cias gateway rollback", "cias gateway rollback 7"]))]
+    Rollback {
+        /// Its number; else one step back, and a further one each time
+        version: Option<u64>,
+        /// How to print.
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Show which version is in force
+    #[command(after_long_help = reads(&["cias gateway status"]))]
+    Status(Output),
+    /// Keep the gateway running, and follow the Master; its init runs this
+    #[command(hide = true)]
+    Run {
+        /// The address of lan0, until there is a router.toml
+        #[arg(long, value_parser = |text: &str| values::interface(text).map_err(|wanted| format!("wanted {wanted}")))]
+        lan: Option<Interface>,
+        /// Who may reach port 22 until then
+        #[arg(long, default_value_t = load::MASTER)]
+        master: Ipv4Addr,
+    },
+    /// Take the key and a version from standard input; the Master runs this in the gateway
+    #[command(hide = true)]
+    Adopt,
+    /// What the links in /opt/cias stand for
+    #[command(hide = true)]
+    Script {
+        /// The link's name
+        name: String,
+        /// Its arguments
+        #[arg(last = true)]
+        args: Vec<String>,
+    },
+}
+
+/// What a command reads, and how it prints.
+#[derive(Debug, Args)]
+pub struct Reading {
+    /// The file; else /etc/cias-router/router.toml
+    file: Option<PathBuf>,
+    /// How to print.
+    #[command(flatten)]
+    output: Output,
+}
+
+impl Reading {
+    fn path(&self, root: &Sysroot) -> PathBuf {
+        self.file.clone().unwrap_or_else(|| root.path(FILE))
+    }
+
+    fn load(&self, root: &Sysroot) -> Result<Loaded> {
+        let path = self.path(root);
+        load::load(&path.display().to_string(), &load::text(&path)?)
+    }
+}
+
+/// What all commands that change a row have.
+#[derive(Debug, Args)]
+pub struct Editing {
+    /// What to do
+    action: Action,
+    /// Give any key of the row a value, as meta.contact=Anna or port=8080
+    #[arg(long, value_name = "KEY=VALUE", value_parser = edit::setting)]
+    set: Vec<Setting>,
+    /// Delete a key, so that its default counts
+    #[arg(long, value_name = "KEY")]
+    unset: Vec<String>,
+    /// Only change this file, and put nothing in force
+    #[arg(long)]
+    file: Option<PathBuf>,
+    /// How to print.
+    #[command(flatten)]
+    output: Output,
+}
+
+impl Editing {
+    /// Changes `row`; `named` are the keys that have options of their own.
+    fn run(self, system: &System, row: &Row, named: &[(&str, Option<String>)]) -> Result<()> {
+        let named =
+            named.iter().filter_map(|(key, text)| Some(((*key).to_owned(), Some(text.as_ref()?.into()))));
+        let settings: Vec<Setting> =
+            named.chain(self.set).chain(self.unset.into_iter().map(|key| (key, None))).collect();
+        let verb = match (self.action, settings.is_empty()) {
+            (Action::Set, true) => {
+                return Err(
+                    Class::Usage.error("found nothing to set, wanted an option such as --set KEY=VALUE")
+                );
+            }
+            (Action::Remove, false) => {
+                return Err(Class::Usage
+                    .error("found keys beside remove, wanted none: set with --unset deletes a key"));
+            }
+            (Action::Add, _) => "add",
+            (Action::Set, _) => "set",
+            (Action::Remove, _) => "remove",
+        };
+        let edit = |text: &str| edit::row(text, self.action, row, &settings);
+        let done = if let Some(file) = &self.file {
+            change::edit_file(system, file, edit)?
+        } else {
+            system.root.needs_root("cias gateway")?;
+            change::edit(system, &format!("{verb} {row}"), edit)?
+        };
+        print(self.output.json, &done, || done.to_string())
+    }
+}
+
+/// The arguments that the name of one of the gateway's scripts stands for.
+pub fn words(name: &OsStr) -> Option<Vec<OsString>> {
+    let name = script::NAMES.iter().find(|known| name == **known)?;
+    Some(["cias", "gateway", "script", name, "--"].map(OsString::from).into())
+}
+
+/// Does what the command line says.
+pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
+    // Only the gateway runs programs for these commands, and it is no wheezy.
+    let (log, host) = (Log::stderr(), Host::unchecked(|_| ()));
+    let system = &System { root: root.clone(), runner: &host, log: &log };
+    if let Gateway::Apply(_)
+    | Gateway::Versions(_)
+    | Gateway::Show { .. }
+    | Gateway::Rollback { .. }
+    | Gateway::Status(_)
+    | Gateway::Run { .. }
+    | Gateway::Adopt = command
+    {
+        root.needs_root("cias gateway")?;
+    }
+    let tell = |json: bool, done: change::Done| print(json, &done, || done.to_string());
+    match command {
+        Gateway::Check(reading) => check(system, &reading),
+        Gateway::Render { out, reading } => {
+            let rendered = Rendered::of(&reading.load(root)?.router)?;
+            rendered.write(&out)?;
+            let files: Vec<String> =
+                rendered.0.keys().map(|name| out.join(name).display().to_string()).collect();
+            print(reading.output.json, &json!({"files": files}), || files.join("\n") + "\n")
+        }
+        Gateway::Table(reading) => {
+            let router = reading.load(root)?.router;
+            let table = Table::of(&router);
+            print(reading.output.json, &table, || table.to_string())
+        }
+        Gateway::Hosts { inside, reading } => {
+            let router = reading.load(root)?.router;
+            let hosts = if inside { names::inside(&router) } else { names::outside(&router) };
+            print(reading.output.json, &json!({"hosts": hosts}), || names::show(&hosts))
+        }
+        Gateway::Apply(reading) => tell(reading.output.json, change::apply(system, &reading.path(root))?),
+        Gateway::Vm { editing, vmid, domain, mac, direct } => {
+            editing.run(system, &Row::guest(&vmid)?, &[("domain", domain), ("mac", mac), ("direct", direct)])
+        }
+        Gateway::Nas { editing, name, ip, domain } => {
+            editing.run(system, &Row::nas(&name)?, &[("ip", ip), ("domain", domain)])
+        }
+        Gateway::Redirect { editing, domain, url } => {
+            editing.run(system, &Row::redirect(&domain)?, &[("url", url)])
+        }
+        Gateway::Dns { editing, domain, ip } => editing.run(system, &Row::record(&domain)?, &[("ip", ip)]),
+        Gateway::Versions(output) => {
+            let all = store::versions(root)?;
+            let listed: Vec<_> = all
+                .iter()
+                .map(|one| json!({"version": one.number, "time": one.time, "note": one.note}))
+                .collect();
+            let line = |one: &store::Version| format!("{:>4}  {}  {}\n", one.number, one.time, one.note);
+            print(output.json, &json!({"versions": listed}), || all.iter().map(line).collect())
+        }
+        // Not filtered as other output is: it must stay the file that it is.
+        Gateway::Show { version } => {
+            Ok(std::io::Write::write_all(&mut std::io::stdout(), copy::shown(root, version)?.as_bytes())?)
+        }
+        Gateway::Rollback { version, output } => tell(output.json, change::rollback(system, version)?),
+        Gateway::Status(output) => {
+            let status = change::Status::read(root)?;
+            print(output.json, &status, || status.to_string())
+        }
+        Gateway::Run { lan, master } => appliance::service::run(system, lan.unwrap_or(load::LAN), master),
+        Gateway::Adopt => {
+            let version = appliance::adopt(system, std::io::stdin().lock())?;
+            tell(false, change::Done { version: Some(version), changed: true })
+        }
+        Gateway::Script { name, args } => {
+            let (code, line) = script::run(system, &name, &args, std::io::stdin().lock());
+            print(false, &(), || format!("{line}\n"))?;
+            // The scripts have exit codes of their own.
+            std::process::exit(code.into())
+        }
+    }
+}
+
+fn check(system: &System, reading: &Reading) -> Result<()> {
+    let (path, json) = (reading.path(&system.root), reading.output.json);
+    let file = path.display().to_string();
+    let Loaded { router, warnings } = match load::examine(&file, &load::text(&path)?) {
+        Ok(loaded) => loaded,
+        Err(findings) => {
+            print(json, &json!({"ok": false, "findings": findings}), String::new)?;
+            return Err(load::refusal(&file, &findings));
+        }
+    };
+    for warning in &warnings {
+        system.log.say(&format!("warning: {warning}"));
+    }
+    let (machines, ports) = (router.machines.len(), Table::of(&router).forwards.len());
+    let names = names::outside(&router).len();
+    let result = json!({"ok": true, "findings": [], "warnings": warnings, "machines": machines, "ports": ports, "names": names});
+    print(json, &result, || {
+        format!("{file} is fine: {machines} machine(s), {ports} port(s), {names} name(s)\n")
+    })
+}

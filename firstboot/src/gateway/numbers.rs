@@ -1,0 +1,153 @@
+//! How a guest's number, its address and its ports outside follow from each other.
+//!
+//! The VMID `NCDD` has the address `10.N.C.D`, and the hundred ports `CDDxx` on the outside address of the
+//! index N. N is 0 to 250 and left out if it is 0, C is 1 to 5, and D is 1 to 99.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+
+/// The highest index.
+pub const LAST_INDEX: u8 = 250;
+
+/// The block of the Master's role address.
+pub const MASTER_BLOCK: u16 = 60_000;
+
+/// The last position of row 0 that has a block: from 64400 on lie the ports of a Zentyal.
+const LAST_OF_ROW_ZERO: u8 = 43;
+
+/// Where a Zentyal 3 with the plan's module has its SSH.
+const ZENTYAL_SSH: u16 = 6422;
+
+/// The number of a guest that has an address and a block of ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Vmid {
+    index: u8,
+    row: u8,
+    position: u8,
+}
+
+impl Vmid {
+    /// What is wanted instead of another number.
+    pub const WANTED: &str =
+        "a VMID such as 101 or 10501: an index up to 250 or none, a digit from 1 to 5, and 01 to 99";
+
+    fn of(index: u8, row: u8, position: u8) -> Option<Self> {
+        (index <= LAST_INDEX && has_block(row, position)).then_some(Self { index, row, position })
+    }
+
+    /// The guest with this number.
+    pub fn new(number: u32) -> Option<Self> {
+        let part = |part: u32| u8::try_from(part).ok();
+        Self::of(part(number / 1000)?, part(number / 100 % 10)?, part(number % 100)?)
+    }
+
+    /// The guest with this address.
+    pub fn at(address: Ipv4Addr) -> Option<Self> {
+        let [10, index, row, position] = address.octets() else { return None };
+        Self::of(index, row, position)
+    }
+
+    /// The guest of this index in whose block `port` lies.
+    pub fn behind(index: u8, port: u16) -> Option<Self> {
+        Self::new(u32::from(index) * 1000 + u32::from(port / 100))
+    }
+
+    /// Its number.
+    pub fn number(self) -> u32 {
+        u32::from(self.index) * 1000 + u32::from(self.row) * 100 + u32::from(self.position)
+    }
+
+    /// Its index, which chooses the outside address.
+    pub fn index(self) -> u8 {
+        self.index
+    }
+
+    /// Its address inside.
+    pub fn address(self) -> Ipv4Addr {
+        Ipv4Addr::new(10, self.index, self.row, self.position)
+    }
+}
+
+impl fmt::Display for Vmid {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.number().fmt(out)
+    }
+}
+
+fn has_block(row: u8, position: u8) -> bool {
+    (1..=5).contains(&row) && (1..=99).contains(&position)
+}
+
+/// The first of the hundred ports of the guest or NAS at `address`.
+pub fn block(address: Ipv4Addr) -> Option<u16> {
+    let [_, _, row, position] = address.octets();
+    has_block(row, position).then(|| u16::from(row) * 10_000 + u16::from(position) * 100)
+}
+
+/// As [`block`] for a node. Row 0, in which the founder stands, lies behind the Master's block.
+pub fn node_block(address: Ipv4Addr) -> Option<u16> {
+    match address.octets() {
+        [_, _, 0, position @ 1..=LAST_OF_ROW_ZERO] => Some(MASTER_BLOCK + u16::from(position) * 100),
+        _ => block(address),
+    }
+}
+
+/// Is this port kept for the gateway itself, the Master or row 0, on every outside address?
+pub fn is_reserved(port: u16) -> bool {
+    !(1024..MASTER_BLOCK).contains(&port) || port == ZENTYAL_SSH
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_plans_examples_hold() {
+        for (number, address, first) in [
+            (101, "10.0.1.1", 10_100),
+            (199, "10.0.1.99", 19_900),
+            (205, "10.0.2.5", 20_500),
+            (599, "10.0.5.99", 59_900),
+            (1101, "10.1.1.1", 10_100),
+            (10_501, "10.10.5.1", 50_100),
+            (250_599, "10.250.5.99", 59_900),
+        ] {
+            let found = Vmid::new(number).unwrap().address();
+            assert_eq!((found, block(found)), (address.parse().unwrap(), Some(first)), "{number}");
+        }
+        for number in [0, 99, 100, 200, 500, 600, 999, 1000, 1100, 251_101, 256_101, u32::MAX] {
+            assert_eq!(Vmid::new(number), None, "{number}");
+        }
+    }
+
+    #[test]
+    fn every_number_has_an_address_and_ports_of_its_own_and_follows_from_them() {
+        let mut blocks = BTreeSet::new();
+        for (number, vmid) in (0..300_000).filter_map(|number| Some((number, Vmid::new(number)?))) {
+            let first = block(vmid.address()).unwrap();
+            assert_eq!((vmid.number(), Vmid::at(vmid.address())), (number, Some(vmid)));
+            for port in [first, first + 99] {
+                assert!(Vmid::behind(vmid.index(), port) == Some(vmid) && !is_reserved(port), "{number}");
+            }
+            assert!(blocks.insert((vmid.index(), first)), "{number}");
+        }
+        assert_eq!(blocks.len(), 124_245);
+    }
+
+    #[test]
+    fn only_nodes_have_blocks_in_row_zero() {
+        for (address, of_node, of_other) in [
+            ("10.254.0.1", Some(60_100), None),
+            ("10.254.0.43", Some(64_300), None),
+            ("10.254.0.44", None, None),
+            ("10.254.1.2", Some(10_200), Some(10_200)),
+            ("10.254.1.100", None, None),
+            ("10.254.6.1", None, None),
+        ] {
+            let address = address.parse().unwrap();
+            assert_eq!((node_block(address), block(address), Vmid::at(address)), (of_node, of_other, None));
+        }
+    }
+}
