@@ -12,6 +12,7 @@ pub mod qmp;
 pub mod rack;
 pub mod scenario;
 pub mod share;
+pub mod sibling;
 pub mod sink;
 pub mod site;
 pub mod soak;
