@@ -237,7 +237,8 @@ pub fn finish(root: &Sysroot) -> Result<()> {
 
 /// The version that the metalogger of this node has reached.
 pub fn logged(root: &Sysroot) -> u64 {
-    let changes = ["changelog_ml.0.mfs", "changelog_ml.1.mfs"]
+    // What it missed before its start is only in the log that it has fetched.
+    let changes = ["changelog_ml.0.mfs", "changelog_ml.1.mfs", "changelog_ml_back.0.mfs"]
         .map(|name| last_change(&path(root, name)).map(|last| last + 1));
     changes
         .into_iter()
