@@ -9,28 +9,42 @@ use crate::cluster::{database, last_cluster, members, peers};
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::await_until;
 use crate::host::{command, files, log};
+use crate::master::guard::view::View;
 use crate::services::{keepalived, moosefs};
 use crate::site::installed;
 use crate::state::journal::{Journal, State};
-use crate::state::{agent, pause, role, runtime};
+use crate::state::{agent, pause, port_delay, role, runtime};
 
-/// How long a boot waits for a Master. After a power cut of the whole site there is none.
+/// How long a boot waits for a Master once it hears another node. After a power cut of the whole site there is none.
 const MASTER: Duration = Duration::from_secs(20);
 
 /// How long it waits for the restart of a removed node.
 const RESTART: Duration = Duration::from_mins(2);
 
-/// Holds the boot scripts back until a Master has said that this node is still a member.
+/// Holds the boot scripts back until it is known that this node is still a member, or nobody can tell.
 pub fn await_verdict(root: &Sysroot) -> Result<()> {
-    if peers::all(root).len() < 2 || pause::check(root).is_err() || members::is_mounted(root) {
+    // Only nodes that vote are ever removed.
+    let is_open = role::is_voting(root) && peers::all(root).len() > 1 && pause::check(root).is_ok();
+    if !is_open || members::is_mounted(root) {
         return Ok(());
     }
     command::logged(root, "cias await-verdict", log::FILE, |system| {
-        await_until(system.runner, MASTER, || {
-            (root.has(runtime::CONFIRMED) || root.has(pause::ANEW)).then_some(())
-        })?;
+        let is_told = || root.has(runtime::CONFIRMED) || root.has(pause::ANEW);
+        let company = || View::read(root).filter(|view| view.living().count() > 1);
+        // The port of the switch may pass nothing at first.
+        let is_heard = || (is_told() || company().is_some()).then_some(());
+        if await_until(system.runner, port_delay::LONGEST, is_heard)?.is_some() {
+            let is_known = || (is_told() || company().is_some_and(|view| has_vote(&view))).then_some(());
+            await_until(system.runner, MASTER, is_known)?;
+        }
         await_until(system.runner, RESTART, || (!root.has(pause::ANEW)).then_some(())).map(drop)
     })
+}
+
+/// Is this node on the newest list of voters? Each majority has that list, and a removed node is not on it.
+fn has_vote(view: &View) -> bool {
+    let living = view.living().map(|(id, _)| id).collect();
+    view.is_voter(view.me) && view.roster.as_ref().is_some_and(|roster| roster.voters.is_majority(&living))
 }
 
 /// Sets aside all that made this server the removed node, at the start of a boot, when nothing uses it. Its data disks stay.
