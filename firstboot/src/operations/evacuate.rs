@@ -56,11 +56,25 @@ pub struct Evacuation {
 
 /// A size with the time that it takes.
 pub fn estimate(bytes: u64) -> String {
-    format!("{}, about {}", human(bytes), humantime::format_duration(Duration::from_secs(bytes / RATE + 5)))
+    let size = if bytes < 1_000_000_000 { format!("{} MB", bytes.div_ceil(1_000_000)) } else { human(bytes) };
+    format!("{size}, about {}", humantime::format_duration(Duration::from_secs(bytes / RATE + 5)))
 }
 
 fn is_live(kind: Kind, guest: &Config) -> bool {
     kind == Kind::Machine && guest.disks == Disks::Shared
+}
+
+/// The free memory of the nodes that take guests. The guard does not know which containers run, so those count that
+/// start at boot.
+pub fn room(member: &Member, view: &View) -> Result<Room> {
+    let (root, mut nodes) = (member.root, steward::room(member.root, view, &[]));
+    for (name, free) in &mut nodes.free {
+        for id in config::owned_of(root, name, Kind::Container)? {
+            let container = Config::read(root, &Kind::Container.file(name, id))?;
+            *free = free.saturating_sub(if container.starts_at_boot { container.memory } else { 0 });
+        }
+    }
+    Ok(nodes)
 }
 
 /// The voter with the highest priority among the nodes that take guests.
@@ -78,7 +92,14 @@ impl Evacuation {
     /// Finds a node for each guest that runs, the largest first, and for the others if it `takes_all`.
     pub fn plan(member: &Member, takes_all: bool) -> Result<Self> {
         let (root, me, view) = (member.root, &member.place.name, member.view()?);
-        let mut nodes = steward::room(root, &view, &[]);
+        if let Some(old) = peers::all(root).iter().find(|peer| peer.keys.is_none() && view.hears(&peer.name))
+        {
+            return Err(refused(format!(
+                "{} has joined just now, or has an earlier version of cias-firstboot: install this one there with `dpkg -i`",
+                old.name
+            )));
+        }
+        let mut nodes = room(member, &view)?;
         nodes.free.remove(me);
         let heir = (nodes.master == *me).then(|| heir(&view, &nodes)).transpose()?;
         nodes.master = heir.clone().unwrap_or(nodes.master);

@@ -1,30 +1,22 @@
 //! `cias leave`: this node gives away all that it has, and leaves the cluster for good.
 
 use anyhow::{Context, Result};
-use serde::{Deserialize, Serialize};
 
 use super::evacuate::Evacuation;
+use super::forget::{Farewell, forget_keys};
 use super::member::{Manner, Member, Outcome, refused};
 use super::order::Order;
 use super::watch::power;
 use super::{drain, maintenance};
 use crate::cluster::enrol::keys as shared_keys;
-use crate::cluster::peers::{self, Keys, Peer};
+use crate::cluster::peers::{self, Peer};
 use crate::cluster::{daemons, database, keys, members};
 use crate::host::files;
+use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::master::services::{self, Occasion};
 use crate::services::{backup, keepalived};
 use crate::state::pause::LEFT;
-
-/// What a node that leaves tells the Master.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Farewell {
-    pub name: String,
-    /// Who gets a mail besides the administrator.
-    pub mail: Option<String>,
-    pub done: Outcome,
-}
 
 /// Leaves, and switches the machine off unless it `stays`.
 pub fn run(member: &Member, mail: Option<String>, stays: bool, manner: Manner) -> Result<Outcome> {
@@ -79,19 +71,7 @@ fn depart(member: &Member, farewell: &Farewell) -> Result<Outcome> {
     let others: Vec<Peer> = peers::all(root).into_iter().filter(|peer| peer.name != farewell.name).collect();
     let mut done = farewell.done.clone();
     if members::has_cluster(root) {
-        let told = |peer| {
-            member
-                .order(peer, Order::Forget(farewell.clone()))
-                .inspect_err(|error| member.say(&format!("warning: {error:#}")))
-                .ok()
-        };
-        match others.iter().find_map(told) {
-            Some(all) => done = all,
-            None => done.left.push(format!(
-                "if `cias status` on another node still has this one as a member: `cias remove {}` there",
-                farewell.name
-            )),
-        }
+        done = take_leave(member, &others, farewell)?;
         done.steps.push(format!("its old database is in {}", database::renew(system, "left", None)?));
     }
     database::start(system)?;
@@ -104,10 +84,21 @@ fn depart(member: &Member, farewell: &Farewell) -> Result<Outcome> {
     peers::keep(root, &[]).map(|()| done)
 }
 
-/// Takes the lines with any of a node's keys out of a file in `/etc/pve`.
-pub(super) fn forget_keys(member: &Member, file: &str, keys: &Keys) -> Result<()> {
-    let path = member.root.path(file);
-    let text = files::edited(&path)?.unwrap_or_default();
-    let stays = |line: &&str| !keys.host.iter().chain([&keys.root]).any(|key| line.contains(key));
-    files::write_shared(&path, files::encoded(&text.split_inclusive('\n').filter(stays).collect::<String>()))
+/// Has the Master forget this node, by way of the first of the `others` that answers.
+fn take_leave(member: &Member, others: &[Peer], farewell: &Farewell) -> Result<Outcome> {
+    let mut errors = Vec::new();
+    for peer in others {
+        match member.order(peer, Order::Forget(farewell.clone())) {
+            Ok(done) => return Ok(done),
+            Err(error) => errors.push(format!("{error:#}")),
+        }
+    }
+    // Its key is the last thing that the Master forgets, so an earlier run has got through.
+    if errors.is_empty() || errors.iter().any(|error| error.contains("Permission denied")) {
+        return Ok(farewell.done.clone());
+    }
+    Err(Class::TryLater.error(format!(
+        "this node has given all away, but the others still count it: {}; `cias leave` goes on",
+        errors.join("; ")
+    )))
 }

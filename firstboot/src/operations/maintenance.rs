@@ -53,7 +53,11 @@ pub fn off(member: &Member, node: Option<&str>) -> Result<Outcome> {
     for Trip { id, kind, to } in root.json::<Vec<Trip>>(&file).unwrap_or_default() {
         // One that has moved on since stays where it is.
         let host = members.iter().find(|peer| peer.name == to && root.has(&kind.file(&to, id)));
-        let Some(host) = host.filter(|_| is_heard && id != GATEWAY) else { continue };
+        let Some(host) = host.filter(|_| id != GATEWAY) else { continue };
+        if !is_heard {
+            done.left.push(format!("guest {id} stays on {to}, as {name} is silent"));
+            continue;
+        }
         member.say(&format!("guest {id} comes back from {to}"));
         match member.order(host, Order::Send(Trip { id, kind, to: name.clone() })) {
             Ok(()) => done.steps.push(format!("guest {id} is on {name}")),

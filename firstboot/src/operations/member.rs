@@ -141,6 +141,12 @@ impl Member<'_> {
         self.until("a Master", Duration::from_secs(30), || View::read(self.root).filter(serves))
     }
 
+    /// Does this node live, by its guard or by Proxmox VE? One of an earlier version has no guard.
+    pub(super) fn hears(&self, name: &str) -> bool {
+        View::read(self.root).is_some_and(|view| view.hears(name))
+            || Members::read(self.root).is_ok_and(|members| members.is_some_and(|all| all.is_online(name)))
+    }
+
     /// The Master.
     pub(super) fn master(&self) -> Result<Peer> {
         peers::find(self.root, &self.view()?.leader().context("there is no Master")?.1.name)
@@ -175,7 +181,7 @@ impl Member<'_> {
         loop {
             match bring_up::provision(self.system) {
                 Ended::TryLater(_) if clock::since(begin) < SETTLE => {
-                    self.system.runner.sleep(Duration::from_secs(2))?
+                    self.system.runner.sleep(Duration::from_secs(2))?;
                 }
                 Ended::TryLater(why) => return Err(Class::TryLater.error(format!("`cias run` waits: {why}"))),
                 Ended::Failed(why) | Ended::Refused(why) => anyhow::bail!("`cias run` failed: {why}"),

@@ -3,6 +3,7 @@
 pub mod apply;
 mod drain;
 mod evacuate;
+mod forget;
 pub mod leave;
 pub mod maintenance;
 mod member;

@@ -11,7 +11,7 @@ use serde_json::{Value, to_value};
 use super::evacuate::{self, Arrival, Trip};
 use super::member::{Manner, Member};
 use super::watch::{mounts, power};
-use super::{apply, leave, rebuild, remove, rotate, upgrade};
+use super::{apply, forget, leave, rebuild, remove, rotate, upgrade};
 use crate::cluster::peers::Peer;
 use crate::cluster::remote;
 use crate::host::files;
@@ -27,7 +27,7 @@ pub(super) enum Order {
     KeepGateway,
     Leave { is_dry_run: bool },
     Remove(String),
-    Forget(leave::Farewell),
+    Forget(forget::Farewell),
     Holdings,
     Dissolve(String),
     Join(Peer),
@@ -86,7 +86,7 @@ impl Order {
                 if is_dry_run { Manner::DryRun } else { Manner::Unasked },
             )?),
             Self::Remove(name) => to_value(remove::dead(member, &name)?),
-            Self::Forget(farewell) => to_value(remove::departed(member, farewell)?),
+            Self::Forget(farewell) => to_value(forget::departed(member, farewell)?),
             Self::Holdings => to_value(rebuild::part::holdings(member)),
             Self::Dissolve(founder) => to_value(rebuild::part::dissolve(member, &founder)?),
             Self::Join(founder) => to_value(rebuild::part::join(member, &founder)?),

@@ -1,5 +1,5 @@
 //! Removed nodes that may join again by themselves. A member has no join key any more, so its root's key stands for
-//! that until it is back, or until `cias rotate`.
+//! that until a server has joined with it, or until `cias rotate`.
 
 use anyhow::Result;
 
@@ -27,9 +27,14 @@ pub fn is_allowed(root: &Sysroot, machine: MachineId) -> bool {
     root.has(&file(machine))
 }
 
-/// It may no longer.
-pub fn forget(root: &Sysroot, machine: MachineId) -> Result<()> {
-    if is_allowed(root, machine) { files::remove(&root.path(&file(machine))) } else { Ok(()) }
+/// A machine has joined with this key. With a new main board it is another one than was removed.
+pub fn forget(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
+    let bare = |line: &str| PublicKey::read(line).ok().map(|key| key.bare());
+    let files = root.names(FOLDER).into_iter().map(|name| format!("{FOLDER}/{name}"));
+    let is_used = |path: &String| root.attribute(path).is_some_and(|line| bare(&line) == bare(key));
+    files
+        .filter(|path| *path == file(machine) || is_used(path))
+        .try_for_each(|path| files::remove(&root.path(&path)))
 }
 
 /// None may.

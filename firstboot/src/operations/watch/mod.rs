@@ -54,6 +54,8 @@ struct Look<'a> {
     member: &'a Member<'a>,
     /// The time, by a clock that nobody sets.
     now: Duration,
+    /// How far that is set ahead.
+    later: Duration,
     /// Unless it acts, it is a dry run.
     acts: bool,
     /// What the last look has noted. A boot forgets it, and all terms begin anew.
@@ -61,6 +63,11 @@ struct Look<'a> {
 }
 
 impl Look<'_> {
+    /// Since when something counts that this look finds first. A dry run shows what follows if it lasts.
+    fn begin(&self) -> Duration {
+        if self.acts { self.now } else { self.now.saturating_sub(self.later) }
+    }
+
     fn recall<T: DeserializeOwned + Default>(&self) -> T {
         self.member.root.json(&self.file).unwrap_or_default()
     }
@@ -79,7 +86,7 @@ pub fn run(member: &Member, watcher: Watcher, later: Duration, is_dry_run: bool)
     pause::check(member.root)?;
     let file = format!("/run/cias/watch-{}.json", watcher.name());
     let _turn = files::lock_in_turn(&member.root.path(&file).with_extension("lock"))?;
-    let look = Look { member, now: clock::monotonic() + later, acts: !is_dry_run, file };
+    let look = Look { member, now: clock::monotonic() + later, later, acts: !is_dry_run, file };
     match watcher {
         Watcher::Nodes => nodes::look(&look),
         Watcher::Power => power::look(&look),

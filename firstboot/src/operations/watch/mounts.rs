@@ -1,5 +1,6 @@
 //! Mounts anew what hangs on this node while another node reads it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -20,6 +21,10 @@ use crate::services::moosefs::steps::POINT;
 /// How long a mount may be silent: before another node is asked, and once more afterwards.
 const PATIENCE: Duration = Duration::from_secs(20);
 
+/// How long it must hang while another node reads. Guests lose their disks with the old mount, and a locked chunk alone
+/// may hold a client up for two minutes.
+const TERM: Duration = Duration::from_mins(3);
+
 /// Is something mounted at `point`, and does it answer?
 pub(in crate::operations) fn reads(member: &Member, point: &str) -> bool {
     shared_mounts(member.root).iter().any(|own| own == point) && answers(member.system, point, PATIENCE)
@@ -28,8 +33,10 @@ pub(in crate::operations) fn reads(member: &Member, point: &str) -> bool {
 pub(super) fn look(look: &Look) -> Result<Outcome> {
     let (member, mut done) = (look.member, Outcome::default());
     if View::last(member.root).is_some_and(|view| !view.guests.frozen.is_empty()) {
+        look.note(&())?;
         return Ok(Outcome::of(["the guard keeps this node from its storages while its guests are frozen"]));
     }
+    let (before, mut after): (BTreeMap<String, Duration>, _) = (look.recall(), BTreeMap::new());
     for point in shared_mounts(member.root).iter().filter(|point| !reads(member, point)) {
         let mut others =
             peers::all(member.root).into_iter().filter(|peer| peer.name != member.place.name).take(3);
@@ -43,7 +50,13 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
         if reads(member, point) {
             continue;
         }
-        let sentence = format!("{point} hangs while {} reads it, and is mounted anew", reader.name);
+        let (since, reader) = (before.get(point).copied().unwrap_or(look.begin()), reader.name);
+        if look.now < since + TERM {
+            after.insert(point.clone(), since);
+            done.steps.push(format!("{point} hangs while {reader} reads it: the next look mounts it anew"));
+            continue;
+        }
+        let sentence = format!("{point} hangs while {reader} reads it, and is mounted anew");
         if look.acts {
             let guests: Vec<u32> = processes::running(member.root).into_keys().collect();
             let mounted = remount(member, point);
@@ -64,6 +77,7 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
         }
         done.steps.push(sentence);
     }
+    look.note(&after)?;
     Ok(if done == Outcome::default() { Outcome::of(["no mount hangs"]) } else { done })
 }
 

@@ -10,7 +10,6 @@ use super::power_signs::{Signs, Ups, ups};
 use crate::cluster::peers::{self, Peer};
 use crate::host::runner::Command;
 use crate::host::{crew, outcome};
-use crate::master::guard::view::View;
 use crate::notify::event;
 use crate::operations::evacuate;
 use crate::operations::member::{Member, Outcome};
@@ -34,7 +33,7 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
         return Ok(Outcome::of(["the power is not watched: power.minutes is 0"]));
     }
     let signs = before.signs.look(member);
-    let since = signs.cut().map(|_| before.since.unwrap_or(look.now));
+    let since = signs.cut().map(|_| before.since.unwrap_or(look.begin()));
     look.note(&Memory { signs, since })?;
     let report = |is_news: bool, subject: &str, sentence: String| {
         let done = Outcome::of([sentence]);
@@ -57,11 +56,9 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
             format!("the power is on{called_off}"),
         ));
     };
-    let deference = if signs.hears_master && !signs.is_master { DEFERENCE } else { Duration::ZERO };
-    let left =
-        (since + Duration::from_mins(member.site.power.minutes.into()) + deference).saturating_sub(look.now);
+    let left = time_left(signs, member.site.power.minutes, look.now.saturating_sub(since));
     let who = if signs.is_master { "the site" } else { "this node" };
-    if !left.is_zero() && signs.ups != Some(Ups::Low) {
+    if !left.is_zero() {
         let sentence = format!("{why}: {who} shuts down in {} minutes", left.as_secs().div_ceil(60));
         return Ok(report(before.since.is_none(), "the power seems to be off", sentence));
     }
@@ -72,9 +69,18 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
     Ok(done)
 }
 
+/// How long a node with these signs still runs, after the power has been `off` for so long.
+fn time_left(signs: Signs, minutes: u16, off: Duration) -> Duration {
+    if signs.ups == Some(Ups::Low) {
+        return Duration::ZERO;
+    }
+    let deference = if signs.others && !signs.is_master { DEFERENCE } else { Duration::ZERO };
+    (Duration::from_mins(minutes.into()) + deference).saturating_sub(off)
+}
+
 /// Nothing that fails keeps the rest from ending.
 fn shut_down(member: &Member, is_master: bool) -> Result<()> {
-    let is_heard = |peer: &Peer| View::read(member.root).is_some_and(|view| view.hears(&peer.name));
+    let is_heard = |peer: &Peer| member.hears(&peer.name);
     let (me, mut others): (Vec<Peer>, Vec<Peer>) =
         peers::all(member.root).into_iter().partition(|peer| peer.name == member.place.name);
     others
@@ -86,9 +92,8 @@ fn shut_down(member: &Member, is_master: bool) -> Result<()> {
             member.say(&format!("warning: {error:#}"));
         }
     }
-    if let Err(error) = member
-        .until("the other nodes", Duration::from_mins(3), || (!others.iter().any(is_heard)).then_some(()))
-    {
+    let are_off = || (!others.iter().any(is_heard)).then_some(());
+    if let Err(error) = member.until("the other nodes", Duration::from_mins(3), are_off) {
         member.say(&format!("warning: {error:#}"));
     }
     off(member)
@@ -112,4 +117,28 @@ pub(in crate::operations) fn stop_guests(member: &Member) -> Result<()> {
 /// Has init switch this machine off.
 pub(in crate::operations) fn off(member: &Member) -> Result<()> {
     member.system.runner.run(&Command::new("poweroff")).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_leaves_the_first_move_to_its_master_unless_its_battery_is_low() {
+        for (ups, others, is_master, off, left) in [
+            (None, true, true, 0, 15),
+            (None, true, true, 15, 0),
+            (None, true, false, 15, 9),
+            (None, false, false, 14, 1),
+            (Some(Ups::Battery), true, false, 30, 0),
+            (Some(Ups::Low), true, false, 0, 0),
+        ] {
+            let signs = Signs { ups, others, is_master, ..Signs::default() };
+            assert_eq!(
+                time_left(signs, 15, Duration::from_mins(off)),
+                Duration::from_mins(left),
+                "{signs:?}"
+            );
+        }
+    }
 }

@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{address_conflict, peers};
 use crate::host::runner::Command;
+use crate::host::system::Sysroot;
 use crate::host::{crew, port};
 use crate::master::guard::view::View;
 use crate::operations::member::Member;
 use crate::services::guests::own::Kind;
 use crate::services::keepalived::BRIDGE;
 use crate::state::journal;
-use crate::state::role::Office;
+use crate::state::role::{Office, is_voting};
 
 /// What a UPS says, the best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,7 +54,8 @@ pub struct Signs {
     pub upstream: Sign,
     /// The other ones, which are reached through a gateway.
     pub internet: bool,
-    pub hears_master: bool,
+    /// It hears the Master; the Master hears any other node.
+    pub others: bool,
     pub is_master: bool,
 }
 
@@ -63,78 +65,82 @@ impl Signs {
         match self.ups {
             Some(Ups::Mains) => None,
             Some(_) => Some("the UPS runs on its battery"),
-            None if self.carrier == Sign::Silent => Some("no network port has a link"),
-            None if self.internet
-                || self.upstream != Sign::Silent
-                || self.hears_master && !self.is_master =>
-            {
-                None
+            None if self.internet || self.upstream == Sign::There => None,
+            None if self.carrier == Sign::Silent && !self.others => Some("no network port has a link"),
+            None if self.upstream == Sign::Silent && (self.is_master || !self.others) => {
+                Some("neither the router outside nor any of power.targets answers")
             }
-            None => Some("neither the router outside nor any of power.targets answers"),
+            None => None,
         }
     }
 
     /// The signs now, after these.
     pub fn look(self, member: &Member) -> Self {
-        let (root, network) = (member.root, &member.site.network);
-        let nodes: Vec<Ipv4Addr> = peers::all(root)
-            .iter()
-            .map(|peer| peer.address)
+        let (root, network, all) = (member.root, &member.site.network, peers::all(member.root));
+        let is_master =
+            Office::of(root, journal::read(root).ok().flatten().and_then(|state| state.role)).is_master();
+        // Whoever repairs a node pulls its cables.
+        if all.iter().any(|peer| peer.name == member.place.name && peer.in_maintenance) {
+            return Self { ups: ups(member), is_master, ..Self::default() };
+        }
+        let ours: Vec<Ipv4Addr> = (all.iter().map(|peer| peer.address))
             .chain(port::addresses().iter().map(|own| own.address))
+            .chain([network.vip, network.gateway])
             .collect();
-        let is_ours =
-            |address: &Ipv4Addr| nodes.contains(address) || [network.vip, network.gateway].contains(address);
-        let targets: Vec<Ipv4Addr> =
-            member.site.power.targets.iter().copied().filter(|address| !is_ours(address)).collect();
+        let targets = member.site.power.targets.iter().copied().filter(|address| !ours.contains(address));
+        let targets: Vec<Ipv4Addr> = targets.collect();
         let answers = crew::each(&targets, 16, |address| {
             let ping = Command::new("ping").args(["-n", "-c", "1", "-w", "5", &address.to_string()]);
-            member.system.runner.run(&ping).is_ok() && !is_a_guests(member, *address)
+            member.system.runner.run(&ping).is_ok().then_some(*address)
         });
-        let any = |is_near| {
-            targets
-                .iter()
-                .zip(&answers)
-                .any(|(address, answers)| *answers && network.lan.contains(*address) == is_near)
-        };
+        let (near, far): (Vec<_>, Vec<_>) =
+            answers.into_iter().flatten().partition(|address| network.lan.contains(*address));
+        let is_near = near.iter().any(|address| !is_a_guests(root, *address, neighbour(root, *address)));
         // By address resolution, as only the Master has an address in that network.
-        let resolves = |router| {
-            address_conflict::find(member.system, BRIDGE, router, false).is_ok_and(|holder| holder.is_some())
+        let router = network.wan_gateway.filter(|router| !ours.contains(router));
+        let resolves = router.map_or(Ok(false), |router| {
+            let holder = address_conflict::holder(BRIDGE, router);
+            holder.map(|mac| mac.is_some() && !is_a_guests(root, router, mac))
+        });
+        let others = if is_voting(root) && !is_master {
+            View::read(root).is_some_and(|view| view.leader().is_some())
+        } else {
+            let mut others = all.iter().filter(|peer| peer.name != member.place.name);
+            others.any(|peer| (is_master || peer.address == network.founder) && member.hears(&peer.name))
         };
         Self {
             ups: ups(member),
             carrier: self.carrier.then(port::has_carrier(root, BRIDGE)),
-            upstream: self.upstream.then(any(true) || network.wan_gateway.is_some_and(resolves)),
-            internet: any(false),
-            hears_master: View::read(root).is_some_and(|view| view.leader().is_some()),
-            is_master: Office::of(root, journal::read(root).ok().flatten().and_then(|state| state.role))
-                .is_master(),
+            // A question that could not be asked says nothing.
+            upstream: resolves.map_or(Sign::Never, |resolves| self.upstream.then(resolves || is_near)),
+            internet: !far.is_empty(),
+            others,
+            is_master,
         }
     }
 }
 
-/// Has a guest of this node answered for this address?
-fn is_a_guests(member: &Member, address: Ipv4Addr) -> bool {
-    let (root, address) = (member.root, address.to_string());
-    let neighbours = root.attribute("/proc/net/arp").unwrap_or_default();
-    let mac = neighbours
-        .lines()
-        .find_map(|line| line.strip_prefix(&address)?.strip_prefix(' ')?.split_whitespace().nth(2));
+/// The Ethernet address that the kernel has for a neighbour.
+fn neighbour(root: &Sysroot, address: Ipv4Addr) -> Option<String> {
+    let (table, beginning) = (root.attribute("/proc/net/arp")?, format!("{address} "));
+    table.lines().find_map(|line| line.strip_prefix(&beginning)?.split_whitespace().nth(2)).map(str::to_owned)
+}
+
+/// Is it a guest of any node that has answered for this address, with this Ethernet address?
+fn is_a_guests(root: &Sysroot, address: Ipv4Addr, mac: Option<String>) -> bool {
+    let (address, mac) = (address.to_string(), mac.map(|mac| mac.to_lowercase()));
     let has_it = |text: String| {
-        mac.is_some_and(|mac| text.to_lowercase().contains(mac))
-            || text
-                .lines()
-                .filter(|line| line.starts_with("IP_ADDRESS="))
-                .any(|line| line.split(['"', ' ']).any(|word| word == address))
+        let mut addresses = text.lines().filter(|line| line.starts_with("IP_ADDRESS="));
+        mac.as_ref().is_some_and(|mac| text.to_lowercase().contains(mac))
+            || addresses.any(|line| line.split(['"', ' ']).any(|word| word == address))
     };
-    let folders = Kind::ALL.map(|kind| format!("/etc/pve/local/{}", kind.folder()));
-    // `/etc/pve` may hang, and the internet is nobody's guest.
-    address.parse().is_ok_and(|address| member.site.network.lan.contains(address))
-        && folders.iter().any(|folder| {
-            root.names(folder)
-                .iter()
-                .filter_map(|name| root.attribute(&format!("{folder}/{name}")))
-                .any(has_it)
-        })
+    let nodes = root.names("/etc/pve/nodes");
+    let mut folders = nodes
+        .iter()
+        .flat_map(|node| Kind::ALL.map(|kind| format!("/etc/pve/nodes/{node}/{}", kind.folder())));
+    folders.any(|folder| {
+        root.names(&folder).iter().filter_map(|name| root.attribute(&format!("{folder}/{name}"))).any(has_it)
+    })
 }
 
 /// What apcupsd or NUT say. Of several the best counts: a server with two power supplies needs one.
@@ -195,7 +201,7 @@ mod tests {
                 carrier: carrier.1,
                 upstream: upstream.1,
                 internet: internet.1,
-                hears_master: others.1,
+                others: others.1,
                 is_master: master.1,
             };
             assert_eq!(signs.cut().is_some(), row[6].starts_with("**off**"), "{words:?}");

@@ -103,7 +103,7 @@ impl Session<'_> {
 
     fn tell_joined(&self, ask: &Ask, name: &str) {
         self.note(&format!("{name} has joined"));
-        if let Err(error) = returning::forget(&self.system.root, ask.machine) {
+        if let Err(error) = returning::forget(&self.system.root, ask.machine, &ask.key) {
             self.note(&format!("warning: {error:#}"));
         }
         let members = Members::read(&self.system.root).ok().flatten();
