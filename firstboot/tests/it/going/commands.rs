@@ -1,0 +1,84 @@
+//! `cias leave`, `remove` and `maintenance`.
+
+use super::Fate::{Died, Lives};
+use super::{master, says, shared};
+
+const SHARED: &str = "memory: 512\nvirtio0: a_mfs:101/disk.raw\n";
+
+#[test]
+fn a_node_that_cannot_give_all_away_does_not_begin_to_leave() {
+    for (others, guest, wanted) in [
+        (&[][..], SHARED, "the only node"),
+        (&[Died], SHARED, "no other one is heard that has a vote"),
+        (&[Lives], "hostpci0: 01:00.0\n", "guest 101 cannot move: it uses a card"),
+        (&[Lives], "lock: backup\n", "guest 101 cannot move: it is locked"),
+        (&[Lives], "memory: 9000\n", "guest 101 cannot move: no node has enough free memory"),
+    ] {
+        let node = master(others, "");
+        node.put("etc/pve/nodes/a/qemu-server/101.conf", guest);
+        node.answers("qm", Some("echo '101 name running 512 1.00 7'"));
+        let before = shared(&node);
+        says(&node, "leave --yes", 5, &[wanted]);
+        assert_eq!(shared(&node), before, "{wanted}");
+        assert!(node.read("calls").lines().all(|call| call.ends_with(" list")), "{}", node.read("calls"));
+    }
+}
+
+#[test]
+fn guests_go_only_to_nodes_that_know_what_to_do_with_them() {
+    let node = master(&[Lives], "");
+    for file in ["etc/pve/nodes/b/cias-keys.json", "var/lib/cias/peers.json"] {
+        std::fs::remove_file(node.path(file)).unwrap();
+    }
+    for words in ["leave --yes", "maintenance on"] {
+        says(&node, words, 5, &["b has joined just now, or has an earlier version"]);
+    }
+}
+
+#[test]
+fn without_quorum_nothing_begins() {
+    let node = master(&[Died, Died], "");
+    node.joins(0, &[("b", 0), ("c", 0)]);
+    for words in ["leave --yes", "maintenance on", "maintenance off b"] {
+        says(&node, words, 6, &["no cluster with quorum"]);
+    }
+}
+
+#[test]
+fn a_removal_tells_the_fate_of_each_guest_and_waits_for_the_name() {
+    let node = master(&[Lives, Died], "");
+    node.put("etc/pve/nodes/c/qemu-server/101.conf", SHARED);
+    for id in [102, 103] {
+        node.put(
+            &format!("etc/pve/nodes/c/qemu-server/{id}.conf"),
+            format!("virtio0: local:{id}/disk.raw\n"),
+        );
+    }
+    node.put("mnt/mfs/a/dump/vzdump-qemu-102-2014_03_10-01_00_00.vma", "");
+    let before = shared(&node);
+    let plan = [
+        "c is silent. MAKE SURE THAT IT IS OFF",
+        "guest 101 goes to another node, with its own disks",
+        "guest 102 is RESTORED on another node from /mnt/mfs/a/dump/vzdump-qemu-102-",
+        "left to you: guest 103 has its disks on c, and no archive",
+    ];
+    for name in ["c", "C.example.com", "10.254.1.2"] {
+        says(&node, &format!("remove {name} --dry-run"), 0, &plan);
+    }
+    assert_eq!(node.json(&["remove", "c", "--dry-run"])["left"][0], plan[3]["left to you: ".len()..]);
+    says(&node, "remove c", 5, &[plan[0], "found the answer \"\", wanted c"]);
+    says(&node, "remove e --yes", 3, &["found the node \"e\", wanted one of the cluster: a, b, c"]);
+    assert_eq!(shared(&node), before);
+}
+
+#[test]
+fn a_silent_node_in_maintenance_raises_no_alarm_until_that_ends() {
+    let node = master(&[Lives, Died], "");
+    says(&node, "maintenance on c", 0, &["c is in maintenance"]);
+    for words in ["watch nodes", "watch nodes --later 999"] {
+        says(&node, words, 0, &["c is silent, and stays: it is in maintenance"]);
+    }
+    assert_eq!(node.read("mails"), "");
+    says(&node, "maintenance off c", 0, &["c is not in maintenance"]);
+    says(&node, "watch nodes", 0, &["c is silent, and has 30 more minutes"]);
+}
