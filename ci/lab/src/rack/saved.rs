@@ -16,6 +16,12 @@ impl Rack<'_> {
         cache::ensure(&folder, &recipe, || {
             self.fill(count)?;
             self.are_joined(count)?;
+            // What the founder wrote while it was alone would get its second copy only after minutes.
+            let anew = "for file in $(find /mnt/mfs -type f); do cp $file /run/file && dd if=/run/file of=$file conv=fsync";
+            self.holds(
+                0,
+                &format!("{anew} && mfsfileinfo $file | grep 'copy {}:' || exit; done", count.min(2)),
+            )?;
             self.note("formed");
             // In an orderly shutdown the Master would hand its role over.
             self.servers.iter().rev().try_for_each(Server::power_off)?;

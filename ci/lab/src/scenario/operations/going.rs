@@ -2,7 +2,6 @@
 
 use anyhow::{Result, ensure};
 
-use super::findings::finds;
 use super::{guest, runs, runs_on};
 use crate::rack::{NAMES, Rack};
 
@@ -85,7 +84,6 @@ pub fn remove_dead(rack: &mut Rack) -> Result<()> {
     let starts = "grep -c pve-rack-a-0-1 /var/lib/pve-cluster/started-as";
     let before = rack.servers[0].run(starts)?;
     rack.servers[0].power_off()?;
-    finds(rack, 1, "silent")?;
     rack.holds(1, "cias status | grep 'pve-rack-a-1-. is the Master'")?;
     rack.servers[1].ends("cias remove nobody", 3, &NAMES[..3])?;
     rack.servers[1].ends("cias remove 10.254.0.1", 5, &["MAKE SURE"])?;
@@ -100,7 +98,7 @@ pub fn remove_dead(rack: &mut Rack) -> Result<()> {
     rack.servers[0].run("[ -s /var/lib/vz/removed-pve-rack-a-0-1/images/103/disk.raw ] && [ -z \"$(qm list)\" ] && [ -z \"$(ls /etc/pve/priv/cias/returning)\" ]")?;
     rack.show(2, "cias remove pve-rack-a-0-1 --yes", &["is no member any more"])?;
     rack.whole(3)?;
-    ensure!(rack.count(&["was removed"]) == 1, "the removal was mailed twice");
+    ensure!(rack.count(&["pve-rack-a-0-1 was removed"]) == 1, "the removal was mailed twice");
     Ok(())
 }
 

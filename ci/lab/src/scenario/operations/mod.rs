@@ -5,6 +5,8 @@ mod cuts;
 mod day_two;
 mod findings;
 mod going;
+mod going_cut;
+mod mounts;
 mod power;
 
 use anyhow::Result;
@@ -85,6 +87,12 @@ pub const ALL: &[Scenario] = &[
         "guests, nodes and Master end in this order, and all is back with the power"
     ),
     scenario!(
+        "mount-hangs",
+        2,
+        mounts::hangs,
+        "MooseFS hangs on one node, and is mounted anew at the second look"
+    ),
+    scenario!(
         "day-two",
         3,
         day_two::run,
@@ -93,7 +101,7 @@ pub const ALL: &[Scenario] = &[
     scenario!(
         "leave-cut",
         3,
-        cuts::leave,
+        going_cut::leave,
         "`cias remove` and `cias leave` are killed after each write; needs --unpacked"
     ),
     scenario!(
