@@ -41,6 +41,9 @@ pub fn settle(
             Ok(Settled::Node(offered(site, *address, name)?, *master))
         }
         (Some(Decision::Elected), None) => Ok(Settled::Founder(site.founder_place(machine))),
+        (_, Some(pinned)) if pinned == crate::site::installed::NEVER_FOUNDS => Ok(Settled::Waiting(
+            "this server was removed from its cluster, and waits for a new place from its Master".to_owned(),
+        )),
         // The pin was written after the election, and a person's decision counts.
         (_, Some(pinned)) => Ok(Settled::Waiting(format!(
             "/etc/cias/site.toml pins the founder by {pinned}, and this server has {}: this server waits for a Master, and `cias agent` goes on \
