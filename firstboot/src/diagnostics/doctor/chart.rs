@@ -40,12 +40,12 @@ impl Pace {
 
     /// For a file system or a server.
     pub fn prompt(self) -> Duration {
-        self.of(2500)
+        self.of(2000)
     }
 
     /// For all tests of a node.
     fn tests(self) -> Duration {
-        self.of(3300)
+        self.of(2600)
     }
 
     /// For another node's chart.
@@ -115,8 +115,9 @@ pub fn time(system: &System) -> Result<i64> {
 }
 
 impl Chart {
-    pub fn take(system: &System, pace: Pace, tries_multicast: bool) -> Result<Self> {
-        let (root, end) = (&system.root, Instant::now() + pace.tests());
+    pub fn take(root: &Sysroot, pace: Pace, tries_multicast: bool) -> Result<Self> {
+        let system = &System { root: root.clone(), runner: &Host::new(|_| ()), log: &Log::silent() };
+        let end = Instant::now() + pace.tests();
         let is_master = Office::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
         let node = Node { site: installed::load(root)?, place: journal::place(root)?, is_master, pace };
         let start = |(what, test): (&'static str, Test)| {

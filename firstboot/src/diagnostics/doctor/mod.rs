@@ -24,6 +24,7 @@ use crate::cluster::peers::{self, Peer};
 use crate::cluster::probe::Responder;
 use crate::cluster::remote;
 use crate::host::outcome::Class;
+use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
 use crate::host::{clock, command, crew, wait};
 use crate::master::guard::view::View;
@@ -49,7 +50,9 @@ enum Request {
 
 fn answer(system: &System, request: &Request) -> Result<Value> {
     Ok(match request {
-        Request::Chart { pace, tries_multicast } => to_value(Chart::take(system, *pace, *tries_multicast)?),
+        Request::Chart { pace, tries_multicast } => {
+            to_value(Chart::take(&system.root, *pace, *tries_multicast)?)
+        }
         Request::Fix(fix) => to_value(fix.apply(system)?),
         Request::Membership => to_value(Membership::read(&system.root)?),
     }?)
@@ -90,6 +93,8 @@ pub fn examine(system: &System, by_hand: bool) -> Result<Vec<Finding>> {
 fn examine_at(system: &System, pace: Pace, by_hand: bool) -> Result<Vec<Finding>> {
     let root = &system.root;
     pause::check(root)?;
+    // The agent asks every few minutes, which does not belong in the log.
+    let system = &System { root: root.clone(), runner: &Host::new(|_| ()), log: system.log };
     let (site, me, view) = (installed::load(root)?, journal::place(root)?, View::read(root));
     let responder = by_hand
         .then(|| Responder::start(&site.secrets.key, &site.site.cluster_name, me.address).ok())

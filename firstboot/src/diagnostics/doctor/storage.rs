@@ -79,8 +79,9 @@ fn hanging(system: &System, node: &Node) -> Result<Vec<Finding>> {
         let found = format!(
             "{point} does not answer, and all that use it wait; the cure acts if another node reads it, and loses what is not yet written"
         );
-        (!mounts::answers(system, point, node.pace.prompt()))
-            .then(|| node.finding(Kind::Mount, found).cured_by("cias watch mounts"))
+        (!mounts::answers(system, point, node.pace.prompt())).then(|| {
+            node.finding(Kind::Mount, found).cured_by("cias watch mounts; cias watch mounts --later 3")
+        })
     };
     let mut all: Vec<Finding> = crew::each(&points, 32, hangs).into_iter().flatten().collect();
     if detect::dialect(&system.root)?.is_some() && points.iter().all(|point| point != POINT) {
