@@ -2,8 +2,8 @@
 
 use anyhow::{Result, ensure};
 
-use super::{day_two, going, guest, runs_on};
-use crate::rack::{NAMES, Rack};
+use super::{day_two, guest, runs_on};
+use crate::rack::Rack;
 
 const VARIABLE: &str = "CIAS_FAILPOINT_EACH=/run/cut";
 
@@ -29,27 +29,11 @@ pub(super) fn cut(rack: &Rack, at: usize, line: &str) -> Result<()> {
     rack.on_each(": >/etc/environment")
 }
 
-pub fn leave(rack: &mut Rack) -> Result<()> {
-    going::populate(rack, 2)?;
-    rack.servers[2].power_off()?;
-    rack.holds(0, "cias status | grep '2 of 3 voters'")?;
-    cut(rack, 1, "cias remove pve-rack-a-1-2 --yes")?;
-    going::are_adopted(rack, 0, NAMES[2])?;
-    rack.whole(2)?;
-    [(100, "local"), (105, "a_mfs")].into_iter().try_for_each(|(id, storage)| guest(rack, 0, id, storage))?;
-    cut(rack, 0, "cias leave --stay --yes")?;
-    rack.servers[0].run("touch /etc/pve/alone && [ ! -e /etc/pve/cluster.conf ] && ! pgrep corosync")?;
-    rack.servers[0].power_off()?;
-    rack.whole(1)?;
-    rack.mails(&["pve-rack-a-0-1 has left"])?;
-    [100, 101, 105].into_iter().try_for_each(|id| runs_on(rack, id, 1))
-}
-
 pub fn rebuild(rack: &mut Rack) -> Result<()> {
     [(101, "a_mfs"), (102, "local")].into_iter().try_for_each(|(id, storage)| guest(rack, 1, id, storage))?;
     rack.servers[1].run(day_two::EDIT)?;
     cut(rack, 1, "cias site apply /root/new.toml --yes")?;
-    rack.on_each("grep 'priority 6' /etc/keepalived/keepalived.conf")?;
+    rack.on_each(day_two::IS_EDITED)?;
     cut(rack, 1, "cias rotate --yes --out /run/site-$$.toml")?;
     let key = rack.servers[1].run("grep '^key =' $(ls -t /run/site-*.toml | head -1)")?;
     rack.on_each(&format!("grep -xF '{key}' /etc/cias/site.toml"))?;

@@ -15,6 +15,9 @@ const EARLIER: &str = "target/lab/earlier";
 /// Writes `/root/new.toml`, with another priority.
 pub const EDIT: &str = "umask 077; sed 's/^priority = 50/priority = 60/' /etc/cias/site.toml >/root/new.toml";
 
+/// Succeeds on a node that has it. Each node has another number, from the site's downwards.
+pub const IS_EDITED: &str = "grep -E 'priority (60|59|58)$' /etc/keepalived/keepalived.conf";
+
 /// Makes the versions 8 and 9 of the package, and a version 10 whose program fails.
 const PACKAGES: &str = "cd /root && dpkg-deb -R cias.deb tree && cp /usr/sbin/cias-firstboot tree/usr/sbin && for version in 8 9 10; do \
     sed -i \"s/^Version: .*/Version: $version/\" tree/DEBIAN/control && dpkg-deb -Znone -b tree $version.deb; \
@@ -32,11 +35,13 @@ fn writes(rack: &Rack, at: usize) -> Result<()> {
 pub fn run(rack: &mut Rack) -> Result<()> {
     guest(rack, 2, 101, "a_mfs")?;
     let second = &rack.servers[1];
+    let reign = || second.run("cias status | grep -o 'in reign [0-9]*'");
+    let first_reign = reign()?;
     second.run(EDIT)?;
     for (edit, code, said) in [
         ("s/^domain = .*/domain = \"example.org\"/", 5, "site.domain: found"),
         ("s/^vrrp_password.*/vrrp_password = \"abcdefgh\"/", 5, "cias rotate"),
-        ("s/^rack = .*/rack = \"z\"/", 5, "a node keeps its name"),
+        ("s/^# rack = .*/rack = \"z\"/", 5, "a node keeps its name"),
         ("s/= 60/= 600/", 3, "role.priority"),
     ] {
         second.ends(
@@ -53,7 +58,7 @@ pub fn run(rack: &mut Rack) -> Result<()> {
         &["pve-rack-a-0-1: changes role.priority", "keepalived.conf"],
     )?;
     rack.show(1, "cias site apply /root/new.toml --yes", &[])?;
-    rack.on_each("grep 'priority 6' /etc/keepalived/keepalived.conf")?;
+    rack.on_each(IS_EDITED)?;
 
     second.run(PACKAGES)?;
     second.ends("cias upgrade /root/new.toml", 3, &["no Debian package"])?;
@@ -67,7 +72,7 @@ pub fn run(rack: &mut Rack) -> Result<()> {
     )?;
     rack.show(1, "cias upgrade --back --yes", &["pve-rack-a-1-1 keeps 9", "pve-rack-a-0-1 keeps 9"])?;
     rack.whole(3)?;
-    second.ends("cias status", 0, &["in reign 1;"])?;
+    ensure!(reign()? == first_reign, "the Master was elected anew for a site file or an upgrade");
 
     let old = second.run("grep '^key =' /etc/cias/site.toml")?;
     rack.show(1, "cias rotate --yes", &["old media are refused"])?;

@@ -8,7 +8,13 @@ use crate::rack::{NAMES, Rack};
 
 /// The finding, the server, and what is done there to get it.
 const FAULTS: &[(&str, usize, &str)] = &[
-    ("cron", 1, "echo '0 25 * * 7 root vzdump 101' >>/etc/pve/vzdump.cron"),
+    ("metalogger", 1, "kill -STOP $(pgrep -x mfsmetalogger); mkdir /mnt/mfs/a/new"),
+    ("mount", 2, "kill -STOP $(pgrep -x mfsmount)"),
+    // The mark keeps the agent from being quicker than the doctor.
+    ("chunks", 2, ": >/run/cias/services-ended; mfschunkserver stop"),
+    ("disk", 2, "until mfschunkserver stop; mount -o remount,ro /dev/xvdb; do :; done"),
+    ("metadata-server", 0, "kill -STOP $(pgrep -x mfsmaster)"),
+    ("cron", 1, "printf '\\n0 25 * * 7 root vzdump 101\\n' >>/etc/pve/vzdump.cron"),
     ("cron", 2, "rm /etc/cron.d/vzdump"),
     ("clock", 2, "echo 3600 >/run/ahead"),
     ("lock", 1, "echo 'lock: backup' >>/etc/pve/local/qemu-server/101.conf"),
@@ -39,12 +45,6 @@ const FAULTS: &[(&str, usize, &str)] = &[
     ("no-quorum", 1, "ssh 10.254.1.2 service cman stop; service cman stop"),
     ("silent", 2, "service ssh stop"),
     ("silent", 2, "kill -STOP $(cat /run/pve-cluster.pid)"),
-    ("metalogger", 1, "kill -STOP $(pgrep -x mfsmetalogger); mkdir /mnt/mfs/a/new"),
-    ("mount", 2, "kill -STOP $(pgrep -x mfsmount)"),
-    // The mark keeps the agent from being quicker than the doctor.
-    ("chunks", 2, ": >/run/cias/services-ended; mfschunkserver stop"),
-    ("disk", 2, "until mfschunkserver stop; mount -o remount,ro /dev/xvdb; do :; done"),
-    ("metadata-server", 0, "kill -STOP $(pgrep -x mfsmaster)"),
 ];
 
 /// A stand-in for a server's own clock, as containers share the machine's: `date` is ahead by the seconds in a file.
@@ -94,7 +94,11 @@ pub fn finds(rack: &Rack, on: usize, kind: &str) -> Result<Finding> {
 fn is_gone(rack: &Rack, on: usize, kind: &str) -> Result<()> {
     rack.until(|| {
         let all = examine(rack, on)?;
-        ensure!(all.iter().all(|finding| finding.kind != kind), "{kind} is not cured: {all:#?}");
+        // A node that was too slow to answer may still have it.
+        let is_open = |finding: &Finding| {
+            [kind, "slow"].contains(&&*finding.kind) || finding.found.contains("ssh fails")
+        };
+        ensure!(!all.iter().any(is_open), "{kind} is not cured: {all:#?}");
         Ok(())
     })
 }
@@ -103,8 +107,11 @@ fn is_gone(rack: &Rack, on: usize, kind: &str) -> Result<()> {
 pub fn cure(rack: &Rack, on: usize, kind: &str, answer: &str) -> Result<()> {
     let Finding { node, cure, .. } = finds(rack, on, kind)?;
     let at = NAMES.iter().position(|name| *name == node).context(node)?;
-    // `--fix` ends with 1 while anything else is wrong.
-    rack.show(at, &format!("({}) <<<'{answer}' || [ $? = 1 ]", cure.context("it has no cure")?), &[])?;
+    // It ends with 6 while the agent is at work, and `--fix` with 1 while anything else is wrong.
+    let cure = cure.context("it has no cure")?;
+    let line =
+        format!("while ({cure}) <<<'{answer}'; code=$?; [ $code = 6 ]; do sleep 1; done; [ $code -le 1 ]");
+    rack.show(at, &line, &[])?;
     is_gone(rack, on, kind)
 }
 
