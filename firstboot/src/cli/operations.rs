@@ -43,6 +43,9 @@ Examples:
         /// Also do what cannot lose data, after showing it
         #[arg(long)]
         fix: bool,
+        /// Wait five times as long for each answer, for busy nodes; --fix always does
+        #[arg(long)]
+        patient: bool,
         /// How to print.
         #[command(flatten)]
         output: Output,
@@ -214,8 +217,8 @@ pub(super) fn dispatch(root: &Sysroot, operation: Operation) -> Result<()> {
         print(output.json, &outcome, || outcome.lines().join("\n") + "\n")
     };
     match operation {
-        Operation::Doctor { fix, output } => {
-            let report = doctor::run(root, fix)?;
+        Operation::Doctor { fix, patient, output } => {
+            let report = doctor::run(root, fix, patient)?;
             print(output.json, &report, || report.show()).and_then(|()| report.judge())
         }
         Operation::Maintenance { state: State::On, node, output } => {

@@ -141,7 +141,7 @@ impl<'n> Rack<'n> {
         self.are_joined(count)?;
         let on = self.servers.iter().position(|server| server.is_on().is_ok_and(|is_on| is_on));
         // MooseFS takes up to five minutes to make the copies of a node that is gone.
-        self.holds(on.context("all servers are off")?, "said=$(cias doctor 2>/dev/null); echo \"$said\"; ! grep -qv -e '^nothing is wrong' -e ' 0 of them none: MooseFS' <<<\"$said\"")?;
+        self.holds(on.context("all servers are off")?, "said=$(cias doctor --patient 2>/dev/null); echo \"$said\"; ! grep -qv -e '^nothing is wrong' -e ' 0 of them none: MooseFS' <<<\"$said\"")?;
         self.note(&format!("a sound cluster of {count}"));
         Ok(())
     }

@@ -146,7 +146,7 @@ impl Chart {
                 Err(_) => vec![node.finding(
                     Kind::Slow,
                     format!(
-                        "{what} could not be examined in time: something hangs, or the machine is overloaded"
+                        "{what} could not be examined in time: something hangs, or the machine is so busy that it takes `cias doctor --patient`"
                     ),
                 )],
             }

@@ -49,7 +49,7 @@ pub fn findings(me: &str, patients: &[Patient]) -> Vec<Finding> {
         all.extend(chart.as_ref().err().map(|why| {
             if *is_heard {
                 let found = format!(
-                    "it lives, but ssh fails or is slow, as when its /etc/pve hangs; use its console ({why})"
+                    "it lives, but ssh fails, as when its /etc/pve hangs: use its console, or `cias doctor --patient` if it is only busy ({why})"
                 );
                 Finding::new(Kind::Silent, &peer.name, found).cured_by("service ssh start; cias doctor --fix")
             } else {

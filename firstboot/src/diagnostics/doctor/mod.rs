@@ -142,9 +142,9 @@ impl Report {
 }
 
 /// Examines, and if it `fixes`, does what loses no data: one fix at a time, as each may change what is found.
-pub fn run(root: &Sysroot, fixes: bool) -> Result<Report> {
+pub fn run(root: &Sysroot, fixes: bool, is_patient: bool) -> Result<Report> {
     command::logged(root, "cias doctor", LOG, |system| {
-        let look = || examine_at(system, if fixes { Pace::Patient } else { Pace::Quick }, true);
+        let look = || examine_at(system, if fixes || is_patient { Pace::Patient } else { Pace::Quick }, true);
         let (mut report, mut tried) = (Report { fixed: Vec::new(), findings: look()? }, Vec::new());
         let due = |finding: &Finding| Some((finding.node.clone(), finding.fix.clone()?));
         let is_new = |next: &(String, Fix), tried: &[_]| fixes && !tried.contains(next);

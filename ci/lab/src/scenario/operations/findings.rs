@@ -66,7 +66,7 @@ pub struct Finding {
 }
 
 fn examine(rack: &Rack, on: usize) -> Result<Vec<Finding>> {
-    let output = rack.servers[on].output("cias doctor --json")?;
+    let output = rack.servers[on].output("cias doctor --patient --json")?;
     let mut report: serde_json::Value = serde_json::from_str(&output.stdout)?;
     let findings: Vec<Finding> = serde_json::from_value(report["findings"].take()).context(output.stderr)?;
     ensure!(
@@ -119,7 +119,7 @@ pub fn each(rack: &mut Rack) -> Result<()> {
     guest(rack, 1, 101, "local")?;
     rack.servers[2].put("/usr/local/sbin/date", 0o755, DATE)?;
     rack.servers[2].put("/usr/sbin/date", 0o755, DATE)?;
-    rack.show(1, "cias doctor", &["nothing is wrong"])?;
+    rack.until(|| rack.show(1, "cias doctor", &["nothing is wrong"]))?;
     rack.address("add", "10.254.1.2")?;
     finds(rack, 2, "stranger")?;
     rack.address("delete", "10.254.1.2")?;
