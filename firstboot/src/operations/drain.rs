@@ -15,6 +15,9 @@ use crate::services::moosefs::conf::DRAINING;
 /// The time between two looks.
 const LOOK: Duration = Duration::from_secs(3);
 
+/// The least time between two lines of progress.
+const TELL: Duration = Duration::from_secs(30);
+
 /// So many looks in a row must find nothing to copy: a chunkserver reports its chunks bit by bit.
 const SURE: u32 = 4;
 
@@ -31,6 +34,13 @@ fn servers(member: &Member, server: &Server) -> Result<(Option<Usage>, Vec<Usage
     Ok((own.first().copied(), others.into_iter().filter(|each| each.size > 0).collect()))
 }
 
+/// What the `others` have free, if that is too little for the chunks of this node's chunkserver.
+fn lacking_room(own: Usage, others: &[Usage], goal: usize) -> Option<u64> {
+    let free = others.iter().map(|each| each.free).sum();
+    // With fewer nodes than copies the others have each chunk already, and a drain that was begun has used room.
+    (others.is_empty() || own.size > 0 && others.len() >= goal && own.held > free).then_some(free)
+}
+
 /// What is to be copied; refused if there is no room for it.
 pub fn plan(member: &Member) -> Result<Outcome> {
     let server = Server::of(member.root, &member.site)?;
@@ -42,9 +52,8 @@ pub fn plan(member: &Member) -> Result<Outcome> {
             ))),
         };
     };
-    let (free, goal) = (others.iter().map(|each| each.free).sum(), usize::from(member.site.moosefs.goal));
-    // With fewer nodes than copies the others have each chunk already, and a drain that was begun has used room.
-    if others.is_empty() || own.size > 0 && others.len() >= goal && own.held > free {
+    let goal = usize::from(member.site.moosefs.goal);
+    if let Some(free) = lacking_room(own, &others, goal) {
         return Err(refused(format!(
             "found {} free on the other nodes, wanted {} for this one's chunks: add a disk first",
             human(free),
@@ -77,17 +86,49 @@ pub fn run(member: &Member) -> Result<()> {
     member.converge()?;
     let server = Server::of(member.root, &member.site)?;
     let (mut last, mut changed, mut sure) = (None, clock::monotonic(), 0);
+    let mut told = None;
     while sure < SURE {
         member.system.runner.sleep(LOOK)?;
         let now = needed(member, &server);
         sure = if now == Some(0) { sure + 1 } else { 0 };
         if let Some(count) = now.filter(|_| now != last) {
-            member.say(&format!("{count} chunks are still to be copied"));
+            if told.is_none_or(|told| clock::since(told) >= TELL) {
+                member.say(&format!("chunks still to be copied: {count}"));
+                told = Some(clock::monotonic());
+            }
             (last, changed) = (now, clock::monotonic());
         }
         if clock::since(changed) > STALLED {
-            return Err(Class::TryLater.error("no chunk was copied for an hour: `cias doctor` may tell why; `cias leave` goes on, `cias maintenance off` calls it off"));
+            return Err(Class::TryLater.error(
+                "no chunk was copied for an hour: `cias doctor` may tell why; `cias leave` goes on, \
+                 `cias maintenance off` calls it off",
+            ));
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn room_is_wanted_only_for_copies_that_are_still_to_be_made() {
+        let server = |held, size| Usage {
+            address: [10, 254, 1, 1].into(),
+            is_connected: true,
+            held,
+            size,
+            free: size - held.min(size),
+        };
+        for (what, own, others, wanted) in [
+            ("it fits", server(60, 100), &[server(70, 100); 2][..], None),
+            ("it does not", server(61, 100), &[server(70, 100); 2], Some(60)),
+            ("the drain was begun", server(61, 0), &[server(70, 100); 2], None),
+            ("the last one has all", server(90, 100), &[server(90, 100)], None),
+            ("no other disk", server(1, 100), &[], Some(0)),
+        ] {
+            assert_eq!(lacking_room(own, others, 2), wanted, "{what}");
+        }
+    }
 }

@@ -27,6 +27,11 @@ pub fn run(member: &Member, mail: Option<String>, stays: bool, manner: Manner) -
         if member.members()?.len() < 2 {
             return Err(refused("this is the only node of its cluster"));
         }
+        if let Some(silent) = member.missed() {
+            return Err(refused(format!(
+                "the nodes that stay would have no majority: first switch on or remove {silent}"
+            )));
+        }
         let (evacuation, chunks) = (Evacuation::plan(member, true)?, drain::plan(member)?);
         let mut plan = evacuation.plan.clone();
         plan.add(chunks.clone());

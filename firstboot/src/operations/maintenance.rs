@@ -30,6 +30,8 @@ pub fn on(member: &Member, node: Option<&str>) -> Result<Outcome> {
         let evacuation = Evacuation::plan(member, false)?;
         mark(member, &name, &evacuation.trips)?;
         done = evacuation.carry_out(member)?;
+        let warning = |silent| format!("leave {name} on until {silent} is back: the others have no majority");
+        done.left.extend(member.missed().map(warning));
     } else {
         mark(member, &name, &[])?;
         done.left.extend(

@@ -147,6 +147,15 @@ impl Member<'_> {
             || Members::read(self.root).is_ok_and(|members| members.is_some_and(|all| all.is_online(name)))
     }
 
+    /// The silent members, if they are at least half of the others: without this node there is no majority then.
+    pub(super) fn missed(&self) -> Option<String> {
+        let mut others: Vec<String> = peers::all(self.root).into_iter().map(|peer| peer.name).collect();
+        others.retain(|name| *name != self.place.name);
+        let count = others.len();
+        others.retain(|name| !self.hears(name));
+        (!others.is_empty() && others.len() * 2 >= count).then(|| others.join(", "))
+    }
+
     /// The Master.
     pub(super) fn master(&self) -> Result<Peer> {
         peers::find(self.root, &self.view()?.leader().context("there is no Master")?.1.name)

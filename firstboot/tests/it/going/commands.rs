@@ -9,7 +9,7 @@ const SHARED: &str = "memory: 512\nvirtio0: a_mfs:101/disk.raw\n";
 fn a_node_that_cannot_give_all_away_does_not_begin_to_leave() {
     for (others, guest, wanted) in [
         (&[][..], SHARED, "the only node"),
-        (&[Died], SHARED, "no other one is heard that has a vote"),
+        (&[Lives, Died], SHARED, "would have no majority: first switch on or remove c"),
         (&[Lives], "hostpci0: 01:00.0\n", "guest 101 cannot move: it uses a card"),
         (&[Lives], "lock: backup\n", "guest 101 cannot move: it is locked"),
         (&[Lives], "memory: 9000\n", "guest 101 cannot move: no node has enough free memory"),
@@ -33,6 +33,11 @@ fn guests_go_only_to_nodes_that_know_what_to_do_with_them() {
     for words in ["leave --yes", "maintenance on"] {
         says(&node, words, 5, &["b has joined just now, or has an earlier version"]);
     }
+}
+
+#[test]
+fn a_master_without_an_heir_keeps_its_guests() {
+    says(&master(&[Died], ""), "maintenance on", 5, &["no other one is heard that has a vote"]);
 }
 
 #[test]

@@ -89,17 +89,26 @@ pub fn remove_dead(rack: &mut Rack) -> Result<()> {
     rack.servers[1].ends("cias remove 10.254.0.1", 5, &["MAKE SURE"])?;
     rack.show(1, "cias remove pve-rack-a-0-1 --yes", &["guest 102 is on", "RESTORED", "left to you"])?;
     are_adopted(rack, 1, NAMES[0])?;
-    rack.whole(2)?;
+    rack.are_joined(2)?;
 
     rack.servers[0].power_on()?;
     rack.holds(0, "hostname | grep pve-rack-a-1-3")?;
-    rack.whole(3)?;
+    rack.are_joined(3)?;
     ensure!(rack.servers[0].run(starts)? == before, "the removed node has started pmxcfs under its old name");
     rack.servers[0].run("[ -s /var/lib/vz/removed-pve-rack-a-0-1/images/103/disk.raw ] && [ -z \"$(qm list)\" ] && [ -z \"$(ls /etc/pve/priv/cias/returning)\" ]")?;
     rack.show(2, "cias remove pve-rack-a-0-1 --yes", &["is no member any more"])?;
     rack.whole(3)?;
     ensure!(rack.count(&["pve-rack-a-0-1 was removed"]) == 1, "the removal was mailed twice");
     Ok(())
+}
+
+pub fn remove_living(rack: &mut Rack) -> Result<()> {
+    guest(rack, 1, 101, "a_mfs")?;
+    rack.show(0, "cias remove pve-rack-a-1-1 --yes", &["guest 101 is on", "has left the cluster"])?;
+    rack.goes_off(1)?;
+    rack.mails(&["pve-rack-a-1-1 has left"])?;
+    rack.whole(1)?;
+    runs_on(rack, 101, 0)
 }
 
 pub fn maintenance(rack: &mut Rack) -> Result<()> {

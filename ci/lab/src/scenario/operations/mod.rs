@@ -44,6 +44,12 @@ pub const ALL: &[Scenario] = &[
         "the dead founder is removed, boots again and joins as a new node"
     ),
     scenario!(
+        "remove-living",
+        2,
+        going::remove_living,
+        "a node that answers leaves by itself, and powers off"
+    ),
+    scenario!(
         "maintenance",
         3,
         going::maintenance,
