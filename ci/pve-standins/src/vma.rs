@@ -64,9 +64,9 @@ fn show(file: &str, name: &str) -> Result<u8> {
     Ok(0)
 }
 
-/// The configuration of the guest in an archive.
-pub fn config(file: &Path) -> Result<String> {
-    let found = configs(&read(file)?)?.into_iter().find(|(name, _)| name == USUAL);
+/// The configuration of the guest in an archive with this header.
+pub fn config(header: &[u8]) -> Result<String> {
+    let found = configs(header)?.into_iter().find(|(name, _)| name == USUAL);
     Ok(String::from_utf8(found.context("unable to find configuration data")?.1)?)
 }
 
@@ -83,7 +83,11 @@ fn create(file: &str, config: Option<&str>) -> Result<u8> {
 
 fn read(path: &Path) -> Result<Vec<u8>> {
     let open = || format!("can't open file {}", path.display());
-    let mut file = std::fs::File::open(path).with_context(open)?;
+    header(&mut std::fs::File::open(path).with_context(open)?)
+}
+
+/// Reads the header of an archive, and nothing beyond it.
+pub fn header(file: &mut impl Read) -> Result<Vec<u8>> {
     let mut bytes = vec![0; HEADER];
     file.read_exact(&mut bytes).ok().context("can't read vma header data - got EOF")?;
     if !bytes.starts_with(b"VMA\0") {

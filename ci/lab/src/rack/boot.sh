@@ -15,8 +15,9 @@ tar -C changes -c . | tar -C root -x --no-overwrite-dir
 rm -rf changes/*
 cd root
 for folder in dev sys run; do mount -t tmpfs -o mode=755 tmpfs $folder; done
-mkdir -p sys/{.kernel,class/{dmi/id,watchdog/watchdog0,net/eth0/device}} dev/{shm,pts} run/lock
+mkdir -p sys/{.kernel,class/{dmi/id,watchdog/watchdog0,net/eth0/device}} dev/{net,shm,pts} run/lock
 cp -a /dev/{null,zero,fuse,random,urandom,fd,stdin,stdout,stderr} dev
+cp -a /dev/net/tun dev/net
 mkfifo dev/watchdog dev/console
 for disk in "xvda $system" "xvdb $data"; do
     read -r name device <<<"$disk"

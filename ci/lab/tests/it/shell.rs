@@ -14,7 +14,8 @@ pub const BUILTINS: [&str; 8] = ["[", "echo", "exit", "read", "set", "true", "sh
 /// The scripts of the folders that go to the target.
 pub fn of_the_target() -> Vec<String> {
     let output = Command::new("git")
-        .args(["ls-files", "overlay", "preseed"])
+        // The gateway is Debian 12, not the target.
+        .args(["ls-files", "overlay", "preseed", ":!overlay/gateway"])
         .current_dir(root())
         .stderr(Stdio::inherit())
         .output()

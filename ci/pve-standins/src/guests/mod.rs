@@ -1,6 +1,8 @@
 //! Stand-ins for the programs that list, start and back up this node's guests: `qm`, `pvectl`, `vzdump`, and
 //! `startall` behind the service pve-manager (docs/facts.md 8, 16 and 19).
 
+mod disks;
+mod emulator;
 pub mod kvm;
 pub mod startall;
 pub mod tool;
@@ -88,6 +90,9 @@ impl Guest {
         }
         let file = self.pid_file(host);
         std::fs::create_dir_all(file.with_file_name("")).context("making its folder")?;
+        if let Some(disk) = self.real_disk(host) {
+            return self.emulate(host, &disk);
+        }
         let mut command = Command::new(std::env::current_exe()?);
         command.arg0(self.process()).arg("-pidfile").arg(file).args(self.value("args:").split_whitespace());
         if let Some(volume) = self.volumes().next() {

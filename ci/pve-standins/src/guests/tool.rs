@@ -1,6 +1,8 @@
 //! A stand-in for `qm` and `pvectl`, which only know this node's guests.
 
-use anyhow::{Result, bail};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
 
 use super::{Guest, all, find, transfer};
 use crate::args::Args;
@@ -21,16 +23,32 @@ pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
     }
     let Some(id) = args.next() else { bail!("400 not enough arguments") };
     let target = if command == "migrate" { args.next().unwrap_or_default() } else { String::new() };
-    if command == "shutdown" {
-        drop(["-timeout", "-forceStop"].map(|option| args.value(option)));
-    }
+    let [timeout, force] = ["-timeout", "-forceStop"]
+        .map(|option| (command == "shutdown").then(|| args.value(option)).flatten());
+    let onboot = (command == "set").then(|| args.value("-onboot")).flatten();
     let is_online = command == "migrate" && args.value("-online").is_some();
     args.end()?;
     let guest = || find(&host, kind, &id);
     match (command.as_str(), kind) {
         ("start", _) => guest()?.start(&host)?,
         ("stop", _) => guest()?.stop(&host)?,
-        ("shutdown", _) => guest()?.require_unlocked().and_then(|()| guest()?.stop(&host))?,
+        ("shutdown", _) => {
+            let (guest, limit) = (guest()?, timeout.map_or(Ok(60), |seconds| seconds.parse())?);
+            guest.require_unlocked()?;
+            guest
+                .shut_down(&host, Duration::from_secs(limit))
+                .or_else(|error| force.map(drop).ok_or(error))?;
+            guest.stop(&host)?;
+        }
+        ("set", Kind::Qemu) => {
+            let (guest, onboot) = (guest()?, onboot.context("no options specified")?);
+            guest.require_unlocked()?;
+            let text = format!(
+                "onboot: {onboot}\n{}",
+                guest.text.replace(&format!("onboot: {}\n", guest.value("onboot:")), "")
+            );
+            Guest { text, ..guest }.lock(false)?;
+        }
         ("migrate", _) => transfer::migrate(&host, &guest()?, &target, is_online)?,
         ("status", Kind::Qemu) => println!("status: {}", status(&host, &guest()?)),
         ("unlock", Kind::Qemu) => guest()?.lock(false)?,

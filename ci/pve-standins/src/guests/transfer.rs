@@ -1,14 +1,16 @@
-//! Stand-ins for `qm migrate`, which stops a running guest and starts it on the other node, and for `qmrestore`, which makes empty disks.
+//! Stand-ins for `qm migrate`, which stops a running guest and starts it on the other node, and for `qmrestore`, whose disks are empty
+//! unless the archive has one.
 
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
 
 use super::Guest;
+use super::disks::Archive;
 use crate::args::Args;
 use crate::db::vm::Kind;
 use crate::host::Host;
-use crate::{pvesm, vma};
+use crate::pvesm;
 
 const NO_QUORUM: &str = "cluster not ready - no quorum?";
 
@@ -41,12 +43,20 @@ pub fn migrate(host: &Host, guest: &Guest, target: &str, is_online: bool) -> Res
 /// Like the vendor's it notices only at its end that another node has the guest's number.
 pub fn restore(mut args: Args) -> Result<u8> {
     let (host, storage) = (Host::new(), args.value("-storage"));
+    let [is_forced, is_unique] = ["-force", "-unique"].map(|option| args.value(option).is_some());
     let (archive, id) = args.next().zip(args.next()).context("400 not enough arguments")?;
     args.end()?;
     ensure!(pvesm::is_quorate(&host), NO_QUORUM);
     let file = host.path(&format!("/etc/pve/local/qemu-server/{id}.conf"));
-    ensure!(!file.exists(), "unable to restore vm {id}: config file already exists");
-    let old = Guest { id: id.parse()?, kind: Kind::Qemu, file, text: vma::config(&host.path(&archive))? };
+    if let Ok(present) = super::find(&host, Kind::Qemu, &id) {
+        ensure!(is_forced, "unable to restore vm {id}: config file already exists");
+        ensure!(present.pid(&host).is_none(), "unable to restore vm {id}: vm is running");
+        present
+            .volumes()
+            .try_for_each(|volume| anyhow::Ok(fs::remove_file(pvesm::file_of(&host, volume)?)?))?;
+    }
+    let mut archive = Archive::open(&host.path(&archive))?;
+    let old = Guest { id: id.parse()?, kind: Kind::Qemu, file, text: archive.config()? };
     let mut text = old.text.clone();
     for volume in old.volumes() {
         let storage = storage.as_deref().or(volume.split(':').next()).unwrap_or_default();
@@ -56,8 +66,11 @@ pub fn restore(mut args: Args) -> Result<u8> {
             .context("unable to allocate an image")?;
         let disk = pvesm::file_of(&host, &new)?;
         fs::create_dir_all(disk.with_file_name(""))?;
-        fs::write(disk, "")?;
+        archive.extract(&disk)?;
         text = text.replace(volume, &new);
+    }
+    if is_unique {
+        text = text.replace("=52:54:00:", &format!("=52:54:{:02X}:", std::process::id() % 255 + 1));
     }
     Guest { text, ..old }.lock(false).map(|()| 0)
 }

@@ -1,4 +1,4 @@
-//! A stand-in for `vzdump`: it archives configurations without disks, and never deletes an archive. It
+//! A stand-in for `vzdump`: it archives disks only of guests that are really run, and never deletes an archive. It
 //! reports jobs by mail only, and only to a given address; then it reports each one, good or bad.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use anyhow::{Context, Result, bail};
 use nix::fcntl::{Flock, FlockArg};
 
-use super::{all, find};
+use super::{all, disks, find};
 use crate::args::Args;
 use crate::db::vm::Kind;
 use crate::host::Host;
@@ -119,12 +119,15 @@ fn backup(host: &Host, id: &str, storage: &str) -> Result<()> {
     guest.lock(true)?;
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let time = now.trim_end_matches('Z').replace(['-', ':'], "_").replace('T', "-");
-    let done = vma::archive(&[("qemu-server.conf", guest.text.as_bytes())], *b"lab archive only").and_then(
-        |bytes| {
-            let file = folder.join(format!("vzdump-qemu-{id}-{time}.vma"));
-            std::fs::write(&file, bytes).with_context(|| format!("writing {}", file.display()))
-        },
-    );
+    let [part, file] = ["dat", "vma"].map(|ending| folder.join(format!("vzdump-qemu-{id}-{time}.{ending}")));
+    let done = match guest.real_disk(host) {
+        Some(disk) => guest.paused(host, || disks::pack(&guest.text, &disk, &part)),
+        None => vma::archive(&[("qemu-server.conf", guest.text.as_bytes())], *b"lab archive only")
+            .and_then(|bytes| Ok(std::fs::write(&part, bytes)?)),
+    };
+    let done = done
+        .and_then(|()| Ok(std::fs::rename(&part, &file)?))
+        .with_context(|| format!("writing {}", file.display()));
     find(host, Kind::Qemu, id)?.lock(false)?;
     done
 }

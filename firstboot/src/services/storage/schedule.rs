@@ -12,7 +12,7 @@ use crate::site::Backup;
 pub const GATEWAY: u32 = 100;
 
 /// The storage for the gateway's backups.
-const GATEWAY_STORAGE: &str = "mfs-backup";
+pub const GATEWAY_STORAGE: &str = "mfs-backup";
 
 /// The storage for the backups of all other guests.
 const GUESTS_STORAGE: &str = "a_mfs";

@@ -1,0 +1,80 @@
+//! A stand-in for the vendor's `kvm` that really runs a guest, on a node to which the lab has given QEMU. The machine
+//! has only what QEMU 1.7 gives it: a BIOS, the processor kvm64, and legacy virtio in the slots of Proxmox VE.
+
+use std::io::Write;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::Guest;
+use crate::host::Host;
+use crate::pvesm;
+
+/// QEMU with its libraries and its BIOS, and the script `plug` for its tap devices.
+const FOLDER: &str = "/opt/qemu";
+
+impl Guest {
+    /// The file of its disk, if it is a guest that is really run.
+    pub(super) fn real_disk(&self, host: &Host) -> Option<PathBuf> {
+        let disk = pvesm::file_of(host, self.value("virtio0:").split(',').next()?).ok()?;
+        (host.path(FOLDER).exists() && disk.metadata().ok()?.len() > 1 << 20).then_some(disk)
+    }
+
+    fn monitor(&self, host: &Host) -> PathBuf {
+        self.pid_file(host).with_extension("mon")
+    }
+
+    /// Starts it. What its serial port says goes to a log.
+    pub(super) fn emulate(&self, host: &Host, disk: &std::path::Path) -> Result<()> {
+        let mut line = format!(
+            "-accel tcg -cpu kvm64 -m {} -nodefaults -display none -L {FOLDER} -daemonize -pidfile {} \
+             -monitor unix:{},server=on,wait=off -serial file:/var/log/guest-{}.log \
+             -drive file={},format=raw,if=none,id=disk -device virtio-blk-pci,drive=disk,disable-modern=on,addr=0xa",
+            self.value("memory:"),
+            self.pid_file(host).display(),
+            self.monitor(host).display(),
+            self.id,
+            disk.display()
+        );
+        for (card, slot) in [("net0", "0x12"), ("net1", "0x13")] {
+            let mac = self.value(&format!("{card}:")).split(['=', ',']).nth(1).context("finding a card")?;
+            line += &format!(" -netdev tap,id={card},script={FOLDER}/plug,downscript=no");
+            line += &format!(
+                " -device virtio-net-pci,netdev={card},mac={mac},disable-modern=on,romfile=,addr={slot}"
+            );
+        }
+        let mut command = Command::new(format!("{FOLDER}/qemu"));
+        command.arg0(self.process()).args(line.split(' ')).env("LD_LIBRARY_PATH", FOLDER);
+        ensure!(command.stdin(Stdio::null()).status()?.success(), "start failed");
+        Ok(())
+    }
+
+    /// Presses the power button of one that is really run, and waits for at most `limit` until it is off.
+    pub(super) fn shut_down(&self, host: &Host, limit: Duration) -> Result<()> {
+        if self.real_disk(host).is_none() || self.pid(host).is_none() {
+            return Ok(());
+        }
+        let (mut monitor, begin) = (UnixStream::connect(self.monitor(host))?, Instant::now());
+        monitor.write_all(b"system_powerdown\n")?;
+        while self.pid(host).is_some() {
+            ensure!(begin.elapsed() < limit, "VM quit/powerdown failed - got timeout");
+            std::thread::sleep(Duration::from_millis(200));
+        }
+        Ok(())
+    }
+
+    /// Does `work` while the guest stands still, so that its disk is that of one moment.
+    pub(super) fn paused(&self, host: &Host, work: impl FnOnce() -> Result<()>) -> Result<()> {
+        let send = |signal| self.pid(host).map_or(Ok(()), |pid| kill(Pid::from_raw(pid), signal));
+        send(Signal::SIGSTOP)?;
+        let done = work();
+        send(Signal::SIGCONT)?;
+        done
+    }
+}
