@@ -45,7 +45,7 @@ pub enum Gateway {
     /// Each finding has its line and column. Warnings, such as a day of expiry that has passed, go to standard error.
     #[command(after_long_help = reads(&["cias gateway check", "cias gateway check router.toml --json"]))]
     Check(Reading),
-    /// Write the files of nftables, HAProxy and dnsmasq, and use none
+    /// Write the files of firewall, proxy and DNS, and use none
     #[command(after_long_help = reads(&["cias gateway render router.toml --out rendered"]))]
     Render {
         /// The folder for them

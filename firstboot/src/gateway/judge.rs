@@ -14,16 +14,16 @@ use crate::site::findings::{Findings, shown};
 pub fn judge(router: &Router, findings: &Findings) {
     let is_known = |paths: &[&str]| !paths.iter().any(|path| findings.is_bad(path));
     // What follows from a wrong key would be a second finding about the same mistake.
-    let has_lan = is_known(&["lan.address", "lan.master_vip"]);
-    let has_wan = is_known(&["external.pve", "wan.netmask", "wan.gateway"]);
-    let has_external = is_known(&["external"]);
-    if has_lan {
+    let knows_inside = is_known(&["lan.address", "lan.master_vip"]);
+    let knows_outside = is_known(&["external.pve", "wan.netmask", "wan.gateway"]);
+    let knows_external = is_known(&["external"]);
+    if knows_inside {
         inside(router, findings);
     }
-    if has_lan && has_wan {
+    if knows_inside && knows_outside {
         outside(router, findings);
     }
-    if has_external {
+    if knows_external {
         ports(router, findings);
     }
     names(router, findings);
@@ -112,8 +112,8 @@ fn outside(router: &Router, findings: &Findings) {
         addresses.claim(address, path);
     }
     let is_own = |address: &Ipv4Addr| {
-        *address == router.lan.address.address
-            || addresses.taken.contains_key(address) && *address != router.wan.gateway
+        let is_ours = *address == router.lan.address.address || addresses.taken.contains_key(address);
+        is_ours && *address != router.wan.gateway
     };
     for address in router.wan.forwarders.iter().filter(|address| is_own(address)) {
         findings.note("wan.forwarders", address.to_string(), "resolvers other than the gateway itself");

@@ -26,7 +26,7 @@ pub fn dns(server: Ipv4Addr, name: &str) -> Result<Ipv4Addr> {
         socket.connect((server, 53))?;
         socket.send(&question)?;
         let mut answer = [0; 512];
-        let length = socket.recv(&mut answer)?;
+        let length = socket.recv(&mut answer).context("no answer")?;
         ensure!(answer[..2] == question[..2], "it answered another question");
         // The first record follows the question, and its name is a pointer to that.
         match answer[..length].get(question.len()..) {
@@ -47,7 +47,7 @@ pub fn proxy(address: Ipv4Addr, port: u16) -> Result<()> {
         // No row can have a name without a dot.
         stream.write_all(b"HEAD / HTTP/1.1\r\nHost: probe\r\nConnection: close\r\n\r\n")?;
         let mut answer = Vec::new();
-        stream.take(4096).read_to_end(&mut answer)?;
+        stream.take(4096).read_to_end(&mut answer).context("no answer")?;
         ensure!(String::from_utf8_lossy(&answer).contains("x-cias-gateway:"), "another server answers");
         Ok(())
     };

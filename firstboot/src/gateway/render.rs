@@ -1,4 +1,4 @@
-//! Renders the files of nftables, HAProxy and dnsmasq. The same `router.toml` gives the same bytes, in whatever
+//! Renders the files of nftables, `haproxy` and dnsmasq. The same `router.toml` gives the same bytes, in whatever
 //! order its rows stand. What grows with the rows is written here; the rest is in `overlay/templates`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ use crate::site::Interface;
 /// The rules of nftables.
 pub const NFTABLES: &str = "nftables.conf";
 
-/// HAProxy's file, which names the others that it needs.
+/// `haproxy`'s file, which names the others that it needs.
 pub const HAPROXY: &str = "haproxy.cfg";
 
 /// The file of dnsmasq.
@@ -168,7 +168,7 @@ fn nftables(router: &Router, table: &Table, values: &Value) -> Result<String> {
     Ok(text)
 }
 
-/// HAProxy's file with its maps and lists. A name with one machine has no backend of its own, but a line in a
+/// `haproxy`'s file with its maps and lists. A name with one machine has no backend of its own, but a line in a
 /// map: so the proxy needs little memory for it, and never holds a machine for dead that has just come back.
 fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String); 5]> {
     let (mut sites, mut urls, mut shared) = (String::new(), String::new(), Vec::new());

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpListener};
 use std::os::fd::{AsFd, AsRawFd};
+use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -58,14 +59,13 @@ struct Server {
 pub fn run(root: &Sysroot, role: Ipv4Addr, log: &Log, stop: &Cancel) -> Result<()> {
     let listener = listen(role).with_context(|| format!("listening at {role}:{PORT} for the gateway"))?;
     let server = Arc::new(Server { root: root.clone(), role, state: Mutex::default() });
-    let (mut followed, mut said) = (None::<Instant>, String::new());
+    let (complaints, mut said) = (follow(root, stop), String::new());
     while !stop.asked() {
-        if followed.is_none_or(|then| then.elapsed() >= FOLLOW) {
-            let complaint = store::follow(root).err().map(|error| format!("{error:#}")).unwrap_or_default();
+        for complaint in complaints.try_iter() {
             if complaint != said && !complaint.is_empty() {
                 log.say(&format!("gateway: warning: copying router.toml: {complaint}"));
             }
-            (followed, said) = (Some(Instant::now()), complaint);
+            said = complaint;
         }
         // A signal or a client that has gone again only costs a round.
         let _ = poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], 500_u16);
@@ -78,6 +78,17 @@ pub fn run(root: &Sysroot, role: Ipv4Addr, log: &Log, stop: &Cancel) -> Result<(
         });
     }
     Ok(())
+}
+
+/// Keeps the node's copy fresh, in a thread that nobody waits for: `/etc/pve` may hang. Each round sends what
+/// has gone wrong, or an empty text.
+fn follow(root: &Sysroot, stop: &Cancel) -> Receiver<String> {
+    let (root, stop, (tell, complaints)) = (root.clone(), stop.clone(), channel());
+    std::thread::spawn(move || {
+        let round = || store::follow(&root).err().map(|error| format!("{error:#}")).unwrap_or_default();
+        while tell.send(round()).is_ok() && !stop.sleep(FOLLOW) {}
+    });
+    complaints
 }
 
 fn listen(role: Ipv4Addr) -> Result<TcpListener> {

@@ -9,6 +9,7 @@ use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::FILE;
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
@@ -122,9 +123,9 @@ impl<'r> Shelf<'r> {
 
     /// Adds a version, and drops the oldest beyond ten.
     pub fn put(&self, version: &Version) -> Result<()> {
-        let mut packer = GzEncoder::new(Vec::new(), Compression::default());
-        packer.write_all(&serde_json::to_vec(version)?)?;
-        let packed = packer.finish()?;
+        let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
+        gzip.write_all(&serde_json::to_vec(version)?)?;
+        let packed = gzip.finish()?;
         if self.is_shared && packed.len() > SHARED_LIMIT {
             return Err(Class::BadInput.error(format!(
                 "router.toml: found {} bytes when packed, wanted at most {SHARED_LIMIT}, which is all that \
@@ -143,12 +144,17 @@ impl<'r> Shelf<'r> {
         self.root.attribute(&format!("{}/key", self.folder)).filter(|key| !key.is_empty())
     }
 
-    /// Makes this the key. The versions of another key are those of another site, and go.
+    /// Makes this the key. The versions of another key are those of another site, and go; the copy
+    /// that was made from them is moved aside.
     pub fn set_key(&self, key: &str) -> Result<()> {
-        match self.key() {
-            Some(known) if known == key => return Ok(()),
-            _ if self.is_shared => {}
-            _ => files::remove_folder(&self.root.path(&format!("{}/versions", self.folder)))?,
+        if self.key().is_some_and(|known| known == key) {
+            return Ok(());
+        }
+        if !self.is_shared {
+            files::remove_folder(&self.root.path(&format!("{}/versions", self.folder)))?;
+            if self.root.has(FILE) {
+                files::rename(&self.root.path(FILE), &self.root.path(FILE).with_extension("toml.old"))?;
+            }
         }
         self.write(&format!("{}/key", self.folder), format!("{key}\n").as_bytes())
     }

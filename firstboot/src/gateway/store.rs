@@ -20,7 +20,7 @@ pub(super) const NAME: &str = "router.toml";
 pub struct Report {
     /// The version that is in force.
     pub version: u64,
-    /// A newer one that it could not put in force, and why.
+    /// A version that does not run, and why: a newer one, or the one that should be in force.
     pub failed: Option<(u64, String)>,
 }
 

@@ -5,11 +5,11 @@
 //! cannot make the other side keep more than a few bytes. Nothing is encrypted: `router.toml` has no secret.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use base64::Engine;
 use hmac::{Hmac, Mac};
 use serde::de::DeserializeOwned;
@@ -34,7 +34,7 @@ const EXCHANGE: Duration = Duration::from_mins(1);
 /// A question to the Master, with what it answers.
 #[derive(Serialize, Deserialize)]
 pub enum Ask {
-    /// VM 100 says what it has, and which newer version it `failed` to put in force: an `Option<Version>`.
+    /// VM 100 says what it has, and which version has `failed` there: an `Option<Version>`.
     Poll { has: Stamp, failed: Option<(u64, String)> },
     /// The newest [`Version`].
     Newest,
@@ -89,14 +89,12 @@ impl Line {
         while filled < length {
             let left = self.end.checked_duration_since(Instant::now()).filter(|left| !left.is_zero());
             self.stream.set_read_timeout(Some(left.context("it took too long")?))?;
-            match self.stream.read(&mut bytes[filled..]) {
-                Ok(0) => anyhow::bail!("it hung up, as it does if the keys differ"),
+            match self.stream.read(&mut bytes[filled..]).map_err(|error| error.kind()) {
+                Ok(0) | Err(ErrorKind::ConnectionReset) => bail!("it hung up, as it does if the keys differ"),
                 Ok(count) => filled += count,
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                    anyhow::bail!("it took too long")
-                }
-                Err(error) => return Err(error.into()),
+                Err(ErrorKind::Interrupted) => {}
+                Err(ErrorKind::WouldBlock) => bail!("it took too long"),
+                Err(kind) => bail!("{kind}"),
             }
         }
         Ok(bytes)

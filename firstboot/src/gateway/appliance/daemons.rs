@@ -1,4 +1,4 @@
-//! HAProxy and dnsmasq, which the appliance starts itself. They are not in the runner's table of what nodes
+//! `haproxy` and dnsmasq, which the appliance starts itself. They are not in the runner's table of what nodes
 //! have.
 
 use std::time::Duration;
@@ -19,7 +19,8 @@ const PROXY: &str = "haproxy";
 const NAMES: &str = "dnsmasq";
 const OPENSSL: &str = "openssl";
 
-/// The certificate and its key for `proxy.tls = "selfsigned"`.
+/// The gateway's own certificate with its key. It also stands in while the administrator's folder is empty, as
+/// in a new image: that must not keep the whole gateway down.
 const SELFSIGNED: &str = "/etc/cias-router/selfsigned.pem";
 
 /// Has both check their files in `folder`, after making what those name.
@@ -27,7 +28,7 @@ pub fn check(system: &System, folder: &str, network: &Network) -> Result<()> {
     let root = &system.root;
     files::make_folder(&root.path("/var/lib/cias-router"), 0o755)?;
     files::make_folder(&root.path("/etc/cias-router/certs"), 0o700)?;
-    if network.tls == Tls::Selfsigned && !root.has(SELFSIGNED) {
+    if network.tls != Tls::Off && !root.has(SELFSIGNED) {
         let call = Command::new(OPENSSL)
             .args(["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"])
             .args(["-days", "3650", "-subj", "/CN=cias-router", "-keyout", "-", "-addext"])
@@ -35,9 +36,9 @@ pub fn check(system: &System, folder: &str, network: &Network) -> Result<()> {
         files::write(&root.path(SELFSIGNED), system.runner.run(&call)?.stdout, 0o600)?;
     }
     if network.tls == Tls::Dir && root.names("/etc/cias-router/certs").is_empty() {
-        anyhow::bail!(
-            "proxy.tls: found nothing in /etc/cias-router/certs of the gateway, wanted a PEM file with a \
-             certificate and its key"
+        system.log.say(
+            "warning: proxy.tls: /etc/cias-router/certs of the gateway is empty, so HTTPS has a self-signed \
+             certificate",
         );
     }
     system.runner.run(&Command::new(PROXY).args(["-c", "-f", &format!("{folder}/{HAPROXY}")]))?;

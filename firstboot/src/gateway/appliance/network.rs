@@ -5,6 +5,7 @@ use std::fmt::Write;
 use anyhow::Result;
 
 use crate::gateway::render::{Card, Network};
+use crate::gateway::values::mask;
 use crate::host::runner::Command;
 use crate::host::system::System;
 use crate::host::{files, port};
@@ -59,11 +60,19 @@ pub fn raise(system: &System, cards: &[&Card], then: &str) -> Result<()> {
             )?;
         }
     }
-    for card in cards {
-        for own in found.iter().filter(|own| own.port == card.device) {
-            if own.prefix != u32::from(card.prefix) || !card.addresses.contains(&own.address) {
-                writeln!(lines, "address delete {}/{} dev {}", own.address, own.prefix, card.device)?;
-            }
+    for own in found {
+        let is_wanted = |card: &&Card| {
+            own.port == card.device
+                && own.prefix == u32::from(card.prefix)
+                && card.addresses.contains(&own.address)
+        };
+        // A card that had this part in an earlier version would still draw the network's traffic.
+        let is_ours = |card: &&Card| {
+            own.port == card.device
+                || own.address & mask(card.prefix) == card.addresses[0] & mask(card.prefix)
+        };
+        if cards.iter().any(is_ours) && !cards.iter().any(is_wanted) {
+            writeln!(lines, "address delete {}/{} dev {}", own.address, own.prefix, own.port)?;
         }
     }
     for Card { device, prefix, addresses } in cards {

@@ -21,24 +21,47 @@ const ROUND: Duration = Duration::from_secs(1);
 /// When a version that has failed is tried again: the cause may have passed.
 const RETRY: Duration = Duration::from_mins(1);
 
+/// When the current version is tried again, if its programs do not come up.
+const MEND: Duration = Duration::from_secs(5);
+
+/// A version that does not run.
+struct Failure {
+    at: Instant,
+    number: u64,
+    why: String,
+}
+
+impl Failure {
+    fn of(number: u64, error: &anyhow::Error) -> Self {
+        Self { at: Instant::now(), number, why: format!("{error:#}") }
+    }
+}
+
 /// Runs for ever. Until there is a version, the card `lan0` has the address `lan`, and admits only `master`.
 pub fn run(system: &System, lan: Interface, master: Ipv4Addr) -> Result<()> {
     needs_appliance(&system.root)?;
     files::make_folder(&system.root.path(RUN), 0o755)?;
     let _only = files::lock(&system.root.path(&format!("{RUN}/run.lock")), || "it runs already".into())?;
-    let (mut failed, mut said) = (None, [String::new(), String::new()]);
+    let (mut failed, mut broken, mut silence) = (None, None::<Failure>, String::new());
     loop {
-        let results = [keep_up(system, lan, master).map(|()| false), follow(system, &mut failed)];
-        let has_news = matches!(results[1], Ok(true));
-        for (result, said) in results.into_iter().zip(&mut said) {
-            let complaint = result.err().map(|error| format!("{error:#}")).unwrap_or_default();
-            if !complaint.is_empty() && complaint != *said {
-                system.log.say(&format!("gateway: warning: {complaint}"));
+        if broken.as_ref().is_none_or(|broken| broken.at.elapsed() > MEND || system.root.has(WHOLE)) {
+            let before = broken.take().map(|broken| broken.why);
+            broken = keep_up(system, lan, master)
+                .err()
+                .map(|error| Failure::of(stamp(&system.root).number, &error));
+            if let Some(Failure { why, .. }) = broken.as_ref().filter(|now| Some(&now.why) != before.as_ref())
+            {
+                system.log.say(&format!("gateway: {why}"));
             }
-            *said = complaint;
         }
-        // Somebody is waiting to hear what has come of the new version.
-        if !has_news {
+        let followed = follow(system, &mut failed, broken.as_ref());
+        let complaint = followed.as_ref().err().map(|error| format!("{error:#}")).unwrap_or_default();
+        if !complaint.is_empty() && complaint != silence {
+            system.log.say(&format!("gateway: warning: {complaint}"));
+        }
+        silence = complaint;
+        // After a new version somebody is waiting to hear what has come of it.
+        if !followed.unwrap_or_default() {
             system.runner.sleep(ROUND)?;
         }
     }
@@ -69,22 +92,21 @@ fn keep_up(system: &System, lan: Interface, master: Ipv4Addr) -> Result<()> {
     files::write(&root.path(WHOLE), "", 0o644)
 }
 
-/// Asks the Master, and tries what it sends. Returns whether it sent something.
-fn follow(system: &System, failed: &mut Option<(Instant, u64, String)>) -> Result<bool> {
+/// Asks the Master, and tries what it sends. Returns whether it sent something. The Master hears of a newer
+/// version that has `failed`, or else that the current one is `broken`.
+fn follow(system: &System, failed: &mut Option<Failure>, broken: Option<&Failure>) -> Result<bool> {
     let Some(master) = master(&system.root) else { return Ok(false) };
     let has = stamp(&system.root);
-    failed.take_if(|(then, number, _)| then.elapsed() > RETRY || *number <= has.number);
     let own = has.number;
-    let question = Ask::Poll { has, failed: failed.as_ref().map(|(_, number, why)| (*number, why.clone())) };
-    let Some(version) = master.ask::<Option<Version>>(&question)?.filter(|version| version.number > own)
-    else {
-        return Ok(false);
-    };
+    failed.take_if(|failed| failed.at.elapsed() > RETRY || failed.number <= own);
+    let told = failed.as_ref().or(broken).map(|failure| (failure.number, failure.why.clone()));
+    let sent = master.ask::<Option<Version>>(&Ask::Poll { has, failed: told })?;
+    let Some(version) = sent.filter(|version| version.number > own) else { return Ok(false) };
     match put_in_force(system, &version, Some(&master)) {
         Ok(()) => system.log.say(&format!("gateway: version {} is in force", version.number)),
         Err(error) => {
             system.log.say(&format!("gateway: {error:#}"));
-            *failed = Some((Instant::now(), version.number, format!("{error:#}")));
+            *failed = Some(Failure::of(version.number, &error));
         }
     }
     Ok(true)

@@ -182,7 +182,7 @@ fn proxy(section: &Section) -> Proxy {
     }
 }
 
-/// The limits keep the page within one buffer of HAProxy, even if each character needs an entity.
+/// The limits keep the page within one buffer of `haproxy`, even if each character needs an entity.
 fn error_page(section: &Section) -> ErrorPage {
     let links = [
         ("Home", section.text("home", values::link)),
