@@ -10,6 +10,7 @@ mod enrol_limits;
 mod enrol_slots;
 mod first_boot;
 mod founders_meet;
+mod gateway;
 mod going;
 mod interrupted;
 mod keepalived;

@@ -1,0 +1,56 @@
+//! The gateway: its file on any machine, and in namespaces with the real daemons and clients.
+
+mod apply;
+mod editing;
+mod file;
+mod forwards;
+mod master;
+mod names;
+mod proxy;
+mod scripts;
+mod world;
+
+/// Two nodes, a NAS, three guests and two redirects.
+const EXAMPLE: &str = include_str!("../../fixtures/gateway/router.toml");
+
+/// The example with `new` in the place of `old`.
+fn example_with(old: &str, new: &str) -> String {
+    assert!(EXAMPLE.contains(old), "{old}");
+    EXAMPLE.replacen(old, new, 1)
+}
+
+/// How a command has ended.
+#[derive(Debug)]
+struct Ran {
+    code: i32,
+    out: String,
+    err: String,
+}
+
+impl Ran {
+    fn of(command: &mut std::process::Command) -> Self {
+        let output = command.stdin(std::process::Stdio::null()).output().unwrap();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+        Self {
+            code: output.status.code().unwrap_or(-1),
+            out: text(&output.stdout),
+            err: text(&output.stderr),
+        }
+    }
+
+    /// What a command that must succeed has printed.
+    #[track_caller]
+    fn ok(self) -> String {
+        assert_eq!(self.code, 0, "{self:?}");
+        self.out
+    }
+
+    /// It must have ended with `code`, and have said `words`.
+    #[track_caller]
+    fn fails(self, code: i32, words: &str) {
+        assert!(
+            self.code == code && (self.err.contains(words) || self.out.contains(words)),
+            "{words}: {self:?}"
+        );
+    }
+}
