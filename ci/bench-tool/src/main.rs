@@ -1,6 +1,7 @@
 //! The command `bench` measures the product against its goals. No test: results depend on the machine.
 
 mod builds;
+mod gateway;
 mod line;
 mod loops;
 mod measure;
@@ -82,6 +83,8 @@ enum Part {
     Parallel,
     /// Ten times the usual disks and logs
     Scale,
+    /// Rendering and applying router.toml
+    Gateway,
 }
 
 fn main() -> ExitCode {
@@ -135,6 +138,9 @@ fn bench(cli: &Cli) -> Result<()> {
     }
     if wanted(Part::Scale) {
         add(scale::lines(&programs, &work)?);
+    }
+    if wanted(Part::Gateway) {
+        add(gateway::lines(&programs, &work)?);
     }
     report.machine.push(("load average after", report::load()?));
     let json = report.json()?;
