@@ -164,6 +164,11 @@ impl LedgerWorker {
             }
             Err(error) => Some(format!("{error:#}")),
         };
+        if matches!(standing, Ok(Standing::Away)) {
+            // A node that has a place asks on until it gets an answer. After a refusal it would wait ten minutes, and
+            // each boot of a site would raise an alarm.
+            asked.retain(|asking| asking.request.holds.is_none());
+        }
         let mut answers = if asked.is_empty() { Vec::new() } else { self.answer(&asked, obstacle) };
         if looks {
             answers.push(match standing {

@@ -168,6 +168,7 @@ fn each_refusal_says_why_and_only_a_retired_place_is_for_good() {
     let (reason, is_final) = ask(held());
     assert!(reason.contains("has this founder's address") && !is_final, "{reason}");
     quorum(&worker.root, 0);
-    let (reason, is_final) = ask(held());
+    assert!(worker.work(vec![Work::Ask(held())]).is_empty(), "a node with a place asks on");
+    let (reason, is_final) = ask(asking(OTHER, "3.1", None));
     assert!(reason.contains("no quorum") && !is_final, "{reason}");
 }
