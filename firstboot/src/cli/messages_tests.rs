@@ -9,11 +9,12 @@ use super::Cli;
 use crate::host::runner::table::tests::{shipped, sources};
 
 /// What the boot scripts of the target know, of those that messages name (docs/facts.md 16, 17).
-const ACTIONS: [(&str, &[&str]); 4] = [
+const ACTIONS: [(&str, &[&str]); 5] = [
     ("keepalived", &["start", "stop", "restart", "reload"]),
     ("postfix", &["start", "stop", "restart", "reload", "status"]),
     ("pve-cluster", &["start", "stop", "restart", "status"]),
     ("pve-manager", &["start", "stop"]),
+    ("rgmanager", &["start", "stop"]),
 ];
 
 /// Programs of the workstation. A message that has a person run one of them says where, or only tells what it is that one makes.
@@ -61,7 +62,7 @@ fn a_command_that_is_not_there_is_seen() {
     for (text, wanted) in [
         ("see `cias status`, or `cias enrol approve {name}`", ""),
         ("`cias run --stage identity --again` and `cias enrol`", ""),
-        ("run `cias site apply` on the Master", "unrecognized subcommand 'site'"),
+        ("run `cias repair` on the Master", "unrecognized subcommand 'repair'"),
         ("`cias run --now`", "unexpected argument '--now'"),
         ("`service pve-cluster status` tells why", ""),
         ("`service keepalived status` tells why", "knows no status"),

@@ -176,8 +176,8 @@ mod tests {
 
     fn read(config: &str, kind: Kind) -> Guest {
         let tree = Tree::from_text(&format!(
-            "{STORAGES}/etc/pve/local -> nodes/me\n/etc/pve/nodes/me{}/101.conf = {config}\n",
-            kind.folder().trim_start_matches("/etc/pve/local")
+            "{STORAGES}/etc/pve/local -> nodes/me\n/etc/pve/nodes/me/{}/101.conf = {config}\n",
+            kind.folder()
         ));
         let [guest] = &all(&tree.root()).unwrap()[..] else { panic!("{config}") };
         guest.clone()
