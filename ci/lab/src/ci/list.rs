@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn every_scenario_of_the_list_is_there() {
         for job in LIST.iter().filter(|job| job.work == Work::Scenario) {
-            assert!(scenario::ALL.iter().any(|each| each.name == job.name), "{}", job.name);
+            assert!(scenario::all().any(|each| each.name == job.name), "{}", job.name);
         }
     }
 }
