@@ -95,7 +95,7 @@ fn examine_at(system: &System, pace: Pace, by_hand: bool) -> Result<Vec<Finding>
     pause::check(root)?;
     // The agent asks every few minutes, which does not belong in the log.
     let system = &System { root: root.clone(), runner: &Host::new(|_| ()), log: system.log };
-    let (site, me, view) = (installed::load(root)?, journal::place(root)?, View::read(root));
+    let (site, me) = (installed::load(root)?, journal::place(root)?);
     let responder = by_hand
         .then(|| Responder::start(&site.secrets.key, &site.site.cluster_name, me.address).ok())
         .flatten();
@@ -104,7 +104,8 @@ fn examine_at(system: &System, pace: Pace, by_hand: bool) -> Result<Vec<Finding>
         let chart: Result<Chart> = ask(system, peer, &request, pace.chart());
         let ahead =
             chart.as_ref().ok().zip(chart::time(system).ok()).map_or(0, |(chart, own)| chart.time - own);
-        let is_heard = view.as_ref().is_some_and(|view| view.hears(&peer.name));
+        // Read afterwards: the node may have died just before.
+        let is_heard = View::read(root).is_some_and(|view| view.hears(&peer.name));
         Patient { peer: peer.clone(), chart: chart.map_err(|error| format!("{error:#}")), ahead, is_heard }
     });
     Ok(compare::findings(&me.name, &patients))

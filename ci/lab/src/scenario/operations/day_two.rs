@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::{guest, runs_on};
+use super::runs_on;
 use crate::net::Net;
 use crate::rack::{Rack, image};
 use crate::scenario::Lab;
@@ -23,6 +23,12 @@ const PACKAGES: &str = "cd /root && dpkg-deb -R cias.deb tree && cp /usr/sbin/ci
     sed -i \"s/^Version: .*/Version: $version/\" tree/DEBIAN/control && dpkg-deb -Znone -b tree $version.deb; \
     [ $version != 9 ] || cp /bin/false tree/usr/sbin/cias-firstboot; done";
 
+/// Starts guest 101 on the third server. It notes each block in a file before it writes it to its disk.
+fn start_writer(rack: &Rack) -> Result<()> {
+    rack.servers[2].run(&creation(101, "a_mfs", "-journal /root/guest-101"))?;
+    rack.holds(2, "[ -s /root/guest-101 ]")
+}
+
 /// Waits until guest 101 has written more. All that it wrote is on its disk.
 fn writes(rack: &Rack, at: usize) -> Result<()> {
     let before = rack.servers[at].run("wc -l </root/guest-101")?;
@@ -33,7 +39,7 @@ fn writes(rack: &Rack, at: usize) -> Result<()> {
 }
 
 pub fn run(rack: &mut Rack) -> Result<()> {
-    guest(rack, 2, 101, "a_mfs")?;
+    start_writer(rack)?;
     let second = &rack.servers[1];
     let reign = || second.run("cias status | grep -o 'in reign [0-9]*'");
     let first_reign = reign()?;
@@ -111,17 +117,23 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
     rack.fill(3)?;
     let (founder, server) = (&rack.servers[0], "pgrep -xo mfsmaster");
     let (before, has_guard) = (founder.run(server)?, founder.run("cias guard --help").is_ok());
-    rack.servers[2].run(&creation(101, "a_mfs", "/root"))?;
+    start_writer(&rack)?;
     for at in [1, 0, 2] {
         ensure!(
             has_guard || founder.run("[ ! -e /var/lib/cias/votes ]").is_ok(),
             "the nodes vote before all have a guard"
         );
         rack.servers[at].put("/root/cias.deb", 0o600, &package)?;
+        if let Some(program) = &lab.unpacked {
+            rack.servers[at].run("dpkg-deb -R /root/cias.deb /root/tree")?;
+            rack.servers[at].put("/root/tree/usr/sbin/cias-firstboot", 0o755, std::fs::read(program)?)?;
+            rack.servers[at].run("dpkg-deb -Znone -b /root/tree /root/cias.deb")?;
+        }
         rack.servers[at]
             .run("dpkg -i /root/cias.deb && printf '[power]\\ntargets = []\\n' >>/etc/cias/site.toml")?;
         rack.holds(at, "[ -e /run/cias/guard.json ] && cias run")?;
         writes(&rack, 2)?;
+        rack.note(&format!("server {at} has today's package"));
     }
     rack.whole(3)?;
     ensure!(founder.run(server)? == before, "the metadata server was restarted");
