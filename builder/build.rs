@@ -20,11 +20,29 @@ const SOURCES: [&str; 6] =
 
 fn main() {
     println!("cargo::rerun-if-env-changed={GIVEN}");
-    if let Err(message) = embed() {
+    if let Err(message) = list_manuals().and_then(|()| embed()) {
         for line in message.lines() {
             println!("cargo::error={line}");
         }
     }
+}
+
+/// Writes the list of the nodes' man pages, which are those of section 8.
+fn list_manuals() -> Result<(), String> {
+    let folder = PathBuf::from(variable("CARGO_MANIFEST_DIR")?).join("../docs/man");
+    println!("cargo::rerun-if-changed=../docs/man");
+    let entries = fs::read_dir(&folder).map_err(|error| format!("listing {}: {error}", folder.display()))?;
+    let page = |entry: fs::DirEntry| {
+        let name = entry.file_name().to_str()?.strip_suffix(".8")?.to_owned();
+        Some(format!(
+            r#"("{name}", include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/man/{name}.8")))"#
+        ))
+    };
+    let mut pages: Vec<String> = entries.flatten().filter_map(page).collect();
+    pages.sort();
+    let list = PathBuf::from(variable("OUT_DIR")?).join("manuals.rs");
+    fs::write(&list, format!("&[{}]", pages.join(",\n")))
+        .map_err(|error| format!("writing {}: {error}", list.display()))
 }
 
 /// Writes the program to the place from which the source includes it; an empty file stands for none.

@@ -19,35 +19,8 @@ const INIT: [(&str, &str); 2] = [
     ("/etc/init.d/cias-provision", include_str!("../../overlay/init.d/cias-provision")),
 ];
 
-const MANUALS: [(&str, &str); 27] = [
-    ("cias", include_str!("../../docs/man/cias.8")),
-    ("cias-agent", include_str!("../../docs/man/cias-agent.8")),
-    ("cias-backup-gateway", include_str!("../../docs/man/cias-backup-gateway.8")),
-    ("cias-dead", include_str!("../../docs/man/cias-dead.8")),
-    ("cias-demote", include_str!("../../docs/man/cias-demote.8")),
-    ("cias-enrol", include_str!("../../docs/man/cias-enrol.8")),
-    ("cias-enrol-approve", include_str!("../../docs/man/cias-enrol-approve.8")),
-    ("cias-enrol-close", include_str!("../../docs/man/cias-enrol-close.8")),
-    ("cias-enrol-deny", include_str!("../../docs/man/cias-enrol-deny.8")),
-    ("cias-enrol-list", include_str!("../../docs/man/cias-enrol-list.8")),
-    ("cias-enrol-open", include_str!("../../docs/man/cias-enrol-open.8")),
-    ("cias-export-vms", include_str!("../../docs/man/cias-export-vms.8")),
-    ("cias-facts", include_str!("../../docs/man/cias-facts.8")),
-    ("cias-guard", include_str!("../../docs/man/cias-guard.8")),
-    ("cias-notify", include_str!("../../docs/man/cias-notify.8")),
-    ("cias-notify-test", include_str!("../../docs/man/cias-notify-test.8")),
-    ("cias-plan", include_str!("../../docs/man/cias-plan.8")),
-    ("cias-promote", include_str!("../../docs/man/cias-promote.8")),
-    ("cias-release", include_str!("../../docs/man/cias-release.8")),
-    ("cias-run", include_str!("../../docs/man/cias-run.8")),
-    ("cias-setup", include_str!("../../docs/man/cias-setup.8")),
-    ("cias-simulate", include_str!("../../docs/man/cias-simulate.8")),
-    ("cias-simulate-guard", include_str!("../../docs/man/cias-simulate-guard.8")),
-    ("cias-status", include_str!("../../docs/man/cias-status.8")),
-    ("cias-support", include_str!("../../docs/man/cias-support.8")),
-    ("cias-switch", include_str!("../../docs/man/cias-switch.8")),
-    ("cias-witness", include_str!("../../docs/man/cias-witness.8")),
-];
+/// Name and text of each man page, as `build.rs` has found them.
+const MANUALS: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/manuals.rs"));
 
 /// The fields of the control file, with their continued lines.
 fn fields(control: &str) -> Vec<(String, String)> {
@@ -101,7 +74,7 @@ pub fn package(binary: Vec<u8>, version: &str, epoch: u64) -> Result<Package> {
     package.add("/usr/share/doc/cias-firstboot/copyright", 0o644, Content::Bytes(copyright.into()));
     let changelog = compressed(include_str!("../../overlay/debian/changelog"))?;
     package.add("/usr/share/doc/cias-firstboot/changelog.gz", 0o644, changelog);
-    for (name, text) in MANUALS {
+    for &(name, text) in MANUALS {
         package.add(&format!("/usr/share/man/man8/{name}.8.gz"), 0o644, compressed(text)?);
     }
     for (name, of) in
