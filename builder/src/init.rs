@@ -11,6 +11,7 @@ use cias_firstboot::site;
 use clap::Args;
 
 mod file;
+mod gateway;
 mod given;
 mod keys;
 mod network;

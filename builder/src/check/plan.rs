@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use cias_firstboot::facts::minimum::PRIORITY;
 use cias_firstboot::services::keepalived::conf;
 use cias_firstboot::services::storage::schedule::GATEWAY;
-use cias_firstboot::site::{DiskFilter, Machine, Nas, NodeAddress, PortRules, Site};
+use cias_firstboot::site::{DiskFilter, Machine, Nas, NodeAddress, PortRules, Site, gateway};
 use serde::Serialize;
 
 /// The least hardware of a Master: with less, the priority "auto" is 0 (`cias_firstboot::facts::minimum`).
@@ -41,7 +41,7 @@ pub struct Founder {
     pub place: NodeAddress,
 }
 
-/// The gateway VM, which a person installs.
+/// The gateway VM.
 #[derive(Debug, Serialize)]
 pub struct Gateway {
     /// Its number among the guests.
@@ -191,6 +191,7 @@ impl Plan {
             "guests    backed up at {}; number {guest} is the gateway VM, backed up at {backup}",
             site.backup.guests
         );
+        text.extend(site.gateway.as_ref().map(outside_of));
         for nas in &self.nas {
             let (name, content) = (&nas.name, nas.content.join(", "));
             let _ = writeln!(text, "NAS       {name} at {}, its export /{name}: {content}", nas.address);
@@ -198,6 +199,21 @@ impl Plan {
         text.extend(self.machines.iter().map(|server| server.line(founder)));
         text
     }
+}
+
+/// The line on the gateway VM that the founder sets up.
+fn outside_of(gateway: &gateway::Gateway) -> String {
+    let kind = match gateway.kind {
+        gateway::Kind::Appliance => "the appliance",
+        gateway::Kind::Zentyal3 => "Zentyal 3.0",
+    };
+    let mut parts = vec![format!("{}/{} for the nodes", gateway.proxmox_address, gateway.outside().prefix)];
+    parts.extend(gateway.nas_address.map(|address| format!("{address} for the NAS")));
+    parts.extend(gateway.vm_addresses.first().map(|first| match gateway.vm_addresses.len() - 1 {
+        0 => format!("{first} for guests"),
+        more => format!("{first} and {more} more for guests"),
+    }));
+    format!("gateway   {kind}, behind {}: {}\n", gateway.gateway, parts.join(", "))
 }
 
 impl Founder {

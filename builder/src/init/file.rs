@@ -3,6 +3,7 @@
 use anyhow::Result;
 use toml_edit::Value;
 
+use super::gateway::Gateway;
 use super::given::Given;
 use super::keys;
 
@@ -25,6 +26,7 @@ pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<Str
             ("enrol_host_key", &host.private),
             ("enrol_host_key_public", &host.public),
             ("vrrp_password", &vrrp),
+            ("gateway_password", &given.gateway.as_ref().map(Gateway::secret).unwrap_or_default()),
         ],
     );
     let hash = format!("{HASH_NOTE}\nroot_password_hash = \"{}\"", given.hash);
@@ -33,6 +35,7 @@ pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<Str
         let values = [("domain", &*given.domain), ("mail", &given.mail), ("eula", &eula)];
         let parts = [("root", root), ("care", care), ("secrets", secrets)];
         let template = given.addresses.put_into(include_str!("../../../overlay/templates/site.toml"));
+        let template = given.gateway.iter().fold(template, |site, gateway| gateway.put_into(&site));
         fill(&template, &[values, parts].concat())
     };
     Ok(match second {
@@ -79,6 +82,7 @@ mod tests {
             hash: format!("$6$salt${}", "a".repeat(86)),
             addresses: Addresses::behind(gateway).unwrap(),
             eula: true,
+            gateway: None,
         }
     }
 

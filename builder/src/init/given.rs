@@ -10,6 +10,7 @@ use cias_firstboot::host::outcome::Class;
 use cias_firstboot::site::{self, values};
 
 use super::InitArgs;
+use super::gateway::{self, Gateway};
 use super::network::{self, Addresses};
 use super::terminal::{Asking, line};
 
@@ -26,6 +27,7 @@ pub struct Given {
     pub hash: String,
     pub addresses: Addresses,
     pub eula: bool,
+    pub gateway: Option<Gateway>,
 }
 
 /// Takes the values from the options, and asks for the others if there is a terminal.
@@ -46,12 +48,13 @@ pub fn given(args: &InitArgs, hash: Option<String>, interrupt: &Interrupt) -> Re
             addresses: gateway
                 .map_or_else(|| judged("--gateway", network::GATEWAY, Addresses::behind), Ok)?,
             eula: args.accept_eula,
+            gateway: None,
         });
     }
     let asking = Asking::begin(interrupt)?;
     let licence = "Have you read and do you accept the licence of Proxmox VE? (yes/no) ";
-    Ok(Given {
-        hash: hash.map_or_else(|| ask_password(&asking), Ok)?,
+    let mut given = Given {
+        hash: hash.map_or_else(|| ask_password(&asking, "Root's password for all nodes: "), Ok)?,
         mail: mail.map_or_else(|| ask("The administrator's mail address: ", "", values::mail), Ok)?,
         domain: domain.map_or_else(
             || ask(&format!("The DNS domain of the nodes [{DOMAIN}]: "), DOMAIN, values::domain),
@@ -65,7 +68,12 @@ pub fn given(args: &InitArgs, hash: Option<String>, interrupt: &Interrupt) -> Re
             Ok,
         )?,
         eula: args.accept_eula || ask(licence, "", yes_or_no)?,
-    })
+        gateway: None,
+    };
+    if given.addresses.lan() == site::Network::LAN {
+        given.gateway = gateway::asked(&asking)?;
+    }
+    Ok(given)
 }
 
 /// The password hash from an option, or from the file that an option names.
@@ -113,7 +121,7 @@ fn yes_or_no(text: &str) -> Result<bool, String> {
 }
 
 /// Asks until the answer is right; an empty one stands for `default`.
-fn ask<T>(question: &str, default: &str, judge: impl Fn(&str) -> Result<T, String>) -> Result<T> {
+pub fn ask<T>(question: &str, default: &str, judge: impl Fn(&str) -> Result<T, String>) -> Result<T> {
     loop {
         let answer = line(question)?;
         let answer = Some(answer.trim()).filter(|answer| !answer.is_empty()).unwrap_or(default);
@@ -124,10 +132,10 @@ fn ask<T>(question: &str, default: &str, judge: impl Fn(&str) -> Result<T, Strin
     }
 }
 
-/// Asks for root's password twice, without showing it, and returns its hash.
-fn ask_password(asking: &Asking) -> Result<String> {
+/// Asks for a password twice, without showing it, and returns its hash.
+pub fn ask_password(asking: &Asking, question: &str) -> Result<String> {
     loop {
-        let password = asking.password("Root's password for all nodes: ")?;
+        let password = asking.password(question)?;
         if password.chars().count() < 8 {
             eprintln!("wanted at least eight characters");
         } else if password.chars().any(char::is_control) {

@@ -44,6 +44,11 @@ impl Addresses {
         Ok(Self { gateway, servers: Some(servers) })
     }
 
+    /// The servers' network.
+    pub fn lan(&self) -> Network {
+        self.gateway.network
+    }
+
     /// Puts the addresses into `site`, a site file in which the default addresses are comments.
     pub fn put_into(&self, site: &str) -> String {
         let mut site = site.to_owned();

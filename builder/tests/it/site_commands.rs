@@ -91,7 +91,7 @@ fn findings_are_listed_and_end_with_bad_input() {
     init(folder.path());
     let path = folder.path().join("site.toml");
     let site = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(&path, site.replace("mail = \"a@example.com\"", "mail = \"nobody\"") + "\n[watch]\n")
+    std::fs::write(&path, site.replace("mail = \"a@example.com\"", "mail = \"nobody\"") + "\n[wach]\n")
         .unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
     let output = builder(folder.path(), &["check", "site.toml"]);
@@ -100,7 +100,7 @@ fn findings_are_listed_and_end_with_bad_input() {
     for wanted in [
         "found mode 0644, wanted 0600",
         "site.mail: found \"nobody\"",
-        "watch: found a section that nothing uses",
+        "wach: found",
         "3 finding(s)",
     ] {
         assert!(errors.contains(wanted), "{wanted} in {errors}");

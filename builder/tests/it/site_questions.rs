@@ -127,6 +127,7 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
         ("[example.com]: ", "\r"),
         ("[10.0.0.254/8]: ", "\r"),
         ("(yes/no) ", "no\r"),
+        ("[none]: ", "\r"),
     ] {
         terminal.answer(prompt, answer);
     }
@@ -136,6 +137,41 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
     for line in ["domain = \"example.com\"", "# gateway = \"10.0.0.254\"", "accept_eula = false"] {
         assert!(site.lines().any(|found| found == line), "{line} in {site}");
     }
+}
+
+#[test]
+fn the_answers_about_the_gateway_vm_make_a_whole_site() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = format!("--accept-eula --domain example.com --password-hash '$6$salt${}'", "a".repeat(86));
+    let mut terminal = Terminal::with(folder.path(), &options);
+    for (prompt, answer) in [
+        ("mail address: ", "a@example.com\r"),
+        ("[10.0.0.254/8]: ", "\r"),
+        ("[none]: ", "appliance\r"),
+        ("102/24: ", "10.1.1.1/24\r"),
+        ("102/24: ", "192.0.2.10/25\r"),
+        ("that network: ", "192.0.2.200\r"),
+        ("that network: ", "192.0.2.1\r"),
+        ("for the guests: ", "192.0.2.10\r"),
+        ("for the guests: ", "192.0.2.11\r"),
+        ("account admin: ", "hunter2Kq7 long\r"),
+        ("Once more: ", "hunter2Kq7 long\r"),
+    ] {
+        terminal.answer(prompt, answer);
+    }
+    let seen = terminal.end();
+    assert!(
+        seen.contains("code 0\n") && !seen.contains("hunter2") && !seen.contains("still to do"),
+        "{seen}"
+    );
+    let site = cias_firstboot::site::load(&folder.path().join("site.toml")).unwrap().site;
+    assert!(site.secrets.gateway_password_hash.is_some_and(|hash| hash != site.site.root_password_hash));
+    let gateway = site.gateway.unwrap();
+    let found = [gateway.proxmox_address, gateway.netmask, gateway.gateway, gateway.vm_addresses[0]];
+    assert_eq!(
+        found.map(|address| address.to_string()),
+        ["192.0.2.10", "255.255.255.128", "192.0.2.1", "192.0.2.11"]
+    );
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod builtin;
 pub mod decode;
 pub mod document;
 pub mod findings;
+pub mod gateway;
 pub mod installed;
 mod judge;
 pub mod keys;
@@ -67,6 +68,9 @@ pub struct Site {
     pub notify: Notify,
     /// `[[nas]]`
     pub nas: Vec<Nas>,
+    /// `[gateway]`, unless its kind is `none`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<gateway::Gateway>,
 }
 
 /// `[site]`: what all nodes share.
@@ -117,6 +121,8 @@ pub struct Secrets {
     pub vrrp_password: String,
     /// The password of `notify.relay_user`.
     pub relay_password: Option<String>,
+    /// That of `gateway.admin`, `$5$` or `$6$`.
+    pub gateway_password_hash: Option<String>,
     /// The site key of before the first `cias rotate`, by which the data disks are still known.
     pub disk_key: Option<String>,
 }

@@ -1,6 +1,7 @@
 //! Judges keys together that are each right on their own: addresses that clash, names that are not unique.
 
 mod addresses;
+mod gateway;
 mod lan;
 mod names;
 mod new_servers;
@@ -22,6 +23,7 @@ pub(super) fn judge(site: &Site, findings: &Findings) {
     judge.pool();
     judge.storage_network();
     judge.outside();
+    judge.gateway();
     judge.no_nodes();
     judge.mounts();
     judge.machines();

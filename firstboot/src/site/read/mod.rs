@@ -7,6 +7,7 @@ mod servers;
 
 use std::net::Ipv4Addr;
 
+use super::gateway;
 use super::keys;
 use super::ports;
 use super::reader::Section;
@@ -19,9 +20,6 @@ use super::{
 
 const BOND_MODES: &[&str] =
     &["balance-rr", "active-backup", "balance-xor", "broadcast", "802.3ad", "balance-tlb", "balance-alb"];
-
-/// Sections of the design that no command uses yet.
-const NOT_YET: [&str; 1] = ["gateway"];
 
 /// TCP ports of a node on which something else listens: ssh, portmap, the SPICE proxy, the web console,
 /// `MooseFS`, and dlm.
@@ -46,7 +44,8 @@ pub(super) struct Second {
 impl Second {
     /// Stands for a file that could not be read: nothing in it counts as missing.
     pub(super) fn unread() -> Self {
-        let secrets = Secrets { relay_password: Some(String::new()), ..Secrets::default() };
+        let (relay_password, gateway_password_hash) = (Some(String::new()), Some(String::new()));
+        let secrets = Secrets { relay_password, gateway_password_hash, ..Secrets::default() };
         Self { hash: Some(String::new()), secrets, webhook: None }
     }
 }
@@ -59,11 +58,6 @@ pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
         None if root.has("schema") => {}
         None => root.note_missing("schema", "schema = 1 in the first line"),
     }
-    for name in NOT_YET {
-        if root.has(name) {
-            root.note(name, "a section that nothing uses", "no such section: take it out");
-        }
-    }
     let (site, secrets) = general(&root.section("site"), second);
     let network = network(&root.section("network"));
     let nodes_network = nodes_of(network.lan, network.founder);
@@ -72,7 +66,7 @@ pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
         site,
         secrets,
         enrol: enrol(&root.section("enrol")),
-        network,
+        network: network.clone(),
         nodes: servers::nodes(&root.section("nodes")),
         role: role(&root.section("role")),
         master: master(&root.section("master")),
@@ -85,6 +79,7 @@ pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
         backup: backup(&root.section("backup")),
         notify: notify(&root.section("notify"), second),
         nas: root.sections("nas").iter().map(|section| servers::nas(section, &rack)).collect(),
+        gateway: gateway::read(&root.section("gateway"), &network),
     };
     root.finish();
     site
@@ -169,6 +164,16 @@ fn secrets(section: &Section) -> Secrets {
         relay_password: section
             .has("relay_password")
             .then(|| secret("relay_password", judge::relay_password)),
+        gateway_password_hash: section.has("gateway_password_hash").then(|| {
+            or(
+                section.secret(
+                    "gateway_password_hash",
+                    "a hash as `openssl passwd -6` makes it",
+                    judge::password_hash,
+                ),
+                "",
+            )
+        }),
         disk_key: section.has("disk_key").then(|| secret("disk_key", judge::key)),
     };
     section.finish();
