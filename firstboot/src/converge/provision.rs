@@ -10,6 +10,7 @@ use crate::host::system::System;
 use crate::notify::relay::Relay;
 use crate::services::backup::step::Keep;
 use crate::services::disks::DataDisks;
+use crate::services::gateway;
 use crate::services::guests::{Early, Guests};
 use crate::services::inventory::step::Folders;
 use crate::services::keepalived::step::Keepalived;
@@ -45,6 +46,7 @@ pub fn steps(site: &Site, state: &State, office: Office) -> Vec<Box<dyn Step>> {
     steps.extend(moosefs::steps::steps(site, place, office));
     if office.is_master() {
         steps.push(Box::new(Storages::new(site)));
+        steps.extend(gateway::steps(site));
     }
     steps.push(Box::new(Keep));
     steps.push(Box::new(Folders::new(site, office)));

@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod disks;
+pub mod gateway;
 pub mod guests;
 pub mod inventory;
 pub mod keepalived;

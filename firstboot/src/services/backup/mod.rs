@@ -72,6 +72,13 @@ fn taken(system: &System, wait: Duration) -> Result<Outcome> {
     gateway(system)
 }
 
+/// Is there a finished archive that this node has no copy of?
+pub fn is_behind(root: &Sysroot) -> bool {
+    let mark = root.text(&format!("{KEPT}.from")).unwrap_or_default();
+    moosefs::steps::mount::mounted(root) == moosefs::steps::mount::Mounted::MooseFs
+        && choose::newest(&root.names(FROM)).is_some_and(|name| mark.split(' ').next() != Some(name))
+}
+
 /// Copies the newest finished archive, unless it is there already.
 fn gateway(system: &System) -> Result<Outcome> {
     let root = &system.root;
