@@ -2,6 +2,7 @@
 
 use crate::copying::{self, Copying};
 use crate::embedded::Screen;
+use crate::gateway::archive::{self, Archive};
 use crate::grow::{self, Dates};
 use crate::guard::{self, Subject};
 use crate::iso9660::Image;
@@ -36,6 +37,8 @@ pub struct Request {
     pub out: PathBuf,
     /// Folders whose packages are added.
     pub packages: Vec<PathBuf>,
+    /// The archive of the gateway VM. Without one, an image that was built before keeps its own.
+    pub gateway: Option<PathBuf>,
     /// Kernel arguments for our boot labels. Without any, an image that was built before keeps its own.
     pub kernel_args: Vec<String>,
     /// SHA-256 that the vendor's image must have.
@@ -59,6 +62,10 @@ pub struct Report {
     pub source_sha256: String,
     /// How many packages of `--packages` were added.
     pub packages: usize,
+    /// Whether the gateway VM is on it.
+    pub gateway: bool,
+    /// The smallest medium that holds it.
+    pub medium: &'static str,
     /// What the user should know.
     pub warnings: Vec<String>,
 }
@@ -66,7 +73,7 @@ pub struct Report {
 /// Builds the image. Only the finished image is left behind, and nothing after an error.
 pub fn build(request: &Request, progress: Progress, interrupt: &Interrupt) -> Result<Report> {
     let runner = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
-    let prepared = interrupt.at_once(|| Prepared::new(request, &runner))?;
+    let prepared = interrupt.at_once(|| Prepared::new(request, &runner, progress, interrupt))?;
     workplace::within(&request.out, interrupt, |work| {
         steps(request, prepared, &runner, work, progress, interrupt)
     })
@@ -122,14 +129,21 @@ struct Prepared {
     original: Original,
     /// Packages from which those to be added are chosen.
     given: Vec<Found>,
+    gateway: Option<Added>,
     checked: Checked,
     /// The bytes that a build overwrites.
     kept: Vec<u8>,
 }
 
 impl Prepared {
-    fn new(request: &Request, runner: &dyn Runner) -> Result<Self> {
-        let inputs = [Some(&request.iso), Some(&request.site), request.firstboot.as_ref()];
+    fn new(
+        request: &Request,
+        runner: &dyn Runner,
+        progress: Progress,
+        interrupt: &Interrupt,
+    ) -> Result<Self> {
+        let inputs =
+            [Some(&request.iso), Some(&request.site), request.firstboot.as_ref(), request.gateway.as_ref()];
         if !stream::is_meant(&request.out) {
             workplace::check(&request.out, request.force, inputs.into_iter().flatten())?;
         }
@@ -138,11 +152,19 @@ impl Prepared {
         let tools = Tools { xorriso: grow::version(runner)?, grub: guard::version(runner)? };
         let mut original = Original::open(&request.iso)?;
         let given = packages::given(mem::take(&mut original.added), &request.packages)?;
+        let gateway = request.gateway.as_deref().map(Archive::open).transpose()?.or(original.gateway.take());
         let source = &original.image;
-        let checked = Checked::new(source)?;
+        let mut checked = Checked::new(source)?;
         check::fits(&loaded, &request.site, source, &request.iso)?;
+        archive::fits(&loaded.site, gateway.as_ref())?;
+        if gateway.is_some() && loaded.site.gateway.is_none() {
+            checked.warnings.push(
+                "the gateway VM is on the ISO, but nobody imports it: the site has no gateway.kind".into(),
+            );
+        }
+        let gateway = gateway.map(|archive| archive.added(progress, interrupt)).transpose()?;
         let kept = bytes_of(source, &checked.overwritten)?;
-        Ok(Self { loaded, binary, tools, original, given, checked, kept })
+        Ok(Self { loaded, binary, tools, original, given, gateway, checked, kept })
     }
 }
 
@@ -174,7 +196,7 @@ impl<'a> Ready<'a> {
         work: &'a Workplace,
         interrupt: &'a Interrupt,
     ) -> Result<Self> {
-        let Prepared { loaded, binary, tools, original, given, mut checked, kept } = prepared;
+        let Prepared { loaded, binary, tools, original, given, gateway, mut checked, kept } = prepared;
         let source = &original.image;
         let own = firstboot_package::package(binary.clone(), env!("CARGO_PKG_VERSION"), checked.dates.epoch)?;
         let chosen = packages::choose(source, given, (own.file_name(), own.write()?), interrupt)?;
@@ -186,6 +208,7 @@ impl<'a> Ready<'a> {
         };
         let additions = Additions { binary, debs: chosen.debs, outdated: chosen.outdated, kernel_args };
         let mut plan = plan::changes(source, &checked.boot, additions)?;
+        plan.added.extend(gateway);
         plan.add(manifest::VENDOR_SECTORS, 0o644, kept);
 
         let described = manifest::Source {
@@ -275,6 +298,8 @@ impl<'a> Ready<'a> {
             build_id,
             source_sha256: sha256,
             packages: self.packages,
+            gateway: plan.added.iter().any(|added| added.archive.is_some()),
+            medium: archive::medium(made.size()),
             warnings,
         })
     }

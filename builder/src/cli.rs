@@ -6,6 +6,7 @@ use crate::completions::CompletionsArgs;
 use crate::customize::CustomizeArgs;
 use crate::diff::DiffArgs;
 use crate::forecast::MatchArgs;
+use crate::gateway::GatewayImageArgs;
 use crate::init::InitArgs;
 use crate::kernel_args;
 use crate::node_program::NodeProgramArgs;
@@ -42,7 +43,7 @@ pub fn program() -> String {
 pub enum Command {
     /// Write a commented site file with fresh secrets
     ///
-    /// Password, mail address, domain, network and licence are asked for where somebody sits at a terminal, unless
+    /// Password, mail address, domain, network, licence and gateway VM are asked for where somebody sits at a terminal, unless
     /// password, mail address and licence are all given. What is neither given nor asked for has its default or stays
     /// empty, and is named. The file holds secrets: its mode is 0600. With `--secrets` the site file may be read by all
     /// (0644) and the second file holds the secrets (0600).
@@ -109,6 +110,19 @@ Examples:
   cias-builder build --iso proxmox-ve_3.2.iso --site site.toml \\
     --packages packages --out cluster.iso")]
     Packages(PackagesArgs),
+    /// Make the image of the gateway VM from Debian's packages
+    ///
+    /// `build --gateway` puts it onto the ISO, and the founder imports it as the guest 100. It holds no secret and no password,
+    /// and serves any site. The same packages give the same bytes. Needs mmdebstrap, squashfs-tools-ng, kmod, grub-common and
+    /// grub-pc-bin, and for an ordinary user uidmap.
+    #[command(after_long_help = "\
+Exit codes: 0 written; 1 Debian could not be installed; 3 the source list can't
+be read; 4 a needed program is missing; 5 FILE exists and --force was not given,
+or DIR holds something else; 130 interrupted.
+
+Examples:
+  cias-builder gateway-image --system debian --out gateway.vma.gz")]
+    GatewayImage(GatewayImageArgs),
     /// Say what a site file means for a machine, from what `cias facts --json` told there
     Match(MatchArgs),
     /// Write the program of the nodes to a file, for `facts` on a server that has none
@@ -205,6 +219,12 @@ pub struct BuildArgs {
     /// them.
     #[arg(long, value_name = "DIR")]
     pub packages: Vec<PathBuf>,
+    /// Add the gateway VM: the image of `gateway-image`, or an archive of Zentyal
+    ///
+    /// A .vma, .vma.gz or .vma.lzo of less than 4 GiB, which fits gateway.kind of the site. An ISO that `build` made keeps its
+    /// own, unless another is given.
+    #[arg(long, value_name = "FILE")]
+    pub gateway: Option<PathBuf>,
     /// Give the installer's kernel one more argument; may be given several times
     ///
     /// Such as console=ttyS1 or nomodeset. The vendor's own boot labels stay as they are, and so does the installed system,

@@ -1,6 +1,7 @@
 //! `cias-builder customize`: puts another site onto an image that was built, in place.
 
 use crate::embedded::{self, Screen};
+use crate::gateway::archive::{self, Archive};
 use crate::iso9660::{BLOCK, Image};
 use crate::manifest::{self, Manifest};
 use crate::plan::{self, Added};
@@ -94,6 +95,7 @@ impl Change {
         let screen = Screen::of(&image, &manifest)?.filter(|_| manifest.builder == manifest::BUILDER);
         let screen = screen.ok_or_else(|| of_another_version(args, &manifest.builder))?;
         check::fits(&loaded, path, &image, iso)?;
+        archive::fits(&loaded.site, Archive::on(&ours, iso).as_ref())?;
         let (build_id, files) = screen.filled(&loaded.site, &loaded.text, &text)?;
         let mut notes: Vec<String> = medium.is_open_to_others().into_iter().collect();
         if loaded.site.secrets.key != payload.site()?.secrets.key {

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, anyhow};
 use cias_firstboot::host::outcome::Class;
 use cias_firstboot::host::runner::{Command, Runner};
 use std::fs::{FileTimes, OpenOptions};
-use std::io::Write;
+use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -74,14 +74,18 @@ pub fn version(runner: &dyn Runner) -> Result<String> {
 /// this user can read them; on the image they get the modes of the plan.
 pub fn stage(plan: &Plan, dates: &Dates, stage: &Path) -> Result<()> {
     for (index, added) in plan.added.iter().enumerate() {
-        put(&stage.join(index.to_string()), &added.bytes, dates)?;
+        let path = stage.join(index.to_string());
+        match &added.archive {
+            Some(archive) => put(&path, archive.reader()?, dates)?,
+            None => put(&path, &*added.bytes, dates)?,
+        };
     }
     Ok(())
 }
 
 /// Writes a file for xorriso and returns its path. Not by `files::write`: these files are temporary, and
 /// each of its syncs would wait for the copied image, too.
-fn put(path: &Path, bytes: &[u8], dates: &Dates) -> Result<PathBuf> {
+fn put(path: &Path, mut content: impl Read, dates: &Dates) -> Result<PathBuf> {
     let date = SystemTime::UNIX_EPOCH + Duration::from_secs(dates.epoch);
     OpenOptions::new()
         .write(true)
@@ -89,7 +93,7 @@ fn put(path: &Path, bytes: &[u8], dates: &Dates) -> Result<PathBuf> {
         .mode(0o600)
         .open(path)
         .and_then(|mut file| {
-            file.write_all(bytes)?;
+            io::copy(&mut content, &mut file)?;
             file.set_times(FileTimes::new().set_accessed(date).set_modified(date))
         })
         .with_context(|| format!("writing {}", path.display()))?;

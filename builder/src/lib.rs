@@ -18,6 +18,7 @@ pub mod embedded;
 pub mod family;
 pub mod firstboot_package;
 pub mod forecast;
+pub mod gateway;
 pub mod grow;
 pub mod guard;
 pub mod hasher;

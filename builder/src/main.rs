@@ -23,6 +23,7 @@ fn main() -> ExitCode {
         Command::Check(args) => cias_builder::check::check(&args),
         Command::Build(args) => run_build(args),
         Command::Packages(args) => cias_builder::packages::packages(args),
+        Command::GatewayImage(args) => cias_builder::gateway::gateway_image(&args),
         Command::NodeProgram(args) => cias_builder::node_program::node_program(&args),
         Command::Match(args) => cias_builder::forecast::forecast(&args),
         Command::Diff(args) => cias_builder::diff::diff(&args),
@@ -44,6 +45,7 @@ fn run_build(args: BuildArgs) -> Result<()> {
         site: args.site,
         out: args.out,
         packages: args.packages,
+        gateway: args.gateway,
         kernel_args: args.kernel_args,
         sha256: args.sha256,
         force: args.force,
@@ -61,7 +63,12 @@ fn run_build(args: BuildArgs) -> Result<()> {
         0 if request.packages.is_empty() => String::new(),
         count => format!("packages added: {count}, "),
     };
-    let line = format!("{out}: {bytes} bytes, {packages}build {build_id}\n");
+    let gateway = if report.gateway {
+        format!("with the gateway VM, fits on a {}, ", report.medium)
+    } else {
+        String::new()
+    };
+    let line = format!("{out}: {bytes} bytes, {packages}{gateway}build {build_id}\n");
     if stream::is_meant(&request.out) {
         eprint!("{line}");
         return Ok(());

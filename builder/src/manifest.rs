@@ -117,7 +117,7 @@ impl Manifest {
         let file = |added: &Added| FileRecord {
             path: added.path.clone(),
             mode: format!("{:04o}", added.mode),
-            bytes: added.bytes.len() as u64,
+            bytes: added.size(),
             sha256: (!added.of_site).then(|| added.sha256.get_or_init(|| hash_bytes(&added.bytes)).clone()),
         };
         let moved = |moved: &Moved| MovedRecord { from: moved.from.clone(), to: moved.to.clone() };

@@ -4,6 +4,7 @@ use crate::cli;
 use crate::copy;
 use crate::deb::read;
 use crate::firstboot_package;
+use crate::gateway::archive::Archive;
 use crate::holes::Zeros;
 use crate::iso9660::{FileSource, Image, Source};
 use crate::manifest::{self, Manifest};
@@ -28,6 +29,8 @@ pub struct Original {
     pub added: Vec<Found>,
     /// The kernel arguments that were given to our boot labels in that build.
     pub kernel_args: Vec<String>,
+    /// The gateway VM that was added in that build.
+    pub gateway: Option<Archive>,
     /// What was opened, and all of its bytes.
     path: PathBuf,
     file: Rc<dyn Source>,
@@ -40,13 +43,14 @@ impl Original {
         let (path, file) = (path.to_owned(), image.source());
         if image.get(manifest::PATH).is_none() {
             let (added, kernel_args) = (Vec::new(), Vec::new());
-            return Ok(Self { image, taken_out: None, added, kernel_args, path, file });
+            return Ok(Self { image, taken_out: None, added, kernel_args, gateway: None, path, file });
         }
         let taking = || format!("taking the vendor's ISO out of {}", path.display());
         let (vendor, manifest) = inside(&image).with_context(taking)?;
         let added = added(&image, &vendor).with_context(taking)?;
         let Manifest { source, kernel_args, .. } = manifest;
-        Ok(Self { image: vendor, taken_out: Some(source.sha256), added, kernel_args, path, file })
+        let gateway = Archive::on(&image, &path);
+        Ok(Self { image: vendor, taken_out: Some(source.sha256), added, kernel_args, gateway, path, file })
     }
 
     /// Length of the file or drive that was opened.

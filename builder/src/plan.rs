@@ -3,9 +3,11 @@
 
 use crate::bootmenu;
 use crate::embedded::Screen;
+use crate::gateway::archive::Archive;
 use crate::iso9660::{BLOCK, Image, Kind, MAX_TAIL};
 use anyhow::{Context, Result};
 use cias_firstboot::host::outcome::Class;
+use std::io::Read;
 
 /// Suffix of an original that was moved aside.
 pub const VENDOR_SUFFIX: &str = ".vendor";
@@ -51,6 +53,23 @@ pub struct Added {
     pub of_site: bool,
     /// SHA-256 of the content, once a manifest has asked for it: a build makes three.
     pub sha256: std::cell::OnceCell<String>,
+    /// Stands in the place of `bytes`, and comes with its `sha256`.
+    pub archive: Option<Archive>,
+}
+
+impl Added {
+    /// The length of its content.
+    pub fn size(&self) -> u64 {
+        self.archive.as_ref().map_or(self.bytes.len() as u64, |archive| archive.bytes)
+    }
+
+    /// Its content.
+    pub fn reader(&self) -> Result<Box<dyn Read + '_>> {
+        Ok(match &self.archive {
+            Some(archive) => Box::new(archive.reader()?),
+            None => Box::new(&*self.bytes),
+        })
+    }
 }
 
 /// A file of the vendor's that is moved aside; its blocks stay where they are.
@@ -242,7 +261,7 @@ impl Plan {
 
     /// Bytes that will be written, without directories.
     pub fn bytes(&self) -> u64 {
-        self.added.iter().map(|added| added.bytes.len() as u64).sum()
+        self.added.iter().map(Added::size).sum()
     }
 }
 

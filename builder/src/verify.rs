@@ -31,7 +31,7 @@ pub fn compare(
     tree(source, made, plan, boot)?;
     for added in &plan.added {
         let entry = entry(made, added)?;
-        let equal = same(made.reader(entry)?, &*added.bytes, interrupt, phase)?;
+        let equal = same(made.reader(entry)?, added.reader()?, interrupt, phase)?;
         ensure!(equal, "{} reads back otherwise", added.path);
     }
     for moved in &plan.moved {

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 const FILE: u32 = 0o100_000;
 const FOLDER: u32 = 0o040_000;
 const DEVICE: u32 = 0o020_000;
+const LINK: u32 = 0o120_000;
 
 /// Everything begins at a multiple of this.
 const ALIGNED: usize = 4;
@@ -34,6 +35,12 @@ pub fn whole(name: &str, mode: u32, content: &[u8]) -> Vec<u8> {
     out.extend(content);
     out.extend(padding(content.len() as u64));
     out
+}
+
+/// A symbolic link.
+pub fn link(name: &str, target: &str) -> Vec<u8> {
+    let bytes = target.len() as u64;
+    [&entry(name, LINK | 0o777, bytes, (0, 0)), target.as_bytes(), padding(bytes)].concat()
 }
 
 /// The zeros behind `bytes` of content.

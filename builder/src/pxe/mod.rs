@@ -1,6 +1,6 @@
 //! `cias-builder pxe`: servers install over the network.
 
-mod cpio;
+pub(crate) mod cpio;
 mod desk;
 mod dnsmasq;
 pub mod folder;

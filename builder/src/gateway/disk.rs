@@ -1,0 +1,119 @@
+//! The gateway's disk. No file system on it is written here, so that it needs no root, and has no dates.
+//!
+//! | from | what |
+//! |---|---|
+//! | 0 | GRUB and the partition table |
+//! | 1 MiB | the seed: room for what the Master tells the machine |
+//! | 2 MiB | the kernel, and the initrd with all that is ours |
+//! | partition 1 | Debian, read-only |
+//! | partition 2 | zeros, which the machine formats for what it writes |
+
+use std::fs;
+use std::io::{Cursor, Read};
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use cias_firstboot::gateway::script;
+use cias_firstboot::host::runner::{Command, Runner};
+use cias_firstboot::services::gateway::seed;
+
+use super::system::System;
+use crate::guard::PARTS;
+use crate::pxe::cpio;
+
+/// The size of the disk.
+pub const BYTES: u64 = 4 << 30;
+
+const SECTOR: usize = 512;
+const MIB: usize = 1 << 20;
+const KERNEL_AT: usize = 2 * MIB;
+/// Where the partition table begins in the first sector.
+const TABLE: usize = 446;
+/// After a panic it starts again. Of two consoles the last one is that of programs, and Proxmox VE shows only that.
+const KERNEL_ARGS: &str = "quiet panic=10 console=ttyS0 console=tty0";
+
+const PROGRAM: &str = "usr/sbin/cias-firstboot";
+const INIT: &str = include_str!("../../../overlay/gateway/init");
+
+/// What lies over Debian's files: path, mode and text.
+const FILES: [(&str, u32, &str); 7] = [
+    ("etc/acpi/PWRF/00000080", 0o755, include_str!("../../../overlay/gateway/power-button")),
+    ("etc/cias-router/appliance", 0o644, ""),
+    ("etc/hosts", 0o644, "127.0.0.1 localhost cias-router\n"),
+    ("etc/inittab", 0o644, include_str!("../../../overlay/gateway/inittab")),
+    ("etc/ssh/sshd_config", 0o644, include_str!("../../../overlay/gateway/sshd_config")),
+    ("usr/lib/cias/boot", 0o755, include_str!("../../../overlay/gateway/boot")),
+    ("usr/lib/cias/service", 0o755, include_str!("../../../overlay/gateway/service")),
+];
+
+/// The disk up to where only zeros follow, and how long that is. `scratch` is a folder for temporary files.
+pub fn content(
+    runner: &dyn Runner,
+    system: &System,
+    program: &[u8],
+    scratch: &Path,
+) -> Result<(impl Read, u64)> {
+    let mut head = vec![0; KERNEL_AT];
+    let at = usize::try_from(seed::LABEL_AT)?;
+    head[at..at + seed::LABEL.len()].copy_from_slice(seed::LABEL);
+    // GRUB reads them by their sectors.
+    let mut append = |bytes: Vec<u8>| {
+        let sectors = format!("(hd0){}+{}", head.len() / SECTOR, bytes.len().div_ceil(SECTOR));
+        head.extend(bytes);
+        head.resize(head.len().next_multiple_of(MIB), 0);
+        sectors
+    };
+    let (kernel, initrd) = (append(system.read("vmlinuz")?), append(initrd(system, program)?));
+    let loader = loader(runner, &format!("linux {kernel} {KERNEL_ARGS}\ninitrd {initrd}\nboot\n"), scratch)?;
+    ensure!(loader.len() <= at, "GRUB has {} bytes, wanted at most {at}", loader.len());
+    head[..loader.len()].copy_from_slice(&loader);
+    let root = system.root()?;
+    let (first, used) = (head.len() as u64, head.len() as u64 + root.metadata()?.len());
+    let second = used.next_multiple_of(MIB as u64);
+    let table = [partition(0x80, first, second)?, partition(0, second, BYTES)?, vec![0; 32]].concat();
+    head[TABLE..SECTOR - 2].copy_from_slice(&table);
+    Ok((Cursor::new(head).chain(root), used))
+}
+
+/// An entry of the partition table for Linux, without cylinders and heads.
+fn partition(flag: u8, start: u64, end: u64) -> Result<Vec<u8>> {
+    let sectors = |bytes: u64| u32::try_from(bytes / SECTOR as u64).map(u32::to_le_bytes);
+    Ok([[flag, 0xfe, 0xff, 0xff], [0x83, 0xfe, 0xff, 0xff], sectors(start)?, sectors(end - start)?].concat())
+}
+
+/// GRUB with these commands. Unless it is told otherwise, its first sector loads the rest from the second one on.
+fn loader(runner: &dyn Runner, commands: &str, scratch: &Path) -> Result<Vec<u8>> {
+    let (config, core) = (scratch.join("grub.cfg"), scratch.join("core.img"));
+    fs::write(&config, commands).with_context(|| format!("writing {}", config.display()))?;
+    let call = Command::new("grub-mkimage")
+        .args(["-O", "i386-pc", "-d", PARTS, "-p", "(hd0)", "-c", &config.to_string_lossy()])
+        .args(["-o", &core.to_string_lossy(), "biosdisk", "linux", "boot"]);
+    runner.run(&call).context("making the boot loader")?;
+    let read = |path: &Path| fs::read(path).with_context(|| format!("reading {}", path.display()));
+    Ok([read(&Path::new(PARTS).join("boot.img"))?, read(&core)?].concat())
+}
+
+fn initrd(system: &System, program: &[u8]) -> Result<Vec<u8>> {
+    let mut all = [cpio::folder("dev"), cpio::device("dev/console", (5, 1))].concat();
+    all.extend(cpio::whole("init", 0o755, INIT.as_bytes()));
+    all.extend(cpio::whole("busybox", 0o755, &system.read("busybox")?));
+    for name in system.modules()? {
+        all.extend(cpio::whole(&name, 0o644, &system.read(&name)?));
+    }
+    let mut add = |path: &str, entry: &dyn Fn(&str) -> Vec<u8>| {
+        let path = format!("files/{path}");
+        // The kernel makes no folder by itself, and does not mind one that comes twice.
+        all.extend(path.match_indices('/').flat_map(|(at, _)| cpio::folder(&path[..at])));
+        all.extend(entry(&path));
+    };
+    for (path, mode, text) in FILES {
+        add(path, &|name| cpio::whole(name, mode, text.as_bytes()));
+    }
+    add(PROGRAM, &|name| cpio::whole(name, 0o755, program));
+    let scripts = script::NAMES.map(|name| format!("{}/{name}", script::FOLDER));
+    for path in scripts.iter().map(String::as_str).chain(["/usr/sbin/cias"]) {
+        add(&path[1..], &|name| cpio::link(name, &format!("/{PROGRAM}")));
+    }
+    all.extend(cpio::end());
+    Ok(all)
+}

@@ -1,0 +1,138 @@
+//! The Debian of the gateway, without anything of ours: the slow part of an image, which may be kept.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_firstboot::host::files;
+use cias_firstboot::host::outcome::Class;
+use cias_firstboot::host::runner::{Command, Runner};
+
+use crate::{copy, quote};
+
+/// What it has besides Debian's essential packages and the kernel.
+pub const PACKAGES: [&str; 11] = [
+    "busybox-static",
+    "dnsmasq-base",
+    "e2fsprogs",
+    "haproxy",
+    "iproute2",
+    "kmod",
+    "nftables",
+    "openssh-server",
+    "openssl",
+    "passwd",
+    "sudo",
+];
+
+const SUITE: &str = "bookworm";
+/// The date of all that the installation writes: the day on which that suite came out.
+const EPOCH: &str = "1686355200";
+const FINISH: &str = include_str!("../../../overlay/gateway/finish.sh");
+/// The programs that make it, each with its package and the option that prints its version.
+const TOOLS: [(&str, &str, &str); 3] = [
+    ("mmdebstrap", "mmdebstrap", "--version"),
+    ("tar2sqfs", "squashfs-tools-ng", "--version"),
+    ("/sbin/depmod", "kmod", "-V"),
+];
+const LIMIT: Duration = Duration::from_hours(2);
+
+/// The file that says by which recipe a folder was made.
+const RECIPE: &str = "recipe";
+const ROOT: &str = "root.squashfs";
+
+/// A folder with the root file system, and with what [`FINISH`] has collected.
+pub struct System(PathBuf);
+
+impl System {
+    /// Takes the one in `folder`, or makes it there. The folder appears only when it is complete.
+    pub fn ensure(runner: &dyn Runner, folder: &Path, sources: Option<&Path>) -> Result<Self> {
+        let recipe = copy::hash_bytes([SUITE, EPOCH, FINISH, &PACKAGES.join(",")].concat().as_bytes());
+        let (system, shown) = (Self(folder.to_owned()), folder.display());
+        if fs::read_to_string(folder.join(RECIPE)).is_ok_and(|found| found == recipe) {
+            return Ok(system);
+        }
+        if folder.exists() && !folder.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
+            return Err(Class::Refused.error(format!(
+                "--system: found {shown}, which this version of cias-builder has not made, wanted a new or empty folder"
+            )));
+        }
+        if let Some(Err(error)) = sources.map(fs::read) {
+            return Err(Class::BadInput.error(format!("--sources: {error}, wanted a source list of apt")));
+        }
+        for (program, package, option) in TOOLS {
+            runner.run(&Command::new(program).arg(option)).map_err(|error| {
+                Class::MissingTool.error(format!("{error:#}; install it with `apt-get install {package}`"))
+            })?;
+        }
+        let parent = std::path::absolute(folder)?.with_file_name("");
+        let part = tempfile::Builder::new().prefix(".cias-system-").tempdir_in(&parent);
+        let part = part.with_context(|| format!("making a temporary folder in {}", parent.display()))?;
+        eprintln!("installing Debian's packages, which takes a minute or some");
+        install(runner, part.path(), sources)?;
+        files::write(&part.path().join(RECIPE), recipe, 0o644)?;
+        files::rename(part.path(), folder)?;
+        Ok(system)
+    }
+
+    /// The root file system.
+    pub fn root(&self) -> Result<File> {
+        File::open(self.0.join(ROOT)).with_context(|| format!("opening {ROOT} in {}", self.0.display()))
+    }
+
+    /// One of the collected files.
+    pub fn read(&self, name: &str) -> Result<Vec<u8>> {
+        fs::read(self.0.join(name)).with_context(|| format!("reading {name} in {}", self.0.display()))
+    }
+
+    /// The names of the modules without which the root can't be mounted, in the order in which they are loaded.
+    pub fn modules(&self) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in self.0.read_dir().with_context(|| format!("listing {}", self.0.display()))? {
+            let name = PathBuf::from(entry?.file_name());
+            if name.extension().is_some_and(|ending| ending == "ko") {
+                names.push(name.display().to_string());
+            }
+        }
+        names.sort();
+        Ok(names)
+    }
+
+    /// The name and version of each package.
+    pub fn packages(&self) -> Result<Vec<String>> {
+        Ok(String::from_utf8(self.read("packages")?)?.lines().map(|line| line.replace('\t', " ")).collect())
+    }
+}
+
+fn install(runner: &dyn Runner, folder: &Path, sources: Option<&Path>) -> Result<()> {
+    let (tar, root) = (folder.join("root.tar"), folder.join(ROOT));
+    let shown = |path: &Path| path.display().to_string();
+    let unwanted =
+        ["doc", "info", "locale", "man"].map(|name| format!("--dpkgopt=path-exclude=/usr/share/{name}/*"));
+    // The hook is given as text: for an ordinary user it runs under an id that can't read that user's files.
+    let hooks = [FINISH, &format!("sync-out /start {}", quote::path(folder)), "rm -r \"$1/start\""];
+    let call = Command::new("mmdebstrap")
+        .args(["--variant=essential", "--architectures=amd64", "--format=tar"])
+        .arg(format!("--include={}", PACKAGES.join(",")))
+        .args(unwanted)
+        .args(hooks.map(|hook| format!("--customize-hook={hook}")))
+        .args(["--", SUITE, &shown(&tar)])
+        .args(sources.map(shown))
+        .env("SOURCE_DATE_EPOCH", EPOCH);
+    let output = runner.output(&call.limit(LIMIT))?;
+    if output.code != 0 {
+        let errors: Vec<&str> =
+            output.stderr.lines().filter(|line| line.starts_with("E: ")).take(3).collect();
+        let said = if errors.is_empty() { output.failure() } else { errors.join("; ") };
+        return Err(Class::Failed.error(format!(
+            "installing Debian: {said}; mmdebstrap needs a mirror, which --sources may name, and root or the package uidmap"
+        )));
+    }
+    // Of the methods that pack well, zstd costs the machine least to read.
+    let pack = "exec tar2sqfs --quiet --no-xattr --compressor zstd --comp-extra level=7 \"$1\" <\"$2\"";
+    let call = Command::new("sh").args(["-c", pack, "sh", &shown(&root), &shown(&tar)]);
+    runner.run(&call.env("SOURCE_DATE_EPOCH", EPOCH).limit(LIMIT)).context("packing the root file system")?;
+    File::open(&root)?.sync_all()?;
+    files::remove(&tar)
+}

@@ -1,0 +1,86 @@
+//! Writes the archives of Proxmox VE, after `vma_spec.txt` of its QEMU 1.7 (docs/facts.md 19). Numbers are
+//! big-endian, except for the lengths of blobs.
+
+use std::io::{Read, Write};
+
+use anyhow::{Context, Result};
+use md5::{Digest, Md5};
+
+/// Bytes of the header before its blobs.
+const HEADER: usize = 12288;
+/// The header's length is a multiple of this, and each extent begins with so many bytes.
+const SECTOR: usize = 512;
+/// A disk is cut into clusters of 16 blocks, of which those with nothing but zeros are left out.
+const BLOCK: usize = 4096;
+const CLUSTER: u64 = 16 * BLOCK as u64;
+/// The most clusters in an extent.
+const CLUSTERS: usize = 59;
+/// The only disk: its number, and the name by which the configuration's `#qmdump#map` knows it.
+const DEVICE: u8 = 1;
+const DRIVE: &[u8] = b"drive-virtio0\0";
+/// It only ties the extents to their header, so it may be the same in each archive.
+const UUID: &[u8; 16] = b"the CIAS gateway";
+
+/// Writes an archive of a machine with one disk of `bytes`, which has zeros behind `content`. `done` is told of all
+/// bytes that were read.
+pub fn write(
+    out: &mut impl Write,
+    config: &str,
+    (mut content, bytes): (impl Read, u64),
+    mut done: impl FnMut(u64) -> Result<()>,
+) -> Result<()> {
+    out.write_all(&header(config, bytes)?).context("writing the image")?;
+    // The reader wants each cluster named, an empty one too.
+    let numbers: Vec<u32> = (0..u32::try_from(bytes.div_ceil(CLUSTER))?).collect();
+    for numbers in numbers.chunks(CLUSTERS) {
+        let mut extent = vec![0; SECTOR];
+        for (slot, number) in numbers.iter().enumerate() {
+            let mut cluster = Vec::new();
+            done(content.by_ref().take(CLUSTER).read_to_end(&mut cluster).context("reading the system")?
+                as u64)?;
+            cluster.resize(cluster.len().next_multiple_of(BLOCK), 0);
+            let mut mask = 0_u16;
+            for (bit, block) in cluster.chunks(BLOCK).enumerate().filter(|(_, block)| *block != [0; BLOCK]) {
+                mask |= 1 << bit;
+                extent.extend_from_slice(block);
+            }
+            put(
+                &mut extent,
+                40 + 8 * slot,
+                &[&mask.to_be_bytes()[..], &[0, DEVICE], &number.to_be_bytes()].concat(),
+            );
+        }
+        let blocks = u16::try_from((extent.len() - SECTOR) / BLOCK)?;
+        put(&mut extent, 0, &[&b"VMAE\0\0"[..], &blocks.to_be_bytes(), UUID].concat());
+        let sum = Md5::digest(&extent[..SECTOR]);
+        put(&mut extent, 24, &sum);
+        out.write_all(&extent).context("writing the image")?;
+    }
+    Ok(())
+}
+
+fn header(config: &str, bytes: u64) -> Result<Vec<u8>> {
+    let number = |value: usize| u32::try_from(value).map(u32::to_be_bytes);
+    // A blob at 0 would mean none.
+    let mut all = vec![0; HEADER + 1];
+    // The places that point to the first configuration's name and text, and to the name of our device.
+    for (pointer, blob) in [(2044, &b"qemu-server.conf\0"[..]), (3068, config.as_bytes()), (4128, DRIVE)] {
+        let at = number(all.len() - HEADER)?;
+        put(&mut all, pointer, &at);
+        all.extend(u16::try_from(blob.len())?.to_le_bytes());
+        all.extend(blob);
+    }
+    let blobs = all.len() - HEADER;
+    all.resize(all.len().next_multiple_of(SECTOR), 0);
+    let sizes = [number(HEADER)?, number(blobs)?, number(all.len())?].concat();
+    put(&mut all, 0, &[&b"VMA\0\0\0\0\x01"[..], UUID].concat());
+    put(&mut all, 48, &sizes);
+    put(&mut all, 4136, &bytes.to_be_bytes());
+    let sum = Md5::digest(&all);
+    put(&mut all, 32, &sum);
+    Ok(all)
+}
+
+fn put(into: &mut [u8], at: usize, bytes: &[u8]) {
+    into[at..at + bytes.len()].copy_from_slice(bytes);
+}

@@ -1,0 +1,142 @@
+//! `gateway-image`, and `build --gateway`. The lab's scenario `gateway` installs the real Debian and boots it.
+
+use std::fs;
+use std::io::Read;
+use std::process::{Command, Output};
+
+use cias_builder::iso9660::Image;
+use flate2::read::GzDecoder;
+
+use crate::bench::{Bench, HASH, read, refused};
+use crate::common::put;
+use crate::shop::succeeded;
+
+/// A stand-in for mmdebstrap, which leaves the files of an installation beside the tar, and counts its runs.
+const MMDEBSTRAP: &str = r#"#!/bin/sh
+[ "$1" != --version ] || exit 0
+[ -z "$NO_MIRROR" ] || { echo 'E: apt-get update failed' >&2; exit 25; }
+echo run >>bin/runs
+for last; do :; done
+for name in root.tar vmlinuz busybox 10-virtio.ko packages; do echo "the $name" >"${last%/*}/$name"; done
+"#;
+
+/// A stand-in for tar2sqfs, which packs nothing.
+const TAR2SQFS: &str = "#!/bin/sh\n[ \"$1\" != --version ] || exit 0\nfor last; do :; done\ncat >\"$last\"\n";
+
+/// The beginning of somebody's own archive.
+const ZENTYAL: &[u8] = b"VMA\0\0\0\0\x01 net0: virtio=52:54:00:00:00:01,bridge=vmbr0\n";
+
+fn bench(kind: &str) -> Bench {
+    let bench = Bench::new();
+    put(bench.path(), "bin/mmdebstrap", 0o755, MMDEBSTRAP.as_bytes());
+    put(bench.path(), "bin/tar2sqfs", 0o755, TAR2SQFS.as_bytes());
+    let mut site = String::from_utf8(bench.bytes("site.toml")).unwrap();
+    for key in ["proxmox_address", "netmask", "gateway"] {
+        site = site.replace(&format!("#~ {key} = "), &format!("{key} = "));
+    }
+    let secrets = format!("[site.secrets]\ngateway_password_hash = \"{HASH}\"\n");
+    let site = site
+        .replace("# kind = \"none\"", &format!("kind = \"{kind}\""))
+        .replace("[site.secrets]\n", &secrets);
+    fs::write(bench.path().join("site.toml"), site).unwrap();
+    bench
+}
+
+fn image(bench: &Bench, more: &[&str], no_mirror: &str) -> Output {
+    let path = format!("{}/bin:{}", bench.path().display(), std::env::var("PATH").unwrap());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_cias-builder"));
+    command.args(["gateway-image", "--firstboot", "cias-firstboot"]).args(more).current_dir(bench.path());
+    command.env("PATH", path).env("NO_MIRROR", no_mirror).output().unwrap()
+}
+
+#[test]
+fn the_same_system_gives_the_same_image_and_is_installed_once() {
+    let bench = bench("none");
+    for out in ["a.vma.gz", "b.vma.gz"] {
+        succeeded(&image(&bench, &["--system", "debian", "--out", out], ""));
+    }
+    assert!(bench.bytes("a.vma.gz") == bench.bytes("b.vma.gz"));
+    assert_eq!(bench.bytes("bin/runs"), b"run\n");
+    let mut archive = Vec::new();
+    GzDecoder::new(&*bench.bytes("a.vma.gz")).read_to_end(&mut archive).unwrap();
+    let text = String::from_utf8_lossy(&archive);
+    for part in
+        ["memory: 2048\n", "net1: virtio=", "the vmlinuz", "the root.tar", "files/opt/cias/create_user.sh"]
+    {
+        assert!(text.contains(part), "{part}");
+    }
+}
+
+#[test]
+fn no_image_is_made_over_something_else_or_without_a_mirror() {
+    let bench = bench("none");
+    put(bench.path(), "old.vma.gz", 0o644, b"old");
+    let before = bench.names();
+    for (args, no_mirror, code, wanted) in [
+        (["--out", "gateway.img"], "", 2, "ends in .vma.gz"),
+        (["--out", "old.vma.gz"], "", 5, "--force"),
+        (["--system", "bin"], "", 5, "a new or empty folder"),
+        (["--sources", "missing.list"], "", 3, "a source list of apt"),
+        (["--system", "debian"], "1", 1, "E: apt-get update failed; mmdebstrap needs a mirror"),
+    ] {
+        refused(&bench, &image(&bench, &args, no_mirror), code, wanted, &before);
+    }
+}
+
+#[test]
+fn the_image_goes_onto_the_iso_and_stays_there_when_that_is_built_again() {
+    let bench = bench("appliance");
+    succeeded(&image(&bench, &[], ""));
+    assert!(
+        succeeded(&bench.run(&["check", "site.toml"]))
+            .contains("\ngateway   the appliance, behind 192.168.56.1")
+    );
+    let said = succeeded(&bench.build("out.iso", &["--gateway", "gateway.vma.gz"]));
+    assert!(said.contains("with the gateway VM, fits on a CD"), "{said}");
+    let iso = Image::open(&bench.path().join("out.iso")).unwrap();
+    assert!(read(&iso, "/cias/gateway.vma.gz") == bench.bytes("gateway.vma.gz"));
+    succeeded(&bench.run(&["inspect", "--verify", "out.iso"]));
+    succeeded(&bench.run(&["customize", "out.iso", "--site", "site.toml"]));
+    let again = ["build", "--iso", "out.iso", "--site", "site.toml", "--firstboot", "cias-firstboot"];
+    succeeded(&bench.run(&[&again[..], &["--out", "again.iso"]].concat()));
+    assert!(bench.bytes("again.iso") == bench.bytes("out.iso"));
+    succeeded(&bench.run(&["reset", "out.iso", "--out", "vendor.iso"]));
+    assert!(bench.bytes("vendor.iso") == bench.bytes("in.iso"));
+}
+
+#[test]
+fn an_archive_gets_the_ending_of_its_content_whatever_its_name() {
+    let bench = bench("zentyal3");
+    for (content, path) in [(ZENTYAL, "/cias/gateway.vma"), (b"\x89LZO\0\r\n\x1a\n", "/cias/gateway.vma.lzo")]
+    {
+        put(bench.path(), "zentyal.tar.gz", 0o644, content);
+        succeeded(&bench.build("out.iso", &["--gateway", "zentyal.tar.gz", "--force"]));
+        assert_eq!(read(&Image::open(&bench.path().join("out.iso")).unwrap(), path), content);
+    }
+}
+
+#[test]
+fn a_site_is_not_built_without_the_machine_that_it_names() {
+    let (appliance, zentyal) = (bench("appliance"), bench("zentyal3"));
+    succeeded(&image(&appliance, &[], ""));
+    let ours = appliance.bytes("gateway.vma.gz");
+    for (bench, content, wanted) in [
+        (&appliance, ZENTYAL, "a machine that `gateway-image` has not made"),
+        (&appliance, &ours[..ours.len() - 9], "a damaged archive"),
+        (&zentyal, &ours, "wanted a Zentyal"),
+        (&zentyal, &ZENTYAL[..20], "without a network card on vmbr0"),
+        (&zentyal, b"", "no archive of a virtual machine"),
+    ] {
+        put(bench.path(), "given", 0o644, content);
+        let before = bench.names();
+        refused(bench, &bench.build("out.iso", &["--gateway", "given"]), 3, wanted, &before);
+    }
+    let before = appliance.names();
+    refused(
+        &appliance,
+        &appliance.build("out.iso", &[]),
+        3,
+        "with --gateway FILE, or set gateway.url",
+        &before,
+    );
+}
