@@ -1,6 +1,7 @@
 //! A stand-in for the vendor's `kvm` that really runs a guest, on a node to which the lab has given QEMU. The machine
 //! has only what QEMU 1.7 gives it: a BIOS, the processor kvm64, and legacy virtio in the slots of Proxmox VE.
 
+use std::fmt::Write as _;
 use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
@@ -44,10 +45,11 @@ impl Guest {
         );
         for (card, slot) in [("net0", "0x12"), ("net1", "0x13")] {
             let mac = self.value(&format!("{card}:")).split(['=', ',']).nth(1).context("finding a card")?;
-            line += &format!(" -netdev tap,id={card},script={FOLDER}/plug,downscript=no");
-            line += &format!(
+            write!(line, " -netdev tap,id={card},script={FOLDER}/plug,downscript=no")?;
+            write!(
+                line,
                 " -device virtio-net-pci,netdev={card},mac={mac},disable-modern=on,romfile=,addr={slot}"
-            );
+            )?;
         }
         let mut command = Command::new(format!("{FOLDER}/qemu"));
         command.arg0(self.process()).args(line.split(' ')).env("LD_LIBRARY_PATH", FOLDER);

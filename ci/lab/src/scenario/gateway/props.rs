@@ -1,0 +1,104 @@
+//! What the scenario needs besides servers: the gateway's image, QEMU for the nodes, and web servers.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process;
+
+use anyhow::{Context, Result, ensure};
+use cias_builder::gateway::{self, GatewayImageArgs, PACKAGES, Report};
+use cias_firstboot::host::interrupt::Interrupt;
+use cias_firstboot::host::runner::{Command, Host, Runner};
+use nix::sched::{CloneFlags, unshare};
+
+use crate::cache;
+use crate::net::{GATEWAY, Net};
+use crate::rack::Server;
+use crate::scenario::Lab;
+
+const QEMU: &str = "/usr/bin/qemu-system-x86_64";
+
+/// Puts a tap device on the node's bridge, whose address must not become that of the device.
+const PLUG: &str =
+    "#!/bin/sh\nexec /usr/sbin/ip link set \"$1\" address \"fe:00:00:00:00:0${1#tap}\" master vmbr0 up\n";
+
+/// What the slow part of the image is made by.
+const RECIPE: [&str; 2] = [
+    include_str!("../../../../../builder/src/gateway/system.rs"),
+    include_str!("../../../../../overlay/gateway/finish.sh"),
+];
+
+fn said(program: &str, args: &[&str]) -> Result<String> {
+    Ok(Host::unchecked(|_| ()).run(&Command::new(program).args(args.iter().copied()))?.stdout)
+}
+
+/// Makes the image with the program under test. Debian is installed once for each set of versions.
+pub fn image(lab: &Lab) -> Result<Report> {
+    let policy = said("apt-cache", &[&["policy", "linux-image-cloud-amd64"], &PACKAGES[..]].concat())?;
+    let versions: String = policy.lines().filter(|line| line.contains("Candidate:")).collect();
+    let folder = lab.folder.join("gateway-image");
+    cache::ensure(&folder, &[RECIPE.concat().into(), versions.into()], || Ok(()))?;
+    // This machine's own package sources, whatever they are.
+    let lists =
+        "grep -slE '^(deb |URIs:)' /etc/apt/sources.list.d/*.sources /etc/apt/sources.list | head -n 1";
+    let args = GatewayImageArgs {
+        out: folder.join("gateway.vma.gz"),
+        sources: Some(said("sh", &["-c", lists])?.trim().into()),
+        system: Some(folder.join("system")),
+        force: true,
+        json: false,
+        firstboot: None,
+    };
+    let program = fs::read(lab.unpacked.as_ref().unwrap_or(&lab.programs.firstboot))?;
+    gateway::make(&args, &program, &Interrupt::default())
+}
+
+/// Gives a server this machine's QEMU, with which its stand-in of `qm` really runs guests.
+pub fn give_qemu(server: &Server) -> Result<()> {
+    let libraries = said("ldd", &[QEMU])?;
+    // The C library belongs to the loader, which is the node's own.
+    let libraries =
+        libraries.lines().filter(|line| !line.contains("libc.so")).filter_map(|line| line.split(' ').nth(2));
+    let firmware = ["/usr/share/seabios/bios-256k.bin", "/usr/share/qemu/kvmvapic.bin"];
+    for path in libraries.chain(firmware).map(Path::new) {
+        let to = PathBuf::from("/opt/qemu").join(path.file_name().context("a file has a name")?);
+        server.put(&to.to_string_lossy(), 0o644, fs::read(path)?)?;
+    }
+    server.put("/opt/qemu/qemu", 0o755, fs::read(QEMU)?)?;
+    server.put("/opt/qemu/plug", 0o755, PLUG)
+}
+
+/// Answers each request with `body`, as long as the lab runs.
+pub fn serve(listener: TcpListener, body: Vec<u8>) {
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let _ = BufReader::new(&client).lines().map_while(Result::ok).find(String::is_empty);
+            let head = format!("HTTP/1.0 200 OK\r\nContent-Length: {}\r\n\r\n", body.len());
+            // A client that has gone is no fault of this server.
+            let _ = client.write_all(head.as_bytes()).and_then(|()| client.write_all(&body));
+        }
+    });
+}
+
+/// A stand-in for a guest at `address`: port 80 in a network namespace of its own, which lasts as long as the listener.
+pub fn guest(net: &Net, address: &str) -> Result<TcpListener> {
+    let lab = net.name();
+    let lines = [
+        format!("link add eth0 type veth peer name guest netns {lab}"),
+        format!("-n {lab} link set guest master lan up"),
+        format!("address add {address}/8 dev eth0"),
+        "link set eth0 up".to_owned(),
+        format!("route add default via {GATEWAY}"),
+    ];
+    net.enter(|| {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        for line in &lines {
+            ensure!(
+                process::Command::new("ip").args(line.split(' ')).status()?.success(),
+                "`ip {line}` failed"
+            );
+        }
+        Ok(TcpListener::bind((address, 80))?)
+    })
+}
