@@ -8,10 +8,15 @@ use anyhow::Result;
 
 use crate::cluster::snapshot::Snapshot;
 use crate::cluster::{last_cluster, members, peers};
+use crate::gateway::serve;
 use crate::host::log::Log;
-use crate::host::runner::{Command, Host, Runner};
+use crate::host::runner::{Cancel, Command, Host, Runner};
 use crate::host::system::Sysroot;
 use crate::operations::watch::Watcher;
+use crate::services::backup;
+use crate::services::gateway::duties;
+use crate::site::gateway::Kind;
+use crate::site::installed;
 use crate::state::{journal, pause};
 
 /// How often the list of members is renewed.
@@ -20,17 +25,42 @@ const PEERS: Duration = Duration::from_secs(15);
 /// How often `/etc/pve` is copied.
 const SNAPSHOT: Duration = Duration::from_mins(1);
 
+/// How often the gateway's backup and its list of nodes are looked at.
+const GATEWAY: Duration = Duration::from_secs(10);
+
+/// The pause before the gateway's listener is started, or started again.
+const SERVE: Duration = Duration::from_secs(2);
+
 /// Starts the threads, which end with the process.
 pub fn start(root: &Sysroot, log: &Arc<Log>) {
     each(root, log, PEERS, |root| peers::refresh(root, &journal::place(root)?.name).map(drop));
     each(root, log, SNAPSHOT, |root| {
         if members::is_writable(root) { Snapshot::take(root)?.keep(root) } else { Ok(()) }
     });
+    start_for_gateway(root, log);
     // They act on the machine, whatever folder stands for its files.
     for watcher in Watcher::ALL.into_iter().filter(|_| root.is_machine()) {
         let command =
             Command::new("cias-firstboot").args(["watch", watcher.name()]).limit(Duration::from_hours(24));
         each(root, log, watcher.interval(), move |_| Host::new(|_| ()).run(&command).map(drop));
+    }
+}
+
+/// In a site with a gateway each node keeps its newest backup, and answers it whenever it has the role address.
+fn start_for_gateway(root: &Sysroot, log: &Arc<Log>) {
+    let Some(site) = installed::load(root).ok().filter(|site| site.gateway.is_some()) else { return };
+    let copy = Command::new("cias-firstboot").arg("backup-gateway").limit(Duration::from_hours(24));
+    each(root, log, GATEWAY, move |root| {
+        if root.is_machine() && backup::is_behind(root) {
+            Host::new(|_| ()).run(&copy).map(drop)
+        } else {
+            Ok(())
+        }
+    });
+    if site.gateway.as_ref().is_some_and(|gateway| gateway.kind == Kind::Appliance) {
+        let (vip, own) = (site.network.vip, log.clone());
+        each(root, log, SERVE, move |root| serve::run(root, vip, &own, &Cancel::default()));
+        each(root, log, GATEWAY, move |root| duties::enlist(root, &site));
     }
 }
 

@@ -13,15 +13,17 @@ use crate::site::{Site, installed};
 const SITES: &str = "/etc/cias";
 
 /// Keys of a site file whose values are secrets.
-const KEYS: [&str; 8] = [
+const KEYS: [&str; 10] = [
     "key",
     "disk_key",
     "join_key",
     "enrol_host_key",
     "vrrp_password",
     "relay_password",
+    "gateway_password_hash",
     "root_password_hash",
     "webhook",
+    "url",
 ];
 
 /// Files that are secrets as a whole.
@@ -84,6 +86,7 @@ fn of_site(site: &Site) -> Vec<Vec<u8>> {
     ];
     all.extend(secrets.relay_password.clone());
     all.extend(secrets.disk_key.clone());
+    all.extend(secrets.gateway_password_hash.clone());
     all.extend(site.notify.webhook.iter().filter_map(|url| of_url(url)));
     all.into_iter().map(String::into_bytes).collect()
 }

@@ -12,6 +12,7 @@ use super::preinstall::{WORK, marker, payload};
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::{Command, Runner};
+use crate::site::gateway::{ENDINGS, ON_MEDIUM, ON_NODE};
 use crate::site::region;
 
 /// Boot scripts of `MooseFS`, by the names of its makers and of Debian. Debian's start their daemon at every
@@ -74,6 +75,9 @@ pub fn postinstall(options: &Options, runner: &dyn Runner) -> Result<()> {
     if options.own_log.exists() {
         keep_log(&options.own_log, &at("/var/log/cias/preinstall.log"))?;
     }
+    if site.gateway.is_some() {
+        keep_gateway(&options.region, &at(ON_NODE))?;
+    }
     hold(&options.target, runner)?;
     // Everything that was written so far, by us and by the vendor, is on the disk before the marker says so.
     runner.run(&Command::new("sync"))?;
@@ -98,6 +102,20 @@ fn starts(target: &Path, service: &str) -> bool {
         Some(link.strip_prefix('S')?.trim_start_matches(|c: char| c.is_ascii_digit()) == service)
     };
     names.into_iter().any(|link| of(&link) == Some(true))
+}
+
+/// Copies the archive of the gateway VM, which lies beside the site's region. Any server may become the founder.
+fn keep_gateway(region: &Path, to: &Path) -> Result<()> {
+    let name = Path::new(ON_MEDIUM).file_name().unwrap_or_default().to_string_lossy();
+    let beside = |ending| (ending, region.with_file_name(format!("{name}{ending}")));
+    let Some((ending, from)) = ENDINGS.map(beside).into_iter().find(|(_, from)| from.exists()) else {
+        return Ok(());
+    };
+    files::make_folder(&to.with_file_name(""), 0o755)?;
+    files::write_by(&to.with_extension(&ending[1..]), 0o600, |file| {
+        let copied = std::fs::File::open(&from).and_then(|mut archive| std::io::copy(&mut archive, file));
+        copied.map(drop).with_context(|| format!("copying {}", from.display()))
+    })
 }
 
 fn keep_log(log: &Path, copy: &Path) -> Result<()> {
@@ -136,6 +154,17 @@ mod tests {
         let wanted = "root:$6$s$h:16139:0:99999:7:::\ndaemon:*:16139:0:99999:7:::\nroot2:x:1::::::\n";
         assert_eq!(with_hash(shadow, "$6$s$h").unwrap(), wanted);
         assert!(with_hash("daemon:*:1::::::\n", "x").is_err());
+    }
+
+    #[test]
+    fn the_gateways_archive_is_kept_with_its_ending_if_the_medium_has_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = |name: &str| folder.path().join(name);
+        keep_gateway(&at("site.bin"), &at("dump/cias-gateway")).unwrap();
+        assert!(!at("dump").exists());
+        std::fs::write(at("gateway.vma.lzo"), "archive").unwrap();
+        keep_gateway(&at("site.bin"), &at("dump/cias-gateway")).unwrap();
+        assert_eq!(std::fs::read_to_string(at("dump/cias-gateway.vma.lzo")).unwrap(), "archive");
     }
 
     #[test]

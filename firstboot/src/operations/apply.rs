@@ -125,6 +125,7 @@ fn values(site: &Site) -> Result<BTreeMap<String, String>> {
         ),
         ("site.secrets.relay_password", secrets.relay_password.clone().unwrap_or_default()),
         ("site.secrets.disk_key", secrets.key_of_disks().to_owned()),
+        ("site.secrets.gateway_password_hash", secrets.gateway_password_hash.clone().unwrap_or_default()),
         ("site.root_password_hash", site.site.root_password_hash.clone()),
         ("notify.webhook", site.notify.webhook.clone().unwrap_or_default()),
         (VRID, keepalived::conf::vrid(site)?.to_string()),

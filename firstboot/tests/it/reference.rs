@@ -82,9 +82,6 @@ fn walk(headers: &str, path: &str, rows: &mut Vec<(String, Vec<(String, String)>
     for key in keys.into_iter().filter(|key| *key != "schema") {
         let path = inner(key);
         let kind = wanted(headers, key, &path, "2026-11-23").unwrap_or_else(|| panic!("{path} takes a date"));
-        if kind.starts_with("no such section") {
-            continue;
-        }
         let table = kind.strip_prefix("a table: [").map(|rest| format!("[{rest}"));
         let tables = kind.strip_prefix("tables: [[").map(|rest| format!("[[{rest}"));
         if let Some(header) = table.or(tables) {

@@ -8,7 +8,7 @@ use cias_firstboot::site;
 use cias_firstboot::site::region::Payload;
 
 /// Keys that hold a secret, or get one by mistake: a private key in a public one's place, a token in a URL.
-const KEYS: [(&str, &str); 10] = [
+const KEYS: [(&str, &str); 12] = [
     ("site", "root_password_hash"),
     ("site", "ssh_keys"),
     ("site.secrets", "key"),
@@ -18,6 +18,8 @@ const KEYS: [(&str, &str); 10] = [
     ("site.secrets", "enrol_host_key_public"),
     ("site.secrets", "vrrp_password"),
     ("site.secrets", "relay_password"),
+    ("site.secrets", "gateway_password_hash"),
+    ("gateway", "url"),
     ("notify", "webhook"),
 ];
 

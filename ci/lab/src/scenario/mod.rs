@@ -7,6 +7,7 @@ mod cluster;
 mod demo;
 mod failover;
 mod fleet;
+mod gateway;
 mod guard;
 pub mod install_run;
 mod intruder;
@@ -69,7 +70,7 @@ pub struct Scenario {
 
 /// All scenarios.
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
-    EMULATED.iter().chain(operations::ALL)
+    EMULATED.iter().chain(operations::ALL).chain([&gateway::SCENARIO])
 }
 
 /// Those whose servers run in QEMU.

@@ -17,7 +17,7 @@ fn programs() -> [(Command, &'static str); 2] {
 }
 
 /// Commands whose examples need more than a node without a cluster, as documents are tried on; and what they need.
-const NOT_RUN: [(&str, &str); 14] = [
+const NOT_RUN: [(&str, &str); 15] = [
     ("cias backup-gateway", "needs MooseFS"),
     ("cias demote", "changes the routes of a Master"),
     ("cias enrol", "needs a cluster"),
@@ -28,6 +28,7 @@ const NOT_RUN: [(&str, &str); 14] = [
     ("cias switch", "needs a cluster"),
     ("cias dead", "needs a cluster"),
     ("cias witness", "runs until it is ended"),
+    ("cias-builder gateway-image", "needs a mirror"),
     ("cias-builder match", "needs the facts of a machine"),
     ("cias-builder packages", "needs a mirror"),
     ("cias-builder pxe", "needs an ISO with a site, and a network"),
