@@ -12,7 +12,7 @@ fn run(root: &Path, script: &str, args: &[&str]) -> String {
             .unwrap();
     let shown = root.display();
     let mut inside = text;
-    for path in ["/etc/", "/var/", "/proc/", "/run/", "/proxmox_install_mode"] {
+    for path in ["/etc/", "/var/", "/proc/", "/run/", "/root/", "/proxmox_install_mode"] {
         inside = inside.replace(path, &format!("{shown}{path}"));
     }
     let path = root.join(script);
@@ -113,7 +113,7 @@ fn init_keeps_the_agent_from_the_first_boot_script_on_and_writes_the_banner_betw
         run(root.path(), "postinst", &["configure", version]);
         assert_eq!(
             ids(),
-            ["id", "si", "cias", "ciag", "ciaw", "l0", "l2", "l6", "ciab", "z6", "1"],
+            ["id", "si", "cias", "ciag", "ciaw", "ciav", "l0", "l2", "l6", "ciab", "z6", "1"],
             "{version:?}"
         );
     }
@@ -128,7 +128,7 @@ fn init_keeps_the_agent_from_the_first_boot_script_on_and_writes_the_banner_betw
     // Somebody's own table, which has other ids.
     fs::write(&inittab, "r2:2:wait:/etc/init.d/rc 2\n").unwrap();
     run(root.path(), "postinst", &["configure", "0.1.0"]);
-    assert_eq!(ids(), ["r2", "cias", "ciag", "ciaw", "ciab"]);
+    assert_eq!(ids(), ["r2", "cias", "ciag", "ciaw", "ciav", "ciab"]);
 }
 
 /// The scripts that are held back must be there when ours is configured, and their own packages' scripts must have run.
@@ -152,8 +152,12 @@ fn only_a_purge_removes_the_site_and_what_cron_runs() {
     for file in &files {
         fs::write(file, "x").unwrap();
     }
+    let keys = root.path().join("root/.ssh/authorized_keys2");
+    fs::create_dir_all(keys.parent().unwrap()).unwrap();
+    fs::write(&keys, "ssh-rsa AAAA ann\nfrom=\"10.254.1.1\" ssh-rsa BBBB cias-member\n").unwrap();
     assert_eq!(run(root.path(), "postrm", &["remove"]), "");
     assert!(files.iter().all(|file| file.exists()));
     assert_eq!(run(root.path(), "postrm", &["purge"]), "cias-identity remove\ncias-provision remove\n");
     assert!(!root.path().join("etc/cias").exists() && !files.iter().any(|file| file.exists()));
+    assert_eq!(fs::read_to_string(keys).unwrap(), "ssh-rsa AAAA ann\n");
 }

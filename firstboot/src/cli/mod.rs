@@ -2,8 +2,10 @@
 
 pub mod commands;
 mod enrol;
+mod gateway;
 mod master;
 mod notify;
+mod operations;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -101,6 +103,12 @@ Examples:
   cias enrol approve pve-rack-a-1-1")]
     #[command(subcommand)]
     Enrol(Enrol),
+    /// Give guests names and ports at the gateway, VM 100
+    ///
+    /// One file, router.toml, says what the gateway forwards, proxies, names and leases. The Master keeps it, every node has a
+    /// copy in /etc/cias-router, and a change is in force within seconds.
+    #[command(subcommand, after_long_help = gateway::changes(&["cias gateway vm add 101 --domain www.example.com", "cias gateway table"]))]
+    Gateway(gateway::Gateway),
     /// Vote for the Master, and hold its lease; init keeps it running
     ///
     /// A node is the Master while a majority has voted for it within the last 3 seconds; otherwise its kernel closes the ports of the
@@ -182,7 +190,7 @@ Examples:
     /// Make a node the Master by hand
     ///
     /// The Master closes its ports and ends its metadata server in order, and the other node goes on with every change. Writers wait
-    /// for some seconds. That node then has the priority 254 until `cias release`. Guests stay where they are. Works on any node;
+    /// for some seconds. That node then has the priority 254 until `cias release`. Of the guests only VM 100 moves. Works on any node;
     /// `dlll_cias-switch_to_master.sh` is the same. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 the node is the Master; 1 it did not take over; 3 no such node, or
@@ -214,6 +222,9 @@ or another name was typed; 6 there is no Master.
 Examples:
   cias dead pve-rack-a-1-2")]
     Dead(Dead),
+    /// What looks after a running cluster.
+    #[command(flatten)]
+    Operation(operations::Operation),
     /// See whether messages reach the administrator
     ///
     /// A node tells of a founding, of each join and refusal, and of its own failures: by mail to `notify.mail` (else `site.mail`), and by a
@@ -478,7 +489,9 @@ pub fn arguments(typed: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut rest = typed.into_iter();
     let name = rest.next().unwrap_or_default();
     let mut rest = rest.peekable();
-    let words = Path::new(&name).file_name().and_then(|name| names::words(name, rest.peek()));
+    let words = Path::new(&name)
+        .file_name()
+        .and_then(|name| names::words(name, rest.peek()).or_else(|| gateway::words(name)));
     words.unwrap_or_else(|| vec![name]).into_iter().chain(rest).collect()
 }
 

@@ -5,6 +5,7 @@ mod builtin;
 pub mod decode;
 pub mod document;
 pub mod findings;
+pub mod gateway;
 pub mod installed;
 mod judge;
 pub mod keys;
@@ -51,6 +52,10 @@ pub struct Site {
     pub master: Master,
     /// `[guests]`
     pub guests: Guests,
+    /// `[watch]`
+    pub watch: Watch,
+    /// `[power]`
+    pub power: Power,
     /// `[install]`
     pub install: Install,
     /// `[disks]`
@@ -63,6 +68,9 @@ pub struct Site {
     pub notify: Notify,
     /// `[[nas]]`
     pub nas: Vec<Nas>,
+    /// `[gateway]`, unless its kind is `none`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<gateway::Gateway>,
 }
 
 /// `[site]`: what all nodes share.
@@ -113,6 +121,17 @@ pub struct Secrets {
     pub vrrp_password: String,
     /// The password of `notify.relay_user`.
     pub relay_password: Option<String>,
+    /// That of `gateway.admin`, `$5$` or `$6$`.
+    pub gateway_password_hash: Option<String>,
+    /// The site key of before the first `cias rotate`, by which the data disks are still known.
+    pub disk_key: Option<String>,
+}
+
+impl Secrets {
+    /// The key by which the site's data disks are known.
+    pub fn key_of_disks(&self) -> &str {
+        self.disk_key.as_ref().unwrap_or(&self.key)
+    }
 }
 
 impl std::fmt::Debug for Secrets {
@@ -347,6 +366,22 @@ impl Nas {
         let [a, b, _, _] = Self::NETWORK.base.octets();
         Ipv4Addr::new(a, b, row, pos)
     }
+}
+
+/// When a silent node is removed.
+#[derive(Clone, Debug, Serialize)]
+pub struct Watch {
+    /// So long after the Master has first found it silent; 0 is never.
+    pub minutes: u16,
+}
+
+/// How a power cut is recognised.
+#[derive(Clone, Debug, Serialize)]
+pub struct Power {
+    /// Addresses that fall silent with the power.
+    pub targets: Vec<Ipv4Addr>,
+    /// How long after that the servers shut down; 0 is never.
+    pub minutes: u16,
 }
 
 #[cfg(test)]

@@ -10,6 +10,8 @@ mod enrol_limits;
 mod enrol_slots;
 mod first_boot;
 mod founders_meet;
+mod gateway;
+mod going;
 mod interrupted;
 mod keepalived;
 mod masters_address;

@@ -7,18 +7,19 @@ mod servers;
 
 use std::net::Ipv4Addr;
 
+use super::gateway;
 use super::keys;
 use super::ports;
 use super::reader::Section;
 use super::shown::Show;
 use super::values::{self as judge, Network};
-use super::{Backup, Enrol, General, Guests, Master, Moosefs, Net, Notify, PortRules, Role, Secrets, Site};
+use super::{
+    Backup, Enrol, General, Guests, Master, Moosefs, Net, Notify, PortRules, Power, Role, Secrets, Site,
+    Watch,
+};
 
 const BOND_MODES: &[&str] =
     &["balance-rr", "active-backup", "balance-xor", "broadcast", "802.3ad", "balance-tlb", "balance-alb"];
-
-/// Sections of the design that no command uses yet.
-const NOT_YET: [&str; 3] = ["gateway", "power", "watch"];
 
 /// TCP ports of a node on which something else listens: ssh, portmap, the SPICE proxy, the web console,
 /// `MooseFS`, and dlm.
@@ -43,7 +44,8 @@ pub(super) struct Second {
 impl Second {
     /// Stands for a file that could not be read: nothing in it counts as missing.
     pub(super) fn unread() -> Self {
-        let secrets = Secrets { relay_password: Some(String::new()), ..Secrets::default() };
+        let (relay_password, gateway_password_hash) = (Some(String::new()), Some(String::new()));
+        let secrets = Secrets { relay_password, gateway_password_hash, ..Secrets::default() };
         Self { hash: Some(String::new()), secrets, webhook: None }
     }
 }
@@ -56,11 +58,6 @@ pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
         None if root.has("schema") => {}
         None => root.note_missing("schema", "schema = 1 in the first line"),
     }
-    for name in NOT_YET {
-        if root.has(name) {
-            root.note(name, "a section that nothing uses", "no such section: take it out");
-        }
-    }
     let (site, secrets) = general(&root.section("site"), second);
     let network = network(&root.section("network"));
     let nodes_network = nodes_of(network.lan, network.founder);
@@ -69,17 +66,20 @@ pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
         site,
         secrets,
         enrol: enrol(&root.section("enrol")),
-        network,
+        network: network.clone(),
         nodes: servers::nodes(&root.section("nodes")),
         role: role(&root.section("role")),
         master: master(&root.section("master")),
         guests: guests(&root.section("guests")),
+        watch: watch(&root.section("watch")),
+        power: power(&root.section("power")),
         install: servers::install(&root.section("install")),
         disks: servers::disks(&root.section("disks")),
         moosefs: moosefs(&root.section("moosefs"), nodes_network),
         backup: backup(&root.section("backup")),
         notify: notify(&root.section("notify"), second),
         nas: root.sections("nas").iter().map(|section| servers::nas(section, &rack)).collect(),
+        gateway: gateway::read(&root.section("gateway"), &network),
     };
     root.finish();
     site
@@ -164,6 +164,17 @@ fn secrets(section: &Section) -> Secrets {
         relay_password: section
             .has("relay_password")
             .then(|| secret("relay_password", judge::relay_password)),
+        gateway_password_hash: section.has("gateway_password_hash").then(|| {
+            or(
+                section.secret(
+                    "gateway_password_hash",
+                    "a hash as `openssl passwd -6` makes it",
+                    judge::password_hash,
+                ),
+                "",
+            )
+        }),
+        disk_key: section.has("disk_key").then(|| secret("disk_key", judge::key)),
     };
     section.finish();
     keys::judge_pairs(&secrets, section.findings());
@@ -271,6 +282,21 @@ fn guests(section: &Section) -> Guests {
     let takeover = or(section.text("takeover", judge::word(&["restart", "leave"])), "restart");
     section.finish();
     Guests { takeover }
+}
+
+fn watch(section: &Section) -> Watch {
+    let minutes = narrow(section.number("minutes", 0..=43_200), 30);
+    section.finish();
+    Watch { minutes }
+}
+
+fn power(section: &Section) -> Power {
+    let targets = section
+        .texts("targets", Show::Value, judge::address)
+        .unwrap_or_else(|| vec![Ipv4Addr::new(8, 8, 8, 8)]);
+    let minutes = narrow(section.number("minutes", 0..=1440), 15);
+    section.finish();
+    Power { targets, minutes }
 }
 
 fn backup(section: &Section) -> Backup {

@@ -1,0 +1,143 @@
+//! A running cluster gets another site file, other secrets, another version.
+
+use anyhow::{Result, ensure};
+
+use super::runs_on;
+use crate::net::Net;
+use crate::rack::{Rack, image};
+use crate::scenario::Lab;
+use crate::site::Programs;
+use crate::soak::guests::creation;
+
+/// Where `ci/upgrade` puts the earlier programs.
+const EARLIER: &str = "target/lab/earlier";
+
+/// Writes `/root/new.toml`, with another priority.
+pub const EDIT: &str = "umask 077; sed 's/^priority = 50/priority = 60/' /etc/cias/site.toml >/root/new.toml";
+
+/// Succeeds on a node that has it. Each node has another number, from the site's downwards.
+pub const IS_EDITED: &str = "grep -E 'priority (60|59|58)$' /etc/keepalived/keepalived.conf";
+
+/// Makes the versions 8 and 9 of the package, and a version 10 whose program fails.
+const PACKAGES: &str = "cd /root && dpkg-deb -R cias.deb tree && cp /usr/sbin/cias-firstboot tree/usr/sbin && for version in 8 9 10; do \
+    sed -i \"s/^Version: .*/Version: $version/\" tree/DEBIAN/control && dpkg-deb -Znone -b tree $version.deb; \
+    [ $version != 9 ] || cp /bin/false tree/usr/sbin/cias-firstboot; done";
+
+/// Starts guest 101 on the third server. It notes each block in a file before it writes it to its disk.
+fn start_writer(rack: &Rack) -> Result<()> {
+    rack.servers[2].run(&creation(101, "a_mfs", "-journal /root/guest-101"))?;
+    rack.holds(2, "[ -s /root/guest-101 ]")
+}
+
+/// Waits until guest 101 has written more. All that it wrote is on its disk.
+fn writes(rack: &Rack, at: usize) -> Result<()> {
+    let before = rack.servers[at].run("wc -l </root/guest-101")?;
+    rack.holds(at, &format!("[ $(wc -l </root/guest-101) -gt $(({before} + 2)) ]"))?;
+    rack.servers[at]
+        .run(&format!("cmp -n $(({before} * 32)) /root/guest-101 /mnt/mfs/a/images/101/disk.raw"))
+        .map(drop)
+}
+
+pub fn run(rack: &mut Rack) -> Result<()> {
+    start_writer(rack)?;
+    let second = &rack.servers[1];
+    let reign = || second.run("cias status | grep -o 'in reign [0-9]*'");
+    let first_reign = reign()?;
+    second.run(EDIT)?;
+    for (edit, code, said) in [
+        ("s/^domain = .*/domain = \"example.org\"/", 5, "site.domain: found"),
+        ("s/^vrrp_password.*/vrrp_password = \"abcdefgh\"/", 5, "cias rotate"),
+        ("s/^# rack = .*/rack = \"z\"/", 5, "a node keeps its name"),
+        ("s/= 60/= 600/", 3, "role.priority"),
+    ] {
+        second.ends(
+            &format!(
+                "umask 077; sed '{edit}' /root/new.toml >/root/bad.toml; cias site apply /root/bad.toml --yes"
+            ),
+            code,
+            &[said],
+        )?;
+    }
+    rack.show(
+        1,
+        "cias site apply /root/new.toml --dry-run && grep -q '^priority = 50' /etc/cias/site.toml",
+        &["pve-rack-a-0-1: changes role.priority", "keepalived.conf"],
+    )?;
+    rack.show(1, "cias site apply /root/new.toml --yes", &[])?;
+    rack.on_each(IS_EDITED)?;
+
+    second.run(PACKAGES)?;
+    second.ends("cias upgrade /root/new.toml", 3, &["no Debian package"])?;
+    rack.show(1, "cias upgrade /root/8.deb --yes", &["pve-rack-a-0-1 has 8"])?;
+    rack.show(1, "cias upgrade --back --yes", &[concat!("pve-rack-a-0-1 has ", env!("CARGO_PKG_VERSION"))])?;
+    rack.show(1, "cias upgrade /root/9.deb --yes", &["pve-rack-a-0-1 has 9"])?;
+    second.ends(
+        "cias upgrade /root/10.deb --yes",
+        1,
+        &["stopped after 0 of 3 nodes", "the old one is back"],
+    )?;
+    rack.show(1, "cias upgrade --back --yes", &["pve-rack-a-1-1 keeps 9", "pve-rack-a-0-1 keeps 9"])?;
+    rack.whole(3)?;
+    ensure!(reign()? == first_reign, "the Master was elected anew for a site file or an upgrade");
+
+    let old = second.run("grep '^key =' /etc/cias/site.toml")?;
+    rack.show(1, "cias rotate --yes", &["old media are refused"])?;
+    let new = second.run("cat /root/site-rotated.toml")?;
+    rack.on_each(&format!("! grep -xF '{old}' /etc/cias/site.toml && [ $(grep -c 'BEGIN.*PRIVATE' /etc/cias/site.toml) = 1 ] && ! grep -rE \"PRIVATE|$(sed -n 's/^key = \"\\(.*\\)\"/\\1/p' /etc/cias/site.toml)\" /var/log/cias"))?;
+    rack.whole(3)?;
+    // A data disk that fstab does not have, as after a new installation, is still the site's.
+    second.ends(
+        "sed -i.all '\\,/data/,d' /etc/fstab; cias plan; mv /etc/fstab.all /etc/fstab",
+        0,
+        &["which is ours"],
+    )?;
+    rack.add()?.power_on()?;
+    rack.holds(3, "cias status; cias status | grep 'has replaced'")?;
+    rack.servers[3].put("/etc/cias/site.toml", 0o600, new)?;
+    rack.whole(4)?;
+    runs_on(rack, 101, 2)?;
+    writes(rack, 2)
+}
+
+/// The founder stays the Master with the same metadata server, and hands over once all nodes vote.
+pub fn from_earlier(lab: &Lab) -> Result<()> {
+    let earlier = std::path::absolute(EARLIER)?;
+    let programs =
+        Programs { builder: earlier.join("cias-builder"), firstboot: earlier.join("cias-firstboot") };
+    ensure!(programs.builder.exists(), "found no programs in {EARLIER}: run `ci/upgrade COMMIT`");
+    let old = Lab {
+        folder: lab.folder.join("earlier"),
+        base: lab.base.clone(),
+        programs,
+        processor: None,
+        unpacked: None,
+    };
+    let (net, package) = (Net::new()?, std::fs::read(image::ensure(lab)?.join("cias.deb"))?);
+    let mut rack = Rack::new(&old, &net, "upgrade")?;
+    rack.fill(3)?;
+    let (founder, server) = (&rack.servers[0], "pgrep -xo mfsmaster");
+    let (before, has_guard) = (founder.run(server)?, founder.run("cias guard --help").is_ok());
+    start_writer(&rack)?;
+    for at in [1, 0, 2] {
+        ensure!(
+            has_guard || founder.run("[ ! -e /var/lib/cias/votes ]").is_ok(),
+            "the nodes vote before all have a guard"
+        );
+        rack.servers[at].put("/root/cias.deb", 0o600, &package)?;
+        if let Some(program) = &lab.unpacked {
+            rack.servers[at].run("dpkg-deb -R /root/cias.deb /root/tree")?;
+            rack.servers[at].put("/root/tree/usr/sbin/cias-firstboot", 0o755, std::fs::read(program)?)?;
+            rack.servers[at].run("dpkg-deb -Znone -b /root/tree /root/cias.deb")?;
+        }
+        rack.servers[at]
+            .run("dpkg -i /root/cias.deb && printf '[power]\\ntargets = []\\n' >>/etc/cias/site.toml")?;
+        rack.holds(at, "[ -e /run/cias/guard.json ] && cias run")?;
+        writes(&rack, 2)?;
+        rack.note(&format!("server {at} has today's package"));
+    }
+    rack.whole(3)?;
+    ensure!(founder.run(server)? == before, "the metadata server was restarted");
+    rack.show(0, "cias switch pve-rack-a-1-1", &[])?;
+    rack.servers[2].run("! grep 'frozen were {1' /var/log/cias/master.log")?;
+    writes(&rack, 2)
+}

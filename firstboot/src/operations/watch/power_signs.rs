@@ -1,0 +1,223 @@
+//! What a node can see of a power cut, and what follows from that.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{address_conflict, peers};
+use crate::host::runner::Command;
+use crate::host::system::Sysroot;
+use crate::host::{crew, port};
+use crate::master::guard::view::View;
+use crate::operations::member::Member;
+use crate::services::guests::own::Kind;
+use crate::services::keepalived::BRIDGE;
+use crate::state::journal;
+use crate::state::role::{Office, is_voting};
+
+/// What a UPS says, the best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Ups {
+    Mains,
+    Battery,
+    Low,
+}
+
+/// One sign of life.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Sign {
+    /// It was never there since the boot, so that its silence says nothing.
+    #[default]
+    Never,
+    Silent,
+    There,
+}
+
+impl Sign {
+    fn then(self, is_there: bool) -> Self {
+        match (self, is_there) {
+            (_, true) => Self::There,
+            (Self::Never, false) => Self::Never,
+            _ => Self::Silent,
+        }
+    }
+}
+
+/// All that a node sees.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signs {
+    #[serde(skip)]
+    pub ups: Option<Ups>,
+    pub carrier: Sign,
+    /// The router outside, and those of `power.targets` that are in the LAN.
+    pub upstream: Sign,
+    /// The other ones, which are reached through a gateway.
+    pub internet: bool,
+    /// It hears the Master; the Master hears any other node.
+    pub others: bool,
+    pub is_master: bool,
+}
+
+impl Signs {
+    /// Why the power counts as off; nothing if it does not. docs/operations.md has this as a table.
+    pub fn cut(self) -> Option<&'static str> {
+        match self.ups {
+            Some(Ups::Mains) => None,
+            Some(_) => Some("the UPS runs on its battery"),
+            None if self.internet || self.upstream == Sign::There => None,
+            None if self.carrier == Sign::Silent && !self.others => Some("no network port has a link"),
+            None if self.upstream == Sign::Silent && (self.is_master || !self.others) => {
+                Some("neither the router outside nor any of power.targets answers")
+            }
+            None => None,
+        }
+    }
+
+    /// The signs now, after these.
+    pub fn look(self, member: &Member) -> Self {
+        let (root, network, all) = (member.root, &member.site.network, peers::all(member.root));
+        let is_master =
+            Office::of(root, journal::read(root).ok().flatten().and_then(|state| state.role)).is_master();
+        // Whoever repairs a node pulls its cables.
+        if all.iter().any(|peer| peer.name == member.place.name && peer.in_maintenance) {
+            return Self { ups: ups(member), is_master, ..Self::default() };
+        }
+        let ours: Vec<Ipv4Addr> = (all.iter().map(|peer| peer.address))
+            .chain(port::addresses().iter().map(|own| own.address))
+            .chain([network.vip, network.gateway])
+            .collect();
+        let targets = member.site.power.targets.iter().copied().filter(|address| !ours.contains(address));
+        let targets: Vec<Ipv4Addr> = targets.collect();
+        let answers = crew::each(&targets, 16, |address| {
+            let ping = Command::new("ping").args(["-n", "-c", "1", "-w", "5", &address.to_string()]);
+            member.system.runner.run(&ping).is_ok().then_some(*address)
+        });
+        let (near, far): (Vec<_>, Vec<_>) =
+            answers.into_iter().flatten().partition(|address| network.lan.contains(*address));
+        let is_near = near.iter().any(|address| !is_a_guests(root, *address, neighbour(root, *address)));
+        // By address resolution, as only the Master has an address in that network.
+        let router = network.wan_gateway.filter(|router| !ours.contains(router));
+        let resolves = router.map_or(Ok(false), |router| {
+            let holder = address_conflict::holder(BRIDGE, router);
+            holder.map(|mac| mac.is_some() && !is_a_guests(root, router, mac))
+        });
+        let others = if is_voting(root) && !is_master {
+            View::read(root).is_some_and(|view| view.leader().is_some())
+        } else {
+            let mut others = all.iter().filter(|peer| peer.name != member.place.name);
+            others.any(|peer| (is_master || peer.address == network.founder) && member.hears(&peer.name))
+        };
+        Self {
+            ups: ups(member),
+            carrier: self.carrier.then(port::has_carrier(root, BRIDGE)),
+            // A question that could not be asked says nothing.
+            upstream: resolves.map_or(Sign::Never, |resolves| self.upstream.then(resolves || is_near)),
+            internet: !far.is_empty(),
+            others,
+            is_master,
+        }
+    }
+}
+
+/// The Ethernet address that the kernel has for a neighbour.
+fn neighbour(root: &Sysroot, address: Ipv4Addr) -> Option<String> {
+    let (table, beginning) = (root.attribute("/proc/net/arp")?, format!("{address} "));
+    table.lines().find_map(|line| line.strip_prefix(&beginning)?.split_whitespace().nth(2)).map(str::to_owned)
+}
+
+/// Is it a guest of any node that has answered for this address, with this Ethernet address?
+fn is_a_guests(root: &Sysroot, address: Ipv4Addr, mac: Option<String>) -> bool {
+    let (address, mac) = (address.to_string(), mac.map(|mac| mac.to_lowercase()));
+    let has_it = |text: String| {
+        let mut addresses = text.lines().filter(|line| line.starts_with("IP_ADDRESS="));
+        mac.as_ref().is_some_and(|mac| text.to_lowercase().contains(mac))
+            || addresses.any(|line| line.split(['"', ' ']).any(|word| word == address))
+    };
+    let nodes = root.names("/etc/pve/nodes");
+    let mut folders = nodes
+        .iter()
+        .flat_map(|node| Kind::ALL.map(|kind| format!("/etc/pve/nodes/{node}/{}", kind.folder())));
+    folders.any(|folder| {
+        root.names(&folder).iter().filter_map(|name| root.attribute(&format!("{folder}/{name}"))).any(has_it)
+    })
+}
+
+/// What apcupsd or NUT say. Of several the best counts: a server with two power supplies needs one.
+pub fn ups(member: &Member) -> Option<Ups> {
+    let ask = |command: Command| {
+        member
+            .system
+            .runner
+            .run(&command.limit(Duration::from_secs(10)))
+            .map(|output| output.stdout)
+            .unwrap_or_default()
+    };
+    let apc = ask(Command::new("apcaccess").arg("status"));
+    let names = ask(Command::new("upsc").arg("-l"));
+    let nut = names.lines().filter_map(|name| status(&ask(Command::new("upsc").args([name, "ups.status"]))));
+    apc.lines().filter(|line| line.starts_with("STATUS")).filter_map(status).chain(nut).min()
+}
+
+fn status(line: &str) -> Option<Ups> {
+    let has = |words: [&str; 2]| line.split_whitespace().any(|word| words.contains(&word));
+    match (has(["ONLINE", "OL"]) || has(["CAL"; 2]), has(["ONBATT", "OB"]), has(["LOWBATT", "LB"])) {
+        (true, ..) => Some(Ups::Mains),
+        (_, true, false) => Some(Ups::Battery),
+        (_, true, true) => Some(Ups::Low),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_row_of_the_manual_s_table_that_fits_decides() {
+        let manual = include_str!("../../../../docs/operations.md")
+            .lines()
+            .skip_while(|line| !line.starts_with("| UPS |"));
+        let rows: Vec<Vec<&str>> = manual
+            .skip(2)
+            .take_while(|line| line.starts_with('|'))
+            .map(|line| line.split('|').skip(1).map(str::trim).collect())
+            .collect();
+        for case in 0..216_usize {
+            let ups =
+                [("none", None), ("mains", Some(Ups::Mains)), ("battery", Some(Ups::Battery))][case % 3];
+            let [carrier, upstream] = [3, 9].map(|by| {
+                [("never", Sign::Never), ("lost", Sign::Silent), ("yes", Sign::There)][case / by % 3]
+            });
+            let [internet, others, master] =
+                [27, 54, 108].map(|by| [("no", false), ("yes", true)][case / by % 2]);
+            let words = [ups.0, carrier.0, upstream.0, internet.0, others.0, master.0];
+            let row = rows
+                .iter()
+                .find(|row| row.iter().zip(words).all(|(cell, word)| cell.is_empty() || *cell == word))
+                .unwrap();
+            let signs = Signs {
+                ups: ups.1,
+                carrier: carrier.1,
+                upstream: upstream.1,
+                internet: internet.1,
+                others: others.1,
+                is_master: master.1,
+            };
+            assert_eq!(signs.cut().is_some(), row[6].starts_with("**off**"), "{words:?}");
+        }
+    }
+
+    #[test]
+    fn a_ups_is_believed_only_where_it_knows() {
+        for (line, wanted) in [
+            ("STATUS   : ONLINE LOWBATT", Some(Ups::Mains)),
+            ("OB CAL", Some(Ups::Mains)),
+            ("STATUS   : ONBATT ", Some(Ups::Battery)),
+            ("OB DISCHRG LB\n", Some(Ups::Low)),
+            ("STATUS   : COMMLOST", None),
+        ] {
+            assert_eq!(status(line), wanted, "{line}");
+        }
+    }
+}
