@@ -97,12 +97,9 @@ fn findings_are_listed_and_end_with_bad_input() {
     let output = builder(folder.path(), &["check", "site.toml"]);
     assert_eq!(output.status.code(), Some(3));
     let errors = text(&output.stderr);
-    for wanted in [
-        "found mode 0644, wanted 0600",
-        "site.mail: found \"nobody\"",
-        "wach: found",
-        "3 finding(s)",
-    ] {
+    for wanted in
+        ["found mode 0644, wanted 0600", "site.mail: found \"nobody\"", "wach: found", "3 finding(s)"]
+    {
         assert!(errors.contains(wanted), "{wanted} in {errors}");
     }
 }

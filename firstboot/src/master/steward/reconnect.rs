@@ -11,11 +11,8 @@ use crate::host::clock;
 use crate::host::tickle::tickle;
 use crate::master::guard::seat::just_silent;
 use crate::master::guard::state::Phase;
-use crate::services::moosefs::CHUNKS;
 use crate::services::moosefs::ask::PORT;
-
-/// The ports of the metadata server for metaloggers and for chunkservers.
-const SERVERS: [u16; 2] = [9419, 9420];
+use crate::services::moosefs::{CHUNKS, LOGGERS, SERVERS};
 
 /// Runs until the process must end. Clients are left alone until they can get in, because one that is refused
 /// sleeps for 2 s.
@@ -26,7 +23,7 @@ pub(super) fn keep(steward: &Steward) {
         let leader = view.leader().map(|(_, card)| (card.ballot, card.phase));
         let mut ends = Vec::new();
         if let Some((_, phase)) = leader.filter(|_| leader != seen) {
-            let ports = SERVERS.into_iter().chain((phase == Phase::Master).then_some(PORT));
+            let ports = [LOGGERS, SERVERS].into_iter().chain((phase == Phase::Master).then_some(PORT));
             ends.extend(ports.map(|port| SocketAddrV4::new(node.site.network.vip, port)));
         }
         seen = leader;

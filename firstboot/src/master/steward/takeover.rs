@@ -22,6 +22,7 @@ use crate::master::guard::message::Reign;
 use crate::master::guard::state::Phase;
 use crate::master::guard::view::{Stage, View};
 use crate::notify::{self, Event};
+use crate::services::moosefs::chunks::Server;
 use crate::services::moosefs::daemon::{Daemon, master_turn};
 use crate::services::moosefs::history::{self, Mark, SESSIONS, Summary};
 use crate::services::moosefs::metadata::{ENDED, FETCHED, RUNNING};
@@ -29,6 +30,9 @@ use crate::services::moosefs::{ask, changes, restore, shutdown, steps, web};
 
 /// How long the other nodes may take to fetch the new metadata, and their chunkservers to come in.
 const OTHERS: Duration = Duration::from_secs(30);
+
+/// How long after its connection a chunkserver may take to tell its size.
+const SIZES: Duration = Duration::from_secs(2);
 
 /// How long the new server may refuse mounts: 1.6.27 does for two minutes while chunks are missing.
 const MOUNT: Duration = Duration::from_secs(150);
@@ -140,6 +144,10 @@ impl Takeover<'_> {
         let (steward, reign) = (self.steward, self.reign);
         if !is_left_out("gate") {
             self.await_chunkservers()?;
+        }
+        if steward.dialect.overlooks_sizes() {
+            // Without it clients get their new chunks a minute later.
+            self.wait(SIZES, |_| Server::here(steward.dialect).repeat_size().unwrap_or(false))?;
         }
         steward.tell(|report| {
             (report.stage, report.mark) = (Some((reign, Stage::Ready)), Mark { history: reign, version: 0 });

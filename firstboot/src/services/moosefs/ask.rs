@@ -46,7 +46,8 @@ pub(super) fn question(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<V
     ask().with_context(|| format!("asking mfsmaster at {server}"))
 }
 
-fn send(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<TcpStream> {
+/// Sends a message on a new connection.
+pub(super) fn send(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<TcpStream> {
     let mut stream = connect(server)?;
     stream.set_read_timeout(Some(LIMIT))?;
     stream.set_write_timeout(Some(LIMIT))?;

@@ -5,16 +5,14 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use anyhow::{Context, Result, ensure};
 
 use super::ask::{self, LIST};
-use super::detect;
 use super::dialect::Dialect;
+use super::{CHUNKS, SERVERS, detect};
 use crate::host::system::Sysroot;
 use crate::site::Site;
 
+const SPACE: u32 = 101;
 const MATRIX: u32 = 516;
 const REMOVE: u32 = 524;
-
-/// The port of each chunkserver.
-const CHUNKSERVER: u16 = 9422;
 
 /// Goals and copies are counted from 0 to 10.
 const SIDE: usize = 11;
@@ -67,6 +65,21 @@ impl Server {
         Ok(Self { address: SocketAddrV4::new(site.network.vip, ask::PORT), dialect })
     }
 
+    /// That on this node, which is reached before clients are let in.
+    pub fn here(dialect: &'static dyn Dialect) -> Self {
+        Self { address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::PORT), dialect }
+    }
+
+    /// Repeats to it the size of its largest chunkserver, as that of a full one; returns whether it has one yet.
+    /// After its start 1.6.27 makes no chunk until some chunkserver reports its size a second time, which takes up
+    /// to a minute (docs/facts.md 18).
+    pub fn repeat_size(&self) -> Result<bool> {
+        let sizes = self.usage()?.into_iter().map(|each| each.size);
+        let Some(size) = sizes.max().filter(|size| *size > 0) else { return Ok(false) };
+        let port = SocketAddrV4::new(*self.address.ip(), SERVERS);
+        ask::send(port, SPACE, &size.to_be_bytes().repeat(2)).map(|_| true)
+    }
+
     /// All chunkservers, also those that are away.
     pub fn usage(&self) -> Result<Vec<Usage>> {
         const CHUNK: u64 = 64 << 20;
@@ -97,8 +110,7 @@ impl Server {
 
     /// Takes a chunkserver that is away off the list. 3.0 then no longer waits for it before it makes new copies.
     pub fn forget(&self, node: Ipv4Addr) -> Result<()> {
-        ask::question(self.address, REMOVE, &[&node.octets()[..], &CHUNKSERVER.to_be_bytes()].concat())
-            .map(drop)
+        ask::question(self.address, REMOVE, &[&node.octets()[..], &CHUNKS.to_be_bytes()].concat()).map(drop)
     }
 }
 

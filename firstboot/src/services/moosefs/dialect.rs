@@ -40,6 +40,9 @@ pub trait Dialect: Debug + Sync {
     /// Does its metadata server also restore metadata? Otherwise `mfsmetarestore` does.
     fn restores_itself(&self) -> bool;
 
+    /// Does its metadata server take no notice of the size with which a chunkserver registers?
+    fn overlooks_sizes(&self) -> bool;
+
     /// The unit in which a trash time is kept, in seconds.
     fn trash_unit(&self) -> u32;
 }
@@ -102,6 +105,10 @@ impl Dialect for V1_6 {
 
     fn restores_itself(&self) -> bool {
         false
+    }
+
+    fn overlooks_sizes(&self) -> bool {
+        true
     }
 
     fn trash_unit(&self) -> u32 {
@@ -167,6 +174,10 @@ impl Dialect for V3_0 {
 
     fn restores_itself(&self) -> bool {
         true
+    }
+
+    fn overlooks_sizes(&self) -> bool {
+        false
     }
 
     fn trash_unit(&self) -> u32 {

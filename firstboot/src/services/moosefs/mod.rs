@@ -32,5 +32,11 @@ pub const DATA: &str = "/var/lib/mfs";
 /// The account that the daemons run as.
 pub const USER: &str = "mfs";
 
+/// The port of the metadata server for metaloggers.
+pub const LOGGERS: u16 = 9419;
+
+/// Its port for chunkservers.
+pub const SERVERS: u16 = 9420;
+
 /// The port of a chunkserver.
 pub const CHUNKS: u16 = 9422;
