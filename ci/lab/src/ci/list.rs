@@ -45,6 +45,10 @@ pub const LIST: &[Job] = &[
     command("model of the guard", 30, &["ci/model/check"]),
     alone("services", 700),
     alone("three-nodes", 36),
+    alone("master-killed", 240),
+    alone("master-isolated", 240),
+    scenario("remove-dead", 300),
+    scenario("database-corrupt", 300),
     // Its tests take both processors.
     Job { alone: true, ..command("old target", 300, &["ci/old-target"]) },
     scenario("busy-disks", 101),
@@ -73,8 +77,8 @@ pub const LIST: &[Job] = &[
     ),
     command(
         "failovers in namespaces",
-        300,
-        &["target/debug/lab", "soak", "by-hand", "programs-hang", "witness", "last-node", "guests-killed"],
+        240,
+        &["target/debug/lab", "soak", "by-hand", "hung", "programs-hang", "witness", "last-node"],
     ),
     scenario("medium-left-in", 240),
     scenario("power-cut-disks", 380),

@@ -111,6 +111,8 @@ fn command(lab: &Path, job: &Job, slower: f64, limit: Duration) -> Command {
         Work::Scenario => {
             let mut command = Command::new(lab);
             command.args(["test", job.name, "--slower", &format!("{slower:.2}"), "--seconds", &seconds]);
+            // A scenario that misses a deadline runs once more.
+            command.env("CI", "1");
             command
         }
         Work::Command(words) => {

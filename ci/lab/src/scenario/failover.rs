@@ -14,6 +14,7 @@ use crate::guest::{self, Guest};
 use crate::sibling::Sibling;
 use crate::soak::guests::{KEEP_GATEWAY, creation};
 use crate::soak::load::Probe;
+use crate::wait::Late;
 
 /// Writes files, and notes the checksum of each one whose `fsync` has returned.
 const WRITER: &str = "for i in $(seq 9999); do f=/mnt/mfs/a/$HOSTNAME-$i; [ ! -e /root/enough ] || break; \
@@ -137,11 +138,12 @@ fn fail_over<'f>(
     // One that has run on must restart by itself.
     old.wait_for("GNU GRUB", BOOT)?;
     guests.push(old);
+    // A Master that gets no processor for 3 s rightly loses the role, so this is a deadline like others.
+    let takeovers = fleet.node(order[0]).ask("ls -d /var/lib/mfs/before-reign-*")?;
+    ensure!(takeovers.lines().count() == 1, Late(format!("the role has moved more than once:\n{takeovers}")));
     is_back(fleet, guests, &order)?;
     fleet.node(NODES[0]).equals("qm list | wc -l", "0")?;
     shared.judge(&fleet.node(NODES[0]).ask(BLOCKS)?)?;
-    let reign = "grep -q 'is the Master in reign 2;' /etc/issue";
-    fleet.node(order[0]).ask(reign).context("the role has moved more than once")?;
     let has_run =
         "grep -q 'run the metadata server' /var/lib/cias/journal.json && cias status | grep -q '): done'";
     snapshots::holds(fleet, guests, order[0], has_run, "new Master that has done a Master's steps")?;

@@ -55,7 +55,8 @@ pub fn file_unlogged(round: &mut Round) -> Result<()> {
 /// The only living chunkserver that has the chunks of the Master's last moment comes late.
 pub fn chunkserver_late(round: &mut Round) -> Result<()> {
     const LATE: &str = "OUTPUT -p tcp --dport 9420 -j REJECT --reject-with tcp-reset";
-    round.nodes[1].run("mfschunkserver stop")?;
+    // A chunk that is being written there keeps one copy, which may be on the Master's node.
+    round.strike(|round| round.nodes[1].run("mfschunkserver stop").map(drop))?;
     round.writers_go_on()?;
     round.strike(|round| {
         round.is_unlogged = true;

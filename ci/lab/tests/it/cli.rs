@@ -17,7 +17,7 @@ fn programs() -> [(Command, &'static str); 2] {
 }
 
 /// Commands whose examples need more than a node without a cluster, as documents are tried on; and what they need.
-const NOT_RUN: [(&str, &str); 15] = [
+const NOT_RUN: &[(&str, &str)] = &[
     ("cias backup-gateway", "needs MooseFS"),
     ("cias demote", "changes the routes of a Master"),
     ("cias enrol", "needs a cluster"),
@@ -27,6 +27,16 @@ const NOT_RUN: [(&str, &str); 15] = [
     ("cias setup", "needs a server that was installed by hand"),
     ("cias switch", "needs a cluster"),
     ("cias dead", "needs a cluster"),
+    ("cias doctor", "needs a cluster"),
+    ("cias leave", "needs a cluster"),
+    ("cias maintenance", "needs a cluster"),
+    ("cias rebuild", "needs a cluster"),
+    ("cias remove", "needs a cluster"),
+    ("cias rotate", "needs a cluster"),
+    ("cias site", "needs a cluster"),
+    ("cias upgrade", "needs a cluster"),
+    ("cias watch", "needs a cluster"),
+    ("cias gateway", "needs a site with a gateway"),
     ("cias witness", "runs until it is ended"),
     ("cias-builder gateway-image", "needs a mirror"),
     ("cias-builder match", "needs the facts of a machine"),
