@@ -85,6 +85,7 @@ impl Rendered {
         values["inside"] = json!(lan);
         values["base"] = json!(lan.base);
         values["mask"] = json!(lan.mask());
+        values["cache"] = json!((16 * router.machines.len()).max(10_000));
         values["lan"]["has_macs"] = json!(!router.lan.mgmt_macs.is_empty());
         let mut all = BTreeMap::from([
             (NFTABLES, nftables(router, &table, &values)?),
