@@ -43,6 +43,25 @@ pub fn database_corrupt(rack: &mut Rack) -> Result<()> {
     rack.mails(&["the cluster was rebuilt"])
 }
 
+/// Neither of two nodes has quorum without the other, and after a boot without databases nothing is mounted.
+pub fn databases_of_two(rack: &mut Rack) -> Result<()> {
+    let guests = [(0, 101, "a_mfs"), (1, 102, "local")];
+    guests.into_iter().try_for_each(|(at, id, storage)| guest(rack, at, id, storage))?;
+    rack.servers[1].run(&format!("service cman stop; {DAMAGE}"))?;
+    rack.holds(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
+    rack.show(0, "cias doctor --fix", &["if that fails, keep the database"])?;
+    rack.holds(0, "grep -q 102.conf /var/lib/cias/etc-pve.json")?;
+
+    rack.servers.iter().try_for_each(|server| server.run(DAMAGE).map(drop))?;
+    rack.servers.iter().try_for_each(Server::power_off)?;
+    rack.servers.iter().try_for_each(Server::power_on)?;
+    rack.on_each("[ -e /run/sshd.pid ]")?;
+    rack.servers[1].ends("cias doctor --fix", 1, &["if its database is damaged: `cias rebuild`"])?;
+    rack.show(1, "cias rebuild --yes", &["the cluster is founded anew"])?;
+    rack.whole(2)?;
+    guests.into_iter().try_for_each(|(at, id, _)| runs_on(rack, id, at))
+}
+
 pub fn two_histories(rack: &mut Rack) -> Result<()> {
     guest(rack, 1, 101, "a_mfs")?;
     rack.servers[2].run("service cman stop; service pve-cluster stop; pmxcfs -l")?;

@@ -74,6 +74,12 @@ pub const ALL: &[Scenario] = &[
         "the doctor mends one damaged database, and a rebuild all three"
     ),
     scenario!(
+        "databases-of-two",
+        2,
+        broken::databases_of_two,
+        "the same with two nodes, which boot with their damaged databases"
+    ),
+    scenario!(
         "two-histories",
         3,
         broken::two_histories,
