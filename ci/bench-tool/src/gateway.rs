@@ -55,7 +55,7 @@ fn applied(programs: &Programs, file: &Path) -> Result<[Run; 2]> {
     let spaces = ["--net", "--mount", "--pid", "--kill-child", "--mount-proc"];
     let said = run("unshare", &[&spaces[..], &["sh", "-c", APPLIANCE, "sh", &own, &node, &file]].concat())?;
     let runs: Vec<Run> = said.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
-    ensure!(runs.iter().all(|run| run.code == 0), "`cias gateway` has failed for {file}: {runs:?}");
+    ensure!(runs.iter().all(|run| run.code == 0), "it failed, and was taken back");
     runs.try_into().ok().context("reading the figures of two commands")
 }
 
@@ -66,7 +66,6 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
         files::write(&file, text(addresses)?, 0o644)?;
         let words = ["gateway", "render", &file.to_string_lossy(), "--out", &out.to_string_lossy()];
         let rendered = measure::run(&programs.node, &words)?;
-        let [first, change] = applied(programs, &file)?;
         let guests = format!("gateway, {addresses} x 495 guests");
         let time = |what: &str, run: Run| {
             Line::new(PART, format!("{guests}: {what}"), run.seconds, Unit::Seconds)
@@ -77,12 +76,23 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
             Line::new(PART, format!("{guests}: memory of {what}"), peak as f64, Unit::Bytes)
                 .goal(Goal::Below(MEMORY))
         };
+        lines.extend([time("render", rendered), memory("render", rendered.peak)]);
+        let [first, change] = match applied(programs, &file) {
+            Ok(runs) => runs,
+            Err(error) => {
+                lines.push(Line::missing(
+                    PART,
+                    format!("{guests}: apply"),
+                    Unit::Seconds,
+                    format!("{error:#}"),
+                ));
+                continue;
+            }
+        };
         let changed = time("change", change);
         lines.extend([
-            time("render", rendered),
             time("first apply", first),
             if addresses <= 10 { changed.goal(Goal::Below(4.0)) } else { changed },
-            memory("render", rendered.peak),
             memory("apply", first.peak.max(change.peak)),
         ]);
     }
