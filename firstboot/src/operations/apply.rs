@@ -111,7 +111,7 @@ fn values(site: &Site) -> Result<BTreeMap<String, String>> {
     for (section, value) in serde_json::to_value(site)?.as_object().context("a site has sections")? {
         match value.as_object() {
             Some(table) => {
-                all.extend(table.iter().map(|(key, value)| (format!("{section}.{key}"), value.to_string())))
+                all.extend(table.iter().map(|(key, value)| (format!("{section}.{key}"), value.to_string())));
             }
             None => all.extend([(section.clone(), value.to_string())]),
         }
