@@ -49,7 +49,7 @@ impl Step for Import {
         let source = archive(root).or_else(|| Some(host_of(&self.0.gateway.download.as_ref()?.url)));
         Ok(match (exists(root)?, Record::read(root)?.is_imported, source) {
             (true, ..) if machine::is_here(root) && !self.0.is_ours(root)? => warning(format!(
-                "the guest {GATEWAY} is left alone, as it is not what gateway.kind says: an appliance is the image of `cias-builder gateway-image` on the storage local"
+                "the guest {GATEWAY} is left alone, as it is not what gateway.kind says: an appliance lies on the storage local, and is as `cias-builder gateway-image` makes it"
             )),
             (true, true, _) => Finding::done(),
             (true, false, _) => Finding::todo(format!("take the guest {GATEWAY} as the gateway")),
