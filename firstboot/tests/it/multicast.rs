@@ -7,7 +7,7 @@ use std::thread::{JoinHandle, spawn};
 use std::time::{Duration, Instant};
 
 use crate::support::needs_root;
-use crate::support::wire::Wire;
+use crate::support::wire::{Wire, until};
 use cias_firstboot::cluster::probe::{Outcome, Responder, probe};
 use nix::sched::{CloneFlags, unshare};
 
@@ -50,8 +50,8 @@ fn master(wire: &mut Wire, key: &str) -> (Sender<()>, JoinHandle<()>) {
         ready.send(()).unwrap();
         let _ = ended.recv();
         drop(responder);
-        // The group is free again.
-        Responder::start(&key, CLUSTER, MASTER).unwrap();
+        // A program that another test starts just now has the socket until its `exec`.
+        until("the group to be free again", || Responder::start(&key, CLUSTER, MASTER).is_ok());
     });
     is_ready.recv().unwrap();
     (end, thread)
