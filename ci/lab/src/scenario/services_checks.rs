@@ -217,10 +217,11 @@ pub fn strangers_are_refused(fleet: &Fleet, address: &str) -> Result<()> {
 pub fn what_was_killed_comes_back(fleet: &Fleet, guests: &mut [Guest], address: &str) -> Result<()> {
     let node = fleet.node(address);
     let before = node.ask("ls /mnt/mfs/a; kill -KILL $(pidof mfsmount)")?;
-    node.ask("! ls /mnt/mfs 2>/dev/null")?;
+    node.ask("! ls /mnt/mfs/a 2>/dev/null")?;
     // Nobody may write to the bare mount point, which another mount of the same disk shows.
     node.ask("mkdir -p /root/bare && mount --bind / /root/bare && ! touch /root/bare/mnt/mfs/lost && umount /root/bare")?;
-    snapshots::holds(fleet, guests, address, "ls /mnt/mfs >/dev/null 2>&1", "return of a killed mount")?;
+    // Between the unmount and the new mount the bare point can be listed.
+    snapshots::holds(fleet, guests, address, "ls /mnt/mfs/a >/dev/null 2>&1", "return of a killed mount")?;
     node.equals("ls /mnt/mfs/a", &before)?;
     node.equals("grep -c ' /mnt/mfs ' /proc/mounts", "1")?;
     node.ask("kill -KILL $(pidof mfschunkserver mfsmetalogger)")?;
