@@ -45,8 +45,6 @@ pub const LIST: &[Job] = &[
     command("model of the guard", 30, &["ci/model/check"]),
     alone("services", 700),
     alone("three-nodes", 36),
-    alone("master-killed", 240),
-    alone("master-isolated", 240),
     scenario("remove-dead", 300),
     scenario("database-corrupt", 300),
     // Its tests take both processors.
@@ -77,8 +75,17 @@ pub const LIST: &[Job] = &[
     ),
     command(
         "failovers in namespaces",
-        240,
-        &["target/debug/lab", "soak", "by-hand", "hung", "programs-hang", "witness", "last-node"],
+        340,
+        &[
+            "target/debug/lab",
+            "soak",
+            "by-hand",
+            "hung",
+            "programs-hang",
+            "witness",
+            "last-node",
+            "guests-killed",
+        ],
     ),
     scenario("medium-left-in", 240),
     scenario("power-cut-disks", 380),
