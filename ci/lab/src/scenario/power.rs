@@ -22,11 +22,11 @@ const SEED: &str = "CIAS_LAB_SEED";
 const ROUNDS: u32 = 2;
 
 /// Prints the state of a finished node without random numbers: names, network, which disk is mounted where.
-/// Left out are `look`, the empty mount point for checks of half-made file systems, and `agent.json` and
-/// `notify`, which the agent writes later. The stand-in of pve-cluster does not sync `started-as`, so a cut
+/// Of /var/lib/cias it lists what a first boot must leave, and what it must not: the agent adds files of its own
+/// there at any later time. The stand-in of pve-cluster does not sync `started-as`, so a cut
 /// may leave zeroes in it.
 const STATE: &str = "cd /etc; md5sum hostname hosts network/interfaces udev/rules.d/70-persistent-net.rules resolv.conf mailname postfix/main.cf; \
-    sed 's/UUID=[^ ]*/UUID/' fstab; mount | grep ' on /data/' | sort; blkid -s TYPE -s LABEL /dev/vd[a-z] | sort; ls -A /data/*; ls -I look -I agent.json -I notify /var/lib/cias; \
+    sed 's/UUID=[^ ]*/UUID/' fstab; mount | grep ' on /data/' | sort; blkid -s TYPE -s LABEL /dev/vd[a-z] | sort; ls -A /data/*; ls /var/lib/cias | grep -E '^(journal|member-of|formatting|held)|damaged'; \
     tr -d '\\0' </var/lib/pve-cluster/started-as | sort -u; cat /sys/class/net/bond0/bonding/slaves; ls /sys/class/net/vmbr0/brif";
 
 /// A stage of the first boot, found by its lines on the console.
