@@ -47,6 +47,12 @@ pub fn monotonic() -> Duration {
     ClockId::CLOCK_MONOTONIC.now().map_or(Duration::ZERO, Duration::from)
 }
 
+/// How much processor time the calling thread has used.
+pub fn worked() -> Duration {
+    // Every Linux has this clock.
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
+}
+
 /// How long ago that time of [`monotonic`] was.
 pub fn since(then: Duration) -> Duration {
     monotonic().saturating_sub(then)

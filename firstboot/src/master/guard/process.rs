@@ -18,7 +18,7 @@ use super::seat::{Seat, just_silent};
 use super::sockets::Sockets;
 use super::state::{Output, Phase};
 use super::timing::Timing;
-use super::view::{self, ALERT, ALONE, CALM, Report, Stage, TROUBLE, View};
+use super::view::{self, ALONE, Report, Stage, TROUBLE, View};
 use super::voters::Voters;
 use super::wire::{self, Card, Heard, Word};
 use super::witness;
@@ -117,6 +117,7 @@ impl<'n> Process<'n> {
 
     /// Does what is due, and returns the time until it must look again.
     fn look(&mut self) -> Result<Duration> {
+        let before = clock::worked();
         self.report = Report::last(&self.node.root);
         self.has_address = port::has(self.node.site.network.vip)?;
         self.seat.guard.set_priority(self.report.priority);
@@ -137,7 +138,7 @@ impl<'n> Process<'n> {
             self.send(None, Message::Hello)?;
         }
         self.keep_guests()?;
-        Ok(if self.publish()?.is_calm() { CALM } else { ALERT })
+        Ok(self.publish()?.pause(clock::worked().saturating_sub(before)))
     }
 
     /// Answers frames until the time `due`, or until some node is in another phase.

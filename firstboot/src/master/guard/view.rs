@@ -25,8 +25,11 @@ use crate::state::role::{FRESH, VIEW};
 /// How often both look while a Master serves, which is as often as that one asks for votes.
 pub const CALM: Duration = Duration::from_millis(500);
 
-/// How often they look while the role moves.
-pub const ALERT: Duration = Duration::from_millis(50);
+/// How often they look while the role moves, at most.
+const ALERT: Duration = Duration::from_millis(50);
+
+/// A pause is so many times as long as the processor time of a look, which leaves a slow machine to the takeover.
+const RESTS: u32 = 30;
 
 /// The steward's file.
 pub const REPORT: &str = "/run/cias/steward.json";
@@ -110,8 +113,13 @@ impl View {
         self.living().any(|(_, card)| card.name == name)
     }
 
+    /// How long to pause after a look that took so much processor time.
+    pub fn pause(&self, worked: Duration) -> Duration {
+        if self.is_calm() { CALM } else { (worked * RESTS).clamp(ALERT, CALM) }
+    }
+
     /// Is the role at rest? Otherwise guard and steward look more often.
-    pub fn is_calm(&self) -> bool {
+    fn is_calm(&self) -> bool {
         let is_recent =
             |id| self.peers.get(&id).is_none_or(|peer| peer.heard + Duration::from_secs(2) > self.at);
         let serves = self.leader().is_some_and(|(id, card)| card.phase == Phase::Master && is_recent(id));

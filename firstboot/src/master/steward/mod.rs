@@ -27,7 +27,7 @@ use nix::sys::signal::{Signal, kill};
 
 use super::guard::message::Reign;
 use super::guard::state::Phase;
-use super::guard::view::{self, ALERT, CALM, REPORT, Report, Stage, TROUBLE, View};
+use super::guard::view::{self, CALM, REPORT, Report, Stage, TROUBLE, View};
 use super::resident::{self, Node};
 use crate::cluster::members::Members;
 use crate::host::system::{Sysroot, System};
@@ -117,11 +117,12 @@ impl Steward {
     /// Calls `keep` with the guard's last view while the nodes vote, until this process must end.
     fn repeat(&self, mut keep: impl FnMut(&View) -> Result<()>) {
         while !self.node.is_outdated() {
+            let before = clock::worked();
             let view = View::last(&self.node.root).filter(|view| view.roster.is_some());
             std::thread::sleep(match &view {
                 Some(view) if keep(view).is_err() => RETRY,
-                Some(view) if !view.is_calm() => ALERT,
-                _ => CALM,
+                Some(view) => view.pause(clock::worked().saturating_sub(before)),
+                None => CALM,
             });
         }
     }

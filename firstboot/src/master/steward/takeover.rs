@@ -196,6 +196,8 @@ impl Takeover<'_> {
         let is_forced = view.roster.as_ref().is_some_and(|roster| roster.is_forced);
         let mut failures = Vec::new();
         for source in sources::choose(sources, if is_forced { Mark::default() } else { view.card.mark })? {
+            // A restore takes long, and would keep this node from following the next Master.
+            self.view()?;
             match self.restore(source) {
                 Ok(summary) => return Ok(summary),
                 Err(error) => failures.push(format!("the metadata of {}: {error:#}", source.card.name)),
