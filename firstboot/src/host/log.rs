@@ -61,6 +61,14 @@ impl Log {
         // work.
         let _ = file.write_all(format!("{stamp} {}\n", text::line(line)).as_bytes());
     }
+
+    /// Puts the lines so far onto the disk, for a restart that writes nothing out.
+    pub fn sync(&self) {
+        if let Some(file) = &self.file {
+            // A disk that fails must not stop that restart.
+            let _ = file.lock().unwrap_or_else(std::sync::PoisonError::into_inner).sync_data();
+        }
+    }
 }
 
 #[cfg(test)]

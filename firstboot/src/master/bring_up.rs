@@ -130,6 +130,7 @@ pub fn begin_anew(system: &System) -> Ended {
     let root = &system.root;
     let restart = || {
         files::write(&root.path(pause::ANEW), journal::place(root)?.name, 0o644)?;
+        system.log.sync();
         system.runner.run(&Command::new("reboot").args(["-f", "-n"]))
     };
     restart().map_or_else(|error| failed(&error), |_| Ended::Left)

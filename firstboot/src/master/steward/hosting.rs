@@ -34,6 +34,7 @@ fn ask_master(steward: &Steward, view: &View) -> Result<()> {
         if !taken.is_disjoint(&view.guests.frozen) {
             // Its mounts may hold writes of theirs, which a shutdown would bring to disks that have changed since.
             system.log.say(&format!("guests: {taken:?} run elsewhere by now: this machine restarts"));
+            system.log.sync();
             system.runner.run(&Command::new("reboot").args(["-f", "-n"]))?;
             anyhow::bail!("this machine must be reset, and `reboot` has not done it");
         }
