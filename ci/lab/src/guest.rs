@@ -67,7 +67,11 @@ impl<'n> Guest<'n> {
             (0..machine.nics.len()).map(|index| format!("{}{index}", machine.name)).collect();
         let [first, rest @ ..] = net.inside();
         let mut command = Command::new(first);
-        command.args(rest).arg("qemu-system-x86_64");
+        command.args(rest);
+        if let Some(slow_motion) = machine.slow_motion {
+            command.args(slow_motion.prefix()?);
+        }
+        command.arg("qemu-system-x86_64");
         command.args(machine.words());
         let (tty, log) = (file("tty"), file("console"));
         command.arg("-chardev").arg(format!(
@@ -330,6 +334,7 @@ impl Drop for Guest<'_> {
         // It may have ended by itself.
         let _ = self.qemu.kill();
         let _ = self.qemu.wait();
+        crate::slow_motion::clean_up(self.qemu.id());
         for tap in &self.taps {
             if let Err(error) = self.net.untap(tap) {
                 eprintln!("lab: {error:#}");

@@ -15,6 +15,7 @@ pub mod share;
 pub mod sibling;
 pub mod sink;
 pub mod site;
+pub mod slow_motion;
 pub mod soak;
 pub mod volume;
 pub mod wait;

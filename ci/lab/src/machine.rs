@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::slow_motion::SlowMotion;
+
 /// File extension of overlay images.
 pub const OVERLAY: &str = "qcow2";
 
@@ -68,6 +70,8 @@ pub struct Machine {
     pub processor: Option<u8>,
     /// Where its clock starts, as `2000-01-01T00:00:00`; `None` is now.
     pub clock: Option<String>,
+    /// How much slower than real time its clocks run, if they do.
+    pub slow_motion: Option<SlowMotion>,
 }
 
 impl Machine {

@@ -32,12 +32,14 @@ pub struct LabSite {
     pub file: PathBuf,
     /// A private key for root on every node.
     pub key: PathBuf,
+    /// The archive of the gateway VM, if that goes onto the image.
+    pub gateway: Option<PathBuf>,
 }
 
 impl LabSite {
     /// The one that was made in `folder`.
     pub fn in_folder(folder: &Path) -> Self {
-        Self { file: folder.join("site.toml"), key: folder.join("key") }
+        Self { file: folder.join("site.toml"), key: folder.join("key"), gateway: None }
     }
 }
 
@@ -101,6 +103,7 @@ pub fn remaster(programs: &Programs, base: &crate::base::Base, site: &LabSite, o
         "--out",
         &shown(out),
     ]);
+    let call = call.args(site.gateway.iter().flat_map(|archive| ["--gateway".to_owned(), shown(archive)]));
     Host::unchecked(|_| ()).run(&call.limit(crate::wait::here(std::time::Duration::from_mins(10))))?;
     Ok(())
 }

@@ -12,6 +12,7 @@ use super::snapshots::{self, NODES};
 use super::{Lab, services_checks};
 use crate::guest::{self, Guest};
 use crate::sibling::Sibling;
+use crate::slow_motion::SlowMotion;
 use crate::soak::guests::{KEEP_GATEWAY, creation};
 use crate::soak::load::Probe;
 use crate::wait::Late;
@@ -61,7 +62,7 @@ fn run(lab: &Lab, name: &str, fault: Fault) -> Result<()> {
 /// Copies the logs of the nodes that answer into the scenario's folder: their disks go with the saved state.
 fn keep_logs(fleet: &Fleet) {
     const LOGS: &str =
-        "cd /var/log && tail -n 400 cias/master.log cias/agent.log && grep -hi 'keepalived\\|mfs' syslog";
+        "cd /var/log && tail -n 400 cias/{master,agent,firstboot}.log && grep -hi 'keepalived\\|mfs' syslog";
     for address in NODES.into_iter().filter(|address| fleet.net.answers(address).unwrap_or(false)) {
         let logs = fleet.net.ssh(address, &fleet.key, LOGS, "");
         let file = fleet.folder.join(format!("{address}.log"));
@@ -110,8 +111,9 @@ fn fail_over<'f>(
             .map(crate::sink::http::Post::json))
     })?;
     eprintln!(
-        "lab: told after {} s:\n{}",
+        "lab: told after {} s, which are {} s on the nodes:\n{}",
         begin.elapsed().as_secs(),
+        SlowMotion::here().inside(begin.elapsed()).as_secs(),
         moved["machine"].as_str().unwrap_or_default()
     );
     let first = if moved["node"] == fleet.node(NODES[1]).ask("hostname -f")? { 1 } else { 2 };
@@ -150,6 +152,9 @@ fn fail_over<'f>(
     for event in ["rival", "stopped", "takeover-failed"] {
         let posts = environment.posts.received();
         ensure!(!posts.iter().any(|post| is_posted(post, event)), "found the event {event} in {posts:?}");
+    }
+    if fault == Fault::Isolated {
+        fleet.node(NODES[0]).contains("cat /var/log/cias/master.log", "this machine restarts")?;
     }
     if fault == Fault::Killed {
         twice_is_noticed(fleet, guests, &shared, &order)?;

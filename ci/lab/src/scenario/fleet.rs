@@ -14,6 +14,7 @@ use crate::guest::{Guest, Start};
 use crate::machine::{Disk, Fault, Machine, OVERLAY};
 use crate::net::Net;
 use crate::site::{LabSite, SYSTEM};
+use crate::slow_motion::SlowMotion;
 use crate::volume::Inside;
 use cias_firstboot::host::runner::{Command, Host, Runner};
 
@@ -40,6 +41,8 @@ pub struct Template {
     memory: u32,
     /// Limit on each server's processor time, in percent of one processor.
     processor: Option<u8>,
+    /// How much slower than real time each server's clocks run, if they do.
+    slow_motion: Option<SlowMotion>,
 }
 
 impl Template {
@@ -66,12 +69,17 @@ impl Template {
             Inside::find(&image, SITE)?.write(&text)
         })?;
         let key = LabSite::in_folder(&installed).key;
-        Ok(Self { image, key, memory: MEMORY, processor: lab.processor })
+        Ok(Self { image, key, memory: MEMORY, processor: lab.processor, slow_motion: None })
     }
 
     /// For servers with so many MiB of memory.
     pub fn with_memory(self, memory: u32) -> Self {
         Self { memory, ..self }
+    }
+
+    /// For servers whose clocks run as slowly as this machine needs it.
+    pub fn in_slow_motion(self) -> Self {
+        Self { slow_motion: Some(SlowMotion::here()), ..self }
     }
 }
 
@@ -131,6 +139,7 @@ impl Fleet {
             link: true,
             processor: template.processor,
             clock: None,
+            slow_motion: template.slow_motion,
         };
         self.servers.push(Server { machine, state: None });
         self.renew(number - 1, template)
@@ -200,7 +209,7 @@ impl Fleet {
         form: impl FnOnce(&Fleet, &mut Vec<Guest<'_>>) -> Result<()>,
     ) -> Result<Self> {
         let folder = lab.folder.join(state);
-        cache::ensure(&folder, &of_saved(lab, count)?, || {
+        cache::ensure(&folder, &of_saved(lab, template, count)?, || {
             let fleet = Self::new(lab, state, template, count)?;
             let mut guests = fleet.start(0..count)?;
             form(&fleet, &mut guests)?;
@@ -232,14 +241,16 @@ fn state_file(folder: &Path, name: &str) -> PathBuf {
 }
 
 /// The inputs of a saved state. QEMU's version is one: another version may not be able to load the state.
-fn of_saved(lab: &Lab, count: usize) -> Result<Vec<Vec<u8>>> {
+fn of_saved(lab: &Lab, template: &Template, count: usize) -> Result<Vec<Vec<u8>>> {
     let qemu = Host::unchecked(|_| ()).run(&Command::new("qemu-system-x86_64").arg("--version"))?.stdout;
     let mut parts = install_run::of_installation(lab)?;
     // Every installation has a site with new keys.
     let site = LabSite::in_folder(&install_run::installation(lab)?).file;
     parts.push(std::fs::read(&site).with_context(|| format!("reading {}", site.display()))?);
     parts.extend(RECIPE.map(|text| text.as_bytes().to_vec()));
-    parts.extend([qemu, count.to_string()].map(String::into_bytes));
+    // A kernel measures its processor against the clocks once, when it boots.
+    let clocks = format!("{:?}", template.slow_motion);
+    parts.extend([qemu, count.to_string(), clocks].map(String::into_bytes));
     Ok(parts)
 }
 

@@ -97,6 +97,7 @@ fn machine(serial: &str, disks: Vec<Disk>) -> Machine {
         link: true,
         processor: None,
         clock: None,
+        slow_motion: None,
     }
 }
 
@@ -124,9 +125,13 @@ impl<'l> InstallRun<'l> {
         serial: &str,
         change: impl FnOnce(&mut DocumentMut),
     ) -> Result<Self> {
+        Self::of_site(lab, name, serial, site::make(&lab.programs, &lab.folder.join(name), change)?)
+    }
+
+    /// The same for a site that is there already.
+    pub fn of_site(lab: &'l Lab, name: &str, serial: &str, site: LabSite) -> Result<Self> {
         let folder = lab.folder.join(name);
         let start = Instant::now();
-        let site = site::make(&lab.programs, &folder, change)?;
         let iso = folder.join(ISO);
         site::remaster(&lab.programs, &lab.base, &site, &iso)?;
         eprintln!("lab: {name}: image made in {:.1} s", start.elapsed().as_secs_f32());

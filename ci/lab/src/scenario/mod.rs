@@ -70,14 +70,14 @@ pub struct Scenario {
 
 /// All scenarios.
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
-    EMULATED.iter().chain(operations::ALL).chain([&gateway::SCENARIO])
+    EMULATED.iter().chain(operations::ALL).chain([&gateway::SCENARIO, &gateway::on_iso::SCENARIO])
 }
 
 /// Those whose servers run in QEMU.
 const EMULATED: &[Scenario] = &[
     Scenario {
         name: "services",
-        shows: "three nodes: addresses, MooseFS with two copies, storages, schedules, the NAS and mail, from power-on",
+        shows: "three nodes: addresses, MooseFS with two copies, storages, schedules, the NAS and mail",
         image: Variant::Services,
         run: services::services,
     },

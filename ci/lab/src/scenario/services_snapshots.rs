@@ -143,7 +143,7 @@ pub fn is_posted(post: &Post, event: &str) -> bool {
 
 /// Three servers that were switched on together and have all services; the administrator was told of it.
 pub fn three(lab: &Lab, name: &str) -> Result<Fleet> {
-    Fleet::saved(lab, &template(lab)?, name, (THREE, 3), |fleet, guests| {
+    Fleet::saved(lab, &template(lab)?.in_slow_motion(), name, (THREE, 3), |fleet, guests| {
         // The servers are copies of that installation and were just switched on: the phases go on from it.
         let mut phases = Phases::after(&install_run::installation(lab)?.join(PHASES))?;
         let environment = Environment::start(fleet)?;

@@ -1,6 +1,7 @@
 //! The gateway VM on servers in containers (docs/gateway-machine.md). The real image runs in QEMU on the Master, and dies
 //! with it. The lab has no address in the LAN: it is the upstream router, and a client on the internet.
 
+pub mod on_iso;
 mod props;
 
 use std::net::TcpListener;
@@ -8,7 +9,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use cias_firstboot::host::runner::Command;
-use toml_edit::{Array, value};
+use toml_edit::{Array, DocumentMut, value};
 
 use super::{Lab, Scenario};
 use crate::base::Variant;
@@ -48,10 +49,7 @@ fn gateway(lab: &Lab) -> Result<()> {
 
     let site = &mut rack.site;
     site["notify"].as_table_mut().context("finding [notify]")?.remove("relay");
-    site["site"]["secrets"]["gateway_password_hash"] = site["site"]["root_password_hash"].clone();
-    site["gateway"]["kind"] = value("appliance");
-    site["gateway"]["proxmox_address"] = value(NODES);
-    site["gateway"]["vm_addresses"] = value(Array::from_iter([GUESTS]));
+    add_gateway(site);
     site["gateway"]["url"] = value(format!("http://{UPSTREAM}/gateway.vma.gz"));
     site["gateway"]["sha256"] = value(&image.sha256);
 
@@ -60,6 +58,14 @@ fn gateway(lab: &Lab) -> Result<()> {
     let master = outlive_the_master(&rack)?;
     replace(&rack, master, &archive)?;
     zentyal(&rack, master)
+}
+
+/// Gives a site our appliance as its gateway.
+fn add_gateway(site: &mut DocumentMut) {
+    site["site"]["secrets"]["gateway_password_hash"] = site["site"]["root_password_hash"].clone();
+    site["gateway"]["kind"] = value("appliance");
+    site["gateway"]["proxmox_address"] = value(NODES);
+    site["gateway"]["vm_addresses"] = value(Array::from_iter([GUESTS]));
 }
 
 /// The founder brings the gateway up by itself, and two nodes join.

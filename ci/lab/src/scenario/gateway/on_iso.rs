@@ -1,0 +1,39 @@
+//! The way of the gateway's image over the ISO to a founder. An emulated server cannot run it, so the scenario
+//! `gateway` goes on from there.
+
+use anyhow::Result;
+use toml_edit::value;
+
+use super::{add_gateway, props};
+use crate::base::Variant;
+use crate::rack::UPSTREAM;
+use crate::scenario::install_run::{BOOT, InstallRun};
+use crate::scenario::services_snapshots::MEMORY;
+use crate::scenario::{Lab, Scenario};
+use crate::site::{self, FOUNDER, LabSite};
+
+/// The scenario.
+pub const SCENARIO: Scenario = Scenario {
+    name: "gateway-on-iso",
+    shows: "a server installs itself from an ISO with the gateway's image, keeps that, and imports it as the guest 100",
+    image: Variant::Services,
+    run,
+};
+
+fn run(lab: &Lab) -> Result<()> {
+    let image = props::image(lab)?;
+    let site = site::make(&lab.programs, &lab.folder.join(SCENARIO.name), |site| {
+        site["network"]["wan_address"] = value("192.168.56.101/24");
+        site["network"]["wan_gateway"] = value(UPSTREAM);
+        add_gateway(site);
+    })?;
+    let site = LabSite { gateway: Some(image.out.into()), ..site };
+    let mut run = InstallRun::of_site(lab, SCENARIO.name, FOUNDER, site)?;
+    run.machine.memory = MEMORY;
+    run.install()?;
+    let mut guest = run.boot()?;
+    let node = run.node();
+    guest.wait("guest 100", BOOT, |_| node.try_ask("qm config 100 | grep '^net1: virtio='"))?;
+    node.contains("sha256sum /var/lib/vz/dump/cias-gateway.vma.gz", &image.sha256)?;
+    node.equals("stat -c %s /var/lib/vz/images/100/vm-100-disk-1.raw", &(4_u64 << 30).to_string())
+}

@@ -1,0 +1,55 @@
+//! Servers whose clocks run slower than real time.
+//!
+//! Under emulation the timers of one idle node take more than half a processor, and the guard's terms are a few
+//! seconds. Three nodes on two processors then starve, and rightly lose their votes. With slow clocks the same
+//! nodes have the same terms, and get more work done within each.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_firstboot::host::outcome::Class;
+
+use crate::wait;
+
+/// The library that slows the clocks of QEMU, and with them those of its guest.
+const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
+
+/// How long a node's second is on a quick machine.
+const SECOND: Duration = Duration::from_millis(1500);
+
+/// How much slower than real time a server's clocks run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlowMotion {
+    /// How long its second really is.
+    second: Duration,
+}
+
+impl SlowMotion {
+    /// As this machine needs it: to its nodes every machine seems equally quick.
+    pub fn here() -> Self {
+        Self { second: wait::here(SECOND) }
+    }
+
+    /// How much time has passed for the server within the `real` one.
+    pub fn inside(self, real: Duration) -> Duration {
+        real.div_f64(self.second.as_secs_f64())
+    }
+
+    /// The words that stand before QEMU's command.
+    pub(crate) fn prefix(self) -> Result<[String; 3]> {
+        if !Path::new(LIBRARY).exists() {
+            return Err(Class::MissingTool.error(format!("found no {LIBRARY}: `ci/setup` installs it")));
+        }
+        let rate = self.second.as_secs_f64().recip();
+        Ok(["env".to_owned(), format!("LD_PRELOAD={LIBRARY}"), format!("FAKETIME=+0 x{rate:.4}")])
+    }
+}
+
+/// Removes the shared memory that the library leaves when the QEMU with this process id is killed.
+pub(crate) fn clean_up(qemu: u32) {
+    for name in ["faketime_shm", "sem.faketime_sem"] {
+        // Other servers have none.
+        let _ = std::fs::remove_file(format!("/dev/shm/{name}_{qemu}"));
+    }
+}
