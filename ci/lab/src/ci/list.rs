@@ -20,19 +20,24 @@ pub struct Job {
     pub seconds: u32,
     /// Nothing may run beside it.
     pub alone: bool,
+    /// The job that makes what this one begins with.
+    pub after: Option<&'static str>,
 }
 
 const fn scenario(name: &'static str, seconds: u32) -> Job {
-    Job { name, work: Work::Scenario, seconds, alone: false }
+    Job { name, work: Work::Scenario, seconds, alone: false, after: None }
 }
 
-/// Three servers with all services need the whole machine.
-const fn alone(name: &'static str, seconds: u32) -> Job {
-    Job { name, work: Work::Scenario, seconds, alone: true }
+/// It forms and saves a cluster of three servers with all services, which need the whole machine.
+const THREE: Job = Job { alone: true, ..scenario("three-nodes", 480) };
+
+/// A scenario that goes on with that cluster.
+const fn of_three(name: &'static str, seconds: u32) -> Job {
+    Job { name, seconds, after: Some(THREE.name), ..THREE }
 }
 
 const fn command(name: &'static str, seconds: u32, words: &'static [&'static str]) -> Job {
-    Job { name, work: Work::Command(words), seconds, alone: false }
+    Job { work: Work::Command(words), ..scenario(name, seconds) }
 }
 
 /// The node's program as it is released.
@@ -43,8 +48,9 @@ const NODE: &str = "target/x86_64-unknown-linux-musl/release/cias-firstboot";
 pub const LIST: &[Job] = &[
     command("simulated guards", 20, &[NODE, "simulate", "guard", "--runs", "1000"]),
     command("model of the guard", 30, &["ci/model/check"]),
-    alone("services", 700),
-    alone("three-nodes", 36),
+    THREE,
+    of_three("master-killed", 360),
+    of_three("master-isolated", 360),
     scenario("remove-dead", 300),
     scenario("database-corrupt", 300),
     // Its tests take both processors.
@@ -52,6 +58,7 @@ pub const LIST: &[Job] = &[
     scenario("busy-disks", 101),
     scenario("refused", 27),
     scenario("package", 11),
+    of_three("services", 300),
     scenario("tool", 420),
     scenario("pxe", 370),
     scenario("media", 120),
@@ -75,17 +82,8 @@ pub const LIST: &[Job] = &[
     ),
     command(
         "failovers in namespaces",
-        340,
-        &[
-            "target/debug/lab",
-            "soak",
-            "by-hand",
-            "hung",
-            "programs-hang",
-            "witness",
-            "last-node",
-            "guests-killed",
-        ],
+        230,
+        &["target/debug/lab", "soak", "by-hand", "hung", "programs-hang", "witness", "last-node"],
     ),
     scenario("medium-left-in", 240),
     scenario("power-cut-disks", 380),

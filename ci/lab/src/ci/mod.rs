@@ -20,7 +20,7 @@ use cias_firstboot::host::outcome::Class;
 const INSTALLATION: Duration = Duration::from_mins(2);
 
 /// How long a job may run past the end of the budget.
-const GRACE: Duration = Duration::from_mins(10);
+const GRACE: Duration = Duration::from_mins(5);
 
 /// Exit code of `timeout` for a command whose time was over.
 const TIMED_OUT: i32 = 124;

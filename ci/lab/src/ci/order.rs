@@ -2,14 +2,10 @@
 
 use std::time::Duration;
 
-use super::list::{Job, Work};
+use super::list::Job;
 
 /// How many jobs run at a time: one for each processor of CI's machines.
 const LANES: usize = 2;
-
-/// On a machine that is so many times slower than a quick one, the timers of three idle nodes with all services
-/// leave no processor time for their work.
-const CROWDED: f64 = 1.25;
 
 /// A job that runs.
 #[derive(Clone, Copy, Debug)]
@@ -32,8 +28,8 @@ pub fn next(waiting: &[Job], running: &[Running], left: Duration, slower: f64) -
     if running.len() >= LANES || running.iter().any(|running| running.job.alone) {
         return None;
     }
-    let is_too_much = |job: &Job| job.alone && job.work == Work::Scenario && slower > CROWDED;
-    let fits = |job: &Job| !is_too_much(job) && expected(job, slower) <= left;
+    let is_ready = |job: &Job| waiting.iter().all(|other| Some(other.name) != job.after);
+    let fits = |job: &Job| is_ready(job) && expected(job, slower) <= left;
     let first = waiting.iter().position(fits)?;
     let Some(other) = running.first().filter(|_| waiting[first].alone) else { return Some(first) };
     let meanwhile = expected(&other.job, slower).saturating_sub(other.since);
@@ -42,11 +38,11 @@ pub fn next(waiting: &[Job], running: &[Running], left: Duration, slower: f64) -
 
 #[cfg(test)]
 mod tests {
-    use super::super::list::LIST;
+    use super::super::list::{LIST, Work};
     use super::*;
 
     fn job(name: &'static str, seconds: u32, alone: bool) -> Job {
-        Job { name, work: Work::Scenario, seconds, alone }
+        Job { name, work: Work::Scenario, seconds, alone, after: None }
     }
 
     #[test]
@@ -58,8 +54,7 @@ mod tests {
         };
         for (what, running, left, slower, wanted) in [
             ("time for all", vec![], 100, 1.0, Some(0)),
-            ("on a slower machine", vec![], 100, 1.2, Some(1)),
-            ("on one that is too slow for three nodes", vec![], 100, 2.0, Some(2)),
+            ("on a slower machine", vec![], 100, 2.0, Some(1)),
             ("time for the last", vec![], 20, 2.0, Some(2)),
             ("no time", vec![], 9, 1.0, None),
             ("beside another one", vec![beside(20, 0, false)], 100, 1.0, Some(0)),
@@ -69,6 +64,14 @@ mod tests {
             ("while it is awaited for a moment", vec![beside(20, 15, false)], 60, 1.0, None),
         ] {
             assert_eq!(next(&waiting, &running, Duration::from_secs(left), slower), wanted, "{what}");
+        }
+    }
+
+    #[test]
+    fn a_job_is_not_begun_before_the_one_that_it_goes_on_from() {
+        let both = [job("forms", 100, true), Job { after: Some("forms"), ..job("goes on", 10, true) }];
+        for (waiting, wanted) in [(&both[..], None), (&both[1..], Some(0))] {
+            assert_eq!(next(waiting, &[], Duration::from_secs(50), 1.0), wanted, "{waiting:?}");
         }
     }
 
@@ -95,9 +98,10 @@ mod tests {
     #[test]
     fn a_quick_machine_runs_all_and_a_slow_one_what_is_worth_most() {
         assert_eq!(run(0.5, 50 * 60).0.len(), LIST.len());
-        for (slower, minutes) in [(1.0, 45), (2.0, 35)] {
+        for (slower, minutes) in [(1.0, 55), (1.4, 47)] {
             let (some, end) = run(slower, minutes * 60);
-            assert!(some.len() < LIST.len() && some.contains(&"old target"), "{some:?}");
+            let most = ["master-killed", "master-isolated", "remove-dead", "database-corrupt", "old target"];
+            assert!(some.len() < LIST.len() && most.iter().all(|name| some.contains(name)), "{some:?}");
             assert!(end <= Duration::from_mins(minutes), "{end:?}");
         }
     }

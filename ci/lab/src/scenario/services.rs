@@ -7,7 +7,6 @@ use super::install_run::{BOOT, PHASES};
 use super::services_snapshots::{self, Environment, VIP};
 use super::snapshots::{self, NODES};
 use super::{Lab, services_alerts, services_checks as shown};
-use crate::cache;
 use crate::guest::{self, Guest};
 use crate::phases::Phases;
 
@@ -17,10 +16,8 @@ const ARCHIVE: &str = "vzdump-qemu-100-2026_01_05-02_00_01.vma";
 /// The archive of the gateway that each node keeps.
 const KEPT: &str = "/var/lib/vz/dump/zentyal.tar.vma";
 
-/// Three servers get all services without any help; how long each phase took is printed.
+/// Three servers have got all services without any help; how long each check took is printed.
 pub fn services(lab: &Lab) -> Result<()> {
-    // The cluster is formed anew: one that an earlier run saved would show nothing about this run.
-    cache::remove(&lab.folder.join(services_snapshots::THREE))?;
     let fleet = services_snapshots::three(lab, "services")?;
     let environment = Environment::start(&fleet)?;
     let mut phases = Phases::begin();

@@ -5,9 +5,12 @@ use anyhow::{Context, Result, ensure};
 use super::intruder::{self, Keys};
 use super::snapshots::{self, NODES};
 use super::{Lab, services_snapshots};
+use crate::cache;
 
 /// Nobody is pinned: one founds, two join, and nobody else gets in.
 pub fn three_nodes(lab: &Lab) -> Result<()> {
+    // The cluster is formed anew: one that an earlier run saved would show nothing about this run.
+    cache::remove(&lab.folder.join(services_snapshots::THREE))?;
     let fleet = services_snapshots::three(lab, "three-nodes")?;
     let _guests = fleet.start(0..3)?;
     let serials: Vec<String> = NODES
