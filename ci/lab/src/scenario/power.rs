@@ -44,14 +44,18 @@ struct Stage {
 /// How to see that a stage has begun.
 #[derive(Clone, Copy)]
 enum Begun {
-    /// By a line on the console.
-    Line(&'static str),
+    /// By the last line of the script before it, as its own lines may show only at its end. The power may then
+    /// go before its first step.
+    After(&'static str),
     /// The first bytes on a blank disk: programs in runlevel 2 only show their output when they have ended.
     Written(&'static str),
 }
 
 /// How the console's line for each step of a stage begins.
 const STEP: &str = "cias: step ";
+
+/// The line for the first step of a first boot.
+const FIRST_STEP: &str = "cias: step 1 of 10";
 
 /// Disk operations a second until the power is cut.
 const SLOW: u32 = 25;
@@ -60,7 +64,7 @@ const SLOW: u32 = 25;
 const IDENTITY: Stage = Stage {
     name: "identity",
     from: "Mounting local filesystems...done",
-    begun: Begun::Line("cias: step 1 of 10"),
+    begun: Begun::After("Cleaning up temporary files...."),
     until: "(founder, 10.254.0.1): pending",
 };
 
@@ -107,12 +111,18 @@ fn cut(lab: &Lab, name: &str, stage: &Stage, wanted: &str, window: f64) -> Resul
         let found = node.ask(STATE)?;
         ensure!(found == wanted, "after the cut in round {round} found:\n{found}\nwanted:\n{wanted}");
         if !before.contains(stage.until) {
-            inside += 1;
             let (console, status) = (guest.console(), node.ask("cias status")?);
             let said = status.contains("after power loss") && console.contains("after power loss");
             // The console may lag behind, so the stage may have ended before the cut.
-            let ended = !console.contains(STEP) && !console.contains(&format!("{}: resumed", stage.name));
-            ensure!(said || ended, "`cias status` does not say that power was lost:\n{status}\n{console}");
+            let is_resumed = console.contains(&format!("{}: resumed", stage.name));
+            let ended = !console.contains(STEP) && !is_resumed;
+            let was_early =
+                matches!(stage.begun, Begun::After(_)) && console.contains(FIRST_STEP) && !is_resumed;
+            inside += u32::from(said);
+            ensure!(
+                said || ended || was_early,
+                "`cias status` does not say that power was lost:\n{status}\n{console}"
+            );
         }
         drop(guest);
         ensure!(
@@ -170,7 +180,7 @@ fn reach(run: &InstallRun, guest: &mut Guest, stage: &Stage) -> Result<()> {
     guest.wait_for(stage.from, BOOT)?;
     guest.slow_disks(run.machine.disks.len(), SLOW)?;
     match stage.begun {
-        Begun::Line(line) => guest.wait_for(line, BOOT),
+        Begun::After(line) => guest.wait_for(line, BOOT),
         Begun::Written(serial) => {
             let image = run.disk(serial)?.to_owned();
             guest.wait(&format!("byte on {serial}"), BOOT, |_| {
