@@ -31,9 +31,11 @@ fn run(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::of_site(lab, SCENARIO.name, FOUNDER, site)?;
     run.machine.memory = MEMORY;
     run.install()?;
-    let mut guest = run.boot()?;
+    // The login prompt comes only when the founder has given up waiting for the machine.
+    let mut guest = run.start()?;
+    guest.wait_for("gateway: starts the guest 100", BOOT)?;
     let node = run.node();
-    guest.wait("guest 100", BOOT, |_| node.try_ask("qm config 100 | grep '^net1: virtio='"))?;
+    node.contains("cat /etc/pve/nodes/*/qemu-server/100.conf", "net1: virtio=")?;
     node.contains("sha256sum /var/lib/vz/dump/cias-gateway.vma.gz", &image.sha256)?;
     node.equals("stat -c %s /var/lib/vz/images/100/vm-100-disk-1.raw", &(4_u64 << 30).to_string())
 }
