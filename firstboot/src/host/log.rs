@@ -6,14 +6,17 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Mutex;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 
-use super::text;
+use super::{text, wait};
 
 /// The log file of `cias run` and most other commands.
 pub const FILE: &str = "/var/log/cias/firstboot.log";
+
+/// How long the disk may take for [`Log::sync`].
+const SYNC: Duration = Duration::from_secs(3);
 
 /// A log. Secrets never get here: the runner keeps standard input out of its lines.
 #[derive(Debug, Default)]
@@ -62,12 +65,12 @@ impl Log {
         let _ = file.write_all(format!("{stamp} {}\n", text::line(line)).as_bytes());
     }
 
-    /// Puts the lines so far onto the disk, for a restart that writes nothing out.
+    /// Puts the lines so far onto the disk, for a restart that writes nothing out. A disk that fails or hangs
+    /// must not stop that restart.
     pub fn sync(&self) {
-        if let Some(file) = &self.file {
-            // A disk that fails must not stop that restart.
-            let _ = file.lock().unwrap_or_else(std::sync::PoisonError::into_inner).sync_data();
-        }
+        let Some(file) = &self.file else { return };
+        let copy = file.lock().unwrap_or_else(std::sync::PoisonError::into_inner).try_clone();
+        wait::within(SYNC, move || copy?.sync_data());
     }
 }
 

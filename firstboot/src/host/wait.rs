@@ -1,5 +1,6 @@
-//! Waiting for a condition.
+//! Waiting for a condition, or for work that may hang.
 
+use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -46,10 +47,24 @@ fn await_each<T>(
     }
 }
 
+/// Does `work` in a thread, and returns its result if that comes within `limit`. A later result is dropped.
+pub fn within<T: Send + 'static>(limit: Duration, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    let (tell, told) = mpsc::channel();
+    std::thread::spawn(move || drop(tell.send(work())));
+    told.recv_timeout(limit).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::host::runner::fake::Fake;
+
+    #[test]
+    fn work_that_hangs_is_left_behind() {
+        assert_eq!(within(Duration::from_mins(1), || 7), Some(7));
+        let (_holds, hangs) = mpsc::channel::<()>();
+        assert_eq!(within(Duration::from_millis(10), move || hangs.recv()), None);
+    }
 
     #[test]
     fn it_looks_at_once_and_for_the_last_time_when_the_limit_is_over() {

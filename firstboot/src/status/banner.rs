@@ -5,7 +5,6 @@
 
 use std::io::IsTerminal;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use crate::host::outcome::Class;
 use crate::host::render::render;
 use crate::host::system::{Sysroot, System};
 use crate::host::text::{line, message};
+use crate::host::wait::within;
 use crate::site::installed;
 use crate::state::runtime::{self, Agent};
 use crate::status::votes::Votes;
@@ -89,19 +89,15 @@ pub fn restore(root: &Sysroot) -> Result<()> {
     if !root.has(installed::FILE) {
         return Ok(());
     }
-    let (root, (tell, told)) = (root.clone(), mpsc::channel());
-    thread::spawn(move || {
-        let written =
-            files::lock_in_turn(&root.path(LOCK)).and_then(|_turn| write(&root, &Status::read(&root)?));
-        tell.send(written)
-    });
-    match told.recv_timeout(PATIENCE) {
-        Ok(written) => written,
-        Err(_) => Err(Class::Failed.error(format!(
+    let root = root.clone();
+    let work =
+        move || files::lock_in_turn(&root.path(LOCK)).and_then(|_turn| write(&root, &Status::read(&root)?));
+    within(PATIENCE, work).unwrap_or_else(|| {
+        Err(Class::Failed.error(format!(
             "{FILE}: found it not written after {} s, wanted the state of this node in it: `cias status` shows that",
             PATIENCE.as_secs()
-        ))),
-    }
+        )))
+    })
 }
 
 fn write(root: &Sysroot, status: &Status) -> Result<()> {

@@ -1,7 +1,5 @@
 //! What can be wrong with disks, mounts and `MooseFS`.
 
-use std::sync::mpsc::channel;
-
 use anyhow::Result;
 
 use super::chart::{Node, Test};
@@ -10,6 +8,7 @@ use super::fix::Fix;
 use crate::cluster::peers;
 use crate::host::mounts::Mount;
 use crate::host::system::{Sysroot, System};
+use crate::host::wait::within;
 use crate::host::{crew, mounts, quote};
 use crate::master::guard::view::View;
 use crate::master::guests::config::NAS;
@@ -123,11 +122,9 @@ fn chunks(system: &System, node: &Node) -> Result<Vec<Finding>> {
     if !node.is_master || detect::dialect(root)?.is_none() {
         return Ok(Vec::new());
     }
-    let ((tell, told), server) = (channel(), Server::of(root, &node.site)?);
-    std::thread::spawn(move || {
-        drop(tell.send(server.usage().and_then(|usage| Ok((usage, server.matrix(true)?)))));
-    });
-    let Ok(Ok((usage, matrix))) = told.recv_timeout(node.pace.prompt()) else {
+    let server = Server::of(root, &node.site)?;
+    let ask = move || server.usage().and_then(|usage| Ok((usage, server.matrix(true)?)));
+    let Some(Ok((usage, matrix))) = within(node.pace.prompt(), ask) else {
         let finding = node.finding(Kind::MetadataServer, "the metadata server does not answer, and all of MooseFS waits; if that lasts, end it, and it is restored from its log");
         return Ok(vec![
             finding.cured_by(

@@ -4,8 +4,6 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::sync::mpsc;
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -14,6 +12,7 @@ use nix::fcntl::{Flock, FlockArg};
 
 use crate::host::files;
 use crate::host::outcome::Class;
+use crate::host::wait::within;
 
 /// How long another process may be at the disks before this one gives up; a look takes seconds, formatting
 /// much longer.
@@ -32,11 +31,8 @@ impl Turn {
             files::make_folder(around, 0o700)?;
         }
         let file = File::open(around).with_context(|| format!("opening {}", around.display()))?;
-        let (tell, hear) = mpsc::channel();
-        // flock has no timeout, so a thread waits for it. If the caller gave up, the lock is dropped with the
-        // message.
-        thread::spawn(move || drop(tell.send(lock(file))));
-        let lock = hear.recv_timeout(limit).map_err(|_| {
+        // flock has no timeout. A lock that comes too late is dropped at once.
+        let lock = within(limit, || lock(file)).ok_or_else(|| {
             Class::TryLater.error(format!(
                 "another cias is at work on the disks (it has locked {}): wait until it is done, then try again",
                 around.display()
