@@ -78,6 +78,17 @@ impl Node {
     }
 }
 
+#[cfg(test)]
+impl Node {
+    /// The founder of the example's site.
+    pub(super) fn example(root: Sysroot) -> Self {
+        let place =
+            NodeAddress { address: [10, 254, 0, 1].into(), name: "a".into(), fqdn: "a.example.com".into() };
+        let (site, id) = (crate::site::tests::example_site(), MachineId([0; 16]));
+        Self { root, site, place, id, is_outdated: Arc::default(), is_ended: Arc::default() }
+    }
+}
+
 /// What changes with each write of the site file.
 fn stamp(root: &Sysroot) -> Option<(u64, i64, i64)> {
     std::fs::metadata(root.path(installed::FILE))

@@ -221,3 +221,45 @@ impl Report {
 pub fn publish(root: &Sysroot, file: &str, state: &impl Serialize) -> Result<()> {
     files::write(&root.path(file), serde_json::to_vec(state)?, 0o644)
 }
+
+#[cfg(test)]
+pub(in crate::master) mod tests {
+    use super::*;
+    use crate::master::guard::voters::Voters;
+
+    /// The present view of the only voter, which is in this phase and in reign 2.
+    pub(in crate::master) fn alone(phase: Phase) -> View {
+        let me = MachineId([0; 16]);
+        let mut card = Card { name: "a".to_owned(), phase, ..Card::default() };
+        card.ballot.reign = 2;
+        let voters = Voters::new([me], me);
+        View {
+            at: clock::monotonic(),
+            me,
+            card,
+            is_master: phase == Phase::Master,
+            serves: None,
+            against: None,
+            rests: false,
+            witness: None,
+            roster: Some(Roster { cluster: 1, version: (1, 1), founder: me, voters, is_forced: false }),
+            peers: BTreeMap::new(),
+            leads: None,
+            guests: Kept::default(),
+        }
+    }
+
+    #[test]
+    fn while_the_role_moves_a_quick_node_looks_often_and_a_slow_one_no_less_than_at_rest() {
+        for (phase, worked, wanted) in [
+            (Phase::Master, 1, 500),
+            (Phase::Taker, 1, 50),
+            (Phase::Taker, 10, 300),
+            (Phase::Candidate, 10, 300),
+            (Phase::Voter, 100, 500),
+        ] {
+            let pause = alone(phase).pause(Duration::from_millis(worked));
+            assert_eq!(pause.as_millis(), wanted, "{phase:?}, {worked} ms");
+        }
+    }
+}

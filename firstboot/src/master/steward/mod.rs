@@ -74,15 +74,7 @@ pub fn run(root: &Sysroot) -> Result<()> {
         if let Some((_, stage @ (Stage::Begun | Stage::Started))) = &mut report.stage {
             *stage = Stage::Lost;
         }
-        let steward = Arc::new(Steward {
-            node: node.clone(),
-            dialect,
-            report: report.into(),
-            files: Mutex::default(),
-            owners: Mutex::default(),
-            silence: Mutex::default(),
-            untold: Mutex::default(),
-        });
+        let steward = Steward::new(node.clone(), dialect, report);
         if history::is_unfinished(root) || root.has(&Daemon::Metalogger.held()) {
             steward.logged(|system| steward.replace_files(system, history::finish))?;
         }
@@ -104,6 +96,18 @@ pub fn run(root: &Sysroot) -> Result<()> {
 }
 
 impl Steward {
+    fn new(node: Node, dialect: &'static dyn Dialect, report: Report) -> Arc<Self> {
+        Arc::new(Self {
+            node,
+            dialect,
+            report: report.into(),
+            files: Mutex::default(),
+            owners: Mutex::default(),
+            silence: Mutex::default(),
+            untold: Mutex::default(),
+        })
+    }
+
     fn beside(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) {
         let steward = self.clone();
         std::thread::spawn(move || work(&steward));

@@ -87,8 +87,9 @@ pub(super) fn may_lower_quorum(members: &Members, gone: &BTreeMap<String, Gone>)
 mod tests {
     use super::*;
     use crate::election::MachineId;
-    use crate::master::guard::keeper::Kept;
     use crate::master::guard::seat::Peer;
+    use crate::master::guard::state::Phase;
+    use crate::master::guard::view::tests::alone;
     use crate::master::guard::wire::Card;
     use crate::master::guests::life::Pulse;
 
@@ -104,17 +105,9 @@ mod tests {
         let pulse = Some((AT(heard), Pulse { is_guarded, ..Pulse::default() }));
         View {
             at: AT(200),
-            me: MachineId([0; 16]),
-            card: card("a"),
-            is_master: true,
-            serves: None,
-            against: None,
-            rests: false,
-            witness: None,
-            roster: None,
             peers: [(MachineId([1; 16]), Peer { card: card("b"), heard: AT(heard), pulse })].into(),
             leads: leads.map(AT),
-            guests: Kept::default(),
+            ..alone(Phase::Master)
         }
     }
 

@@ -325,3 +325,38 @@ impl Takeover<'_> {
         self.timeline.push(line);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::log::Log;
+    use crate::host::runner::fake::Fake;
+    use crate::master::guard::view::tests::alone;
+    use crate::master::guard::view::{Report, publish};
+    use crate::master::resident::Node;
+    use crate::services::moosefs::dialect::V3_0;
+    use crate::services::moosefs::history::Label;
+    use crate::state::role::VIEW;
+    use crate::tree::Tree;
+
+    #[test]
+    fn a_node_that_has_lost_its_majority_begins_no_restore() {
+        for (phase, begins) in [(Phase::Taker, true), (Phase::Voter, false)] {
+            let tree = Tree::from_text("/var/lib/mfs/\n/run/cias/\n");
+            let (runner, log, elected) = (Fake::default(), Log::silent(), alone(Phase::Taker));
+            let system = System { root: tree.root(), runner: &runner, log: &log };
+            let steward = Steward::new(Node::example(tree.root()), &V3_0, Report::default());
+            let label = Label { reign: 1, after: Vec::new() };
+            let summary = Summary { label, version: 9, is_origin: false, is_complete: false };
+            let sources = [Source { id: elected.me, card: &elected.card, summary }];
+            publish(&system.root, VIEW, &alone(phase)).unwrap();
+
+            let mut takeover =
+                Takeover { steward: &steward, system: &system, reign: 2, timeline: Vec::new() };
+            // This machine has no MooseFS, so a restore that begins fails, too.
+            let error = takeover.restore_freshest(&elected, &sources).unwrap_err().to_string();
+            assert_eq!(system.root.has(history::INCOMING), begins, "{error}");
+            assert_eq!(error.contains("lost its majority"), !begins, "{error}");
+        }
+    }
+}
