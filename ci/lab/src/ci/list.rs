@@ -48,13 +48,13 @@ const NODE: &str = "target/x86_64-unknown-linux-musl/release/cias-firstboot";
 pub const LIST: &[Job] = &[
     command("simulated guards", 20, &[NODE, "simulate", "guard", "--runs", "1000"]),
     command("model of the guard", 30, &["ci/model/check"]),
+    // Its tests take both processors.
+    Job { alone: true, ..command("old target", 300, &["ci/old-target"]) },
     THREE,
     of_three("master-killed", 360),
     of_three("master-isolated", 360),
     scenario("remove-dead", 300),
     scenario("database-corrupt", 300),
-    // Its tests take both processors.
-    Job { alone: true, ..command("old target", 300, &["ci/old-target"]) },
     scenario("busy-disks", 101),
     scenario("refused", 27),
     scenario("package", 11),

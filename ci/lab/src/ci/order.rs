@@ -98,10 +98,20 @@ mod tests {
     #[test]
     fn a_quick_machine_runs_all_and_a_slow_one_what_is_worth_most() {
         assert_eq!(run(0.5, 50 * 60).0.len(), LIST.len());
-        for (slower, minutes) in [(1.0, 55), (1.4, 47)] {
+        let most = [
+            "old target",
+            "three-nodes",
+            "master-killed",
+            "master-isolated",
+            "remove-dead",
+            "database-corrupt",
+        ];
+        for (slower, minutes, first) in [(1.0, 55, 6), (1.4, 47, 6), (2.0, 35, 2), (3.0, 20, 1)] {
             let (some, end) = run(slower, minutes * 60);
-            let most = ["master-killed", "master-isolated", "remove-dead", "database-corrupt", "old target"];
-            assert!(some.len() < LIST.len() && most.iter().all(|name| some.contains(name)), "{some:?}");
+            assert!(
+                some.len() < LIST.len() && most[..first].iter().all(|name| some.contains(name)),
+                "{some:?}"
+            );
             assert!(end <= Duration::from_mins(minutes), "{end:?}");
         }
     }
