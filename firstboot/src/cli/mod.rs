@@ -3,24 +3,25 @@
 pub mod commands;
 mod enrol;
 mod gateway;
+mod install;
 mod master;
 mod notify;
 mod operations;
+mod simulate;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::converge::node::Stage;
-use crate::election::simulate::Defect;
 use crate::host::outcome::EXIT_CODES;
-use crate::master::guard::simulate as guard;
 use crate::services::inventory::names;
 
 pub use enrol::Enrol;
+pub use install::{Postinstall, Preinstall, Run, Setup};
 pub use master::{Dead, Promote, Switch, Witness};
 pub use notify::Notify;
+pub use simulate::{Simulate, SimulateGuard, SimulatePart};
 
 /// Turns a freshly installed Proxmox VE server into a node of its cluster
 ///
@@ -313,37 +314,6 @@ Examples:
     Postinstall(Postinstall),
 }
 
-/// Options of `run`.
-#[derive(Debug, Args)]
-pub struct Run {
-    /// Run one stage only
-    #[arg(long, value_enum)]
-    pub stage: Option<Stage>,
-    /// Write the files of a settled identity anew
-    ///
-    /// Without it a settled identity is left alone, with all that was changed by hand since. A reboot then brings the
-    /// network up by the new files.
-    #[arg(long)]
-    pub again: bool,
-}
-
-/// Options of `setup`.
-#[derive(Debug, Args)]
-pub struct Setup {
-    /// The site file; else /etc/cias/site.toml, or site.toml in this folder
-    #[arg(long, value_name = "FILE")]
-    pub site: Option<PathBuf>,
-    /// Begin without waiting for Enter
-    #[arg(long)]
-    pub yes: bool,
-    /// Leave the join key in the site file
-    ///
-    /// Without it the key is removed from the file, and from a second one with the secrets, once this node has joined; all else in it
-    /// stays. A file on another file system, as a stick, is left alone in any case.
-    #[arg(long)]
-    pub keep_file: bool,
-}
-
 /// Options of `support`.
 #[derive(Debug, Args)]
 pub struct Support {
@@ -351,75 +321,6 @@ pub struct Support {
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
     /// Print path, size and manifest as JSON
-    #[arg(long)]
-    pub json: bool,
-}
-
-/// Options of `simulate`.
-#[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
-pub struct Simulate {
-    /// What is simulated in place of the election.
-    #[command(subcommand)]
-    pub part: Option<SimulatePart>,
-    /// How many runs
-    #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
-    pub runs: u64,
-    /// Seed of the first run; the others follow
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub seed: u64,
-    /// Nodes in each run; else most runs have 2 to 32, one in 399 has 1270
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(2..=1270))]
-    pub nodes: Option<u16>,
-    /// No run with 1270 nodes, each of which takes half a minute
-    #[arg(long, conflicts_with = "nodes")]
-    pub small: bool,
-    /// Do something wrong on purpose, to see that it is found
-    #[arg(long, value_enum)]
-    pub defect: Option<Defect>,
-    /// Show the events of the first run, whatever comes of it
-    #[arg(long)]
-    pub events: bool,
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
-}
-
-/// What `simulate` can do besides the election.
-#[derive(Debug, Subcommand)]
-pub enum SimulatePart {
-    /// Simulate how the nodes agree who is the Master
-    ///
-    /// Clusters of 2 to 5 nodes whose parts fail, hang or do not hear each other. There must never be two Masters, and
-    /// always one again. Nothing outside of the program is touched.
-    #[command(after_long_help = "\
-Exit codes: 0 nothing was broken; 1 a run broke a promise, and is shown.
-
-Examples:
-  cias simulate guard --runs 200
-  cias simulate guard --runs 1 --seed 39 --events")]
-    Guard(SimulateGuard),
-}
-
-/// Options of `simulate guard`.
-#[derive(Debug, Args)]
-pub struct SimulateGuard {
-    /// How many runs
-    #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
-    pub runs: u64,
-    /// Seed of the first run; the others follow
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub seed: u64,
-    /// Nodes in each run; else 2 to 5
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=5))]
-    pub nodes: Option<u8>,
-    /// Do something wrong on purpose, to see that it is found
-    #[arg(long, value_enum)]
-    pub defect: Option<guard::Defect>,
-    /// Show the events of the first run, whatever comes of it
-    #[arg(long)]
-    pub events: bool,
-    /// Print JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -457,31 +358,6 @@ pub struct Output {
     /// Print JSON
     #[arg(long)]
     pub json: bool,
-}
-
-/// Options of `preinstall`.
-#[derive(Debug, Args)]
-pub struct Preinstall {
-    /// The site's region
-    #[arg(long, value_name = "FILE", default_value = crate::site::region::PATH)]
-    pub region: PathBuf,
-    /// Where the answers go
-    #[arg(long, value_name = "FILE", default_value = "/tmp/cias/answers.json")]
-    pub answers: PathBuf,
-    /// Print the decision and change nothing
-    #[arg(long)]
-    pub dry_run: bool,
-}
-
-/// Options of `postinstall`.
-#[derive(Debug, Args)]
-pub struct Postinstall {
-    /// Where the installed system is mounted
-    #[arg(long, value_name = "DIR", default_value = "/target")]
-    pub target: PathBuf,
-    /// The site's region
-    #[arg(long, value_name = "FILE", default_value = crate::site::region::PATH)]
-    pub region: PathBuf,
 }
 
 /// What was typed, as this program reads it: called by a name of the original plan it is the sub-command that this stands for.

@@ -7,6 +7,7 @@
 
 mod check;
 mod moosefs;
+mod proxmox;
 mod scripted;
 
 pub use check::check;
@@ -93,14 +94,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "this repository",
     },
-    Row {
-        program: "create_pmxcfs_db",
-        package: "pve-cluster",
-        version: "3.0-12",
-        options: &[],
-        values: &[],
-        source: "PC data/src/create_pmxcfs_db.c, read",
-    },
+    proxmox::CREATE_PMXCFS_DB,
     Row {
         program: "date",
         package: "coreutils",
@@ -263,69 +257,11 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "sysvinit's manual, inferred",
     },
-    Row {
-        program: "pvecm",
-        package: "pve-cluster",
-        version: "3.0",
-        options: &["create", "add", "updatecerts", "delnode", "expected"],
-        values: &[],
-        source: "PC data/PVE/pvecm, read (facts.md 16)",
-    },
-    Row {
-        program: "pvectl",
-        package: "pve-manager",
-        version: "3.2",
-        options: &["list", "start", "shutdown", "migrate", "-timeout", "-forceStop"],
-        values: &[],
-        source: "PM bin/pvectl, read (facts.md 8)",
-    },
-    Row {
-        program: "pvesm",
-        package: "libpve-storage-perl",
-        version: "3.0",
-        options: &[
-            "add",
-            "set",
-            "status",
-            "-type",
-            "-path",
-            "-server",
-            "-export",
-            "-content",
-            "-maxfiles",
-            "-shared",
-            "-disable",
-        ],
-        values: &[("-type", &["dir", "nfs"])],
-        source: "PS pvesm and PVE/API2/Storage/Config.pm, read (facts.md 19)",
-    },
-    Row {
-        program: "qm",
-        package: "qemu-server",
-        version: "3.1",
-        options: &[
-            "list",
-            "start",
-            "set",
-            "unlock",
-            "shutdown",
-            "migrate",
-            "-onboot",
-            "-online",
-            "-timeout",
-            "-forceStop",
-        ],
-        values: &[],
-        source: "QS qm, read (facts.md 8)",
-    },
-    Row {
-        program: "qmrestore",
-        package: "qemu-server",
-        version: "3.1",
-        options: &["-storage", "-unique"],
-        values: &[],
-        source: "QS qmrestore, read (facts.md 8)",
-    },
+    proxmox::PVECM,
+    proxmox::PVECTL,
+    proxmox::PVESM,
+    proxmox::QM,
+    proxmox::QMRESTORE,
     Row {
         program: "reboot",
         package: "sysvinit",
@@ -478,22 +414,8 @@ pub const TABLE: &[Row] = &[
         values: &[("-o", &["vg_name", "pv_name"])],
         source: "LV tools/commands.h, tools/args.h and lib/report/columns.h, read",
     },
-    Row {
-        program: "vma",
-        package: "pve-qemu-kvm",
-        version: "1.7",
-        options: &["config"],
-        values: &[],
-        source: "the vendor's patch vma.c for QEMU 1.7, inferred (facts.md 19)",
-    },
-    Row {
-        program: "vzdump",
-        package: "pve-manager",
-        version: "3.2",
-        options: &["-mode", "-compress", "-storage"],
-        values: &[],
-        source: "PM bin/vzdump, read (facts.md 19)",
-    },
+    proxmox::VMA,
+    proxmox::VZDUMP,
     Row {
         program: "wget",
         package: "wget",

@@ -3,6 +3,8 @@
 //! It must answer within seconds on a machine under any load. So it is locked in memory, runs in real time,
 //! writes nothing to a disk but its votes, and leaves all that may take long to the steward.
 
+mod voters;
+
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -12,23 +14,19 @@ use nix::sys::mman::{MlockAllFlags, mlockall};
 
 use super::keeper::Keeper;
 use super::lease::{Admitted, Lease};
-use super::message::{Ballot, Message, Reign};
-use super::roster::{Present, Roster};
+use super::message::{Message, Reign};
 use super::seat::{Seat, just_silent};
 use super::sockets::Sockets;
 use super::state::{Output, Phase};
 use super::timing::Timing;
-use super::view::{self, ALONE, Report, Stage, TROUBLE, View};
-use super::voters::Voters;
+use super::view::{self, Report, Stage, TROUBLE, View};
 use super::wire::{self, Card, Heard, Word};
-use super::witness;
-use crate::election::{MachineId, nonces};
+use crate::election::MachineId;
 use crate::host::runner::{Command, Host, Runner};
 use crate::host::system::Sysroot;
 use crate::host::{clock, files, port, watchdog};
 use crate::master::resident::{self, Node};
 use crate::services::keepalived::conf::MANUAL;
-use crate::services::moosefs::history::FIRST;
 use crate::state::role::{VIEW, VOTES};
 
 /// A steward that was silent for so long is dead.
@@ -37,9 +35,6 @@ const STEWARD: Duration = Duration::from_secs(15);
 /// Its real-time priority, which is that of corosync. With a lower one it would get no turn on a single processor
 /// while corosync is busy, and the watchdog would restart a healthy machine.
 const PRIORITY: &str = "99";
-
-/// How many reigns a node skips that goes on alone: more than the others can have begun without it.
-const SKIPPED: Reign = 100_000;
 
 /// Runs until its program or the site file is replaced.
 pub fn run(root: &Sysroot) -> Result<()> {
@@ -227,58 +222,6 @@ impl<'n> Process<'n> {
         let now = clock::monotonic();
         let others = self.seat.peers.iter().filter(|(_, peer)| peer.lives(now) && fits(&peer.card));
         others.map(|(id, _)| *id).chain([self.seat.me]).collect()
-    }
-
-    /// Makes the first list of voters on the founder, a forced one, or the Master's next one.
-    fn change_voters(&mut self) -> Result<()> {
-        let (me, ballot) = (self.seat.me, self.seat.guard.ballot());
-        let (members, voters) = (self.report.members.as_ref(), Voters::new([me], me));
-        let Some(roster) = self.seat.roster.clone() else {
-            let have_guards =
-                members.is_some_and(|all| all.len() > 1 && all.is_subset(&self.those(|_| true)));
-            if !(have_guards && self.report.may_begin && self.has_address) {
-                return Ok(());
-            }
-            self.serves = Some(FIRST);
-            self.seat.guard.begin_at(Ballot { reign: FIRST, to: Some(me) }, self.serves);
-            self.publish()?;
-            let cluster = u32::try_from(nonces()?().0 >> 32)?;
-            return self.seat.adopt(Roster {
-                cluster,
-                version: (FIRST, 1),
-                founder: me,
-                voters,
-                is_forced: false,
-            });
-        };
-        if self.node.root.has(ALONE) {
-            files::remove(&self.node.root.path(ALONE))?;
-            self.resign()?;
-            let reign = ballot.reign.max(roster.version.0) + SKIPPED;
-            self.seat.guard.begin_at(Ballot { reign, to: Some(me) }, None);
-            self.rests = Duration::ZERO;
-            return self.seat.adopt(Roster { version: (reign, 1), voters, is_forced: true, ..roster });
-        }
-        if !self.seat.guard.may_change_voters() {
-            return Ok(());
-        }
-        let stays = |id: &&MachineId| self.seat.peers.get(id).is_none_or(|peer| !peer.card.is_leaving);
-        let present = members.map(|all| Present {
-            members: all.iter().filter(stays).copied().collect(),
-            witness: self.node.site.network.witness.map(|_| witness::ID),
-            followers: self.those(|card| card.ballot == ballot),
-        });
-        roster.next(me, ballot.reign, present.as_ref()).map_or(Ok(()), |next| self.seat.adopt(next))
-    }
-
-    /// Forgets silent nodes that are neither members nor voters any more.
-    fn forget_removed(&mut self) {
-        if let (Some(members), Some(roster)) = (&self.report.members, &self.seat.roster) {
-            let now = clock::monotonic();
-            self.seat
-                .peers
-                .retain(|id, peer| peer.lives(now) || members.contains(id) || roster.voters.has(*id));
-        }
     }
 
     /// Lets clients in once the steward is ready, or gives the role up.

@@ -1,5 +1,7 @@
 //! One run: nodes, the wire between them, and what must hold at every moment.
 
+mod wire;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -15,9 +17,6 @@ const STEP: Duration = Duration::from_millis(20);
 
 /// How often the guard looks at the time and at keepalived.
 const TICK: Duration = Duration::from_millis(100);
-
-/// A message counts only if its sender has heard the receiver within this time.
-const FRESH: Duration = Duration::from_secs(5);
 
 /// Clients can write again this long after the last trouble: 2 minutes for the last Master to return, and one
 /// for what was begun meanwhile.
@@ -156,45 +155,6 @@ impl World<'_> {
 
     fn suffers(&self, at: usize, fault: Fault) -> bool {
         self.troubles.iter().any(|(trouble, victims)| trouble.fault == fault && victims.contains(&at))
-    }
-
-    /// Does what `from` sends reach `to`?
-    fn reaches(&self, from: usize, to: usize) -> bool {
-        let is_there = |at: usize| self.nodes[at].is_on && (from == to || !self.suffers(at, Fault::Cut));
-        let next = |at: usize| (at + 1) % self.nodes.len();
-        let is_apart = |a: usize, b: usize| next(a) == b && self.suffers(a, Fault::Apart);
-        let is_heard = !self.suffers(to, Fault::Deaf) && !is_apart(from, to) && !is_apart(to, from);
-        is_there(from) && is_there(to) && (from == to || is_heard)
-    }
-
-    fn talk(&self, a: usize, b: usize) -> bool {
-        self.reaches(a, b) && self.reaches(b, a)
-    }
-
-    fn send(&mut self, from: usize, to: usize, message: Message) {
-        if from == to || self.rng.f64() < self.plan.loss {
-            return;
-        }
-        self.sent += 1;
-        let late = self.plan.delay.mul_f64(self.rng.f64());
-        self.wire.insert((self.now + late, self.sent), (from, to, message));
-    }
-
-    fn deliver(&mut self) {
-        while let Some(entry) = self.wire.first_entry() {
-            if entry.key().0 > self.now {
-                break;
-            }
-            let (from, to, message) = entry.remove();
-            if !self.reaches(from, to) {
-                continue;
-            }
-            let is_fresh = self.nodes[from].heard[to].is_some_and(|at| self.now.saturating_sub(at) < FRESH);
-            self.nodes[to].heard[from] = Some(self.now);
-            if is_fresh && self.nodes[to].guard.is_some() {
-                self.nodes[to].inbox.push_back((from, message));
-            }
-        }
     }
 
     /// VRRP as keepalived does it: nobody takes an address back, and of two holders the better one stays.

@@ -1,0 +1,75 @@
+//! The options of `simulate`.
+
+use clap::{Args, Subcommand};
+
+use crate::election::simulate::Defect;
+use crate::master::guard::simulate as guard;
+
+/// Options of `simulate`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct Simulate {
+    /// What is simulated in place of the election.
+    #[command(subcommand)]
+    pub part: Option<SimulatePart>,
+    /// How many runs
+    #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
+    pub runs: u64,
+    /// Seed of the first run; the others follow
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub seed: u64,
+    /// Nodes in each run; else most runs have 2 to 32, one in 399 has 1270
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(2..=1270))]
+    pub nodes: Option<u16>,
+    /// No run with 1270 nodes, each of which takes half a minute
+    #[arg(long, conflicts_with = "nodes")]
+    pub small: bool,
+    /// Do something wrong on purpose, to see that it is found
+    #[arg(long, value_enum)]
+    pub defect: Option<Defect>,
+    /// Show the events of the first run, whatever comes of it
+    #[arg(long)]
+    pub events: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// What `simulate` can do besides the election.
+#[derive(Debug, Subcommand)]
+pub enum SimulatePart {
+    /// Simulate how the nodes agree who is the Master
+    ///
+    /// Clusters of 2 to 5 nodes whose parts fail, hang or do not hear each other. There must never be two Masters, and
+    /// always one again. Nothing outside of the program is touched.
+    #[command(after_long_help = "\
+Exit codes: 0 nothing was broken; 1 a run broke a promise, and is shown.
+
+Examples:
+  cias simulate guard --runs 200
+  cias simulate guard --runs 1 --seed 39 --events")]
+    Guard(SimulateGuard),
+}
+
+/// Options of `simulate guard`.
+#[derive(Debug, Args)]
+pub struct SimulateGuard {
+    /// How many runs
+    #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
+    pub runs: u64,
+    /// Seed of the first run; the others follow
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub seed: u64,
+    /// Nodes in each run; else 2 to 5
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=5))]
+    pub nodes: Option<u8>,
+    /// Do something wrong on purpose, to see that it is found
+    #[arg(long, value_enum)]
+    pub defect: Option<guard::Defect>,
+    /// Show the events of the first run, whatever comes of it
+    #[arg(long)]
+    pub events: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}

@@ -1,0 +1,98 @@
+//! The rows of the programs of Proxmox VE.
+
+use super::Row;
+
+pub(super) const CREATE_PMXCFS_DB: Row = Row {
+    program: "create_pmxcfs_db",
+    package: "pve-cluster",
+    version: "3.0-12",
+    options: &[],
+    values: &[],
+    source: "PC data/src/create_pmxcfs_db.c, read",
+};
+
+pub(super) const PVECM: Row = Row {
+    program: "pvecm",
+    package: "pve-cluster",
+    version: "3.0",
+    options: &["create", "add", "updatecerts", "delnode", "expected"],
+    values: &[],
+    source: "PC data/PVE/pvecm, read (facts.md 16)",
+};
+
+pub(super) const PVECTL: Row = Row {
+    program: "pvectl",
+    package: "pve-manager",
+    version: "3.2",
+    options: &["list", "start", "shutdown", "migrate", "-timeout", "-forceStop"],
+    values: &[],
+    source: "PM bin/pvectl, read (facts.md 8)",
+};
+
+pub(super) const PVESM: Row = Row {
+    program: "pvesm",
+    package: "libpve-storage-perl",
+    version: "3.0",
+    options: &[
+        "add",
+        "set",
+        "status",
+        "-type",
+        "-path",
+        "-server",
+        "-export",
+        "-content",
+        "-maxfiles",
+        "-shared",
+        "-disable",
+    ],
+    values: &[("-type", &["dir", "nfs"])],
+    source: "PS pvesm and PVE/API2/Storage/Config.pm, read (facts.md 19)",
+};
+
+pub(super) const QM: Row = Row {
+    program: "qm",
+    package: "qemu-server",
+    version: "3.1",
+    options: &[
+        "list",
+        "start",
+        "set",
+        "unlock",
+        "shutdown",
+        "migrate",
+        "-onboot",
+        "-online",
+        "-timeout",
+        "-forceStop",
+    ],
+    values: &[],
+    source: "QS qm, read (facts.md 8)",
+};
+
+pub(super) const QMRESTORE: Row = Row {
+    program: "qmrestore",
+    package: "qemu-server",
+    version: "3.1",
+    options: &["-storage", "-unique"],
+    values: &[],
+    source: "QS qmrestore, read (facts.md 8)",
+};
+
+pub(super) const VMA: Row = Row {
+    program: "vma",
+    package: "pve-qemu-kvm",
+    version: "1.7",
+    options: &["config"],
+    values: &[],
+    source: "the vendor's patch vma.c for QEMU 1.7, inferred (facts.md 19)",
+};
+
+pub(super) const VZDUMP: Row = Row {
+    program: "vzdump",
+    package: "pve-manager",
+    version: "3.2",
+    options: &["-mode", "-compress", "-storage"],
+    values: &[],
+    source: "PM bin/vzdump, read (facts.md 19)",
+};

@@ -1,0 +1,111 @@
+//! How the guard answers questions, and counts the answers to its own.
+
+use std::time::Duration;
+
+use super::{Guard, Output, Phase};
+use crate::election::{MachineId, Nonce};
+use crate::master::guard::message::{Ask, Ballot, Message};
+use crate::master::guard::timing::Timing;
+
+impl Guard {
+    /// Takes in a message that was proved to be new.
+    pub fn hear(&mut self, from: MachineId, message: Message, now: Duration) -> Vec<Output> {
+        let mut out = Vec::new();
+        if from == self.start.me || !self.start.voters.has(from) {
+            return out;
+        }
+        let silent = self.start.timing.silent;
+        let heard = self.heard.entry(from).or_insert((now, now));
+        if now.saturating_sub(heard.1) >= silent {
+            heard.0 = now;
+        }
+        heard.1 = now;
+        match message {
+            Message::Resign(reign) if self.ballot == (Ballot { reign, to: Some(from) }) => self.bound = now,
+            Message::Hello | Message::Resign(_) => {}
+            Message::Ask(ask) => self.answer(from, ask, now, &mut out),
+            Message::Vote { reign, round } => {
+                if let Some(found) =
+                    self.rounds.iter_mut().find(|found| found.number == round && found.reign == reign)
+                {
+                    found.votes.insert(from);
+                    self.count(round, now, &mut out);
+                }
+            }
+            Message::Later(reign) => self.is_late(reign, now),
+        }
+        out
+    }
+
+    fn answer(&mut self, from: MachineId, ask: Ask, now: Duration, out: &mut Vec<Output>) {
+        let is_higher = (ask.priority, from) > (self.start.priority, self.start.me);
+        if self.phase == Phase::Candidate && is_higher {
+            self.pauses = now + self.start.timing.vote;
+        }
+        let Ballot { reign, to } = self.ballot;
+        if ask.reign < reign || ask.reign == reign && to != Some(from) {
+            out.push(Output::Answer(from, Message::Later(reign)));
+            return;
+        }
+        if now < self.bound && to != Some(from) {
+            return;
+        }
+        // Its own reign is over. Its vote was free, so its kernel has closed the ports before.
+        self.end(now, out);
+        self.campaign = None;
+        self.start.is_boot = false;
+        self.vote(Ballot { reign: ask.reign, to: Some(from) }, now, out);
+        out.push(Output::Answer(from, Message::Vote { reign: ask.reign, round: ask.round }));
+    }
+
+    /// Gives its vote. The disk has it before anybody hears of it. Late answers to questions for another reign
+    /// are worth nothing then.
+    pub(super) fn vote(&mut self, ballot: Ballot, now: Duration, out: &mut Vec<Output>) {
+        if self.ballot != ballot {
+            self.ballot = ballot;
+            self.rounds.clear();
+            self.late = None;
+            out.push(Output::Save(ballot));
+        }
+        self.bound = now + self.start.timing.vote;
+    }
+
+    /// Counts the votes of a question.
+    pub(super) fn count(&mut self, number: Nonce, now: Duration, out: &mut Vec<Output>) {
+        let Timing { gate, .. } = self.start.timing;
+        let voters = &self.start.voters;
+        let won = self.rounds.iter_mut().find(|round| round.number == number && !round.is_won);
+        let Some(round) = won.filter(|round| voters.is_majority(&round.votes)) else { return };
+        round.is_won = true;
+        // It may have been about to give this reign up.
+        self.late = None;
+        self.campaign = Some(round.reign);
+        let (slot, reign, until) = (round.slot, round.reign, round.stamped + gate);
+        if until <= now {
+            return;
+        }
+        match self.phase {
+            Phase::Voter => {}
+            Phase::Lapsed => {
+                // Nobody was Master since. The address comes back first, then it serves on.
+                out.push(Output::StartAddress);
+                self.enter(Phase::Voter, now);
+            }
+            Phase::Candidate => {
+                (self.open, self.open_slot) = (until, slot);
+                out.push(Output::Open(slot));
+                if self.serves == Some(reign) {
+                    self.enter(Phase::Master, now);
+                    out.push(Output::Admit(reign));
+                } else {
+                    self.enter(Phase::Taker, now);
+                    out.push(Output::TakeOver(reign));
+                }
+            }
+            Phase::Taker | Phase::Master => {
+                (self.open, self.open_slot) = (until, slot);
+                out.push(Output::Open(slot));
+            }
+        }
+    }
+}
