@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -18,15 +18,19 @@ use crate::site::FOUNDER;
 /// Environment variable with the seed; without it the seed is 1.
 const SEED: &str = "CIAS_LAB_SEED";
 
-/// Cuts in one scenario.
+/// Cuts in one scenario at moments that the seed chooses.
 const ROUNDS: u32 = 2;
 
+/// Further cuts, if those fell before or after the stage.
+const AIMED: u32 = 3;
+
 /// Prints the state of a finished node without random numbers: names, network, which disk is mounted where.
-/// Of /var/lib/cias it lists what a first boot must leave, and what it must not: the agent adds files of its own
-/// there at any later time. The stand-in of pve-cluster does not sync `started-as`, so a cut
+/// Left out are `look`, the empty mount point for checks of half-made file systems, and the files that the agent
+/// adds to /var/lib/cias at any later time. The stand-in of pve-cluster does not sync `started-as`, so a cut
 /// may leave zeroes in it.
 const STATE: &str = "cd /etc; md5sum hostname hosts network/interfaces udev/rules.d/70-persistent-net.rules resolv.conf mailname postfix/main.cf; \
-    sed 's/UUID=[^ ]*/UUID/' fstab; mount | grep ' on /data/' | sort; blkid -s TYPE -s LABEL /dev/vd[a-z] | sort; ls -A /data/*; ls /var/lib/cias | grep -E '^(journal|member-of|formatting|held)|damaged'; \
+    sed 's/UUID=[^ ]*/UUID/' fstab; mount | grep ' on /data/' | sort; blkid -s TYPE -s LABEL /dev/vd[a-z] | sort; ls -A /data/*; \
+    ls -I look -I agent.json -I notify -I peers.json -I peers.lock -I known_hosts -I etc-pve.json /var/lib/cias; \
     tr -d '\\0' </var/lib/pve-cluster/started-as | sort -u; cat /sys/class/net/bond0/bonding/slaves; ls /sys/class/net/vmbr0/brif";
 
 /// A stage of the first boot, found by its lines on the console.
@@ -88,50 +92,73 @@ pub fn disks(lab: &Lab) -> Result<()> {
     cut(lab, "power-cut-disks", &PROVISION, &usual.state, usual.provision)
 }
 
+/// When a cut came, as the next boot shows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fell {
+    Before,
+    Inside,
+    After,
+}
+
 /// Cuts the power in each round at some moment of the `window` seconds that the stage takes; the next boot
-/// must end in the `wanted` state.
+/// must end in the `wanted` state. A node that forgets a cut looks like one that was cut before the stage, so
+/// one cut at least must be noticed.
 fn cut(lab: &Lab, name: &str, stage: &Stage, wanted: &str, window: f64) -> Result<()> {
     let seed = seed()?;
-    let mut inside = 0;
-    for round in 0..ROUNDS {
-        // A copy of the disks as they were before the first boot.
-        let run = InstallRun::installed(lab, name)?;
-        let foreign = asserts::fingerprint(run.disk("FOREIGN")?)?;
-        let mut guest = run.start()?;
-        reach(&run, &mut guest, stage)?;
-        let moment = Duration::from_secs_f64(window * fraction(seed, name, round));
+    let mut cuts = Vec::new();
+    let was_noticed = |cuts: &[(f64, Fell)]| cuts.iter().any(|(_, fell)| *fell == Fell::Inside);
+    for round in 0..ROUNDS + AIMED {
+        let share = match round {
+            ..ROUNDS => fraction(seed, name, round),
+            _ if was_noticed(&cuts) => break,
+            _ => aim(&cuts),
+        };
+        let moment = Duration::from_secs_f64(window * share);
         eprintln!("lab: {name}: seed {seed}: power cut after {moment:.1?} of {window:.1} s");
-        // The moment itself is what is tested, so this does not wait for a condition.
-        std::thread::sleep(moment);
-        let before = guest.console();
-        drop(guest);
-        let mut guest = run.boot()?;
-        asserts::settled(&run, &mut guest)?;
-        let node = run.node();
-        let found = node.ask(STATE)?;
-        ensure!(found == wanted, "after the cut in round {round} found:\n{found}\nwanted:\n{wanted}");
-        if !before.contains(stage.until) {
-            let (console, status) = (guest.console(), node.ask("cias status")?);
-            let said = status.contains("after power loss") && console.contains("after power loss");
-            // The console may lag behind, so the stage may have ended before the cut.
-            let is_resumed = console.contains(&format!("{}: resumed", stage.name));
-            let ended = !console.contains(STEP) && !is_resumed;
-            let was_early =
-                matches!(stage.begun, Begun::After(_)) && console.contains(FIRST_STEP) && !is_resumed;
-            inside += u32::from(said);
-            ensure!(
-                said || ended || was_early,
-                "`cias status` does not say that power was lost:\n{status}\n{console}"
-            );
-        }
-        drop(guest);
-        ensure!(
-            asserts::fingerprint(run.disk("FOREIGN")?)? == foreign,
-            "the disk with foreign data was changed"
-        );
+        let fell = cut_once(lab, name, stage, wanted, moment)?;
+        eprintln!("lab: {name}: that was {} the stage", format!("{fell:?}").to_lowercase());
+        cuts.push((share, fell));
     }
-    eprintln!("lab: {name}: {inside} of {ROUNDS} cuts were inside the stage");
+    ensure!(was_noticed(&cuts), "found the cuts {cuts:.2?}, wanted one that the node tells of");
     Ok(())
+}
+
+/// The share of the window in the middle between the cuts that were too early and those that were too late.
+fn aim(cuts: &[(f64, Fell)]) -> f64 {
+    let shares = |of| cuts.iter().filter(move |(_, fell)| *fell == of).map(|(share, _)| *share);
+    f64::midpoint(shares(Fell::Before).fold(0.0, f64::max), shares(Fell::After).fold(1.0, f64::min))
+}
+
+fn cut_once(lab: &Lab, name: &str, stage: &Stage, wanted: &str, moment: Duration) -> Result<Fell> {
+    // A copy of the disks as they were before the first boot.
+    let run = InstallRun::installed(lab, name)?;
+    let foreign = asserts::fingerprint(run.disk("FOREIGN")?)?;
+    let mut guest = run.start()?;
+    reach(&run, &mut guest, stage)?;
+    // The moment itself is what is tested, so this does not wait for a condition.
+    std::thread::sleep(moment);
+    let had_ended = guest.console().contains(stage.until);
+    drop(guest);
+    let mut guest = run.boot()?;
+    asserts::settled(&run, &mut guest)?;
+    let node = run.node();
+    let found = node.ask(STATE)?;
+    ensure!(found == wanted, "after the cut found:\n{found}\nwanted:\n{wanted}");
+    let (console, status) = (guest.console(), node.ask("cias status")?);
+    drop(guest);
+    ensure!(asserts::fingerprint(run.disk("FOREIGN")?)? == foreign, "the disk with foreign data was changed");
+
+    let is_resumed = console.contains(&format!("{}: resumed", stage.name));
+    // The console may lag behind, so the stage may have ended without its last line.
+    if had_ended || !is_resumed && !console.contains(STEP) {
+        Ok(Fell::After)
+    } else if status.contains("after power loss") && console.contains("after power loss") {
+        Ok(Fell::Inside)
+    } else if matches!(stage.begun, Begun::After(_)) && console.contains(FIRST_STEP) && !is_resumed {
+        Ok(Fell::Before)
+    } else {
+        bail!("`cias status` does not say that power was lost:\n{status}\n{console}")
+    }
 }
 
 /// A first boot without a cut.
@@ -198,32 +225,35 @@ pub fn install(lab: &Lab) -> Result<()> {
     const NAME: &str = "power-cut-install";
     /// The share of an installation in which the disk is written, between the medium's boot and the reset.
     const WRITING: f64 = 0.7;
+    /// The marker is written between these two lines, so after a cut there either way on is right.
+    const LAST_STEP: &str = "cias: settings of the site";
+    const DONE: &str = "cias: installation done";
     let seed = seed()?;
     let usual = Phases::length(&install_run::installation(lab)?.join(PHASES))?;
     let run = InstallRun::prepare(lab, NAME, FOUNDER, |_| ())?;
     run.put_foreign_data()?;
-    let mut finished = false;
-    for round in 0..2 {
+    let (mut before, mut rounds) = (String::new(), 0..ROUNDS);
+    loop {
         let mut guest = run.boot_image()?;
-        guest.wait_for("Erasing", BOOT)?;
-        let moment = usual.mul_f64(WRITING * fraction(seed, NAME, round));
-        eprintln!("lab: {NAME}: seed {seed}: power cut {moment:.1?} after the countdown began");
-        std::thread::sleep(moment);
-        finished = guest.console().contains("cias: installation done");
-        drop(guest);
-        if finished {
-            break;
+        let is_found = guest.wait("installer or installed system", BOOT, |guest| {
+            let console = guest.console();
+            Ok((console.contains(FOUND) || console.contains("Erasing")).then(|| console.contains(FOUND)))
+        })?;
+        if is_found {
+            ensure!(before.contains(LAST_STEP), "a half-done installation was taken for a finished one");
+            guest.wait_for_login(BOOT)?;
+            return complete(&run, &mut guest);
         }
+        ensure!(!before.contains(DONE), "a finished installation was begun anew");
+        if let Some(round) = rounds.next() {
+            let moment = usual.mul_f64(WRITING * fraction(seed, NAME, round));
+            eprintln!("lab: {NAME}: seed {seed}: power cut {moment:.1?} after the countdown began");
+            std::thread::sleep(moment);
+        } else {
+            guest.wait_for(DONE, INSTALL)?;
+        }
+        before = guest.console();
     }
-    if !finished {
-        let mut guest = run.boot_image()?;
-        guest.wait_for("cias: installation done", INSTALL)?;
-        ensure!(!guest.console().contains(FOUND), "a half-done installation was taken for a finished one");
-    }
-    let mut guest = run.boot_image()?;
-    guest.wait_for(FOUND, BOOT)?;
-    guest.wait_for_login(BOOT)?;
-    complete(&run, &mut guest)
 }
 
 /// Checks what the installer does after its long steps.
@@ -252,6 +282,17 @@ fn fraction(seed: u64, name: &str, round: u32) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_further_cut_lies_between_those_that_missed_the_stage() {
+        for (cuts, wanted) in [
+            ([(0.1, Fell::Before), (0.4, Fell::Before)], 0.7),
+            ([(0.6, Fell::After), (0.9, Fell::After)], 0.3),
+            ([(0.8, Fell::After), (0.2, Fell::Before)], 0.5),
+        ] {
+            assert!((aim(&cuts) - wanted).abs() < 1e-9, "{cuts:?}");
+        }
+    }
 
     #[test]
     fn moments_depend_on_seed_scenario_and_round_alone() {
