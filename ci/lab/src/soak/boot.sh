@@ -23,6 +23,8 @@ mount --bind /sys/class/net /run/class/net
 mount --rbind /run/class /sys/class
 mount --bind /run/dev /dev
 watchdog <>/dev/watchdog &
+# What MooseFS and keepalived say is all there is to read after a failed round.
+busybox syslogd -n -O /var/log/syslog &
 read -r _ # The lab has plugged the cable in.
 ip link set lo up
 ip link add vmbr0 type bridge forward_delay 0 mcast_snooping 0
