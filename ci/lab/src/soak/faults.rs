@@ -54,6 +54,7 @@ pub const ALL: &[Fault] = &[
     Fault { name: "guests-guard-hangs", nodes: 3, run: guests::guard_hangs },
     Fault { name: "guests-by-hand", nodes: 3, run: guests::by_hand },
     Fault { name: "guests-left", nodes: 2, run: guests::left },
+    Fault { name: "switch-unanswered", nodes: 3, run: metadata::switch_unanswered },
     Fault { name: CUT, nodes: 2, run: metadata::takeover_cut },
 ];
 

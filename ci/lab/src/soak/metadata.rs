@@ -35,6 +35,15 @@ pub fn write_unfinished(round: &mut Round) -> Result<()> {
     })
 }
 
+/// The role is moved by hand while the Master waits for one of the two chunkservers of new chunks.
+pub fn switch_unanswered(round: &mut Round) -> Result<()> {
+    round.nodes[0].run("iptables -t raw -I PREROUTING -s 10.254.1.2 -p tcp --dport 9420 -j DROP")?;
+    round.pass(Duration::from_secs(1))?;
+    round.nodes[1].run("cias switch")?;
+    round.mails(1, "no change is missing")?;
+    round.whole(3)
+}
+
 /// A client goes on writing to a file whose creation no metalogger has got.
 pub fn file_unlogged(round: &mut Round) -> Result<()> {
     round.strike(|round| {

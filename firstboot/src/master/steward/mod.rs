@@ -6,6 +6,7 @@
 
 mod address;
 pub mod channel;
+mod ending;
 mod follow;
 mod hosting;
 mod reconnect;
@@ -23,18 +24,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 
+use self::ending::end_server;
 use super::guard::message::Reign;
 use super::guard::state::Phase;
 use super::guard::view::{self, CALM, REPORT, Report, Stage, TROUBLE, View};
 use super::resident::{self, Node};
 use crate::cluster::members::Members;
 use crate::host::system::{Sysroot, System};
-use crate::host::wait::await_soon;
 use crate::host::{clock, command, files};
 use crate::notify::{self, Event};
-use crate::services::moosefs::daemon::{self, Daemon, master_turn};
+use crate::services::moosefs::daemon::Daemon;
 use crate::services::moosefs::dialect::Dialect;
 use crate::services::moosefs::{detect, history, shutdown, web};
 use crate::state::pause;
@@ -187,9 +188,10 @@ impl Steward {
     fn keep_metadata(self: &Arc<Self>, view: &View) -> Result<()> {
         let root = &self.node.root;
         let runs = Daemon::Master.process(root).is_some();
+        let end = || self.logged(|system| end_server(system, self.dialect));
         if !view.is_fresh() {
             // A guard that fails may have lost the kernel's rules, and then nothing else closes the ports.
-            return if runs && root.has(TROUBLE) { self.logged(end_server) } else { Ok(()) };
+            return if runs && root.has(TROUBLE) { end() } else { Ok(()) };
         }
         if shutdown::were_ended(root) {
             // Until it has given its vote back, a majority may need this node's copy.
@@ -201,7 +203,7 @@ impl Steward {
         }
         let Some(reign) = view.serves.or(view.takes()) else {
             if runs {
-                self.logged(end_server)?;
+                end()?;
                 self.beside(|steward| drop(steward.logged(web::end)));
             }
             return follow::keep(self, view);
@@ -230,26 +232,6 @@ impl Steward {
         files::remove(&held)?;
         if shutdown::were_ended(root) { Ok(()) } else { Daemon::Metalogger.has_it(system, "start", true) }
     }
-}
-
-/// Ends the metadata server, in order if it can: its last file then has every change.
-fn end_server(system: &System) -> Result<()> {
-    let _turn = master_turn(&system.root)?;
-    let (root, limit) = (&system.root, Duration::from_mins(1));
-    // Before it saves, 3.0 gives the writer of its log three seconds. It does not wait for one that has ended.
-    if let Some((server, writer)) = Daemon::Master.process(root).zip(daemon::log_writer(root)) {
-        let mut last = None;
-        let is_idle = || {
-            let reached = history::reached(root);
-            (last.replace(reached) == Some(reached)).then_some(())
-        };
-        if await_soon(system.runner, SECOND, is_idle)?.is_some() {
-            // Either may have ended just now.
-            let _ = kill(server, Signal::SIGTERM).and_then(|()| kill(writer, Signal::SIGKILL));
-        }
-    }
-    let end = |signal| Daemon::Master.end_by(system, signal, limit);
-    end(Signal::SIGTERM).or_else(|_| end(Signal::SIGKILL))
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

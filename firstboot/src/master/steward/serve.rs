@@ -89,7 +89,7 @@ fn answer(steward: &Steward, stream: TcpStream) -> Result<()> {
 fn read(steward: &Steward, system: &System) -> Result<Holding> {
     let is_over = |view: View| view.roster.is_some() && view.serves.or(view.takes()).is_none();
     if View::read(&system.root).is_some_and(is_over) {
-        end_server(system)?;
+        end_server(system, steward.dialect)?;
     }
     let _files = locked(&steward.files);
     anyhow::ensure!(!history::is_unfinished(&system.root), "its metadata is half replaced");

@@ -110,7 +110,7 @@ impl Takeover<'_> {
             voters.map(|(_, card)| &*card.name).collect::<Vec<_>>().join(", ")
         ));
 
-        end_server(system)?;
+        end_server(system, steward.dialect)?;
         let sources = sources::survey(steward, system, view)?;
         let summary = self.restore_freshest(view, &sources)?;
         let label = summary.label.followed_by(reign, summary.version);

@@ -43,6 +43,9 @@ pub trait Dialect: Debug + Sync {
     /// Does its metadata server take no notice of the size with which a chunkserver registers?
     fn overlooks_sizes(&self) -> bool;
 
+    /// Does its metadata server write each change to its log before it goes on? Otherwise another process does.
+    fn logs_at_once(&self) -> bool;
+
     /// The unit in which a trash time is kept, in seconds.
     fn trash_unit(&self) -> u32;
 }
@@ -108,6 +111,10 @@ impl Dialect for V1_6 {
     }
 
     fn overlooks_sizes(&self) -> bool {
+        true
+    }
+
+    fn logs_at_once(&self) -> bool {
         true
     }
 
@@ -177,6 +184,10 @@ impl Dialect for V3_0 {
     }
 
     fn overlooks_sizes(&self) -> bool {
+        false
+    }
+
+    fn logs_at_once(&self) -> bool {
         false
     }
 

@@ -31,6 +31,10 @@ const COMPLETE: &str = "/var/lib/mfs/incoming.complete";
 /// The same folder once the old files are set aside.
 const CLEARED: &str = "/var/lib/mfs/incoming.cleared";
 
+/// The [`Mark`] at which the metadata server was killed with every change in its log. A power cut may shorten
+/// that log, and so takes this file, too.
+const KILLED_AT: &str = "/run/cias/metadata-complete.json";
+
 /// How the folders with earlier histories begin; the number of the reign that replaced them follows.
 const ASIDE: &str = "before-reign-";
 /// How many of them are kept, and how many ends of histories a label knows.
@@ -86,7 +90,7 @@ pub struct Summary {
     pub version: u64,
     /// The metadata server of this history ran on this node.
     pub is_origin: bool,
-    /// That server ended in order, so that no change is missing.
+    /// That server ended in order or with a complete log, so that no change is missing.
     pub is_complete: bool,
 }
 
@@ -137,8 +141,15 @@ pub fn holding(root: &Sysroot) -> Result<Holding> {
     let sessions = SESSIONS.iter().find_map(|name| fs::read(path(root, name)).ok()).unwrap_or_default();
     // A file that was restored and never served has the same name, and no log of the server beside it.
     let is_complete = name == ENDED && logs.iter().any(|(name, _)| name.starts_with("changelog."));
-    let summary = Summary { label: Label::read(root)?, version: changes.next, is_origin, is_complete };
+    let mut summary = Summary { label: Label::read(root)?, version: changes.next, is_origin, is_complete };
+    summary.is_complete |= root.json(KILLED_AT) == Some(summary.mark());
     Ok(Holding { summary, base, changes, sessions })
+}
+
+/// Notes that the metadata server has ended, and has logged all that it did.
+pub fn note_as_complete(root: &Sysroot) -> Result<()> {
+    let mark = Mark { history: Label::read(root)?.reign, version: reached(root).unwrap_or_default() };
+    files::write(&root.path(KILLED_AT), serde_json::to_vec(&mark)?, 0o644)
 }
 
 /// The logs that may have changes from the number `from` on, with their names.
