@@ -208,6 +208,10 @@ impl Steward {
             }
             return follow::keep(self, view);
         };
+        if runs && view.card.phase == Phase::Lapsed && self.dialect.logs_at_once() {
+            // Behind closed ports 1.6.27 would spoil the chunks that it waits for, and its files may yet be needed.
+            return end();
+        }
         let stage = locked(&self.report).stage_of(reign);
         match stage {
             None if view.card.phase == Phase::Taker => {
