@@ -1,0 +1,45 @@
+use std::io::Read;
+use std::process::{Command, Stdio};
+
+use super::*;
+use crate::host::log::Log;
+use crate::host::runner::Host;
+use crate::services::moosefs::DATA;
+use crate::services::moosefs::dialect::{V1_6, V3_0};
+use crate::tree::Tree;
+use crate::tree::cluster::put;
+
+/// A stand-in of the metadata server. It holds its lock, and ends two seconds after SIGTERM; with an
+/// argument it first begins to save.
+const SERVER: &str = r"use Fcntl; open my $lock, '>', '.mfsmaster.lock' or die;
+        fcntl $lock, F_SETLK, my $all = pack 'sx30', F_WRLCK or die;
+        $SIG{TERM} = sub { rename 'changelog.0.mfs', 'changelog.1.mfs' if @ARGV; sleep 2; exit 0 };
+        syswrite STDOUT, '.'; sleep 1 for 1 .. 60";
+
+#[test]
+fn a_server_of_1_6_that_waits_is_killed_with_a_complete_log_and_one_that_saves_is_left_to_it() {
+    for (what, dialect, words, is_killed) in [
+        ("1.6.27 waits", &V1_6 as &dyn Dialect, &[][..], true),
+        ("1.6.27 saves", &V1_6, &["saves"], false),
+        ("the log of 3.0 may lack changes", &V3_0, &[], false),
+    ] {
+        let tree = Tree::from_text(&format!("{DATA}/\n"));
+        let (runner, log) = (Host::new(|_| ()), Log::silent());
+        let system = System { root: tree.root(), runner: &runner, log: &log };
+        let folder = system.root.path(DATA);
+        let metadata = [&b"MFSM 2.0"[..], &5_u64.to_be_bytes(), &[0; 8], b"[MFS EOF MARKER]"].concat();
+        put(&folder.join("metadata.mfs.back"), metadata);
+        put(&folder.join("changelog.0.mfs"), "5: a\n");
+        let mut perl = Command::new("perl");
+        perl.args(["-e", SERVER]).args(words).current_dir(&folder).stdout(Stdio::piped());
+        let mut server = perl.spawn().unwrap();
+        server.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+
+        end_server(&system, dialect).unwrap();
+        assert_eq!(!server.wait().unwrap().success(), is_killed, "{what}");
+        let is_complete = || history::holding(&system.root).unwrap().summary.is_complete;
+        assert_eq!(is_complete(), is_killed, "{what}");
+        put(&folder.join("changelog.0.mfs"), "5: a\n6: b\n");
+        assert!(!is_complete(), "{what}: the note is about an earlier version");
+    }
+}
