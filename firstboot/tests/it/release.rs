@@ -39,7 +39,8 @@ fn it_is_small_and_needs_no_loader() {
 #[ignore = "needs the release binary, and root to change the root folder"]
 fn without_proc_null_and_urandom_it_says_what_is_missing() {
     let folder = tempfile::tempdir().unwrap();
-    std::fs::copy(binary(), folder.path().join("cias")).unwrap();
+    // Another test's new process would inherit a file that this one writes, and the kernel would not start it.
+    assert!(Command::new("cp").arg(binary()).arg(folder.path().join("cias")).status().unwrap().success());
     std::fs::set_permissions(folder.path().join("cias"), PermissionsExt::from_mode(0o755)).unwrap();
     // Plain files are enough: the program only looks whether they are there.
     for (missing, present) in

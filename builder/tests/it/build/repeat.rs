@@ -85,7 +85,10 @@ fn build(bench: &Bench, around: &Around) -> Vec<u8> {
         common::put(&folder, name, mode, &bench.bytes(name));
     }
     // A target folder may lie where nobody else gets to.
-    fs::copy(env!("CARGO_BIN_EXE_cias-builder"), folder.join("builder")).unwrap();
+    // Another test's new process would inherit a file that this one writes, and the kernel would not start it.
+    let copied =
+        Command::new("cp").arg(env!("CARGO_BIN_EXE_cias-builder")).arg(folder.join("builder")).status();
+    assert!(copied.unwrap().success());
     for entry in walkdir::WalkDir::new(&folder).contents_first(true) {
         let path = entry.unwrap().into_path();
         if around.nobody {
