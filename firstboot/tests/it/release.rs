@@ -1,9 +1,10 @@
 //! The binary as it is shipped. `ci/test` builds it and runs these with `-- --ignored`; by hand:
 //! `cargo build --release --target x86_64-unknown-linux-musl -p cias-firstboot`.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use crate::support::program;
 
 const LIMIT: usize = 8 << 20;
 
@@ -39,9 +40,7 @@ fn it_is_small_and_needs_no_loader() {
 #[ignore = "needs the release binary, and root to change the root folder"]
 fn without_proc_null_and_urandom_it_says_what_is_missing() {
     let folder = tempfile::tempdir().unwrap();
-    // Another test's new process would inherit a file that this one writes, and the kernel would not start it.
-    assert!(Command::new("cp").arg(binary()).arg(folder.path().join("cias")).status().unwrap().success());
-    std::fs::set_permissions(folder.path().join("cias"), PermissionsExt::from_mode(0o755)).unwrap();
+    program::write(&folder.path().join("cias"), std::fs::read(binary()).unwrap());
     // Plain files are enough: the program only looks whether they are there.
     for (missing, present) in
         [("/proc/self", None), ("/dev/null", Some("proc/self")), ("/dev/urandom", Some("dev/null"))]

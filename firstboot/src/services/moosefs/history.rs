@@ -261,4 +261,4 @@ pub fn logged(root: &Sysroot) -> u64 {
 
 #[cfg(test)]
 #[path = "history_tests.rs"]
-mod tests;
+pub(crate) mod tests;

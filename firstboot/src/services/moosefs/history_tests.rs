@@ -10,7 +10,8 @@ fn node(files: &[(&str, &[u8])]) -> Tree {
     tree
 }
 
-fn file(version: u64) -> Vec<u8> {
+/// A whole file of metadata.
+pub(crate) fn file(version: u64) -> Vec<u8> {
     [&b"MFSM 2.0"[..], &version.to_be_bytes(), &[0; 8], b"[MFS EOF MARKER]"].concat()
 }
 

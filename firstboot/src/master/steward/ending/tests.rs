@@ -9,29 +9,28 @@ use crate::services::moosefs::dialect::{V1_6, V3_0};
 use crate::tree::Tree;
 use crate::tree::cluster::put;
 
-/// A stand-in of the metadata server. It holds its lock, and ends two seconds after SIGTERM; with an
-/// argument it first begins to save.
+/// A stand-in of the metadata server. It holds its lock, and ends so many seconds after SIGTERM as its argument says.
 const SERVER: &str = r"use Fcntl; open my $lock, '>', '.mfsmaster.lock' or die;
-        fcntl $lock, F_SETLK, my $all = pack 'sx30', F_WRLCK or die;
-        $SIG{TERM} = sub { rename 'changelog.0.mfs', 'changelog.1.mfs' if @ARGV; sleep 2; exit 0 };
-        syswrite STDOUT, '.'; sleep 1 for 1 .. 60";
+    fcntl $lock, F_SETLK, my $all = pack 'sx30', F_WRLCK or die;
+    $SIG{TERM} = sub { sleep $ARGV[0]; exit 0 };
+    syswrite STDOUT, '.'; sleep 1 for 1 .. 60";
 
 #[test]
 fn a_server_of_1_6_that_waits_is_killed_with_a_complete_log_and_one_that_saves_is_left_to_it() {
-    for (what, dialect, words, is_killed) in [
-        ("1.6.27 waits", &V1_6 as &dyn Dialect, &[][..], true),
-        ("1.6.27 saves", &V1_6, &["saves"], false),
-        ("the log of 3.0 may lack changes", &V3_0, &[], false),
+    // One that saves has closed its log. Each outlasts the second after which one that waits is killed.
+    for (what, dialect, changes, seconds, is_killed) in [
+        ("1.6.27 waits", &V1_6 as &dyn Dialect, "changelog.0.mfs", "30", true),
+        ("1.6.27 saves", &V1_6, "changelog.1.mfs", "2", false),
+        ("the log of 3.0 may lack changes", &V3_0, "changelog.0.mfs", "2", false),
     ] {
         let tree = Tree::from_text(&format!("{DATA}/\n"));
         let (runner, log) = (Host::new(|_| ()), Log::silent());
         let system = System { root: tree.root(), runner: &runner, log: &log };
         let folder = system.root.path(DATA);
-        let metadata = [&b"MFSM 2.0"[..], &5_u64.to_be_bytes(), &[0; 8], b"[MFS EOF MARKER]"].concat();
-        put(&folder.join("metadata.mfs.back"), metadata);
-        put(&folder.join("changelog.0.mfs"), "5: a\n");
+        put(&folder.join("metadata.mfs.back"), history::tests::file(5));
+        put(&folder.join(changes), "5: a\n");
         let mut perl = Command::new("perl");
-        perl.args(["-e", SERVER]).args(words).current_dir(&folder).stdout(Stdio::piped());
+        perl.args(["-e", SERVER, seconds]).current_dir(&folder).stdout(Stdio::piped());
         let mut server = perl.spawn().unwrap();
         server.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
 
