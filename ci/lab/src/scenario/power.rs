@@ -240,11 +240,17 @@ pub fn install(lab: &Lab) -> Result<()> {
             Ok((console.contains(FOUND) || console.contains("Erasing")).then(|| console.contains(FOUND)))
         })?;
         if is_found {
-            ensure!(before.contains(LAST_STEP), "a half-done installation was taken for a finished one");
+            ensure!(
+                before.contains(LAST_STEP),
+                "found a half-done installation started, wanted it begun anew:\n{before}"
+            );
             guest.wait_for_login(BOOT)?;
             return complete(&run, &mut guest);
         }
-        ensure!(!before.contains(DONE), "a finished installation was begun anew");
+        ensure!(
+            !before.contains(DONE),
+            "found the installer at work again, wanted the finished system started:\n{before}"
+        );
         if let Some(round) = rounds.next() {
             let moment = usual.mul_f64(WRITING * fraction(seed, NAME, round));
             eprintln!("lab: {NAME}: seed {seed}: power cut {moment:.1?} after the countdown began");
