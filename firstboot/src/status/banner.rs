@@ -192,7 +192,7 @@ mod tests {
             warnings: (1..=5).map(|number| format!("disk {number} was refused")).collect(),
         }];
         let status = Status::of(&journal, false);
-        let wanted = "\nCIAS 0.1.0: pve-a-0-1.example.com (founder, 10.254.0.1): failed at step 1 of 1 of identity
+        let wanted = "\nCIAS 0.2.0: pve-a-0-1.example.com (founder, 10.254.0.1): failed at step 1 of 1 of identity
   step 1 of 1: write /etc/hosts
   reason: step 1 of 1: write \\\\dev\\\\u{7}x: broken
   warning: disk 1 was refused
@@ -242,7 +242,7 @@ mod tests {
             refresh(&root).unwrap().join().unwrap().unwrap();
             root.text(FILE).unwrap()
         };
-        let wanted = "\nCIAS 0.1.0: a node without a name (unsettled): pending
+        let wanted = "\nCIAS 0.2.0: a node without a name (unsettled): pending
   way out: `cias run` begins, as every boot does
   agent: candidate on bond0, hears 2 other servers of the site
   Master: ab12 (serving, priority 9)

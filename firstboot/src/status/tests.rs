@@ -60,7 +60,7 @@ fn a_person_reads_reason_warning_and_way_out() {
     let text = Status::of(&journal_of(Progress::Warning, Some(Progress::Failed)), false).to_string();
     assert!(
         text.starts_with(
-            "CIAS 0.1.0: a node without a name (unsettled): failed at step 2 of 2 of provision\n"
+            "CIAS 0.2.0: a node without a name (unsettled): failed at step 2 of 2 of provision\n"
         ),
         "{text}"
     );

@@ -23,7 +23,7 @@ fn the_new_image_carries_ours_and_keeps_the_vendors() {
         "/cias/cias-firstboot",
         "/cias/perl/Gtk3.pm",
         "/cias/manifest.json",
-        "/proxmox/packages/cias-firstboot_0.1.0_amd64.deb",
+        "/proxmox/packages/cias-firstboot_0.2.0_amd64.deb",
     ] {
         assert!(image.get(path).is_some(), "{path}");
     }
