@@ -11,19 +11,25 @@ use crate::cluster::{last_cluster, members, peers};
 use crate::gateway::serve;
 use crate::host::log::Log;
 use crate::host::runner::{Cancel, Command, Host, Runner};
-use crate::host::system::Sysroot;
+use crate::host::system::{Sysroot, System};
 use crate::operations::watch::Watcher;
 use crate::services::backup;
 use crate::services::gateway::duties;
+use crate::services::mismatch::ComparePackages;
 use crate::site::gateway::Kind;
 use crate::site::installed;
+use crate::state::step::Step;
 use crate::state::{journal, pause};
+use crate::status::{Overall, Status};
 
 /// How often the list of members is renewed.
 const PEERS: Duration = Duration::from_secs(15);
 
 /// How often `/etc/pve` is copied.
 const SNAPSHOT: Duration = Duration::from_mins(1);
+
+/// How often a node whose packages differ from the cluster's compares them again.
+const PACKAGES: Duration = Duration::from_mins(1);
 
 /// How often the gateway's backup and its list of nodes are looked at.
 const GATEWAY: Duration = Duration::from_secs(10);
@@ -37,6 +43,7 @@ pub fn start(root: &Sysroot, log: &Arc<Log>) {
     each(root, log, SNAPSHOT, |root| {
         if members::is_writable(root) { Snapshot::take(root)?.keep(root) } else { Ok(()) }
     });
+    each(root, log, PACKAGES, follow_package_changes);
     start_for_gateway(root, log);
     // They act on the machine, whatever folder stands for its files.
     for watcher in Watcher::ALL.into_iter().filter(|_| root.is_machine()) {
@@ -44,6 +51,23 @@ pub fn start(root: &Sysroot, log: &Arc<Log>) {
             Command::new("cias-firstboot").args(["watch", watcher.name()]).limit(Duration::from_hours(24));
         each(root, log, watcher.interval(), move |_| Host::new(|_| ()).run(&command).map(drop));
     }
+}
+
+/// Starts `cias run` when a package mismatch has changed or ended. The agent repeats an unfinished run anyway.
+fn follow_package_changes(root: &Sysroot) -> Result<()> {
+    let is_done = Status::of(&journal::read(root)?.unwrap_or_default(), false).state == Overall::Done;
+    if !root.is_machine() || !is_done || !members::is_writable(root) {
+        return Ok(());
+    }
+
+    let (host, log) = (Host::new(|_| ()), Log::silent());
+    let system = System { root: root.clone(), runner: &host, log: &log };
+    if ComparePackages::new(&journal::place(root)?).check(&system)?.todo.is_empty() {
+        return Ok(());
+    }
+
+    let run = Command::new("cias-firstboot").args(["run", "--stage", journal::PROVISION]);
+    host.run(&run.limit(Duration::from_hours(24))).map(drop)
 }
 
 /// In a site with a gateway each node keeps its newest backup, and answers it whenever it has the role address.

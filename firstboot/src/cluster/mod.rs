@@ -16,6 +16,7 @@ pub mod ledger_store;
 pub mod lone;
 pub mod members;
 pub mod membership;
+pub mod mismatch;
 pub mod nodes;
 pub mod peers;
 pub mod probe;

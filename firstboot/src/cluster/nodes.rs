@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use super::members::{self, Members};
-use super::{MOUNTED, last_cluster, ledger_store};
+use super::{MOUNTED, last_cluster, ledger_store, mismatch};
 use crate::election::ledger::State;
 use crate::host::files;
 use crate::host::system::Sysroot;
@@ -47,6 +47,8 @@ pub struct Row {
     pub version: Option<String>,
     /// When it told so, in seconds since 1970.
     pub last_contact: Option<u64>,
+    /// What it does without, because its `MooseFS` or keepalived differs from the cluster's.
+    pub package_mismatch: Option<&'static str>,
 }
 
 /// The word for a node's role.
@@ -93,6 +95,7 @@ pub fn read(root: &Sysroot) -> Result<Vec<Row>> {
             online,
             version: told.as_ref().map(|told| told.version.clone()),
             last_contact: told.map(|told| told.at),
+            package_mismatch: mismatch::published(root, name).map(|mismatch| mismatch.summary()),
         }
     };
     Ok(ledger.entries().map(row).collect())
@@ -114,8 +117,9 @@ pub fn show(rows: &[Row], now: u64, out: &mut fmt::Formatter<'_>) -> fmt::Result
             }
             _ => "not heard of yet".to_owned(),
         };
+        let lacks = row.package_mismatch.map(|lacks| format!("; {lacks}")).unwrap_or_default();
         let (address, name, role) = (row.address.to_string(), &row.name, &row.role);
-        write_line(out, format_args!("  {address:<15} {name:<28} {role:<7} {state:<8} {told}"))?;
+        write_line(out, format_args!("  {address:<15} {name:<28} {role:<7} {state:<8} {told}{lacks}"))?;
     }
     Ok(())
 }

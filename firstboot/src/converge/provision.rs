@@ -14,6 +14,7 @@ use crate::services::gateway;
 use crate::services::guests::{Early, Guests};
 use crate::services::inventory::step::Folders;
 use crate::services::keepalived::step::Keepalived;
+use crate::services::mismatch::{self, ComparePackages};
 use crate::services::moosefs;
 use crate::services::storage::step::Storages;
 use crate::site::Site;
@@ -38,10 +39,14 @@ pub fn steps(site: &Site, state: &State, office: Office) -> Vec<Box<dyn Step>> {
     steps.push(Box::new(moosefs::steps::Point));
     steps.push(match role {
         Role::Founder => Box::new(Found::new(site, place)),
-        _ => Box::new(Join::new(site, place)),
+        _ => Box::new(Join::new(site, place, mismatch::protect_mount_point)),
     });
     // Starts guests on the node's own disks as soon as there is quorum, even if a later step fails.
     steps.push(Box::new(Early::new(site)));
+    // The founder's packages are the cluster's by definition.
+    if role == Role::Node {
+        steps.push(Box::new(ComparePackages::new(place)));
+    }
     steps.push(Box::new(Keepalived::new(site, place)));
     steps.extend(moosefs::steps::steps(site, place, office));
     if office.is_master() {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::cluster::mismatch;
 use crate::election::MachineId;
 use crate::host::system::Sysroot;
 use crate::host::{files, startup};
@@ -42,6 +43,7 @@ impl Node {
     /// An error says why this node cannot vote yet.
     fn read(root: &Sysroot, is_ended: Arc<AtomicBool>) -> Result<Self> {
         ensure!(!root.has(pause::LEFT), "this node has left its cluster");
+        ensure!(!mismatch::excludes_failover(root), "its MooseFS or keepalived differs from the cluster's");
         let has_packages = root.has(keepalived::service::DAEMON) && Daemon::Master.is_installed(root);
         ensure!(has_packages, "keepalived or MooseFS is not installed");
         let has_metadata =

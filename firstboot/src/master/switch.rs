@@ -13,6 +13,7 @@ use super::role;
 use super::steward::LOG;
 use super::steward::channel::Channel;
 use super::steward::serve::{Request, ask};
+use crate::cluster::mismatch;
 use crate::election::MachineId;
 use crate::host::outcome::Class;
 use crate::host::system::{Sysroot, System};
@@ -33,6 +34,11 @@ fn refused(why: &str) -> anyhow::Error {
     Class::Refused.error(format!("the role is not moved, and nothing was changed: {why}"))
 }
 
+/// Refuses on a node that takes no part in failover because of its packages.
+fn refuse_package_mismatch(root: &Sysroot) -> Result<()> {
+    mismatch::explanation(root).map_or(Ok(()), |why| Err(refused(&why)))
+}
+
 fn view(root: &Sysroot) -> Result<View> {
     if !is_voting(root) {
         return Err(refused(
@@ -46,6 +52,7 @@ fn view(root: &Sysroot) -> Result<View> {
 /// `cias switch`: makes the node with this name or address the Master, or else this one.
 pub fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Result<String> {
     command::logged(root, "cias switch", LOG, |system| {
+        refuse_package_mismatch(root)?;
         let site = installed::load(root)?;
         if node.is_none() && !is_voting(root) {
             role::is_master(system, &site).map_err(|error| refused(&format!("{error:#}")))?;
@@ -151,6 +158,7 @@ pub fn release(root: &Sysroot) -> Result<String> {
 /// `cias promote --alone`: makes this node the only voter, once the cluster's name was read from `answer`.
 pub fn go_on_alone(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
     command::logged(root, "cias promote --alone", LOG, |system| {
+        refuse_package_mismatch(root)?;
         let site = installed::load(root)?;
         let without_master = || {
             let view = view(root)?;

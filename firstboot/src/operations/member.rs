@@ -8,6 +8,7 @@ use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::members::{self, Members};
+use crate::cluster::mismatch;
 use crate::cluster::peers::{self, Peer};
 use crate::host::outcome::Class;
 use crate::host::system::{Sysroot, System};
@@ -132,6 +133,9 @@ impl Member<'_> {
 
     /// What the guard knows, once a Master serves.
     pub(super) fn view(&self) -> Result<View> {
+        if let Some(why) = mismatch::explanation(self.root) {
+            return Err(refused(format!("this command needs a node that votes; {why}")));
+        }
         if !is_voting(self.root) {
             return Err(refused(
                 "the nodes do not vote yet, so that nobody knows for sure which are alive: `cias status` tells why",

@@ -6,5 +6,6 @@ pub mod gateway;
 pub mod guests;
 pub mod inventory;
 pub mod keepalived;
+pub mod mismatch;
 pub mod moosefs;
 pub mod storage;

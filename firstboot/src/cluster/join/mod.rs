@@ -15,7 +15,7 @@ use super::daemons::{self, AUTHKEY};
 use super::enrol::protocol::{Ask, FromNode, VERSION, Welcome};
 use super::membership::{self, Seen, Stand};
 use super::probe::{self, Outcome};
-use super::{enrol, keys};
+use super::{enrol, keys, mismatch};
 use crate::facts::Facts;
 use crate::host::outcome::Class;
 use crate::host::runner::{Cancel, Command};
@@ -33,17 +33,21 @@ pub const ADD: Duration = Duration::from_mins(5);
 /// Asks whether multicast passes; tests replace it.
 type Probe = fn(&str, &str, Ipv4Addr) -> Result<Outcome>;
 
+/// Prepares the node for the cluster's storages, once its packages were compared with the Master's.
+type Prepare = fn(&System) -> Result<()>;
+
 /// The step.
 pub struct Join {
     site: Site,
     place: NodeAddress,
     probe: Probe,
+    prepare: Prepare,
 }
 
 impl Join {
     /// For the node at `place`.
-    pub fn new(site: &Site, place: &NodeAddress) -> Self {
-        Self { site: site.clone(), place: place.clone(), probe: probe::probe }
+    pub fn new(site: &Site, place: &NodeAddress, prepare: Prepare) -> Self {
+        Self { site: site.clone(), place: place.clone(), probe: probe::probe, prepare }
     }
 
     fn cluster(&self) -> &str {
@@ -109,7 +113,13 @@ impl Join {
                 self.cluster()
             )));
         }
-        trust::know(system, welcome)?;
+        trust::write_host_keys(system, welcome)?;
+
+        // Recorded before the join, so that no power cut can leave a member that was never compared.
+        let difference = mismatch::compare_with(system, &welcome.master, welcome.address)?;
+        mismatch::record(&system.root, difference.as_ref())?;
+        (self.prepare)(system)?;
+
         self.require_multicast(system, welcome)?;
         if rollback::is_needed(&system.root) {
             rollback::roll_back(system)?;

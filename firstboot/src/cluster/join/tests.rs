@@ -16,8 +16,11 @@ const PASSES: Probe = |_, _, own| {
 
 const SILENCE: Probe = |_, _, _| Ok(Outcome { asked: 50, answered: 0 });
 
+/// How the command begins that asks the Master for its packages.
+const ASK_PACKAGES: &str = "ssh -o BatchMode=yes -o ConnectTimeout=30 root@10.254.0.1";
+
 fn step(node: &Node) -> Box<dyn Step> {
-    Box::new(Join { probe: PASSES, ..Join::new(&node.site, &node.place) })
+    Box::new(Join { probe: PASSES, ..Join::new(&node.site, &node.place, |_| Ok(())) })
 }
 
 /// What the Master heard from the node.
@@ -26,7 +29,7 @@ type Heard = Arc<Mutex<Vec<FromNode>>>;
 fn master(commands: Fake, answers: Vec<FromMaster>) -> (Fake, Heard) {
     let heard = Heard::default();
     let record = heard.clone();
-    let commands = commands.speaks(move |mut stream: UnixStream| {
+    let commands = commands.prints(ASK_PACKAGES, "keepalived: no\n").speaks(move |mut stream: UnixStream| {
         let mut input = BufReader::new(stream.try_clone().unwrap());
         while let Ok(Some(said)) = hear::<FromNode>(&mut input) {
             record.lock().unwrap().push(said.clone());
@@ -113,7 +116,7 @@ fn a_refusal_has_its_class_and_changes_nothing() {
 fn without_multicast_nothing_is_begun_and_the_master_is_told() {
     let node = Node::new();
     let (commands, heard) = master(node.commands(), vec![welcome("DLLL-CIAS")]);
-    let step = Join { probe: SILENCE, ..Join::new(&node.site, &node.place) };
+    let step = Join { probe: SILENCE, ..Join::new(&node.site, &node.place, |_| Ok(())) };
     let error = node.run(&step, &commands).unwrap_err();
     assert_eq!(Class::of(&error), Class::TryLater);
     assert!(error.to_string().contains("IGMP querier") && error.to_string().contains("0 of 50"), "{error:#}");
@@ -156,8 +159,9 @@ fn a_join_ends_with_its_session_and_is_tried_again() {
         tell(&mut stream, &welcome("DLLL-CIAS")).unwrap();
         stream.shutdown(std::net::Shutdown::Both).unwrap();
     };
+    let commands = node.commands().prints(ASK_PACKAGES, "keepalived: no\n");
     assert_fails(
-        node.run(step(&node).as_ref(), &node.commands().speaks(dying).hangs("pvecm add")),
+        node.run(step(&node).as_ref(), &commands.speaks(dying).hangs("pvecm add")),
         Class::TryLater,
         "killed, because the session with the Master ended",
     );
@@ -170,10 +174,7 @@ fn a_join_ends_with_its_session_and_is_tried_again() {
 fn a_master_that_is_too_slow_to_let_root_in_is_asked_again() {
     let node = Node::new();
     let slow = "Connection timed out during banner exchange";
-    let (commands, _) = master(
-        node.commands().fails("ssh -o BatchMode=yes -o ConnectTimeout=30 root@10.254.0.1", 255, slow),
-        vec![welcome("DLLL-CIAS")],
-    );
+    let (commands, _) = master(node.commands().fails(ASK_PACKAGES, 255, slow), vec![welcome("DLLL-CIAS")]);
     assert_fails(node.run(step(&node).as_ref(), &commands), Class::TryLater, slow);
     joins(&node, "the next time");
 }
@@ -238,4 +239,37 @@ fn a_join_that_was_cut_off_after_quorum_gets_its_certificate_and_host_keys_at_th
     assert_eq!(commands.lines(), ["pvecm updatecerts"]);
     assert_eq!(credentials::missing(&node.root()).unwrap(), [""; 0]);
     node.is_member("after the next run");
+}
+
+#[test]
+fn a_package_mismatch_is_recorded_and_prepared_for_before_the_node_joins() {
+    let node = Node::new();
+    let packages =
+        "Package: mfs-master\nStatus: install ok installed\nVersion: 1.6.27-5\n\nkeepalived: yes\n";
+    let root = node.root();
+    let commands = node.commands().prints(ASK_PACKAGES, packages);
+    let commands = commands.does("pvecm add", move || assert!(root.has("/prepared")));
+    let prepare: Prepare = |system| {
+        assert!(mismatch::misses_cluster_storage(&system.root));
+        files::write(&system.root.path("/prepared"), "", 0o644)
+    };
+
+    let step = Join { probe: PASSES, ..Join::new(&node.site, &node.place, prepare) };
+    node.run(&step, &master(commands, vec![welcome("DLLL-CIAS")]).0).unwrap();
+
+    node.is_member("joined without storage");
+    let explanation = mismatch::explanation(&node.root()).unwrap();
+    assert!(explanation.contains("the cluster has MooseFS 1.6 and keepalived (on m)"), "{explanation}");
+}
+
+#[test]
+fn a_node_that_cannot_learn_the_masters_packages_waits_and_one_that_matches_drops_an_old_record() {
+    let node = Node::new();
+    let (commands, _) = master(node.commands().prints(ASK_PACKAGES, ""), vec![welcome("DLLL-CIAS")]);
+    assert_fails(node.run(step(&node).as_ref(), &commands), Class::TryLater, "for its packages");
+    assert!(!commands.lines().iter().any(|line| line.starts_with("pvecm")));
+
+    crate::tree::cluster::put(&node.root().path(mismatch::FILE), "{}");
+    joins(&node, "the next time");
+    assert!(!mismatch::excludes_failover(&node.root()));
 }

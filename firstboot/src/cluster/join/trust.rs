@@ -50,6 +50,12 @@ pub fn own_key(system: &System) -> Result<String> {
 /// Has root know the Master by the keys of its welcome and by no other, and tries whether the Master lets
 /// root in.
 pub fn know(system: &System, welcome: &Welcome) -> Result<()> {
+    write_host_keys(system, welcome)?;
+    try_ssh(system, welcome.address)
+}
+
+/// Replaces the Master's lines in root's `known_hosts` by the keys of its welcome.
+pub(super) fn write_host_keys(system: &System, welcome: &Welcome) -> Result<()> {
     let lines = lines(welcome)?;
     let known = system.root.path(KNOWN);
     if known.exists() {
@@ -62,8 +68,7 @@ pub fn know(system: &System, welcome: &Welcome) -> Result<()> {
     files::make_folder(&system.root.path(FOLDER), 0o700)?;
     let mut text = files::edited(&known)?.unwrap_or_default();
     files::end_line(&mut text);
-    files::write(&known, files::encoded(&(text + &lines)), 0o600)?;
-    try_ssh(system, welcome.address)
+    files::write(&known, files::encoded(&(text + &lines)), 0o600)
 }
 
 fn try_ssh(system: &System, address: Ipv4Addr) -> Result<()> {

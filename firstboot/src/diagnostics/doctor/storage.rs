@@ -5,7 +5,7 @@ use anyhow::Result;
 use super::chart::{Node, Test};
 use super::finding::{Finding, Kind};
 use super::fix::Fix;
-use crate::cluster::peers;
+use crate::cluster::{mismatch, peers};
 use crate::host::mounts::Mount;
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::within;
@@ -19,7 +19,8 @@ use crate::services::moosefs::steps::POINT;
 use crate::services::moosefs::{detect, history};
 use crate::state::role::is_voting;
 
-pub const TESTS: [(&str, Test); 4] = [
+pub const TESTS: [(&str, Test); 5] = [
+    ("the packages", package_mismatch),
     ("the disks", data_disks),
     ("the mounts", hanging),
     ("the metalogger", metalogger),
@@ -33,6 +34,12 @@ pub fn shared_mounts(root: &Sysroot) -> Vec<String> {
         .map(|mount| mount.point)
         .filter(|point| point == POINT || point.starts_with(NAS))
         .collect()
+}
+
+/// The kind is one that the doctors of earlier releases know, as they must be able to read this node's answer.
+#[expect(clippy::unnecessary_wraps, reason = "it is a `Test`")]
+fn package_mismatch(system: &System, node: &Node) -> Result<Vec<Finding>> {
+    Ok(mismatch::explanation(&system.root).map(|why| node.finding(Kind::Mount, why)).into_iter().collect())
 }
 
 fn data_disks(system: &System, node: &Node) -> Result<Vec<Finding>> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::{CALM, Steward};
-use crate::cluster::{conf, ledger_store, members};
+use crate::cluster::{conf, ledger_store, members, mismatch};
 use crate::election::MachineId;
 use crate::election::ledger::State;
 use crate::host::clock;
@@ -83,10 +83,13 @@ pub(super) fn keep_members(steward: &Steward) {
 }
 
 /// Those that the ledger and Proxmox VE both have as members. Without quorum either list may be old.
+///
+/// A node whose packages differ from the cluster's is left out: it never votes, so nobody may wait for it.
 fn read_members(root: &Sysroot) -> Option<BTreeSet<MachineId>> {
     let (ledger, names) = (ledger_store::read(root).ok()?, conf::nodes(root));
     let both =
         ledger.entries().filter(|entry| entry.state == State::Member && names.contains(&entry.place.name));
+    let may_vote = both.filter(|entry| !root.has(&mismatch::published_file(&entry.place.name)));
     (members::is_writable(root) && pause::check(root).is_ok())
-        .then(|| both.map(|entry| entry.machine).collect())
+        .then(|| may_vote.map(|entry| entry.machine).collect())
 }

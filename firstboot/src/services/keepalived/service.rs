@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use rustix::process::{Pid, setpriority_process};
 
-use crate::cluster::daemons;
+use crate::cluster::{daemons, mismatch};
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
@@ -14,7 +14,7 @@ use crate::host::system::{Sysroot, System};
 use crate::host::wait::await_until;
 
 /// The program.
-pub const DAEMON: &str = "/usr/sbin/keepalived";
+pub const DAEMON: &str = mismatch::KEEPALIVED;
 
 /// Its boot script, and the name of its processes.
 pub const SERVICE: &str = "keepalived";

@@ -1,5 +1,5 @@
-//! The step *keep the Master's addresses with keepalived*: configures and starts it or, with priority 0,
-//! stops it.
+//! The step *keep the Master's addresses with keepalived*: configures and starts it or, with priority 0
+//! or packages that differ from the cluster's, stops it.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -10,6 +10,7 @@ use super::conf::{self, FILE, MANUAL_FILE, MARK, Mode, PROGRAM};
 use super::parse::parse;
 use super::priority::priority;
 use super::service::{self, DAEMON, Running, SERVICE, UNREAD, running};
+use crate::cluster::mismatch;
 use crate::facts::{Facts, minimum};
 use crate::host::files;
 use crate::host::runner::Command;
@@ -158,6 +159,9 @@ impl Keepalived {
 
     /// What the file should say; nothing if this node takes no part.
     fn wanted(&self, system: &System) -> Result<Option<String>> {
+        if mismatch::excludes_failover(&system.root) {
+            return Ok(None);
+        }
         if system.root.has(SWITCHED) {
             return conf::conf(&self.site, &self.place.name, Mode::Manual, PROGRAM).map(Some);
         }
@@ -207,6 +211,10 @@ impl Keepalived {
     fn look(&self, system: &System) -> Result<Finding> {
         let vip = self.site.network.vip;
         if !system.root.has(DAEMON) {
+            // The comparison of the packages has warned already, and knows whether the cluster has keepalived.
+            if mismatch::excludes_failover(&system.root) {
+                return Ok(Finding::done());
+            }
             return Ok(Finding {
                 todo: Vec::new(),
                 warnings: vec![format!(

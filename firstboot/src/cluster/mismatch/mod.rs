@@ -1,0 +1,178 @@
+//! Keeps a node away from storage and failover while its `MooseFS` or keepalived differs from the cluster's.
+//!
+//! A server compares its packages with the Master's before it joins, and records a difference on its own disk.
+//! So the record holds across reboots and without quorum. A node without a record is not restricted: the
+//! founder, a node that matched, and every node that joined with an earlier release.
+
+mod compare;
+
+use std::fmt::Write;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+
+use self::compare::MOOSEFS_PACKAGES;
+pub use self::compare::{Mismatch, Software};
+use crate::facts::packages;
+use crate::host::files;
+use crate::host::runner::Command;
+use crate::host::system::{Sysroot, System};
+
+/// The record, which exists only while the packages differ.
+pub const FILE: &str = "/var/lib/cias/package-mismatch.json";
+
+/// A node has keepalived if it has this program.
+pub const KEEPALIVED: &str = "/usr/sbin/keepalived";
+
+/// The last line of a Master's answer, which also proves that the answer is complete.
+const HAS_KEEPALIVED: &str = "keepalived: yes";
+const LACKS_KEEPALIVED: &str = "keepalived: no";
+
+/// How long a busy Master may take to answer.
+const ASK_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// Must this node stay away from the VIP and the election? A record that cannot be read counts too.
+pub fn excludes_failover(root: &Sysroot) -> bool {
+    root.has(FILE)
+}
+
+/// Must this node stay away from `MooseFS`? A record that cannot be read counts too.
+pub fn excludes_storage(root: &Sysroot) -> bool {
+    root.has(FILE) && read(root).is_none_or(|mismatch| mismatch.excludes_storage())
+}
+
+/// May the cluster have storages on `MooseFS` that this node does not mount?
+pub fn misses_cluster_storage(root: &Sysroot) -> bool {
+    excludes_storage(root) && read(root).is_none_or(|mismatch| mismatch.cluster.moosefs.is_some())
+}
+
+/// The recorded difference; `None` if there is no record, or it cannot be read.
+pub fn read(root: &Sysroot) -> Option<Mismatch> {
+    root.json(FILE)
+}
+
+/// Why this node is restricted, with the remedy; `None` if it is not.
+pub fn explanation(root: &Sysroot) -> Option<String> {
+    if !root.has(FILE) {
+        return None;
+    }
+
+    let damaged = || {
+        format!(
+            "{FILE} cannot be read, so this node runs without shared storage and never becomes Master: \
+             `cias run` asks the Master and replaces the file"
+        )
+    };
+    Some(read(root).map_or_else(damaged, |mismatch| mismatch.explanation()))
+}
+
+/// Records the result of a comparison. `None` lifts the restrictions.
+pub fn record(root: &Sysroot, mismatch: Option<&Mismatch>) -> Result<()> {
+    let path = root.path(FILE);
+    let Some(mismatch) = mismatch else { return files::remove(&path) };
+
+    if let Some(directory) = path.parent() {
+        files::make_folder(directory, 0o755)?;
+    }
+    files::write(&path, serde_json::to_string(mismatch)? + "\n", 0o644)
+}
+
+/// Where the node `name` publishes a copy of its record for the other nodes.
+pub fn published_file(name: &str) -> String {
+    format!("/etc/pve/nodes/{name}/cias-package-mismatch.json")
+}
+
+/// The difference that the node `name` has published.
+pub fn published(root: &Sysroot, name: &str) -> Option<Mismatch> {
+    root.json(&published_file(name))
+}
+
+/// Compares this node's packages with those of the Master `name` at `address`.
+///
+/// The question is a plain shell command, because a Master of an earlier release publishes nothing about its
+/// packages.
+pub fn compare_with(system: &System, name: &str, address: Ipv4Addr) -> Result<Option<Mismatch>> {
+    let ssh = Command::new("ssh")
+        .args(["-o", "BatchMode=yes", "-o", "ConnectTimeout=30"])
+        .arg(format!("root@{address}"))
+        .arg(question())
+        .env("HOME", "/root")
+        .limit(ASK_TIMEOUT);
+    let cluster = system
+        .runner
+        .run(&ssh)
+        .and_then(|output| parse_answer(&output.stdout))
+        .with_context(|| format!("asking the Master {name} at {address} for its packages"))?;
+
+    let root = &system.root;
+    let own_status = if root.has(packages::FILE) { root.text(packages::FILE)? } else { String::new() };
+    let node = Software::new(&own_status, root.has(KEEPALIVED));
+    Ok(Mismatch::between(node, cluster, name))
+}
+
+/// The shell command that prints dpkg's paragraphs about `MooseFS`, and then whether keepalived is there.
+fn question() -> String {
+    // The empty line ends whatever root's shell prints as a greeting.
+    let mut command = "echo && sed -n".to_owned();
+    for package in MOOSEFS_PACKAGES {
+        // Writing to a string cannot fail.
+        let _ = write!(command, " -e '/^Package: {package}$/,/^$/p'");
+    }
+    format!(
+        "{command} {} && if test -e {KEEPALIVED}; then echo {HAS_KEEPALIVED}; else echo {LACKS_KEEPALIVED}; fi",
+        packages::FILE
+    )
+}
+
+fn parse_answer(answer: &str) -> Result<Software> {
+    match answer.lines().last().unwrap_or_default() {
+        HAS_KEEPALIVED => Ok(Software::new(answer, true)),
+        LACKS_KEEPALIVED => Ok(Software::new(answer, false)),
+        other => bail!("found an answer that ends with {other:?}, wanted a last line about keepalived"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::Tree;
+
+    /// What a Master with these files answers, by a real shell.
+    fn answer_of(master: &Tree) -> Result<Software> {
+        let inside = |path: &str| master.root().path(path).display().to_string();
+        let line = question().replace(packages::FILE, &inside(packages::FILE));
+        let line = line.replace(KEEPALIVED, &inside(KEEPALIVED));
+        let output = std::process::Command::new("sh").args(["-c", &format!("echo Hello; {line}")]).output();
+        parse_answer(&String::from_utf8(output.unwrap().stdout).unwrap())
+    }
+
+    #[test]
+    fn a_shell_answers_the_question_and_an_incomplete_answer_is_an_error() {
+        let master = Tree::from_text("/usr/sbin/\n/var/lib/dpkg/\n");
+        assert!(answer_of(&master).is_err(), "a Master without dpkg's status must not count as empty");
+
+        let installed =
+            |name, version| format!("Package: {name}\nStatus: install ok installed\nVersion: {version}\n\n");
+        let status = master.root().path(packages::FILE);
+        std::fs::write(&status, installed("bash", "4.2")).unwrap();
+        assert_eq!(answer_of(&master).unwrap(), Software { moosefs: None, keepalived: false });
+
+        let all = installed("bash", "4.2") + &installed("mfs-master", "1.6.27-5") + &installed("zsh", "4.3");
+        std::fs::write(&status, all).unwrap();
+        std::fs::write(master.root().path(KEEPALIVED), "").unwrap();
+        assert_eq!(answer_of(&master).unwrap(), Software { moosefs: Some("1.6".into()), keepalived: true });
+    }
+
+    #[test]
+    fn a_damaged_record_restricts_everything_and_no_record_nothing() {
+        for (files, wanted) in [(format!("{FILE} = {{\n"), true), ("/var/lib/cias/\n".to_owned(), false)] {
+            let tree = Tree::from_text(&files);
+            let root = tree.root();
+
+            let found = [excludes_storage(&root), excludes_failover(&root), misses_cluster_storage(&root)];
+            assert_eq!(found, [wanted; 3], "{files}");
+            assert_eq!(explanation(&root).is_some(), wanted, "{files}");
+        }
+    }
+}
