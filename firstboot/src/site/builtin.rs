@@ -1,9 +1,11 @@
 //! The countries, keyboards and time zones of Proxmox VE 3.2, for a site that is checked before its image is
 //! at hand. Where an image is given, its own tables count.
 
+use std::collections::BTreeSet;
+
 use super::Loaded;
 use super::findings::Finding;
-use super::tables::Known;
+use super::tables::{Known, UTC, nearest};
 
 /// The codes in `iso3166.tab` of the tz database 2014a, in the public domain: the vendor's table is made of
 /// that file (docs/facts.md 3.3).
@@ -92,6 +94,31 @@ const ZONES: &str = "\
     Pacific/Majuro Pacific/Marquesas Pacific/Midway Pacific/Nauru Pacific/Niue Pacific/Norfolk Pacific/Noumea \
     Pacific/Pago_Pago Pacific/Palau Pacific/Pitcairn Pacific/Pohnpei Pacific/Port_Moresby Pacific/Rarotonga \
     Pacific/Saipan Pacific/Tahiti Pacific/Tarawa Pacific/Tongatapu Pacific/Wake Pacific/Wallis";
+
+/// Validates a time zone against those of Proxmox VE 3.2. `UTC` is short for `Etc/UTC`.
+pub fn known_timezone(text: &str) -> Result<String, String> {
+    if text == UTC || text.eq_ignore_ascii_case("UTC") {
+        return Ok(UTC.to_owned());
+    }
+    one_of(text, ZONES, "a time zone that Proxmox VE 3.2 knows, such as America/New_York or UTC")
+}
+
+/// Validates a keyboard layout against those of Proxmox VE 3.2.
+pub fn known_keyboard(text: &str) -> Result<String, String> {
+    one_of(text, KEYBOARDS, &format!("one of: {}", KEYBOARDS.replace(' ', ", ")))
+}
+
+/// Accepts a word of `list`. The error is `wanted`, with the word that was probably meant.
+fn one_of(text: &str, list: &str, wanted: &str) -> Result<String, String> {
+    let names: BTreeSet<&str> = list.split_whitespace().collect();
+    if names.contains(text) {
+        return Ok(text.to_owned());
+    }
+    match nearest(text, &names) {
+        Some(name) => Err(format!("{wanted}; did you mean {name}?")),
+        None => Err(wanted.to_owned()),
+    }
+}
 
 impl Loaded {
     /// What no installer of Proxmox VE 3.2 knows, with the place in the site file.

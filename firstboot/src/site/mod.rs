@@ -11,6 +11,7 @@ mod judge;
 pub mod keys;
 mod load;
 mod lookalikes;
+mod nas;
 pub mod ports;
 mod read;
 pub mod reader;
@@ -26,11 +27,16 @@ use std::net::Ipv4Addr;
 use serde::Serialize;
 
 pub use address::{HardwareId, NodeAddress, is_placeholder, web_page};
+pub use builtin::{known_keyboard, known_timezone};
 pub use findings::Finding;
 pub use load::{Loaded, beside, examine, examine_for_setup, from_text, load, load_of_node, refusal};
+pub use nas::Nas;
 pub use ports::{PortMark, PortRules};
 pub use shown::{Show, shown_value, visible};
 pub use values::{Interface, Network};
+
+/// The most nodes that a cluster can have: Proxmox VE's daemons `fenced` and `dlm_controld` break with more.
+pub const MAX_NODES: usize = 128;
 
 /// A whole site. Serialised it carries no secret.
 #[derive(Clone, Debug, Serialize)]
@@ -279,6 +285,8 @@ pub struct Moosefs {
     pub trash_time: u32,
     /// Hosts that may mount.
     pub networks: Vec<Network>,
+    /// Whether the web view (port 9425), which has no login, may be reached from the WAN.
+    pub wan_web_view: bool,
 }
 
 /// `[master]`
@@ -300,12 +308,19 @@ impl Master {
 pub struct Guests {
     /// `restart` or `leave`.
     pub takeover: String,
+    /// The watchdog that resets a hung node: `softdog` or `hardware`.
+    pub watchdog: String,
 }
 
 impl Guests {
     /// Are the guests of a silent node frozen there, and started elsewhere?
     pub fn restart(&self) -> bool {
         self.takeover == "restart"
+    }
+
+    /// Does the site ask for the server's hardware watchdog instead of the kernel's softdog?
+    pub fn wants_hardware_watchdog(&self) -> bool {
+        self.watchdog == "hardware"
     }
 }
 
@@ -343,31 +358,6 @@ impl std::fmt::Debug for Notify {
     }
 }
 
-/// `[[nas]]`: a storage server beside the cluster.
-#[derive(Clone, Debug, Serialize)]
-pub struct Nas {
-    /// Host name.
-    pub name: String,
-    /// Its address in the LAN.
-    pub address: Ipv4Addr,
-    /// What lies on it, out of [`Nas::CONTENT`].
-    pub content: Vec<String>,
-}
-
-impl Nas {
-    /// What may lie on one. No images: a guest whose disk is on one NAS stops with it.
-    pub const CONTENT: &[&str] = &["backup", "iso", "vztmpl"];
-
-    /// The network that the original plan has for them, if the LAN contains it.
-    pub const NETWORK: Network = Network { base: Ipv4Addr::new(10, 253, 0, 0), prefix: 16 };
-
-    /// The address that belongs to a row and position.
-    pub(crate) fn address_of((row, pos): (u8, u8)) -> Ipv4Addr {
-        let [a, b, _, _] = Self::NETWORK.base.octets();
-        Ipv4Addr::new(a, b, row, pos)
-    }
-}
-
 /// When a silent node is removed.
 #[derive(Clone, Debug, Serialize)]
 pub struct Watch {
@@ -380,6 +370,8 @@ pub struct Watch {
 pub struct Power {
     /// Addresses that fall silent with the power.
     pub targets: Vec<Ipv4Addr>,
+    /// The UPS units to ask through NUT, each as `upsc` takes it: `NAME[@HOST[:PORT]]`.
+    pub ups: Vec<String>,
     /// How long after that the servers shut down; 0 is never.
     pub minutes: u16,
 }

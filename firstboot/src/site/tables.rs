@@ -13,7 +13,7 @@ pub const COUNTRIES: &str = "/proxmox/country.dat";
 pub const ZONES: &str = "/usr/share/zoneinfo/zone.tab";
 
 /// The time zone that belongs to no country, and so stands in no table.
-const UTC: &str = "Etc/UTC";
+pub(super) const UTC: &str = "Etc/UTC";
 
 /// So many names at most are listed in a finding.
 const LISTED: usize = 30;
@@ -128,7 +128,7 @@ impl Loaded {
 
 /// The name that was probably meant: one with the same last part, as Europe/Berlin for Asia/Berlin and en-us
 /// for us, or else the most similar one.
-fn nearest(found: &str, names: &BTreeSet<&str>) -> Option<String> {
+pub(super) fn nearest(found: &str, names: &BTreeSet<&str>) -> Option<String> {
     let last = |name: &str| name.rsplit(['/', '-']).next().unwrap_or_default().to_lowercase();
     let mut same = names.iter().filter(|name| last(name) == last(found));
     let likeness = |name: &str| strsim::jaro_winkler(found, name);

@@ -2,6 +2,7 @@
 
 mod disk;
 mod hash;
+mod ups;
 
 use std::net::Ipv4Addr;
 
@@ -9,6 +10,7 @@ use serde::{Serialize, Serializer};
 
 pub use disk::{disk, installable, vendor_takes, whole_serial, world_wide_name};
 pub use hash::password_hash;
+pub use ups::ups_name;
 
 use super::address::is_placeholder;
 use super::shown::visible;

@@ -39,8 +39,11 @@ place of plain ones, such as curly quotes and no-break spaces, and says what to 
 **Spelling.** MAC addresses may have colons, dashes, dots or nothing between their digits; domain and country may have capital letters. The time zone is any of
 the image's `zone.tab`, whatever the country, or `Etc/UTC`.
 
-**Warnings.** Some things are allowed and may still not be meant: a bond mode that is not known to carry cluster traffic, and `enrol.mode = \"list\"` without a
-server that could join.
+**Releases.** A node of 0.1.0 refuses the keys marked \"since 0.2.0\". Set them only after every node is upgraded; until then `cias site apply` stops before it
+changes anything.
+
+**Warnings.** Some things are allowed and may still not be meant: a bond mode that is not known to carry cluster traffic, `enrol.mode = \"list\"` without a
+server that could join, an `install.disk` that cannot choose between two disks, and more than 128 entries in `nodes.machine`.
 
 ## Keys
 

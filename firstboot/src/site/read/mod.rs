@@ -264,6 +264,7 @@ fn moosefs(section: &Section, nodes: Network) -> Moosefs {
         goal: narrow(section.number("goal", 1..=9), 2),
         trash_time: narrow(section.number("trash_time", 0..=31_536_000), 86400),
         networks: section.texts("networks", Show::Value, judge::network).unwrap_or_else(|| vec![nodes]),
+        wan_web_view: section.flag("wan_web_view").unwrap_or(false),
     };
     if section.length("networks") == Some(0) {
         section.note("networks", "an empty list", "at least one network: the nodes themselves must mount");
@@ -280,8 +281,9 @@ fn master(section: &Section) -> Master {
 
 fn guests(section: &Section) -> Guests {
     let takeover = or(section.text("takeover", judge::word(&["restart", "leave"])), "restart");
+    let watchdog = or(section.text("watchdog", judge::word(&["softdog", "hardware"])), "softdog");
     section.finish();
-    Guests { takeover }
+    Guests { takeover, watchdog }
 }
 
 fn watch(section: &Section) -> Watch {
@@ -294,9 +296,10 @@ fn power(section: &Section) -> Power {
     let targets = section
         .texts("targets", Show::Value, judge::address)
         .unwrap_or_else(|| vec![Ipv4Addr::new(8, 8, 8, 8)]);
+    let ups = section.texts("ups", Show::Value, judge::ups_name).unwrap_or_default();
     let minutes = narrow(section.number("minutes", 0..=1440), 15);
     section.finish();
-    Power { targets, minutes }
+    Power { targets, ups, minutes }
 }
 
 fn backup(section: &Section) -> Backup {
