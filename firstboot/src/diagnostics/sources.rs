@@ -48,7 +48,7 @@ const PACKAGES: [&str; 12] = [
     "redhat-cluster-pve",
     "openssh-",
     "ifenslave",
-    "cias-firstboot",
+    "cias-",
 ];
 
 /// All files to take; of a folder, those that exist. Newer logs come first, in case there is no room for all.
@@ -90,8 +90,12 @@ mod tests {
     #[test]
     fn versions_of_what_matters_are_told() {
         let status = "Package: bash\nStatus: install ok installed\nVersion: 4.2\n\n\
-                      Package: pve-manager\nStatus: install ok installed\nVersion: 3.2-4\n\nPackage: mfs-master\nVersion: 1.6\n";
-        assert_eq!(versions(status), "pve-manager 3.2-4 (install ok installed)\nmfs-master 1.6 (unknown)\n");
+                      Package: pve-manager\nStatus: install ok installed\nVersion: 3.2-4\n\nPackage: mfs-master\nVersion: 1.6\n\n\
+                      Package: cias-moosefs\nVersion: 4.57.5\n";
+        assert_eq!(
+            versions(status),
+            "pve-manager 3.2-4 (install ok installed)\nmfs-master 1.6 (unknown)\ncias-moosefs 4.57.5 (unknown)\n"
+        );
     }
 
     #[test]

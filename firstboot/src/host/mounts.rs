@@ -16,6 +16,8 @@ pub struct Mount {
     pub kind: String,
     /// It takes no writes, as after errors on its disk.
     pub is_read_only: bool,
+    /// Its options, as the kernel lists them.
+    pub options: Vec<String>,
 }
 
 /// All mounts. Of two at one point the later one hides the other.
@@ -23,9 +25,9 @@ pub fn all(root: &Sysroot) -> Vec<Mount> {
     let mount = |line: &str| {
         let mut words = line.split(' ').map(str::to_owned);
         let (source, point, kind) = (words.next()?, words.next()?, words.next()?);
-        let is_read_only =
-            words.next().is_some_and(|options| options.split(',').any(|option| option == "ro"));
-        Some(Mount { source, point, kind, is_read_only })
+        let options: Vec<String> = words.next().unwrap_or_default().split(',').map(str::to_owned).collect();
+        let is_read_only = options.iter().any(|option| option == "ro");
+        Some(Mount { source, point, kind, is_read_only, options })
     };
     root.attribute("/proc/mounts").unwrap_or_default().lines().filter_map(mount).collect()
 }

@@ -1,4 +1,4 @@
-//! Asks the metadata server for its chunkservers, as its own web view does (docs/facts.md 18). Both dialects
+//! Asks the metadata server for its chunkservers, as its own web view does (docs/facts.md 18). All dialects
 //! answer without a login. Their records begin alike but differ in length.
 
 use std::io::{Read, Write};

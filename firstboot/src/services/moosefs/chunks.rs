@@ -17,6 +17,12 @@ const REMOVE: u32 = 524;
 /// Goals and copies are counted from 0 to 10.
 const SIDE: usize = 11;
 
+/// The size of one table of chunks.
+const TABLE_BYTES: usize = SIDE * SIDE * 4;
+
+/// How many tables version 4 has. The first two are those of the earlier versions.
+const TABLES: usize = 8;
+
 /// The metadata server.
 pub struct Server {
     address: SocketAddrV4,
@@ -102,13 +108,20 @@ impl Server {
 
     /// The chunks. Unless `counts_drained`, a copy on a disk that is being drained is none.
     pub fn matrix(&self, counts_drained: bool) -> Result<Matrix> {
-        const LENGTH: usize = SIDE * SIDE * 4;
-        let answer = ask::question(self.address, MATRIX, &[u8::from(!counts_drained)])?;
-        ensure!(answer.len() == LENGTH, "found a table of chunks of {} bytes, wanted {LENGTH}", answer.len());
-        Ok(Matrix(answer.chunks(4).map(number).collect()))
+        let index = u8::from(!counts_drained);
+        let (request, start, length) = if self.dialect.needs_all_chunk_tables() {
+            // A byte of status comes before the tables.
+            (vec![], 1 + usize::from(index) * TABLE_BYTES, 1 + TABLES * TABLE_BYTES)
+        } else {
+            (vec![index], 0, TABLE_BYTES)
+        };
+
+        let answer = ask::question(self.address, MATRIX, &request)?;
+        ensure!(answer.len() == length, "found a table of chunks of {} bytes, wanted {length}", answer.len());
+        Ok(Matrix(answer[start..start + TABLE_BYTES].chunks(4).map(number).collect()))
     }
 
-    /// Takes a chunkserver that is away off the list. 3.0 then no longer waits for it before it makes new copies.
+    /// Takes a chunkserver that is away off the list. 3.0 and 4 then no longer wait for it before they make new copies.
     pub fn forget(&self, node: Ipv4Addr) -> Result<()> {
         ask::question(self.address, REMOVE, &[&node.octets()[..], &CHUNKS.to_be_bytes()].concat()).map(drop)
     }
@@ -116,7 +129,65 @@ impl Server {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
+    use super::super::dialect::V4;
     use super::*;
+
+    /// A stand-in for a metadata server of 4.57.5, which answers one request by what `answer` makes of its body.
+    fn version_4(answer: fn(&[u8]) -> Vec<u8>) -> Server {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, listener.local_addr().unwrap().port());
+        std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let mut header = [0; 8];
+            stream.read_exact(&mut header).unwrap();
+            let mut request = vec![0; header[7].into()];
+            stream.read_exact(&mut request).unwrap();
+
+            let body = answer(&request);
+            header[3] += 1;
+            header[4..].copy_from_slice(&u32::try_from(body.len()).unwrap().to_be_bytes());
+            stream.write_all(&[&header[..], &body].concat()).unwrap();
+        });
+        Server { address, dialect: &V4 }
+    }
+
+    #[test]
+    fn the_sizes_of_version_4_follow_a_second_address() {
+        // The first 36 of the 73 bytes that 4.57.5 answered for a chunkserver with one chunk.
+        const RECORDED: &str = "0004390a0afe00010afe000124ce0001000000000000500000000002ed35c00000000001";
+        let server = version_4(|_| {
+            let byte = |at| u8::from_str_radix(&RECORDED[at..at + 2], 16).unwrap();
+            (0..RECORDED.len()).step_by(2).map(byte).chain([0; 37]).collect()
+        });
+
+        let (held, size) = (20_480, 12_569_657_344);
+        let wanted =
+            Usage { address: [10, 254, 0, 1].into(), is_connected: true, held, size, free: size - held };
+        assert_eq!(server.usage().unwrap(), [wanted]);
+    }
+
+    /// With zeros a drain would end at once, and a node would leave with the only copy of some chunks.
+    #[test]
+    fn version_4_is_asked_for_all_tables_because_a_single_one_is_empty() {
+        let seven_chunks_on_a_drained_disk = |request: &[u8]| {
+            if request.len() == 1 {
+                return vec![0; TABLE_BYTES];
+            }
+            let mut all = vec![0; 1 + TABLES * TABLE_BYTES];
+            for (table, goal, copies) in [(0, 2, 1), (1, 2, 0)] {
+                all[1 + table * TABLE_BYTES + (goal * SIDE + copies) * 4 + 3] = 7;
+            }
+            all
+        };
+
+        for (counts_drained, wanted) in [(true, (7, 0)), (false, (7, 7))] {
+            let matrix = version_4(seven_chunks_on_a_drained_disk).matrix(counts_drained).unwrap();
+            assert_eq!((matrix.short(2), matrix.missing()), wanted);
+        }
+    }
 
     #[test]
     fn chunks_are_short_of_their_goal_or_of_what_is_possible() {

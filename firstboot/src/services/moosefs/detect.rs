@@ -7,7 +7,7 @@ use crate::facts::packages::{self, Package, packages};
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
 
-/// The installed dialect; nothing if there is none. Both at once, an incomplete one and any other version are
+/// The installed dialect; nothing if there is none. Several at once, an incomplete one and any other version are
 /// errors.
 pub fn dialect(root: &Sysroot) -> Result<Option<&'static dyn Dialect>> {
     detect(&root.attribute(packages::FILE).unwrap_or_default())
@@ -27,8 +27,11 @@ fn detect(status: &str) -> Result<Option<&'static dyn Dialect>> {
         _ => {
             let all = found.iter().flat_map(|dialect| dialect.packages()).copied();
             let there: Vec<&str> = all.filter(|package| version(package).is_some()).collect();
+            let versions: Vec<&str> =
+                found.iter().map(|dialect| dialect.version().trim_end_matches('.')).collect();
             return Err(Class::Refused.error(format!(
-                "MooseFS: found packages of 1.6.27 and of 3.0 ({}), wanted those of one: remove the others",
+                "MooseFS: found packages of {} ({}), wanted those of one: remove the others",
+                versions.join(" and of "),
                 there.join(", ")
             )));
         }
@@ -82,7 +85,7 @@ pub(crate) mod tests {
 
     #[test]
     fn one_dialect_is_taken_and_nothing_is_guessed() {
-        let [old, new] = ALL;
+        let [old, new, shipped] = ALL;
         let (whole, other) = (status(old, "1.6.27-5"), status(new, "3.0.117-1"));
         for (text, wanted) in [
             (String::new(), "none"),
@@ -91,6 +94,9 @@ pub(crate) mod tests {
             (whole.clone(), "1.6.27"),
             (status(old, "1:1.6.27-5"), "1.6.27"),
             (other.clone(), "3.0."),
+            (status(shipped, "4.57.5-1+cias1"), "4."),
+            (status(shipped, "5.0.1"), "Refused MooseFS: found cias-moosefs 5.0.1, wanted version 4:"),
+            (other.clone() + &status(shipped, "4.57.5"), "Refused MooseFS: found packages of 3.0 and of 4 ("),
             (whole.clone() + &other, "Refused MooseFS: found packages of 1.6.27 and of 3.0 (mfs-master, "),
             (status(old, "1.6.25-1"), "Refused MooseFS: found mfs-master 1.6.25-1, wanted version 1.6.27"),
             (status(old, "1.6.270"), "Refused"),

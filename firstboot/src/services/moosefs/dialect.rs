@@ -1,4 +1,4 @@
-//! The two dialects of `MooseFS`: 1.6.27 on the target, and 3.0 on Debian 12 (docs/facts.md 18).
+//! The dialects of `MooseFS`: 4, which the builder ships, and a user's own 1.6.27 or 3.0 (docs/facts.md 18).
 
 use std::fmt::Debug;
 
@@ -16,7 +16,7 @@ pub trait Dialect: Debug + Sync {
     /// server on one node only.
     fn scripts(&self) -> &'static [&'static str];
 
-    /// Settings of `file` that the other dialect does not know, or for which it has another value.
+    /// Settings of `file` that not all dialects know, or whose default differs.
     fn own(&self, file: File) -> &'static [(&'static str, &'static str)];
 
     /// Can a disk have its own limit in `mfshdd.cfg`? 1.6.27 takes the limit for a part of the path.
@@ -25,7 +25,7 @@ pub trait Dialect: Debug + Sync {
     /// Options of an export with which root stays root.
     fn export(&self) -> &'static str;
 
-    /// Options of a mount that the other dialect does not know.
+    /// Options of a mount that not all dialects know.
     fn mount_options(&self) -> &'static [&'static str];
 
     /// The size of one chunkserver's record in the metadata server's list.
@@ -48,6 +48,21 @@ pub trait Dialect: Debug + Sync {
 
     /// The unit in which a trash time is kept, in seconds.
     fn trash_unit(&self) -> u32;
+
+    /// Is the number of copies set by a named storage class, which may have to be created first?
+    fn needs_storage_classes(&self) -> bool {
+        false
+    }
+
+    /// Must all tables of chunks be requested at once? Asked for a single one, 4 answers with zeros.
+    fn needs_all_chunk_tables(&self) -> bool {
+        false
+    }
+
+    /// Does its `mfsmount` pass the option `direct_enable` to the kernel? Only the shipped libfuse knows it.
+    fn passes_direct_enable(&self) -> bool {
+        false
+    }
 }
 
 /// 1.6.27.
@@ -58,8 +73,12 @@ pub struct V1_6;
 #[derive(Debug)]
 pub struct V3_0;
 
-/// Both.
-pub const ALL: [&dyn Dialect; 2] = [&V1_6, &V3_0];
+/// 4, as the package `cias-moosefs` has it. It behaves like 3.0 in most things.
+#[derive(Debug)]
+pub struct V4;
+
+/// All of them, the oldest first.
+pub const ALL: [&dyn Dialect; 3] = [&V1_6, &V3_0, &V4];
 
 impl Dialect for V1_6 {
     fn version(&self) -> &'static str {
@@ -193,5 +212,75 @@ impl Dialect for V3_0 {
 
     fn trash_unit(&self) -> u32 {
         3600
+    }
+}
+
+impl Dialect for V4 {
+    fn version(&self) -> &'static str {
+        "4."
+    }
+
+    fn packages(&self) -> &'static [&'static str] {
+        &["cias-moosefs"]
+    }
+
+    fn scripts(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    fn own(&self, file: File) -> &'static [(&'static str, &'static str)] {
+        V3_0.own(file)
+    }
+
+    fn limits_each_disk(&self) -> bool {
+        true
+    }
+
+    fn export(&self) -> &'static str {
+        V3_0.export()
+    }
+
+    fn mount_options(&self) -> &'static [&'static str] {
+        V3_0.mount_options()
+    }
+
+    fn record(&self) -> usize {
+        73
+    }
+
+    fn figures(&self) -> usize {
+        16
+    }
+
+    fn pages(&self) -> &'static str {
+        V3_0.pages()
+    }
+
+    fn restores_itself(&self) -> bool {
+        true
+    }
+
+    fn overlooks_sizes(&self) -> bool {
+        false
+    }
+
+    fn logs_at_once(&self) -> bool {
+        false
+    }
+
+    fn trash_unit(&self) -> u32 {
+        3600
+    }
+
+    fn needs_storage_classes(&self) -> bool {
+        true
+    }
+
+    fn needs_all_chunk_tables(&self) -> bool {
+        true
+    }
+
+    fn passes_direct_enable(&self) -> bool {
+        true
     }
 }

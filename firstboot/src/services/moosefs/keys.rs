@@ -12,7 +12,7 @@ pub struct Row {
     pub key: &'static str,
     /// 1.6.27 knows it.
     pub old: bool,
-    /// 3.0 knows it.
+    /// 3.0 and 4 know it.
     pub new: bool,
     /// Why it is set.
     pub why: &'static str,

@@ -1,7 +1,7 @@
 //! `MooseFS` joins the disks of all nodes into one file system. The Master runs its metadata server; every
 //! node runs a chunkserver, a metalogger and the mount.
 //!
-//! The two supported dialects differ in names, settings and answers ([`dialect`]). Decisions are pure
+//! The supported dialects differ in names, settings and answers ([`dialect`]). Decisions are pure
 //! functions ([`decide`]); the steps ([`steps`]) only look and act.
 
 pub mod ask;
@@ -12,7 +12,9 @@ pub mod daemon;
 pub mod decide;
 pub mod detect;
 pub mod dialect;
+pub mod direct_io;
 pub mod found;
+pub mod goal;
 pub mod history;
 pub mod keys;
 pub mod metadata;

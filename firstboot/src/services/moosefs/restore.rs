@@ -1,7 +1,7 @@
 //! Restores metadata after the metadata server did not stop cleanly, from its last file and the logs of later
 //! changes.
 //!
-//! This happens in a separate folder, because both dialects use whatever other files they find. Both also
+//! This happens in a separate folder, because all dialects use whatever other files they find. They also
 //! skip without an error what they cannot read, so that the result must prove to have every change
 //! (docs/facts.md 18). Until it is in place, only a cut-off last line is removed from the originals.
 
@@ -39,7 +39,7 @@ struct Log<'a> {
 }
 
 /// Reads a log for a base of this version. A last line without an end was cut off by a power failure: with it
-/// neither dialect accepts the log. `rest` begins after the changes that the base already has: with `-f`
+/// no dialect accepts the log. `rest` begins after the changes that the base already has: with `-f`
 /// 1.6.27 applies nothing after one of these.
 fn read(bytes: &[u8], base: u64) -> Log<'_> {
     let whole = &bytes[..bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1)];
@@ -190,7 +190,7 @@ pub(super) fn whole_version(file: &mut fs::File) -> Result<u64, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::dialect::{ALL, V1_6, V3_0};
+    use super::super::dialect::{ALL, V1_6, V3_0, V4};
     use super::*;
     use crate::host::outcome::tests::assert_fails;
     use crate::host::runner::fake::Fake;
@@ -232,6 +232,7 @@ mod tests {
                 "mfsmetarestore -f -x -m /var/lib/mfs/restore/metadata.mfs.back -o /var/lib/mfs/restore/metadata.mfs /var/lib/mfs/restore/changelog.0.mfs /var/lib/mfs/restore/changelog.1.mfs",
             ),
             (&V3_0, "mfsmaster -c /var/lib/mfs/restore/restore.cfg -a -x restore"),
+            (&V4, "mfsmaster -c /var/lib/mfs/restore/restore.cfg -a -x restore"),
         ] {
             let files = [
                 ("changelog.0.mfs", "7: 1|A\n8: 1|B\n9: 1|CUT"),

@@ -11,6 +11,15 @@ pub(super) const MFSCHUNKSERVER: Row = Row {
     source: "MF mfscommon/main.c, read (facts.md 18)",
 };
 
+pub(super) const MFSCREATESCLASS: Row = Row {
+    program: "mfscreatesclass",
+    package: "cias-moosefs",
+    version: "4.57.5",
+    options: &["-M", "-K"],
+    values: &[],
+    source: "run; only version 4 is given this call (facts.md 18)",
+};
+
 pub(super) const MFSGETGOAL: Row = Row {
     program: "mfsgetgoal",
     package: "mfs-client",
@@ -18,6 +27,15 @@ pub(super) const MFSGETGOAL: Row = Row {
     options: &[],
     values: &[],
     source: "MF mfsmount/mfstools.c, read (facts.md 18)",
+};
+
+pub(super) const MFSGETSCLASS: Row = Row {
+    program: "mfsgetsclass",
+    package: "cias-moosefs",
+    version: "4.57.5",
+    options: &[],
+    values: &[],
+    source: "run; only version 4 is given this call (facts.md 18)",
 };
 
 pub(super) const MFSGETTRASHTIME: Row = Row {
@@ -29,13 +47,22 @@ pub(super) const MFSGETTRASHTIME: Row = Row {
     source: "MF mfsmount/mfstools.c, read (facts.md 18)",
 };
 
+pub(super) const MFSLISTSCLASS: Row = Row {
+    program: "mfslistsclass",
+    package: "cias-moosefs",
+    version: "4.57.5",
+    options: &["-M"],
+    values: &[],
+    source: "run; only version 4 is given this call (facts.md 18)",
+};
+
 pub(super) const MFSMASTER: Row = Row {
     program: "mfsmaster",
     package: "mfs-master",
     version: "1.6.27",
     options: &["start", "stop", "reload", "test", "-c", "-a", "-x", "restore"],
     values: &[],
-    source: "MF mfscommon/main.c, read; `-a`, `-x` and restore: 3.0 alone (facts.md 18)",
+    source: "MF mfscommon/main.c, read; `-a`, `-x` and restore: 3.0 and 4 (facts.md 18)",
 };
 
 pub(super) const MFSMETALOGGER: Row = Row {
@@ -61,8 +88,11 @@ pub(super) const MFSMOUNT: Row = Row {
     package: "mfs-client",
     version: "1.6.27",
     options: &["-o"],
-    values: &[("-o", &["mfsmaster", "mfsport", "mfsbind", "mfsioretries", "mfsfsyncmintime"])],
-    source: "MF mfsmount/main.c, read; `mfsfsyncmintime`: 3.0 alone (facts.md 18)",
+    values: &[(
+        "-o",
+        &["mfsmaster", "mfsport", "mfsbind", "mfsioretries", "mfsfsyncmintime", "direct_enable"],
+    )],
+    source: "MF mfsmount/main.c, read; `mfsfsyncmintime`: 3.0 and 4; `direct_enable`: the shipped 4 (facts.md 18)",
 };
 
 pub(super) const MFSSETGOAL: Row = Row {
@@ -72,6 +102,15 @@ pub(super) const MFSSETGOAL: Row = Row {
     options: &["-r"],
     values: &[],
     source: "MF mfsmount/mfstools.c, read (facts.md 18)",
+};
+
+pub(super) const MFSSETSCLASS: Row = Row {
+    program: "mfssetsclass",
+    package: "cias-moosefs",
+    version: "4.57.5",
+    options: &["-r"],
+    values: &[],
+    source: "run; only version 4 is given this call (facts.md 18)",
 };
 
 pub(super) const MFSSETTRASHTIME: Row = Row {

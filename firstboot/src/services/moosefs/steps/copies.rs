@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::super::conf::DataDisk;
-use super::super::decide::{Chunkserver, goal, trash_time};
+use super::super::decide::{self, Chunkserver, trash_time};
 use super::super::dialect::Dialect;
-use super::super::{ask, metadata};
+use super::super::{ask, goal, metadata};
 use super::mount::{Mounted, POINT, await_server, is_dead, mounted};
 use super::{Node, Part, data_disks};
 use crate::host::files;
@@ -60,7 +60,7 @@ fn is_known(node: &Node, servers: &[Chunkserver]) -> bool {
     servers.iter().any(|server| server.address == node.place.address && server.is_connected)
 }
 
-/// The value in the answer of `mfsgetgoal` or `mfsgettrashtime`: `/mnt/mfs: 2`.
+/// The value in the answer of `mfsgettrashtime`: `/mnt/mfs: 3600`. In version 4 a notice comes before that line.
 fn told(runner: &dyn Runner, call: Command) -> Result<String> {
     let output = runner.run(&call.limit(LIMIT))?;
     Ok(output.stdout.trim().rsplit(": ").next().unwrap_or_default().to_owned())
@@ -80,11 +80,11 @@ fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Acti
         let now = told(system.runner, Command::new("mfsgettrashtime").arg(&point))?;
         deeds.extend((now != wanted.to_string()).then_some(Action::TrashTime(wanted)));
     }
-    let now = told(system.runner, Command::new("mfsgetgoal").arg(&point))?;
+    let now = goal::get(system.runner, dialect, &point)?;
     let is_first = node.office == Office::Founder
         && !metadata::is_a_base(metadata::version_of(&system.root, metadata::RUNNING)?);
-    // In 3.0 the answer may be the name of a storage class, which a person has set: it stays.
-    let raised = now.parse().ok().and_then(|now| goal(node.site.moosefs.goal, now, &servers, is_first));
+    // A storage class that a person has set stays.
+    let raised = now.and_then(|now| decide::goal(node.site.moosefs.goal, now, &servers, is_first));
     deeds.extend(raised.map(Action::Goal));
     Ok(deeds)
 }
@@ -130,13 +130,13 @@ impl Part for Copies {
             if mounted(&system.root) != Mounted::MooseFs {
                 return Err(gone());
             }
-            apply_one(&deed, system).with_context(|| deed.sentence())?;
+            apply_one(&deed, dialect, system).with_context(|| deed.sentence())?;
         }
         Ok(Vec::new())
     }
 }
 
-/// A hint about disks with the mark of a file system: 3.0 refuses them if it was another one.
+/// A hint about disks with the mark of a file system: 3.0 and 4 refuse them if it was another one.
 fn marked(system: &System) -> String {
     let disks = data_disks(system).unwrap_or_default();
     let has_mark = |disk: &DataDisk| system.root.has(&format!("{}/.metaid", disk.point));
@@ -154,16 +154,15 @@ fn gone() -> anyhow::Error {
     Class::TryLater.error(format!("MooseFS is no longer mounted at {POINT}: `cias run` mounts it again"))
 }
 
-fn apply_one(deed: &Action, system: &System) -> Result<()> {
+fn apply_one(deed: &Action, dialect: &dyn Dialect, system: &System) -> Result<()> {
     let point = system.root.path(POINT).display().to_string();
-    let set = |call: Command, number: u32| {
-        let call = call.args(["-r", &number.to_string(), &point]).limit(LIMIT * 20);
-        system.runner.run(&call).map(drop)
-    };
     match deed {
         Action::Folder(name) => files::make_folder(&system.root.path(&format!("{POINT}/{name}")), 0o755),
-        Action::Goal(goal) => set(Command::new("mfssetgoal"), (*goal).into()),
-        Action::TrashTime(seconds) => set(Command::new("mfssettrashtime"), *seconds),
+        Action::Goal(copies) => goal::set(system.runner, dialect, &point, *copies),
+        Action::TrashTime(seconds) => {
+            let call = Command::new("mfssettrashtime").args(["-r", &seconds.to_string(), &point]);
+            system.runner.run(&call.limit(LIMIT * 20)).map(drop)
+        }
         Action::Await => Ok(()),
     }
 }

@@ -114,7 +114,7 @@ impl<P: Part> Step for Whole<P> {
             return self.part.check(&self.node, dialect, system);
         }
         let warnings = self.is_first.then(|| {
-            "MooseFS: found none of its packages, so that this node neither gives nor takes shared space: install those of 1.6.27 (mfs-master and its kin), and `cias run` sets it up"
+            "MooseFS: found none of its packages, so that this node neither gives nor takes shared space: install the version that the cluster runs (the package cias-moosefs, unless the site has its own), and `cias run` sets it up"
                 .to_owned()
         });
         Ok(Finding { todo: Vec::new(), warnings: warnings.into_iter().collect() })

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::super::dialect::Dialect;
-use super::super::{MASTER, ask};
+use super::super::{MASTER, ask, direct_io};
 use super::{Node, Part, point, require_master};
 use crate::host::mounts;
 use crate::host::outcome::Class;
@@ -44,8 +44,9 @@ pub fn mounted(root: &Sysroot) -> Mounted {
     let Some(mount) = mounts::all(root).into_iter().rfind(|mount| mount.point == POINT) else {
         return Mounted::Nothing;
     };
-    // Where the kernel knows no subtypes, libfuse puts them before the source, with `#` as `\043`.
-    let is_ours = mount.kind == "fuse.mfs" || mount.kind == "fuse" && mount.source.starts_with("mfs\\043");
+    // 3.0 and 4 put `mfs#` before the source. Kernel 2.6.32 shows it so, and current ones escape the `#`.
+    let has_prefix = ["mfs#", "mfs\\043"].iter().any(|prefix| mount.source.starts_with(prefix));
+    let is_ours = mount.kind == "fuse.mfs" || mount.kind == "fuse" && has_prefix;
     if is_ours { Mounted::MooseFs } else { Mounted::Other(mount.kind) }
 }
 
@@ -80,7 +81,11 @@ pub(super) fn await_server(node: &Node, system: &System) -> Result<()> {
 fn mount(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
     // From the node's own address, on the Master too: connections from the role address break when it moves.
     let common = format!("mfsmaster={MASTER},mfsport={},mfsbind={}", ask::PORT, node.place.address);
-    let options = [&[common.as_str()], dialect.mount_options()].concat().join(",");
+    let mut options = vec![common.as_str()];
+    options.extend(dialect.mount_options());
+    options.extend(direct_io::mount_option(&system.root, dialect));
+    let options = options.join(",");
+
     let path = system.root.path(POINT).display().to_string();
     let mut said = String::new();
     let mut try_it = || -> Result<bool> {

@@ -126,8 +126,16 @@ mod tests {
         let world = world(&V1_6);
         let mounts = |line: &str| fs::write(world.tree.root().path("/proc/mounts"), line).unwrap();
         fs::create_dir_all(world.tree.root().path("/mnt/mfs/a")).unwrap();
-        mounts("mfs#10.254.0.254:9421 /mnt/mfs fuse.mfs rw 0 0\n");
-        assert_eq!(run(&world).unwrap(), [""; 0]);
+        for ours in [
+            "cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n",
+            "mfs#cias-pve-master:9421 /mnt/mfs fuse rw 0 0\n",
+            "mfs\\043cias-pve-master:9421 /mnt/mfs fuse rw 0 0\n",
+        ] {
+            mounts(ours);
+            assert_eq!(run(&world).unwrap(), [""; 0], "{ours}");
+        }
+        mounts("mfsmeta#cias-pve-master:9421 /mnt/mfs fuse rw 0 0\n");
+        assert_fails(run(&world), Class::Refused, "type fuse");
         mounts("nas:/x /mnt/mfs nfs rw 0 0\n");
         assert_fails(run(&world), Class::Refused, "type nfs");
     }

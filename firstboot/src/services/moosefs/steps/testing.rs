@@ -1,4 +1,4 @@
-//! A fake machine whose `MooseFS` is a few flags. It behaves as docs/facts.md 18 says of both dialects.
+//! A fake machine whose `MooseFS` is a few flags. It behaves as docs/facts.md 18 says of each dialect.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -40,6 +40,8 @@ pub(super) struct State {
     pub(super) web: bool,
     pub(super) changes: u64,
     pub(super) goal: u8,
+    /// The storage classes that were added to those of a new file system of version 4.
+    pub(super) classes: Vec<String>,
     pub(super) trash: u32,
     /// How many more mounts the metadata server refuses.
     pub(super) refusals: u32,
@@ -59,6 +61,49 @@ fn output(code: i32, stdout: &str, stderr: &str) -> Output {
 impl World {
     fn is_old(&self) -> bool {
         self.dialect.version() == "1.6.27"
+    }
+
+    fn is_shipped(&self) -> bool {
+        self.dialect.version() == "4."
+    }
+
+    /// The line of `/proc/mounts` on kernel 2.6.32.
+    fn mount_line(&self) -> &'static str {
+        if self.is_old() {
+            "cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n"
+        } else {
+            "mfs#cias-pve-master:9421 /mnt/mfs fuse rw 0 0\n"
+        }
+    }
+
+    /// The tools of version 4 that answer otherwise than those of 3.0.
+    fn answer_of_version_4(words: &[&str], state: &mut State) -> Option<Output> {
+        let last = *words.last().unwrap();
+        let mut classes = vec!["2CP", "3CP", "EC4+1", "EC8+1"];
+        classes.extend(state.classes.iter().map(String::as_str));
+
+        let printed = match words[0] {
+            "mfsgetsclass" => format!("{last}: {}CP\n", state.goal),
+            "mfslistsclass" => classes.join("\n"),
+            "mfsgettrashtime" => format!(
+                "mfsgettrashtime is deprecated, use mfsgettrashretention instead\n{last}: {}\n",
+                state.trash
+            ),
+            "mfscreatesclass" => {
+                state.classes.push(last.to_owned());
+                format!("storage class make {last}: ok\n")
+            }
+            "mfssetsclass" | "mfssetgoal" if !classes.contains(&words[2]) => {
+                return Some(output(1, &format!("{last}: No such class\n"), ""));
+            }
+            "mfssetsclass" => {
+                state.goal = words[2].trim_end_matches("CP").parse().unwrap();
+                state.changes += 1;
+                String::new()
+            }
+            _ => return None,
+        };
+        Some(output(0, &printed, ""))
     }
 
     fn write(&self, name: &str, bytes: &[u8]) {
@@ -137,6 +182,11 @@ impl World {
         {
             return refusal;
         }
+        if self.is_shipped()
+            && let Some(answer) = Self::answer_of_version_4(&words, state)
+        {
+            return answer;
+        }
         match (words[0], last) {
             (name @ ("mfsmaster" | "mfsmetalogger" | "mfschunkserver"), "test") => {
                 let runs = state.running.contains(name);
@@ -158,7 +208,7 @@ impl World {
             ("mfsmount", _) => {
                 assert!(state.is_immutable, "{line}");
                 let mounts = self.tree.root().text("/proc/mounts").unwrap();
-                let new = format!("{mounts}mfs#10.254.0.254:9421 /mnt/mfs fuse.mfs rw 0 0\n");
+                let new = mounts + self.mount_line();
                 fs::write(self.tree.root().path("/proc/mounts"), new).unwrap();
             }
             ("mfsgetgoal", path) => return output(0, &format!("{path}: {}\n", state.goal), ""),
@@ -171,7 +221,7 @@ impl World {
                 state.is_dead = false;
                 let mounts = self.tree.root().text("/proc/mounts").unwrap();
                 let left: String =
-                    mounts.split_inclusive('\n').filter(|line| !line.contains(" fuse.mfs ")).collect();
+                    mounts.split_inclusive('\n').filter(|line| !line.contains(" /mnt/mfs ")).collect();
                 fs::write(self.tree.root().path("/proc/mounts"), left).unwrap();
             }
             ("kill", VIEW) => {
@@ -225,6 +275,9 @@ pub(super) const DISKS: &str = "/dev/vdb /data/disk1 ext3 rw 0 0\n/dev/vdc /data
 /// A machine with the packages of a dialect and two data disks, in a cluster.
 pub(super) fn world(dialect: &'static dyn Dialect) -> Arc<World> {
     let (user, group) = (nix::unistd::getuid(), nix::unistd::getgid());
+    let boot_script = dialect.scripts().first().map_or_else(String::new, |script| {
+        format!("/etc/init.d/{script} = x\n/etc/rc2.d/S20{script} -> ../init.d/{script}\n")
+    });
     let tree = Tree::from_text(&format!(
         "/etc/passwd = root:x:0:0:::\\nmfs:x:{user}:{group}::/var/lib/mfs:/bin/false\n\
          /etc/hosts = 127.0.0.1 localhost\\n10.254.0.254 cias-pve-master\n\
@@ -236,25 +289,27 @@ pub(super) fn world(dialect: &'static dyn Dialect) -> Arc<World> {
          /sys/block/vdc/device -> ../../devices/pci0000:00/0000:00:06.0/virtio3\n/sys/devices/pci0000:00/0000:00:06.0/virtio3/\n\
          /sys/block/vdc/dev = 253:32\n/sys/block/vdc/size = 104857600\n\
          /dev/\n/data/disk1/\n/data/disk2/\n/var/lib/cias/\n\
-         /var/lib/mfs/metadata.mfs.empty = MFSM NEW\n/usr/sbin/mfsmaster = x\n/usr/sbin/mfscgiserv = x\n\
-         /etc/init.d/{script} = x\n/etc/rc2.d/S20{script} -> ../init.d/{script}\n",
-        script = dialect.scripts()[0]
+         /var/lib/mfs/metadata.mfs.empty = MFSM NEW\n/usr/sbin/mfsmaster = x\n/usr/sbin/mfscgiserv = x\n{boot_script}"
     ));
     join(tree.path(), "pve-rack-a-0-1", 1, &[("pve-rack-a-0-1", 1)]);
-    let status =
-        detect::tests::status(dialect, if dialect.version() == "3.0." { "3.0.117-1" } else { "1.6.27-5" });
+    let version = match dialect.version() {
+        "4." => "4.57.5-1+cias1",
+        "3.0." => "3.0.117-1",
+        _ => "1.6.27-5",
+    };
+    let status = detect::tests::status(dialect, version);
     fs::create_dir_all(tree.root().path("/var/lib/dpkg")).unwrap();
     fs::write(tree.root().path("/var/lib/dpkg/status"), status).unwrap();
     fs::write(tree.root().path("/proc/mounts"), DISKS).unwrap();
     // The goal of a new file system. The trash time differs from the site's, so that the step must set it.
-    let goal = if dialect.version() == "3.0." { 2 } else { 1 };
+    let goal = if dialect.version() == "1.6.27" { 1 } else { 2 };
     let state = State { goal, trash: 604_800, has_address: true, ..State::default() };
     Arc::new(World { tree, dialect, state: Mutex::new(state) })
 }
 
 pub(super) fn fake(world: &Arc<World>) -> Fake {
     let (all, root) = (world.clone(), world.tree.root());
-    let script = world.dialect.scripts()[0];
+    let script = world.dialect.scripts().first().copied().unwrap_or_default();
     Fake::default()
         .does("update-rc.d", move || {
             let at = |name: &str| root.path(&format!("/etc/rc2.d/{name}{script}"));
@@ -278,7 +333,8 @@ pub(super) fn run(world: &Arc<World>, is_master: bool, fake: &Fake) -> Result<Ve
 }
 
 pub(super) fn is_question(line: &str) -> bool {
-    line.ends_with(" test") || ["lsattr", "mfsget", "udevadm"].iter().any(|word| line.starts_with(word))
+    line.ends_with(" test")
+        || ["lsattr", "mfsget", "mfslist", "udevadm"].iter().any(|word| line.starts_with(word))
 }
 
 pub(super) fn deeds(world: &World, fake: &Fake) -> Vec<String> {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
-use super::super::dialect::{ALL, V1_6, V3_0};
+use super::super::dialect::{ALL, V1_6, V3_0, V4};
 use super::super::{DATA, found, metadata};
 use super::testing::{DISKS, boot, deeds, fake, go, run, world};
 use super::*;
@@ -14,7 +14,7 @@ use crate::host::runner::fake::Fake;
 use crate::site::tests::example_site;
 
 const MOUNT: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1";
-/// 3.0 has an option for when files are written back.
+/// 3.0 and 4 have an option for when files are written back.
 const NEW_MOUNT: &str =
     "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsfsyncmintime=0";
 
@@ -36,26 +36,30 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
     for dialect in ALL {
         let world = world(dialect);
         let done = go(&world, true);
-        let is_new = dialect.version() == "3.0.";
-        let goal = is_new.then_some("mfssetgoal -r 1 /mnt/mfs");
+        let is_new = dialect.version() != "1.6.27";
+        // With one chunkserver only one copy is possible.
+        let goal: &[&str] = match dialect.version() {
+            "4." => &["mfscreatesclass -M /mnt/mfs -K '*' 1CP", "mfssetsclass -r 1CP /mnt/mfs"],
+            "3.0." => &["mfssetgoal -r 1 /mnt/mfs"],
+            _ => &[],
+        };
         let web = format!(
             "start-stop-daemon --start --oknodo --chuid mfs:mfs --exec /usr/sbin/mfscgiserv -- -P 9425 -R {} start",
             dialect.pages()
         );
-        let disable = format!("update-rc.d {} disable", dialect.scripts()[0]);
-        let wanted = [
-            "chattr +i /mnt/mfs",
-            &disable,
+        let disable = dialect.scripts().first().map(|script| format!("update-rc.d {script} disable"));
+        let mut wanted = vec!["chattr +i /mnt/mfs"];
+        wanted.extend(disable.as_deref());
+        wanted.extend([
             "mfschunkserver start",
             "mfsmetalogger start",
             "mfsmaster start",
             &web,
             if is_new { NEW_MOUNT } else { MOUNT },
             "mfssettrashtime -r 86400 /mnt/mfs",
-        ];
-        // With one chunkserver only one copy is possible.
-        let rest = ["mfsmaster stop", "mfsmaster start", "mfsmetalogger restart"];
-        let wanted: Vec<&str> = wanted.into_iter().chain(goal).chain(rest).collect();
+        ]);
+        wanted.extend(goal);
+        wanted.extend(["mfsmaster stop", "mfsmaster start", "mfsmetalogger restart"]);
         assert_eq!(done, wanted, "{dialect:?}");
         let root = world.tree.root();
         assert!(root.has(&found::record()) && !root.has(found::BEGUN));
@@ -250,10 +254,28 @@ fn what_was_written_past_the_mount_is_not_hidden_below_it() {
 
 #[test]
 fn a_storage_class_that_a_person_has_set_stays() {
-    let world = world(&V3_0);
-    go(&world, true);
-    let fake = fake(&world).prints("mfsgetgoal", "/mnt/mfs: threefold\n");
-    assert_eq!(run(&world, true, &fake).unwrap(), [""; 0]);
+    for (dialect, tool) in [(&V3_0 as &dyn Dialect, "mfsgetgoal"), (&V4, "mfsgetsclass")] {
+        let world = world(dialect);
+        go(&world, true);
+        world.state.lock().unwrap().others =
+            vec![Chunkserver { address: [10, 254, 1, 1].into(), is_connected: true }];
+        let fake = fake(&world).prints(tool, "/mnt/mfs: threefold\n");
+        assert_eq!(run(&world, true, &fake).unwrap(), [""; 0]);
+    }
+}
+
+#[test]
+fn only_the_shipped_version_on_openvz_is_mounted_with_direct_enable() {
+    for dialect in ALL {
+        for kernel in ["/proc/vz", "/proc/sys"] {
+            let world = world(dialect);
+            fs::create_dir(world.tree.root().path(kernel)).unwrap();
+
+            let has_option = go(&world, true).iter().any(|line| line.ends_with(",direct_enable"));
+
+            assert_eq!(has_option, kernel == "/proc/vz" && dialect.version() == "4.", "{dialect:?} {kernel}");
+        }
+    }
 }
 
 #[test]
