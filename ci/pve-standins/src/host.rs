@@ -1,7 +1,7 @@
 //! The node on which a stand-in runs: its paths and its commands. A test makes a folder the node by an
 //! environment variable; commands then keep the test's PATH, in which it has its own ssh and others.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
@@ -22,11 +22,11 @@ impl Host {
         Self { root: std::env::var_os(ROOT).map(PathBuf::from) }
     }
 
-    /// Where `path` really is.
+    /// Where `path` really is. A path that is already below a test's node stays as it is.
     pub fn path(&self, path: &str) -> PathBuf {
         match &self.root {
-            Some(root) => root.join(path.trim_start_matches('/')),
-            None => PathBuf::from(path),
+            Some(root) if !Path::new(path).starts_with(root) => root.join(path.trim_start_matches('/')),
+            _ => PathBuf::from(path),
         }
     }
 
@@ -54,10 +54,10 @@ impl Host {
     /// The address of a node's name that is not this machine's own loopback.
     pub fn address(&self, name: &str) -> Result<String> {
         use std::net::ToSocketAddrs;
-        if self.root.is_some()
-            && let Ok(address) = std::fs::read_to_string(self.path(&format!("/test-address/{name}")))
-        {
-            return Ok(address.trim().to_owned());
+        let unknown = || anyhow::anyhow!("unable to get IP for node '{name}' - node offline?");
+        if self.root.is_some() {
+            let address = std::fs::read_to_string(self.path(&format!("/test-address/{name}")));
+            return address.map(|address| address.trim().to_owned()).map_err(|_| unknown());
         }
         let found: Vec<_> = (name, 0).to_socket_addrs().map(Iterator::collect).unwrap_or_default();
         let addresses: Vec<_> =
@@ -69,7 +69,7 @@ impl Host {
             Some(address) => {
                 anyhow::bail!("hostname lookup failed - got local IP address ({name} = {address})")
             }
-            None => anyhow::bail!("unable to get IP for node '{name}' - node offline?"),
+            None => Err(unknown()),
         }
     }
 

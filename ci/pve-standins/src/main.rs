@@ -20,11 +20,14 @@
 
 mod args;
 mod b64;
+mod clock;
 mod clusterconf;
 mod cman;
 mod createdb;
 mod daemon;
 mod db;
+mod etc_pve;
+mod failure;
 mod fs;
 mod group;
 mod guests;
@@ -57,7 +60,7 @@ fn main() -> ExitCode {
         "vma" => vma::run(args),
         "qm" => guests::tool::run(args, db::vm::Kind::Qemu),
         "pvectl" => guests::tool::run(args, db::vm::Kind::OpenVz),
-        "qmrestore" => guests::transfer::restore(args),
+        "qmrestore" => guests::restore::run(args),
         "kvm" => guests::kvm::run(args),
         "vzdump" => guests::vzdump::run(&args),
         "startall" => guests::startall::run(&args),
@@ -71,7 +74,7 @@ fn main() -> ExitCode {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             eprintln!("{error:#}");
-            ExitCode::from(255)
+            ExitCode::from(failure::exit_code(&error))
         }
     }
 }

@@ -152,7 +152,7 @@ pub fn import(tree: &mut Tree, name: &str, bytes: Vec<u8>) -> Result<()> {
     let time = std::time::SystemTime::now().duration_since(std::time::SystemTime::UNIX_EPOCH);
     let stamp = Stamp { writer: 0, time: time.map_or(0, |time| time.as_secs()) };
     for op in [Op::Create(name.to_owned()), Op::Write(name.to_owned(), 0, bytes)] {
-        tree.apply(&op, stamp).with_context(|| format!("memdb_create '{name}' failed"))?;
+        tree.apply(&op, stamp).ok().with_context(|| format!("memdb_create '{name}' failed"))?;
     }
     Ok(())
 }

@@ -110,8 +110,9 @@ fn wait(host: &Host, seconds: u64) -> Result<()> {
 
 fn stop(host: &Host, remove: bool) -> u8 {
     println!("Stopping cluster: ");
+    let was_running = running(host);
     let leave = || {
-        if !running(host) {
+        if !was_running {
             return Ok(());
         }
         let socket = host.path(super::SOCKET);
@@ -124,6 +125,13 @@ fn stop(host: &Host, remove: bool) -> u8 {
         }
         anyhow::bail!("Timed-out waiting for cman to stop")
     };
-    let done = step("Stopping cman", leave);
-    u8::from(!done)
+    let fine = || Ok(());
+    if !(step("Stopping dlm_controld", fine) && step("Stopping fenced", fine) && step("Stopping cman", leave))
+    {
+        return 1;
+    }
+    if was_running {
+        println!("   Waiting for corosync to shutdown:.[  OK  ]");
+    }
+    u8::from(!(step("Unloading kernel modules", fine) && step("Unmounting configfs", fine)))
 }

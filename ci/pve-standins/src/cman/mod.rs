@@ -60,6 +60,8 @@ pub struct Status {
     pub quorum: u32,
     pub quorate: bool,
     pub two_node: bool,
+    /// Another member has a newer cluster.conf than this node.
+    pub config_error: bool,
     pub name: String,
     pub id: u32,
     pub address: String,

@@ -254,6 +254,7 @@ impl Cman {
             quorum: state.quorum.quorum(),
             quorate: state.quorum.quorate(),
             two_node: state.quorum.two_node(),
+            config_error: state.newest > state.conf.version,
             name: self.node.name.clone(),
             id: self.node.id,
             address: state

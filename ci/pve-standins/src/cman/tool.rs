@@ -102,7 +102,10 @@ fn wait(quorum: bool, limit: Option<Duration>, quorate: impl Fn() -> Option<bool
 
 fn status_text(status: &Status) -> String {
     let activity = if status.quorate { " " } else { "Activity blocked" };
-    let flags = if status.two_node { "2node " } else { "" };
+    let two_node = if status.two_node { "2node " } else { "" };
+    let error = if status.config_error { "Error " } else { "" };
+    // fenced is only started once there is quorum.
+    let subsystems = if status.quorate { 3 } else { 2 };
     let (high, low) = (status.cluster_id >> 8, status.cluster_id % 255);
     let members = status.nodes.iter().filter(|node| node.member).count();
     let lines = [
@@ -118,9 +121,9 @@ fn status_text(status: &Status) -> String {
         ("Total votes", status.total.to_string()),
         ("Node votes", status.votes.to_string()),
         ("Quorum", format!("{} {activity}", status.quorum)),
-        ("Active subsystems", "5".to_owned()),
-        ("Flags", flags.to_owned()),
-        ("Ports Bound", "0 ".to_owned()),
+        ("Active subsystems", subsystems.to_string()),
+        ("Flags", format!("{two_node}{error}")),
+        ("Ports Bound", "0  ".to_owned()),
         ("Node name", status.name.clone()),
         ("Node ID", status.id.to_string()),
         ("Multicast addresses", format!("239.192.{high}.{low} ")),

@@ -136,7 +136,8 @@ impl Fs {
                     (FileType::Symlink, 0o750, target.len(), started)
                 } else {
                     let size = found.text(&self.0.group, &state, &self.0.me, started).len();
-                    (FileType::RegularFile, 0o440, size, started)
+                    let mode = if found == Synthetic::Debug { 0o640 } else { 0o440 };
+                    (FileType::RegularFile, mode, size, started)
                 }
             }
         };

@@ -1,8 +1,7 @@
 //! A stand-in for pmxcfs's synthetic files and links, which are in no database (docs/facts.md 15).
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use crate::clusterconf::ClusterConf;
 use crate::group::{Group, State};
 
 /// What a name in the root stands for.
@@ -72,41 +71,48 @@ fn pretty(value: &Value) -> String {
 }
 
 fn members(group: &Group, state: &State, me: &str) -> String {
-    let mut all = json!({ "nodename": me, "version": state.generation + 1 });
-    let conf = state.tree.read("cluster.conf").and_then(|text| std::str::from_utf8(text).ok());
-    // Without a running cman nothing is known of the cluster.
-    if let Some(conf) = conf
-        .filter(|_| group.clustered() && state.view.me != 0)
-        .and_then(|text| ClusterConf::parse(text).ok())
-    {
-        all["cluster"] = json!({
-            "name": conf.name, "version": conf.version, "nodes": conf.nodes.len(),
-            "quorate": u8::from(state.view.quorate)
-        });
-        let nodes: Map<String, Value> = conf
-            .nodes
-            .iter()
-            .map(|node| {
-                let online = node.id == state.view.me || state.online.contains(&node.id);
-                let mut entry = json!({ "id": node.id, "online": u8::from(online) });
-                if let Some(address) = state.view.members.get(&node.id) {
-                    entry["ip"] = json!(address.ip().to_string());
-                }
-                (node.name.clone(), entry)
-            })
-            .collect();
-        all["nodelist"] = Value::Object(nodes);
+    // Until cman has run once, nothing is known of the cluster.
+    let Some(conf) = state.cluster_conf().filter(|_| group.clustered() && state.view.me != 0) else {
+        return format!("{{\n\"nodename\": \"{me}\",\n\"version\": 0\n}}\n");
+    };
+
+    let mut nodes = Vec::new();
+    for node in &conf.nodes {
+        let online = u8::from(node.id == state.view.me || state.online.contains(&node.id));
+        let current = state.view.members.get(&node.id).map(std::net::SocketAddr::ip);
+        let address = current.or_else(|| state.addresses.get(&node.name).copied());
+        let ip = address.map(|address| format!(", \"ip\": \"{address}\"")).unwrap_or_default();
+        nodes.push(format!("  \"{}\": {{ \"id\": {}, \"online\": {online}{ip}}}", node.name, node.id));
     }
-    pretty(&all)
+
+    let cluster = format!(
+        "{{ \"name\": \"{}\", \"version\": {}, \"nodes\": {}, \"quorate\": {} }}",
+        conf.name,
+        conf.version,
+        nodes.len(),
+        u8::from(state.view.quorate)
+    );
+    format!(
+        "{{\n\"nodename\": \"{me}\",\n\"version\": {},\n\"cluster\": {cluster},\n\"nodelist\": {{\n{}\n  }}\n}}\n",
+        state.generation + 1,
+        nodes.join(",\n")
+    )
 }
 
 fn vmlist(state: &State) -> String {
     let list = &state.tree.vms;
-    let mut all = json!({ "version": list.version + 1 });
-    if !list.ids.is_empty() {
-        all["ids"] = json!(list.ids);
+    let version = list.version + 1;
+    if list.ids.is_empty() {
+        return format!("{{\n\"version\": {version}\n\n}}\n");
     }
-    pretty(&all)
+
+    let mut guests = Vec::new();
+    for (id, guest) in &list.ids {
+        let (node, kind, version) = (&guest.node, json!(guest.kind), guest.version);
+        guests
+            .push(format!("\"{id}\": {{ \"node\": \"{node}\", \"type\": {kind}, \"version\": {version} }}"));
+    }
+    format!("{{\n\"version\": {version},\n\"ids\": {{\n{}}}\n\n}}\n", guests.join(",\n"))
 }
 
 fn version(state: &State, started: u64) -> String {

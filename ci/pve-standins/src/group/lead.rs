@@ -59,7 +59,7 @@ impl Group {
             }
             let mut state = self.lock();
             // A change only counts once all current members have made it.
-            if sure && state.view == view {
+            if sure && state.view == view && !state.frozen {
                 let done = self.commit(&mut state, trial);
                 state.remember(id);
                 return Some(done.err().map_or(0, |errno| errno as i32));
@@ -88,17 +88,17 @@ impl Group {
     /// Settles whenever that is needed; a follower asks its leader to do it.
     pub(super) fn keep_settled(&self) {
         loop {
-            let (view, settled) = {
+            let (view, is_due) = {
                 let state = self.lock();
-                (state.view.clone(), state.settled)
+                (state.view.clone(), !state.settled && !state.frozen)
             };
             let mut pause = Duration::from_secs(1);
-            if !settled && view.leads() {
+            if is_due && view.leads() {
                 if self.settle().is_some() {
                     continue;
                 }
                 pause = Duration::from_millis(100);
-            } else if let Some(leader) = view.leader().filter(|_| !settled) {
+            } else if let Some(leader) = view.leader().filter(|_| is_due) {
                 // The answer does not matter: the leader settles in its own time.
                 let _ = self.ask(view.members[&leader], Request::Join, PATIENCE);
                 pause = Duration::from_millis(300);
@@ -130,7 +130,7 @@ impl Group {
                 return None;
             };
             let mut state = self.lock();
-            if state.view.members != view.members {
+            if state.view.members != view.members || state.frozen {
                 return None;
             }
             self.replace(&mut state, *whole).ok()?;
@@ -145,7 +145,7 @@ impl Group {
             self.fine(address, Request::Settled(online.clone()))?;
         }
         let mut state = self.lock();
-        if state.view.members != view.members {
+        if state.view.members != view.members || state.frozen {
             return None;
         }
         (state.settled, state.online) = (true, online);

@@ -8,8 +8,8 @@ mod message;
 mod serve;
 pub mod view;
 
-use std::collections::{BTreeSet, VecDeque};
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -52,9 +52,29 @@ pub struct State {
     pub online: BTreeSet<u32>,
     /// Counts changes of the view and of `online`.
     pub generation: u64,
+    /// The last known address of each node, by name. A node that goes offline keeps it.
+    pub addresses: BTreeMap<String, IpAddr>,
+    /// cman has ended. Like the real pmxcfs of 3.2, the daemon then keeps its last view until cman is back.
+    frozen: bool,
     settled: bool,
     recent: VecDeque<Id>,
     locks: Locks,
+}
+
+impl State {
+    /// The database's cluster.conf, if it has a valid one.
+    pub fn cluster_conf(&self) -> Option<ClusterConf> {
+        let text = std::str::from_utf8(self.tree.read("cluster.conf")?).ok()?;
+        ClusterConf::parse(text).ok()
+    }
+
+    fn remember_addresses(&mut self) {
+        for node in self.cluster_conf().map(|conf| conf.nodes).unwrap_or_default() {
+            if let Some(address) = self.view.members.get(&node.id) {
+                self.addresses.insert(node.name, address.ip());
+            }
+        }
+    }
 }
 
 /// The database with its members.
@@ -80,6 +100,8 @@ impl Group {
             view: View::default(),
             online: BTreeSet::new(),
             generation: 0,
+            addresses: BTreeMap::new(),
+            frozen: false,
             settled: false,
             recent: VecDeque::new(),
             locks,
@@ -132,20 +154,28 @@ impl Group {
         !self.clustered() || state.view.quorate
     }
 
-    /// Makes a change in the whole cluster.
+    /// Makes a change in the whole cluster. Fails with EACCES without quorum, with EPERM if quorum is lost
+    /// while the change waits, and with EBUSY if it cannot be sent to the members.
     pub fn submit(&self, op: &Op) -> Result<(), Errno> {
         if !self.clustered() {
             return self.submit_alone(op);
         }
+        if !self.lock().view.quorate {
+            return Err(Errno::EACCES);
+        }
+
         let id = Id { run: self.run, count: self.count.fetch_add(1, Ordering::Relaxed) };
         let deadline = Instant::now() + PATIENCE;
         loop {
-            let (view, settled) = {
+            let (view, settled, frozen) = {
                 let state = self.lock();
-                (state.view.clone(), state.settled)
+                (state.view.clone(), state.settled, state.frozen)
             };
-            if !view.quorate || Instant::now() > deadline {
-                return Err(Errno::EACCES);
+            if !view.quorate {
+                return Err(Errno::EPERM);
+            }
+            if frozen || Instant::now() > deadline {
+                return Err(Errno::EBUSY);
             }
             let done = match view.leader() {
                 Some(leader) if settled && leader == view.me => self.lead(id, op, view.me),
@@ -211,9 +241,17 @@ impl Group {
 
     fn see(&self, view: View) {
         let mut state = self.lock();
-        if state.view == view {
+        if view.me == 0 {
+            state.frozen = state.view.me != 0;
+            state.settled = false;
             return;
         }
+        if state.view == view && !state.frozen {
+            return;
+        }
+
+        state.remember_addresses();
+        state.frozen = false;
         if state.view.members != view.members || state.view.me != view.me {
             state.settled = false;
             state.online.retain(|id| view.members.contains_key(id));

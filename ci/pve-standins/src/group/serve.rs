@@ -18,7 +18,7 @@ impl Group {
     fn answer(&self, letter: Letter) -> Reply {
         let Letter { from, body } = letter;
         let mut state = self.lock();
-        if !state.view.members.contains_key(&from) {
+        if state.frozen || !state.view.members.contains_key(&from) {
             return Reply::Refused;
         }
         let (leads, from_leader) = (state.view.leads(), state.view.leader() == Some(from));

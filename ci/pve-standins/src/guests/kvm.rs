@@ -2,7 +2,7 @@
 //!
 //! With `-journal FILE` it writes numbered blocks to its disk, going on from those that are there, and notes each in
 //! that file first. So two that run at once spoil each other's blocks, and the journal shows it. With
-//! `-sibling ADDRESS:PORT` a real guest does that.
+//! `-sibling ADDRESS:PORT` a real guest does that. With `-S` it does nothing until it gets the signal [`RESUME`].
 
 mod sibling;
 
@@ -12,9 +12,13 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use nix::sys::signal::{SigSet, Signal};
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use crate::args::Args;
+
+/// Stands for the monitor's command `cont`.
+pub const RESUME: Signal = Signal::SIGUSR1;
 
 /// The length of a block, which is one line.
 const BLOCK: u64 = 32;
@@ -27,7 +31,13 @@ pub fn run(mut args: Args) -> Result<u8> {
     let mut file = File::create(args.value("-pidfile").context("-pidfile is missing")?)?;
     fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).context("Could not acquire pid file")?;
     writeln!(file, "{}", std::process::id())?;
+    let resume = SigSet::from(RESUME);
+    resume.thread_block()?;
     println!();
+    if args.flag("-S") {
+        resume.wait()?;
+    }
+
     let node = crate::host::Host::new().name();
     if let Some(lab) = args.value("-sibling") {
         let disk = File::options()

@@ -1,12 +1,13 @@
 //! Stand-ins for the programs that list, start and back up this node's guests: `qm`, `pvectl`, `vzdump`, and
 //! `startall` behind the service pve-manager (docs/facts.md 8, 16 and 19).
 
-mod disks;
+mod config;
 mod emulator;
 pub mod kvm;
+pub mod migrate;
+pub mod restore;
 pub mod startall;
 pub mod tool;
-pub mod transfer;
 pub mod vzdump;
 
 use std::io::Read;
@@ -15,12 +16,17 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::db::vm::{self, Kind};
+use crate::failure::die;
 use crate::host::Host;
-use crate::pvesm;
+use crate::{etc_pve, pvesm};
+use config::VmConfig;
 
 /// A guest of this node.
+#[derive(Clone)]
 pub struct Guest {
     /// Its number.
     pub id: u32,
@@ -29,13 +35,22 @@ pub struct Guest {
     text: String,
 }
 
+/// The directory with the configurations of a node's guests of this kind.
+fn directory(host: &Host, node: &str, kind: Kind) -> PathBuf {
+    let name = match kind {
+        Kind::Qemu => "qemu-server",
+        Kind::OpenVz => "openvz",
+    };
+    host.path(&format!("/etc/pve/nodes/{node}/{name}"))
+}
+
 /// All guests of this kind on this node, in the order of their numbers.
 pub fn all(host: &Host, kind: Kind) -> Vec<Guest> {
-    let folder = match kind {
-        Kind::Qemu => "/etc/pve/local/qemu-server",
-        Kind::OpenVz => "/etc/pve/local/openvz",
-    };
-    let entries = std::fs::read_dir(host.path(folder)).into_iter().flatten().flatten();
+    all_on(host, &host.name(), kind)
+}
+
+fn all_on(host: &Host, node: &str, kind: Kind) -> Vec<Guest> {
+    let entries = std::fs::read_dir(directory(host, node, kind)).into_iter().flatten().flatten();
     let guest = |entry: std::fs::DirEntry| {
         let id = vm::number(&entry.file_name().to_string_lossy())?;
         let file = entry.path();
@@ -49,7 +64,11 @@ pub fn all(host: &Host, kind: Kind) -> Vec<Guest> {
 
 /// The guest of this kind with the number `id`.
 pub fn find(host: &Host, kind: Kind, id: &str) -> Result<Guest> {
-    let found = all(host, kind).into_iter().find(|guest| guest.id.to_string() == id);
+    find_on(host, &host.name(), kind, id)
+}
+
+fn find_on(host: &Host, node: &str, kind: Kind, id: &str) -> Result<Guest> {
+    let found = all_on(host, node, kind).into_iter().find(|guest| guest.id.to_string() == id);
     found.with_context(|| format!("no such VM ('{id}')"))
 }
 
@@ -78,25 +97,46 @@ impl Guest {
         (line.split(|byte| *byte == 0).next() == Some(self.process().as_bytes())).then_some(pid)
     }
 
+    /// Its configuration, if it is a virtual machine.
+    fn config(&self) -> VmConfig {
+        VmConfig::parse(&self.text)
+    }
+
     /// Starts it, if its disks are there; quorum is not needed.
     pub fn start(&self, host: &Host) -> Result<()> {
-        self.require_unlocked()?;
+        // In a task the exit code is 255, whatever the cause.
+        self.require_unlocked().map_err(|error| die(255, error.to_string()))?;
+        self.launch(host, false)
+    }
+
+    /// Starts its process. One that `is_paused` waits for [`Self::resume`].
+    fn launch(&self, host: &Host, is_paused: bool) -> Result<()> {
         if self.pid(host).is_some() {
-            let what = if self.kind == Kind::Qemu { "VM" } else { "CT" };
-            bail!("{what} {} already running", self.id);
+            match self.kind {
+                Kind::Qemu => bail!("VM {} already running", self.id),
+                Kind::OpenVz => return Err(die(25, format!("CT {} already running", self.id))),
+            }
         }
-        for volume in self.volumes() {
-            ensure!(pvesm::file_of(host, volume)?.exists(), "volume '{volume}' does not exist");
+        let config = self.config();
+        for drive in config.drives().filter(config::Drive::has_file) {
+            if let Some((storage, _)) = drive.volume.split_once(':') {
+                pvesm::make_path(host, storage)?;
+            }
+            ensure!(pvesm::file_of(host, drive.volume)?.exists(), "volume '{}' does not exist", drive.volume);
         }
+
         let file = self.pid_file(host);
         std::fs::create_dir_all(file.with_file_name("")).context("making its folder")?;
         if let Some(disk) = self.real_disk(host) {
+            ensure!(!is_paused, "the stand-in of qm does not migrate a guest that QEMU runs");
             return self.emulate(host, &disk);
         }
+
         let mut command = Command::new(std::env::current_exe()?);
         command.arg0(self.process()).arg("-pidfile").arg(file).args(self.value("args:").split_whitespace());
-        if let Some(volume) = self.volumes().next() {
-            command.arg("-drive").arg(pvesm::file_of(host, volume)?);
+        command.args(is_paused.then_some("-S"));
+        if let Some(drive) = config.drives().find(|drive| !drive.is_cdrom()) {
+            command.arg("-drive").arg(pvesm::file_of(host, drive.volume)?);
         }
         command
             .process_group(0)
@@ -107,44 +147,40 @@ impl Guest {
         command.spawn()?.stdout.context("finding its output")?.read_exact(&mut [0]).context("start failed")
     }
 
+    /// Lets a process that was started paused go on.
+    fn resume(&self, host: &Host) -> Result<()> {
+        let pid = self.pid(host).with_context(|| format!("VM {} not running", self.id))?;
+        kill(Pid::from_raw(pid), kvm::RESUME).context("resuming it")
+    }
+
     /// Ends it.
     pub fn stop(&self, host: &Host) -> Result<()> {
         if let Some(pid) = self.pid(host) {
-            let pid = nix::unistd::Pid::from_raw(pid);
-            nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).context("ending it")?;
+            kill(Pid::from_raw(pid), Signal::SIGKILL).context("ending it")?;
         }
         let _ = std::fs::remove_file(self.pid_file(host));
         Ok(())
     }
 
     fn require_unlocked(&self) -> Result<()> {
-        let lock = self.value("lock:");
-        ensure!(lock.is_empty(), "VM is locked ({lock})");
-        Ok(())
-    }
-
-    /// Locks it for a backup, or takes any lock off; both need quorum, as they write.
-    pub fn lock(&self, is_backup: bool) -> Result<()> {
-        if is_backup {
-            self.require_unlocked()?;
+        match self.value("lock:") {
+            "" => Ok(()),
+            lock => Err(die(25, format!("VM is locked ({lock})"))),
         }
-        let (head, snapshots) = self.text.find("\n[").map_or((&*self.text, ""), |at| self.text.split_at(at));
-        let kept = head.lines().filter(|line| !line.starts_with("lock:")).map(|line| format!("{line}\n"));
-        let lock = if is_backup { "lock: backup\n" } else { "" };
-        let text = format!("{lock}{}{snapshots}", kept.collect::<String>());
-        let aside = self.file.with_extension(format!("conf.tmp.{}", std::process::id()));
-        let done = std::fs::write(&aside, text).and_then(|()| std::fs::rename(&aside, &self.file));
-        done.with_context(|| format!("unable to commit configuration file '{}'", self.file.display()))
     }
 
-    /// The volumes of its drives.
-    fn volumes(&self) -> impl Iterator<Item = &str> {
-        let lines = self.text.lines().take_while(|line| !line.starts_with('['));
-        let drives = lines.filter_map(|line| {
-            let (key, value) = line.split_once(": ")?;
-            let bus = key.trim_end_matches(|c: char| c.is_ascii_digit());
-            (bus != key && ["ide", "sata", "scsi", "virtio"].contains(&bus)).then_some(value)
-        });
-        drives.filter_map(|value| value.split(',').next()).filter(|volume| *volume != "none")
+    /// Locks it for the given reason, or takes any lock off.
+    fn set_lock(&self, reason: Option<&str>) -> Result<()> {
+        self.set("lock", reason)
+    }
+
+    /// Sets or removes a key. That needs quorum, as it writes.
+    fn set(&self, key: &str, value: Option<&str>) -> Result<()> {
+        let mut config = self.config();
+        match value {
+            Some(value) => config.values.insert(key.to_owned(), value.to_owned()),
+            None => config.values.remove(key),
+        };
+        etc_pve::write(&self.file, config.to_string().as_bytes())
     }
 }

@@ -9,8 +9,8 @@ use anyhow::{Result, bail};
 use super::all;
 use crate::args::Args;
 use crate::db::vm::Kind;
+use crate::etc_pve::{NO_QUORUM, is_quorate};
 use crate::host::Host;
-use crate::pvesm::is_quorate;
 
 /// How long quorum is waited for.
 const QUORUM: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ pub fn run(args: &Args) -> Result<u8> {
     let begun = Instant::now();
     while !is_quorate(&host) {
         if begun.elapsed() >= QUORUM {
-            bail!("cluster not ready - no quorum?");
+            bail!(NO_QUORUM);
         }
         std::thread::sleep(Duration::from_millis(200));
     }

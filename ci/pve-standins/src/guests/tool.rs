@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use super::{Guest, all, find, transfer};
+use super::{Guest, all, find, find_on, migrate};
 use crate::args::Args;
 use crate::db::vm::Kind;
+use crate::etc_pve;
 use crate::host::Host;
 
 /// Runs one command.
@@ -15,6 +16,7 @@ pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
         bail!("please run as root");
     }
     let host = Host::new();
+    etc_pve::warn_unless_mounted(&host);
     let command = args.next().unwrap_or_default();
     if command == "list" {
         args.end()?;
@@ -27,10 +29,19 @@ pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
         .map(|option| (command == "shutdown").then(|| args.value(option)).flatten());
     let onboot = (command == "set").then(|| args.value("-onboot")).flatten();
     let is_online = command == "migrate" && args.value("-online").is_some();
+    let source = (command == "start").then(|| args.value("--migratedfrom")).flatten();
+    if source.is_some() || command == "resume" {
+        args.flag("--skiplock");
+    }
     args.end()?;
+
     let guest = || find(&host, kind, &id);
     match (command.as_str(), kind) {
-        ("start", _) => guest()?.start(&host)?,
+        ("start", _) => match source {
+            Some(node) => find_on(&host, &node, kind, &id)?.launch(&host, true)?,
+            None => guest()?.start(&host)?,
+        },
+        ("resume", Kind::Qemu) => guest()?.resume(&host)?,
         ("stop", _) => guest()?.stop(&host)?,
         ("shutdown", _) => {
             let (guest, limit) = (guest()?, timeout.map_or(Ok(60), |seconds| seconds.parse())?);
@@ -43,15 +54,14 @@ pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
         ("set", Kind::Qemu) => {
             let (guest, onboot) = (guest()?, onboot.context("no options specified")?);
             guest.require_unlocked()?;
-            let text = format!(
-                "onboot: {onboot}\n{}",
-                guest.text.replace(&format!("onboot: {}\n", guest.value("onboot:")), "")
-            );
-            Guest { text, ..guest }.lock(false)?;
+            println!("update VM {id}: -onboot {onboot}");
+            if guest.value("onboot:") != onboot {
+                guest.set("onboot", Some(&onboot))?;
+            }
         }
-        ("migrate", _) => transfer::migrate(&host, &guest()?, &target, is_online)?,
+        ("migrate", _) => migrate::run(&host, kind, &id, &target, is_online)?,
         ("status", Kind::Qemu) => println!("status: {}", status(&host, &guest()?)),
-        ("unlock", Kind::Qemu) => guest()?.lock(false)?,
+        ("unlock", Kind::Qemu) => guest()?.set_lock(None)?,
         _ => bail!("ERROR: unknown command '{command}'"),
     }
     Ok(0)
@@ -85,7 +95,10 @@ fn list(host: &Host, kind: Kind) {
                     name => name.to_owned(),
                 };
                 let (memory, pid) = (guest.value("memory:"), guest.pid(host).unwrap_or_default());
-                println!("{id:>10} {name:<20} {status:<10} {memory:<10} {:>12} {pid:<10}", "0.00");
+                let config = guest.config();
+                let boot_disk = config.drives().find(|drive| drive.key == guest.value("bootdisk:"));
+                let size = boot_disk.and_then(|drive| drive.gibibytes()).unwrap_or_default();
+                println!("{id:>10} {name:<20} {status:<10} {memory:<10} {size:>12.2} {pid:<10}");
             }
             Kind::OpenVz => {
                 println!("{id:>10} {:<20} {status:<10} {:<10} {:<12}", guest.value("HOSTNAME="), 512, "4.00");

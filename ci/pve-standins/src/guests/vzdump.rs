@@ -1,20 +1,26 @@
-//! A stand-in for `vzdump`: it archives disks only of guests that are really run, and never deletes an archive. It
-//! reports jobs by mail only, and only to a given address; then it reports each one, good or bad.
+//! A stand-in for `vzdump`. As a task of Proxmox VE it logs to stdout, the reason for a failure included. It mails only
+//! to a given address; then it reports each job, good or bad. Unlike the real one it never deletes an archive, and
+//! does not compress with lzo.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Write;
+use std::fmt::Write as _;
+use std::fs::{self, File};
+use std::io::{BufWriter, Write};
+use std::path::Path;
 use std::process::Stdio;
-use std::time::SystemTime;
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use nix::fcntl::{Flock, FlockArg};
 
-use super::{all, disks, find};
+use super::{Guest, all, find};
 use crate::args::Args;
 use crate::db::vm::Kind;
+use crate::failure::{die, exit_code};
 use crate::host::Host;
-use crate::{pvesm, vma};
+use crate::vma::extents;
+use crate::vma::header::{self, Device, GUEST_CONFIG};
+use crate::{clock, pvesm};
 
 /// One vzdump at a time on a node.
 const LOCK: &str = "/var/run/vzdump.lock";
@@ -42,6 +48,17 @@ const OPTIONS: [&str; 19] = [
     "tmpdir",
 ];
 
+/// The backup of all guests of one command line.
+struct Job<'a> {
+    host: &'a Host,
+    directory: &'a Path,
+    mode: &'a str,
+    is_compressed: bool,
+    is_quiet: bool,
+    /// The log of the guest that is being backed up, with times.
+    guest_log: String,
+}
+
 /// Runs one job.
 pub fn run(args: &Args) -> Result<u8> {
     if !nix::unistd::geteuid().is_root() {
@@ -49,6 +66,7 @@ pub fn run(args: &Args) -> Result<u8> {
     }
     let host = Host::new();
     let (mut ids, options) = words(&args.words)?;
+    let named = ids.clone();
     let is_on = |name: &str| options.get(name).is_some_and(|value| value == "1");
     if is_on("all") {
         let excluded: Vec<&str> = options.get("exclude").map_or("", String::as_str).split(',').collect();
@@ -61,31 +79,44 @@ pub fn run(args: &Args) -> Result<u8> {
             return Ok(0);
         }
     }
+
+    let option = |name: &str, default: &'static str| options.get(name).map_or(default, String::as_str);
+    let storage =
+        pvesm::make_path(&host, option("storage", "local")).map_err(|error| die(1, error.to_string()))?;
+    let directory = storage.join("dump");
+    fs::create_dir_all(&directory).with_context(|| format!("mkdir {}", directory.display()))?;
     let file = File::create(host.path(LOCK)).with_context(|| format!("can't open lock on file '{LOCK}'"))?;
-    let _turn = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
-    let storage = options.get("storage").map_or("local", String::as_str);
-    let mut report = String::new();
-    let mut errors = 0;
+    let _lock = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
+
+    let mut job = Job {
+        host: &host,
+        directory: &directory,
+        mode: option("mode", "snapshot"),
+        is_compressed: option("compress", "0") == "gzip",
+        is_quiet: is_on("quiet"),
+        guest_log: String::new(),
+    };
+    let words: Vec<String> =
+        named.into_iter().chain(options.iter().map(|(name, value)| format!("--{name} {value}"))).collect();
+    job.print(&format!("INFO: starting new backup job: vzdump {}", words.join(" ")));
+    let (mut report, mut is_good) = (String::new(), true);
     for id in ids {
-        let said = match backup(&host, &id, storage) {
-            Ok(()) => format!("INFO: Finished Backup of VM {id}\n"),
-            Err(error) => {
-                errors += 1;
-                format!("ERROR: Backup of VM {id} failed - {error:#}\n")
-            }
-        };
-        if !is_on("quiet") {
-            eprint!("{said}");
-        }
-        report += &said;
+        is_good &= job.back_up(&id)?;
+        report += &std::mem::take(&mut job.guest_log);
     }
+    job.print(if is_good {
+        "INFO: Backup job finished successfully"
+    } else {
+        "INFO: Backup job finished with errors"
+    });
+
     if let Some(address) = options.get("mailto") {
-        mail(&host, address, errors == 0, &report)?;
+        mail(&host, address, is_good, &report)?;
     }
-    if errors > 0 && !is_on("quiet") {
+    if !is_good && !job.is_quiet {
         eprintln!("job errors");
     }
-    Ok(if errors > 0 { 255 } else { 0 })
+    Ok(if is_good { 0 } else { 255 })
 }
 
 /// The guests, and the options with their values.
@@ -113,23 +144,101 @@ fn is_elsewhere(host: &Host, id: &str) -> bool {
     list["ids"][id]["node"].as_str().is_some_and(|node| node != host.name())
 }
 
-fn backup(host: &Host, id: &str, storage: &str) -> Result<()> {
-    let guest = find(host, Kind::Qemu, id).map_err(|_| anyhow::anyhow!("unable to find VM '{id}'"))?;
-    let folder = pvesm::path_of(host, storage)?.join("dump");
-    guest.lock(true)?;
-    let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-    let time = now.trim_end_matches('Z').replace(['-', ':'], "_").replace('T', "-");
-    let [part, file] = ["dat", "vma"].map(|ending| folder.join(format!("vzdump-qemu-{id}-{time}.{ending}")));
-    let done = match guest.real_disk(host) {
-        Some(disk) => guest.paused(host, || disks::pack(&guest.text, &disk, &part)),
-        None => vma::archive(&[("qemu-server.conf", guest.text.as_bytes())], *b"lab archive only")
-            .and_then(|bytes| Ok(std::fs::write(&part, bytes)?)),
-    };
-    let done = done
-        .and_then(|()| Ok(std::fs::rename(&part, &file)?))
-        .with_context(|| format!("writing {}", file.display()));
-    find(host, Kind::Qemu, id)?.lock(false)?;
-    done
+impl Job<'_> {
+    fn print(&self, line: &str) {
+        if !self.is_quiet {
+            println!("{line}");
+        }
+    }
+
+    fn log(&mut self, line: &str) {
+        self.print(line);
+        let _ = writeln!(self.guest_log, "{} {line}", clock::log_stamp());
+    }
+
+    /// Writes the archive of one guest and its log, and returns whether the backup succeeded.
+    fn back_up(&mut self, id: &str) -> Result<bool> {
+        let Ok(guest) = find(self.host, Kind::Qemu, id) else {
+            self.log(&format!("ERROR: Backup of VM {id} failed - unable to find VM '{id}'"));
+            return Ok(false);
+        };
+
+        let (begun, name) = (Instant::now(), format!("vzdump-qemu-{id}-{}", clock::file_stamp()));
+        let result = self.back_up_locked(&guest, &name);
+        self.log(&match &result {
+            Ok(()) => format!("INFO: Finished Backup of VM {id} ({})", clock::duration(begun.elapsed())),
+            Err(error) => format!("ERROR: Backup of VM {id} failed - {error:#}"),
+        });
+        fs::write(self.directory.join(format!("{name}.log")), &self.guest_log).context("writing the log")?;
+        Ok(result.is_ok())
+    }
+
+    fn back_up_locked(&mut self, guest: &Guest, name: &str) -> Result<()> {
+        let (id, is_running) = (guest.id, guest.pid(self.host).is_some());
+        self.log(&format!("INFO: Starting Backup of VM {id} (qemu)"));
+        self.log(if is_running { "INFO: status = running" } else { "INFO: status = stopped" });
+        if let Err(error) = guest.require_unlocked().and_then(|()| guest.set_lock(Some("backup"))) {
+            self.log(&format!("INFO: {error:#}"));
+            bail!("command 'qm set {id} --lock backup' failed: exit code {}", exit_code(&error));
+        }
+        self.log(&format!("INFO: update VM {id}: -lock backup"));
+        self.log(&format!("INFO: backup mode: {}", if is_running { self.mode } else { "stop" }));
+        self.log("INFO: ionice priority: 7");
+
+        let archive =
+            self.directory.join(format!("{name}.vma{}", if self.is_compressed { ".gz" } else { "" }));
+        self.log(&format!("INFO: creating archive '{}'", archive.display()));
+        if !is_running {
+            self.log("INFO: starting kvm to execute backup task");
+        }
+        let written = self.write_archive(guest, &archive);
+        if !is_running {
+            self.log("INFO: stopping kvm after backup task");
+        }
+        find(self.host, Kind::Qemu, &id.to_string())?.set_lock(None)?;
+
+        written.with_context(|| format!("writing {}", archive.display()))?;
+        self.log(&format!("INFO: archive file size: {}KB", archive.metadata()?.len() / 1024));
+        Ok(())
+    }
+
+    /// The archive gets its name only when it is complete.
+    fn write_archive(&self, guest: &Guest, archive: &Path) -> Result<()> {
+        let mut partial = archive.with_extension("dat");
+        if guest.real_disk(self.host).is_some() {
+            guest.paused(self.host, || pack(self.host, guest, &partial))?;
+        } else {
+            pack(self.host, guest, &partial)?;
+        }
+        if self.is_compressed {
+            self.host.run("gzip", &["-1", &partial.to_string_lossy()])?;
+            partial.add_extension("gz");
+        }
+        Ok(fs::rename(&partial, archive)?)
+    }
+}
+
+/// Writes the guest's configuration and its disks into a new file.
+fn pack(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
+    let config = guest.config().without_snapshots();
+    let mut text = config.to_string();
+    let (mut devices, mut disks) = (Vec::new(), Vec::new());
+    for drive in config.drives().filter(|drive| !drive.is_cdrom() && !drive.is_excluded_from_backup()) {
+        let disk = File::open(pvesm::file_of(host, drive.volume)?)
+            .with_context(|| format!("no such volume '{}'", drive.volume))?;
+        let name = format!("drive-{}", drive.key);
+        let storage = drive.volume.split_once(':').map_or("", |(storage, _)| storage);
+        writeln!(text, "#qmdump#map:{}:{name}:{storage}:raw:", drive.key)?;
+        devices.push(Device { id: u8::try_from(devices.len() + 1)?, name, size: disk.metadata()?.len() });
+        disks.push(disk);
+    }
+
+    let mut output = BufWriter::new(File::create(path)?);
+    output.write_all(&header::encode(&[(GUEST_CONFIG, text.as_bytes())], &devices)?)?;
+    for (device, disk) in devices.iter().zip(&disks) {
+        extents::write(&mut output, device, disk)?;
+    }
+    Ok(output.into_inner()?.sync_all()?)
 }
 
 fn mail(host: &Host, address: &str, is_good: bool, report: &str) -> Result<()> {

@@ -9,6 +9,7 @@ use super::{CONF, Run};
 use crate::clusterconf::KEY;
 use crate::cman;
 use crate::db::store;
+use crate::etc_pve;
 
 const DATABASE: &str = "/var/lib/pve-cluster/config.db";
 const BACKUP: &str = "/var/lib/pve-cluster/backup";
@@ -29,7 +30,7 @@ impl Run {
         store::replace(&self.folder_of(KEY)?, &key, 0o400)?;
         self.change_over()?;
         println!("waiting for quorum...");
-        while !self.quorate() || !self.host.path(CONF).exists() {
+        while !etc_pve::is_quorate(&self.host) || !self.host.path(CONF).exists() {
             std::thread::sleep(Duration::from_secs(1));
         }
         println!("OK");

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail};
 
 use super::Run;
 use crate::db::store;
+use crate::etc_pve;
 
 const KEYS: &str = "/etc/pve/priv/authorized_keys";
 const HOSTS: &str = "/etc/pve/priv/known_hosts";
@@ -22,7 +23,7 @@ impl Run {
         if !cron.is_symlink() && cron.parent().is_some_and(Path::exists) {
             relink(Path::new(CRON), &cron)?;
         }
-        if !self.quorate() {
+        if !etc_pve::is_quorate(&self.host) {
             if self.given.silent {
                 return Ok(0);
             }

@@ -6,7 +6,6 @@ mod create;
 mod nodes;
 mod options;
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
@@ -14,6 +13,7 @@ use anyhow::{Context, Result, bail};
 use crate::args::Args;
 use crate::clusterconf::{ClusterConf, KEY};
 use crate::db::store;
+use crate::etc_pve;
 use crate::host::Host;
 use options::Given;
 
@@ -49,9 +49,7 @@ pub fn run(mut args: Args) -> Result<u8> {
     if form.name == "keygen" {
         return Run::keygen(Path::new(&run.given.word)).map(|()| 0);
     }
-    if !run.host.path("/etc/pve/local").is_symlink() {
-        bail!("pve configuration filesystem not mounted");
-    }
+    etc_pve::require_mounted(&run.host)?;
     match form.name {
         "create" => run.create(),
         "add" => run.add(),
@@ -78,19 +76,6 @@ impl Run {
         Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(255))
     }
 
-    /// PVE's own test for quorum: the owner may write to the link.
-    fn quorate(&self) -> bool {
-        let link = self.host.path("/etc/pve/local").symlink_metadata();
-        link.is_ok_and(|found| found.permissions().mode() & 0o200 != 0)
-    }
-
-    fn need_quorum(&self) -> Result<()> {
-        if !self.quorate() {
-            bail!("cluster not ready - no quorum?");
-        }
-        Ok(())
-    }
-
     /// 128 random bytes.
     fn keygen(path: &Path) -> Result<()> {
         let mut key = [0; 128];
@@ -104,13 +89,10 @@ impl Run {
         ClusterConf::parse(&text)
     }
 
-    /// The safe way to write in /etc/pve: a file beside it, then a rename.
+    /// Replaces a file in /etc/pve.
     fn write(&self, path: &str, bytes: &[u8]) -> Result<()> {
-        let path = self.host.path(path);
-        let mut aside = path.clone().into_os_string();
-        aside.push(format!(".tmp.{}", std::process::id()));
-        let done = std::fs::write(&aside, bytes).and_then(|()| std::fs::rename(&aside, &path));
-        done.with_context(|| format!("writing {}", path.display()))
+        etc_pve::require_mounted(&self.host)?;
+        etc_pve::write(&self.host.path(path), bytes)
     }
 
     /// Runs a service's script; an error is the caller's to judge.

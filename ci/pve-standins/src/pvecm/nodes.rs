@@ -5,10 +5,11 @@ use anyhow::{Context, Result};
 
 use super::{CONF, Run};
 use crate::clusterconf::{ClusterConf, Node};
+use crate::etc_pve;
 
 impl Run {
     pub(super) fn addnode(&self) -> Result<u8> {
-        self.need_quorum()?;
+        etc_pve::require_quorum(&self.host)?;
         let (mut conf, name) = (self.conf()?, &self.given.word);
         let address = sender().or_else(|| self.host.address(name).ok());
         if let Some(found) = conf.nodes.iter_mut().find(|node| node.name == *name) {
@@ -39,7 +40,7 @@ impl Run {
     }
 
     pub(super) fn delnode(&self) -> Result<u8> {
-        self.need_quorum()?;
+        etc_pve::require_quorum(&self.host)?;
         let (mut conf, name) = (self.conf()?, &self.given.word);
         if conf.node(name).is_none() {
             eprintln!("node {name} does not exist in {CONF}");

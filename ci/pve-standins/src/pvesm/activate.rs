@@ -6,10 +6,11 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 
 use super::config::Storage;
 use super::schema;
+use crate::failure::strerror;
 use crate::host::Host;
 
 /// Folders below a storage's path, by what it holds.
@@ -79,8 +80,12 @@ pub fn space(host: &Host, storage: &Storage) -> Result<Option<[u64; 3]>> {
     Ok((total > 0).then(|| [total, used, bytes(found.blocks_available())]))
 }
 
-fn folder(path: &Path) -> Result<()> {
-    std::fs::create_dir_all(path).with_context(|| format!("mkdir {}", path.display()))
+/// Makes a directory and its parents.
+pub fn folder(path: &Path) -> Result<()> {
+    std::fs::create_dir_all(path).map_err(|error| {
+        let (path, reason) = (path.display(), strerror(&error));
+        anyhow!("mkdir {path}: {reason} at /usr/share/perl5/PVE/Storage/DirPlugin.pm line 52.")
+    })
 }
 
 /// Does the server's portmapper answer in time? Nothing else of it is looked at.

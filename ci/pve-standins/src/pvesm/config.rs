@@ -35,6 +35,11 @@ impl Storage {
         !matches!(self.value(name), "" | "0")
     }
 
+    /// Whether all nodes reach it.
+    pub fn is_shared(&self) -> bool {
+        self.kind == "nfs" || self.has("shared")
+    }
+
     /// A new storage with `values`, which were checked before.
     pub fn new(id: &str, kind: &Kind, mut values: BTreeMap<String, String>) -> Result<Self> {
         if kind.name == "nfs" {

@@ -1,11 +1,12 @@
 //! The stand-in's cluster-wide lock of storage.cfg (PC data/PVE/Cluster.pm `$cfs_lock` of March 2014, read;
 //! docs/facts.md 15).
 
-use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow};
 
+use crate::etc_pve::{NO_QUORUM, is_quorate};
+use crate::failure::die;
 use crate::host::Host;
 
 const LOCKS: &str = "/etc/pve/priv/lock";
@@ -14,28 +15,30 @@ const NAME: &str = "file-storage_cfg";
 /// How long the lock is waited for.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// Runs `job` with the lock.
-pub fn held(host: &Host, job: impl FnOnce() -> Result<()>) -> Result<()> {
+/// Runs `job` with the lock, and returns its result or why the lock was not to be had. The outer error is the lack of
+/// quorum, of which the real program dies before its caller can add to the message.
+pub fn held(host: &Host, job: impl FnOnce() -> Result<()>) -> Result<Result<()>> {
     let (folder, lock) = (host.path(LOCKS), host.path(&format!("{LOCKS}/{NAME}")));
     let message = format!("can't aquire cfs lock '{NAME}'");
     // Fails if the folder exists, as it does after the first lock.
     let _ = std::fs::create_dir(&folder);
     if !folder.is_dir() {
-        bail!("{message}: pve cluster filesystem not online.");
+        return Ok(Err(anyhow!("{message}: pve cluster filesystem not online.")));
     }
     let start = Instant::now();
+    let mut is_waiting = false;
     while std::fs::create_dir(&lock).is_err() {
-        if start.elapsed() < Duration::from_millis(1) {
+        if !is_waiting {
+            is_waiting = true;
             eprint!("trying to aquire cfs lock '{NAME}' ...");
         }
         if start.elapsed() >= LIMIT {
-            eprintln!();
             if !is_quorate(host) {
-                bail!("{message}: no quorum!");
+                return Err(die(4, NO_QUORUM));
             }
             // As the vendor's, this removes the lock even if somebody still holds it.
             let _ = std::fs::remove_dir(&lock);
-            bail!("got lock request timeout");
+            return Ok(Err(anyhow!("got lock request timeout")));
         }
         // Setting the time to 0 asks the cluster to remove a lock that nobody renews.
         let _ = std::fs::File::open(&lock).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH));
@@ -43,11 +46,5 @@ pub fn held(host: &Host, job: impl FnOnce() -> Result<()>) -> Result<()> {
     }
     let done = job();
     let _ = std::fs::remove_dir(&lock);
-    done
-}
-
-/// PVE's own test for quorum: the owner may write to the link.
-pub fn is_quorate(host: &Host) -> bool {
-    let link = host.path("/etc/pve/local").symlink_metadata();
-    link.is_ok_and(|found| found.permissions().mode() & 0o200 != 0)
+    Ok(done)
 }

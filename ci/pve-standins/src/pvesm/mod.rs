@@ -7,14 +7,15 @@ mod schema;
 mod words;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
 use crate::args::Args;
+use crate::etc_pve;
+use crate::failure::die;
 use crate::host::Host;
 use config::{Config, Storage};
-pub use lock::is_quorate;
 
 /// The file in the cluster file system.
 const CONFIG: &str = "/etc/pve/storage.cfg";
@@ -34,6 +35,7 @@ pub fn run(mut args: Args) -> Result<u8> {
     };
     let (id, values) = words::read(form, &args.words)?;
     let host = Host::new();
+    etc_pve::warn_unless_mounted(&host);
     if form.name == "status" {
         status(&host);
         return Ok(0);
@@ -48,8 +50,8 @@ pub fn run(mut args: Args) -> Result<u8> {
             // Removing a storage that does not exist is no error.
             None => config.0.retain(|storage| storage.id != id),
         }
-        write(&host, &config)
-    });
+        etc_pve::write(&host.path(CONFIG), config.text().as_bytes())
+    })?;
     let what = match form.name {
         "add" => "create",
         "set" => "update",
@@ -68,7 +70,7 @@ fn new(id: &str, mut values: BTreeMap<String, String>) -> Result<Storage> {
 
 fn add(host: &Host, config: &mut Config, storage: Storage) -> Result<()> {
     if config.get(&storage.id).is_some() {
-        bail!("storage ID '{}' already defined", storage.id);
+        return Err(die(17, format!("storage ID '{}' already defined", storage.id)));
     }
     // Activated at once, to find problems sooner.
     if activate::is_enabled(host, &storage) {
@@ -80,7 +82,7 @@ fn add(host: &Host, config: &mut Config, storage: Storage) -> Result<()> {
 
 fn set(config: &mut Config, id: &str, values: BTreeMap<String, String>) -> Result<()> {
     let found = config.0.iter_mut().find(|storage| storage.id == id);
-    let storage = found.with_context(|| format!("storage '{id}' does not exists"))?;
+    let storage = found.ok_or_else(|| die(17, format!("storage '{id}' does not exists")))?;
     let kind = schema::kind(&storage.kind).context("a storage has a type")?;
     for (name, value) in values {
         if kind.fixed.contains(&name.as_str()) {
@@ -126,10 +128,45 @@ fn line(storage: &Storage, space: Option<[u64; 3]>, width: usize) -> String {
 }
 
 /// Where a storage is.
-pub fn path_of(host: &Host, id: &str) -> Result<PathBuf> {
+fn path_of(host: &Host, id: &str) -> Result<PathBuf> {
     let config = read(host);
     let storage = config.get(id).with_context(|| format!("storage '{id}' does not exists"))?;
     Ok(host.path(storage.value("path")))
+}
+
+/// Makes a storage's directory, wherever it is, and returns it.
+pub fn make_path(host: &Host, id: &str) -> Result<PathBuf> {
+    let path = path_of(host, id)?;
+    activate::folder(&path).map(|()| path)
+}
+
+/// Whether all nodes reach the storage of this volume.
+pub fn is_shared(host: &Host, volume: &str) -> Result<bool> {
+    let (id, _) = volume.split_once(':').with_context(|| format!("unable to parse volume ID '{volume}'"))?;
+    Ok(read(host).get(id).with_context(|| format!("storage '{id}' does not exists"))?.is_shared())
+}
+
+/// The id of the shared storage below whose directory `path` is.
+pub fn shared_storage_at(host: &Host, path: &Path) -> Option<String> {
+    let mut storages = read(host).0.into_iter();
+    let found = storages.find(|storage| storage.is_shared() && path.starts_with(storage.value("path")));
+    found.map(|storage| storage.id)
+}
+
+/// All disk images with this guest's number on the storages of this node, sorted.
+pub fn volumes_of(host: &Host, guest: u32) -> Vec<String> {
+    let mut volumes = Vec::new();
+    for storage in read(host).0.iter().filter(|storage| activate::is_enabled(host, storage)) {
+        let directory = host.path(storage.value("path")).join(format!("images/{guest}"));
+        for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+            let format = entry.path().extension().unwrap_or_default().to_owned();
+            if ["raw", "qcow2", "vmdk"].iter().any(|known| format == *known) {
+                volumes.push(format!("{}:{guest}/{}", storage.id, entry.file_name().display()));
+            }
+        }
+    }
+    volumes.sort();
+    volumes
 }
 
 /// The file of a volume, as `a_mfs:100/vm-100-disk-1.raw`, or of a path.
@@ -146,14 +183,6 @@ fn read(host: &Host) -> Config {
         eprintln!("{warning}");
     }
     config
-}
-
-/// The safe way to write in /etc/pve: a file beside it, then a rename.
-fn write(host: &Host, config: &Config) -> Result<()> {
-    let path = host.path(CONFIG);
-    let aside = path.with_extension(format!("cfg.tmp.{}", std::process::id()));
-    let done = std::fs::write(&aside, config.text()).and_then(|()| std::fs::rename(&aside, &path));
-    done.with_context(|| format!("unable to write {CONFIG}"))
 }
 
 #[cfg(test)]

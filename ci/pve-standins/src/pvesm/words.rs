@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, bail};
 
 use super::schema::{self, ADD, BOOLEANS, BOTH, LISTS, SET};
+use crate::failure::die;
 
 /// A command.
 pub struct Form {
@@ -79,7 +80,8 @@ pub fn read(form: &Form, words: &[String]) -> Result<Given> {
         wrong.push("type: property is missing and it is not optional".into());
     }
     if !wrong.is_empty() {
-        bail!("400 Parameter verification failed.\n{}\n{}", wrong.join("\n"), usage(form));
+        let message = format!("400 Parameter verification failed.\n{}\n\n{}", wrong.join("\n"), usage(form));
+        return Err(die(2, message));
     }
     Ok((id, values))
 }

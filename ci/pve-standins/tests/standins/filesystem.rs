@@ -161,8 +161,27 @@ fn without_quorum_all_writes_fail_and_reads_work() {
     assert_eq!(node.read("user.cfg"), "user");
     let members = node.json(".members");
     assert_eq!((&members["cluster"]["quorate"], &members["cluster"]["nodes"]), (&0.into(), &1.into()));
+}
+
+#[test]
+fn the_state_freezes_when_cman_ends_until_it_is_back() {
+    if !may_mount() {
+        return;
+    }
+    let mut node = Node::new(1, Some(&conf(1)));
+    node.start(&[]);
+    node.sees(&[&node], true);
+    wait("quorum", || fs::create_dir_all(node.pve("full/inner")).is_ok());
+    let members = node.read(".members");
+    assert_eq!(errno(fs::remove_dir(node.pve("full"))), Some(nix::libc::ENOTEMPTY));
+
     fs::remove_file(node.at("view")).unwrap();
-    wait("the end of cman", || node.json(".members").get("cluster").is_none());
+    wait("EBUSY", || errno(fs::remove_dir(node.pve("full"))) == Some(nix::libc::EBUSY));
+    assert_eq!(errno(fs::write(node.pve("x"), "x")), Some(nix::libc::EBUSY));
+    assert_eq!((node.read(".members"), node.mode("local")), (members, 0o750));
+
+    node.sees(&[&node], true);
+    wait("a write", || fs::write(node.pve("x"), "x").is_ok());
 }
 
 #[test]

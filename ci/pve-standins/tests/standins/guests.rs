@@ -30,7 +30,7 @@ impl Root {
             ("etc/pve/.vmlist", "{\"ids\": {\"100\": {\"node\": \"pve1\"}, \"109\": {\"node\": \"pve2\"}}}"),
             (
                 "etc/pve/local/qemu-server/100.conf",
-                "name: gateway\nmemory: 512\nonboot: 1\nstartup: up=0\nide2: none,media=cdrom\n",
+                "ide2: none,media=cdrom\nmemory: 512\nname: gateway\nonboot: 1\nstartup: up=0\n",
             ),
             (
                 "etc/pve/local/qemu-server/101.conf",
@@ -128,7 +128,9 @@ fn a_locked_guest_neither_starts_nor_is_backed_up_until_it_is_unlocked() {
     let whole = fs::read_to_string(&path).unwrap();
     fs::write(&path, format!("lock: backup\n{whole}")).unwrap();
     root.refuses("qm start 100", "VM is locked (backup)");
-    root.refuses("vzdump 100 --storage local", "Backup of VM 100 failed - VM is locked (backup)");
+    root.refuses("vzdump 100 --storage local", "job errors");
+    let reason = String::from_utf8(root.run("vzdump 100 --storage local").stdout).unwrap();
+    assert!(reason.contains("INFO: VM is locked (backup)\nERROR: Backup of VM 100 failed"), "{reason}");
     assert_eq!(root.says("qm unlock 100"), "");
     assert_eq!(fs::read_to_string(&path).unwrap(), whole);
     assert_eq!(root.says("qm start 100"), "");
@@ -140,7 +142,10 @@ fn a_locked_guest_neither_starts_nor_is_backed_up_until_it_is_unlocked() {
 #[test]
 fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
     let root = Root::new();
-    let archives = || fs::read_dir(root.at("var/lib/vz/dump")).unwrap().count();
+    let archives = || {
+        let files = fs::read_dir(root.at("var/lib/vz/dump")).unwrap();
+        files.filter(|file| file.as_ref().unwrap().path().extension().unwrap() == "vma").count()
+    };
     assert_eq!(root.says("vzdump 109 --quiet 1 --storage local --mailto me@example.com"), "");
     assert_eq!((archives(), root.mails().as_str()), (0, ""), "it is another node's");
     assert_eq!(root.says("vzdump 100 --quiet 1 --mode snapshot --compress 0 --storage local"), "");
@@ -151,6 +156,8 @@ fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
     let mails = root.mails();
     assert!(mails.contains("me@example.com\n") && mails.contains(": backup failed\n"), "{mails}");
     assert!(mails.contains("unable to find VM '108'"), "{mails}");
+    fs::create_dir_all(root.at("var/lib/vz/images/101")).unwrap();
+    fs::write(root.at("var/lib/vz/images/101/vm-101-disk-1.raw"), "data").unwrap();
     root.says("vzdump --all 1 --exclude 100 --quiet 1 --storage local --mailto me@example.com");
     assert!(root.mails().contains(": backup successful\n"), "also where all went well");
     root.refuses("vzdump 100 --mailnotification failure", "Unknown option: mailnotification");

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::{Node, conf, errno, may_mount, wait};
-use nix::libc::{EACCES, EEXIST};
+use nix::libc::{EACCES, EEXIST, EPERM};
 
 /// Nodes that all see each other and have settled on one database.
 fn cluster(count: u32) -> Vec<Node> {
@@ -189,6 +189,26 @@ fn a_dead_member_holds_writes_up_until_it_is_noticed() {
     assert_eq!((one.read("late").as_str(), three.read("late").as_str()), ("x", ""));
 }
 
+/// The real pmxcfs does the same on a node whose cable was just pulled.
+#[test]
+fn a_write_that_waits_when_quorum_is_lost_fails_with_eperm() {
+    if !may_mount() {
+        return;
+    }
+    let nodes = cluster(2);
+    let [one, two] = &nodes[..] else { panic!("two nodes") };
+    one.sees(&[one], false);
+    wait("its view", || online(one) == 1);
+    std::thread::scope(|scope| {
+        let write = scope.spawn(|| fs::write(two.pve("late"), "x"));
+        std::thread::sleep(Duration::from_secs(1));
+        assert!(!write.is_finished(), "found an answer, wanted it to wait until cman notices");
+        two.sees(&[two], false);
+        assert_eq!(errno(write.join().unwrap()), Some(EPERM));
+    });
+    assert_eq!(errno(fs::write(two.pve("later"), "x")), Some(EACCES));
+}
+
 #[test]
 fn a_wrong_key_gets_nobody_in() {
     if !may_mount() {
@@ -252,7 +272,9 @@ fn nothing_that_was_answered_is_lost() {
             match fs::create_dir(node.pve(&name)) {
                 Ok(()) => written.push(name),
                 // Cut off. Anything else would be a wrong answer.
-                Err(error) => assert_eq!(error.raw_os_error(), Some(EACCES), "{name}"),
+                Err(error) => {
+                    assert!(matches!(error.raw_os_error(), Some(EACCES | EPERM)), "{name}: {error}");
+                }
             }
         }
         written

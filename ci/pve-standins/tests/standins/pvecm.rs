@@ -155,8 +155,8 @@ impl Drop for Lab {
     }
 }
 
-fn failed(text: &str) -> (Option<i32>, String, String) {
-    (Some(255), String::new(), format!("{text}\n"))
+fn failed(code: i32, text: &str) -> (Option<i32>, String, String) {
+    (Some(code), String::new(), format!("{text}\n"))
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
     wait("the first node", || lab.members("pve1")["cluster"]["quorate"] == 1);
     assert_eq!(lab.members("pve1")["cluster"]["name"], "DLLL-CIAS");
     assert_eq!(fs::metadata(lab.at("pve1", "var/lib/pve-cluster/corosync.authkey")).unwrap().len(), 128);
-    let exists = failed("cluster config '/etc/pve/cluster.conf' already exists");
+    let exists = failed(255, "cluster config '/etc/pve/cluster.conf' already exists");
     assert_eq!(lab.said("pve1", &["create", "OTHER"]), exists);
 
     let (code, output, errors) = lab.said("pve2", &["add", "pve1"]);
@@ -206,7 +206,7 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
     assert_eq!(hosts.lines().filter(|line| line.starts_with("|1|")).count(), 4, "{hosts}");
     assert!(lab.at("pve1", "etc/pve/nodes/pve2/pve-ssl.pem").exists());
     assert!(fs::read_dir(lab.at("pve2", "var/lib/pve-cluster/backup")).unwrap().count() == 1);
-    assert_eq!(lab.said("pve2", &["add", "pve1"]), failed("authentication key already exists"));
+    assert_eq!(lab.said("pve2", &["add", "pve1"]), failed(255, "authentication key already exists"));
 
     // The other is stopped: the first loses quorum, and gets it back by `expected 1`, silently.
     assert!(lab.script("pve2", "cman", &["stop"]).status.success());
@@ -218,8 +218,8 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
     members.remove("2");
     put(&lab.0.path().join("fake"), 0o644, &serde_json::Value::Object(members).to_string());
     wait("the loss of quorum", || !writable());
-    assert_eq!(lab.said("pve1", &["delnode", "pve2"]), failed("cluster not ready - no quorum?"));
-    assert_eq!(lab.said("pve1", &["updatecerts"]), failed("no quorum - unable to update files"));
+    assert_eq!(lab.said("pve1", &["delnode", "pve2"]), failed(2, "cluster not ready - no quorum?"));
+    assert_eq!(lab.said("pve1", &["updatecerts"]), failed(255, "no quorum - unable to update files"));
     assert_eq!(lab.said("pve1", &["updatecerts", "-silent"]), (Some(0), String::new(), String::new()));
     let refused = "cman_tool: can't set expected votes: Invalid argument\n".to_owned();
     assert_eq!(lab.said("pve1", &["expected", "2"]), (Some(1), String::new(), refused));
@@ -322,11 +322,11 @@ fn refusals_before_anything_happens() {
     }
     fs::create_dir_all(lab.at("pve2", "etc/pve/nodes/pve2/qemu-server")).unwrap();
     fs::write(lab.at("pve2", "etc/pve/qemu-server/100.conf"), "memory: 1\n").unwrap();
-    let guests = failed("this host already contains virtual machines - please remove the first");
+    let guests = failed(255, "this host already contains virtual machines - please remove the first");
     assert_eq!(lab.said("pve2", &["add", "pve1"]), guests);
     fs::remove_file(lab.at("pve2", "etc/pve/qemu-server/100.conf")).unwrap();
     put(&lab.0.path().join("pve1.down"), 0o644, "");
-    assert_eq!(lab.said("pve2", &["add", "pve1"]), failed("unable to copy ssh ID"));
+    assert_eq!(lab.said("pve2", &["add", "pve1"]), failed(255, "unable to copy ssh ID"));
     assert!(!lab.at("pve2", "var/lib/pve-cluster/corosync.authkey").exists());
     assert!(lab.script("pve2", "cman", &["start"]).status.success(), "without cluster.conf: silent");
     // exit 0 of create although cman does not start
@@ -334,5 +334,5 @@ fn refusals_before_anything_happens() {
     assert_eq!(lab.run("pve1", &["create", "DLLL-CIAS"]).status.code(), Some(0));
     assert!(lab.members("pve1").get("cluster").is_none());
     assert!(lab.script("pve2", "pve-cluster", &["stop"]).status.success());
-    assert_eq!(lab.said("pve2", &["add", "pve1"]), failed("pve configuration filesystem not mounted"));
+    assert_eq!(lab.said("pve2", &["add", "pve1"]), failed(2, "pve configuration filesystem not mounted"));
 }

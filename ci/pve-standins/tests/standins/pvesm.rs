@@ -60,12 +60,12 @@ impl Root {
         assert!(output.status.success() && output.stderr.is_empty(), "{line}: {output:?}");
     }
 
-    /// It must fail with 255, say `wanted`, and leave the file as it is.
+    /// It must fail, say `wanted`, and leave the file as it is.
     fn refuses(&self, line: &str, wanted: &str) {
         let before = self.config();
         let output = self.run(line);
         let said = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.code() == Some(255) && said.contains(wanted), "{line}: {said}");
+        assert!(!output.status.success() && said.contains(wanted), "{line}: {said}");
         assert_eq!(self.config(), before, "{line}");
         assert!(!self.at("etc/pve/priv/lock/file-storage_cfg").exists(), "the lock is left");
     }
@@ -195,7 +195,7 @@ fn without_quorum_or_the_clusters_file_system_nothing_is_written() {
     let start = Instant::now();
     root.refuses(
         "set a_mfs -maxfiles 2",
-        "update storage failed: can't aquire cfs lock 'file-storage_cfg': no quorum!\n",
+        "trying to aquire cfs lock 'file-storage_cfg' ...cluster not ready - no quorum?\n",
     );
     assert!(start.elapsed() >= Duration::from_secs(10), "the lock is waited for");
     // Who reads needs none.

@@ -1,0 +1,198 @@
+//! Stand-ins for `qm migrate` and `pvectl migrate`, with the real programs' refusals and order of steps. As a task of
+//! Proxmox VE, a migration logs to stdout, the reason for a failure included; stderr only says that it failed.
+//!
+//! A live migration moves no memory: the guest's process on the target waits, and then goes on from its disk.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+
+use super::{Guest, find};
+use crate::db::vm::Kind;
+use crate::failure::{die, strerror};
+use crate::host::Host;
+use crate::{clock, etc_pve, pvesm};
+
+/// How long a guest has a process on both nodes during a live migration.
+const TRANSFER: Duration = Duration::from_secs(1);
+
+struct Migration<'a> {
+    host: &'a Host,
+    guest: Guest,
+    target: &'a str,
+    address: String,
+    is_live: bool,
+}
+
+/// Moves the guest `id` of this node to the node `target`.
+pub fn run(host: &Host, kind: Kind, id: &str, target: &str, is_online: bool) -> Result<()> {
+    ensure!(target != host.name(), "target is local node.");
+    etc_pve::require_quorum(host)?;
+    let address = address_of(host, target)?;
+    let guest = find(host, kind, id)?;
+    guest.require_unlocked()?;
+    let is_live = guest.pid(host).is_some();
+    if is_live && !is_online {
+        let noun = if kind == Kind::Qemu { "VM" } else { "container" };
+        return Err(die(25, format!("cant migrate running {noun} without --online")));
+    }
+
+    let begun = Instant::now();
+    let migration = Migration { host, guest, target, address, is_live };
+    let result = match kind {
+        Kind::Qemu => migration.move_vm(),
+        Kind::OpenVz => migration.move_container(),
+    };
+    let duration = clock::duration(begun.elapsed());
+    if let Err(error) = result {
+        log(&format!("ERROR: migration aborted (duration {duration}): {error:#}"));
+        bail!("migration aborted");
+    }
+    log(&format!("migration finished successfuly (duration {duration})"));
+    Ok(())
+}
+
+fn log(text: &str) {
+    println!("{} {text}", clock::log_stamp());
+}
+
+fn address_of(host: &Host, target: &str) -> Result<String> {
+    let members: serde_json::Value = serde_json::from_slice(&fs::read(host.path("/etc/pve/.members"))?)?;
+    let node = &members["nodelist"][target];
+    if node.is_null() {
+        return Err(die(2, format!("no such cluster node '{target}'")));
+    }
+    match node["ip"].as_str() {
+        Some(address) => Ok(address.to_owned()),
+        None => host.address(target).map_err(|error| die(11, error.to_string())),
+    }
+}
+
+impl Migration<'_> {
+    fn move_vm(&self) -> Result<()> {
+        let (id, config) = (self.guest.id, self.guest.config());
+        let mut devices = config.numbered(&["usb", "hostpci", "serial", "parallel"]);
+        ensure!(devices.all(|(_, value)| value == "spice"), "can't migrate VM which uses local devices");
+
+        log(&format!("starting migration of VM {id} to node '{}' ({})", self.target, self.address));
+        self.guest.set_lock(Some("migrate"))?;
+        log("copying disk images");
+        let copied =
+            self.copy_disks().map_err(|error| self.abort(1, anyhow!("Failed to sync data - {error:#}")))?;
+        if self.is_live {
+            self.start_on_target().map_err(|error| self.abort(2, error))?;
+        }
+
+        copied.iter().try_for_each(fs::remove_file)?;
+        let moved = self.move_config()?;
+        if self.is_live {
+            self.guest.stop(self.host)?;
+            self.on_target(&["qm", "resume", &id.to_string(), "--skiplock"])?;
+        }
+        moved.set_lock(None)
+    }
+
+    /// Leaves the guest on this node, unlocked.
+    fn abort(&self, phase: u8, error: anyhow::Error) -> anyhow::Error {
+        log(&format!("ERROR: {error:#}"));
+        log(&format!("aborting phase {phase} - cleanup resources"));
+        if let Err(error) = self.guest.set_lock(None) {
+            log(&format!("ERROR: {error:#}"));
+        }
+        error
+    }
+
+    /// Copies every image with the guest's number on a storage that is not shared, whether the guest uses it or
+    /// not, over any file of that name on the target. Returns the files.
+    fn copy_disks(&self) -> Result<Vec<PathBuf>> {
+        let mut local = BTreeSet::new();
+        for volume in pvesm::volumes_of(self.host, self.guest.id) {
+            if !pvesm::is_shared(self.host, &volume)? {
+                local.insert(volume);
+            }
+        }
+        for drive in self.guest.config().drives() {
+            let volume = drive.volume;
+            ensure!(!volume.starts_with('/'), "cant migrate local file/device '{volume}'");
+            ensure!(volume != "cdrom", "cant migrate local cdrom drive");
+            if drive.has_file() && !pvesm::is_shared(self.host, volume)? {
+                ensure!(!drive.is_cdrom(), "can't migrate local cdrom '{volume}'");
+                local.insert(volume.to_owned());
+            }
+        }
+        ensure!(!self.is_live || local.is_empty(), "can't do online migration - VM uses local disks");
+
+        let mut files = Vec::new();
+        for volume in &local {
+            let file = pvesm::file_of(self.host, volume)?;
+            println!("{}", file.file_name().unwrap_or_default().display());
+            self.host.run("rsync", &["--relative", &file.to_string_lossy(), &self.target_root()])?;
+            files.push(file);
+        }
+        Ok(files)
+    }
+
+    /// The target runs a paused process of the guest before it owns the guest.
+    fn start_on_target(&self) -> Result<()> {
+        let id = self.guest.id.to_string();
+        log(&format!("starting VM {id} on remote node '{}'", self.target));
+        self.on_target(&["qm", "start", &id, "--skiplock", "--migratedfrom", &self.host.name()])?;
+
+        log("starting ssh migration tunnel");
+        log("starting online/live migration on localhost:60000");
+        log("migrate_set_speed: 8589934592");
+        log("migrate_set_downtime: 0.1");
+        std::thread::sleep(TRANSFER);
+        log("migration status: completed");
+        Ok(())
+    }
+
+    fn move_container(&self) -> Result<()> {
+        ensure!(!self.is_live, "the stand-in of pvectl does not migrate a running container");
+        let id = self.guest.id;
+        log(&format!("starting migration of CT {id} to node '{}' ({})", self.target, self.address));
+
+        let private = self.guest.value("VE_PRIVATE=").replace("$VEID", &id.to_string());
+        let mut copied = None;
+        if let Some(storage) = pvesm::shared_storage_at(self.host, Path::new(&private)) {
+            log(&format!("container data is on shared storage '{storage}'"));
+        } else if !private.is_empty() {
+            log("starting rsync phase 1");
+            let directory = self.host.path(&private);
+            self.host
+                .run("rsync", &["-a", "--relative", &directory.to_string_lossy(), &self.target_root()])?;
+            copied = Some(directory);
+        }
+
+        log("dump 2nd level quota");
+        log(&format!("initialize container on remote node '{}'", self.target));
+        self.move_config()?;
+        log("initializing remote quota");
+        log("turn on remote quota");
+        log("load 2nd level quota");
+        log("turn off remote quota");
+        log("start final cleanup");
+        Ok(copied.into_iter().try_for_each(fs::remove_dir_all)?)
+    }
+
+    /// Makes the target the guest's owner, and returns the guest as it is there.
+    fn move_config(&self) -> Result<Guest> {
+        let directory = super::directory(self.host, self.target, self.guest.kind);
+        let file = directory.join(self.guest.file.file_name().context("a configuration has a name")?);
+        fs::rename(&self.guest.file, &file).map_err(|error| {
+            anyhow!("Failed to move config to node '{}' - rename failed: {}", self.target, strerror(&error))
+        })?;
+        Ok(Guest { file, ..self.guest.clone() })
+    }
+
+    fn target_root(&self) -> String {
+        format!("root@{}:/", self.address)
+    }
+
+    fn on_target(&self, words: &[&str]) -> Result<()> {
+        self.host.run("ssh", &[&[self.address.as_str(), "-o", "BatchMode=yes"], words].concat())
+    }
+}

@@ -1,0 +1,233 @@
+//! A stand-in for `qmrestore`. As a task of Proxmox VE it logs to stdout, the reason for a failure included.
+//!
+//! Unlike the real one, it gives an empty disk to each drive of an archive that `vma create` made from a bare
+//! configuration, and it restores disks below 64 KiB, of which the real `vma` dies.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+
+use super::config::VmConfig;
+use super::{Guest, find};
+use crate::args::Args;
+use crate::db::vm::Kind;
+use crate::failure::die;
+use crate::host::Host;
+use crate::vma::header::{GUEST_CONFIG, Header};
+use crate::vma::{self, extents};
+use crate::{clock, etc_pve, pvesm};
+
+struct Restore {
+    host: Host,
+    id: u32,
+    storage: Option<String>,
+    /// The guest that `-force` replaces.
+    replaced: Option<Guest>,
+    /// The command line of the real program's unpacker, for the messages.
+    unpacker: String,
+}
+
+/// A disk that is being restored.
+struct NewDisk {
+    volume: String,
+    path: PathBuf,
+    file: File,
+    size: u64,
+}
+
+/// Like the real program, it notices only at its end that another node has the guest's number.
+pub fn run(mut args: Args) -> Result<u8> {
+    let (host, storage) = (Host::new(), args.value("-storage"));
+    let [is_forced, is_unique] = ["-force", "-unique"].map(|option| args.value(option).is_some());
+    let (archive, id) = args.next().zip(args.next()).context("400 not enough arguments")?;
+    args.end()?;
+
+    etc_pve::require_quorum(&host)?;
+    let path = host.path(&archive);
+    if !path.is_file() {
+        return Err(die(2, format!("can't find file '{archive}'")));
+    }
+    let replaced = find(&host, Kind::Qemu, &id).ok();
+    if let Some(guest) = &replaced {
+        if !is_forced {
+            return Err(die(25, format!("unable to restore vm {id}: config file already exists")));
+        }
+        ensure!(guest.pid(&host).is_none(), "unable to restore vm {id}: vm is running");
+    }
+
+    let is_compressed = path.extension().is_some_and(|ending| ending == "gz");
+    let temporary = format!("/var/tmp/vzdumptmp{}", std::process::id());
+    let unpacker = if is_compressed {
+        format!("zcat {archive}|vma extract -v -r {temporary}.fifo - {temporary}")
+    } else {
+        format!("vma extract -v -r {temporary}.fifo {archive} {temporary}")
+    };
+    println!("restore vma archive: {unpacker}");
+
+    let restore = Restore { host, id: id.parse()?, storage, replaced, unpacker };
+    let mut config = restore.unpack(&path, is_compressed)?;
+    if is_unique {
+        renew_mac_addresses(&mut config)?;
+    }
+    restore.commit(config).map(|()| 0)
+}
+
+impl Restore {
+    /// Writes the disks, and returns the configuration that names them.
+    fn unpack(&self, archive: &Path, is_compressed: bool) -> Result<VmConfig> {
+        let mut reader = self.host.command(if is_compressed { "zcat" } else { "cat" });
+        let mut reader = reader.stdin(File::open(archive)?).stdout(Stdio::piped()).spawn()?;
+        let mut input = reader.stdout.take().context("finding the archive's stream")?;
+
+        let mut disks = BTreeMap::new();
+        let result = self.extract(&mut input, &mut disks);
+        drop(input);
+        reader.wait()?;
+
+        if result.is_err() {
+            for disk in disks.values() {
+                fs::remove_file(&disk.path)?;
+                println!("temporary volume '{}' sucessfuly removed", disk.volume);
+            }
+        }
+        result
+    }
+
+    /// Adds each disk that it makes to `disks`, by the name of its device.
+    fn extract(&self, input: &mut impl Read, disks: &mut BTreeMap<String, NewDisk>) -> Result<VmConfig> {
+        let header = Header::read(input).map_err(|error| self.unpacker_died(&error))?;
+        let text = header.config(GUEST_CONFIG)?;
+        println!("CFG: size: {} name: {GUEST_CONFIG}", text.len());
+        for device in &header.devices {
+            println!("DEV: dev_id={} size: {} devname: {}", device.id, device.size, device.name);
+        }
+        println!("CTIME: {}", clock::ctime(header.created));
+
+        let config = self.allocate(&header, VmConfig::parse(&String::from_utf8_lossy(text)), disks)?;
+
+        let files: BTreeMap<u8, &File> =
+            header.devices.iter().map(|device| (device.id, &disks[&device.name].file)).collect();
+        let mut written = 0;
+        let extracted = extents::read(input, &header, |id, offset, block| {
+            written += block.len() as u64;
+            Ok(files[&id].write_all_at(block, offset)?)
+        });
+        extracted.map_err(|error| self.unpacker_died(&anyhow!("restore failed - {error:#}")))?;
+        for disk in disks.values() {
+            disk.file.set_len(disk.size)?;
+            disk.file.sync_all()?;
+        }
+
+        let total: u64 = disks.values().map(|disk| disk.size).sum();
+        let sparse = total.saturating_sub(written);
+        let permille = (sparse * 1000).checked_div(total).unwrap_or_default();
+        println!("total bytes read {total}, sparse bytes {sparse} ({}.{}%)", permille / 10, permille % 10);
+        Ok(config)
+    }
+
+    fn unpacker_died(&self, error: &anyhow::Error) -> anyhow::Error {
+        println!("{}", vma::fatal_message(error));
+        anyhow!("command '{}' failed: got signal 5", self.unpacker)
+    }
+
+    /// Makes an empty disk for each drive in the archive, and returns the configuration that names them.
+    fn allocate(
+        &self,
+        header: &Header,
+        mut archived: VmConfig,
+        disks: &mut BTreeMap<String, NewDisk>,
+    ) -> Result<VmConfig> {
+        let notes = archived.take_backup_notes();
+        for device in &header.devices {
+            let is_mapped = notes.iter().any(|note| note.contains(&format!(":{}:", device.name)));
+            ensure!(is_mapped, "found no device mapping information for device '{}'", device.name);
+        }
+
+        let mut config = archived.clone();
+        config
+            .values
+            .retain(|key, _| !["lock", "parent", "template"].contains(&&**key) && !key.starts_with("unused"));
+        for drive in archived.drives().filter(|drive| !drive.is_cdrom()) {
+            if drive.is_excluded_from_backup() {
+                config.comment_out(drive.key);
+                continue;
+            }
+
+            self.free_replaced_disk(drive.key)?;
+            let name = format!("drive-{}", drive.key);
+            let size =
+                header.devices.iter().find(|device| device.name == name).map_or(0, |device| device.size);
+            let archived_storage = drive.volume.split_once(':').map_or("local", |(storage, _)| storage);
+            let disk = self.new_disk(self.storage.as_deref().unwrap_or(archived_storage), size)?;
+            println!("new volume ID is '{}'", disk.volume);
+            println!("map '{name}' to '{}' (write zeros = 0)", disk.path.display());
+            config.values.insert(drive.key.to_owned(), drive.restored(&disk.volume, size));
+            disks.insert(name, disk);
+        }
+
+        if let Some(device) = header.devices.iter().find(|device| !disks.contains_key(&device.name)) {
+            bail!("the archived configuration has no drive for the device '{}'", device.name);
+        }
+        Ok(config)
+    }
+
+    fn free_replaced_disk(&self, key: &str) -> Result<()> {
+        let config = self.replaced.as_ref().map(Guest::config).unwrap_or_default();
+        if let Some(drive) = config.drives().find(|drive| drive.key == key && !drive.is_cdrom()) {
+            fs::remove_file(pvesm::file_of(&self.host, drive.volume)?)?;
+        }
+        Ok(())
+    }
+
+    fn new_disk(&self, storage: &str, size: u64) -> Result<NewDisk> {
+        let id = self.id;
+        for number in 1..100 {
+            let volume = format!("{storage}:{id}/vm-{id}-disk-{number}.raw");
+            let path = pvesm::file_of(&self.host, &volume)?;
+            if !path.exists() {
+                fs::create_dir_all(path.with_file_name(""))?;
+                return Ok(NewDisk { file: File::create(&path)?, volume, path, size });
+            }
+        }
+        bail!("unable to allocate an image name for VM {id} in storage '{storage}'")
+    }
+
+    /// Writes the configuration, with every other image of the guest's number as an unused disk. If that fails, the
+    /// new disks and the temporary file stay behind.
+    fn commit(&self, mut config: VmConfig) -> Result<()> {
+        let mut unused = pvesm::volumes_of(&self.host, self.id);
+        unused.retain(|volume| config.drives().all(|drive| drive.volume != volume));
+        for (number, volume) in unused.into_iter().enumerate() {
+            config.values.insert(format!("unused{number}"), volume);
+        }
+
+        let file =
+            super::directory(&self.host, &self.host.name(), Kind::Qemu).join(format!("{}.conf", self.id));
+        let temporary = file.with_extension(format!("conf.{}.tmp", std::process::id()));
+        fs::write(&temporary, config.to_string())
+            .map_err(|_| anyhow!("unable to write config for VM {}", self.id))?;
+        fs::rename(&temporary, &file)
+            .map_err(|_| anyhow!("unable to commit configuration file '{}'", file.display()))
+    }
+}
+
+/// Gives each NIC, such as `net0: virtio=52:54:00:12:34:56,bridge=vmbr0`, a random address.
+fn renew_mac_addresses(config: &mut VmConfig) -> Result<()> {
+    let mut renewed = Vec::new();
+    for (key, value) in config.numbered(&["net"]) {
+        let Some(old) = value.split(['=', ',']).find(|word| word.matches(':').count() == 5) else { continue };
+        let mut bytes = [0; 6];
+        getrandom::fill(&mut bytes).ok().context("no random numbers")?;
+        // Unicast, and locally administered.
+        bytes[0] = bytes[0] & 0xfe | 0x02;
+        let new = bytes.map(|byte| format!("{byte:02X}")).join(":");
+        renewed.push((key.to_owned(), value.replace(old, &new)));
+    }
+    config.values.extend(renewed);
+    Ok(())
+}

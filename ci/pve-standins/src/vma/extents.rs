@@ -1,0 +1,167 @@
+//! The stand-in's reader and writer of the disk data in an archive. The reader refuses what Proxmox's
+//! `vma-reader.c` refuses (docs/facts.md 19).
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::unix::fs::FileExt;
+
+use anyhow::{Context, Result, bail, ensure};
+use md5::{Digest, Md5};
+use rustix::fs::{SeekFrom, seek};
+
+use super::header::{Device, Header, UUID, big_endian};
+
+const BLOCK: usize = 4096;
+const CLUSTER: u64 = 65536;
+/// The size of an extent's head, and how many clusters it can list.
+const HEAD: usize = 512;
+const CLUSTERS: usize = 59;
+
+/// Reads all that follows the header. `store` gets the disk's id, the offset and the data of each block that is
+/// not empty.
+pub fn read(
+    input: &mut impl Read,
+    header: &Header,
+    mut store: impl FnMut(u8, u64, &[u8]) -> Result<()>,
+) -> Result<()> {
+    let mut seen = BTreeMap::new();
+    for device in &header.devices {
+        seen.insert(device.id, vec![false; usize::try_from(device.size.div_ceil(CLUSTER))?]);
+    }
+
+    while let Some((head, data)) = next_extent(input, header)? {
+        let mut blocks = data.chunks(BLOCK);
+        for entry in head[40..].chunks(8).filter(|entry| entry[3] != 0) {
+            let (mask, id, cluster) = (big_endian(&entry[..2]), entry[3], big_endian(&entry[4..]));
+            let clusters = seen.get_mut(&id).with_context(|| format!("got wrong dev id {id}"))?;
+            let is_seen = clusters.get_mut(usize::try_from(cluster)?).context("write beyond end")?;
+            ensure!(!*is_seen, "found duplicated cluster {cluster}");
+            *is_seen = true;
+
+            for bit in (0..16).filter(|bit| mask >> bit & 1 == 1) {
+                let block = blocks.next().context("short vma extent - too many blocks")?;
+                store(id, cluster * CLUSTER + bit * BLOCK as u64, block)?;
+            }
+        }
+        ensure!(blocks.next().is_none(), "vma extent error - missing blocks");
+    }
+
+    for device in &header.devices {
+        if let Some(cluster) = seen[&device.id].iter().position(|is_seen| !is_seen) {
+            bail!("detected missing cluster {cluster} for stream {}", device.name);
+        }
+    }
+    Ok(())
+}
+
+/// The head and the data of the next extent, or `None` at the end of the archive.
+fn next_extent(input: &mut impl Read, header: &Header) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
+    let mut head = read_at_most(input, HEAD)?;
+    if head.is_empty() {
+        return Ok(None);
+    }
+    ensure!(head.len() == HEAD, "read short extent ({} bytes)", head.len());
+
+    let checksum = head[24..40].to_vec();
+    head[24..40].fill(0);
+    ensure!(checksum == Md5::digest(&head)[..], "wrong vma extent header chechsum");
+    ensure!(head.starts_with(b"VMAE\0\0") && head[8..24] == header.uuid, "wrong vma extent header");
+
+    let size = usize::try_from(big_endian(&head[6..8]))? * BLOCK;
+    let data = read_at_most(input, size)?;
+    ensure!(data.len() == size, "short vma extent ({} < {})", HEAD + data.len(), HEAD + size);
+    Ok(Some((head, data)))
+}
+
+fn read_at_most(input: &mut impl Read, size: usize) -> Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(size);
+    input.take(size as u64).read_to_end(&mut bytes).context("read failed")?;
+    Ok(bytes)
+}
+
+/// Writes the extents of one disk.
+pub fn write(output: &mut impl Write, device: &Device, disk: &File) -> Result<()> {
+    let clusters: Vec<u64> = (0..device.size.div_ceil(CLUSTER)).collect();
+    for clusters in clusters.chunks(CLUSTERS) {
+        let (mut entries, mut data) = (Vec::new(), Vec::new());
+        for cluster in clusters {
+            let mask = append_blocks(&mut data, disk, cluster * CLUSTER, device.size)?;
+            entries.extend((mask << 48 | u64::from(device.id) << 32 | cluster).to_be_bytes());
+        }
+
+        let blocks = u16::try_from(data.len() / BLOCK)?.to_be_bytes();
+        let mut head = [&b"VMAE\0\0"[..], &blocks, &UUID, &[0; 16], &entries].concat();
+        head.resize(HEAD, 0);
+        let checksum = Md5::digest(&head);
+        head[24..40].copy_from_slice(&checksum);
+        output.write_all(&[head, data].concat())?;
+    }
+    Ok(())
+}
+
+/// Appends those blocks of the cluster at `offset` that are not empty, and returns a bit for each of them.
+fn append_blocks(data: &mut Vec<u8>, disk: &File, offset: u64, disk_size: u64) -> Result<u64> {
+    let is_hole = !seek(disk, SeekFrom::Data(offset)).is_ok_and(|next| next < offset + CLUSTER);
+    if is_hole {
+        return Ok(0);
+    }
+
+    let mut cluster = vec![0; usize::try_from(CLUSTER)?];
+    let length = usize::try_from(CLUSTER.min(disk_size - offset))?;
+    disk.read_exact_at(&mut cluster[..length], offset)?;
+
+    let mut mask = 0;
+    for (bit, block) in cluster.chunks(BLOCK).enumerate().filter(|(_, block)| *block != [0; BLOCK]) {
+        mask |= 1 << bit;
+        data.extend_from_slice(block);
+    }
+    Ok(mask)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::header::encode;
+    use super::*;
+
+    /// An archive of one disk with this content.
+    fn archive(content: &[u8]) -> Vec<u8> {
+        let disk = tempfile::tempfile().unwrap();
+        disk.write_all_at(content, 0).unwrap();
+        let device = Device { id: 1, name: "drive-virtio0".to_owned(), size: content.len() as u64 };
+        let mut bytes = encode(&[("qemu-server.conf", b"")], std::slice::from_ref(&device)).unwrap();
+        write(&mut bytes, &device, &disk).unwrap();
+        bytes
+    }
+
+    fn unpack(mut archive: &[u8]) -> Result<Vec<u8>> {
+        let header = Header::read(&mut archive)?;
+        let mut disk = Vec::new();
+        read(&mut archive, &header, |_, offset, block| {
+            disk.resize(usize::try_from(offset)?, 0);
+            disk.extend_from_slice(block);
+            Ok(())
+        })?;
+        disk.resize(usize::try_from(header.devices[0].size)?, 0);
+        Ok(disk)
+    }
+
+    #[test]
+    fn a_disk_of_any_size_comes_back_unchanged() {
+        for content in [vec![], vec![7; 33], [vec![0; 70_000], vec![7; 5000], vec![0; 9000]].concat()] {
+            assert_eq!(unpack(&archive(&content)).unwrap(), content);
+        }
+    }
+
+    #[test]
+    fn a_truncated_archive_is_refused_wherever_it_ends() {
+        let whole = archive(&[7; 5000]);
+        for (length, wanted) in [
+            (12_800, "detected missing cluster 0 for stream drive-virtio0"),
+            (13_000, "read short extent (200 bytes)"),
+            (whole.len() - 1, "short vma extent (8703 < 8704)"),
+        ] {
+            assert_eq!(unpack(&whole[..length]).unwrap_err().to_string(), wanted);
+        }
+    }
+}
