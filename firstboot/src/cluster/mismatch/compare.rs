@@ -49,7 +49,7 @@ impl Software {
             Some(_) => (" --packages DIR", " (DIR holds the cluster's own MooseFS packages)"),
         };
         let keepalived = if self.keepalived { "" } else { " --without keepalived" };
-        format!("`cias-builder build{moosefs}{keepalived}`{remark}")
+        format!("`cias-builder build{moosefs}{keepalived}` on your workstation{remark}")
     }
 }
 
