@@ -13,7 +13,8 @@ use crate::diagnostics::doctor;
 use crate::host::system::Sysroot;
 use crate::operations::watch::{self, Watcher};
 use crate::operations::{
-    Manner, Member, Outcome, apply, leave, maintenance, order, rebuild, remove, rotate, upgrade,
+    Manner, Member, Outcome, apply, chunkserver_auth, leave, maintenance, order, rebuild, remove, rotate,
+    upgrade,
 };
 use crate::site::values;
 
@@ -136,6 +137,18 @@ Examples:
         #[command(flatten)]
         how: How,
     },
+    /// Require chunkservers to authenticate, or stop that
+    ///
+    /// New clusters require it from the start. `on` first checks that every node has the code, so all must answer. Connected
+    /// chunkservers stay connected. Version 1.6.27 of the storage cannot do this. Needs root.
+    #[command(after_long_help = help(&["cias chunkserver-auth on --dry-run", "cias chunkserver-auth on"]))]
+    ChunkserverAuth {
+        /// Whether it is required
+        state: State,
+        /// How it is called.
+        #[command(flatten)]
+        how: How,
+    },
     /// Install another version of this program on all nodes
     ///
     /// Goes node by node, the Master last, while guests run. A node that does not work with it gets its old version back, and the rest
@@ -179,7 +192,7 @@ pub enum SiteFile {
     },
 }
 
-/// Whether maintenance begins or ends.
+/// Whether something, such as maintenance, begins or ends.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum State {
     /// It begins
@@ -244,6 +257,9 @@ pub(super) fn dispatch(root: &Sysroot, operation: Operation) -> Result<()> {
         }
         Operation::Rotate { out, how } => run("rotate", how.output, &|member| {
             rotate::run(member, &std::path::absolute(&out)?, how.manner())
+        }),
+        Operation::ChunkserverAuth { state, how } => run("chunkserver-auth", how.output, &|member| {
+            chunkserver_auth::run(member, matches!(state, State::On), how.manner())
         }),
         Operation::Upgrade { package, how, .. } => {
             run("upgrade", how.output, &|member| upgrade::run(member, package.as_deref(), how.manner()))

@@ -6,6 +6,7 @@ use anyhow::Result;
 
 use super::filter::{Filter, LEAST};
 use crate::host::system::Sysroot;
+use crate::services::moosefs::auth;
 use crate::site::decode::decode;
 use crate::site::{Site, installed};
 
@@ -86,6 +87,7 @@ fn of_site(site: &Site) -> Vec<Vec<u8>> {
     ];
     all.extend(secrets.relay_password.clone());
     all.extend(secrets.disk_key.clone());
+    all.extend(auth::code(site).ok());
     all.extend(secrets.gateway_password_hash.clone());
     all.extend(site.notify.webhook.iter().filter_map(|url| of_url(url)));
     all.into_iter().map(String::into_bytes).collect()

@@ -1,6 +1,7 @@
 //! What changes a running cluster (docs/operations.md). Each command may be killed at any moment and run again.
 
 pub mod apply;
+pub mod chunkserver_auth;
 mod drain;
 mod evacuate;
 mod forget;

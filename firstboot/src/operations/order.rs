@@ -11,7 +11,7 @@ use serde_json::{Value, to_value};
 use super::evacuate::{self, Arrival, Trip};
 use super::member::{Manner, Member};
 use super::watch::{mounts, power};
-use super::{apply, forget, leave, rebuild, remove, rotate, upgrade};
+use super::{apply, chunkserver_auth, forget, leave, rebuild, remove, rotate, upgrade};
 use crate::cluster::peers::Peer;
 use crate::cluster::remote;
 use crate::host::files;
@@ -38,6 +38,7 @@ pub(super) enum Order {
     StopGuests,
     PowerOff,
     Compare(String),
+    CanAuthenticate,
     RestKeepalived,
     Install(String),
     Rekey(rotate::Keys),
@@ -51,7 +52,7 @@ impl Order {
             Self::Holdings | Self::Reads(_) | Self::IsOnMains | Self::PowerOff | Self::Version => {
                 Duration::from_mins(1)
             }
-            Self::StopGuests | Self::Compare(_) => Duration::from_mins(5),
+            Self::StopGuests | Self::Compare(_) | Self::CanAuthenticate => Duration::from_mins(5),
             // Disks may be copied.
             _ => Duration::from_hours(24 * 30),
         }
@@ -96,6 +97,7 @@ impl Order {
             Self::IsOnMains => to_value(power::is_on_mains(member)),
             Self::StopGuests => to_value(power::stop_guests(member)?),
             Self::PowerOff => to_value(power::off(member)?),
+            Self::CanAuthenticate => to_value(chunkserver_auth::can_authenticate(member)?),
             Self::Compare(text) => to_value(apply::compare(member, &text)?),
             Self::RestKeepalived => to_value(apply::rest_keepalived(member)?),
             Self::Install(text) => to_value(apply::install(member, &text)?),

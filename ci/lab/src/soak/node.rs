@@ -102,7 +102,8 @@ impl<'n> Node<'n> {
         let disks =
             [moosefs::DataDisk { point: "/mnt/disk".to_owned(), size: 0, state: moosefs::State::Good }];
         for file in moosefs::File::ALL {
-            put(&file.path(), 0o644, &moosefs::conf(dialect, file, &site, &own, &disks)?)?;
+            let requires_auth = true;
+            put(&file.path(), 0o644, &moosefs::conf(dialect, file, &site, &own, &disks, requires_auth)?)?;
         }
         let (mut ledger, mut nodes) = (Ledger::default(), Vec::new());
         for other in 0..recipe.count {

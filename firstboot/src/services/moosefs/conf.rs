@@ -4,7 +4,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::dialect::Dialect;
-use super::{DATA, MASTER, USER};
+use super::{DATA, MASTER, USER, auth};
 use crate::host::render::render;
 use crate::site::{NodeAddress, Site};
 
@@ -108,13 +108,15 @@ pub fn room(size: u64) -> u64 {
     (size / MIB / 20).clamp(CHUNK, MOST)
 }
 
-/// The text of `file` on the node at `place` with these data disks.
+/// The text of `file` on the node at `place` with these data disks. With `requires_auth` the metadata server
+/// refuses chunkservers that lack the site's code.
 pub fn conf(
     dialect: &dyn Dialect,
     file: File,
     site: &Site,
     place: &NodeAddress,
     disks: &[DataDisk],
+    requires_auth: bool,
 ) -> Result<String> {
     let each = dialect.limits_each_disk();
     // 1.6.27 has one limit for all disks, which must fit the smallest.
@@ -128,8 +130,14 @@ pub fn conf(
     // 1.6.27's chunkserver does not start if it cannot lock one of its disks.
     let usable = disks.iter().filter(|disk| disk.is_usable());
     let disks: Vec<String> = usable.map(line).collect();
-    let own: Vec<Value> =
+
+    let mut own: Vec<Value> =
         dialect.own(file).iter().map(|(key, value)| json!({"key": key, "value": value})).collect();
+    let has_code = file == File::Chunkserver || file == File::Master && requires_auth;
+    if has_code && dialect.can_authenticate() {
+        own.push(json!({"key": auth::KEY, "value": auth::code(site)?}));
+    }
+
     let values = json!({
         "user": USER, "data": DATA, "folder": FOLDER, "master": MASTER, "address": place.address, "own": own,
         "networks": site.moosefs.networks, "export": dialect.export(), "disks": disks, "room": room_of_all,
@@ -150,7 +158,7 @@ mod tests {
         let site = example_site();
         let disk = |name: &str, size| DataDisk { point: format!("/data/{name}"), size, state: State::Good };
         let disks = [disk("disk1", 1 << 29), disk("disk2", 1 << 37), disk("disk3", 1 << 42)];
-        conf(dialect, file, &site, &site.founder_place(None), &disks).unwrap()
+        conf(dialect, file, &site, &site.founder_place(None), &disks, true).unwrap()
     }
 
     /// With `CIAS_WRITE_FIXTURES=1` the expected files are written anew: review the difference.
@@ -200,7 +208,7 @@ mod tests {
         let networks = "[moosefs]\nnetworks = [\"10.254.0.0/16\", \"192.0.2.0/24\"]\n";
         let site = from_text(&format!("{}{networks}", example())).unwrap();
         for dialect in ALL {
-            let text = conf(dialect, File::Exports, &site, &site.founder_place(None), &[]).unwrap();
+            let text = conf(dialect, File::Exports, &site, &site.founder_place(None), &[], true).unwrap();
             let (one, other) = ("10.254.0.0/16", "192.0.2.0/24");
             let line = |network: &str| format!("{network} / {}", dialect.export());
             let trash = |network: &str| format!("{network} . rw");
@@ -213,7 +221,8 @@ mod tests {
         let site = example_site();
         let disk = |name: &str, state| DataDisk { point: format!("/data/{name}"), size: 1 << 37, state };
         let disks = [disk("1", State::Good), disk("2", State::ReadOnly), disk("3", State::Unreadable)];
-        let text = |dialect| conf(dialect, File::Disks, &site, &site.founder_place(None), &disks).unwrap();
+        let text =
+            |dialect| conf(dialect, File::Disks, &site, &site.founder_place(None), &disks, true).unwrap();
         assert_eq!(parse(&text(ALL[0])), ["/data/1", "*/data/2"]);
         assert_eq!(parse(&text(ALL[1])), ["/data/1 -6553MiB", "*/data/2 -6553MiB"]);
     }

@@ -3,13 +3,17 @@
 use anyhow::Result;
 
 use super::dialect::{ALL, Dialect};
+use crate::cluster::mismatch;
 use crate::facts::packages::{self, Package, packages};
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
 
 /// The installed dialect; nothing if there is none. Several at once, an incomplete one and any other version are
-/// errors.
+/// errors. A node whose `MooseFS` is not the cluster's counts as having none, so that nothing starts it.
 pub fn dialect(root: &Sysroot) -> Result<Option<&'static dyn Dialect>> {
+    if mismatch::excludes_storage(root) {
+        return Ok(None);
+    }
     detect(&root.attribute(packages::FILE).unwrap_or_default())
 }
 

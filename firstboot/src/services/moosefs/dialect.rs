@@ -49,6 +49,11 @@ pub trait Dialect: Debug + Sync {
     /// The unit in which a trash time is kept, in seconds.
     fn trash_unit(&self) -> u32;
 
+    /// Can its chunkservers authenticate at the metadata server?
+    fn can_authenticate(&self) -> bool {
+        true
+    }
+
     /// Is the number of copies set by a named storage class, which may have to be created first?
     fn needs_storage_classes(&self) -> bool {
         false
@@ -97,7 +102,9 @@ impl Dialect for V1_6 {
         match file {
             // By default the loss of the Master goes unnoticed for 60 s; 10 s is the minimum.
             File::Metalogger | File::Chunkserver => &[("MASTER_TIMEOUT", "10")],
-            File::Master | File::Disks | File::Exports => &[],
+            // A client of version 1.5 would get all files, whatever `mfsexports.cfg` says.
+            File::Master => &[("REJECT_OLD_CLIENTS", "1")],
+            File::Disks | File::Exports => &[],
         }
     }
 
@@ -139,6 +146,10 @@ impl Dialect for V1_6 {
 
     fn trash_unit(&self) -> u32 {
         1
+    }
+
+    fn can_authenticate(&self) -> bool {
+        false
     }
 }
 

@@ -22,6 +22,10 @@ const fn both(file: File, key: &'static str, why: &'static str) -> Row {
     Row { file, key, old: true, new: true, why }
 }
 
+const fn old(file: File, key: &'static str, why: &'static str) -> Row {
+    Row { file, key, old: true, new: false, why }
+}
+
 const fn new(file: File, key: &'static str, why: &'static str) -> Row {
     Row { file, key, old: false, new: true, why }
 }
@@ -40,6 +44,8 @@ pub const TABLE: &[Row] = &[
         "ATIME_MODE",
         "4: reading a file is no change, which every metalogger would have to take",
     ),
+    old(File::Master, "REJECT_OLD_CLIENTS", "clients of version 1.5 are not checked against the exports"),
+    new(File::Master, "AUTH_CODE", "only the site's own chunkservers get chunks"),
     both(File::Metalogger, "WORKING_USER", "not what the package was built with"),
     both(File::Metalogger, "WORKING_GROUP", "as above"),
     both(File::Metalogger, "DATA_PATH", "as above"),
@@ -71,6 +77,7 @@ pub const TABLE: &[Row] = &[
     ),
     both(File::Chunkserver, "MASTER_TIMEOUT", "1.6.27 waits for a minute"),
     both(File::Chunkserver, "HDD_LEAVE_SPACE_DEFAULT", "1.6.27 has no limit for each disk"),
+    new(File::Chunkserver, "AUTH_CODE", "the metadata server may ask for it"),
     new(File::Chunkserver, "HDD_FSYNC_BEFORE_CLOSE", "what was written outlives a power cut of all nodes"),
     new(
         File::Chunkserver,

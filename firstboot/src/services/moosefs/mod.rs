@@ -5,6 +5,7 @@
 //! functions ([`decide`]); the steps ([`steps`]) only look and act.
 
 pub mod ask;
+pub mod auth;
 pub mod changes;
 pub mod chunks;
 pub mod conf;

@@ -21,6 +21,11 @@ use crate::host::wait::await_until;
 /// Its program.
 const PROGRAM: &str = "/usr/sbin/mfscgiserv";
 
+/// The script that runs the shipped web view with one of [`PYTHONS`].
+const LAUNCHER: &str = "/usr/lib/cias-moosefs/python";
+
+const PYTHONS: [&str; 2] = ["/usr/bin/python2.7", "/usr/bin/python3"];
+
 /// The port that it listens on.
 pub const PORT: u16 = 9425;
 
@@ -55,8 +60,16 @@ fn holder_in(locks: &str, file: &Metadata) -> Option<u32> {
     })
 }
 
-/// Starts it, and waits until it `listens`.
+/// Is there no interpreter for it? Only the shipped package can be installed without one.
+pub fn lacks_python(root: &Sysroot) -> bool {
+    root.has(LAUNCHER) && !PYTHONS.iter().any(|python| root.has(python))
+}
+
+/// Starts it, and waits until it `listens`. Without Python it does nothing: the storage works without a web view.
 pub fn start(system: &System, dialect: &dyn Dialect, listens: impl Fn() -> bool) -> Result<()> {
+    if lacks_python(&system.root) {
+        return Ok(());
+    }
     if holder(&system.root).is_some() {
         // It may have just been started. If it never listens it must be stopped first: a second start never
         // returns while the lock is held.

@@ -1,19 +1,27 @@
 //! The step *configure `MooseFS`*: writes its files and disables the boot scripts of its packages.
 
-use anyhow::{Context, Result};
+use std::os::unix::fs::MetadataExt;
 
+use anyhow::{Context, Result};
+use nix::unistd::geteuid;
+
+use super::super::auth;
 use super::super::conf::{DRAINING, FOLDER, File, MARK, State, conf};
 use super::super::daemon::Daemon;
 use super::super::dialect::Dialect;
 use super::super::parse::parse;
-use super::{Node, Part, data_disks};
+use super::{Node, Part, account, data_disks, is_owned};
 use crate::host::runner::Command;
-use crate::host::system::System;
+use crate::host::system::{Sysroot, System};
 use crate::host::{files, service};
 use crate::state::step::Finding;
 
-/// Everybody may read them: they hold no secret.
+/// The mode of a file without a secret.
 const MODE: u32 = 0o644;
+
+/// The mode of a file with the chunkservers' code. The daemons reload it after they have dropped root's rights, so
+/// their group must be able to read it.
+const SECRET_MODE: u32 = 0o640;
 
 pub(super) struct Files;
 
@@ -49,10 +57,30 @@ impl Action {
                 if !root.has(FOLDER) {
                     files::make_folder(&root.path(FOLDER), 0o755)?;
                 }
-                files::write(&root.path(&file.path()), text, MODE)
+                let path = root.path(&file.path());
+                if auth::code_in(text).is_none() {
+                    return files::write(&path, text, MODE);
+                }
+                files::write(&path, text, SECRET_MODE)?;
+                files::set_owner(&path, secret_owner(root)?)
             }
         }
     }
+}
+
+/// User and group of a file with the code: root, who runs this program, and the daemons' group.
+fn secret_owner(root: &Sysroot) -> Result<(u32, u32)> {
+    Ok((geteuid().as_raw(), account(root)?.1))
+}
+
+/// Has `file` the owner and mode that this `text` needs?
+fn has_right_access(root: &Sysroot, file: File, text: &str) -> Result<bool> {
+    if auth::code_in(text).is_none() {
+        return Ok(true);
+    }
+    let path = file.path();
+    let has_mode = std::fs::metadata(root.path(&path)).is_ok_and(|found| found.mode() & 0o777 == SECRET_MODE);
+    Ok(has_mode && is_owned(root, &path, secret_owner(root)?))
 }
 
 /// The daemon that reads the file.
@@ -72,11 +100,13 @@ fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Acti
     for disk in disks.iter_mut().filter(|disk| disk.is_usable() && system.root.has(DRAINING)) {
         disk.state = State::ReadOnly;
     }
+    let requires_auth = auth::is_required(&system.root);
     for file in File::ALL {
-        let wanted = conf(dialect, file, &node.site, &node.place, &disks)?;
+        let wanted = conf(dialect, file, &node.site, &node.place, &disks, requires_auth)?;
         let found = system.root.has(&file.path()).then(|| system.root.text(&file.path())).transpose()?;
         let is_ours = found.as_ref().is_some_and(|found| found.starts_with(MARK));
-        if is_ours && found.as_deref().map(parse) == Some(parse(&wanted)) {
+        let is_current = is_ours && found.as_deref().map(parse) == Some(parse(&wanted));
+        if is_current && has_right_access(&system.root, file, &wanted)? {
             continue;
         }
         if found.is_some() && !is_ours {

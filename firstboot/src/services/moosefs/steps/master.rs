@@ -8,7 +8,7 @@ use anyhow::Result;
 use super::super::daemon::{Daemon, master_turn};
 use super::super::decide::{Origin, origin};
 use super::super::dialect::Dialect;
-use super::super::{DATA, found, metadata, restore, web};
+use super::super::{DATA, auth, found, metadata, restore, web};
 use super::{Node, Part, account, is_owned, require_master};
 use crate::host::files;
 use crate::host::outcome::Class;
@@ -76,7 +76,7 @@ fn start(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
     match origin(&found::look(system, &node.place)?)? {
         Origin::Ended => {}
         Origin::Running => restore::restore(system, dialect, account(&system.root)?)?,
-        Origin::Empty => make_empty(node, system)?,
+        Origin::Empty => make_empty(node, dialect, system)?,
     }
     // After a power cut, or if a person put it there, the file may belong to root.
     let (ended, account) = (format!("{DATA}/{}", metadata::ENDED), account(&system.root)?);
@@ -87,8 +87,12 @@ fn start(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
 }
 
 /// Makes an empty file system. The cluster's record comes first.
-fn make_empty(node: &Node, system: &System) -> Result<()> {
+fn make_empty(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
     let root = &system.root;
+    // Before the record, which without this marker means a cluster that does not authenticate.
+    if dialect.can_authenticate() {
+        auth::set_required(root, true)?;
+    }
     found::begin(root, &node.place)?;
     set_aside(system)?;
     files::write(&root.path(&format!("{DATA}/{}", metadata::ENDED)), metadata::EMPTY, 0o640)?;
@@ -123,12 +127,19 @@ impl Part for Master {
 
     fn check(&self, node: &Node, _: &dyn Dialect, system: &System) -> Result<Finding> {
         let server = Daemon::Master.missing(system)?.map(|word| Daemon::Master.sentence(word));
-        let web =
-            (!serves_web(node)).then(|| format!("start mfscgiserv, the web view on port {}", web::PORT));
+        let lacks_python = web::lacks_python(&system.root);
+        let web = (!lacks_python && !serves_web(node))
+            .then(|| format!("start mfscgiserv, the web view on port {}", web::PORT));
+        let warnings = Vec::from_iter(lacks_python.then(|| {
+            format!(
+                "MooseFS: found no Python, so there is no web view on port {}: install python2.7, then `cias run` starts it",
+                web::PORT
+            )
+        }));
         let vip = node.site.network.vip;
         let address =
             (!node.net.has(vip)?).then(|| format!("wait until this node has the Master's address {vip}"));
-        Ok(Finding { todo: address.into_iter().chain(server).chain(web).collect(), warnings: Vec::new() })
+        Ok(Finding { todo: address.into_iter().chain(server).chain(web).collect(), warnings })
     }
 
     fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>> {

@@ -3,6 +3,8 @@
 //!
 //! They also start the daemons at every boot, in the right order: the packages' boot scripts are disabled.
 
+#[cfg(test)]
+mod auth_tests;
 mod base;
 mod copies;
 mod daemons;
@@ -35,6 +37,7 @@ use super::conf::{DataDisk, State};
 use super::decide::Chunkserver;
 use super::dialect::Dialect;
 use super::{MASTER, USER, ask, detect};
+use crate::cluster::mismatch;
 use crate::facts::disks::Source;
 use crate::host::outcome::Class;
 use crate::host::system::{Sysroot, System};
@@ -113,7 +116,9 @@ impl<P: Part> Step for Whole<P> {
         if let Some(dialect) = detect::dialect(&system.root)? {
             return self.part.check(&self.node, dialect, system);
         }
-        let warnings = self.is_first.then(|| {
+        // A mismatch has a step of its own that explains it.
+        let warns = self.is_first && !mismatch::excludes_storage(&system.root);
+        let warnings = warns.then(|| {
             "MooseFS: found none of its packages, so that this node neither gives nor takes shared space: install the version that the cluster runs (the package cias-moosefs, unless the site has its own), and `cias run` sets it up"
                 .to_owned()
         });

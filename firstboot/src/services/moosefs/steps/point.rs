@@ -6,6 +6,7 @@ use anyhow::Result;
 
 use super::super::detect;
 use super::mount::{Mounted, POINT, mounted, refuse_other};
+use crate::cluster::mismatch;
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
@@ -54,7 +55,8 @@ impl Step for Point {
     fn check(&self, system: &System) -> Result<Finding> {
         // Wrong packages are reported by later steps. The cluster's storage comes to this node in any case,
         // so that the folder must be closed.
-        if matches!(detect::dialect(&system.root), Ok(None)) {
+        let has_none = matches!(detect::dialect(&system.root), Ok(None));
+        if has_none && !mismatch::misses_cluster_storage(&system.root) {
             return Ok(Finding::done());
         }
         match mounted(&system.root) {

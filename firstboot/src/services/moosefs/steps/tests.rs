@@ -12,6 +12,7 @@ use crate::host::outcome::tests::assert_fails;
 use crate::host::runner::Output;
 use crate::host::runner::fake::Fake;
 use crate::site::tests::example_site;
+use crate::tree::cluster::put;
 
 const MOUNT: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1";
 /// 3.0 and 4 have an option for when files are written back.
@@ -276,6 +277,23 @@ fn only_the_shipped_version_on_openvz_is_mounted_with_direct_enable() {
             assert_eq!(has_option, kernel == "/proc/vz" && dialect.version() == "4.", "{dialect:?} {kernel}");
         }
     }
+}
+
+#[test]
+fn a_master_without_python_warns_and_goes_on_without_the_web_view() {
+    let world = world(&V4);
+    let root = world.tree.root();
+    put(&root.path("/usr/lib/cias-moosefs/python"), "x");
+    let starts_web_view = || go(&world, true).iter().any(|line| line.contains("mfscgiserv"));
+    let site = example_site();
+    let node = Node { place: site.founder_place(None), site, office: Office::Founder, net: world.clone() };
+
+    assert!(!starts_web_view());
+    let finding = master::Master.check(&node, &V4, &fake(&world).on(root.clone())).unwrap();
+    assert!(finding.todo.is_empty() && finding.warnings[0].contains("found no Python"), "{finding:?}");
+
+    put(&root.path("/usr/bin/python2.7"), "x");
+    assert!(starts_web_view());
 }
 
 #[test]

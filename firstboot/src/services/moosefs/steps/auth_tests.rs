@@ -1,0 +1,113 @@
+//! Which files get the chunkservers' code, on the machines of [`super::testing`].
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use super::super::conf::File;
+use super::super::dialect::{ALL, V4};
+use super::super::{auth, found};
+use super::testing::{World, fake, go, world};
+use super::*;
+use crate::site::tests::example_site;
+use crate::tree::cluster::put;
+
+/// Do the files of the metadata server and of the chunkserver have the site's code?
+fn has_code(world: &World) -> [bool; 2] {
+    let code = auth::code(&example_site()).unwrap();
+    [File::Master, File::Chunkserver]
+        .map(|file| auth::configured_code(&world.tree.root(), file).as_ref() == Some(&code))
+}
+
+/// A node that has joined a cluster whose file system an earlier release created.
+fn node_of_an_existing_cluster() -> Arc<World> {
+    let world = world(&V4);
+    put(&world.tree.root().path(&found::record()), "by another");
+    let mut state = world.state.lock().unwrap();
+    (state.has_remote, state.remote_base) = (true, true);
+    drop(state);
+
+    go(&world, false);
+    world
+}
+
+#[test]
+fn a_new_cluster_authenticates_if_its_version_can() {
+    for dialect in ALL {
+        let world = world(dialect);
+        go(&world, true);
+
+        // The second run finds a file system, and must keep the setting.
+        assert_eq!(go(&world, true), [""; 0]);
+        assert_eq!(has_code(&world), [dialect.version() != "1.6.27"; 2], "{dialect:?}");
+    }
+}
+
+#[test]
+fn in_an_existing_cluster_only_the_chunkservers_get_the_code_until_it_is_turned_on() {
+    let world = node_of_an_existing_cluster();
+    assert_eq!(has_code(&world), [false, true]);
+
+    for is_required in [true, false] {
+        auth::set_required(&world.tree.root(), is_required).unwrap();
+        assert_eq!(go(&world, false), [""; 0], "the chunkserver stays connected");
+        assert_eq!(has_code(&world), [is_required, true]);
+    }
+}
+
+#[test]
+fn a_running_metadata_server_reloads_the_setting() {
+    let world = world(&V4);
+    go(&world, true);
+
+    auth::set_required(&world.tree.root(), false).unwrap();
+
+    assert_eq!(go(&world, true), ["mfsmaster reload"]);
+}
+
+#[test]
+fn a_node_keeps_its_setting_while_the_cluster_file_system_is_away() {
+    for is_required in [true, false] {
+        let world = node_of_an_existing_cluster();
+        let root = world.tree.root();
+        auth::set_required(&root, is_required).unwrap();
+        go(&world, false);
+
+        fs::remove_dir_all(root.path("/etc/pve")).unwrap();
+
+        assert_eq!(auth::is_required(&root), is_required);
+    }
+}
+
+#[test]
+fn the_code_survives_a_rotation_and_differs_between_sites() {
+    let mut site = example_site();
+    let before = auth::code(&site).unwrap();
+
+    let old_key = std::mem::replace(&mut site.secrets.key, "ab".repeat(32));
+    assert_ne!(auth::code(&site).unwrap(), before);
+
+    site.secrets.disk_key = Some(old_key);
+    assert_eq!(auth::code(&site).unwrap(), before);
+}
+
+#[test]
+fn the_code_is_in_no_plan_and_in_no_file_that_everybody_may_read() {
+    let world = world(&V4);
+    let (root, site) = (world.tree.root(), example_site());
+    let code = auth::code(&site).unwrap();
+    let node = Node { place: site.founder_place(None), site, office: Office::Founder, net: world.clone() };
+
+    let plan = files::Files.check(&node, &V4, &fake(&world).on(root.clone())).unwrap().todo;
+    assert!(!plan.is_empty() && !plan.concat().contains(&code), "{plan:?}");
+    assert!(!go(&world, true).concat().contains(&code));
+
+    for file in [File::Master, File::Chunkserver] {
+        let path = root.path(&file.path());
+        let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
+        assert_eq!(mode(), 0o640);
+
+        fs::set_permissions(&path, PermissionsExt::from_mode(0o644)).unwrap();
+        go(&world, true);
+        assert_eq!(mode(), 0o640, "a wider mode is repaired");
+    }
+}
