@@ -10,15 +10,18 @@ use cias_firstboot::host::outcome::Class;
 use cias_firstboot::site;
 use clap::Args;
 
+mod disk;
 mod file;
 mod gateway;
 mod given;
 mod keys;
 mod network;
+mod questions;
 mod terminal;
 
 use crate::cli::program;
 use crate::quote;
+use gateway::GatewayVmArgs;
 
 /// Arguments of `init`.
 #[derive(Args)]
@@ -50,6 +53,22 @@ pub struct InitArgs {
     /// gateway's part of it.
     #[arg(long, value_name = "ADDRESS/PREFIX")]
     pub gateway: Option<String>,
+    /// The disk that each server erases for its system [default: smallest]
+    ///
+    /// One of smallest, largest, first, only (stop if several would do), a path such as /dev/sda, model=PATTERN,
+    /// serial=NUMBER or wwn=NAME. An operating system on that disk is lost. A disk that has data and no operating system is
+    /// only taken if serial or wwn names it.
+    #[arg(long, value_name = "RULE")]
+    pub system_disk: Option<String>,
+    /// The time zone of the nodes, such as Asia/Tokyo or UTC [default: Europe/Berlin]
+    #[arg(long, value_name = "ZONE")]
+    pub timezone: Option<String>,
+    /// The keyboard layout at the servers, such as de, fr or en-gb [default: en-us]
+    #[arg(long, value_name = "LAYOUT")]
+    pub keyboard: Option<String>,
+    /// The gateway VM.
+    #[command(flatten)]
+    pub gateway_vm: GatewayVmArgs,
     /// Accept the licence of Proxmox VE, which the installer would ask for
     #[arg(long)]
     pub accept_eula: bool,
@@ -72,18 +91,18 @@ pub fn init(args: &InitArgs) -> Result<()> {
     let name = args
         .secrets
         .as_ref()
-        .map(|name| given::judged("--secrets", name, |name| site::beside(&args.out, name)));
+        .map(|name| questions::judged("--secrets", name, |name| site::beside(&args.out, name)));
     let second = name.transpose()?.map(|name| args.out.with_file_name(name));
     for file in std::iter::once(&args.out).chain(&second) {
         may_write(file, args.force)?;
     }
     // Until the next line Ctrl-C ends the program at once: reading may wait for a pipe, and nothing was
     // written yet.
-    let hash = given::password_hash(args)?;
+    let hashes = given::password_hashes(args)?;
     // From here on Ctrl-C is only noted, so that it can't end the program between the writing of the two
     // files.
     let interrupt = Interrupt::install()?;
-    let given = given::given(args, hash, &interrupt)?;
+    let given = given::given(args, hashes, &interrupt)?;
     interrupt.check()?;
     let (first, secrets) = file::render(&given, args.secrets.as_deref())?;
     if let Some((path, text)) = second.as_ref().zip(secrets) {
@@ -140,6 +159,10 @@ mod tests {
             mail: None,
             domain: None,
             gateway: None,
+            system_disk: None,
+            timezone: None,
+            keyboard: None,
+            gateway_vm: GatewayVmArgs::default(),
             accept_eula: false,
             force: false,
         };

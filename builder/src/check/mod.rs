@@ -1,6 +1,7 @@
 //! `cias-builder check`: every finding in a site file, or the plan that follows from it.
 
 mod plan;
+mod warnings;
 
 use std::path::{Path, PathBuf};
 
@@ -50,12 +51,13 @@ pub fn check(args: &CheckArgs) -> Result<()> {
     match judged {
         Ok(loaded) => {
             let plan = Plan::new(&loaded.site);
+            let mut warnings = loaded.warnings.clone();
+            warnings.extend(warnings::about_servers(&loaded));
+
             if args.json {
-                return output::json(
-                    &json!({"site": loaded.site, "plan": plan, "warnings": loaded.warnings}),
-                );
+                return output::json(&json!({"site": loaded.site, "plan": plan, "warnings": warnings}));
             }
-            for warning in &loaded.warnings {
+            for warning in &warnings {
                 eprintln!("warning: {warning}");
             }
             output::text(&plan.text(&loaded.site))

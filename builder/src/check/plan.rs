@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use cias_firstboot::facts::minimum::PRIORITY;
 use cias_firstboot::services::keepalived::conf;
 use cias_firstboot::services::storage::schedule::GATEWAY;
-use cias_firstboot::site::{DiskFilter, Machine, Nas, NodeAddress, PortRules, Site, gateway};
+use cias_firstboot::site::{DiskFilter, MAX_NODES, Machine, Nas, NodeAddress, PortRules, Site, gateway};
 use serde::Serialize;
 
 /// The least hardware of a Master: with less, the priority "auto" is 0 (`cias_firstboot::facts::minimum`).
@@ -136,11 +136,16 @@ impl Plan {
         });
         // This fails only with a broken site key, which a valid site does not have.
         let vrid = conf::vrid(site).map_or(String::new(), |vrid| format!(", VRRP number {vrid}"));
+        let limit = if pool.nodes as usize >= MAX_NODES {
+            format!("limit     a cluster has at most {MAX_NODES} nodes\n")
+        } else {
+            String::new()
+        };
         let mut text = format!(
             "cluster   {} ({})\n\
              founder   {} at {}, {}\n\
              priority  {}\n\
-             nodes     {} to {}, room for {}\n\
+             nodes     {} to {}, room for {}\n{limit}\
              names     {} to {}\n\
              Master    {} (moves with the role){vrid}\n\
              network   {}/{}, gateway {}, bond0 {} below vmbr0\n{}{}",
@@ -185,12 +190,12 @@ impl Plan {
             site.enrol.mode,
             site.enrol.port,
         );
-        let Gateway { guest, backup } = &self.gateway;
-        let _ = writeln!(
-            text,
-            "guests    backed up at {}; number {guest} is the gateway VM, backed up at {backup}",
-            site.backup.guests
-        );
+        let _ = write!(text, "guests    backed up at {}", site.backup.guests);
+        if site.gateway.is_some() {
+            let Gateway { guest, backup } = &self.gateway;
+            let _ = write!(text, "; number {guest} is the gateway VM, backed up at {backup}");
+        }
+        text.push('\n');
         text.extend(site.gateway.as_ref().map(outside_of));
         for nas in &self.nas {
             let (name, content) = (&nas.name, nas.content.join(", "));
@@ -278,10 +283,15 @@ fn rule(filter: &DiskFilter) -> String {
         text("model", &filter.model),
         size("at least", filter.min_gib),
         size("at most", filter.max_gib),
-        filter.pick.as_ref().map(|pick| format!("the {pick} of these")),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
-    if parts.is_empty() { "the only one there is".into() } else { parts.join(", ") }
+
+    match (parts.is_empty(), &filter.pick) {
+        (true, None) => "the only one there is".into(),
+        (true, Some(pick)) => format!("the {pick} that is blank or has an operating system"),
+        (false, None) => parts.join(", "),
+        (false, Some(pick)) => format!("{}, the {pick} of these", parts.join(", ")),
+    }
 }
 
 fn models(models: &[String]) -> String {

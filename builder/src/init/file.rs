@@ -13,6 +13,10 @@ const CARE: &str = "# It holds secrets: keep it at mode 0600, and keep a copy wh
 /// Where a password hash comes from.
 const HASH_NOTE: &str = "# $6$ or $5$, as `openssl passwd -6` makes it";
 
+/// How long a new site keeps deleted files, in seconds. With `MooseFS`'s own default of a day, the disk of a deleted
+/// guest would take up space for that long.
+const TRASH_TIME: u32 = 3600;
+
 /// The site file and, if its secrets go to a file of that name, the second one.
 pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<String>)> {
     let (join, host) = (keys::pair("cias-join")?, keys::pair("cias-enrol")?);
@@ -26,7 +30,7 @@ pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<Str
             ("enrol_host_key", &host.private),
             ("enrol_host_key_public", &host.public),
             ("vrrp_password", &vrrp),
-            ("gateway_password", &given.gateway.as_ref().map(Gateway::secret).unwrap_or_default()),
+            ("gateway_password", &given.gateway.as_ref().and_then(Gateway::secret).unwrap_or_default()),
         ],
     );
     let hash = format!("{HASH_NOTE}\nroot_password_hash = \"{}\"", given.hash);
@@ -34,9 +38,9 @@ pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<Str
         let eula = given.eula.to_string();
         let values = [("domain", &*given.domain), ("mail", &given.mail), ("eula", &eula)];
         let parts = [("root", root), ("care", care), ("secrets", secrets)];
-        let template = given.addresses.put_into(include_str!("../../../overlay/templates/site.toml"));
-        let template = given.gateway.iter().fold(template, |site, gateway| gateway.put_into(&site));
-        fill(&template, &[values, parts].concat())
+        let site = fill(&template(given), &[values, parts].concat());
+        // Last, because a disk's model or serial number may look like a placeholder.
+        given.system_disk.put_into(&site)
     };
     Ok(match second {
         None => (site(&hash, CARE, &format!("{secrets}\n")), None),
@@ -48,6 +52,34 @@ pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<Str
             (site(&root, &care, ""), Some(second))
         }
     })
+}
+
+/// The template of the site file, with the keys set that have no placeholder.
+fn template(given: &Given) -> String {
+    let mut site = given.addresses.put_into(include_str!("../../../overlay/templates/site.toml"));
+    site = put(&site, "timezone", &format!("timezone = \"{}\"", given.timezone));
+    site = put(&site, "keyboard", &format!("keyboard = \"{}\"", given.keyboard));
+    site = put(&site, "trash_time", &format!("trash_time = {TRASH_TIME}"));
+    match &given.gateway {
+        Some(gateway) => gateway.put_into(&site),
+        None => site,
+    }
+}
+
+/// Replaces the comment with the default of `key` by `line`, unless `line` is that default.
+pub fn put(site: &str, key: &str, line: &str) -> String {
+    if site.lines().any(|old| old.strip_prefix("# ") == Some(line)) {
+        return site.to_owned();
+    }
+    replace_line(site, &format!("# {key} = "), line)
+}
+
+/// Replaces the first line that begins with `start`.
+pub fn replace_line(text: &str, start: &str, line: &str) -> String {
+    match text.lines().find(|old| old.starts_with(start)) {
+        Some(old) => text.replacen(old, line, 1),
+        None => text.to_owned(),
+    }
 }
 
 /// A template with its values, in one pass: what looks like a placeholder in a value stays as it is.
@@ -68,6 +100,7 @@ fn fill(template: &str, values: &[(&str, &str)]) -> String {
 mod tests {
     use cias_firstboot::site;
 
+    use super::super::disk::{self, SystemDisk};
     use super::super::network::{Addresses, GATEWAY};
     use super::*;
 
@@ -81,6 +114,9 @@ mod tests {
             mail: "a@example.com".into(),
             hash: format!("$6$salt${}", "a".repeat(86)),
             addresses: Addresses::behind(gateway).unwrap(),
+            system_disk: SystemDisk::parse(disk::DEFAULT).unwrap(),
+            timezone: "Europe/Berlin".into(),
+            keyboard: "en-us".into(),
             eula: true,
             gateway: None,
         }
@@ -90,7 +126,8 @@ mod tests {
     fn the_file_is_valid_but_for_what_only_the_user_knows() {
         let (text, second) = render(&complete(), None).unwrap();
         assert!(second.is_none());
-        assert_eq!(text.matches('@').count(), 2, "a placeholder is left: {text}");
+        // Two mail addresses and the name of a UPS.
+        assert_eq!(text.matches('@').count(), 3, "a placeholder is left: {text}");
         site::from_text(&text).unwrap();
         let empty = Given { mail: String::new(), hash: String::new(), eula: false, ..complete() };
         let text = render(&empty, None).unwrap().0;
@@ -118,13 +155,43 @@ mod tests {
         for gateway in [GATEWAY, "10.0.0.1/8", "192.168.1.1/24", "172.16.4.254/12", "10.0.5.9/29"] {
             let text = render(&behind(gateway), None).unwrap().0;
             let defaults = uncommented(&text, "# ");
-            assert!(defaults.lines().count() == text.lines().count() && defaults.contains("\ntrash_time"));
+            assert!(defaults.lines().count() == text.lines().count() && defaults.contains("\ngoal"));
             let read =
                 |text: &str| site::from_text(text).unwrap_or_else(|found| panic!("{gateway}: {found:?}"));
             let json = |text: &str| serde_json::to_string_pretty(&read(text)).unwrap();
             assert_eq!(json(&defaults), json(&text), "{gateway}");
             let lan = read(&text).network.lan;
             assert!(gateway.ends_with(&format!("/{}", lan.prefix)) && lan.holds(read(&text).network.gateway));
+        }
+    }
+
+    #[test]
+    fn a_new_site_keeps_deleted_files_for_an_hour_and_a_file_without_the_key_for_a_day() {
+        let text = render(&complete(), None).unwrap().0;
+        let trash_time = |text: &str| site::from_text(text).unwrap().moosefs.trash_time;
+        assert_eq!(trash_time(&text), 3600);
+        assert_eq!(trash_time(&text.replace("\ntrash_time = 3600\n", "\n")), 86400);
+    }
+
+    #[test]
+    fn each_rule_for_the_system_disk_sets_its_key_and_no_other() {
+        for (rule, wanted) in [
+            ("smallest", Some(("pick", "smallest"))),
+            ("largest", Some(("pick", "largest"))),
+            ("first", Some(("pick", "first"))),
+            ("only", None),
+            ("/dev/cciss/c0d0", Some(("path", "/dev/cciss/c0d0"))),
+            ("model=INTEL \"@mail@\"*", Some(("model", "INTEL \"@mail@\"*"))),
+            ("serial=S3Z=1", Some(("serial", "S3Z=1"))),
+            ("wwn=0x5000c500a1b2c3d5", Some(("wwn", "0x5000c500a1b2c3d5"))),
+        ] {
+            let given = Given { system_disk: SystemDisk::parse(rule).unwrap(), ..complete() };
+            let site = site::from_text(&render(&given, None).unwrap().0).unwrap();
+
+            let filter = serde_json::to_value(&site.install.disk).unwrap();
+            let keys = filter.as_object().unwrap().iter();
+            let set: Vec<_> = keys.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))).collect();
+            assert_eq!(set, Vec::from_iter(wanted), "{rule}");
         }
     }
 

@@ -1,12 +1,36 @@
-//! The questions about the gateway VM, and what their answers change in a new site file.
+//! The options and questions about the gateway VM, and what their answers change in a new site file.
 
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 
 use anyhow::Result;
+use cias_firstboot::host::outcome::Class;
 use cias_firstboot::site::{Interface, Network, values};
+use clap::Args;
 
-use super::given::{ask, ask_password};
-use super::terminal::Asking;
+use super::questions::{Question, Questions, judged};
+
+/// The options of `init` for the gateway VM.
+#[derive(Args, Default)]
+pub struct GatewayVmArgs {
+    /// A gateway VM with DNS, DHCP, proxy and port forwarding: appliance, zentyal3 or none [default: none]
+    ///
+    /// It needs the network 10.0.0.0/8 and the next three options.
+    #[arg(long = "gateway-vm", value_name = "KIND")]
+    pub kind: Option<String>,
+    /// The gateway VM's WAN address for the nodes, such as 192.168.56.102/24
+    #[arg(long = "gateway-vm-address", value_name = "ADDRESS/PREFIX", requires = "kind")]
+    pub nodes_address: Option<String>,
+    /// The upstream router of the gateway VM
+    #[arg(long = "gateway-vm-router", value_name = "ADDRESS", requires = "nodes_address")]
+    pub router: Option<String>,
+    /// The gateway VM's WAN address for the guests
+    #[arg(long = "gateway-vm-guest-address", value_name = "ADDRESS", requires = "router")]
+    pub guest_address: Option<String>,
+    /// A file with the password hash of the gateway VM's account admin
+    #[arg(long = "gateway-vm-password-hash-file", value_name = "FILE", requires = "kind")]
+    pub admin_hash_file: Option<PathBuf>,
+}
 
 /// The answers.
 pub struct Gateway {
@@ -14,38 +38,93 @@ pub struct Gateway {
     nodes: Interface,
     router: Ipv4Addr,
     guests: Ipv4Addr,
-    hash: String,
+    hash: Option<String>,
 }
 
-/// Asks whether the site has one, and if so for the rest.
-pub fn asked(asking: &Asking) -> Result<Option<Gateway>> {
-    let question =
-        "A gateway VM with DNS, DHCP, proxy and port forwarding: appliance, zentyal3 or none [none]: ";
-    let kind = ask(question, "none", values::word(&["appliance", "zentyal3", "none"]))?;
-    if kind == "none" {
-        return Ok(None);
+const KIND: Question = Question {
+    option: "--gateway-vm",
+    prompt: "A gateway VM with DNS, DHCP, proxy and port forwarding: appliance, zentyal3 or none",
+    default: Some("none"),
+};
+const NODES_ADDRESS: Question = Question {
+    option: "--gateway-vm-address",
+    prompt: "Its WAN address for the nodes, such as 192.168.56.102/24",
+    default: None,
+};
+const ROUTER: Question =
+    Question { option: "--gateway-vm-router", prompt: "The router of that network", default: None };
+const GUEST_ADDRESS: Question = Question {
+    option: "--gateway-vm-guest-address",
+    prompt: "Its WAN address for the guests",
+    default: None,
+};
+
+impl GatewayVmArgs {
+    /// Validates the options that were given.
+    pub fn validate(&self) -> Result<()> {
+        KIND.validate(self.kind.as_deref(), kind)?;
+
+        // Each of these options requires the one before it.
+        let Some(nodes) = &self.nodes_address else { return Ok(()) };
+        let nodes = judged(NODES_ADDRESS.option, nodes, wan_interface)?;
+        let Some(router) = &self.router else { return Ok(()) };
+        let router = judged(ROUTER.option, router, |text| free_address(text, nodes, None))?;
+        GUEST_ADDRESS.validate(self.guest_address.as_deref(), |text| free_address(text, nodes, Some(router)))
     }
-    let nodes = ask("Its outside address for the nodes, such as 192.168.56.102/24: ", "", |text| {
-        let found = values::interface(text)?;
-        if found.network.overlaps(&Network::LAN) {
-            Err("an address outside 10.0.0.0/8".into())
-        } else {
-            Ok(found)
+
+    /// The gateway VM of a site with this `lan`, if it has one. `hash` is that of `admin_hash_file`.
+    pub fn resolve(
+        &self,
+        questions: &Questions,
+        lan: Network,
+        hash: Option<String>,
+    ) -> Result<Option<Gateway>> {
+        if lan != Network::LAN {
+            if self.kind.as_ref().is_none_or(|kind| kind == "none") {
+                return Ok(None);
+            }
+            return Err(Class::BadInput.error(format!(
+                "--gateway-vm: found the network {}/{}, wanted 10.0.0.0/8, the only one that a gateway VM serves: leave out \
+                 --gateway or --gateway-vm",
+                lan.base, lan.prefix
+            )));
         }
-    })?;
-    let another = |question, taken: &[Ipv4Addr]| {
-        let Network { base, prefix } = nodes.network;
-        ask(question, "", |text| {
-            let is_free = |address: &Ipv4Addr| nodes.network.holds(*address) && !taken.contains(address);
-            Some(values::address(text)?)
-                .filter(is_free)
-                .ok_or(format!("another address inside {base}/{prefix}"))
-        })
-    };
-    let router = another("The router of that network: ", &[nodes.address])?;
-    let guests = another("Its outside address for the guests: ", &[nodes.address, router])?;
-    let hash = ask_password(asking, "The password of its account admin: ")?;
-    Ok(Some(Gateway { kind, nodes, router, guests, hash }))
+
+        let kind = questions.answer(&KIND, self.kind.as_deref(), kind)?;
+        if kind == "none" {
+            return Ok(None);
+        }
+
+        let nodes = questions.answer(&NODES_ADDRESS, self.nodes_address.as_deref(), wan_interface)?;
+        let router =
+            questions.answer(&ROUTER, self.router.as_deref(), |text| free_address(text, nodes, None))?;
+        let guests = questions.answer(&GUEST_ADDRESS, self.guest_address.as_deref(), |text| {
+            free_address(text, nodes, Some(router))
+        })?;
+        let hash = questions.password_hash("The password of its account admin: ", hash)?;
+        Ok(Some(Gateway { kind, nodes, router, guests, hash }))
+    }
+}
+
+fn kind(text: &str) -> Result<String, String> {
+    values::word(&["appliance", "zentyal3", "none"])(text)
+}
+
+fn wan_interface(text: &str) -> Result<Interface, String> {
+    let interface = values::interface(text)?;
+    if interface.network.overlaps(&Network::LAN) {
+        return Err("an address outside 10.0.0.0/8".into());
+    }
+    Ok(interface)
+}
+
+/// An address in the network of `nodes` that neither the nodes nor the router have.
+fn free_address(text: &str, nodes: Interface, router: Option<Ipv4Addr>) -> Result<Ipv4Addr, String> {
+    let address = values::address(text)?;
+    if !nodes.network.holds(address) || address == nodes.address || Some(address) == router {
+        return Err(format!("another address inside {}/{}", nodes.network.base, nodes.network.prefix));
+    }
+    Ok(address)
 }
 
 impl Gateway {
@@ -66,8 +145,8 @@ impl Gateway {
         site.lines().filter(|line| !line.starts_with("# kind = ")).map(line).collect()
     }
 
-    /// Its line in `[site.secrets]`.
-    pub fn secret(&self) -> String {
-        format!("gateway_password_hash = \"{}\"\n", self.hash)
+    /// Its line in `[site.secrets]`, if its administrator has a password.
+    pub fn secret(&self) -> Option<String> {
+        self.hash.as_ref().map(|hash| format!("gateway_password_hash = \"{hash}\"\n"))
     }
 }

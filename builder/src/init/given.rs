@@ -7,18 +7,41 @@ use std::path::Path;
 use anyhow::Result;
 use cias_firstboot::host::interrupt::Interrupt;
 use cias_firstboot::host::outcome::Class;
-use cias_firstboot::site::{self, values};
+use cias_firstboot::site::{self, known_keyboard, known_timezone, values};
 
 use super::InitArgs;
-use super::gateway::{self, Gateway};
+use super::disk::{self, SystemDisk};
+use super::gateway::Gateway;
 use super::network::{self, Addresses};
-use super::terminal::{Asking, line};
-
-/// The default domain, which is reserved for examples (RFC 2606).
-const DOMAIN: &str = "example.com";
+use super::questions::{Question, Questions, ask};
+use super::terminal::Asking;
 
 /// The largest file with a password hash, in bytes.
 const LONGEST: u64 = 4096;
+
+const MAIL: Question =
+    Question { option: "--mail", prompt: "The administrator's mail address", default: None };
+/// The default is reserved for examples (RFC 2606).
+const DOMAIN: Question =
+    Question { option: "--domain", prompt: "The DNS domain of the nodes", default: Some("example.com") };
+const GATEWAY: Question = Question {
+    option: "--gateway",
+    prompt: "The servers' gateway with the prefix of its network, such as 192.168.1.1/24",
+    default: Some(network::GATEWAY),
+};
+const SYSTEM_DISK: Question =
+    Question { option: "--system-disk", prompt: disk::QUESTION, default: Some(disk::DEFAULT) };
+const TIMEZONE: Question = Question {
+    option: "--timezone",
+    prompt: "The time zone of the nodes, such as America/New_York or UTC",
+    default: Some("Europe/Berlin"),
+};
+const KEYBOARD: Question = Question {
+    option: "--keyboard",
+    prompt: "The keyboard layout at the servers, such as de, fr or en-gb",
+    default: Some("en-us"),
+};
+const LICENCE: &str = "Have you read and do you accept the licence of Proxmox VE? (yes/no) ";
 
 /// The values that only the user knows. One that is not given is empty, and `check` reports it.
 pub struct Given {
@@ -26,90 +49,99 @@ pub struct Given {
     pub mail: String,
     pub hash: String,
     pub addresses: Addresses,
+    pub system_disk: SystemDisk,
+    pub timezone: String,
+    pub keyboard: String,
     pub eula: bool,
     pub gateway: Option<Gateway>,
 }
 
-/// Takes the values from the options, and asks for the others if there is a terminal.
-pub fn given(args: &InitArgs, hash: Option<String>, interrupt: &Interrupt) -> Result<Given> {
-    // Options are checked before any question is asked.
-    let mail = args.mail.as_ref().map(|mail| judged("--mail", mail, values::mail)).transpose()?;
-    let domain = args.domain.as_ref().map(|domain| judged("--domain", domain, values::domain)).transpose()?;
-    let gateway = args.gateway.as_ref().map(|gateway| judged("--gateway", gateway, Addresses::behind));
-    let gateway = gateway.transpose()?;
-    // If all values without a default are given, nothing is asked: a script may run in a terminal, too.
-    let is_whole = hash.is_some() && mail.is_some() && args.accept_eula;
-    let asks = !is_whole && std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-    if !asks {
-        return Ok(Given {
-            domain: domain.unwrap_or_else(|| DOMAIN.into()),
-            mail: mail.unwrap_or_default(),
-            hash: hash.unwrap_or_default(),
-            addresses: gateway
-                .map_or_else(|| judged("--gateway", network::GATEWAY, Addresses::behind), Ok)?,
-            eula: args.accept_eula,
-            gateway: None,
-        });
-    }
-    let asking = Asking::begin(interrupt)?;
-    let licence = "Have you read and do you accept the licence of Proxmox VE? (yes/no) ";
-    let mut given = Given {
-        hash: hash.map_or_else(|| ask_password(&asking, "Root's password for all nodes: "), Ok)?,
-        mail: mail.map_or_else(|| ask("The administrator's mail address: ", "", values::mail), Ok)?,
-        domain: domain.map_or_else(
-            || ask(&format!("The DNS domain of the nodes [{DOMAIN}]: "), DOMAIN, values::domain),
-            Ok,
-        )?,
-        addresses: gateway.map_or_else(
-            || {
-                let question = "The servers' gateway with the prefix of its network, such as 192.168.1.1/24";
-                ask(&format!("{question} [{}]: ", network::GATEWAY), network::GATEWAY, Addresses::behind)
-            },
-            Ok,
-        )?,
-        eula: args.accept_eula || ask(licence, "", yes_or_no)?,
-        gateway: None,
-    };
-    if given.addresses.lan() == site::Network::LAN {
-        given.gateway = gateway::asked(&asking)?;
-    }
-    Ok(given)
+/// The password hashes that the options give.
+pub struct Hashes {
+    root: Option<String>,
+    gateway_admin: Option<String>,
 }
 
-/// The password hash from an option, or from the file that an option names.
-pub fn password_hash(args: &InitArgs) -> Result<Option<String>> {
-    let (option, text) = match (&args.password_hash, &args.password_hash_file) {
-        (Some(hash), _) => ("--password-hash", hash.clone()),
-        (None, Some(path)) => ("--password-hash-file", read(path)?),
-        (None, None) => return Ok(None),
+/// Takes the values from the options, and asks for the others if there is a terminal.
+pub fn given(args: &InitArgs, hashes: Hashes, interrupt: &Interrupt) -> Result<Given> {
+    validate_options(args)?;
+
+    // If all values without a default are given, nothing is asked: a script may run in a terminal, too.
+    let is_complete = hashes.root.is_some() && args.mail.is_some() && args.accept_eula;
+    let questions = if !is_complete && std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+        Questions::Interactive(Asking::begin(interrupt)?)
+    } else {
+        Questions::Unattended
     };
-    values::password_hash(text.trim()).map(Some).map_err(|wanted| {
+
+    let hash = questions.password_hash("Root's password for all nodes: ", hashes.root)?.unwrap_or_default();
+    let mail = if args.mail.is_some() || questions.is_interactive() {
+        questions.answer(&MAIL, args.mail.as_deref(), values::mail)?
+    } else {
+        String::new()
+    };
+    let domain = questions.answer(&DOMAIN, args.domain.as_deref(), values::domain)?;
+    let addresses = questions.answer(&GATEWAY, args.gateway.as_deref(), Addresses::behind)?;
+    let system_disk = questions.answer(&SYSTEM_DISK, args.system_disk.as_deref(), SystemDisk::parse)?;
+    let timezone = questions.answer(&TIMEZONE, args.timezone.as_deref(), known_timezone)?;
+    let keyboard = questions.answer(&KEYBOARD, args.keyboard.as_deref(), known_keyboard)?;
+    let eula = if args.accept_eula || !questions.is_interactive() {
+        args.accept_eula
+    } else {
+        ask(LICENCE, "", yes_or_no)?
+    };
+    let gateway = args.gateway_vm.resolve(&questions, addresses.lan(), hashes.gateway_admin)?;
+
+    Ok(Given { domain, mail, hash, addresses, system_disk, timezone, keyboard, eula, gateway })
+}
+
+/// Refuses a wrong option before the person has answered any question.
+fn validate_options(args: &InitArgs) -> Result<()> {
+    MAIL.validate(args.mail.as_deref(), values::mail)?;
+    DOMAIN.validate(args.domain.as_deref(), values::domain)?;
+    GATEWAY.validate(args.gateway.as_deref(), Addresses::behind)?;
+    SYSTEM_DISK.validate(args.system_disk.as_deref(), SystemDisk::parse)?;
+    TIMEZONE.validate(args.timezone.as_deref(), known_timezone)?;
+    KEYBOARD.validate(args.keyboard.as_deref(), known_keyboard)?;
+    args.gateway_vm.validate()
+}
+
+/// The password hashes from the options, or from the files that the options name.
+pub fn password_hashes(args: &InitArgs) -> Result<Hashes> {
+    let root = match (&args.password_hash, &args.password_hash_file) {
+        (Some(hash), _) => Some(valid_hash("--password-hash", hash)?),
+        (None, Some(path)) => Some(read_hash("--password-hash-file", path)?),
+        (None, None) => None,
+    };
+    let gateway_admin = match &args.gateway_vm.admin_hash_file {
+        Some(path) => Some(read_hash("--gateway-vm-password-hash-file", path)?),
+        None => None,
+    };
+    Ok(Hashes { root, gateway_admin })
+}
+
+fn valid_hash(option: &str, text: &str) -> Result<String> {
+    values::password_hash(text.trim()).map_err(|wanted| {
         // The text may be the password itself, so it must not be shown.
         Class::BadInput.error(format!("{option}: found something else (not shown), wanted {wanted}"))
     })
 }
 
-/// The text of a file, a pipe, or standard input for `-`.
-fn read(path: &Path) -> Result<String> {
+/// The hash in a file, a pipe, or standard input for `-`.
+fn read_hash(option: &str, path: &Path) -> Result<String> {
     let mut text = String::new();
     let read = if path == Path::new("-") {
         std::io::stdin().take(LONGEST).read_to_string(&mut text)
     } else {
         File::open(path).and_then(|file| file.take(LONGEST).read_to_string(&mut text))
     };
-    read.map(|_| text).map_err(|error| {
+    read.map_err(|error| {
         let shown = site::visible(&path.display().to_string());
         Class::BadInput.error(format!(
-            "--password-hash-file: found {shown}, which can't be read ({error}), wanted a file with the hash, or - for standard input"
+            "{option}: found {shown}, which can't be read ({error}), wanted a file with the hash, or - for standard input"
         ))
-    })
-}
-
-/// The value of an option, or an error that says what was wanted.
-pub fn judged<T>(option: &str, text: &str, judge: impl Fn(&str) -> Result<T, String>) -> Result<T> {
-    judge(text).map_err(|wanted| {
-        Class::BadInput.error(format!("{option}: found {}, wanted {wanted}", site::shown_value(text)))
-    })
+    })?;
+    valid_hash(option, &text)
 }
 
 fn yes_or_no(text: &str) -> Result<bool, String> {
@@ -117,48 +149,5 @@ fn yes_or_no(text: &str) -> Result<bool, String> {
         "yes" | "y" => Ok(true),
         "no" | "n" => Ok(false),
         _ => Err("yes or no".into()),
-    }
-}
-
-/// Asks until the answer is right; an empty one stands for `default`.
-pub fn ask<T>(question: &str, default: &str, judge: impl Fn(&str) -> Result<T, String>) -> Result<T> {
-    loop {
-        let answer = line(question)?;
-        let answer = Some(answer.trim()).filter(|answer| !answer.is_empty()).unwrap_or(default);
-        match judge(answer) {
-            Ok(value) => return Ok(value),
-            Err(wanted) => eprintln!("wanted {wanted}"),
-        }
-    }
-}
-
-/// Asks for a password twice, without showing it, and returns its hash.
-pub fn ask_password(asking: &Asking, question: &str) -> Result<String> {
-    loop {
-        let password = asking.password(question)?;
-        if password.chars().count() < 8 {
-            eprintln!("wanted at least eight characters");
-        } else if password.chars().any(char::is_control) {
-            eprintln!("wanted no keys that write nothing, such as arrows");
-        } else if asking.password("Once more: ")? != password {
-            eprintln!("the two differ");
-        } else {
-            let rounds = sha_crypt::Sha512Params::new(sha_crypt::ROUNDS_DEFAULT);
-            let rounds = rounds.map_err(|error| anyhow::anyhow!("choosing rounds: {error:?}"))?;
-            return sha_crypt::sha512_simple(&password, &rounds)
-                .map_err(|error| anyhow::anyhow!("hashing: {error:?}"));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_hashed_password_is_one_that_the_site_accepts() {
-        let rounds = sha_crypt::Sha512Params::new(sha_crypt::ROUNDS_DEFAULT).unwrap();
-        let hash = sha_crypt::sha512_simple("correct horse", &rounds).unwrap();
-        assert_eq!(site::values::password_hash(&hash), Ok(hash));
     }
 }

@@ -5,6 +5,8 @@ use std::net::Ipv4Addr;
 use cias_firstboot::site::values::{self, Interface};
 use cias_firstboot::site::{Nas, Network};
 
+use super::file::put;
+
 /// The gateway of the original plan, whose addresses are the defaults of a site file (docs/facts.md 12).
 pub const GATEWAY: &str = "10.0.0.254/8";
 
@@ -94,15 +96,6 @@ impl Servers {
             row,
             positions: (first.unwrap_or(last), last),
         })
-    }
-}
-
-/// Replaces the comment with the default of `key` by `line`, unless `line` is that default.
-fn put(site: &str, key: &str, line: &str) -> String {
-    let is_it = |old: &&str| old.starts_with(&format!("# {key} = "));
-    match site.lines().find(is_it) {
-        Some(old) if old != format!("# {line}") => site.replacen(old, line, 1),
-        _ => site.to_owned(),
     }
 }
 

@@ -171,9 +171,9 @@ fn the_plan_names_every_server_that_the_site_names() {
         "founder   pve-rack-a-1-1.example.com at 10.254.0.1, pinned by serial F",
         "nodes     10.254.1.1 to 10.254.5.99, room for 495",
         "names     pve-rack-a-1-1 to pve-rack-a-5-99",
-        "machine   serial F: founder, pve-rack-a-1-1.example.com at 10.254.0.1, priority 90, system on the disk: the only one there is",
+        "machine   serial F: founder, pve-rack-a-1-1.example.com at 10.254.0.1, priority 90, system on the disk: the smallest that is blank or has an operating system",
         "machine   MAC 52:54:00:00:00:07: pve-rack-a-2-7.example.com at 10.254.2.7, priority 40, system on the disk: model INTEL*",
-        "machine   serial X: the next free place, priority 40, system on the disk: the only one there is",
+        "machine   serial X: the next free place, priority 40, system on the disk: the smallest that is blank or has an operating system",
     ] {
         assert!(plan.lines().any(|found| found == line), "{line} in {plan}{}", text(&output.stderr));
     }
@@ -335,6 +335,14 @@ fn the_plan_has_the_gateway_vm_and_each_nas() {
     let nas = "\n[[nas]]\nrack = \"rack-c\"\nposition = \"1-1\"\ncontent = [\"backup\", \"iso\"]\n";
     let output = check_changed(folder.path(), |site| site + nas, &[]);
     let plan = text(&output.stdout);
+    assert!(plan.contains("\nguests    backed up at 0 2 * * 7\n") && !plan.contains("gateway VM"), "{plan}");
+
+    let gateway = |site: String| {
+        let keys = ["kind", "proxmox_address", "netmask", "gateway"];
+        keys.iter().fold(site, |site, key| site.replace(&format!("#~ {key} = "), &format!("{key} = ")))
+    };
+    let output = check_changed(folder.path(), gateway, &[]);
+    let plan = text(&output.stdout);
     for line in [
         "guests    backed up at 0 2 * * 7; number 100 is the gateway VM, backed up at 0 2 * * 1",
         "NAS       nas-rack-c-1-1 at 10.253.1.1, its export /nas-rack-c-1-1: backup, iso",
@@ -448,5 +456,126 @@ fn a_password_hash_comes_from_a_file_or_from_standard_input_too() {
         let errors = text(&output.stderr);
         assert_eq!(output.status.code(), Some(3), "{errors}");
         assert!(errors.contains("--password-hash-file: found") && !errors.contains("hunter2"), "{errors}");
+    }
+}
+
+/// Runs `init` without a terminal, with the values that have no default and with `options`.
+fn init_with(folder: &Path, options: &str) -> Output {
+    let mut args = vec!["init", "--mail", "a@example.com", "--password-hash", HASH, "--accept-eula"];
+    args.extend(options.split_whitespace());
+    builder(folder, &args)
+}
+
+#[test]
+fn every_question_has_an_option() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("admin.hash"), HASH).unwrap();
+    let output = init_with(
+        folder.path(),
+        "--system-disk model=INTEL* --timezone UTC --keyboard fr-ch --gateway-vm zentyal3 \
+         --gateway-vm-address 192.0.2.10/25 --gateway-vm-router 192.0.2.1 --gateway-vm-guest-address 192.0.2.11 \
+         --gateway-vm-password-hash-file admin.hash",
+    );
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
+
+    let site = cias_firstboot::site::load(&folder.path().join("site.toml")).unwrap().site;
+    assert_eq!((site.install.disk.model.as_deref(), site.install.disk.pick), (Some("INTEL*"), None));
+    assert_eq!((&*site.site.timezone, &*site.site.keyboard), ("Etc/UTC", "fr-ch"));
+    assert_eq!(site.secrets.gateway_password_hash.as_deref(), Some(HASH));
+    let gateway = site.gateway.unwrap();
+    let addresses = [gateway.proxmox_address, gateway.gateway, gateway.vm_addresses[0]];
+    assert_eq!(addresses.map(|address| address.to_string()), ["192.0.2.10", "192.0.2.1", "192.0.2.11"]);
+}
+
+#[test]
+fn a_wrong_option_is_named_and_nothing_is_written() {
+    for (options, wanted) in [
+        ("--system-disk ssd", "--system-disk: found \"ssd\", wanted smallest, largest"),
+        ("--system-disk /dev/nvme0n1", "--system-disk: found \"/dev/nvme0n1\""),
+        ("--system-disk model=", "--system-disk: found \"model=\""),
+        ("--timezone Europe/Kyiv", "did you mean Europe/Kiev?"),
+        ("--keyboard us", "did you mean en-us?"),
+        ("--gateway-vm appliance", "--gateway-vm-address: found nothing"),
+        ("--gateway-vm appliance --gateway 192.168.1.1/24", "found the network 192.168.1.0/24"),
+        (
+            "--gateway-vm appliance --gateway-vm-address 192.0.2.10/25 --gateway-vm-router 192.0.2.200",
+            "--gateway-vm-router: found \"192.0.2.200\", wanted another address inside 192.0.2.0/25",
+        ),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let output = init_with(folder.path(), options);
+        let errors = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(3), "{options}: {errors}");
+        assert!(errors.contains(wanted), "{options}: {errors}");
+        assert!(!folder.path().join("site.toml").exists(), "{options}");
+    }
+}
+
+/// The warnings of `check` for a fresh site after `change`. They must be the same with `--json`.
+fn warnings_after(change: impl FnOnce(String) -> String) -> Vec<String> {
+    let folder = tempfile::tempdir().unwrap();
+    let output = check_changed(folder.path(), change, &[]);
+    let errors = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(0), "{errors}");
+    let warnings: Vec<String> =
+        errors.lines().map(|line| line.strip_prefix("warning: ").unwrap().to_owned()).collect();
+
+    let json = builder(folder.path(), &["check", "--json", "site.toml"]).stdout;
+    assert_eq!(
+        serde_json::from_slice::<serde_json::Value>(&json).unwrap()["warnings"],
+        serde_json::json!(warnings)
+    );
+    warnings
+}
+
+#[test]
+fn a_site_that_would_stop_on_any_server_with_two_disks_gets_a_warning() {
+    let pick = "\npick = \"smallest\"\n";
+    assert_eq!(warnings_after(|site| site), [""; 0]);
+    assert_eq!(warnings_after(|site| site.replace(pick, "\nmax_gib = 500\n")), [""; 0]);
+
+    let warnings = warnings_after(|site| site.replace(pick, "\n"));
+    assert!(warnings.len() == 1 && warnings[0].contains(": install.disk: found no rule"), "{warnings:?}");
+    assert!(warnings[0].contains("two disks") && warnings[0].contains("pick = \"smallest\""), "{warnings:?}");
+
+    let warnings = warnings_after(|site| site + "[[nodes.machine]]\nserial = \"A\"\ninstall.disk = {}\n");
+    assert!(warnings.len() == 1 && warnings[0].contains(": nodes.machine.install.disk: "), "{warnings:?}");
+}
+
+#[test]
+fn a_site_that_lists_more_nodes_than_a_cluster_can_have_gets_a_warning() {
+    let with_servers = |count: usize| {
+        let entries: Vec<String> =
+            (0..count).map(|n| format!("[[nodes.machine]]\nserial = \"CZ{n}\"\n")).collect();
+        warnings_after(|site| site + &entries.concat())
+    };
+    assert_eq!(with_servers(128), [""; 0]);
+
+    let warnings = with_servers(129);
+    assert!(
+        warnings.len() == 1 && warnings[0].contains("found 129 servers, but a cluster has at most 128"),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn a_gateway_archive_that_only_the_gateway_could_fetch_gets_a_warning() {
+    for (host, more_keys, is_warned) in [
+        ("192.168.56.7:8080", &[][..], true),
+        ("files.example.com", &[], true),
+        ("10.0.0.7", &[], false),
+        ("192.168.56.7", &["wan_address", "wan_gateway"], false),
+    ] {
+        let warnings = warnings_after(|site| {
+            let keys =
+                [&["kind", "proxmox_address", "netmask", "gateway", "url", "sha256"], more_keys].concat();
+            let site = site.replace("//192.168.56.7/", &format!("//{host}/"));
+            keys.iter().fold(site, |site, key| site.replace(&format!("#~ {key} = "), &format!("{key} = ")))
+        });
+        assert_eq!(
+            warnings.iter().any(|line| line.contains(": gateway.url: ")),
+            is_warned,
+            "{host}: {warnings:?}"
+        );
     }
 }

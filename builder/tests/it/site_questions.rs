@@ -82,6 +82,12 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         ("[10.0.0.254/8]: ", "192.168.1.1\r"),
         ("[10.0.0.254/8]: ", "192.168.1.0/24\r"),
         ("[10.0.0.254/8]: ", "192.168.1.1/24\r"),
+        ("[smallest]: ", "ssd\r"),
+        ("[smallest]: ", "/dev/sdb\r"),
+        ("[Europe/Berlin]: ", "Asia/Berlin\r"),
+        ("[Europe/Berlin]: ", "America/New_York\r"),
+        ("[en-us]: ", "german\r"),
+        ("[en-us]: ", "de\r"),
         ("(yes/no) ", "of course\r"),
         ("(yes/no) ", "Y\r"),
     ] {
@@ -96,6 +102,9 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         "wanted a domain such as",
         "wanted an address with its prefix, such as 192.168.1.1/24",
         "192.168.1.0 means the whole network",
+        "wanted smallest, largest",
+        "did you mean Europe/Berlin?",
+        "wanted one of: de, de-ch, dk",
         "wanted yes or no",
         "code 0\n",
         "as it was\n",
@@ -109,6 +118,9 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         "domain = \"cluster.example.com\"",
         "lan = \"192.168.1.0/24\"",
         "gateway = \"192.168.1.1\"",
+        "path = \"/dev/sdb\"",
+        "timezone = \"America/New_York\"",
+        "keyboard = \"de\"",
         "accept_eula = true",
     ] {
         assert!(site.lines().any(|found| found == line), "{line} in {site}");
@@ -126,6 +138,9 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
         ("mail address: ", "a@example.com\r"),
         ("[example.com]: ", "\r"),
         ("[10.0.0.254/8]: ", "\r"),
+        ("[smallest]: ", "\r"),
+        ("[Europe/Berlin]: ", "\r"),
+        ("[en-us]: ", "\r"),
         ("(yes/no) ", "no\r"),
         ("[none]: ", "\r"),
     ] {
@@ -134,7 +149,12 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
     let seen = terminal.end();
     assert!(seen.contains("code 0\n") && seen.contains("still to do: site.toml:"), "{seen}");
     let site = std::fs::read_to_string(folder.path().join("site.toml")).unwrap();
-    for line in ["domain = \"example.com\"", "# gateway = \"10.0.0.254\"", "accept_eula = false"] {
+    for line in [
+        "domain = \"example.com\"",
+        "# gateway = \"10.0.0.254\"",
+        "pick = \"smallest\"",
+        "accept_eula = false",
+    ] {
         assert!(site.lines().any(|found| found == line), "{line} in {site}");
     }
 }
@@ -147,6 +167,9 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
     for (prompt, answer) in [
         ("mail address: ", "a@example.com\r"),
         ("[10.0.0.254/8]: ", "\r"),
+        ("[smallest]: ", "\r"),
+        ("[Europe/Berlin]: ", "\r"),
+        ("[en-us]: ", "\r"),
         ("[none]: ", "appliance\r"),
         ("102/24: ", "10.1.1.1/24\r"),
         ("102/24: ", "192.0.2.10/25\r"),

@@ -33,13 +33,16 @@ const ALLOWED: [&str; 12] = [
 ];
 
 /// What `init` and `openssl passwd` ask, and what the person types then.
-const ANSWERS: [(&str, &str); 8] = [
+const ANSWERS: [(&str, &str); 11] = [
     ("Password: ", "correct horse\n"),
     ("Root's password for all nodes: ", "correct horse\n"),
     ("Once more: ", "correct horse\n"),
     ("mail address: ", "admin@example.com\n"),
     ("[example.com]: ", "\n"),
     ("[10.0.0.254/8]: ", "\n"),
+    ("[smallest]: ", "\n"),
+    ("[Europe/Berlin]: ", "\n"),
+    ("[en-us]: ", "\n"),
     ("or none [none]: ", "\n"),
     ("(yes/no) ", "yes\n"),
 ];

@@ -1,0 +1,58 @@
+//! Warnings about a valid site that would not fit real servers. Only `check` gives them, because they are about
+//! servers that are still to be installed.
+
+use std::net::Ipv4Addr;
+
+use cias_firstboot::site::{self, DiskFilter, Loaded, MAX_NODES, Site, values};
+
+/// The warnings, each with its place in the site file.
+pub fn about_servers(loaded: &Loaded) -> Vec<String> {
+    let machines = &loaded.site.nodes.machine;
+    let mut warnings = Vec::new();
+    let mut warn = |path: &str, key: &str, sentence: &str| {
+        let (line, column) = loaded.places.of(path);
+        warnings.push(format!("{}:{line}:{column}: {key}: {sentence}", site::visible(&loaded.file)));
+    };
+
+    let no_rule = "found no rule for the system disk, so the installation stops on any server with two disks that would \
+                   do: set pick = \"smallest\", or name the disk";
+    if loaded.site.install.disk == DiskFilter::default() {
+        warn("install.disk", "install.disk", no_rule);
+    }
+    for (index, machine) in machines.iter().enumerate() {
+        if machine.disk == Some(DiskFilter::default()) {
+            warn(&format!("nodes.machine[{index}].install.disk"), "nodes.machine.install.disk", no_rule);
+        }
+    }
+
+    if machines.len() > MAX_NODES {
+        let sentence = format!(
+            "found {} servers, but a cluster has at most {MAX_NODES} nodes and refuses the others: put them into a second site",
+            machines.len()
+        );
+        warn(&format!("nodes.machine[{MAX_NODES}]"), "nodes.machine", &sentence);
+    }
+
+    if gateway_url_needs_gateway(&loaded.site) {
+        let sentence = "the founder can't reach this host before the gateway VM runs: set network.wan_address and \
+                        network.wan_gateway, or serve the archive from an address in the LAN";
+        warn("gateway.url", "gateway.url", sentence);
+    }
+    warnings
+}
+
+/// Could the founder download the gateway VM's archive only through that very VM?
+fn gateway_url_needs_gateway(site: &Site) -> bool {
+    let network = &site.network;
+    let download = site.gateway.as_ref().and_then(|gateway| gateway.download.as_ref());
+    let Some(download) = download.filter(|_| network.wan_address.is_none()) else { return false };
+
+    // `host_of` gives `SCHEME://HOST[:PORT]/...`.
+    let url = values::host_of(&download.url);
+    let host = url.split(['/', ':']).nth(3).unwrap_or_default();
+    match host.parse::<Ipv4Addr>() {
+        Ok(address) => !network.lan.contains(address),
+        // Another name server may know the name, and its address may be in the LAN.
+        Err(_) => network.dns == [network.gateway],
+    }
+}

@@ -1,0 +1,121 @@
+//! Where a value of `init` comes from: its option, else a question at the terminal, else its default.
+
+use anyhow::Result;
+use cias_firstboot::host::outcome::Class;
+use cias_firstboot::site;
+
+use super::terminal::{Asking, line};
+
+/// A question, and the option that answers it in advance.
+pub struct Question {
+    /// The option, such as `--domain`.
+    pub option: &'static str,
+    /// The text of the question, without its default.
+    pub prompt: &'static str,
+    /// What an empty answer means.
+    pub default: Option<&'static str>,
+}
+
+impl Question {
+    /// Validates the value of the option, if it was given.
+    pub fn validate<T>(&self, given: Option<&str>, parse: impl Fn(&str) -> Result<T, String>) -> Result<()> {
+        match given {
+            Some(text) => judged(self.option, text, parse).map(drop),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Answers questions.
+pub enum Questions {
+    /// A person answers what the options leave open.
+    Interactive(Asking),
+    /// Nothing is asked.
+    Unattended,
+}
+
+impl Questions {
+    /// Is there a person to ask?
+    pub fn is_interactive(&self) -> bool {
+        matches!(self, Self::Interactive(_))
+    }
+
+    /// The value for `question`; `given` is that of its option.
+    pub fn answer<T>(
+        &self,
+        question: &Question,
+        given: Option<&str>,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<T> {
+        let Question { option, prompt, default } = *question;
+        if let Some(text) = given {
+            return judged(option, text, parse);
+        }
+
+        match (self, default) {
+            (Self::Interactive(_), Some(default)) => ask(&format!("{prompt} [{default}]: "), default, parse),
+            (Self::Interactive(_), None) => ask(&format!("{prompt}: "), "", parse),
+            (Self::Unattended, Some(default)) => judged(option, default, parse),
+            (Self::Unattended, None) => Err(Class::BadInput
+                .error(format!("{option}: found nothing, wanted a value, because it has no default"))),
+        }
+    }
+
+    /// The hash that was `given`, else that of a password which the person types.
+    pub fn password_hash(&self, prompt: &str, given: Option<String>) -> Result<Option<String>> {
+        match self {
+            Self::Interactive(asking) if given.is_none() => ask_password(asking, prompt).map(Some),
+            _ => Ok(given),
+        }
+    }
+}
+
+/// The value of an option, or an error that says what was wanted.
+pub fn judged<T>(option: &str, text: &str, judge: impl Fn(&str) -> Result<T, String>) -> Result<T> {
+    judge(text).map_err(|wanted| {
+        Class::BadInput.error(format!("{option}: found {}, wanted {wanted}", site::shown_value(text)))
+    })
+}
+
+/// Asks until the answer is right; an empty one stands for `default`.
+pub fn ask<T>(question: &str, default: &str, judge: impl Fn(&str) -> Result<T, String>) -> Result<T> {
+    loop {
+        let answer = line(question)?;
+        let answer = Some(answer.trim()).filter(|answer| !answer.is_empty()).unwrap_or(default);
+        match judge(answer) {
+            Ok(value) => return Ok(value),
+            Err(wanted) => eprintln!("wanted {wanted}"),
+        }
+    }
+}
+
+/// Asks for a password twice, without showing it, and returns its hash.
+fn ask_password(asking: &Asking, question: &str) -> Result<String> {
+    loop {
+        let password = asking.password(question)?;
+        if password.chars().count() < 8 {
+            eprintln!("wanted at least eight characters");
+        } else if password.chars().any(char::is_control) {
+            eprintln!("wanted no keys that write nothing, such as arrows");
+        } else if asking.password("Once more: ")? != password {
+            eprintln!("the two differ");
+        } else {
+            let rounds = sha_crypt::Sha512Params::new(sha_crypt::ROUNDS_DEFAULT);
+            let rounds = rounds.map_err(|error| anyhow::anyhow!("choosing rounds: {error:?}"))?;
+            return sha_crypt::sha512_simple(&password, &rounds)
+                .map_err(|error| anyhow::anyhow!("hashing: {error:?}"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hashed_password_is_one_that_the_site_accepts() {
+        let rounds = sha_crypt::Sha512Params::new(sha_crypt::ROUNDS_DEFAULT).unwrap();
+        let hash = sha_crypt::sha512_simple("correct horse", &rounds).unwrap();
+        assert_eq!(site::values::password_hash(&hash), Ok(hash));
+    }
+}
