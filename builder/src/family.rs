@@ -1,5 +1,11 @@
 //! Which of the vendor's image layouts an image has (docs/facts.md 6).
 
+mod commands;
+mod version;
+
+pub use commands::check_iso_versions;
+pub use version::OtherVersion;
+
 use crate::iso9660::Image;
 use anyhow::Result;
 use cias_firstboot::host::outcome::Class;
@@ -22,23 +28,40 @@ pub enum Family {
     Auto,
 }
 
+impl Family {
+    /// The releases that have this layout.
+    fn releases(self) -> &'static str {
+        match self {
+            Self::LiveRoot => "Proxmox VE 3.0 to 4.2",
+            Self::Squashfs => "Proxmox VE 4.3 to 8.1",
+            Self::Auto => "Proxmox VE 8.2 or later",
+        }
+    }
+}
+
 impl fmt::Display for Family {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            Self::LiveRoot => "live-root (Proxmox VE 3.0 to 4.2)",
-            Self::Squashfs => "squashfs (Proxmox VE 4.3 to 8.1)",
-            Self::Auto => "auto (Proxmox VE 8.2 or later)",
-        })
+        let name = match self {
+            Self::LiveRoot => "live-root",
+            Self::Squashfs => "squashfs",
+            Self::Auto => "auto",
+        };
+        write!(out, "{name} ({})", self.releases())
     }
+}
+
+/// The family of an image whose installer is a squashfs. It shows in the root directory alone.
+fn squashfs_family(image: &Image) -> Option<Family> {
+    if image.get("/auto-installer-capable").is_some() {
+        return Some(Family::Auto);
+    }
+    image.children("/").any(|entry| entry.name().ends_with(".squashfs")).then_some(Family::Squashfs)
 }
 
 /// The family of the image; an unknown one is bad input, and the error lists what was found at its root.
 pub fn detect(image: &Image) -> Result<Family> {
-    if image.get("/auto-installer-capable").is_some() {
-        return Ok(Family::Auto);
-    }
-    if image.children("/").any(|entry| entry.name().ends_with(".squashfs")) {
-        return Ok(Family::Squashfs);
+    if let Some(family) = squashfs_family(image) {
+        return Ok(family);
     }
     let missing: Vec<_> = LIVE_ROOT_FILES.into_iter().filter(|path| image.resolve(path).is_none()).collect();
     if missing.is_empty() && image.rock_ridge() {
@@ -54,14 +77,9 @@ pub fn detect(image: &Image) -> Result<Family> {
 
 /// Refuses a family that this version can't build.
 pub fn require_live_root(family: Family) -> Result<()> {
-    match family {
-        Family::LiveRoot => Ok(()),
-        Family::Squashfs => Err(Class::BadInput.error(format!(
-            "the image is of the family {family}, which can't be built yet; use the Proxmox VE 3.2 ISO"
-        ))),
-        Family::Auto => Err(Class::BadInput.error(format!(
-            "the image is of the family {family}, which installs by the vendor's own answer file; use the \
-             Proxmox VE 3.2 ISO here or proxmox-auto-install-assistant there"
-        ))),
+    if family == Family::LiveRoot {
+        return Ok(());
     }
+    Err(Class::BadInput
+        .error(format!("the ISO is {}, but cias-builder needs the ISO of Proxmox VE 3.2", family.releases())))
 }

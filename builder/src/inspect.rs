@@ -1,7 +1,7 @@
 //! `cias-builder inspect`: every probe of an image, with its reason.
 
 use crate::embedded;
-use crate::family::{self, Family};
+use crate::family::{self, Family, OtherVersion};
 use crate::iso9660::Image;
 use crate::original::Original;
 use crate::packages;
@@ -11,6 +11,7 @@ use crate::progress::Progress;
 use anyhow::{Context, Result};
 use cias_firstboot::diagnostics;
 use cias_firstboot::host::interrupt::Interrupt;
+use cias_firstboot::host::outcome::Class;
 use cias_firstboot::site::Site;
 use cias_firstboot::site::region;
 use serde::Serialize;
@@ -28,6 +29,9 @@ pub struct Report {
     pub usable: bool,
     /// All probes.
     pub probes: Vec<Finding>,
+    /// The sentence for an ISO of another version, on which the probes of Proxmox VE 3.2 are not run.
+    #[serde(skip)]
+    other_version: Option<String>,
 }
 
 /// The site on an image that was built.
@@ -63,22 +67,42 @@ pub fn inspect(
     let mut original = Original::open(path)?;
     let given = packages::given(mem::take(&mut original.added), folders)?;
     let image = &original.image;
-    let mut probes = probes::survey(image, Some(given)).findings;
+    let other_version =
+        OtherVersion::of(path).filter(|other| !other.is_buildable).map(|other| other.sentence);
+    let mut probes = match &other_version {
+        Some(sentence) => {
+            vec![Finding { probe: 1, name: "layout", level: Level::Fatal, found: sentence.clone() }]
+        }
+        None => probes::survey(image, Some(given)).findings,
+    };
+
     let mut phase = progress.phase("hash", original.size());
     let (sha256, zeros) = original.hash(interrupt, &mut phase)?;
     phase.done();
     probes.push(probes::checksum(&sha256, wanted));
-    probes.push(probes::whole(image, &zeros, interrupt));
+    if other_version.is_none() {
+        probes.push(probes::whole(image, &zeros, interrupt));
+    }
     probes.sort_by_key(|finding| finding.probe);
     Ok(Report {
         family: family::detect(image).ok(),
         sha256,
         usable: probes.iter().all(|finding| finding.level != Level::Fatal),
         probes,
+        other_version,
     })
 }
 
 impl Report {
+    /// Refuses the image at `path`, which this report is about, unless it is usable.
+    pub fn require_usable(&self, path: &Path) -> Result<()> {
+        if self.usable {
+            return Ok(());
+        }
+        let fatal = || format!("{} can't be used, the reasons are marked FATAL", path.display());
+        Err(Class::BadInput.error(self.other_version.clone().unwrap_or_else(fatal)))
+    }
+
     /// The report as text.
     pub fn text(&self) -> String {
         let line = |finding: &Finding| {

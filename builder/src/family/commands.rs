@@ -1,0 +1,56 @@
+//! Gives every command that takes an ISO the same answer to one of another version.
+
+use std::path::Path;
+
+use anyhow::Result;
+use cias_firstboot::host::outcome::Class;
+
+use super::OtherVersion;
+use crate::cli::{Command, Inspection};
+use crate::packages::args::PackagesCommand;
+
+/// Looks at the ISOs of `command` before it runs. One of another version is refused with a sentence that names
+/// the version. If the command can still work with it, that sentence is a note.
+pub fn check_iso_versions(command: &Command) -> Result<()> {
+    let takes_any_iso = matches!(command, Command::Diff(_) | Command::Write(_));
+
+    for path in isos(command) {
+        let Some(other) = OtherVersion::of(path) else { continue };
+        if !takes_any_iso && !other.is_buildable {
+            // `inspect --json` still prints its report, and then ends with the same sentence.
+            if !reports_as_json(command) {
+                return Err(Class::BadInput.error(other.sentence));
+            }
+            continue;
+        }
+        eprintln!("note: {}", other.sentence);
+    }
+    Ok(())
+}
+
+fn reports_as_json(command: &Command) -> bool {
+    let Command::Inspect(args) = command else { return false };
+    args.json && matches!(args.wanted(), Ok(Inspection::Probe(_)))
+}
+
+/// The ISOs that `command` reads.
+fn isos(command: &Command) -> Vec<&Path> {
+    match command {
+        Command::Check(args) => args.iso.as_deref().into_iter().collect(),
+        Command::Build(args) => vec![&args.iso],
+        Command::Inspect(args) => match args.wanted() {
+            Ok(Inspection::Probe(iso) | Inspection::Verify(iso, _) | Inspection::Site(iso)) => vec![iso],
+            Err(_) => Vec::new(),
+        },
+        Command::Packages(args) => match &args.command {
+            PackagesCommand::Resolve(args) => vec![&args.iso],
+            _ => Vec::new(),
+        },
+        Command::Diff(args) => vec![&args.before, &args.after],
+        Command::Customize(args) => vec![&args.iso],
+        Command::Reset(args) => vec![&args.iso],
+        Command::Write(args) => vec![&args.iso],
+        Command::Pxe(args) => args.iso.as_deref().into_iter().collect(),
+        _ => Vec::new(),
+    }
+}

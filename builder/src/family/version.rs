@@ -1,0 +1,96 @@
+//! Which product and version an ISO is, and the one sentence for an ISO that is not Proxmox VE 3.2.
+
+use std::path::Path;
+
+use cias_firstboot::site::visible;
+
+use super::{Family, squashfs_family};
+use crate::iso9660::Image;
+use crate::plan::PACKAGES;
+use crate::{manifest, probes};
+
+/// Files with lines `KEY='value'` that name product and release.
+const RELEASE_FILES: [&str; 2] = ["/.cd-info", "/.disk/info"];
+
+/// The largest such file that is read, in bytes.
+const RELEASE_FILE_LIMIT: u64 = 4096;
+
+/// An ISO of Proxmox that is not Proxmox VE 3.2.
+pub struct OtherVersion {
+    /// Names the ISO's version, and the one that is needed.
+    pub sentence: String,
+    /// Whether `build` takes it all the same: another release of Proxmox VE 3 that passes all probes.
+    pub is_buildable: bool,
+}
+
+impl OtherVersion {
+    /// Identifies the ISO at `path`. `None` for Proxmox VE 3.2, for an ISO that `build` made, and for a file that
+    /// can't be identified, whose fault the command reports itself.
+    pub fn of(path: &Path) -> Option<Self> {
+        let is_needed =
+            |folder: &str| ["/.disk", "/proxmox", PACKAGES, crate::plan::FOLDER].contains(&folder);
+        let image = Image::open_part(path, &is_needed).ok()?;
+        if image.get(manifest::PATH).is_some() {
+            return None;
+        }
+
+        let name = name(&image)?;
+        let is_live_root = squashfs_family(&image).is_none();
+        let is_pve_3 = is_live_root && name.starts_with("Proxmox VE 3.");
+        if is_live_root && name == "Proxmox VE 3.2" {
+            return None;
+        }
+
+        let shown = visible(&path.display().to_string());
+        let is_buildable = is_pve_3 && passes_probes(path);
+        let sentence = if is_buildable {
+            format!("{shown} is {name}, and cias-builder is made for Proxmox VE 3.2")
+        } else {
+            format!("{shown} is {name}, but cias-builder needs the ISO of Proxmox VE 3.2")
+        };
+        Some(Self { sentence, is_buildable })
+    }
+}
+
+fn passes_probes(path: &Path) -> bool {
+    Image::open(path).is_ok_and(|image| probes::survey(&image, None).require_usable().is_ok())
+}
+
+/// Product and release, such as `Proxmox VE 9.2`; the range of releases if only the layout is known.
+fn name(image: &Image) -> Option<String> {
+    let product = match release_value(image, "product").as_deref() {
+        Some("pve") | None => "Proxmox VE",
+        Some("pbs") => "Proxmox Backup Server",
+        Some("pmg") => "Proxmox Mail Gateway",
+        Some(_) => "another product of Proxmox, version",
+    };
+    let release = release_value(image, "release").or_else(|| manager_version(image));
+
+    match release.as_deref().and_then(major_and_minor) {
+        Some(release) => Some(format!("{product} {release}")),
+        None => squashfs_family(image).map(Family::releases).map(str::to_owned),
+    }
+}
+
+/// The value of `key` in the first of [`RELEASE_FILES`] that has it.
+fn release_value(image: &Image, key: &str) -> Option<String> {
+    RELEASE_FILES.iter().find_map(|path| {
+        let bytes = image.read(image.resolve(path)?, RELEASE_FILE_LIMIT).ok()?;
+        let text = String::from_utf8_lossy(&bytes);
+        let mut pairs = text.lines().filter_map(|line| line.split_once('='));
+        let (_, value) = pairs.find(|(found, _)| found.eq_ignore_ascii_case(key))?;
+        Some(value.trim().trim_matches(['\'', '"']).to_owned())
+    })
+}
+
+/// The version of the package pve-manager, which is that of the release.
+fn manager_version(image: &Image) -> Option<String> {
+    image.children(PACKAGES).find_map(|entry| entry.name().strip_prefix("pve-manager_")).map(str::to_owned)
+}
+
+/// `9.2` for `9.2`, `9.2.1` or `9.2-1_all.deb`. Only numbers are taken, so the result is safe to print.
+fn major_and_minor(version: &str) -> Option<String> {
+    let mut numbers = version.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u8>);
+    let (major, minor) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
+    Some(format!("{major}.{minor}"))
+}
