@@ -13,6 +13,7 @@ use crate::plan::{self, Added, Additions, BootFiles, Plan, Range};
 use crate::probes;
 use crate::progress::Progress;
 use crate::shadow::{self, Shadow};
+use crate::storage::{self, MirrorArgs, Selection, Without};
 use crate::sums::{self, Sums};
 use crate::workplace::{self, Workplace};
 use crate::{binary, bootmenu, check, copy, family, firstboot_package, packages, stream, verify};
@@ -37,6 +38,10 @@ pub struct Request {
     pub out: PathBuf,
     /// Folders whose packages are added.
     pub packages: Vec<PathBuf>,
+    /// The shipped programs that are left out.
+    pub without: Vec<Without>,
+    /// Where their sources come from, if they have to be compiled.
+    pub mirror: MirrorArgs,
     /// The archive of the gateway VM. Without one, an image that was built before keeps its own.
     pub gateway: Option<PathBuf>,
     /// Kernel arguments for our boot labels. Without any, an image that was built before keeps its own.
@@ -62,6 +67,10 @@ pub struct Report {
     pub source_sha256: String,
     /// How many packages of `--packages` were added.
     pub packages: usize,
+    /// The names of the packages that came with this program and were added.
+    pub shipped: Vec<&'static str>,
+    /// What the cluster will not do, for want of a package.
+    pub limitations: Vec<String>,
     /// Whether the gateway VM is on it.
     pub gateway: bool,
     /// The smallest medium that holds it.
@@ -73,7 +82,8 @@ pub struct Report {
 /// Builds the image. Only the finished image is left behind, and nothing after an error.
 pub fn build(request: &Request, progress: Progress, interrupt: &Interrupt) -> Result<Report> {
     let runner = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
-    let prepared = interrupt.at_once(|| Prepared::new(request, &runner, progress, interrupt))?;
+    let mut prepared = interrupt.at_once(|| Prepared::new(request, &runner, progress, interrupt))?;
+    prepared.shipped = storage::obtain(&prepared.selection.shipped, &request.mirror, interrupt)?;
     workplace::within(&request.out, interrupt, |work| {
         steps(request, prepared, &runner, work, progress, interrupt)
     })
@@ -129,6 +139,9 @@ struct Prepared {
     original: Original,
     /// Packages from which those to be added are chosen.
     given: Vec<Found>,
+    selection: Selection,
+    /// The file names and bytes of the selected packages. Filled in after all checks, because that may take minutes.
+    shipped: Vec<(String, Vec<u8>)>,
     gateway: Option<Added>,
     checked: Checked,
     /// The bytes that a build overwrites.
@@ -157,6 +170,8 @@ impl Prepared {
         let mut checked = Checked::new(source)?;
         check::fits(&loaded, &request.site, source, &request.iso)?;
         archive::fits(&loaded.site, gateway.as_ref())?;
+        let selection = Selection::for_image(source, &given, &request.without)?;
+        selection.require_fit(&loaded.site)?;
         if gateway.is_some() && loaded.site.gateway.is_none() {
             checked.warnings.push(
                 "the gateway VM is on the ISO, but nobody imports it: the site has no gateway.kind".into(),
@@ -164,7 +179,18 @@ impl Prepared {
         }
         let gateway = gateway.map(|archive| archive.added(progress, interrupt)).transpose()?;
         let kept = bytes_of(source, &checked.overwritten)?;
-        Ok(Self { loaded, binary, tools, original, given, gateway, checked, kept })
+        Ok(Self {
+            loaded,
+            binary,
+            tools,
+            original,
+            given,
+            selection,
+            shipped: Vec::new(),
+            gateway,
+            checked,
+            kept,
+        })
     }
 }
 
@@ -178,6 +204,7 @@ struct Ready<'a> {
     checked: Checked,
     /// How many packages of `--packages` are added.
     packages: usize,
+    selection: Selection,
     /// The vendor's image, whose SHA-256 is not known yet.
     described: manifest::Source,
     screen: Screen,
@@ -196,10 +223,22 @@ impl<'a> Ready<'a> {
         work: &'a Workplace,
         interrupt: &'a Interrupt,
     ) -> Result<Self> {
-        let Prepared { loaded, binary, tools, original, given, gateway, mut checked, kept } = prepared;
+        let Prepared {
+            loaded,
+            binary,
+            tools,
+            original,
+            given,
+            selection,
+            mut shipped,
+            gateway,
+            mut checked,
+            kept,
+        } = prepared;
         let source = &original.image;
         let own = firstboot_package::package(binary.clone(), env!("CARGO_PKG_VERSION"), checked.dates.epoch)?;
-        let chosen = packages::choose(source, given, (own.file_name(), own.write()?), interrupt)?;
+        shipped.push((own.file_name(), own.write()?));
+        let chosen = packages::choose(source, given, shipped, interrupt)?;
         checked.warnings.extend(chosen.notes);
         let kernel_args = if request.kernel_args.is_empty() {
             original.kernel_args.clone()
@@ -242,6 +281,7 @@ impl<'a> Ready<'a> {
             original,
             checked,
             packages,
+            selection,
             described,
             screen,
             plan,
@@ -298,6 +338,8 @@ impl<'a> Ready<'a> {
             build_id,
             source_sha256: sha256,
             packages: self.packages,
+            shipped: self.selection.shipped.iter().map(|package| package.name()).collect(),
+            limitations: self.selection.limitations(),
             gateway: plan.added.iter().any(|added| added.archive.is_some()),
             medium: archive::medium(made.size()),
             warnings,

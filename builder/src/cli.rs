@@ -14,6 +14,7 @@ use crate::packages::args::PackagesArgs;
 use crate::pxe::PxeArgs;
 use crate::quote;
 use crate::reset::ResetArgs;
+use crate::storage::{MirrorArgs, Without};
 use crate::write::WriteArgs;
 use anyhow::Result;
 use cias_firstboot::host::outcome::{Class, EXIT_CODES};
@@ -72,11 +73,13 @@ Examples:
     /// Write an ISO that installs unattended
     ///
     /// Checks the site file and the vendor's ISO, copies the ISO, adds to the copy, reads the result back and compares.
+    /// MooseFS and keepalived are added by default; after `cargo install` the first build compiles them, which takes minutes.
     /// The vendor's ISO is never written to; after an error nothing is left behind. The result carries the site's
     /// secrets: its mode is 0600. The same inputs give the same bytes. Needs xorriso, grub-common and grub-pc-bin.
     #[command(after_long_help = "\
 Exit codes: 0 written; 3 the site file, the ISO or a package is not usable;
-4 xorriso or GRUB is missing; 5 OUT exists and --force was not given; 130 interrupted.
+4 xorriso, GRUB or a tool for compiling is missing; 5 OUT exists and --force was
+not given; 130 interrupted.
 
 Examples:
   cias-builder build --iso proxmox-ve_3.2.iso --site site.toml --out cluster.iso
@@ -96,7 +99,7 @@ Examples:
   cias-builder inspect --verify --site site.toml cluster.iso
   cias-builder inspect --site cluster.iso")]
     Inspect(InspectArgs),
-    /// Find and fetch packages that a site adds, such as keepalived
+    /// Find and fetch other packages that a site adds
     ///
     /// packages.toml says what is wanted and from where, packages.lock what that is exactly, and `build --packages` takes
     /// the folder into which it was fetched.
@@ -216,9 +219,15 @@ pub struct BuildArgs {
     /// Add all .deb files of a folder; may be given several times
     ///
     /// At most 256 MiB each: the installer keeps them in memory. Whatever they depend on must be on the ISO or among
-    /// them.
+    /// them. A MooseFS or keepalived among them takes the place of the one that comes with cias-builder.
     #[arg(long, value_name = "DIR")]
     pub packages: Vec<PathBuf>,
+    /// Leave out the MooseFS or the keepalived that comes with cias-builder
+    #[arg(long, value_name = "PROGRAM", value_delimiter = ',')]
+    pub without: Vec<Without>,
+    /// Where the sources of MooseFS and keepalived come from.
+    #[command(flatten)]
+    pub mirror: MirrorArgs,
     /// Add the gateway VM: the image of `gateway-image`, or an archive of Zentyal
     ///
     /// A .vma, .vma.gz or .vma.lzo of less than 4 GiB, which fits gateway.kind of the site. An ISO that `build` made keeps its
@@ -262,6 +271,9 @@ pub struct InspectArgs {
     /// Add the packages of this folder in thought, as `build` does; may be given several times
     #[arg(long, value_name = "DIR", conflicts_with = "verify")]
     pub packages: Vec<PathBuf>,
+    /// Leave out MooseFS or keepalived, as `build` does
+    #[arg(long, value_name = "PROGRAM", value_delimiter = ',', conflicts_with_all = ["verify", "site"])]
+    pub without: Vec<Without>,
     /// Check that an ISO made by `build` is still what was built
     ///
     /// Every file is compared with what the build noted of it, the vendor's ones too; the ISO is read once.

@@ -23,7 +23,7 @@ const INIT: [(&str, &str); 2] = [
 const MANUALS: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/manuals.rs"));
 
 /// The fields of the control file, with their continued lines.
-fn fields(control: &str) -> Vec<(String, String)> {
+pub(crate) fn control_fields(control: &str) -> Vec<(String, String)> {
     let mut fields: Vec<(String, String)> = Vec::new();
     for line in control.lines() {
         match (line.split_once(": "), fields.last_mut()) {
@@ -45,7 +45,7 @@ fn compressed(text: &str) -> Result<Content> {
 /// The package around the static program `binary`, dated `epoch`.
 pub fn package(binary: Vec<u8>, version: &str, epoch: u64) -> Result<Package> {
     let control = include_str!("../../overlay/debian/control").replace("{{ version }}", version);
-    let fields = fields(&control);
+    let fields = control_fields(&control);
     let fields: Vec<(&str, &str)> =
         fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     let mut package = Package::new(epoch, &fields);

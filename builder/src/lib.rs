@@ -40,6 +40,7 @@ pub mod pxe;
 pub mod quote;
 pub mod reset;
 pub mod shadow;
+pub mod storage;
 pub mod stream;
 pub mod sums;
 pub mod system;

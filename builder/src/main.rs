@@ -45,6 +45,8 @@ fn run_build(args: BuildArgs) -> Result<()> {
         site: args.site,
         out: args.out,
         packages: args.packages,
+        without: args.without,
+        mirror: args.mirror,
         gateway: args.gateway,
         kernel_args: args.kernel_args,
         sha256: args.sha256,
@@ -54,6 +56,9 @@ fn run_build(args: BuildArgs) -> Result<()> {
     let report = build::build(&request, Progress::new(), &Interrupt::install()?)?;
     for warning in &report.warnings {
         eprintln!("note: {warning}");
+    }
+    for limitation in &report.limitations {
+        eprintln!("warning: {limitation}");
     }
     if args.json {
         return output::json(&report);
@@ -68,7 +73,11 @@ fn run_build(args: BuildArgs) -> Result<()> {
     } else {
         String::new()
     };
-    let line = format!("{out}: {bytes} bytes, {packages}{gateway}build {build_id}\n");
+    let shipped = match report.shipped.as_slice() {
+        [] => String::new(),
+        names => format!("with {}, ", names.join(" + ")),
+    };
+    let line = format!("{out}: {bytes} bytes, {shipped}{packages}{gateway}build {build_id}\n");
     if stream::is_meant(&request.out) {
         eprint!("{line}");
         return Ok(());

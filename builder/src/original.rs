@@ -12,6 +12,7 @@ use crate::packages::folders::{Found, MAX_PACKAGE, is_package};
 use crate::plan::PACKAGES;
 use crate::progress::Phase;
 use crate::quote;
+use crate::storage::ShippedPackage;
 use crate::vendor::{Shared, Stream, Vendor};
 use anyhow::{Context, Result};
 use cias_firstboot::host::interrupt::Interrupt;
@@ -115,7 +116,10 @@ fn added(made: &Image, vendor: &Image) -> Result<Vec<Found>> {
             continue;
         }
         let deb = made.read(entry, MAX_PACKAGE)?;
-        if read::control(&entry.path, &deb)?.field("Package") != firstboot_package::NAME {
+        let control = read::control(&entry.path, &deb)?;
+        let name = control.field("Package");
+        let is_shipped = ShippedPackage::ALL.iter().any(|package| package.name() == name);
+        if name != firstboot_package::NAME && !is_shipped {
             found.push(Found { file: entry.name().to_owned(), path, deb });
         }
     }

@@ -6,6 +6,7 @@ use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 
 use super::profile;
+use crate::storage::StorageArgs;
 
 /// Arguments of `packages`.
 #[derive(Debug, Args)]
@@ -54,6 +55,19 @@ Examples:
   cias-builder packages fetch packages.toml
   cias-builder packages fetch --out debs --cache /var/cache/cias packages.toml")]
     Fetch(FetchArgs),
+    /// Write the packages of MooseFS, keepalived and iptables that `build` adds
+    ///
+    /// `build` does not need this command. Use it for a server on which Proxmox VE was installed by hand, or to compile the
+    /// packages ahead of time. The .deb and the .tar.gz of cias-builder contain them; otherwise they are compiled from Debian's
+    /// sources once, and kept in ~/.cache/cias-builder/storage.
+    #[command(after_long_help = "\
+Exit codes: 0 written; 1 downloading or compiling failed; 2 no mirror is known;
+3 a download has the wrong checksum; 4 a tool for compiling is missing;
+130 interrupted.
+
+Examples:
+  cias-builder packages storage --out storage")]
+    Storage(StorageArgs),
 }
 
 /// Arguments of `packages init`.

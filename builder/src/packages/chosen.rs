@@ -46,13 +46,15 @@ pub struct Chosen {
 pub fn choose(
     image: &Image,
     given: Vec<Found>,
-    ours: (String, Vec<u8>),
+    ours: Vec<(String, Vec<u8>)>,
     interrupt: &Interrupt,
 ) -> Result<Chosen> {
     let System { base, image: vendors } = System::read(image)?;
     let (mut all, repacked) = readable(given, closure::has_dpkg(&base, AWAITING_TRIGGERS), interrupt)?;
-    let whole = whole(&ours.0, &ours.1)?;
-    all.push(Candidate::new(Origin::Builder, ours.0, whole.control.clone(), Some((ours.1, whole))));
+    for (file, deb) in ours {
+        let whole = whole(&file, &deb)?;
+        all.push(Candidate::new(Origin::Builder, file, whole.control.clone(), Some((deb, whole))));
+    }
     let vendors = vendors.into_iter();
     all.extend(vendors.map(|package| Candidate::new(Origin::Vendor, package.file, package.control, None)));
 

@@ -95,11 +95,16 @@ fn steps(order: &Order, progress: Progress, interrupt: &Interrupt) -> Result<Rep
     Ok(Report { out, packages: lock.packages.len(), downloaded: shop.downloaded, bytes })
 }
 
-/// Where downloads are kept, by the XDG base directory specification.
-fn default_cache(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Result<PathBuf> {
+/// This program's cache, by the XDG base directory specification.
+pub(crate) fn user_cache(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Option<PathBuf> {
     let absolute = |name| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let cache = absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")));
-    let folder = cache.map(|cache| cache.join("cias-builder/packages"));
+    let cache = absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")))?;
+    Some(cache.join("cias-builder"))
+}
+
+/// Where downloads are kept.
+fn default_cache(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Result<PathBuf> {
+    let folder = user_cache(variable).map(|cache| cache.join("packages"));
     folder.ok_or_else(|| {
         Class::Usage
             .error("found neither XDG_CACHE_HOME nor HOME, wanted a folder for downloads: give --cache DIR")

@@ -39,6 +39,7 @@ pub fn packages(args: PackagesArgs) -> Result<()> {
             report.notes().iter().for_each(|note| eprintln!("note: {note}"));
             if args.json { output::json(&report) } else { output::text(&report.text()) }
         }
+        PackagesCommand::Storage(args) => crate::storage::write_packages(&args),
         PackagesCommand::Fetch(args) => {
             let order =
                 fetch::Order { packages: args.file, out: args.out, cache: args.cache, force: args.force };
@@ -53,7 +54,7 @@ pub fn packages(args: PackagesArgs) -> Result<()> {
 }
 
 /// A folder in `parent` that is removed on drop. Its mode lets apt's unprivileged user enter it.
-fn temporary(parent: &Path) -> Result<TempDir> {
+pub(crate) fn temporary(parent: &Path) -> Result<TempDir> {
     tempfile::Builder::new()
         .prefix(".cias-packages-")
         .permissions(Permissions::from_mode(0o755))

@@ -16,7 +16,8 @@ pub fn packages(image: &Image, given: Vec<Found>) -> Result<Finding> {
     let count = image.children(PACKAGES).filter(|entry| is_package(Path::new(&entry.path))).count();
     ensure!(count > 0, "found no package in {PACKAGES}");
     let own = firstboot_package::package(Vec::new(), env!("CARGO_PKG_VERSION"), 0)?;
-    let chosen = packages::choose(image, given, (own.file_name(), own.write()?), &Interrupt::default())?;
+    let chosen =
+        packages::choose(image, given, vec![(own.file_name(), own.write()?)], &Interrupt::default())?;
     let added = match chosen.count {
         0 => String::new(),
         count => format!(" and {count} more"),

@@ -13,8 +13,20 @@ pub const HASH: &str =
     "$6$saltsalt$qFmFH.bQmmtXzyBY0s9v7Oicd2z4XSIecDzlB5KiA2/jctKu9YterLp8wwnSq.qc.eoxqOmSuNp2xS0ktL3nh/";
 
 /// A build of what [`Bench::new`] makes, but for the output.
-pub const ARGS: [&str; 7] =
+pub const ARGS_WITH_STORAGE: [&str; 7] =
     ["build", "--iso", "in.iso", "--site", "site.toml", "--firstboot", "cias-firstboot"];
+
+/// The same without the shipped packages, which would make most tests several times slower.
+pub const ARGS: [&str; 8] = [
+    "build",
+    "--iso",
+    "in.iso",
+    "--site",
+    "site.toml",
+    "--firstboot",
+    "cias-firstboot",
+    "--without=keepalived",
+];
 
 /// A folder with all that a build needs.
 pub struct Bench {
@@ -46,6 +58,10 @@ impl Bench {
 
     pub fn build(&self, out: &str, more: &[&str]) -> Output {
         self.run(&[&ARGS[..], &["--out", out], more].concat())
+    }
+
+    pub fn build_with_storage(&self, out: &str, more: &[&str]) -> Output {
+        self.run(&[&ARGS_WITH_STORAGE[..], &["--out", out], more].concat())
     }
 
     pub fn built(&self) -> Image {

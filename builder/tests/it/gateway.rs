@@ -91,7 +91,7 @@ fn the_image_goes_onto_the_iso_and_stays_there_when_that_is_built_again() {
         succeeded(&bench.run(&["check", "site.toml"]))
             .contains("\ngateway   the appliance, behind 192.168.56.1")
     );
-    let said = succeeded(&bench.build("out.iso", &["--gateway", "gateway.vma.gz"]));
+    let said = succeeded(&bench.build_with_storage("out.iso", &["--gateway", "gateway.vma.gz"]));
     assert!(said.contains("with the gateway VM, fits on a CD"), "{said}");
     let iso = Image::open(&bench.path().join("out.iso")).unwrap();
     assert!(read(&iso, "/cias/gateway.vma.gz") == bench.bytes("gateway.vma.gz"));
@@ -110,7 +110,7 @@ fn an_archive_gets_the_ending_of_its_content_whatever_its_name() {
     for (content, path) in [(ZENTYAL, "/cias/gateway.vma"), (b"\x89LZO\0\r\n\x1a\n", "/cias/gateway.vma.lzo")]
     {
         put(bench.path(), "zentyal.tar.gz", 0o644, content);
-        succeeded(&bench.build("out.iso", &["--gateway", "zentyal.tar.gz", "--force"]));
+        succeeded(&bench.build_with_storage("out.iso", &["--gateway", "zentyal.tar.gz", "--force"]));
         assert_eq!(read(&Image::open(&bench.path().join("out.iso")).unwrap(), path), content);
     }
 }
@@ -129,14 +129,24 @@ fn a_site_is_not_built_without_the_machine_that_it_names() {
     ] {
         put(bench.path(), "given", 0o644, content);
         let before = bench.names();
-        refused(bench, &bench.build("out.iso", &["--gateway", "given"]), 3, wanted, &before);
+        refused(bench, &bench.build_with_storage("out.iso", &["--gateway", "given"]), 3, wanted, &before);
     }
     let before = appliance.names();
     refused(
         &appliance,
-        &appliance.build("out.iso", &[]),
+        &appliance.build_with_storage("out.iso", &[]),
         3,
         "with --gateway FILE, or set gateway.url",
         &before,
     );
+}
+
+#[test]
+fn a_gateway_without_keepalived_is_refused() {
+    let bench = bench("zentyal3");
+    put(bench.path(), "given", 0o644, ZENTYAL);
+
+    let before = bench.names();
+    let output = bench.build_with_storage("out.iso", &["--gateway", "given", "--without", "keepalived"]);
+    refused(&bench, &output, 3, "found a gateway VM and no keepalived", &before);
 }

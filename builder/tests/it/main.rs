@@ -25,4 +25,5 @@ mod server;
 mod shop;
 mod site_commands;
 mod site_questions;
+mod storage;
 mod write;

@@ -99,7 +99,7 @@ fn build(bench: &Bench, around: &Around) -> Vec<u8> {
     let folders = if around.backwards { ["y", "x"] } else { ["x", "y"] };
     let line = format!(
         "umask {}; exec ./builder build --iso in.iso --site site.toml --firstboot cias-firstboot \
-         --packages {} --packages {} --out out.iso",
+         --packages {} --packages {} --without keepalived --out out.iso",
         around.umask, folders[0], folders[1]
     );
     let mut command = Command::new("sh");

@@ -1,0 +1,114 @@
+//! Unpacks, patches and compiles one source.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_firstboot::host::files;
+use cias_firstboot::host::outcome::Class;
+use cias_firstboot::host::runner::{Command, Runner};
+
+use super::catalog::{COMMON_RECIPE, EmbeddedFile, Source};
+use super::pack::{EPOCH, MUSL_LICENCE};
+
+/// The only search path of a recipe, so that nothing in the user's own changes the result.
+const SEARCH_PATH: &str = "/usr/bin:/bin";
+
+/// The files that compiling needs, each with the Debian package that has it.
+const BUILD_DEPENDENCIES: [(&str, &str); 10] = [
+    ("/usr/bin/gcc", "gcc"),
+    ("/usr/include/stdio.h", "libc6-dev"),
+    ("/usr/include/linux/types.h", "linux-libc-dev"),
+    ("/usr/bin/make", "make"),
+    ("/usr/bin/meson", "meson"),
+    ("/usr/bin/musl-gcc", "musl-tools"),
+    (MUSL_LICENCE, "musl"),
+    ("/usr/bin/patch", "patch"),
+    ("/usr/bin/pkg-config", "pkg-config"),
+    ("/usr/bin/xz", "xz-utils"),
+];
+
+const COMPILE_TIMEOUT: Duration = Duration::from_hours(2);
+
+/// Fails with the packages to install if this host cannot compile the programs.
+pub fn require_tools() -> Result<()> {
+    let missing = BUILD_DEPENDENCIES.iter().filter(|(path, _)| !Path::new(path).exists());
+    let packages: Vec<&str> = missing.map(|(_, package)| *package).collect();
+    if packages.is_empty() {
+        return Ok(());
+    }
+
+    Err(Class::MissingTool.error(format!(
+        "MooseFS and keepalived have to be compiled once, and tools for that are missing: run `sudo apt-get install {}`, \
+         or use the .deb or .tar.gz of cias-builder, which contain these programs",
+        packages.join(" ")
+    )))
+}
+
+/// Compiles `source` in `work`/NAME from its archives in `archives`. Programs end up in `work`/installed.
+/// If the recipe fails, its output is kept in `log`.
+pub fn compile(runner: &dyn Runner, source: &Source, archives: &Path, work: &Path, log: &Path) -> Result<()> {
+    let tree = work.join(source.name);
+    std::fs::create_dir(&tree).with_context(|| format!("creating {}", tree.display()))?;
+
+    let unpack = |file_name: &str, options: &[&str]| {
+        let archive = archives.join(file_name).display().to_string();
+        let call = in_directory(&tree, "tar").args(["--extract", "--no-same-owner", "--file", &archive]);
+        runner.run(&call.args(options.iter().copied()))
+    };
+    unpack(source.upstream.file_name(), &["--strip-components=1"])?;
+
+    let mut patches = Vec::new();
+    if let Some(debian) = &source.debian {
+        unpack(debian.file_name(), &[])?;
+        patches = debian_patches(&tree.join("debian/patches"))?;
+    }
+    patches.extend(source.patches.iter().map(|patch| patch.text.as_bytes().to_vec()));
+    for patch in patches {
+        runner.run(&in_directory(&tree, "patch").args(["--batch", "--strip=1"]).stdin(patch))?;
+    }
+
+    place(work, COMMON_RECIPE)?;
+    place(work, source.recipe)?;
+    let recipe = in_directory(&tree, "sh").arg(format!("../{}", source.recipe.path));
+    let output = runner.output(&recipe.limit(COMPILE_TIMEOUT))?;
+    if output.code != 0 {
+        files::write(log, output.stdout + &output.stderr, 0o644)?;
+        return Err(Class::Failed.error(format!(
+            "compiling {} failed; {} has the compiler's output. The .deb and .tar.gz of cias-builder contain the compiled programs",
+            source.name,
+            log.display()
+        )));
+    }
+    Ok(())
+}
+
+/// A call of `program` in `directory`, with the same environment and umask for every user.
+fn in_directory(directory: &Path, program: &str) -> Command {
+    Command::new("env")
+        .args([
+            "-i",
+            &format!("PATH={SEARCH_PATH}"),
+            "LC_ALL=C",
+            "TZ=UTC",
+            &format!("SOURCE_DATE_EPOCH={EPOCH}"),
+        ])
+        .args(["sh", "-c", r#"umask 022 && cd "$0" && exec "$@""#, &directory.display().to_string(), program])
+}
+
+/// The patches that the file `series` in `directory` lists, in its order.
+fn debian_patches(directory: &Path) -> Result<Vec<Vec<u8>>> {
+    let read = |name: &str| {
+        let path = directory.join(name);
+        std::fs::read(&path).with_context(|| format!("reading {}", path.display()))
+    };
+
+    let series = String::from_utf8(read("series")?)?;
+    series.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(read).collect()
+}
+
+fn place(work: &Path, file: EmbeddedFile) -> Result<()> {
+    let path = work.join(file.path);
+    files::make_folder(&path.with_file_name(""), 0o755)?;
+    files::write(&path, file.text, 0o644)
+}

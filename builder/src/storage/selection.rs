@@ -1,0 +1,219 @@
+//! Decides which shipped packages go onto an ISO, and says what the ISO's nodes will lack.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use cias_firstboot::host::outcome::Class;
+use cias_firstboot::services::moosefs::dialect;
+use cias_firstboot::site::Site;
+use clap::ValueEnum;
+
+use super::ShippedPackage;
+use crate::deb::read;
+use crate::iso9660::Image;
+use crate::packages::Found;
+use crate::system::System;
+
+/// A value of `--without`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Without {
+    /// No shared storage, and no failover of the Master
+    Moosefs,
+    /// No virtual IP address, and so no MooseFS and no gateway VM either
+    Keepalived,
+}
+
+/// What an ISO gets of storage and failover.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Selection {
+    /// The shipped packages that are added.
+    pub shipped: Vec<ShippedPackage>,
+    /// The names of all packages that a node will have.
+    installed: BTreeSet<String>,
+}
+
+impl Selection {
+    /// The selection for `image` with the user's packages `given`.
+    pub fn for_image(image: &Image, given: &[Found], without: &[Without]) -> Result<Self> {
+        let system = System::read(image)?;
+        let mut names: BTreeSet<String> = system.installed().into_keys().map(str::to_owned).collect();
+        names.extend(names_of(given)?);
+        Self::new(names, without)
+    }
+
+    /// The same without an ISO at hand. Proxmox VE 3.2 is taken to have Python and iptables, as Debian 7 does.
+    pub fn for_any_image(given: &[Found], without: &[Without]) -> Result<Self> {
+        let mut names = names_of(given)?;
+        names.extend(["python", "iptables"].map(str::to_owned));
+        Self::new(names, without)
+    }
+
+    /// The selection where the packages `present` are installed anyway.
+    fn new(present: BTreeSet<String>, without: &[Without]) -> Result<Self> {
+        require_complete_moosefs(&present)?;
+        let mut selection = Self { shipped: Vec::new(), installed: present };
+
+        if !selection.has_keepalived() && !without.contains(&Without::Keepalived) {
+            selection.add(ShippedPackage::Keepalived);
+        }
+        // Nodes reach the metadata server at the virtual IP address, so MooseFS is of no use without keepalived.
+        if selection.has_keepalived() && !selection.has_moosefs() && !without.contains(&Without::Moosefs) {
+            selection.add(ShippedPackage::MooseFs);
+        }
+        if selection.has_moosefs() && !selection.has("iptables") && !selection.has("cias-iptables") {
+            selection.add(ShippedPackage::Iptables);
+        }
+        Ok(selection)
+    }
+
+    fn add(&mut self, package: ShippedPackage) {
+        self.shipped.push(package);
+        self.installed.insert(package.name().to_owned());
+    }
+
+    fn has(&self, package: &str) -> bool {
+        self.installed.contains(package)
+    }
+
+    /// Will the nodes have keepalived, ours or the user's?
+    pub fn has_keepalived(&self) -> bool {
+        self.has("keepalived") || self.has(ShippedPackage::Keepalived.name())
+    }
+
+    /// Will the nodes have `MooseFS`, ours or the user's?
+    pub fn has_moosefs(&self) -> bool {
+        self.installed.iter().any(|name| is_moosefs(name))
+    }
+
+    /// One sentence for each thing that the cluster will not do.
+    pub fn limitations(&self) -> Vec<String> {
+        let has_python = self.installed.iter().any(|name| name.starts_with("python"));
+        let sentence = match (self.has_keepalived(), self.has_moosefs()) {
+            (true, true) if has_python => return Vec::new(),
+            (true, true) => {
+                "the ISO has no Python, so MooseFS will have no web view on port 9425; add it with --packages"
+            }
+            (true, false) => {
+                "without MooseFS the cluster will have no shared storage, no backups on it, and no failover of the Master or of guests"
+            }
+            (false, true) => {
+                "without keepalived the cluster will have no virtual IP address and no failover, and MooseFS will not be mounted"
+            }
+            (false, false) => {
+                "without keepalived and MooseFS the cluster will have no virtual IP address, no shared storage, no backups on it, \
+                 and no failover of the Master or of guests"
+            }
+        };
+        vec![sentence.to_owned()]
+    }
+
+    /// Refuses a site that cannot work with this selection.
+    pub fn require_fit(&self, site: &Site) -> Result<()> {
+        if site.gateway.is_none() || self.has_keepalived() {
+            return Ok(());
+        }
+        Err(Class::BadInput.error(
+            "gateway.kind: found a gateway VM and no keepalived, wanted both, because the Master sets the VM up from its virtual \
+             IP address: leave out `--without keepalived`, or set gateway.kind = \"none\"",
+        ))
+    }
+}
+
+fn names_of(packages: &[Found]) -> Result<BTreeSet<String>> {
+    let name = |found: &Found| {
+        let control = read::control(&found.path.display().to_string(), &found.deb)?;
+        Ok(control.field("Package").to_owned())
+    };
+    packages.iter().map(name).collect()
+}
+
+fn is_moosefs(package: &str) -> bool {
+    package.starts_with("mfs-")
+        || package.starts_with("moosefs-")
+        || package == ShippedPackage::MooseFs.name()
+}
+
+/// Refuses what every node would refuse after its installation: a part of `MooseFS`, or two versions of it.
+fn require_complete_moosefs(present: &BTreeSet<String>) -> Result<()> {
+    let found: Vec<&str> = present.iter().map(String::as_str).filter(|name| is_moosefs(name)).collect();
+    let Some(first) = found.first() else { return Ok(()) };
+
+    // The packages of one version begin with the same word: `mfs`, `moosefs` or `cias`.
+    let family = |package: &str| package.split('-').next().unwrap_or_default().to_owned();
+    if found.iter().any(|package| family(package) != family(first)) {
+        return Err(Class::BadInput.error(format!(
+            "--packages: found two versions of MooseFS ({}), wanted one: remove the other",
+            found.join(", ")
+        )));
+    }
+
+    let needed = dialect::ALL.iter().flat_map(|dialect| dialect.packages()).copied();
+    let missing: Vec<&str> =
+        needed.filter(|name| family(name) == family(first) && !found.contains(name)).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(Class::BadInput.error(format!(
+        "--packages: found a part of MooseFS ({}), wanted also {}: add these, or remove the others to get the MooseFS that comes \
+         with cias-builder",
+        found.join(", "),
+        missing.join(", ")
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ShippedPackage::{Iptables, Keepalived, MooseFs};
+    use super::*;
+
+    const OLD_MOOSEFS: &str =
+        "mfs-common mfs-master mfs-metalogger mfs-chunkserver mfs-client mfs-cgi mfs-cgiserv";
+
+    fn select(present: &str, without: &[Without]) -> Result<Selection> {
+        Selection::new(present.split_whitespace().map(str::to_owned).collect(), without)
+    }
+
+    #[test]
+    fn what_is_neither_there_nor_left_out_is_added() {
+        let own_moosefs = format!("python iptables {OLD_MOOSEFS}");
+        for (present, without, shipped, limitation) in [
+            ("python iptables", &[][..], &[Keepalived, MooseFs][..], ""),
+            ("python", &[], &[Keepalived, MooseFs, Iptables], ""),
+            ("iptables", &[], &[Keepalived, MooseFs], "no Python"),
+            ("python iptables keepalived", &[], &[MooseFs], ""),
+            ("python cias-iptables cias-keepalived cias-moosefs", &[], &[], ""),
+            (&own_moosefs, &[], &[Keepalived], ""),
+            (&own_moosefs, &[Without::Moosefs], &[Keepalived], ""),
+            (&own_moosefs, &[Without::Keepalived], &[], "MooseFS will not be mounted"),
+            ("python", &[Without::Moosefs], &[Keepalived], "without MooseFS"),
+            ("python keepalived", &[Without::Moosefs], &[], "without MooseFS"),
+            ("python", &[Without::Keepalived], &[], "without keepalived and MooseFS"),
+        ] {
+            let selection = select(present, without).unwrap();
+            assert_eq!(selection.shipped, shipped, "{present} {without:?}");
+
+            let said = selection.limitations().concat();
+            assert!(
+                said.contains(limitation) && said.is_empty() == limitation.is_empty(),
+                "{present}: {said}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_part_of_moosefs_and_two_versions_are_refused() {
+        for (present, wanted) in [
+            (
+                "mfs-master mfs-client mfs-common".to_owned(),
+                "wanted also mfs-metalogger, mfs-chunkserver, mfs-cgi, mfs-cgiserv:",
+            ),
+            ("moosefs-cli".to_owned(), "wanted also moosefs-master, "),
+            (format!("{OLD_MOOSEFS} moosefs-client"), "two versions"),
+            (format!("{OLD_MOOSEFS} cias-moosefs"), "two versions"),
+        ] {
+            let error = select(&present, &[]).unwrap_err();
+            assert_eq!(Class::of(&error), Class::BadInput);
+            assert!(error.to_string().contains(wanted), "{error}");
+        }
+    }
+}
