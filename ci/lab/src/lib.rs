@@ -17,5 +17,6 @@ pub mod sink;
 pub mod site;
 pub mod slow_motion;
 pub mod soak;
+pub mod terminal;
 pub mod volume;
 pub mod wait;

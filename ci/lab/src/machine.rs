@@ -72,6 +72,15 @@ pub struct Machine {
     pub clock: Option<String>,
     /// How much slower than real time its clocks run, if they do.
     pub slow_motion: Option<SlowMotion>,
+    /// Does it run on the host's processor? Scenarios never do, so that they behave alike on every machine.
+    pub uses_kvm: bool,
+}
+
+/// Can this machine run servers with KVM? The device may exist without the processor's support, as in some sandboxes.
+pub fn has_kvm() -> bool {
+    let processors = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let is_supported = processors.split_whitespace().any(|flag| flag == "vmx" || flag == "svm");
+    is_supported && std::fs::File::options().read(true).write(true).open("/dev/kvm").is_ok()
 }
 
 impl Machine {
@@ -83,7 +92,7 @@ impl Machine {
             "-cpu",
             "qemu64",
             "-accel",
-            "tcg,thread=multi,tb-size=256",
+            if self.uses_kvm { "kvm" } else { "tcg,thread=multi,tb-size=256" },
             "-smp",
             "1",
             "-display",

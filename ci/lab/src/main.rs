@@ -46,14 +46,8 @@ enum Command {
         #[command(flatten)]
         with: With,
     },
-    /// Installs and boots one server with the services, and prints its status once all of them are there
+    /// Follows the README with the package of `ci/package`, forms a cluster of three from that ISO, and has its Master die
     Run {
-        /// Blank data disks
-        #[arg(long, default_value_t = 2)]
-        disks: u8,
-        /// NICs
-        #[arg(long, default_value_t = 2)]
-        nics: u8,
         #[command(flatten)]
         with: With,
     },
@@ -118,10 +112,10 @@ fn main() -> ExitCode {
                 Bench::new(&cli.work, &cli.standins, with).and_then(|bench| bench.lab(variant(services)));
             lab.and_then(|lab| install_run::installation(&lab)).map(|folder| println!("{}", folder.display()))
         }
-        Command::Run { disks, nics, with } => {
+        Command::Run { with } => {
             let lab =
                 Bench::new(&cli.work, &cli.standins, with).and_then(|bench| bench.lab(Variant::Services));
-            lab.and_then(|lab| lab::scenario::demo(&lab, disks, nics))
+            lab.and_then(|lab| lab::scenario::demo(&lab))
         }
         Command::Test { names, .. } if names == ["list"] => {
             for each in all() {

@@ -48,7 +48,7 @@ pub fn make(programs: &Programs, folder: &Path, change: impl FnOnce(&mut Documen
     std::fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
     let host = Host::unchecked(|_| ());
     let site = LabSite::in_folder(folder);
-    let (file, key) = (site.file.display().to_string(), site.key.display().to_string());
+    let file = site.file.display().to_string();
     let hash = host.run(&Command::new("openssl").args(["passwd", "-6", "-stdin"]).stdin(PASSWORD))?.stdout;
     let init = [
         "init",
@@ -62,26 +62,35 @@ pub fn make(programs: &Programs, folder: &Path, change: impl FnOnce(&mut Documen
         hash.trim(),
     ];
     host.run(&Command::new(programs.builder.display().to_string()).args(init))?;
-    for old in [site.key.clone(), folder.join("key.pub")] {
-        files::remove(&old)?;
-    }
-    host.run(&Command::new("ssh-keygen").args(["-q", "-t", "ecdsa", "-b", "256", "-N", "", "-f", &key]))?;
-    let public = std::fs::read_to_string(folder.join("key.pub")).context("reading the lab's key")?;
     let text = std::fs::read_to_string(&site.file).context("reading the lab's site")?;
     let mut document: DocumentMut = text.parse().context("parsing the lab's site")?;
-    document["site"]["ssh_keys"] = value(toml_edit::Array::from_iter([public.trim()]));
+    open_to_lab(&mut document, &site.key)?;
     document["network"]["gateway"] = value(crate::net::GATEWAY);
     document["role"]["founder"]["serial"] = value(FOUNDER);
     document["role"]["priority"] = value(50);
     document["install"]["disk"]["serial"] = value(SYSTEM);
     document["install"]["countdown"] = value(2);
-    // Earlier releases do not have this section. With it the nodes ping nothing outside the lab.
-    if document.contains_key("power") {
-        document["power"]["targets"] = value(toml_edit::Array::new());
-    }
     change(&mut document);
     files::write(&site.file, document.to_string(), 0o600)?;
     Ok(site)
+}
+
+/// The least that the lab must change in a site: root accepts a new ssh key, which is written to `key`, and the nodes ping nothing
+/// outside the lab.
+pub fn open_to_lab(site: &mut DocumentMut, key: &Path) -> Result<()> {
+    let public_file = key.with_extension("pub");
+    files::remove(key)?;
+    files::remove(&public_file)?;
+    let generate = Command::new("ssh-keygen").args(["-q", "-t", "ecdsa", "-b", "256", "-N", "", "-f"]);
+    Host::unchecked(|_| ()).run(&generate.arg(key.display().to_string()))?;
+
+    let public = std::fs::read_to_string(&public_file).context("reading the lab's key")?;
+    site["site"]["ssh_keys"] = value(toml_edit::Array::from_iter([public.trim()]));
+    // Earlier releases do not have this section.
+    if site.contains_key("power") {
+        site["power"]["targets"] = value(toml_edit::Array::new());
+    }
+    Ok(())
 }
 
 /// Remasters `base` for the site.
@@ -95,14 +104,8 @@ pub fn remaster(programs: &Programs, base: &crate::base::Base, site: &LabSite, o
         "--site",
         &shown(&site.file),
     ]);
-    let call = call.args([
-        "--firstboot",
-        &shown(&programs.firstboot),
-        "--packages",
-        &shown(&base.added),
-        "--out",
-        &shown(out),
-    ]);
+    let call = call.args(["--firstboot", &shown(&programs.firstboot), "--out", &shown(out)]);
+    let call = call.args(base.package_options());
     let call = call.args(site.gateway.iter().flat_map(|archive| ["--gateway".to_owned(), shown(archive)]));
     Host::unchecked(|_| ()).run(&call.limit(crate::wait::here(std::time::Duration::from_mins(10))))?;
     Ok(())

@@ -8,6 +8,7 @@ mod key;
 mod node;
 mod packages;
 mod roots;
+pub mod shipped;
 mod sources;
 mod strict;
 mod variant;
@@ -44,8 +45,24 @@ pub struct Options {
 pub struct Base {
     /// The image.
     pub iso: PathBuf,
-    /// Folder with Debian packages that a site adds.
-    pub added: PathBuf,
+    /// Directory with the Debian packages that a site adds, if it adds any.
+    pub added: Option<PathBuf>,
+    /// Which image it is.
+    pub variant: Variant,
+}
+
+impl Base {
+    /// The options with which `cias-builder build` gets the packages that this variant is to have.
+    pub fn package_options(&self) -> Vec<String> {
+        let mut options = Vec::new();
+        if let Some(directory) = &self.added {
+            options.extend(["--packages".to_owned(), directory.display().to_string()]);
+        }
+        if !self.variant.has_services() {
+            options.extend(["--without", "keepalived"].map(str::to_owned));
+        }
+        options
+    }
 }
 
 /// Makes the image, unless it is there already.
@@ -80,7 +97,7 @@ pub fn ensure(options: &Options) -> Result<Base> {
         )?;
     }
     let added = packages::added(&shop, &iso, variant)?;
-    Ok(Base { iso, added })
+    Ok(Base { iso, added, variant })
 }
 
 /// A tar of minimal Debian with apt, made once for each version; it lies beside the image.

@@ -43,7 +43,7 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
         put(root, "/usr/sbin/postsuper", 0o755, POSTFIX)?;
         put(root, "/etc/postfix/dynamicmaps.cf", 0o644, "")?;
     }
-    if variant.profile().is_some() {
+    if variant.has_services() {
         coarsen_timers(root)?;
     }
     strict::place(root, strict::NODE)?;

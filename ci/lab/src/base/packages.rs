@@ -21,10 +21,6 @@ const MANAGER_INIT: &str = include_str!("../../standins/pve-manager.init");
 const BANNER_INIT: &str = include_str!("../../standins/pvebanner.init");
 const CMAN_INIT: &str = include_str!("../../standins/cman.init");
 
-/// Real packages that the lab's site adds to those of its profile: bond0 needs them, and the base system
-/// lacks them.
-const ADDED: &[&str] = &["ifenslave", "ethtool"];
-
 /// Prints the machine's own package sources, whatever they are.
 const SOURCES: &str = "cat \"$({ grep -slE '^(deb |URIs:)' /etc/apt/sources.list.d/*.sources /etc/apt/sources.list || true; } | head -n 1)\"";
 
@@ -115,15 +111,20 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
 
 /// The folder of real packages that the lab's site adds, with their dependencies that the image `iso` lacks.
 /// They are resolved and fetched as a user would, once for each version; downloads are cached.
-pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<PathBuf> {
+pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<Option<PathBuf>> {
+    if variant.profile().is_none() && variant.added_packages().is_empty() {
+        return Ok(None);
+    }
+
     let list = shop.shell(SOURCES).context("looking for this machine's package sources")?;
     let keys = shop.shell("ls /usr/share/keyrings/debian-archive-keyring.gpg /etc/apt/trusted.gpg.d/*.{asc,gpg} 2>/dev/null || true")?;
     let keys: Vec<String> = keys.lines().map(str::to_owned).collect();
     let dates = shop.shell("apt-config dump Acquire::Check-Valid-Until")?;
-    let wanted = (variant.profile(), ADDED);
+    let wanted = (variant.profile(), variant.added_packages());
     let request = sources::request(&sources::parse(&list), &keys, wanted, dates.contains("\"false\""))?;
     let profile = variant.profile().map_or(&[][..], profile::packages);
-    let names: Vec<&str> = profile.iter().map(|wanted| wanted.name).chain(ADDED.to_vec()).collect();
+    let names: Vec<&str> =
+        profile.iter().map(|wanted| wanted.name).chain(variant.added_packages().to_vec()).collect();
     let versions = key::versions(shop, &names)?;
     let image = iso.file_name().unwrap_or_default().as_encoded_bytes();
     let folder =
@@ -144,5 +145,5 @@ pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<PathBuf> {
             fetch::Order { packages: file, out: Some(part.to_owned()), cache: Some(debs), force: false };
         fetch::fetch(&order, Progress::new(), &interrupt).map(drop)
     })?;
-    Ok(folder)
+    Ok(Some(folder))
 }

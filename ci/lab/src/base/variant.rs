@@ -6,9 +6,11 @@
 pub enum Variant {
     /// What a server needs to be installed, and to found or join a cluster.
     Plain,
-    /// Also an NFS client, postfix, wget and iptables, as the vendor's base system has them, and the packages of the
-    /// site's profile: keepalived and `MooseFS`.
+    /// Also an NFS client, postfix, wget, Python, iptables and bonding, as Proxmox's base system has them. The site adds no
+    /// package, and so gets the keepalived and the `MooseFS` that come with `cias-builder`.
     Services,
+    /// The same image, to which the site adds Debian 12's keepalived and `MooseFS` 3.0, as sites of earlier releases did.
+    OwnStorage,
     /// As plain, but only a CD drive starts it, and its kernel has drivers for USB.
     Media,
 }
@@ -17,7 +19,7 @@ impl Variant {
     /// The package that depends on the kernel. The small one has no drivers for USB.
     pub(super) fn kernel(self) -> &'static str {
         match self {
-            Self::Plain | Self::Services => "linux-image-cloud-amd64",
+            Self::Plain | Self::Services | Self::OwnStorage => "linux-image-cloud-amd64",
             Self::Media => "linux-image-amd64",
         }
     }
@@ -31,7 +33,9 @@ impl Variant {
     pub(super) fn packages(self) -> &'static [&'static str] {
         match self {
             Self::Plain | Self::Media => &[],
-            Self::Services => &["nfs-common", "rpcbind", "postfix", "wget", "iptables"],
+            Self::Services | Self::OwnStorage => {
+                &["nfs-common", "rpcbind", "postfix", "wget", "iptables", "python3", "ifenslave", "ethtool"]
+            }
         }
     }
 
@@ -39,7 +43,7 @@ impl Variant {
     pub(super) fn modules(self) -> &'static [&'static str] {
         match self {
             Self::Plain | Self::Media => &[],
-            Self::Services => {
+            Self::Services | Self::OwnStorage => {
                 &["nfs", "nfsv3", "nfsv4", "nft_compat", "xt_recent", "xt_tcpudp", "ipt_REJECT", "softdog"]
             }
         }
@@ -48,9 +52,19 @@ impl Variant {
     /// The profile of `cias-builder packages` that the site asks for.
     pub(super) fn profile(self) -> Option<&'static str> {
         match self {
-            Self::Plain | Self::Media => None,
-            Self::Services => Some("lab"),
+            Self::Plain | Self::Media | Self::Services => None,
+            Self::OwnStorage => Some("lab"),
         }
+    }
+
+    /// The other packages that the site adds: bond0 needs them, and the small base system lacks them.
+    pub(super) fn added_packages(self) -> &'static [&'static str] {
+        if self.has_services() { &[] } else { &["ifenslave", "ethtool"] }
+    }
+
+    /// Do its nodes run keepalived and `MooseFS`?
+    pub(super) fn has_services(self) -> bool {
+        matches!(self, Self::Services | Self::OwnStorage)
     }
 
     /// Does the node's base system send mail?
@@ -63,6 +77,7 @@ impl Variant {
         match self {
             Self::Plain => "",
             Self::Services => "with-services",
+            Self::OwnStorage => "with-own-storage",
             Self::Media => "for-media",
         }
     }

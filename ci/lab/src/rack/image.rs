@@ -19,37 +19,37 @@ pub fn ensure(lab: &Lab) -> Result<PathBuf> {
     let (folder, mut parts) = (lab.folder.join("container"), install_run::of_installation(lab)?);
     parts.extend([INSTALL, WATCHDOG, include_str!("image.rs")].map(Vec::from));
     cache::ensure(&folder, &parts, || {
-        let (iso, root) = (folder.join("cluster.iso"), folder.join("root"));
+        let iso = folder.join("cluster.iso");
         site::remaster(&lab.programs, &lab.base, &site::make(&lab.programs, &folder, |_| ())?, &iso)?;
-        package::unpack(&Image::open(&iso)?, &root)?;
-        put(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG)?;
-        let run = |command: Command| {
-            Host::unchecked(|_| ()).run(&command.limit(wait::here(Duration::from_mins(10))))
-        };
-        let shown = |path: &Path| path.display().to_string();
-        run(Command::new("unshare").args([
-            "--net",
-            "--mount",
-            "--ipc",
-            "--uts",
-            "--pid",
-            "--fork",
-            "chroot",
-            &shown(&root),
-            "bash",
-            "-c",
-            INSTALL,
-        ]))?;
-        std::fs::copy(root.join("root/cias.deb"), folder.join("cias.deb"))?;
-        run(Command::new("mkfs.ext4").args([
-            "-q",
-            "-d",
-            &shown(&root),
-            &shown(&folder.join("system")),
-            "4G",
-        ]))?;
-        std::fs::File::create(folder.join("data"))?.set_len(8 << 30)?;
-        [iso, root].iter().try_for_each(|path| cache::remove(path))
+        install(&iso, &folder)?;
+        cache::remove(&iso)
     })?;
     Ok(folder)
+}
+
+/// Makes the disks `system` and `data` in `folder` from the remastered image `iso`, and copies our package there.
+pub fn install(iso: &Path, folder: &Path) -> Result<()> {
+    let root = folder.join("root");
+    package::unpack(&Image::open(iso)?, &root)?;
+    put(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG)?;
+    let run =
+        |command: Command| Host::unchecked(|_| ()).run(&command.limit(wait::here(Duration::from_mins(10))));
+    let shown = |path: &Path| path.display().to_string();
+    run(Command::new("unshare").args([
+        "--net",
+        "--mount",
+        "--ipc",
+        "--uts",
+        "--pid",
+        "--fork",
+        "chroot",
+        &shown(&root),
+        "bash",
+        "-c",
+        INSTALL,
+    ]))?;
+    std::fs::copy(root.join("root/cias.deb"), folder.join("cias.deb"))?;
+    run(Command::new("mkfs.ext4").args(["-q", "-d", &shown(&root), &shown(&folder.join("system")), "4G"]))?;
+    std::fs::File::create(folder.join("data"))?.set_len(8 << 30)?;
+    cache::remove(&root)
 }

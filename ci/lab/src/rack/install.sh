@@ -10,7 +10,7 @@ rm /tmp/{pve-kernel,proxmox-ve}-*
 dpkg --force-unsafe-io --force-confold -i /tmp/*.deb
 mv /tmp/cias-firstboot_* /root/cias.deb
 rm /proc/cmdline /usr/sbin/policy-rc.d /proxmox_install_mode /tmp/*.deb
-for service in /etc/init.d/moosefs-*; do update-rc.d "${service##*/}" disable; done
+find /etc/init.d -name 'moosefs-*' -printf '%f\n' | xargs -I SERVICE update-rc.d SERVICE disable
 printf '%s\n' myhostname=base 'inet_interfaces = loopback-only' >/etc/postfix/main.cf
 echo '127.0.0.1 localhost' >/etc/hosts
 mkdir -p /var/lib/vz/dump

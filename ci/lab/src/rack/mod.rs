@@ -53,7 +53,6 @@ impl<'n> Rack<'n> {
     /// An empty one for the scenario `name`. Its first server is the pinned founder.
     pub fn new(lab: &'n Lab, net: &'n Net, name: &'n str) -> Result<Self> {
         let image = image::ensure(lab)?;
-        cache::remove(&lab.folder.join(name))?;
         let mut site: DocumentMut = std::fs::read_to_string(image.join("site.toml"))?.parse()?;
         site["role"]["founder"]["serial"] = value("LAB-0");
         site["network"]["wan_address"] = value("192.168.56.101/24");
@@ -63,6 +62,18 @@ impl<'n> Rack<'n> {
         if site.contains_key("power") {
             site["power"]["targets"] = value(toml_edit::Array::from_iter([INTERNET]));
         }
+        Self::with_site(lab, net, name, image, site)
+    }
+
+    /// An empty one whose servers get copies of the disks in the directory `image`, and this site file.
+    pub fn with_site(
+        lab: &'n Lab,
+        net: &'n Net,
+        name: &'n str,
+        image: PathBuf,
+        site: DocumentMut,
+    ) -> Result<Self> {
+        cache::remove(&lab.folder.join(name))?;
         let rack = Self {
             servers: Vec::new(),
             net,

@@ -1,34 +1,75 @@
-//! What `ci/demo` shows: one server from an empty disk to a Master with its services, as an operator sees it.
+//! What `ci/demo` shows: the README's commands, an unattended installation, a cluster of three, and the death of its Master.
 
 use anyhow::Result;
+use toml_edit::DocumentMut;
 
-use super::install_run::{BOOT, InstallRun, disk};
-use super::services_snapshots::{MEMORY, VIP};
-use super::{Lab, asserts};
-use crate::site::FOUNDER;
+use super::Lab;
+use super::fleet::{Fleet, SITE, Template};
+use super::install_run::{InstallRun, disk};
+use super::readme::{self, Built, READ_AND_WRITE, WRITE_FILE};
+use super::services_snapshots::{self, MEMORY, VIP};
+use super::snapshots::{self, NODES};
+use crate::machine::has_kvm;
+use crate::phases::Phases;
+use crate::site::{self, SYSTEM};
+use crate::volume::Inside;
 
-/// What an operator looks at: the node, the Master's address on its bridge, the files, and the bond's ports.
-const SHOWN: &str = "cias status && echo && ip -4 -o address show dev vmbr0 && echo && \
-    df -h -t ext3 && df -h /mnt/mfs && echo && head -n 6 /proc/net/bonding/bond0";
+const NAME: &str = "demo";
 
-/// Installs and boots one server from the image with the services, and prints its status once all are there.
-///
-/// It has `disks` blank data disks and `nics` NICs.
-pub fn demo(lab: &Lab, disks: u8, nics: u8) -> Result<()> {
-    let mut run = InstallRun::prepare(lab, "demo", FOUNDER, |_| ())?;
-    run.machine.memory = MEMORY;
-    run.machine.disks.retain(|disk| disk.boot);
-    for number in 1..=disks {
-        run.machine.disks.push(disk(&run.folder, &format!("DATA{number}"), 2, false)?);
+/// What an administrator looks at.
+const STATUS: &str = "cias status && df -h /mnt/mfs";
+
+/// Runs the demo, and prints what a user would see.
+pub fn demo(lab: &Lab) -> Result<()> {
+    let built = readme::follow_readme(lab, &lab.folder.join(NAME))?;
+    println!("{}", built.screen);
+
+    let template = install(lab, built)?;
+    let fleet = Fleet::new(lab, NAME, &template, NODES.len())?;
+    let mut guests = fleet.start(0..NODES.len())?;
+    services_snapshots::up(&fleet, &mut guests, &NODES, &mut Phases::begin())?;
+
+    let [master, others @ ..] = NODES;
+    snapshots::holds(
+        &fleet,
+        &mut guests,
+        master,
+        "cias status | grep -q '3 of 3 voter'",
+        "vote of all nodes",
+    )?;
+    snapshots::holds(&fleet, &mut guests, master, WRITE_FILE, "file with two copies")?;
+    for address in others {
+        snapshots::holds(&fleet, &mut guests, address, "cias check-master", "node that could take over")?;
     }
-    run.machine.nics = (1..=nics).map(|number| format!("52:54:00:ca:00:{number:02x}")).collect();
-    run.install()?;
-    let mut guest = run.boot()?;
-    let node = run.node();
-    guest.wait("answer of the role address", BOOT, |_| Ok(run.net.answers(VIP)?.then_some(())))?;
-    guest.wait("MooseFS at /mnt/mfs", BOOT, |_| node.try_ask("grep ' /mnt/mfs fuse' /proc/mounts"))?;
-    asserts::settled(&run, &mut guest)?;
-    println!("{}", node.ask(SHOWN)?);
-    println!("\nThe Master answers at {VIP}.");
+    println!("{}\n\nThe Master loses power.\n", fleet.node(master).ask(STATUS)?);
+    drop(guests.remove(fleet.at(master)?));
+
+    for address in others {
+        snapshots::holds(&fleet, &mut guests, address, READ_AND_WRITE, "node that reads and writes again")?;
+    }
+    println!("{}", fleet.node(others[0]).ask(STATUS)?);
+    println!("\nAnother node answers at {VIP}, and the file on /mnt/mfs is whole.");
     Ok(())
+}
+
+/// Installs one server that has two blank disks. To save time, all three nodes boot copies of its system disk.
+fn install(lab: &Lab, built: Built) -> Result<Template> {
+    let folder = lab.folder.join(NAME);
+    let disks = vec![disk(&folder, "LARGE", 40, false)?, disk(&folder, SYSTEM, 8, true)?];
+    let mut run = InstallRun::of_iso(lab, NAME, built.site, built.iso, disks)?;
+    run.machine.uses_kvm = has_kvm();
+    eprintln!(
+        "lab: the servers run {}",
+        if run.machine.uses_kvm { "with KVM" } else { "under emulation: there is no KVM" }
+    );
+    run.install()?;
+
+    let system_disk = run.disk(SYSTEM)?;
+    let site_file = Inside::find(system_disk, SITE)?;
+    let mut site: DocumentMut = site_file.read()?.parse()?;
+    site::open_to_lab(&mut site, &run.site.key)?;
+    site_file.write(&site.to_string())?;
+
+    let template = Template::of_disk(lab, system_disk.to_owned(), run.site.key.clone()).with_memory(MEMORY);
+    Ok(if run.machine.uses_kvm { template.with_kvm() } else { template.in_slow_motion() })
 }

@@ -43,6 +43,8 @@ pub struct Template {
     processor: Option<u8>,
     /// How much slower than real time each server's clocks run, if they do.
     slow_motion: Option<SlowMotion>,
+    /// Do the servers run with KVM?
+    uses_kvm: bool,
 }
 
 impl Template {
@@ -69,7 +71,17 @@ impl Template {
             Inside::find(&image, SITE)?.write(&text)
         })?;
         let key = LabSite::in_folder(&installed).key;
-        Ok(Self { image, key, memory: MEMORY, processor: lab.processor, slow_motion: None })
+        Ok(Self::of_disk(lab, image, key))
+    }
+
+    /// The installed disk `image`, on which root accepts `key`.
+    pub fn of_disk(lab: &Lab, image: PathBuf, key: PathBuf) -> Self {
+        Self { image, key, memory: MEMORY, processor: lab.processor, slow_motion: None, uses_kvm: false }
+    }
+
+    /// For servers that run with KVM.
+    pub fn with_kvm(self) -> Self {
+        Self { uses_kvm: true, ..self }
     }
 
     /// For servers with so many MiB of memory.
@@ -140,6 +152,7 @@ impl Fleet {
             processor: template.processor,
             clock: None,
             slow_motion: template.slow_motion,
+            uses_kvm: template.uses_kvm,
         };
         self.servers.push(Server { machine, state: None });
         self.renew(number - 1, template)

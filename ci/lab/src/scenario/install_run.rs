@@ -73,7 +73,8 @@ pub fn of_installation(lab: &Lab) -> Result<Vec<Vec<u8>>> {
     let read = |path: &Path| std::fs::read(path).with_context(|| format!("reading {}", path.display()));
     let mut parts = vec![read(&lab.programs.builder)?, read(&lab.programs.firstboot)?];
     // The names of these two contain the keys of their inputs.
-    parts.extend([&lab.base.iso, &lab.base.added].map(|path| path.display().to_string().into_bytes()));
+    parts.push(lab.base.iso.display().to_string().into_bytes());
+    parts.extend(lab.base.package_options().into_iter().map(String::into_bytes));
     parts.extend(RECIPE.map(|text| text.as_bytes().to_vec()));
     Ok(parts)
 }
@@ -98,6 +99,7 @@ fn machine(serial: &str, disks: Vec<Disk>) -> Machine {
         processor: None,
         clock: None,
         slow_motion: None,
+        uses_kvm: false,
     }
 }
 
@@ -140,6 +142,18 @@ impl<'l> InstallRun<'l> {
             .into_iter()
             .collect::<Result<Vec<_>>>()?;
         Ok(Self { lab, folder, site, iso, machine: machine(serial, disks), net: Net::new()? })
+    }
+
+    /// A server with these `disks`, for an image that was built elsewhere from `site`.
+    pub fn of_iso(lab: &'l Lab, name: &str, site: LabSite, iso: PathBuf, disks: Vec<Disk>) -> Result<Self> {
+        Ok(Self {
+            lab,
+            folder: lab.folder.join(name),
+            site,
+            iso,
+            machine: machine(FOUNDER, disks),
+            net: Net::new()?,
+        })
     }
 
     /// A server that was installed and never started since, with disks of its own. All scenarios that begin

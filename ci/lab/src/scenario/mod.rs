@@ -23,6 +23,7 @@ mod person;
 mod power;
 mod probes;
 mod pxe;
+mod readme;
 mod saved;
 mod services;
 mod services_alerts;
@@ -33,6 +34,7 @@ mod sites;
 mod snapshots;
 mod three;
 mod tool;
+mod workstation;
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -70,7 +72,11 @@ pub struct Scenario {
 
 /// All scenarios.
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
-    EMULATED.iter().chain(operations::ALL).chain([&gateway::SCENARIO, &gateway::on_iso::SCENARIO])
+    EMULATED.iter().chain(operations::ALL).chain([
+        &readme::SCENARIO,
+        &gateway::SCENARIO,
+        &gateway::on_iso::SCENARIO,
+    ])
 }
 
 /// Those whose servers run in QEMU.
@@ -198,7 +204,7 @@ const EMULATED: &[Scenario] = &[
     Scenario {
         name: "tool",
         shows: "cias-builder makes an image after each way to install it, in a freshly installed Debian, as an ordinary user",
-        image: Variant::Plain,
+        image: Variant::Services,
         run: tool::tool,
     },
     Scenario {

@@ -1,20 +1,19 @@
 //! `cias-builder` as people install it: from the .deb, from the .tar.gz, and by cargo from a repository and from a clone. Each
 //! one makes an image in an empty folder, without this repository, as an ordinary user of a freshly installed Debian.
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::host::runner::{Command, Host, Runner};
 
 use super::Lab;
-use crate::{base, cache};
+use super::workstation::{Workstation, bash, run, script, shown};
+use crate::cache;
 
-/// What a user does in an empty folder; the vendor's image and the packages of the site lie beside it.
+/// What a user does in an empty folder; Proxmox's image lies beside it.
 const BUILD: &str = "\
     mkdir empty && cd empty\n\
     cias-builder init --mail admin@example.com --accept-eula --password-hash \"$(cat ../hash)\"\n\
-    cias-builder build --iso ../vendor.iso --site site.toml --packages ../packages --out cluster.iso\n\
+    cias-builder build --iso ../proxmox-ve_3.2.iso --site site.toml --out cluster.iso\n\
     cias-builder inspect --verify --site site.toml cluster.iso\n\
     cd .. && rm -r empty\n";
 
@@ -35,15 +34,12 @@ const INSTALL: &str = "\
 pub fn tool(lab: &Lab) -> Result<()> {
     let folder = lab.folder.join("tool");
     cache::remove(&folder)?;
-    let packages = pack()?;
+    pack_twice()?;
     let workstation = Workstation::new(lab, &folder.join("root"))?;
-    for package in &packages {
-        let name = package.file_name().unwrap_or_default();
-        std::fs::copy(package, workstation.home().join(name)).context("copying a package")?;
-    }
+    script("openssl passwd -6 secret >\"$1/hash\"", &[&shown(&workstation.home())])?;
 
-    workstation.root("apt-get -q update && apt-get -q install -y /home/anna/cias-builder_*.deb")?;
-    workstation.builds("/usr/bin")?;
+    workstation.install_package()?;
+    builds(&workstation, "/usr/bin")?;
     workstation
         .root("source /usr/share/bash-completion/completions/cias-builder; complete -p cias-builder")?;
     workstation.root("apt-get -q remove -y cias-builder")?;
@@ -52,7 +48,7 @@ pub fn tool(lab: &Lab) -> Result<()> {
     ensure!(left.is_empty(), "a removal left: {left}");
 
     workstation.user("tar -xzf cias-builder-*.tar.gz && mv cias-builder-*/ unpacked")?;
-    workstation.builds("/home/anna/unpacked/bin")?;
+    builds(&workstation, "/home/anna/unpacked/bin")?;
 
     let clone = folder.join("clone");
     std::fs::create_dir_all(&clone).with_context(|| format!("making {}", clone.display()))?;
@@ -67,13 +63,16 @@ pub fn tool(lab: &Lab) -> Result<()> {
         let root = shown(&workstation.home().join(name));
         let call = bash(INSTALL, &[&[&built, "--root", &root], from].concat());
         run(node.into_iter().fold(call, |call, node| call.env("CIAS_NODE_BINARY", node)))?;
-        workstation.builds(&format!("/home/anna/{name}/bin"))?;
+        if name == "git" {
+            compiles_the_storage_once(&workstation, "/home/anna/git/bin")?;
+        }
+        builds(&workstation, &format!("/home/anna/{name}/bin"))?;
     }
     cache::remove(&folder)
 }
 
-/// Packs the programs twice, which must give the same bytes, and returns the packages.
-fn pack() -> Result<Vec<PathBuf>> {
+/// Packs the programs twice, which must give the same bytes.
+fn pack_twice() -> Result<()> {
     let pack = || -> Result<Vec<(PathBuf, Vec<u8>)>> {
         script("ci/package", &[])?;
         let folder = std::fs::read_dir("target/package").context("listing the packages")?;
@@ -91,74 +90,44 @@ fn pack() -> Result<Vec<PathBuf>> {
     let names: Vec<_> = packages.iter().map(|(path, _)| path.clone()).collect();
     ensure!(names.len() == 2, "found {names:?}, wanted a .deb and a .tar.gz");
     ensure!(pack()? == packages, "packed twice, {names:?} differ");
-    script("lintian --no-cfg --allow-root --fail-on error,warning target/package/*.deb", &[])?;
-    Ok(names)
+    script("lintian --no-cfg --allow-root --fail-on error,warning target/package/*.deb", &[]).map(drop)
 }
 
-/// A freshly installed Debian in a folder, with the user `anna`.
-struct Workstation(PathBuf);
-
-impl Workstation {
-    fn new(lab: &Lab, root: &Path) -> Result<Self> {
-        std::fs::create_dir_all(root).with_context(|| format!("making {}", root.display()))?;
-        let tar = shown(&base::debian(&lab.base)?);
-        // The lab's roots leave out manuals and documents; the mirror is reached as from this machine.
-        let settle = "tar --numeric-owner -C \"$1\" -xpf \"$2\" && cd \"$1\" && rm -f etc/dpkg/dpkg.cfg.d/99mmdebstrap\n\
-                      apt-config dump Acquire >etc/apt/apt.conf.d/99acquire\n\
-                      cp -L /etc/resolv.conf /etc/hosts etc/";
-        script(settle, &[&shown(root), &tar])?;
-        let workstation = Self(root.to_owned());
-        workstation.root("useradd --create-home --shell /bin/bash anna")?;
-        let home = workstation.home();
-        // A link, because the image is large, and nobody writes to it.
-        std::fs::hard_link(&lab.base.iso, home.join("vendor.iso")).context("linking the image")?;
-        let hash =
-            "openssl passwd -6 secret >\"$1/hash\" && cp -r \"$2\" \"$1/packages\" && chmod -R a+rX \"$1\"";
-        script(hash, &[&shown(&home), &shown(&lab.base.added)])?;
-        Ok(workstation)
-    }
-
-    fn home(&self) -> PathBuf {
-        self.0.join("home/anna")
-    }
-
-    /// What the program in the folder `bin` makes there.
-    fn builds(&self, bin: &str) -> Result<()> {
-        let found = self.user(&format!("PATH={bin}:/usr/bin:/bin\ncommand -v cias-builder\n{BUILD}"))?;
-        let program = format!("{bin}/cias-builder\n");
-        ensure!(found.starts_with(&program), "found {found:?}, wanted {program:?} to be run");
-        ensure!(found.contains("cluster.iso: intact"), "found no intact image: {found}");
-        Ok(())
-    }
-
-    fn user(&self, line: &str) -> Result<String> {
-        self.run(&["su", "--login", "anna", "--command", &format!("set -eu; {line}")])
-    }
-
-    fn root(&self, line: &str) -> Result<String> {
-        self.run(&["bash", "-euc", line])
-    }
-
-    fn run(&self, words: &[&str]) -> Result<String> {
-        let call = Command::new("chroot").arg(shown(&self.0)).args(words.iter().copied());
-        run(call.env("DEBIAN_FRONTEND", "noninteractive"))
-    }
+/// The program in the directory `bin` makes an intact image with the storage.
+fn builds(workstation: &Workstation, bin: &str) -> Result<()> {
+    let found = workstation.user(&format!("PATH={bin}:/usr/bin:/bin\ncommand -v cias-builder\n{BUILD}"))?;
+    let program = format!("{bin}/cias-builder\n");
+    ensure!(found.starts_with(&program), "found {found:?}, wanted {program:?} to be run");
+    ensure!(found.contains("cluster.iso: intact"), "found no intact image: {found}");
+    ensure!(found.contains("with cias-keepalived + cias-moosefs"), "found no storage on the image: {found}");
+    Ok(())
 }
 
-fn bash(lines: &str, args: &[&str]) -> Command {
-    Command::new("bash").args(["-euo", "pipefail", "-c", lines, "lab"]).args(args.iter().copied())
-}
+/// After `cargo install` the first build names the tools that it lacks. With exactly those it compiles the packages, and gets the
+/// bytes that this machine got for the .tar.gz, in another directory and as another user.
+fn compiles_the_storage_once(workstation: &Workstation, bin: &str) -> Result<()> {
+    let build = format!("PATH={bin}:/usr/bin:/bin\n{BUILD}");
+    let refusal =
+        workstation.user(&format!("{bin}/cias-builder packages storage 2>&1 || echo \"exit code $?\""))?;
+    let command = refusal.split("`sudo ").nth(1).and_then(|rest| rest.split('`').next());
+    let command = command.filter(|_| refusal.ends_with("exit code 4\n"));
+    let command = command
+        .with_context(|| format!("found {refusal:?}, wanted exit code 4 and the packages to install"))?;
+    workstation.root(&format!("{command} -q -y --no-install-recommends"))?;
 
-/// Runs lines of shell on this machine, from the repository's folder.
-fn script(lines: &str, args: &[&str]) -> Result<String> {
-    run(bash(lines, args))
-}
+    let first = workstation.user(&format!("exec 2>&1\n{build}"))?;
+    ensure!(first.contains("cias-moosefs: compiling moosefs (3 of 3)"), "found no progress: {first}");
+    let second = workstation.user(&format!("exec 2>&1\n{build}"))?;
+    ensure!(!second.contains("compiling"), "the second build has compiled again: {second}");
 
-fn run(call: Command) -> Result<String> {
-    let call = call.limit(crate::wait::here(Duration::from_mins(15)));
-    Ok(Host::unchecked(|_| ()).run(&call)?.stdout)
-}
-
-fn shown(path: &Path) -> String {
-    path.display().to_string()
+    // Only the same compiler gives the same bytes, and this machine's may be older than the one that was just installed.
+    let versions = "dpkg-query --show gcc-12 libgcc-12-dev binutils musl-dev linux-libc-dev";
+    if workstation.root(versions)? == script(versions, &[])? {
+        workstation.user("for made in .cache/cias-builder/storage/*/*.deb; do cmp $made unpacked/lib/cias-builder/${made##*/}; done")?;
+    } else {
+        eprintln!(
+            "lab: tool: SKIPPED the comparison of the compiled packages: this machine has other versions of the compiler's packages"
+        );
+    }
+    Ok(())
 }

@@ -19,6 +19,7 @@ mod program;
 mod replay;
 mod rooms;
 mod shell;
+mod shipped;
 #[path = "../../../../firstboot/tests/support/standins.rs"]
 mod standins;
 mod strict;

@@ -1,0 +1,26 @@
+//! The packages that come with `cias-builder`, unpacked, for the parts of the lab that run without an installation.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use cias_builder::storage::{self, MirrorArgs, ShippedPackage};
+use cias_firstboot::host::interrupt::Interrupt;
+use cias_firstboot::host::runner::{Command, Host, Runner};
+
+use crate::cache;
+
+/// A directory below `work` with the files of all shipped packages, such as `usr/sbin/mfsmaster`.
+pub fn tree(work: &Path) -> Result<PathBuf> {
+    let tree = std::path::absolute(work.join("cache/shipped")).context("finding the work directory")?;
+    let recipes = ShippedPackage::ALL.map(|package| package.recipe_id().into_bytes());
+
+    cache::ensure(&tree, &recipes, || {
+        let packages = storage::obtain(&ShippedPackage::ALL, &MirrorArgs::default(), &Interrupt::default())?;
+        for (_, bytes) in packages {
+            let extract = Command::new("dpkg-deb").args(["--extract", "-", &tree.display().to_string()]);
+            Host::unchecked(|_| ()).run(&extract.stdin(bytes))?;
+        }
+        Ok(())
+    })?;
+    Ok(tree)
+}

@@ -1,0 +1,75 @@
+//! The shipped programs work with only the system calls of kernel 2.6.32. They run in namespaces of their own.
+
+use std::process::Command;
+
+use crate::drift;
+
+/// Runs lines of shell in a new directory. `old PROGRAM` runs a shipped program as on the old kernel, and `eventually COMMAND`
+/// waits up to two minutes for a command to succeed.
+fn run(lines: &str) {
+    const PRELUDE: &str = r#"
+        tree=$1 filter=$2
+        old() { "$filter" "$tree/$@"; }
+        eventually() { timeout 120 sh -c 'until eval "$0"; do sleep 0.2; done' "$1"; }
+        ip link set lo up
+        ip link add wire type veth peer name other-end
+        ip address add 10.254.0.1/8 dev wire
+        ip link set wire up
+        ip link set other-end up
+        mount -t tmpfs tmpfs /run
+    "#;
+    let tree = lab::base::shipped::tree(&drift::root().join("target/lab")).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+
+    let output = Command::new("unshare")
+        .args(["--net", "--mount", "--pid", "--kill-child", "--mount-proc", "bash", "-euxc"])
+        .args([&format!("{PRELUDE}{lines}"), "test"])
+        .arg(tree)
+        .arg(env!("CARGO_BIN_EXE_old-target"))
+        .current_dir(directory.path())
+        .output()
+        .unwrap();
+    let said = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&said));
+}
+
+#[test]
+fn moosefs_stores_a_file_and_gives_it_back_through_another_mount() {
+    run(r#"
+        mkdir data disk first second
+        printf 'MFSM NEW' >data/metadata.mfs
+        echo '* / rw,alldirs,maproot=0' >exports
+        echo "$PWD/disk" >disks
+        printf '%s\n' WORKING_USER=root WORKING_GROUP=root "DATA_PATH=$PWD/data" "EXPORTS_FILENAME=$PWD/exports" \
+            "HDD_CONF_FILENAME=$PWD/disks" MASTER_HOST=10.254.0.1 HDD_LEAVE_SPACE_DEFAULT=1MiB >settings
+        old usr/sbin/mfsmaster -c "$PWD/settings" start
+        old usr/sbin/mfschunkserver -c "$PWD/settings" start
+        old usr/bin/mfsmount -H 10.254.0.1 "$PWD/first"
+        old usr/bin/mfsmount -H 10.254.0.1 "$PWD/second"
+        eventually 'seq 999999 | dd of=first/file conv=fsync'
+        seq 999999 | cmp - second/file
+    "#);
+}
+
+#[test]
+fn keepalived_takes_the_address_with_a_password_and_gives_it_up_when_it_ends() {
+    run(r#"
+        printf '%s\n' 'vrrp_instance test {' 'interface wire' 'virtual_router_id 1' 'authentication {' 'auth_type PASS' 'auth_pass x' \
+            '}' 'virtual_ipaddress {' 10.254.0.254 '}' '}' >keepalived.conf
+        old usr/sbin/keepalived --use-file "$PWD/keepalived.conf"
+        eventually 'ip address | grep 10.254.0.254'
+        [ -s /run/vrrp.pid ]
+        kill "$(cat /run/keepalived.pid)"
+        eventually '! ip address | grep 10.254.0.254'
+    "#);
+}
+
+#[test]
+fn iptables_has_the_matches_and_targets_of_our_rules_built_in() {
+    run(r#"
+        old sbin/iptables -m recent -m tcp -j REJECT --help >help
+        for option in rcheck dport reject-with; do grep -e "--$option" help; done
+        old sbin/iptables-restore --version
+        old sbin/iptables-save --version
+    "#);
+}
