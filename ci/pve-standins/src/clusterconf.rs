@@ -1,7 +1,6 @@
 //! A stand-in for what reads and edits cluster.conf: the nodes, their votes, and the version.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 use anyhow::{Context, Result};
 
@@ -41,12 +40,6 @@ pub struct ClusterConf {
 }
 
 impl ClusterConf {
-    /// As `pvecm create` writes it.
-    pub fn new(name: &str, node: Node) -> Self {
-        let cman = vec![("keyfile".to_owned(), KEY.to_owned())];
-        Self { name: name.to_owned(), version: 1, cman, token: None, nodes: vec![node] }
-    }
-
     /// Reads the file's text.
     pub fn parse(text: &str) -> Result<Self> {
         let document = roxmltree::Document::parse(text).context("parsing cluster.conf")?;
@@ -74,32 +67,6 @@ impl ClusterConf {
             token: child("totem").and_then(|totem| totem.attribute("token")).map(number).transpose()?,
             nodes,
         })
-    }
-
-    /// The text of the file.
-    pub fn text(&self) -> String {
-        let mut text = format!(
-            "<?xml version=\"1.0\"?>\n<cluster name=\"{}\" config_version=\"{}\">\n  <cman",
-            escaped(&self.name),
-            self.version
-        );
-        for (name, value) in &self.cman {
-            let _ = write!(text, " {name}=\"{}\"", escaped(value));
-        }
-        text.push_str("/>\n");
-        if let Some(token) = self.token {
-            let _ = writeln!(text, "  <totem token=\"{token}\"/>");
-        }
-        text.push_str("  <clusternodes>\n");
-        for node in &self.nodes {
-            let (name, votes, id) = (escaped(&node.name), node.votes, node.id);
-            let _ = write!(text, "    <clusternode name=\"{name}\" votes=\"{votes}\" nodeid=\"{id}\"");
-            if let Some(address) = &node.address {
-                let _ = write!(text, " {ADDRESS}=\"{}\"", escaped(address));
-            }
-            text.push_str("/>\n");
-        }
-        text + "  </clusternodes>\n</cluster>\n"
     }
 
     /// The node of this name.
@@ -139,8 +106,58 @@ impl ClusterConf {
     }
 }
 
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;")
+impl Node {
+    fn element(&self) -> String {
+        let address =
+            self.address.as_ref().map(|address| format!(" {ADDRESS}=\"{address}\"")).unwrap_or_default();
+        format!(
+            "<clusternode name=\"{}\" votes=\"{}\" nodeid=\"{}\"{address}/>",
+            self.name, self.votes, self.id
+        )
+    }
+}
+
+/// The file as `pvecm create` writes it.
+pub fn first_version(cluster: &str, node: &Node) -> String {
+    format!(
+        "<?xml version=\"1.0\"?>\n<cluster name=\"{cluster}\" config_version=\"1\">\n\n  <cman keyfile=\"{KEY}\">\n  \
+         </cman>\n\n  <clusternodes>\n  {}\n  </clusternodes>\n\n</cluster>\n",
+        node.element()
+    )
+}
+
+/// The next version of the file, without the node named `removed` and with `added`. Like `ccs_tool`, this leaves all
+/// other text as it is and adds no line breaks, so added nodes share one line.
+pub fn next_version(text: &str, removed: Option<&str>, added: Option<&Node>) -> Result<String> {
+    let version = ClusterConf::parse(text)?.version;
+    let attribute = |version: u32| format!("config_version=\"{version}\"");
+    let mut text = text.replacen(&attribute(version), &attribute(version + 1), 1);
+
+    if let Some(name) = removed {
+        let element =
+            element_of(&text, name).with_context(|| format!("cluster.conf: found no node {name}"))?;
+        text.replace_range(element, "");
+    }
+    if let Some(node) = added {
+        let end = text.find("</clusternodes>").context("cluster.conf: found no </clusternodes>")?;
+        text.insert_str(end, &node.element());
+    }
+    Ok(text)
+}
+
+/// Where the `<clusternode>` with this name is, with all that it contains.
+fn element_of(text: &str, name: &str) -> Option<std::ops::Range<usize>> {
+    const END_TAG: &str = "</clusternode>";
+    for (start, _) in text.match_indices("<clusternode ") {
+        let rest = &text[start..];
+        let start_tag = &rest[..=rest.find('>')?];
+        if start_tag.contains(&format!(" name=\"{name}\"")) {
+            let length =
+                if start_tag.ends_with("/>") { start_tag.len() } else { rest.find(END_TAG)? + END_TAG.len() };
+            return Some(start..start + length);
+        }
+    }
+    None
 }
 
 #[cfg(test)]
@@ -158,9 +175,19 @@ mod tests {
 "#;
 
     #[test]
-    fn the_vendors_form_survives_reading_and_writing() {
+    fn an_edit_keeps_all_other_text() {
+        let fenced = EXAMPLE.replace("nodeid=\"2\"/>", "nodeid=\"2\"><fence/></clusternode>");
+        let wanted = EXAMPLE
+            .replace("config_version=\"3\"", "config_version=\"4\"")
+            .replace("<clusternode name=\"pve2\" votes=\"1\" nodeid=\"2\"/>", "");
+        for text in [EXAMPLE, &fenced] {
+            assert_eq!(next_version(text, Some("pve2"), None).unwrap(), wanted);
+        }
+    }
+
+    #[test]
+    fn version_and_votes_are_read() {
         let conf = ClusterConf::parse(EXAMPLE).unwrap();
-        assert_eq!(conf.text(), EXAMPLE);
         assert_eq!((conf.version, conf.free_id()), (3, 3));
         assert_eq!(conf.settings(), Settings { expected: 2, two_node: false });
     }

@@ -29,16 +29,14 @@ pub fn background(args: &Args, foreground: &str) -> Result<u8> {
         .stderr(log.map_or_else(|_| Stdio::null(), Stdio::from))
         .spawn()
         .context("starting the daemon")?;
-    let mut said = String::new();
-    if let Some(output) = child.stdout.take() {
-        let mut output = BufReader::new(output);
-        output.read_line(&mut said).context("waiting for the daemon")?;
-        if said == "ready\n" {
+    let output = child.stdout.take().context("finding the daemon's output")?;
+    for line in BufReader::new(output).lines() {
+        let line = line.context("waiting for the daemon")?;
+        if line == "ready" {
             return Ok(0);
         }
-        output.read_to_string(&mut said).context("waiting for the daemon")?;
+        eprintln!("{line}");
     }
-    eprint!("{said}");
     let code = child.wait().context("waiting for the daemon")?.code();
     Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(255))
 }
@@ -65,8 +63,8 @@ fn say(text: &str) {
     let _ = writeln!(output, "{text}").and_then(|()| output.flush());
 }
 
-/// An error before the daemon serves: to the waiting process, or to the person at the foreground.
-pub fn fatal(text: &str) {
+/// A message before the daemon serves: to the waiting process, or to the person at the foreground.
+pub fn report(text: &str) {
     if std::env::var_os(WAITED_FOR).is_some() {
         say(text);
     }

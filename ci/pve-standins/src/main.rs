@@ -11,12 +11,14 @@
 //!   takes from the ssh connection. So a cut of UDP 5405 stands for a cut of multicast.
 //! - knet forgets a deleted node: if that boots again, it only has a vote with the tests' fake corosync.
 //! - cman also looks for a new /etc/cluster/cluster.conf by itself, not only on `cman_tool version -r`.
-//! - scp fetches key and cluster.conf in `pvecm add`, the list of ciphers is today's, `cman_tool nodes` shows
-//!   UTC, host keys other than RSA are shared if there is no RSA one, and more than 10000 files or 30 MiB is
-//!   ENOSPC (not in the facts).
-//! - pvesm knows the types dir and nfs, and no volumes; vma makes archives without disks.
+//! - The list of ciphers is today's, times are UTC, host keys other than RSA are shared if there is no RSA one,
+//!   and more than 10000 files or 30 MiB is ENOSPC (not in the facts).
+//! - pvesm knows the types dir and nfs, and no volumes; `vma create` makes archives without disks.
 //! - fenced, `dlm_controld`, clvm, certificates' serial numbers, the cluster log and .rrd are empty or
 //!   missing.
+//!
+//! tests/standins/contract replays recordings of the real programs against the stand-ins, and lists those that the
+//! stand-ins cannot repeat.
 
 mod args;
 mod b64;

@@ -71,7 +71,8 @@ pub fn run(mut args: Args) -> Result<u8> {
     let ready = daemon::ready();
     let started = start(&options, ready);
     if let Err(error) = started {
-        daemon::fatal(&format!("{error:#}"));
+        daemon::report(&format!("[main] crit: {error:#}"));
+        daemon::report("[main] notice: exit proxmox configuration filesystem (-1)");
         return Ok(255);
     }
     Ok(0)
@@ -84,6 +85,7 @@ fn start(options: &Options, ready: Ready) -> Result<()> {
     let tree = database(options)?;
     let clustered = !options.local && tree.read("cluster.conf").is_some();
     let secret = clustered.then(|| secret(&options.key)).transpose()?;
+    let old_copy = std::fs::read(&options.cluster_conf).ok();
     let group = Group::new(
         Config {
             database: options.folder.join("config.db"),
@@ -93,6 +95,13 @@ fn start(options: &Options, ready: Ready) -> Result<()> {
         tree,
         secret,
     );
+    if std::fs::read(&options.cluster_conf).ok() != old_copy {
+        daemon::report(&format!(
+            "[dcdb] notice: wrote new cluster config '{}'",
+            options.cluster_conf.display()
+        ));
+    }
+
     if clustered {
         let listener =
             TcpListener::bind(options.listen).with_context(|| format!("listening at {}", options.listen))?;
@@ -129,7 +138,12 @@ fn lock(path: &Path) -> Result<nix::fcntl::Flock<File>> {
 
 fn database(options: &Options) -> Result<Tree> {
     let path = options.folder.join("config.db");
-    let tree = if let Some(tree) = store::load(&path).context("memdb_open failed")? {
+    let loaded = store::load(&path).map_err(|error| {
+        crate::log(&format!("{error:#}"));
+        daemon::report("[database] crit: unable to set WAL mode: file is not a database#010");
+        anyhow::anyhow!("memdb_open failed - unable to open database '{}'", path.display())
+    })?;
+    let tree = if let Some(tree) = loaded {
         tree
     } else {
         let mut tree = Tree::default();
@@ -170,6 +184,12 @@ fn serve(options: &Options, group: &Arc<Group>, ready: Ready) -> Result<()> {
     if std::fs::metadata(&options.mount).is_err_and(|error| error.raw_os_error() == Some(107)) {
         let _ = nix::mount::umount2(&options.mount, nix::mount::MntFlags::MNT_DETACH);
     }
+    if std::fs::read_dir(&options.mount).is_ok_and(|mut entries| entries.next().is_some()) {
+        daemon::report("fuse: mountpoint is not empty");
+        daemon::report("fuse: if you are sure this is safe, use the 'nonempty' mount option");
+        anyhow::bail!("fuse_mount error: No such file or directory");
+    }
+
     let mut mount = Mount::default();
     mount.mount_options = vec![
         MountOption::FSName("/dev/fuse".to_owned()),
@@ -184,10 +204,12 @@ fn serve(options: &Options, group: &Arc<Group>, ready: Ready) -> Result<()> {
     store::replace(&options.pid, format!("{}\n", std::process::id()).as_bytes(), 0o644)?;
     ready.say();
     signals.wait();
-    let _ = std::fs::remove_file(&options.pid);
+
     // Detached, so that a process with open files there cannot keep the daemon from ending.
     let _ = nix::mount::umount2(&options.mount, nix::mount::MntFlags::MNT_DETACH);
     drop(session);
     group.close();
+    // Last, because the init script takes a daemon without this file for one that has let go of its database.
+    let _ = std::fs::remove_file(&options.pid);
     Ok(())
 }

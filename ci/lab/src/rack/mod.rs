@@ -144,7 +144,7 @@ impl<'n> Rack<'n> {
     pub fn are_joined(&self, count: usize) -> Result<()> {
         self.are_done()?;
         self.on_each(&format!("said=$(cias status); echo \"$said\"; grep -q 'is the Master.*; {count} of {count} voter' <<<\"$said\" && [ $(grep -c cias-member /root/.ssh/authorized_keys2) = {count} ]"))?;
-        self.on_each(&format!("[ $(grep -c '\"online\": 1' /etc/pve/.members) = {count} ] && [ $(grep -c '<clusternode ' /etc/pve/cluster.conf) = {count} ]"))
+        self.on_each(&format!("[ $(grep -c '\"online\": 1' /etc/pve/.members) = {count} ] && [ $(grep -o '<clusternode ' /etc/pve/cluster.conf | wc -l) = {count} ]"))
     }
 
     /// The same, and until the doctor finds nothing.

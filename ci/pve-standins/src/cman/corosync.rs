@@ -174,7 +174,9 @@ runtime.members.3.ip (str) = r(0) ip(10.77.0.3) \nruntime.members.3.status (str)
             id,
             address: address.map(str::to_owned),
         };
-        let mut conf = ClusterConf::new("DLLL-CIAS", node(1, Some("10.0.0.1")));
+        let mut conf =
+            ClusterConf::parse(&crate::clusterconf::first_version("DLLL-CIAS", &node(1, Some("10.0.0.1"))))
+                .unwrap();
         let written = text(&conf).unwrap();
         assert!(
             written.contains("ring0_addr: 10.0.0.1\n") && written.contains("token: 10000\n"),

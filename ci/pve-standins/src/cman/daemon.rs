@@ -46,7 +46,7 @@ pub fn run(mut args: Args) -> Result<u8> {
     match done {
         Ok(()) => Ok(0),
         Err(error) => {
-            daemon::fatal(&format!("{error:#}"));
+            daemon::report(&format!("{error:#}"));
             Ok(1)
         }
     }

@@ -10,6 +10,7 @@ use fuser::{
     ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 use nix::errno::Errno;
+use nix::sys::signal::{Signal, kill};
 
 use super::{Fs, Inode, TTL, inode};
 use crate::db::{LOCKS, MAX_BYTES, MAX_INODES, Op, split};
@@ -50,6 +51,11 @@ fn answer_empty(reply: ReplyEmpty, done: Result<(), Errno>) {
 }
 
 impl Filesystem for Fs {
+    /// Like the real daemon, this one ends when its file system is unmounted.
+    fn destroy(&mut self) {
+        let _ = kill(nix::unistd::getpid(), Signal::SIGTERM);
+    }
+
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         answer_entry(reply, Self::lookup(self, parent, name));
     }

@@ -1,15 +1,18 @@
 //! The stand-in's `pvecm add`, run on the new node (docs/facts.md 16).
 
+use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
+use nix::mount::{MntFlags, umount2};
 
 use super::{CONF, Run};
 use crate::clusterconf::KEY;
 use crate::cman;
 use crate::db::store;
 use crate::etc_pve;
+use crate::failure::die;
 
 const DATABASE: &str = "/var/lib/pve-cluster/config.db";
 const BACKUP: &str = "/var/lib/pve-cluster/backup";
@@ -29,7 +32,8 @@ impl Run {
         store::replace(&self.folder_of(cman::CONF)?, &conf, 0o640)?;
         store::replace(&self.folder_of(KEY)?, &key, 0o400)?;
         self.change_over()?;
-        println!("waiting for quorum...");
+        print!("waiting for quorum...");
+        std::io::stdout().flush()?;
         while !etc_pve::is_quorate(&self.host) || !self.host.path(CONF).exists() {
             std::thread::sleep(Duration::from_secs(1));
         }
@@ -52,7 +56,7 @@ impl Run {
 
     fn check(&self) -> Result<()> {
         if self.key_exists() {
-            bail!("authentication key already exists");
+            return Err(die(17, "authentication key already exists"));
         }
         if self.host.path(CONF).exists() {
             bail!("cluster config '{CONF}' already exists");
@@ -73,7 +77,7 @@ impl Run {
         let (target, identity) = (format!("root@{}", self.given.word), self.host.path("/root/.ssh/id_rsa"));
         let copied = self.host.quietly("ssh-copy-id", &["-i", &identity.to_string_lossy(), &target]);
         if copied.is_err() {
-            bail!("unable to copy ssh ID");
+            return Err(die(2, "unable to copy ssh ID"));
         }
         let mut words: Vec<String> =
             [&self.given.word, "-o", "BatchMode=yes", "pvecm", "addnode", &self.me, "--force", "1"]
@@ -88,14 +92,16 @@ impl Run {
             .map_err(|error| anyhow::anyhow!("unable to add node: command failed ({error:#})"))
     }
 
-    /// The vendor's calls rsync here, which the lab's nodes do not have.
+    /// Fetches the cluster's key and cluster.conf from the member.
     fn fetch(&self) -> Result<(Vec<u8>, Vec<u8>)> {
         let folder = self.host.path(&format!("/tmp/pvecm-{}", std::process::id()));
         std::fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
         std::fs::set_permissions(&folder, std::fs::Permissions::from_mode(0o700))?;
         let (host, shown) = (&self.given.word, folder.to_string_lossy().into_owned());
-        let sources = [KEY, CONF].map(|path| format!("root@{host}:{path}"));
-        let copied = self.host.run("scp", &["-q", "-o", "BatchMode=yes", &sources[0], &sources[1], &shown]);
+        // The real one names both files in one word, which today's rsync no longer splits.
+        let (key, conf) = (format!("{host}:{KEY}"), format!(":{CONF}"));
+        let copied =
+            self.host.run("rsync", &["--rsh=ssh -l root -o BatchMode=yes", "-lpgoq", &key, &conf, &shown]);
         let read = |name: &str| std::fs::read(folder.join(name));
         let files = copied.and_then(|()| Ok((read("corosync.authkey")?, read("cluster.conf")?)));
         // The key must not be left behind, even after an error.
@@ -116,6 +122,8 @@ impl Run {
     /// Replaces this node's own database by the cluster's.
     fn change_over(&self) -> Result<()> {
         println!("stopping pve-cluster service");
+        // Every program with an open file there gets ENOTCONN. The real one ignores the result, too.
+        let _ = umount2(&self.host.path("/etc/pve"), MntFlags::MNT_FORCE);
         self.service("pve-cluster", "stop").context("can't stop pve-cluster service")?;
         println!("backup old database");
         let database = self.host.path(DATABASE);
@@ -136,7 +144,7 @@ impl Run {
             }
             std::fs::remove_file(&database).with_context(|| format!("removing {}", database.display()))?;
         }
-        self.service("pve-cluster", "start")?;
+        self.service("pve-cluster", "start").context("starting pve-cluster failed")?;
         self.service_if_there("cman", "start");
         Ok(())
     }

@@ -3,12 +3,14 @@
 use std::fmt::Write as _;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 
 use super::Run;
 use crate::db::store;
 use crate::etc_pve;
+use crate::failure::die;
 
 const KEYS: &str = "/etc/pve/priv/authorized_keys";
 const HOSTS: &str = "/etc/pve/priv/known_hosts";
@@ -16,18 +18,18 @@ const CRON: &str = "/etc/pve/vzdump.cron";
 const SCHEDULE: &str = "# cluster wide vzdump cron schedule\n# Atomatically generated file - do not edit\n\n\
                         PATH=\"/usr/sbin:/usr/bin:/sbin:/bin\"\n\n";
 
+/// The real program takes seconds to make a new database's keys, while /etc/pve is already mounted.
+const KEY_MAKING: Duration = Duration::from_secs(1);
+
 impl Run {
     pub(super) fn updatecerts(&self) -> Result<u8> {
         self.prepare_client()?;
-        let cron = self.host.path("/etc/cron.d/vzdump");
-        if !cron.is_symlink() && cron.parent().is_some_and(Path::exists) {
-            relink(Path::new(CRON), &cron)?;
-        }
+        self.link_schedule()?;
         if !etc_pve::is_quorate(&self.host) {
             if self.given.silent {
                 return Ok(0);
             }
-            bail!("no quorum - unable to update files");
+            return Err(die(2, "no quorum - unable to update files"));
         }
         self.link_keys()?;
         self.folders(&self.me)?;
@@ -37,7 +39,17 @@ impl Run {
         if !self.host.path(CRON).exists() {
             self.write(CRON, SCHEDULE.as_bytes())?;
         }
+        self.link_schedule()?;
         Ok(0)
+    }
+
+    /// cron gets its link only once the schedule exists, so a first start that is cut short leaves none.
+    fn link_schedule(&self) -> Result<()> {
+        let link = self.host.path("/etc/cron.d/vzdump");
+        if self.host.path(CRON).exists() && !link.is_symlink() && link.parent().is_some_and(Path::exists) {
+            relink(Path::new(CRON), &link)?;
+        }
+        Ok(())
     }
 
     /// Step 1 of create and add.
@@ -74,6 +86,7 @@ impl Run {
     }
 
     fn make_folder(&self, path: &str) -> Result<()> {
+        etc_pve::require_mounted(&self.host)?;
         let folder = self.host.path(&format!("/etc/pve/{path}"));
         std::fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))
     }
@@ -96,7 +109,7 @@ impl Run {
             }
         }
         let new = lines.iter().fold(String::new(), |text, line| text + line + "\n");
-        if new == old { Ok(()) } else { self.write(path, new.as_bytes()) }
+        self.write(path, new.as_bytes())
     }
 
     /// Adds this node's key to the shared list.
@@ -149,7 +162,9 @@ impl Run {
         let at = |path: &str| self.host.path(&format!("/etc/pve/{path}"));
         self.make_folder("priv")?;
         let own = |name: &str| format!("nodes/{}/{name}", self.me);
+        let has_new_ticket_key = !at("priv/authkey.key").exists();
         for (path, name) in [
+            ("priv/authkey.key".to_owned(), "tickets"),
             ("pve-www.key".to_owned(), "pve-www.key"),
             ("priv/pve-root-ca.key".to_owned(), "authority"),
             (own("pve-ssl.key"), "node"),
@@ -160,14 +175,21 @@ impl Run {
                 self.write(&format!("/etc/pve/{path}"), &key)?;
             }
         }
+        if has_new_ticket_key || !at("authkey.pub").exists() {
+            let public =
+                self.openssl(&["rsa", "-pubout", "-in", &at("priv/authkey.key").to_string_lossy()])?;
+            self.write("/etc/pve/authkey.pub", &public)?;
+        }
         let (ca_key, ca) = (at("priv/pve-root-ca.key"), at("pve-root-ca.pem"));
         let (ca_key, shown) = (ca_key.to_string_lossy(), ca.to_string_lossy());
         if !ca.exists() {
+            std::thread::sleep(KEY_MAKING);
             let subject = "/CN=Proxmox Virtual Environment/O=PVE Cluster Manager CA (stand-in)";
             let made = self.openssl(&[
                 "req", "-batch", "-new", "-x509", "-days", "3650", "-key", &ca_key, "-subj", subject,
             ])?;
             self.write("/etc/pve/pve-root-ca.pem", &made)?;
+            self.write("/etc/pve/priv/pve-root-ca.srl", b"01\n")?;
         }
         let pem = own("pve-ssl.pem");
         if force || !at(&pem).exists() {

@@ -1,21 +1,24 @@
 //! The stand-in's `pvecm create` (docs/facts.md 16).
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use super::{CONF, Run};
-use crate::clusterconf::{ClusterConf, KEY, Node};
+use crate::clusterconf::{self, KEY, Node};
+use crate::failure::die;
 
 impl Run {
     pub(super) fn create(&self) -> Result<u8> {
         let name = &self.given.word;
         if !fits(name) {
-            bail!(
-                "400 Parameter verification failed.\nclustername: value does not look like a valid cluster name"
-            );
+            return Err(die(
+                2,
+                "400 Parameter verification failed.\nclustername: invalid format - value does not look like a valid \
+                 node name\n\npvecm create <clustername> [OPTIONS]",
+            ));
         }
         let address = self.host.address(&self.me)?;
         if self.host.path(CONF).exists() {
-            bail!("cluster config '{CONF}' already exists");
+            return Err(die(2, format!("cluster config '{CONF}' already exists")));
         }
         self.prepare_ssh()?;
         if !self.key_exists() {
@@ -23,7 +26,7 @@ impl Run {
         }
         let (id, votes) = (self.given.nodeid.unwrap_or(1), self.given.votes.unwrap_or(1));
         let node = Node { name: self.me.clone(), votes, id, address: Some(address) };
-        self.write(CONF, ClusterConf::new(name, node).text().as_bytes())?;
+        self.write(CONF, clusterconf::first_version(name, &node).as_bytes())?;
         self.folders(&self.me)?;
         self.merge_keys()?;
         self.certificates(false)?;

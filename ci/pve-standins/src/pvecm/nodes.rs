@@ -4,15 +4,15 @@
 use anyhow::{Context, Result};
 
 use super::{CONF, Run};
-use crate::clusterconf::{ClusterConf, Node};
+use crate::clusterconf::{self, Node};
 use crate::etc_pve;
 
 impl Run {
     pub(super) fn addnode(&self) -> Result<u8> {
         etc_pve::require_quorum(&self.host)?;
-        let (mut conf, name) = (self.conf()?, &self.given.word);
+        let (conf, name) = (self.conf()?, &self.given.word);
         let address = sender().or_else(|| self.host.address(name).ok());
-        if let Some(found) = conf.nodes.iter_mut().find(|node| node.name == *name) {
+        if let Some(found) = conf.node(name) {
             let same = self.given.nodeid.is_none_or(|id| id == found.id)
                 && self.given.votes.is_none_or(|votes| votes == found.votes);
             if !same {
@@ -25,14 +25,12 @@ impl Run {
             }
             // The stand-in's own: a node that comes back with another address must be found.
             if address.is_some() && found.address != address {
-                found.address = address;
-                self.edit(conf)?;
+                self.edit(Some(name), Some(&Node { address, ..found.clone() }))?;
             }
         } else {
             let (id, votes) =
                 (self.given.nodeid.unwrap_or_else(|| conf.free_id()), self.given.votes.unwrap_or(1));
-            conf.nodes.push(Node { name: name.clone(), votes, id, address });
-            self.edit(conf)?;
+            self.edit(None, Some(&Node { name: name.clone(), votes, id, address }))?;
         }
         self.folders(name)?;
         self.merge_keys()?;
@@ -41,23 +39,22 @@ impl Run {
 
     pub(super) fn delnode(&self) -> Result<u8> {
         etc_pve::require_quorum(&self.host)?;
-        let (mut conf, name) = (self.conf()?, &self.given.word);
+        let (conf, name) = (self.conf()?, &self.given.word);
         if conf.node(name).is_none() {
             eprintln!("node {name} does not exist in {CONF}");
             return Ok(1);
         }
-        conf.nodes.retain(|node| node.name != *name);
-        self.edit(conf)?;
+        self.edit(Some(name), None)?;
         Ok(0)
     }
 
     /// As `ccs_tool` does it: writes the next version aside, renames the old file away and the new one into
     /// place, and tells cman. Between the two renames there is no cluster.conf.
-    fn edit(&self, mut conf: ClusterConf) -> Result<()> {
-        conf.version += 1;
+    fn edit(&self, removed: Option<&str>, added: Option<&Node>) -> Result<()> {
         let [new, old] = ["tmp", "old"].map(|end| self.host.path(&format!("{CONF}.{end}")));
         let path = self.host.path(CONF);
-        let done = std::fs::write(&new, conf.text())
+        let text = std::fs::read_to_string(&path).with_context(|| format!("reading {CONF}"))?;
+        let done = std::fs::write(&new, clusterconf::next_version(&text, removed, added)?)
             .and_then(|()| std::fs::rename(&path, old))
             .and_then(|()| std::fs::rename(new, &path));
         done.with_context(|| format!("replacing {CONF}"))?;

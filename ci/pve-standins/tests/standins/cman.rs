@@ -188,6 +188,19 @@ fn a_deleted_node_that_boots_votes_and_takes_the_quorum_with_it_when_it_goes() {
 }
 
 #[test]
+fn a_node_with_an_older_file_than_another_member_has_the_flag_error() {
+    let (mut old, mut new) = (Node::new(1, &conf(2)), Node::new(2, &conf(3)));
+    meet(&[&old, &new]);
+    new.start();
+    old.start();
+    wait("the flag", || old.line("Flags") == "Error ");
+    assert_eq!(new.line("Flags"), "");
+    std::fs::write(old.at("conf"), conf(3)).unwrap();
+    wait("the newer file", || old.line("Config Version") == "3");
+    assert_eq!(old.line("Flags"), "");
+}
+
+#[test]
 fn expected_is_forgotten_by_a_restart() {
     let mut nodes = cluster(2);
     nodes[1].kill();

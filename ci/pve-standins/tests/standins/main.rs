@@ -2,8 +2,10 @@
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 mod cman;
+mod contract;
 mod filesystem;
 mod guests;
+mod lab;
 mod members;
 #[path = "../../../../firstboot/tests/support/program.rs"]
 mod program;

@@ -1,129 +1,32 @@
-//! The stand-in of pvecm on two nodes: its own pmxcfs and cman, with a fake corosync (a file that lists both nodes), and
-//! fakes of ssh, scp and ssh-copy-id that reach the other node's folder (docs/facts.md 16).
+//! The stand-in of pvecm on two nodes (docs/facts.md 16).
 
 use std::fs;
+use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use crate::program;
-use crate::support::{PROGRAM, may_mount, place, wait};
+use crate::lab::Lab;
+use crate::support::{PROGRAM, errno, may_mount, wait};
 
-/// Both nodes in one folder; each below its name.
-struct Lab(tempfile::TempDir);
-
-fn put(path: &Path, mode: u32, text: &str) {
-    fs::create_dir_all(path.parent().unwrap()).unwrap();
-    if mode == 0o755 {
-        program::write(path, text);
-        return;
+/// Two standalone nodes as they are after the installation.
+fn two_nodes() -> Lab {
+    let lab = Lab::new(&[("pve1", "10.0.0.1"), ("pve2", "10.0.0.2")]);
+    for name in ["pve1", "pve2"] {
+        lab.must(name, "service pve-cluster start");
     }
-    fs::write(path, text).unwrap();
-    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    lab
 }
 
 impl Lab {
-    /// Two standalone nodes as they are after the installation.
-    fn new() -> Self {
-        let lab = Self(tempfile::tempdir().unwrap());
-        let mut members = serde_json::Map::new();
-        for id in 1..=2 {
-            let (cman, pmxcfs, name) = (place(), place(), format!("pve{id}"));
-            members.insert(id.to_string(), serde_json::json!({ "cman": cman, "pmxcfs": pmxcfs }));
-            lab.node(&name, &cman, &pmxcfs);
-        }
-        put(&lab.0.path().join("fake"), 0o644, &serde_json::Value::Object(members).to_string());
-        for name in ["pve1", "pve2"] {
-            assert!(lab.script(name, "pve-cluster", &["start"]).status.success());
-            assert!(lab.run(name, &["updatecerts", "-silent", "1"]).status.success());
-        }
-        lab
-    }
-
-    fn node(&self, name: &str, cman: &str, pmxcfs: &str) {
-        let (root, all) = (self.at(name, ""), self.0.path().display().to_string());
-        let shown = root.display();
-        for folder in ["etc/pve", "var/lib/pve-cluster", "var/run", "root", "tmp", "etc/ssh"] {
-            fs::create_dir_all(root.join(folder)).unwrap();
-        }
-        put(&root.join("etc/hostname"), 0o644, name);
-        put(&root.join("test-address/pve1"), 0o644, "10.0.0.1");
-        put(&root.join("test-address/pve2"), 0o644, "10.0.0.2");
-        let key = Command::new("ssh-keygen")
-            .args(["-q", "-t", "rsa", "-b", "2048", "-N", "", "-f"])
-            .arg(root.join("etc/ssh/ssh_host_rsa_key"))
-            .status();
-        assert!(key.unwrap().success());
-        let script = |path: &str, text: &str| {
-            put(&root.join(path), 0o755, &format!("#!/bin/sh\n# A fake of a test.\n{text}\n"));
-        };
-        script(
-            "etc/init.d/pve-cluster",
-            &format!(
-                "start() {{ {PROGRAM} pmxcfs --name {name} --address 10.0.0.9 --mount {shown}/etc/pve --folder {shown}/var/lib/pve-cluster \
-                 --cluster-conf {shown}/etc/cluster/cluster.conf --pid-file {shown}/pid --listen {pmxcfs} \
-                 --cman {shown}/var/run/cman_standin.sock; }}\n\
-                 stop() {{ pid=$(cat {shown}/pid) && kill $pid; while [ -e {shown}/pid ]; do sleep 0.05; done; while kill -0 $pid 2>/dev/null; do sleep 0.05; done; }}\n\
-                 case $1 in start) start;; stop) stop;; restart) stop; start;; esac"
-            ),
-        );
-        script("etc/init.d/cman", &format!("exec {PROGRAM} cman-init \"$@\""));
-        script(
-            "bin/cman_tool",
-            &format!(
-                "[ \"$1\" = join ] && more='--name {name} --conf {shown}/etc/cluster/cluster.conf --key {shown}/var/lib/pve-cluster/corosync.authkey --fake {all}/fake --listen {cman}' socket='--socket {shown}/var/run/cman_standin.sock'\n\
-                 [ \"$1\" = join ] && exec {PROGRAM} cmand $more $socket\n\
-                 exec {PROGRAM} cman_tool --socket {shown}/var/run/cman_standin.sock \"$@\""
-            ),
-        );
-        script(
-            "bin/ssh",
-            &format!(
-                "host=$1; shift; [ \"$1 $2\" = '-o BatchMode=yes' ] || exit 99; shift 2; [ ! -e {all}/$host.down ] || exit 255\n\
-                 shift; PVE_STANDINS_ROOT={all}/$host PATH={all}/$host/bin:/usr/bin:/bin SSH_CONNECTION=\"10.0.0.2 1 10.0.0.1 22\" exec {PROGRAM} pvecm \"$@\""
-            ),
-        );
-        script(
-            "bin/scp",
-            &format!(
-                "[ \"$1 $2 $3\" = '-q -o BatchMode=yes' ] || exit 99; shift 3\n\
-                      for word; do case $word in root@*:*) host=${{word#root@}}; cp {all}/${{host%%:*}}${{word#*:}} {shown}/tmp/pvecm-*/ || exit 1;; esac; done"
-            ),
-        );
-        script(
-            "bin/ssh-copy-id",
-            &format!(
-                "[ \"$1\" = -i ] || exit 99; host=${{3#root@}}; [ ! -e {all}/$host.down ] || exit 1; cat $2.pub >>{all}/$host/etc/pve/priv/authorized_keys"
-            ),
-        );
-    }
-
-    fn at(&self, node: &str, path: &str) -> PathBuf {
-        self.0.path().join(node).join(path)
-    }
-
-    fn read(&self, node: &str, path: &str) -> String {
-        fs::read_to_string(self.at(node, path)).unwrap_or_default()
-    }
-
-    fn prepared(&self, node: &str, mut command: Command) -> Command {
-        let root = self.at(node, "");
-        command.env("PVE_STANDINS_ROOT", &root).env("PATH", format!("{}/bin:/usr/bin:/bin", root.display()));
-        command.stdin(Stdio::null());
-        command
-    }
-
     fn command(&self, node: &str, words: &[&str]) -> Command {
-        let mut command = Command::new(PROGRAM);
+        let mut command = self.program(node, PROGRAM);
         command.arg("pvecm").args(words);
-        self.prepared(node, command)
+        command
     }
 
     /// One that waits for ever ends with code 124.
     fn run(&self, node: &str, words: &[&str]) -> Output {
-        let mut command = Command::new("timeout");
-        command.args(["120", PROGRAM, "pvecm"]).args(words);
-        self.prepared(node, command).output().unwrap()
+        self.program(node, "timeout").args(["120", PROGRAM, "pvecm"]).args(words).output().unwrap()
     }
 
     /// Exit code, output and errors.
@@ -131,27 +34,6 @@ impl Lab {
         let Output { status, stdout, stderr } = self.run(node, words);
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
         (status.code(), text(stdout), text(stderr))
-    }
-
-    fn script(&self, node: &str, service: &str, words: &[&str]) -> Output {
-        let mut command = Command::new(self.at(node, &format!("etc/init.d/{service}")));
-        command.args(words);
-        self.prepared(node, command).output().unwrap()
-    }
-
-    fn members(&self, node: &str) -> serde_json::Value {
-        serde_json::from_str(&self.read(node, "etc/pve/.members")).unwrap_or_default()
-    }
-}
-
-impl Drop for Lab {
-    fn drop(&mut self) {
-        for name in ["pve1", "pve2"] {
-            // Both may never have started.
-            let _ = self.script(name, "cman", &["stop"]);
-            let _ = self.script(name, "pve-cluster", &["stop"]);
-            let _ = nix::mount::umount2(&self.at(name, "etc/pve"), nix::mount::MntFlags::MNT_DETACH);
-        }
     }
 }
 
@@ -164,17 +46,19 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
     if !may_mount() {
         return;
     }
-    let lab = Lab::new();
+    let lab = two_nodes();
     fs::write(lab.at("pve1", "root/.ssh/other"), "x").unwrap();
     let created = lab.run("pve1", &["create", "DLLL-CIAS"]);
     assert!(created.status.success(), "{created:?}");
     wait("the first node", || lab.members("pve1")["cluster"]["quorate"] == 1);
     assert_eq!(lab.members("pve1")["cluster"]["name"], "DLLL-CIAS");
     assert_eq!(fs::metadata(lab.at("pve1", "var/lib/pve-cluster/corosync.authkey")).unwrap().len(), 128);
-    let exists = failed(255, "cluster config '/etc/pve/cluster.conf' already exists");
+    let exists = failed(2, "cluster config '/etc/pve/cluster.conf' already exists");
     assert_eq!(lab.said("pve1", &["create", "OTHER"]), exists);
 
+    let mut open_file = fs::File::open(lab.at("pve2", "etc/pve/.members")).unwrap();
     let (code, output, errors) = lab.said("pve2", &["add", "pve1"]);
+    assert_eq!(errno(open_file.read(&mut [0])), Some(nix::libc::ENOTCONN), "the old mount is gone");
     assert_eq!(code, Some(0), "{output}{errors}");
     let spoken = [
         "copy corosync auth key",
@@ -206,20 +90,17 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
     assert_eq!(hosts.lines().filter(|line| line.starts_with("|1|")).count(), 4, "{hosts}");
     assert!(lab.at("pve1", "etc/pve/nodes/pve2/pve-ssl.pem").exists());
     assert!(fs::read_dir(lab.at("pve2", "var/lib/pve-cluster/backup")).unwrap().count() == 1);
-    assert_eq!(lab.said("pve2", &["add", "pve1"]), failed(255, "authentication key already exists"));
+    assert_eq!(lab.said("pve2", &["add", "pve1"]), failed(17, "authentication key already exists"));
 
     // The other is stopped: the first loses quorum, and gets it back by `expected 1`, silently.
-    assert!(lab.script("pve2", "cman", &["stop"]).status.success());
+    lab.must("pve2", "service cman stop");
     let local = lab.at("pve1", "etc/pve/local");
     let writable = || local.symlink_metadata().unwrap().permissions().mode() & 0o200 != 0;
     // The fake corosync does not notice by itself.
-    let both = fs::read_to_string(lab.0.path().join("fake")).unwrap();
-    let mut members: serde_json::Map<String, serde_json::Value> = serde_json::from_str(&both).unwrap();
-    members.remove("2");
-    put(&lab.0.path().join("fake"), 0o644, &serde_json::Value::Object(members).to_string());
+    lab.sees("pve1", &["pve1"]);
     wait("the loss of quorum", || !writable());
     assert_eq!(lab.said("pve1", &["delnode", "pve2"]), failed(2, "cluster not ready - no quorum?"));
-    assert_eq!(lab.said("pve1", &["updatecerts"]), failed(255, "no quorum - unable to update files"));
+    assert_eq!(lab.said("pve1", &["updatecerts"]), failed(2, "no quorum - unable to update files"));
     assert_eq!(lab.said("pve1", &["updatecerts", "-silent"]), (Some(0), String::new(), String::new()));
     let refused = "cman_tool: can't set expected votes: Invalid argument\n".to_owned();
     assert_eq!(lab.said("pve1", &["expected", "2"]), (Some(1), String::new(), refused));
@@ -232,7 +113,7 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
     assert!(lab.read("pve1", "etc/pve/cluster.conf.old").contains("config_version=\"2\""));
     assert!(lab.at("pve1", "etc/pve/nodes/pve2").exists(), "delnode leaves the folder");
     // Permanent: a restart keeps quorum.
-    assert!(lab.script("pve1", "cman", &["restart"]).status.success());
+    lab.must("pve1", "service cman restart");
     wait("quorum after a restart", writable);
 }
 
@@ -241,21 +122,16 @@ fn add_waits_without_end_for_quorum() {
     if !may_mount() {
         return;
     }
-    let lab = Lab::new();
+    let lab = two_nodes();
     assert!(lab.run("pve1", &["create", "DLLL-CIAS"]).status.success());
     wait("the first node", || lab.members("pve1")["cluster"]["quorate"] == 1);
     // As when multicast is cut off: the second node sees nobody but itself.
-    let fake = fs::read_to_string(lab.0.path().join("fake")).unwrap();
-    let mut members: serde_json::Map<String, serde_json::Value> = serde_json::from_str(&fake).unwrap();
-    members.remove("1");
-    put(&lab.0.path().join("alone"), 0o644, &serde_json::Value::Object(members).to_string());
-    let tool = lab.read("pve2", "bin/cman_tool").replace("/fake ", "/alone ");
-    put(&lab.at("pve2", "bin/cman_tool"), 0o755, &tool);
-    put(&lab.at("pve2", "etc/default/redhat-cluster-pve"), 0o644, "CMAN_QUORUM_TIMEOUT=1\n");
-    let output = fs::File::create(lab.0.path().join("output")).unwrap();
+    lab.sees("pve2", &["pve2"]);
+    lab.put("pve2", "etc/default/redhat-cluster-pve", "CMAN_QUORUM_TIMEOUT=1\n");
+    let output = fs::File::create(lab.at("pve2", "output")).unwrap();
     let mut add = lab.command("pve2", &["add", "pve1"]).stdout(output).spawn().unwrap();
-    let said = || fs::read_to_string(lab.0.path().join("output")).unwrap();
-    wait("the wait", || said().ends_with("waiting for quorum...\n"));
+    let said = || fs::read_to_string(lab.at("pve2", "output")).unwrap();
+    wait("the wait", || said().ends_with("waiting for quorum..."));
     assert!(said().contains("Waiting for quorum... ") && said().contains("[FAILED]"), "{}", said());
     std::thread::sleep(std::time::Duration::from_secs(2));
     assert!(add.try_wait().unwrap().is_none(), "found an end, wanted an endless wait");
@@ -273,15 +149,11 @@ fn what_add_did_not_come_to_is_made_by_updatecerts_but_for_the_link() {
     if !may_mount() {
         return;
     }
-    let lab = Lab::new();
+    let lab = two_nodes();
     assert!(lab.run("pve1", &["create", "DLLL-CIAS"]).status.success());
     wait("the first node", || lab.members("pve1")["cluster"]["quorate"] == 1);
     // It is cut off while it makes the certificate.
-    put(
-        &lab.at("pve2", "bin/openssl"),
-        0o755,
-        "#!/bin/sh\n# A fake of a test.\necho $$ >$0.pid; exec sleep 300\n",
-    );
+    lab.fake("pve2", "bin/openssl", "echo $$ >$0.pid; exec sleep 300");
     let mut add = lab.command("pve2", &["add", "pve1"]).stdout(Stdio::null()).spawn().unwrap();
     let openssl = || lab.read("pve2", "bin/openssl.pid");
     wait("the certificate", || openssl().ends_with('\n'));
@@ -301,11 +173,28 @@ fn what_add_did_not_come_to_is_made_by_updatecerts_but_for_the_link() {
 }
 
 #[test]
+fn a_first_start_that_is_cut_short_leaves_cron_without_the_schedule() {
+    if !may_mount() {
+        return;
+    }
+    let lab = Lab::new(&[("pve1", "10.0.0.1")]);
+    let link = lab.at("pve1", "etc/cron.d/vzdump");
+    lab.fake("pve1", "bin/openssl", "exit 1");
+    lab.must("pve1", "service pve-cluster start");
+    fs::remove_file(lab.at("pve1", "bin/openssl")).unwrap();
+    lab.must("pve1", "service pve-cluster start");
+    assert!(!link.is_symlink(), "a start repairs nothing while pmxcfs runs");
+
+    lab.must("pve1", "pvecm updatecerts");
+    assert!(link.is_symlink());
+}
+
+#[test]
 fn refusals_before_anything_happens() {
     if !may_mount() {
         return;
     }
-    let lab = Lab::new();
+    let lab = two_nodes();
     for (words, text) in [
         (&["add", "-force", "10.0.0.1"][..], "unable to parse boolean option"),
         (&["expected", "1"], "cman_tool: Cannot open connection to cman, is it running ?"),
@@ -318,21 +207,22 @@ fn refusals_before_anything_happens() {
         [&["create", "no_name"][..], &["create"], &["add"], &["expected", "x"], &["delnode", "a", "b"]]
     {
         let (code, _, errors) = lab.said("pve2", words);
-        assert!(code == Some(255) && errors.starts_with("400 "), "{words:?}: {errors}");
+        assert!(code != Some(0) && errors.starts_with("400 "), "{words:?}: {errors}");
     }
     fs::create_dir_all(lab.at("pve2", "etc/pve/nodes/pve2/qemu-server")).unwrap();
     fs::write(lab.at("pve2", "etc/pve/qemu-server/100.conf"), "memory: 1\n").unwrap();
     let guests = failed(255, "this host already contains virtual machines - please remove the first");
     assert_eq!(lab.said("pve2", &["add", "pve1"]), guests);
     fs::remove_file(lab.at("pve2", "etc/pve/qemu-server/100.conf")).unwrap();
-    put(&lab.0.path().join("pve1.down"), 0o644, "");
-    assert_eq!(lab.said("pve2", &["add", "pve1"]), failed(255, "unable to copy ssh ID"));
+    lab.put("pve1", "down", "");
+    assert_eq!(lab.said("pve2", &["add", "pve1"]), failed(2, "unable to copy ssh ID"));
     assert!(!lab.at("pve2", "var/lib/pve-cluster/corosync.authkey").exists());
-    assert!(lab.script("pve2", "cman", &["start"]).status.success(), "without cluster.conf: silent");
+    // It succeeds without cluster.conf.
+    lab.must("pve2", "service cman start");
     // exit 0 of create although cman does not start
-    put(&lab.at("pve1", "bin/cman_tool"), 0o755, "#!/bin/sh\n# A fake of a test.\nexit 1\n");
+    lab.fake("pve1", "bin/cman_tool", "exit 1");
     assert_eq!(lab.run("pve1", &["create", "DLLL-CIAS"]).status.code(), Some(0));
     assert!(lab.members("pve1").get("cluster").is_none());
-    assert!(lab.script("pve2", "pve-cluster", &["stop"]).status.success());
+    lab.must("pve2", "service pve-cluster stop");
     assert_eq!(lab.said("pve2", &["add", "pve1"]), failed(2, "pve configuration filesystem not mounted"));
 }
