@@ -18,6 +18,7 @@ use crate::host::render::render;
 use crate::host::system::{Sysroot, System};
 use crate::host::text::{line, message};
 use crate::host::wait::within;
+use crate::services::inventory::wan;
 use crate::site::installed;
 use crate::state::runtime::{self, Agent};
 use crate::status::votes::Votes;
@@ -40,6 +41,7 @@ const WARNINGS: usize = 3;
 
 /// Writes the banner of `status`, and prints it on the console.
 pub fn show(system: &System, status: &Status) -> Result<()> {
+    let status = &Status { wan: wan::read(&system.root), ..status.clone() };
     let told = lines(status);
     {
         let _turn = files::lock_in_turn(&system.root.path(LOCK))?;
@@ -122,6 +124,7 @@ fn lines(status: &Status) -> Vec<String> {
     let mut lines = Vec::new();
     if let (Some(address), Overall::Done) = (status.address, status.state) {
         lines.push(format!("web interface: https://{address}:8006/"));
+        lines.extend(status.wan.iter().map(ToString::to_string));
     }
     lines.extend(status.ports.iter().map(|ports| format!("network ports: {ports}")));
     if let (Some(at), false) = (&status.step, status.state == Overall::Waiting) {
@@ -192,7 +195,7 @@ mod tests {
             warnings: (1..=5).map(|number| format!("disk {number} was refused")).collect(),
         }];
         let status = Status::of(&journal, false);
-        let wanted = "\nCIAS 0.2.0: pve-a-0-1.example.com (founder, 10.254.0.1): failed at step 1 of 1 of identity
+        let wanted = concat!("\nCIAS ", env!("CARGO_PKG_VERSION"), ": pve-a-0-1.example.com (founder, 10.254.0.1): failed at step 1 of 1 of identity
   step 1 of 1: write /etc/hosts
   reason: step 1 of 1: write \\\\dev\\\\u{7}x: broken
   warning: disk 1 was refused
@@ -201,7 +204,7 @@ mod tests {
   2 more warnings: `cias status`
   way out: put right what the reason names, then `cias run` goes on there; all commands are in /var/log/cias/firstboot.log
 
-";
+");
         assert_eq!(text(&status, &lines(&status)).unwrap(), wanted);
     }
 
@@ -242,14 +245,18 @@ mod tests {
             refresh(&root).unwrap().join().unwrap().unwrap();
             root.text(FILE).unwrap()
         };
-        let wanted = "\nCIAS 0.2.0: a node without a name (unsettled): pending
+        let wanted = concat!(
+            "\nCIAS ",
+            env!("CARGO_PKG_VERSION"),
+            ": a node without a name (unsettled): pending
   way out: `cias run` begins, as every boot does
   agent: candidate on bond0, hears 2 other servers of the site
   Master: ab12 (serving, priority 9)
   a Master refused this server: all places are given; tried again in 15 s
   nobody here may found: the memory is 4.2 GB
 
-";
+"
+        );
         assert_eq!(shown(&published), wanted);
         published.dropped.forged = 7;
         let inode = || std::os::unix::fs::MetadataExt::ino(&root.path(FILE).metadata().unwrap());

@@ -16,6 +16,7 @@ use crate::cluster::nodes::{self, Row};
 use crate::host::system::Sysroot;
 use crate::host::text::{message, write_line};
 use crate::master::{transitions, verdict};
+use crate::services::inventory::wan::{self, WanUrl};
 use crate::state::journal::{self, Progress, Stage, State};
 use crate::state::{agent, runtime};
 use votes::Votes;
@@ -63,6 +64,8 @@ pub struct Status {
     pub nodes_hidden: Option<String>,
     /// The management pages of the nodes that are online; if none is, those that the site file promises.
     pub pages: Vec<String>,
+    /// The addresses that an administrator can reach from the WAN.
+    pub wan: Vec<WanUrl>,
 }
 
 /// How a machine that has stopped can go on.
@@ -160,6 +163,7 @@ impl Status {
             role_address,
             error: status.error.clone().or(meanwhile),
             pages,
+            wan: wan::read(root),
             nodes,
             nodes_hidden,
             ..status
@@ -202,6 +206,7 @@ impl Status {
             nodes: Vec::new(),
             nodes_hidden: None,
             pages: Vec::new(),
+            wan: Vec::new(),
         }
     }
 
@@ -277,8 +282,12 @@ impl fmt::Display for Status {
         if let Some(why) = &self.nodes_hidden {
             write_line(out, format_args!("nodes of the cluster: not to be seen: {why}"))?;
         }
-        for page in &self.pages {
+        let is_in_lan = |page: &&String| self.wan.iter().all(|wan| wan.url != **page);
+        for page in self.pages.iter().filter(is_in_lan) {
             write_line(out, format_args!("{page}"))?;
+        }
+        for wan in &self.wan {
+            write_line(out, format_args!("{wan}"))?;
         }
         Ok(())
     }

@@ -59,9 +59,11 @@ fn a_machine_that_has_stopped_is_not_done_whatever_its_journal_says() {
 fn a_person_reads_reason_warning_and_way_out() {
     let text = Status::of(&journal_of(Progress::Warning, Some(Progress::Failed)), false).to_string();
     assert!(
-        text.starts_with(
-            "CIAS 0.2.0: a node without a name (unsettled): failed at step 2 of 2 of provision\n"
-        ),
+        text.starts_with(concat!(
+            "CIAS ",
+            env!("CARGO_PKG_VERSION"),
+            ": a node without a name (unsettled): failed at step 2 of 2 of provision\n"
+        )),
         "{text}"
     );
     for line in [
@@ -128,4 +130,33 @@ fn what_is_waited_for_is_told_while_something_is_at_work() {
     assert!(told.contains("\nreason: another node joins\n"), "{told}");
     drop(journal);
     assert_eq!(Status::read(&tree.root()).unwrap().error, None);
+}
+
+#[test]
+fn the_status_and_the_final_message_show_the_addresses_in_the_wan() {
+    let tree = crate::tree::Tree::from_text("/etc/cias/\n/var/lib/cias/\n/run/cias/\n/dev/\n");
+    let root = tree.root();
+    let site = crate::site::tests::example()
+        + "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n\
+           [gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n";
+    crate::host::files::write(&root.path(crate::site::installed::FILE), site, 0o600).unwrap();
+    let place =
+        crate::site::NodeAddress { address: [10, 254, 1, 1].into(), name: "n".into(), fqdn: "n.x".into() };
+    let done = State { place: Some(place), ..journal_of(Progress::Done, Some(Progress::Done)) };
+
+    let (runner, log) = (
+        crate::host::runner::Host::unchecked(|_| ()),
+        crate::host::log::Log::to_file(&root.path("/log")).unwrap(),
+    );
+    let system = crate::host::system::System { root: root.clone(), runner: &runner, log: &log };
+    banner::show(&system, &Status::of(&done, false)).unwrap();
+
+    for text in [root.text("/etc/issue").unwrap(), Status::read(&root).unwrap().to_string()] {
+        for line in [
+            "from the WAN: https://192.168.56.101:8006/ (Proxmox VE on the Master)\n",
+            "from the WAN: https://192.168.56.102:60043/ (Proxmox VE, through the gateway VM)\n",
+        ] {
+            assert!(text.contains(line), "{line} in {text}");
+        }
+    }
 }

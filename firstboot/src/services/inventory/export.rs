@@ -107,7 +107,8 @@ impl Wanted {
     /// From the cluster's file system and the site file; before there is a cluster there are no guests.
     pub fn of(root: &Sysroot, site: &Site) -> Result<Self> {
         let found = files::edited(&root.path(&format!("{OWN}/{}", network::NAME)))?;
-        let network = network::corrected(found.as_deref(), site).or(found).unwrap_or_default();
+        let site = super::wan::with_current_gateway(root, site);
+        let network = network::corrected(found.as_deref(), &site).or(found).unwrap_or_default();
         let texts = vec![
             network,
             if members::is_mounted(root) { guests::text(root)? } else { guests::HEAD.to_owned() },

@@ -12,6 +12,7 @@ pub mod network;
 pub mod step;
 #[cfg(test)]
 mod tests;
+pub mod wan;
 
 /// The folder on every node's own disk.
 pub const OWN: &str = "/data/cias";

@@ -19,7 +19,7 @@ fn values(site: &Site) -> Vec<(&'static str, Option<String>)> {
     let dns: Vec<String> = net.dns.iter().map(ToString::to_string).collect();
     let nas: Vec<String> = site.nas.iter().map(|nas| format!("{}={}", nas.name, nas.address)).collect();
     let wan = net.wan_address.map(|wan| format!("{}/{}", wan.address, wan.network.prefix));
-    vec![
+    let mut values = vec![
         ("CLUSTER", Some(site.site.cluster_name.clone())),
         ("DOMAIN", Some(site.site.domain.clone())),
         ("LAN", Some(format!("{}/{}", net.lan.base, net.lan.prefix))),
@@ -31,13 +31,20 @@ fn values(site: &Site) -> Vec<(&'static str, Option<String>)> {
         ("WAN_GATEWAY", net.wan_gateway.map(|gateway| gateway.to_string())),
         ("NAS", (!nas.is_empty()).then(|| nas.join(" "))),
         ("PAGE_MASTER", Some(web_page(net.vip))),
-    ]
+    ];
+    values.extend(super::wan::conf_values(site));
+    values
 }
 
 /// Key and value of a line.
 fn pair(line: &str) -> Option<(&str, &str)> {
     let (key, value) = line.trim().split_once('=')?;
     (!key.starts_with('#')).then(|| (key.trim_end(), value.trim().trim_matches('"')))
+}
+
+/// The value of `key` in the text of the file.
+pub(super) fn value_of<'t>(text: &'t str, key: &str) -> Option<&'t str> {
+    text.lines().filter_map(pair).find(|(found, _)| *found == key).map(|(_, value)| value)
 }
 
 /// The file with the site's values and all its other lines; nothing if it is right already.
@@ -80,7 +87,8 @@ mod tests {
         let text = corrected(None, &site(more)).unwrap();
         let wanted = "CLUSTER=\"DLLL-CIAS\"\nDOMAIN=\"example.com\"\nLAN=\"10.0.0.0/8\"\nGATEWAY=\"10.0.0.254\"\nDNS=\"10.0.0.254\"\n\
                       MASTER=\"10.254.0.254\"\nFOUNDER=\"10.254.0.1\"\nWAN_ADDRESS=\"192.168.56.101/24\"\nWAN_GATEWAY=\"192.168.56.1\"\n\
-                      NAS=\"nas-rack-a-1-1=10.253.1.1\"\nPAGE_MASTER=\"https://10.254.0.254:8006/\"\n";
+                      NAS=\"nas-rack-a-1-1=10.253.1.1\"\nPAGE_MASTER=\"https://10.254.0.254:8006/\"\n\
+                      PAGE_WAN_MASTER=\"https://192.168.56.101:8006/\"\n";
         assert_eq!(text, format!("{HEAD}\n{wanted}"));
         assert_eq!(corrected(Some(&text), &site(more)), None);
     }

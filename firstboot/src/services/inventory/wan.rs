@@ -1,0 +1,194 @@
+//! The addresses at which an administrator reaches the cluster from the WAN.
+
+use serde::Serialize;
+
+use super::{OWN, network};
+use crate::gateway::numbers::MASTER_BLOCK;
+use crate::gateway::{self, load, store};
+use crate::host::system::Sysroot;
+use crate::site::gateway::Kind;
+use crate::site::{Site, installed, visible, web_page};
+
+/// The gateway appliance forwards these ports of its WAN address to the Master.
+const FORWARDED_WEB_PORT: u16 = MASTER_BLOCK + 43;
+const FORWARDED_SSH_PORT: u16 = MASTER_BLOCK + 22;
+
+/// A service that a site may offer to the WAN.
+struct Service {
+    /// Its key in `cias-network.conf`.
+    key: &'static str,
+    description: &'static str,
+    /// Its URL, if the site offers it.
+    url: fn(&Site) -> Option<String>,
+}
+
+const SERVICES: [Service; 5] = [
+    Service {
+        key: "PAGE_WAN_MASTER",
+        description: "Proxmox VE on the Master",
+        url: |site| site.network.wan_address.map(|wan| web_page(wan.address)),
+    },
+    Service {
+        key: "PAGE_WAN_MOOSEFS",
+        description: "web view of MooseFS",
+        url: |site| {
+            let wan = site.network.wan_address.filter(|_| site.moosefs.wan_web_view)?;
+            Some(format!("http://{}:9425/", wan.address))
+        },
+    },
+    Service {
+        key: "PAGE_WAN_VIA_GATEWAY",
+        description: "Proxmox VE, through the gateway VM",
+        url: |site| {
+            Some(format!("https://{}:{FORWARDED_WEB_PORT}/", gateway_address(site, Kind::Appliance)?))
+        },
+    },
+    Service {
+        key: "SSH_WAN_VIA_GATEWAY",
+        description: "the Master, through the gateway VM",
+        url: |site| {
+            Some(format!("ssh://root@{}:{FORWARDED_SSH_PORT}", gateway_address(site, Kind::Appliance)?))
+        },
+    },
+    Service {
+        key: "PAGE_WAN_ZENTYAL",
+        description: "Zentyal, if it still has its default port",
+        url: |site| Some(format!("https://{}/", gateway_address(site, Kind::Zentyal3)?)),
+    },
+];
+
+/// An address that can be reached from the WAN.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct WanUrl {
+    /// The address.
+    pub url: String,
+    /// What answers there.
+    pub description: &'static str,
+}
+
+impl std::fmt::Display for WanUrl {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "from the WAN: {} ({})", self.url, self.description)
+    }
+}
+
+/// The WAN address of the site's gateway VM, if that is of this kind.
+fn gateway_address(site: &Site, kind: Kind) -> Option<std::net::Ipv4Addr> {
+    let gateway = site.gateway.as_ref()?;
+    (gateway.kind == kind).then_some(gateway.proxmox_address)
+}
+
+/// The WAN keys of `cias-network.conf`, each with its value if the site has one.
+pub(super) fn conf_values(site: &Site) -> Vec<(&'static str, Option<String>)> {
+    let gateway = site.gateway.as_ref();
+    let guest_addresses: Vec<String> =
+        gateway.iter().flat_map(|gateway| &gateway.vm_addresses).map(ToString::to_string).collect();
+
+    let mut values = vec![
+        ("GATEWAY_WAN_NODES", gateway.map(|gateway| gateway.proxmox_address.to_string())),
+        ("GATEWAY_WAN_NAS", gateway.and_then(|gateway| gateway.nas_address).map(|nas| nas.to_string())),
+        ("GATEWAY_WAN_GUESTS", (!guest_addresses.is_empty()).then(|| guest_addresses.join(" "))),
+    ];
+    values.extend(SERVICES.iter().map(|service| (service.key, (service.url)(site))));
+    values
+}
+
+/// The site with the gateway's current WAN addresses. The site file only has the first ones: afterwards they
+/// are changed in `router.toml`.
+pub(super) fn with_current_gateway(root: &Sysroot, site: &Site) -> Site {
+    let mut site = site.clone();
+    let Some(gateway) = site.gateway.as_mut() else { return site };
+    let Ok(Some(newest)) = store::newest(root) else { return site };
+    let Ok(loaded) = load::load(gateway::FILE, &newest.text) else { return site };
+
+    let external = loaded.router.external;
+    gateway.proxmox_address = external.pve;
+    gateway.nas_address = external.nas;
+    gateway.vm_addresses = external.vm.into_values().collect();
+    site
+}
+
+/// The addresses in this node's `cias-network.conf`, which every user may read. Until that file has any, they
+/// come from the site file.
+pub fn read(root: &Sysroot) -> Vec<WanUrl> {
+    let conf = root.text(&format!("{OWN}/{}", network::NAME)).unwrap_or_default();
+    let from_conf = collect(|service| network::value_of(&conf, service.key).map(visible));
+    if !from_conf.is_empty() {
+        return from_conf;
+    }
+
+    match installed::load(root) {
+        Ok(site) => collect(|service| (service.url)(&site)),
+        Err(_) => Vec::new(),
+    }
+}
+
+fn collect(url_of: impl Fn(&Service) -> Option<String>) -> Vec<WanUrl> {
+    let wan_url = |service| Some(WanUrl { url: url_of(service)?, description: service.description });
+    SERVICES.iter().filter_map(wan_url).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gateway::forwards::Table;
+    use crate::site::tests::example_with;
+    use crate::tree::Tree;
+
+    const WAN: &str = "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
+    const GATEWAY: &str = "[gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n\
+                           vm_addresses = [\"192.168.56.104\", \"192.168.56.105\"]\n";
+    const ROUTER: &str = "schema = 1\n[site]\ndomain = \"example.com\"\n\
+                          [lan]\naddress = \"10.0.0.254/8\"\nmaster_vip = \"10.254.0.254\"\n\
+                          [wan]\nnetmask = \"255.255.255.0\"\ngateway = \"192.168.56.1\"\n\
+                          [external]\npve = \"192.168.56.202\"\n";
+
+    fn urls(site: &Site) -> Vec<String> {
+        collect(|service| (service.url)(site)).into_iter().map(|wan| wan.url).collect()
+    }
+
+    #[test]
+    fn only_what_the_site_opens_to_the_wan_is_shown() {
+        assert_eq!(urls(&example_with("")), [""; 0]);
+        assert_eq!(urls(&example_with(WAN)), ["https://192.168.56.101:8006/"]);
+
+        let web_view = example_with(&format!("{WAN}[moosefs]\nwan_web_view = true\n"));
+        assert_eq!(urls(&web_view)[1..], ["http://192.168.56.101:9425/"]);
+
+        let mut site = example_with(&format!("{WAN}{GATEWAY}"));
+        assert_eq!(urls(&site)[1..], ["https://192.168.56.102:60043/", "ssh://root@192.168.56.102:60022"]);
+
+        site.gateway.as_mut().unwrap().kind = Kind::Zentyal3;
+        assert_eq!(urls(&site)[1..], ["https://192.168.56.102/"]);
+    }
+
+    #[test]
+    fn the_ports_are_those_that_the_gateway_forwards_to_the_master() {
+        let router = load::load(gateway::FILE, ROUTER).unwrap().router;
+        let table = Table::of(&router);
+        for (wan_port, lan_port) in [(FORWARDED_WEB_PORT, 8006), (FORWARDED_SSH_PORT, 22)] {
+            let forward = table.forwards.iter().find(|forward| forward.outside.port() == wan_port).unwrap();
+            assert_eq!(forward.inside.to_string(), format!("10.254.0.254:{lan_port}"));
+        }
+    }
+
+    #[test]
+    fn the_conf_file_has_the_gateway_and_follows_router_toml() {
+        let tree = Tree::from_text("/data/cias/\n/run/cias/\n/etc/pve/priv/\n");
+        crate::tree::cluster::join(tree.path(), "m", 1, &[("m", 1)]);
+        let (root, site) = (tree.root(), example_with(&format!("{WAN}{GATEWAY}")));
+        let conf = || network::corrected(None, &with_current_gateway(&root, &site)).unwrap();
+        for line in
+            ["GATEWAY_WAN_NODES=\"192.168.56.102\"", "GATEWAY_WAN_GUESTS=\"192.168.56.104 192.168.56.105\""]
+        {
+            assert!(conf().lines().any(|found| found == line), "{line} in {}", conf());
+        }
+
+        store::found(&root, ROUTER).unwrap();
+        std::fs::write(root.path("/data/cias/cias-network.conf"), conf()).unwrap();
+        assert_eq!(
+            read(&root)[1].to_string(),
+            "from the WAN: https://192.168.56.202:60043/ (Proxmox VE, through the gateway VM)"
+        );
+    }
+}
