@@ -108,12 +108,7 @@ impl Migration<'_> {
     /// Copies every image with the guest's number on a storage that is not shared, whether the guest uses it or
     /// not, over any file of that name on the target. Returns the files.
     fn copy_disks(&self) -> Result<Vec<PathBuf>> {
-        let mut local = BTreeSet::new();
-        for volume in pvesm::volumes_of(self.host, self.guest.id) {
-            if !pvesm::is_shared(self.host, &volume)? {
-                local.insert(volume);
-            }
-        }
+        let mut local = BTreeSet::from_iter(pvesm::local_volumes_of(self.host, self.guest.id));
         for drive in self.guest.config().drives() {
             let volume = drive.volume;
             ensure!(!volume.starts_with('/'), "cant migrate local file/device '{volume}'");

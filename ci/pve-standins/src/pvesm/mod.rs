@@ -155,8 +155,19 @@ pub fn shared_storage_at(host: &Host, path: &Path) -> Option<String> {
 
 /// All disk images with this guest's number on the storages of this node, sorted.
 pub fn volumes_of(host: &Host, guest: u32) -> Vec<String> {
+    volumes_on(host, guest, |_| true)
+}
+
+/// The same without the shared storages, which are not even read, as they may hang.
+pub fn local_volumes_of(host: &Host, guest: u32) -> Vec<String> {
+    volumes_on(host, guest, |storage| !storage.is_shared())
+}
+
+fn volumes_on(host: &Host, guest: u32, is_wanted: fn(&Storage) -> bool) -> Vec<String> {
     let mut volumes = Vec::new();
-    for storage in read(host).0.iter().filter(|storage| activate::is_enabled(host, storage)) {
+    for storage in
+        read(host).0.iter().filter(|storage| activate::is_enabled(host, storage) && is_wanted(storage))
+    {
         let directory = host.path(storage.value("path")).join(format!("images/{guest}"));
         for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
             let format = entry.path().extension().unwrap_or_default().to_owned();
