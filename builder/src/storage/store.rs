@@ -37,12 +37,12 @@ fn installed_directory() -> Option<PathBuf> {
     Some(program.parent()?.parent()?.join("lib/cias-builder"))
 }
 
-/// The package in `directory`, unless it is missing, damaged, or was made from other inputs than this program's.
+/// The package in `directory`, unless it is missing or was made from other inputs than this program's.
 fn read_current(package: ShippedPackage, directory: &Path) -> Option<Vec<u8>> {
     let name = package.file_name();
     let bytes = std::fs::read(directory.join(&name)).ok()?;
-    let whole = read::whole(&name, &bytes).ok()?;
-    (whole.control.field(pack::RECIPE_FIELD) == package.recipe_id()).then_some(bytes)
+    let control = read::control(&name, &bytes).ok()?;
+    (control.field(pack::RECIPE_FIELD) == package.recipe_id()).then_some(bytes)
 }
 
 fn cached_or_new(package: ShippedPackage, mirror: &MirrorArgs, interrupt: &Interrupt) -> Result<Vec<u8>> {
