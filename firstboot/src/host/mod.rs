@@ -9,6 +9,7 @@ pub mod failpoint;
 pub mod files;
 pub mod hosts;
 pub mod interrupt;
+pub mod iptables;
 pub mod log;
 pub mod modes;
 pub mod mounts;

@@ -12,13 +12,23 @@ use super::state::SLOTS;
 use super::timing::Timing;
 use crate::host::failpoint::is_left_out;
 use crate::host::files;
-use crate::host::runner::{Command, Runner};
+use crate::host::iptables::restore;
+use crate::host::runner::Runner;
 use crate::host::system::Sysroot;
 use crate::services::keepalived::advert::PROTOCOL as VRRP;
 use crate::services::moosefs::CHUNKS;
 
 /// Where the kernel shows the lists. Each is there as long as a rule names it.
 const LISTS: &str = "/proc/net/xt_recent";
+
+/// How many addresses one list holds. The module's parameter for that cannot be changed while rules use it.
+const LIST_CAPACITY: usize = 100;
+
+/// The lists of nodes whose VRRP advertisements are dropped. Two lists hold all nodes of the largest cluster.
+const IGNORED: [&str; 2] = ["ignored", "ignored2"];
+
+/// The lists of nodes whose chunkservers are unreachable.
+const SILENT: [&str; 2] = ["silent", "silent2"];
 
 /// The ports for metaloggers, chunkservers and clients.
 const PORTS: &str = "9419:9421";
@@ -99,12 +109,13 @@ impl Lease {
             }));
         }
         let recent = format!("-m recent --rcheck --seconds {}", Timing::default().gate.as_secs());
-        if !self.has("cias-ignored") {
-            jumps.push(format!("-I INPUT -p {VRRP} {recent} --rsource --name cias-ignored -j DROP"));
+        let is_missing = |list: &&str| !self.has(&format!("cias-{list}"));
+        for list in IGNORED.into_iter().filter(is_missing) {
+            jumps.push(format!("-I INPUT -p {VRRP} {recent} --rsource --name cias-{list} -j DROP"));
         }
-        if !self.has("cias-silent") {
+        for list in SILENT.into_iter().filter(is_missing) {
             jumps.push(format!(
-                "-I OUTPUT -p tcp --dport {CHUNKS} {recent} --rdest --name cias-silent {RESET}"
+                "-I OUTPUT -p tcp --dport {CHUNKS} {recent} --rdest --name cias-{list} {RESET}"
             ));
         }
         if jumps.is_empty() { Ok(()) } else { restore(runner, &jumps) }
@@ -147,22 +158,26 @@ impl Lease {
 
     /// Keeps the adverts of these `nodes` from this node's keepalived for one more term. It would give the
     /// addresses up to any higher priority, such as that of a former Master that wakes from a hang.
-    pub fn ignore_adverts(&mut self, nodes: Vec<Ipv4Addr>) -> Result<()> {
-        self.renew("ignored", nodes)
+    pub fn ignore_adverts(&mut self, nodes: &[Ipv4Addr]) -> Result<()> {
+        self.renew(IGNORED, nodes)
     }
 
     /// Has connections to the chunkservers of these `nodes` fail at once, for one more term. A write that is passed
     /// on to a dead one would otherwise wait for 25 s.
-    pub fn refuse_chunkservers(&mut self, nodes: Vec<Ipv4Addr>) -> Result<()> {
-        self.renew("silent", nodes)
+    pub fn refuse_chunkservers(&mut self, nodes: &[Ipv4Addr]) -> Result<()> {
+        self.renew(SILENT, nodes)
     }
 
-    fn renew(&mut self, list: &'static str, nodes: Vec<Ipv4Addr>) -> Result<()> {
-        if self.renewed.get(list) != Some(&nodes) {
-            self.set(list, false)?;
+    fn renew(&mut self, lists: [&'static str; 2], nodes: &[Ipv4Addr]) -> Result<()> {
+        let mut parts = nodes.chunks(LIST_CAPACITY);
+        for list in lists {
+            let part = parts.next().unwrap_or_default();
+            if self.renewed.get(list).is_none_or(|last| last != part) {
+                self.set(list, false)?;
+            }
+            self.add(list, part)?;
+            self.renewed.insert(list, part.to_vec());
         }
-        self.add(list, &nodes)?;
-        self.renewed.insert(list, nodes);
         Ok(())
     }
 
@@ -210,8 +225,32 @@ fn rules() -> Vec<String> {
     rules
 }
 
-/// Applies all `rules` at once, and leaves those of others alone.
-fn restore(runner: &dyn Runner, rules: &[String]) -> Result<()> {
-    let text = format!("*filter\n{}\nCOMMIT\n", rules.join("\n"));
-    runner.run(&Command::new("iptables-restore").arg("--noflush").stdin(text)).map(drop)
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::iptables::testing::{in_new_network, shell};
+    use crate::host::runner::Host;
+    use crate::tree::Tree;
+
+    #[test]
+    fn the_kernel_keeps_all_nodes_of_the_largest_cluster() {
+        in_new_network(|| {
+            // `/proc/net` is that of the process, and this thread has its own.
+            let tree = Tree::from_text("/proc/\n");
+            std::os::unix::fs::symlink("/proc/thread-self/net", tree.root().path("/proc/net")).unwrap();
+            let mut lease = Lease::new(&tree.root(), vec![Ipv4Addr::new(10, 254, 0, 1)]);
+            lease.enforce(&Host::new(|_| ())).unwrap();
+
+            for count in [128, 3] {
+                let nodes: Vec<_> = (1..=count).map(|position| Ipv4Addr::new(10, 254, 1, position)).collect();
+                lease.ignore_adverts(&nodes).unwrap();
+                lease.refuse_chunkservers(&nodes).unwrap();
+
+                for kind in ["ignored", "silent"] {
+                    let listed = shell(&format!("cat {LISTS}/cias-{kind}*"));
+                    assert_eq!(listed.lines().count(), nodes.len(), "{kind}");
+                }
+            }
+        });
+    }
 }

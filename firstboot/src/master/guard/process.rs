@@ -170,8 +170,9 @@ impl<'n> Process<'n> {
         }
         let (now, peers) = (clock::monotonic(), &self.seat.peers);
         let others = peers.values().filter(|peer| self.seat.guard.leads(now) && peer.card.priority != MANUAL);
-        self.lease.ignore_adverts(others.filter_map(|peer| peer.card.address).collect())?;
-        self.lease.refuse_chunkservers(just_silent(peers, now))
+        let ignored: Vec<Ipv4Addr> = others.filter_map(|peer| peer.card.address).collect();
+        self.lease.ignore_adverts(&ignored)?;
+        self.lease.refuse_chunkservers(&just_silent(peers, now))
     }
 
     /// Freezes or thaws the guests, feeds the watchdog, and sends this node's pulse.
