@@ -1,7 +1,9 @@
 //! The kernel's watchdog, which restarts the machine unless it is fed. This is the one module with `unsafe`: only
-//! an ioctl sets its term.
+//! ioctls set and show its timeouts.
 #![expect(unsafe_code, reason = "no library wraps WDIOC_SETTIMEOUT")]
 #![expect(clippy::disallowed_methods, reason = "a device, of which a power cut leaves nothing")]
+
+mod driver;
 
 use std::ffi::c_int;
 use std::fs::File;
@@ -11,8 +13,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
+pub use self::driver::load_driver;
 use super::files;
-use super::runner::{Command, Runner};
 use super::system::Sysroot;
 
 const DEVICE: &str = "/dev/watchdog";
@@ -23,8 +25,18 @@ const SYSFS: &str = "/sys/class/watchdog/watchdog0";
 /// After how many seconds a kernel that has panicked restarts the machine; with 0 it hangs.
 const PANIC: &str = "/proc/sys/kernel/panic";
 
+/// How many seconds before its timeout the watchdog of an HP server raises an NMI, at which `hpwdt` panics. The driver
+/// of kernel 2.6.32 neither reports that nor lets it be switched off.
+const ILO_PRETIMEOUT: c_int = 9;
+
+/// The longest pretimeout that is added to the timeout. The Master's wait for a silent node has no room for more.
+const MAX_PRETIMEOUT: c_int = ILO_PRETIMEOUT;
+
 mod ioctl {
+    // `struct watchdog_info`: two numbers of four bytes, then the driver's name.
+    nix::ioctl_read!(get_support, b'W', 0, [u8; 40]);
     nix::ioctl_readwrite!(set_timeout, b'W', 6, std::ffi::c_int);
+    nix::ioctl_read!(get_pretimeout, b'W', 9, std::ffi::c_int);
 }
 
 /// What the machine has, found without opening the device, which would arm it.
@@ -39,21 +51,13 @@ pub fn name(root: &Sysroot) -> Option<String> {
     })
 }
 
-/// Loads the kernel's own watchdog on a machine that has none in its hardware.
-pub fn provide(root: &Sysroot, runner: &dyn Runner) {
-    if root.is_machine() && !root.has(DEVICE) {
-        // Without it `Watchdog::arm` fails, and says so.
-        let _ = runner.output(&Command::new("modprobe").args(["-q", "softdog"]));
-    }
-}
-
 /// An armed watchdog. It stays armed when this is dropped, or the process dies.
 pub struct Watchdog(File);
 
 impl Watchdog {
-    /// Arms it with this term. One that keeps a longer term is disarmed again.
+    /// Arms it, so that it stops the machine when it was not fed for `term`. One that cannot do that is disarmed again.
     pub fn arm(root: &Sysroot, term: Duration) -> Result<Self> {
-        let wanted = c_int::try_from(term.as_secs())?;
+        let term = c_int::try_from(term.as_secs())?;
         if root.attribute(PANIC).is_some_and(|seconds| seconds == "0") {
             files::tell_kernel(&root.path(PANIC), "10\n")?;
         }
@@ -61,15 +65,52 @@ impl Watchdog {
             .write(true)
             .open(root.path(DEVICE))
             .with_context(|| format!("opening {DEVICE}"))?;
-        let mut seconds = wanted;
-        // SAFETY: the file is open, and the kernel reads and writes one int, which outlives the call.
-        let is_set = unsafe { ioctl::set_timeout(file.as_raw_fd(), &raw mut seconds) }.is_ok();
-        let fixed = || root.attribute(&format!("{SYSFS}/timeout"))?.parse().ok();
-        if is_set.then_some(seconds).or_else(fixed) != Some(wanted) {
-            Self(file).disarm()?;
-            bail!("{DEVICE} does not take a term of {wanted} s");
+        let watchdog = Self(file);
+
+        let pretimeout = watchdog.pretimeout(root);
+        if pretimeout > MAX_PRETIMEOUT {
+            watchdog.disarm()?;
+            bail!(
+                "{DEVICE} has a pretimeout of {pretimeout} s, wanted at most {MAX_PRETIMEOUT} s: shorten it, or set guests.watchdog = \"softdog\""
+            );
         }
-        Ok(Self(file))
+
+        let timeout = term + pretimeout;
+        if watchdog.set_timeout(root, timeout) != Some(timeout) {
+            watchdog.disarm()?;
+            bail!("{DEVICE} does not take a term of {timeout} s");
+        }
+        Ok(watchdog)
+    }
+
+    /// Asks for this timeout, and returns the one that is in force.
+    fn set_timeout(&self, root: &Sysroot, mut seconds: c_int) -> Option<c_int> {
+        // SAFETY: the file is open, and the kernel reads and writes one int, which outlives the call.
+        match unsafe { ioctl::set_timeout(self.0.as_raw_fd(), &raw mut seconds) } {
+            Ok(_) => Some(seconds),
+            Err(_) => sysfs_seconds(root, "timeout"),
+        }
+    }
+
+    /// How many seconds before its timeout it panics the kernel.
+    fn pretimeout(&self, root: &Sysroot) -> c_int {
+        let mut seconds = 0;
+        // SAFETY: the file is open, and the kernel writes one int, which outlives the call.
+        if unsafe { ioctl::get_pretimeout(self.0.as_raw_fd(), &raw mut seconds) }.is_ok() {
+            return seconds;
+        }
+        let unreported = if self.identity(root).contains("iLO") { ILO_PRETIMEOUT } else { 0 };
+        sysfs_seconds(root, "pretimeout").unwrap_or(unreported)
+    }
+
+    /// What its driver calls it.
+    fn identity(&self, root: &Sysroot) -> String {
+        let mut info = [0; 40];
+        // SAFETY: the file is open, and the kernel writes at most the 40 bytes that the request's number names.
+        match unsafe { ioctl::get_support(self.0.as_raw_fd(), &raw mut info) } {
+            Ok(_) => String::from_utf8_lossy(&info[8..]).into_owned(),
+            Err(_) => root.attribute(&format!("{SYSFS}/identity")).unwrap_or_default(),
+        }
     }
 
     /// Has its term begin anew.
@@ -81,6 +122,10 @@ impl Watchdog {
     pub fn disarm(mut self) -> Result<()> {
         self.0.write_all(b"V").context("disarming the watchdog")
     }
+}
+
+fn sysfs_seconds(root: &Sysroot, attribute: &str) -> Option<c_int> {
+    root.attribute(&format!("{SYSFS}/{attribute}"))?.parse().ok()
 }
 
 #[cfg(test)]
@@ -95,6 +140,23 @@ mod tests {
             let fed = Watchdog::arm(&tree.root(), Duration::from_secs(10)).and_then(|mut armed| armed.feed());
             assert_eq!(fed.is_ok(), is_armed, "{fed:?}");
             assert_eq!([DEVICE, PANIC].map(|file| tree.root().attribute(file).unwrap()), [written, "10"]);
+        }
+    }
+
+    #[test]
+    fn a_watchdog_that_panics_before_its_timeout_gets_a_longer_one() {
+        for (attribute, timeout, is_armed) in [
+            ("identity = HP iLO2+ HW Watchdog Timer", 10, false),
+            ("identity = HP iLO2+ HW Watchdog Timer", 19, true),
+            ("identity = Software Watchdog", 19, false),
+            ("pretimeout = 4", 14, true),
+            ("pretimeout = 30", 40, false),
+        ] {
+            let tree =
+                Tree::from_text(&format!("{DEVICE} = x\n{SYSFS}/timeout = {timeout}\n{SYSFS}/{attribute}\n"));
+            let armed = Watchdog::arm(&tree.root(), Duration::from_secs(10));
+            assert_eq!(armed.is_ok(), is_armed, "{attribute}, {timeout} s");
+            assert_eq!(tree.root().attribute(DEVICE).unwrap() == "V", !is_armed);
         }
     }
 }

@@ -86,8 +86,10 @@ impl<'n> Process<'n> {
         let last = View::last(root);
         let (key, serves) = (wire::key(&node.site.secrets.key)?, last.as_ref().and_then(|last| last.serves));
         let mut seat = Seat::open(node.id, &key, root.path(VOTES), serves, last.is_none())?;
-        if node.site.master.wants_watchdog() {
-            watchdog::provide(root, &host);
+        // A watchdog that the last guard has left armed still protects the guests, and must keep its driver.
+        let is_armed = last.as_ref().is_some_and(|last| last.guests.is_armed);
+        if root.is_machine() && node.site.master.wants_watchdog() && !is_armed {
+            watchdog::load_driver(root, &host, node.site.guests.wants_hardware_watchdog());
         }
         let keeper = Keeper::new(root, last.as_ref().map(|last| last.guests.clone()).unwrap_or_default())?;
         if let Some(last) = last {
