@@ -1,5 +1,6 @@
 //! What a node can see of a power cut, and what follows from that.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -15,6 +16,9 @@ use crate::services::guests::own::Kind;
 use crate::services::keepalived::BRIDGE;
 use crate::state::journal;
 use crate::state::role::{Office, is_voting};
+
+/// The configuration of NUT's client.
+const UPSMON_CONF: &str = "/etc/nut/upsmon.conf";
 
 /// What a UPS says, the best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,9 +158,26 @@ pub fn ups(member: &Member) -> Option<Ups> {
             .unwrap_or_default()
     };
     let apc = ask(Command::new("apcaccess").arg("status"));
-    let names = ask(Command::new("upsc").arg("-l"));
-    let nut = names.lines().filter_map(|name| status(&ask(Command::new("upsc").args([name, "ups.status"]))));
+
+    // `upsc -l` knows only a server on this node. A client of another host's server names its UPS in upsmon.conf.
+    let local = ask(Command::new("upsc").arg("-l"));
+    let upsmon = member.root.attribute(UPSMON_CONF).unwrap_or_default();
+    let mut names: BTreeSet<&str> = local.lines().collect();
+    names.extend(upsmon.lines().filter_map(monitored_ups));
+    names.extend(member.site.power.ups.iter().map(String::as_str));
+
+    let nut =
+        names.into_iter().filter_map(|name| status(&ask(Command::new("upsc").args([name, "ups.status"]))));
     apc.lines().filter(|line| line.starts_with("STATUS")).filter_map(status).chain(nut).min()
+}
+
+/// The UPS in a line `MONITOR ups@host POWERVALUE ...` of upsmon.conf. One with the power value 0 does not feed this node.
+fn monitored_ups(line: &str) -> Option<&str> {
+    let words: Vec<&str> = line.split_whitespace().map(|word| word.trim_matches('"')).collect();
+    match words[..] {
+        ["MONITOR", name, power_value, ..] if power_value != "0" => Some(name),
+        _ => None,
+    }
 }
 
 fn status(line: &str) -> Option<Ups> {

@@ -99,3 +99,15 @@ fn in_maintenance_only_a_ups_counts() {
     node.answers("upsc", Some("test $1 = -l && echo ups || echo 'OB LB'"));
     says(&node, "watch power --dry-run", 0, &["the UPS runs on its battery", "shuts down now"]);
 }
+
+#[test]
+fn a_ups_on_another_hosts_nut_server_counts() {
+    let upsmon = "# MONITOR old@10.0.9.2 1 user secret slave\nMONITOR office@10.0.9.2 0 user secret slave\n\
+                  MONITOR rack@10.0.9.2 1 user secret slave\n";
+    for (site, upsmon) in [("", upsmon), ("ups = [\"rack@10.0.9.2\"]\n", "")] {
+        let node = master(&[], &format!("[power]\ntargets = []\n{site}"));
+        node.put("etc/nut/upsmon.conf", upsmon);
+        node.answers("upsc", Some("case $1 in -l) exit 1 ;; rack@10.0.9.2) echo OB ;; *) echo OL ;; esac"));
+        says(&node, "watch power --dry-run", 0, &["the UPS runs on its battery"]);
+    }
+}
