@@ -2,6 +2,7 @@
 
 pub mod bring_up;
 pub mod dead;
+pub mod default_route;
 pub mod guard;
 pub mod guests;
 pub mod mend;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use super::default_route;
 use crate::host::runner::{Command, Runner};
 use crate::host::system::System;
 use crate::services::keepalived::BRIDGE;
@@ -69,9 +70,13 @@ impl Way {
     }
 }
 
-/// Removes all that [`Way::add`] may have added, for any address. Returns whether there was something.
+/// Removes all that [`Way::add`] may have added, for any address, and the Master's default route. Returns whether there
+/// was something.
 pub fn remove(runner: &dyn Runner) -> Result<bool> {
-    let sources = sources(&runner.run(&ip("rule").arg("show"))?.stdout);
+    let rules = runner.run(&ip("rule").arg("show"))?.stdout;
+    default_route::remove(runner, &rules)?;
+
+    let sources = sources(&rules);
     for source in &sources {
         forget(runner, source)?;
     }

@@ -82,6 +82,7 @@ fn follow(system: &System, site: &Site, how: Moved, is_here: impl Fn() -> Result
         None => system.log.say(&format!("promote: {vip} is here; the site has no address outside")),
         Some(way) => {
             way.add(system.runner)?;
+            super::default_route::update(system, site)?;
             system.log.say(&format!("promote: {vip} is here; {}", way.sentence()));
         }
     }

@@ -13,11 +13,12 @@ use crate::master::guard::view::{CALM, View};
 use crate::master::mend;
 use crate::services::keepalived::BRIDGE;
 use crate::services::keepalived::service::{self, Running};
+use crate::site::Net;
 
 /// This file exists while the steward has keepalived stopped. One that a person has stopped stays so.
 const STOPPED: &str = "/run/cias/keepalived-rests";
 
-/// How often the Master announces its address. Neighbours may have heard a former Master in between.
+/// How often the Master announces its addresses. Neighbours may have heard a former Master in between.
 const ANNOUNCE: Duration = Duration::from_secs(5);
 
 /// Runs until the process must end, and logs each change of the guard's state.
@@ -50,10 +51,19 @@ pub(super) fn keep(steward: &Steward) {
         if has_role && !must_rest && clock::since(announced) >= if is_contested { CALM } else { ANNOUNCE } {
             (announced, is_contested) = (clock::monotonic(), false);
             service::favour(root);
-            address_conflict::announce(BRIDGE, steward.node.site.network.vip)?;
+            announce(&steward.node.site.network)?;
         }
         Ok(())
     });
+}
+
+/// Tells the neighbours by ARP that the VIP is here, and the upstream router the same of the WAN address.
+fn announce(network: &Net) -> Result<()> {
+    address_conflict::announce(BRIDGE, network.vip)?;
+    match network.wan_address {
+        Some(wan) => address_conflict::announce(BRIDGE, wan.address),
+        None => Ok(()),
+    }
 }
 
 /// Ends keepalived, and takes away the addresses that a killed one has left.
@@ -74,4 +84,37 @@ fn sentence(view: &View) -> String {
         view.card.ballot.reign,
         heard.join(", ")
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::iptables::testing::{in_new_network, shell};
+    use crate::host::runner::Host;
+    use crate::host::wait::await_soon;
+    use crate::master::default_route::tests::WAN;
+    use crate::site::tests::example_with;
+
+    #[test]
+    fn a_router_that_knows_the_former_master_learns_the_new_one_for_both_addresses() {
+        in_new_network(|| {
+            shell(
+                "ip link add vmbr0 address 52:54:00:00:00:02 up type veth peer name router
+                 ip link set router up
+                 ip address add 192.0.2.1/24 dev router
+                 for address in 10.254.0.254 192.0.2.101; do
+                     ip neighbour add $address lladdr 52:54:00:00:00:01 dev router nud stale
+                 done",
+            );
+
+            // The Master repeats the announcement too: a neighbour ignores changes to an entry that is very new.
+            let has_learned = || {
+                announce(&example_with(WAN).network).unwrap();
+                (shell("ip -4 neighbour show dev router").matches("52:54:00:00:00:02").count() == 2)
+                    .then_some(())
+            };
+            let learned = await_soon(&Host::new(|_| ()), Duration::from_secs(10), has_learned).unwrap();
+            assert!(learned.is_some(), "{}", shell("ip neighbour show"));
+        });
+    }
 }

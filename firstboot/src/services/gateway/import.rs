@@ -113,7 +113,9 @@ fn fetch(system: &System, Download { url, sha256 }: &Download) -> Result<String>
     if output.code != 0 {
         let why = match output.code {
             3 => "the disk is full",
-            4 => "it was not reached",
+            4 => {
+                "it was not reached; a host outside the LAN needs network.wan_address and network.wan_gateway"
+            }
             5 => "its certificate does not pass",
             _ => "it has not given the file",
         };

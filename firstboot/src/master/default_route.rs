@@ -1,0 +1,135 @@
+//! Sends the connections that the Master opens itself by the upstream router instead of the gateway VM. So the Master
+//! can fetch the gateway's archive, and report that the gateway is down.
+//!
+//! The default route of the main table stays: answers to clients that the gateway VM has forwarded must go back
+//! through it. Those answers have a source address, while a new connection has none until its route is chosen. So a rule
+//! for the source 0.0.0.0 selects a table with the other default route. That table hands all destinations for which the
+//! main table has a route of their own back to it (`throw`).
+//!
+//! A forwarded client may be in the WAN subnet, which the Master reaches directly. A second table sends the answers to
+//! such a client through the gateway VM too, where they get the address that the client has asked.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::host::port;
+use crate::host::runner::{Command, Runner};
+use crate::host::system::System;
+use crate::services::keepalived::BRIDGE;
+use crate::site::Site;
+
+/// The table for new connections. Its number is also the priority of its rule, and follows that of [`super::route`].
+const TABLE: &str = "7323";
+
+/// The same for answers to forwarded clients in the WAN subnet.
+const REPLY_TABLE: &str = "7324";
+
+/// Does this node hold the WAN address, and lack the right rule or routes?
+pub fn is_due(system: &System, site: &Site) -> Result<bool> {
+    Ok(!changes(system.runner, site)?.is_empty())
+}
+
+/// Brings rule and routes up to date, if this node holds the WAN address.
+pub fn update(system: &System, site: &Site) -> Result<()> {
+    changes(system.runner, site)?.iter().try_for_each(|command| system.runner.run(command).map(drop))
+}
+
+/// Removes rule and routes from a node that has lost the WAN address. `rules` is the output of `ip rule show`.
+pub(super) fn remove(runner: &dyn Runner, rules: &str) -> Result<()> {
+    removal(rules).iter().try_for_each(|command| runner.run(command).map(drop))
+}
+
+/// The commands that take all of it away, given the output of `ip rule show`.
+fn removal(rules: &str) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for table in [TABLE, REPLY_TABLE] {
+        let count = rule_count(rules, table);
+        commands.extend((0..count).map(|_| ip(["rule", "del", "table", table, "priority", table])));
+        if count > 0 {
+            commands.push(ip(["route", "flush", "table", table]));
+        }
+    }
+    commands
+}
+
+/// The commands that bring rule and routes to what the site asks for.
+fn changes(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
+    let Some((wan, router)) = site.network.wan_address.zip(site.network.wan_gateway) else {
+        return Ok(Vec::new());
+    };
+    if !port::has(wan.address)? {
+        return Ok(Vec::new());
+    }
+    let rules = runner.run(&ip(["rule", "show"]))?.stdout;
+    if site.gateway.is_none() {
+        // The default route leads to a router of the site's own, behind which the upstream router may know nothing.
+        return Ok(removal(&rules));
+    }
+
+    let mut commands = route_changes(runner, wan.address, router)?;
+
+    let subnet = format!("{}/{}", wan.network.base, wan.network.prefix);
+    let reply = [&subnet, "via", &site.network.gateway.to_string(), "dev", BRIDGE];
+    if !has_route(&routes(runner, REPLY_TABLE)?, &reply) {
+        commands.push(ip(["route", "replace"]).args(reply).args(["table", REPLY_TABLE]));
+    }
+
+    let lan = format!("{}/{}", site.network.lan.base, site.network.lan.prefix);
+    for (source, table) in [("0.0.0.0/32", TABLE), (&lan, REPLY_TABLE)] {
+        if rule_count(&rules, table) == 0 {
+            commands.push(ip(["rule", "add", "from", source, "table", table, "priority", table]));
+        }
+    }
+    Ok(commands)
+}
+
+/// The commands that give [`TABLE`] its default route by `router`, and an exception for each route of the main table.
+fn route_changes(runner: &dyn Runner, wan_address: Ipv4Addr, router: Ipv4Addr) -> Result<Vec<Command>> {
+    let main = runner.run(&ip(["route", "show"]))?.stdout;
+    let own = routes(runner, TABLE)?;
+    let (wanted, found) = (destinations(&main), destinations(&own));
+
+    let mut commands = Vec::new();
+    for destination in wanted.difference(&found) {
+        commands.push(ip(["route", "replace", "throw", destination, "table", TABLE]));
+    }
+    for destination in found.difference(&wanted) {
+        commands.push(ip(["route", "del", "throw", destination, "table", TABLE]));
+    }
+
+    let (router, source) = (router.to_string(), wan_address.to_string());
+    let default = ["default", "via", &router, "dev", BRIDGE, "src", &source];
+    if !has_route(&own, &default) {
+        commands.push(ip(["route", "replace"]).args(default).args(["table", TABLE]));
+    }
+    Ok(commands)
+}
+
+/// The routes of a table. Newer versions of `ip` fail if it was never used.
+fn routes(runner: &dyn Runner, table: &str) -> Result<String> {
+    Ok(runner.output(&ip(["route", "show", "table", table]))?.stdout)
+}
+
+fn has_route(routes: &str, words: &[&str]) -> bool {
+    routes.lines().any(|line| line.split_whitespace().collect::<Vec<_>>().starts_with(words))
+}
+
+/// The destinations in the output of `ip route show`, without the default. A type such as `throw` may come first.
+fn destinations(routes: &str) -> BTreeSet<&str> {
+    let is_address = |word: &&str| word.starts_with(|first: char| first.is_ascii_digit());
+    routes.lines().filter_map(|line| line.split(' ').take(2).find(is_address)).collect()
+}
+
+fn rule_count(rules: &str, table: &str) -> usize {
+    rules.lines().filter(|line| line.trim_end().ends_with(&format!(" lookup {table}"))).count()
+}
+
+fn ip<const N: usize>(words: [&str; N]) -> Command {
+    Command::new("ip").args(words).limit(Duration::from_secs(10))
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

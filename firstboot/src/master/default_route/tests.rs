@@ -1,0 +1,73 @@
+//! The Master's default route in a real kernel.
+
+use std::net::UdpSocket;
+
+use super::{is_due, update};
+use crate::host::iptables::testing::{in_new_network, shell};
+use crate::host::log::Log;
+use crate::host::runner::Host;
+use crate::host::system::System;
+use crate::master::route::{self, Way};
+use crate::site::tests::{example, example_with};
+use crate::site::{self, Site};
+use crate::tree::Tree;
+
+pub(crate) const WAN: &str = "[network]\nwan_address = \"192.0.2.101/24\"\nwan_gateway = \"192.0.2.1\"\n";
+
+/// A site with a WAN address and a gateway VM.
+pub(crate) fn site_with_gateway() -> Site {
+    let hash = format!("gateway_password_hash = \"$6$salt${}\"\n[install]", "a".repeat(86));
+    let gateway = "[gateway]\nkind = \"appliance\"\nproxmox_address = \"192.0.2.2\"\n";
+    site::from_text(&format!("{}{WAN}{gateway}", example().replace("[install]", &hash))).unwrap()
+}
+
+/// The source address that a new connection to `destination` gets. Nothing is sent.
+fn source_for(destination: &str) -> String {
+    let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+    socket.connect((destination, 53)).unwrap();
+    socket.local_addr().unwrap().ip().to_string()
+}
+
+#[test]
+fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarded_clients_do_not() {
+    in_new_network(|| {
+        let (tree, site) = (Tree::from_text("/etc/\n"), site_with_gateway());
+        let (host, log) = (Host::new(|_| ()), Log::silent());
+        let system = System { root: tree.root(), runner: &host, log: &log };
+        shell(
+            "ip link add vmbr0 up type bridge
+             ip address add 10.254.0.1/8 dev vmbr0
+             ip route add default via 10.0.0.254",
+        );
+        assert!(!is_due(&system, &site).unwrap(), "it is not the Master");
+
+        shell("ip address add 10.254.0.254/32 dev vmbr0; ip address add 192.0.2.101/24 dev vmbr0");
+        Way::of(&site.network).unwrap().add(&host).unwrap();
+        assert_eq!(source_for("198.51.100.7"), "10.254.0.1");
+        update(&system, &site).unwrap();
+
+        assert_eq!(source_for("198.51.100.7"), "192.0.2.101");
+        assert!(shell("ip route get 198.51.100.7").contains("via 192.0.2.1 "));
+        assert_eq!(source_for("10.254.1.1"), "10.254.0.1");
+        assert_eq!(source_for("192.0.2.50"), "192.0.2.101");
+        for client in ["198.51.100.7", "192.0.2.50"] {
+            let reply = shell(&format!("ip route get {client} from 10.254.0.254"));
+            assert!(reply.contains("via 10.0.0.254 "), "{reply}");
+        }
+
+        for (change, source) in [("add", "10.254.0.1"), ("del", "192.0.2.101")] {
+            shell(&format!("ip route {change} 203.0.113.0/24 via 10.0.0.9"));
+            update(&system, &site).unwrap();
+            assert_eq!(source_for("203.0.113.5"), source, "after the administrator's `ip route {change}`");
+            assert!(!is_due(&system, &site).unwrap());
+        }
+
+        update(&system, &example_with(WAN)).unwrap();
+        assert_eq!(source_for("198.51.100.7"), "10.254.0.1", "the site has no gateway VM any more");
+
+        update(&system, &site).unwrap();
+        route::remove(&host).unwrap();
+        let left = shell("ip rule show; ip route show table all");
+        assert!(!left.contains("table 732") && !left.contains("lookup 732"), "{left}");
+    });
+}
