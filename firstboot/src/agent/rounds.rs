@@ -8,6 +8,7 @@ use anyhow::Result;
 
 use crate::cluster::snapshot::Snapshot;
 use crate::cluster::{last_cluster, members, peers};
+use crate::converge::network;
 use crate::gateway::serve;
 use crate::host::log::Log;
 use crate::host::runner::{Cancel, Command, Host, Runner};
@@ -44,6 +45,7 @@ pub fn start(root: &Sysroot, log: &Arc<Log>) {
         if members::is_writable(root) { Snapshot::take(root)?.keep(root) } else { Ok(()) }
     });
     each(root, log, PACKAGES, follow_package_changes);
+    each(root, log, network::INTERVAL, network::maintain);
     start_for_gateway(root, log);
     // They act on the machine, whatever folder stands for its files.
     for watcher in Watcher::ALL.into_iter().filter(|_| root.is_machine()) {

@@ -3,6 +3,7 @@
 pub mod adopt;
 pub mod anew;
 pub mod identity;
+pub mod network;
 pub mod node;
 pub mod plan;
 pub mod provision;

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 
+use super::network::NetworkSettings;
 use crate::cluster::address_conflict::Alone;
 use crate::cluster::create::Found;
 use crate::cluster::join::Join;
@@ -34,6 +35,8 @@ pub fn steps(site: &Site, state: &State, office: Office) -> Vec<Box<dyn Step>> {
     steps.push(Box::new(DataDisks::new(site)));
     let Some(place) = &state.place else { return steps };
     let Some(role @ (Role::Founder | Role::Node)) = state.role else { return steps };
+    // Before MooseFS starts, so that its ports are never open to strangers.
+    steps.push(Box::new(NetworkSettings::new(site)));
     // Before the cluster: once a node is in one, Proxmox VE creates the folders of the cluster's storages,
     // and without a mount they would be on the system disk.
     steps.push(Box::new(moosefs::steps::Point));

@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::identity::server::{self, Marks, Server};
 use super::identity::{self, Plan};
 use super::node::{self, Stage};
-use super::{adopt, anew, provision};
+use super::{adopt, anew, network, provision};
 use crate::facts::Facts;
 use crate::host::files;
 use crate::host::interrupt::Interrupt;
@@ -157,6 +157,7 @@ fn settle_identity(again: bool, system: &System, journal: &mut Journal) -> Resul
     settle_devices(system);
     let site = installed::load(&system.root)?;
     identity::names::mend(system);
+    network::prepare_sshd(system, &site);
     adopt::resume(system, journal, &site)?;
     if has_run {
         agent::adopt(&system.root, &Facts::gather(&system.root, system.runner).who())?;

@@ -4,6 +4,7 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use cias_firstboot::host::runner::Command;
 
 use super::fleet::Fleet;
 use super::install_run::BOOT;
@@ -79,6 +80,8 @@ fn fail_over<'f>(
     guests: &mut Vec<Guest<'f>>,
     fault: Fault,
 ) -> Result<()> {
+    // The firewall lets only the nodes' network reach the metadata server, so the probe needs an address in it.
+    fleet.net.run(&Command::new("ip").args(["address", "replace", "10.254.255.254/16", "dev", "lan"]))?;
     let probe =
         Probe::start(&fleet.net, NODES.iter().map(|address| address.parse()).collect::<Result<_, _>>()?)?;
     start_writers(fleet)?;

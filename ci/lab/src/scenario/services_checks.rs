@@ -195,22 +195,32 @@ pub fn schedules(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// A mount that works for a node is refused for an address outside the cluster's network.
+/// A mount that works for the node at `address` is refused for an address outside the cluster's network: by the Master's
+/// firewall, and on the Master itself, where the firewall passes everything, by the metadata server.
 pub fn strangers_are_refused(fleet: &Fleet, address: &str) -> Result<()> {
-    let node = fleet.node(address);
     let mount = |from: &str| {
         format!(
             "mkdir -p /root/probe && mfsmount /root/probe -o mfsmaster={VIP},mfsport=9421,mfsbind={from} 2>&1"
         )
     };
-    node.ask(&format!("ip address add {STRANGER}/8 dev vmbr0 && {} && umount /root/probe", mount(address)))?;
-    let said = node.ask(&format!("if {}; then exit 1; fi", mount(STRANGER)))?;
-    ensure!(
-        said.contains("ermission denied"),
-        "a stranger at {STRANGER}: found {said:?}, wanted to be refused"
-    );
-    node.ask(&format!("ip address del {STRANGER}/8 dev vmbr0 && ! grep ' /root/probe ' /proc/mounts"))
-        .map(drop)
+    for (address, wanted) in
+        [(address, "can't connect to mfsmaster"), (snapshots::NODES[0], "ermission denied")]
+    {
+        let node = fleet.node(address);
+        node.ask(&format!(
+            "ip address add {STRANGER}/8 dev vmbr0 && {} && umount /root/probe",
+            mount(address)
+        ))?;
+
+        let said = node.ask(&format!("if {}; then exit 1; fi", mount(STRANGER)))?;
+        ensure!(
+            said.contains(wanted),
+            "a stranger at {STRANGER} on {address}: found {said:?}, wanted {wanted:?}"
+        );
+
+        node.ask(&format!("ip address del {STRANGER}/8 dev vmbr0 && ! grep ' /root/probe ' /proc/mounts"))?;
+    }
+    Ok(())
 }
 
 /// A killed mfsmount comes back by itself with its files, and so do the other daemons of a node.

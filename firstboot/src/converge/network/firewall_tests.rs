@@ -1,0 +1,128 @@
+//! The firewall with real iptables, between two network namespaces.
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream};
+use std::ops::RangeInclusive;
+use std::os::fd::AsRawFd;
+
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn};
+
+use super::firewall;
+use crate::cluster::peers::{self, Peer};
+use crate::host::iptables::testing::{in_new_network, shell};
+use crate::host::log::Log;
+use crate::host::runner::Host;
+use crate::host::system::System;
+use crate::site::tests::example_with;
+use crate::tree::Tree;
+
+const PORTS: RangeInclusive<u16> = 9418..=9426;
+
+const ALL: [u16; 7] = [9419, 9420, 9421, 9422, 9423, 9424, 9425];
+const ALL_BUT_WEB_VIEW: [u16; 6] = [9419, 9420, 9421, 9422, 9423, 9424];
+
+const OWN: &str = "10.254.0.1";
+const VIP: &str = "10.254.0.254";
+const WAN: &str = "192.0.2.101";
+
+const NODE: &str = "10.254.1.1";
+const NODE_BY_HAND: &str = "10.9.9.9";
+const GUEST: &str = "10.0.1.1";
+const OUTSIDER: &str = "192.0.2.50";
+
+/// The ports of [`PORTS`] that a client at `from` cannot reach at `to`.
+fn closed_ports(from: &str, to: &str) -> Vec<u16> {
+    let address = |host: &str, port| SockaddrIn::from(SocketAddrV4::new(host.parse().unwrap(), port));
+    let is_closed = |port: &u16| {
+        let client =
+            socket::socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
+        socket::bind(client.as_raw_fd(), &address(from, 0)).unwrap();
+        match socket::connect(client.as_raw_fd(), &address(to, *port)).map_err(std::io::Error::from) {
+            Ok(()) => false,
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => true,
+            Err(error) => panic!("{from} to {to}:{port}: {error}"),
+        }
+    };
+    PORTS.filter(is_closed).collect()
+}
+
+/// Runs `test` on a Master that listens on all [`PORTS`].
+fn on_master(test: impl FnOnce(&System) + Send) {
+    in_new_network(|| {
+        let tree = Tree::from_text("/usr/sbin/mfsmaster = x\n/sbin/iptables-restore = x\n/var/lib/cias/\n");
+        let host = Host::new(|_| ());
+        let log = Log::silent();
+        shell(&format!(
+            "ip link add vmbr0 up type bridge forward_delay 0
+             for address in {OWN}/8 {VIP}/32 {WAN}/24; do ip address add $address dev vmbr0; done"
+        ));
+        let _listeners: Vec<_> =
+            PORTS.map(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap()).collect();
+        test(&System { root: tree.root(), runner: &host, log: &log });
+    });
+}
+
+/// Runs `test` on a machine that is plugged into the calling thread's bridge, and has the addresses of all clients.
+fn on_client(test: impl FnOnce() + Send) {
+    let master = nix::unistd::gettid();
+    in_new_network(|| {
+        let port = format!("port{}", nix::unistd::gettid());
+        shell(&format!(
+            "ip link add eth0 address 52:54:00:00:00:02 up type veth peer name {port} netns {master}
+             nsenter --net=/proc/{master}/ns/net ip link set {port} master vmbr0 up
+             for address in {NODE}/8 {NODE_BY_HAND}/8 {GUEST}/8 {OUTSIDER}/24; do ip address add $address dev eth0; done"
+        ));
+        test();
+    });
+}
+
+#[test]
+fn only_nodes_reach_the_storage_and_the_wan_address_offers_nothing() {
+    on_master(|system| {
+        let site = example_with("");
+        let address = NODE_BY_HAND.parse().unwrap();
+        let member = Peer { name: "by-hand".to_owned(), address, keys: None, in_maintenance: false };
+        peers::keep(&system.root, &[member]).unwrap();
+        on_client(|| assert_eq!(closed_ports(GUEST, VIP), [0; 0], "without the firewall"));
+
+        firewall::apply(system, &site).unwrap();
+
+        on_client(|| {
+            for to in [OWN, VIP] {
+                assert_eq!(closed_ports(NODE, to), [0; 0]);
+                assert_eq!(closed_ports(NODE_BY_HAND, to), [0; 0]);
+                assert_eq!(closed_ports(GUEST, to), ALL_BUT_WEB_VIEW);
+            }
+            assert_eq!(closed_ports(OUTSIDER, WAN), ALL);
+            assert_eq!(closed_ports(OUTSIDER, VIP), ALL_BUT_WEB_VIEW, "as forwarded by the gateway VM");
+        });
+        for own in ["127.0.0.1", WAN] {
+            TcpStream::connect((own, 9421)).unwrap();
+        }
+    });
+}
+
+#[test]
+fn the_rules_follow_the_site_file_and_come_back_after_a_flush() {
+    on_master(|system| {
+        let foreign = "-A INPUT -p udp -m udp --dport 7 -j DROP";
+        shell(&format!("iptables {foreign}"));
+        firewall::apply(system, &example_with("")).unwrap();
+        let site =
+            example_with("[moosefs]\nnetworks = [\"10.254.0.0/16\", \"10.0.1.0/24\"]\nwan_web_view = true\n");
+
+        for change in ["true", "iptables -F cias-access", "iptables -D INPUT 1"] {
+            shell(change);
+            assert!(firewall::is_due(system, &site).unwrap(), "{change}");
+            firewall::apply(system, &site).unwrap();
+
+            let rules = shell("iptables -S INPUT");
+            assert!(rules.contains(foreign) && rules.matches("-j cias-access").count() == 1, "{rules}");
+        }
+        on_client(|| {
+            assert_eq!(closed_ports(GUEST, VIP), [0; 0]);
+            assert_eq!(closed_ports(NODE_BY_HAND, VIP), ALL_BUT_WEB_VIEW, "it is no member here");
+            assert_eq!(closed_ports(OUTSIDER, WAN), ALL_BUT_WEB_VIEW);
+        });
+    });
+}

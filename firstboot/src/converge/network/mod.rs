@@ -1,0 +1,190 @@
+//! The network settings that a node keeps up while it runs: the firewall in front of the storage, and what makes the
+//! node independent of the gateway VM.
+//!
+//! `cias run` applies them before the storage starts. The agent repeats that, which covers an upgrade, a new member and
+//! an `iptables -F`.
+
+mod firewall;
+#[cfg(test)]
+mod firewall_tests;
+mod resolver;
+mod sshd;
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+
+use crate::host::files;
+use crate::host::log::Log;
+use crate::host::outcome::Class;
+use crate::host::runner::Host;
+use crate::host::system::{Sysroot, System};
+use crate::master::default_route;
+use crate::site::{Site, installed};
+use crate::state::runtime;
+use crate::state::step::{Finding, Step};
+
+/// How often the agent checks the settings.
+pub const INTERVAL: Duration = Duration::from_secs(30);
+
+/// Keeps the agent and `cias run` from applying a setting at the same time.
+const LOCK: &str = "/run/cias/network.lock";
+
+/// One setting.
+struct Setting {
+    /// What applying it does, for `cias plan` and for warnings.
+    action: &'static str,
+    is_due: fn(&System, &Site) -> Result<bool>,
+    apply: fn(&System, &Site) -> Result<()>,
+}
+
+const SETTINGS: [Setting; 4] = [
+    Setting {
+        action: "close the ports 9419 to 9425 to strangers",
+        is_due: firewall::is_due,
+        apply: firewall::apply,
+    },
+    Setting { action: "set `UseDNS no` in /etc/ssh/sshd_config", is_due: sshd::is_due, apply: sshd::apply },
+    Setting {
+        action: "add the upstream router to /etc/resolv.conf",
+        is_due: resolver::is_due,
+        apply: resolver::apply,
+    },
+    Setting {
+        action: "update the Master's routes to the WAN",
+        is_due: default_route::is_due,
+        apply: default_route::update,
+    },
+];
+
+/// The step. A setting that fails is a warning: the cluster and its guests work without it.
+pub struct NetworkSettings {
+    site: Site,
+    /// The actions that have failed in this run, each with its warning.
+    failures: RefCell<Vec<(&'static str, String)>>,
+}
+
+impl NetworkSettings {
+    /// For a node of this site.
+    pub fn new(site: &Site) -> Self {
+        Self { site: site.clone(), failures: RefCell::default() }
+    }
+
+    /// The settings that have to be applied, except those that have failed.
+    fn due(&self, system: &System) -> Result<Vec<&'static Setting>> {
+        let mut due = Vec::new();
+        for setting in &SETTINGS {
+            if self.failures.borrow().iter().any(|(action, _)| *action == setting.action) {
+                continue;
+            }
+            match (setting.is_due)(system, &self.site) {
+                Ok(true) => due.push(setting),
+                Ok(false) => {}
+                Err(error) => self.note_failure(setting, error)?,
+            }
+        }
+        Ok(due)
+    }
+
+    fn note_failure(&self, setting: &Setting, error: anyhow::Error) -> Result<()> {
+        if Class::of(&error) == Class::Interrupted {
+            return Err(error);
+        }
+        self.failures.borrow_mut().push((setting.action, format!("could not {}: {error:#}", setting.action)));
+        Ok(())
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.failures.borrow().iter().map(|(_, warning)| warning.clone()).collect()
+    }
+}
+
+impl Step for NetworkSettings {
+    fn name(&self) -> &'static str {
+        "set up the firewall and the network settings"
+    }
+
+    fn check(&self, system: &System) -> Result<Finding> {
+        let todo = self.due(system)?.iter().map(|setting| setting.action.to_owned()).collect();
+        Ok(Finding { todo, warnings: self.warnings() })
+    }
+
+    fn apply(&self, system: &System) -> Result<Vec<String>> {
+        files::make_folder(&system.root.path(runtime::FOLDER), 0o755)?;
+        let _lock = files::lock_in_turn(&system.root.path(LOCK))?;
+
+        for setting in self.due(system)? {
+            if let Err(error) = (setting.apply)(system, &self.site) {
+                self.note_failure(setting, error)?;
+            }
+        }
+        Ok(Vec::new())
+    }
+}
+
+/// Configures sshd before its first start, which spares it a reload. After a failure [`NetworkSettings`] tries again.
+pub fn prepare_sshd(system: &System, site: &Site) {
+    let configured =
+        sshd::is_due(system, site).and_then(|is_due| if is_due { sshd::apply(system, site) } else { Ok(()) });
+    if let Err(error) = configured {
+        system.log.note(&format!("warning: could not configure sshd yet: {error:#}"));
+    }
+}
+
+/// Applies the settings that are due, for the agent.
+pub fn maintain(root: &Sysroot) -> Result<()> {
+    let host = Host::new(|_| ());
+    let log = Log::silent();
+    let system = System { root: root.clone(), runner: &host, log: &log };
+    let step = NetworkSettings::new(&installed::load(root)?);
+
+    if !step.due(&system)?.is_empty() {
+        step.apply(&system)?;
+    }
+    let warnings = step.warnings();
+    if !warnings.is_empty() {
+        bail!("{}", warnings.join("; "));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::runner::fake::Fake;
+    use crate::site::tests::example_site;
+    use crate::state::step::tests::run;
+    use crate::tree::Tree;
+
+    #[test]
+    fn a_firewall_that_cannot_be_set_up_is_a_warning_and_stops_no_other_setting() {
+        for (iptables, wanted) in
+            [("", "install the package iptables"), ("/sbin/iptables-restore = x\n", "no such match")]
+        {
+            let tree = Tree::from_text(&format!(
+                "/usr/sbin/mfsmaster = x\n/etc/ssh/sshd_config = Port 22\n{iptables}"
+            ));
+            let fake = Fake::default().fails("iptables-restore", 1, "no such match");
+            let system = fake.on(tree.root());
+            let step = NetworkSettings::new(&example_site());
+
+            run(&step, &system).unwrap();
+
+            let warnings = step.check(&system).unwrap().warnings;
+            assert!(warnings.len() == 1 && warnings[0].contains(wanted), "{warnings:?}");
+            assert!(tree.root().text("/etc/ssh/sshd_config").unwrap().contains("UseDNS no"));
+        }
+    }
+
+    #[test]
+    fn a_node_without_moosefs_needs_no_iptables() {
+        let tree = Tree::from_text("/etc/\n");
+        let fake = Fake::default();
+        assert_eq!(
+            NetworkSettings::new(&example_site()).check(&fake.on(tree.root())).unwrap(),
+            Finding::done()
+        );
+        assert_eq!(fake.lines(), [""; 0]);
+    }
+}

@@ -1,0 +1,66 @@
+//! Gives a node whose only name server is the gateway VM a second one: the upstream router, to which the gateway VM
+//! forwards by default. The Master needs it to fetch the gateway's archive, and to report that the gateway is down.
+
+use anyhow::Result;
+
+use crate::host::files;
+use crate::host::system::System;
+use crate::site::Site;
+
+const FILE: &str = "/etc/resolv.conf";
+
+/// Does the node depend on the gateway VM for names?
+pub(super) fn is_due(system: &System, site: &Site) -> Result<bool> {
+    Ok(new_text(system, site)?.is_some())
+}
+
+/// Adds the second name server.
+pub(super) fn apply(system: &System, site: &Site) -> Result<()> {
+    match new_text(system, site)? {
+        Some(text) => files::rewrite(&system.root.path(FILE), files::encoded(&text)),
+        None => Ok(()),
+    }
+}
+
+/// The file with the second name server; `None` if it needs none.
+fn new_text(system: &System, site: &Site) -> Result<Option<String>> {
+    let (Some(_), Some(router)) = (&site.gateway, site.network.wan_gateway) else { return Ok(None) };
+    let Some(mut text) = files::edited(&system.root.path(FILE))? else { return Ok(None) };
+
+    let servers = text.lines().filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
+    if !servers.eq([site.network.gateway.to_string()]) {
+        return Ok(None);
+    }
+    files::end_line(&mut text);
+    Ok(Some(format!("{text}nameserver {router}\n")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::runner::fake::Fake;
+    use crate::master::default_route::tests::{WAN, site_with_gateway};
+    use crate::site::tests::example_with;
+    use crate::tree::Tree;
+
+    #[test]
+    fn only_a_node_that_depends_on_the_gateway_vm_gets_a_second_name_server() {
+        let only_gateway = "search example.com\nnameserver 10.0.0.254\n";
+        for (site, found, added) in [
+            (site_with_gateway(), only_gateway, "nameserver 192.0.2.1\n"),
+            (site_with_gateway(), "nameserver 10.0.0.254\nnameserver 10.1.1.53\n", ""),
+            (example_with(WAN), only_gateway, ""),
+        ] {
+            let tree = Tree::from_text("/etc/\n");
+            files::write(&tree.root().path(FILE), found, 0o644).unwrap();
+            let fake = Fake::default();
+            let system = fake.on(tree.root());
+
+            assert_eq!(is_due(&system, &site).unwrap(), !added.is_empty(), "{found}");
+            apply(&system, &site).unwrap();
+
+            assert_eq!(tree.root().text(FILE).unwrap(), format!("{found}{added}"));
+            assert!(!is_due(&system, &site).unwrap());
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Keeps sshd from looking up the names of its clients.
+//!
+//! OpenSSH 6.0 does that by default. The name server is the gateway VM, so each login between nodes would wait for
+//! seconds while that is down, and `cias doctor` would report every node as broken.
+
+use anyhow::Result;
+
+use crate::host::system::System;
+use crate::host::{files, service};
+use crate::site::Site;
+use crate::state::runtime;
+
+const CONFIG: &str = "/etc/ssh/sshd_config";
+
+/// This file exists while the running sshd may not have read the new line. After a boot it has.
+const RELOAD_PENDING: &str = "/run/cias/sshd-reload-pending";
+
+const LINES: &str = "# Added by cias: logins must not wait for a name server that is down.\nUseDNS no\n";
+
+/// Is the keyword missing, or has sshd not read it yet?
+pub(super) fn is_due(system: &System, _site: &Site) -> Result<bool> {
+    let config = files::edited(&system.root.path(CONFIG))?;
+    Ok(config.is_some_and(|text| !sets_use_dns(&text)) || system.root.has(RELOAD_PENDING))
+}
+
+/// Adds the keyword, and has a running sshd read it. Open sessions stay.
+pub(super) fn apply(system: &System, _site: &Site) -> Result<()> {
+    let root = &system.root;
+    files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
+    files::write(&root.path(RELOAD_PENDING), "", 0o644)?;
+
+    let text = root.text(CONFIG)?;
+    if !sets_use_dns(&text) {
+        // At the top, because the keyword is not allowed below a `Match` line.
+        files::rewrite(&root.path(CONFIG), files::encoded(&format!("{LINES}{text}")))?;
+    }
+
+    if root.runs("/var/run/sshd.pid", "sshd")
+        && let Some(complaint) = service::invoke(system, "ssh", "reload")?
+    {
+        anyhow::bail!("`invoke-rc.d ssh reload` failed: {complaint}");
+    }
+    files::remove(&root.path(RELOAD_PENDING))
+}
+
+/// An administrator's own `UseDNS yes` counts too: host names in `authorized_keys` need it.
+fn sets_use_dns(config: &str) -> bool {
+    let mut keywords = config.lines().filter_map(|line| line.trim_start().split([' ', '\t', '=']).next());
+    keywords.any(|keyword| keyword.eq_ignore_ascii_case("UseDNS"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::runner::fake::Fake;
+    use crate::site::tests::example_site;
+    use crate::tree::Tree;
+
+    fn node(config: &str) -> Tree {
+        let tree =
+            Tree::from_text("/etc/ssh/\n/run/cias/\n/var/run/sshd.pid = 7\n/proc/7/stat = 7 (sshd) S 1\n");
+        files::write(&tree.root().path(CONFIG), config, 0o644).unwrap();
+        tree
+    }
+
+    #[test]
+    fn the_keyword_goes_above_any_match_block_and_sshd_reads_it_even_after_an_interruption() {
+        let stock = "#UseDNS no\nPort 22\nMatch User backup\n  X11Forwarding no\n";
+        let tree = node(stock);
+        let site = example_site();
+        apply(&Fake::default().cut_at(0).on(tree.root()), &site).unwrap_err();
+
+        let fake = Fake::default();
+        let system = fake.on(tree.root());
+        assert!(is_due(&system, &site).unwrap());
+        apply(&system, &site).unwrap();
+
+        assert_eq!(tree.root().text(CONFIG).unwrap(), format!("{LINES}{stock}"));
+        assert_eq!(fake.lines(), ["invoke-rc.d ssh reload"]);
+        assert!(!is_due(&system, &site).unwrap());
+    }
+
+    #[test]
+    fn an_administrators_own_setting_stays() {
+        for config in ["UseDNS yes\n", "Port 22\n  usedns=no\n"] {
+            let tree = node(config);
+            assert!(!is_due(&Fake::default().on(tree.root()), &example_site()).unwrap(), "{config}");
+        }
+    }
+}
