@@ -72,6 +72,19 @@ pub fn found(root: &Sysroot, text: &str) -> Result<Version> {
     mirror(root).map(|()| first)
 }
 
+/// Replaces the key, if the site has one. The gateway VM cannot ask the Master until it has had a new [`handover`].
+pub fn replace_key(root: &Sysroot) -> Result<()> {
+    let _turn = turn(root, "store")?;
+    let shared = Shelf::shared(root)?;
+    // A node drops its own copy of the versions when the key changes, so the cluster must have them all by then.
+    mirror(root)?;
+    if shared.key().is_none() {
+        return Ok(());
+    }
+    shared.set_key(&wire::new_key()?)?;
+    mirror(root)
+}
+
 /// Gives each of these nodes and NAS a row, and removes the rows that were made for others. Returns whether
 /// that made a version. Only the Master calls it.
 pub fn enlist(root: &Sysroot, nodes: &[Member], nas: &[Member]) -> Result<bool> {

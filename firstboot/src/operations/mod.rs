@@ -12,6 +12,7 @@ pub mod order;
 pub mod rebuild;
 pub mod remove;
 pub mod rotate;
+mod ticket_key;
 pub mod upgrade;
 pub mod watch;
 

@@ -11,7 +11,7 @@ use serde_json::{Value, to_value};
 use super::evacuate::{self, Arrival, Trip};
 use super::member::{Manner, Member};
 use super::watch::{mounts, power};
-use super::{apply, chunkserver_auth, forget, leave, rebuild, remove, rotate, upgrade};
+use super::{apply, chunkserver_auth, forget, leave, rebuild, remove, rotate, ticket_key, upgrade};
 use crate::cluster::peers::Peer;
 use crate::cluster::remote;
 use crate::host::files;
@@ -42,6 +42,7 @@ pub(super) enum Order {
     RestKeepalived,
     Install(String),
     Rekey(rotate::Keys),
+    RestartWebServices,
     Version,
     Upgrade(Option<String>),
 }
@@ -102,6 +103,7 @@ impl Order {
             Self::RestKeepalived => to_value(apply::rest_keepalived(member)?),
             Self::Install(text) => to_value(apply::install(member, &text)?),
             Self::Rekey(keys) => to_value(rotate::rekey(member, &keys)?),
+            Self::RestartWebServices => to_value(ticket_key::restart_web_services(member.system)?),
             Self::Version => to_value(upgrade::version(member)),
             Self::Upgrade(package) => to_value(upgrade::install(member, package.as_deref())?),
         }?)

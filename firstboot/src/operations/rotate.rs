@@ -12,12 +12,17 @@ use toml_edit::{DocumentMut, value};
 use super::apply;
 use super::member::{Manner, Member, Outcome, refused};
 use super::order::Order;
+use super::ticket_key;
 use crate::cluster::disk;
 use crate::cluster::enrol::returning;
+use crate::cluster::peers::Peer;
+use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::Sysroot;
 use crate::host::{crew, files, outcome};
+use crate::services::gateway::rotation as gateway_keys;
 use crate::services::keepalived::conf::vrid;
+use crate::site::gateway::Kind;
 use crate::site::keys::FORGOTTEN;
 use crate::site::{self, installed};
 
@@ -69,6 +74,13 @@ pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
         "all {} nodes get a new site key, join key, enrolment key and VRRP password; writers may wait for some seconds",
         members.len()
     )]);
+    plan.steps.push(
+        "Proxmox VE gets a new ticket key: everybody has to log in to its web interface again".to_owned(),
+    );
+    plan.steps.extend(member.site.gateway.as_ref().map(|gateway| match gateway.kind {
+        Kind::Appliance => "the gateway VM is shut down, gets new keys and is started: the LAN is cut off from the WAN meanwhile".to_owned(),
+        Kind::Zentyal3 => "the Master gets a new key for its login to the gateway VM".to_owned(),
+    }));
     plan.left.push(format!(
         "take {} off this node and build new media with it: it has the only copy of the join key",
         out.display()
@@ -109,11 +121,42 @@ pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
         member.say(&format!("{} sets its services up anew", peer.name));
         member.order::<()>(peer, Order::Converge)?;
     }
+
+    plan.left.extend(ticket_key::rotate(member, &members)?);
+    // Last, because the administrator's own session may pass through the gateway VM.
+    if let Some(master) = members.last() {
+        plan.left.extend(rotate_gateway_keys(member, master)?);
+    }
+
     files::remove(&root.path(UNDER_WAY))?;
     Ok(Outcome {
         steps: vec![format!("all {} nodes have the new secrets, and old media are refused", members.len())],
         left: plan.left,
     })
+}
+
+/// Replaces the keys of the gateway VM, and returns what is left to the administrator.
+fn rotate_gateway_keys(member: &Member, master: &Peer) -> Result<Option<String>> {
+    let Some(gateway) = &member.site.gateway else { return Ok(None) };
+    if gateway.kind == Kind::Zentyal3 {
+        let public = gateway_keys::replace_login_key(member.system)?;
+        return Ok(Some(format!(
+            "in the gateway VM, replace the line that ends in cias-gateway in root's .ssh/authorized_keys by `{}`, and make new host keys",
+            public.trim()
+        )));
+    }
+
+    gateway_keys::discard(member.root)?;
+    member.say(&format!("{} gives the gateway VM its new keys", master.name));
+    let reason = match member.order::<()>(master, Order::Converge) {
+        Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+        Err(error) => format!("{error:#}"),
+        Ok(()) if gateway_keys::are_in_force(member.root)? => return Ok(None),
+        Ok(()) => format!("it is not on {}, or did not come up", master.name),
+    };
+    Ok(Some(format!(
+        "the gateway VM may still have its old keys, and gets no changes of router.toml ({reason}): run `cias run` on the Master once the VM is there"
+    )))
 }
 
 fn draw(member: &Member) -> Result<Keys> {

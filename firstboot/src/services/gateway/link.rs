@@ -40,7 +40,12 @@ impl Key {
         Some(Self { private: read("")?, public: read(".pub")? })
     }
 
-    /// The same, made now if it is missing. The public half is written last, so a pair with it is whole.
+    /// Makes the pair of this name count as missing, so that [`Key::ensure`] replaces it.
+    pub fn discard(root: &Sysroot, name: &str) -> Result<()> {
+        files::remove(&root.path(&format!("{FOLDER}/{name}.pub")))
+    }
+
+    /// The pair of this name, made now if it is missing. The public half is written last, so a pair with it is whole.
     pub fn ensure(system: &System, name: &str) -> Result<Self> {
         let root = &system.root;
         if let Some(key) = Self::read(root, name) {

@@ -6,6 +6,7 @@ pub mod duties;
 mod import;
 mod link;
 mod machine;
+pub mod rotation;
 pub mod seed;
 mod setup;
 #[cfg(test)]

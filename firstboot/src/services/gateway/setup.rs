@@ -22,6 +22,9 @@ use crate::services::storage::schedule::{GATEWAY, GATEWAY_STORAGE};
 use crate::site::gateway::Kind;
 use crate::state::step::{Finding, Step};
 
+/// The key of [`Part::HandOver`] in the record.
+pub const HANDED_OVER: &str = "configuration";
+
 const PROGRAM: &str = "/usr/sbin/cias-firstboot";
 
 /// For how long the Master tries the services again, not counting the tries themselves.
@@ -52,19 +55,18 @@ impl Setup {
     /// The part's key in the record, and a hash of all that it is to be done with; nothing if it is not to be done.
     fn wanted(&self, root: &Sysroot, record: &Record) -> Result<Option<(String, String)>> {
         let Machine { gateway, site } = &self.machine;
-        let is_handed_over = record.done.contains_key("configuration");
+        let is_handed_over = record.done.contains_key(HANDED_OVER);
         let (key, inputs) = match self.part {
-            Part::HandOver if gateway.kind == Kind::Zentyal3 => ("configuration", self.addresses().concat()),
-            Part::HandOver => ("configuration", String::new()),
+            Part::HandOver if gateway.kind == Kind::Zentyal3 => (HANDED_OVER, self.addresses().concat()),
+            Part::HandOver => (HANDED_OVER, String::new()),
             Part::Administrator if is_handed_over => {
                 let Some(hash) = &site.secrets.gateway_password_hash else { return Ok(None) };
                 ("administrator", format!("{}:{hash}", gateway.admin))
             }
             Part::Look if is_handed_over => ("services", String::new()),
-            Part::Backup if detect::dialect(root)?.is_some() => (
-                "backup",
-                format!("{:?}", ["configuration", "administrator"].map(|key| record.done.get(key))),
-            ),
+            Part::Backup if detect::dialect(root)?.is_some() => {
+                ("backup", format!("{:?}", [HANDED_OVER, "administrator"].map(|key| record.done.get(key))))
+            }
             _ => return Ok(None),
         };
         Ok(Some((key.to_owned(), format!("{:x}", Sha256::digest(inputs)))))

@@ -5,8 +5,9 @@ use std::fs;
 use anyhow::Result;
 use sha2::{Digest, Sha256};
 
-use super::machine::Record;
-use super::{seed, steps};
+use super::machine::{FOLDER, Record};
+use super::{rotation, seed, steps};
+use crate::gateway::store;
 use crate::host::outcome::Class;
 use crate::host::runner::fake::Fake;
 use crate::services::moosefs::detect::tests::status;
@@ -182,4 +183,59 @@ fn a_download_is_imported_only_with_the_sum_of_the_site() {
             (wanted.1, 0)
         );
     }
+}
+
+#[test]
+fn a_rotation_gives_the_gateway_three_new_keys_wherever_the_power_goes() {
+    let site = site("appliance", "a", "");
+    for point in 0.. {
+        let tree = master();
+        let root = tree.root();
+        run(&site, &tree, &programs(&tree, true)).unwrap();
+        let handover =
+            || serde_json::from_slice::<serde_json::Value>(&store::handover(&root).unwrap()).unwrap();
+        let before = handover();
+
+        rotation::discard(&root).unwrap();
+        assert!(!rotation::are_in_force(&root).unwrap());
+        let new_keys = || {
+            let key = root.path("/run/cias/gateway-key/key");
+            Fake::default().does("ssh-keygen", move || {
+                put(&key, "new private\n");
+                put(&key.with_extension("pub"), "new public\n");
+            })
+        };
+        let (first, second) = (new_keys().cut_at(point), new_keys());
+        let is_whole = run(&site, &tree, &first).is_ok();
+        run(&site, &tree, &second).unwrap();
+
+        assert!(rotation::are_in_force(&root).unwrap());
+        let seed = String::from_utf8(seed::read(&root.path(DISK)).unwrap().unwrap()).unwrap();
+        assert!(seed.contains("new private") && seed.contains("new public"), "{point}");
+        assert_eq!(root.text(&format!("{FOLDER}/known_hosts")).unwrap(), "* new public\n");
+        let after = handover();
+        assert!(after["key"] != before["key"] && after["version"] == before["version"]);
+        let lines = [first.lines(), second.lines()].concat();
+        assert!(
+            count(&lines, "gateway adopt") > 0 && lines.last().unwrap().starts_with("vzdump 100"),
+            "{lines:#?}"
+        );
+        if is_whole {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_rotation_leaves_the_settings_of_a_zentyal_alone() {
+    let (site, tree) = (site("zentyal3", "a", ""), master());
+    run(&site, &tree, &programs(&tree, false)).unwrap();
+    put(&tree.root().path(&format!("{FOLDER}/key")), "stolen\n");
+
+    let fake = programs(&tree, false);
+    assert_eq!(rotation::replace_login_key(&fake.on(tree.root())).unwrap(), "public\n");
+    run(&site, &tree, &fake).unwrap();
+
+    assert_eq!(tree.root().text(&format!("{FOLDER}/key")).unwrap(), "private\n");
+    assert_eq!(fake.lines().len(), 1, "{:?}", fake.lines());
 }

@@ -54,6 +54,7 @@ fn gateway(lab: &Lab) -> Result<()> {
     site["gateway"]["sha256"] = value(&image.sha256);
 
     found(&mut rack)?;
+    rotate(&rack)?;
     publish(&rack)?;
     let master = outlive_the_master(&rack)?;
     replace(&rack, master, &archive)?;
@@ -90,6 +91,28 @@ fn found(rack: &mut Rack) -> Result<()> {
     ensure!(accounts == "admin", "found passwords of {accounts:?}, wanted the administrator's alone");
     rack.servers[0].ends(&format!("{SSH} 10.254.0.1 {GATEWAY} true"), 255, &["timed out"])?;
     rack.holds(1, &format!("busybox nslookup {}.example.com {GATEWAY} | grep -F 10.254.1.2", NAMES[2]))
+}
+
+/// `cias rotate` gives the gateway new keys, and all nodes a backup that has them.
+fn rotate(rack: &Rack) -> Result<()> {
+    let keys = "cd /etc/pve/priv/cias; sha256sum gateway/key gateway-machine/key gateway-machine/host_key";
+    let before = rack.servers[0].run(keys)?;
+    rack.show(1, "cias rotate --yes", &["old media are refused"])?;
+    let after = rack.servers[0].run(keys)?;
+    ensure!(after.lines().all(|line| !before.contains(line)), "a key has stayed:\n{before}\n{after}");
+
+    rack.servers[0].run(&format!("{SSH} {ROLE} cat /etc/cias-router/key | cmp - ../gateway/key"))?;
+    rack.are_joined(3)?;
+    rack.on_each(&has_newest_backup(2))?;
+    rack.note("the gateway has new keys");
+    Ok(())
+}
+
+/// A line that succeeds if there are so many backups of the gateway, and the node has its own copy of the last.
+fn has_newest_backup(count: usize) -> String {
+    format!(
+        "set /mnt/mfs/backup/dump/vzdump-qemu-100-*.vma; [ $# = {count} ] && cmp /var/lib/vz/dump/zentyal.tar.vma ${count}"
+    )
 }
 
 /// What a client on the internet gets, and its status; `000` if nothing answers.
@@ -169,7 +192,7 @@ fn replace(rack: &Rack, master: usize, archive: &[u8]) -> Result<()> {
     )?;
     rack.until(|| is_open(rack))?;
     server.run(&format!("{SSH} {ROLE} 'id admin && ! ls /old'"))?;
-    rack.on_each("set /mnt/mfs/backup/dump/vzdump-qemu-100-*.vma; [ $# = 2 ] && cmp /var/lib/vz/dump/zentyal.tar.vma $2")
+    rack.on_each(&has_newest_backup(3))
 }
 
 /// The machine becomes a stand-in for a Zentyal: it loses what tells an appliance, and gets a shell that notes its calls.

@@ -81,7 +81,9 @@ pub fn run(rack: &mut Rack) -> Result<()> {
     ensure!(reign()? == first_reign, "the Master was elected anew for a site file or an upgrade");
 
     let old = second.run("grep '^key =' /etc/cias/site.toml")?;
+    let csrf_secret = second.run("sha256sum /etc/pve/pve-www.key")?;
     rack.show(1, "cias rotate --yes", &["old media are refused"])?;
+    ensure!(second.run("sha256sum /etc/pve/pve-www.key")? != csrf_secret, "Proxmox VE has kept its keys");
     let new = second.run("cat /root/site-rotated.toml")?;
     rack.on_each(&format!("! grep -xF '{old}' /etc/cias/site.toml && [ $(grep -c 'BEGIN.*PRIVATE' /etc/cias/site.toml) = 1 ] && ! grep -rE \"PRIVATE|$(sed -n 's/^key = \"\\(.*\\)\"/\\1/p' /etc/cias/site.toml)\" /var/log/cias"))?;
     rack.whole(3)?;

@@ -1,0 +1,117 @@
+//! The part of `cias rotate` for Proxmox VE's ticket key. Whoever has that key, as every node's disk does, can sign a
+//! login as root to the web interface.
+
+use anyhow::{Result, bail};
+
+use super::member::Member;
+use super::order::Order;
+use crate::cluster::disk;
+use crate::cluster::peers::Peer;
+use crate::host::outcome::Class;
+use crate::host::runner::Command;
+use crate::host::system::System;
+use crate::host::{files, service};
+
+/// The services that read the keys once, and keep them in memory.
+const WEB_SERVICES: [&str; 3] = ["pvedaemon", "pveproxy", "spiceproxy"];
+
+/// Where the keys are made. openssl cannot replace a file in `/etc/pve` in one step.
+const SCRATCH: &str = "/run/cias/ticket-key";
+
+/// Replaces the keys and has all `members` use them. Returns what is left to the administrator.
+pub(super) fn rotate(member: &Member, members: &[Peer]) -> Result<Vec<String>> {
+    replace_keys(member.system)?;
+
+    let mut left = Vec::new();
+    for peer in members {
+        // A node of an earlier version does not know this request, which must not keep the others from restarting.
+        match member.order::<()>(peer, Order::RestartWebServices) {
+            Ok(()) => {}
+            Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+            Err(error) => left.push(format!(
+                "{} accepts the old ticket key until you restart {} there ({error:#})",
+                peer.name,
+                WEB_SERVICES.join(", ")
+            )),
+        }
+    }
+    Ok(left)
+}
+
+/// Makes the ticket key and the secret of the CSRF tokens, with the commands that Proxmox VE uses for them.
+fn replace_keys(system: &System) -> Result<()> {
+    let root = &system.root;
+    files::remove_folder(&root.path(SCRATCH))?;
+    files::make_folder(&root.path(SCRATCH), 0o700)?;
+
+    let scratch = |name: &str| root.path(&format!("{SCRATCH}/{name}")).display().to_string();
+    let (private, public, csrf) = (scratch("private"), scratch("public"), scratch("csrf"));
+    for key in [&private, &csrf] {
+        system.runner.run(&Command::new("openssl").args(["genrsa", "-out", key, "2048"]))?;
+    }
+    system.runner.run(&Command::new("openssl").args(["rsa", "-in", &private, "-pubout", "-out", &public]))?;
+
+    for (from, to) in [(public, "authkey.pub"), (private, "priv/authkey.key"), (csrf, "pve-www.key")] {
+        files::write_shared(&root.path(&format!("/etc/pve/{to}")), std::fs::read(from)?)?;
+    }
+    disk::sync(root)?;
+    files::remove_folder(&root.path(SCRATCH))
+}
+
+/// Restarts this node's web services. Guests and running tasks go on.
+pub(super) fn restart_web_services(system: &System) -> Result<()> {
+    let mut complaints = Vec::new();
+    for name in service::installed(&system.root).filter(|name| WEB_SERVICES.contains(name)) {
+        complaints.extend(
+            service::invoke(system, name, "restart")?.map(|complaint| format!("{name}: {complaint}")),
+        );
+    }
+    if !complaints.is_empty() {
+        bail!("could not restart {}", complaints.join("; "));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::log::Log;
+    use crate::host::runner::fake::Fake;
+    use crate::host::runner::{Host, Runner};
+    use crate::tree::Tree;
+
+    #[test]
+    fn a_ticket_that_the_old_key_has_signed_is_refused() {
+        let tree = Tree::from_text(
+            "/etc/pve/local -> nodes/a\n/etc/pve/pve-www.key = old\n/etc/pve/ticket = PVE:root@pam\n",
+        );
+        let (host, log) = (Host::new(|_| ()), Log::silent());
+        let system = System { root: tree.root(), runner: &host, log: &log };
+        let openssl_succeeds = |words: &str| {
+            let line =
+                format!("cd {} && openssl dgst {words} ticket", tree.root().path("/etc/pve").display());
+            Host::unchecked(|_| ()).run(&Command::new("sh").args(["-c", &line])).is_ok()
+        };
+        let verify = "-verify authkey.pub -signature signature";
+
+        replace_keys(&system).unwrap();
+        assert!(openssl_succeeds("-sign priv/authkey.key -out signature") && openssl_succeeds(verify));
+        replace_keys(&system).unwrap();
+
+        assert!(!openssl_succeeds(verify));
+        assert!(tree.root().text("/etc/pve/pve-www.key").unwrap().contains("PRIVATE KEY"));
+        assert!(!tree.root().has(SCRATCH));
+    }
+
+    #[test]
+    fn a_service_that_fails_is_named_and_the_others_are_still_restarted() {
+        let tree =
+            Tree::from_text("/etc/init.d/pvedaemon = x\n/etc/init.d/pveproxy = x\n/etc/init.d/cman = x\n");
+        let fake = Fake::default().fails("invoke-rc.d pvedaemon", 1, "port in use");
+
+        let error = restart_web_services(&fake.on(tree.root())).unwrap_err();
+
+        assert!(error.to_string().contains("pvedaemon: port in use"), "{error}");
+        assert_eq!(fake.lines(), ["invoke-rc.d pvedaemon restart", "invoke-rc.d pveproxy restart"]);
+    }
+}
