@@ -132,12 +132,14 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
             rack.servers[at].run("dpkg-deb -Znone -b /root/tree /root/cias.deb")?;
         }
         rack.servers[at]
-            .run("dpkg -i /root/cias.deb && printf '[power]\\ntargets = []\\n' >>/etc/cias/site.toml")?;
+            .run("dpkg -i /root/cias.deb && { grep -q '^\\[power]' /etc/cias/site.toml || printf '[power]\\ntargets = []\\n' >>/etc/cias/site.toml; }")?;
         rack.holds(at, "[ -e /run/cias/guard.json ] && cias run")?;
         writes(&rack, 2)?;
         rack.note(&format!("server {at} has today's package"));
     }
     rack.whole(3)?;
+    rack.holds(0, concat!("[ $(cias status | grep -c ' version ", env!("CARGO_PKG_VERSION"), ",') = 3 ]"))?;
+    rack.on_each("iptables -S INPUT | grep cias-access && grep -x 'UseDNS no' /etc/ssh/sshd_config")?;
     ensure!(founder.run(server)? == before, "the metadata server was restarted");
     rack.show(0, "cias switch pve-rack-a-1-1", &[])?;
     rack.servers[2].run("! grep 'frozen were {1' /var/log/cias/master.log")?;
