@@ -44,8 +44,8 @@ pub fn program() -> String {
 pub enum Command {
     /// Write a commented site file with fresh secrets
     ///
-    /// Password, mail address, domain, network, licence and gateway VM are asked for where somebody sits at a terminal, unless
-    /// password, mail address and licence are all given. What is neither given nor asked for has its default or stays
+    /// At a terminal it asks for password, mail address, domain, network, system disk, time zone, keyboard, licence and
+    /// gateway VM, unless password, mail address and licence are all given. Each question has an option. What is neither given nor asked for has its default or stays
     /// empty, and is named. The file holds secrets: its mode is 0600. With `--secrets` the site file may be read by all
     /// (0644) and the second file holds the secrets (0600).
     #[command(after_long_help = "\
@@ -55,14 +55,15 @@ was not given.
 Examples:
   cias-builder init
   cias-builder init --out rack-a.toml --secrets rack-a.secrets
+  cias-builder init --out rack-c.toml --system-disk /dev/sda --timezone UTC
   openssl passwd -6 | cias-builder init --password-hash-file - \\
     --out rack-b.toml --mail admin@example.com --accept-eula")]
     Init(InitArgs),
     /// Name everything that is wrong in a site file, or print its plan
     ///
     /// All findings come in one run, in the file's order, each with the line, what was found and what was wanted.
-    /// Without a finding it prints what the ISO and the nodes will do; warnings, and the findings, go to standard error.
-    /// Nothing is written.
+    /// Without a finding it prints what the ISO and the nodes will do. Findings and warnings, also of what the cluster will
+    /// not do, go to standard error. Nothing is written.
     #[command(after_long_help = "\
 Exit codes: 0 no finding; 3 findings, or the ISO is not usable.
 
@@ -268,7 +269,7 @@ pub struct InspectArgs {
     /// A line that `sha256sum` printed will do, too.
     #[arg(long, value_name = "SUM", value_parser = checksum::parse)]
     pub sha256: Option<String>,
-    /// Add the packages of this folder in thought, as `build` does; may be given several times
+    /// Suppose that `build` adds the packages of this folder; may be given several times
     #[arg(long, value_name = "DIR", conflicts_with = "verify")]
     pub packages: Vec<PathBuf>,
     /// Leave out MooseFS or keepalived, as `build` does

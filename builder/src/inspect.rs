@@ -8,6 +8,7 @@ use crate::packages;
 use crate::plan;
 use crate::probes::{self, Finding, Level};
 use crate::progress::Progress;
+use crate::storage::{Selection, Without};
 use anyhow::{Context, Result};
 use cias_firstboot::diagnostics;
 use cias_firstboot::host::interrupt::Interrupt;
@@ -55,11 +56,12 @@ pub fn site(path: &Path) -> Result<SiteReport> {
     Ok(SiteReport { build_id: payload.build_id, site, site_toml })
 }
 
-/// Runs all probes on the image at `path`, with the packages in `folders` added. An unusable image is no
-/// error here.
+/// Runs all probes on the image at `path`, with the packages in `folders` added and the programs in `without`
+/// left out. An unusable image is no error here.
 pub fn inspect(
     path: &Path,
     folders: &[PathBuf],
+    without: &[Without],
     wanted: Option<&str>,
     progress: Progress,
     interrupt: &Interrupt,
@@ -69,21 +71,24 @@ pub fn inspect(
     let image = &original.image;
     let other_version =
         OtherVersion::of(path).filter(|other| !other.is_buildable).map(|other| other.sentence);
-    let mut probes = match &other_version {
-        Some(sentence) => {
-            vec![Finding { probe: 1, name: "layout", level: Level::Fatal, found: sentence.clone() }]
-        }
-        None => probes::survey(image, Some(given)).findings,
-    };
 
     let mut phase = progress.phase("hash", original.size());
     let (sha256, zeros) = original.hash(interrupt, &mut phase)?;
     phase.done();
-    probes.push(probes::checksum(&sha256, wanted));
-    if other_version.is_none() {
+
+    let mut probes = vec![probes::checksum(&sha256, wanted)];
+    if let Some(sentence) = &other_version {
+        probes.push(Finding { probe: 1, name: "layout", level: Level::Fatal, found: sentence.clone() });
+    } else {
+        probes.push(probes::storage::to_be_built(Selection::for_image(image, &given, without)));
+        probes.extend(probes::survey(image, Some(given)).findings);
         probes.push(probes::whole(image, &zeros, interrupt));
     }
+    if original.taken_out.is_some() {
+        probes.extend(probes::storage::as_built(&Image::open(path)?));
+    }
     probes.sort_by_key(|finding| finding.probe);
+
     Ok(Report {
         family: family::detect(image).ok(),
         sha256,

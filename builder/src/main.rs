@@ -6,7 +6,7 @@ use cias_builder::cli::{BuildArgs, Cli, Command, InspectArgs, Inspection};
 use cias_builder::progress::Progress;
 use cias_builder::{audit, inspect, output, stream};
 use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::{self, Class, conclude};
+use cias_firstboot::host::outcome::{self, conclude};
 use cias_firstboot::site;
 use clap::Parser;
 use std::path::Path;
@@ -18,7 +18,13 @@ static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 
 fn main() -> ExitCode {
     let cli = outcome::parsed(Cli::try_parse());
-    conclude(match cli.command {
+    conclude(run(cli.command))
+}
+
+fn run(command: Command) -> Result<()> {
+    cias_builder::family::check_iso_versions(&command)?;
+
+    match command {
         Command::Init(args) => cias_builder::init::init(&args),
         Command::Check(args) => cias_builder::check::check(&args),
         Command::Build(args) => run_build(args),
@@ -33,7 +39,7 @@ fn main() -> ExitCode {
         Command::Pxe(args) => cias_builder::pxe::pxe(&args),
         Command::Completions(args) => cias_builder::completions::completions(&args),
         Command::Inspect(args) => run_inspect(&args),
-    })
+    }
 }
 
 fn run_build(args: BuildArgs) -> Result<()> {
@@ -99,17 +105,21 @@ fn run_inspect(args: &InspectArgs) -> Result<()> {
 fn run_probes(args: &InspectArgs, iso: &Path) -> Result<()> {
     let interrupt = Interrupt::install()?;
     let report = interrupt.at_once(|| {
-        inspect::inspect(iso, &args.packages, args.sha256.as_deref(), Progress::new(), &interrupt)
+        inspect::inspect(
+            iso,
+            &args.packages,
+            &args.without,
+            args.sha256.as_deref(),
+            Progress::new(),
+            &interrupt,
+        )
     })?;
     if args.json {
         output::json(&report)?;
     } else {
         output::text(&report.text())?;
     }
-    if report.usable {
-        return Ok(());
-    }
-    Err(Class::BadInput.error(format!("{} can't be used, the reasons are marked FATAL", iso.display())))
+    report.require_usable(iso)
 }
 
 fn run_audit(args: &InspectArgs, iso: &Path, site: Option<&Path>) -> Result<()> {

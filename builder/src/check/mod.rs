@@ -13,7 +13,8 @@ use clap::Args;
 use serde_json::json;
 
 use crate::iso9660::Image;
-use crate::{output, probes};
+use crate::storage::{Selection, Without};
+use crate::{output, packages, probes};
 use plan::Plan;
 
 /// The largest table that is read from an image, in bytes.
@@ -30,9 +31,14 @@ pub struct CheckArgs {
     /// Without it they are compared with those of Proxmox VE 3.2 that this program has.
     #[arg(long, value_name = "IN")]
     pub iso: Option<PathBuf>,
-    /// Add the packages of this folder to the ISO in thought, as `build` does; may be given several times
-    #[arg(long, value_name = "DIR", requires = "iso")]
+    /// Suppose that `build` adds the packages of this folder; may be given several times
+    ///
+    /// What they depend on is checked only with --iso.
+    #[arg(long, value_name = "DIR")]
     pub packages: Vec<PathBuf>,
+    /// Suppose that `build` leaves out MooseFS or keepalived
+    #[arg(long, value_name = "PROGRAM", value_delimiter = ',')]
+    pub without: Vec<Without>,
     /// Print findings or plan as JSON
     #[arg(long)]
     pub json: bool,
@@ -40,27 +46,22 @@ pub struct CheckArgs {
 
 /// Prints the plan; any finding is bad input.
 pub fn check(args: &CheckArgs) -> Result<()> {
-    let tables = match &args.iso {
-        Some(iso) => Some(tables_of(&probes::usable(iso, &args.packages)?, iso)?),
-        None => None,
+    let (tables, selection) = if let Some(iso) = &args.iso {
+        let (image, selection) = probes::usable(iso, &args.packages, &args.without)?;
+        (Some(tables_of(&image, iso)?), selection)
+    } else {
+        let given = packages::given(Vec::new(), &args.packages)?;
+        (None, Selection::for_any_image(&given, &args.without)?)
     };
+
     let judged = site::examine(&args.site)?.and_then(|loaded| {
         let findings = misfits(&loaded, tables.as_ref());
         if findings.is_empty() { Ok(loaded) } else { Err(findings) }
     });
     match judged {
         Ok(loaded) => {
-            let plan = Plan::new(&loaded.site);
-            let mut warnings = loaded.warnings.clone();
-            warnings.extend(warnings::about_servers(&loaded));
-
-            if args.json {
-                return output::json(&json!({"site": loaded.site, "plan": plan, "warnings": warnings}));
-            }
-            for warning in &warnings {
-                eprintln!("warning: {warning}");
-            }
-            output::text(&plan.text(&loaded.site))
+            selection.require_fit(&loaded.site)?;
+            print_plan(&loaded, &selection, args.json)
         }
         Err(findings) if args.json => {
             output::json(&json!({"findings": findings}))?;
@@ -69,6 +70,34 @@ pub fn check(args: &CheckArgs) -> Result<()> {
         }
         Err(findings) => Err(refusal(&args.site, args.iso.as_deref(), &findings)),
     }
+}
+
+/// Prints the plan of a valid site, its warnings, and what the cluster will not do.
+fn print_plan(loaded: &Loaded, selection: &Selection, as_json: bool) -> Result<()> {
+    let plan = Plan::new(&loaded.site);
+    let warnings = [loaded.warnings.clone(), warnings::about_servers(loaded)].concat();
+    let limitations = selection.limitations();
+    let shipped: Vec<&str> = selection.shipped.iter().map(|package| package.name()).collect();
+
+    if as_json {
+        return output::json(&json!({
+            "site": loaded.site,
+            "plan": plan,
+            "warnings": warnings,
+            "shipped": shipped,
+            "limitations": limitations,
+        }));
+    }
+
+    for warning in warnings.iter().chain(&limitations) {
+        eprintln!("warning: {warning}");
+    }
+    let added = if shipped.is_empty() {
+        String::new()
+    } else {
+        format!("packages  `build` adds {}\n", shipped.join(", "))
+    };
+    output::text(&(plan.text(&loaded.site, selection) + &added))
 }
 
 /// Refuses a site that the installer on `image` could not carry out.

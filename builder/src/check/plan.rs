@@ -9,6 +9,8 @@ use cias_firstboot::services::storage::schedule::GATEWAY;
 use cias_firstboot::site::{DiskFilter, MAX_NODES, Machine, Nas, NodeAddress, PortRules, Site, gateway};
 use serde::Serialize;
 
+use crate::storage::Selection;
+
 /// The least hardware of a Master: with less, the priority "auto" is 0 (`cias_firstboot::facts::minimum`).
 const MINIMUM: &str = "8 GB of memory, an 80 GB system disk, and VT or AMD-V";
 
@@ -128,14 +130,19 @@ impl Plan {
         }
     }
 
-    /// The plan for a person.
-    pub fn text(&self, site: &Site) -> String {
+    /// The plan for a person, for an ISO with the programs of `selection`.
+    pub fn text(&self, site: &Site, selection: &Selection) -> String {
         let (founder, pool, net) = (&self.founder, &self.pool, &site.network);
         let outside = net.wan_address.zip(net.wan_gateway).map(|(wan, gateway)| {
             format!("outside   {}/{}, gateway {gateway}\n", wan.address, wan.network.prefix)
         });
         // This fails only with a broken site key, which a valid site does not have.
         let vrid = conf::vrid(site).map_or(String::new(), |vrid| format!(", VRRP number {vrid}"));
+        let vip = match (selection.has_keepalived(), selection.has_moosefs()) {
+            (true, true) => format!("(moves with the role){vrid}"),
+            (true, false) => format!("(stays with the founder){vrid}"),
+            (false, _) => "(not set up without keepalived)".to_owned(),
+        };
         let limit = if pool.nodes as usize >= MAX_NODES {
             format!("limit     a cluster has at most {MAX_NODES} nodes\n")
         } else {
@@ -147,7 +154,7 @@ impl Plan {
              priority  {}\n\
              nodes     {} to {}, room for {}\n{limit}\
              names     {} to {}\n\
-             Master    {} (moves with the role){vrid}\n\
+             Master    {} {vip}\n\
              network   {}/{}, gateway {}, bond0 {} below vmbr0\n{}{}",
             site.site.cluster_name,
             site.site.domain,
@@ -190,12 +197,7 @@ impl Plan {
             site.enrol.mode,
             site.enrol.port,
         );
-        let _ = write!(text, "guests    backed up at {}", site.backup.guests);
-        if site.gateway.is_some() {
-            let Gateway { guest, backup } = &self.gateway;
-            let _ = write!(text, "; number {guest} is the gateway VM, backed up at {backup}");
-        }
-        text.push('\n');
+        text += &self.guests_line(site, selection);
         text.extend(site.gateway.as_ref().map(outside_of));
         for nas in &self.nas {
             let (name, content) = (&nas.name, nas.content.join(", "));
@@ -203,6 +205,20 @@ impl Plan {
         }
         text.extend(self.machines.iter().map(|server| server.line(founder)));
         text
+    }
+
+    /// The line on the backups of guests, which go to `MooseFS`.
+    fn guests_line(&self, site: &Site, selection: &Selection) -> String {
+        if !(selection.has_moosefs() && selection.has_keepalived()) {
+            return "guests    no backups on shared storage\n".to_owned();
+        }
+
+        let Gateway { guest, backup } = &self.gateway;
+        let gateway = match site.gateway {
+            Some(_) => format!("; number {guest} is the gateway VM, backed up at {backup}"),
+            None => String::new(),
+        };
+        format!("guests    backed up at {}{gateway}\n", site.backup.guests)
     }
 }
 

@@ -39,7 +39,10 @@ impl SystemDisk {
                 ("path", values::disk(text)?)
             }
             Some(("model", pattern)) => ("model", values::line(pattern)?),
-            Some(("serial", number)) => ("serial", values::line(number)?),
+            Some(("serial", number)) => {
+                values::whole_serial(number)?;
+                ("serial", values::line(number)?)
+            }
             Some(("wwn", name)) => ("wwn", values::world_wide_name(name)?),
             _ => return Err(WANTED.to_owned()),
         };

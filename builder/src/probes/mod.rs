@@ -7,12 +7,14 @@ mod initrd;
 mod installer;
 mod kernel;
 mod layout;
+pub mod storage;
 
 use crate::holes::{self, Zeros};
 use crate::iso9660::Image;
 use crate::original::Original;
 use crate::packages::{self, Found};
 use crate::plan::{self, BootFiles, Range};
+use crate::storage::{Selection, Without};
 use crate::{bootmenu, family, verify};
 use anyhow::{Context, Result};
 use cias_firstboot::host::interrupt::Interrupt;
@@ -91,13 +93,16 @@ impl Survey {
     }
 }
 
-/// The vendor's image at `path`, if servers can be installed from it with the packages in `folders`.
-pub fn usable(path: &Path, folders: &[PathBuf]) -> Result<Image> {
+/// The vendor's image at `path`, if servers can be installed from it with the packages in `folders`, and
+/// what a build would add to it.
+pub fn usable(path: &Path, folders: &[PathBuf], without: &[Without]) -> Result<(Image, Selection)> {
     let Original { image, added, .. } = Original::open(path)?;
-    survey(&image, Some(packages::given(added, folders)?))
-        .require_usable()
-        .with_context(|| format!("looking at {}", path.display()))?;
-    Ok(image)
+    let given = packages::given(added, folders)?;
+
+    // An error of the selection is reported last: if the image is damaged, the probes say more.
+    let selection = Selection::for_image(&image, &given, without);
+    survey(&image, Some(given)).require_usable().with_context(|| format!("looking at {}", path.display()))?;
+    Ok((image, selection?))
 }
 
 /// Runs all probes; every command judges an image by them. What would end a build or an installation is a

@@ -118,6 +118,50 @@ Master    if the servers elect it, with priority 50; then it is pve-rack-a-1-7.e
     assert_eq!(one(0, site, &facts(&disks), &[]), wanted);
 }
 
+/// A folder with the site file that `init` writes without a terminal and without `--system-disk`.
+fn fresh_site() -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_cias-builder"))
+        .args(["init", "--mail", "a@example.com", "--accept-eula", "--password-hash", crate::bench::HASH])
+        .current_dir(folder.path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    folder
+}
+
+#[test]
+fn a_server_with_an_ssd_and_a_blank_disk_of_4_tb_installs_from_a_fresh_site() {
+    let site = fresh_site();
+    for (ssd, large) in [("sda", "sdb"), ("sdb", "sda")] {
+        let mut disks = [with(disk(ssd, 240 * GB), "/rotational", json!(false)), disk(large, 4000 * GB)];
+        disks.sort_by_key(|disk| disk["name"].to_string());
+
+        let (text, _) = wants(0, site.path(), &["-"], &facts(&disks).to_string());
+        assert!(text.contains(&format!("system    ALL DATA ON /dev/{ssd}, 240.0 GB")), "{text}");
+        assert!(
+            text.contains(&format!("\"SERIAL-{large}\": formatted, and mounted at /data/disk1")),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn a_fresh_site_erases_no_disk_that_holds_data() {
+    let site = fresh_site();
+    let ext4 = json!({"kind": "ext4", "offset": 1024, "label": "photos", "uuid": "u"});
+    let small = holding("sda", 240 * GB, &ext4);
+
+    let one_blank = facts(&[small.clone(), disk("sdb", 4000 * GB)]);
+    let (text, _) = wants(0, site.path(), &["-"], &one_blank.to_string());
+    assert!(text.contains("system    ALL DATA ON /dev/sdb,"), "{text}");
+    assert!(text.contains("\"SERIAL-sda\": left alone"), "{text}");
+
+    let none_blank = facts(&[small, holding("sdb", 4000 * GB, &ext4)]);
+    let (text, _) = wants(5, site.path(), &["-"], &none_blank.to_string());
+    assert!(!text.contains("WOULD BE LOST"), "{text}");
+}
+
 /// A case of a table: what it is about, the exit code, the end of the site file, the facts, the options, and what is
 /// said.
 type Case<'a> = (&'a str, i32, &'a str, Value, &'a [&'a str], &'a str);

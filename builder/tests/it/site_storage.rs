@@ -1,0 +1,84 @@
+//! `check` and `inspect` say what the cluster from an ISO will not do, and refuse what `build` would refuse.
+
+use std::fs;
+
+use crate::bench::Bench;
+use crate::common;
+
+/// The commands that forecast a build.
+const COMMANDS: [&str; 3] = ["check site.toml", "check site.toml --iso in.iso", "inspect in.iso"];
+
+/// Runs a command line and wants its exit `code`. Returns standard output and standard error together.
+#[track_caller]
+fn said(bench: &Bench, line: &str, code: i32) -> String {
+    let output = bench.run(&line.split(' ').collect::<Vec<_>>());
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{line}: {text}");
+    text
+}
+
+#[test]
+fn what_is_added_and_what_will_be_missing_is_said() {
+    let bench = Bench::new();
+    for command in COMMANDS {
+        let text = said(&bench, command, 0);
+        assert!(
+            text.contains("cias-keepalived, cias-moosefs") && !text.contains("no shared storage"),
+            "{text}"
+        );
+
+        for program in ["moosefs", "keepalived"] {
+            let text = said(&bench, &format!("{command} --without {program}"), 0);
+            assert!(text.contains("no shared storage") && text.contains("no failover"), "{command}: {text}");
+            assert!(
+                !text.contains("moves with the role") && !text.contains("backed up at"),
+                "{command}: {text}"
+            );
+        }
+    }
+
+    let json = said(&bench, "check site.toml --json --without moosefs", 0);
+    let report: serde_json::Value = serde_json::from_str(&json).unwrap();
+    assert_eq!(report["shipped"], serde_json::json!(["cias-keepalived"]));
+    assert!(report["limitations"][0].as_str().unwrap().contains("no shared storage"), "{json}");
+}
+
+#[test]
+fn an_iso_that_was_built_without_storage_says_so() {
+    let bench = Bench::new();
+    bench.built();
+
+    let text = said(&bench, "inspect out.iso", 0);
+    assert!(text.contains("this ISO as it was built: without keepalived and MooseFS"), "{text}");
+    assert!(!said(&bench, "inspect in.iso", 0).contains("as it was built"));
+}
+
+#[test]
+fn a_part_of_moosefs_is_refused() {
+    let bench = Bench::new();
+    common::put(
+        bench.path(),
+        "debs/mfs-master_1.6.27_amd64.deb",
+        0o644,
+        &common::deb("mfs-master", "1.6.27"),
+    );
+
+    for command in COMMANDS {
+        let text = said(&bench, &format!("{command} --packages debs"), 3);
+        assert!(text.contains("found a part of MooseFS (mfs-master)"), "{command}: {text}");
+    }
+}
+
+#[test]
+fn a_gateway_vm_without_keepalived_is_refused() {
+    let bench = Bench::new();
+    let mut site = String::from_utf8(bench.bytes("site.toml")).unwrap();
+    for key in ["kind", "proxmox_address", "netmask", "gateway"] {
+        site = site.replace(&format!("#~ {key} = "), &format!("{key} = "));
+    }
+    fs::write(bench.path().join("site.toml"), site).unwrap();
+
+    said(&bench, "check site.toml --without moosefs", 0);
+    let text = said(&bench, "check site.toml --without keepalived", 3);
+    assert!(text.contains("found a gateway VM and no keepalived"), "{text}");
+}
