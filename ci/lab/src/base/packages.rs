@@ -14,12 +14,26 @@ use crate::cache;
 use cias_firstboot::host::interrupt::Interrupt;
 
 /// Stand-ins inside the packages; the image's cache key covers them.
-pub const STANDINS: &[&str] = &[CLUSTER_INIT, MANAGER_INIT, BANNER_INIT, CMAN_INIT];
+pub const STANDINS: &[&str] = &[CLUSTER_INIT, MANAGER_INIT, BANNER_INIT, CMAN_INIT, IDLE_INIT];
 
 const CLUSTER_INIT: &str = include_str!("../../standins/pve-cluster.init");
 const MANAGER_INIT: &str = include_str!("../../standins/pve-manager.init");
 const BANNER_INIT: &str = include_str!("../../standins/pvebanner.init");
 const CMAN_INIT: &str = include_str!("../../standins/cman.init");
+const IDLE_INIT: &str = include_str!("../../standins/idle-service.init");
+
+/// The held services that do nothing in the lab, each after those that it needs. cman is optional (`+`) here,
+/// because the scenario `package` does not install it.
+const IDLE_SERVICES: [(&str, &str); 8] = [
+    ("clvm", "pve-cluster +cman"),
+    ("pvedaemon", "pve-cluster +cman clvm"),
+    ("pvestatd", "pvedaemon"),
+    ("pveproxy", "pvedaemon"),
+    ("spiceproxy", "pveproxy"),
+    ("qemu-server", "pve-cluster +cman clvm"),
+    ("vz", "pve-cluster +cman clvm"),
+    ("rgmanager", "+cman vz qemu-server"),
+];
 
 /// Prints the machine's own package sources, whatever they are.
 const SOURCES: &str = "cat \"$({ grep -slE '^(deb |URIs:)' /etc/apt/sources.list.d/*.sources /etc/apt/sources.list || true; } | head -n 1)\"";
@@ -97,8 +111,13 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
     for name in ["pvectl", "vma", "vzdump"] {
         manager.add(&format!("/usr/bin/{name}"), 0o777, Content::Link("pve-standins".to_owned()));
     }
-    let banner = "set -e\nupdate-rc.d pvebanner defaults >/dev/null\n";
-    manager.script("postinst", start("pve-manager").replacen("set -e\n", banner, 1));
+    let mut enable = "set -e\nupdate-rc.d pvebanner defaults >/dev/null\n".to_owned();
+    for (service, needs) in IDLE_SERVICES {
+        let script = IDLE_INIT.replace("@NAME@", service).replace("@NEEDS@", needs);
+        manager.add(&format!("/etc/init.d/{service}"), 0o755, Content::Bytes(script.into()));
+        enable.extend(["update-rc.d ", service, " defaults >/dev/null\n"]);
+    }
+    manager.script("postinst", start("pve-manager").replacen("set -e\n", &enable, 1));
 
     // The vendor's image has vzctl, though its pve-manager does not depend on it.
     let containers = package("vzctl", "4.0-1pve4", "");
