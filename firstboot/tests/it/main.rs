@@ -5,6 +5,7 @@
 mod address_conflict;
 mod agent;
 mod data_disks;
+mod drive_cache;
 mod enrol;
 mod enrol_limits;
 mod enrol_slots;
@@ -19,6 +20,7 @@ mod multicast;
 mod notify;
 mod old_target;
 mod other_server;
+mod package_mismatch;
 mod places;
 mod plans_names;
 mod ports;

@@ -23,7 +23,7 @@ const NODE: (&str, [&str; 2]) =
     ("d7ae8fdceaff755f4b98e57d20d091ea", ["52:54:00:00:01:02", "52:54:00:00:01:66"]);
 
 /// A machine as the release left it.
-fn left_by_the_release(name: &str) -> Node {
+pub fn left_by_the_release(name: &str) -> Node {
     let node = Node::new("fresh-node", "");
     let folder = released::folder();
     for path in fs::read_to_string(folder.join(format!("{name}.removed"))).unwrap().lines() {

@@ -29,6 +29,7 @@ pub(super) enum Fix {
     Cron,
     Unlock(u32),
     Metalogger,
+    WriteThrough(u32),
 }
 
 impl Fix {
@@ -49,6 +50,7 @@ impl Fix {
             Self::Cron => "make comments of the wrong lines, and end the last one".to_owned(),
             Self::Unlock(id) => format!("unlock guest {id}"),
             Self::Metalogger => "restart the metalogger".to_owned(),
+            Self::WriteThrough(id) => format!("set cache=writethrough on the MooseFS drives of VM {id}"),
         }
     }
 
@@ -78,6 +80,7 @@ impl Fix {
             Self::Unlock(id) => {
                 system.runner.run(&Command::new("qm").args(["unlock", &id.to_string()])).map(drop)
             }
+            Self::WriteThrough(id) => super::drive_cache::set_writethrough(system, *id),
             Self::Metalogger => {
                 anyhow::ensure!(!root.has(&Daemon::Metalogger.held()), "a takeover is under way");
                 Daemon::Metalogger.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;

@@ -4,6 +4,7 @@
 mod chart;
 mod compare;
 mod configuration;
+mod drive_cache;
 mod finding;
 mod fix;
 mod storage;
@@ -39,23 +40,43 @@ const CATCH_UP: Duration = Duration::from_secs(20);
 /// How long a fix may take.
 const FIX: Duration = Duration::from_mins(15);
 
+/// The revision of the exchange between doctor and nodes. Release 0.1.0 sends none, which reads as 0.
+const REVISION: u32 = 1;
+
 /// What the doctor asks of a node.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Request {
-    Chart { pace: Pace, tries_multicast: bool },
+    Chart {
+        pace: Pace,
+        tries_multicast: bool,
+        #[serde(default)]
+        revision: u32,
+    },
     Fix(Fix),
     Membership,
 }
 
 fn answer(system: &System, request: &Request) -> Result<Value> {
     Ok(match request {
-        Request::Chart { pace, tries_multicast } => {
-            to_value(Chart::take(&system.root, *pace, *tries_multicast)?)
+        Request::Chart { pace, tries_multicast, revision } => {
+            let mut chart = Chart::take(&system.root, *pace, *tries_multicast)?;
+            if *revision == 0 {
+                hide_newer_fixes(&mut chart.findings);
+            }
+            to_value(chart)
         }
         Request::Fix(fix) => to_value(fix.apply(system)?),
         Request::Membership => to_value(Membership::read(&system.root)?),
     }?)
+}
+
+/// A doctor of release 0.1.0 cannot read a chart with a fix that it does not know, and would report this node as
+/// unreachable. The findings keep their remedy: `cias doctor --fix` on this node.
+fn hide_newer_fixes(findings: &mut [Finding]) {
+    for finding in findings {
+        finding.fix.take_if(|fix| matches!(fix, Fix::WriteThrough(_)));
+    }
 }
 
 fn ask<T: serde::de::DeserializeOwned>(
@@ -100,7 +121,8 @@ fn examine_at(system: &System, pace: Pace, by_hand: bool) -> Result<Vec<Finding>
         .then(|| Responder::start(&site.secrets.key, &site.site.cluster_name, me.address).ok())
         .flatten();
     let patients = crew::each(&members(root)?, 128, |peer| {
-        let request = Request::Chart { pace, tries_multicast: responder.is_some() && peer.name != me.name };
+        let tries_multicast = responder.is_some() && peer.name != me.name;
+        let request = Request::Chart { pace, tries_multicast, revision: REVISION };
         let chart: Result<Chart> = ask(system, peer, &request, pace.chart());
         let ahead =
             chart.as_ref().ok().zip(chart::time(system).ok()).map_or(0, |(chart, own)| chart.time - own);

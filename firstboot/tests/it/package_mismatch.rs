@@ -1,0 +1,134 @@
+//! Stand-in: a member in a folder, whose `ssh` runs the question in a shell on the files of a Master below `master/`.
+//! Drives a node whose `MooseFS` or keepalived differs from the cluster's; the lab's scenario `package-mismatch` has the join.
+
+use std::fs;
+
+use cias_firstboot::cluster::ledger_store;
+use cias_firstboot::cluster::mismatch::{self, Mismatch, Software};
+use cias_firstboot::election::MachineId;
+use cias_firstboot::election::ledger::{Entry, State};
+use cias_firstboot::site::NodeAddress;
+
+use crate::drive_cache::answer_the_doctor;
+use crate::released::left_by_the_release;
+use crate::support::node::Node;
+use crate::support::wire::until;
+
+const MASTER: &str = "pve-rack-a-0-1";
+const PUBLISHED: &str = "etc/pve/nodes/pve-rack-a-1-1/cias-package-mismatch.json";
+
+const SHIPPED: &str = "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5-1+cias1\n\n";
+const OLD: &str = "Package: mfs-master\nStatus: install ok installed\nVersion: 1.6.27-5\n\n";
+
+const SSH_TO_MASTER: &str = r#"for question; do :; done
+export PATH=/usr/bin:/bin
+sh -c "$(printf %s "$question" | sed "s, /\(var\|usr\)/, $ROOT/master/\1/,g")""#;
+
+/// Gives the node (`""`) or its Master (`"master/"`) this dpkg status, and keepalived or none.
+fn install(node: &Node, prefix: &str, (status, keepalived): (&str, bool)) {
+    node.put(&format!("{prefix}var/lib/dpkg/status"), status);
+    let program = node.put(&format!("{prefix}usr/sbin/keepalived"), "");
+    if !keepalived {
+        fs::remove_file(program).unwrap();
+    }
+}
+
+/// A node that has just joined with the packages `own`, while its Master has those of `cluster`.
+fn joined(own: (&str, bool), cluster: (&str, bool)) -> Node {
+    let node = left_by_the_release("node");
+    install(&node, "", own);
+    install(&node, "master/", cluster);
+    node.answers("ssh", Some(SSH_TO_MASTER));
+    answer_the_doctor(&node);
+    node.answers("chattr", Some(": > $ROOT/immutable"));
+    node.answers(
+        "lsattr",
+        Some("if test -e $ROOT/immutable; then echo '----i-- x'; else echo '------- x'; fi"),
+    );
+
+    node.joins(1, &[(MASTER, 1)]);
+    let place = NodeAddress { address: [10, 254, 0, 1].into(), name: MASTER.into(), fqdn: MASTER.into() };
+    let entry = Entry { machine: MachineId([1; 16]), state: State::Member, place, serial: None };
+    ledger_store::change(&node.root(), |ledger| ledger.enter(entry)).unwrap();
+
+    let software = |(status, keepalived)| Software::new(status, keepalived);
+    let difference = Mismatch::between(software(own), software(cluster), MASTER);
+    mismatch::record(&node.root(), difference.as_ref()).unwrap();
+    node
+}
+
+/// Runs `cias run`, which must start neither `MooseFS` nor keepalived. Returns what `cias status` says then.
+fn runs_without_storage(node: &Node) -> String {
+    node.wants(0, &["run"]);
+
+    let calls = node.read("calls");
+    assert!(!calls.contains("service keepalived"), "{calls}");
+    for path in ["etc/mfs", "var/lib/mfs", "etc/keepalived/keepalived.conf", "etc/cron.d/cias"] {
+        assert!(!node.path(path).exists(), "{path} was written");
+    }
+    node.wants(0, &["status"]).0
+}
+
+#[test]
+fn a_node_with_other_packages_starts_neither_and_names_the_matching_build() {
+    for (own, cluster, build, protects_mount_point) in [
+        ((SHIPPED, true), (OLD, true), "`cias-builder build --packages DIR`", true),
+        ((SHIPPED, true), ("", false), "`cias-builder build --without moosefs --without keepalived`", false),
+        (("", false), (SHIPPED, true), "`cias-builder build`", true),
+        (("", true), ("", false), "`cias-builder build --without moosefs --without keepalived`", false),
+    ] {
+        let node = joined(own, cluster);
+        let status = runs_without_storage(&node);
+
+        assert!(status.contains(build) && !status.contains("could not be compared"), "{status}");
+        assert_eq!(node.path("immutable").exists(), protects_mount_point, "{status}");
+        assert_eq!(node.read_json(PUBLISHED)["master"], MASTER);
+        assert!(node.wants(1, &["doctor", "--patient"]).0.contains(build));
+    }
+}
+
+#[test]
+fn such_a_node_does_not_vote_and_cannot_be_made_master() {
+    let node = joined((SHIPPED, true), (OLD, true));
+    // Even with the votes of an earlier life.
+    node.put("var/lib/cias/votes", "");
+    for command in [&["switch", "--force"][..], &["promote", "--alone"]] {
+        assert!(node.wants(5, command).1.contains("never becomes Master"), "{command:?}");
+    }
+
+    for daemon in ["guard", "steward"] {
+        let mut child = node.command(&[daemon], &[]).spawn().unwrap();
+        let trouble = || node.read(&format!("run/cias/{daemon}-trouble"));
+        until("the reason", || !trouble().is_empty());
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(trouble().contains("differs from the cluster's"), "{}", trouble());
+    }
+}
+
+#[test]
+fn the_restrictions_end_only_when_the_master_confirms_that_the_packages_match() {
+    let node = joined((SHIPPED, true), ("", false));
+    runs_without_storage(&node);
+
+    install(&node, "", ("", false));
+    node.answers("ssh", None);
+    let status = runs_without_storage(&node);
+    assert!(status.contains("never becomes Master") && status.contains("Connection refused"), "{status}");
+
+    node.answers("ssh", Some(SSH_TO_MASTER));
+    let status = runs_without_storage(&node);
+    assert!(!status.contains("never becomes Master"), "{status}");
+    assert!(!node.root().has(mismatch::FILE) && !node.path(PUBLISHED).exists());
+}
+
+#[test]
+fn a_node_that_joined_with_an_earlier_release_is_not_compared() {
+    let node = left_by_the_release("node");
+    install(&node, "master/", (OLD, true));
+    node.answers("ssh", Some(SSH_TO_MASTER));
+    node.wants(0, &["run"]);
+
+    assert!(!node.read("calls").contains("dpkg/status"));
+    assert!(!node.wants(0, &["status"]).0.contains("never becomes Master"));
+}
