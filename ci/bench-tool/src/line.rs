@@ -20,6 +20,8 @@ pub enum Unit {
 pub enum Goal {
     /// The ratio is at most this.
     Ratio(f64),
+    /// The ratio of the speeds is at least this.
+    SpeedAtLeast(f64),
     /// The figure is below this, in its unit.
     Below(f64),
 }
@@ -35,7 +37,7 @@ pub struct Line {
     pub figure: Option<f64>,
     /// What it counts.
     pub unit: Unit,
-    /// The figure divided by the one it is compared with.
+    /// The figure divided by the one it is compared with; the inverse if the goal is a speed.
     pub ratio: Option<f64>,
     /// What is wanted of it.
     pub goal: Option<Goal>,
@@ -64,6 +66,13 @@ impl Line {
         self.judged()
     }
 
+    /// Compares the speed with that of a run that took `base`: a longer time gives a smaller ratio.
+    #[must_use]
+    pub fn speed_against(mut self, base: f64) -> Self {
+        self.ratio = self.figure.filter(|figure| *figure > 0.0).map(|figure| base / figure);
+        self.judged()
+    }
+
     /// States what is wanted.
     #[must_use]
     pub fn goal(mut self, goal: Goal) -> Self {
@@ -81,6 +90,7 @@ impl Line {
     fn judged(mut self) -> Self {
         self.met = match self.goal {
             Some(Goal::Ratio(most)) => self.ratio.map(|ratio| ratio <= most),
+            Some(Goal::SpeedAtLeast(least)) => self.ratio.map(|ratio| ratio >= least),
             Some(Goal::Below(limit)) => self.figure.map(|figure| figure < limit),
             None => None,
         };
@@ -93,6 +103,7 @@ impl Line {
         let ratio = self.ratio.map_or_else(String::new, |ratio| format!("{ratio:.3}"));
         let goal = match self.goal {
             Some(Goal::Ratio(most)) => format!("ratio <= {most:.3}"),
+            Some(Goal::SpeedAtLeast(least)) => format!("speed >= {least:.3}"),
             Some(Goal::Below(limit)) => format!("< {}", shown(limit, self.unit)),
             None => "-".into(),
         };

@@ -13,6 +13,7 @@ mod report;
 mod scale;
 mod site;
 mod standin;
+mod storage;
 mod throttle;
 mod vendor;
 
@@ -40,7 +41,10 @@ struct Cli {
     /// The static cias-firstboot
     #[arg(long, default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot")]
     firstboot: PathBuf,
-    /// Counted rounds of copy and build
+    /// Measure the MooseFS that is unpacked in this directory, in place of the shipped one
+    #[arg(long, value_name = "DIR")]
+    moosefs: Option<PathBuf>,
+    /// Counted rounds of copy and build, and of MooseFS
     #[arg(long, default_value_t = 9)]
     rounds: usize,
     /// Measure these parts only
@@ -56,6 +60,12 @@ struct Cli {
     command: Option<Command>,
 }
 
+impl Cli {
+    fn wants(&self, part: Part) -> bool {
+        self.only.is_empty() || self.only.contains(&part)
+    }
+}
+
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a command and print what it took
@@ -67,6 +77,9 @@ enum Command {
     /// Read an image's tree and family
     #[command(hide = true)]
     Open { iso: PathBuf },
+    /// Run one round of the storage workloads and print what each took
+    #[command(hide = true)]
+    StorageRound { programs: PathBuf },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -85,6 +98,8 @@ enum Part {
     Scale,
     /// Rendering and applying router.toml
     Gateway,
+    /// The shipped MooseFS against Debian 13's
+    Storage,
 }
 
 fn main() -> ExitCode {
@@ -92,6 +107,7 @@ fn main() -> ExitCode {
     conclude(match &cli.command {
         Some(Command::Measure { command }) => measure::child(command),
         Some(Command::Open { iso }) => quick::open(iso),
+        Some(Command::StorageRound { programs }) => storage::round::print(programs),
         None => bench(&cli),
     })
 }
@@ -102,9 +118,6 @@ fn bench(cli: &Cli) -> Result<()> {
     }
     files::make_folder(&cli.work, 0o755)?;
     let work = cli.work.canonicalize().with_context(|| format!("finding {}", cli.work.display()))?;
-    let programs = Programs::new(&cli.builder, &cli.firstboot, &work)?;
-    let site = cias_firstboot::site::load(&programs.site)?.site;
-    let wanted = |part: Part| cli.only.is_empty() || cli.only.contains(&part);
     let mut report = Report { machine: report::machine(&work)?, lines: Vec::new() };
     let mut add = |lines: Vec<Line>| {
         for line in &lines {
@@ -113,34 +126,12 @@ fn bench(cli: &Cli) -> Result<()> {
         }
         report.lines.extend(lines);
     };
-    if wanted(Part::Build) {
-        let image = standin::make(&work)?;
-        add(builds::plain(&programs, &image, &work, cli.rounds)?);
-        for ground in builds::DISKS {
-            add(builds::on(ground, &programs, &image, &work, cli.rounds)?);
-        }
+    // MooseFS alone can be measured without a build of our own programs.
+    if cli.only != [Part::Storage] {
+        measure_own_programs(cli, &work, &mut add)?;
     }
-    if wanted(Part::Reflink) {
-        let image = standin::make(&work)?;
-        for ground in builds::REFLINKS {
-            add(builds::on(ground, &programs, &image, &work, cli.rounds)?);
-        }
-    }
-    if wanted(Part::Quick) {
-        let image = standin::make(&work)?;
-        add(quick::lines(&programs, &image, &work)?);
-    }
-    if wanted(Part::Mkfs) {
-        add(mkfs::lines(&site, &work)?);
-    }
-    if wanted(Part::Parallel) {
-        add(parallel::lines(&site, &work));
-    }
-    if wanted(Part::Scale) {
-        add(scale::lines(&programs, &work)?);
-    }
-    if wanted(Part::Gateway) {
-        add(gateway::lines(&programs, &work)?);
+    if cli.wants(Part::Storage) {
+        add(storage::lines(&work, cli.moosefs.as_deref(), cli.rounds)?);
     }
     report.machine.push(("load average after", report::load()?));
     let json = report.json()?;
@@ -150,6 +141,43 @@ fn bench(cli: &Cli) -> Result<()> {
     }
     if cli.write_docs {
         report.write_docs(Path::new("docs/benchmarks.md"))?;
+    }
+    Ok(())
+}
+
+/// The parts that measure `cias-builder` and `cias-firstboot`.
+fn measure_own_programs(cli: &Cli, work: &Path, add: &mut impl FnMut(Vec<Line>)) -> Result<()> {
+    let programs = Programs::new(&cli.builder, &cli.firstboot, work)?;
+    let site = cias_firstboot::site::load(&programs.site)?.site;
+
+    if cli.wants(Part::Build) {
+        let image = standin::make(work)?;
+        add(builds::plain(&programs, &image, work, cli.rounds)?);
+        for ground in builds::DISKS {
+            add(builds::on(ground, &programs, &image, work, cli.rounds)?);
+        }
+    }
+    if cli.wants(Part::Reflink) {
+        let image = standin::make(work)?;
+        for ground in builds::REFLINKS {
+            add(builds::on(ground, &programs, &image, work, cli.rounds)?);
+        }
+    }
+    if cli.wants(Part::Quick) {
+        let image = standin::make(work)?;
+        add(quick::lines(&programs, &image, work)?);
+    }
+    if cli.wants(Part::Mkfs) {
+        add(mkfs::lines(&site, work)?);
+    }
+    if cli.wants(Part::Parallel) {
+        add(parallel::lines(&site, work));
+    }
+    if cli.wants(Part::Scale) {
+        add(scale::lines(&programs, work)?);
+    }
+    if cli.wants(Part::Gateway) {
+        add(gateway::lines(&programs, work)?);
     }
     Ok(())
 }

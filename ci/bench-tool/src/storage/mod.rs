@@ -1,0 +1,122 @@
+//! Compares the shipped static `MooseFS` with Debian 13's own programs of the same release.
+
+mod daemons;
+pub mod round;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use cias_builder::storage::{MirrorArgs, ShippedPackage, obtain};
+use cias_firstboot::host::files;
+use cias_firstboot::host::interrupt::Interrupt;
+use cias_firstboot::host::runner::{Command, Host, Runner};
+
+use self::round::{Sample, WORKLOADS};
+use crate::line::{self, Goal, Line, Unit};
+use crate::loops::run;
+
+const PART: &str = "storage";
+
+/// The shipped programs should reach this share of the speed of Debian's.
+const GOAL: Goal = Goal::SpeedAtLeast(0.9);
+
+/// The samples of all rounds; each round has one for each workload.
+type Rounds = Vec<Vec<Sample>>;
+
+/// All lines of this part. `other_build` is a directory with programs to measure in place of the shipped ones.
+pub fn lines(work: &Path, other_build: Option<&Path>, rounds: usize) -> Result<Vec<Line>> {
+    let shipped = match other_build {
+        Some(directory) => directory.to_owned(),
+        None => unpack_shipped(work)?,
+    };
+    let debian = unpack_debian(work)?;
+    let version = std::fs::read_to_string(debian.join("version")).context("reading Debian's version")?;
+
+    let (mut ours, mut theirs) = (Rounds::new(), Rounds::new());
+    for number in 0..rounds {
+        // They take turns at going first, so that a drift in the machine's load hits both alike.
+        let mut turns = [(&shipped, &mut ours), (&debian, &mut theirs)];
+        turns.rotate_left(number % 2);
+        for (programs, samples) in turns {
+            samples.push(measure_round(programs)?);
+        }
+    }
+    Ok(compare(&ours, &theirs, version.trim()))
+}
+
+/// The directory with the programs that `cias-builder` adds to an ISO.
+fn unpack_shipped(work: &Path) -> Result<PathBuf> {
+    let tree = work.join("moosefs-shipped");
+    files::remove_folder(&tree)?;
+
+    for (_, package) in obtain(&ShippedPackage::ALL, &MirrorArgs::default(), &Interrupt::default())? {
+        let extract = Command::new("dpkg-deb").args(["--extract", "-", &tree.to_string_lossy()]);
+        Host::unchecked(|_| ()).run(&extract.stdin(package))?;
+    }
+    Ok(tree)
+}
+
+/// The directory with Debian's programs, which are downloaded once.
+fn unpack_debian(work: &Path) -> Result<PathBuf> {
+    let tree = work.join("moosefs-debian-13");
+    if !tree.exists() {
+        run("sh", &["-c", include_str!("debian.sh"), "sh", &tree.to_string_lossy()])
+            .context("downloading Debian 13's MooseFS")?;
+    }
+    Ok(tree)
+}
+
+/// Runs one round in new namespaces. The daemons, mounts and data end with them.
+fn measure_round(programs: &Path) -> Result<Vec<Sample>> {
+    let own = std::env::current_exe().context("finding this program")?;
+    let programs = programs.canonicalize().with_context(|| format!("finding {}", programs.display()))?;
+
+    let namespaces = ["--net", "--mount", "--pid", "--kill-child", "--mount-proc"];
+    let command = [&*own.to_string_lossy(), "storage-round", &*programs.to_string_lossy()];
+    let samples = run("unshare", &[&namespaces[..], &command].concat())?;
+    serde_json::from_str(&samples).with_context(|| format!("reading the figures of {}", programs.display()))
+}
+
+/// Two lines for each workload: by the clock, and by the daemons' processor time.
+fn compare(ours: &Rounds, theirs: &Rounds, debian_version: &str) -> Vec<Line> {
+    type Figure = fn(&Sample) -> f64;
+    let figures: [(&str, Figure); 2] =
+        [("wall time", |sample| sample.seconds), ("processor time", |sample| sample.daemon_cpu)];
+
+    let mut lines = Vec::new();
+    for (index, workload) in WORKLOADS.iter().enumerate() {
+        for (name, figure) in figures {
+            let column =
+                |rounds: &Rounds| rounds.iter().map(|round| figure(&round[index])).collect::<Vec<_>>();
+            let (shipped, debian) = (column(ours), column(theirs));
+            let (Some(median), Some(base)) = (line::median(&shipped), line::median(&debian)) else {
+                continue;
+            };
+
+            let note = format!(
+                "{}; Debian's {debian_version}: {}",
+                line::range(&shipped, Unit::Seconds),
+                line::range(&debian, Unit::Seconds)
+            );
+            let what = format!("MooseFS, {}: {name}", workload.name);
+            lines
+                .push(Line::new(PART, what, median, Unit::Seconds).speed_against(base).goal(GOAL).note(note));
+        }
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn programs_that_take_longer_than_debians_have_a_ratio_below_one() {
+        let rounds = |seconds, daemon_cpu| vec![vec![Sample { seconds, daemon_cpu }; WORKLOADS.len()]];
+        let lines = compare(&rounds(1.0, 2.0), &rounds(0.9, 1.0), "4");
+
+        assert_eq!(lines.len(), 2 * WORKLOADS.len());
+        assert_eq!(lines[0].cells()[1..], ["0.900", "speed >= 0.900", "met"]);
+        assert_eq!(lines[1].cells()[1..], ["0.500", "speed >= 0.900", "missed"]);
+    }
+}
