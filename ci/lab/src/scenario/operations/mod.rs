@@ -7,6 +7,7 @@ mod findings;
 mod going;
 mod going_cut;
 mod mounts;
+mod package_mismatch;
 mod power;
 
 use anyhow::Result;
@@ -127,6 +128,12 @@ pub const ALL: &[Scenario] = &[
         shows: "three nodes of an earlier release get today's package one by one; ci/upgrade runs it",
         image: Variant::Services,
         run: day_two::from_earlier,
+    },
+    Scenario {
+        name: "package-mismatch",
+        shows: "a server with another MooseFS joins without storage, and takes part once its packages match",
+        image: Variant::Services,
+        run: package_mismatch::run,
     },
 ];
 
