@@ -85,10 +85,14 @@ pub fn moosefs(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], copies: 
         let listens = format!("ss -Hltn 'sport = :{WEB}' | wc -l");
         fleet.node(address).equals(&listens, if place == 0 { "1" } else { "0" })?;
     }
-    master.contains(&format!("wget -qO- http://127.0.0.1:{WEB}/mfs.cgi"), "MFS")?;
-    master.equals("mfsgetgoal /mnt/mfs", &format!("/mnt/mfs: {copies}"))?;
-    // The stated default, a day.
-    master.equals("mfsgettrashtime /mnt/mfs", "/mnt/mfs: 86400")
+    // The page finds the metadata server without being told its name.
+    let page = master.ask(&format!("wget -qO- 'http://127.0.0.1:{WEB}/mfs.cgi?sections=CS'"))?;
+    for address in addresses {
+        ensure!(page.contains(address), "the web view does not list the chunkserver {address}:\n{page}");
+    }
+    master.equals("mfsgetsclass /mnt/mfs", &format!("/mnt/mfs: {copies}CP"))?;
+    // What `init` writes: an hour.
+    master.equals("mfsgettrashtime /mnt/mfs | tail -n 1", "/mnt/mfs: 3600")
 }
 
 /// Does a table of the metadata server list the one at `address` as connected?
@@ -129,7 +133,7 @@ pub fn files(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], copies: us
         for other in addresses {
             fleet.node(other).equals(&format!("sha256sum <{path}"), &sum)?;
         }
-        let wanted = format!("chunks with {copies} cop");
+        let wanted = format!("{copies} full cop");
         guest::all(guests, &format!("{copies} copies of {path}"), BOOT, |_| {
             Ok(node.ask(&format!("mfscheckfile {path}"))?.contains(&wanted).then_some(()))
         })?;

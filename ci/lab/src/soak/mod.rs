@@ -7,6 +7,7 @@ mod metadata;
 mod node;
 mod pve;
 mod round;
+pub mod storage;
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -21,6 +22,7 @@ use self::faults::{ALL, CUT, Fault};
 use self::load::Probe;
 use self::node::Recipe;
 use self::round::{Figures, Round};
+use self::storage::Storage;
 use crate::cache;
 use crate::net::{GATEWAY, Net};
 
@@ -42,6 +44,9 @@ pub struct Options {
     /// Add each round to this file, and leave out those that it has
     #[arg(long, value_name = "FILE")]
     results: Option<PathBuf>,
+    /// Use this machine's `MooseFS` 3.0 and keepalived instead of the shipped ones
+    #[arg(long, conflicts_with = "old_moosefs")]
+    host_moosefs: bool,
     /// Use the programs of `MooseFS` 1.6.27 in this folder, built for /etc and /var/lib
     #[arg(long, value_name = "DIR")]
     old_moosefs: Option<PathBuf>,
@@ -68,6 +73,11 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
         options.faults.is_empty() && fault.name != CUT || options.faults.iter().any(|name| name == fault.name)
     };
     let chosen: Vec<&Fault> = ALL.iter().filter(is_chosen).collect();
+    let storage = match &options.old_moosefs {
+        Some(directory) => Storage::Old(directory.clone()),
+        None if options.host_moosefs => Storage::Host,
+        None => Storage::Shipped(crate::base::shipped::tree(work)?),
+    };
     let earlier = options.results.as_ref().and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
     let mut all: Vec<Passed> = earlier.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
     for (seed, fault) in
@@ -78,7 +88,7 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
         }
         let (folder, begin) =
             (std::path::absolute(work.join(format!("soak/{}-{seed}", fault.name)))?, Instant::now());
-        let figures = one(fault, seed, &folder, options).with_context(|| {
+        let figures = one(fault, seed, &folder, &storage, options).with_context(|| {
             format!("`lab soak {} --seed {seed}`, whose nodes are below {}", fault.name, folder.display())
         })?;
         eprintln!("lab: soak: {} with seed {seed} passed in {} s", fault.name, begin.elapsed().as_secs());
@@ -96,21 +106,20 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
     Ok(())
 }
 
-fn one(fault: &Fault, seed: u64, folder: &Path, options: &Options) -> Result<Figures> {
+fn one(fault: &Fault, seed: u64, folder: &Path, storage: &Storage, options: &Options) -> Result<Figures> {
     fastrand::seed(seed);
     cache::remove(folder)?;
     let net = Net::new()?;
     let site = include_str!("../../../../firstboot/tests/support/site.toml");
     let site =
         format!("{site}[role]\npriority = 50\n[network]\ngateway = \"10.0.0.1\"\nwitness = \"{GATEWAY}\"\n");
-    let (firstboot, old_moosefs) =
-        (&std::path::absolute(&options.firstboot)?, options.old_moosefs.as_deref());
+    let firstboot = &std::path::absolute(&options.firstboot)?;
     let mut round = Round::form(
         &net,
         &Recipe {
             folder,
             firstboot,
-            old_moosefs,
+            storage,
             without: options.without.as_deref().unwrap_or_default(),
             site,
             count: fault.nodes,

@@ -17,7 +17,6 @@ use cias_firstboot::host::runner::{Command, Host, Output, Runner};
 use cias_firstboot::host::system::Sysroot;
 use cias_firstboot::master::guard::view::View;
 use cias_firstboot::services::keepalived::conf::{self as keepalived, Mode};
-use cias_firstboot::services::moosefs::dialect::{Dialect, V1_6};
 use cias_firstboot::services::moosefs::{conf as moosefs, detect};
 use cias_firstboot::site::{self, NodeAddress};
 use cias_firstboot::state::journal::{self, Journal, Progress, Role, Stage};
@@ -25,6 +24,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::pve;
+use super::storage::Storage;
 use crate::net::Net;
 use crate::wait;
 
@@ -34,8 +34,8 @@ pub struct Recipe<'a> {
     pub folder: &'a Path,
     /// The program under test.
     pub firstboot: &'a Path,
-    /// The programs of `MooseFS` 1.6.27, to be used in place of this machine's.
-    pub old_moosefs: Option<&'a Path>,
+    /// Their `MooseFS` and keepalived.
+    pub storage: &'a Storage,
     /// The precaution that their program leaves out; mostly empty.
     pub without: &'a str,
     /// The text of the site file.
@@ -89,15 +89,7 @@ impl<'n> Node<'n> {
             0o600,
             &keepalived::conf(&site, &own.name, Mode::Usual(50 - number), keepalived::PROGRAM)?,
         )?;
-        if let Some(programs) = recipe.old_moosefs {
-            let paths = [programs.join("."), folder.join("usr/sbin")].map(|path| path.display().to_string());
-            Host::unchecked(|_| ())
-                .run(&Command::new("cp").args(["-a", "--remove-destination"]).args(paths))?;
-            let entry = |name: &&'static str| {
-                ["Package: ", name, "\nStatus: install ok installed\nVersion: 1.6.27\n\n"]
-            };
-            put("/var/lib/dpkg/status", 0o644, &V1_6.packages().iter().flat_map(entry).collect::<String>())?;
-        }
+        recipe.storage.install(&folder)?;
         let dialect = detect::dialect(&root)?.context("found no MooseFS on this machine: run ci/setup")?;
         let disks =
             [moosefs::DataDisk { point: "/mnt/disk".to_owned(), size: 0, state: moosefs::State::Good }];

@@ -5,12 +5,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cias_firstboot::master::guard::view::View;
 use cias_firstboot::master::verdict::{self, Moment};
+use cias_firstboot::services::moosefs::chunks::Server;
 use cias_firstboot::services::moosefs::metadata;
+use cias_firstboot::site::installed;
 use serde::{Deserialize, Serialize};
 
 use super::load::{Writer, Written};
 use super::node::{Node, Recipe};
 use super::pve;
+use super::storage::set_copies;
 use crate::net::Net;
 use crate::wait;
 
@@ -85,17 +88,21 @@ impl<'n> Round<'n> {
             "printf 'MFSM NEW' >/var/lib/mfs/metadata.mfs && chown mfs /var/lib/mfs/* && mfsmaster start",
         )?;
         founder.mount("/mnt/mfs")?;
-        founder.run("mfssetgoal 2 /mnt/mfs && mkdir /mnt/mfs/a && mfsmaster stop && mfsmaster start")?;
+        founder.run(&set_copies(2, "/mnt/mfs"))?;
+        // A metadata file without changes is no base for a restore.
+        founder.run("mkdir /mnt/mfs/backup && mkdir /mnt/mfs/a && mfsmaster stop && mfsmaster start")?;
         for node in &round.nodes {
             node.run(DAEMONS)?;
         }
         // What is written before has one copy, and goes with that node.
         let has_all_copies = format!(
-            "cd /mnt/mfs && rm -f probe && mfssetgoal {0} . >/dev/null && echo >probe && mfssetgoal 2 . >/dev/null \
-             && [ $(mfsfileinfo probe | grep -c 'copy ') = {0} ]",
+            "cd /mnt/mfs && rm -f probe && {} && echo >probe && {} && [ $(mfsfileinfo probe | grep -c 'copy ') = {} ]",
+            set_copies(round.nodes.len(), "."),
+            set_copies(2, "."),
             round.nodes.len()
         );
         round.until("all chunkservers", |_| founder.run(&has_all_copies).is_ok())?;
+        round.check_counters()?;
         for at in 1..round.nodes.len() {
             round.write_on(at)?;
         }
@@ -115,6 +122,27 @@ impl<'n> Round<'n> {
         round.whole(round.nodes.len())?;
         ensure!(round.reign()? == 1, "the Master changed when the nodes began to vote");
         Ok(round)
+    }
+
+    /// The product must read the real metadata server's counters rightly: the doctor and a drain rely on them.
+    fn check_counters(&self) -> Result<()> {
+        let (founder, count) = (&self.nodes[0], self.nodes.len());
+        let root = founder.root()?;
+        let server = Server::of(&root, &installed::load(&root)?)?;
+
+        let usage = self.net.enter(|| server.usage())?;
+        let has_space = usage.iter().all(|each| each.is_connected && each.free > 0 && each.free <= each.size);
+        ensure!(
+            usage.len() == count && has_space,
+            "found the chunkservers {usage:?}, wanted {count} with space"
+        );
+
+        founder.run(&set_copies(count + 1, "/mnt/mfs/probe"))?;
+        self.until("a chunk with too few copies to be counted", |round| {
+            let matrix = round.net.enter(|| server.matrix(true));
+            matrix.is_ok_and(|matrix| matrix.short(usize::MAX) > 0 && matrix.missing() == 0)
+        })?;
+        founder.run(&set_copies(2, "/mnt/mfs/probe")).map(drop)
     }
 
     fn views(&self) -> impl Iterator<Item = (usize, View)> {

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::{guest, runs, runs_on};
 use crate::rack::{NAMES, Rack};
+use crate::soak::storage::set_copies;
 
 const CONTAINER: &str = "echo 'VE_PRIVATE=\"/mnt/mfs/a/private/$VEID\"' >/etc/pve/local/openvz/110.conf && echo 'ONBOOT=\"yes\"' >>/etc/pve/local/openvz/110.conf && pvectl start 110";
 
@@ -14,7 +15,8 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
     }
     first.run(CONTAINER)?;
     // Some of these have their only copy on each node.
-    first.run("qm stop 103 && mkdir /mnt/mfs/one && mfssetgoal 1 /mnt/mfs/one && for i in {1..12}; do echo $i >/mnt/mfs/one/$i; done")?;
+    first.run(&format!("qm stop 103 && mkdir /mnt/mfs/one && {}", set_copies(1, "/mnt/mfs/one")))?;
+    first.run("for i in {1..12}; do echo $i >/mnt/mfs/one/$i; done")?;
     first.ends(
         "echo 'hostpci0: 01:00.0' >/etc/pve/local/qemu-server/104.conf; cias leave --yes",
         5,

@@ -17,6 +17,7 @@ use crate::base::Variant;
 use crate::net::Net;
 use crate::rack::Rack;
 use crate::soak::guests::creation;
+use crate::soak::storage::set_copies;
 
 /// A scenario that begins with a sound cluster of so many nodes.
 macro_rules! scenario {
@@ -126,7 +127,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "upgrade",
         shows: "three nodes of an earlier release get today's package one by one; ci/upgrade runs it",
-        image: Variant::Services,
+        image: Variant::OwnStorage,
         run: day_two::from_earlier,
     },
     Scenario {
@@ -143,8 +144,8 @@ fn formed(lab: &Lab, name: &str, count: usize, run: fn(&mut Rack) -> Result<()>)
     let mut rack = Rack::new(lab, &net, name)?;
     rack.form(count)?;
     rack.servers[0].run(&format!(
-        "cd /mnt/mfs/a && : >kept && mfssetgoal {} kept && seq 99999 | dd of=kept conv=fsync",
-        if name == "one-left-of-three" { 3 } else { 2 }
+        "cd /mnt/mfs/a && : >kept && {} && seq 99999 | dd of=kept conv=fsync",
+        set_copies(if name == "one-left-of-three" { 3 } else { 2 }, "kept")
     ))?;
     run(&mut rack)?;
     rack.on_each("seq 99999 | cmp - /mnt/mfs/a/kept")

@@ -1,0 +1,73 @@
+//! Which `MooseFS` and keepalived the nodes of a soak run, and the commands that differ between the versions.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use cias_firstboot::host::runner::{Command, Host, Runner};
+use cias_firstboot::services::moosefs::dialect::{Dialect, V1_6, V4};
+
+use crate::base::put;
+
+/// Where the programs come from.
+pub enum Storage {
+    /// The packages that the builder ships, unpacked in this directory.
+    Shipped(PathBuf),
+    /// This machine's own packages: `MooseFS` 3.0 on Debian 12.
+    Host,
+    /// The programs of `MooseFS` 1.6.27 in this directory, with this machine's keepalived.
+    Old(PathBuf),
+}
+
+impl Storage {
+    /// Puts the programs into the directory of a node, which begins as a copy of this machine's files.
+    pub fn install(&self, node: &Path) -> Result<()> {
+        // A node has no /usr/bin of its own, and /usr/sbin comes first in its PATH.
+        let programs = node.join("usr/sbin");
+        match self {
+            Self::Host => Ok(()),
+            Self::Old(directory) => {
+                copy_contents(directory, &programs)?;
+                list_packages(node, &V1_6, "1.6.27")
+            }
+            Self::Shipped(tree) => {
+                copy_contents(&tree.join("usr/sbin"), &programs)?;
+                copy_contents(&tree.join("usr/bin"), &programs)?;
+                copy_contents(&tree.join("etc/init.d"), &node.join("etc/init.d"))?;
+                use_host_python(&programs.join("mfscgiserv"))?;
+                list_packages(node, &V4, "4.57.5")
+            }
+        }
+    }
+}
+
+fn copy_contents(from: &Path, to: &Path) -> Result<()> {
+    let paths = [&from.join("."), to].map(|path| path.display().to_string());
+    Host::unchecked(|_| ())
+        .run(&Command::new("cp").args(["-a", "--remove-destination"]).args(paths))
+        .map(drop)
+}
+
+/// The shipped script names an interpreter below /usr/lib, where a node sees only this machine's files.
+fn use_host_python(script: &Path) -> Result<()> {
+    let text = fs::read_to_string(script)?;
+    let body = text.split_once('\n').map_or("", |(_, body)| body);
+    Ok(fs::write(script, format!("#!/usr/bin/python3\n{body}"))?)
+}
+
+/// Replaces the node's package database by one that lists only this `MooseFS`.
+fn list_packages(node: &Path, dialect: &dyn Dialect, version: &str) -> Result<()> {
+    let paragraph = |name| format!("Package: {name}\nStatus: install ok installed\nVersion: {version}\n\n");
+    let paragraphs: Vec<String> = dialect.packages().iter().map(paragraph).collect();
+    put(node, "/var/lib/dpkg/status", 0o644, paragraphs.concat())
+}
+
+/// A shell command that gives `target`, which may begin with `-r`, so many `copies` with any version of `MooseFS`.
+/// Version 4 refuses a plain number, and needs a storage class that may already exist.
+pub fn set_copies(copies: usize, target: &str) -> String {
+    let (option, path) = target.strip_prefix("-r ").map_or(("", target), |path| ("-r", path));
+    format!(
+        "{{ mfssetgoal {option} {copies} {path} >/dev/null 2>&1 || {{ \
+         mfscreatesclass -M /mnt/mfs -K '{copies}*' {copies}CP >/dev/null 2>&1; mfssetsclass {option} {copies}CP {path}; }}; }}"
+    )
+}
