@@ -1,4 +1,7 @@
-//! `cias leave`, `remove` and `maintenance`.
+//! `cias leave`, `remove`, `maintenance` and `chunkserver-auth`.
+
+use cias_firstboot::services::moosefs::auth;
+use cias_firstboot::site::installed;
 
 use super::Fate::{Died, Lives};
 use super::{master, says, shared};
@@ -86,4 +89,34 @@ fn a_silent_node_in_maintenance_raises_no_alarm_until_that_ends() {
     assert_eq!(node.read("mails"), "");
     says(&node, "maintenance off c", 0, &["c is not in maintenance"]);
     says(&node, "watch nodes", 0, &["c is silent, and has 30 more minutes"]);
+}
+
+#[test]
+fn authentication_is_required_only_once_every_chunkserver_has_the_code() {
+    const CONFIG: &str = "etc/mfs/mfschunkserver.cfg";
+    let node = master(&[Lives], "");
+    let before = shared(&node);
+    let refuses = |reason: &str, code| {
+        says(&node, "chunkserver-auth on --yes", code, &[reason]);
+        assert_eq!(shared(&node), before, "{reason}");
+    };
+    refuses("this node has no MooseFS", 5);
+
+    node.put("var/lib/dpkg/status", "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5\n");
+    node.answers("ssh", Some("exit 255"));
+    refuses("asking b whether it can authenticate", 6);
+    says(&node, "chunkserver-auth off --dry-run", 0, &["accepts any chunkserver"]);
+
+    node.answers("ssh", Some("echo '{\"Ok\": false}'"));
+    refuses("the chunkserver of b does not have the code yet", 5);
+
+    node.answers("ssh", Some("echo '{\"Ok\": true}'"));
+    node.put(CONFIG, "AUTH_CODE = another\n");
+    refuses("the chunkserver of a does not have the code yet", 5);
+
+    let code = auth::code(&installed::load(&node.root()).unwrap()).unwrap();
+    node.put(CONFIG, format!("AUTH_CODE = {code}\n"));
+    node.answers("mfschunkserver", Some("echo 'mfschunkserver pid: 7'"));
+    says(&node, "chunkserver-auth on --dry-run", 0, &["refuses chunkservers that lack"]);
+    assert_eq!(shared(&node), before);
 }
