@@ -92,7 +92,8 @@ impl Change {
         })?;
         let manifest = Manifest::from_bytes(&text)?;
         let image = open(iso, &manifest)?;
-        let screen = Screen::of(&image, &manifest)?.filter(|_| manifest.builder == manifest::BUILDER);
+        let screen = Screen::of(&image, &manifest)?;
+        let screen = screen.filter(|_| can_read_site(&manifest.builder, &loaded.text));
         let screen = screen.ok_or_else(|| of_another_version(args, &manifest.builder))?;
         check::fits(&loaded, path, &image, iso)?;
         archive::fits(&loaded.site, Archive::on(&ours, iso).as_ref())?;
@@ -122,10 +123,26 @@ fn open(path: &Path, manifest: &Manifest) -> Result<Image> {
     if is_there { Ok(image) } else { Image::open(path) }
 }
 
+/// The keys of a site file that release 0.1.0 refuses as unknown, by section.
+const KEYS_SINCE_0_2: [(&str, &str); 3] =
+    [("guests", "watchdog"), ("moosefs", "wan_web_view"), ("power", "ups")];
+
+/// Can the node program on an image that `builder` made read the site file `site_toml`? `customize` does not replace that program.
+fn can_read_site(builder: &str, site_toml: &str) -> bool {
+    if builder != "cias-builder 0.1.0" {
+        return builder == manifest::BUILDER;
+    }
+
+    let Ok(site) = site_toml.parse::<toml_edit::DocumentMut>() else { return false };
+    !KEYS_SINCE_0_2
+        .iter()
+        .any(|(section, key)| site.get(section).and_then(|section| section.get(key)).is_some())
+}
+
 fn of_another_version(args: &CustomizeArgs, builder: &str) -> anyhow::Error {
     let (iso, site) = (quote::path(&args.iso), quote::path(&args.site));
     Class::BadInput.error(format!(
-        "{} was built by another version ({builder}), and only this one's can be changed in place; nothing was written. Build \
+        "{} was built by another version ({builder}), whose programs may not understand this site; nothing was written. Build \
          it again from itself: `{} build --iso {iso} --site {site} --out new.iso`",
         args.iso.display(),
         cli::program()
@@ -224,5 +241,23 @@ impl Medium {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_of_the_earlier_release_takes_a_site_without_the_new_keys() {
+        for (builder, site, wanted) in [
+            (manifest::BUILDER, "[power]\nups = []\n", true),
+            ("cias-builder 0.1.0", "[power]\nminutes = 0\n# ups = []\n", true),
+            ("cias-builder 0.1.0", "[power]\nups = []\n", false),
+            ("cias-builder 0.1.0", "guests = { watchdog = \"softdog\" }\n", false),
+            ("cias-builder 9.0.0", "", false),
+        ] {
+            assert_eq!(can_read_site(builder, site), wanted, "{builder}: {site}");
+        }
     }
 }

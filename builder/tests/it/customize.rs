@@ -37,7 +37,7 @@ fn a_new_image_a_stream_and_a_change_in_place_are_the_same_bytes() {
     let bench = Bench::new();
     another_site(&bench);
     common::put(bench.path(), "packages/a_1_amd64.deb", 0o644, &common::deb("a", "1"));
-    let more = ["--packages", "packages", "--kernel-arg", "console=ttyS1"];
+    let more = ["--packages", "packages", "--kernel-arg", "console=ttyS1", "--without=keepalived"];
     let build = |site: &str, out: &str| {
         let args =
             ["build", "--iso", "in.iso", "--firstboot", "cias-firstboot", "--site", site, "--out", out];

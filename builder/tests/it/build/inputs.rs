@@ -68,7 +68,7 @@ fn an_image_in_a_drive_is_as_good_as_in_a_file() {
              for file in in.iso stick.img; do\ndrive=$(losetup --find --show --read-only $file)\n\
              trap 'losetup --detach \"$drive\"' EXIT\n\
              {builder} inspect \"$drive\" | tail -n 1\n\
-             {builder} build --iso \"$drive\" --site site.toml --firstboot cias-firstboot --out $file.made >report\n\
+             {builder} build --iso \"$drive\" --site site.toml --firstboot cias-firstboot --without=keepalived --out $file.made >report\n\
              {builder} inspect --verify $file.made >report && echo intact\n\
              losetup --detach \"$drive\"\ntrap - EXIT\ndone\ncmp out.iso in.iso.made && echo same\n"
         ),

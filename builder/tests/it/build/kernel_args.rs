@@ -25,8 +25,17 @@ fn they_are_in_our_labels_and_stay_there_when_the_image_is_built_again() {
     let (line, noted) = arguments(&bench, "out.iso");
     assert!(line.ends_with("console=ttyS0 console=ttyS1,9600 nomodeset cias.auto"), "{line}");
     assert_eq!(noted, json!(["console=ttyS1,9600", "nomodeset"]));
-    let again =
-        ["build", "--iso", "out.iso", "--site", "site.toml", "--firstboot", "cias-firstboot", "--out"];
+    let again = [
+        "build",
+        "--iso",
+        "out.iso",
+        "--site",
+        "site.toml",
+        "--firstboot",
+        "cias-firstboot",
+        "--without=keepalived",
+        "--out",
+    ];
     succeeded(&bench.run(&[&again[..], &["again.iso"]].concat()));
     assert!(bench.bytes("again.iso") == bench.bytes("out.iso"));
     succeeded(&bench.run(&[&again[..], &["other.iso", "--kernel-arg", "acpi=off"]].concat()));
