@@ -220,7 +220,7 @@ pub fn send(member: &Member, trip: &Trip) -> Result<()> {
             runner.run(&shutdown(*kind, *id))?;
         }
     }
-    let said = runner.output(&migrate)?.failure();
+    let said = migrate.failure(&runner.output(&migrate)?);
     resume(member)?;
     ensure!(root.has(&kind.file(to, *id)), "guest {id} has not gone to {to}, and is here as before: {said}");
     disk::sync(root)

@@ -78,7 +78,7 @@ impl Runner for Host<'_> {
         match &result {
             Ok(output) if output.code == 0 => (self.log)(&format!("op({op}) finished")),
             Ok(output) => {
-                (self.log)(&format!("op({op}) exit code {}: {}", output.code, output.complaint()));
+                (self.log)(&format!("op({op}) exit code {}: {}", output.code, call.complaint(output)));
             }
             Err(error) => (self.log)(&format!("op({op}) failed: {error:#}")),
         }

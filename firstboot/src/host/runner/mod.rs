@@ -9,6 +9,7 @@ mod conversation;
 pub(crate) mod fake;
 mod host;
 pub mod table;
+mod task_log;
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -144,6 +145,21 @@ impl Command {
         }
         line
     }
+
+    /// Why this call failed, on one line. That is [`Output::complaint`], after the reason that the programs
+    /// of Proxmox VE print on standard output.
+    fn complaint(&self, output: &Output) -> String {
+        let mut parts = task_log::reasons(self.program(), &output.stdout);
+        parts.push(output.complaint());
+        parts.retain(|part| !part.is_empty());
+        parts.join("; ")
+    }
+
+    /// As [`Output::failure`], and also right for `qm`, `qmrestore`, `pvectl` and `vzdump`.
+    pub fn failure(&self, output: &Output) -> String {
+        let complaint = self.complaint(output);
+        if output.code == 0 || complaint.is_empty() { output.failure() } else { complaint }
+    }
 }
 
 /// What a finished command left: its exit code and both streams, as text.
@@ -197,12 +213,17 @@ pub trait Runner: Sync {
         Ok(())
     }
 
-    /// Runs the call and returns its output; any exit code but 0 is an error that ends with the last KiB of
-    /// its standard error.
+    /// Runs the call and returns its output; any exit code but 0 is an error that ends with the reason
+    /// that the program gave.
     fn run(&self, call: &Command) -> Result<Output> {
         let output = self.output(call)?;
         if output.code != 0 {
-            anyhow::bail!("`{}` ended with exit code {}: {}", call.line(), output.code, output.complaint());
+            anyhow::bail!(
+                "`{}` ended with exit code {}: {}",
+                call.line(),
+                output.code,
+                call.complaint(&output)
+            );
         }
         Ok(output)
     }
