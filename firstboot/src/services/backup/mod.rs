@@ -36,6 +36,16 @@ pub const KEPT: &str = "/var/lib/vz/dump/zentyal.tar.vma";
 /// How long reading an archive's own configuration may take.
 const LIMIT: Duration = Duration::from_mins(2);
 
+/// How long reading a whole archive may take.
+const VERIFY_LIMIT: Duration = Duration::from_hours(6);
+
+/// The copy until it is verified. Proxmox VE does not list a file with this ending.
+const UNVERIFIED: &str = "/var/lib/vz/dump/zentyal.tar.vma.part";
+
+/// The name of an archive that has failed verification since the boot, so that the agent does not copy it
+/// again every few seconds.
+const REJECTED: &str = "/run/cias/backup-gateway.rejected";
+
 /// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -75,8 +85,11 @@ fn taken(system: &System, wait: Duration) -> Result<Outcome> {
 /// Is there a finished archive that this node has no copy of?
 pub fn is_behind(root: &Sysroot) -> bool {
     let mark = root.text(&format!("{KEPT}.from")).unwrap_or_default();
+    let is_new = |name: &str| {
+        mark.split(' ').next() != Some(name) && root.attribute(REJECTED).as_deref() != Some(name)
+    };
     moosefs::steps::mount::mounted(root) == moosefs::steps::mount::Mounted::MooseFs
-        && choose::newest(&root.names(FROM)).is_some_and(|name| mark.split(' ').next() != Some(name))
+        && choose::newest(&root.names(FROM)).is_some_and(is_new)
 }
 
 /// Copies the newest finished archive, unless it is there already.
@@ -103,10 +116,25 @@ fn gateway(system: &System) -> Result<Outcome> {
         return Ok(Outcome::Same(name.to_owned()));
     }
     is_an_archive(system, &source)?;
+    let unverified = root.path(UNVERIFIED);
+    copy(&source, size, &unverified)?;
+    if let Err(error) = verify(system, name) {
+        files::remove(&unverified)?;
+        return Err(error);
+    }
+
     // From here on the mark may not match the copy.
     files::remove(&mark)?;
-    files::write_by(&kept, 0o600, |file| {
-        let mut archive = File::open(&source).with_context(|| format!("opening {}", source.display()))?;
+    files::rename(&unverified, &kept)?;
+    files::write(&mark, from, 0o644)?;
+    Ok(Outcome::Taken(name.to_owned()))
+}
+
+fn copy(source: &Path, size: u64, target: &Path) -> Result<()> {
+    // A power cut may have left one, and the disk need not have space for both.
+    files::remove(target)?;
+    files::write_by(target, 0o600, |file| {
+        let mut archive = File::open(source).with_context(|| format!("opening {}", source.display()))?;
         let copied = std::io::copy(&mut archive, file).context("copying the archive")?;
         ensure!(
             copied == size && archive.read(&mut [0])? == 0,
@@ -114,9 +142,23 @@ fn gateway(system: &System) -> Result<Outcome> {
             source.display()
         );
         Ok(())
-    })?;
-    files::write(&mark, from, 0o644)?;
-    Ok(Outcome::Taken(name.to_owned()))
+    })
+}
+
+/// Checks all of the copy of the archive `name`. `vma config` reads only the header, which a truncated archive has, too.
+fn verify(system: &System, name: &str) -> Result<()> {
+    let root = &system.root;
+    let call = Command::new("vma").arg("verify").arg(root.path(UNVERIFIED).display().to_string());
+    let output = system.runner.output(&call.limit(VERIFY_LIMIT))?;
+    if output.code == 0 {
+        return Ok(());
+    }
+
+    files::write(&root.path(REJECTED), name, 0o644)?;
+    Err(Class::Failed.error(format!(
+        "{FROM}/{name}: found a truncated or damaged archive ({}), wanted a whole one: the one that is kept stays; `vzdump {GATEWAY}` makes another",
+        output.failure().trim_start_matches("; ")
+    )))
 }
 
 /// Checks that the file begins with the configuration of a guest.
@@ -206,6 +248,25 @@ mod tests {
             crate::tree::cluster::join(tree.path(), "m", 1, &[("m", 1), ("other", online)]);
             assert_eq!(take(&tree, &vma()).is_ok(), is_taken, "{online}");
         }
+    }
+
+    #[test]
+    fn a_truncated_archive_does_not_replace_the_one_that_is_kept_and_is_not_copied_for_ever() {
+        let tree = node("memory: 512");
+        let root = tree.root();
+        std::fs::write(root.path(KEPT), "the old one").unwrap();
+        let recorded =
+            "\n** (process:2875): ERROR **: 07:00:03.347: verify failed - read short extent (200 bytes)\n";
+        assert!(is_behind(&root));
+
+        let error = take(&tree, &vma().fails("vma verify", 133, recorded)).unwrap_err().to_string();
+        assert!(error.contains("read short extent") && error.contains(NAME), "{error}");
+        assert_eq!(root.text(KEPT).unwrap(), "the old one");
+        assert_eq!(root.names("/var/lib/vz/dump"), ["zentyal.tar.vma"]);
+        assert!(!is_behind(&root));
+
+        std::fs::write(root.path(&format!("{FROM}/{}", NAME.replace("2014", "2015"))), "another").unwrap();
+        assert!(is_behind(&root));
     }
 
     #[test]

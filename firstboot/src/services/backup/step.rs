@@ -1,12 +1,15 @@
 //! The step *keep the gateway's archive*, on every node. Cron copies the newest archive every week. A node
 //! that has none yet starts a copy in the background, because it takes minutes.
 
+use std::time::Duration;
+
 use anyhow::Result;
 
 use super::{FROM, KEPT, choose};
 use crate::host::crontab::Table;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
+use crate::host::{files, wait};
 use crate::services::moosefs::detect;
 use crate::services::moosefs::steps::mount::{Mounted, mounted};
 use crate::state::step::{Finding, Step};
@@ -23,13 +26,25 @@ pub const CRON: Table = Table {
 /// The process id of the copy in the background.
 const PID_FILE: &str = "/run/cias/backup-gateway.pid";
 
+/// How long the background process may take to write [`PID_FILE`].
+const START_LIMIT: Duration = Duration::from_secs(30);
+
+/// For so long a copy counts as started, although it may not run yet or may have failed. Its failure is in its
+/// own log, and must not keep the steps after this one from starting the guests.
+const JUST_STARTED: Duration = Duration::from_mins(1);
+
 /// The step.
 pub struct Keep;
 
 fn is_fetched(root: &Sysroot) -> bool {
     let is_due =
         !root.has(KEPT) && mounted(root) == Mounted::MooseFs && choose::newest(&root.names(FROM)).is_some();
-    !is_due || root.runs(PID_FILE, "cias-firstboot")
+    !is_due || root.runs(PID_FILE, "cias-firstboot") || was_just_started(root)
+}
+
+fn was_just_started(root: &Sysroot) -> bool {
+    let started = std::fs::metadata(root.path(PID_FILE)).and_then(|file| file.modified());
+    started.is_ok_and(|started| started.elapsed().unwrap_or_default() < JUST_STARTED)
 }
 
 impl Step for Keep {
@@ -53,10 +68,14 @@ impl Step for Keep {
         let root = &system.root;
         CRON.write(root)?;
         if !is_fetched(root) {
+            files::remove(&root.path(PID_FILE))?;
             let pid_file = root.path(PID_FILE).display().to_string();
             let start = ["--start", "--oknodo", "--background", "--make-pidfile", "--pidfile", &pid_file];
             let call = Command::new("start-stop-daemon").args(start);
             system.runner.run(&call.args(["--exec", PROGRAM, "--", "backup-gateway"]))?;
+
+            // start-stop-daemon returns before its child has done anything.
+            wait::await_soon(system.runner, START_LIMIT, || is_fetched(root).then_some(()))?;
         }
         Ok(Vec::new())
     }
@@ -65,7 +84,9 @@ impl Step for Keep {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::log::Log;
     use crate::host::runner::fake::Fake;
+    use crate::host::runner::{Output, Runner};
     use crate::services::moosefs::detect::tests::status;
     use crate::services::moosefs::dialect::ALL;
     use crate::tree::Tree;
@@ -106,6 +127,31 @@ mod tests {
             "\n0 4 * * 1 root export PATH=/usr/sbin:/usr/bin:/sbin:/bin; test ! -x /usr/sbin/cias-firstboot || cias-firstboot backup-gateway "
         ));
         assert!(applied(&tree).is_empty());
+    }
+
+    #[test]
+    fn the_step_waits_for_a_copy_that_starts_late_and_does_not_fail_with_it() {
+        /// Runs nothing. The background process writes its id during the first pause, and ends at once.
+        struct StartsLate(Sysroot);
+
+        impl Runner for StartsLate {
+            fn output(&self, _: &Command) -> Result<Output> {
+                Ok(Output::default())
+            }
+
+            fn sleep(&self, _: Duration) -> Result<()> {
+                files::write(&self.0.path(PID_FILE), "9\n", 0o644)
+            }
+        }
+
+        let tree = node(&[MOUNTED, ARCHIVE].concat());
+        let system = System { root: tree.root(), runner: &StartsLate(tree.root()), log: &Log::silent() };
+        Keep.apply(&system).unwrap();
+        assert_eq!(Keep.check(&system).unwrap(), Finding::done());
+
+        let pid_file = std::fs::File::open(tree.root().path(PID_FILE)).unwrap();
+        pid_file.set_modified(std::time::SystemTime::now() - JUST_STARTED).unwrap();
+        assert_eq!(Keep.check(&system).unwrap().todo.len(), 1, "a later run tries again");
     }
 
     #[test]

@@ -83,9 +83,9 @@ pub(super) const VMA: Row = Row {
     program: "vma",
     package: "pve-qemu-kvm",
     version: "1.7",
-    options: &["config"],
+    options: &["config", "verify"],
     values: &[],
-    source: "the vendor's patch vma.c for QEMU 1.7, inferred (facts.md 19)",
+    source: "the vendor's patch vma.c for QEMU 1.7, run (facts.md 19)",
 };
 
 pub(super) const VZDUMP: Row = Row {
