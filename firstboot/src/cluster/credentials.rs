@@ -24,6 +24,12 @@ pub const KNOWN: &str = "/etc/pve/priv/known_hosts";
 /// Where ssh looks for them: a link to [`KNOWN`].
 const LINK: &str = "/etc/ssh/ssh_known_hosts";
 
+/// The schedule of the backups, which all nodes share.
+const SCHEDULE: &str = "/etc/pve/vzdump.cron";
+
+/// The link by which cron finds [`SCHEDULE`]. Proxmox VE makes it at the very end of the start of pve-cluster.
+const SCHEDULE_LINK: &str = "/etc/cron.d/vzdump";
+
 /// How long `pvecm updatecerts` may take.
 const UPDATE: Duration = Duration::from_mins(3);
 
@@ -52,9 +58,19 @@ pub fn missing(root: &Sysroot) -> Result<Vec<String>> {
     Ok(missing)
 }
 
-/// Makes what is missing.
+/// Is nothing left for [`complete`] to do? What cannot be read counts as missing.
+pub fn are_complete(root: &Sysroot) -> bool {
+    root.has(SCHEDULE_LINK) && missing(root).is_ok_and(|missing| missing.is_empty())
+}
+
+/// Makes what is missing, and the link without which this node would make no backups.
 pub fn complete(system: &System) -> Result<()> {
     let root = &system.root;
+    if !root.has(SCHEDULE_LINK) {
+        files::make_folder(&root.path("/etc/cron.d"), 0o755)?;
+        files::symlink(&root.path(SCHEDULE_LINK), SCHEDULE)?;
+    }
+
     let lacking = missing(root)?;
     if lacking.is_empty() {
         return Ok(());
@@ -169,6 +185,14 @@ mod tests {
             assert_eq!(missing(&node.root()).unwrap(), [""; 0], "{path} {left:?}");
             node.is_member(path);
         }
+    }
+
+    #[test]
+    fn a_member_whose_cron_does_not_find_the_backups_is_not_done() {
+        let node = member();
+        std::fs::remove_file(node.root().path(SCHEDULE_LINK)).unwrap();
+        node.run(&Found::new(&node.site, &node.place), &node.commands()).unwrap();
+        assert_eq!(std::fs::read_link(node.root().path(SCHEDULE_LINK)).unwrap().to_str(), Some(SCHEDULE));
     }
 
     #[test]

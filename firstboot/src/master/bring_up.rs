@@ -97,12 +97,20 @@ fn judge(result: Result<Output>) -> Ended {
 }
 
 fn failed(error: &anyhow::Error) -> Ended {
-    Ended::badly(Class::FINAL.contains(&Class::of(error)), format!("{error:#}"))
+    match Class::of(error) {
+        Class::TryLater => Ended::TryLater(format!("{error:#}")),
+        class => Ended::badly(Class::FINAL.contains(&class), format!("{error:#}")),
+    }
 }
 
 /// Sets the address if the machine does not have it, and starts the services, each after those that it needs.
 /// A running service is left as it is.
 fn start(system: &System, addresses: &[Ipv4Addr]) -> Result<()> {
+    // The boot script runs the stage *provision*, too. Its join would unmount /etc/pve under the start of pve-cluster.
+    let _lock = files::lock(&system.root.path(journal::LOCK), || {
+        "`cias run` is at work on this node, and the services are started after it".to_owned()
+    })?;
+
     let place =
         journal::read(&system.root)?.and_then(|state| state.place).context("reading the node's place")?;
     if !addresses.contains(&place.address) {
@@ -163,6 +171,28 @@ mod tests {
         assert_eq!(run(&Sysroot::default(), "identity").line(), "cias-firstboot run --stage identity");
         let line = run(&Sysroot::new("/tmp/x"), "provision").line();
         assert_eq!(line, "cias-firstboot --root /tmp/x/ run --stage provision");
+    }
+
+    #[test]
+    fn no_run_begins_while_the_services_start_and_they_do_not_start_during_a_run() {
+        let journal = r#"{"schema": 1, "role": "node", "place": {"address": "10.254.1.7", "name": "n", "fqdn": "n.x"}, "stages": []}"#;
+        let tree = Tree::from_text(&format!(
+            "/var/lib/cias/journal.json = {journal}\n/etc/init.d/pve-cluster = x\n"
+        ));
+        let addresses = [[10, 254, 1, 7].into()];
+
+        let run = journal::Journal::open(&tree.root()).unwrap();
+        let fake = Fake::default();
+        let error = start(&fake.on(tree.root()), &addresses).unwrap_err();
+        assert!(matches!(failed(&error), Ended::TryLater(_)), "{error:#}");
+        assert_eq!(fake.lines(), [""; 0]);
+        drop(run);
+
+        let root = tree.root();
+        let fake =
+            Fake::default().does("invoke-rc.d", move || assert!(journal::Journal::open(&root).is_err()));
+        start(&fake.on(tree.root()), &addresses).unwrap();
+        assert_eq!(fake.lines(), ["invoke-rc.d pve-cluster start"]);
     }
 
     #[test]
