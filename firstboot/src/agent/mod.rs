@@ -5,6 +5,7 @@
 //! ([`crate::state::agent`]) before it is acted on, so a kill at any moment loses nothing.
 
 mod backoff;
+mod cman_watcher;
 mod follow;
 mod job;
 mod ledger_worker;
@@ -84,6 +85,7 @@ pub fn run(request: &Request) -> Result<()> {
         return Ok(());
     }
     rounds::start(root, &log);
+    cman_watcher::start(root, &log);
     let _lookout = lookout::start(root, &log, request.time_scale);
     let Err(error) = prepare(request, &log).and_then(|mut agent| agent.work(&interrupt)) else {
         return Ok(());

@@ -144,6 +144,14 @@ mod tests {
     }
 
     #[test]
+    fn a_founder_whose_pmxcfs_is_frozen_is_not_done() {
+        let node = Node::new();
+        node.run(step(&node).as_ref(), &node.commands()).unwrap();
+        crate::cluster::liveness::tests::freeze(&node.root());
+        assert_fails(node.run(step(&node).as_ref(), &node.commands()), Class::TryLater, "takes no writes");
+    }
+
+    #[test]
     fn a_cluster_of_another_name_or_one_that_was_left_is_a_persons_to_decide() {
         let node = Node::new();
         std::fs::write(node.root().path("/etc/pve/cluster.conf"), "<cluster name=\"OTHER\">").unwrap();

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use super::members::{self, Members};
 use super::membership::{self, Seen, Stand};
-use super::{credentials, disk, enrol, keys, last_cluster, torn};
+use super::{cman, credentials, disk, enrol, keys, last_cluster, liveness, torn};
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::System;
@@ -106,7 +106,8 @@ pub fn restart(system: &System, services: &[&str]) -> Result<()> {
 pub fn await_members(system: &System, name: &str, others: &[&str], limit: Duration) -> Result<bool> {
     let look = || {
         let members = Members::read(&system.root).ok().flatten()?;
-        (members.is_quorate_in(name) && others.iter().all(|other| members.is_online(other))).then_some(())
+        let are_shown = members.is_quorate_in(name) && others.iter().all(|other| members.is_online(other));
+        (are_shown && members::is_writable(&system.root)).then_some(())
     };
     Ok(await_until(system.runner, limit, look)?.is_some())
 }
@@ -114,20 +115,24 @@ pub fn await_members(system: &System, name: &str, others: &[&str], limit: Durati
 /// For a member without quorum: starts cman if it does not run, and waits. A member never leaves its cluster
 /// by itself.
 pub fn await_quorum(system: &System, name: &str) -> Result<()> {
+    if cman::has_ended(&system.root) {
+        cman::check_restart(system)?;
+    }
+
     // If cman runs already, this starts what it left out while there was no quorum (docs/facts.md 16).
     service(system, &["cman", "start"])?;
     if await_members(system, name, &[], QUORUM)? {
         return Ok(());
     }
+
+    liveness::refuse_false_quorum(&system.root)?;
     Err(Class::TryLater.error(format!("the cluster {name} has no quorum: {NO_QUORUM}")))
 }
 
 /// The steps after this node has become a member. After a power cut they are repeated, since [`Stand::Done`]
 /// is reached only at their end.
 pub fn conclude(system: &System, name: &str) -> Result<()> {
-    if !members::is_writable(&system.root) {
-        return Err(Class::TryLater.error(crate::host::files::NO_QUORUM));
-    }
+    liveness::poll(&system.root)?;
     keys::restore(&system.root)?;
     credentials::complete(system)?;
     // From here on this node relies on the cluster to remember it.

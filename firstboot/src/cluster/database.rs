@@ -9,9 +9,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
-use super::MOUNT;
 use super::daemons::{self, AUTHKEY};
 use super::members::{CONF, COPY};
+use super::{MOUNT, cman, liveness};
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
@@ -45,8 +45,14 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// This node's.
+    /// This node's. The node that asks is about to give up its database for ours, so a frozen pmxcfs refuses.
     pub fn read(root: &Sysroot) -> Result<Self> {
+        if cman::has_ended(root) {
+            return Err(Class::TryLater
+                .error("its cman has ended, so it cannot pass its database on: `service cman start` there"));
+        }
+        liveness::refuse_false_quorum(root)?;
+
         Ok(Self { conf: root.text(CONF)?, key: std::fs::read(root.path(AUTHKEY))? })
     }
 }
@@ -59,7 +65,7 @@ pub fn new_folder(root: &Sysroot, occasion: &str) -> Result<String> {
 }
 
 /// Keeps `cias run` from starting what is being taken apart. One that is at work ends first.
-fn turn(system: &System) -> Result<Flock<File>> {
+pub fn turn(system: &System) -> Result<Flock<File>> {
     let lock = system.root.path(journal::LOCK);
     files::lock(&lock, String::new).or_else(|_| {
         system.log.say("waits until `cias run` has ended on this node");
@@ -67,7 +73,8 @@ fn turn(system: &System) -> Result<Flock<File>> {
     })
 }
 
-fn running(root: &Sysroot, names: &[&str]) -> Vec<Pid> {
+/// The processes of the programs with these names.
+pub(super) fn running(root: &Sysroot, names: &[&str]) -> Vec<Pid> {
     root.processes(|words| words[0].rsplit('/').next().is_some_and(|program| names.contains(&program)))
 }
 
@@ -159,4 +166,24 @@ pub fn start(system: &System) -> Result<()> {
     daemons::service(system, &["cman", "start"])?;
     clvm(system, "start")?;
     daemons::restart(system, &READERS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::liveness::tests::{freeze, member};
+    use crate::host::outcome::tests::assert_fails;
+
+    #[test]
+    fn only_a_live_node_offers_its_database() {
+        let tree = member();
+        let offer = || Membership::read(&tree.root()).map(drop);
+        assert_fails(offer(), Class::TryLater, "cman has ended");
+
+        crate::tree::cluster::put(&tree.root().path("/proc/7/cmdline"), "corosync\0-f\0");
+        offer().unwrap();
+
+        freeze(&tree.root());
+        assert_fails(offer(), Class::TryLater, "takes no writes");
+    }
 }

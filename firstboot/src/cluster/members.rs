@@ -1,5 +1,5 @@
 //! `/etc/pve/.members`: the one place that tells whether a cluster is really there. Exit codes of `pvecm` do
-//! not (docs/facts.md 15).
+//! not (docs/facts.md 15). The file keeps its last content when cman ends: see [`liveness`].
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
-use super::MOUNTED;
+use super::{MOUNTED, liveness};
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
 
@@ -78,6 +78,11 @@ impl Members {
         self.cluster.as_ref().is_some_and(|cluster| cluster.name == name && cluster.quorate != 1)
     }
 
+    /// The names of the nodes that are online.
+    pub fn online(&self) -> Vec<String> {
+        self.nodes.keys().filter(|name| self.is_online(name)).cloned().collect()
+    }
+
     /// Is this node of that name there now?
     pub fn is_online(&self, name: &str) -> bool {
         self.nodes.get(name).is_some_and(|node| node.online == 1)
@@ -100,9 +105,15 @@ pub fn needs_mounted(root: &Sysroot) -> Result<()> {
     ))
 }
 
-/// May it be written to: does this node stand alone, or does its cluster have quorum? For root every file
-/// looks writable, so the link's own mode is what tells (docs/facts.md 15).
+/// Does it take writes: does this node stand alone, or has a recent probe proven its quorum? A decision that
+/// cannot be undone needs a new proof, by [`liveness::prove`].
 pub fn is_writable(root: &Sysroot) -> bool {
+    liveness::poll(root).is_ok()
+}
+
+/// Does pmxcfs say that it takes writes? It keeps saying so after cman has ended. For root every file looks
+/// writable, so the link's own mode is what tells (docs/facts.md 15).
+pub fn claims_writable(root: &Sysroot) -> bool {
     let mode = std::fs::symlink_metadata(root.path(MOUNTED)).map_or(0, |link| link.mode());
     is_mounted(root) && mode & OWNER_WRITES != 0
 }

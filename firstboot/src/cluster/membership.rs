@@ -28,7 +28,7 @@ pub struct Seen {
     pub files: Files,
     /// The cluster that this node is configured for; empty if its name cannot be read.
     pub cluster: Option<String>,
-    /// It has quorum, and this node is online in it.
+    /// It has a proven quorum, and this node is online in it.
     pub is_quorate: bool,
     /// The cluster that this node was a member of, by its own record.
     pub remembered: Option<String>,
@@ -43,7 +43,9 @@ impl Seen {
         // If it cannot be read, the file system is just being mounted or unmounted.
         let members = Members::read(root).ok().flatten();
         let told = members.as_ref().and_then(|members| members.cluster.as_ref());
-        let is_quorate = members.as_ref().zip(told).is_some_and(|(all, told)| all.is_quorate_in(&told.name));
+        let shows_quorum =
+            members.as_ref().zip(told).is_some_and(|(all, told)| all.is_quorate_in(&told.name));
+        let is_quorate = shows_quorum && members::is_writable(root);
         let configured = [CONF, COPY].into_iter().find(|path| root.has(path));
         Self {
             files: match members {
@@ -57,8 +59,7 @@ impl Seen {
             is_quorate,
             remembered: last_cluster::read(root),
             // An error counts as unfinished, so that the next step reads it again and reports it.
-            is_unfinished: keys::are_kept(root)
-                || is_quorate && !credentials::missing(root).is_ok_and(|missing| missing.is_empty()),
+            is_unfinished: keys::are_kept(root) || is_quorate && !credentials::are_complete(root),
         }
     }
 }

@@ -2,6 +2,7 @@
 //! that all nodes share.
 
 pub mod address_conflict;
+pub mod cman;
 pub mod conf;
 pub mod create;
 pub mod credentials;
@@ -13,6 +14,7 @@ pub mod join;
 pub mod keys;
 pub mod last_cluster;
 pub mod ledger_store;
+pub mod liveness;
 pub mod lone;
 pub mod members;
 pub mod membership;

@@ -3,6 +3,8 @@
 //! A reader, or a boot after a power cut, sees either the old file or the new one, never a part.
 #![expect(clippy::disallowed_methods, reason = "the one place for files, and for locks")]
 
+mod shared;
+
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -14,6 +16,8 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::Pid;
 use rustix::process::{FlockType, fcntl_getlk};
 
+use self::shared::classify;
+pub use self::shared::{NO_QUORUM, probe_shared, write_shared};
 use super::outcome::Class;
 use super::{failpoint, modes};
 
@@ -153,34 +157,6 @@ fn replace_by(
     Ok(())
 }
 
-/// Replaces a file on the cluster's file system, which has neither owners nor modes (docs/facts.md 15), by
-/// way of a temporary file beside it. Missing folders are made. When this returns, the cluster has the file;
-/// without quorum the error is [`Class::TryLater`].
-pub fn write_shared(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
-    let shown = path.display();
-    failpoint::hit(&format!("write {shown} before"));
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let temporary = path.with_file_name(format!("{name}.tmp.{}", std::process::id()));
-    let folder = path.parent().map_or(Ok(()), std::fs::create_dir_all);
-    let written = folder
-        .and_then(|()| std::fs::write(&temporary, bytes))
-        .and_then(|()| std::fs::rename(&temporary, path))
-        .map_err(|error| match error.raw_os_error().map(Errno::from_raw) {
-            Some(Errno::EACCES) => Class::TryLater.error(NO_QUORUM),
-            _ => anyhow::Error::new(error),
-        });
-    if written.is_err() {
-        // The first error is the one to report; the leftover may not even exist.
-        let _ = std::fs::remove_file(&temporary);
-    }
-    written.with_context(|| format!("writing {shown}"))?;
-    failpoint::hit(&format!("write {shown} after"));
-    Ok(())
-}
-
-/// The error of a write without quorum.
-pub const NO_QUORUM: &str = "the cluster has no quorum, so /etc/pve cannot be written: switch on more of its nodes, `pvecm status` counts them";
-
 /// As [`write()`], but leaves a file alone that already has this content and mode. Returns whether it wrote.
 pub fn write_if_changed(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> Result<bool> {
     let same = is(path, bytes.as_ref(), mode);
@@ -201,7 +177,9 @@ pub fn is(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> bool {
 pub fn make_folder(path: &Path, mode: u32) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("mkdir {shown} before"));
-    std::fs::create_dir_all(path).with_context(|| format!("making the folder {shown}"))?;
+    std::fs::create_dir_all(path)
+        .map_err(|error| classify(path, error))
+        .with_context(|| format!("making the folder {shown}"))?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
         .with_context(|| format!("setting the mode of {shown}"))?;
     failpoint::hit(&format!("mkdir {shown} after"));
@@ -214,7 +192,7 @@ pub fn remove(path: &Path) -> Result<()> {
     failpoint::hit(&format!("remove {shown} before"));
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(error).with_context(|| format!("removing {shown}"));
+            return Err(classify(path, error)).with_context(|| format!("removing {shown}"));
         }
         _ => {}
     }
@@ -226,7 +204,9 @@ pub fn remove(path: &Path) -> Result<()> {
 pub fn rename(from: &Path, to: &Path) -> Result<()> {
     let shown = from.display();
     failpoint::hit(&format!("rename {shown} before"));
-    std::fs::rename(from, to).with_context(|| format!("renaming {shown} to {}", to.display()))?;
+    std::fs::rename(from, to)
+        .map_err(|error| classify(from, error))
+        .with_context(|| format!("renaming {shown} to {}", to.display()))?;
     sync_folder_of(to)?;
     failpoint::hit(&format!("rename {shown} after"));
     Ok(())
@@ -238,7 +218,7 @@ pub fn remove_folder(path: &Path) -> Result<()> {
     failpoint::hit(&format!("remove {shown} before"));
     match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(error).with_context(|| format!("removing {shown}"));
+            return Err(classify(path, error)).with_context(|| format!("removing {shown}"));
         }
         _ => {}
     }

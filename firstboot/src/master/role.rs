@@ -153,7 +153,8 @@ pub fn is_master(system: &System, site: &Site) -> Result<()> {
     let place = masters_place(root)?;
     members::needs_mounted(root)?;
     let members = Members::read(root)?.unwrap_or_default();
-    if !members.is_quorate_in(&site.site.cluster_name) || !members::is_writable(root) {
+    // No proof is needed: only the founder can be Master, and a dead cman is no reason to take the VIP from MooseFS.
+    if !members.is_quorate_in(&site.site.cluster_name) || !members::claims_writable(root) {
         return no(files::NO_QUORUM.to_owned());
     }
     let state = journal::read(root)?.unwrap_or_default();

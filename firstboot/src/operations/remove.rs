@@ -6,9 +6,9 @@ use super::evacuate::{self, Arrival};
 use super::forget::{self, Farewell, await_offline, entry};
 use super::member::{Manner, Member, Outcome, SETTLE, refused};
 use super::order::Order;
-use crate::cluster::conf;
 use crate::cluster::enrol::{returning, store};
 use crate::cluster::peers::{self, Keys};
+use crate::cluster::{conf, liveness};
 use crate::election::ledger::{Entry, State};
 use crate::host::files;
 use crate::master::dead;
@@ -22,6 +22,7 @@ use crate::state::pause;
 /// Removes the node with this name or address. One that is heard leaves by itself.
 pub fn run(member: &Member, typed: &str, manner: Manner) -> Result<Outcome> {
     pause::check(member.root)?;
+    liveness::refuse_false_quorum(member.root)?;
     let Entry { place, state, .. } = entry(member, typed)?;
     let name = &place.name;
     let (doer, plan, order) = if state == State::Member && member.view()?.hears(name) {
@@ -74,7 +75,7 @@ pub(super) fn dead(member: &Member, name: &str) -> Result<Outcome> {
         if !view.is_master || view.hears(name) && !is_retired {
             return Err(refused(format!("{name} is heard again, or the Master has changed")));
         }
-        Ok(())
+        liveness::refuse_false_quorum(root)
     };
     require_silence()?;
     let had = config::owned(root, name)?;

@@ -17,6 +17,7 @@ use anyhow::Result;
 use super::moosefs::detect;
 use super::moosefs::steps::{Mounted, POINT, mounted};
 use crate::cluster::daemons;
+use crate::cluster::liveness;
 use crate::cluster::members::{self, Members};
 use crate::host::files;
 use crate::host::outcome::Class;
@@ -73,7 +74,8 @@ impl Starter {
         members::needs_mounted(root)?;
         let cluster = &self.site.site.cluster_name;
         if Members::read(root)?.is_some_and(|members| members.is_quorate_in(cluster)) {
-            return Ok(());
+            // A frozen /etc/pve may list guests that run on another node by now.
+            return Ok(liveness::prove(root, liveness::MEMBERSHIP_CHANGE)?);
         }
         Err(Class::TryLater.error(format!("the cluster {cluster} has no quorum: {}", daemons::NO_QUORUM)))
     }
@@ -125,7 +127,7 @@ fn start_one(system: &System, guest: &Guest) -> Result<String> {
     match system.runner.output(&call) {
         Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
         Err(error) => Ok(format!("{error:#}")),
-        Ok(output) => Ok(output.failure()),
+        Ok(output) => Ok(call.failure(&output)),
     }
 }
 

@@ -10,8 +10,9 @@ use sha2::{Digest, Sha256};
 use super::finding::{Finding, Kind};
 use super::{configuration, storage};
 use crate::cluster::daemons::AUTHKEY;
+use crate::cluster::liveness::{self, NotLive};
 use crate::cluster::members::{self, Members};
-use crate::cluster::{FOLDER, address_conflict, probe};
+use crate::cluster::{FOLDER, address_conflict, cman, probe};
 use crate::host::log::Log;
 use crate::host::runner::{Command, Host};
 use crate::host::system::{Sysroot, System};
@@ -64,7 +65,7 @@ pub enum Pmxcfs {
     Empty,
     /// It has the cluster's files, and takes writes outside of any cluster.
     Alone,
-    /// It is read-only, as it does not reach cman.
+    /// It takes no writes, as it does not reach cman or the other nodes' pmxcfs.
     Unconnected,
     /// It is read-only for lack of votes.
     Outvoted,
@@ -78,7 +79,13 @@ pub struct Chart {
     /// Its clock at the end, in seconds since 1970.
     pub time: i64,
     pub pmxcfs: Pmxcfs,
-    /// The nodes that its pmxcfs has contact with.
+    /// Why its pmxcfs takes no writes although it claims to have quorum. Version 0.1 does not test that.
+    #[serde(default)]
+    pub false_quorum: Option<NotLive>,
+    /// Its cman has ended under the running pmxcfs.
+    #[serde(default)]
+    pub has_cman_ended: bool,
+    /// The nodes that its pmxcfs has contact with, or had when it froze.
     pub online: Vec<String>,
     /// A checksum of its key for corosync.
     pub key: String,
@@ -135,7 +142,11 @@ impl Chart {
         let members = mounts::answers(system, members::FILE, pace.prompt())
             .then(|| Members::read(root).ok().flatten())
             .flatten();
-        let pmxcfs = members.as_ref().map_or(Pmxcfs::Down, |members| state(root, members));
+        let has_cman_ended = members.is_some() && cman::has_ended(root);
+        let (pmxcfs, false_quorum) = match &members {
+            Some(members) => state(system, members, has_cman_ended, pace),
+            None => (Pmxcfs::Down, None),
+        };
         running.extend(configuration::TESTS.into_iter().filter(|_| pmxcfs == Pmxcfs::Quorate).map(start));
         let findings = running.into_iter().flat_map(|(what, told)| {
             match told.recv_timeout(end.saturating_duration_since(Instant::now())) {
@@ -154,25 +165,36 @@ impl Chart {
         let members = members.unwrap_or_default();
         Ok(Self {
             findings: findings.collect(),
-            online: members.nodes.keys().filter(|name| members.is_online(name)).cloned().collect(),
+            online: members.online(),
             key: format!("{:x}", Sha256::digest(std::fs::read(root.path(AUTHKEY)).unwrap_or_default())),
             hears_master: is_voting(root)
                 .then(|| View::read(root).is_some_and(|view| view.leader().is_some())),
             rebuilder: root.attribute(REBUILDING),
             time: time(system)?,
             pmxcfs,
+            false_quorum,
+            has_cman_ended,
             is_master,
         })
     }
 }
 
-fn state(root: &Sysroot, members: &Members) -> Pmxcfs {
-    match (members::is_writable(root), members.cluster.is_some()) {
-        _ if !root.has(&format!("{FOLDER}/ledger")) => Pmxcfs::Empty,
-        (true, true) => Pmxcfs::Quorate,
-        (true, false) => Pmxcfs::Alone,
-        (false, true) => Pmxcfs::Outvoted,
-        (false, false) => Pmxcfs::Unconnected,
+/// The state of a pmxcfs that answers, and what speaks against the quorum that it claims.
+fn state(system: &System, members: &Members, has_cman_ended: bool, pace: Pace) -> (Pmxcfs, Option<NotLive>) {
+    if !system.root.has(&format!("{FOLDER}/ledger")) {
+        return (Pmxcfs::Empty, None);
+    }
+
+    if members.cluster.is_none() {
+        let is_alone = members::claims_writable(&system.root);
+        return (if is_alone { Pmxcfs::Alone } else { Pmxcfs::Unconnected }, None);
+    }
+
+    match liveness::prove_without_hanging(system, pace.prompt()) {
+        Ok(()) => (Pmxcfs::Quorate, None),
+        Err(NotLive::ReadOnly) if has_cman_ended => (Pmxcfs::Unconnected, None),
+        Err(NotLive::ReadOnly) => (Pmxcfs::Outvoted, None),
+        Err(reason) => (Pmxcfs::Unconnected, Some(reason)),
     }
 }
 

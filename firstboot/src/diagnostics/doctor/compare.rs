@@ -1,5 +1,7 @@
 //! What only the charts of all nodes together show. Pure.
 
+mod frozen;
+
 use super::chart::{Chart, Pmxcfs};
 use super::finding::{Finding, Kind};
 use super::fix::Fix;
@@ -77,12 +79,16 @@ fn rebuilding(answered: &[Answered]) -> Option<Finding> {
 
 /// When two such sides meet, pmxcfs throws all changes of one away.
 fn two_histories(me: &str, answered: &[Answered]) -> Option<Finding> {
-    let writing =
-        || answered.iter().filter(|(_, chart)| matches!(chart.pmxcfs, Pmxcfs::Quorate | Pmxcfs::Alone));
+    let has_written = |chart: &Chart| {
+        matches!(chart.pmxcfs, Pmxcfs::Quorate | Pmxcfs::Alone) || chart.false_quorum.is_some()
+    };
+    let writing = || answered.iter().filter(|(_, chart)| has_written(chart));
     let is_apart = |(one, chart): &Answered, (other, its): &Answered| {
         one.peer.name != other.peer.name
             && !chart.online.contains(&other.peer.name)
             && !its.online.contains(&one.peer.name)
+            // A node that froze while the other one was off shares its history by way of a third node.
+            && !chart.online.iter().any(|third| its.online.contains(third))
     };
     let (one, other) = writing().find_map(|one| {
         Some((&one.0.peer.name, &writing().find(|other| is_apart(one, other))?.0.peer.name))
@@ -94,12 +100,18 @@ fn two_histories(me: &str, answered: &[Answered]) -> Option<Finding> {
 }
 
 fn databases(me: &str, answered: &[Answered], silent: &[&Peer]) -> Vec<Finding> {
-    let with = |state| answered.iter().find(move |(_, chart)| chart.pmxcfs == state);
+    let is_credible = |node: &&Answered| frozen::contradicted_by(node, answered).is_none();
+    let with = |state| answered.iter().filter(is_credible).find(move |(_, chart)| chart.pmxcfs == state);
     let quorate = with(Pmxcfs::Quorate);
     // Of two nodes the sound one has no quorum without the other.
     let donor = quorate.or_else(|| with(Pmxcfs::Outvoted));
     let mut all = Vec::new();
-    for (patient, chart) in answered {
+    for node @ (patient, chart) in answered {
+        if let Some(finding) = frozen::finding(node, answered, quorate) {
+            all.push(finding);
+            continue;
+        }
+
         let finding = |kind, found: &str| Finding::new(kind, &patient.peer.name, found);
         let fetch = |(donor, _): &Answered| Fix::FetchFrom(donor.peer.name.clone());
         all.push(match (chart.pmxcfs, quorate) {
@@ -136,7 +148,8 @@ fn databases(me: &str, answered: &[Answered], silent: &[&Peer]) -> Vec<Finding> 
 
 fn masters(me: &str, answered: &[Answered], lack_a_majority: bool) -> Vec<Finding> {
     let lacking: Vec<_> = answered.iter().filter(|(_, chart)| chart.hears_master == Some(false)).collect();
-    if lack_a_majority && lacking.len() == answered.len() {
+    let is_master_heard = answered.iter().any(|(_, chart)| chart.hears_master == Some(true));
+    if lack_a_majority && !lacking.is_empty() && !is_master_heard {
         let found = "there is no Master, so that MooseFS waits and guests may be frozen: switch more nodes on, or go on without them";
         return vec![Finding::new(Kind::NoMaster, me, found).cured_by("cias promote --alone")];
     }
@@ -171,14 +184,21 @@ fn clocks(answered: &[Answered]) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::liveness::NotLive;
 
     /// A node by words: the state of its pmxcfs or `off`, and what else is odd about it.
     fn patient((name, words): (&str, &str)) -> Patient {
         let has = |word| words.split(' ').any(|each| each == word);
+        let usual = if has("apart") { "" } else { "abc" };
+        let online = words.split(' ').find_map(|word| word.strip_prefix("sees=")).unwrap_or(usual);
         let chart = serde_json::from_value(words.split(' ').next().into()).map(|pmxcfs| Chart {
             time: 0,
             pmxcfs,
-            online: ["a", "b", "c"].into_iter().filter(|_| !has("apart")).map(String::from).collect(),
+            false_quorum: [("frozen", NotLive::Frozen("busy".into())), ("hangs", NotLive::Hangs)]
+                .into_iter()
+                .find_map(|(word, reason)| has(word).then_some(reason)),
+            has_cman_ended: has("no-cman"),
+            online: online.chars().map(String::from).collect(),
             key: has("other-key").to_string(),
             is_master: has("master"),
             hears_master: (!has("no-votes")).then_some(!has("no-master")),
@@ -197,14 +217,19 @@ mod tests {
         }
     }
 
-    /// The findings of the doctor on `a`: node, kind and cure of each.
-    fn found(nodes: &str) -> String {
+    /// The findings of the doctor on `a`.
+    pub(super) fn examined(nodes: &str) -> Vec<Finding> {
         let patients: Vec<_> = ["a", "b", "c"].into_iter().zip(nodes.split(", ")).map(patient).collect();
+        findings("a", &patients)
+    }
+
+    /// Node, kind and cure of each of them.
+    pub(super) fn found(nodes: &str) -> String {
         let shown = |Finding { node, kind, fix, cure, .. }| {
             let cure = fix.map(|fix: Fix| format!("{fix:?}")).or(cure).unwrap_or("-".to_owned());
             format!("{node} {kind:?} {}", cure.replace('"', ""))
         };
-        findings("a", &patients).into_iter().map(shown).collect::<Vec<_>>().join(" | ")
+        examined(nodes).into_iter().map(shown).collect::<Vec<_>>().join(" | ")
     }
 
     #[test]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{FIX, Request, configuration};
 use crate::cluster::create::pvecm;
 use crate::cluster::members::{CONF, COPY};
-use crate::cluster::{credentials, daemons, database, peers, torn};
+use crate::cluster::{cman, credentials, daemons, database, peers, torn};
 use crate::host::files;
 use crate::host::runner::Command;
 use crate::host::system::System;
@@ -22,6 +22,7 @@ use crate::state::journal;
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Fix {
     Restart,
+    StartCman,
     RestartOrFetchFrom(String),
     FetchFrom(String),
     ClusterConf,
@@ -36,6 +37,7 @@ impl Fix {
     pub fn sentence(&self) -> String {
         match self {
             Self::Restart => "restart pmxcfs and cman".to_owned(),
+            Self::StartCman => "start cman".to_owned(),
             Self::RestartOrFetchFrom(node) => {
                 format!(
                     "restart pmxcfs and cman; if that fails, {}",
@@ -58,6 +60,10 @@ impl Fix {
         let root = &system.root;
         match self {
             Self::Restart => database::restart(system).context("if its database is damaged: `cias rebuild`"),
+            Self::StartCman => {
+                let _lock = database::turn(system)?;
+                cman::start(system)
+            }
             Self::RestartOrFetchFrom(node) => database::restart(system).or_else(|_| fetch(system, node)),
             Self::FetchFrom(node) => fetch(system, node),
             Self::ClusterConf if torn::is_torn(root) => torn::undo(system),

@@ -283,6 +283,14 @@ pub const TABLE: &[Row] = &[
         source: "sysvinit's manual, inferred",
     },
     Row {
+        program: "rmdir",
+        package: "coreutils",
+        version: "8.13",
+        options: &[],
+        values: &[],
+        source: "POSIX",
+    },
+    Row {
         program: "rsync",
         package: "rsync",
         version: "3.0.9",

@@ -71,6 +71,6 @@ pub(super) fn carry_on(steward: &Steward, view: &View) -> Result<()> {
         .filter(|each| !runs_elsewhere(&each.id))
         .filter_map(|each| Some((each, carry::part(root, me, each)?)));
     let Some((each, part)) = due.min_by_key(|(_, part)| *part != Part::Start) else { return Ok(()) };
-    steward.quorate_members()?;
+    steward.proven_members()?;
     steward.logged(|system| carry::out(system, each, part))
 }

@@ -31,6 +31,7 @@ use super::guard::message::Reign;
 use super::guard::state::Phase;
 use super::guard::view::{self, CALM, REPORT, Report, Stage, TROUBLE, View};
 use super::resident::{self, Node};
+use crate::cluster::liveness;
 use crate::cluster::members::Members;
 use crate::host::system::{Sysroot, System};
 use crate::host::{clock, command, files};
@@ -50,6 +51,10 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// How often `/etc/pve` is read while no node is silent.
 const OWNERS: Duration = Duration::from_secs(8);
+
+/// How long to wait for a proof that `/etc/pve` is live. All callers try again, and a node that asks for its
+/// guests needs the answer well within its lease.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What its threads share.
 struct Steward {
@@ -158,7 +163,16 @@ impl Steward {
         pause::check(&self.node.root)?;
         let members = Members::read(&self.node.root)?
             .filter(|members| members.is_quorate_in(&self.node.site.site.cluster_name));
-        members.context("/etc/pve has no quorum: `pvecm status` counts the votes")
+        let members = members.context("/etc/pve has no quorum: `pvecm status` counts the votes")?;
+        liveness::poll(&self.node.root)?;
+        Ok(members)
+    }
+
+    /// The same after a new proof that `/etc/pve` is live. It must precede each start, move or end of a guest.
+    fn proven_members(&self) -> Result<Members> {
+        pause::check(&self.node.root)?;
+        liveness::prove(&self.node.root, PROOF_TIMEOUT)?;
+        self.quorate_members()
     }
 
     /// Changes the report, and hands it to the guard.

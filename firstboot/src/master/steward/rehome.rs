@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::silence::{self, Gone};
 use super::{Steward, locked};
 use crate::cluster::members::Members;
-use crate::cluster::{conf, lone, peers};
+use crate::cluster::{cman, conf, lone, peers};
 use crate::election::MachineId;
 use crate::host::clock;
 use crate::host::runner::Host;
@@ -100,7 +100,7 @@ impl Rehoming {
                 Ok((to, way)) => {
                     let _turn = locked(&steward.owners);
                     ensure!(
-                        self::gone(steward, &steward.quorate_members()?).get(name) == Some(gone),
+                        self::gone(steward, &steward.proven_members()?).get(name) == Some(gone),
                         "{name} may be back"
                     );
                     Move { id, from: from.to_owned(), to, way, outcome: None }.take(root, guest.disks)?;
@@ -238,7 +238,7 @@ pub(super) fn ownership(steward: &Steward, node: MachineId) -> Result<Ownership>
     // No caller queues up behind a hanging `/etc/pve`.
     let turn = await_soon(&Host::new(|_| ()), LIFE / 2, || steward.owners.try_lock().ok())?;
     let _turn = turn.context("its /etc/pve is busy")?;
-    steward.quorate_members()?;
+    steward.proven_members()?;
     Ownership::read(root, &name)
 }
 
@@ -249,9 +249,44 @@ pub(super) fn declare(steward: &Steward, name: &str) -> Result<()> {
     let view = View::read(root).filter(|view| view.is_master).context("the Master changes just now")?;
     ensure!(!view.hears(name), "the Master hears the guard of {name}");
     ensure!(
+        !cman::has_ended(root),
+        "cman has ended on the Master, so it cannot tell who is online: `cias doctor`"
+    );
+    ensure!(
         !members.is_online(name),
         "Proxmox VE counts {name} as online, which it does for up to 22 s after its end"
     );
     locked(&steward.silence).declare(name, clock::monotonic());
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::cluster::liveness::tests::{freeze, member};
+    use crate::master::guard::state::Phase;
+    use crate::master::guard::view::{self, Report, tests::alone};
+    use crate::master::resident::Node;
+    use crate::services::moosefs::dialect::V3_0;
+    use crate::state::role::VIEW;
+    use crate::tree::cluster::put;
+
+    #[test]
+    fn a_master_whose_pmxcfs_is_frozen_tells_nobody_which_guests_are_theirs() {
+        let tree = member();
+        let root = tree.root();
+        put(&root.path(&config::file("a", 101)), "memory: 32\n");
+        // The Master must have heard the node after its question.
+        let at = clock::monotonic() + Duration::from_mins(10);
+        let view = View { at, leads: Some(Duration::ZERO), ..alone(Phase::Master) };
+        view::publish(&root, VIEW, &view).unwrap();
+        let steward = Steward::new(Node::example(tree.root()), &V3_0, Report::default());
+        assert_eq!(ownership(&steward, view.me).unwrap().owned, [101].into());
+
+        freeze(&root);
+        let refusal = ownership(&steward, view.me).err().unwrap();
+        assert!(refusal.to_string().contains("takes no writes"), "{refusal:#}");
+    }
 }

@@ -1,7 +1,7 @@
 //! Makes one `/etc/pve` of those that the nodes have. Pure.
 //!
 //! The freshest one counts, and each that is still written to. One that only lags does not: it would bring back
-//! what was deleted since.
+//! what was deleted since. One that froze when its cman ended counts only if no node has continued its history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +18,9 @@ pub struct Holdings {
     pub files: Snapshot,
     /// Its `/etc/pve` takes writes.
     pub is_written_to: bool,
+    /// If its pmxcfs claims a quorum but takes no writes: the nodes that were online when it froze.
+    #[serde(default)]
+    pub frozen_with: Option<Vec<String>>,
     /// The guests that run there.
     pub running: BTreeSet<u32>,
     /// The guests that have files on its own disk.
@@ -28,6 +31,13 @@ pub struct Holdings {
     pub rebuilder: Option<String>,
     /// Why it cannot take part now.
     pub obstacle: Option<String>,
+}
+
+impl Holdings {
+    /// Is it frozen, and had it the same history as one of these `nodes` until then?
+    fn froze_with_any(&self, nodes: &[&String]) -> bool {
+        self.frozen_with.iter().flatten().any(|name| nodes.contains(&name))
+    }
 }
 
 /// The new `/etc/pve`.
@@ -58,12 +68,18 @@ type Version<'a> = (&'a String, &'a String, &'a File);
 pub fn merge(all: &BTreeMap<String, Holdings>) -> Result<Merged, String> {
     let mut by_age: Vec<_> = all.iter().filter(|(_, each)| each.files.has_ledger()).collect();
     by_age.sort_by_key(|(_, each)| (each.files.time(), each.is_written_to));
-    let freshest = by_age.last().ok_or("no node has the cluster's files, nor a copy of them")?.0;
+    let writers: Vec<&String> =
+        by_age.iter().filter(|(_, each)| each.is_written_to).map(|(name, _)| *name).collect();
+    // A frozen copy may have the newest file of all, if the others have deleted that since.
+    let freshest = by_age.iter().rfind(|(_, each)| !each.froze_with_any(&writers));
+    let freshest = freshest.ok_or("no node has the cluster's files, nor a copy of them")?.0;
     let mut merged = Merged::default();
     // A guest is the same file in whichever node's folder it lies.
     let mut versions: BTreeMap<String, Vec<Version>> = BTreeMap::new();
     for (name, each) in by_age {
-        let counts = each.is_written_to || name == freshest;
+        let has_own_history =
+            each.frozen_with.is_some() && !each.froze_with_any(&writers) && !each.froze_with_any(&[freshest]);
+        let counts = each.is_written_to || name == freshest || has_own_history;
         merged.sources.extend(counts.then(|| name.clone()));
         for (path, file) in &each.files.0 {
             let id = guest(path).map(|(.., id)| id);
@@ -130,7 +146,7 @@ fn owner<'a>(
 mod tests {
     use super::*;
 
-    /// Words: `writable`, `runs`, `disk`, `at=TIME` of its ledger, and `OWNER@TIME` of guest 101.
+    /// Words: `writable`, `runs`, `disk`, `frozen` beside `a` or `frozen-alone`, `at=TIME` of its ledger, and `OWNER@TIME` of guest 101.
     fn holdings(words: &str) -> Holdings {
         let guests = |word| words.contains(word).then_some(101).into_iter().collect();
         let file = |time: &str| File { time: time.parse().unwrap(), text: format!("ide0: local:101/{time}") };
@@ -141,6 +157,9 @@ mod tests {
         Holdings {
             files: Snapshot(files.collect()),
             is_written_to: words.contains("writable"),
+            frozen_with: words
+                .contains("frozen")
+                .then(|| vec![if words.contains("alone") { "b" } else { "a" }.to_owned()]),
             running: guests("runs"),
             local: guests("disk"),
             ..Holdings::default()
@@ -153,6 +172,11 @@ mod tests {
             ("made on the smaller side", "writable at=9", "writable at=1 b@2", "b@2"),
             ("changed on both sides", "writable at=9 a@3", "writable at=1 a@4", "a@4"),
             ("deleted while one node lagged", "writable at=9", "at=1 b@1", ""),
+            ("deleted while one node was frozen", "writable at=9", "frozen at=1 b@1", ""),
+            ("the newest file was deleted meanwhile", "writable at=1", "frozen at=1 b@5", ""),
+            ("deleted, and then the other node lost quorum", "at=9", "frozen at=1 b@1", ""),
+            ("made on a side of its own that froze", "writable at=9", "frozen-alone at=1 b@2", "b@2"),
+            ("only a frozen copy is left", "", "frozen at=1 b@1", "b@1"),
             ("forgotten, but it runs", "writable at=9", "at=1 b@1 runs", "b@1"),
             ("moved, which keeps its time", "at=1 a@1", "at=9 b@1", "b@1"),
             ("its disks are elsewhere", "writable at=9 a@5", "at=1 disk", "b@5"),

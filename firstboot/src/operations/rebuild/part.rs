@@ -9,9 +9,11 @@ use super::merge::Holdings;
 use crate::cluster::create::pvecm;
 use crate::cluster::enrol::protocol::Welcome;
 use crate::cluster::join::{ADD, trust};
+use crate::cluster::liveness::{self, NotLive};
+use crate::cluster::members::{self, Members};
 use crate::cluster::peers::{self, Peer};
 use crate::cluster::snapshot::Snapshot;
-use crate::cluster::{MOUNT, daemons, database, disk, members};
+use crate::cluster::{MOUNT, daemons, database, disk};
 use crate::host::system::Sysroot;
 use crate::host::{files, mounts};
 use crate::master::bring_up;
@@ -40,8 +42,14 @@ pub fn holdings(member: &Member) -> Holdings {
             root.names(folder).into_iter().filter(|id| !root.names(&format!("{folder}/{id}")).is_empty());
         numbers.filter_map(|id| id.parse().ok()).collect::<Vec<u32>>()
     };
+    let proof = match live {
+        Some(_) => liveness::prove_without_hanging(member.system, liveness::MEMBERSHIP_CHANGE),
+        None => Err(NotLive::ReadOnly),
+    };
+    let is_frozen = matches!(proof, Err(NotLive::Frozen(_) | NotLive::Hangs));
     Holdings {
-        is_written_to: live.is_some() && members::is_writable(root),
+        is_written_to: proof.is_ok(),
+        frozen_with: is_frozen.then(|| Members::read(root).ok().flatten().unwrap_or_default().online()),
         files: live.or_else(|| Snapshot::kept(root)).unwrap_or_default(),
         running,
         local: ["/var/lib/vz/images", "/var/lib/vz/private"].into_iter().flat_map(has_files).collect(),

@@ -1,0 +1,196 @@
+//! Proves that `/etc/pve` is live: that it has every change that the cluster has made.
+//!
+//! When cman ends, pmxcfs keeps its last state for good. `.members` still shows quorum, the link
+//! `/etc/pve/local` is still writable, and reads return old data (docs/facts.md 15). Only a change that
+//! makes the round trip through corosync shows the difference.
+
+mod prober;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::Result;
+use nix::errno::Errno;
+use serde::{Deserialize, Serialize};
+
+use self::prober::{Prober, Timing};
+use super::members;
+use crate::host::files;
+use crate::host::outcome::Class;
+use crate::host::runner::Command;
+use crate::host::system::{Sysroot, System};
+
+/// How long a write may hang in a sound cluster: all writes wait until cman has noticed that a node is gone,
+/// which takes up to 22 s.
+pub const MEMBERSHIP_CHANGE: Duration = Duration::from_secs(30);
+
+/// The directory that a probe tries to remove. The kernel locks its parent while a probe hangs, so that
+/// holds nothing else.
+pub const PROBE: &str = "/etc/pve/priv/cias/liveness/probe";
+
+const TIMING: Timing = Timing {
+    renew_after: Duration::from_secs(10),
+    trust_for: MEMBERSHIP_CHANGE,
+    retry_after: Duration::from_secs(1),
+};
+
+/// Why `/etc/pve` is not proven live.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NotLive {
+    /// It is not mounted, or says itself that it has no quorum.
+    ReadOnly,
+    /// It claims to have quorum, and a write fails with this error.
+    Frozen(String),
+    /// It claims to have quorum, and a write does not end in time.
+    Hangs,
+}
+
+impl fmt::Display for NotLive {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ReadOnly => out.write_str(files::NO_QUORUM),
+            Self::Frozen(error) => write!(
+                out,
+                "/etc/pve shows quorum but takes no writes ({error}), so its files may be old: `cias doctor` tells why"
+            ),
+            Self::Hangs => out.write_str(
+                "a write to /etc/pve hangs, as it does for some seconds after a node has died: if that lasts, `cias doctor` tells why",
+            ),
+        }
+    }
+}
+
+impl From<NotLive> for anyhow::Error {
+    fn from(reason: NotLive) -> Self {
+        Class::TryLater.error(reason.to_string())
+    }
+}
+
+/// Proves that `/etc/pve` has every change that was made before this call. Waits for at most `limit`.
+pub fn prove(root: &Sysroot, limit: Duration) -> Result<(), NotLive> {
+    prober(root)?.map_or(Ok(()), |prober| prober.prove(limit))
+}
+
+/// The same for callers that poll: a proof of the last [`MEMBERSHIP_CHANGE`] counts, and is renewed in the
+/// background. So a process sends one probe in ten seconds, and waits for none while a node dies.
+pub fn poll(root: &Sysroot) -> Result<(), NotLive> {
+    prober(root)?.map_or(Ok(()), |prober| prober.poll())
+}
+
+/// As [`prove`], for a command that must end in time. A process cannot end while one of its threads hangs in
+/// pmxcfs, so another process tries first.
+pub fn prove_without_hanging(system: &System, limit: Duration) -> Result<(), NotLive> {
+    let Some(prober) = prober(&system.root)? else { return Ok(()) };
+
+    let rmdir = Command::new("rmdir").arg(system.root.path(PROBE).display().to_string());
+    match system.runner.output(&rmdir.limit(limit).grace(Duration::from_millis(100))) {
+        Ok(_) => prober.prove(limit),
+        Err(_) => Err(NotLive::Hangs),
+    }
+}
+
+/// Fails if `/etc/pve` claims a quorum that cannot be proven. For work that also goes on without quorum.
+pub fn refuse_false_quorum(root: &Sysroot) -> Result<()> {
+    match prove(root, MEMBERSHIP_CHANGE) {
+        Ok(()) | Err(NotLive::ReadOnly) => Ok(()),
+        Err(reason) => Err(reason.into()),
+    }
+}
+
+/// This process's prober of the `/etc/pve` below `root`. A server that is in no cluster needs none.
+fn prober(root: &Sysroot) -> Result<Option<Arc<Prober>>, NotLive> {
+    static PROBERS: Mutex<BTreeMap<PathBuf, Arc<Prober>>> = Mutex::new(BTreeMap::new());
+
+    if !members::claims_writable(root) {
+        return Err(NotLive::ReadOnly);
+    }
+    if !members::has_cluster(root) {
+        return Ok(None);
+    }
+
+    let root = root.clone();
+    let mut probers = PROBERS.lock().unwrap_or_else(PoisonError::into_inner);
+    let prober = probers.entry(root.path(PROBE)).or_insert_with(|| Prober::new(TIMING, move || probe(&root)));
+    Ok(Some(prober.clone()))
+}
+
+fn probe(root: &Sysroot) -> Result<(), NotLive> {
+    let directory = &root.path(PROBE);
+
+    let mut answer = files::probe_shared(directory);
+    // A change of membership overtook the probe. The next one gets the answer of the new membership.
+    if answer.as_ref().is_err_and(|error| error.raw_os_error() == Some(Errno::EPERM as i32)) {
+        answer = files::probe_shared(directory);
+    }
+
+    match answer {
+        Ok(()) => Ok(()),
+        // The quorum or the mount has gone since the caller looked.
+        Err(_) if !members::claims_writable(root) => Err(NotLive::ReadOnly),
+        Err(error) => Err(NotLive::Frozen(error.to_string())),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::host::runner::fake::Fake;
+    use crate::tree::{Tree, cluster};
+
+    /// Makes the probes of a plain directory fail while all else looks sound, as under a dead cman.
+    pub(crate) fn freeze(root: &Sysroot) {
+        files::remove_folder(&root.path(PROBE)).unwrap();
+        cluster::put(&root.path(PROBE), "");
+        // The process may still trust an earlier proof.
+        assert!(matches!(prove(root, MEMBERSHIP_CHANGE), Err(NotLive::Frozen(_))));
+    }
+
+    /// A member of a cluster of two with quorum.
+    pub(crate) fn member() -> Tree {
+        let tree = Tree::from_text("/run/cias/\n/var/lib/cias/\n/etc/init.d/cman = x\n");
+        cluster::join(tree.path(), "a", 1, &[("a", 1), ("b", 1)]);
+        tree
+    }
+
+    #[test]
+    fn a_quorum_that_takes_no_writes_is_not_trusted() {
+        let tree = member();
+        let root = tree.root();
+        assert!(members::is_writable(&root));
+        refuse_false_quorum(&root).unwrap();
+
+        freeze(&root);
+        assert!(members::claims_writable(&root) && !members::is_writable(&root));
+        assert_eq!(Class::of(&refuse_false_quorum(&root).unwrap_err()), Class::TryLater);
+    }
+
+    #[test]
+    fn nothing_is_written_to_a_server_that_stands_alone_or_has_nothing_mounted() {
+        let alone = Tree::from_text("/etc/pve/local -> nodes/a\n");
+        assert_eq!(prove(&alone.root(), MEMBERSHIP_CHANGE), Ok(()));
+        assert_eq!(alone.root().names("/etc/pve"), ["local"]);
+
+        let unmounted = Tree::from_text("/etc/pve/\n/etc/cluster/cluster.conf = x\n");
+        assert_eq!(prove(&unmounted.root(), MEMBERSHIP_CHANGE), Err(NotLive::ReadOnly));
+        refuse_false_quorum(&unmounted.root()).unwrap();
+        assert_eq!(unmounted.root().names("/etc/pve"), [""; 0]);
+    }
+
+    #[test]
+    fn a_command_does_not_probe_where_another_process_did_not_come_back() {
+        let tree = member();
+        let never_ends = Fake::default().cut_at(1);
+        assert_eq!(
+            prove_without_hanging(&never_ends.on(tree.root()), MEMBERSHIP_CHANGE),
+            Err(NotLive::Hangs)
+        );
+        assert!(!tree.root().has(PROBE));
+
+        let ends = Fake::default().fails("rmdir", 1, "Directory not empty");
+        assert_eq!(prove_without_hanging(&ends.on(tree.root()), MEMBERSHIP_CHANGE), Ok(()));
+    }
+}

@@ -1,0 +1,150 @@
+//! Findings about a pmxcfs that shows an old state: its cman has ended, or it cannot synchronise. Pure.
+
+use super::Answered;
+use crate::cluster::liveness::NotLive;
+use crate::diagnostics::doctor::chart::Pmxcfs;
+use crate::diagnostics::doctor::finding::{Finding, Kind};
+use crate::diagnostics::doctor::fix::Fix;
+
+/// The finding about `node` if it is such a one. `quorate` is a node whose quorum is credible.
+pub(super) fn finding(node: &Answered, all: &[Answered], quorate: Option<&Answered>) -> Option<Finding> {
+    let (patient, chart) = node;
+    let name = &patient.peer.name;
+    let finding = |kind, found: &str| Finding::new(kind, name, found);
+
+    if let Some(witness) = contradicted_by(node, all) {
+        let found = format!(
+            "its /etc/pve shows quorum, but {witness} sees it offline: its cman may have ended, and then its files are old"
+        );
+        return Some(finding(Kind::PmxcfsBehind, &found).cured_by("service cman start"));
+    }
+
+    // With another key cman would start in vain. That has a finding of its own.
+    if chart.pmxcfs != Pmxcfs::Unconnected || quorate.is_some_and(|(_, other)| other.key != chart.key) {
+        return None;
+    }
+
+    if chart.has_cman_ended {
+        let ended = match quorate {
+            Some(_) => finding(
+                Kind::PmxcfsBehind,
+                "cman has ended there, so that its /etc/pve takes no writes and falls behind",
+            ),
+            None => finding(Kind::NoQuorum, "no quorum: cman has ended there, so that its vote is missing"),
+        };
+        return Some(ended.fixed_by(Fix::StartCman));
+    }
+
+    // All writes hang for some seconds after a node has died, which no restart must make worse.
+    let is_left_behind = quorate.is_some_and(|(_, other)| !other.online.contains(name));
+    let symptom = match chart.false_quorum.as_ref()? {
+        NotLive::Frozen(error) => format!("fail with \"{error}\""),
+        _ if is_left_behind => "hang".to_owned(),
+        _ => {
+            let found = "writes to its /etc/pve hang, as for up to 22 s after a node has died or on a very busy machine: \
+                         if `cias doctor --patient` still finds that a minute later, a corosync hangs and its node needs a reboot";
+            return Some(finding(Kind::Slow, found));
+        }
+    };
+    let found =
+        format!("its pmxcfs cannot synchronise with the cluster: writes {symptom}, and its files may be old");
+    Some(finding(Kind::PmxcfsBehind, &found).fixed_by(Fix::Restart))
+}
+
+/// A node that `node` claims to have quorum with, and that sees `node` offline. That is the only sign of a
+/// frozen pmxcfs on a node of version 0.1, which tests no write.
+pub(super) fn contradicted_by<'a>((patient, chart): &Answered, all: &[Answered<'a>]) -> Option<&'a str> {
+    if chart.pmxcfs != Pmxcfs::Quorate {
+        return None;
+    }
+
+    let contradicts = |(other, other_chart): &&Answered| {
+        matches!(other_chart.pmxcfs, Pmxcfs::Quorate | Pmxcfs::Outvoted)
+            && chart.online.contains(&other.peer.name)
+            && !other_chart.online.contains(&patient.peer.name)
+    };
+    all.iter().find(contradicts).map(|(other, _)| other.peer.name.as_str())
+}
+
+impl Finding {
+    /// Why cman must not be started on the node `me` without a person, given all `findings` of the doctor there.
+    pub fn obstacle_to_cman_start(findings: &[Self], me: &str) -> Option<String> {
+        let needs_rebuild = |finding: &Self| finding.cure.as_deref() == Some("cias rebuild");
+        // A node that lives and cannot be asked may have a history of its own. One that is off is reported on `me`.
+        let is_unexamined = |finding: &Self| finding.kind == Kind::Silent && finding.node != me;
+        if let Some(finding) =
+            findings.iter().find(|finding| needs_rebuild(finding) || is_unexamined(finding))
+        {
+            return Some(format!("{}: {}", finding.node, finding.found));
+        }
+
+        let own: Vec<&Self> = findings.iter().filter(|finding| finding.node == me).collect();
+        if own.iter().any(|finding| finding.fix == Some(Fix::StartCman)) {
+            return None;
+        }
+        Some(own.first().map_or("the doctor finds no need".to_owned(), |cause| cause.found.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{examined, found};
+    use super::*;
+
+    /// A node whose cman has ended while it had quorum with all others.
+    const DEAD: &str = "unconnected frozen no-cman";
+
+    #[test]
+    fn a_dead_cman_is_started_and_no_database_is_replaced_by_a_frozen_one() {
+        for (nodes, wanted) in [
+            ("DEAD", "a NoQuorum StartCman"),
+            ("DEAD, quorate sees=bc, quorate sees=bc", "a PmxcfsBehind StartCman"),
+            ("DEAD, DEAD, outvoted sees=c", "a NoQuorum StartCman | b NoQuorum StartCman"),
+            ("DEAD, down", "b PmxcfsDown Restart | a NoQuorum StartCman"),
+            ("DEAD other-key, quorate sees=bc, quorate sees=bc", "a ClusterKey FetchFrom(b)"),
+            // b was off when a froze.
+            ("DEAD sees=ac, quorate sees=bc, quorate sees=bc", "a PmxcfsBehind StartCman"),
+            // a had gone on alone.
+            ("DEAD sees=a, quorate sees=bc, quorate sees=bc", "a TwoHistories cias rebuild"),
+        ] {
+            assert_eq!(found(&nodes.replace("DEAD", DEAD)), wanted, "{nodes}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_claims_quorum_is_not_believed_against_one_that_sees_it_offline() {
+        let start = "PmxcfsBehind service cman start";
+        assert_eq!(found("quorate, quorate sees=bc, quorate sees=bc"), format!("a {start}"));
+        assert_eq!(found("quorate, quorate, outvoted sees=c"), format!("a {start} | b {start}"));
+    }
+
+    #[test]
+    fn a_pmxcfs_that_cannot_synchronise_is_restarted_but_not_one_that_waits_for_cman() {
+        for (nodes, wanted) in [
+            ("quorate, unconnected frozen", "b PmxcfsBehind Restart"),
+            ("quorate sees=ab, quorate sees=ab, unconnected hangs", "c PmxcfsBehind Restart"),
+            ("unconnected hangs, unconnected hangs, off", "a Silent cias remove c | a Slow - | b Slow -"),
+            ("quorate, quorate, unconnected hangs", "c Slow -"),
+        ] {
+            assert_eq!(found(nodes), wanted, "{nodes}");
+        }
+    }
+
+    #[test]
+    fn cman_is_started_without_a_person_only_if_all_living_nodes_have_one_history() {
+        for (nodes, wanted) in [
+            ("DEAD", None),
+            ("DEAD, DEAD, off", None),
+            ("DEAD, quorate sees=bc, quorate sees=bc", None),
+            ("DEAD sees=a, quorate sees=bc, quorate sees=bc", Some("an /etc/pve of their own")),
+            ("DEAD, outvoted sees=b, alone apart", Some("outside of the cluster")),
+            ("DEAD, empty rebuilt, quorate", Some("rebuild")),
+            ("DEAD, quorate sees=bc, heard", Some("ssh fails")),
+            ("DEAD other-key, quorate sees=bc, quorate sees=bc", Some("corosync.authkey")),
+        ] {
+            let obstacle = Finding::obstacle_to_cman_start(&examined(&nodes.replace("DEAD", DEAD)), "a");
+            assert_eq!(obstacle.is_some(), wanted.is_some(), "{nodes}: {obstacle:?}");
+            assert!(obstacle.unwrap_or_default().contains(wanted.unwrap_or_default()), "{nodes}");
+        }
+    }
+}
