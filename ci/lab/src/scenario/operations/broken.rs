@@ -1,6 +1,7 @@
 //! Clusters whose `/etc/pve` is broken, or that have lost nodes at a bad moment.
 
 use anyhow::{Result, ensure};
+use cias_firstboot::cluster::cman::KEEP_STOPPED;
 
 use super::findings::{cure, finds};
 use super::{guest, runs_on};
@@ -84,6 +85,66 @@ pub fn two_histories(rack: &mut Rack) -> Result<()> {
     rack.mails(&["guest 101 differs between the nodes"])
 }
 
+/// Holds while pmxcfs shows the quorum that it had, and takes no writes.
+const IS_FROZEN: &str = "grep '\"quorate\": 1' /etc/pve/.members && touch /etc/pve/x 2>&1 | grep busy";
+
+const KILL_COROSYNC: &str = "kill -KILL $(cat /run/corosync.pid)";
+
+/// When cman ends, pmxcfs keeps its last state. Nothing may act on that state.
+pub fn cman_dead(rack: &mut Rack) -> Result<()> {
+    rack.on_each(&format!("touch {KEEP_STOPPED}"))?;
+    frozen_master_spares_a_guest_that_it_does_not_know(rack)?;
+    fix_spares_the_only_live_database(rack)?;
+    rebuild_ignores_a_frozen_database(rack)
+}
+
+fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()> {
+    rack.servers[0].run("service cman stop")?;
+    rack.holds(0, IS_FROZEN)?;
+    for on in [0, 1] {
+        let blamed = finds(rack, on, "pmxcfs-behind")?.node;
+        ensure!(blamed == NAMES[0], "the doctor on server {on} blames {blamed}, wanted {}", NAMES[0]);
+    }
+
+    rack.holds(1, "touch /etc/pve/user.cfg")?;
+    guest(rack, 1, 120, "local")?;
+    let process = || rack.servers[1].run("pgrep -f ^guest-120/kvm");
+    let before = process()?;
+
+    // The node freezes its guest, and then asks the Master whether that is still its own.
+    rack.net.connect(&rack.servers[1].port(), false)?;
+    rack.holds(1, "pgrep -r T -f ^guest-120/kvm")?;
+    rack.net.connect(&rack.servers[1].port(), true)?;
+    rack.holds(1, "grep 'takes no writes' /run/cias/steward.json || ! pgrep -r T -f ^guest-120/kvm")?;
+
+    rack.servers[0].run(&format!("{IS_FROZEN} && rm {KEEP_STOPPED}"))?;
+    rack.mails(&["cman had ended, and was started again"])?;
+    runs_on(rack, 120, 1)?;
+    ensure!(process()? == before, "guest 120 did not run on");
+    rack.whole(3)
+}
+
+fn fix_spares_the_only_live_database(rack: &Rack) -> Result<()> {
+    rack.servers[1..].iter().try_for_each(|server| server.run(KILL_COROSYNC).map(drop))?;
+    rack.holds(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
+    cure(rack, 0, "no-quorum", "")?;
+    rack.whole(3)?;
+    rack.servers.iter().try_for_each(|server| server.run("! ls /var/lib/cias/saved/*-doctor").map(drop))
+}
+
+fn rebuild_ignores_a_frozen_database(rack: &Rack) -> Result<()> {
+    rack.servers[2].run("service cman stop")?;
+    rack.holds(2, IS_FROZEN)?;
+    rack.servers[1].run("qm stop 120")?;
+    rack.holds(1, "rm /etc/pve/local/qemu-server/120.conf")?;
+    rack.servers[2].run(&format!("[ -e /etc/pve/nodes/{}/qemu-server/120.conf ]", NAMES[1]))?;
+
+    let plan = rack.servers[0].run("cias rebuild --dry-run")?;
+    ensure!(!plan.contains("guest 120"), "the rebuild would bring a destroyed guest back:\n{plan}");
+    cure(rack, 0, "pmxcfs-behind", "")?;
+    rack.whole(3)
+}
+
 pub fn one_left(rack: &mut Rack) -> Result<()> {
     rack.servers[0].run("mfssetgoal -r 3 /mnt/mfs/a")?;
     (0..3).zip(101..).try_for_each(|(at, id)| guest(rack, at, id, "a_mfs"))?;
@@ -104,9 +165,9 @@ pub fn one_left(rack: &mut Rack) -> Result<()> {
 pub fn half_joined(rack: &mut Rack) -> Result<()> {
     // Its join stops once it is in cluster.conf.
     let third = rack.add()?;
-    third.put("/usr/sbin/scp", 0o755, "#!/bin/sh\nrm /usr/sbin/scp\nexec sleep 999\n")?;
+    third.put("/usr/sbin/rsync", 0o755, "#!/bin/sh\ncase $* in *corosync.authkey*) rm /usr/sbin/rsync; exec sleep 999 ;; esac\nexec /usr/bin/rsync \"$@\"\n")?;
     third.power_on()?;
-    rack.holds(2, "[ ! -e /usr/sbin/scp ]")?;
+    rack.holds(2, "[ ! -e /usr/sbin/rsync ]")?;
     [0, 2].iter().try_for_each(|at| rack.servers[*at].power_off())?;
     rack.servers[0].power_on()?;
     cure(rack, 1, "half-joined", NAMES[2])?;

@@ -1,6 +1,7 @@
 //! Each finding of the doctor, and its cure.
 
 use anyhow::{Context, Result, ensure};
+use cias_firstboot::cluster::cman::KEEP_STOPPED;
 use serde::Deserialize;
 
 use super::guest;
@@ -60,7 +61,7 @@ esac
 #[derive(Debug, Deserialize)]
 pub struct Finding {
     kind: String,
-    node: String,
+    pub node: String,
     found: String,
     pub cure: Option<String>,
 }
@@ -131,6 +132,8 @@ pub fn each(rack: &mut Rack) -> Result<()> {
     rack.servers[0]
         .run("printf '# no end' >>/etc/pve/vzdump.cron; for look in 1 2 3; do cias watch health; done")?;
     rack.mails(&["NO BACKUP RUNS", "cias doctor --fix"])?;
+    // The agent must not be quicker than the doctor where cman is stopped.
+    rack.on_each(&format!("touch {KEEP_STOPPED}"))?;
     for (kind, at, fault) in FAULTS {
         rack.servers[*at].run(fault)?;
         cure(rack, 0, kind, "").context(*fault)?;

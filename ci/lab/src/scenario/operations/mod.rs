@@ -87,6 +87,12 @@ pub const ALL: &[Scenario] = &[
         broken::two_histories,
         "both sides have written to /etc/pve, and a rebuild keeps the guests of both"
     ),
+    scenario!(
+        "cman-dead",
+        3,
+        broken::cman_dead,
+        "nothing trusts the /etc/pve of a node whose cman has ended, and cman is started again"
+    ),
     scenario!("doctor", 3, findings::each, "each fault is found, and the printed command cures it"),
     scenario!(
         "power-flicker",
