@@ -19,6 +19,7 @@ fn programs() -> [(Command, &'static str); 2] {
 /// Commands whose examples need more than a node without a cluster, as documents are tried on; and what they need.
 const NOT_RUN: &[(&str, &str)] = &[
     ("cias backup-gateway", "needs MooseFS"),
+    ("cias chunkserver-auth", "needs a cluster"),
     ("cias demote", "changes the routes of a Master"),
     ("cias enrol", "needs a cluster"),
     ("cias export-vms", "needs a cluster"),

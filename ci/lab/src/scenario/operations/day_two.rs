@@ -9,6 +9,9 @@ use crate::scenario::Lab;
 use crate::site::Programs;
 use crate::soak::guests::creation;
 
+/// Succeeds on a node whose metadata server would refuse chunkservers without the code.
+const REQUIRES_AUTH: &str = "grep -q ^AUTH_CODE /etc/mfs/mfsmaster.cfg";
+
 /// Where `ci/upgrade` puts the earlier programs.
 const EARLIER: &str = "target/lab/earlier";
 
@@ -97,6 +100,15 @@ pub fn run(rack: &mut Rack) -> Result<()> {
     rack.holds(3, "cias status; cias status | grep 'has replaced'")?;
     rack.servers[3].put("/etc/cias/site.toml", 0o600, new)?;
     rack.whole(4)?;
+
+    // The node from the new media has the same code as those from before the rotation.
+    rack.on_each(REQUIRES_AUTH)?;
+    rack.holds(3, "cias run")?;
+    rack.show(1, "cias chunkserver-auth off --yes", &["accepts any chunkserver"])?;
+    rack.on_each(&format!("! {REQUIRES_AUTH}"))?;
+    rack.show(1, "cias chunkserver-auth on --yes", &["refuses chunkservers"])?;
+    rack.on_each(REQUIRES_AUTH)?;
+
     runs_on(rack, 101, 2)?;
     writes(rack, 2)
 }
@@ -141,6 +153,11 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
     rack.holds(0, concat!("[ $(cias status | grep -c ' version ", env!("CARGO_PKG_VERSION"), ",') = 3 ]"))?;
     rack.on_each("iptables -S INPUT | grep cias-access && grep -x 'UseDNS no' /etc/ssh/sshd_config")?;
     ensure!(founder.run(server)? == before, "the metadata server was restarted");
+
+    // The upgrade locks nobody out. After the command all chunkservers must authenticate at the next Master.
+    rack.on_each(&format!("! {REQUIRES_AUTH}"))?;
+    rack.show(2, "cias chunkserver-auth on --yes", &["refuses chunkservers"])?;
+    rack.on_each(REQUIRES_AUTH)?;
     rack.show(0, "cias switch pve-rack-a-1-1", &[])?;
     rack.servers[2].run("! grep 'frozen were {1' /var/log/cias/master.log")?;
     writes(&rack, 2)
