@@ -1,0 +1,206 @@
+//! The product's parsers against recordings of the real programs of Proxmox VE 3.2
+//! (ci/pve-standins/tests/transcripts/README.md).
+#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![expect(clippy::disallowed_methods, reason = "tests set their machines up")]
+
+#[path = "../../ci/pve-standins/tests/transcripts/reader.rs"]
+mod transcripts;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use cias_firstboot::cluster::conf;
+use cias_firstboot::cluster::members::Members;
+use cias_firstboot::host::log::Log;
+use cias_firstboot::host::runner::{Command, Output, Runner};
+use cias_firstboot::host::system::{Sysroot, System};
+use cias_firstboot::master::guests::config::{Config, Disks};
+use cias_firstboot::services::backup::choose;
+use cias_firstboot::services::guests::own::{self, Kind};
+use cias_firstboot::services::inventory::guests as vmlist;
+use cias_firstboot::services::storage::{config as storage, schedule};
+use cias_firstboot::site::{self, Backup};
+use transcripts::Record;
+
+const CLUSTER: &str = "DLLL-CIAS";
+
+fn record(file: &str, line: usize) -> Record {
+    let found = transcripts::all().into_iter().find(|record| record.file == file && record.line == line);
+    found.unwrap_or_else(|| panic!("no record begins at {file}.txt:{line}"))
+}
+
+/// Answers every command as the record did.
+impl Runner for Record {
+    fn output(&self, _: &Command) -> anyhow::Result<Output> {
+        Ok(Output { code: self.code, stdout: self.stdout.clone(), stderr: self.stderr.clone() })
+    }
+}
+
+/// A node with a mounted /etc/pve, and these files.
+fn node(files: &[(&str, &str)]) -> (tempfile::TempDir, Sysroot) {
+    let directory = tempfile::tempdir().unwrap();
+    let root = Sysroot::new(directory.path());
+    fs::create_dir_all(root.path("/etc/pve/nodes/me/qemu-server")).unwrap();
+    std::os::unix::fs::symlink("nodes/me", root.path("/etc/pve/local")).unwrap();
+    for (path, text) in files {
+        fs::create_dir_all(root.path(path).parent().unwrap()).unwrap();
+        fs::write(root.path(path), text).unwrap();
+    }
+    (directory, root)
+}
+
+#[test]
+fn every_recorded_members_file_is_understood() {
+    // The record's line, whether it shows quorum, the nodes that are online, and those with an address.
+    let wanted = [
+        (1, Some(true), 1, 1),
+        (39, Some(true), 3, 3),
+        (140, Some(true), 3, 3),
+        (155, Some(true), 2, 3),
+        (170, Some(false), 1, 1),
+        (193, Some(true), 3, 3),
+        (217, Some(true), 2, 3),
+        (232, None, 0, 0),
+        (244, Some(true), 2, 2),
+        (274, None, 0, 0),
+        (283, Some(true), 1, 1),
+        (299, Some(true), 2, 2),
+        (316, Some(true), 2, 1),
+        (330, Some(true), 3, 3),
+        (351, Some(false), 1, 3),
+    ];
+
+    let mut found = Vec::new();
+    for record in
+        transcripts::all().iter().filter(|record| record.command.starts_with("cat /etc/pve/.members"))
+    {
+        // Other commands' output may follow the file.
+        let text = &record.stdout[..=record.stdout.rfind('}').unwrap()];
+        let (_directory, root) = node(&[("/etc/pve/.members", text)]);
+        let members = Members::read(&root).unwrap().unwrap();
+
+        let quorum = members.cluster.is_some().then(|| members.is_quorate_in(CLUSTER));
+        assert_eq!(members.lacks_quorum_in(CLUSTER), quorum == Some(false), "line {}", record.line);
+        let online = members.nodes.keys().filter(|name| members.is_online(name)).count();
+        let with_address = members.nodes.values().filter(|node| node.ip.is_some()).count();
+        found.push((record.line, quorum, online, with_address));
+    }
+    assert_eq!(found, wanted);
+}
+
+#[test]
+fn the_list_of_guests_may_have_no_ids() {
+    for (line, wanted) in [(14, &[][..]), (127, &[101, 102, 103])] {
+        let (_directory, root) = node(&[("/etc/pve/.vmlist", &record("pmxcfs-files", line).stdout)]);
+        let guests = vmlist::read(&root).unwrap().ids;
+        assert_eq!(guests.keys().copied().collect::<Vec<_>>(), wanted);
+        assert!(guests.values().all(|owner| owner.node == "pve-rack-a-0-1" && owner.kind == "qemu"));
+    }
+}
+
+#[test]
+fn nodes_that_share_a_line_of_cluster_conf_are_all_found() {
+    let names = ["pve-rack-a-0-1", "pve-rack-a-1-1", "pve-rack-a-1-2"];
+    for (line, wanted) in [(23, &names[..1]), (54, &names[..]), (258, &names[1..])] {
+        let (_directory, root) = node(&[("/etc/pve/cluster.conf", &record("pmxcfs-files", line).stdout)]);
+        assert_eq!(conf::nodes(&root), wanted);
+    }
+}
+
+#[test]
+fn the_recorded_storages_need_no_change() {
+    let (_directory, root) = node(&[(site::installed::FILE, include_str!("support/site.toml"))]);
+    fs::set_permissions(root.path(site::installed::FILE), fs::Permissions::from_mode(0o600)).unwrap();
+    let mut wanted = storage::wanted(&site::installed::load(&root).unwrap(), true);
+    wanted.retain(|storage| storage.kind == "dir");
+    assert_eq!(wanted.len(), 2);
+
+    let found = storage::parse(&record("pvesm", 1).stdout);
+    assert_eq!(storage::deeds(&found, wanted), (vec![], vec![]));
+}
+
+#[test]
+fn a_disabled_nas_is_told_from_an_enabled_one() {
+    for (line, is_disabled) in [(52, true), (68, false)] {
+        let nas = storage::parse(&record("pvesm", line).stdout).remove("nas1").unwrap();
+        assert_eq!((nas.kind.as_str(), nas.values["server"].as_str()), ("nfs", "10.253.0.1"));
+        assert_eq!(nas.values.contains_key("disable"), is_disabled);
+    }
+}
+
+#[test]
+fn the_schedule_that_the_real_web_interface_listed_is_the_products() {
+    let backup = Backup { guests: "0 2 * * 7".to_owned(), gateway: "0 2 * * 1".to_owned() };
+    let wanted = schedule::Wanted { backup: &backup, mail: "admin@example.com", has_gateway: false };
+    let written = schedule::corrected(None, &wanted).unwrap();
+    assert_eq!(String::from_utf8(written).unwrap(), record("vzdump", 1).stdout);
+}
+
+#[test]
+fn running_guests_are_read_from_the_lists() {
+    for (file, line, kind, wanted) in [
+        ("qm", 1, Kind::Machine, &[][..]),
+        ("qm", 5, Kind::Machine, &[101, 102, 103]),
+        ("qm", 90, Kind::Machine, &[]),
+        ("pvectl", 1, Kind::Container, &[]),
+        ("pvectl", 5, Kind::Container, &[]),
+        ("pvectl", 16, Kind::Container, &[110]),
+    ] {
+        let (_directory, root) = node(&[]);
+        let system = System { root, runner: &record(file, line), log: &Log::silent() };
+        let wanted: BTreeSet<u32> = wanted.iter().copied().collect();
+        assert_eq!(own::running(&system, kind).unwrap(), wanted, "{file}.txt:{line}");
+    }
+}
+
+#[test]
+fn the_disks_of_recorded_guests_are_located() {
+    let storages = record("pvesm", 1).stdout;
+    let path = "/etc/pve/nodes/me/qemu-server/100.conf";
+    for (file, line, disks, files) in [
+        // A CD drive, a commented-out drive and an unused disk are not among a guest's disks.
+        ("qm", 14, Disks::Shared, &["/mnt/mfs/a/images/103/vm-103-disk-1.raw"][..]),
+        ("qmrestore", 1, Disks::Local, &["/var/lib/vz/images/107/vm-107-disk-1.raw"]),
+        (
+            "qmrestore",
+            13,
+            Disks::Mixed,
+            &["/var/lib/vz/images/108/vm-108-disk-1.raw", "/mnt/mfs/a/images/108/vm-108-disk-2.raw"],
+        ),
+        ("qmrestore", 41, Disks::Local, &["/var/lib/vz/images/130/vm-130-disk-1.raw"]),
+        ("vma", 1, Disks::Local, &["/var/lib/vz/images/102/vm-102-disk-1.raw"]),
+    ] {
+        let (_directory, root) =
+            node(&[("/etc/pve/storage.cfg", &storages), (path, &record(file, line).stdout)]);
+        let config = Config::read(&root, path).unwrap();
+        assert_eq!(config.files, files, "{file}.txt:{line}");
+        assert_eq!((config.disks, config.starts_at_boot), (disks, true), "{file}.txt:{line}");
+        assert_eq!(own::all(&root).unwrap()[0].is_on_moosefs, disks != Disks::Local, "{file}.txt:{line}");
+    }
+}
+
+#[test]
+fn an_archive_is_chosen_and_not_its_log() {
+    let listing = record("vzdump", 92).stdout;
+    let names: Vec<String> = listing.lines().take(6).map(str::to_owned).collect();
+    let newest = choose::newest_of(&names, 107, &[".vma", ".vma.gz"]);
+    assert_eq!(newest, Some("vzdump-qemu-107-2026_12_26-07_16_54.vma.gz"));
+}
+
+#[test]
+fn the_error_of_a_failed_task_has_the_reason_from_stdout() {
+    for (file, line, reason) in [
+        ("qm", 54, "VM uses local disks"),
+        ("qm", 66, "can't migrate local cdrom 'local:iso/debian.iso'"),
+        ("qm", 135, "can't migrate VM which uses local devices"),
+        ("qm", 191, "VM is locked (backup)"),
+        ("pvectl", 29, "cant migrate running container without --online"),
+        ("qmrestore", 65, "unable to commit configuration file"),
+        ("qmrestore", 103, "short vma extent"),
+        ("vzdump", 72, "unable to find VM '100'"),
+    ] {
+        let error = record(file, line).run(&Command::new(file)).unwrap_err().to_string();
+        assert!(error.contains(reason), "{file}.txt:{line}: {error}");
+    }
+}
