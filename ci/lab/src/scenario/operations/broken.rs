@@ -146,7 +146,7 @@ fn rebuild_ignores_a_frozen_database(rack: &Rack) -> Result<()> {
 }
 
 pub fn one_left(rack: &mut Rack) -> Result<()> {
-    rack.servers[0].run("mfssetgoal -r 3 /mnt/mfs/a")?;
+    rack.servers[0].run("mfssetsclass -r 3CP /mnt/mfs/a")?;
     (0..3).zip(101..).try_for_each(|(at, id)| guest(rack, at, id, "a_mfs"))?;
     rack.servers[..2].iter().try_for_each(Server::power_off)?;
     cure(rack, 2, "no-master", "DLLL-CIAS")?;
