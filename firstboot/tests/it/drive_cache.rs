@@ -17,6 +17,7 @@ const SNAPSHOT: &str = "\n[before]\nvirtio0: a_mfs:101/vm-101-disk-1.raw,size=32
 pub fn answer_the_doctor(node: &Node) {
     node.answers("date", Some("exec /bin/date \"$@\""));
     node.answers("stat", Some("true"));
+    node.answers("rmdir", Some("exec /bin/rmdir \"$@\""));
 }
 
 fn configuration(id: u32) -> String {
