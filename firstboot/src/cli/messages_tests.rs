@@ -9,7 +9,8 @@ use super::Cli;
 use crate::host::runner::table::tests::{shipped, sources};
 
 /// What the boot scripts of the target know, of those that messages name (docs/facts.md 16, 17).
-const ACTIONS: [(&str, &[&str]); 5] = [
+const ACTIONS: [(&str, &[&str]); 6] = [
+    ("cman", &["start", "stop"]),
     ("keepalived", &["start", "stop", "restart", "reload"]),
     ("postfix", &["start", "stop", "restart", "reload", "status"]),
     ("pve-cluster", &["start", "stop", "restart", "status"]),

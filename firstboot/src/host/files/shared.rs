@@ -20,7 +20,7 @@ pub fn write_shared(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
     failpoint::hit(&format!("write {shown} before"));
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = path.with_file_name(format!("{name}.tmp.{}", std::process::id()));
-    let folder = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+    let folder = path.parent().map_or(Ok(()), create_while_mounted);
     let written = folder
         .and_then(|()| std::fs::write(&temporary, bytes))
         .and_then(|()| std::fs::rename(&temporary, path))
@@ -82,6 +82,9 @@ pub(super) fn classify(path: &Path, error: io::Error) -> anyhow::Error {
             .error(format!("pmxcfs has no contact with the cluster ({error}): `cias doctor` tells why")),
         Some(Errno::EPERM) => Class::TryLater
             .error(format!("a node joined or dropped out of the cluster just then ({error}): try again")),
+        None if error.kind() == ErrorKind::NotConnected => {
+            Class::TryLater.error("/etc/pve is not mounted: `cias doctor` tells why")
+        }
         _ => error.into(),
     }
 }
@@ -110,6 +113,17 @@ mod tests {
         let mount_point = root.path().join("etc/pve");
         std::fs::create_dir_all(&mount_point).unwrap();
         assert!(probe_shared(&mount_point.join("priv/cias/liveness/probe")).is_err());
+        assert_eq!(std::fs::read_dir(mount_point).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_write_creates_no_directory_on_the_bare_mount_point() {
+        let root = tempfile::tempdir().unwrap();
+        let mount_point = root.path().join("etc/pve");
+        std::fs::create_dir_all(&mount_point).unwrap();
+
+        let error = write_shared(&mount_point.join("nodes/a/cias.json"), "{}").unwrap_err();
+        assert_eq!(Class::of(&error), Class::TryLater);
         assert_eq!(std::fs::read_dir(mount_point).unwrap().count(), 0);
     }
 

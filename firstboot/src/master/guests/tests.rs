@@ -16,7 +16,7 @@ use crate::tree::Tree;
 fn cluster(guest: &str) -> Tree {
     Tree::from_text(&format!(
         "/etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\\n\\tshared\\n\\nnfs: nas\\n\\tserver x\\n\\ndir: own\\n\\tshared 0\n\
-         /var/lib/pve-cluster/config.db = x\n/etc/pve/nodes/b/qemu-server/\n/etc/pve/nodes/a/qemu-server/101.conf = {guest}\n"
+         /var/lib/pve-cluster/config.db = x\n/etc/pve/local -> nodes/b\n/etc/pve/nodes/b/qemu-server/\n/etc/pve/nodes/a/qemu-server/101.conf = {guest}\n"
     ))
 }
 
