@@ -7,7 +7,8 @@ use anyhow::{Context, Result};
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::members::{self, Members};
+use crate::cluster::liveness;
+use crate::cluster::members::Members;
 use crate::cluster::mismatch;
 use crate::cluster::peers::{self, Peer};
 use crate::host::outcome::Class;
@@ -165,11 +166,10 @@ impl Member<'_> {
         peers::find(self.root, &self.view()?.leader().context("there is no Master")?.1.name)
     }
 
-    /// Who is online, if `/etc/pve` can be written.
+    /// Who is online, if a new probe proves that `/etc/pve` takes writes.
     pub(super) fn quorum(&self) -> Option<Members> {
-        Members::read(self.root).ok()?.filter(|members| {
-            members.is_quorate_in(&self.site.site.cluster_name) && members::is_writable(self.root)
-        })
+        liveness::prove(self.root, liveness::MEMBERSHIP_CHANGE).ok()?;
+        Members::read(self.root).ok()?.filter(|members| members.is_quorate_in(&self.site.site.cluster_name))
     }
 
     /// All members of a cluster with quorum, the Master last.
