@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use super::cman_restart;
 use crate::cluster::{cman, last_cluster, members};
 use crate::host::log::Log;
 use crate::host::runner::Host;
@@ -61,7 +62,7 @@ fn is_dead_on_a_member(root: &Sysroot) -> bool {
 }
 
 fn restart_and_notify(system: &System) -> Result<()> {
-    cman::restart(system)?;
+    cman_restart::restart(system)?;
 
     let subject = "cman had ended, and was started again";
     system.log.say(&format!("agent: {subject}"));

@@ -5,6 +5,7 @@
 //! ([`crate::state::agent`]) before it is acted on, so a kill at any moment loses nothing.
 
 mod backoff;
+mod cman_restart;
 mod cman_watcher;
 mod follow;
 mod job;

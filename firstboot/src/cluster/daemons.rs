@@ -116,7 +116,10 @@ pub fn await_members(system: &System, name: &str, others: &[&str], limit: Durati
 /// by itself.
 pub fn await_quorum(system: &System, name: &str) -> Result<()> {
     if cman::has_ended(&system.root) {
-        cman::check_restart(system)?;
+        // Only the doctor can tell whether the nodes still have one history, so the restart is left to those who ask it.
+        return Err(Class::TryLater.error(
+            "cman has ended: the agent starts it again if that is safe, and `cias doctor` tells what stands in the way",
+        ));
     }
 
     // If cman runs already, this starts what it left out while there was no quorum (docs/facts.md 16).
