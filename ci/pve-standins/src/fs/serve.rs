@@ -51,9 +51,13 @@ fn answer_empty(reply: ReplyEmpty, done: Result<(), Errno>) {
 }
 
 impl Filesystem for Fs {
-    /// Like the real daemon, this one ends when its file system is unmounted.
+    /// Like the real daemon, this one ends when its file system is unmounted, but not at once: the recorded `pvecm add`
+    /// unmounts it, and then still finds the daemon running.
     fn destroy(&mut self) {
-        let _ = kill(nix::unistd::getpid(), Signal::SIGTERM);
+        std::thread::spawn(|| {
+            std::thread::sleep(std::time::Duration::from_secs(3));
+            let _ = kill(nix::unistd::getpid(), Signal::SIGTERM);
+        });
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
