@@ -67,7 +67,6 @@ pub fn make(programs: &Programs, folder: &Path, change: impl FnOnce(&mut Documen
     open_to_lab(&mut document, &site.key)?;
     document["network"]["gateway"] = value(crate::net::GATEWAY);
     document["role"]["founder"]["serial"] = value(FOUNDER);
-    document["role"]["priority"] = value(50);
     document["install"]["disk"]["serial"] = value(SYSTEM);
     document["install"]["countdown"] = value(2);
     change(&mut document);
@@ -75,8 +74,8 @@ pub fn make(programs: &Programs, folder: &Path, change: impl FnOnce(&mut Documen
     Ok(site)
 }
 
-/// The least that the lab must change in a site: root accepts a new ssh key, which is written to `key`, and the nodes ping nothing
-/// outside the lab.
+/// The least that the lab must change in a site: root accepts a new ssh key, which is written to `key`; a server may be Master
+/// although it is far below the hardware minimum; and the nodes ping nothing outside the lab.
 pub fn open_to_lab(site: &mut DocumentMut, key: &Path) -> Result<()> {
     let public_file = key.with_extension("pub");
     files::remove(key)?;
@@ -86,6 +85,7 @@ pub fn open_to_lab(site: &mut DocumentMut, key: &Path) -> Result<()> {
 
     let public = std::fs::read_to_string(&public_file).context("reading the lab's key")?;
     site["site"]["ssh_keys"] = value(toml_edit::Array::from_iter([public.trim()]));
+    site["role"]["priority"] = value(50);
     // Earlier releases do not have this section.
     if site.contains_key("power") {
         site["power"]["targets"] = value(toml_edit::Array::new());

@@ -10,6 +10,9 @@ use cias_firstboot::host::runner::{Command, Host, Runner};
 use super::Lab;
 use crate::{base, terminal};
 
+/// The options of `unshare` that enter a root directory, which follows them, and give it a /proc.
+const ENTER: [&str; 4] = ["--pid", "--kill-child", "--mount-proc", "--root"];
+
 /// How long one command may take.
 const LIMIT: Duration = Duration::from_mins(15);
 
@@ -49,7 +52,11 @@ impl Workstation {
     /// the user types then.
     pub fn user_at_terminal(&self, lines: &str, answer: impl Fn(&str) -> Option<String>) -> Result<String> {
         base::put(&self.home(), "typed.sh", 0o644, lines)?;
-        let session = format!("chroot {} su --login anna --command 'bash -e typed.sh'", quote::path(&self.0));
+        let session = format!(
+            "unshare {} {} su --login anna --command 'bash -e typed.sh'",
+            ENTER.join(" "),
+            quote::path(&self.0)
+        );
         let mut command = std::process::Command::new("timeout");
         command.arg(crate::wait::here(LIMIT).as_secs().to_string());
         command.args(["script", "--quiet", "--return", "--command", &session, "/dev/null"]);
@@ -70,7 +77,7 @@ impl Workstation {
     }
 
     fn run(&self, words: &[&str]) -> Result<String> {
-        let call = Command::new("chroot").arg(shown(&self.0)).args(words.iter().copied());
+        let call = Command::new("unshare").args(ENTER).arg(shown(&self.0)).args(words.iter().copied());
         run(call.env("DEBIAN_FRONTEND", "noninteractive"))
     }
 }
