@@ -44,10 +44,10 @@ pub struct Options {
     /// Add each round to this file, and leave out those that it has
     #[arg(long, value_name = "FILE")]
     results: Option<PathBuf>,
-    /// Use this machine's `MooseFS` 3.0 and keepalived instead of the shipped ones
+    /// Use this machine's MooseFS 3.0 and keepalived instead of the shipped ones
     #[arg(long, conflicts_with = "old_moosefs")]
     host_moosefs: bool,
-    /// Use the programs of `MooseFS` 1.6.27 in this folder, built for /etc and /var/lib
+    /// Use the programs of MooseFS 1.6.27 in this folder, built for /etc and /var/lib
     #[arg(long, value_name = "DIR")]
     old_moosefs: Option<PathBuf>,
     /// Leave a precaution out, to see a round fail
