@@ -9,10 +9,9 @@ use crate::look_alike;
 use crate::shell;
 use crate::standins;
 use std::fs;
-use std::io::{Read, Write};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{ChildStdin, ChildStdout, Command, Stdio};
+use std::process::Command;
 
 use crate::tree::Tree;
 
@@ -34,17 +33,17 @@ const ALLOWED: [&str; 12] = [
 
 /// What `init` and `openssl passwd` ask, and what the person types then.
 const ANSWERS: [(&str, &str); 11] = [
-    ("Password: ", "correct horse\n"),
-    ("Root's password for all nodes: ", "correct horse\n"),
-    ("Once more: ", "correct horse\n"),
-    ("mail address: ", "admin@example.com\n"),
-    ("[example.com]: ", "\n"),
-    ("[10.0.0.254/8]: ", "\n"),
-    ("[smallest]: ", "\n"),
-    ("[Europe/Berlin]: ", "\n"),
-    ("[en-us]: ", "\n"),
-    ("or none [none]: ", "\n"),
-    ("(yes/no) ", "yes\n"),
+    ("Password: ", "correct horse"),
+    ("Root's password for all nodes: ", "correct horse"),
+    ("Once more: ", "correct horse"),
+    ("mail address: ", "admin@example.com"),
+    ("[example.com]: ", ""),
+    ("[10.0.0.254/8]: ", ""),
+    ("[smallest]: ", ""),
+    ("[Europe/Berlin]: ", ""),
+    ("[en-us]: ", ""),
+    ("or none [none]: ", ""),
+    ("(yes/no) ", "yes"),
 ];
 
 /// How long a block may take, in seconds; the longest builds the release.
@@ -165,36 +164,22 @@ impl Place {
         let path = here.join("block.sh");
         fs::write(&path, &block.text).unwrap();
         let search = format!("{}:{}", here.join("bin").display(), std::env::var("PATH").unwrap_or_default());
-        let mut child = Command::new("timeout")
+        let mut command = Command::new("timeout");
+        command
             .args([LIMIT, "script", "--quiet", "--return", "--command"])
             .arg(format!("bash -euo pipefail {}", path.display()))
             .arg("/dev/null")
             .current_dir(here)
-            .env("PATH", search)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let said = converse(child.stdout.take().unwrap(), child.stdin.take().unwrap());
-        let status = child.wait().unwrap();
-        assert!(status.success(), "{}: {status}\n{}\n{said}", block.place, block.text);
+            .env("PATH", search);
+        let (succeeded, said) = lab::terminal::converse(&mut command, answer).unwrap();
+        assert!(succeeded, "{}:\n{}\n{said}", block.place, block.text);
     }
 }
 
-/// Answers each question as it comes, until the block is done; returns all that was on the screen.
-fn converse(mut screen: ChildStdout, mut keyboard: ChildStdin) -> String {
-    let (mut said, mut answered, mut chunk) = (String::new(), 0, [0; 4096]);
-    loop {
-        let length = screen.read(&mut chunk).unwrap();
-        if length == 0 {
-            return said;
-        }
-        said += &String::from_utf8_lossy(&chunk[..length]);
-        if let Some((_, answer)) = ANSWERS.iter().find(|(question, _)| said[answered..].ends_with(question)) {
-            answered = said.len();
-            keyboard.write_all(answer.as_bytes()).unwrap();
-        }
-    }
+/// What the person types when the screen ends with a question.
+fn answer(screen: &str) -> Option<String> {
+    let (_, typed) = ANSWERS.iter().find(|(question, _)| screen.ends_with(question))?;
+    Some((*typed).to_owned())
 }
 
 /// Where cargo builds.
