@@ -103,6 +103,7 @@ const MOOSEFS: Source = Source {
         embedded!("patches/moosefs/03-web-view-with-python-2.7.patch"),
         embedded!("patches/moosefs/04-web-view-without-name-server.patch"),
         embedded!("patches/moosefs/05-reuse-large-blocks.patch"),
+        embedded!("patches/moosefs/06-no-write-past-a-leaving-chunkserver.patch"),
     ],
     recipe: embedded!("recipes/moosefs.sh"),
     licence_files: &["COPYING"],

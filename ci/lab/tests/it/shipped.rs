@@ -52,6 +52,50 @@ fn moosefs_stores_a_file_and_gives_it_back_through_another_mount() {
 }
 
 #[test]
+fn a_copy_that_missed_a_write_because_its_chunkserver_stopped_is_outdated() {
+    run(r#"
+        mkdir master mount
+        printf 'MFSM NEW' >master/metadata.mfs
+        echo '* / rw,alldirs,maproot=0' >exports
+        for name in master 9501 9502; do
+            mkdir -p $name/disk
+            echo "$PWD/$name/disk" >$name/disks
+            printf '%s\n' WORKING_USER=root WORKING_GROUP=root "DATA_PATH=$PWD/$name" "EXPORTS_FILENAME=$PWD/exports" MASTER_TIMEOUT=60 \
+                "HDD_CONF_FILENAME=$PWD/$name/disks" MASTER_HOST=10.254.0.1 HDD_LEAVE_SPACE_DEFAULT=1MiB CSSERV_LISTEN_PORT=$name >$name/settings
+        done
+        start() { "$tree/usr/sbin/$1" -f -c "$PWD/$2/settings" start 2>/dev/null & }
+        start mfsmaster master && master=$!
+        eventually 'ss -Hltn | grep :9421'
+        old usr/bin/mfsmount -H 10.254.0.1 "$PWD/mount"
+        has_copies="rm -f mount/probe && echo x | dd of=mount/probe conv=fsync && $tree/usr/bin/mfsfileinfo mount/probe | grep"
+        # The metadata server reads the newest connection first.
+        start mfschunkserver 9501 && staying=$!
+        eventually "$has_copies 9501"
+        start mfschunkserver 9502 && leaving=$!
+        eventually "$has_copies 9502"
+        has_unread() { eventually "ss -Htn '$1' | awk '\$2 > 20' | wc -l | grep -x 2"; }
+
+        # Both create the chunk, and one says goodbye, before the metadata server reads any of it.
+        kill -STOP $staying $leaving
+        seq 999 | dd of=mount/file conv=fsync &
+        writer=$!
+        has_unread 'dport = 9420'
+        kill -STOP $master
+        kill -CONT $staying $leaving
+        eventually '[ "$(find 950? -name "chunk_*" -size -9k | wc -l)" = 2 ]'
+        has_unread 'sport = 9420'
+        kill $leaving && wait $leaving
+        kill -CONT $master
+        wait $writer
+
+        # The copy that missed the write must have an older version, which is a part of its name.
+        missed=$(find 9502 -name 'chunk_*' -size -9k -printf %f)
+        [ -n "$missed" ]
+        [ -z "$(find 9501 -name "$missed")" ]
+    "#);
+}
+
+#[test]
 fn keepalived_takes_the_address_with_a_password_and_gives_it_up_when_it_ends() {
     run(r#"
         printf '%s\n' 'vrrp_instance test {' 'interface wire' 'virtual_router_id 1' 'authentication {' 'auth_type PASS' 'auth_pass x' \
