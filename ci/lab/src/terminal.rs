@@ -29,3 +29,22 @@ pub fn converse(command: &mut Command, answer: impl Fn(&str) -> Option<String>) 
         }
     }
 }
+
+/// What is left on the screen of all that was `shown`. A progress bar erases its line before it draws it again.
+pub fn final_screen(shown: &str) -> String {
+    const ERASE_LINE: &str = "\u{1b}[2K";
+
+    let lines: Vec<&str> = shown.lines().filter_map(|line| line.rsplit(ERASE_LINE).next()).collect();
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_progress_bar_leaves_nothing_on_the_screen() {
+        let shown = "plan\r\ncopy [> ]\r\u{1b}[2Kcopy [=>]\r\u{1b}[2Kdone\r\n";
+        assert_eq!(final_screen(shown), "plan\ndone");
+    }
+}

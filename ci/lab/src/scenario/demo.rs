@@ -1,10 +1,14 @@
 //! What `ci/demo` shows: the README's commands, an unattended installation, a cluster of three, and the death of its Master.
 
+use std::path::Path;
+
 use anyhow::Result;
+use cias_firstboot::host::files;
+use cias_firstboot::host::runner::{Command, Host, Runner};
 use toml_edit::DocumentMut;
 
 use super::Lab;
-use super::fleet::{Fleet, SITE, Template};
+use super::fleet::{Fleet, Template};
 use super::install_run::{InstallRun, disk};
 use super::readme::{self, Built, READ_AND_WRITE, WRITE_FILE};
 use super::services_snapshots::{self, MEMORY, VIP};
@@ -12,7 +16,7 @@ use super::snapshots::{self, NODES};
 use crate::machine::has_kvm;
 use crate::phases::Phases;
 use crate::site::{self, SYSTEM};
-use crate::volume::Inside;
+use crate::terminal::final_screen;
 
 const NAME: &str = "demo";
 
@@ -22,8 +26,9 @@ const STATUS: &str = "cias status && df -h /mnt/mfs";
 /// Runs the demo, and prints what a user would see.
 pub fn demo(lab: &Lab) -> Result<()> {
     let built = readme::follow_readme(lab, &lab.folder.join(NAME))?;
-    println!("{}", built.screen);
+    println!("{}", final_screen(&built.screen));
 
+    open_iso_to_lab(lab, &built)?;
     let template = install(lab, built)?;
     let fleet = Fleet::new(lab, NAME, &template, NODES.len())?;
     let mut guests = fleet.start(0..NODES.len())?;
@@ -52,6 +57,24 @@ pub fn demo(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
+/// Puts the site with the lab's changes on the ISO. That must precede the installation, which is what gives root its ssh keys.
+fn open_iso_to_lab(lab: &Lab, built: &Built) -> Result<()> {
+    let file = &built.site.file;
+    let mut site: DocumentMut = std::fs::read_to_string(file)?.parse()?;
+    site::open_to_lab(&mut site, &built.site.key)?;
+    files::write(file, site.to_string(), 0o600)?;
+
+    let shown = |path: &Path| path.display().to_string();
+    let customize = Command::new(shown(&lab.programs.builder));
+    Host::unchecked(|_| ()).run(&customize.args([
+        "customize",
+        &shown(&built.iso),
+        "--site",
+        &shown(file),
+    ]))?;
+    Ok(())
+}
+
 /// Installs one server that has two blank disks. To save time, all three nodes boot copies of its system disk.
 fn install(lab: &Lab, built: Built) -> Result<Template> {
     let folder = lab.folder.join(NAME);
@@ -65,11 +88,6 @@ fn install(lab: &Lab, built: Built) -> Result<Template> {
     run.install()?;
 
     let system_disk = run.disk(SYSTEM)?;
-    let site_file = Inside::find(system_disk, SITE)?;
-    let mut site: DocumentMut = site_file.read()?.parse()?;
-    site::open_to_lab(&mut site, &run.site.key)?;
-    site_file.write(&site.to_string())?;
-
     let template = Template::of_disk(lab, system_disk.to_owned(), run.site.key.clone()).with_memory(MEMORY);
     Ok(if run.machine.uses_kvm { template.with_kvm() } else { template.in_slow_motion() })
 }
