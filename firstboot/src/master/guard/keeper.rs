@@ -7,14 +7,10 @@ use anyhow::Result;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
-use crate::election::{Draw, Nonce, nonces};
-use crate::facts::Hardware;
-use crate::host::clock;
+use super::platform::Platform;
+use crate::election::Nonce;
 use crate::host::failpoint::is_left_out;
-use crate::host::system::Sysroot;
-use crate::host::watchdog::Watchdog;
 use crate::master::guests::life::{LIFE, Life, MOST, Pulse, WATCHDOG};
-use crate::master::guests::processes;
 
 /// The time between two pulses.
 const PULSE: Duration = Duration::from_secs(1);
@@ -35,37 +31,26 @@ pub struct Kept {
 }
 
 /// The keeper of one node.
-pub struct Keeper {
-    root: Sysroot,
+pub(super) struct Keeper {
     /// What it knows.
     pub kept: Kept,
-    watchdog: Option<Watchdog>,
+    /// This process has opened the watchdog.
+    has_watchdog: bool,
     /// When it last told the others that its guests are guarded.
     promised: Duration,
     next_pulse: Duration,
     next_arming: Duration,
-    draw: Draw,
 }
 
 impl Keeper {
     /// Goes on from what the last guard of this boot has left.
-    pub fn new(root: &Sysroot, mut kept: Kept) -> Result<Self> {
-        kept.pulse.memory = Hardware::read(root).memory >> 20;
-        let now = clock::monotonic();
-        Ok(Self {
-            root: root.clone(),
-            kept,
-            watchdog: None,
-            promised: now,
-            next_pulse: now,
-            next_arming: now,
-            draw: nonces()?,
-        })
+    pub fn new(kept: Kept, now: Duration) -> Self {
+        Self { kept, has_watchdog: false, promised: now, next_pulse: now, next_arming: now }
     }
 
     /// Freezes or thaws the guests. Unless `may_freeze`, life does not end.
-    pub fn keep_guests(&mut self, may_freeze: bool) {
-        let (kept, running, now) = (&mut self.kept, processes::running(&self.root), clock::monotonic());
+    pub fn keep_guests(&mut self, platform: &mut impl Platform, may_freeze: bool) {
+        let (kept, running, now) = (&mut self.kept, platform.running_guests(), platform.now());
         if !may_freeze {
             kept.life.revive(now);
         }
@@ -73,12 +58,12 @@ impl Keeper {
         kept.pulse.guests = running.keys().copied().take(MOST).collect();
         if kept.pulse.has_life {
             for process in std::mem::take(&mut kept.frozen).iter().filter_map(|id| running.get(id)) {
-                processes::signal(*process, Signal::SIGCONT);
+                platform.signal(*process, Signal::SIGCONT);
             }
         } else {
             for (id, process) in running {
                 if !is_left_out("freeze") {
-                    processes::signal(process, Signal::SIGSTOP);
+                    platform.signal(process, Signal::SIGSTOP);
                 }
                 kept.frozen.insert(id);
             }
@@ -86,28 +71,36 @@ impl Keeper {
     }
 
     /// Arms, feeds or disarms the watchdog. While guests run it is disarmed only after a Master has heard that.
-    pub fn keep_watchdog(&mut self, is_wanted: bool, may_freeze: bool) -> Result<()> {
-        let (kept, now) = (&mut self.kept, clock::monotonic());
-        if self.watchdog.is_none() && (is_wanted || kept.is_armed) && now >= self.next_arming {
+    pub fn keep_watchdog(
+        &mut self,
+        platform: &mut impl Platform,
+        is_wanted: bool,
+        may_freeze: bool,
+    ) -> Result<()> {
+        let (kept, now) = (&mut self.kept, platform.now());
+        if !self.has_watchdog && (is_wanted || kept.is_armed) && now >= self.next_arming {
             self.next_arming = now + WATCHDOG / 2;
-            let armed = Watchdog::arm(&self.root, WATCHDOG);
+            let armed = platform.arm_watchdog();
             kept.trouble = armed.as_ref().err().map(|error| format!("{error:#}"));
-            self.watchdog = armed.ok();
+            self.has_watchdog = armed.is_ok();
         }
         let is_released =
             kept.pulse.guests.is_empty() || !kept.pulse.has_life || kept.life.lasts(self.promised + LIFE);
-        self.watchdog.take_if(|_| !is_wanted && is_released).map(Watchdog::disarm).transpose()?;
+        if !is_wanted && is_released {
+            platform.disarm_watchdog()?;
+            self.has_watchdog = false;
+        }
         kept.trouble.take_if(|_| !is_wanted);
-        kept.is_armed = self.watchdog.is_some();
+        kept.is_armed = self.has_watchdog;
         kept.pulse.is_guarded = kept.is_armed && is_wanted && may_freeze;
-        self.watchdog.as_mut().map_or(Ok(()), Watchdog::feed)
+        platform.feed_watchdog()
     }
 
     /// The number for a pulse, if one is due.
-    pub fn pulse(&mut self) -> Option<Nonce> {
-        let now = clock::monotonic();
+    pub fn pulse(&mut self, platform: &mut impl Platform) -> Option<Nonce> {
+        let now = platform.now();
         (now >= self.next_pulse).then(|| {
-            let number = (self.draw)();
+            let number = platform.draw();
             self.next_pulse = now + PULSE;
             self.kept.life.draw(number, now);
             if self.kept.pulse.is_guarded {

@@ -10,6 +10,7 @@ pub mod keeper;
 mod lease;
 mod memory;
 pub mod message;
+mod platform;
 pub mod process;
 pub mod roster;
 pub mod seat;

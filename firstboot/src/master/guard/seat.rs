@@ -14,8 +14,8 @@ use super::message::{Ballot, Message, Reign};
 use super::roster::Roster;
 use super::state::{Guard, Output, Start};
 use super::timing::Timing;
-use super::wire::{Card, Letter, Wire};
-use crate::election::{MachineId, nonces};
+use super::wire::{Card, Letter};
+use crate::election::{Draw, MachineId, nonces};
 use crate::host::clock;
 use crate::master::guests::life::Pulse;
 use crate::services::moosefs::history::Mark;
@@ -50,8 +50,6 @@ pub fn just_silent(peers: &BTreeMap<MachineId, Peer>, now: Duration) -> Vec<Ipv4
 pub struct Seat {
     /// This machine.
     pub me: MachineId,
-    /// Its end of the wire.
-    pub wire: Wire,
     /// Its decisions. Before the nodes vote it knows no voters, and only greets.
     pub guard: Guard,
     /// The list of voters, once the nodes vote.
@@ -60,27 +58,37 @@ pub struct Seat {
     pub mark: Mark,
     /// The others that were heard.
     pub peers: BTreeMap<MachineId, Peer>,
-    store: Store,
+    save: SaveMemory,
 }
+
+/// Writes a machine's memory to its disk, which has it when this returns.
+pub(super) type SaveMemory = Box<dyn FnMut(&Memory) -> Result<()>>;
 
 impl Seat {
     /// Goes on from the memory in `file`. `serves` and `is_boot` are those of [`Start`].
-    pub fn open(
+    pub fn open(me: MachineId, file: PathBuf, serves: Option<Reign>, is_boot: bool) -> Result<Self> {
+        let (mut store, memory) = Store::open(file)?;
+        let save = Box::new(move |memory: &Memory| store.save(memory));
+        Ok(Self::new(me, memory, save, serves, is_boot, nonces()?, clock::monotonic()))
+    }
+
+    /// The same with any disk, clock and random numbers, such as the simulator's.
+    pub(super) fn new(
         me: MachineId,
-        key: &str,
-        file: PathBuf,
+        memory: Option<Memory>,
+        save: SaveMemory,
         serves: Option<Reign>,
         is_boot: bool,
-    ) -> Result<Self> {
-        let (store, memory) = Store::open(file)?;
+        draw: Draw,
+        now: Duration,
+    ) -> Self {
         let (ballot, mark) = memory.as_ref().map(|memory| (memory.ballot, memory.mark)).unwrap_or_default();
         let roster = memory.map(|memory| memory.roster);
         let voters = roster.as_ref().map(|roster| roster.voters.clone()).unwrap_or_default();
         let serves = serves.filter(|reign| ballot == Ballot { reign: *reign, to: Some(me) });
-        let (timing, draw) = (Timing::default(), nonces()?);
+        let timing = Timing::default();
         let start = Start { me, priority: 0, voters, ballot, serves, is_boot, timing, draw };
-        let (wire, guard) = (Wire::new(key, me, nonces()?)?, Guard::new(start, clock::monotonic()));
-        Ok(Self { me, wire, guard, roster, mark, peers: BTreeMap::new(), store })
+        Self { me, guard: Guard::new(start, now), roster, mark, peers: BTreeMap::new(), save }
     }
 
     /// Takes in a letter. A first list of voters is taken only from a sender that `is_member` of this cluster.
@@ -131,7 +139,7 @@ impl Seat {
     /// Writes the memory to the disk.
     pub fn save(&mut self) -> Result<()> {
         let Some(roster) = self.roster.clone() else { return Ok(()) };
-        self.store.save(&Memory { ballot: self.guard.ballot(), roster, mark: self.mark })
+        (self.save)(&Memory { ballot: self.guard.ballot(), roster, mark: self.mark })
     }
 
     /// The part of its card that follows from the vote.
@@ -139,9 +147,9 @@ impl Seat {
         Card { phase: self.guard.phase(), ballot: self.guard.ballot(), mark: self.mark, ..Card::default() }
     }
 
-    /// The frame of a message to one guard, or to all.
-    pub fn frame(&mut self, to: Option<MachineId>, card: Card, message: Message) -> Result<Vec<u8>> {
-        self.wire.write(to, Letter { card, roster: self.roster.clone(), message })
+    /// A message with this machine's `card` and its list of voters.
+    pub fn letter(&self, card: Card, message: Message) -> Letter {
+        Letter { card, roster: self.roster.clone(), message }
     }
 }
 
@@ -163,7 +171,7 @@ mod tests {
             ("another cluster", 8, 9, true, false),
             ("a newer list", 7, 3, false, true),
         ] {
-            let mut seat = Seat::open(me, &"a".repeat(64), folder.path().join("votes"), None, false).unwrap();
+            let mut seat = Seat::open(me, folder.path().join("votes"), None, false).unwrap();
             let voters = Voters::new([me, founder], founder);
             let roster = Some(Roster { cluster, version: (1, number), founder, voters, is_forced: false });
             let message = Message::Ask(Ask { reign: 1, round: Nonce(1), priority: 1 });

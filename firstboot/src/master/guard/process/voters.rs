@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::Process;
-use crate::election::{MachineId, nonces};
-use crate::host::{clock, files};
+use crate::election::MachineId;
 use crate::master::guard::message::{Ballot, Reign};
+use crate::master::guard::platform::Platform;
 use crate::master::guard::roster::{Present, Roster};
 use crate::master::guard::view::ALONE;
 use crate::master::guard::voters::Voters;
@@ -17,7 +17,7 @@ use crate::services::moosefs::history::FIRST;
 /// How many reigns a node skips that goes on alone: more than the others can have begun without it.
 const SKIPPED: Reign = 100_000;
 
-impl Process<'_> {
+impl<P: Platform> Process<'_, P> {
     /// Makes the first list of voters on the founder, a forced one, or the Master's next one.
     pub(super) fn change_voters(&mut self) -> Result<()> {
         let (me, ballot) = (self.seat.me, self.seat.guard.ballot());
@@ -31,7 +31,7 @@ impl Process<'_> {
             self.serves = Some(FIRST);
             self.seat.guard.begin_at(Ballot { reign: FIRST, to: Some(me) }, self.serves);
             self.publish()?;
-            let cluster = u32::try_from(nonces()?().0 >> 32)?;
+            let cluster = u32::try_from(self.platform.draw().0 >> 32)?;
             return self.seat.adopt(Roster {
                 cluster,
                 version: (FIRST, 1),
@@ -40,8 +40,7 @@ impl Process<'_> {
                 is_forced: false,
             });
         };
-        if self.node.root.has(ALONE) {
-            files::remove(&self.node.root.path(ALONE))?;
+        if self.platform.take_request(ALONE)? {
             self.resign()?;
             let reign = ballot.reign.max(roster.version.0) + SKIPPED;
             self.seat.guard.begin_at(Ballot { reign, to: Some(me) }, None);
@@ -54,7 +53,7 @@ impl Process<'_> {
         let stays = |id: &&MachineId| self.seat.peers.get(id).is_none_or(|peer| !peer.card.is_leaving);
         let present = members.map(|all| Present {
             members: all.iter().filter(stays).copied().collect(),
-            witness: self.node.site.network.witness.map(|_| witness::ID),
+            witness: self.site.network.witness.map(|_| witness::ID),
             followers: self.those(|card| card.ballot == ballot),
         });
         roster.next(me, ballot.reign, present.as_ref()).map_or(Ok(()), |next| self.seat.adopt(next))
@@ -63,7 +62,7 @@ impl Process<'_> {
     /// Forgets silent nodes that are neither members nor voters any more.
     pub(super) fn forget_removed(&mut self) {
         if let (Some(members), Some(roster)) = (&self.report.members, &self.seat.roster) {
-            let now = clock::monotonic();
+            let now = self.platform.now();
             self.seat
                 .peers
                 .retain(|id, peer| peer.lives(now) || members.contains(id) || roster.voters.has(*id));
