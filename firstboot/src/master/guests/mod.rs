@@ -11,5 +11,6 @@ pub mod life;
 pub mod moves;
 pub mod plan;
 pub mod processes;
+pub mod site_maintenance;
 #[cfg(test)]
 mod tests;
