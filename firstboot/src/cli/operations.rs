@@ -13,8 +13,8 @@ use crate::diagnostics::doctor;
 use crate::host::system::Sysroot;
 use crate::operations::watch::{self, Watcher};
 use crate::operations::{
-    Manner, Member, Outcome, apply, chunkserver_auth, leave, maintenance, order, rebuild, remove, rotate,
-    upgrade,
+    Manner, Member, Outcome, apply, chunkserver_auth, leave, maintenance, order, rebuild, remove, revert,
+    rotate, upgrade,
 };
 use crate::site::values;
 
@@ -88,6 +88,18 @@ Examples:
     Remove {
         /// Its name or address
         node: String,
+        /// How it is called.
+        #[command(flatten)]
+        how: How,
+    },
+    /// Go back to the disks that a guest had before a restore
+    ///
+    /// A node that returns after its guest was restored elsewhere keeps the old disks under new names. This shuts the guest down, keeps
+    /// its present disks in the same way, and starts it on the old ones. Deletes nothing. Works on any node. Needs root.
+    #[command(after_long_help = help(&["cias revert", "cias revert 112-20260310T020001Z-pve-rack-a-1-2"]))]
+    Revert {
+        /// The copy, as the mail names it; without it, all copies are listed
+        copy: Option<String>,
         /// How it is called.
         #[command(flatten)]
         how: How,
@@ -245,6 +257,10 @@ pub(super) fn dispatch(root: &Sysroot, operation: Operation) -> Result<()> {
         }
         Operation::Remove { node, how } => {
             run("remove", how.output, &|member| remove::run(member, &node, how.manner()))
+        }
+        Operation::Revert { copy: None, how } => run("revert", how.output, &revert::list),
+        Operation::Revert { copy: Some(copy), how } => {
+            run("revert", how.output, &|member| revert::run(member, &copy, how.manner()))
         }
         Operation::Rebuild { without, how } => {
             run("rebuild", how.output, &|member| rebuild::run(member, &without, how.manner()))

@@ -230,7 +230,7 @@ pub fn send(member: &Member, trip: &Trip) -> Result<()> {
 pub fn receive(member: &Member, arrival: &Arrival) -> Result<()> {
     let (system, me, Arrival { id, kind, archive, starts }) = (member.system, &member.place.name, arrival);
     if let Some(archive) = archive.as_ref().filter(|_| config::owner(member.root, *id).is_none()) {
-        carry::restore(system, *id, archive)?;
+        super::adopt::restore_for_older_master(member, *id, archive)?;
     }
     if !starts || own::running(system, *kind)?.contains(id) {
         return Ok(());

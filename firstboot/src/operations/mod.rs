@@ -1,5 +1,6 @@
 //! What changes a running cluster (docs/operations.md). Each command may be killed at any moment and run again.
 
+mod adopt;
 pub mod apply;
 pub mod chunkserver_auth;
 mod drain;
@@ -11,6 +12,7 @@ mod member;
 pub mod order;
 pub mod rebuild;
 pub mod remove;
+pub mod revert;
 pub mod rotate;
 mod ticket_key;
 pub mod upgrade;

@@ -11,7 +11,9 @@ use serde_json::{Value, to_value};
 use super::evacuate::{self, Arrival, Trip};
 use super::member::{Manner, Member};
 use super::watch::{mounts, power};
-use super::{apply, chunkserver_auth, forget, leave, rebuild, remove, rotate, ticket_key, upgrade};
+use super::{
+    adopt, apply, chunkserver_auth, forget, leave, rebuild, remove, revert, rotate, ticket_key, upgrade,
+};
 use crate::cluster::peers::Peer;
 use crate::cluster::remote;
 use crate::host::files;
@@ -45,6 +47,8 @@ pub(super) enum Order {
     RestartWebServices,
     Version,
     Upgrade(Option<String>),
+    Adopt(adopt::Adoption),
+    Revert(revert::Step),
 }
 
 impl Order {
@@ -69,6 +73,8 @@ impl Order {
                 | Self::Install(_)
                 | Self::Rekey(_)
                 | Self::Upgrade(_)
+                | Self::Adopt(_)
+                | Self::Revert(_)
         )
     }
 
@@ -106,6 +112,8 @@ impl Order {
             Self::RestartWebServices => to_value(ticket_key::restart_web_services(member.system)?),
             Self::Version => to_value(upgrade::version(member)),
             Self::Upgrade(package) => to_value(upgrade::install(member, package.as_deref())?),
+            Self::Adopt(adoption) => to_value(adopt::receive(member, adoption)?),
+            Self::Revert(step) => to_value(revert::carry_out(member, &step)?),
         }?)
     }
 }

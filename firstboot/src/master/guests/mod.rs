@@ -5,12 +5,25 @@
 //! for [`life::WAIT`] knows that nothing runs there. It makes a [`plan`], and notes its [`moves`] in `/etc/pve`,
 //! where the other nodes find them and [`carry`] them out.
 
+pub mod acpi;
+pub mod archive;
 pub mod carry;
 pub mod config;
 pub mod life;
+pub mod migration_target;
 pub mod moves;
 pub mod plan;
 pub mod processes;
+mod reattach;
+pub mod restore;
+#[cfg(test)]
+mod restore_tests;
+pub mod returned;
+pub mod set_aside;
+#[cfg(test)]
+mod set_aside_tests;
 pub mod site_maintenance;
+pub mod superseded;
 #[cfg(test)]
 mod tests;
+pub mod volume;

@@ -14,7 +14,7 @@ use crate::master::guard::view::View;
 use crate::master::guests::carry::{self, Part};
 use crate::master::guests::life::LIFE;
 use crate::master::guests::moves::{self, Ownership};
-use crate::master::guests::processes;
+use crate::master::guests::{processes, superseded};
 
 /// Gets this node's life back: it asks the Master which guests are still its own, and ends the others.
 pub(super) fn revive(steward: &Steward, view: &View) -> Result<()> {
@@ -28,7 +28,7 @@ pub(super) fn revive(steward: &Steward, view: &View) -> Result<()> {
 
 fn ask_master(steward: &Steward, view: &View) -> Result<()> {
     let (asked, master) = (clock::monotonic(), view.leader().context("no Master is heard")?);
-    let Ownership { owned, taken } =
+    let Ownership { owned, taken, superseded } =
         sources::talk(steward, master, Duration::ZERO, |channel| ask(channel, &Request::Guests(view.me)))?;
     steward.logged(|system| {
         if !taken.is_disjoint(&view.guests.frozen) {
@@ -38,7 +38,12 @@ fn ask_master(steward: &Steward, view: &View) -> Result<()> {
             system.runner.run(&Command::new("reboot").args(["-f", "-n"]))?;
             anyhow::bail!("this machine must be reset, and `reboot` has not done it");
         }
-        let strangers = || processes::running(&system.root).into_iter().filter(|(id, _)| !owned.contains(id));
+        superseded.iter().try_for_each(|id| superseded::disconnect(system, *id))?;
+        let strangers = || {
+            processes::running(&system.root)
+                .into_iter()
+                .filter(|(id, _)| !owned.contains(id) && !superseded.contains(id))
+        };
         for (id, process) in strangers() {
             system.log.say(&format!("guests: {id} is no longer this node's, and is ended"));
             processes::signal(process, Signal::SIGKILL);
@@ -72,5 +77,5 @@ pub(super) fn carry_on(steward: &Steward, view: &View) -> Result<()> {
         .filter_map(|each| Some((each, carry::part(root, me, each)?)));
     let Some((each, part)) = due.min_by_key(|(_, part)| *part != Part::Start) else { return Ok(()) };
     steward.proven_members()?;
-    steward.logged(|system| carry::out(system, each, part))
+    steward.logged(|system| carry::out(system, each, part, steward.node.site.gateway_vm()))
 }

@@ -9,6 +9,7 @@ pub mod channel;
 mod ending;
 mod follow;
 mod hosting;
+mod old_copies;
 mod reconnect;
 mod rehome;
 mod report;
@@ -95,6 +96,10 @@ pub fn run(root: &Sysroot) -> Result<()> {
         steward.beside(|steward| {
             let mut rehoming = rehome::Rehoming::default();
             steward.watch(OWNERS, |view| rehoming.keep(steward, view));
+        });
+        steward.beside(|steward| {
+            let mut old_copies = old_copies::OldCopies::default();
+            steward.watch(OWNERS, |view| old_copies.poll(steward, view));
         });
         steward.repeat(|view| steward.keep_metadata(view));
         Ok(())

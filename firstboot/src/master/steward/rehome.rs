@@ -16,6 +16,7 @@ use crate::host::system::Sysroot;
 use crate::host::wait::await_soon;
 use crate::master::guard::message::Reign;
 use crate::master::guard::view::View;
+use crate::master::guests::archive;
 use crate::master::guests::carry::{line, part};
 use crate::master::guests::config::{self, Config};
 use crate::master::guests::life::{LIFE, WAIT};
@@ -93,7 +94,9 @@ impl Rehoming {
         let mut living = room(root, view, &open);
         for (id, (from, guest)) in due {
             match if may_take {
-                living.place(id, &guest, || config::archive(root, id))
+                living.place(id, &guest, || {
+                    archive::newest(root, guest.kind, id, steward.node.site.gateway_vm())
+                })
             } else {
                 Err(&*unsure)
             } {
@@ -103,7 +106,8 @@ impl Rehoming {
                         self::gone(steward, &steward.proven_members()?).get(name) == Some(gone),
                         "{name} may be back"
                     );
-                    Move { id, from: from.to_owned(), to, way, outcome: None }.take(root, guest.disks)?;
+                    Move { is_requested: gone.declared.is_some(), ..Move::new(id, from, &to, way) }
+                        .take(root, guest.disks)?;
                 }
                 Err(why) => drop(self.left.insert(id, line(id, name, &format!("STAYS DOWN: {why}")))),
             }
@@ -121,14 +125,7 @@ impl Rehoming {
             return Ok(());
         }
         if from != view.card.name && !conf::managed_guests(root).contains(&GATEWAY) {
-            Move {
-                id: GATEWAY,
-                from: from.to_owned(),
-                to: view.card.name.clone(),
-                way: Way::Migrate,
-                outcome: None,
-            }
-            .write(root)?;
+            Move::new(GATEWAY, from, &view.card.name, Way::Migrate).write(root)?;
         }
         self.gateway = reign;
         Ok(())
@@ -218,7 +215,11 @@ pub fn room(root: &Sysroot, view: &View, open: &[Move]) -> Room {
         let guests = files.filter_map(|file| Config::read(root, &file).ok());
         (card.name.clone(), guests.fold(pulse.memory, |free, guest| free.saturating_sub(guest.memory)))
     });
-    Room { master: view.leader().map_or(&view.card, |(_, card)| card).name.clone(), free: free.collect() }
+    Room {
+        master: view.leader().map_or(&view.card, |(_, card)| card).name.clone(),
+        free: free.collect(),
+        gateway: crate::site::installed::load(root).ok().and_then(|site| site.gateway_vm()),
+    }
 }
 
 /// Tells a node whose life has ended which guests are its own. None of them is taken during its new life, because
@@ -239,6 +240,7 @@ pub(super) fn ownership(steward: &Steward, node: MachineId) -> Result<Ownership>
     let turn = await_soon(&Host::new(|_| ()), LIFE / 2, || steward.owners.try_lock().ok())?;
     let _turn = turn.context("its /etc/pve is busy")?;
     steward.proven_members()?;
+    moves::give_back(root, &name)?;
     Ownership::read(root, &name)
 }
 
