@@ -6,6 +6,7 @@
 //!
 //! The rules are proven with a model, `ci/model/master.pml`, whose names are used here.
 
+pub mod halt;
 pub mod keeper;
 mod lease;
 mod memory;

@@ -10,10 +10,11 @@ use anyhow::Result;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
+use super::halt;
 use super::lease::{Admitted, Lease};
 use super::sockets::Sockets;
 use super::view::{self, Report, View};
-use super::wire::{self, Heard, Letter, Wire, Word};
+use super::wire::{self, Halt, Heard, Letter, Wire, Word};
 use crate::election::{Draw, MachineId, Nonce, nonces};
 use crate::host::runner::Host;
 use crate::host::watchdog::Watchdog;
@@ -56,6 +57,9 @@ pub(super) trait Platform {
 
     /// Has a command asked for something by making this file? The file is removed.
     fn take_request(&mut self, file: &str) -> Result<bool>;
+
+    /// What this node knows of a shutdown.
+    fn halt(&self) -> Option<Halt>;
 
     /// Has keepalived given this node the VIP?
     fn has_vip(&self) -> Result<bool>;
@@ -154,6 +158,10 @@ impl Platform for Machine<'_> {
         }
         files::remove(&self.node.root.path(file))?;
         Ok(true)
+    }
+
+    fn halt(&self) -> Option<Halt> {
+        halt::read(&self.node.root)
     }
 
     fn has_vip(&self) -> Result<bool> {

@@ -62,6 +62,7 @@ impl<'n, P: Platform> Process<'n, P> {
         let keeper = Keeper::new(kept, platform.now());
         if let Some(last) = last {
             seat.reach(last.card.mark)?;
+            seat.resume_waiting(&last.card);
             seat.peers = last.peers;
         }
         Ok(Self {
@@ -115,6 +116,7 @@ impl<'n, P: Platform> Process<'n, P> {
         let is_member = self.report.members.as_ref().is_some_and(|all| all.contains(&from));
         let out = self.seat.hear(from, letter, is_member, self.platform.now())?;
         self.carry_out(out)?;
+        self.prolong_lease_without_master();
         Ok(is_news)
     }
 
@@ -156,6 +158,7 @@ impl<'n, P: Platform> Process<'n, P> {
         if self.leads.is_some() {
             self.keeper.kept.life.prolong(number, now);
         }
+        self.seat.count_answers_to(number, now);
         self.platform.send_word(None, Word::Pulse(number, self.keeper.kept.pulse.clone()))
     }
 
@@ -170,6 +173,7 @@ impl<'n, P: Platform> Process<'n, P> {
                 if self.seat.guard.leads(now) {
                     self.platform.send_word(Some(from), Word::GoOn(number))?;
                 }
+                self.answer_without_master(from, number)?;
             }
         }
         Ok(())
@@ -222,6 +226,8 @@ impl<'n, P: Platform> Process<'n, P> {
             Some("it has no vote: a Master gives it one")
         } else if self.serves.is_some() {
             None
+        } else if let Some(obstacle) = self.seat.obstacle() {
+            Some(obstacle.explanation())
         } else if self.report.at.is_zero() || self.platform.now().saturating_sub(self.report.at) > STEWARD {
             Some("its steward does not run: /etc/inittab starts it")
         } else {

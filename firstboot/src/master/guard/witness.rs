@@ -4,13 +4,13 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 
 use super::message::Message;
 use super::seat::Seat;
 use super::state::Output;
-use super::wire::{self, Card, Heard, Letter, Wire};
-use crate::election::{MachineId, frame, nonces};
+use super::wire::{self, Card, Heard, Letter, Wire, Word};
+use crate::election::{MachineId, Nonce, frame, nonces};
 use crate::host::log::Log;
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
@@ -58,6 +58,10 @@ pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
 fn answer_frame(seat: &mut Seat, wire: &mut Wire, frame: &[u8], log: &Log) -> Result<Option<Vec<u8>>> {
     let now = clock::monotonic();
     let (from, letter) = match wire.read(frame, now)? {
+        Heard::Word(from, Word::Pulse(heartbeat, _)) => {
+            let reply = answer_heartbeat(seat, from, heartbeat, now);
+            return reply.map(|reply| wire.write(Some(from), reply)).transpose();
+        }
         Heard::Nothing | Heard::Word(..) => return Ok(None),
         Heard::Reply(reply) => return Ok(Some(reply)),
         Heard::Letter(from, letter) => (from, *letter),
@@ -82,7 +86,25 @@ pub(super) fn answer(seat: &mut Seat, from: MachineId, letter: Letter, now: Dura
             _ => {}
         }
     }
-    Ok(seat.letter(Card { name: "the witness".to_owned(), ..seat.card() }, message))
+    // Nobody would see the state of a witness that runs on without voting.
+    if let Some(error) = seat.disk_error() {
+        bail!("saving the witness's vote: {error}");
+    }
+    Ok(letter_of(seat, message))
+}
+
+/// The witness's reply to a node's heartbeat, which it gives only while it votes for nobody.
+pub(super) fn answer_heartbeat(
+    seat: &Seat,
+    from: MachineId,
+    heartbeat: Nonce,
+    now: Duration,
+) -> Option<Letter> {
+    seat.answer_heartbeat(from, heartbeat, now).map(|message| letter_of(seat, message))
+}
+
+fn letter_of(seat: &Seat, message: Message) -> Letter {
+    seat.letter(Card { name: "the witness".to_owned(), ..seat.card() }, message)
 }
 
 fn read_key(path: &Path) -> Result<String> {
