@@ -223,3 +223,70 @@ impl Votes {
         lines
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::master::guard::keeper::Kept;
+    use crate::master::guard::message::Ballot;
+    use crate::master::guard::roster::Roster;
+    use crate::master::guard::seat::Peer;
+    use crate::master::guard::voters::Voters;
+
+    fn id(number: u8) -> MachineId {
+        MachineId([number; 16])
+    }
+
+    /// The status on the Master `n0` of three members, of which so many are `voters`, after a `change` of `n2`.
+    fn status(voters: u8, change: fn(&mut Peer)) -> String {
+        let at = Duration::from_secs(100);
+        let card = |number: u8| Card {
+            name: format!("n{number}"),
+            address: Some(Ipv4Addr::LOCALHOST),
+            ballot: Ballot { reign: 1, to: Some(id(0)) },
+            priority: if number == 1 { 0 } else { 50 },
+            ..Card::default()
+        };
+        let peer = |number| -> Peer {
+            serde_json::from_value(serde_json::json!({"card": card(number), "heard": at})).unwrap()
+        };
+        let mut last = peer(2);
+        change(&mut last);
+
+        let voters = Voters::new((0..voters).map(id), id(0));
+        let view = serde_json::json!({
+            "at": at,
+            "me": id(0),
+            "card": Card { phase: Phase::Master, ..card(0) },
+            "is_master": true,
+            "rests": false,
+            "roster": Roster { cluster: 1, version: (1, 1), founder: id(0), voters, is_forced: false },
+            "peers": BTreeMap::from([(id(1), peer(1)), (id(2), last)]),
+            "guests": Kept::default(),
+        });
+        let view: View = serde_json::from_value(view).unwrap();
+        let report = Report { members: Some((0..3).map(id).collect()), ..Report::default() };
+        Votes::of(&view, &report).lines().join("\n")
+    }
+
+    #[test]
+    fn a_member_without_a_vote_is_named_with_the_reason() {
+        assert_eq!(status(3, |_| ()).lines().count(), 1);
+        for (found, wanted) in [
+            (status(2, |_| ()), "n2 has no vote: no Master has given it one yet"),
+            (status(2, |peer| peer.heard = Duration::ZERO), "n2 has no vote: it was shut down"),
+            (status(2, |peer| peer.card.ballot.reign = 2), "n2 has no vote: it has voted in term 2"),
+            (status(3, |peer| peer.card.ballot.to = Some(id(2))), "n2 has no vote: it has voted in term 1"),
+            (
+                status(3, |peer| peer.card.obstacle = Some(Obstacle::CannotSave)),
+                "n2 has no vote: it cannot write",
+            ),
+            (status(3, |peer| peer.card.priority = 0), "no node takes over: the others have the priority 0"),
+        ] {
+            assert!(found.contains(wanted), "{found}");
+        }
+    }
+}

@@ -23,3 +23,6 @@ pub mod view;
 pub mod voters;
 pub mod wire;
 pub mod witness;
+
+#[cfg(test)]
+mod tests;
