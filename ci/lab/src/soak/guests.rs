@@ -1,6 +1,8 @@
 //! Faults of nodes that have guests. Each guest writes blocks to its disk, and notes them in a journal that all
 //! nodes reach, whatever became of the network.
 
+pub mod election;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant};

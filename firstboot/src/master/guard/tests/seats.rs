@@ -19,15 +19,15 @@ use crate::master::guard::wire::{Letter, Obstacle};
 
 /// The vote or refusal that `seat` sends in reply to a letter of node `from`.
 fn reply(seat: &mut Seat, from: u8, letter: Letter, now: Duration) -> Option<Message> {
-    let mut sent = None;
+    let mut answer = None;
     for output in seat.hear(id(from), letter, true, now).unwrap() {
         match output {
             Output::Save(_) => seat.save().unwrap(),
-            Output::Answer(_, message) => sent = Some(seat.letter(seat.card(), message).message),
+            Output::Answer(_, message) => answer = Some(seat.letter(seat.card(), message).message),
             _ => {}
         }
     }
-    sent.filter(|message| *message != Message::Hello)
+    answer.filter(|message| *message != Message::Hello)
 }
 
 fn request(reign: u64) -> Message {
