@@ -252,7 +252,7 @@ impl<'n, P: Platform> Process<'n, P> {
                 Output::TakeOver(_) | Output::End => self.serve(None)?,
                 Output::StopAddress => self.rests = Duration::MAX,
                 Output::StartAddress => self.rests = Duration::ZERO,
-                Output::RestAddress => self.rests = self.platform.now() + Timing::default().rest,
+                Output::RestAddress => self.rests = self.platform.now() + Timing::default().candidate_rest,
             }
         }
         Ok(())

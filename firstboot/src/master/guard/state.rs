@@ -72,7 +72,7 @@ pub enum Output {
     StopAddress,
     /// Have keepalived run.
     StartAddress,
-    /// The same after [`Timing::rest`].
+    /// The same after [`Timing::candidate_rest`].
     RestAddress,
 }
 

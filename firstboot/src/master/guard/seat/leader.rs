@@ -82,7 +82,9 @@ impl Seat {
             let is_able = peer.lives(now) && !peer.card.is_leaving && peer.card.obstacle.is_none();
             is_able && should_vote(id) && peer.card.ballot.excludes(ballot)
         });
-        if !is_refused || self.guard.serves().is_none() || !self.guard.leads(now) {
+        let could_win_again =
+            self.guard.serves().is_some() && self.guard.leads(now) && self.disk.error().is_none();
+        if !is_refused || !could_win_again {
             self.refused_since = None;
             return false;
         }

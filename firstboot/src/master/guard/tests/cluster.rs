@@ -214,7 +214,7 @@ impl Cluster {
                 Output::TakeOver(term) => assert_eq!(self.winners.insert(term, number), None, "term {term}"),
                 Output::StopAddress => self.node(number).rests_until = Duration::MAX,
                 Output::StartAddress => self.node(number).rests_until = Duration::ZERO,
-                Output::RestAddress => self.node(number).rests_until = now + Timing::default().rest,
+                Output::RestAddress => self.node(number).rests_until = now + Timing::default().candidate_rest,
                 Output::Open(_) | Output::Close | Output::Admit(_) | Output::End => {}
             }
         }
