@@ -53,6 +53,7 @@ pub const LIST: &[Job] = &[
     THREE,
     of_three("master-killed", 360),
     of_three("master-isolated", 360),
+    scenario("nemesis", 330),
     scenario("remove-dead", 300),
     scenario("database-corrupt", 300),
     scenario("readme", 300),
