@@ -59,6 +59,7 @@ pub const LIST: &[Job] = &[
     scenario("readme", 300),
     scenario("cman-dead", 300),
     scenario("package-mismatch", 240),
+    scenario("restores", 360),
     scenario("busy-disks", 101),
     scenario("refused", 27),
     scenario("package", 11),

@@ -5,6 +5,7 @@
 //! `-sibling ADDRESS:PORT` a real guest does that. With `-trace FILE` it writes to all its disks: see [`traced`].
 //! With `-S` it does nothing until it gets the signal [`RESUME`].
 
+mod qmp;
 mod sibling;
 mod traced;
 
@@ -37,6 +38,7 @@ pub fn run(mut args: Args) -> Result<u8> {
     writeln!(file, "{}", std::process::id())?;
     let resume = SigSet::from(RESUME);
     resume.thread_block()?;
+    qmp::listen(&pid_file)?;
     println!();
     if args.flag("-S") {
         resume.wait()?;

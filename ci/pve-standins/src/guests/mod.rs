@@ -9,6 +9,7 @@ pub mod restore;
 pub mod startall;
 pub mod tool;
 pub mod vzdump;
+pub mod vzrestore;
 
 use std::io::Read;
 use std::os::unix::process::CommandExt;

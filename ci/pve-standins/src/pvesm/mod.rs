@@ -140,6 +140,17 @@ pub fn make_path(host: &Host, id: &str) -> Result<PathBuf> {
     activate::folder(&path).map(|()| path)
 }
 
+/// The directory in which a storage keeps the private directories of containers.
+pub fn container_directory(host: &Host, id: &str) -> Result<String> {
+    let config = read(host);
+    let storage = config.get(id).with_context(|| format!("storage '{id}' does not exists"))?;
+    anyhow::ensure!(
+        storage.value("content").split(',').any(|content| content == "rootdir"),
+        "400 Parameter verification failed.\nstorage: storage '{id}' does not support openvz root directories"
+    );
+    Ok(format!("{}/private", storage.value("path")))
+}
+
 /// Whether all nodes reach the storage of this volume.
 pub fn is_shared(host: &Host, volume: &str) -> Result<bool> {
     let (id, _) = volume.split_once(':').with_context(|| format!("unable to parse volume ID '{volume}'"))?;

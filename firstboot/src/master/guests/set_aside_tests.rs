@@ -10,6 +10,8 @@ use crate::host::outcome::Class;
 use crate::host::runner::fake::Fake;
 use crate::host::system::Sysroot;
 use crate::services::guests::own::Kind;
+use crate::site::NodeAddress;
+use crate::state::journal::Journal;
 
 const GUEST: &str = "virtio0: local:101/vm-101-disk-1.raw\nvirtio1: a_mfs:101/data.raw\nide2: local:iso/a.iso,media=cdrom\n\
                      \n[old]\nvirtio0: local:101/vm-101-disk-1.raw\nvmstate: local:101/state.raw\n";
@@ -22,6 +24,10 @@ fn come_back(root: &Sysroot) {
     put(root, &config::aside("a", 101), GUEST);
     put(root, &config::file("b", 101), GUEST);
     [DISK, STATE].iter().chain(&UNTOUCHED).for_each(|file| put(root, file, "newest"));
+}
+
+fn target() -> Peer {
+    Peer { name: "b".to_owned(), address: [10, 254, 1, 1].into(), keys: None, in_maintenance: false }
 }
 
 fn settle(root: &Sysroot) -> Option<SetAsideCopy> {
@@ -151,13 +157,32 @@ fn a_migration_is_refused_while_the_target_restores_the_same_number() {
     let tree = cluster();
     let root = tree.root();
     put(&root, &config::file("a", 101), "virtio0: a_mfs:101/data.raw\n");
-    let target =
-        Peer { name: "b".to_owned(), address: [10, 254, 1, 1].into(), keys: None, in_maintenance: false };
     let fake = Fake::default();
-    let check = || migration_target::check(&fake.on(root.clone()), Kind::Machine, 101, "a", &target);
+    let check = || migration_target::check(&fake.on(root.clone()), Kind::Machine, 101, "a", &target());
     check().unwrap();
     assert!(fake.lines().is_empty(), "nothing is copied, so nobody is asked");
 
     put(&root, &format!("{}.4160.tmp", config::file("b", 101)), "");
     assert_eq!(Class::of(&check().unwrap_err()), Class::Refused);
+}
+
+#[test]
+fn a_migration_needs_the_targets_word_that_it_has_none_of_the_files() {
+    let tree = cluster();
+    let root = tree.root();
+    let place = NodeAddress { address: [10, 254, 0, 1].into(), name: "a".into(), fqdn: "a.x".into() };
+    Journal::open(&root).unwrap().update(|state| state.place = Some(place)).unwrap();
+    // `qm migrate` also copies an image that the configuration does not name.
+    put(&root, &config::file("a", 101), "virtio0: a_mfs:101/data.raw\n");
+    put(&root, DISK, "");
+    let check = |answer: &str| {
+        let fake = Fake::default().prints("ssh", answer);
+        migration_target::check(&fake.on(root.clone()), Kind::Machine, 101, "a", &target())
+    };
+
+    check("Welcome\nchecked\n").unwrap();
+    assert!(check("").unwrap_err().to_string().contains("has not said"));
+    let refusal = check(&format!("exists {DISK}\nchecked\n")).unwrap_err();
+    assert_eq!(Class::of(&refusal), Class::Refused);
+    assert!(refusal.to_string().contains(&format!("would overwrite {DISK} on b")), "{refusal}");
 }

@@ -9,6 +9,7 @@ mod going_cut;
 mod mounts;
 mod package_mismatch;
 mod power;
+mod restores;
 
 use anyhow::Result;
 
@@ -44,6 +45,12 @@ pub const ALL: &[Scenario] = &[
         3,
         going::remove_dead,
         "the dead founder is removed, boots again and joins as a new node"
+    ),
+    scenario!(
+        "restores",
+        3,
+        restores::run,
+        "restores refuse another guest's archive and keep shared disks; the old node keeps its disks, and `cias revert` goes back"
     ),
     scenario!(
         "remove-living",
