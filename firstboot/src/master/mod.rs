@@ -13,5 +13,6 @@ pub mod services;
 pub mod step_down;
 pub mod steward;
 pub mod switch;
+pub mod thaw;
 pub mod transitions;
 pub mod verdict;

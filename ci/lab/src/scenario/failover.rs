@@ -14,7 +14,7 @@ use super::{Lab, services_checks};
 use crate::guest::{self, Guest};
 use crate::sibling::Sibling;
 use crate::slow_motion::SlowMotion;
-use crate::soak::guests::{KEEP_GATEWAY, creation};
+use crate::soak::guests::creation;
 use crate::soak::load::Probe;
 use crate::wait::Late;
 
@@ -90,13 +90,15 @@ fn fail_over<'f>(
         let sibling = Sibling::new(&fleet.net, &lab.base, id, &fleet.folder)?;
         fleet.node(NODES[0]).ask(&creation(id.into(), storage, &sibling.options())).map(|_| sibling)
     };
-    let (gateway, shared) = (create(100, "local")?, create(101, "a_mfs")?);
+    // The site has no gateway, so VM 100 is an ordinary guest.
+    let (local, shared) = (create(100, "local")?, create(101, "a_mfs")?);
     for address in &NODES[1..] {
-        fleet.node(address).ask(&format!("mkdir -p /var/lib/vz/dump && {KEEP_GATEWAY}"))?;
         snapshots::holds(fleet, guests, address, "cias check-master", "node that could take over")?;
     }
     writers_go_on(fleet, guests)?;
-    [&gateway, &shared].iter().try_for_each(|sibling| writes_on(guests, sibling, &founder))?;
+    [&local, &shared].iter().try_for_each(|sibling| writes_on(guests, sibling, &founder))?;
+    let knows_local = r#"grep -q '"in_force":{"guests":{"100":"local"' /run/cias/guard.json"#;
+    snapshots::holds(fleet, guests, NODES[0], knows_local, "node that knows its local guest")?;
 
     let index = fleet.at(NODES[0])?;
     let (old, begin) = (Some(guests.remove(index)).filter(|_| fault != Fault::Killed), Instant::now());
@@ -128,16 +130,17 @@ fn fail_over<'f>(
         fleet.node(address).ask("touch /root/enough")?;
     }
 
-    for (address, id, sibling) in [(order[0], 100, &gateway), (order[1], 101, &shared)] {
-        let name = fleet.node(address).ask("hostname")?;
-        writes_on(guests, sibling, &name)?;
-        ensure!(
-            sibling.nodes() == [&*founder, &name],
-            "found the guest {id} started on {:?}",
-            sibling.nodes()
-        );
-        fleet.node(address).ask(&format!("qm stop {id}"))?;
+    let name = fleet.node(order[1]).ask("hostname")?;
+    writes_on(guests, &shared, &name)?;
+    ensure!(shared.nodes() == [&*founder, &name], "found the guest 101 started on {:?}", shared.nodes());
+    fleet.node(order[1]).ask("qm stop 101")?;
+    if fault == Fault::Isolated {
+        let before = local.blocks_on(&founder);
+        guest::all(guests, "local guest that runs on while its node is cut off", BOOT, |_| {
+            Ok((local.blocks_on(&founder) > before).then_some(()))
+        })?;
     }
+
     lasts(false)?;
     let mut old = old.map_or_else(|| fleet.boot(index), Ok)?;
     // One that has run on must restart by itself.
@@ -147,7 +150,8 @@ fn fail_over<'f>(
     let takeovers = fleet.node(order[0]).ask("ls -d /var/lib/mfs/before-reign-*")?;
     ensure!(takeovers.lines().count() == 1, Late(format!("the role has moved more than once:\n{takeovers}")));
     is_back(fleet, guests, &order)?;
-    fleet.node(NODES[0]).equals("qm list | wc -l", "0")?;
+    fleet.node(NODES[0]).equals("ls /etc/pve/local/qemu-server", "100.conf")?;
+    ensure!(local.nodes().iter().all(|node| *node == founder), "found the guest 100 on {:?}", local.nodes());
     shared.judge(&fleet.node(NODES[0]).ask(BLOCKS)?)?;
     let has_run =
         "grep -q 'run the metadata server' /var/lib/cias/journal.json && cias status | grep -q '): done'";

@@ -28,6 +28,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("cias setup", "needs a server that was installed by hand"),
     ("cias switch", "needs a cluster"),
     ("cias dead", "needs a cluster"),
+    ("cias thaw", "needs a cluster"),
     ("cias doctor", "needs a cluster"),
     ("cias leave", "needs a cluster"),
     ("cias maintenance", "needs a cluster"),

@@ -246,6 +246,14 @@ pub const TABLE: &[Row] = &[
         source: "UL mount/mount.c, read",
     },
     Row {
+        program: "od",
+        package: "coreutils",
+        version: "8.13",
+        options: &["-N"],
+        values: &[],
+        source: "POSIX",
+    },
+    Row {
         program: "openssl",
         package: "openssl",
         version: "1.0.1e",

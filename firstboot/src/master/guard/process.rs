@@ -21,9 +21,10 @@ use super::platform::{Filter, Platform};
 use super::seat::{Seat, just_silent};
 use super::state::{Output, Phase};
 use super::timing::Timing;
-use super::view::{Report, Stage, View};
+use super::view::{Report, Stage, THAW, View};
 use super::wire::{Card, Letter, Word};
 use crate::election::MachineId;
+use crate::host::failpoint::is_left_out;
 use crate::services::keepalived::conf::MANUAL;
 use crate::site::{NodeAddress, Site};
 
@@ -115,6 +116,10 @@ impl<'n, P: Platform> Process<'n, P> {
         let is_news = self.seat.peers.get(&from).is_some_and(|peer| peer.card.phase != letter.card.phase);
         let is_member = self.report.members.as_ref().is_some_and(|all| all.contains(&from));
         let out = self.seat.hear(from, letter, is_member, self.platform.now())?;
+        // The node that has gone on alone may run this node's guests, whoever has granted its lease.
+        if self.seat.take_overruled() && !is_left_out("ownership-check") {
+            self.keeper.kept.life.revoke(self.platform.now());
+        }
         self.carry_out(out)?;
         self.prolong_lease_without_master();
         Ok(is_news)
@@ -136,16 +141,21 @@ impl<'n, P: Platform> Process<'n, P> {
     /// Freezes or thaws the guests, feeds the watchdog, and sends this node's pulse.
     fn keep_guests(&mut self) -> Result<()> {
         let (site, is_voting) = (self.site, self.seat.roster.is_some());
-        let may_freeze = is_voting && site.guests.restart();
+        let is_unchecked = !site.guests.restart() && is_left_out("ownership-check");
+        if !is_voting || is_unchecked {
+            self.keeper.kept.life.revive(self.platform.now());
+        }
         if let Some(at) = self.report.revived {
             self.keeper.kept.life.revive(at);
         }
-        self.keeper.keep_guests(&mut self.platform, may_freeze);
+        self.keeper.kept.is_forced |= self.platform.take_request(THAW)?;
+
+        self.keeper.keep_guests(&mut self.platform, &self.report.hosted, site.guests.restart());
         if is_voting {
-            self.platform.filter(Filter::HoldWrites(!self.keeper.kept.frozen.is_empty()))?;
+            self.platform.filter(Filter::HoldWrites(self.keeper.kept.holds_writes()))?;
         }
         let stays = is_voting && !self.report.is_leaving && !self.platform.is_outdated();
-        self.keeper.keep_watchdog(&mut self.platform, stays && site.master.wants_watchdog(), may_freeze)?;
+        self.keeper.keep_watchdog(&mut self.platform, stays && site.master.wants_watchdog())?;
 
         let number = self.keeper.pulse(&mut self.platform).filter(|_| is_voting);
         let (now, reign) = (self.platform.now(), self.seat.guard.ballot().reign);

@@ -1,14 +1,10 @@
-//! Life, plan and moves. `ci/soak` runs them with real guards and stewards.
-
-use std::time::Duration;
+//! Configurations, plans and moves. `ci/soak` runs them with real guards and stewards.
 
 use super::archive;
 use super::config::{self, Config, Disks};
-use super::life::{LIFE, Life, WAIT, WATCHDOG};
 use super::moves::Ownership;
 use super::plan::{self, Room};
 use super::volume::{Location, Role};
-use crate::election::Nonce;
 use crate::services::guests::own::Kind;
 use crate::tree::Tree;
 
@@ -18,20 +14,6 @@ fn cluster(guest: &str) -> Tree {
         "/etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\\n\\tshared\\n\\nnfs: nas\\n\\tserver x\\n\\ndir: own\\n\\tshared 0\\n\\niscsi: san\\n\\tportal x\n\
          /var/lib/pve-cluster/config.db = x\n/etc/pve/local -> nodes/b\n/etc/pve/nodes/b/qemu-server/\n/etc/pve/nodes/a/qemu-server/101.conf = {guest}\n"
     ))
-}
-
-#[test]
-fn life_counts_from_the_pulse_and_an_ended_one_is_not_prolonged() {
-    let at = Duration::from_secs;
-    for (number, answered, end) in [(1, 9, 15), (1, 10, 10), (2, 9, 10)] {
-        let mut life = Life::default();
-        life.revive(at(0));
-        life.draw(Nonce(1), at(5));
-        life.prolong(Nonce(number), at(answered));
-        assert!(life.lasts(at(end - 1)) && !life.lasts(at(end)), "{life:?}");
-    }
-    // One late feeding, one closing of the device, and its own term; clocks differ by 2 %.
-    assert!((LIFE + 3 * WATCHDOG).mul_f64(1.02) < WAIT);
 }
 
 #[test]

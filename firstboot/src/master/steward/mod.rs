@@ -14,7 +14,6 @@ mod reconnect;
 mod rehome;
 mod report;
 pub mod serve;
-mod silence;
 mod sources;
 mod takeover;
 
@@ -31,6 +30,7 @@ use self::ending::end_server;
 use super::guard::message::Reign;
 use super::guard::state::Phase;
 use super::guard::view::{self, CALM, REPORT, Report, Stage, TROUBLE, View};
+use super::guests::silence::Silence;
 use super::resident::{self, Node};
 use crate::cluster::liveness;
 use crate::cluster::members::Members;
@@ -66,7 +66,7 @@ struct Steward {
     files: Mutex<()>,
     /// Held while a guest is taken from a node, or a node is told which guests it has.
     owners: Mutex<()>,
-    silence: Mutex<silence::Silence>,
+    silence: Mutex<Silence>,
     /// The timeline of a takeover, while it waits for the lines about guests.
     untold: Mutex<Option<(Reign, Vec<String>)>>,
 }
@@ -91,8 +91,7 @@ pub fn run(root: &Sysroot) -> Result<()> {
         steward.beside(|steward| report::keep_members(steward));
         steward.beside(|steward| address::keep(steward));
         steward.beside(|steward| reconnect::keep(steward));
-        steward.beside(|steward| steward.watch(SECOND, |view| hosting::revive(steward, view)));
-        steward.beside(|steward| steward.watch(OWNERS, |view| hosting::carry_on(steward, view)));
+        hosting::spawn(&steward);
         steward.beside(|steward| {
             let mut rehoming = rehome::Rehoming::default();
             steward.watch(OWNERS, |view| rehoming.keep(steward, view));
