@@ -19,9 +19,10 @@ use crate::services::moosefs::steps::POINT;
 use crate::services::moosefs::{detect, history};
 use crate::state::role::is_voting;
 
-pub const TESTS: [(&str, Test); 5] = [
+pub const TESTS: [(&str, Test); 6] = [
     ("the packages", package_mismatch),
     ("the disks", data_disks),
+    ("the free space", super::free_space::findings),
     ("the mounts", hanging),
     ("the metalogger", metalogger),
     ("the chunks", chunks),
