@@ -4,7 +4,7 @@
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use super::evacuate::{self, Arrival};
+use super::evacuate::Arrival;
 use super::member::{Member, Outcome};
 use super::order::Order;
 use crate::cluster::peers;
@@ -16,6 +16,7 @@ use crate::master::guests::plan::Room;
 use crate::master::guests::restore::Restore;
 use crate::master::guests::volume::Volume;
 use crate::master::guests::{carry, moves};
+use crate::master::steward;
 use crate::services::guests::own::Kind;
 
 /// What a guest's new node is told.
@@ -35,7 +36,7 @@ pub(super) fn own_archive(member: &Member, guest: &Config) -> Result<Archive> {
 /// On the Master: finds a node for each guest of the dead node `from`.
 pub(super) fn all(member: &Member, from: &str) -> Result<Outcome> {
     let root = member.root;
-    let mut nodes = evacuate::room(member, &member.view()?)?;
+    let mut nodes = steward::room(member.root, &member.view()?, &[]);
     let mut done = Outcome::default();
 
     for kind in Kind::ALL {

@@ -12,12 +12,14 @@ use super::evacuate::{self, Arrival, Trip};
 use super::member::{Manner, Member};
 use super::watch::{mounts, power};
 use super::{
-    adopt, apply, chunkserver_auth, forget, leave, rebuild, remove, revert, rotate, ticket_key, upgrade,
+    adopt, apply, chunkserver_auth, forget, leave, rebuild, remove, revert, rotate, site_maintenance,
+    ticket_key, upgrade,
 };
 use crate::cluster::peers::Peer;
 use crate::cluster::remote;
 use crate::host::files;
 use crate::host::system::Sysroot;
+use crate::master::guests;
 use crate::services::backup;
 
 /// What a node is to do. Each is explained at the function that does it.
@@ -26,6 +28,10 @@ use crate::services::backup;
 pub(super) enum Order {
     Receive(Arrival),
     Send(Trip),
+    // The same, but release 0.1.0 refuses it: that would overwrite files on the target.
+    SendWithoutOverwriting(Trip),
+    IsInSiteMaintenance,
+    SiteMaintenance(bool),
     KeepGateway,
     Leave { is_dry_run: bool },
     Remove(String),
@@ -57,6 +63,7 @@ impl Order {
             Self::Holdings | Self::Reads(_) | Self::IsOnMains | Self::PowerOff | Self::Version => {
                 Duration::from_mins(1)
             }
+            Self::IsInSiteMaintenance | Self::SiteMaintenance(_) => Duration::from_mins(2),
             Self::StopGuests | Self::Compare(_) | Self::CanAuthenticate => Duration::from_mins(5),
             // Disks may be copied.
             _ => Duration::from_hours(24 * 30),
@@ -85,7 +92,9 @@ impl Order {
             .transpose()?;
         Ok(match self {
             Self::Receive(arrival) => to_value(evacuate::receive(member, &arrival)?),
-            Self::Send(trip) => to_value(evacuate::send(member, &trip)?),
+            Self::Send(trip) | Self::SendWithoutOverwriting(trip) => to_value(evacuate::send(member, &trip)?),
+            Self::IsInSiteMaintenance => to_value(guests::site_maintenance::is_on(member.root)),
+            Self::SiteMaintenance(is_on) => to_value(site_maintenance::set(member, is_on)?),
             Self::KeepGateway => to_value(backup::run(member.root, Duration::from_hours(1))?),
             Self::Leave { is_dry_run } => to_value(leave::run(
                 member,
