@@ -9,7 +9,9 @@ mod going_cut;
 mod mounts;
 mod package_mismatch;
 mod power;
+mod refusals;
 mod restores;
+mod unattended;
 
 use anyhow::Result;
 
@@ -63,6 +65,36 @@ pub const ALL: &[Scenario] = &[
         3,
         going::maintenance,
         "a node in maintenance is off without alarm and gets its guests back; without that it is removed"
+    ),
+    scenario!(
+        "maintenance-refusals",
+        3,
+        refusals::migrations,
+        "all that `qm migrate` refuses is listed beforehand, and no migration overwrites a file"
+    ),
+    scenario!(
+        "maintenance-last-copy",
+        3,
+        refusals::last_copy,
+        "a maintenance waits for the copies of the node's chunks, or is refused"
+    ),
+    scenario!(
+        "site-maintenance",
+        3,
+        unattended::site_maintenance,
+        "while the site is in maintenance a node is cut off, and its guest is neither frozen nor taken"
+    ),
+    scenario!(
+        "watcher-restores",
+        3,
+        unattended::dead_node,
+        "a dead node's local guests are restored, and it stays while one of them has no backup"
+    ),
+    scenario!(
+        "doctor-guests",
+        3,
+        unattended::doctor,
+        "the doctor names a full system disk, a guest that runs twice and a frozen one"
     ),
     scenario!(
         "one-left-of-three",
