@@ -3,6 +3,7 @@
 mod address;
 mod builtin;
 pub mod decode;
+mod defaults;
 pub mod document;
 pub mod findings;
 pub mod gateway;
@@ -29,6 +30,7 @@ use serde::Serialize;
 
 pub use address::{HardwareId, NodeAddress, is_placeholder, web_page};
 pub use builtin::{known_keyboard, known_timezone};
+pub use defaults::defaults;
 pub use findings::Finding;
 pub use guests::{Guests, MIN_TAKEOVER_SECONDS, RestoreTime};
 pub use load::{Loaded, beside, examine, examine_for_setup, from_text, load, load_of_node, refusal};
