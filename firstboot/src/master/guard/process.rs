@@ -25,6 +25,7 @@ use super::view::{Report, Stage, THAW, View};
 use super::wire::{Card, Letter, Word};
 use crate::election::MachineId;
 use crate::host::failpoint::is_left_out;
+use crate::master::fitness::Defect;
 use crate::services::keepalived::conf::MANUAL;
 use crate::site::{NodeAddress, Site};
 
@@ -213,9 +214,9 @@ impl<'n, P: Platform> Process<'n, P> {
                 self.resign()
             }
             Some(Stage::Ready) => {
-                // A witness has no metadata. It knows of the new history, so that no older one is restored.
-                let has = |card: &Card| if card.address.is_some() { card.history } else { card.mark.history };
-                let copies = self.those(|card| has(card) == reign);
+                // A witness has no metadata, nor has a node with a full disk. It is enough that they know of the
+                // new history, because then no older one is restored.
+                let copies = self.those(|card| card.history == reign || card.mark.history == reign);
                 let out = self.seat.guard.restored(reign, &copies, now);
                 self.carry_out(out)
             }
@@ -234,15 +235,21 @@ impl<'n, P: Platform> Process<'n, P> {
             Some("its services were ended: `cias run` starts them again")
         } else if !self.seat.roster.as_ref().is_some_and(|roster| roster.voters.has(self.seat.me)) {
             Some("it has no vote: a Master gives it one")
+        } else if self.report.steps_aside_for.is_some() {
+            Some("it leaves the role to a healthier node: /var/log/cias/master.log tells why")
         } else if self.serves.is_some() {
             None
         } else if let Some(obstacle) = self.seat.obstacle() {
             Some(obstacle.explanation())
-        } else if self.report.at.is_zero() || self.platform.now().saturating_sub(self.report.at) > STEWARD {
+        } else if self.is_steward_dead() {
             Some("its steward does not run: /etc/inittab starts it")
         } else {
             (self.platform.now() < self.rests).then_some("it has tried in vain, and lets another node try")
         }
+    }
+
+    fn is_steward_dead(&self) -> bool {
+        self.report.at.is_zero() || self.platform.now().saturating_sub(self.report.at) > STEWARD
     }
 
     fn carry_out(&mut self, out: Vec<Output>) -> Result<()> {
@@ -288,7 +295,8 @@ impl<'n, P: Platform> Process<'n, P> {
     fn card(&self) -> Card {
         let Report { priority, history, has_chunks, is_leaving, .. } = self.report;
         let (name, address) = (self.place.name.clone(), Some(self.place.address));
-        Card { name, address, priority, history, has_chunks, is_leaving, ..self.seat.card() }
+        let defect = if self.is_steward_dead() { Some(Defect::Unavailable) } else { self.report.defect };
+        Card { name, address, priority, history, has_chunks, defect, is_leaving, ..self.seat.card() }
     }
 
     fn send(&mut self, to: Option<MachineId>, message: Message) -> Result<()> {
@@ -309,7 +317,9 @@ impl<'n, P: Platform> Process<'n, P> {
             is_master: self.serves.is_some() && self.has_address && guard.phase() != Phase::Lapsed,
             serves: self.serves,
             against: self.unfit().or((!guard.may_have_address(at)).then_some(outvoted)).map(String::from),
-            rests: at < self.rests || self.report.is_leaving,
+            rests: at < self.rests
+                || self.report.is_leaving
+                || self.report.steps_aside_for.is_some() && self.has_address,
             witness: self.site.network.witness,
             roster: self.seat.roster.clone(),
             peers: self.seat.peers.clone(),

@@ -17,6 +17,7 @@ use super::wire::Card;
 use crate::election::MachineId;
 use crate::host::system::Sysroot;
 use crate::host::{clock, files};
+use crate::master::fitness::Defect;
 use crate::master::guests::life::Pulse;
 use crate::master::guests::terms::Hosted;
 use crate::services::keepalived::conf::MANUAL;
@@ -176,6 +177,12 @@ pub struct Report {
     pub history: u64,
     /// As in [`Card`].
     pub has_chunks: bool,
+    /// As in [`Card`].
+    #[serde(default)]
+    pub defect: Option<Defect>,
+    /// The defect for which this node leaves the role to a better one.
+    #[serde(default)]
+    pub steps_aside_for: Option<Defect>,
     /// As in [`Card`].
     pub is_leaving: bool,
     /// Where this node's metadata server was some seconds ago.

@@ -17,6 +17,7 @@ use super::state::Phase;
 use super::timing::Timing;
 use crate::election::frame::Codec;
 use crate::election::{Draw, MachineId, Nonce};
+use crate::master::fitness::Defect;
 use crate::master::guests::life::Pulse;
 use crate::services::moosefs::history::Mark;
 use crate::site::region::keyed_hash;
@@ -59,6 +60,9 @@ pub struct Card {
     pub mark: Mark,
     /// It has disks for a chunkserver.
     pub has_chunks: bool,
+    /// What would make it a poor Master.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub defect: Option<Defect>,
     /// It shuts down, and gives its vote back.
     pub is_leaving: bool,
     /// A shutdown has begun, long before its services have ended. Earlier releases neither write nor read this.
@@ -277,6 +281,7 @@ mod tests {
             mark: Mark { history: most, version: most },
             halt: Some(Halt::Node),
             obstacle: Some(Obstacle::CannotSave),
+            defect: Some(Defect::DiskFull),
             ..Card::default()
         };
         let roster =
