@@ -65,6 +65,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::Switch(given) => tell(&switch::switch(&root, given.node.as_deref(), given.force)?),
         Command::Dead(given) => tell(&dead::run(&root, &given.node, std::io::stdin().lock())?),
         Command::Thaw => tell(&thaw::run(&root, std::io::stdin().lock())?),
+        Command::RivalChunks(given) => cli::rival_chunks::run(&root, &given),
         Command::Release => tell(&switch::release(&root)?),
         Command::Notify(cli::Notify::Test(output)) => {
             let tested = notify::test::test(&root)?;

@@ -7,6 +7,7 @@ mod install;
 mod master;
 mod notify;
 mod operations;
+mod rival_chunks;
 mod simulate;
 
 use std::ffi::OsString;
@@ -235,6 +236,19 @@ or another name was typed; 6 this node's guard does not answer.
 Examples:
   cias thaw")]
     Thaw,
+    /// Decide about chunks that this node has written under a rival history
+    ///
+    /// A node that went on while another one ran `cias promote --alone` keeps its chunkserver out when it returns. Without a decision this
+    /// shows how many chunks that concerns. Needs root.
+    #[command(after_long_help = "\
+Exit codes: 0 shown, done, or nothing was to decide; 1 a chunk cannot be moved,
+or the chunkserver does not start; 5 a data disk is missing, or another name
+was typed.
+
+Examples:
+  cias rival-chunks
+  cias rival-chunks set-aside")]
+    RivalChunks(rival_chunks::RivalChunks),
     /// What looks after a running cluster.
     #[command(flatten)]
     Operation(operations::Operation),

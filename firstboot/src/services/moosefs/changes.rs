@@ -37,6 +37,16 @@ pub fn is_by_a_user(line: &[u8]) -> bool {
     parts(line).is_some_and(|(_, operation, _)| OPERATIONS.contains(&operation))
 }
 
+/// When the change in a line was made, in seconds since 1970.
+pub fn time(line: &[u8]) -> Option<u64> {
+    parts(line).map(|(time, ..)| time)
+}
+
+/// Does the line begin a write to a chunk?
+pub fn changes_a_chunk(line: &[u8]) -> bool {
+    parts(line).is_some_and(|(_, operation, _)| matches!(operation, "WRITE" | "TRUNC"))
+}
+
 /// What several logs know beyond a file of metadata.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Joined {
