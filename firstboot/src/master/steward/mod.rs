@@ -6,10 +6,14 @@
 
 mod address;
 pub mod channel;
+mod cleanup;
 mod ending;
+mod final_copy;
 mod follow;
+mod health;
 mod hosting;
 mod old_copies;
+mod quarantine;
 mod reconnect;
 mod rehome;
 mod report;
@@ -17,6 +21,7 @@ pub mod serve;
 mod sources;
 mod takeover;
 
+pub use final_copy::await_final_copy;
 pub use rehome::room;
 
 use std::net::TcpListener;
@@ -39,7 +44,7 @@ use crate::host::{clock, command, files};
 use crate::notify::{self, Event};
 use crate::services::moosefs::daemon::Daemon;
 use crate::services::moosefs::dialect::Dialect;
-use crate::services::moosefs::{detect, history, shutdown, web};
+use crate::services::moosefs::{detect, history, shutdown, trial, web};
 use crate::state::pause;
 
 /// Its log, which also tells what the guard does.
@@ -92,6 +97,9 @@ pub fn run(root: &Sysroot) -> Result<()> {
         steward.beside(|steward| address::keep(steward));
         steward.beside(|steward| reconnect::keep(steward));
         hosting::spawn(&steward);
+        steward.beside(|steward| quarantine::keep(steward));
+        steward.beside(|steward| cleanup::keep(steward));
+        health::start(&steward);
         steward.beside(|steward| {
             let mut rehoming = rehome::Rehoming::default();
             steward.watch(OWNERS, |view| rehoming.keep(steward, view));
@@ -126,6 +134,14 @@ impl Steward {
     /// Does `work` with the log, which is open only meanwhile: a shutdown must find no file open for writing.
     fn logged<T>(&self, work: impl FnOnce(&System) -> Result<T>) -> Result<T> {
         command::logged(&self.node.root, "steward", LOG, work)
+    }
+
+    /// Adds a line to the log.
+    fn note(&self, line: &str) {
+        let _ = self.logged(|system| {
+            system.log.note(line);
+            Ok(())
+        });
     }
 
     /// Calls `keep` with the guard's last view while the nodes vote, until this process must end.
@@ -212,6 +228,9 @@ impl Steward {
             return if runs && root.has(TROUBLE) { end() } else { Ok(()) };
         }
         if shutdown::were_ended(root) {
+            if root.has(final_copy::REQUEST) {
+                return self.logged(|system| final_copy::serve(self, system, view));
+            }
             // Until it has given its vote back, a majority may need this node's copy.
             return if view.card.is_leaving && view.is_voter(view.me) {
                 follow::keep(self, view)
@@ -248,11 +267,23 @@ impl Steward {
         // It writes out each second what it got, and its Master has been silent for longer.
         Daemon::Metalogger.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
         history::finish(root)?;
-        change(root)?;
+        if trial::is_open(root) {
+            // No client has reached that server.
+            Daemon::Master.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
+            trial::undo(root)?;
+        }
+
+        let changed = change(root);
+        if history::is_unfinished(root) {
+            return changed;
+        }
         let history = history::Label::read(root)?.reign;
         self.tell(|report| report.history = history)?;
         files::remove(&held)?;
-        if shutdown::were_ended(root) { Ok(()) } else { Daemon::Metalogger.has_it(system, "start", true) }
+        if !shutdown::were_ended(root) {
+            Daemon::Metalogger.has_it(system, "start", true)?;
+        }
+        changed
     }
 }
 
