@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use cias_firstboot::master::guard::state::Phase;
 
 use super::round::Round;
-use super::{guests, metadata};
+use super::{guests, handover, histories, metadata};
 
 /// One kind of round.
 pub struct Fault {
@@ -55,6 +55,14 @@ pub const ALL: &[Fault] = &[
     Fault { name: "file-unlogged", nodes: 3, run: metadata::file_unlogged },
     Fault { name: "chunkserver-late", nodes: 3, run: metadata::chunkserver_late },
     Fault { name: "old-history-longer", nodes: 3, run: metadata::old_history_longer },
+    Fault { name: "server-hangs", nodes: 3, run: handover::server_hangs },
+    Fault { name: "etc-pve-lost", nodes: 3, run: handover::etc_pve_lost },
+    Fault { name: "disk-full", nodes: 3, run: handover::disk_full },
+    Fault { name: "disk-read-only", nodes: 3, run: handover::disk_read_only },
+    Fault { name: "master-away", nodes: 3, run: handover::master_away },
+    Fault { name: "rival-history", nodes: 2, run: histories::rival_history },
+    Fault { name: "final-metadata", nodes: 3, run: histories::final_metadata },
+    Fault { name: "million-files", nodes: 3, run: histories::million_files },
     Fault { name: "guests-killed", nodes: 3, run: guests::killed },
     Fault { name: "guests-isolated", nodes: 3, run: guests::isolated },
     Fault { name: "guests-guard-hangs", nodes: 3, run: guests::guard_hangs },
