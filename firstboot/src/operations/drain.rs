@@ -11,6 +11,7 @@ use crate::host::outcome::Class;
 use crate::host::{clock, files};
 use crate::services::moosefs::chunks::{Server, Usage};
 use crate::services::moosefs::conf::DRAINING;
+use crate::services::moosefs::rival;
 
 /// The time between two looks.
 pub(super) const LOOK: Duration = Duration::from_secs(3);
@@ -43,6 +44,11 @@ fn lacking_room(own: Usage, others: &[Usage], goal: usize) -> Option<u64> {
 
 /// What is to be copied; refused if there is no room for it.
 pub fn plan(member: &Member) -> Result<Outcome> {
+    // Those chunks may be newer than any other copy, and would leave with this node.
+    if let Some(why) = rival::kept_out(member.root) {
+        return Err(refused(why));
+    }
+
     let server = Server::of(member.root, &member.site)?;
     let (Some(own), others) = servers(member, &server)? else {
         return match server.matrix(true)?.missing() {

@@ -16,15 +16,16 @@ use crate::services::disks;
 use crate::services::moosefs::chunks::Server;
 use crate::services::moosefs::daemon::Daemon;
 use crate::services::moosefs::steps::POINT;
-use crate::services::moosefs::{detect, history};
+use crate::services::moosefs::{detect, history, rival};
 use crate::state::role::is_voting;
 
-pub const TESTS: [(&str, Test); 6] = [
+pub const TESTS: [(&str, Test); 7] = [
     ("the packages", package_mismatch),
     ("the disks", data_disks),
     ("the free space", super::free_space::findings),
     ("the mounts", hanging),
     ("the metalogger", metalogger),
+    ("the chunkserver", kept_out_chunkserver),
     ("the chunks", chunks),
 ];
 
@@ -122,6 +123,12 @@ fn metalogger(system: &System, node: &Node) -> Result<Vec<Finding>> {
         )
         .fixed_by(Fix::Metalogger),
     ])
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "it is a `Test`")]
+fn kept_out_chunkserver(system: &System, node: &Node) -> Result<Vec<Finding>> {
+    let finding = |why| node.finding(Kind::RivalChunks, why).cured_by("cias rival-chunks");
+    Ok(rival::kept_out(&system.root).map(finding).into_iter().collect())
 }
 
 /// The Master asks for all nodes.

@@ -72,6 +72,13 @@ fn a_site_maintenance_begins_on_no_node_if_one_has_the_last_release() {
 }
 
 #[test]
+fn a_node_does_not_leave_with_chunks_that_wait_for_a_decision() {
+    let node = master(&[Lives], "");
+    node.put("var/lib/cias/rival-chunks.json", r#"{"term": 3, "since": 0}"#);
+    says(&node, "leave --yes", 5, &["`cias rival-chunks`"]);
+}
+
+#[test]
 fn guests_go_only_to_nodes_that_know_what_to_do_with_them() {
     let node = master(&[Lives], "");
     for file in ["etc/pve/nodes/b/cias-keys.json", "var/lib/cias/peers.json"] {
