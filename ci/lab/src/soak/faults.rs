@@ -75,6 +75,7 @@ pub const ALL: &[Fault] = &[
     Fault { name: "guests-no-quorum", nodes: 3, run: guests::leases::no_quorum },
     Fault { name: "guests-no-gateway", nodes: 3, run: guests::leases::no_gateway },
     Fault { name: "guests-site-maintenance", nodes: 3, run: guests::leases::site_maintenance },
+    Fault { name: "guests-move-stuck", nodes: 3, run: guests::leases::move_stuck },
     Fault { name: "guests-not-startable", nodes: 3, run: guests::leases::not_startable },
     Fault { name: "switch-unanswered", nodes: 3, run: metadata::switch_unanswered },
     Fault { name: CUT, nodes: 2, run: metadata::takeover_cut },

@@ -48,19 +48,25 @@ pub fn cable_pulled(round: &mut Round) -> Result<()> {
     ran_on(round, 100, &[2], true)
 }
 
-/// The node stays cut off until the site's time is over. It freezes its guest before the copy starts.
+/// The node stays cut off until the node watcher's time is over. It freezes its guest before the copy starts.
 pub fn restored_late(round: &mut Round) -> Result<()> {
-    configure(round, "[guests]\nrestore_minutes = 2\n")?;
+    configure(round, "[watch]\nminutes = 2\n")?;
     create(round, 2, 102, "local")?;
     back_up(round, 2, 102)?;
     is_classified(round, 2, 102, Handling::Local)?;
 
-    let begin = Instant::now();
     round.nodes[2].connect(false)?;
     runs_throughout(round, 2, 102, Duration::from_secs(20))?;
+    let watch = || round.nodes[0].run("cias watch nodes");
+    watch()?;
     round.pass(OUTAGE)?;
+    round.pass(OUTAGE)?;
+    ensure!(is_frozen(round, 2, 102), "the guest still runs when its restore is due");
+    ensure!(!journal(round, 102).contains(&round.nodes[1].place.name), "the watcher was not waited for");
+
+    let said = watch()?;
+    ensure!(said.contains("its local guests are restored"), "found {said:?}");
     moves_to(round, 1, 102)?;
-    ensure!(begin.elapsed() > Duration::from_secs(118), "the guest was restored after {:?}", begin.elapsed());
     ran_on(round, 102, &[2, 1], false)?;
 
     round.nodes[2].connect(true)?;
@@ -168,4 +174,29 @@ pub fn not_startable(round: &mut Round) -> Result<()> {
     round.nodes[2].run("cd /etc/pve/local/qemu-server && ls 102.conf && sed -i /lock/d 101.conf")?;
     ensure!(!journal(round, 101).contains(&round.nodes[1].place.name), "the locked guest has run elsewhere");
     ran_on(round, 101, &[2], true)
+}
+
+/// A node dies during a live migration, whose target process waits on. That delays neither another guest nor the mail.
+pub fn move_stuck(round: &mut Round) -> Result<()> {
+    const PID_FILE: &str = "/var/run/qemu-server/103.pid";
+    create(round, 2, 101, "a_mfs")?;
+    round.nodes[2].run(&creation(103, "a_mfs", ""))?;
+    round.nodes[2].run("echo 'lock: migrate' >>/etc/pve/local/qemu-server/103.conf")?;
+    round.nodes[0].run(&format!(
+        "mkdir -p /var/run/qemu-server && setsid -f bash -c 'exec -a kvm qm -pidfile {PID_FILE} -S' >/dev/null 2>&1 </dev/null"
+    ))?;
+    round.until("both ends of the migration", |round| {
+        round.nodes[0]
+            .view()
+            .is_some_and(|view| view.hosts().filter(|(_, pulse)| pulse.runs(103)).count() == 2)
+    })?;
+
+    round.power_off(2)?;
+    round.mails(0, "guest 101 of pve-rack-a-1-2 runs on")?;
+    round.mails(0, "guest 103 of pve-rack-a-1-2 WAITS to start")?;
+
+    round.nodes[0].run(&format!("kill $(cat {PID_FILE})"))?;
+    round.mails(0, "guest 103 of pve-rack-a-1-2 runs on")?;
+    round.boot(2)?;
+    round.whole(3)
 }
