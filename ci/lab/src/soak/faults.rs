@@ -62,6 +62,7 @@ pub const ALL: &[Fault] = &[
     Fault { name: "master-away", nodes: 3, run: handover::master_away },
     Fault { name: "rival-history", nodes: 2, run: histories::rival_history },
     Fault { name: "final-metadata", nodes: 3, run: histories::final_metadata },
+    Fault { name: "log-skipped", nodes: 3, run: histories::log_skipped },
     Fault { name: "million-files", nodes: 3, run: histories::million_files },
     Fault { name: "guests-killed", nodes: 3, run: guests::killed },
     Fault { name: "guests-isolated", nodes: 3, run: guests::isolated },

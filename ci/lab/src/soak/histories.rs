@@ -78,6 +78,22 @@ pub fn final_metadata(round: &mut Round) -> Result<()> {
     round.nodes[1].run("ls -d /mnt/mfs/last-change").map(drop)
 }
 
+/// The new metadata server skips its change log without an error. The takeover must notice, and restore first.
+pub fn log_skipped(round: &mut Round) -> Result<()> {
+    const SPOILER: &str = "#!/bin/sh\n# A stand-in for a metadata server that cannot read its log.\n\
+        [ \"$1\" != -a ] || printf x 1<>/var/lib/mfs/changelog.0.mfs\nexec /usr/sbin/real/mfsmaster \"$@\"\n";
+    for node in &round.nodes[1..] {
+        node.run("mkdir /usr/sbin/real && mv /usr/sbin/mfsmaster /usr/sbin/real")?;
+        crate::base::put(&node.folder, "/usr/sbin/mfsmaster", 0o755, SPOILER)?;
+    }
+
+    round.strike(|round| round.power_off(0))?;
+    let new = round.successor(0)?;
+    round.mails(new, "restored before it is loaded: the metadata server has loaded version")?;
+    round.boot(0)?;
+    round.whole(3)
+}
+
 /// The Master of a million files loses power. Prints how long each phase of the takeover has taken.
 pub fn million_files(round: &mut Round) -> Result<()> {
     round.nodes[0]
