@@ -155,14 +155,14 @@ impl Takeover<'_> {
             self.mount()?;
             self.skip_numbers(directory)?;
         }
-        self.open()
+        self.open(sources)
     }
 
     /// Has the guard let clients in.
-    fn open(&mut self) -> Result<()> {
+    fn open(&mut self, sources: &[sources::Source]) -> Result<()> {
         let (steward, reign) = (self.steward, self.reign);
         if !is_left_out("gate") {
-            self.await_chunkservers()?;
+            self.await_chunkservers(sources)?;
         }
         if steward.dialect.overlooks_sizes() {
             // Without it clients get their new chunks a minute later.
@@ -243,15 +243,19 @@ impl Takeover<'_> {
 
     /// The server learns from its chunkservers which numbers of chunks are taken. A client that came first could
     /// get one of them again.
-    fn await_chunkservers(&mut self) -> Result<()> {
+    fn await_chunkservers(&mut self, sources: &[sources::Source]) -> Result<()> {
         let dialect = self.steward.dialect;
         self.await_all("a connected chunkserver", |view| {
             let known = ask::chunkservers(dialect, SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::PORT))
                 .unwrap_or_default();
             let is_in =
                 |address| known.iter().any(|server| server.is_connected && Some(server.address) == address);
+            // The chunkserver of a node that sends but does not receive cannot come.
+            let reachable = view.living().filter(|(id, card)| {
+                card.ballot == view.card.ballot || sources.iter().any(|source| source.id == *id)
+            });
             let out =
-                view.living().filter(|(_, card)| card.has_chunks && !card.is_leaving && !is_in(card.address));
+                reachable.filter(|(_, card)| card.has_chunks && !card.is_leaving && !is_in(card.address));
             out.map(|(_, card)| card.name.clone()).collect()
         })
     }
