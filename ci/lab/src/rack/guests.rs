@@ -57,7 +57,14 @@ impl Rack<'_> {
         self.holds(at, &format!("echo '{config}' >/etc/pve/local/qemu-server/{id}.conf"))?;
         self.servers[at].run(&format!("qm start {id}"))?;
         self.guest_writes(at, id)?;
-        self.on_each(&format!("grep -E '\"guests\":\\[([0-9]+,)*{id}[],]' /run/cias/guard.json"))
+        self.all_know_that_it_runs(id)
+    }
+
+    /// Waits until every node has a heartbeat with this guest, whichever of its lists that is in.
+    pub fn all_know_that_it_runs(&self, id: u32) -> Result<()> {
+        self.on_each(&format!(
+            "grep -E '\"(guests|local|pinned)\":\\[([0-9]+,)*{id}[],]' /run/cias/guard.json"
+        ))
     }
 
     /// How many blocks a guest of [`Self::create_guest`] has written on this server since the server's boot.

@@ -82,7 +82,7 @@ pub fn populate(rack: &Rack, at: usize) -> Result<()> {
         guest(rack, at, id, storage)?;
     }
     rack.servers[at].run(&format!("qm stop 102 && qm stop 104 && sed -i /onboot/d /etc/pve/local/qemu-server/10[24].conf && vzdump 102 -storage a_mfs && {CONTAINER}"))?;
-    rack.on_each("grep -F '\"guests\":[101,103]' /run/cias/guard.json")
+    rack.on_each("grep -F '\"guests\":[101]' /run/cias/guard.json | grep -F '\"local\":[103]'")
 }
 
 /// What must have become of them.

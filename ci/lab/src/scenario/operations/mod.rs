@@ -199,7 +199,7 @@ fn formed(lab: &Lab, name: &str, count: usize, run: fn(&mut Rack) -> Result<()>)
 /// Starts a guest that writes to its disk, and waits until all nodes know that it runs.
 fn guest(rack: &Rack, at: usize, id: u32, storage: &str) -> Result<()> {
     rack.servers[at].run(&creation(id, storage, &format!("-journal /root/guest-{id}")))?;
-    rack.on_each(&format!("grep -E '\"guests\":\\[[0-9,]*{id}' /run/cias/guard.json"))
+    rack.all_know_that_it_runs(id)
 }
 
 /// Waits until a guest runs on exactly one server, and returns that.

@@ -39,7 +39,7 @@ fn cut_off_node_keeps_the_newest_disk(rack: &Rack) -> Result<()> {
     [112, 113].into_iter().try_for_each(|id| back_up(away, id))?;
     create(away, 113, "payroll", 3)?;
     away.run(&format!("echo newest >{DISK} && qm start 112 && qm start 113"))?;
-    rack.on_each("grep -F '\"guests\":[112,113]' /run/cias/guard.json")?;
+    [112, 113].into_iter().try_for_each(|id| rack.all_know_that_it_runs(id))?;
     let payroll = away.run("pgrep -f ^guest-113/kvm")?;
 
     rack.net.connect(&away.port(), false)?;
@@ -115,7 +115,7 @@ fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
     away.run(&format!(
         "echo newest | dd of={data} conv=fsync && echo newest >/var/lib/vz/private/110/state && qm start 114 && pvectl start 110"
     ))?;
-    rack.on_each("grep -F '\"guests\":[113,114]' /run/cias/guard.json")?;
+    rack.all_know_that_it_runs(114)?;
 
     away.power_off()?;
     declare_dead(rack)?;
