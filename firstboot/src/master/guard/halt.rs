@@ -11,6 +11,7 @@ use super::view::View;
 use super::wire::{Card, Halt};
 use crate::host::system::Sysroot;
 use crate::host::{clock, files};
+use crate::services::moosefs::shutdown;
 
 /// Holds the time, by [`clock::monotonic`], at which a shutdown of the site was announced on this node.
 const ANNOUNCEMENT: &str = "/run/cias/site-shutdown.json";
@@ -32,10 +33,15 @@ pub fn announce_site_shutdown(root: &Sysroot) -> Result<()> {
     files::write(&root.path(ANNOUNCEMENT), serde_json::to_vec(&clock::monotonic())?, 0o644)
 }
 
-/// What this node knows of a shutdown. Both files are in memory, so the election daemon may read them.
+/// What this node knows of a shutdown. The files are in memory, so the election daemon may read them.
 pub(super) fn read(root: &Sysroot) -> Option<Halt> {
     if root.json(ANNOUNCEMENT).is_some_and(|at| clock::since(at) < ANNOUNCEMENT_LIFETIME) {
         return Some(Halt::Site);
+    }
+
+    // A Master says that it is leaving only once its metadata server has ended, which takes seconds.
+    if shutdown::were_ended(root) {
+        return Some(Halt::Node);
     }
 
     let utmp = std::fs::read(root.path(UTMP)).ok()?;

@@ -77,7 +77,7 @@ pub struct Card {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Halt {
-    /// This node: init has entered runlevel 0 or 6.
+    /// This node: init has entered runlevel 0 or 6, or its services are being ended.
     Node,
     /// The whole site, as was announced on this node.
     Site,

@@ -81,7 +81,7 @@ fn the_master_takes_a_leaving_nodes_vote_back_unless_the_site_shuts_down() {
 }
 
 #[test]
-fn a_shutdown_is_read_from_the_runlevel_and_from_the_announcement() {
+fn a_shutdown_is_read_from_the_runlevel_the_end_of_the_services_and_the_announcement() {
     // The first fields of a `struct utmp`: the type, padding, and for a runlevel the new and the former one.
     let record = |start: &[u8]| [start, &vec![0; 384 - start.len()]].concat();
     let tree = Tree::from_text("/run/cias/\n");
@@ -93,6 +93,10 @@ fn a_shutdown_is_read_from_the_runlevel_and_from_the_announcement() {
         put(&root.path("/run/utmp"), [boot, login, record(&[1, 0, 0, 0, runlevel, b'2'])].concat());
         assert_eq!(halt::read(&root), wanted);
     }
+
+    put(&root.path("/run/utmp"), "");
+    put(&root.path("/run/cias/services-ended"), "");
+    assert_eq!(halt::read(&root), Some(Halt::Node));
 
     halt::announce_site_shutdown(&root).unwrap();
     assert_eq!(halt::read(&root), Some(Halt::Site));
