@@ -240,14 +240,7 @@ Examples:
     ///
     /// A node that went on while another one ran `cias promote --alone` keeps its chunkserver out when it returns. Without a decision this
     /// shows how many chunks that concerns. Needs root.
-    #[command(after_long_help = "\
-Exit codes: 0 shown, done, or nothing was to decide; 1 a chunk cannot be moved,
-or the chunkserver does not start; 5 a data disk is missing, or another name
-was typed.
-
-Examples:
-  cias rival-chunks
-  cias rival-chunks set-aside")]
+    #[command(after_long_help = rival_chunks::HELP)]
     RivalChunks(rival_chunks::RivalChunks),
     /// What looks after a running cluster.
     #[command(flatten)]

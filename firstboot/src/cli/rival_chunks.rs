@@ -7,6 +7,16 @@ use super::commands::print;
 use crate::host::system::Sysroot;
 use crate::master::rival_chunks::{self, Situation};
 
+/// The end of the command's help.
+pub(super) const HELP: &str = "\
+Exit codes: 0 shown, done, or nothing was to decide; 1 a chunk cannot be moved,
+or the chunkserver does not start; 5 a data disk is missing, or another name
+was typed.
+
+Examples:
+  cias rival-chunks
+  cias rival-chunks set-aside";
+
 /// Options of `rival-chunks`.
 #[derive(Debug, Args)]
 pub struct RivalChunks {
