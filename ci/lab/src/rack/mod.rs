@@ -157,8 +157,8 @@ impl<'n> Rack<'n> {
         self.are_joined(count)?;
         let on = self.servers.iter().position(|server| server.is_on().is_ok_and(|is_on| is_on));
         // MooseFS takes up to five minutes to make the copies of a node that is gone. Disks that a restore
-        // has set aside stay a finding until a person decides.
-        self.holds(on.context("all servers are off")?, "said=$(cias doctor --patient 2>/dev/null); echo \"$said\"; ! grep -qv -e '^nothing is wrong' -e 'cias revert' -e ' 0 of them none: MooseFS' <<<\"$said\"")?;
+        // has set aside stay a finding until a person decides, and a mount from before an upgrade while a guest uses it.
+        self.holds(on.context("all servers are off")?, "said=$(cias doctor --patient 2>/dev/null); echo \"$said\"; ! grep -qv -e '^nothing is wrong' -e 'cias revert' -e 'mounted by an earlier release' -e ' 0 of them none: MooseFS' <<<\"$said\"")?;
         self.note(&format!("a sound cluster of {count}"));
         Ok(())
     }

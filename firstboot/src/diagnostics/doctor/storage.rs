@@ -16,7 +16,7 @@ use crate::services::disks;
 use crate::services::moosefs::chunks::Server;
 use crate::services::moosefs::daemon::Daemon;
 use crate::services::moosefs::steps::POINT;
-use crate::services::moosefs::{detect, history, rival};
+use crate::services::moosefs::{detect, history, rival, soft_mount};
 use crate::state::role::is_voting;
 
 pub const TESTS: [(&str, Test); 7] = [
@@ -92,6 +92,7 @@ fn hanging(system: &System, node: &Node) -> Result<Vec<Finding>> {
         })
     };
     let mut all: Vec<Finding> = crew::each(&points, 32, hangs).into_iter().flatten().collect();
+    all.extend(soft_mount::warning(&system.root).map(|warning| node.finding(Kind::Mount, warning)));
     if detect::dialect(&system.root)?.is_some() && points.iter().all(|point| point != POINT) {
         all.push(
             node.finding(

@@ -114,6 +114,7 @@ fn a_removal_tells_the_fate_of_each_guest_and_waits_for_the_name() {
         );
     }
     node.put("mnt/mfs/a/dump/vzdump-qemu-102-2014_03_10-01_00_00.vma", "");
+    node.answers("vma", Some("echo 'virtio0: local:102/disk.raw'"));
     let before = shared(&node);
     let plan = [
         "c is silent. MAKE SURE THAT IT IS OFF",
