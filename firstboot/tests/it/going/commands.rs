@@ -120,7 +120,7 @@ fn a_removal_tells_the_fate_of_each_guest_and_waits_for_the_name() {
         "c is silent. MAKE SURE THAT IT IS OFF",
         "guest 101 goes to another node, with its own disks",
         "guest 102 is RESTORED on another node from /mnt/mfs/a/dump/vzdump-qemu-102-",
-        "left to you: guest 103 has its disks on c, and no archive",
+        "left to you: guest 103 has its disks on c, and no archive: no archive of it was found on MooseFS or a NAS",
     ];
     for name in ["c", "C.example.com", "10.254.1.2"] {
         says(&node, &format!("remove {name} --dry-run"), 0, &plan);
