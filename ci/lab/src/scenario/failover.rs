@@ -73,6 +73,9 @@ fn keep_logs(fleet: &Fleet) {
     }
 }
 
+/// Notes which guests a node freezes first. A guest's own writes cannot show that: its disk is served over the cable that is cut.
+const NOTE_FROZEN: &str = r#"until grep -o '"frozen":\[[0-9][0-9,]*]' /run/cias/guard.json >/root/frozen; do sleep 3; done; sync /root/frozen"#;
+
 fn fail_over<'f>(
     lab: &Lab,
     fleet: &'f Fleet,
@@ -99,6 +102,10 @@ fn fail_over<'f>(
     [&local, &shared].iter().try_for_each(|sibling| writes_on(guests, sibling, &founder))?;
     let knows_local = r#"grep -q '"in_force":{"guests":{"100":"local"' /run/cias/guard.json"#;
     snapshots::holds(fleet, guests, NODES[0], knows_local, "node that knows its local guest")?;
+    if fault == Fault::Isolated {
+        fleet.node(NODES[0]).told("cat >/root/note-frozen", NOTE_FROZEN)?;
+        fleet.node(NODES[0]).ask("setsid -f bash /root/note-frozen >/dev/null 2>&1 </dev/null")?;
+    }
 
     let index = fleet.at(NODES[0])?;
     let (old, begin) = (Some(guests.remove(index)).filter(|_| fault != Fault::Killed), Instant::now());
@@ -134,12 +141,6 @@ fn fail_over<'f>(
     writes_on(guests, &shared, &name)?;
     ensure!(shared.nodes() == [&*founder, &name], "found the guest 101 started on {:?}", shared.nodes());
     fleet.node(order[1]).ask("qm stop 101")?;
-    if fault == Fault::Isolated {
-        let before = local.blocks_on(&founder);
-        guest::all(guests, "local guest that runs on while its node is cut off", BOOT, |_| {
-            Ok((local.blocks_on(&founder) > before).then_some(()))
-        })?;
-    }
 
     lasts(false)?;
     let mut old = old.map_or_else(|| fleet.boot(index), Ok)?;
@@ -162,6 +163,7 @@ fn fail_over<'f>(
     }
     if fault == Fault::Isolated {
         fleet.node(NODES[0]).contains("cat /var/log/cias/master.log", "this machine restarts")?;
+        fleet.node(NODES[0]).equals("cat /root/frozen", r#""frozen":[101]"#)?;
     }
     if fault == Fault::Killed {
         twice_is_noticed(fleet, guests, &shared, &order)?;
