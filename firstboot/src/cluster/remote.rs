@@ -16,8 +16,14 @@ use crate::state::journal;
 /// A value, or the exit code and sentence of an error.
 type Answer<T> = Result<T, (i32, String)>;
 
-/// A login as root on a member. The caller adds the command.
-pub fn ssh(system: &System, peer: &Peer) -> Result<Command> {
+/// Gives `request` to the hidden `command` on a member, and waits for at most `limit`.
+pub fn call<T: DeserializeOwned>(
+    system: &System,
+    peer: &Peer,
+    command: &str,
+    request: &impl Serialize,
+    limit: Duration,
+) -> Result<T> {
     let own = format!("BindAddress={}", journal::place(&system.root)?.address);
     let known = format!("UserKnownHostsFile={}", system.root.path(KNOWN_HOSTS).display());
     let mut options = vec![
@@ -30,23 +36,12 @@ pub fn ssh(system: &System, peer: &Peer) -> Result<Command> {
     if peer.keys.is_some() {
         options.extend([&known, "GlobalKnownHostsFile=/dev/null"]);
     }
-    Ok(Command::new("ssh")
+    let ssh = Command::new("ssh")
         .arg("-T")
         .args(options.into_iter().flat_map(|option| ["-o", option]))
-        .arg(format!("root@{}", peer.address))
+        .args([&format!("root@{}", peer.address), "/usr/sbin/cias-firstboot", command])
         .env("HOME", "/root")
-        .inside("/"))
-}
-
-/// Gives `request` to the hidden `command` on a member, and waits for at most `limit`.
-pub fn call<T: DeserializeOwned>(
-    system: &System,
-    peer: &Peer,
-    command: &str,
-    request: &impl Serialize,
-    limit: Duration,
-) -> Result<T> {
-    let ssh = ssh(system, peer)?.args(["/usr/sbin/cias-firstboot", command]);
+        .inside("/");
     let name = &peer.name;
     let silent = |why: String| Class::TryLater.error(format!("{name} does not answer: {why}"));
     let mut dialog = system.runner.converse(&ssh.limit(limit))?;

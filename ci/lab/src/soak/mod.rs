@@ -2,8 +2,6 @@
 
 mod faults;
 pub mod guests;
-mod handover;
-mod histories;
 pub mod load;
 mod metadata;
 mod node;
@@ -53,7 +51,7 @@ pub struct Options {
     #[arg(long, value_name = "DIR")]
     old_moosefs: Option<PathBuf>,
     /// Leave a precaution out, to see a round fail
-    #[arg(long, requires = "firstboot", conflicts_with = "results", value_parser = ["lease", "unlock", "gate", "skip", "reign", "freeze", "hold", "check-quorum", "pre-vote", "wait-after-boot", "keep-voters", "handover", "quarantine", "final-copy"])]
+    #[arg(long, requires = "firstboot", conflicts_with = "results", value_parser = ["lease", "unlock", "gate", "skip", "reign", "freeze", "hold"])]
     without: Option<String>,
     /// The cias-firstboot to test; --without and takeover-cut need one with the cargo feature `failpoints`
     #[arg(long, default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot")]

@@ -9,7 +9,6 @@ pub mod restore;
 pub mod startall;
 pub mod tool;
 pub mod vzdump;
-pub mod vzrestore;
 
 use std::io::Read;
 use std::os::unix::process::CommandExt;
@@ -136,7 +135,7 @@ impl Guest {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg0(self.process()).arg("-pidfile").arg(file).args(self.value("args:").split_whitespace());
         command.args(is_paused.then_some("-S"));
-        for drive in config.drives().filter(|drive| !drive.is_cdrom()) {
+        if let Some(drive) = config.drives().find(|drive| !drive.is_cdrom()) {
             command.arg("-drive").arg(pvesm::file_of(host, drive.volume)?);
         }
         command

@@ -17,9 +17,7 @@ use super::wire::Card;
 use crate::election::MachineId;
 use crate::host::system::Sysroot;
 use crate::host::{clock, files};
-use crate::master::fitness::Defect;
 use crate::master::guests::life::Pulse;
-use crate::master::guests::terms::Hosted;
 use crate::services::keepalived::conf::MANUAL;
 use crate::services::moosefs::history::Mark;
 use crate::state::role::{FRESH, VIEW};
@@ -44,9 +42,6 @@ pub const STEWARD_TROUBLE: &str = "/run/cias/steward-trouble";
 
 /// `cias promote --alone` makes this file, and the guard removes it.
 pub const ALONE: &str = "/run/cias/go-on-alone";
-
-/// `cias thaw` makes this file, and the guard removes it.
-pub const THAW: &str = "/run/cias/thaw";
 
 /// What the guard knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,12 +173,6 @@ pub struct Report {
     /// As in [`Card`].
     pub has_chunks: bool,
     /// As in [`Card`].
-    #[serde(default)]
-    pub defect: Option<Defect>,
-    /// The defect for which this node leaves the role to a better one.
-    #[serde(default)]
-    pub steps_aside_for: Option<Defect>,
-    /// As in [`Card`].
     pub is_leaving: bool,
     /// Where this node's metadata server was some seconds ago.
     pub mark: Mark,
@@ -197,11 +186,8 @@ pub struct Report {
     pub failure: Option<String>,
     /// When all guests on this node were last known to be its own.
     pub revived: Option<Duration>,
-    /// Why guests are still frozen.
+    /// Why that cannot be found out now.
     pub stays_frozen: Option<String>,
-    /// What the guard must know to freeze and thaw them.
-    #[serde(default)]
-    pub hosted: Hosted,
     /// On the Master: the silent nodes whose guests it has seen to, by their names.
     #[serde(default)]
     pub gone: BTreeMap<String, Certainty>,
@@ -213,7 +199,7 @@ pub struct Report {
 pub enum Certainty {
     /// It is not.
     Unsure,
-    /// None ran there, or its guard or its watchdog stops them: local ones only shortly before their restore.
+    /// None ran there, or its guard or its watchdog has stopped them.
     Guarded,
     /// It was told that the node is off.
     Declared,
