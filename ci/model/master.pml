@@ -1,5 +1,6 @@
 /* Who is the Master, and when a guest may start on another node: a model of firstboot/src/master/guard.
  *
+ * The voters are fixed here, and a node may ask at any time, which includes all that the pre-vote allows: see voters.pml and progress.pml.
  * `ci/model/check` looks at all its states, and that each of these defects breaks it:
  *   -DNOLEASE               the kernel closes nothing by itself
  *   -DGATE=3                it closes later than a vote is free
@@ -52,10 +53,10 @@ inline ask(i) {
 	printf("node %d asks for reign %d\n", i, n[i].seen)
 }
 
-/* Node j hears it and answers. `heard`: the answer arrives. */
+/* Node j hears it and answers. `heard`: the answer arrives. Within one reign a vote moves only to a node that has won it. */
 inline vote(i, j, heard) {
 	if
-	:: n[i].seen > n[j].seen || (n[i].seen == n[j].seen && n[j].to == i + 1) ->
+	:: n[i].seen > n[j].seen || (n[i].seen == n[j].seen && (n[j].to == i + 1 || n[i].runs)) ->
 		if
 		:: FREE(j, i) ->
 			give(j, i, n[i].seen);
@@ -228,6 +229,9 @@ inline pass() {
 	/* the Master answers */ \
 	:: d_step { h[i].asks -> h[i].asks = false; h[i].word = goon } \
 	:: d_step { h[i].asks && (others) == 0 -> h[i].asks = false; h[i].word = start; h[i].may = WAIT; printf("host %d may start it\n", i) } \
+	/* there is no Master, and a majority says that its votes are free; the next Master waits anew */ \
+	:: d_step { h[i].looked == none -> h[i].drawn = LIFE; h[i].word = goon; \
+		for (k : 0 .. HOSTS - 1) { h[k].may = WAIT; h[k].asks = false }; k = 0; printf("host %d hears that there is no Master\n", i) } \
 	/* the guard looks, and acts */ \
 	:: d_step { h[i].looked == none && h[i].word == start && h[i].drawn > 0 && h[i].dog > 0 -> h[i].life = h[i].drawn; h[i].word = none; h[i].looked = start } \
 	:: d_step { h[i].looked == none && h[i].word == goon && h[i].life > 0 && h[i].drawn > 0 -> h[i].life = h[i].drawn; h[i].word = none } \

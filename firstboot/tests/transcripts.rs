@@ -132,7 +132,8 @@ fn a_disabled_nas_is_told_from_an_enabled_one() {
 #[test]
 fn the_schedule_that_the_real_web_interface_listed_is_the_products() {
     let backup = Backup { guests: "0 2 * * 7".to_owned(), gateway: "0 2 * * 1".to_owned() };
-    let wanted = schedule::Wanted { backup: &backup, mail: "admin@example.com", has_gateway: false };
+    let wanted =
+        schedule::Wanted { backup: &backup, mail: "admin@example.com", gateway: schedule::Gateway::Missing };
     let written = schedule::corrected(None, &wanted).unwrap();
     assert_eq!(String::from_utf8(written).unwrap(), record("vzdump", 1).stdout);
 }
@@ -184,7 +185,7 @@ fn the_disks_of_recorded_guests_are_located() {
 fn an_archive_is_chosen_and_not_its_log() {
     let listing = record("vzdump", 92).stdout;
     let names: Vec<String> = listing.lines().take(6).map(str::to_owned).collect();
-    let newest = choose::newest_of(&names, 107, &[".vma", ".vma.gz"]);
+    let newest = choose::finished(&names, own::Kind::Machine, 107).first().copied();
     assert_eq!(newest, Some("vzdump-qemu-107-2026_12_26-07_16_54.vma.gz"));
 }
 

@@ -6,6 +6,7 @@ pub mod ci;
 pub mod guest;
 pub mod machine;
 pub mod nas;
+pub mod nemesis;
 pub mod net;
 pub mod phases;
 pub mod qmp;

@@ -70,6 +70,16 @@ enum Command {
     },
     /// Has the Master of a cluster in namespaces fail under load, round after round
     Soak(lab::soak::Options),
+    /// Runs whole nodes in containers under random faults and operator commands, and checks that no guest is harmed
+    Nemesis {
+        #[command(flatten)]
+        options: lab::nemesis::Options,
+        /// So many times slower than a quick one is this machine: deadlines are as many times longer
+        #[arg(long, default_value_t = 1.0)]
+        slower: f64,
+        #[command(flatten)]
+        with: With,
+    },
     /// Runs what CI runs of scenarios and long checks, most worth first, and names what it had no time for
     Ci {
         /// The time that there is, in seconds
@@ -125,6 +135,18 @@ fn main() -> ExitCode {
             Ok(())
         }
         Command::Soak(options) => lab::soak::run(&options, &cli.work),
+        Command::Nemesis { options, .. } if options.dry_run => {
+            print!("{}", options.schedules());
+            Ok(())
+        }
+        Command::Nemesis { options, slower, with } => {
+            Patience { slower, end: None }.set();
+            let unpacked = with.unpacked.as_ref().map(|program| format!(" --unpacked {}", program.display()));
+            let repeated = format!(" --slower {slower}{}", unpacked.unwrap_or_default());
+            let lab =
+                Bench::new(&cli.work, &cli.standins, with).and_then(|bench| bench.lab(Variant::Services));
+            lab.and_then(|lab| lab::nemesis::run(&lab, &options, &repeated))
+        }
         Command::Ci { seconds } => lab::ci::run(Duration::from_secs(seconds)),
         Command::Test { names, slower, processor, seconds, with } => {
             let end = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));

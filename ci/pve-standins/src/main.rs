@@ -1,5 +1,5 @@
 //! Stand-ins for programs of Proxmox VE 3.2 that have no Debian package: pmxcfs, pvecm and cman, which form a
-//! cluster; pvesm and vma; and qm, qmrestore, kvm, pvectl, vzdump and startall for guests. All are one
+//! cluster; pvesm and vma; and qm, qmrestore, kvm, pvectl, vzdump, vzrestore and startall for guests. All are one
 //! program, which goes by the name under which it is called, or by the first word in `pve-standins NAME ...`.
 //!
 //! Written from the facts (docs/facts.md), not from the vendor's code. Where it differs on purpose:
@@ -45,7 +45,7 @@ use std::process::ExitCode;
 
 use args::Args;
 
-const NAMES: &str = "pmxcfs, create_pmxcfs_db, pvecm, pvesm, vma, qm, qmrestore, kvm, pvectl, vzdump, startall, cman_tool, cmand, cman-init";
+const NAMES: &str = "pmxcfs, create_pmxcfs_db, pvecm, pvesm, vma, qm, qmrestore, kvm, pvectl, vzdump, vzrestore, startall, cman_tool, cmand, cman-init";
 
 fn main() -> ExitCode {
     let mut words = std::env::args();
@@ -65,6 +65,7 @@ fn main() -> ExitCode {
         "qmrestore" => guests::restore::run(args),
         "kvm" => guests::kvm::run(args),
         "vzdump" => guests::vzdump::run(&args),
+        "vzrestore" => guests::vzrestore::run(args),
         "startall" => guests::startall::run(&args),
         "cman_tool" => cman::tool::run(args),
         "cmand" => cman::daemon::run(args),

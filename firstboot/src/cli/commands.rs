@@ -21,7 +21,7 @@ use crate::install::survey::Survey;
 use crate::install::{postinstall, preinstall, unattended};
 use crate::master::guard::{process, simulate as guard, witness};
 use crate::master::transitions::{self, Moved};
-use crate::master::{dead, role, services, steward, switch};
+use crate::master::{dead, role, services, steward, switch, thaw};
 use crate::services::{backup, inventory};
 use crate::status::{Status, banner};
 use crate::{agent, diagnostics, notify};
@@ -64,6 +64,8 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::ExportVms => tell(&inventory::export::run(&root, role::is_master)?),
         Command::Switch(given) => tell(&switch::switch(&root, given.node.as_deref(), given.force)?),
         Command::Dead(given) => tell(&dead::run(&root, &given.node, std::io::stdin().lock())?),
+        Command::Thaw => tell(&thaw::run(&root, std::io::stdin().lock())?),
+        Command::RivalChunks(given) => cli::rival_chunks::run(&root, &given),
         Command::Release => tell(&switch::release(&root)?),
         Command::Notify(cli::Notify::Test(output)) => {
             let tested = notify::test::test(&root)?;

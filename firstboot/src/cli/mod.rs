@@ -7,6 +7,7 @@ mod install;
 mod master;
 mod notify;
 mod operations;
+mod rival_chunks;
 mod simulate;
 
 use std::ffi::OsString;
@@ -214,7 +215,8 @@ Examples:
     Release,
     /// Say that a node is off, so that its virtual machines start elsewhere
     ///
-    /// For a node that had no armed watchdog or was shut down, and for sites with `guests.takeover = "leave"`. It says what will happen, and wants
+    /// For guests that do not move by themselves, or not yet: those with a local disk (they are restored from a backup), containers, those on
+    /// iSCSI, those of a node without an armed watchdog, and all in a site with `guests.takeover = "leave"`. It says what will happen, and wants
     /// the node's name typed. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 the Master has taken it; 3 no such node; 5 the node is heard,
@@ -223,6 +225,23 @@ or another name was typed; 6 there is no Master.
 Examples:
   cias dead pve-rack-a-1-2")]
     Dead(Dead),
+    /// Let this node's frozen virtual machines run without a Master's word
+    ///
+    /// A last resort for when the other nodes are off, or cannot be asked. If another node has started one of them, or does so later, it runs twice
+    /// and destroys its disks. It says why they are frozen, and wants this node's name typed. It lasts until a Master is heard again. Needs root.
+    #[command(after_long_help = "\
+Exit codes: 0 they run, or none was frozen; 5 one of them runs on another node,
+or another name was typed; 6 this node's guard does not answer.
+
+Examples:
+  cias thaw")]
+    Thaw,
+    /// Decide about chunks that this node has written under a rival history
+    ///
+    /// A node that went on while another one ran `cias promote --alone` keeps its chunkserver out when it returns. Without a decision this
+    /// shows how many chunks that concerns. Needs root.
+    #[command(after_long_help = rival_chunks::HELP)]
+    RivalChunks(rival_chunks::RivalChunks),
     /// What looks after a running cluster.
     #[command(flatten)]
     Operation(operations::Operation),

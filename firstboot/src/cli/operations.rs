@@ -13,8 +13,8 @@ use crate::diagnostics::doctor;
 use crate::host::system::Sysroot;
 use crate::operations::watch::{self, Watcher};
 use crate::operations::{
-    Manner, Member, Outcome, apply, chunkserver_auth, leave, maintenance, order, rebuild, remove, rotate,
-    upgrade,
+    Manner, Member, Outcome, apply, chunkserver_auth, leave, maintenance, order, rebuild, remove, revert,
+    rotate, site_maintenance, upgrade,
 };
 use crate::site::values;
 
@@ -51,16 +51,22 @@ Examples:
         #[command(flatten)]
         output: Output,
     },
-    /// Free a node for repairs, or end that
+    /// Free a node for repairs or the site for work on a switch, or end that
     ///
-    /// Its running guests and the Master's role go to other nodes. Until `off` it takes no guests, raises no alarm and is not
-    /// removed; then its guests come back. Needs root.
-    #[command(after_long_help = help(&["cias maintenance on", "cias maintenance off"]))]
+    /// The node's running guests and the Master's role go to other nodes, once it has no chunk's only copy. Until `off` it takes no
+    /// guests, raises no alarm and is not removed; then its guests come back. Needs root.
+    #[command(after_long_help = help(&["cias maintenance on", "cias maintenance off", "cias maintenance on --site"]))]
     Maintenance {
         /// Whether it begins or ends
         state: State,
         /// Another node than this one, which may be silent; `on` only marks it
         node: Option<String>,
+        /// The whole site: no guest moves or is frozen, and the watchers rest
+        #[arg(long, conflicts_with_all = ["node", "force"])]
+        site: bool,
+        /// Begin although this node has the only copy of a chunk
+        #[arg(long)]
+        force: bool,
         /// How to print.
         #[command(flatten)]
         output: Output,
@@ -88,6 +94,18 @@ Examples:
     Remove {
         /// Its name or address
         node: String,
+        /// How it is called.
+        #[command(flatten)]
+        how: How,
+    },
+    /// Go back to the disks that a guest had before a restore
+    ///
+    /// A node that returns after its guest was restored elsewhere keeps the old disks under new names. This shuts the guest down, keeps
+    /// its present disks in the same way, and starts it on the old ones. Deletes nothing. Works on any node. Needs root.
+    #[command(after_long_help = help(&["cias revert", "cias revert 112-20260310T020001Z-pve-rack-a-1-2"]))]
+    Revert {
+        /// The copy, as the mail names it; without it, all copies are listed
+        copy: Option<String>,
         /// How it is called.
         #[command(flatten)]
         how: How,
@@ -234,17 +252,23 @@ pub(super) fn dispatch(root: &Sysroot, operation: Operation) -> Result<()> {
             let report = doctor::run(root, fix, patient)?;
             print(output.json, &report, || report.show()).and_then(|()| report.judge())
         }
-        Operation::Maintenance { state: State::On, node, output } => {
-            run("maintenance", output, &|member| maintenance::on(member, node.as_deref()))
-        }
-        Operation::Maintenance { state: State::Off, node, output } => {
-            run("maintenance", output, &|member| maintenance::off(member, node.as_deref()))
+        Operation::Maintenance { state, node, site, force, output } => {
+            run("maintenance", output, &|member| match (state, site) {
+                (State::On, false) => maintenance::on(member, node.as_deref(), force),
+                (State::Off, false) => maintenance::off(member, node.as_deref()),
+                (State::On, true) => site_maintenance::on(member),
+                (State::Off, true) => site_maintenance::off(member),
+            })
         }
         Operation::Leave { mail, stay, how } => {
             run("leave", how.output, &|member| leave::run(member, mail.clone(), stay, how.manner()))
         }
         Operation::Remove { node, how } => {
             run("remove", how.output, &|member| remove::run(member, &node, how.manner()))
+        }
+        Operation::Revert { copy: None, how } => run("revert", how.output, &revert::list),
+        Operation::Revert { copy: Some(copy), how } => {
+            run("revert", how.output, &|member| revert::run(member, &copy, how.manner()))
         }
         Operation::Rebuild { without, how } => {
             run("rebuild", how.output, &|member| rebuild::run(member, &without, how.manner()))

@@ -16,14 +16,8 @@ use crate::state::journal;
 /// A value, or the exit code and sentence of an error.
 type Answer<T> = Result<T, (i32, String)>;
 
-/// Gives `request` to the hidden `command` on a member, and waits for at most `limit`.
-pub fn call<T: DeserializeOwned>(
-    system: &System,
-    peer: &Peer,
-    command: &str,
-    request: &impl Serialize,
-    limit: Duration,
-) -> Result<T> {
+/// A login as root on a member. The caller adds the command.
+pub fn ssh(system: &System, peer: &Peer) -> Result<Command> {
     let own = format!("BindAddress={}", journal::place(&system.root)?.address);
     let known = format!("UserKnownHostsFile={}", system.root.path(KNOWN_HOSTS).display());
     let mut options = vec![
@@ -36,12 +30,23 @@ pub fn call<T: DeserializeOwned>(
     if peer.keys.is_some() {
         options.extend([&known, "GlobalKnownHostsFile=/dev/null"]);
     }
-    let ssh = Command::new("ssh")
+    Ok(Command::new("ssh")
         .arg("-T")
         .args(options.into_iter().flat_map(|option| ["-o", option]))
-        .args([&format!("root@{}", peer.address), "/usr/sbin/cias-firstboot", command])
+        .arg(format!("root@{}", peer.address))
         .env("HOME", "/root")
-        .inside("/");
+        .inside("/"))
+}
+
+/// Gives `request` to the hidden `command` on a member, and waits for at most `limit`.
+pub fn call<T: DeserializeOwned>(
+    system: &System,
+    peer: &Peer,
+    command: &str,
+    request: &impl Serialize,
+    limit: Duration,
+) -> Result<T> {
+    let ssh = ssh(system, peer)?.args(["/usr/sbin/cias-firstboot", command]);
     let name = &peer.name;
     let silent = |why: String| Class::TryLater.error(format!("{name} does not answer: {why}"));
     let mut dialog = system.runner.converse(&ssh.limit(limit))?;

@@ -56,7 +56,7 @@ pub fn steps(site: &Site, state: &State, office: Office) -> Vec<Box<dyn Step>> {
         steps.push(Box::new(Storages::new(site)));
         steps.extend(gateway::steps(site));
     }
-    steps.push(Box::new(Keep));
+    steps.push(Box::new(Keep::new(site)));
     steps.push(Box::new(Folders::new(site, office)));
     steps.push(Box::new(Guests::new(site)));
     steps

@@ -38,6 +38,24 @@ impl Table {
         }
     }
 
+    /// Whether the file has our line, even a changed one.
+    pub fn is_present(&self, root: &Sysroot) -> Result<bool> {
+        Ok(self.without_line(root)?.is_some())
+    }
+
+    /// Takes our line out. All others stay.
+    pub fn remove(&self, root: &Sysroot) -> Result<()> {
+        match self.without_line(root)? {
+            Some(text) => files::write(&root.path(self.path), text, MODE),
+            None => Ok(()),
+        }
+    }
+
+    fn without_line(&self, root: &Sysroot) -> Result<Option<Vec<u8>>> {
+        let text = files::edited(&root.path(self.path))?.unwrap_or_default();
+        Ok(without(&files::encoded(&text), |line| self.likeness(line) != Likeness::Other))
+    }
+
     fn due(&self, root: &Sysroot) -> Result<Option<Vec<u8>>> {
         let path = root.path(self.path);
         let found = match std::fs::read(&path) {

@@ -9,6 +9,8 @@
     expect(clippy::disallowed_methods, reason = "the list of points, in tests alone")
 )]
 
+use std::sync::LazyLock;
+
 /// Passes the point `name`; with the feature `failpoints` the process may end here as if the power went.
 #[cfg(feature = "failpoints")]
 pub fn hit(name: &str) {
@@ -56,7 +58,28 @@ fn is_next_write(name: &str) -> bool {
 #[cfg(not(feature = "failpoints"))]
 pub fn hit(_name: &str) {}
 
-/// Is this precaution left out, so that `lab soak --without` shows what it prevents? Never in a release.
+/// Is this precaution left out, so that `lab soak --without` or a simulation shows what it prevents? Never in a
+/// release. `CIAS_WITHOUT` names the precautions, separated by commas.
 pub fn is_left_out(precaution: &str) -> bool {
-    cfg!(feature = "failpoints") && std::env::var("CIAS_WITHOUT").is_ok_and(|name| name == precaution)
+    static NAMES: LazyLock<String> = LazyLock::new(|| std::env::var("CIAS_WITHOUT").unwrap_or_default());
+
+    #[cfg(test)]
+    if LEFT_OUT.get().contains(&precaution) {
+        return true;
+    }
+    cfg!(feature = "failpoints") && !NAMES.is_empty() && NAMES.split(',').any(|name| name == precaution)
+}
+
+#[cfg(test)]
+thread_local! {
+    static LEFT_OUT: std::cell::Cell<&'static [&'static str]> = const { std::cell::Cell::new(&[]) };
+}
+
+/// Does `work` without these precautions. Tests on other threads keep them.
+#[cfg(test)]
+pub fn leaving_out<T>(precautions: &'static [&'static str], work: impl FnOnce() -> T) -> T {
+    let before = LEFT_OUT.replace(precautions);
+    let result = work();
+    LEFT_OUT.set(before);
+    result
 }

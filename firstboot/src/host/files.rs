@@ -226,6 +226,17 @@ pub fn remove_folder(path: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Removes a directory if it is empty. Anything else at `path`, or nothing, is fine.
+pub fn remove_empty_folder(path: &Path) -> Result<()> {
+    let shown = path.display();
+    failpoint::hit(&format!("remove {shown} before"));
+    if std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none()) {
+        std::fs::remove_dir(path).with_context(|| format!("removing {shown}"))?;
+    }
+    failpoint::hit(&format!("remove {shown} after"));
+    Ok(())
+}
+
 /// Gives a file or folder to an account and its group.
 pub fn set_owner(path: &Path, (user, group): (u32, u32)) -> Result<()> {
     let shown = path.display();

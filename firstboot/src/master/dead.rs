@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use super::guard::view::View;
 use super::steward::LOG;
 use super::steward::channel::Channel;
-use super::steward::serve::Request;
+use super::steward::serve::{Request, ask};
 use crate::cluster::conf;
 use crate::host::command;
 use crate::host::outcome::Class;
@@ -30,7 +30,8 @@ pub fn run(root: &Sysroot, node: &str, mut answer: impl BufRead) -> Result<Strin
         let master = master
             .ok_or_else(|| Class::TryLater.error("no elected Master is heard: `cias status` tells why"))?;
         eprintln!(
-            "The virtual machines that ran on {name}, or start at its boot, are started on other nodes.\n\
+            "The virtual machines that ran on {name}, and all guests that start at its boot, are started on other nodes.\n\
+             Those with a disk on {name} are RESTORED from their last backup, without the changes since.\n\
              If it is only cut off, they RUN TWICE AND DESTROY THEIR DISKS. Make sure that it is off.\n\
              Type its name to go on:"
         );
@@ -54,4 +55,11 @@ pub fn declare(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
     channel
         .hear::<Result<(), String>>()?
         .map_err(|why| Class::Refused.error(format!("no guest is moved: {why}")))
+}
+
+/// Has the Master at this address restore the guests with a local disk of the unreachable node `name`. It refuses
+/// unless that is due and the node has surely frozen them, and returns once their moves are written.
+pub fn request_restore(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
+    let mut channel = Channel::connect(master, &site.secrets.key, &|_| true)?;
+    ask(&mut channel, &Request::Restore(name.to_owned()))
 }

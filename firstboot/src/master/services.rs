@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::{route, step_down, switch};
+use super::{route, step_down, steward, switch};
 use crate::cluster::enrol;
 use crate::host::system::{Sysroot, System};
 use crate::host::{command, log, outcome, service};
@@ -38,7 +38,7 @@ fn ends(occasion: Occasion) -> &'static [End] {
             moosefs::shutdown::end_master,
         ],
         Occasion::Removed => &[end_cluster],
-        Occasion::Shutdown => &[moosefs::shutdown::end, switch::give_vote_back],
+        Occasion::Shutdown => &[moosefs::shutdown::end, switch::give_vote_back, steward::await_final_copy],
     }
 }
 

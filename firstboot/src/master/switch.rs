@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::guard::halt::must_wait_before_power_off;
 use super::guard::state::Phase;
 use super::guard::view::{ALONE, View};
-use super::guard::wire::Card;
+use super::guard::wire::{Card, Obstacle};
 use super::role;
 use super::steward::LOG;
 use super::steward::channel::Channel;
@@ -29,6 +30,9 @@ const TAKEOVER: Duration = Duration::from_mins(5);
 
 /// How long a node that shuts down waits for the others to go on without it.
 const LEAVE: Duration = Duration::from_secs(45);
+
+/// How much longer it waits in a shutdown of the whole site, where another node may still be shutting guests down.
+const SITE_SHUTDOWN: Duration = Duration::from_mins(4);
 
 fn refused(why: &str) -> anyhow::Error {
     Class::Refused.error(format!("the role is not moved, and nothing was changed: {why}"))
@@ -64,10 +68,8 @@ pub fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Result<Str
         if card.phase == Phase::Master {
             return Ok(format!("{name} is the Master already"));
         }
-        if !view.is_voter(id) || card.is_leaving {
-            return Err(refused(&format!(
-                "{name} has no vote, or shuts down: `cias status` there tells more"
-            )));
+        if let Some(why) = refusal_of_switch(&view, id) {
+            return Err(refused(&why));
         }
         let doubts = if is_forced { Vec::new() } else { doubts(system, &site, &view, card)? };
         if !doubts.is_empty() {
@@ -80,6 +82,27 @@ pub fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Result<Str
         await_master(system, id, name).inspect_err(|_| drop(set_manual(&site, card, false)))?;
         Ok(format!("{name} is the Master, and takes the role back after a failure until `cias release`"))
     })
+}
+
+/// Why the node `id` cannot get the role, not even with `--force`.
+pub(super) fn refusal_of_switch(view: &View, id: MachineId) -> Option<String> {
+    let Some((_, card)) = view.living().find(|(other, _)| *other == id) else {
+        return Some("that node is not heard".to_owned());
+    };
+    let name = if id == view.me { "this node" } else { &card.name };
+    if !view.is_voter(id) || card.is_leaving {
+        return Some(format!("{name} has no vote, or shuts down: `cias status` there tells more"));
+    }
+    card.obstacle.map(|obstacle| format!("{name} cannot be the Master: {}", obstacle.explanation()))
+}
+
+/// Why this node may not make itself the only voter.
+pub(super) fn refusal_of_promote(view: &View) -> Option<String> {
+    if let Some((_, card)) = view.leader().filter(|(_, card)| card.phase == Phase::Master) {
+        return Some(format!("{} is the Master: `cias switch` moves the role", card.name));
+    }
+    let cannot_save = view.card.obstacle.filter(|obstacle| *obstacle == Obstacle::CannotSave);
+    cannot_save.map(|obstacle| format!("this node cannot be the Master: {}", obstacle.explanation()))
 }
 
 fn find<'v>(view: &'v View, node: Option<&str>) -> Result<(MachineId, &'v Card)> {
@@ -162,10 +185,8 @@ pub fn go_on_alone(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
         let site = installed::load(root)?;
         let without_master = || {
             let view = view(root)?;
-            match view.leader().filter(|(_, card)| card.phase == Phase::Master) {
-                Some((_, card)) => {
-                    Err(refused(&format!("{} is the Master: `cias switch` moves the role", card.name)))
-                }
+            match refusal_of_promote(&view) {
+                Some(why) => Err(refused(&why)),
                 None => Ok(view),
             }
         };
@@ -194,22 +215,21 @@ pub fn go_on_alone(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
 
 /// Waits until the others have taken this node off the list of voters, so that they keep their majority while it
 /// is off. Its guard asks for that as soon as its services have ended.
+///
+/// In a shutdown of the whole site it keeps its vote, and waits until all nodes have ended their services.
 pub(super) fn give_vote_back(system: &System) -> Result<()> {
-    let is_awaited = |view: View| {
-        let has_heir = view.living().any(|(id, card)| id != view.me && card.priority > 0 && !card.is_leaving);
-        let living = view.living().map(|(id, _)| id).collect();
-        has_heir
-            && view.is_voter(view.me)
-            && view.roster.is_some_and(|roster| roster.voters.is_majority(&living))
-    };
-    if await_until(system.runner, LEAVE, || {
-        (!View::read(&system.root).is_some_and(is_awaited)).then_some(())
-    })?
-    .is_none()
-    {
+    let is_needed = || View::read(&system.root).is_some_and(|view| must_wait_before_power_off(&view));
+    let wait = |limit| await_until(system.runner, limit, || (!is_needed()).then_some(()));
+    if wait(LEAVE)?.is_some() {
+        return Ok(());
+    }
+
+    if !View::read(&system.root).is_some_and(|view| view.is_site_shutdown()) {
         system.log.say(
             "warning: no Master has taken this node's vote back, so that it counts as silent while it is off",
         );
+    } else if wait(SITE_SHUTDOWN)?.is_none() {
+        system.log.say("warning: the site shuts down, and this node goes off before all others have ended their services");
     }
     Ok(())
 }

@@ -11,21 +11,22 @@ use crate::host::outcome::Class;
 use crate::host::{clock, files};
 use crate::services::moosefs::chunks::{Server, Usage};
 use crate::services::moosefs::conf::DRAINING;
+use crate::services::moosefs::rival;
 
 /// The time between two looks.
-const LOOK: Duration = Duration::from_secs(3);
+pub(super) const LOOK: Duration = Duration::from_secs(3);
 
 /// The least time between two lines of progress.
-const TELL: Duration = Duration::from_secs(30);
+pub(super) const TELL: Duration = Duration::from_secs(30);
 
 /// So many looks in a row must find nothing to copy: a chunkserver reports its chunks bit by bit.
-const SURE: u32 = 4;
+pub(super) const SURE: u32 = 4;
 
 /// How long it may go without progress. The metadata server visits each chunk only every five minutes, or less often.
 const STALLED: Duration = Duration::from_hours(1);
 
 /// This node's chunkserver, and the others that take chunks.
-fn servers(member: &Member, server: &Server) -> Result<(Option<Usage>, Vec<Usage>)> {
+pub(super) fn servers(member: &Member, server: &Server) -> Result<(Option<Usage>, Vec<Usage>)> {
     let (own, others): (Vec<_>, Vec<_>) = server
         .usage()?
         .into_iter()
@@ -43,6 +44,11 @@ fn lacking_room(own: Usage, others: &[Usage], goal: usize) -> Option<u64> {
 
 /// What is to be copied; refused if there is no room for it.
 pub fn plan(member: &Member) -> Result<Outcome> {
+    // Those chunks may be newer than any other copy, and would leave with this node.
+    if let Some(why) = rival::kept_out(member.root) {
+        return Err(refused(why));
+    }
+
     let server = Server::of(member.root, &member.site)?;
     let (Some(own), others) = servers(member, &server)? else {
         return match server.matrix(true)?.missing() {

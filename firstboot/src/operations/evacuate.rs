@@ -8,18 +8,21 @@ use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::member::{Member, Outcome, refused};
+use super::migration::Migration;
 use super::order::Order;
+use crate::cluster::members::Members;
 use crate::cluster::{conf, disk, peers};
 use crate::facts::disks::human;
 use crate::host::files;
+use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::master::guard::view::View;
 use crate::master::guests::carry::{self, COPY};
-use crate::master::guests::config::{self, Config, Disks};
+use crate::master::guests::config::{self, Config};
+use crate::master::guests::migration_target;
 use crate::master::guests::plan::Room;
 use crate::master::{steward, switch};
 use crate::services::guests::own::{self, Kind};
-use crate::services::storage::schedule::GATEWAY;
 
 /// The trip that is under way. Without it nobody would start a guest that was shut down for it.
 const UNDER_WAY: &str = "/var/lib/cias/trip.json";
@@ -60,23 +63,6 @@ pub fn estimate(bytes: u64) -> String {
     format!("{size}, about {}", humantime::format_duration(Duration::from_secs(bytes / RATE + 5)))
 }
 
-fn is_live(kind: Kind, guest: &Config) -> bool {
-    kind == Kind::Machine && guest.disks == Disks::Shared
-}
-
-/// The free memory of the nodes that take guests. The guard does not know which containers run, so those count that
-/// start at boot.
-pub fn room(member: &Member, view: &View) -> Result<Room> {
-    let (root, mut nodes) = (member.root, steward::room(member.root, view, &[]));
-    for (name, free) in &mut nodes.free {
-        for id in config::owned_of(root, name, Kind::Container)? {
-            let container = Config::read(root, &Kind::Container.file(name, id))?;
-            *free = free.saturating_sub(if container.starts_at_boot { container.memory } else { 0 });
-        }
-    }
-    Ok(nodes)
-}
-
 /// The voter with the highest priority among the nodes that take guests.
 fn heir(view: &View, nodes: &Room) -> Result<String> {
     let fit = view
@@ -99,43 +85,41 @@ impl Evacuation {
                 old.name
             )));
         }
-        let mut nodes = room(member, &view)?;
+        let mut nodes = steward::room(root, &view, &[]);
         nodes.free.remove(me);
         let heir = (nodes.master == *me).then(|| heir(&view, &nodes)).transpose()?;
         nodes.master = heir.clone().unwrap_or(nodes.master);
-        let (mut guests, resumed) = (Vec::new(), root.json::<Trip>(UNDER_WAY).map(|trip| trip.id));
-        for kind in Kind::ALL {
-            let running = own::running(member.system, kind)?;
-            for id in config::owned_of(root, me, kind)? {
-                guests.push((
-                    id,
-                    kind,
-                    running.contains(&id) || resumed == Some(id),
-                    Config::read(root, &kind.file(me, id))?,
-                ));
-            }
+
+        let (mut trips, mut plan) = (Vec::new(), Outcome::default());
+        let (guests, strays) = own_guests(member)?;
+        for id in strays {
+            plan.left
+                .push(format!("guest {id} runs here but belongs to another node: `cias doctor` tells more"));
         }
-        guests.retain(|(_, _, runs, _)| takes_all || *runs);
-        guests.sort_by_key(|(id, .., guest)| (*id != GATEWAY, Reverse(guest.memory)));
-        let (mut trips, mut plan, managed) = (Vec::new(), Outcome::default(), conf::managed_guests(root));
-        for (id, kind, runs, guest) in guests {
-            let placed = obstacle(id, &guest, &managed, resumed)
-                .map_or_else(|| nodes.choose(id, if runs { guest.memory } else { 0 }), Err);
-            let disks = guest.files.iter().filter(|_| guest.disks != Disks::Shared);
-            let bytes = disks.filter_map(|file| root.path(file).metadata().ok()).map(|file| file.len()).sum();
-            let way = match (runs, is_live(kind, &guest)) {
-                (true, true) => format!("while it runs: {}", estimate(guest.memory << 20)),
-                (true, false) => format!("and is SHUT DOWN meanwhile: {}", estimate(bytes)),
-                (false, _) => format!("and stays off: {}", estimate(bytes)),
+        for guest in guests.iter().filter(|guest| takes_all || guest.is_running) {
+            let (id, migration) = (guest.id, guest.inspect(member)?);
+            let target = if migration.obstacles.is_empty() {
+                choose_target(member, &mut nodes, guest, &migration)?
+            } else {
+                Err(migration.obstacles.clone())
             };
-            match placed {
+
+            match target {
                 Ok(to) => {
-                    plan.steps.push(format!("guest {id} goes to {to} {way}"));
-                    trips.push(Trip { id, kind, to });
+                    let way = match (guest.is_running, migration.is_live) {
+                        (true, true) => "while it runs",
+                        (true, false) => "and is SHUT DOWN meanwhile",
+                        (false, _) => "and stays off",
+                    };
+                    plan.steps.push(format!("guest {id} goes to {to} {way}: {}", estimate(migration.bytes)));
+                    trips.push(Trip { id, kind: guest.config.kind, to });
                 }
-                Err(why) => plan.left.push(format!("guest {id} cannot move: {why}")),
+                Err(reasons) => {
+                    plan.left.extend(reasons.iter().map(|why| format!("guest {id} cannot move: {why}")));
+                }
             }
         }
+
         if !plan.left.is_empty() {
             return Err(refused(plan.left.join("; ")));
         }
@@ -148,8 +132,8 @@ impl Evacuation {
         resume(member)?;
         let mut done = Outcome::default();
         for trip in &self.trips {
-            if trip.id == GATEWAY && trip.kind == Kind::Machine {
-                renew_archives(member)?;
+            if Some(trip.id) == member.site.gateway_vm() && trip.kind == Kind::Machine {
+                renew_archives(member, trip.id)?;
             }
             send(member, trip)?;
             done.steps.push(format!("guest {} is on {}", trip.id, trip.to));
@@ -162,22 +146,105 @@ impl Evacuation {
     }
 }
 
-fn obstacle(id: u32, guest: &Config, managed: &BTreeSet<u32>, resumed: Option<u32>) -> Option<&'static str> {
-    if guest.has_devices {
-        Some("it uses a card or a disk of this machine")
-    } else if managed.contains(&id) {
-        Some("rgmanager decides where it runs: move it with `clusvcadm`")
-    } else {
-        (!guest.lock.is_empty() && resumed != Some(id))
-            .then_some("it is locked, as during a backup: wait for its end, or ask `cias doctor`")
+/// A guest of this node.
+struct OwnGuest {
+    id: u32,
+    config: Config,
+    /// It runs, or was shut down for a migration that was cut short.
+    is_running: bool,
+    /// Its lock is that of such a migration.
+    is_resumed: bool,
+}
+
+impl OwnGuest {
+    /// What its migration involves, with all that speaks against it.
+    fn inspect(&self, member: &Member) -> Result<Migration> {
+        let mut migration =
+            Migration::inspect(member.system, &member.place.name, self.id, &self.config, self.is_running)?;
+        if conf::managed_guests(member.root).contains(&self.id) {
+            migration.obstacles.push("rgmanager decides where it runs: move it with `clusvcadm`".to_owned());
+        }
+        if !self.config.lock.is_empty() && !self.is_resumed {
+            let lock = &self.config.lock;
+            migration
+                .obstacles
+                .push(format!("it is locked by a {lock}: wait for its end, or ask `cias doctor`"));
+        }
+        Ok(migration)
+    }
+}
+
+/// This node's guests, the gateway first and then the largest; and those that run here without being its own.
+fn own_guests(member: &Member) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
+    let (root, me) = (member.root, &member.place.name);
+    let resumed = root.json::<Trip>(UNDER_WAY).map(|trip| trip.id);
+    let (mut guests, mut strays) = (Vec::new(), BTreeSet::new());
+    for kind in Kind::ALL {
+        let (running, owned) = (own::running(member.system, kind)?, config::owned_of(root, me, kind)?);
+        strays.extend(running.difference(&owned).filter(|id| resumed != Some(**id)));
+        for id in owned {
+            let (config, is_resumed) = (Config::read(root, &kind.file(me, id))?, resumed == Some(id));
+            guests.push(OwnGuest { id, config, is_running: running.contains(&id) || is_resumed, is_resumed });
+        }
+    }
+
+    let gateway = member.site.gateway_vm();
+    guests.sort_by_key(|guest| (Some(guest.id) != gateway, Reverse(guest.config.memory)));
+    Ok((guests, strays))
+}
+
+/// Reserves memory for a guest on the best node that can take it, or returns why each node cannot.
+fn choose_target(
+    member: &Member,
+    nodes: &mut Room,
+    guest: &OwnGuest,
+    migration: &Migration,
+) -> Result<Result<String, Vec<String>>> {
+    let memory = if guest.is_running { guest.config.memory } else { 0 };
+    let (mut candidates, mut reasons) = (nodes.clone(), Vec::new());
+    loop {
+        let to = match candidates.choose(guest.id, memory) {
+            Ok(to) => to,
+            Err(why) if reasons.is_empty() => return Ok(Err(vec![why.to_owned()])),
+            Err(_) => return Ok(Err(reasons)),
+        };
+        let free = candidates.free.remove(&to).unwrap_or_default();
+
+        if let Some(reason) = objection_to_target(member, guest, migration, &to)? {
+            reasons.push(reason);
+        } else {
+            nodes.free.insert(to.clone(), free);
+            return Ok(Ok(to));
+        }
+    }
+}
+
+/// Why a guest cannot go to this node.
+fn objection_to_target(
+    member: &Member,
+    guest: &OwnGuest,
+    migration: &Migration,
+    to: &str,
+) -> Result<Option<String>> {
+    if let Some(storage) = migration.storage_missing_on(to) {
+        return Ok(Some(format!("its storage {storage} is not available on {to}")));
+    }
+    if !Members::read(member.root)?.is_some_and(|members| members.is_online(to)) {
+        return Ok(Some(format!("{to} is offline in Proxmox VE")));
+    }
+
+    let target = peers::find(member.root, to)?;
+    match migration_target::check(member.system, guest.config.kind, guest.id, &member.place.name, &target) {
+        Err(error) if Class::of(&error) == Class::Refused => Ok(Some(format!("{error:#}"))),
+        checked => checked.map(|()| None),
     }
 }
 
 /// Backs the gateway up, and has each node that is heard take the archive onto its own disk.
-fn renew_archives(member: &Member) -> Result<()> {
+fn renew_archives(member: &Member, gateway: u32) -> Result<()> {
     member.say("the gateway is backed up, and each node takes the archive");
     let options = ["-mode", "snapshot", "-compress", "0", "-storage", "mfs-backup"];
-    member.system.runner.run(&Command::new("vzdump").arg(GATEWAY.to_string()).args(options).limit(COPY))?;
+    member.system.runner.run(&Command::new("vzdump").arg(gateway.to_string()).args(options).limit(COPY))?;
     let view = member.view()?;
     let mut heard = peers::all(member.root).into_iter().filter(|peer| view.hears(&peer.name));
     heard.try_for_each(|peer| member.order::<String>(&peer, Order::KeepGateway).map(drop))
@@ -210,11 +277,23 @@ pub fn send(member: &Member, trip: &Trip) -> Result<()> {
     if root.has(&kind.file(to, *id)) {
         return Ok(());
     }
+
+    // Hours may have passed since the plan, and the way back from a maintenance has none.
+    let config = Config::read(root, &kind.file(&member.place.name, *id))?;
+    let is_running = own::running(member.system, *kind)?.contains(id);
+    let guest = OwnGuest { id: *id, config, is_running, is_resumed: false };
+    let migration = guest.inspect(member)?;
+    let mut obstacles = migration.obstacles.clone();
+    obstacles.extend(objection_to_target(member, &guest, &migration, to)?);
+    if !obstacles.is_empty() {
+        return Err(refused(format!("guest {id} cannot move: {}", obstacles.join("; "))));
+    }
+
     member.say(&format!("guest {id} goes to {to}"));
     let mut migrate = kind.program().args(["migrate", &id.to_string(), to]).limit(COPY);
-    if own::running(member.system, *kind)?.contains(id) {
+    if is_running {
         files::write(&root.path(UNDER_WAY), serde_json::to_vec(trip)?, 0o600)?;
-        if is_live(*kind, &Config::read(root, &kind.file(&member.place.name, *id))?) {
+        if migration.is_live {
             migrate = migrate.args(["-online", "1"]);
         } else {
             runner.run(&shutdown(*kind, *id))?;
@@ -230,7 +309,7 @@ pub fn send(member: &Member, trip: &Trip) -> Result<()> {
 pub fn receive(member: &Member, arrival: &Arrival) -> Result<()> {
     let (system, me, Arrival { id, kind, archive, starts }) = (member.system, &member.place.name, arrival);
     if let Some(archive) = archive.as_ref().filter(|_| config::owner(member.root, *id).is_none()) {
-        carry::restore(system, *id, archive)?;
+        super::adopt::restore_for_older_master(member, *id, archive)?;
     }
     if !starts || own::running(system, *kind)?.contains(id) {
         return Ok(());

@@ -3,12 +3,14 @@
 use anyhow::Result;
 
 use super::evacuate::{Evacuation, Trip};
+use super::last_copies;
 use super::member::{Member, Outcome};
 use super::order::Order;
 use crate::cluster::{disk, peers};
 use crate::host::files;
+use crate::master::guests::config::Config;
+use crate::master::guests::volume::Volume;
 use crate::services::moosefs::conf::DRAINING;
-use crate::services::storage::schedule::GATEWAY;
 
 /// Marks a node. The mark has the trips of its guests, for their way back.
 pub(super) fn mark(member: &Member, name: &str, more: &[Trip]) -> Result<()> {
@@ -20,16 +22,23 @@ pub(super) fn mark(member: &Member, name: &str, more: &[Trip]) -> Result<()> {
     member.members().map(drop)
 }
 
-/// Begins it for this node, whose guests go. Another `node`, which may be silent, is only marked.
-pub fn on(member: &Member, node: Option<&str>) -> Result<Outcome> {
+/// Begins it for this node, whose guests go. Unless it `is_forced`, no chunk may depend on this node. Another `node`,
+/// which may be unreachable, is only marked.
+pub fn on(member: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcome> {
     let _lock = member.lock()?;
     member.members()?;
     let name = peers::find(member.root, node.unwrap_or(&member.place.name))?.name;
     let mut done = Outcome::default();
     if name == member.place.name {
-        let evacuation = Evacuation::plan(member, false)?;
+        let mut evacuation = Evacuation::plan(member, false)?;
+        if !is_forced && last_copies::ensure_copied(member)? {
+            done.steps.push(format!("the chunks that only {name} had were copied to other nodes"));
+            // That has taken minutes.
+            evacuation = Evacuation::plan(member, false)?;
+        }
+
         mark(member, &name, &evacuation.trips)?;
-        done = evacuation.carry_out(member)?;
+        done.add(evacuation.carry_out(member)?);
         let warning = |silent| format!("leave {name} on until {silent} is back: the others have no majority");
         done.left.extend(member.missed().map(warning));
     } else {
@@ -48,22 +57,24 @@ pub fn off(member: &Member, node: Option<&str>) -> Result<Outcome> {
     let name = peers::find(root, node.unwrap_or(&member.place.name))?.name;
     let (file, mut done) = (peers::maintenance(&name), Outcome::default());
     if name == member.place.name && root.has(DRAINING) {
-        files::remove(&root.path(DRAINING))?;
-        member.converge()?;
+        last_copies::end_drain(member)?;
     }
     let is_heard = member.view()?.hears(&name);
     for Trip { id, kind, to } in root.json::<Vec<Trip>>(&file).unwrap_or_default() {
         // One that has moved on since stays where it is.
         let host = members.iter().find(|peer| peer.name == to && root.has(&kind.file(&to, id)));
-        let Some(host) = host.filter(|_| id != GATEWAY) else { continue };
+        let Some(host) = host.filter(|_| Some(id) != member.site.gateway_vm()) else { continue };
         if !is_heard {
             done.left.push(format!("guest {id} stays on {to}, as {name} is silent"));
             continue;
         }
         member.say(&format!("guest {id} comes back from {to}"));
-        match member.order(host, Order::Send(Trip { id, kind, to: name.clone() })) {
+        let guest = Config::read(root, &kind.file(&to, id))?;
+        let has_local_files = guest.volumes.iter().any(Volume::is_local);
+        let send = if has_local_files { Order::SendWithoutOverwriting } else { Order::Send };
+        match member.order(host, send(Trip { id, kind, to: name.clone() })) {
             Ok(()) => done.steps.push(format!("guest {id} is on {name}")),
-            Err(error) => done.left.push(format!("{error:#}")),
+            Err(error) => done.left.push(format!("guest {id} has not come back: {error:#}")),
         }
     }
     files::remove(&root.path(&file))?;

@@ -11,11 +11,15 @@ use serde_json::{Value, to_value};
 use super::evacuate::{self, Arrival, Trip};
 use super::member::{Manner, Member};
 use super::watch::{mounts, power};
-use super::{apply, chunkserver_auth, forget, leave, rebuild, remove, rotate, ticket_key, upgrade};
+use super::{
+    adopt, apply, chunkserver_auth, forget, leave, rebuild, remove, revert, rotate, site_maintenance,
+    ticket_key, upgrade,
+};
 use crate::cluster::peers::Peer;
 use crate::cluster::remote;
 use crate::host::files;
 use crate::host::system::Sysroot;
+use crate::master::guests;
 use crate::services::backup;
 
 /// What a node is to do. Each is explained at the function that does it.
@@ -24,6 +28,10 @@ use crate::services::backup;
 pub(super) enum Order {
     Receive(Arrival),
     Send(Trip),
+    // The same, but release 0.1.0 refuses it: that would overwrite files on the target.
+    SendWithoutOverwriting(Trip),
+    IsInSiteMaintenance,
+    SiteMaintenance(bool),
     KeepGateway,
     Leave { is_dry_run: bool },
     Remove(String),
@@ -45,6 +53,8 @@ pub(super) enum Order {
     RestartWebServices,
     Version,
     Upgrade(Option<String>),
+    Adopt(adopt::Adoption),
+    Revert(revert::Step),
 }
 
 impl Order {
@@ -53,6 +63,7 @@ impl Order {
             Self::Holdings | Self::Reads(_) | Self::IsOnMains | Self::PowerOff | Self::Version => {
                 Duration::from_mins(1)
             }
+            Self::IsInSiteMaintenance | Self::SiteMaintenance(_) => Duration::from_mins(2),
             Self::StopGuests | Self::Compare(_) | Self::CanAuthenticate => Duration::from_mins(5),
             // Disks may be copied.
             _ => Duration::from_hours(24 * 30),
@@ -69,6 +80,8 @@ impl Order {
                 | Self::Install(_)
                 | Self::Rekey(_)
                 | Self::Upgrade(_)
+                | Self::Adopt(_)
+                | Self::Revert(_)
         )
     }
 
@@ -79,7 +92,9 @@ impl Order {
             .transpose()?;
         Ok(match self {
             Self::Receive(arrival) => to_value(evacuate::receive(member, &arrival)?),
-            Self::Send(trip) => to_value(evacuate::send(member, &trip)?),
+            Self::Send(trip) | Self::SendWithoutOverwriting(trip) => to_value(evacuate::send(member, &trip)?),
+            Self::IsInSiteMaintenance => to_value(guests::site_maintenance::is_on(member.root)),
+            Self::SiteMaintenance(is_on) => to_value(site_maintenance::set(member, is_on)?),
             Self::KeepGateway => to_value(backup::run(member.root, Duration::from_hours(1))?),
             Self::Leave { is_dry_run } => to_value(leave::run(
                 member,
@@ -106,6 +121,8 @@ impl Order {
             Self::RestartWebServices => to_value(ticket_key::restart_web_services(member.system)?),
             Self::Version => to_value(upgrade::version(member)),
             Self::Upgrade(package) => to_value(upgrade::install(member, package.as_deref())?),
+            Self::Adopt(adoption) => to_value(adopt::receive(member, adoption)?),
+            Self::Revert(step) => to_value(revert::carry_out(member, &step)?),
         }?)
     }
 }

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::evacuate::{self, Arrival};
+use super::adopt;
 use super::forget::{self, Farewell, await_offline, entry};
 use super::member::{Manner, Member, Outcome, SETTLE, refused};
 use super::order::Order;
@@ -10,12 +10,12 @@ use crate::cluster::enrol::{returning, store};
 use crate::cluster::peers::{self, Keys};
 use crate::cluster::{conf, liveness};
 use crate::election::ledger::{Entry, State};
-use crate::host::files;
 use crate::master::dead;
 use crate::master::guard::view::{Certainty, Report};
+use crate::master::guests::archive;
 use crate::master::guests::carry::COPY;
 use crate::master::guests::config::{self, Config, Disks};
-use crate::master::guests::moves;
+use crate::master::guests::moves::{self, Move, Way};
 use crate::services::guests::own::Kind;
 use crate::state::pause;
 
@@ -49,15 +49,20 @@ fn plan(member: &Member, name: &str) -> Result<Outcome> {
     )]);
     for kind in Kind::ALL {
         for id in config::owned_of(member.root, name, kind)? {
-            let is_shared = Config::read(member.root, &kind.file(name, id))?.disks == Disks::Shared;
-            match config::archive(member.root, id).filter(|_| kind == Kind::Machine) {
-                _ if is_shared => {
-                    plan.steps.push(format!("guest {id} goes to another node, with its own disks"));
+            let guest = Config::read(member.root, &kind.file(name, id))?;
+            if guest.disks == Disks::Shared {
+                plan.steps.push(format!("guest {id} goes to another node, with its own disks"));
+                continue;
+            }
+            match adopt::own_archive(member, &guest) {
+                Ok(found) => {
+                    let source = archive::with_age(member.root, &found.path);
+                    plan.steps.push(format!("guest {id} is RESTORED on another node from {source}"));
+                    plan.steps.extend(found.notes.iter().map(|note| format!("guest {id}: {note}")));
                 }
-                Some(archive) => {
-                    plan.steps.push(format!("guest {id} is RESTORED on another node from {archive}"));
+                Err(error) => {
+                    plan.left.push(format!("guest {id} has its disks on {name}, and no archive: {error:#}"));
                 }
-                None => plan.left.push(format!("guest {id} has its disks on {name}, and no archive")),
             }
         }
     }
@@ -78,7 +83,8 @@ pub(super) fn dead(member: &Member, name: &str) -> Result<Outcome> {
         liveness::refuse_false_quorum(root)
     };
     require_silence()?;
-    let had = config::owned(root, name)?;
+    let mut had = config::owned(root, name)?;
+    had.extend(config::owned_of(root, name, Kind::Container)?);
     if !is_retired && conf::nodes(root).iter().any(|node| node == name) {
         member.say(&format!("waits until {name} has been silent for long enough, and its guests have moved"));
         await_offline(member, name)?;
@@ -86,16 +92,18 @@ pub(super) fn dead(member: &Member, name: &str) -> Result<Outcome> {
         member.until("the steward", SETTLE, || {
             (Report::last(root).gone.get(name) == Some(&Certainty::Declared)).then_some(())
         })?;
-        member.until("the guests", COPY, || {
-            moves::open(root).iter().all(|each| each.from != name).then_some(())
-        })?;
+        // A container with a shared directory has left already, and a node of an earlier version never ends its move.
+        let is_under_way =
+            |each: &Move| each.from == name && (each.kind == Kind::Machine || each.way != Way::Shared);
+        member.until("the guests", COPY, || (!moves::open(root).iter().any(is_under_way)).then_some(()))?;
     }
     let moved = had.iter().filter_map(|id| {
-        Some(format!("guest {id} is on {}", config::owner(root, *id).filter(|owner| owner != name)?))
+        let (owner, _) = config::find(root, *id).filter(|(owner, _)| owner != name)?;
+        Some(format!("guest {id} is on {owner}"))
     });
     let mut done = Outcome::of(moved);
     require_silence()?;
-    done.add(adopt_guests(member, name)?);
+    done.add(adopt::all(member, name)?);
     require_silence()?;
     let key = Keys::of(root, name).map(|keys| keys.root).or(store::key_of(root, entry.machine)?);
     if let Some(key) = key.filter(|_| !is_retired) {
@@ -105,50 +113,4 @@ pub(super) fn dead(member: &Member, name: &str) -> Result<Outcome> {
         ));
     }
     forget::run(member, &entry, Farewell { name: name.to_owned(), mail: None, done }, false)
-}
-
-/// Gives the guests that the steward has left to living nodes: stopped ones, containers, those that found no room.
-fn adopt_guests(member: &Member, name: &str) -> Result<Outcome> {
-    let (root, mut done) = (member.root, Outcome::default());
-    let mut nodes = evacuate::room(member, &member.view()?)?;
-    for kind in Kind::ALL {
-        let names = root.names(&format!("/etc/pve/nodes/{name}/{}", kind.folder()));
-        // A restore that was cut short has left only the configuration that was set aside.
-        let aside = names.iter().filter_map(|file| file.strip_suffix(".conf.dead")?.parse().ok());
-        let aside: Vec<_> = aside
-            .filter(|id| config::owner(root, *id).is_none())
-            .map(|id| (id, config::aside(name, id)))
-            .collect();
-        for (id, file) in
-            config::owned_of(root, name, kind)?.into_iter().map(|id| (id, kind.file(name, id))).chain(aside)
-        {
-            let guest = Config::read(root, &file)?;
-            let is_shared = guest.disks == Disks::Shared;
-            let archive = config::archive(root, id).filter(|_| !is_shared && kind == Kind::Machine);
-            if !is_shared && archive.is_none() {
-                continue;
-            }
-            let fit = (guest.starts_at_boot && !guest.has_devices)
-                .then(|| nodes.choose(id, guest.memory).ok())
-                .flatten();
-            let starts = fit.is_some();
-            let to = fit.or_else(|| nodes.choose(id, 0).ok()).unwrap_or_else(|| nodes.master.clone());
-            let new = if is_shared { kind.file(&to, id) } else { config::aside(name, id) };
-            if new != file {
-                files::rename(&root.path(&file), &root.path(&new))?;
-            }
-            let from =
-                archive.as_ref().map(|archive| format!(", RESTORED from {archive}")).unwrap_or_default();
-            member.say(&format!("guest {id} goes to {to}{from}"));
-            match member
-                .order(&peers::find(root, &to)?, Order::Receive(Arrival { id, kind, archive, starts }))
-            {
-                Ok(()) => done
-                    .steps
-                    .push(format!("guest {id} is on {to}{from}{}", if starts { "" } else { ", and is off" })),
-                Err(error) => done.left.push(format!("guest {id}: {error:#}")),
-            }
-        }
-    }
-    Ok(done)
 }

@@ -3,9 +3,11 @@
 mod address;
 mod builtin;
 pub mod decode;
+mod defaults;
 pub mod document;
 pub mod findings;
 pub mod gateway;
+mod guests;
 pub mod installed;
 mod judge;
 pub mod keys;
@@ -28,7 +30,9 @@ use serde::Serialize;
 
 pub use address::{HardwareId, NodeAddress, is_placeholder, web_page};
 pub use builtin::{known_keyboard, known_timezone};
+pub use defaults::defaults;
 pub use findings::Finding;
+pub use guests::{Guests, MIN_TAKEOVER_SECONDS, RestoreTime};
 pub use load::{Loaded, beside, examine, examine_for_setup, from_text, load, load_of_node, refusal};
 pub use nas::Nas;
 pub use ports::{PortMark, PortRules};
@@ -300,27 +304,6 @@ impl Master {
     /// Is a machine restarted whose guard is dead?
     pub fn wants_watchdog(&self) -> bool {
         self.watchdog == "auto"
-    }
-}
-
-/// `[guests]`
-#[derive(Clone, Debug, Serialize)]
-pub struct Guests {
-    /// `restart` or `leave`.
-    pub takeover: String,
-    /// The watchdog that resets a hung node: `softdog` or `hardware`.
-    pub watchdog: String,
-}
-
-impl Guests {
-    /// Are the guests of a silent node frozen there, and started elsewhere?
-    pub fn restart(&self) -> bool {
-        self.takeover == "restart"
-    }
-
-    /// Does the site ask for the server's hardware watchdog instead of the kernel's softdog?
-    pub fn wants_hardware_watchdog(&self) -> bool {
-        self.watchdog == "hardware"
     }
 }
 

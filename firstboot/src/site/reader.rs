@@ -247,15 +247,36 @@ impl<'d, 'f> Section<'d, 'f> {
 
     /// A whole number inside `range`; `None` for the string `word`, which is also the default.
     pub fn word_or_number(&self, key: &'static str, word: &str, range: RangeInclusive<i64>) -> Option<i64> {
+        self.words_or_number(key, &[word], range)
+    }
+
+    /// A whole number inside `range`; `None` for each of the strings `words`.
+    pub fn words_or_number(
+        &self,
+        key: &'static str,
+        words: &[&str],
+        range: RangeInclusive<i64>,
+    ) -> Option<i64> {
         let value = self.value(key)?;
+        let quoted: Vec<String> = words.iter().map(|word| format!("{word:?}")).collect();
         match (value.as_str(), value.as_integer()) {
-            (Some(text), _) if text == word => None,
+            (Some(text), _) if words.contains(&text) => None,
             (_, Some(number)) if range.contains(&number) => Some(number),
             (Some(text), _) if text.trim().parse::<i64>().is_ok() => {
                 self.wrong(key, Show::Value, value, &without_quotes(whole_number(&range), true))
             }
-            _ => self.wrong(key, Show::Value, value, &format!("{word:?} or {}", whole_number(&range))),
+            _ => self.wrong(
+                key,
+                Show::Value,
+                value,
+                &format!("{} or {}", quoted.join(", "), whole_number(&range)),
+            ),
         }
+    }
+
+    /// Is the key's value this string?
+    pub fn is_word(&self, key: &'static str, word: &str) -> bool {
+        self.item(key).and_then(Item::as_str) == Some(word)
     }
 
     /// Notes each key that nothing asked for, with the nearest known one.

@@ -15,6 +15,7 @@ use serde::Serialize;
 use crate::cluster::nodes::{self, Row};
 use crate::host::system::Sysroot;
 use crate::host::text::{message, write_line};
+use crate::master::guests::site_maintenance;
 use crate::master::{transitions, verdict};
 use crate::services::inventory::wan::{self, WanUrl};
 use crate::state::journal::{self, Progress, Stage, State};
@@ -56,6 +57,8 @@ pub struct Status {
     pub role_address: Option<RoleAddress>,
     /// The vote for the Master; `None` if no guard has run since the boot.
     pub votes: Option<Votes>,
+    /// Whether `cias maintenance on --site` has suspended failover.
+    pub site_maintenance: bool,
     /// What the agent published; `None` if it has not run since the boot.
     pub agent: Option<runtime::Agent>,
     /// All nodes of the cluster, as this node knows them.
@@ -160,6 +163,7 @@ impl Status {
         Ok(Self {
             agent,
             votes,
+            site_maintenance: site_maintenance::is_on(root),
             role_address,
             error: status.error.clone().or(meanwhile),
             pages,
@@ -202,6 +206,7 @@ impl Status {
             ports: journal.ports.clone(),
             role_address: None,
             votes: None,
+            site_maintenance: false,
             agent: None,
             nodes: Vec::new(),
             nodes_hidden: None,
@@ -270,6 +275,12 @@ impl fmt::Display for Status {
         }
         for line in self.votes.iter().flat_map(Votes::lines) {
             write_line(out, format_args!("{line}"))?;
+        }
+        if self.site_maintenance {
+            writeln!(
+                out,
+                "the site is in maintenance: no guest is taken over until `cias maintenance off --site`"
+            )?;
         }
         if let Some(agent) = &self.agent {
             write!(out, "{agent}")?;

@@ -1,7 +1,9 @@
 //! Stand-ins for whole servers, in containers: the lab's base system with our package, from init on, at the speed of
 //! this machine. They share its kernel and its clock, and have one port in place of a bond.
 
+mod guests;
 pub mod image;
+mod network;
 mod saved;
 mod server;
 
@@ -12,6 +14,8 @@ use anyhow::{Context, Result, bail};
 use cias_firstboot::host::runner::Command;
 use toml_edit::{DocumentMut, value};
 
+pub use self::guests::{GUEST_TRACE, GuestDisks};
+pub use self::network::Traffic;
 pub use self::server::Server;
 use crate::net::Net;
 use crate::scenario::Lab;
@@ -32,7 +36,8 @@ pub const UPSTREAM: &str = "192.168.56.1";
 pub const INTERNET: &str = "192.0.2.1";
 
 /// The names that the first nodes get, by the plan.
-pub const NAMES: [&str; 4] = ["pve-rack-a-0-1", "pve-rack-a-1-1", "pve-rack-a-1-2", "pve-rack-a-1-3"];
+pub const NAMES: [&str; 5] =
+    ["pve-rack-a-0-1", "pve-rack-a-1-1", "pve-rack-a-1-2", "pve-rack-a-1-3", "pve-rack-a-1-4"];
 
 /// Servers on one segment.
 pub struct Rack<'n> {
@@ -151,8 +156,9 @@ impl<'n> Rack<'n> {
     pub fn whole(&self, count: usize) -> Result<()> {
         self.are_joined(count)?;
         let on = self.servers.iter().position(|server| server.is_on().is_ok_and(|is_on| is_on));
-        // MooseFS takes up to five minutes to make the copies of a node that is gone.
-        self.holds(on.context("all servers are off")?, "said=$(cias doctor --patient 2>/dev/null); echo \"$said\"; ! grep -qv -e '^nothing is wrong' -e ' 0 of them none: MooseFS' <<<\"$said\"")?;
+        // MooseFS takes up to five minutes to make the copies of a node that is gone. Disks that a restore
+        // has set aside stay a finding until a person decides, and a mount from before an upgrade while a guest uses it.
+        self.holds(on.context("all servers are off")?, "said=$(cias doctor --patient 2>/dev/null); echo \"$said\"; ! grep -qv -e '^nothing is wrong' -e 'cias revert' -e 'mounted by an earlier release' -e ' 0 of them none: MooseFS' <<<\"$said\"")?;
         self.note(&format!("a sound cluster of {count}"));
         Ok(())
     }
@@ -175,6 +181,11 @@ impl<'n> Rack<'n> {
     /// Waits until a server has switched itself off.
     pub fn goes_off(&self, at: usize) -> Result<()> {
         self.until(|| if self.servers[at].is_on()? { bail!("server {at} is still on") } else { Ok(()) })
+    }
+
+    /// All mails so far.
+    pub fn mail_texts(&self) -> Vec<String> {
+        self.mails.received().iter().map(|mail| mail.text.clone()).collect()
     }
 
     /// How many mails have each of `parts`.

@@ -1,6 +1,6 @@
 //! One server in a container.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fs::{self, File};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -37,6 +37,8 @@ pub struct Server<'n> {
     folder: PathBuf,
     /// The parent of its init, while it is on.
     running: RefCell<Option<Child>>,
+    is_cable_pulled: Cell<bool>,
+    boots: Cell<u32>,
 }
 
 impl<'n> Server<'n> {
@@ -44,7 +46,14 @@ impl<'n> Server<'n> {
     pub(super) fn new(net: &'n Net, number: usize, folder: PathBuf, disks: &Path) -> Result<Self> {
         ["root", "changes"].iter().try_for_each(|name| fs::create_dir_all(folder.join(name)))?;
         DISKS.iter().try_for_each(|disk| install_run::copy(&disks.join(disk), &folder.join(disk)))?;
-        Ok(Self { net, number, folder, running: RefCell::default() })
+        Ok(Self {
+            net,
+            number,
+            folder,
+            running: RefCell::default(),
+            is_cable_pulled: Cell::new(false),
+            boots: Cell::new(0),
+        })
     }
 
     /// Copies the disks of one that is off into this folder.
@@ -106,9 +115,33 @@ impl<'n> Server<'n> {
             .stderr(console)
             .spawn()?;
         self.running.replace(Some(child));
+        self.boots.set(self.boots.get() + 1);
         wait::until(Duration::from_mins(1), || Ok(self.init()))?
-            .map(drop)
-            .with_context(|| format!("it does not boot: {}", self.console()))
+            .with_context(|| format!("it does not boot: {}", self.console()))?;
+        if self.is_cable_pulled.get() { self.pull_cable() } else { Ok(()) }
+    }
+
+    /// How often it has booted. A reset is only noticed by [`Self::is_on`].
+    pub fn boots(&self) -> u32 {
+        self.boots.get()
+    }
+
+    /// Takes its link down until [`Self::plug_cable`], also over a reboot.
+    pub fn pull_cable(&self) -> Result<()> {
+        self.is_cable_pulled.set(true);
+        self.update_link()
+    }
+
+    /// Brings its link back.
+    pub fn plug_cable(&self) -> Result<()> {
+        self.is_cable_pulled.set(false);
+        self.update_link()
+    }
+
+    fn update_link(&self) -> Result<()> {
+        let result = self.net.link(&self.port(), !self.is_cable_pulled.get());
+        // A server that is off has no port.
+        if self.init().is_some() { result } else { Ok(()) }
     }
 
     fn first(&self) -> Option<Pid> {
@@ -155,14 +188,29 @@ impl<'n> Server<'n> {
         String::from_utf8_lossy(&fs::read(self.folder.join("console")).unwrap_or_default()).into_owned()
     }
 
+    /// Where the lab finds a file of it, while it is on.
+    pub fn path(&self, path: &str) -> Option<PathBuf> {
+        self.init().map(|init| format!("/proc/{init}/root{path}").into())
+    }
+
     /// Runs a line in root's shell, whatever its exit code.
     pub fn output(&self, line: &str) -> Result<Output> {
+        Host::unchecked(|_| ()).output(&self.shell(line)?.limit(wait::here(Duration::from_mins(12))))
+    }
+
+    /// Starts a line in root's shell, unless the server is off. All that it prints goes to `output`.
+    pub fn spawn(&self, line: &str, output: File) -> Result<Option<Child>> {
+        let Ok(shell) = self.shell(line) else { return Ok(None) };
+        let mut command = process::Command::new(shell.program());
+        command.args(shell.arguments()).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        Ok(Some(command.spawn()?))
+    }
+
+    fn shell(&self, line: &str) -> Result<Command> {
         let init = self.init().with_context(|| format!("server {} is off", self.number))?.to_string();
         let enter = Command::new("nsenter")
             .args(["--target", &init, "--net", "--mount", "--pid", "--uts", "--ipc", "--root", "--wd"]);
-        Host::unchecked(|_| ()).output(
-            &enter.args(CONFINED).args(["bash", "-c", line]).limit(wait::here(Duration::from_mins(12))),
-        )
+        Ok(enter.args(CONFINED).args(["bash", "-c", line]))
     }
 
     /// All that a line prints, which must end with `code` and print each of `parts`.

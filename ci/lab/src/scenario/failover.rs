@@ -14,7 +14,7 @@ use super::{Lab, services_checks};
 use crate::guest::{self, Guest};
 use crate::sibling::Sibling;
 use crate::slow_motion::SlowMotion;
-use crate::soak::guests::{KEEP_GATEWAY, creation};
+use crate::soak::guests::creation;
 use crate::soak::load::Probe;
 use crate::wait::Late;
 
@@ -73,6 +73,9 @@ fn keep_logs(fleet: &Fleet) {
     }
 }
 
+/// Notes which guests a node freezes first. A guest's own writes cannot show that: its disk is served over the cable that is cut.
+const NOTE_FROZEN: &str = r#"until grep -o '"frozen":\[[0-9][0-9,]*]' /run/cias/guard.json >/root/frozen; do sleep 3; done; sync /root/frozen"#;
+
 fn fail_over<'f>(
     lab: &Lab,
     fleet: &'f Fleet,
@@ -90,13 +93,19 @@ fn fail_over<'f>(
         let sibling = Sibling::new(&fleet.net, &lab.base, id, &fleet.folder)?;
         fleet.node(NODES[0]).ask(&creation(id.into(), storage, &sibling.options())).map(|_| sibling)
     };
-    let (gateway, shared) = (create(100, "local")?, create(101, "a_mfs")?);
+    // The site has no gateway, so VM 100 is an ordinary guest.
+    let (local, shared) = (create(100, "local")?, create(101, "a_mfs")?);
     for address in &NODES[1..] {
-        fleet.node(address).ask(&format!("mkdir -p /var/lib/vz/dump && {KEEP_GATEWAY}"))?;
         snapshots::holds(fleet, guests, address, "cias check-master", "node that could take over")?;
     }
     writers_go_on(fleet, guests)?;
-    [&gateway, &shared].iter().try_for_each(|sibling| writes_on(guests, sibling, &founder))?;
+    [&local, &shared].iter().try_for_each(|sibling| writes_on(guests, sibling, &founder))?;
+    let knows_local = r#"grep -q '"in_force":{"guests":{"100":"local"' /run/cias/guard.json"#;
+    snapshots::holds(fleet, guests, NODES[0], knows_local, "node that knows its local guest")?;
+    if fault == Fault::Isolated {
+        fleet.node(NODES[0]).told("cat >/root/note-frozen", NOTE_FROZEN)?;
+        fleet.node(NODES[0]).ask("setsid -f bash /root/note-frozen >/dev/null 2>&1 </dev/null")?;
+    }
 
     let index = fleet.at(NODES[0])?;
     let (old, begin) = (Some(guests.remove(index)).filter(|_| fault != Fault::Killed), Instant::now());
@@ -128,16 +137,11 @@ fn fail_over<'f>(
         fleet.node(address).ask("touch /root/enough")?;
     }
 
-    for (address, id, sibling) in [(order[0], 100, &gateway), (order[1], 101, &shared)] {
-        let name = fleet.node(address).ask("hostname")?;
-        writes_on(guests, sibling, &name)?;
-        ensure!(
-            sibling.nodes() == [&*founder, &name],
-            "found the guest {id} started on {:?}",
-            sibling.nodes()
-        );
-        fleet.node(address).ask(&format!("qm stop {id}"))?;
-    }
+    let name = fleet.node(order[1]).ask("hostname")?;
+    writes_on(guests, &shared, &name)?;
+    ensure!(shared.nodes() == [&*founder, &name], "found the guest 101 started on {:?}", shared.nodes());
+    fleet.node(order[1]).ask("qm stop 101")?;
+
     lasts(false)?;
     let mut old = old.map_or_else(|| fleet.boot(index), Ok)?;
     // One that has run on must restart by itself.
@@ -147,7 +151,8 @@ fn fail_over<'f>(
     let takeovers = fleet.node(order[0]).ask("ls -d /var/lib/mfs/before-reign-*")?;
     ensure!(takeovers.lines().count() == 1, Late(format!("the role has moved more than once:\n{takeovers}")));
     is_back(fleet, guests, &order)?;
-    fleet.node(NODES[0]).equals("qm list | wc -l", "0")?;
+    fleet.node(NODES[0]).equals("ls /etc/pve/local/qemu-server", "100.conf")?;
+    ensure!(local.nodes().iter().all(|node| *node == founder), "found the guest 100 on {:?}", local.nodes());
     shared.judge(&fleet.node(NODES[0]).ask(BLOCKS)?)?;
     let has_run =
         "grep -q 'run the metadata server' /var/lib/cias/journal.json && cias status | grep -q '): done'";
@@ -158,6 +163,7 @@ fn fail_over<'f>(
     }
     if fault == Fault::Isolated {
         fleet.node(NODES[0]).contains("cat /var/log/cias/master.log", "this machine restarts")?;
+        fleet.node(NODES[0]).equals("cat /root/frozen", r#""frozen":[101]"#)?;
     }
     if fault == Fault::Killed {
         twice_is_noticed(fleet, guests, &shared, &order)?;

@@ -76,8 +76,16 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         &readme::SCENARIO,
         &gateway::SCENARIO,
         &gateway::on_iso::SCENARIO,
+        &NEMESIS,
     ])
 }
+
+const NEMESIS: Scenario = Scenario {
+    name: "nemesis",
+    shows: "a short seed of `ci/soak --nemesis`: random faults and commands harm no guest, and the site recovers",
+    image: Variant::Services,
+    run: crate::nemesis::run_short,
+};
 
 /// Those whose servers run in QEMU.
 const EMULATED: &[Scenario] = &[

@@ -1,6 +1,7 @@
 //! All services of a cluster, on three nodes and on one.
 
 use anyhow::Result;
+use cias_firstboot::services::backup::step::CRON;
 
 use super::fleet::Fleet;
 use super::install_run::{BOOT, PHASES};
@@ -82,7 +83,8 @@ fn serves(
     Ok(())
 }
 
-/// Every node's cron runs the cluster's jobs, and fetches the gateway's archive on Mondays at four.
+/// Every node's cron runs the cluster's jobs, and our line that fetches the gateway's archive on Mondays at four.
+/// The lab's site has no gateway, so only this test writes that line.
 fn cron(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
     fleet.node(NODES[0]).ask("echo '* * * * * root touch /root/cron-was-here' >>/etc/pve/vzdump.cron")?;
     for address in NODES {
@@ -91,6 +93,7 @@ fn cron(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
     let node = fleet.node(NODES[2]);
     let archive = format!("/mnt/mfs/backup/dump/{ARCHIVE}");
     node.ask(&format!("[ ! -e {KEPT} ] && echo 'memory: 512' >/root/qemu-server.conf && vma create {archive} -c /root/qemu-server.conf"))?;
+    node.ask(&format!("echo '{}' >{}", CRON.line, CRON.path))?;
     node.ask("date -s \"$(date -d 'next monday' +%F) 03:59:30\"")?;
     snapshots::holds(
         fleet,
@@ -100,15 +103,10 @@ fn cron(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
         "kept archive of the gateway",
     )?;
     node.contains("cias backup-gateway", &format!("{ARCHIVE}, the newest one, already"))?;
-    // A node without the archive fetches it during `cias run` too, in the background.
-    fleet.node(NODES[1]).ask(&format!("[ ! -e {KEPT} ] && cias run"))?;
-    snapshots::holds(
-        fleet,
-        guests,
-        NODES[1],
-        &format!("cmp -s {KEPT} {archive}"),
-        "archive of the gateway on a node that fetches it",
-    )?;
+    // Without a gateway, `cias run` does not copy the archive of VM 100.
+    fleet
+        .node(NODES[1])
+        .ask(&format!("cias run && [ ! -e /run/cias/backup-gateway.pid ] && [ ! -e {KEPT} ]"))?;
     // A broken or unfinished archive does not replace the kept one.
     node.ask(&format!("echo rubbish >{}", archive.replace("2026", "2027")))?;
     node.contains("cias backup-gateway 2>&1; echo code-$?", "code-1")?;

@@ -11,7 +11,7 @@ use super::snapshots::{CLUSTER, NODES};
 use crate::guest::{self, Guest};
 use cias_firstboot::cluster::enrol::protocol::FromNode;
 
-/// A cron table that a step of the provisioning writes.
+/// A cron table that a step of the provisioning reads.
 const TABLE: &str = "/etc/cron.d/cias";
 
 /// A test, a connection that is refused and a step that fails: each arrives by mail and by the webhook.
@@ -32,7 +32,7 @@ pub fn arrives(lab: &Lab, fleet: &Fleet, guests: &mut [Guest], environment: &Env
     told(guests, environment, "refused", "a connection was refused (early)", &lines)?;
     master.contains("cat /var/log/cias/enrol.log", "refused (early)")?;
 
-    node.ask(&format!("mv {TABLE} /root/table && mkdir {TABLE}"))?;
+    node.ask(&format!("rm -f {TABLE} && mkdir {TABLE}"))?;
     node.contains("cias run 2>&1; echo code-$?", "code-1")?;
     let name = node.ask("hostname -f")?;
     let subject = format!("{name}: keep the gateway's archive failed");
@@ -42,7 +42,7 @@ pub fn arrives(lab: &Lab, fleet: &Fleet, guests: &mut [Guest], environment: &Env
         "Next try  by the agent",
     ];
     told(guests, environment, "step-failed", &subject, &lines)?;
-    node.ask(&format!("rmdir {TABLE} && mv /root/table {TABLE} && cias run")).map(drop)
+    node.ask(&format!("rmdir {TABLE} && cias run")).map(drop)
 }
 
 /// Waits for a mail with this subject, in which `lines` begin lines, and for a post of the `event`.

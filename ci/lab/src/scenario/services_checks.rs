@@ -188,12 +188,9 @@ pub fn schedules(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
         let node = fleet.node(address);
         node.equals("readlink /etc/cron.d/vzdump", "/etc/pve/vzdump.cron")?;
         node.equals("grep -c ' root vzdump ' /etc/pve/vzdump.cron", "1")?;
-        let line = "0 2 * * 7           root vzdump --quiet 1 --mode snapshot --compress gzip --all 1 --exclude 100 --storage a_mfs --mailto ";
+        let line = "0 2 * * 7           root vzdump --quiet 1 --mode snapshot --compress gzip --all 1 --storage a_mfs --mailto ";
         node.equals(&format!("grep -cF '{line}' /etc/pve/vzdump.cron"), "1")?;
-        node.contains(
-            "grep '^0 4 \\* \\* 1 root ' /etc/cron.d/cias",
-            " cias-firstboot backup-gateway >/dev/null",
-        )?;
+        node.ask("! grep -s backup-gateway /etc/cron.d/cias")?;
         node.ask("pidof cron")?;
     }
     Ok(())

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use cias_firstboot::master::guard::state::Phase;
 
 use super::round::Round;
-use super::{guests, metadata};
+use super::{guests, handover, histories, metadata};
 
 /// One kind of round.
 pub struct Fault {
@@ -45,15 +45,39 @@ pub const ALL: &[Fault] = &[
     Fault { name: "witness", nodes: 2, run: witness },
     Fault { name: "last-node", nodes: 2, run: last_node },
     Fault { name: "shutdown", nodes: 2, run: shutdown },
+    Fault { name: "site-shutdown", nodes: 3, run: guests::election::site_shutdown },
+    Fault { name: "master-deaf", nodes: 3, run: guests::election::master_deaf },
+    Fault { name: "vote-kept", nodes: 3, run: guests::election::vote_kept },
+    Fault { name: "founder-boots-alone", nodes: 2, run: guests::election::founder_boots_alone },
+    Fault { name: "votes-read-only", nodes: 3, run: guests::election::votes_read_only },
+    Fault { name: "no-successor", nodes: 3, run: guests::election::no_successor },
     Fault { name: "write-unfinished", nodes: 3, run: metadata::write_unfinished },
     Fault { name: "file-unlogged", nodes: 3, run: metadata::file_unlogged },
     Fault { name: "chunkserver-late", nodes: 3, run: metadata::chunkserver_late },
     Fault { name: "old-history-longer", nodes: 3, run: metadata::old_history_longer },
+    Fault { name: "server-hangs", nodes: 3, run: handover::server_hangs },
+    Fault { name: "etc-pve-lost", nodes: 3, run: handover::etc_pve_lost },
+    Fault { name: "disk-full", nodes: 3, run: handover::disk_full },
+    Fault { name: "disk-read-only", nodes: 3, run: handover::disk_read_only },
+    Fault { name: "master-away", nodes: 3, run: handover::master_away },
+    Fault { name: "rival-history", nodes: 2, run: histories::rival_history },
+    Fault { name: "final-metadata", nodes: 3, run: histories::final_metadata },
+    Fault { name: "log-skipped", nodes: 3, run: histories::log_skipped },
+    Fault { name: "million-files", nodes: 3, run: histories::million_files },
     Fault { name: "guests-killed", nodes: 3, run: guests::killed },
     Fault { name: "guests-isolated", nodes: 3, run: guests::isolated },
     Fault { name: "guests-guard-hangs", nodes: 3, run: guests::guard_hangs },
     Fault { name: "guests-by-hand", nodes: 3, run: guests::by_hand },
     Fault { name: "guests-left", nodes: 2, run: guests::left },
+    Fault { name: "guests-cable-pulled", nodes: 3, run: guests::leases::cable_pulled },
+    Fault { name: "guests-restored-late", nodes: 3, run: guests::leases::restored_late },
+    Fault { name: "guests-setting-changed", nodes: 3, run: guests::leases::setting_changed },
+    Fault { name: "guests-thawed-by-hand", nodes: 2, run: guests::leases::thawed_by_hand },
+    Fault { name: "guests-no-quorum", nodes: 3, run: guests::leases::no_quorum },
+    Fault { name: "guests-no-gateway", nodes: 3, run: guests::leases::no_gateway },
+    Fault { name: "guests-site-maintenance", nodes: 3, run: guests::leases::site_maintenance },
+    Fault { name: "guests-move-stuck", nodes: 3, run: guests::leases::move_stuck },
+    Fault { name: "guests-not-startable", nodes: 3, run: guests::leases::not_startable },
     Fault { name: "switch-unanswered", nodes: 3, run: metadata::switch_unanswered },
     Fault { name: CUT, nodes: 2, run: metadata::takeover_cut },
 ];

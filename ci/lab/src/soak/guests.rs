@@ -1,18 +1,67 @@
 //! Faults of nodes that have guests. Each guest writes blocks to its disk, and notes them in a journal that all
 //! nodes reach, whatever became of the network.
 
+pub mod election;
+pub mod leases;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use cias_firstboot::master::guests::terms::Handling;
 
-use super::faults::GUARD;
+use super::faults::{GUARD, STEWARD};
 use super::round::Round;
 
 /// Keeps an archive of the gateway, as `cias backup-gateway` does.
-pub const KEEP_GATEWAY: &str = "cat /etc/pve/nodes/*/qemu-server/100.conf >/run/qemu-server.conf \
+const KEEP_GATEWAY: &str = "cat /etc/pve/nodes/*/qemu-server/100.conf >/run/qemu-server.conf \
     && vma create /var/lib/vz/dump/zentyal.tar.vma -c /run/qemu-server.conf";
+
+/// The keys of a site with a gateway, which makes VM 100 special.
+const GATEWAY: &str = "[gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n\
+    netmask = \"255.255.255.0\"\ngateway = \"192.168.56.1\"\n";
+
+/// Adds `keys` to the site file of one node, and waits until its daemons have started again with them.
+fn add_keys(round: &Round, at: usize, keys: &str) -> Result<()> {
+    let node = &round.nodes[at];
+    let daemons = node.run(&format!("echo {GUARD} {STEWARD}"))?;
+    node.run(&format!("printf '%s' '{keys}' >>/etc/cias/site.toml"))?;
+
+    let have_ended = format!("for old in {}; do ! kill -0 $old || exit 1; done", daemons.trim());
+    round.until("the new site file", |_| node.run(&have_ended).is_ok())?;
+    let ended = node.view().map(|view| view.at);
+    round.until("the new guard", |_| node.view().map(|view| view.at) > ended)
+}
+
+/// The same on all nodes.
+fn configure(round: &Round, keys: &str) -> Result<()> {
+    for at in 0..round.nodes.len() {
+        add_keys(round, at, keys)?;
+    }
+    round.whole(round.nodes.len())
+}
+
+/// Makes an archive of a guest on `MooseFS`.
+fn back_up(round: &Round, at: usize, id: u32) -> Result<()> {
+    let line = format!(
+        "cp /etc/pve/local/qemu-server/{id}.conf /run/qemu-server.conf && mkdir -p /mnt/mfs/a/dump \
+         && vma create /mnt/mfs/a/dump/vzdump-qemu-{id}-2026_01_04-02_00_01.vma -c /run/qemu-server.conf"
+    );
+    round.nodes[at].run(&line).map(drop)
+}
+
+/// Waits until a node has found out what kind of guest this is, and a Master has heard that.
+fn is_classified(round: &Round, at: usize, id: u32, wanted: Handling) -> Result<()> {
+    round.until(&format!("the guest {id} to count as {wanted:?}"), |round| {
+        let terms = round.nodes[at].view().and_then(|view| view.guests.in_force);
+        terms.is_some_and(|terms| terms.handling(id) == wanted)
+    })
+}
+
+fn is_frozen(round: &Round, at: usize, id: u32) -> bool {
+    round.nodes[at].view().is_some_and(|view| view.guests.frozen.contains(&id))
+}
 
 /// A line for a node's shell that makes and starts a guest with its disk on `local` or `a_mfs`, and these
 /// `options` of `kvm`.
@@ -89,17 +138,16 @@ fn resets(round: &mut Round, at: usize) -> Result<()> {
     round.power_off(at)
 }
 
-/// The Master loses power, with a guest of each kind.
+/// The Master loses power, with a guest of each kind, in a site that restores local guests at once.
 pub fn killed(round: &mut Round) -> Result<()> {
+    configure(round, &format!("{GATEWAY}[guests]\nrestore_minutes = 0\n"))?;
     for (id, storage) in [(104, "a_mfs"), (100, "local"), (101, "a_mfs"), (102, "local"), (103, "local")] {
         create(round, 0, id, storage)?;
         round.nodes[0].run("qm stop 104")?;
     }
     round.nodes.iter().try_for_each(|node| node.run(KEEP_GATEWAY).map(drop))?;
-    round.nodes[0].run(
-        "cd /etc/pve/local/qemu-server && echo 'lock: backup' >>101.conf && cp 102.conf /run/qemu-server.conf && mkdir /mnt/mfs/a/dump \
-         && vma create /mnt/mfs/a/dump/vzdump-qemu-102-2026_01_04-02_00_01.vma -c /run/qemu-server.conf",
-    )?;
+    round.nodes[0].run("echo 'lock: backup' >>/etc/pve/local/qemu-server/101.conf")?;
+    back_up(round, 0, 102)?;
     writes_on(round, 0, 101)?;
     let begin = Instant::now();
     round.strike(|round| round.power_off(0))?;
@@ -120,14 +168,19 @@ pub fn killed(round: &mut Round) -> Result<()> {
     ensure!(round.nodes[new].mails().matches("Subject:").count() == 1, "found more than one mail");
     round.boot(0)?;
     round.whole(3)?;
-    round.nodes[0]
-        .run("cd /etc/pve/local/qemu-server && ls 100.conf.dead 102.conf.dead 104.conf && qm start 103")?;
+    round.mails(0, "has set the disks of guest 102 aside")?;
+    round.nodes[0].run("ls /etc/pve/local/qemu-server/104.conf && qm start 103")?;
     writes_on(round, 0, 103)?;
     wanted.iter().try_for_each(|(id, at)| ran_on(round, *id, &[0, *at], *id == 101))
 }
 
-/// A node is cut off and comes back, with a write of its guest still in its mount.
+/// A node is cut off and comes back, with a write of its guest still in its mount. Its local guest runs until the
+/// reset, and is started again although it does not start at boot.
 pub fn isolated(round: &mut Round) -> Result<()> {
+    configure(round, GATEWAY)?;
+    create(round, 2, 102, "local")?;
+    round.nodes[2].run("sed -i /onboot/d /etc/pve/local/qemu-server/102.conf")?;
+    is_classified(round, 2, 102, Handling::Local)?;
     create(round, 2, 101, "a_mfs")?;
     create(round, 2, 100, "local")?;
     round.nodes[0].run(KEEP_GATEWAY)?;
@@ -136,6 +189,8 @@ pub fn isolated(round: &mut Round) -> Result<()> {
     moves_to(round, 1, 101)?;
     round.guests = Some(begin.elapsed());
     round.nodes[2].run("cias status | grep 'FROZEN: no Master is heard'")?;
+    writes_on(round, 2, 102)?;
+    round.until("the gateway", |round| journal(round, 100).contains(&round.nodes[0].place.name))?;
     round.nodes[2].connect(true)?;
     round.until("a reset", |round| round.nodes[2].wants_reset())?;
     // A reset may come late, and the mount tries again meanwhile.
@@ -147,6 +202,9 @@ pub fn isolated(round: &mut Round) -> Result<()> {
             .run("! find /etc/pve/priv/cias/moves /etc/pve/priv/cias/taken -type f | grep .")
             .is_ok()
     })?;
+    round.mails(2, "guest 102 of pve-rack-a-1-2 was started again")?;
+    writes_on(round, 2, 102)?;
+    ran_on(round, 102, &[2], true)?;
     ran_on(round, 100, &[2, 0], false)?;
     ran_on(round, 101, &[2, 1], true)
 }
@@ -170,6 +228,7 @@ pub fn guard_hangs(round: &mut Round) -> Result<()> {
 
 /// The gateway goes with the role, and other guests stay.
 pub fn by_hand(round: &mut Round) -> Result<()> {
+    configure(round, GATEWAY)?;
     create(round, 0, 100, "local")?;
     create(round, 0, 101, "a_mfs")?;
     let begin = Instant::now();
@@ -182,16 +241,17 @@ pub fn by_hand(round: &mut Round) -> Result<()> {
     ran_on(round, 101, &[0], true)
 }
 
-/// The switch passes nothing for a minute. All guests freeze and go on, and no machine restarts.
+/// The switch passes nothing for a minute. The shared guest freezes and goes on, the local one runs throughout,
+/// and no machine restarts.
 pub fn switch_off(round: &mut Round) -> Result<()> {
     create(round, 0, 102, "local")?;
     create(round, 2, 101, "a_mfs")?;
+    is_classified(round, 0, 102, Handling::Local)?;
     round.strike(|round| round.nodes.iter().try_for_each(|node| node.connect(false)))?;
-    round.pass(Duration::from_secs(15))?;
-    let frozen = journal(round, 102);
-    round.pass(Duration::from_secs(45))?;
+    round.pass(Duration::from_mins(1))?;
     ensure!(round.master().is_none(), "there is a Master without a majority");
-    ensure!(journal(round, 102) == frozen, "a guest runs without a Master");
+    ensure!(is_frozen(round, 2, 101), "a shared guest runs without a Master");
+    writes_on(round, 0, 102)?;
     round.nodes.iter().try_for_each(|node| node.connect(true))?;
     round.whole(3)?;
     for (id, at) in [(102, 0), (101, 2)] {

@@ -2,6 +2,8 @@
 
 mod faults;
 pub mod guests;
+mod handover;
+mod histories;
 pub mod load;
 mod metadata;
 mod node;
@@ -51,7 +53,7 @@ pub struct Options {
     #[arg(long, value_name = "DIR")]
     old_moosefs: Option<PathBuf>,
     /// Leave a precaution out, to see a round fail
-    #[arg(long, requires = "firstboot", conflicts_with = "results", value_parser = ["lease", "unlock", "gate", "skip", "reign", "freeze", "hold"])]
+    #[arg(long, requires = "firstboot", conflicts_with = "results", value_parser = ["lease", "unlock", "gate", "skip", "reign", "freeze", "hold", "check-quorum", "pre-vote", "wait-after-boot", "keep-voters", "handover", "quarantine", "final-copy"])]
     without: Option<String>,
     /// The cias-firstboot to test; --without and takeover-cut need one with the cargo feature `failpoints`
     #[arg(long, default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot")]

@@ -17,6 +17,7 @@ use cias_firstboot::host::runner::{Command, Host, Output, Runner};
 use cias_firstboot::host::system::Sysroot;
 use cias_firstboot::master::guard::view::View;
 use cias_firstboot::services::keepalived::conf::{self as keepalived, Mode};
+use cias_firstboot::services::moosefs::soft_mount::RETRY_FOREVER;
 use cias_firstboot::services::moosefs::{conf as moosefs, detect};
 use cias_firstboot::site::{self, NodeAddress};
 use cias_firstboot::state::journal::{self, Journal, Progress, Role, Stage};
@@ -239,7 +240,9 @@ impl<'n> Node<'n> {
 
     /// Mounts `MooseFS` at `point`, which options may follow, as soon as the metadata server lets it.
     pub fn mount(&self, point: &str) -> Result<()> {
-        let line = format!("mfsmount {point} -o mfsmaster=cias-pve-master,mfsbind={}", self.place.address);
+        let address = self.place.address;
+        let line =
+            format!("mfsmount -o {RETRY_FOREVER} {point} -o mfsmaster=cias-pve-master,mfsbind={address}");
         let mounted =
             wait::until(Duration::from_mins(1), || Ok((self.output(&line)?.code == 0).then_some(())))?;
         mounted.map_or_else(|| self.run(&line).map(drop), Ok)

@@ -52,7 +52,10 @@ pub fn install(folder: &Path, name: &str, address: &str) -> Result<()> {
 pub fn tell_members(nodes: &[Node]) -> Result<()> {
     for node in nodes {
         let Ok(root) = node.root() else { continue };
-        let sees = |other: &&Node| other.place == node.place || node.is_reached() && other.is_reached();
+        let sees = |other: &&Node| {
+            other.place == node.place
+                || node.is_reached() && other.is_reached() && !root.has("/run/no-corosync")
+        };
         let is_quorate = nodes.iter().filter(sees).count() * 2 > nodes.len() || root.has("/run/expects-one");
         let entry = |other| json!({"online": u8::from(sees(&other)), "ip": other.place.address});
         let list: serde_json::Map<_, _> =

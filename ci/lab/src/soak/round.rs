@@ -61,6 +61,8 @@ pub struct Round<'n> {
     written: Vec<Written>,
     /// From when to when each fault was made by which the Master could lose its last changes.
     faults: Vec<(Instant, Instant)>,
+    /// From when on pauses count, if a fault needs preparations that interrupt the writers.
+    measured_from: Option<Instant>,
 }
 
 impl<'n> Round<'n> {
@@ -78,6 +80,7 @@ impl<'n> Round<'n> {
             writers: Vec::new(),
             written: Vec::new(),
             faults: Vec::new(),
+            measured_from: None,
         };
         let founder = &round.nodes[0];
         founder.run("mkdir -p /run/cias")?;
@@ -224,6 +227,11 @@ impl<'n> Round<'n> {
         Ok(())
     }
 
+    /// Leaves the pauses so far out of the figures.
+    pub fn measure_from_now(&mut self) {
+        self.measured_from = Some(Instant::now());
+    }
+
     /// Cuts a node's power.
     pub fn power_off(&mut self, at: usize) -> Result<()> {
         self.nodes[at].power_off()?;
@@ -245,6 +253,7 @@ impl<'n> Round<'n> {
 
     /// Reads all acknowledged files through a new mount. Pauses count from `begin` on.
     pub fn judge(mut self, begin: Instant) -> Result<Figures> {
+        let begin = self.measured_from.unwrap_or(begin);
         self.writers_go_on()?;
         let mut pauses = Vec::new();
         for (_, writer) in std::mem::take(&mut self.writers) {

@@ -27,7 +27,7 @@ fn sources() -> Vec<(String, String)> {
 #[test]
 fn every_writer_carries_failpoints() {
     for (name, before, after) in [
-        ("host/files.rs", 10, 10),
+        ("host/files.rs", 11, 11),
         ("host/files/shared.rs", 1, 1),
         ("host/runner/host.rs", 1, 2),
         ("install/unattended.rs", 1, 1),

@@ -2,13 +2,17 @@
 //!
 //! With `-journal FILE` it writes numbered blocks to its disk, going on from those that are there, and notes each in
 //! that file first. So two that run at once spoil each other's blocks, and the journal shows it. With
-//! `-sibling ADDRESS:PORT` a real guest does that. With `-S` it does nothing until it gets the signal [`RESUME`].
+//! `-sibling ADDRESS:PORT` a real guest does that. With `-trace FILE` it writes to all its disks: see [`traced`].
+//! With `-S` it does nothing until it gets the signal [`RESUME`].
 
+mod qmp;
 mod sibling;
+mod traced;
 
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -28,17 +32,24 @@ const PACE: Duration = Duration::from_millis(500);
 
 /// Runs until it is killed. It prints a line once it holds the lock.
 pub fn run(mut args: Args) -> Result<u8> {
-    let mut file = File::create(args.value("-pidfile").context("-pidfile is missing")?)?;
+    let pid_file = PathBuf::from(args.value("-pidfile").context("-pidfile is missing")?);
+    let mut file = File::create(&pid_file)?;
     fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).context("Could not acquire pid file")?;
     writeln!(file, "{}", std::process::id())?;
     let resume = SigSet::from(RESUME);
     resume.thread_block()?;
+    qmp::listen(&pid_file)?;
     println!();
     if args.flag("-S") {
         resume.wait()?;
     }
 
     let node = crate::host::Host::new().name();
+    if let Some(trace) = args.value("-trace") {
+        let guest = pid_file.file_stem().context("-pidfile has no name")?.to_string_lossy();
+        let disks: Vec<String> = std::iter::from_fn(|| args.value("-drive")).collect();
+        return traced::run(&trace, &guest, &node, &disks).map(|()| 0);
+    }
     if let Some(lab) = args.value("-sibling") {
         let disk = File::options()
             .read(true)

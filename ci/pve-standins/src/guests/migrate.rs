@@ -3,13 +3,15 @@
 //!
 //! A live migration moves no memory: the guest's process on the target waits, and then goes on from its disk.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
+use super::config::VmConfig;
 use super::{Guest, find};
 use crate::db::vm::Kind;
 use crate::failure::{die, strerror};
@@ -59,6 +61,21 @@ fn log(text: &str) {
     println!("{} {text}", clock::log_stamp());
 }
 
+fn storage_of(volume: &str) -> &str {
+    volume.split(':').next().unwrap_or_default()
+}
+
+/// The image that a qcow2 image depends on. Its header has the offset and the length of that name.
+fn backing_file(image: &Path) -> Option<String> {
+    let mut header = Vec::new();
+    fs::File::open(image).ok()?.take(4096).read_to_end(&mut header).ok()?;
+    let fields = header.strip_prefix(b"QFI\xfb")?;
+    let offset = usize::try_from(u64::from_be_bytes(fields.get(4..12)?.try_into().ok()?)).ok()?;
+    let length = usize::try_from(u32::from_be_bytes(fields.get(12..16)?.try_into().ok()?)).ok()?;
+    let name = header.get(offset..)?.get(..length)?;
+    (offset > 0).then(|| String::from_utf8_lossy(name).into_owned())
+}
+
 fn address_of(host: &Host, target: &str) -> Result<String> {
     let members: serde_json::Value = serde_json::from_slice(&fs::read(host.path("/etc/pve/.members"))?)?;
     let node = &members["nodelist"][target];
@@ -76,6 +93,10 @@ impl Migration<'_> {
         let (id, config) = (self.guest.id, self.guest.config());
         let mut devices = config.numbered(&["usb", "hostpci", "serial", "parallel"]);
         ensure!(devices.all(|(_, value)| value == "spice"), "can't migrate VM which uses local devices");
+        for volume in self.volumes().keys().filter(|volume| volume.contains(':')) {
+            pvesm::require_on_both(self.host, storage_of(volume), &self.host.name())?;
+            ensure!(pvesm::file_of(self.host, volume)?.exists(), "volume '{volume}' does not exist");
+        }
 
         log(&format!("starting migration of VM {id} to node '{}' ({})", self.target, self.address));
         self.guest.set_lock(Some("migrate"))?;
@@ -105,20 +126,48 @@ impl Migration<'_> {
         error
     }
 
+    /// The volumes of the guest and of its snapshots, and whether each is a CD.
+    fn volumes(&self) -> BTreeMap<String, bool> {
+        let mut volumes = BTreeMap::new();
+        for section in self.guest.text.split("\n[").map(VmConfig::parse) {
+            volumes.extend(section.drives().map(|drive| (drive.volume.to_owned(), drive.is_cdrom())));
+            volumes.extend(section.values.get("vmstate").map(|volume| (volume.clone(), false)));
+        }
+        volumes.remove("none");
+        volumes
+    }
+
     /// Copies every image with the guest's number on a storage that is not shared, whether the guest uses it or
     /// not, over any file of that name on the target. Returns the files.
     fn copy_disks(&self) -> Result<Vec<PathBuf>> {
         let mut local = BTreeSet::from_iter(pvesm::local_volumes_of(self.host, self.guest.id));
-        for drive in self.guest.config().drives() {
-            let volume = drive.volume;
+        for volume in &local {
+            pvesm::require_on_both(self.host, storage_of(volume), self.target)?;
+        }
+
+        for (volume, is_cdrom) in self.volumes() {
             ensure!(!volume.starts_with('/'), "cant migrate local file/device '{volume}'");
             ensure!(volume != "cdrom", "cant migrate local cdrom drive");
-            if drive.has_file() && !pvesm::is_shared(self.host, volume)? {
-                ensure!(!drive.is_cdrom(), "can't migrate local cdrom '{volume}'");
-                local.insert(volume.to_owned());
+            pvesm::require_on_both(self.host, storage_of(&volume), self.target)?;
+            if pvesm::is_shared(self.host, &volume)? {
+                continue;
             }
+
+            ensure!(!is_cdrom, "can't migrate local cdrom '{volume}'");
+            let owner = volume.rsplit([':', '/']).nth(1).unwrap_or_default();
+            ensure!(
+                owner == self.guest.id.to_string(),
+                "can't migrate volume '{volume}' - owned by other VM (owner = VM {owner})"
+            );
+            local.insert(volume);
         }
         ensure!(!self.is_live || local.is_empty(), "can't do online migration - VM uses local disks");
+
+        for volume in &local {
+            if let Some(parent) = backing_file(&pvesm::file_of(self.host, volume)?) {
+                bail!("can't migrate '{volume}' as it's a clone of '{parent}'");
+            }
+        }
 
         let mut files = Vec::new();
         for volume in &local {
@@ -148,17 +197,24 @@ impl Migration<'_> {
     fn move_container(&self) -> Result<()> {
         ensure!(!self.is_live, "the stand-in of pvectl does not migrate a running container");
         let id = self.guest.id;
+        let private = match self.guest.value("VE_PRIVATE=") {
+            "" => format!("/var/lib/vz/private/{id}"),
+            private => private.replace("$VEID", &id.to_string()),
+        };
+        let (storage, is_shared) = pvesm::storage_of_container(self.host, Path::new(&private))
+            .context("can't determine assigned storage")?;
+        pvesm::require_on_both(self.host, &storage, self.target)?;
         log(&format!("starting migration of CT {id} to node '{}' ({})", self.target, self.address));
 
-        let private = self.guest.value("VE_PRIVATE=").replace("$VEID", &id.to_string());
         let mut copied = None;
-        if let Some(storage) = pvesm::shared_storage_at(self.host, Path::new(&private)) {
+        if is_shared {
             log(&format!("container data is on shared storage '{storage}'"));
-        } else if !private.is_empty() {
+        } else {
             log("starting rsync phase 1");
+            // As in the real program, whatever the target has in that directory is lost.
             let directory = self.host.path(&private);
-            self.host
-                .run("rsync", &["-a", "--relative", &directory.to_string_lossy(), &self.target_root()])?;
+            let source = directory.to_string_lossy();
+            self.host.run("rsync", &["-a", "--delete", "--relative", &source, &self.target_root()])?;
             copied = Some(directory);
         }
 

@@ -9,6 +9,7 @@ pub mod restore;
 pub mod startall;
 pub mod tool;
 pub mod vzdump;
+pub mod vzrestore;
 
 use std::io::Read;
 use std::os::unix::process::CommandExt;
@@ -135,7 +136,7 @@ impl Guest {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg0(self.process()).arg("-pidfile").arg(file).args(self.value("args:").split_whitespace());
         command.args(is_paused.then_some("-S"));
-        if let Some(drive) = config.drives().find(|drive| !drive.is_cdrom()) {
+        for drive in config.drives().filter(|drive| !drive.is_cdrom()) {
             command.arg("-drive").arg(pvesm::file_of(host, drive.volume)?);
         }
         command

@@ -1,6 +1,6 @@
 //! A stand-in for `vzdump`. As a task of Proxmox VE it logs to stdout, the reason for a failure included. It mails only
 //! to a given address; then it reports each job, good or bad. Unlike the real one it never deletes an archive, and
-//! does not compress with lzo.
+//! does not compress with lzo, and reads a running container without a snapshot or a pause.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,6 +13,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail};
 use nix::fcntl::{Flock, FlockArg};
 
+use super::vzrestore::SAVED_CONFIG;
 use super::{Guest, all, find};
 use crate::args::Args;
 use crate::db::vm::Kind;
@@ -70,7 +71,11 @@ pub fn run(args: &Args) -> Result<u8> {
     let is_on = |name: &str| options.get(name).is_some_and(|value| value == "1");
     if is_on("all") {
         let excluded: Vec<&str> = options.get("exclude").map_or("", String::as_str).split(',').collect();
-        ids = all(&host, Kind::Qemu).iter().map(|guest| guest.id.to_string()).collect();
+        ids = [all(&host, Kind::Qemu), all(&host, Kind::OpenVz)]
+            .iter()
+            .flatten()
+            .map(|guest| guest.id.to_string())
+            .collect();
         ids.retain(|id| !excluded.contains(&id.as_str()));
     } else {
         ids.retain(|id| !is_elsewhere(&host, id));
@@ -158,13 +163,17 @@ impl Job<'_> {
 
     /// Writes the archive of one guest and its log, and returns whether the backup succeeded.
     fn back_up(&mut self, id: &str) -> Result<bool> {
-        let Ok(guest) = find(self.host, Kind::Qemu, id) else {
+        let Ok(guest) = find(self.host, Kind::Qemu, id).or_else(|_| find(self.host, Kind::OpenVz, id)) else {
             self.log(&format!("ERROR: Backup of VM {id} failed - unable to find VM '{id}'"));
             return Ok(false);
         };
 
-        let (begun, name) = (Instant::now(), format!("vzdump-qemu-{id}-{}", clock::file_stamp()));
-        let result = self.back_up_locked(&guest, &name);
+        let kind = if guest.kind == Kind::Qemu { "qemu" } else { "openvz" };
+        let (begun, name) = (Instant::now(), format!("vzdump-{kind}-{id}-{}", clock::file_stamp()));
+        let result = match guest.kind {
+            Kind::Qemu => self.back_up_locked(&guest, &name),
+            Kind::OpenVz => self.back_up_container(&guest, &name),
+        };
         self.log(&match &result {
             Ok(()) => format!("INFO: Finished Backup of VM {id} ({})", clock::duration(begun.elapsed())),
             Err(error) => format!("ERROR: Backup of VM {id} failed - {error:#}"),
@@ -200,6 +209,30 @@ impl Job<'_> {
         written.with_context(|| format!("writing {}", archive.display()))?;
         self.log(&format!("INFO: archive file size: {}KB", archive.metadata()?.len() / 1024));
         Ok(())
+    }
+
+    /// Packs the private directory, into which the configuration is copied for that time (`PVE/VZDump/OpenVZ.pm`).
+    fn back_up_container(&mut self, guest: &Guest, name: &str) -> Result<()> {
+        let id = guest.id.to_string();
+        self.log(&format!("INFO: Starting Backup of VM {id} (openvz)"));
+        let private = match guest.value("VE_PRIVATE=") {
+            "" => format!("/var/lib/vz/private/{id}"),
+            directory => directory.replace("$VEID", &id),
+        };
+        let private = self.host.path(&private);
+        fs::create_dir_all(private.join("etc/vzdump"))?;
+        fs::write(private.join(SAVED_CONFIG), &guest.text)?;
+
+        let (ending, action) = if self.is_compressed { ("tar.gz", "czpf") } else { ("tar", "cpf") };
+        let archive = self.directory.join(format!("{name}.{ending}"));
+        let partial = archive.with_extension("dat");
+        self.log(&format!("INFO: creating archive '{}'", archive.display()));
+        let packed = self
+            .host
+            .run("tar", &[action, &partial.to_string_lossy(), "-C", &private.to_string_lossy(), "."]);
+        fs::remove_dir_all(private.join("etc/vzdump"))?;
+        packed?;
+        Ok(fs::rename(&partial, &archive)?)
     }
 
     /// The archive gets its name only when it is complete.

@@ -140,17 +140,45 @@ pub fn make_path(host: &Host, id: &str) -> Result<PathBuf> {
     activate::folder(&path).map(|()| path)
 }
 
+/// The directory in which a storage keeps the private directories of containers.
+pub fn container_directory(host: &Host, id: &str) -> Result<String> {
+    let config = read(host);
+    let storage = config.get(id).with_context(|| format!("storage '{id}' does not exists"))?;
+    anyhow::ensure!(
+        storage.value("content").split(',').any(|content| content == "rootdir"),
+        "400 Parameter verification failed.\nstorage: storage '{id}' does not support openvz root directories"
+    );
+    Ok(format!("{}/private", storage.value("path")))
+}
+
 /// Whether all nodes reach the storage of this volume.
 pub fn is_shared(host: &Host, volume: &str) -> Result<bool> {
     let (id, _) = volume.split_once(':').with_context(|| format!("unable to parse volume ID '{volume}'"))?;
     Ok(read(host).get(id).with_context(|| format!("storage '{id}' does not exists"))?.is_shared())
 }
 
-/// The id of the shared storage below whose directory `path` is.
-pub fn shared_storage_at(host: &Host, path: &Path) -> Option<String> {
-    let mut storages = read(host).0.into_iter();
-    let found = storages.find(|storage| storage.is_shared() && path.starts_with(storage.value("path")));
-    found.map(|storage| storage.id)
+/// The id of the storage that has a container's directory, and whether it is shared.
+pub fn storage_of_container(host: &Host, directory: &Path) -> Option<(String, bool)> {
+    let holds_it =
+        |storage: &Storage| directory.parent() == Some(&Path::new(storage.value("path")).join("private"));
+    read(host).0.into_iter().find(holds_it).map(|storage| (storage.id.clone(), storage.is_shared()))
+}
+
+/// Fails unless this node can use the storage, and `target` has it too.
+pub fn require_on_both(host: &Host, id: &str, target: &str) -> Result<()> {
+    let config = read(host);
+    let storage = config.get(id).with_context(|| format!("storage '{id}' does not exists"))?;
+    if storage.has("disable") {
+        bail!("storage '{id}' is disabled");
+    }
+
+    let nodes = schema::words(storage.value("nodes"));
+    for node in [host.name(), target.to_owned()] {
+        if !nodes.is_empty() && !nodes.contains(&node) {
+            bail!("storage '{id}' is not available on node '{node}'");
+        }
+    }
+    Ok(())
 }
 
 /// All disk images with this guest's number on the storages of this node, sorted.

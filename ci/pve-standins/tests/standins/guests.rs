@@ -162,3 +162,25 @@ fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
     assert!(root.mails().contains(": backup successful\n"), "also where all went well");
     root.refuses("vzdump 100 --mailnotification failure", "Unknown option: mailnotification");
 }
+
+#[test]
+fn a_container_comes_back_from_its_archive_but_never_into_an_existing_directory() {
+    let root = Root::new();
+    let (config, private) = (root.at("etc/pve/local/openvz/102.conf"), root.at("var/lib/vz/private/102"));
+    fs::write(&config, "HOSTNAME=\"web\"\nVE_PRIVATE=\"/var/lib/vz/private/$VEID\"\n").unwrap();
+    fs::create_dir_all(&private).unwrap();
+    fs::write(private.join("state"), "data").unwrap();
+    root.says("vzdump 102 --compress gzip --storage local");
+    let names = fs::read_dir(root.at("var/lib/vz/dump")).unwrap().map(|entry| entry.unwrap().file_name());
+    let name = names.map(|name| name.into_string().unwrap()).find(|name| name.contains(".tar.")).unwrap();
+    let restore = format!("vzrestore /var/lib/vz/dump/{name} 102");
+
+    root.refuses(&restore, "CT 102 already exists");
+    fs::remove_file(&config).unwrap();
+    root.refuses(&restore, "directory '/var/lib/vz/private/102' already exists");
+    fs::remove_dir_all(&private).unwrap();
+    root.says(&restore);
+    assert_eq!(fs::read_to_string(private.join("state")).unwrap(), "data");
+    assert!(fs::read_to_string(&config).unwrap().ends_with("VE_PRIVATE=\"/var/lib/vz/private/102\"\n"));
+    assert!(!private.join("etc/vzdump").exists());
+}

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::finding::{Finding, Kind};
-use super::{configuration, storage};
+use super::guests::{self, RunningGuests};
+use super::{configuration, failover, storage};
 use crate::cluster::daemons::AUTHKEY;
 use crate::cluster::liveness::{self, NotLive};
 use crate::cluster::members::{self, Members};
@@ -94,6 +95,9 @@ pub struct Chart {
     pub hears_master: Option<bool>,
     /// The node whose rebuild has taken this one apart.
     pub rebuilder: Option<String>,
+    /// The guests that run there. Version 0.1 does not report them.
+    #[serde(default)]
+    pub guests: Option<RunningGuests>,
     /// What it can tell without the others.
     pub findings: Vec<Finding>,
 }
@@ -136,9 +140,12 @@ impl Chart {
             (what, told)
         };
         let mut tests: Vec<(_, Test)> = vec![("the addresses", strangers), ("the host name", host_name)];
+        tests.push(("the frozen guests", guests::frozen));
+        tests.push(("the site's maintenance", failover::site_in_maintenance));
         tests.extend(storage::TESTS);
         tests.extend(tries_multicast.then_some(("multicast", multicast as Test)));
         let mut running: Vec<_> = tests.into_iter().map(start).collect();
+        let guests = RunningGuests::read(root);
         let members = mounts::answers(system, members::FILE, pace.prompt())
             .then(|| Members::read(root).ok().flatten())
             .flatten();
@@ -171,6 +178,7 @@ impl Chart {
                 .then(|| View::read(root).is_some_and(|view| view.leader().is_some())),
             rebuilder: root.attribute(REBUILDING),
             time: time(system)?,
+            guests: Some(guests),
             pmxcfs,
             false_quorum,
             has_cman_ended,

@@ -5,6 +5,7 @@ mod frozen;
 use super::chart::{Chart, Pmxcfs};
 use super::finding::{Finding, Kind};
 use super::fix::Fix;
+use super::guests::RunningGuests;
 use crate::cluster::peers::Peer;
 
 /// Clocks may differ by so many seconds.
@@ -19,6 +20,8 @@ pub struct Patient {
     pub ahead: i64,
     /// This node's guard hears it.
     pub is_heard: bool,
+    /// The guests that run there, as far as that is known.
+    pub guests: RunningGuests,
 }
 
 type Answered<'a> = (&'a Patient, &'a Chart);
@@ -34,8 +37,14 @@ pub fn findings(me: &str, patients: &[Patient]) -> Vec<Finding> {
         .collect();
     let mut all: Vec<Finding> = answered.iter().flat_map(|(_, chart)| chart.findings.clone()).collect();
     all.retain(|finding| silent.iter().all(|peer| peer.name != finding.node));
+
+    // `cias run`, the Master's remedy for a chunkserver that is away, does not start one that is kept out.
+    let kept_out: Vec<String> =
+        all.iter().filter(|each| each.kind == Kind::RivalChunks).map(|each| each.node.clone()).collect();
+    all.retain(|each| each.kind != Kind::Chunks || each.cure.is_none() || !kept_out.contains(&each.node));
+
     let overall = rebuilding(&answered).or_else(|| two_histories(me, &answered));
-    // A node that cannot reach the others would lose its own files by a cure, and get none.
+    // A node that cannot reach the others, or whose disk is full, would lose its own files by a cure, and get none.
     let is_cut_off = |node: &str| all.iter().any(|cause| cause.node == node && cause.kind <= Kind::Multicast);
     let held_back = |finding: Finding| if is_cut_off(&finding.node) { finding.uncured() } else { finding };
     let of_databases: Vec<Finding> = match overall {
@@ -66,6 +75,8 @@ pub fn findings(me: &str, patients: &[Patient]) -> Vec<Finding> {
             || !patients.iter().any(|each| each.peer.name == finding.node && each.peer.in_maintenance)
     });
     all.sort_by_key(|finding| finding.kind);
+    // Every node reports that, and one command ends it on all.
+    all.dedup_by(|next, first| next.kind == Kind::SiteMaintenance && first.kind == Kind::SiteMaintenance);
     all
 }
 
@@ -206,7 +217,11 @@ mod tests {
             findings: has("no-multicast")
                 .then(|| Finding::new(Kind::Multicast, name, ""))
                 .into_iter()
+                .chain(has("full").then(|| Finding::new(Kind::DiskFull, name, "")))
+                .chain(has("rival").then(|| Finding::new(Kind::RivalChunks, name, "")))
+                .chain(has("away").then(|| Finding::new(Kind::Chunks, name, "").cured_by("cias run")))
                 .collect(),
+            guests: None,
         });
         let address = [10, 0, 0, name.as_bytes()[0]].into();
         Patient {
@@ -214,6 +229,7 @@ mod tests {
             chart: chart.map_err(|error| error.to_string()),
             ahead: words.split(' ').find_map(|word| word.parse().ok()).unwrap_or(0),
             is_heard: !has("off"),
+            guests: RunningGuests::default(),
         }
     }
 
@@ -244,6 +260,7 @@ mod tests {
             ("quorate, quorate, unconnected", "c PmxcfsBehind FetchFrom(a)"),
             ("quorate, quorate, outvoted other-key", "c ClusterKey FetchFrom(a)"),
             ("quorate, quorate, outvoted no-multicast", "c Multicast - | c PmxcfsBehind -"),
+            ("quorate, quorate, down full", "c DiskFull - | c PmxcfsDown -"),
             ("outvoted, unconnected", "b NoQuorum Restart"),
             ("quorate apart, quorate apart, outvoted", "a TwoHistories cias rebuild"),
             ("quorate apart, down, alone apart", "a TwoHistories cias rebuild"),
@@ -273,6 +290,11 @@ mod tests {
         ] {
             assert_eq!(found(nodes), wanted, "{nodes}");
         }
+    }
+
+    #[test]
+    fn a_chunkserver_that_is_kept_out_is_not_to_be_started() {
+        assert_eq!(found("quorate, quorate away, quorate away rival"), "c RivalChunks - | b Chunks cias run");
     }
 
     #[test]

@@ -20,12 +20,13 @@ pub const SCHEDULE: &str = "/etc/pve/vzdump.cron";
 /// The link to it in cron's own folder, which `pvecm updatecerts` makes.
 const LINK: &str = "/etc/cron.d/vzdump";
 
-pub const TESTS: [(&str, Test); 5] = [
+pub const TESTS: [(&str, Test); 6] = [
     ("cluster.conf", cluster_conf),
     ("keys and certificates", keys),
     ("the backups' schedule", schedule),
     ("the guests' locks", locks),
     ("the VMs' cache modes", super::drive_cache::findings),
+    ("the set-aside disks", super::failover::set_aside_disks),
 ];
 
 fn cluster_conf(system: &System, node: &Node) -> Result<Vec<Finding>> {

@@ -8,6 +8,8 @@ use super::fix::Fix;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Kind {
+    RunsTwice,
+    DiskFull,
     Stranger,
     HostName,
     Multicast,
@@ -20,6 +22,8 @@ pub(super) enum Kind {
     NoMaster,
     NoQuorum,
     Silent,
+    Frozen,
+    NoVote,
     HalfJoined,
     Credentials,
     Clock,
@@ -29,8 +33,23 @@ pub(super) enum Kind {
     Disk,
     Mount,
     Metalogger,
+    RivalChunks,
     Chunks,
+    SetAside,
+    SiteMaintenance,
     Slow,
+}
+
+impl Kind {
+    /// The nearest kind that a doctor of release 0.1.0 can read.
+    pub fn in_first_release(self) -> Self {
+        match self {
+            Self::DiskFull | Self::SetAside => Self::Disk,
+            Self::RunsTwice | Self::Frozen | Self::NoVote | Self::SiteMaintenance => Self::NoMaster,
+            Self::RivalChunks => Self::Chunks,
+            known => known,
+        }
+    }
 }
 
 /// One finding.

@@ -5,8 +5,11 @@ mod chart;
 mod compare;
 mod configuration;
 mod drive_cache;
+mod failover;
 mod finding;
 mod fix;
+mod free_space;
+mod guests;
 mod storage;
 
 use std::time::Duration;
@@ -19,6 +22,7 @@ use self::chart::{Chart, Pace};
 use self::compare::Patient;
 pub use self::finding::Finding;
 use self::fix::Fix;
+use self::guests::RunningGuests;
 pub use self::storage::shared_mounts;
 use crate::cluster::database::Membership;
 use crate::cluster::peers::{self, Peer};
@@ -62,7 +66,7 @@ fn answer(system: &System, request: &Request) -> Result<Value> {
         Request::Chart { pace, tries_multicast, revision } => {
             let mut chart = Chart::take(&system.root, *pace, *tries_multicast)?;
             if *revision == 0 {
-                hide_newer_fixes(&mut chart.findings);
+                adapt_to_first_release(&mut chart.findings);
             }
             to_value(chart)
         }
@@ -71,10 +75,11 @@ fn answer(system: &System, request: &Request) -> Result<Value> {
     }?)
 }
 
-/// A doctor of release 0.1.0 cannot read a chart with a fix that it does not know, and would report this node as
-/// unreachable. The findings keep their remedy: `cias doctor --fix` on this node.
-fn hide_newer_fixes(findings: &mut [Finding]) {
+/// A doctor of release 0.1.0 cannot read a chart with a kind or a fix that it does not know, and would report this node
+/// as unreachable. The findings keep their text and their remedy.
+fn adapt_to_first_release(findings: &mut [Finding]) {
     for finding in findings {
+        finding.kind = finding.kind.in_first_release();
         finding.fix.take_if(|fix| matches!(fix, Fix::WriteThrough(_)));
     }
 }
@@ -123,14 +128,43 @@ fn examine_at(system: &System, pace: Pace, by_hand: bool) -> Result<Vec<Finding>
     let patients = crew::each(&members(root)?, 128, |peer| {
         let tries_multicast = responder.is_some() && peer.name != me.name;
         let request = Request::Chart { pace, tries_multicast, revision: REVISION };
-        let chart: Result<Chart> = ask(system, peer, &request, pace.chart());
+        let mut chart: Result<Chart> = ask(system, peer, &request, pace.chart());
         let ahead =
             chart.as_ref().ok().zip(chart::time(system).ok()).map_or(0, |(chart, own)| chart.time - own);
         // Read afterwards: the node may have died just before.
-        let is_heard = View::read(root).is_some_and(|view| view.hears(&peer.name));
-        Patient { peer: peer.clone(), chart: chart.map_err(|error| format!("{error:#}")), ahead, is_heard }
+        let view = View::read(root);
+        let is_heard = view.as_ref().is_some_and(|view| view.hears(&peer.name));
+        let guests = guests_of(root, &peer.name, chart.as_mut().ok(), view.as_ref());
+        let chart = chart.map_err(|error| format!("{error:#}"));
+        Patient { peer: peer.clone(), chart, ahead, is_heard, guests }
     });
-    Ok(compare::findings(&me.name, &patients))
+
+    let mut findings = guests::running_twice(&patients, |kind, id| guests::owner(root, kind, id));
+    findings.extend(compare::findings(&me.name, &patients));
+
+    let is_in_maintenance =
+        |name: &str| patients.iter().any(|each| each.peer.name == name && each.peer.in_maintenance);
+    findings.extend(
+        failover::members_without_vote(root).into_iter().filter(|each| !is_in_maintenance(&each.node)),
+    );
+    findings.sort_by_key(|finding| finding.kind);
+    Ok(findings)
+}
+
+/// The guests that run on a node. Its heartbeat stands in if the node does not answer or is of release 0.1.0, whose
+/// chart then also gets the finding about frozen guests.
+fn guests_of(root: &Sysroot, node: &str, chart: Option<&mut Chart>, view: Option<&View>) -> RunningGuests {
+    if let Some(guests) = chart.as_ref().and_then(|chart| chart.guests.clone()) {
+        return guests;
+    }
+    let Some((_, heartbeat)) = view.and_then(|view| view.hosts().find(|(card, _)| card.name == node)) else {
+        return RunningGuests::default();
+    };
+
+    if let Some(chart) = chart {
+        chart.findings.extend(guests::frozen_by_heartbeat(node, heartbeat));
+    }
+    RunningGuests::of_heartbeat(root, heartbeat)
 }
 
 /// What the command prints.
@@ -202,4 +236,24 @@ pub fn run(root: &Sysroot, fixes: bool, is_patient: bool) -> Result<Report> {
         }
         Ok(report)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::finding::Kind;
+    use super::*;
+
+    #[test]
+    fn doctors_and_nodes_of_the_first_release_understand_this_one() {
+        let old_chart = r#"{"time":1,"pmxcfs":"quorate","online":["a"],"key":"","is_master":true,"hears_master":true,
+            "rebuilder":null,"findings":[]}"#;
+        assert_eq!(serde_json::from_str::<Chart>(old_chart).unwrap().guests, None);
+
+        let new_kinds =
+            [Kind::DiskFull, Kind::SetAside, Kind::Frozen, Kind::SiteMaintenance, Kind::RivalChunks];
+        let mut findings = new_kinds.map(|kind| Finding::new(kind, "a", ""));
+        adapt_to_first_release(&mut findings);
+        let sent = findings.map(|finding| to_value(finding.kind).unwrap());
+        assert_eq!(sent, ["disk", "disk", "no-master", "no-master", "chunks"]);
+    }
 }

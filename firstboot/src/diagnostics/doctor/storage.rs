@@ -16,14 +16,16 @@ use crate::services::disks;
 use crate::services::moosefs::chunks::Server;
 use crate::services::moosefs::daemon::Daemon;
 use crate::services::moosefs::steps::POINT;
-use crate::services::moosefs::{detect, history};
+use crate::services::moosefs::{detect, history, rival, soft_mount};
 use crate::state::role::is_voting;
 
-pub const TESTS: [(&str, Test); 5] = [
+pub const TESTS: [(&str, Test); 7] = [
     ("the packages", package_mismatch),
     ("the disks", data_disks),
+    ("the free space", super::free_space::findings),
     ("the mounts", hanging),
     ("the metalogger", metalogger),
+    ("the chunkserver", kept_out_chunkserver),
     ("the chunks", chunks),
 ];
 
@@ -90,6 +92,7 @@ fn hanging(system: &System, node: &Node) -> Result<Vec<Finding>> {
         })
     };
     let mut all: Vec<Finding> = crew::each(&points, 32, hangs).into_iter().flatten().collect();
+    all.extend(soft_mount::warning(&system.root).map(|warning| node.finding(Kind::Mount, warning)));
     if detect::dialect(&system.root)?.is_some() && points.iter().all(|point| point != POINT) {
         all.push(
             node.finding(
@@ -121,6 +124,12 @@ fn metalogger(system: &System, node: &Node) -> Result<Vec<Finding>> {
         )
         .fixed_by(Fix::Metalogger),
     ])
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "it is a `Test`")]
+fn kept_out_chunkserver(system: &System, node: &Node) -> Result<Vec<Finding>> {
+    let finding = |why| node.finding(Kind::RivalChunks, why).cured_by("cias rival-chunks");
+    Ok(rival::kept_out(&system.root).map(finding).into_iter().collect())
 }
 
 /// The Master asks for all nodes.

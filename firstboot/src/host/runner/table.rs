@@ -44,6 +44,14 @@ pub const TABLE: &[Row] = &[
         source: "apcupsd's manual, inferred",
     },
     Row {
+        program: "bash",
+        package: "bash",
+        version: "4.2",
+        options: &["-c"],
+        values: &[],
+        source: "POSIX; `set -o pipefail`: bash's manual since 3.0, inferred; gzip and lzop in its pipes as qmrestore calls them",
+    },
+    Row {
         program: "blockdev",
         package: "util-linux",
         version: "2.20.1",
@@ -238,6 +246,14 @@ pub const TABLE: &[Row] = &[
         source: "UL mount/mount.c, read",
     },
     Row {
+        program: "od",
+        package: "coreutils",
+        version: "8.13",
+        options: &["-N"],
+        values: &[],
+        source: "POSIX",
+    },
+    Row {
         program: "openssl",
         package: "openssl",
         version: "1.0.1e",
@@ -387,6 +403,14 @@ pub const TABLE: &[Row] = &[
         source: "CU src/sync.c, read: it ignores all arguments",
     },
     Row {
+        program: "tar",
+        package: "tar",
+        version: "1.26",
+        options: &["-x", "-O", "-f"],
+        values: &[],
+        source: "GNU tar's manual since 1.21, which detects gzip and lzop; inferred",
+    },
+    Row {
         program: "udevadm",
         package: "udev",
         version: "175",
@@ -435,7 +459,9 @@ pub const TABLE: &[Row] = &[
         source: "LV tools/commands.h, tools/args.h and lib/report/columns.h, read",
     },
     proxmox::VMA,
+    proxmox::VZCTL,
     proxmox::VZDUMP,
+    proxmox::VZRESTORE,
     Row {
         program: "wget",
         package: "wget",

@@ -1,10 +1,10 @@
 //! Finds the reason of a failure in the log of a Proxmox VE task.
 //!
-//! `qm`, `qmrestore`, `pvectl` and `vzdump` do their work as a task. All that a task and its children print goes
+//! `qm`, `qmrestore`, `pvectl`, `vzdump` and `vzrestore` do their work as a task. All that a task and its children print goes
 //! to standard output; standard error gets only a summary such as "migration aborted" or "job errors".
 
 /// The programs that run tasks.
-const PROGRAMS: [&str; 4] = ["qm", "qmrestore", "pvectl", "vzdump"];
+const PROGRAMS: [&str; 5] = ["qm", "qmrestore", "pvectl", "vzdump", "vzrestore"];
 
 /// How many lines of the log are shown at most.
 const MAX_LINES: usize = 3;

@@ -29,6 +29,46 @@ pub struct Memory {
     pub roster: Roster,
     /// A point that the metadata has reached.
     pub mark: Mark,
+    /// The cluster has other nodes, with or without a vote. Earlier releases neither write nor read this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_peers: bool,
+}
+
+/// Writes a machine's memory to its disk, which has it when this returns.
+pub(super) type SaveMemory = Box<dyn FnMut(&Memory) -> Result<()>>;
+
+/// Knows what the disk has, which is less than the daemon knows after a write has failed.
+pub(super) struct Disk {
+    save: SaveMemory,
+    saved: Option<Memory>,
+    error: Option<String>,
+}
+
+impl Disk {
+    /// A disk that has `saved`.
+    pub fn new(save: SaveMemory, saved: Option<Memory>) -> Self {
+        Self { save, saved, error: None }
+    }
+
+    /// The disk has `memory` if this succeeds.
+    pub fn write(&mut self, memory: Memory) -> Result<()> {
+        let result = (self.save)(&memory);
+        self.error = result.as_ref().err().map(|error| format!("{error:#}"));
+        if result.is_ok() {
+            self.saved = Some(memory);
+        }
+        result
+    }
+
+    /// What a restarted daemon would find.
+    pub fn saved(&self) -> Option<&Memory> {
+        self.saved.as_ref()
+    }
+
+    /// Why the last write has failed.
+    pub fn error(&self) -> Option<&str> {
+        self.error.as_deref()
+    }
 }
 
 /// The file.
@@ -60,13 +100,18 @@ impl Store {
 
     /// The disk has `memory` when this returns.
     pub fn save(&mut self, memory: &Memory) -> Result<()> {
-        self.count += 1;
-        let text = serde_json::to_string(&(self.count, memory))?;
+        let count = self.count + 1;
+        let text = serde_json::to_string(&(count, memory))?;
         let slot = format!("{:1$}\n", format!("{} {text}", checksum(&text)), SLOT - 1);
-        if self.count == 1 {
-            return files::write(&self.path, slot.repeat(2), 0o644);
+        if count == 1 {
+            files::write(&self.path, slot.repeat(2), 0o644)?;
+        } else {
+            files::overwrite(&self.path, (count % 2 * SLOT) as u64, slot.as_bytes())?;
         }
-        files::overwrite(&self.path, (self.count % 2 * SLOT) as u64, slot.as_bytes())
+
+        // Only now: after a failure the next write must go to the same slot, and spare the good one.
+        self.count = count;
+        Ok(())
     }
 }
 
@@ -90,7 +135,7 @@ mod tests {
         let roster = Roster { cluster: 1, version: (1, 1), founder, voters, is_forced: false };
         for number in 1..=3 {
             let ballot = Ballot { reign: number, to: None };
-            let memory = Memory { ballot, roster: roster.clone(), mark: Mark::default() };
+            let memory = Memory { ballot, roster: roster.clone(), mark: Mark::default(), has_peers: false };
             Store::open(path.clone()).unwrap().0.save(&memory).unwrap();
             assert_eq!(reign().unwrap(), Some(number));
         }

@@ -7,6 +7,11 @@ use crate::election::{MachineId, Nonce};
 /// The number of a Master's term.
 pub type Reign = u64;
 
+/// The term of requests and answers that bind nobody: pre-votes, and the answers to heartbeats. Real terms begin at 1.
+///
+/// They are no messages of their own, because earlier releases must be able to read every frame.
+pub const NO_TERM: Reign = 0;
+
 /// The last vote of a node, which its disk keeps: a voter that forgets it would let a former Master go on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ballot {
@@ -16,14 +21,21 @@ pub struct Ballot {
     pub to: Option<MachineId>,
 }
 
+impl Ballot {
+    /// Does this vote keep its voter from giving the vote `wanted`?
+    pub fn excludes(self, wanted: Self) -> bool {
+        self.reign >= wanted.reign && self != wanted
+    }
+}
+
 /// What guards tell each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
     /// "I am here", each second.
     Hello,
-    /// "Vote for me."
+    /// "Vote for me", or with [`NO_TERM`]: "Would you?"
     Ask(Ask),
-    /// "You have my vote, for this question."
+    /// "You have my vote, for this request", or with [`NO_TERM`]: "You could have it."
     Vote {
         /// The question's reign.
         reign: Reign,

@@ -6,10 +6,12 @@
 //!
 //! The rules are proven with a model, `ci/model/master.pml`, whose names are used here.
 
+pub mod halt;
 pub mod keeper;
 mod lease;
 mod memory;
 pub mod message;
+mod platform;
 pub mod process;
 pub mod roster;
 pub mod seat;
@@ -21,3 +23,6 @@ pub mod view;
 pub mod voters;
 pub mod wire;
 pub mod witness;
+
+#[cfg(test)]
+mod tests;

@@ -13,6 +13,7 @@
 //! clients in as long as a slot has both: the word, and a stamp younger than [`Timing::gate`]. So a guard that
 //! stalls opens nothing, and one that hangs closes the ports.
 
+mod prevote;
 mod vote;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use self::prevote::PreVote;
 use super::message::{Ask, Ballot, Message, Reign};
 use super::timing::Timing;
 use super::voters::Voters;
@@ -41,7 +43,7 @@ pub enum Phase {
     Taker,
     /// It serves.
     Master,
-    /// It lost its majority: its kernel has closed the ports. It goes on asking.
+    /// It lost its majority: its kernel has closed the ports. It asks for pre-votes.
     Lapsed,
 }
 
@@ -70,7 +72,7 @@ pub enum Output {
     StopAddress,
     /// Have keepalived run.
     StartAddress,
-    /// The same after [`Timing::rest`].
+    /// The same after [`Timing::candidate_rest`].
     RestAddress,
 }
 
@@ -120,6 +122,12 @@ pub struct Guard {
     serves: Option<Reign>,
     /// The reign for which it asks, if that is not the ballot's.
     campaign: Option<Reign>,
+    /// The highest term in which any node is known to have voted.
+    highest_term: Reign,
+    /// The latest term that another node is known to have won, and that node.
+    winner: Ballot,
+    /// The pre-vote that it waits for.
+    pre_vote: Option<PreVote>,
     /// The questions that were stamped in the two slots.
     rounds: Vec<Round>,
     /// The slot that last got the word.
@@ -148,6 +156,9 @@ impl Guard {
             homeless: None,
             serves: start.serves,
             campaign: None,
+            highest_term: 0,
+            winner: Ballot::default(),
+            pre_vote: None,
             rounds: Vec::new(),
             open_slot: 0,
             late: None,
@@ -239,7 +250,7 @@ impl Guard {
     /// Looks at the time and at keepalived. Due every tenth of a second.
     pub fn tick(&mut self, now: Duration, has_address: bool) -> Vec<Output> {
         let mut out = Vec::new();
-        let Timing { ask, candidate, homeless, .. } = self.start.timing;
+        let Timing { candidate, homeless, .. } = self.start.timing;
         self.homeless = if has_address { None } else { self.homeless.or(Some(now)) };
         let is_homeless = self.homeless.is_some_and(|since| now.saturating_sub(since) >= homeless);
         match self.phase {
@@ -269,12 +280,8 @@ impl Guard {
             self.next_hello = now + Duration::from_secs(1);
             out.push(Output::Tell(Message::Hello));
         }
-        let is_free = now >= self.bound || self.ballot.to == Some(self.start.me);
-        if self.phase != Phase::Voter && now >= self.next_ask && now >= self.pauses && is_free {
-            self.next_ask = now + ask;
-            let slot = self.other_slot();
-            self.rounds.retain(|round| round.slot != slot);
-            out.push(Output::Stamp(slot));
+        if now >= self.next_ask && self.may_request_votes(now) {
+            self.send_request(now, &mut out);
         }
         out
     }
@@ -308,7 +315,7 @@ impl Guard {
             return reign;
         }
         let asked = self.campaign.filter(|asked| *asked > reign || is_own && *asked == reign);
-        *self.campaign.insert(asked.unwrap_or(reign + 1))
+        *self.campaign.insert(asked.unwrap_or(reign.max(self.highest_term) + 1))
     }
 
     /// The metadata server runs with the restored metadata, the chunkservers are in, and the nodes `copies`
@@ -342,7 +349,9 @@ impl Guard {
             |(_, since): &mut (Reign, Duration)| now >= self.open && now.saturating_sub(*since) >= patience;
         if let Some((reign, _)) = self.late.take_if(is_due) {
             self.end(now, out);
-            self.campaign = Some(reign.max(self.ballot.reign) + 1);
+            // A late answer must not win the term that was given up.
+            self.rounds.clear();
+            self.campaign = Some(reign.max(self.ballot.reign).max(self.highest_term) + 1);
         }
     }
 
@@ -361,6 +370,7 @@ impl Guard {
 
     fn enter(&mut self, phase: Phase, now: Duration) {
         (self.phase, self.since) = (phase, now);
+        self.pre_vote = None;
         if phase == Phase::Candidate {
             (self.campaign, self.next_ask) = (None, now);
         }

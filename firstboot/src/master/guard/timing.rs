@@ -14,7 +14,10 @@ pub struct Timing {
     pub vote: Duration,
     /// How long a node that has the role's address asks in vain before it lets go of the address.
     pub candidate: Duration,
-    /// For how long its keepalived rests then, so that another node gets the address.
+    /// For how long its keepalived rests then. Another node takes the address within 5 s. If all nodes rest, as after
+    /// an outage of the switch, the site has no Master for so long.
+    pub candidate_rest: Duration,
+    /// For how long the keepalived of a node rests whose takeover has failed, so that another node tries.
     pub rest: Duration,
     /// How long a Master may be without the role's address, which keepalived moves within a second.
     pub homeless: Duration,
@@ -33,6 +36,7 @@ impl Default for Timing {
             gate: Duration::from_secs(3),
             vote: Duration::from_millis(3500),
             candidate: Duration::from_secs(5),
+            candidate_rest: Duration::from_secs(8),
             rest: Duration::from_secs(15),
             homeless: Duration::from_secs(1),
             steady: Duration::from_secs(5),

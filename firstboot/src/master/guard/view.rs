@@ -17,7 +17,9 @@ use super::wire::Card;
 use crate::election::MachineId;
 use crate::host::system::Sysroot;
 use crate::host::{clock, files};
+use crate::master::fitness::Defect;
 use crate::master::guests::life::Pulse;
+use crate::master::guests::terms::Hosted;
 use crate::services::keepalived::conf::MANUAL;
 use crate::services::moosefs::history::Mark;
 use crate::state::role::{FRESH, VIEW};
@@ -42,6 +44,9 @@ pub const STEWARD_TROUBLE: &str = "/run/cias/steward-trouble";
 
 /// `cias promote --alone` makes this file, and the guard removes it.
 pub const ALONE: &str = "/run/cias/go-on-alone";
+
+/// `cias thaw` makes this file, and the guard removes it.
+pub const THAW: &str = "/run/cias/thaw";
 
 /// What the guard knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,6 +178,12 @@ pub struct Report {
     /// As in [`Card`].
     pub has_chunks: bool,
     /// As in [`Card`].
+    #[serde(default)]
+    pub defect: Option<Defect>,
+    /// The defect for which this node leaves the role to a better one.
+    #[serde(default)]
+    pub steps_aside_for: Option<Defect>,
+    /// As in [`Card`].
     pub is_leaving: bool,
     /// Where this node's metadata server was some seconds ago.
     pub mark: Mark,
@@ -186,8 +197,11 @@ pub struct Report {
     pub failure: Option<String>,
     /// When all guests on this node were last known to be its own.
     pub revived: Option<Duration>,
-    /// Why that cannot be found out now.
+    /// Why guests are still frozen.
     pub stays_frozen: Option<String>,
+    /// What the guard must know to freeze and thaw them.
+    #[serde(default)]
+    pub hosted: Hosted,
     /// On the Master: the silent nodes whose guests it has seen to, by their names.
     #[serde(default)]
     pub gone: BTreeMap<String, Certainty>,
@@ -199,7 +213,7 @@ pub struct Report {
 pub enum Certainty {
     /// It is not.
     Unsure,
-    /// None ran there, or its guard or its watchdog has stopped them.
+    /// None ran there, or its guard or its watchdog stops them: local ones only shortly before their restore.
     Guarded,
     /// It was told that the node is off.
     Declared,

@@ -53,6 +53,16 @@ impl Voters {
         theirs * 2 > sum(&mut self.0.values())
     }
 
+    /// Is this one voter a majority? So is the founder of two, and a voter that is the only one.
+    pub fn is_majority_alone(&self, id: MachineId) -> bool {
+        self.is_majority(&BTreeSet::from([id]))
+    }
+
+    /// How many voters have a lower id than this one.
+    pub fn rank(&self, id: MachineId) -> usize {
+        self.0.range(..id).count()
+    }
+
     /// Could a majority be found among those that are neither `me` nor one of `others`?
     pub fn is_majority_without(&self, me: MachineId, others: &BTreeSet<MachineId>) -> bool {
         let rest = self.0.keys().filter(|id| **id != me && !others.contains(id));

@@ -17,6 +17,7 @@ use super::state::Phase;
 use super::timing::Timing;
 use crate::election::frame::Codec;
 use crate::election::{Draw, MachineId, Nonce};
+use crate::master::fitness::Defect;
 use crate::master::guests::life::Pulse;
 use crate::services::moosefs::history::Mark;
 use crate::site::region::keyed_hash;
@@ -59,8 +60,53 @@ pub struct Card {
     pub mark: Mark,
     /// It has disks for a chunkserver.
     pub has_chunks: bool,
+    /// What would make it a poor Master.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub defect: Option<Defect>,
     /// It shuts down, and gives its vote back.
     pub is_leaving: bool,
+    /// A shutdown has begun, long before its services have ended. Earlier releases neither write nor read this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub halt: Option<Halt>,
+    /// What keeps it from becoming the Master. Earlier releases neither write nor read this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<Obstacle>,
+}
+
+/// What shuts down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Halt {
+    /// This node: init has entered runlevel 0 or 6, or its services are being ended.
+    Node,
+    /// The whole site, as was announced on this node.
+    Site,
+}
+
+/// Why a voter does not ask for votes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Obstacle {
+    /// It is a majority by itself, and has heard no other node since its boot.
+    #[serde(rename = "boot")]
+    WaitsForPeer,
+    /// It cannot write its votes to its disk, so it gives none in a new term either.
+    #[serde(rename = "disk")]
+    CannotSave,
+}
+
+impl Obstacle {
+    /// The reason and the remedy, for a sentence about the node.
+    pub fn explanation(self) -> &'static str {
+        match self {
+            Self::WaitsForPeer => {
+                "it has heard no other node since its boot, and one of them may have taken over meanwhile: \
+                 connect or power on another node, or run `cias promote --alone` if all others are off"
+            }
+            Self::CannotSave => {
+                "it cannot write /var/lib/cias/votes: check whether its system disk is read-only or failing"
+            }
+        }
+    }
 }
 
 /// A message with what its sender is.
@@ -233,6 +279,9 @@ mod tests {
             priority: 254,
             history: most,
             mark: Mark { history: most, version: most },
+            halt: Some(Halt::Node),
+            obstacle: Some(Obstacle::CannotSave),
+            defect: Some(Defect::DiskFull),
             ..Card::default()
         };
         let roster =

@@ -4,13 +4,13 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 
 use super::message::Message;
 use super::seat::Seat;
 use super::state::Output;
-use super::wire::{self, Card, Heard};
-use crate::election::{MachineId, frame};
+use super::wire::{self, Card, Heard, Letter, Wire, Word};
+use crate::election::{MachineId, Nonce, frame, nonces};
 use crate::host::log::Log;
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
@@ -39,11 +39,12 @@ pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
     let socket = UdpSocket::bind(listen).with_context(|| format!("listening on UDP {listen}"))?;
     let log = Log::stderr();
     log.say(&format!("witness: listens on UDP {listen}, and keeps its votes in {}", memory.display()));
-    let mut seat = Seat::open(ID, &key, memory, None, false)?;
+    let mut seat = Seat::open(ID, memory, None, false)?;
+    let mut wire = Wire::new(&key, ID, nonces()?)?;
     let (mut buffer, mut saved) = ([0; frame::MOST], clock::monotonic());
     loop {
         let (length, sender) = socket.recv_from(&mut buffer).context("receiving")?;
-        if let Some(reply) = answer(&mut seat, &buffer[..length], &log)? {
+        if let Some(reply) = answer_frame(&mut seat, &mut wire, &buffer[..length], &log)? {
             // The node asks again.
             let _ = socket.send_to(&reply, sender);
         }
@@ -54,25 +55,56 @@ pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
     }
 }
 
-fn answer(seat: &mut Seat, frame: &[u8], log: &Log) -> Result<Option<Vec<u8>>> {
+fn answer_frame(seat: &mut Seat, wire: &mut Wire, frame: &[u8], log: &Log) -> Result<Option<Vec<u8>>> {
     let now = clock::monotonic();
-    let (from, letter) = match seat.wire.read(frame, now)? {
+    let (from, letter) = match wire.read(frame, now)? {
+        Heard::Word(from, Word::Pulse(heartbeat, _)) => {
+            let reply = answer_heartbeat(seat, from, heartbeat, now);
+            return reply.map(|reply| wire.write(Some(from), reply)).transpose();
+        }
         Heard::Nothing | Heard::Word(..) => return Ok(None),
         Heard::Reply(reply) => return Ok(Some(reply)),
         Heard::Letter(from, letter) => (from, *letter),
     };
-    let (name, mut message) = (letter.card.name.clone(), Message::Hello);
+
+    let name = letter.card.name.clone();
+    let before = seat.guard.ballot();
+    let reply = answer(seat, from, letter, now)?;
+    if reply.card.ballot != before {
+        log.say(&format!("witness: votes for {name} in reign {}", reply.card.ballot.reign));
+    }
+    wire.write(Some(from), reply).map(Some)
+}
+
+/// The witness's reply to a letter. Its vote is on the disk when this returns.
+pub(super) fn answer(seat: &mut Seat, from: MachineId, letter: Letter, now: Duration) -> Result<Letter> {
+    let mut message = Message::Hello;
     for output in seat.hear(from, letter, true, now)? {
         match output {
-            Output::Save(ballot) => {
-                seat.save()?;
-                log.say(&format!("witness: votes for {name} in reign {}", ballot.reign));
-            }
+            Output::Save(_) => seat.save()?,
             Output::Answer(_, answer) => message = answer,
             _ => {}
         }
     }
-    seat.frame(Some(from), Card { name: "the witness".to_owned(), ..seat.card() }, message).map(Some)
+    // Nobody would see the state of a witness that runs on without voting.
+    if let Some(error) = seat.disk_error() {
+        bail!("saving the witness's vote: {error}");
+    }
+    Ok(letter_of(seat, message))
+}
+
+/// The witness's reply to a node's heartbeat, which it gives only while it votes for nobody.
+pub(super) fn answer_heartbeat(
+    seat: &Seat,
+    from: MachineId,
+    heartbeat: Nonce,
+    now: Duration,
+) -> Option<Letter> {
+    seat.answer_heartbeat(from, heartbeat, now).map(|message| letter_of(seat, message))
+}
+
+fn letter_of(seat: &Seat, message: Message) -> Letter {
+    seat.letter(Card { name: "the witness".to_owned(), ..seat.card() }, message)
 }
 
 fn read_key(path: &Path) -> Result<String> {

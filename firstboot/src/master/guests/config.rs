@@ -1,52 +1,56 @@
-//! What the configuration of a virtual machine says of where it can run.
+//! The configurations of guests in `/etc/pve`: which node has which, and what they say of where a guest can run.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::host::log::Log;
-use crate::host::mounts;
-use crate::host::runner::Host;
-use crate::host::system::{Sysroot, System};
-use crate::services::backup::{self, choose};
+pub use super::volume::NAS;
+use super::volume::{Location, Role, Storages, Volume};
+use crate::host::system::Sysroot;
 use crate::services::guests::own::Kind;
-use crate::services::moosefs::steps::POINT;
-use crate::services::storage::config::{self, Storage};
-use crate::services::storage::schedule::GATEWAY;
+use crate::services::storage::config;
 
-/// The folders of all nodes.
+/// The directories of all nodes.
 const NODES: &str = "/etc/pve/nodes";
 
-/// Where Proxmox VE mounts each NAS.
-pub const NAS: &str = "/mnt/pve/";
+/// The memory of a guest whose configuration does not say, in MiB.
+const DEFAULT_MEMORY: u64 = 512;
 
-/// Types of storage that all nodes reach, although they do not say `shared`.
-const SHARED: [&str; 6] = ["nfs", "glusterfs", "iscsi", "iscsidirect", "rbd", "sheepdog"];
-
-/// The configuration of a guest while it belongs to this node.
+/// The configuration of a VM while it belongs to this node.
 pub fn file(node: &str, id: u32) -> String {
     Kind::Machine.file(node, id)
 }
 
 /// The same under a name that leaves its number free for a restore.
 pub fn aside(node: &str, id: u32) -> String {
-    format!("{}.dead", file(node, id))
+    aside_of(Kind::Machine, node, id)
 }
 
-/// The node that a guest belongs to.
+/// As [`aside`], for either kind of guest.
+pub fn aside_of(kind: Kind, node: &str, id: u32) -> String {
+    format!("{}.dead", kind.file(node, id))
+}
+
+/// The node that a VM belongs to.
 pub fn owner(root: &Sysroot, id: u32) -> Option<String> {
     root.names(NODES).into_iter().find(|node| root.has(&file(node, id)))
 }
 
-/// The guests that belong to a node. A folder that cannot be read is an error, as that node ends all others.
+/// The node that a guest of either kind belongs to, and its kind.
+pub fn find(root: &Sysroot, id: u32) -> Option<(String, Kind)> {
+    root.names(NODES).into_iter().find_map(|node| {
+        let kind = Kind::ALL.into_iter().find(|kind| root.has(&kind.file(&node, id)))?;
+        Some((node, kind))
+    })
+}
+
+/// The VMs that belong to a node. A directory that cannot be read is an error, as that node ends all others.
 pub fn owned(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
     owned_of(root, node, Kind::Machine)
 }
 
-/// The same for either sort of guest.
+/// The same for either kind of guest.
 pub fn owned_of(root: &Sysroot, node: &str, kind: Kind) -> Result<BTreeSet<u32>> {
     let folder = format!("{NODES}/{node}/{}", kind.folder());
     let entries: Vec<_> = match std::fs::read_dir(root.path(&folder)).and_then(Iterator::collect) {
@@ -59,28 +63,18 @@ pub fn owned_of(root: &Sysroot, node: &str, kind: Kind) -> Result<BTreeSet<u32>>
         .collect())
 }
 
-fn storages(root: &Sysroot) -> Result<BTreeMap<String, Storage>> {
+/// The guests whose configuration lies [aside](aside_of) in a node's directory.
+pub fn put_aside(root: &Sysroot, node: &str, kind: Kind) -> BTreeSet<u32> {
+    let names = root.names(&format!("{NODES}/{node}/{}", kind.folder()));
+    names.iter().filter_map(|name| name.strip_suffix(".conf.dead")?.parse().ok()).collect()
+}
+
+/// The storages of the cluster.
+pub fn storages(root: &Sysroot) -> Result<Storages> {
     root.text("/etc/pve/storage.cfg").map(|text| config::parse(&text))
 }
 
-/// The newest finished archive of a guest on `MooseFS` or a NAS that answers; of the gateway first this node's own copy.
-pub fn archive(root: &Sysroot, id: u32) -> Option<String> {
-    if id == GATEWAY && root.has(backup::KEPT) {
-        return Some(backup::KEPT.to_owned());
-    }
-    let storages = storages(root).ok()?;
-    let paths = storages.values().filter_map(|storage| storage.values.get("path"));
-    let (host, log) = (Host::new(|_| ()), Log::silent());
-    let system = System { root: root.clone(), runner: &host, log: &log };
-    let is_nas = |path: &str| path.starts_with(NAS) && mounts::answers(&system, path, Duration::from_secs(5));
-    let newest = paths.filter(|path| Path::new(path).starts_with(POINT) || is_nas(path)).filter_map(|path| {
-        let names = root.names(&format!("{path}/dump"));
-        Some((choose::newest_of(&names, id, &[".vma", ".vma.gz", ".vma.lzo"])?.to_owned(), path))
-    });
-    newest.max().map(|(name, path)| format!("{path}/dump/{name}"))
-}
-
-/// Where the disks of a guest are.
+/// Where the attached disks of a guest are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disks {
     /// Every node reaches all of them.
@@ -91,91 +85,175 @@ pub enum Disks {
     Local,
 }
 
+impl Disks {
+    fn of(volumes: &[Volume]) -> Self {
+        let disks = || volumes.iter().filter(|volume| volume.role == Role::Disk);
+        if !disks().any(Volume::is_local) {
+            Self::Shared
+        } else if disks().all(Volume::is_local) {
+            Self::Local
+        } else {
+            Self::Mixed
+        }
+    }
+}
+
 /// A virtual machine or a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
+    /// Its number.
+    pub id: u32,
+    /// Which of the two it is.
+    pub kind: Kind,
+    /// Its name or host name; may be empty.
+    pub name: String,
+    /// The MAC addresses of its NICs, in upper case.
+    pub macs: BTreeSet<String>,
+    /// Further arguments for QEMU, which runs as root; may be empty.
+    pub args: String,
     /// Its memory in MiB.
     pub memory: u64,
-    /// Where its disks are.
+    /// Its disks, CD media and unused disks.
+    pub volumes: Vec<Volume>,
+    /// Those that its snapshots name.
+    pub snapshot_volumes: Vec<Volume>,
+    /// Where its attached disks are.
     pub disks: Disks,
-    /// Those of them that are files or folders.
+    /// Those of them that are image files on a storage, or a container's directory.
     pub files: Vec<String>,
-    /// It uses a card or a disk of its node directly.
+    /// The keys that pass a device of its node through, such as `hostpci0`, `usb0` and `serial0`.
+    pub devices: Vec<String>,
+    /// It uses a PCI card or a whole disk of its node, so it cannot start elsewhere.
     pub has_devices: bool,
     /// It starts at boot.
     pub starts_at_boot: bool,
+    /// It is a template.
+    pub is_template: bool,
     /// What has locked it; empty if nothing has.
     pub lock: String,
 }
 
+impl Default for Config {
+    /// A VM with an empty configuration.
+    fn default() -> Self {
+        Self::parse(Kind::Machine, 0, "", &Storages::new())
+    }
+}
+
 impl Config {
-    /// Reads a file, without its snapshots.
+    /// Reads a file in a node's directory, also one that lies aside.
     pub fn read(root: &Sysroot, file: &str) -> Result<Self> {
-        let (text, storages) = (root.text(file)?, storages(root)?);
-        if let Some((_, name)) = file.split_once("/openvz/") {
-            return Ok(Self::of_container(&text, name.trim_end_matches(".conf")));
-        }
-        let lines = text.lines().take_while(|line| !line.starts_with('['));
-        let pairs = lines.filter_map(|line| line.split_once(':'));
-        let pairs: Vec<_> =
-            pairs.map(|(key, value)| (key.trim_end_matches(char::is_numeric), value.trim())).collect();
-        let value = |wanted| pairs.iter().find(|(key, _)| *key == wanted).map_or("", |(_, value)| value);
-        let drives = pairs.iter().filter(|(key, value)| {
-            ["ide", "sata", "scsi", "virtio"].contains(key) && !value.contains("media=cdrom")
-        });
-        let volumes: Vec<&str> = drives.filter_map(|(_, value)| volume(value)).collect();
-        let is_shared = |volume: &&str| {
-            let storage = volume.split_once(':').and_then(|(id, _)| storages.get(id));
-            storage.map_or(Path::new(volume).starts_with(POINT), |storage| {
-                SHARED.contains(&&*storage.kind)
-                    || storage.values.get("shared").is_some_and(|value| value != "0")
-            })
-        };
-        let file = |volume: &&str| {
-            let (id, name) = volume.split_once(':').filter(|(_, name)| name.matches('/').count() == 1)?;
-            let path = storages.get(id).and_then(|storage| storage.values.get("path")).map(String::as_str);
-            Some(format!("{}/images/{name}", path.or((id == "local").then_some("/var/lib/vz"))?))
-        };
-        Ok(Self {
-            files: volumes.iter().filter_map(file).collect(),
-            memory: value("memory").parse().unwrap_or(512),
-            disks: match (volumes.iter().all(is_shared), volumes.iter().any(is_shared)) {
-                (true, _) => Disks::Shared,
-                (false, true) => Disks::Mixed,
-                (false, false) => Disks::Local,
-            },
-            has_devices: !value("hostpci").is_empty()
-                || volumes.iter().any(|volume| volume.starts_with("/dev/")),
-            starts_at_boot: ["1", "yes"].contains(&value("onboot")) && value("template") != "1",
-            lock: value("lock").to_owned(),
-        })
+        let kind = if file.contains("/openvz/") { Kind::Container } else { Kind::Machine };
+        let name = file.rsplit('/').next().unwrap_or(file);
+        let id = name.split('.').next().and_then(|id| id.parse().ok());
+        let id = id.with_context(|| format!("{file}: found no guest's number in the name"))?;
+        Ok(Self::parse(kind, id, &root.text(file)?, &storages(root)?))
     }
 
-    fn of_container(text: &str, id: &str) -> Self {
+    /// Reads the text of a configuration.
+    pub fn parse(kind: Kind, id: u32, text: &str, storages: &Storages) -> Self {
+        match kind {
+            Kind::Machine => Self::of_vm(id, text, storages),
+            Kind::Container => Self::of_container(id, text, storages),
+        }
+    }
+
+    /// Its volumes with this role.
+    pub fn with_role(&self, role: Role) -> impl Iterator<Item = &Volume> {
+        self.volumes.iter().filter(move |volume| volume.role == role)
+    }
+
+    /// Whether an attached disk is on shared storage that we cannot fence.
+    pub fn has_unfenceable_disk(&self) -> bool {
+        self.with_role(Role::Disk).any(|disk| disk.location == Location::Unfenceable)
+    }
+
+    fn of_vm(id: u32, text: &str, storages: &Storages) -> Self {
+        let settings: Vec<_> = current_lines(text).filter_map(setting).collect();
+        let value = |wanted| settings.iter().find(|(key, _)| *key == wanted).map_or("", |(_, value)| *value);
+        let numbered = |names: &'static [&str]| {
+            settings.iter().filter(move |(key, _)| names.contains(&key.trim_end_matches(char::is_numeric)))
+        };
+        let volume = |(key, value)| Volume::of_setting(key, value, storages);
+
+        let volumes: Vec<_> = settings.iter().copied().filter_map(volume).collect();
+        let snapshot_lines = text.lines().skip(current_lines(text).count());
+        let disks = || volumes.iter().filter(|volume| volume.role == Role::Disk);
+        let devices = numbered(&["hostpci", "hostusb", "usb", "serial", "parallel"]);
+        let is_template = value("template") == "1";
+
+        Self {
+            id,
+            kind: Kind::Machine,
+            name: value("name").to_owned(),
+            macs: numbered(&["net"]).flat_map(|(_, nic)| mac_addresses(nic)).collect(),
+            args: value("args").to_owned(),
+            memory: value("memory").parse().unwrap_or(DEFAULT_MEMORY),
+            snapshot_volumes: snapshot_lines.filter_map(setting).filter_map(volume).collect(),
+            disks: Disks::of(&volumes),
+            files: disks()
+                .filter(|disk| disk.storage.is_some())
+                .filter_map(|disk| disk.path.clone())
+                .collect(),
+            devices: devices
+                .filter(|(_, value)| *value != "spice")
+                .map(|(key, _)| (*key).to_owned())
+                .collect(),
+            has_devices: numbered(&["hostpci"]).next().is_some()
+                || disks().any(|disk| disk.name.starts_with("/dev/")),
+            starts_at_boot: ["1", "yes"].contains(&value("onboot")) && !is_template,
+            is_template,
+            lock: value("lock").to_owned(),
+            volumes,
+        }
+    }
+
+    fn of_container(id: u32, text: &str, storages: &Storages) -> Self {
         let value = |key: &str| {
             text.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default().trim().trim_matches('"')
         };
-        let private = value("VE_PRIVATE=").replace("$VEID", id);
+
+        let private = match value("VE_PRIVATE=") {
+            "" => "/var/lib/vz/private/$VEID",
+            directory => directory,
+        };
+        let private = private.replace("$VEID", &id.to_string());
+        let volumes = vec![Volume::of_container(&private, storages)];
+
         // The limit is behind the colon, in pages of 4 KiB or with a unit.
         let limit = value("PHYSPAGES=").rsplit(':').next().unwrap_or_default();
         let number = |unit: &str| limit.strip_suffix(unit)?.parse::<u64>().ok();
         let memory = number("M").or(number("G").map(|gib| gib << 10)).or(number("").map(|pages| pages >> 8));
-        let is_shared = [POINT, NAS].iter().any(|folder| Path::new(&private).starts_with(folder));
+
+        // `host_mac` is the address of the node's end, which is often the same for all containers.
+        let own_ends = value("NETIF=").split([';', ',']).filter(|option| option.starts_with("mac="));
+
         Self {
-            memory: memory.unwrap_or(512),
-            disks: if is_shared { Disks::Shared } else { Disks::Local },
-            files: Some(private).into_iter().filter(|path| !path.is_empty()).collect(),
-            has_devices: false,
+            id,
+            kind: Kind::Container,
+            name: value("HOSTNAME=").to_owned(),
+            macs: own_ends.flat_map(mac_addresses).collect(),
+            memory: memory.unwrap_or(DEFAULT_MEMORY),
+            disks: Disks::of(&volumes),
+            files: vec![private],
             starts_at_boot: value("ONBOOT=") == "yes",
-            lock: String::new(),
+            volumes,
+            ..Self::default()
         }
     }
 }
 
-/// The volume among the options of a drive.
-fn volume(drive: &str) -> Option<&str> {
-    drive.split(',').find_map(|word| match word.split_once('=') {
-        Some((key, volume)) => ["file", "volume"].contains(&key).then_some(volume),
-        None => Some(word),
-    })
+/// The lines of a VM's configuration before its snapshots.
+pub fn current_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().take_while(|line| !line.starts_with('['))
+}
+
+/// The key and the value in a line of a VM's configuration.
+pub fn setting(line: &str) -> Option<(&str, &str)> {
+    let (key, value) = line.split_once(':').filter(|_| !line.starts_with('#'))?;
+    Some((key, value.trim()))
+}
+
+fn mac_addresses(options: &str) -> impl Iterator<Item = String> {
+    options.split([',', '=']).filter(|word| word.matches(':').count() == 5).map(str::to_uppercase)
 }

@@ -1,15 +1,35 @@
-//! Virtual machines of a dead node start on another one, and none runs twice.
+//! Guests of a dead node start on another one, and none runs twice.
 //!
-//! A node's guests run only as long as its [`life`], which a Master prolongs each second. Without it the guard
-//! freezes them, and without the guard the watchdog restarts the machine. So a Master that has not heard a node
-//! for [`life::WAIT`] knows that nothing runs there. It makes a [`plan`], and notes its [`moves`] in `/etc/pve`,
-//! where the other nodes find them and [`carry`] them out.
+//! A node has a lease ([`life`]), which a Master prolongs each second. Without it the election daemon freezes the
+//! guests by the [`terms`] that it has announced, and without that daemon the watchdog resets the machine. So a Master
+//! knows from a node's [`silence`] what has stopped there, and decides on each guest's [`takeover`]. It makes a
+//! [`plan`], and notes its [`moves`] in `/etc/pve`, where the other nodes find them and [`carry`] them out. A node that
+//! returns gets a new lease only after a [`comparison`] of ownership.
 
+pub mod acpi;
+pub mod archive;
 pub mod carry;
+pub mod comparison;
 pub mod config;
 pub mod life;
+pub mod migration_target;
 pub mod moves;
 pub mod plan;
 pub mod processes;
+mod reattach;
+pub mod restore;
+#[cfg(test)]
+mod restore_tests;
+pub mod returned;
+pub mod set_aside;
+#[cfg(test)]
+mod set_aside_tests;
+pub mod silence;
+pub mod site_maintenance;
+pub mod superseded;
+pub mod taken_from;
+pub mod takeover;
+pub mod terms;
 #[cfg(test)]
 mod tests;
+pub mod volume;

@@ -1,11 +1,12 @@
-//! Where a guest of a dead node goes, and how. Pure.
+//! Where a guest of a dead node goes, and how.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::config::{Config, Disks};
+use super::config::{self, Config, Disks};
 use super::moves::Way;
-use crate::services::storage::schedule::GATEWAY;
+use crate::host::system::Sysroot;
+use crate::services::guests::own::Kind;
 
 /// What a node keeps of its memory for itself, in MiB.
 const RESERVE: u64 = 1024;
@@ -17,6 +18,15 @@ pub struct Room {
     pub master: String,
     /// Each node's memory less that of its guests, in MiB.
     pub free: BTreeMap<String, u64>,
+    /// The number of the site's gateway VM, if it has one.
+    pub gateway: Option<u32>,
+}
+
+/// The memory of a node's containers in MiB. Heartbeats do not say which of them run, so those count that start at boot.
+pub fn container_memory(root: &Sysroot, node: &str) -> u64 {
+    let ids = config::owned_of(root, node, Kind::Container).unwrap_or_default();
+    let containers = ids.iter().filter_map(|id| Config::read(root, &Kind::Container.file(node, *id)).ok());
+    containers.filter(|container| container.starts_at_boot).map(|container| container.memory).sum()
 }
 
 impl Room {
@@ -44,7 +54,11 @@ impl Room {
     /// The node for a guest that needs so much `memory`, which is then taken there.
     pub fn choose(&mut self, id: u32, memory: u64) -> Result<String, &'static str> {
         let fitting = self.free.iter_mut().filter(|(name, free)| {
-            if id == GATEWAY { **name == self.master } else { free.saturating_sub(RESERVE) >= memory }
+            if self.gateway == Some(id) {
+                **name == self.master
+            } else {
+                free.saturating_sub(RESERVE) >= memory
+            }
         });
         let best = fitting.min_by_key(|(name, free)| (**name == self.master, Reverse(**free)));
         let (name, free) = best.ok_or("no node has enough free memory")?;

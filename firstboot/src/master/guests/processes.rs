@@ -25,3 +25,21 @@ pub fn running(root: &Sysroot) -> BTreeMap<u32, Pid> {
 pub fn signal(process: Pid, signal: Signal) {
     let _ = kill(process, signal);
 }
+
+/// Was this QEMU started with its processors stopped? vzdump does that to back up a guest that is off. So does the
+/// target of a migration, whose guest runs later.
+pub fn was_started_paused(root: &Sysroot, process: Pid) -> bool {
+    let line = root.attribute(&format!("/proc/{process}/cmdline")).unwrap_or_default();
+    let has = |option: &str| line.split('\0').any(|word| word == option);
+    has("-S") && !has("-incoming")
+}
+
+/// The files that a process has open below `/mnt`, where `MooseFS` and each NAS are mounted.
+pub fn mounted_files(root: &Sysroot, process: Pid) -> Vec<String> {
+    let directory = format!("/proc/{process}/fd");
+    let target = |name: &String| std::fs::read_link(root.path(&format!("{directory}/{name}"))).ok();
+
+    let names = root.names(&directory);
+    let files = names.iter().filter_map(target).filter(|file| file.starts_with("/mnt"));
+    files.map(|file| file.display().to_string()).collect()
+}

@@ -6,17 +6,22 @@
 
 mod address;
 pub mod channel;
+mod cleanup;
 mod ending;
+mod final_copy;
 mod follow;
+mod health;
 mod hosting;
+mod old_copies;
+mod quarantine;
 mod reconnect;
 mod rehome;
 mod report;
 pub mod serve;
-mod silence;
 mod sources;
 mod takeover;
 
+pub use final_copy::await_final_copy;
 pub use rehome::room;
 
 use std::net::TcpListener;
@@ -30,6 +35,7 @@ use self::ending::end_server;
 use super::guard::message::Reign;
 use super::guard::state::Phase;
 use super::guard::view::{self, CALM, REPORT, Report, Stage, TROUBLE, View};
+use super::guests::silence::Silence;
 use super::resident::{self, Node};
 use crate::cluster::liveness;
 use crate::cluster::members::Members;
@@ -38,7 +44,7 @@ use crate::host::{clock, command, files};
 use crate::notify::{self, Event};
 use crate::services::moosefs::daemon::Daemon;
 use crate::services::moosefs::dialect::Dialect;
-use crate::services::moosefs::{detect, history, shutdown, web};
+use crate::services::moosefs::{detect, history, shutdown, trial, web};
 use crate::state::pause;
 
 /// Its log, which also tells what the guard does.
@@ -65,7 +71,7 @@ struct Steward {
     files: Mutex<()>,
     /// Held while a guest is taken from a node, or a node is told which guests it has.
     owners: Mutex<()>,
-    silence: Mutex<silence::Silence>,
+    silence: Mutex<Silence>,
     /// The timeline of a takeover, while it waits for the lines about guests.
     untold: Mutex<Option<(Reign, Vec<String>)>>,
 }
@@ -90,11 +96,17 @@ pub fn run(root: &Sysroot) -> Result<()> {
         steward.beside(|steward| report::keep_members(steward));
         steward.beside(|steward| address::keep(steward));
         steward.beside(|steward| reconnect::keep(steward));
-        steward.beside(|steward| steward.watch(SECOND, |view| hosting::revive(steward, view)));
-        steward.beside(|steward| steward.watch(OWNERS, |view| hosting::carry_on(steward, view)));
+        hosting::spawn(&steward);
+        steward.beside(|steward| quarantine::keep(steward));
+        steward.beside(|steward| cleanup::keep(steward));
+        health::start(&steward);
         steward.beside(|steward| {
             let mut rehoming = rehome::Rehoming::default();
             steward.watch(OWNERS, |view| rehoming.keep(steward, view));
+        });
+        steward.beside(|steward| {
+            let mut old_copies = old_copies::OldCopies::default();
+            steward.watch(OWNERS, |view| old_copies.poll(steward, view));
         });
         steward.repeat(|view| steward.keep_metadata(view));
         Ok(())
@@ -122,6 +134,14 @@ impl Steward {
     /// Does `work` with the log, which is open only meanwhile: a shutdown must find no file open for writing.
     fn logged<T>(&self, work: impl FnOnce(&System) -> Result<T>) -> Result<T> {
         command::logged(&self.node.root, "steward", LOG, work)
+    }
+
+    /// Adds a line to the log.
+    fn note(&self, line: &str) {
+        let _ = self.logged(|system| {
+            system.log.note(line);
+            Ok(())
+        });
     }
 
     /// Calls `keep` with the guard's last view while the nodes vote, until this process must end.
@@ -208,6 +228,9 @@ impl Steward {
             return if runs && root.has(TROUBLE) { end() } else { Ok(()) };
         }
         if shutdown::were_ended(root) {
+            if root.has(final_copy::REQUEST) {
+                return self.logged(|system| final_copy::serve(self, system, view));
+            }
             // Until it has given its vote back, a majority may need this node's copy.
             return if view.card.is_leaving && view.is_voter(view.me) {
                 follow::keep(self, view)
@@ -244,11 +267,23 @@ impl Steward {
         // It writes out each second what it got, and its Master has been silent for longer.
         Daemon::Metalogger.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
         history::finish(root)?;
-        change(root)?;
+        if trial::is_open(root) {
+            // No client has reached that server.
+            Daemon::Master.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
+            trial::undo(root)?;
+        }
+
+        let changed = change(root);
+        if history::is_unfinished(root) {
+            return changed;
+        }
         let history = history::Label::read(root)?.reign;
         self.tell(|report| report.history = history)?;
         files::remove(&held)?;
-        if shutdown::were_ended(root) { Ok(()) } else { Daemon::Metalogger.has_it(system, "start", true) }
+        if !shutdown::were_ended(root) {
+            Daemon::Metalogger.has_it(system, "start", true)?;
+        }
+        changed
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::{CALM, Steward};
+use super::{CALM, Steward, locked};
 use crate::cluster::{conf, ledger_store, members, mismatch};
 use crate::election::MachineId;
 use crate::election::ledger::State;
@@ -13,10 +13,9 @@ use crate::host::clock;
 use crate::host::system::Sysroot;
 use crate::master::guard::view::View;
 use crate::services::keepalived;
-use crate::services::moosefs::conf::File;
 use crate::services::moosefs::daemon::Daemon;
 use crate::services::moosefs::history::{self, Label, Mark};
-use crate::services::moosefs::shutdown;
+use crate::services::moosefs::{rival, shutdown};
 use crate::state::role::{self, Office};
 use crate::state::{journal, pause};
 
@@ -41,7 +40,7 @@ pub(super) fn keep_fresh(steward: &Steward) {
 /// `marks` has where the metadata server was within the last [`LAG`].
 fn refresh(steward: &Steward, marks: &mut VecDeque<(Duration, Mark)>) -> Result<()> {
     let root = &steward.node.root;
-    let (history, runs) = (Label::read(root)?.reign, Daemon::Master.process(root).is_some());
+    let (history, runs) = (proven_history(steward)?, Daemon::Master.process(root).is_some());
     // What a Master writes that is cut off reaches nobody, and its lease ends before that is old enough to count.
     if View::read(root).is_some_and(|view| view.is_master) {
         marks.extend(history::reached(root).map(|version| (clock::monotonic(), Mark { history, version })));
@@ -52,7 +51,7 @@ fn refresh(steward: &Steward, marks: &mut VecDeque<(Duration, Mark)>) -> Result<
     let mark = marks.drain(..old).next_back().map(|(_, mark)| mark).unwrap_or_default();
     let text = |path: &str| root.attribute(path).unwrap_or_default();
     let priority = keepalived::conf::priority(&text(keepalived::conf::FILE));
-    let has_chunks = text(&File::Disks.path()).lines().any(|line| line.starts_with(['/', '*']));
+    let has_chunks = !rival::disks(root).is_empty() && !rival::is_kept_out(root);
     let may_begin = runs && !role::is_voting(root) && is_founder_at_rest(root)?;
     let were_ended = shutdown::were_ended(root);
     steward.tell(|report| {
@@ -62,6 +61,16 @@ fn refresh(steward: &Steward, marks: &mut VecDeque<(Duration, Mark)>) -> Result<
         // The command that has ended the server holds its lock for a moment, too.
         report.is_leaving = were_ended && (report.is_leaving || !runs);
     })
+}
+
+/// The history of this node's files. While they are being replaced it is the one that was last reported: the
+/// other nodes must not fetch a history that is on trial.
+fn proven_history(steward: &Steward) -> Result<u64> {
+    let root = &steward.node.root;
+    match steward.files.try_lock() {
+        Ok(_files) if !history::is_unfinished(root) => Ok(Label::read(root)?.reign),
+        _ => Ok(locked(&steward.report).history),
+    }
 }
 
 fn is_founder_at_rest(root: &Sysroot) -> Result<bool> {

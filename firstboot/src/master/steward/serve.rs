@@ -36,6 +36,10 @@ pub enum Request {
     Guests(MachineId),
     /// Of the Master: that it counts the node of this name as off.
     Dead(String),
+    /// Of the Master: that it restores the guests with a local disk of the node of this name, if that is due.
+    Restore(String),
+    /// Of any node: its word that it has taken no guest from this node.
+    Untouched(MachineId),
 }
 
 /// Asks the other end, and returns the first part of its answer.
@@ -74,6 +78,12 @@ fn answer(steward: &Steward, stream: TcpStream) -> Result<()> {
         }
         Request::Guests(of) => return channel.say(&rehome::ownership(steward, *of).as_ref().map_err(reason)),
         Request::Dead(name) => return channel.say(&rehome::declare(steward, name).as_ref().map_err(reason)),
+        Request::Restore(name) => {
+            return channel.say(&rehome::request_restore(steward, name).as_ref().map_err(reason));
+        }
+        Request::Untouched(of) => {
+            return channel.say(&rehome::confirm_untouched(steward, *of).as_ref().map_err(reason));
+        }
         Request::Summary | Request::Metadata => {}
     }
     let holding = steward.logged(|system| read(steward, system));

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
-use super::Steward;
 use super::channel::Channel;
 use super::serve::{Request, ask};
+use super::{Steward, locked};
 use crate::election::MachineId;
 use crate::host::failpoint::is_left_out;
 use crate::host::files;
@@ -17,7 +17,7 @@ use crate::master::guard::state::Phase;
 use crate::master::guard::view::View;
 use crate::master::guard::wire::Card;
 use crate::services::moosefs::changes::Joined;
-use crate::services::moosefs::history::{Mark, Summary};
+use crate::services::moosefs::history::{self, Holding, Mark, Summary};
 
 /// How long a node whose guard is silent may take to say what it has. Clients wait meanwhile.
 const ASKED: Duration = Duration::from_millis(500);
@@ -55,9 +55,9 @@ pub(super) fn talk<T>(
     channel.and_then(|mut channel| work(&mut channel)).with_context(|| format!("asking {}", card.name))
 }
 
-/// Asks all living nodes at once. Those that answer must be a majority, with the witness.
-pub(super) fn survey<'v>(steward: &Steward, system: &System, view: &'v View) -> Result<Vec<Source<'v>>> {
-    let (mut nodes, witness): (Vec<_>, Vec<_>) = view.living().partition(|(_, card)| card.address.is_some());
+/// Asks all living nodes at once what they have. Returns the answers, this node's first, and the failures.
+pub(super) fn ask_all<'v>(steward: &Steward, view: &'v View) -> (Vec<Source<'v>>, Vec<String>) {
+    let mut nodes: Vec<_> = view.living().filter(|(_, card)| card.address.is_some()).collect();
     // Only the guard of the last Master may have failed, and its files know most.
     let last = view.peers.iter().filter(|(_, peer)| !peer.lives(view.at) && peer.card.phase == Phase::Master);
     nodes.extend(last.map(|(id, peer)| (*id, &peer.card)));
@@ -80,8 +80,14 @@ pub(super) fn survey<'v>(steward: &Steward, system: &System, view: &'v View) -> 
             Err(error) => failures.push(format!("{error:#}")),
         }
     }
-    let answered: BTreeSet<_> =
-        sources.iter().map(|source| source.id).chain(witness.iter().map(|(id, _)| *id)).collect();
+    (sources, failures)
+}
+
+/// The same for a takeover. Those that answer must be a majority, with the witness.
+pub(super) fn survey<'v>(steward: &Steward, system: &System, view: &'v View) -> Result<Vec<Source<'v>>> {
+    let (sources, failures) = ask_all(steward, view);
+    let witness = view.living().filter(|(_, card)| card.address.is_none()).map(|(id, _)| id);
+    let answered: BTreeSet<_> = sources.iter().map(|source| source.id).chain(witness).collect();
     if !view.roster.as_ref().is_some_and(|roster| roster.voters.is_majority(&answered)) {
         bail!(
             "found the metadata of {} nodes, wanted that of a majority: {}",
@@ -130,6 +136,15 @@ pub(super) fn fetch(steward: &Steward, from: (MachineId, &Card), base: &Path) ->
     })
 }
 
+/// The same for this node's own metadata, whose file need not be copied: `base` becomes a hard link to it.
+pub(super) fn link_own(steward: &Steward, base: &Path) -> Result<Fetched> {
+    let (root, _files) = (&steward.node.root, locked(&steward.files));
+    ensure!(!history::is_unfinished(root), "its metadata is half replaced");
+    let Holding { summary, base_name, changes, sessions, .. } = history::holding(root)?;
+    files::link(&history::path(root, base_name), base)?;
+    Ok(Fetched { summary, changes, sessions })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -147,10 +162,10 @@ mod tests {
         ] {
             let source = |(number, (reign, version, is_origin))| {
                 let summary = Summary {
-                    label: Label { reign, after: Vec::new() },
+                    label: Label { reign, ..Label::default() },
                     version,
                     is_origin,
-                    is_complete: false,
+                    ..Summary::default()
                 };
                 Source { id: MachineId([number; 16]), card: &card, summary }
             };

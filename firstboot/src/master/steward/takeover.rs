@@ -3,30 +3,30 @@
 //! A takeover that is cut short is not continued. The next one has a new reign, and finds the metadata either as
 //! it was or wholly replaced.
 
-use std::fs::File;
+mod load;
+
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 
-use super::sources::{self, Fetched, Source};
-use super::{Steward, end_server, follow, locked, rehome};
+use super::{Steward, end_server, locked, quarantine, rehome, sources};
 use crate::host::failpoint::is_left_out;
 use crate::host::runner::Command;
 use crate::host::system::System;
 use crate::host::wait::await_soon;
 use crate::host::{clock, files};
+use crate::master::fitness::Defect;
 use crate::master::guard::message::Reign;
 use crate::master::guard::state::Phase;
 use crate::master::guard::view::{Stage, View};
 use crate::notify::{self, Event};
 use crate::services::moosefs::chunks::Server;
-use crate::services::moosefs::daemon::{Daemon, master_turn};
-use crate::services::moosefs::history::{self, Mark, SESSIONS, Summary};
-use crate::services::moosefs::metadata::{ENDED, FETCHED, RUNNING};
-use crate::services::moosefs::{ask, changes, restore, shutdown, steps, web};
+use crate::services::moosefs::history::Mark;
+use crate::services::moosefs::{ask, shutdown, web};
 
 /// How long the other nodes may take to fetch the new metadata, and their chunkservers to come in.
 const OTHERS: Duration = Duration::from_secs(30);
@@ -109,41 +109,60 @@ impl Takeover<'_> {
             "votes of {}",
             voters.map(|(_, card)| &*card.name).collect::<Vec<_>>().join(", ")
         ));
+        for (_, card) in view.living().filter(|(_, card)| !card.is_leaving) {
+            if let Some(defect) = card.defect {
+                self.note(&format!("{}: {defect}", card.name));
+            }
+        }
 
         end_server(system, steward.dialect)?;
+        // A takeover that was cut short may have left its mount.
+        self.unmount()?;
         let sources = sources::survey(steward, system, view)?;
-        let summary = self.restore_freshest(view, &sources)?;
-        let label = summary.label.followed_by(reign, summary.version);
-        self.view()?;
-        follow::list_lost(steward, &label)?;
-        steward.replace_files(system, |root| history::replace(root, &label))?;
-        self.start_server()?;
+        let summary = self.load_freshest(view, &sources)?;
 
-        // Before the metaloggers get in, each of which would add the new history to the old one.
-        self.await_all("the new metadata", |view| {
-            let asked = view.living().filter(|(id, _)| sources.iter().any(|source| source.id == *id));
-            let behind = asked.filter(|(_, card)| card.history < reign && !card.is_leaving);
-            behind.map(|(_, card)| card.name.clone()).collect()
-        })?;
-        steward.reach(reign, Stage::Started)?;
-        if summary.is_complete || is_left_out("skip") {
-            return self.open();
-        }
-        self.mount()?;
-        let folder = system.root.path(POINT).join(".cias-skipped");
-        let opened = self.skip_numbers(&folder).and_then(|()| self.open());
+        let must_skip = !summary.is_complete && !is_left_out("skip");
+        let skipped = system.root.path(POINT).join(".cias-skipped");
+        let opened = self.let_all_in(&sources, must_skip.then_some(&skipped));
         // Clients need not wait for this, and what is left now goes with the next takeover.
-        if let Err(error) = files::remove_folder(&folder).and(self.unmount()) {
+        let removed = if self.is_mounted()? { files::remove_folder(&skipped) } else { Ok(()) };
+        if let Err(error) = removed.and(self.unmount()) {
             system.log.note(&format!("warning: {error:#}"));
         }
         opened
     }
 
+    /// Lets the daemons and then the clients in. Numbers of files are skipped in the directory `skipped`, if any.
+    fn let_all_in(&mut self, sources: &[sources::Source], mut skipped: Option<&Path>) -> Result<()> {
+        let reign = self.reign;
+        // The other nodes fetch the metadata meanwhile. 1.6.27 takes no mount before its chunkservers are in.
+        if let (Some(directory), true) = (skipped, self.is_mounted()?) {
+            self.skip_numbers(directory)?;
+            skipped = None;
+        }
+
+        // Before the metaloggers get in, each of which would add the new history to the old one.
+        self.await_all("the new metadata", |view| {
+            let asked = view.living().filter(|(id, _)| sources.iter().any(|source| source.id == *id));
+            let able =
+                asked.filter(|(_, card)| !card.is_leaving && !card.defect.is_some_and(Defect::is_of_disk));
+            able.filter(|(_, card)| card.history < reign).map(|(_, card)| card.name.clone()).collect()
+        })?;
+        quarantine::refuse_absent_nodes(&self.system.root, &self.view()?, &BTreeSet::new())?;
+        self.steward.reach(reign, Stage::Started)?;
+
+        if let Some(directory) = skipped {
+            self.mount()?;
+            self.skip_numbers(directory)?;
+        }
+        self.open(sources)
+    }
+
     /// Has the guard let clients in.
-    fn open(&mut self) -> Result<()> {
+    fn open(&mut self, sources: &[sources::Source]) -> Result<()> {
         let (steward, reign) = (self.steward, self.reign);
         if !is_left_out("gate") {
-            self.await_chunkservers()?;
+            self.await_chunkservers(sources)?;
         }
         if steward.dialect.overlooks_sizes() {
             // Without it clients get their new chunks a minute later.
@@ -185,93 +204,13 @@ impl Takeover<'_> {
         Ok(())
     }
 
-    /// Restores from the first of the freshest sources whose files are good.
-    fn restore_freshest(&mut self, view: &View, sources: &[Source]) -> Result<Summary> {
-        for Source { card, summary, .. } in sources {
-            self.note(&format!(
-                "{} has version {} of reign {}",
-                card.name, summary.version, summary.label.reign
-            ));
-        }
-        let is_forced = view.roster.as_ref().is_some_and(|roster| roster.is_forced);
-        let mut failures = Vec::new();
-        for source in sources::choose(sources, if is_forced { Mark::default() } else { view.card.mark })? {
-            // A restore takes long, and would keep this node from following the next Master.
-            self.view()?;
-            match self.restore(source) {
-                Ok(summary) => return Ok(summary),
-                Err(error) => failures.push(format!("the metadata of {}: {error:#}", source.card.name)),
-            }
-        }
-        Err(anyhow!(failures.join("; ")))
-    }
-
-    /// Leaves the files of the new history in [`history::INCOMING`].
-    fn restore(&mut self, source: &Source) -> Result<Summary> {
-        let folder = history::begin(&self.system.root)?;
-        let base = folder.join(FETCHED);
-        let Fetched { summary, changes, sessions } =
-            sources::fetch(self.steward, (source.id, source.card), &base)?;
-        let (mark, wanted) = (summary.mark(), source.summary.mark());
-        ensure!(
-            mark >= wanted && mark.history < self.reign,
-            "found {mark:?}, wanted {wanted:?} as it had said"
-        );
-        let mut unlocked = changes::lines(&changes.unlocks).count() as u64;
-        let whole = [&changes.log[..], &changes.unlocks].concat();
-        let mut restored = self.replay(&folder, &whole, changes.next + unlocked);
-        // A chunk that was deleted since cannot be unlocked, and that ends the restore.
-        if (restored.is_err() || is_left_out("unlock")) && std::mem::take(&mut unlocked) > 0 {
-            restored = self.replay(&folder, &changes.log, changes.next);
-        }
-        restored?;
-        let mut result = File::open(folder.join(ENDED))?;
-        files::write_by(&base, 0o640, |copy| Ok(std::io::copy(&mut result, copy).map(drop)?))?;
-        if !sessions.is_empty() {
-            files::write(&folder.join(SESSIONS[0]), sessions, 0o640)?;
-        }
-        let gap = if summary.is_complete {
-            "no change is missing"
-        } else {
-            "the last Master's last changes may be missing"
-        };
-        let (name, version) = (&source.card.name, summary.version);
-        self.note(&format!(
-            "metadata restored from {name} at version {version}, {unlocked} chunks unlocked; {gap}"
-        ));
-        Ok(summary)
-    }
-
-    /// Makes [`ENDED`] of the version `wanted` in `folder`, from [`FETCHED`] there and `log`.
-    fn replay(&self, folder: &Path, log: &[u8], wanted: u64) -> Result<()> {
-        const LOG: &str = "changelog.0.mfs";
-        let (stage, account) = (folder.join("restore"), steps::account(&self.system.root)?);
-        files::remove_folder(&stage)?;
-        files::make_folder(&stage, 0o750)?;
-        files::link(&folder.join(FETCHED), &stage.join(RUNNING))?;
-        files::write(&stage.join(LOG), log, 0o640)?;
-        ["", RUNNING, LOG].iter().try_for_each(|name| files::set_owner(&stage.join(name), account))?;
-        let logs = if log.is_empty() { &[][..] } else { &[LOG] };
-        restore::replay(self.system, self.steward.dialect, &stage, logs, wanted)?
-            .map_err(|why| anyhow!(why))?;
-        files::rename(&stage.join(ENDED), &folder.join(ENDED))?;
-        files::remove_folder(&stage)
-    }
-
-    fn start_server(&mut self) -> Result<()> {
-        let _turn = master_turn(&self.system.root)?;
-        self.view()?;
-        Daemon::Master.has_it(self.system, "start", true)?;
-        self.note("the metadata server runs");
-        Ok(())
+    fn is_mounted(&self) -> Result<bool> {
+        Ok(self.system.root.text("/proc/mounts")?.contains(POINT))
     }
 
     /// Mounts the file system at [`POINT`], behind the gate.
     fn mount(&self) -> Result<()> {
         let point = self.system.root.path(POINT);
-        if self.system.root.text("/proc/mounts")?.contains(POINT) {
-            self.unmount()?;
-        }
         files::make_folder(&point, 0o700)?;
         let options =
             format!("mfsmaster=127.0.0.1,mfsbind={},mfsioretries=3", self.steward.node.place.address);
@@ -285,6 +224,9 @@ impl Takeover<'_> {
     }
 
     fn unmount(&self) -> Result<()> {
+        if !self.is_mounted()? {
+            return Ok(());
+        }
         let point = self.system.root.path(POINT).display().to_string();
         self.system.runner.output(&Command::new("umount").args(["--no-canonicalize", "-l", &point])).map(drop)
     }
@@ -301,15 +243,19 @@ impl Takeover<'_> {
 
     /// The server learns from its chunkservers which numbers of chunks are taken. A client that came first could
     /// get one of them again.
-    fn await_chunkservers(&mut self) -> Result<()> {
+    fn await_chunkservers(&mut self, sources: &[sources::Source]) -> Result<()> {
         let dialect = self.steward.dialect;
         self.await_all("a connected chunkserver", |view| {
             let known = ask::chunkservers(dialect, SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::PORT))
                 .unwrap_or_default();
             let is_in =
                 |address| known.iter().any(|server| server.is_connected && Some(server.address) == address);
+            // The chunkserver of a node that sends but does not receive cannot come.
+            let reachable = view.living().filter(|(id, card)| {
+                card.ballot == view.card.ballot || sources.iter().any(|source| source.id == *id)
+            });
             let out =
-                view.living().filter(|(_, card)| card.has_chunks && !card.is_leaving && !is_in(card.address));
+                reachable.filter(|(_, card)| card.has_chunks && !card.is_leaving && !is_in(card.address));
             out.map(|(_, card)| card.name.clone()).collect()
         })
     }
@@ -328,6 +274,7 @@ impl Takeover<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::sources::Source;
     use super::*;
     use crate::host::log::Log;
     use crate::host::runner::fake::Fake;
@@ -335,7 +282,7 @@ mod tests {
     use crate::master::guard::view::{Report, publish};
     use crate::master::resident::Node;
     use crate::services::moosefs::dialect::V3_0;
-    use crate::services::moosefs::history::Label;
+    use crate::services::moosefs::history::{self, Label, Summary};
     use crate::state::role::VIEW;
     use crate::tree::Tree;
 
@@ -346,15 +293,15 @@ mod tests {
             let (runner, log, elected) = (Fake::default(), Log::silent(), alone(Phase::Taker));
             let system = System { root: tree.root(), runner: &runner, log: &log };
             let steward = Steward::new(Node::example(tree.root()), &V3_0, Report::default());
-            let label = Label { reign: 1, after: Vec::new() };
-            let summary = Summary { label, version: 9, is_origin: false, is_complete: false };
+            let label = Label { reign: 1, ..Label::default() };
+            let summary = Summary { label, version: 9, ..Summary::default() };
             let sources = [Source { id: elected.me, card: &elected.card, summary }];
             publish(&system.root, VIEW, &alone(phase)).unwrap();
 
             let mut takeover =
                 Takeover { steward: &steward, system: &system, reign: 2, timeline: Vec::new() };
             // This machine has no MooseFS, so a restore that begins fails, too.
-            let error = takeover.restore_freshest(&elected, &sources).unwrap_err().to_string();
+            let error = takeover.restore_first_good(&[&sources[0]]).unwrap_err().to_string();
             assert_eq!(system.root.has(history::INCOMING), begins, "{error}");
             assert_eq!(error.contains("lost its majority"), !begins, "{error}");
         }

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use crate::cluster::MOUNT;
 use crate::host::runner::Command;
 use crate::host::system::Sysroot;
 use crate::host::{files, mounts};
+use crate::master::guests::archive::{self, Trigger};
+use crate::master::guests::carry;
 use crate::master::guests::config::{self, Config};
-use crate::operations::evacuate::{self, Arrival};
+use crate::master::guests::restore::Restore;
 use crate::operations::member::{Member, Outcome};
 use crate::services::guests::own::{self, Guest, Kind};
 use crate::services::moosefs::steps::{Mounted, mounted};
@@ -44,32 +46,63 @@ fn revive_one(member: &Member, guest: &Guest) -> Result<Option<String>> {
         !guest.is_on_moosefs || mounted(root) == Mounted::MooseFs,
         "it stays off, as MooseFS is not mounted: `cias doctor` tells why"
     );
-    let (file, mut archive) = (kind.file(me, id), None);
-    if let Some(disk) = Config::read(root, &file)?.files.iter().find(|disk| is_gone(root, disk)) {
-        archive = config::archive(root, id).filter(|_| kind == Kind::Machine);
-        anyhow::ensure!(
-            archive.is_some(),
-            "its disk {disk} is gone, and it has no archive that `qmrestore` takes"
-        );
-        files::rename(&root.path(&file), &root.path(&format!("{file}{ASIDE}")))?;
+
+    let file = kind.file(me, id);
+    let settings = Config::read(root, &file)?;
+    let mut step = starts.then(|| format!("guest {id} runs on {me}"));
+    if let Some(disk) = settings.files.iter().find(|disk| is_gone(root, disk)) {
+        let restored = restore(member, &settings).with_context(|| format!("its disk {disk} is gone"))?;
+        step = Some(restored);
     }
-    let arrival = Arrival { id, kind, archive, starts };
-    evacuate::receive(member, &arrival)?;
-    Ok(match arrival.archive {
-        Some(archive) => Some(format!("guest {id} is on {me}, RESTORED from {archive}")),
-        None => starts.then(|| format!("guest {id} runs on {me}")),
-    })
+
+    if starts {
+        carry::start(member.system, me, id).with_context(|| format!("starting guest {id}"))?;
+    }
+    Ok(step)
+}
+
+/// Restores the disks of a guest that are gone, and returns a sentence about it. The others stay attached.
+fn restore(member: &Member, guest: &Config) -> Result<String> {
+    let (root, me, &Config { id, kind, .. }) = (member.root, &member.place.name, guest);
+    let gateway = member.site.gateway_vm();
+    let planned =
+        archive::newest(root, kind, id, gateway).context("no archive of it was found on MooseFS or a NAS")?;
+
+    // Asked beforehand, as a restored disk may get the name of the lost one.
+    let mut lost = guest.volumes.clone();
+    lost.retain(|volume| volume.path.as_ref().is_some_and(|path| is_gone(root, path)));
+
+    let previous = format!("{}{ASIDE}", kind.file(me, id));
+    files::rename(&root.path(&kind.file(me, id)), &root.path(&previous))?;
+    let restore = Restore {
+        system: member.system,
+        me,
+        previous: &previous,
+        is_lost: &|volume| lost.contains(volume),
+        gateway,
+        trigger: Trigger::Requested,
+    };
+    let restored = restore.run(&planned)?;
+
+    let mut parts =
+        vec![format!("guest {id} is on {me}, RESTORED from {}", archive::with_age(root, &restored.path))];
+    parts.extend(restored.notes);
+    Ok(parts.join("; "))
 }
 
 /// Gives each guest that was not restored its configuration back.
 fn put_back(member: &Member) -> Result<()> {
     let (root, me) = (member.root, &member.place.name);
-    let names = root.names(&format!("{MOUNT}/nodes/{me}/qemu-server"));
-    let aside = names.iter().filter_map(|name| name.strip_suffix(ASIDE)?.strip_suffix(".conf")?.parse().ok());
-    aside.filter(|id| config::owner(root, *id).is_none()).try_for_each(|id| {
-        let file = config::file(me, id);
-        files::rename(&root.path(&format!("{file}{ASIDE}")), &root.path(&file))
-    })
+    for kind in Kind::ALL {
+        let names = root.names(&format!("{MOUNT}/nodes/{me}/{}", kind.folder()));
+        let aside =
+            names.iter().filter_map(|name| name.strip_suffix(ASIDE)?.strip_suffix(".conf")?.parse().ok());
+        for id in aside.filter(|id| config::find(root, *id).is_none()) {
+            let file = kind.file(me, id);
+            files::rename(&root.path(&format!("{file}{ASIDE}")), &root.path(&file))?;
+        }
+    }
+    Ok(())
 }
 
 /// A disk on a storage that is not mounted is not gone.

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 
-use super::Look;
+use super::{Look, SITE_MAINTENANCE};
 use crate::diagnostics::doctor::{self, Finding};
 use crate::master::guard::view::View;
+use crate::master::guests::site_maintenance;
 use crate::notify::event::Kind;
 use crate::notify::gist;
 use crate::operations::member::Outcome;
@@ -16,6 +17,9 @@ use crate::state::role::{Office, is_voting};
 /// A finding is mailed when so many looks in a row have it. A node that boots has many for a moment.
 const LOOKS: u32 = 2;
 
+/// After so many checks, which are 12 hours, one mail says that the site is still in maintenance.
+const CHECKS_UNTIL_REMINDER: u32 = 144;
+
 pub(super) fn look(look: &Look) -> Result<Outcome> {
     let (member, root) = (look.member, look.member.root);
     let is_master = Office::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
@@ -23,6 +27,10 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
         look.note(&())?;
         return Ok(Outcome::of(["the Master watches the health of all nodes"]));
     }
+    if site_maintenance::is_on(root) {
+        return remind_of_site_maintenance(look);
+    }
+
     let mut findings = doctor::examine(member.system, false)?;
     findings.retain(|finding| is_master || finding.node == member.place.name);
     let key = |finding: &Finding| format!("{} {} {:?}", finding.node, gist(&finding.found), finding.cure);
@@ -40,4 +48,23 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
     }
     look.note(&findings.iter().map(|finding| (key(finding), count(finding))).collect::<BTreeMap<_, _>>())?;
     Ok(if new.is_empty() { Outcome::of(["nothing new is to be mailed"]) } else { Outcome::of(new) })
+}
+
+/// Mails no findings, and keeps their counts so that old ones are not mailed again afterwards.
+fn remind_of_site_maintenance(look: &Look) -> Result<Outcome> {
+    let mut counts: BTreeMap<String, u32> = look.recall();
+    let checks = counts.entry("site maintenance".to_owned()).or_default();
+    *checks = checks.saturating_add(1);
+
+    if look.acts && *checks == CHECKS_UNTIL_REMINDER {
+        let lines = ["for 12 hours no guest of a failed node would have been started elsewhere".to_owned()];
+        look.member.tell(
+            Kind::Findings,
+            "the site is still in maintenance",
+            "`cias maintenance off --site`",
+            &lines,
+        );
+    }
+    look.note(&counts)?;
+    Ok(Outcome::of([SITE_MAINTENANCE]))
 }

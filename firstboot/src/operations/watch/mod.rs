@@ -14,12 +14,17 @@ use serde::de::DeserializeOwned;
 
 use super::member::{Member, Outcome};
 use crate::host::{clock, files};
+use crate::master::guests::site_maintenance;
 use crate::state::pause;
+
+/// What a watcher says instead of acting.
+const SITE_MAINTENANCE: &str =
+    "nothing is watched: the site is in maintenance until `cias maintenance off --site`";
 
 /// What is watched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Watcher {
-    /// On the Master: remove a node that has been silent for long
+    /// On the Master: restore the guests of a long unreachable node, and remove it
     Nodes,
     /// Shut down in order in a power cut
     Power,
@@ -88,6 +93,10 @@ pub fn run(member: &Member, watcher: Watcher, later: Duration, is_dry_run: bool)
     let _turn = files::lock_in_turn(&member.root.path(&file).with_extension("lock"))?;
     let look = Look { member, now: clock::monotonic() + later, later, acts: !is_dry_run, file };
     match watcher {
+        Watcher::Nodes | Watcher::Mounts if site_maintenance::is_on(member.root) => {
+            look.note(&())?;
+            Ok(Outcome::of([SITE_MAINTENANCE]))
+        }
         Watcher::Nodes => nodes::look(&look),
         Watcher::Power => power::look(&look),
         Watcher::Mounts => mounts::look(&look),

@@ -8,8 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::Look;
 use super::power_signs::{Signs, Ups, ups};
 use crate::cluster::peers::{self, Peer};
-use crate::host::runner::Command;
+use crate::host::runner::{Command, Runner};
 use crate::host::{crew, outcome};
+use crate::master::guard::halt;
+use crate::master::guests::acpi;
 use crate::notify::event;
 use crate::operations::evacuate;
 use crate::operations::member::{Member, Outcome};
@@ -18,6 +20,16 @@ use crate::services::guests::own::{self, Kind};
 
 /// How much longer a node waits that hears the Master. The guests of the others still need its chunkserver.
 const DEFERENCE: Duration = Duration::from_mins(9);
+
+/// How long a UPS must report a low battery before anything is shut down. No firmware powers a server on again after
+/// a wrong reading, because the mains never failed.
+const CONFIRM: Duration = Duration::from_secs(30);
+
+/// The time between two readings meanwhile.
+const READING_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a VM may take to shut down without `qm`.
+const GUEST_SHUTDOWN: Duration = Duration::from_mins(2);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Memory {
@@ -32,7 +44,11 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
         look.note(&())?;
         return Ok(Outcome::of(["the power is not watched: power.minutes is 0"]));
     }
-    let signs = before.signs.look(member);
+    let mut signs = before.signs.look(member);
+    if signs.ups == Some(Ups::Low) && look.acts {
+        member.say(&format!("the UPS reports a low battery, and is read for {} s more", CONFIRM.as_secs()));
+        signs.ups = confirm_low_battery(member.system.runner, || ups(member))?;
+    }
     let since = signs.cut().map(|_| before.since.unwrap_or(look.begin()));
     look.note(&Memory { signs, since })?;
     let report = |is_news: bool, subject: &str, sentence: String| {
@@ -69,6 +85,18 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
     Ok(done)
 }
 
+/// Reads a UPS that has just reported a low battery for [`CONFIRM`] more, and returns the first reading that differs.
+fn confirm_low_battery(runner: &dyn Runner, mut read: impl FnMut() -> Option<Ups>) -> Result<Option<Ups>> {
+    for _ in 0..CONFIRM.as_secs() / READING_INTERVAL.as_secs() {
+        runner.sleep(READING_INTERVAL)?;
+        let reading = read();
+        if reading != Some(Ups::Low) {
+            return Ok(reading);
+        }
+    }
+    Ok(Some(Ups::Low))
+}
+
 /// How long a node with these signs still runs, after the power has been `off` for so long.
 fn time_left(signs: Signs, minutes: u16, off: Duration) -> Duration {
     if signs.ups == Some(Ups::Low) {
@@ -78,23 +106,37 @@ fn time_left(signs: Signs, minutes: u16, off: Duration) -> Duration {
     (Duration::from_mins(minutes.into()) + deference).saturating_sub(off)
 }
 
-/// Nothing that fails keeps the rest from ending.
+/// Shuts this node down, and as the Master all others that have no mains. Nothing that fails keeps the rest running.
 fn shut_down(member: &Member, is_master: bool) -> Result<()> {
+    let warn = |result: Result<()>| {
+        if let Err(error) = result {
+            member.say(&format!("warning: {error:#}"));
+        }
+    };
+    let order_all = |nodes: &[Peer], order: Order| {
+        warn(outcome::all(crew::each(nodes, 128, |peer| member.order(peer, order.clone()))));
+    };
+
     let is_heard = |peer: &Peer| member.hears(&peer.name);
     let (me, mut others): (Vec<Peer>, Vec<Peer>) =
         peers::all(member.root).into_iter().partition(|peer| peer.name == member.place.name);
-    others
-        .retain(|peer| is_master && is_heard(peer) && !member.order(peer, Order::IsOnMains).unwrap_or(false));
-    for (nodes, order) in
-        [([&me[..], &others].concat(), Order::StopGuests), (others.clone(), Order::PowerOff)]
-    {
-        if let Err(error) = outcome::all(crew::each(&nodes, 128, |peer| member.order(peer, order.clone()))) {
-            member.say(&format!("warning: {error:#}"));
-        }
+    others.retain(|peer| is_master && is_heard(peer));
+    let (spared, others): (Vec<Peer>, Vec<Peer>) =
+        others.into_iter().partition(|peer| member.order(peer, Order::IsOnMains).unwrap_or(false));
+
+    // The nodes then keep their votes, so that any majority can start the site again.
+    let is_whole_site = is_master && spared.is_empty();
+    if is_whole_site {
+        warn(halt::announce_site_shutdown(member.root));
     }
-    let are_off = || (!others.iter().any(is_heard)).then_some(());
-    if let Err(error) = member.until("the other nodes", Duration::from_mins(3), are_off) {
-        member.say(&format!("warning: {error:#}"));
+
+    order_all(&[&me[..], &others].concat(), Order::StopGuests);
+    order_all(&others, Order::PowerOff);
+
+    // In a shutdown of the whole site the others stay up until the Master has ended its services, too.
+    if !is_whole_site {
+        let are_off = || (!others.iter().any(is_heard)).then_some(());
+        warn(member.until("the other nodes", Duration::from_mins(3), are_off));
     }
     off(member)
 }
@@ -104,14 +146,21 @@ pub(in crate::operations) fn is_on_mains(member: &Member) -> bool {
     ups(member) == Some(Ups::Mains)
 }
 
-/// Shuts all guests of this node down at once.
+/// Shuts all guests of this node down at once, also without pmxcfs.
 pub(in crate::operations) fn stop_guests(member: &Member) -> Result<()> {
-    let mut commands = Vec::new();
+    let (system, mut guests) = (member.system, Vec::new());
     for kind in Kind::ALL {
-        commands
-            .extend(own::running(member.system, kind)?.into_iter().map(|id| evacuate::shutdown(kind, id)));
+        let running = own::running(system, kind).unwrap_or_else(|_| own::alive(member.root, kind));
+        guests.extend(running.into_iter().map(|id| (kind, id)));
     }
-    outcome::all(crew::each(&commands, 64, |command| member.system.runner.run(command).map(drop)))
+
+    outcome::all(crew::each(&guests, 64, |&(kind, id)| {
+        match system.runner.run(&evacuate::shutdown(kind, id)) {
+            // `qm` refuses a VM that is locked, or whose configuration it cannot read.
+            Err(_) if kind == Kind::Machine => acpi::shut_down(system, id, GUEST_SHUTDOWN),
+            result => result.map(drop),
+        }
+    }))
 }
 
 /// Has init switch this machine off.
@@ -122,6 +171,22 @@ pub(in crate::operations) fn off(member: &Member) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::runner::fake::Fake;
+
+    #[test]
+    fn a_low_battery_counts_only_if_every_reading_of_30_seconds_agrees() {
+        for (low_readings, then, wanted, seconds) in [
+            (0, Some(Ups::Mains), Some(Ups::Mains), 5),
+            (5, Some(Ups::Battery), Some(Ups::Battery), 30),
+            (2, None, None, 15),
+            (6, Some(Ups::Mains), Some(Ups::Low), 30),
+        ] {
+            let fake = Fake::default();
+            let mut readings = std::iter::repeat_n(Some(Ups::Low), low_readings);
+            let confirmed = confirm_low_battery(&fake, || readings.next().unwrap_or(then)).unwrap();
+            assert_eq!((confirmed, fake.rested().as_secs()), (wanted, seconds), "{low_readings}, {then:?}");
+        }
+    }
 
     #[test]
     fn a_node_leaves_the_first_move_to_its_master_unless_its_battery_is_low() {

@@ -11,6 +11,7 @@ use crate::host::runner::Command;
 use crate::host::system::Sysroot;
 use crate::host::{crew, port};
 use crate::master::guard::view::View;
+use crate::master::guests::site_maintenance;
 use crate::operations::member::Member;
 use crate::services::guests::own::Kind;
 use crate::services::keepalived::BRIDGE;
@@ -83,8 +84,9 @@ impl Signs {
         let (root, network, all) = (member.root, &member.site.network, peers::all(member.root));
         let is_master =
             Office::of(root, journal::read(root).ok().flatten().and_then(|state| state.role)).is_master();
-        // Whoever repairs a node pulls its cables.
-        if all.iter().any(|peer| peer.name == member.place.name && peer.in_maintenance) {
+        // Whoever repairs a node or a switch pulls cables.
+        let in_maintenance = all.iter().any(|peer| peer.name == member.place.name && peer.in_maintenance);
+        if in_maintenance || site_maintenance::is_on(root) {
             return Self { ups: ups(member), is_master, ..Self::default() };
         }
         let ours: Vec<Ipv4Addr> = (all.iter().map(|peer| peer.address))

@@ -1,5 +1,8 @@
-//! Chooses the newest finished archive. Pure functions.
+//! Chooses among archives by their names. Pure functions.
 
+use std::time::SystemTime;
+
+use crate::services::guests::own::Kind;
 use crate::services::storage::schedule::GATEWAY;
 
 /// How many digits each part of the time has, and what follows it: `2014_03_10-02_00_01`.
@@ -7,31 +10,43 @@ const TIME: [(usize, &str); 6] = [(4, "_"), (2, "_"), (2, "-"), (2, "_"), (2, "_
 
 /// The gateway's newest archive. Only uncompressed ones count, as the schedule makes them.
 pub fn newest(names: &[String]) -> Option<&str> {
-    newest_of(names, GATEWAY, &[".vma"])
+    finished(names, Kind::Machine, GATEWAY).into_iter().find(|name| name.rsplit('.').next() == Some("vma"))
 }
 
-/// A guest's newest archive with one of these endings, by the time in its name. A `.dat` or `.tmp` with the same
-/// time means that the backup is still running or was cut off (docs/facts.md 19).
-pub fn newest_of<'n>(names: &'n [String], id: u32, endings: &[&str]) -> Option<&'n str> {
-    let is_open = |time: &str| {
-        let with = |end: &str| format!("vzdump-qemu-{id}-{time}.{end}");
-        names.iter().any(|name| *name == with("dat") || *name == with("tmp"))
+/// A guest's finished archives, the newest first. A `.dat` or `.tmp` with the same time means that the backup is still
+/// running or was cut off (docs/facts.md 19).
+pub fn finished(names: &[String], kind: Kind, id: u32) -> Vec<&str> {
+    let (prefix, endings) = match kind {
+        Kind::Machine => (format!("vzdump-qemu-{id}-"), &["vma", "vma.gz", "vma.lzo"][..]),
+        Kind::Container => (format!("vzdump-openvz-{id}-"), &["tar", "tar.gz", "tar.lzo", "tgz"][..]),
     };
+    let is_open =
+        |time: &str| ["dat", "tmp"].iter().any(|end| names.contains(&format!("{prefix}{time}.{end}")));
+    let is_finished = |name: &&str| {
+        let parts = name.strip_prefix(&prefix).and_then(|rest| rest.split_once('.'));
+        parts.is_some_and(|(time, ending)| is_time(time) && endings.contains(&ending) && !is_open(time))
+    };
+
     // All times have the same width, so that they sort as text.
-    let all = names.iter().filter_map(|name| Some((time(name, id, endings)?, name.as_str())));
-    all.filter(|(time, _)| !is_open(time)).max().map(|(_, name)| name)
+    let mut archives: Vec<&str> = names.iter().map(String::as_str).filter(is_finished).collect();
+    archives.sort_by(|one, other| other.cmp(one));
+    archives
 }
 
-fn time<'n>(name: &'n str, id: u32, endings: &[&str]) -> Option<&'n str> {
-    let rest = name.strip_prefix(&format!("vzdump-qemu-{id}-"))?;
-    let time = endings.iter().find_map(|ending| rest.strip_suffix(ending))?;
-    let mut rest = time;
-    for (digits, end) in TIME {
-        let (number, more) = rest.split_at_checked(digits)?;
-        rest = more.strip_prefix(end)?;
-        number.bytes().all(|byte| byte.is_ascii_digit()).then_some(())?;
-    }
-    rest.is_empty().then_some(time)
+/// The time in the name or path of an archive, read as if the node's time zone were UTC.
+pub fn time_as_utc(archive: &str) -> Option<SystemTime> {
+    let stem = archive.rsplit('/').next()?.split('.').next()?;
+    let mut parts = stem.rsplit('-');
+    let (time, date) = (parts.next()?, parts.next()?);
+    humantime::parse_rfc3339(&format!("{}T{}Z", date.replace('_', "-"), time.replace('_', ":"))).ok()
+}
+
+fn is_time(text: &str) -> bool {
+    let rest = TIME.iter().try_fold(text, |rest, (digits, end)| {
+        let (number, more) = rest.split_at_checked(*digits)?;
+        more.strip_prefix(end).filter(|_| number.bytes().all(|byte| byte.is_ascii_digit()))
+    });
+    rest == Some("")
 }
 
 #[cfg(test)]

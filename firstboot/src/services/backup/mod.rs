@@ -82,11 +82,15 @@ fn taken(system: &System, wait: Duration) -> Result<Outcome> {
     gateway(system)
 }
 
+/// The name of the archive that this node's copy was made from.
+pub fn source_of_kept(root: &Sysroot) -> Option<String> {
+    root.attribute(&format!("{KEPT}.from"))?.split(' ').next().map(str::to_owned)
+}
+
 /// Is there a finished archive that this node has no copy of?
 pub fn is_behind(root: &Sysroot) -> bool {
-    let mark = root.text(&format!("{KEPT}.from")).unwrap_or_default();
     let is_new = |name: &str| {
-        mark.split(' ').next() != Some(name) && root.attribute(REJECTED).as_deref() != Some(name)
+        source_of_kept(root).as_deref() != Some(name) && root.attribute(REJECTED).as_deref() != Some(name)
     };
     moosefs::steps::mount::mounted(root) == moosefs::steps::mount::Mounted::MooseFs
         && choose::newest(&root.names(FROM)).is_some_and(is_new)

@@ -1,5 +1,6 @@
 //! The step *keep the gateway's archive*, on every node. Cron copies the newest archive every week. A node
-//! that has none yet starts a copy in the background, because it takes minutes.
+//! that has none yet starts a copy in the background, because it takes minutes. A site without a gateway makes
+//! no copies.
 
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use crate::host::system::{Sysroot, System};
 use crate::host::{files, wait};
 use crate::services::moosefs::detect;
 use crate::services::moosefs::steps::mount::{Mounted, mounted};
+use crate::site::Site;
 use crate::state::step::{Finding, Step};
 
 const PROGRAM: &str = "/usr/sbin/cias-firstboot";
@@ -34,7 +36,16 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 const JUST_STARTED: Duration = Duration::from_mins(1);
 
 /// The step.
-pub struct Keep;
+pub struct Keep {
+    has_gateway: bool,
+}
+
+impl Keep {
+    /// For a node of this site.
+    pub fn new(site: &Site) -> Self {
+        Self { has_gateway: site.gateway_vm().is_some() }
+    }
+}
 
 fn is_fetched(root: &Sysroot) -> bool {
     let is_due =
@@ -57,6 +68,12 @@ impl Step for Keep {
         if detect::dialect(root)?.is_none() {
             return Ok(Finding::done());
         }
+        if !self.has_gateway {
+            let is_due = CRON.is_present(root)?;
+            let todo = is_due.then(|| format!("take our line out of {}: the site has no gateway", CRON.path));
+            return Ok(Finding { todo: todo.into_iter().collect(), warnings: Vec::new() });
+        }
+
         let cron = CRON
             .is_due(root)?
             .then(|| format!("write {}: the newest archive is taken on Mondays at 04:00", CRON.path));
@@ -66,6 +83,10 @@ impl Step for Keep {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
+        if !self.has_gateway {
+            return CRON.remove(root).map(|()| Vec::new());
+        }
+
         CRON.write(root)?;
         if !is_fetched(root) {
             files::remove(&root.path(PID_FILE))?;
@@ -91,6 +112,7 @@ mod tests {
     use crate::services::moosefs::dialect::ALL;
     use crate::tree::Tree;
 
+    const KEEP: Keep = Keep { has_gateway: true };
     const ARCHIVE: &str = "/mnt/mfs/backup/dump/vzdump-qemu-100-2014_03_10-02_00_01.vma = x\n";
     const MOUNTED: &str = "/proc/mounts = mfs#cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n";
 
@@ -111,9 +133,9 @@ mod tests {
             std::fs::write(&files[1], "9 (cias-firstboot) S 1\n").unwrap();
         });
         let system = fake.on(root);
-        let todo = Keep.check(&system).unwrap().todo;
-        Keep.apply(&system).unwrap();
-        assert_eq!(Keep.check(&system).unwrap(), Finding::done());
+        let todo = KEEP.check(&system).unwrap().todo;
+        KEEP.apply(&system).unwrap();
+        assert_eq!(KEEP.check(&system).unwrap(), Finding::done());
         todo.into_iter().chain(fake.lines()).collect()
     }
 
@@ -146,12 +168,12 @@ mod tests {
 
         let tree = node(&[MOUNTED, ARCHIVE].concat());
         let system = System { root: tree.root(), runner: &StartsLate(tree.root()), log: &Log::silent() };
-        Keep.apply(&system).unwrap();
-        assert_eq!(Keep.check(&system).unwrap(), Finding::done());
+        KEEP.apply(&system).unwrap();
+        assert_eq!(KEEP.check(&system).unwrap(), Finding::done());
 
         let pid_file = std::fs::File::open(tree.root().path(PID_FILE)).unwrap();
         pid_file.set_modified(std::time::SystemTime::now() - JUST_STARTED).unwrap();
-        assert_eq!(Keep.check(&system).unwrap().todo.len(), 1, "a later run tries again");
+        assert_eq!(KEEP.check(&system).unwrap().todo.len(), 1, "a later run tries again");
     }
 
     #[test]
@@ -177,9 +199,24 @@ mod tests {
     }
 
     #[test]
+    fn a_site_without_a_gateway_copies_nothing_and_keeps_what_is_there() {
+        let tree = node(&[MOUNTED, ARCHIVE].concat());
+        let (root, fake, step) = (tree.root(), Fake::default(), Keep { has_gateway: false });
+        let system = fake.on(root.clone());
+        assert_eq!(step.check(&system).unwrap(), Finding::done());
+
+        let own = "30 5 * * * root /root/copy\n";
+        std::fs::write(root.path(CRON.path), format!("{}\n{own}", CRON.line)).unwrap();
+        assert_eq!(step.check(&system).unwrap().todo.len(), 1);
+        step.apply(&system).unwrap();
+        assert_eq!(step.check(&system).unwrap(), Finding::done());
+        assert_eq!((root.text(CRON.path).unwrap().as_str(), fake.lines().len()), (own, 0));
+    }
+
+    #[test]
     fn without_moosefs_there_are_no_archives() {
         let tree = Tree::from_text("/etc/cron.d/\n/var/lib/dpkg/status = x\n");
         let fake = Fake::default();
-        assert_eq!(Keep.check(&fake.on(tree.root())).unwrap(), Finding::done());
+        assert_eq!(KEEP.check(&fake.on(tree.root())).unwrap(), Finding::done());
     }
 }

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::cluster::conf;
+use crate::cluster::{conf, members};
+use crate::host::files;
+use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::services::moosefs::steps::POINT;
@@ -20,6 +22,15 @@ const PAUSE: Duration = Duration::from_secs(3);
 
 /// The name of Proxmox VE's task that starts all guests.
 const STARTALL: &str = "startall";
+
+/// What the programs of Proxmox VE print on standard error when they cannot reach pmxcfs.
+const NO_PMXCFS: &str = "ipcc_send_rec failed";
+
+/// The directory with the pid file of each VM.
+pub const PID_FILES: &str = "/var/run/qemu-server";
+
+/// The kernel's table of running containers, which `pvectl` reads too.
+const RUNNING_CONTAINERS: &str = "/proc/vz/vestat";
 
 /// What sort of guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -151,10 +162,43 @@ pub fn are_being_started(root: &Sysroot) -> bool {
     !root.processes(|words| words.iter().any(|word| word.contains(STARTALL))).is_empty()
 }
 
-/// The guests of that sort that run on this node.
+/// The guests of that kind that run on this node. `qm list` and `pvectl list` alone cannot be trusted: without pmxcfs
+/// they succeed and list nothing, and they leave out a guest whose configuration is on another node.
 pub fn running(system: &System, kind: Kind) -> Result<BTreeSet<u32>> {
     let output = system.runner.run(&kind.program().arg("list").limit(LIST))?;
-    Ok(running_of(&output.stdout, kind))
+    if output.stderr.contains(NO_PMXCFS) {
+        return Err(Class::TryLater.error(
+            "Proxmox VE cannot list the guests, because pmxcfs does not answer: `cias doctor` tells why",
+        ));
+    }
+    members::needs_mounted(&system.root)?;
+
+    let mut guests = running_of(&output.stdout, kind);
+    guests.extend(alive(&system.root, kind));
+    Ok(guests)
+}
+
+/// The guests of that kind that have processes on this node, whoever owns them. This does not read `/etc/pve`.
+pub fn alive(root: &Sysroot, kind: Kind) -> BTreeSet<u32> {
+    match kind {
+        Kind::Machine => {
+            // QEMU holds a lock on its pid file for as long as it lives.
+            let is_locked =
+                |name: &&String| files::holder(&root.path(&format!("{PID_FILES}/{name}"))).is_some();
+            let names = root.names(PID_FILES);
+            names
+                .iter()
+                .filter(is_locked)
+                .filter_map(|name| name.strip_suffix(".pid")?.parse().ok())
+                .collect()
+        }
+        Kind::Container => {
+            let table = root.attribute(RUNNING_CONTAINERS).unwrap_or_default();
+            let ids = table.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
+            // Number 0 is the host.
+            ids.filter(|id| *id != 0).collect()
+        }
+    }
 }
 
 fn running_of(list: &str, kind: Kind) -> BTreeSet<u32> {
@@ -169,6 +213,8 @@ fn running_of(list: &str, kind: Kind) -> BTreeSet<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::runner::Output;
+    use crate::host::runner::fake::Fake;
     use crate::tree::Tree;
 
     const STORAGES: &str =
@@ -230,6 +276,30 @@ mod tests {
         let all = all(&tree.root()).unwrap();
         let shown: Vec<(u32, bool)> = all.iter().map(|guest| (guest.id, guest.starts_at_boot)).collect();
         assert_eq!(shown, [(102, true), (100, true), (101, true), (105, false)]);
+    }
+
+    #[test]
+    fn an_empty_list_is_not_believed_without_pmxcfs() {
+        let warns =
+            |_: &str| Output { stderr: format!("{NO_PMXCFS}: Connection refused\n"), ..Output::default() };
+        let stopped = Fake::default().answers("qm", warns).answers("pvectl", warns);
+        for (files, fake) in [("/etc/pve/local -> nodes/me\n", &stopped), ("/etc/pve/\n", &Fake::default())] {
+            let tree = Tree::from_text(files);
+            for kind in Kind::ALL {
+                let error = running(&fake.on(tree.root()), kind).unwrap_err();
+                assert_eq!(Class::of(&error), Class::TryLater, "{files}: {error:#}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_container_that_the_list_leaves_out_still_runs() {
+        let tree = Tree::from_text(
+            "/etc/pve/local -> nodes/me\n\
+             /proc/vz/vestat = Version: 2.2\\n  VEID  user  nice\\n     0  7  0\\n   110  42  0\n",
+        );
+        let fake = Fake::default().prints("pvectl list", "111 web running 512 4.00\n");
+        assert_eq!(running(&fake.on(tree.root()), Kind::Container).unwrap(), BTreeSet::from([110, 111]));
     }
 
     #[test]

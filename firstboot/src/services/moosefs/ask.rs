@@ -30,6 +30,11 @@ pub fn answers(address: Ipv4Addr, port: u16) -> bool {
     connect(SocketAddrV4::new(address, port)).is_ok()
 }
 
+/// Does the metadata server at `server` answer a question? The kernel accepts connections also for one that hangs.
+pub fn responds(server: SocketAddrV4) -> bool {
+    question(server, LIST, &[]).is_ok()
+}
+
 fn connect(server: SocketAddrV4) -> Result<TcpStream> {
     Ok(TcpStream::connect_timeout(&SocketAddr::V4(server), LIMIT)?)
 }

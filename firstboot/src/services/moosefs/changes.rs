@@ -17,8 +17,19 @@ pub fn number(line: &[u8]) -> Option<u64> {
 /// The complete lines of a log, with their numbers. A power cut leaves a line without an end, or zeros.
 pub fn lines(log: &[u8]) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
     let all = log.split_inclusive(|byte| *byte == b'\n');
-    all.filter(|line| line.ends_with(b"\n") && !line.contains(&0))
+    all.filter(|line| line.ends_with(b"\n") && !line.contains(&0) && !is_torn(line))
         .filter_map(|line| Some((number(line)?, line)))
+}
+
+/// Has a restarted metalogger appended a change to a line that it had not finished? The last `|OPERATION(` then has
+/// two change numbers before it. A file name cannot look like that, because its brackets are escaped.
+fn is_torn(line: &[u8]) -> bool {
+    let begins_operation = |at: &usize| {
+        let mut name = line[at + 1..].iter();
+        line[*at] == b'|' && name.find(|byte| !byte.is_ascii_alphanumeric() && **byte != b'_') == Some(&b'(')
+    };
+    let last_operation = (0..line.len()).rfind(begins_operation).unwrap_or(0);
+    line[..last_operation].splitn(3, |byte| *byte == b':').count() > 2
 }
 
 /// The time of a change, its operation, and the rest of its line.
@@ -35,6 +46,16 @@ pub fn is_by_a_user(line: &[u8]) -> bool {
         "WRITE",
     ];
     parts(line).is_some_and(|(_, operation, _)| OPERATIONS.contains(&operation))
+}
+
+/// When the change in a line was made, in seconds since 1970.
+pub fn time(line: &[u8]) -> Option<u64> {
+    parts(line).map(|(time, ..)| time)
+}
+
+/// Does the line begin a write to a chunk?
+pub fn changes_a_chunk(line: &[u8]) -> bool {
+    parts(line).is_some_and(|(_, operation, _)| matches!(operation, "WRITE" | "TRUNC"))
 }
 
 /// What several logs know beyond a file of metadata.
@@ -95,6 +116,12 @@ mod tests {
             (&["5: b\n7: d\n"], "5: b\n", 6),
             (&["4: a\n", "4: other\n"], "", 5),
             (&[], "", 5),
+            (&["5: 1|SCSET(1CP,C(0:1:0),K(0:1:0)):5\n"], "5: 1|SCSET(1CP,C(0:1:0),K(0:1:0)):5\n", 6),
+            (&["5: 1|TRASH_RECOVER(2,a):(b)\n"], "5: 1|TRASH_RECOVER(2,a):(b)\n", 6),
+            (&["5: 1|A(1):29: 1|C(3)\n", "5: 1|A(1):27\n"], "5: 1|A(1):27\n", 6),
+            (&["5: 1|CRE9: 1|C(3)\n"], "", 5),
+            (&["5:9: 1|C(3)\n"], "", 5),
+            (&["5: 1|A(a: 2|b)\n"], "5: 1|A(a: 2|b)\n", 6),
         ] {
             let found = joined(logs, 5).unwrap();
             assert_eq!((&found.log[..], found.next), (wanted.as_bytes(), next), "{logs:?}");

@@ -58,6 +58,11 @@ impl Matrix {
     pub fn missing(&self) -> u64 {
         self.short(1)
     }
+
+    /// How many chunks that are in use have at most so many copies, whatever their goal.
+    pub fn with_at_most(&self, copies: usize) -> u64 {
+        self.0.chunks(SIDE).skip(1).flat_map(|row| row.iter().take(copies + 1)).sum()
+    }
 }
 
 fn number(bytes: &[u8]) -> u64 {
@@ -196,5 +201,6 @@ mod tests {
             matrix.0[goal * SIDE + copies] = count;
         }
         assert_eq!([matrix.missing(), matrix.short(2), matrix.short(9)], [10, 110, 10_110]);
+        assert_eq!([0, 1, 2].map(|copies| matrix.with_at_most(copies)), [10, 110, 11_110]);
     }
 }

@@ -4,7 +4,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::dialect::Dialect;
-use super::{DATA, MASTER, USER, auth};
+use super::{DATA, MASTER, USER, auth, retention};
 use crate::host::render::render;
 use crate::site::{NodeAddress, Site};
 
@@ -141,6 +141,7 @@ pub fn conf(
     let values = json!({
         "user": USER, "data": DATA, "folder": FOLDER, "master": MASTER, "address": place.address, "own": own,
         "networks": site.moosefs.networks, "export": dialect.export(), "disks": disks, "room": room_of_all,
+        "back_logs": retention::BACK_LOGS,
     });
     render(file.name(), file.template(), values)
 }

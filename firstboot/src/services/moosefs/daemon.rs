@@ -63,18 +63,18 @@ impl Daemon {
         root.has(&format!("/usr/sbin/{}", self.name()))
     }
 
-    fn call(self, word: &str) -> Command {
+    fn call(self, arguments: &[&str]) -> Command {
         let call = match self {
             Self::Master => Command::new("mfsmaster"),
             Self::Metalogger => Command::new("mfsmetalogger"),
             Self::Chunkserver => Command::new("mfschunkserver"),
         };
-        call.arg(word).limit(LIMIT)
+        call.args(arguments.iter().copied()).limit(LIMIT)
     }
 
     /// Does it run? `test` has opposite exit codes in 1.6.27 and 3.0, but the same output.
     pub fn runs(self, runner: &dyn Runner) -> Result<bool> {
-        let output = runner.output(&self.call("test"))?;
+        let output = runner.output(&self.call(&["test"]))?;
         let word = format!("{} pid: ", self.name());
         Ok(output.stdout.contains(&word) || output.stderr.contains(&word))
     }
@@ -101,17 +101,22 @@ impl Daemon {
 
     /// Runs the daemon's program with `word`. Afterwards the daemon must run or not, as `should_run` says.
     pub fn has_it(self, system: &System, word: &str, should_run: bool) -> Result<()> {
+        self.has_it_with(system, &[word], should_run)
+    }
+
+    /// The same with several `arguments`.
+    pub fn has_it_with(self, system: &System, arguments: &[&str], should_run: bool) -> Result<()> {
         if should_run {
             shutdown::is_wanted(&system.root)?;
         }
-        let output = system.runner.output(&self.call(word))?;
+        let output = system.runner.output(&self.call(arguments))?;
         let look = || (self.runs(system.runner).ok()? == should_run).then_some(());
         let is_right = await_until(system.runner, SEEN, look)?.is_some();
         // After a failed restart the old process may still run, so that the exit code counts too.
         if is_right && (output.code == 0 || !should_run) {
             return files::remove(&system.root.path(&self.unread()));
         }
-        let (name, said) = (self.name(), output.failure());
+        let (name, word, said) = (self.name(), arguments.join(" "), output.failure());
         Err(Class::Failed.error(format!(
             "{name}: `{name} {word}` did not succeed (it said: {}), wanted it to {}: /var/log/syslog tells more",
             if said.is_empty() { "no error" } else { &said },

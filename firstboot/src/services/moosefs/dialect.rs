@@ -194,7 +194,8 @@ impl Dialect for V3_0 {
     fn mount_options(&self) -> &'static [&'static str] {
         // Every closed file is on the chunkservers, however short it was open. This is the default, but
         // another version may change it.
-        &["mfsfsyncmintime=0"]
+        // A full file system is reported at once, as 1.6.27 does: the mount would otherwise retry for ever.
+        &["mfsfsyncmintime=0", "mfserroronnospace"]
     }
 
     fn record(&self) -> usize {

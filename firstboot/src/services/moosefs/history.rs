@@ -5,6 +5,7 @@
 //! the new ones are made in [`INCOMING`], one rename makes them count, and [`finish`] moves them in place, also
 //! after a power cut.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -14,7 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::changes::{self, Joined};
 use super::metadata::{self, ENDED, FETCHED, RUNNING};
-use super::{DATA, restore, steps};
+use super::rival::Fork;
+use super::{DATA, restore, steps, trial};
 use crate::host::files;
 use crate::host::system::Sysroot;
 
@@ -36,9 +38,9 @@ const CLEARED: &str = "/var/lib/mfs/incoming.cleared";
 const KILLED_AT: &str = "/run/cias/metadata-complete.json";
 
 /// How the folders with earlier histories begin; the number of the reign that replaced them follows.
-const ASIDE: &str = "before-reign-";
-/// How many of them are kept, and how many ends of histories a label knows.
-const KEPT: usize = 5;
+pub(super) const ASIDE: &str = "before-reign-";
+/// How many ends of histories a label knows. A former Master that returns later cannot list its lost changes.
+const ANCESTORS: usize = 100;
 
 /// The clients' sessions as the metadata server and the metalogger of 1.6.27 keep them.
 pub const SESSIONS: [&str; 2] = ["sessions.mfs", "sessions_ml.mfs"];
@@ -53,18 +55,21 @@ pub struct Mark {
 }
 
 /// Which history the files belong to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Label {
     /// The reign that began it.
     pub reign: u64,
     /// Where the histories before it were left, the latest first.
     pub after: Vec<Mark>,
+    /// The takeovers without a majority that some node may not know of yet, the earliest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forks: Vec<Fork>,
 }
 
 impl Label {
     /// This node's label.
     pub fn read(root: &Sysroot) -> Result<Self> {
-        Ok(Self::of(root, DATA)?.unwrap_or(Self { reign: FIRST, after: Vec::new() }))
+        Ok(Self::of(root, DATA)?.unwrap_or(Self { reign: FIRST, ..Self::default() }))
     }
 
     fn of(root: &Sysroot, folder: &str) -> Result<Option<Self>> {
@@ -77,12 +82,18 @@ impl Label {
     #[must_use]
     pub fn followed_by(&self, reign: u64, version: u64) -> Self {
         let left = Mark { history: self.reign, version };
-        Self { reign, after: std::iter::once(left).chain(self.after.iter().copied()).take(KEPT).collect() }
+        let after = std::iter::once(left).chain(self.after.iter().copied()).take(ANCESTORS).collect();
+        Self { reign, after, forks: self.forks.clone() }
+    }
+
+    /// Is `history` this one, or one of those before it?
+    pub fn descends_from(&self, history: u64) -> bool {
+        self.reign == history || self.after.iter().any(|left| left.history == history)
     }
 }
 
 /// What a node has, in short.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// Its history.
     pub label: Label,
@@ -92,6 +103,9 @@ pub struct Summary {
     pub is_origin: bool,
     /// That server ended in order or with a complete log, so that no change is missing.
     pub is_complete: bool,
+    /// When its last change was made, in seconds since 1970; 0 if no log has it, or an earlier release tells it.
+    #[serde(default)]
+    pub changed_at: u64,
 }
 
 impl Summary {
@@ -107,13 +121,16 @@ pub struct Holding {
     pub summary: Summary,
     /// The newest whole file of metadata.
     pub base: File,
+    /// The name of that file.
+    pub base_name: &'static str,
     /// The changes since.
     pub changes: Joined,
     /// The clients' sessions; 3.0 has them in the metadata.
     pub sessions: Vec<u8>,
 }
 
-fn path(root: &Sysroot, name: &str) -> PathBuf {
+/// The path of the file `name` in [`DATA`].
+pub fn path(root: &Sysroot, name: &str) -> PathBuf {
     root.path(&format!("{DATA}/{name}"))
 }
 
@@ -141,9 +158,37 @@ pub fn holding(root: &Sysroot) -> Result<Holding> {
     let sessions = SESSIONS.iter().find_map(|name| fs::read(path(root, name)).ok()).unwrap_or_default();
     // A file that was restored and never served has the same name, and no log of the server beside it.
     let is_complete = name == ENDED && logs.iter().any(|(name, _)| name.starts_with("changelog."));
-    let mut summary = Summary { label: Label::read(root)?, version: changes.next, is_origin, is_complete };
+    let last_lines = logs.iter().filter_map(|(_, bytes)| changes::lines(bytes).next_back());
+    let times =
+        last_lines.filter(|(number, _)| *number < changes.next).filter_map(|(_, line)| changes::time(line));
+    let changed_at = times.max().unwrap_or_default();
+    let mut summary =
+        Summary { label: Label::read(root)?, version: changes.next, is_origin, is_complete, changed_at };
     summary.is_complete |= root.json(KILLED_AT) == Some(summary.mark());
-    Ok(Holding { summary, base, changes, sessions })
+    Ok(Holding { summary, base, base_name: name, changes, sessions })
+}
+
+/// The size in bytes of this node's largest file of metadata.
+pub fn base_size(root: &Sysroot) -> u64 {
+    let files = [FETCHED, RUNNING, ENDED].into_iter().filter_map(|name| fs::metadata(path(root, name)).ok());
+    files.map(|file| file.len()).max().unwrap_or_default()
+}
+
+/// The names of the files that belong to this node's history.
+pub(super) fn own_files(root: &Sysroot) -> Result<Vec<String>> {
+    let names = metadata::names(root, DATA)?;
+    let known = metadata::known(names.iter().map(String::as_str));
+    let all = known.into_iter().chain(SESSIONS).chain([LABEL]);
+    Ok(all.filter(|name| path(root, name).exists()).map(str::to_owned).collect())
+}
+
+/// Puts those files onto the disk.
+pub fn sync(root: &Sysroot) -> Result<()> {
+    for name in own_files(root)? {
+        let synced = File::open(path(root, &name)).and_then(|file| file.sync_all());
+        synced.with_context(|| format!("syncing {DATA}/{name}"))?;
+    }
+    Ok(())
 }
 
 /// Notes that the metadata server has ended, and has logged all that it did.
@@ -166,7 +211,7 @@ fn logs(root: &Sysroot, from: u64) -> Result<Vec<(String, Vec<u8>)>> {
 }
 
 /// The number of the last change in a log, from its last lines alone.
-fn last_change(path: &Path) -> Option<u64> {
+pub(super) fn last_change(path: &Path) -> Option<u64> {
     const TAIL: u64 = 4096;
     let mut file = File::open(path).ok()?;
     let start = file.seek(SeekFrom::Start(file.metadata().ok()?.len().saturating_sub(TAIL))).ok()?;
@@ -181,14 +226,26 @@ pub fn reached(root: &Sysroot) -> Option<u64> {
     last_change(&path(root, "changelog.0.mfs")).map(|last| last + 1)
 }
 
+/// The changes from the number `from` on in the logs whose names begin with `prefix`, each once and in order.
+/// There may be holes, because old logs are deleted.
+pub(super) fn changes_from(root: &Sysroot, from: u64, prefix: &str) -> Result<Vec<u8>> {
+    let logs = logs(root, from)?;
+    let chosen = logs.iter().filter(|(name, _)| name.starts_with(prefix));
+    let mut lines = BTreeMap::new();
+    for (number, line) in
+        chosen.flat_map(|(_, bytes)| changes::lines(bytes)).filter(|(number, _)| *number >= from)
+    {
+        lines.entry(number).or_insert(line);
+    }
+    Ok(lines.into_values().flatten().copied().collect())
+}
+
 /// The changes by users that this node has and the history `new` has not.
 pub fn lost(root: &Sysroot, new: &Label) -> Result<Vec<u8>> {
     let own = Label::read(root)?.reign;
     let Some(left) = new.after.iter().find(|left| left.history == own) else { return Ok(Vec::new()) };
     // A metalogger that missed the takeover may have changes of the new history behind those of the old one.
-    let logs = logs(root, left.version)?;
-    let own = logs.iter().filter(|(name, _)| name.starts_with("changelog."));
-    let log = changes::join(own.map(|(_, bytes)| &bytes[..]), left.version)?.log;
+    let log = changes_from(root, left.version, "changelog.")?;
     let lines = changes::lines(&log).map(|(_, line)| line);
     Ok(lines.filter(|line| changes::is_by_a_user(line)).flatten().copied().collect())
 }
@@ -209,9 +266,9 @@ pub fn replace(root: &Sysroot, label: &Label) -> Result<()> {
     finish(root)
 }
 
-/// Was a [`replace`] cut short?
+/// Was a [`replace`] cut short, or is its history still on trial?
 pub fn is_unfinished(root: &Sysroot) -> bool {
-    root.has(COMPLETE) || root.has(CLEARED)
+    root.has(COMPLETE) || root.has(CLEARED) || trial::is_open(root)
 }
 
 /// The folder with the files that this `reign` has replaced.
@@ -224,10 +281,8 @@ pub fn finish(root: &Sysroot) -> Result<()> {
     if let Some(label) = Label::of(root, COMPLETE)? {
         let aside = root.path(&aside(label.reign));
         files::make_folder(&aside, 0o750)?;
-        let names = metadata::names(root, DATA)?;
-        let old = metadata::known(names.iter().map(String::as_str)).into_iter();
-        for name in old.chain(SESSIONS).chain([LABEL]).filter(|name| path(root, name).exists()) {
-            files::rename(&path(root, name), &aside.join(name))?;
+        for name in own_files(root)? {
+            files::rename(&path(root, &name), &aside.join(&name))?;
         }
         files::rename(&root.path(COMPLETE), &root.path(CLEARED))?;
     }
@@ -235,13 +290,6 @@ pub fn finish(root: &Sysroot) -> Result<()> {
         let new = root.path(CLEARED).join(&name);
         files::set_owner(&new, steps::account(root)?)?;
         files::rename(&new, &path(root, &name))?;
-    }
-    let names = metadata::names(root, DATA)?;
-    let mut reigns: Vec<u64> =
-        names.iter().filter_map(|name| name.strip_prefix(ASIDE)?.parse().ok()).collect();
-    reigns.sort_unstable();
-    for reign in reigns.into_iter().rev().skip(KEPT) {
-        files::remove_folder(&root.path(&aside(reign)))?;
     }
     files::remove_folder(&root.path(CLEARED))
 }

@@ -1,7 +1,8 @@
 use super::*;
 use crate::tree::Tree;
 
-fn node(files: &[(&str, &[u8])]) -> Tree {
+/// A node with these files in its data directory.
+pub(crate) fn node(files: &[(&str, &[u8])]) -> Tree {
     let (user, group) = (nix::unistd::getuid(), nix::unistd::getgid());
     let tree = Tree::from_text(&format!("/etc/passwd = mfs:x:{user}:{group}::/:\n{DATA}/\n"));
     for (name, bytes) in files {
@@ -72,12 +73,17 @@ fn a_replacement_that_was_cut_short_anywhere_ends_with_the_new_files_and_keeps_t
 }
 
 #[test]
-fn only_the_last_histories_are_kept() {
-    let tree = node(&[]);
-    for reign in 6..=12 {
-        begin(&tree.root()).unwrap();
-        replace(&tree.root(), &Label { reign, after: Vec::new() }).unwrap();
-    }
-    let kept: Vec<u64> = (6..=12).filter(|reign| tree.root().has(&aside(*reign))).collect();
-    assert_eq!(kept, [8, 9, 10, 11, 12]);
+fn lost_changes_are_listed_although_the_log_with_the_first_of_them_is_gone() {
+    let tree = node(&[("changelog.5.mfs", b"900: 9|CREATE(1,lost):8\n")]);
+    let new = Label::read(&tree.root()).unwrap().followed_by(2, 6);
+    assert_eq!(lost(&tree.root(), &new).unwrap(), b"900: 9|CREATE(1,lost):8\n");
+}
+
+#[test]
+fn a_label_and_a_summary_of_an_earlier_release_are_read_and_a_label_without_forks_is_written_as_before() {
+    let label = r#"{"reign":2,"after":[{"history":1,"version":6}]}"#;
+    let text = format!(r#"{{"label":{label},"version":9,"is_origin":true,"is_complete":false}}"#);
+    let summary: Summary = serde_json::from_str(&text).unwrap();
+    assert_eq!(serde_json::to_string(&summary.label).unwrap(), label);
+    assert_eq!((summary.version, summary.changed_at), (9, 0));
 }

@@ -35,6 +35,7 @@ pub const TABLE: &[Row] = &[
     both(File::Master, "WORKING_USER", "not what the package was built with"),
     both(File::Master, "WORKING_GROUP", "as above"),
     both(File::Master, "DATA_PATH", "as above"),
+    both(File::Master, "BACK_LOGS", "the default of 50 hours can fill the system disk"),
     both(File::Master, "EXPORTS_FILENAME", "as above"),
     both(File::Master, "MATOML_LISTEN_HOST", "all addresses, as the role address comes and goes"),
     both(File::Master, "MATOCS_LISTEN_HOST", "as above"),
@@ -49,6 +50,8 @@ pub const TABLE: &[Row] = &[
     both(File::Metalogger, "WORKING_USER", "not what the package was built with"),
     both(File::Metalogger, "WORKING_GROUP", "as above"),
     both(File::Metalogger, "DATA_PATH", "as above"),
+    both(File::Metalogger, "BACK_LOGS", "the default of 50 hours can fill the system disk"),
+    both(File::Metalogger, "BACK_META_KEEP_PREVIOUS", "one earlier copy instead of three"),
     both(File::Metalogger, "META_DOWNLOAD_FREQ", "every hour, as a restore is the longer the older its base"),
     both(
         File::Metalogger,

@@ -22,8 +22,12 @@ pub mod metadata;
 pub mod parse;
 pub mod restore;
 pub mod resume;
+pub mod retention;
+pub mod rival;
 pub mod shutdown;
+pub mod soft_mount;
 pub mod steps;
+pub mod trial;
 pub mod web;
 
 /// The only name by which the metadata server is found. `/etc/hosts` resolves it to the role address.

@@ -19,7 +19,7 @@ use super::{DATA, USER};
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::{Command, Output};
-use crate::host::system::System;
+use crate::host::system::{Sysroot, System};
 
 /// The folder in which it is restored.
 const STAGE: &str = "/var/lib/mfs/restore";
@@ -135,6 +135,20 @@ pub fn replay(
         Err(found) => found,
     };
     Ok(Err(format!("what was restored {found}, wanted {wanted}, one more than the last change in its logs")))
+}
+
+/// Renames the files that a server of 3.0 or 4 has saved outside its directory when its disk was full. A restore
+/// would prefer them to its own base, whichever history they are of (docs/facts.md 18).
+pub fn hide_emergency_files(root: &Sysroot) -> Result<()> {
+    for directory in
+        ["", "/tmp", "/var", "/usr", "/usr/share", "/usr/local", "/usr/local/var", "/usr/local/share"]
+    {
+        let file = format!("{directory}/metadata.mfs.emergency");
+        if root.has(&file) {
+            files::rename(&root.path(&file), &root.path(&format!("{file}.old")))?;
+        }
+    }
+    Ok(())
 }
 
 fn open(path: &Path) -> Result<fs::File> {

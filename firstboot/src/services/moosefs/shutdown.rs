@@ -95,6 +95,12 @@ fn unmount(system: &System, answers: impl Fn() -> bool) -> Result<()> {
     detach(system)
 }
 
+/// Unmounts it unless the kernel finds it in use. Returns whether it did.
+pub(super) fn unmount_if_unused(system: &System) -> Result<bool> {
+    system.runner.output(&call(system, None))?;
+    Ok(mounted(&system.root) != Mounted::MooseFs)
+}
+
 /// Unmounts it at once, even if it is in use or does not respond.
 pub(super) fn detach(system: &System) -> Result<()> {
     system.runner.run(&call(system, Some("-l"))).map(drop)

@@ -150,13 +150,33 @@ pub fn deeds(found: &BTreeMap<String, Storage>, wanted: Vec<Wanted>) -> (Vec<Act
             warnings.push(sentence);
             continue;
         }
-        let differs = |(name, value): &(&'static str, String)| !is_same(storage.values.get(*name), value);
-        let changed: Vec<_> = wanted.changing.into_iter().filter(differs).collect();
+        let mut changed = Vec::new();
+        for (name, mut value) in wanted.changing {
+            let found = storage.values.get(name);
+            if name == "content" {
+                value = with_added_content(&value, found.map_or("", String::as_str));
+            }
+            if !is_same(found, &value) {
+                changed.push((name, value));
+            }
+        }
         if !changed.is_empty() {
             deeds.push(Action::Set(wanted.id, changed));
         }
     }
     (deeds, warnings)
+}
+
+/// The `wanted` content types, and those among `found` that a person has added.
+fn with_added_content(wanted: &str, found: &str) -> String {
+    let mut types: Vec<&str> = wanted.split(',').collect();
+    for added in found.split(',').map(str::trim) {
+        // Proxmox VE refuses `none` beside other types.
+        if !["", "none"].contains(&added) && !types.contains(&added) {
+            types.push(added);
+        }
+    }
+    types.join(",")
 }
 
 /// A warning for each NAS that is defined but disabled: by a person, or because the power failed before it
@@ -259,6 +279,18 @@ mod tests {
             let (deeds, warnings) = words(&FOUND.replace(from, to));
             assert_eq!((deeds.len(), warnings.len()), (2, 1), "{deeds:?}");
             assert!(warnings[0].contains(wanted) && warnings[0].contains("pvesm remove"), "{warnings:?}");
+        }
+    }
+
+    #[test]
+    fn content_types_that_a_person_has_added_stay() {
+        for (content, wanted) in [
+            ("iso,images,rootdir,backup,vztmpl", None),
+            ("rootdir,images", Some("set a_mfs -content images,iso,vztmpl,backup,rootdir")),
+            ("none", Some("set a_mfs -content images,iso,vztmpl,backup")),
+        ] {
+            let (calls, _) = words(&FOUND.replace("iso,images,backup,vztmpl", content));
+            assert_eq!(calls.iter().map(String::as_str).find(|call| call.contains("a_mfs")), wanted);
         }
     }
 

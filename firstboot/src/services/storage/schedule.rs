@@ -71,13 +71,25 @@ pub struct Wanted<'a> {
     /// The address for reports. vzdump of 3.2 mails one for each job, successful or not, but none without an
     /// address (docs/facts.md 19).
     pub mail: &'a str,
-    /// Is there a guest with the gateway's id? A job for a guest that does not exist fails on every node.
-    pub has_gateway: bool,
+    /// What VM 100 is.
+    pub gateway: Gateway,
+}
+
+/// Whether the site has a gateway VM.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gateway {
+    /// It has none, so VM 100 is backed up like any other guest.
+    None,
+    /// The VM does not exist just now. A job for it would fail on every node.
+    Missing,
+    /// The VM exists.
+    Present,
 }
 
 impl Wanted<'_> {
     /// The two lines; without `mails` as earlier versions wrote them, which had no address for reports.
-    fn lines(&self, mails: bool) -> [String; 2] {
+    fn lines(&self, mails: bool, excludes_gateway: bool) -> [String; 2] {
+        let exclude = if excludes_gateway { format!(" --exclude {GATEWAY}") } else { String::new() };
         let mail = if mails { format!(" --mailto {}", self.mail) } else { String::new() };
         let line = |time: &str, rest: String| {
             let fields: Vec<&str> = time.split_whitespace().collect();
@@ -97,7 +109,7 @@ impl Wanted<'_> {
             line(
                 &self.backup.guests,
                 format!(
-                    "--quiet 1 --mode snapshot --compress gzip --all 1 --exclude {GATEWAY} --storage {GUESTS_STORAGE}"
+                    "--quiet 1 --mode snapshot --compress gzip --all 1{exclude} --storage {GUESTS_STORAGE}"
                 ),
             ),
         ]
@@ -106,14 +118,15 @@ impl Wanted<'_> {
 
 /// Which of the two jobs this is: 0 saves only the gateway to its storage, 1 all other guests to theirs. Any
 /// other job is a person's.
-fn role(job: &Job) -> Option<usize> {
+fn role(job: &Job, wanted: &Wanted) -> Option<usize> {
     let gateway = GATEWAY.to_string();
+    let covers_all = wanted.gateway == Gateway::None && !job.options.contains_key("exclude");
     let is_gateways = job.guests.len() == 1 && job.guests.contains(&gateway);
     if is_gateways && job.has("storage", GATEWAY_STORAGE) {
         Some(0)
     } else if job.guests.is_empty()
         && job.has("all", "1")
-        && job.has("exclude", &gateway)
+        && (covers_all || job.has("exclude", &gateway))
         && job.has("storage", GUESTS_STORAGE)
     {
         Some(1)
@@ -135,22 +148,30 @@ pub fn corrected(text: Option<&[u8]>, wanted: &Wanted) -> Option<Vec<u8>> {
 
 /// The same for the gateway's job alone, which exists only while there is a gateway.
 pub fn gateways(text: Option<&[u8]>, wanted: &Wanted) -> Option<Vec<u8>> {
-    if wanted.has_gateway {
+    if wanted.gateway == Gateway::Present {
         return with(text, wanted, 0);
     }
-    let ours = [true, false].map(|mails| job(&wanted.lines(mails)[0]));
-    crontab::without(text?, |line| job(line).is_some_and(|found| ours.contains(&Some(found))))
+    let ours = [true, false].map(|mails| job(&wanted.lines(mails, true)[0]));
+    let rest = crontab::without(text?, |line| job(line).is_some_and(|found| ours.contains(&Some(found))))?;
+
+    // An ordinary VM 100 that loses its own job must be covered by the other one at once.
+    let covered = if wanted.gateway == Gateway::None { with(Some(&rest), wanted, 1) } else { None };
+    covered.or(Some(rest))
 }
 
 /// Corrects one of the two lines.
 fn with(text: Option<&[u8]>, wanted: &Wanted, at: usize) -> Option<Vec<u8>> {
-    let [line, earlier] = [true, false].map(|mails| wanted.lines(mails)[at].clone());
-    let (wanted, earlier) = (job(&line), job(&earlier));
+    let excludes_gateway = wanted.gateway != Gateway::None;
+    let line = wanted.lines(true, excludes_gateway)[at].clone();
+    let current = job(&line);
+    // What earlier versions wrote, or this one before the site got or lost its gateway.
+    let earlier = [(false, true), (true, !excludes_gateway)];
+    let earlier = earlier.map(|(mails, excludes_gateway)| job(&wanted.lines(mails, excludes_gateway)[at]));
     crontab::corrected(text.unwrap_or(HEAD.as_bytes()), &[&line], |_, line| match job(line) {
         None => Likeness::Other,
-        found if found == wanted => Likeness::Same,
-        found if found == earlier => Likeness::Earlier,
-        Some(found) if role(&found) == Some(at) => Likeness::Changed,
+        found if found == current => Likeness::Same,
+        found if earlier.contains(&found) => Likeness::Earlier,
+        Some(found) if role(&found, wanted) == Some(at) => Likeness::Changed,
         Some(_) => Likeness::Other,
     })
 }
@@ -162,7 +183,11 @@ mod tests {
     const MAIL: &str = "admin@example.com";
 
     fn with_guests(text: Option<&str>, backup: &Backup, has_gateway: bool) -> Option<String> {
-        let wanted = Wanted { backup, mail: MAIL, has_gateway };
+        with_gateway(text, backup, if has_gateway { Gateway::Present } else { Gateway::Missing })
+    }
+
+    fn with_gateway(text: Option<&str>, backup: &Backup, gateway: Gateway) -> Option<String> {
+        let wanted = Wanted { backup, mail: MAIL, gateway };
         super::corrected(text.map(str::as_bytes), &wanted).map(|text| String::from_utf8(text).unwrap())
     }
 
@@ -213,6 +238,25 @@ mod tests {
         ] {
             assert_eq!(with_guests(found.as_deref(), &backup(), has_gateway), wanted, "{found:?}");
         }
+    }
+
+    #[test]
+    fn without_a_gateway_vm_100_is_backed_up_like_any_guest() {
+        let others = LINES.lines().nth(1).unwrap();
+        let all = format!("{HEAD}{}\n", others.replace(" --exclude 100", ""));
+        let released = format!("{HEAD}{LINES}");
+        // A Master of an earlier version adds its own lines to the new one.
+        for found in
+            [None, Some(&released), Some(&format!("{all}{LINES}")), Some(&all.replace("0 2 ", "0 3 "))]
+        {
+            let text = with_gateway(found.map(String::as_str), &backup(), Gateway::None);
+            assert_eq!(text.as_ref(), Some(&all), "{found:?}");
+        }
+        assert_eq!(with_gateway(Some(&all), &backup(), Gateway::None), None);
+
+        let wanted = Wanted { backup: &backup(), mail: MAIL, gateway: Gateway::None };
+        assert_eq!(gateways(Some(released.as_bytes()), &wanted), Some(all.clone().into_bytes()));
+        assert_eq!(with_gateway(Some(&all), &backup(), Gateway::Missing), Some(format!("{HEAD}{others}\n")));
     }
 
     #[test]

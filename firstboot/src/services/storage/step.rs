@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::config::{self, Action, Storage};
-use super::schedule::{self, Wanted};
+use super::schedule::{self, Gateway, Wanted};
 use crate::cluster::members;
 use crate::host::files;
 use crate::host::runner::Command;
@@ -54,8 +54,14 @@ fn scheduled(root: &Sysroot, site: &Site, correct: schedule::Correct) -> Result<
     }
     let read = || std::fs::read(root.path(SCHEDULE)).with_context(|| format!("reading {SCHEDULE}"));
     let text = root.has(SCHEDULE).then(read).transpose()?;
-    let has_gateway = members::is_mounted(root) && guests::read(root)?.ids.contains_key(&schedule::GATEWAY);
-    let wanted = Wanted { backup: &site.backup, mail: mail::to(site), has_gateway };
+    let gateway = match site.gateway_vm() {
+        None => Gateway::None,
+        Some(id) if members::is_mounted(root) && guests::read(root)?.ids.contains_key(&id) => {
+            Gateway::Present
+        }
+        Some(_) => Gateway::Missing,
+    };
+    let wanted = Wanted { backup: &site.backup, mail: mail::to(site), gateway };
     Ok(correct(text.as_deref(), &wanted))
 }
 
@@ -203,7 +209,9 @@ mod tests {
 
     fn storages() -> Storages {
         let nas = "[[nas]]\nname = \"nas-1\"\naddress = \"10.253.1.1\"\n";
-        Storages::new(&from_text(&format!("{}{nas}", example())).unwrap())
+        let gateway = "[gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n\
+                       netmask = \"255.255.255.0\"\ngateway = \"192.168.56.1\"\n";
+        Storages::new(&from_text(&format!("{}{nas}{gateway}", example())).unwrap())
     }
 
     #[test]

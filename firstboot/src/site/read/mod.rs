@@ -8,14 +8,14 @@ mod servers;
 use std::net::Ipv4Addr;
 
 use super::gateway;
+use super::guests;
 use super::keys;
 use super::ports;
 use super::reader::Section;
 use super::shown::Show;
 use super::values::{self as judge, Network};
 use super::{
-    Backup, Enrol, General, Guests, Master, Moosefs, Net, Notify, PortRules, Power, Role, Secrets, Site,
-    Watch,
+    Backup, Enrol, General, Master, Moosefs, Net, Notify, PortRules, Power, Role, Secrets, Site, Watch,
 };
 
 const BOND_MODES: &[&str] =
@@ -70,7 +70,7 @@ pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
         nodes: servers::nodes(&root.section("nodes")),
         role: role(&root.section("role")),
         master: master(&root.section("master")),
-        guests: guests(&root.section("guests")),
+        guests: guests::read(&root.section("guests")),
         watch: watch(&root.section("watch")),
         power: power(&root.section("power")),
         install: servers::install(&root.section("install")),
@@ -277,13 +277,6 @@ fn master(section: &Section) -> Master {
     let watchdog = or(section.text("watchdog", judge::word(&["auto", "off"])), "auto");
     section.finish();
     Master { watchdog }
-}
-
-fn guests(section: &Section) -> Guests {
-    let takeover = or(section.text("takeover", judge::word(&["restart", "leave"])), "restart");
-    let watchdog = or(section.text("watchdog", judge::word(&["softdog", "hardware"])), "softdog");
-    section.finish();
-    Guests { takeover, watchdog }
 }
 
 fn watch(section: &Section) -> Watch {

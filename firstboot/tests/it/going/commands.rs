@@ -1,7 +1,10 @@
 //! `cias leave`, `remove`, `maintenance` and `chunkserver-auth`.
 
+use std::fs::File;
+
 use cias_firstboot::services::moosefs::auth;
 use cias_firstboot::site::installed;
+use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::Fate::{Died, Lives};
 use super::{master, says, shared};
@@ -25,6 +28,54 @@ fn a_node_that_cannot_give_all_away_does_not_begin_to_leave() {
         assert_eq!(shared(&node), before, "{wanted}");
         assert!(node.read("calls").lines().all(|call| call.ends_with(" list")), "{}", node.read("calls"));
     }
+}
+
+#[test]
+fn all_that_qm_migrate_would_refuse_is_listed_before_any_guest_moves() {
+    let node = master(&[Lives], "");
+    for (id, more) in [(101, ""), (102, "usb0: host=1:2\nide2: local:iso/a.iso,media=cdrom\n"), (103, "")] {
+        node.put(&format!("etc/pve/nodes/a/qemu-server/{id}.conf"), format!("{SHARED}{more}"));
+    }
+    node.put("var/lib/vz/images/103/vm-103-disk-1.raw", "left over from a moved disk");
+    node.answers("qm", Some("for id in 101 102 103; do echo $id name running 512 1.00 7; done"));
+
+    let before = shared(&node);
+    let obstacles = [
+        "guest 102 cannot move: it uses a card or a port of this server: remove usb0",
+        "guest 102 cannot move: ide2 has the local ISO local:iso/a.iso",
+        "guest 103 cannot move: it does not use the local disk local:103/vm-103-disk-1.raw",
+    ];
+    for words in ["leave --yes", "maintenance on"] {
+        says(&node, words, 5, &obstacles);
+    }
+    assert_eq!(shared(&node), before);
+    assert!(node.read("calls").lines().all(|call| call.ends_with(" list")), "{}", node.read("calls"));
+}
+
+#[test]
+fn a_vm_that_qm_list_hides_keeps_its_node_from_going() {
+    let node = master(&[Lives], "");
+    node.put("etc/pve/nodes/b/qemu-server/101.conf", SHARED);
+    // This process plays the guest's, which holds a lock on its pid file.
+    let pid_file = File::create(node.put("var/run/qemu-server/101.pid", "")).unwrap();
+    fcntl_lock(&pid_file, FlockOperation::LockExclusive).unwrap();
+    says(&node, "maintenance on", 5, &["guest 101 runs here but belongs to another node"]);
+}
+
+#[test]
+fn a_site_maintenance_begins_on_no_node_if_one_has_the_last_release() {
+    let node = master(&[Lives], "");
+    node.answers("ssh", Some("exit 2"));
+    says(&node, "maintenance on --site", 5, &["b has an older version"]);
+    assert_eq!(node.json(&["status"])["site_maintenance"], false);
+    says(&node, "maintenance off --site", 0, &["the site is not in maintenance"]);
+}
+
+#[test]
+fn a_node_does_not_leave_with_chunks_that_wait_for_a_decision() {
+    let node = master(&[Lives], "");
+    node.put("var/lib/cias/rival-chunks.json", r#"{"term": 3, "since": 0}"#);
+    says(&node, "leave --yes", 5, &["`cias rival-chunks`"]);
 }
 
 #[test]
@@ -63,12 +114,13 @@ fn a_removal_tells_the_fate_of_each_guest_and_waits_for_the_name() {
         );
     }
     node.put("mnt/mfs/a/dump/vzdump-qemu-102-2014_03_10-01_00_00.vma", "");
+    node.answers("vma", Some("echo 'virtio0: local:102/disk.raw'"));
     let before = shared(&node);
     let plan = [
         "c is silent. MAKE SURE THAT IT IS OFF",
         "guest 101 goes to another node, with its own disks",
         "guest 102 is RESTORED on another node from /mnt/mfs/a/dump/vzdump-qemu-102-",
-        "left to you: guest 103 has its disks on c, and no archive",
+        "left to you: guest 103 has its disks on c, and no archive: no archive of it was found on MooseFS or a NAS",
     ];
     for name in ["c", "C.example.com", "10.254.1.2"] {
         says(&node, &format!("remove {name} --dry-run"), 0, &plan);

@@ -1,5 +1,7 @@
 //! `cias watch`: when a node is not removed, and when a server is switched off.
 
+use cias_firstboot::master::guests::site_maintenance;
+
 use super::Fate::{Died, Lives, ShutDown, Unguarded};
 use super::{hears, master, says, shared};
 use crate::support::node::Node;
@@ -14,9 +16,9 @@ fn where_a_person_must_decide_the_node_stays_and_one_mail_has_the_command() {
         (&[Unguarded, Lives], "", None, "its guests may still run"),
         (&[Died, Lives], "", Some(("openvz/110.conf", String::new())), "it has containers"),
         (&[Died, Lives], "[guests]\ntakeover = \"leave\"\n", machine("a_mfs"), "guests.takeover"),
-        (&[Died, Lives], "", machine("local"), "guests have their disks on it"),
         // Nothing speaks against it, but nobody can tell whether it has the only copy of a chunk.
         (&[Died, Lives], "", machine("a_mfs"), "MooseFS is not installed"),
+        (&[Died, Lives], "", machine("local"), "MooseFS is not installed"),
     ] {
         let node = master(others, site);
         if let Some((file, text)) = guest {
@@ -87,6 +89,36 @@ fn guests_end_before_their_node_unless_the_line_returns_in_time() {
     says(&node, "watch power --later 30", 0, &["shuts down now"]);
     let calls = node.read("calls");
     assert!(calls.ends_with("qm shutdown 101 -timeout 120 -forceStop 1\npoweroff \n"), "{calls}");
+}
+
+#[test]
+fn one_reading_of_a_low_battery_shuts_nothing_down() {
+    let node = with_power("\"10.0.9.1\"");
+    let once = "test $1 = -l && echo ups && exit; test -e $ROOT/was-read && echo OL && exit; : >$ROOT/was-read; echo OB LB";
+    node.answers("upsc", Some(once));
+    says(&node, "watch power", 0, &["the UPS reports a low battery", "the power is on"]);
+    assert!(!node.read("calls").contains("poweroff"), "{}", node.read("calls"));
+    assert_eq!(node.read("mails"), "");
+}
+
+#[test]
+fn while_the_site_is_in_maintenance_no_watcher_acts_and_the_time_begins_again_afterwards() {
+    let node = master(&[Died, Lives], "[power]\ntargets = [\"10.0.9.1\"]\n");
+    line(&node, true);
+    says(&node, "watch power", 0, &["the power is on"]);
+    says(&node, "watch nodes", 0, &["b is silent, and has 30 more minutes"]);
+
+    site_maintenance::begin(&node.root()).unwrap();
+    line(&node, false);
+    says(&node, "watch power --later 99 --dry-run", 0, &["the power is on"]);
+    for watcher in ["nodes", "mounts", "health"] {
+        says(&node, &format!("watch {watcher} --later 99"), 0, &["the site is in maintenance"]);
+    }
+    says(&node, "status", 0, &["the site is in maintenance"]);
+    assert_eq!(node.read("mails"), "");
+
+    site_maintenance::end(&node.root()).unwrap();
+    says(&node, "watch nodes --later 99", 0, &["b is silent, and has 30 more minutes"]);
 }
 
 #[test]

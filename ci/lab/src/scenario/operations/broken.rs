@@ -88,6 +88,9 @@ pub fn two_histories(rack: &mut Rack) -> Result<()> {
 /// Holds while pmxcfs shows the quorum that it had, and takes no writes.
 const IS_FROZEN: &str = "grep '\"quorate\": 1' /etc/pve/.members && touch /etc/pve/x 2>&1 | grep busy";
 
+/// Makes a node freeze its local guests as soon as its lease ends.
+const FREEZE_LOCAL_GUESTS: &str = r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 0/' /etc/cias/site.toml";
+
 const KILL_COROSYNC: &str = "kill -KILL $(cat /run/corosync.pid)";
 
 /// When cman ends, pmxcfs keeps its last state. Nothing may act on that state.
@@ -99,6 +102,9 @@ pub fn cman_dead(rack: &mut Rack) -> Result<()> {
 }
 
 fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()> {
+    rack.servers[1].run(FREEZE_LOCAL_GUESTS)?;
+    rack.holds(1, r#"grep '"local_grace":{"secs":0,' /run/cias/steward.json"#)?;
+
     rack.servers[0].run("service cman stop")?;
     rack.holds(0, IS_FROZEN)?;
     for on in [0, 1] {

@@ -8,12 +8,21 @@ use crate::soak::storage::set_copies;
 
 const CONTAINER: &str = "echo 'VE_PRIVATE=\"/mnt/mfs/a/private/$VEID\"' >/etc/pve/local/openvz/110.conf && echo 'ONBOOT=\"yes\"' >>/etc/pve/local/openvz/110.conf && pvectl start 110";
 
+/// A container on the node's own disk, with 3 MB of files.
+const LOCAL_CONTAINER: &str = "mkdir -p /var/lib/vz/private/111/srv && head -c 3000000 /dev/zero >/var/lib/vz/private/111/srv/data \
+    && echo 'VE_PRIVATE=\"/var/lib/vz/private/$VEID\"' >/etc/pve/local/openvz/111.conf && pvectl start 111";
+
+/// Gives the site a gateway, so that VM 100 goes with the Master's role.
+const ADD_GATEWAY: &str = "sed -i 's/^\\[gateway\\]$/&\\nkind = \"appliance\"\\nproxmox_address = \"192.168.56.102\"/' /etc/cias/site.toml";
+
 pub fn leave(rack: &mut Rack) -> Result<()> {
     let first = &rack.servers[0];
     for (id, storage) in [(100, "local"), (101, "a_mfs"), (102, "local"), (103, "local")] {
         guest(rack, 0, id, storage)?;
     }
+    rack.on_each(ADD_GATEWAY)?;
     first.run(CONTAINER)?;
+    first.run(LOCAL_CONTAINER)?;
     // Some of these have their only copy on each node.
     first.run(&format!("qm stop 103 && mkdir /mnt/mfs/one && {}", set_copies(1, "/mnt/mfs/one")))?;
     first.run("for i in {1..12}; do echo $i >/mnt/mfs/one/$i; done")?;
@@ -33,6 +42,7 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
         &[
             "guest 101 goes to pve-rack-a-1-2 while it runs",
             "guest 102 goes to pve-rack-a-1-2 and is SHUT DOWN",
+            "guest 111 goes to pve-rack-a-1-2 and is SHUT DOWN meanwhile: 3 MB",
         ],
     )?;
     runs_on(rack, 101, 0)?;
@@ -44,6 +54,7 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
     rack.whole(2)?;
     [(100, 1), (101, 2), (102, 2)].into_iter().try_for_each(|(id, at)| runs_on(rack, id, at))?;
     rack.servers[2].run("qm status 103 | grep stopped && grep -q 0-1 /var/lib/vz/images/102/disk.raw && pvectl list | grep running")?;
+    rack.servers[2].run("pvectl list | grep '111.*running' && [ -s /var/lib/vz/private/111/srv/data ]")?;
     rack.on_each(
         "vma config /var/lib/vz/dump/zentyal.tar.vma && cat /mnt/mfs/one/{1..12} | cmp - <(seq 12)",
     )?;
@@ -71,7 +82,7 @@ pub fn populate(rack: &Rack, at: usize) -> Result<()> {
         guest(rack, at, id, storage)?;
     }
     rack.servers[at].run(&format!("qm stop 102 && qm stop 104 && sed -i /onboot/d /etc/pve/local/qemu-server/10[24].conf && vzdump 102 -storage a_mfs && {CONTAINER}"))?;
-    rack.on_each("grep -F '\"guests\":[101,103]' /run/cias/guard.json")
+    rack.on_each("grep -F '\"guests\":[101]' /run/cias/guard.json | grep -F '\"local\":[103]'")
 }
 
 /// What must have become of them.

@@ -9,6 +9,9 @@ mod going_cut;
 mod mounts;
 mod package_mismatch;
 mod power;
+mod refusals;
+mod restores;
+mod unattended;
 
 use anyhow::Result;
 
@@ -46,6 +49,12 @@ pub const ALL: &[Scenario] = &[
         "the dead founder is removed, boots again and joins as a new node"
     ),
     scenario!(
+        "restores",
+        3,
+        restores::run,
+        "restores refuse another guest's archive and keep shared disks; the old node keeps its disks, and `cias revert` goes back"
+    ),
+    scenario!(
         "remove-living",
         2,
         going::remove_living,
@@ -56,6 +65,36 @@ pub const ALL: &[Scenario] = &[
         3,
         going::maintenance,
         "a node in maintenance is off without alarm and gets its guests back; without that it is removed"
+    ),
+    scenario!(
+        "maintenance-refusals",
+        3,
+        refusals::migrations,
+        "all that `qm migrate` refuses is listed beforehand, and no migration overwrites a file"
+    ),
+    scenario!(
+        "maintenance-last-copy",
+        3,
+        refusals::last_copy,
+        "a maintenance waits for the copies of the node's chunks, or is refused"
+    ),
+    scenario!(
+        "site-maintenance",
+        3,
+        unattended::site_maintenance,
+        "while the site is in maintenance a node is cut off, and its guest is neither frozen nor taken"
+    ),
+    scenario!(
+        "watcher-restores",
+        3,
+        unattended::dead_node,
+        "a dead node's local guests are restored, and it stays while one of them has no backup"
+    ),
+    scenario!(
+        "doctor-guests",
+        3,
+        unattended::doctor,
+        "the doctor names a full system disk, a guest that runs twice and a frozen one"
     ),
     scenario!(
         "one-left-of-three",
@@ -160,7 +199,7 @@ fn formed(lab: &Lab, name: &str, count: usize, run: fn(&mut Rack) -> Result<()>)
 /// Starts a guest that writes to its disk, and waits until all nodes know that it runs.
 fn guest(rack: &Rack, at: usize, id: u32, storage: &str) -> Result<()> {
     rack.servers[at].run(&creation(id, storage, &format!("-journal /root/guest-{id}")))?;
-    rack.on_each(&format!("grep -E '\"guests\":\\[[0-9,]*{id}' /run/cias/guard.json"))
+    rack.all_know_that_it_runs(id)
 }
 
 /// Waits until a guest runs on exactly one server, and returns that.

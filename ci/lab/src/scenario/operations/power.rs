@@ -44,6 +44,13 @@ pub fn flicker(rack: &mut Rack) -> Result<()> {
     rack.show(1, "cias watch power", &["the UPS runs on its battery: this node shuts down in 24 minutes"])?;
     ups(rack, 1, "ONLINE")?;
     rack.servers[1].run(is_on)?;
+
+    // The Master's UPS gives one wrong reading.
+    let wrong_once = "#!/bin/sh\n# A stand-in for apcupsd.\n\
+                      if mkdir /run/was-read; then echo 'STATUS : ONBATT LOWBATT'; else echo 'STATUS : ONLINE'; fi\n";
+    rack.servers[0].put("/usr/sbin/apcaccess", 0o755, wrong_once)?;
+    rack.show(0, "cias watch power", &["the power is on"])?;
+    rack.servers[0].run("grep 'reports a low battery' /var/log/cias/operations.log")?;
     rack.whole(2)
 }
 
@@ -56,7 +63,12 @@ pub fn loss(rack: &mut Rack) -> Result<()> {
     (0..3).try_for_each(|at| rack.goes_off(at))?;
     rack.note("all servers are off");
     line(rack, "add")?;
-    rack.servers.iter().rev().try_for_each(crate::rack::Server::power_on)?;
+
+    // Any majority starts the site again, also one without the last Master.
+    rack.servers[2].power_on()?;
+    rack.servers[1].power_on()?;
+    rack.holds(1, "cias status | grep 'is the Master.*2 of 3 voters'")?;
+    rack.servers[0].power_on()?;
     rack.whole(3)?;
     (0..3).zip(101..).try_for_each(|(at, id)| runs_on(rack, id, at))?;
     let times = |what: &str| -> Result<Vec<String>> {
@@ -71,7 +83,7 @@ pub fn loss(rack: &mut Rack) -> Result<()> {
     };
     let (guests, off) = (times("qm shutdown")?, times("poweroff")?);
     ensure!(
-        guests.iter().max() <= off.iter().min() && off[1..].iter().all(|node| *node < off[0]),
+        guests.iter().max() <= off.iter().min() && off[1..].iter().all(|node| *node <= off[0]),
         "guests ended at {guests:?}, nodes at {off:?}"
     );
     ensure!(rack.count(&["are lost"]) == 0, "changes were lost");

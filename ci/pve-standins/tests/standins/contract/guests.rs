@@ -102,6 +102,8 @@ fn migrations([founder, second, third]: [Player; 3]) {
     second.must("qm start 120 && qm start 121 && qm start 122");
     second.replay("qm", &[123, 135, 143, 155]);
 
+    unrecorded_refusals(second, third.name);
+
     // The guest writes on the target, and never wrote on both nodes at once.
     third.wait_for(&format!("grep {} ../journal", third.name));
     third.must("qm stop 120 && [ $(cut -c10- ../journal | uniq | wc -l) -le 2 ]");
@@ -118,6 +120,29 @@ fn migrations([founder, second, third]: [Player; 3]) {
     second.must("echo 'lock: backup' >>etc/pve/local/qemu-server/102.conf");
     second.replay("vzdump", &[122]);
     second.replay("qm", &[191, 197, 203]);
+}
+
+/// Refusals that are taken from the source of Proxmox VE 3.2, as no recording has them.
+fn unrecorded_refusals(node: Player, target: &str) {
+    let clone = "QFI\\xfb\\0\\0\\0\\2\\0\\0\\0\\0\\0\\0\\0\\x14\\0\\0\\0\\4base";
+    node.must(&format!(
+        "mkdir -p var/lib/vz/images/124 && printf '{clone}' >var/lib/vz/images/124/clone.qcow2"
+    ));
+    for (line, reason) in [
+        ("ide2: local:iso/deleted.iso,media=cdrom", "does not exist"),
+        ("virtio0: local:121/vm-121-disk-1.raw", "owned by other VM (owner = VM 121)"),
+        ("\n[before]\nide2: cdrom,media=cdrom", "cant migrate local cdrom drive"),
+        ("virtio0: local:124/clone.qcow2", "a clone of .base"),
+    ] {
+        node.lab.put(node.name, "etc/pve/local/qemu-server/124.conf", &format!("memory: 32\n{line}\n"));
+        node.must(&format!("! qm migrate 124 {target} >refusal && grep '{reason}' refusal"));
+    }
+
+    node.lab.put(node.name, "etc/pve/local/openvz/125.conf", "VE_PRIVATE=\"/opt/125\"\n");
+    node.must(&format!(
+        "! pvectl migrate 125 {target} >refusal && grep 'determine assigned storage' refusal"
+    ));
+    node.must("rm -r refusal var/lib/vz/images/124 etc/pve/local/{qemu-server/124,openvz/125}.conf");
 }
 
 /// The second node restores an archive like the gateway's.

@@ -90,9 +90,17 @@ pub(super) const MFSMOUNT: Row = Row {
     options: &["-o"],
     values: &[(
         "-o",
-        &["mfsmaster", "mfsport", "mfsbind", "mfsioretries", "mfsfsyncmintime", "direct_enable"],
+        &[
+            "mfsmaster",
+            "mfsport",
+            "mfsbind",
+            "mfsioretries",
+            "mfsfsyncmintime",
+            "mfserroronnospace",
+            "direct_enable",
+        ],
     )],
-    source: "MF mfsmount/main.c, read; `mfsfsyncmintime`: 3.0 and 4; `direct_enable`: the shipped 4 (facts.md 18)",
+    source: "MF mfsmount/main.c, read; `mfsfsyncmintime`, `mfserroronnospace`: 3.0 and 4; `direct_enable`: the shipped 4 (facts.md 18)",
 };
 
 pub(super) const MFSSETGOAL: Row = Row {

@@ -96,3 +96,21 @@ pub(super) const VZDUMP: Row = Row {
     values: &[],
     source: "PM bin/vzdump, read (facts.md 19)",
 };
+
+pub(super) const VZCTL: Row = Row {
+    program: "vzctl",
+    package: "vzctl",
+    version: "4.0",
+    options: &["stop"],
+    values: &[],
+    source: "PM PVE/VZDump/OpenVZ.pm calls it so, read",
+};
+
+pub(super) const VZRESTORE: Row = Row {
+    program: "vzrestore",
+    package: "pve-manager",
+    version: "3.2",
+    options: &["-storage"],
+    values: &[],
+    source: "PM bin/vzrestore and PVE/API2/OpenVZ.pm, read",
+};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::Serialize;
 
-use super::plan::Defect;
+use super::plan::{Defect, Plan};
 use super::world::Outcome;
 use super::{Request, trace};
 
@@ -34,6 +34,8 @@ pub struct CounterExample {
     pub again: String,
     /// The rule that was broken.
     pub broken: String,
+    /// The faults and commands of the run.
+    pub schedule: Vec<String>,
     /// What happened, in its order.
     pub events: Vec<String>,
 }
@@ -59,6 +61,7 @@ impl Report {
             nodes: one.nodes,
             again: again(request, one.seed),
             broken: one.broken.clone().unwrap_or_default(),
+            schedule: Plan::draw(one.seed, request.nodes, request.defect).schedule(),
             events: trace(&Request { seed: one.seed, ..*request }),
         });
         let mut gaps: Vec<Duration> = outcomes.iter().filter_map(|one| one.gap).collect();
@@ -79,10 +82,14 @@ impl Report {
             );
         }
         match &self.counter_example {
-            None => text += "never two Masters, no reign lost, and always a Master again\n",
+            None => text += "never two Masters, no term lost, no guest twice, and always a Master again\n",
             Some(found) => {
                 let _ = writeln!(text, "seed {} with {} nodes: {}", found.seed, found.nodes, found.broken);
-                let _ = writeln!(text, "`{}` repeats it; its events:", found.again);
+                let _ = writeln!(text, "`{}` repeats it; its schedule:", found.again);
+                for step in &found.schedule {
+                    let _ = writeln!(text, "  {step}");
+                }
+                text += "its events:\n";
                 for event in &found.events {
                     let _ = writeln!(text, "  {event}");
                 }

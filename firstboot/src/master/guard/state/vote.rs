@@ -4,10 +4,31 @@ use std::time::Duration;
 
 use super::{Guard, Output, Phase};
 use crate::election::{MachineId, Nonce};
-use crate::master::guard::message::{Ask, Ballot, Message};
+use crate::host::failpoint::is_left_out;
+use crate::master::guard::message::{Ask, Ballot, Message, NO_TERM};
 use crate::master::guard::timing::Timing;
 
 impl Guard {
+    /// Takes in the phase and the last vote of another node, which need not be a voter.
+    pub fn observe(&mut self, from: MachineId, phase: Phase, ballot: Ballot) {
+        let has_won = matches!(phase, Phase::Taker | Phase::Master) && ballot.to == Some(from);
+        let is_new_winner = has_won && ballot.reign > self.winner.reign;
+        let is_news = is_new_winner || ballot.reign > self.highest_term;
+        if !is_news || is_left_out("pre-vote") {
+            return;
+        }
+
+        self.highest_term = self.highest_term.max(ballot.reign);
+        if is_new_winner {
+            self.winner = ballot;
+        }
+    }
+
+    /// Has its vote been with nobody, not even itself, for so long?
+    pub fn has_been_free_for(&self, time: Duration, now: Duration) -> bool {
+        now >= self.bound + time
+    }
+
     /// Takes in a message that was proved to be new.
     pub fn hear(&mut self, from: MachineId, message: Message, now: Duration) -> Vec<Output> {
         let mut out = Vec::new();
@@ -21,8 +42,10 @@ impl Guard {
         }
         heard.1 = now;
         match message {
+            _ if self.grants_pre_vote(message) => self.count_pre_vote(from, now, &mut out),
             Message::Resign(reign) if self.ballot == (Ballot { reign, to: Some(from) }) => self.bound = now,
             Message::Hello | Message::Resign(_) => {}
+            Message::Ask(ask) if ask.reign == NO_TERM => self.answer_pre_vote(from, ask, now, &mut out),
             Message::Ask(ask) => self.answer(from, ask, now, &mut out),
             Message::Vote { reign, round } => {
                 if let Some(found) =
@@ -37,13 +60,20 @@ impl Guard {
         out
     }
 
+    /// Of two candidates the one with the lower priority gives way.
+    pub(super) fn gives_way_to(&self, from: MachineId, ask: Ask) -> bool {
+        (ask.priority, from) > (self.start.priority, self.start.me)
+    }
+
     fn answer(&mut self, from: MachineId, ask: Ask, now: Duration, out: &mut Vec<Output>) {
-        let is_higher = (ask.priority, from) > (self.start.priority, self.start.me);
-        if self.phase == Phase::Candidate && is_higher {
+        if self.phase == Phase::Candidate && self.gives_way_to(from, ask) {
             self.pauses = now + self.start.timing.vote;
         }
         let Ballot { reign, to } = self.ballot;
-        if ask.reign < reign || ask.reign == reign && to != Some(from) {
+        let wanted = Ballot { reign: ask.reign, to: Some(from) };
+        // A term has only one winner, so those that voted for a loser may follow the winner in the same term.
+        let follows_winner = ask.reign == reign && wanted == self.winner;
+        if self.ballot.excludes(wanted) && !follows_winner {
             out.push(Output::Answer(from, Message::Later(reign)));
             return;
         }
@@ -54,7 +84,7 @@ impl Guard {
         self.end(now, out);
         self.campaign = None;
         self.start.is_boot = false;
-        self.vote(Ballot { reign: ask.reign, to: Some(from) }, now, out);
+        self.vote(wanted, now, out);
         out.push(Output::Answer(from, Message::Vote { reign: ask.reign, round: ask.round }));
     }
 

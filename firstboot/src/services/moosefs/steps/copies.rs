@@ -9,6 +9,7 @@ use super::super::conf::DataDisk;
 use super::super::decide::{self, Chunkserver, trash_time};
 use super::super::dialect::Dialect;
 use super::super::{ask, goal, metadata};
+use super::daemons::wants_chunkserver;
 use super::mount::{Mounted, POINT, await_server, is_dead, mounted};
 use super::{Node, Part, data_disks};
 use crate::host::files;
@@ -70,7 +71,7 @@ fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Acti
     let point = system.root.path(POINT).display().to_string();
     let servers = servers(node, dialect)?;
     let mut deeds = Vec::new();
-    if !is_known(node, &servers) && data_disks(system)?.iter().any(DataDisk::is_usable) {
+    if !is_known(node, &servers) && wants_chunkserver(system, &data_disks(system)?) {
         deeds.push(Action::Await);
     }
     if node.office.is_master() {
@@ -112,7 +113,7 @@ impl Part for Copies {
 
     fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>> {
         await_server(node, system)?;
-        if data_disks(system)?.iter().any(DataDisk::is_usable) {
+        if wants_chunkserver(system, &data_disks(system)?) {
             let look = || is_known(node, &servers(node, dialect).ok()?).then_some(());
             await_until(system.runner, KNOWN, look)?.ok_or_else(|| {
                 Class::TryLater.error(format!(

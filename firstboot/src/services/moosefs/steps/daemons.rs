@@ -6,7 +6,7 @@ use anyhow::Result;
 use super::super::conf::{DataDisk, State};
 use super::super::daemon::Daemon;
 use super::super::dialect::Dialect;
-use super::super::{DATA, USER};
+use super::super::{DATA, USER, rival};
 use super::{Node, Part, account, data_disks, is_owned, require_master};
 use crate::host::files;
 use crate::host::system::System;
@@ -21,6 +21,11 @@ struct Missing {
     daemons: Vec<(Daemon, &'static str)>,
 }
 
+/// Should this node run a chunkserver? One without a disk exits at once.
+pub(super) fn wants_chunkserver(system: &System, disks: &[DataDisk]) -> bool {
+    disks.iter().any(DataDisk::is_usable) && !rival::is_kept_out(&system.root)
+}
+
 fn look(system: &System, disks: &[DataDisk]) -> Result<Missing> {
     let account = account(&system.root)?;
     // 1.6.27's packages leave this folder to root. Only their boot scripts change that, and they are
@@ -28,8 +33,7 @@ fn look(system: &System, disks: &[DataDisk]) -> Result<Missing> {
     let mut folders = vec![DATA.to_owned()];
     folders.extend(disks.iter().filter(|disk| disk.state == State::Good).map(|disk| disk.point.clone()));
     folders.retain(|folder| !is_owned(&system.root, folder, account));
-    // A chunkserver without a disk exits at once.
-    let wanted = disks.iter().any(DataDisk::is_usable).then_some(Daemon::Chunkserver);
+    let wanted = wants_chunkserver(system, disks).then_some(Daemon::Chunkserver);
     let mut daemons = Vec::new();
     for daemon in wanted.into_iter().chain([Daemon::Metalogger]) {
         daemons.extend(daemon.missing(system)?.map(|word| (daemon, word)));
@@ -70,7 +74,9 @@ impl Part for Daemons {
         let missing = look(system, &disks)?;
         let owning = missing.folders.iter().map(|folder| format!("give {folder} to {USER}"));
         let running = missing.daemons.iter().map(|(daemon, word)| daemon.sentence(word));
-        Ok(Finding { todo: owning.chain(running).collect(), warnings: warnings(&disks) })
+        let mut warnings = warnings(&disks);
+        warnings.extend(rival::kept_out(&system.root).map(|why| format!("MooseFS: {why}")));
+        Ok(Finding { todo: owning.chain(running).collect(), warnings })
     }
 
     fn apply(&self, node: &Node, _: &dyn Dialect, system: &System) -> Result<Vec<String>> {

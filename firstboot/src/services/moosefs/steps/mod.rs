@@ -19,6 +19,8 @@ mod point;
 pub(super) mod testing;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod upgrade_tests;
 
 pub use missing::missing;
 pub use mount::{Mounted, POINT, mounted};

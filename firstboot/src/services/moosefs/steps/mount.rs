@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::super::dialect::Dialect;
-use super::super::{MASTER, ask, direct_io};
+use super::super::{MASTER, ask, direct_io, soft_mount};
 use super::{Node, Part, point, require_master};
 use crate::host::mounts;
 use crate::host::outcome::Class;
@@ -61,6 +61,11 @@ pub(super) fn is_dead(node: &Node, system: &System) -> bool {
     node.net.answers(node.site.network.vip, ask::PORT) && node.net.is_dead(&system.root.path(POINT))
 }
 
+/// Can a mount of an earlier release be replaced now? Without a metadata server there would be no new one.
+fn can_harden(node: &Node, system: &System) -> bool {
+    soft_mount::can_be_replaced(&system.root) && node.net.answers(node.site.network.vip, ask::PORT)
+}
+
 /// The error for another file system at the mount point: a person must decide about it.
 pub(super) fn refuse_other(kind: &str) -> anyhow::Error {
     Class::Refused.error(format!("{POINT}: found a file system of type {kind} mounted there, wanted MooseFS or nothing: `umount {POINT}`"))
@@ -81,11 +86,12 @@ pub(super) fn await_server(node: &Node, system: &System) -> Result<()> {
 fn mount(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
     // From the node's own address, on the Master too: connections from the role address break when it moves.
     let common = format!("mfsmaster={MASTER},mfsport={},mfsbind={}", ask::PORT, node.place.address);
-    let mut options = vec![common.as_str()];
+    let mut options = vec![common.as_str(), soft_mount::RETRY_FOREVER];
     options.extend(dialect.mount_options());
     options.extend(direct_io::mount_option(&system.root, dialect));
     let options = options.join(",");
 
+    soft_mount::note_hard(&system.root)?;
     let path = system.root.path(POINT).display().to_string();
     let mut said = String::new();
     let mut try_it = || -> Result<bool> {
@@ -118,7 +124,15 @@ impl Part for Mount {
                     "unmount {POINT}, whose mfsmount has ended, and mount MooseFS there again"
                 )));
             }
-            Mounted::MooseFs => return Ok(Finding::done()),
+            Mounted::MooseFs if can_harden(node, system) => {
+                return Ok(Finding::todo(format!(
+                    "mount {POINT} again, which nothing uses now, so that it waits for a Master instead of failing"
+                )));
+            }
+            Mounted::MooseFs => {
+                let warnings = Vec::from_iter(soft_mount::warning(&system.root));
+                return Ok(Finding { todo: Vec::new(), warnings });
+            }
             Mounted::Other(kind) => return Err(refuse_other(&kind)),
             Mounted::Nothing => {}
         }
@@ -132,7 +146,14 @@ impl Part for Mount {
 
     fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>> {
         if mounted(&system.root) == Mounted::MooseFs {
-            shutdown::detach(system)?;
+            if is_dead(node, system) {
+                shutdown::detach(system)?;
+            } else if !can_harden(node, system) {
+                return Ok(Vec::new());
+            } else if !shutdown::unmount_if_unused(system)? {
+                soft_mount::note_busy(&system.root)?;
+                return Ok(Vec::from_iter(soft_mount::warning(&system.root)));
+            }
         }
         // Again, because somebody may have opened the folder since.
         point::close(system)?;

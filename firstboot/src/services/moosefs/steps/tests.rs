@@ -14,10 +14,10 @@ use crate::host::runner::fake::Fake;
 use crate::site::tests::example_site;
 use crate::tree::cluster::put;
 
-const MOUNT: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1";
+const MOUNT: &str =
+    "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000";
 /// 3.0 and 4 have an option for when files are written back.
-const NEW_MOUNT: &str =
-    "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsfsyncmintime=0";
+const NEW_MOUNT: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000,mfsfsyncmintime=0,mfserroronnospace";
 
 #[test]
 fn where_it_is_not_installed_one_warning_says_so_and_nothing_is_done() {

@@ -1,0 +1,227 @@
+//! `ci/soak --nemesis`: whole nodes in containers under a seeded random mix of faults and operator commands
+//! (docs/testing-failover.md). The three rules are checked all the time, and the site's recovery after each round.
+
+mod observer;
+mod recovery;
+mod rules;
+mod schedule;
+mod steps;
+mod trace;
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use self::observer::Observer;
+use self::schedule::Round;
+use crate::net::Net;
+use crate::rack::{GuestDisks, Rack};
+use crate::scenario::Lab;
+use crate::wait::TimeIsUp;
+
+/// The guests of the nodes. One node has only a local guest, so that nothing there calls for a reset.
+const GUESTS: [&[GuestDisks]; 5] = [
+    &[GuestDisks::Shared, GuestDisks::Local],
+    &[GuestDisks::Mixed, GuestDisks::Shared],
+    &[GuestDisks::Local],
+    &[GuestDisks::Shared, GuestDisks::Local],
+    &[GuestDisks::Mixed],
+];
+
+/// What is kept of each node's state after a failure, beside its logs.
+const STATE: &str = "cias status; tail -v /run/cias/*.json; ps -eo pid,stat,etimes,args; df /; \
+    timeout -s KILL 10 find /etc/pve/nodes/*/qemu-server /etc/pve/priv/cias /var/lib/vz/images -type f; \
+    timeout -s KILL 10 cat /etc/pve/.members; timeout -s KILL 40 cias doctor --patient";
+
+/// Has local guests restored within the length of a fault. By default that takes half an hour.
+const RESTORE_EARLY: &str = r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 1/' /etc/cias/site.toml && grep ^restore_minutes /etc/cias/site.toml";
+
+/// What to run.
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Seed of the first run, from which its schedule is drawn; the other runs have the next seeds
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// How many runs, each with a new cluster
+    #[arg(long, default_value_t = 3)]
+    runs: u64,
+    /// How many nodes; else 3, 4 and 5 by turns, as the seed says
+    #[arg(long, value_parser = clap::value_parser!(u8).range(3..=5))]
+    nodes: Option<u8>,
+    /// About how long the rounds of one run take
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1440))]
+    minutes: u32,
+    /// Leave out the rounds before this one
+    #[arg(long, default_value_t = 1, value_name = "ROUND")]
+    from_round: u32,
+    /// Print the schedules, and run nothing
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+/// All that decides one run.
+#[derive(Clone, Copy, Debug)]
+struct Plan {
+    seed: u64,
+    nodes: usize,
+    minutes: u32,
+    from_round: u32,
+}
+
+/// The run of CI.
+const SHORT: Plan = Plan { seed: 10, nodes: 3, minutes: 4, from_round: 1 };
+
+impl Options {
+    fn plans(&self) -> impl Iterator<Item = Plan> {
+        (0..self.runs).map(|run| {
+            let seed = self.seed.wrapping_add(run);
+            let nodes = self.nodes.map_or(3 + pick(seed, 3), usize::from);
+            Plan { seed, nodes, minutes: self.minutes, from_round: self.from_round }
+        })
+    }
+
+    /// The schedules of all runs.
+    pub fn schedules(&self) -> String {
+        self.plans().map(Plan::describe).collect()
+    }
+}
+
+/// A number below `count` that goes round with the seed.
+fn pick(seed: u64, count: usize) -> usize {
+    usize::try_from(seed % count as u64).unwrap_or_default()
+}
+
+/// Does all runs, also after one has failed. `lab_options` are repeated in the command that a failure prints.
+pub fn run(lab: &Lab, options: &Options, lab_options: &str) -> Result<()> {
+    let mut failed = Vec::new();
+    for plan in options.plans() {
+        match plan.run(lab, lab_options) {
+            Ok(()) => println!("seed {} with {} nodes passed", plan.seed, plan.nodes),
+            Err(error) => {
+                println!("FAILED: {error:#}");
+                failed.push(plan.seed);
+            }
+        }
+    }
+    ensure!(failed.is_empty(), "the seeds {failed:?} have failed");
+    Ok(())
+}
+
+/// The scenario `nemesis`.
+pub fn run_short(lab: &Lab) -> Result<()> {
+    SHORT.run(lab, "")
+}
+
+impl Plan {
+    /// Every fourth seed sets `guests.restore_minutes`.
+    fn restores_early(self) -> bool {
+        self.seed.is_multiple_of(4)
+    }
+
+    fn rounds(self) -> Vec<Round> {
+        let mut rounds = schedule::generate(self.seed, self.nodes, self.minutes);
+        rounds.retain(|round| round.number >= self.from_round);
+        rounds
+    }
+
+    fn describe(self) -> String {
+        let Self { seed, nodes, .. } = self;
+        let mut text =
+            format!("seed {seed} with {nodes} nodes; node 0 is the Master at the start of each round\n");
+        if self.restores_early() {
+            text += "  guests.restore_minutes = 1\n";
+        }
+        for round in self.rounds() {
+            let _ = writeln!(text, "  {round}");
+        }
+        text
+    }
+
+    fn run(self, lab: &Lab, lab_options: &str) -> Result<()> {
+        let Self { seed, nodes, minutes, from_round } = self;
+        let name = format!("nemesis-{seed}-{nodes}");
+        let directory = lab.folder.join(&name);
+
+        self.run_rounds(lab, &name, &directory).map_err(|error| {
+            if error.is::<TimeIsUp>() {
+                return error;
+            }
+            anyhow::anyhow!(
+                "{error:#}\n{}The timeline and the nodes' logs are in {}. To repeat the run:\n  \
+                 ci/soak --nemesis --runs 1 --seed {seed} --nodes {nodes} --minutes {minutes} --from-round {from_round}{lab_options}",
+                self.describe(),
+                directory.display()
+            )
+        })
+    }
+
+    fn run_rounds(self, lab: &Lab, name: &str, directory: &Path) -> Result<()> {
+        let rounds = self.rounds();
+        ensure!(!rounds.is_empty(), "the schedule ends before round {}: raise --minutes", self.from_round);
+
+        let net = Net::new()?;
+        let mut rack = Rack::new(lab, &net, name)?;
+        rack.form(self.nodes)?;
+        if self.restores_early() {
+            rack.on_each(RESTORE_EARLY)?;
+        }
+        self.create_guests(&rack)?;
+
+        let mut observer = Observer::new(&rack, directory)?;
+        observer.rules.restores_early = self.restores_early();
+        let result = run_observed(&mut observer, &rounds);
+        if let Err(error) = &result {
+            observer.log(&format!("FAILED: {error:#}"));
+            save_state(&rack, directory)?;
+        }
+        result
+    }
+
+    /// Each guest gets an archive, which is outdated a second later. VM 100 is among them: the site has no gateway.
+    fn create_guests(self, rack: &Rack) -> Result<()> {
+        let mut id = 100;
+        for (index, kinds) in GUESTS[..self.nodes].iter().enumerate() {
+            let node = (index + pick(self.seed / 3, self.nodes)) % self.nodes;
+            for disks in *kinds {
+                rack.create_guest(node, id, *disks)?;
+                id += 1;
+            }
+            rack.holds(node, "vzdump -all -storage a_mfs")?;
+        }
+        Ok(())
+    }
+}
+
+fn run_observed(observer: &mut Observer, rounds: &[Round]) -> Result<()> {
+    // The first poll opens the traces, and the second one reads them.
+    observer.poll()?;
+    let mut master = recovery::wait_for_recovery(observer, false)?;
+
+    for round in rounds {
+        observer.rack.note(&round.to_string());
+        observer.log(&round.to_string());
+        master = steps::run(observer, round, master)
+            .and_then(|may_unlock| recovery::wait_for_recovery(observer, may_unlock))
+            .map_err(|error| error.context(format!("round {}", round.number)))?;
+    }
+    Ok(())
+}
+
+/// Keeps what the logs do not have: the state of each node that is on, and the mails.
+fn save_state(rack: &Rack, directory: &Path) -> Result<()> {
+    std::fs::write(directory.join("mails"), rack.mail_texts().join("\n\n"))?;
+
+    let mut children = Vec::new();
+    for (node, server) in rack.servers.iter().enumerate() {
+        children
+            .extend(server.spawn(STATE, std::fs::File::create(directory.join(format!("{node}/state")))?)?);
+    }
+    // One that hangs ends with its node.
+    crate::wait::until(Duration::from_mins(1), || {
+        children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+        Ok(children.is_empty().then_some(()))
+    })?;
+    Ok(())
+}

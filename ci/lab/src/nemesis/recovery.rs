@@ -1,0 +1,206 @@
+//! After each round the site must recover by itself, and the disks must have every acknowledged block.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde::Deserialize;
+
+use super::observer::{Observer, now};
+use super::rules::{Found, check_disks};
+use super::trace::Block;
+use crate::rack::NAMES;
+
+/// A node that has booted waits two minutes for the last Master, and a chunk may stay locked for two more.
+const RECOVERY_LIMIT: Duration = Duration::from_mins(5);
+
+/// The pause between two checks that start programs on the nodes.
+const CHECK_PAUSE: Duration = Duration::from_secs(5);
+
+/// What an operator does for the guests that a backup or a migration of his has left locked.
+const UNLOCK_GUESTS: &str = "cd /etc/pve/local/qemu-server && for id in $(grep -ls ^lock: *.conf | cut -d. -f1); \
+    do echo unlocking guest $id; qm unlock $id && { qm resume $id || qm start $id; }; done";
+
+/// Prints `process of guest ID` for each guest's process, frozen or not.
+const GUEST_PROCESSES: &str = r"ps -eo args | sed -n 's|^guest-\([0-9]*\)/kvm .*|process of guest \1|p'";
+
+/// The site has not recovered yet, for this reason.
+struct Pending(anyhow::Error);
+
+/// Waits for the recovery, checks the disks, and returns the Master. The operator only helps if he `may_unlock`.
+pub fn wait_for_recovery(observer: &mut Observer, may_unlock: bool) -> Result<usize> {
+    let mut reason = String::new();
+    let mut next_check = Instant::now();
+    let master = observer.until(RECOVERY_LIMIT, |observer| {
+        if Instant::now() < next_check {
+            return Ok(None);
+        }
+        if may_unlock {
+            unlock_guests(observer)?;
+        }
+        let state = check_site(observer)?;
+        next_check = Instant::now() + CHECK_PAUSE;
+
+        let Err(Pending(error)) = state else { return Ok(state.ok()) };
+        let new_reason = format!("{error:#}");
+        if new_reason != reason {
+            observer.log(&format!("waiting: {new_reason}"));
+            reason = new_reason;
+        }
+        Ok(None)
+    })?;
+    let master = master.with_context(|| format!("no recovery: {reason}"))?;
+
+    let expected = observer.rules.expected_blocks();
+    check_disks(&expected, &read_disks(observer)?)?;
+    observer.rules.end_round(now())?;
+    observer.log(&format!("recovered; server {master} is the Master"));
+    Ok(master)
+}
+
+fn unlock_guests(observer: &mut Observer) -> Result<()> {
+    for node in 0..observer.rack.servers.len() {
+        let outcome = observer.query(node, UNLOCK_GUESTS)?;
+        if outcome.text.contains("unlocking") {
+            observer.log(&format!("server {node}: {}", outcome.text));
+        }
+    }
+    Ok(())
+}
+
+/// The Master of a site that has recovered. The cheapest checks come first. The outer error is a broken rule.
+fn check_site(observer: &mut Observer) -> Result<Result<usize, Pending>> {
+    let guests = match observer.rules.working_guests(now()) {
+        Ok(guests) => guests,
+        Err(error) => return Ok(Err(Pending(error))),
+    };
+
+    let mut statuses = Vec::new();
+    for node in 0..observer.rack.servers.len() {
+        statuses.push(observer.query(node, &format!("cias status; {GUEST_PROCESSES}"))?.text);
+    }
+    let master = match check_processes(&statuses, &guests).and_then(|()| agreed_master(&statuses)) {
+        Ok(master) => master,
+        Err(error) => return Ok(Err(Pending(error))),
+    };
+
+    let report = observer.query(master, "cias doctor --patient --json 2>/dev/null")?.text;
+    let is_still_so = observer.rules.working_guests(now()).is_ok_and(|later| later == guests);
+    let checked = check_doctor(&report).and_then(|()| {
+        ensure!(is_still_so, "guests have stopped or moved during the check");
+        Ok(master)
+    });
+    Ok(checked.map_err(Pending))
+}
+
+/// Each guest has one process. A frozen one that is left over elsewhere could be thawed later.
+fn check_processes(statuses: &[String], guests: &BTreeMap<u32, usize>) -> Result<()> {
+    for (id, node) in guests {
+        let line = format!("process of guest {id}");
+        let mut found = Vec::new();
+        for (at, status) in statuses.iter().enumerate() {
+            found.extend(status.lines().filter(|each| *each == line).map(|_| at));
+        }
+        ensure!(found == [*node], "guest {id} has processes on the servers {found:?}, wanted one on {node}");
+    }
+    Ok(())
+}
+
+/// The Master that `cias status` names on all nodes, each of which must hear all nodes as voters.
+fn agreed_master(statuses: &[String]) -> Result<usize> {
+    let count = statuses.len();
+    let mut masters = Vec::new();
+    for (node, status) in statuses.iter().enumerate() {
+        let votes = status
+            .lines()
+            .find(|line| line.starts_with("votes:") && line.contains(" voter"))
+            .unwrap_or(status);
+        let master = NAMES.iter().position(|name| votes.contains(&format!("{name} is the Master")));
+        match master {
+            Some(master) if votes.contains(&format!("; {count} of {count} voters")) => masters.push(master),
+            _ => bail!("server {node} lacks a Master or a voter: {votes}"),
+        }
+    }
+    ensure!(masters.iter().all(|master| *master == masters[0]), "the servers name the Masters {masters:?}");
+    Ok(masters[0])
+}
+
+#[derive(Deserialize)]
+struct DoctorReport {
+    findings: Vec<Finding>,
+}
+
+#[derive(Deserialize)]
+struct Finding {
+    node: String,
+    found: String,
+}
+
+/// The doctor may only find chunks that MooseFS is still copying, which it begins minutes after a fault, and disks
+/// that a restore has set aside. The rules decide whether that restore was right.
+fn check_doctor(json: &str) -> Result<()> {
+    let report: DoctorReport =
+        serde_json::from_str(json).with_context(|| format!("the doctor says {json:?}"))?;
+    let is_harmless =
+        |found: &str| found.contains(" 0 of them none: MooseFS") || found.contains("cias revert");
+    match report.findings.iter().find(|finding| !is_harmless(&finding.found)) {
+        Some(Finding { node, found }) => bail!("the doctor finds on {node}: {found}"),
+        None => Ok(()),
+    }
+}
+
+/// The blocks in all files on the guests' storages, as each node reads them. Archives do not count.
+fn read_disks(observer: &mut Observer) -> Result<Found> {
+    let line = format!("grep -raoE --exclude-dir=dump '{}' /var/lib/vz /mnt/mfs/a/images", Block::PATTERN);
+    let mut found = Found::new();
+    for node in 0..observer.rack.servers.len() {
+        let outcome = observer.query(node, &line)?;
+        let complaint = outcome.text.lines().find(|line| !line.starts_with('/')).unwrap_or_default();
+        ensure!(outcome.code == Some(0), "server {node} cannot read the guests' disks: {complaint}");
+
+        for (path, block) in outcome.text.lines().filter_map(|line| line.rsplit_once(':')) {
+            found.entry((node, path.to_owned())).or_default().insert(Block::parse(block)?);
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(master: usize, voters: &str) -> String {
+        format!("state: done\nvotes: {} is the Master in reign 2; {voters} voters are heard\n", NAMES[master])
+    }
+
+    #[test]
+    fn all_nodes_must_name_one_master_and_have_their_votes() {
+        let with_third =
+            |third: String| agreed_master(&[status(1, "3 of 3"), status(1, "3 of 3"), third]).ok();
+        assert_eq!(with_third(status(1, "3 of 3")), Some(1));
+        for third in
+            [status(2, "3 of 3"), status(1, "2 of 3"), status(1, "2 of 2"), "server 2 is off".to_owned()]
+        {
+            assert_eq!(with_third(third.clone()), None, "{third}");
+        }
+    }
+
+    #[test]
+    fn a_guest_must_have_one_process() {
+        let check =
+            |statuses: [&str; 2]| check_processes(&statuses.map(str::to_owned), &[(101, 1)].into()).is_ok();
+        assert!(check(["process of guest 1010", "process of guest 101"]));
+        assert!(!check(["process of guest 101", "process of guest 101"]));
+        assert!(!check(["", ""]));
+    }
+
+    #[test]
+    fn the_doctor_may_only_find_chunks_that_are_being_copied() {
+        let check =
+            |found: &str| check_doctor(&format!(r#"{{"findings": [{{"node": "a", "found": "{found}"}}]}}"#));
+        check_doctor(r#"{"findings": []}"#).unwrap();
+        check("3 chunks have too few copies, 0 of them none: MooseFS makes them").unwrap();
+        check("30 chunks have too few copies, 10 of them none: MooseFS makes them").unwrap_err();
+        check_doctor("server 0 is off").unwrap_err();
+    }
+}

@@ -1,0 +1,355 @@
+//! Checks the three rules of docs/failover.md against what guests record and what happens to nodes. Pure.
+//!
+//! It knows nothing of the product's own state, so a product that is wrong about itself cannot hide a violation.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+
+use super::trace::{Block, Event, Record, RunId};
+
+/// How long a guest with only local disks may stand still on a living node.
+const LOCAL_STALL_LIMIT: Duration = Duration::from_secs(12);
+
+/// How long any other guest may stand still on a healthy node of a healthy majority. An election takes less.
+const SHARED_STALL_LIMIT: Duration = Duration::from_secs(45);
+
+/// How many signs of life the replaced copy of a local guest may give while it is shut down. It gives two a second.
+const SHUTDOWN_HEARTBEATS: u32 = 60;
+
+/// An I/O error does not count if the node goes down this soon: its mount may end before its guests do.
+const FAILURE_GRACE: Duration = Duration::from_secs(10);
+
+/// A guest counts as working if each disk has acknowledged a block within so many milliseconds.
+const RECENT_WRITE: u64 = 5000;
+
+/// What the faults and commands of the present round excuse. The numbers are those of nodes.
+#[derive(Debug, Default)]
+pub struct Excuses {
+    /// Nodes with a fault, whose guests with shared disks may be frozen.
+    pub faulty: BTreeSet<usize>,
+    /// Nodes whose guests the operator stops or moves.
+    pub stopping_guests: BTreeSet<usize>,
+    /// Nodes that the operator or a power cut is about to take down.
+    pub going_down: BTreeSet<usize>,
+    /// Nodes whose election daemon does not feed the watchdog.
+    pub starving_watchdog: BTreeSet<usize>,
+    /// Nodes that the operator has declared dead, whose local guests may be restored from archives.
+    pub declared_dead: BTreeSet<usize>,
+}
+
+impl Excuses {
+    /// Whether a guest that last ran on this node may lose the newest blocks of a local disk to a restore.
+    fn allow_restore(&self, node: usize, restores_early: bool) -> bool {
+        let given_up = if restores_early { &self.faulty } else { &self.declared_dead };
+        // A guest that the operator was moving may have had its disk on another node than its last run.
+        given_up.contains(&node) || self.stopping_guests.contains(&node) && !given_up.is_empty()
+    }
+}
+
+/// One process of a guest.
+#[derive(Debug, Default)]
+struct Run {
+    node: usize,
+    disks: BTreeMap<usize, Disk>,
+    /// All its disks are local.
+    is_local: bool,
+    silent_for: Duration,
+    last_alive: u64,
+    heartbeats_since_replaced: u32,
+    has_node_gone_down: bool,
+    failure: Option<String>,
+}
+
+#[derive(Debug)]
+struct Disk {
+    path: String,
+    last_write: u64,
+}
+
+#[derive(Debug, Default)]
+struct Guest {
+    runs: BTreeMap<RunId, Run>,
+    /// The acknowledged blocks that its present disks must have.
+    current: BTreeSet<Block>,
+    /// The acknowledged blocks that a permitted restore has left behind. Some file must still have them.
+    left_behind: BTreeSet<Block>,
+}
+
+/// A node was reset while guests ran on it.
+#[derive(Debug)]
+struct Reset {
+    node: usize,
+    ended: Vec<(u32, RunId)>,
+}
+
+/// All that is known about the guests.
+#[derive(Debug)]
+pub struct Rules {
+    pub excuses: Excuses,
+    /// The site has asked for local guests to be restored as soon as their node is unreachable.
+    pub restores_early: bool,
+    nodes: usize,
+    /// How many times longer guests may stand still, because the machine is slow.
+    slower: f64,
+    guests: BTreeMap<u32, Guest>,
+    resets: Vec<Reset>,
+    /// When the last round ended.
+    round_start: u64,
+}
+
+/// The blocks that must be found, with the node and path of their disk. Any file will do for those without one.
+pub type Expected = Vec<(Option<(usize, String)>, BTreeSet<Block>)>;
+
+/// The blocks in each file, by node and path.
+pub type Found = BTreeMap<(usize, String), BTreeSet<Block>>;
+
+fn is_shared(path: &str) -> bool {
+    path.starts_with("/mnt/")
+}
+
+impl Rules {
+    pub fn new(nodes: usize, slower: f64) -> Self {
+        Self {
+            excuses: Excuses::default(),
+            restores_early: false,
+            nodes,
+            slower,
+            guests: BTreeMap::new(),
+            resets: Vec::new(),
+            round_start: 0,
+        }
+    }
+
+    /// Takes a line of a trace in, and fails if it shows that a guest runs twice or has lost a block.
+    pub fn record(&mut self, record: &Record) -> Result<()> {
+        let guest = self.guests.entry(record.guest).or_default();
+        // Until a run has opened its disks, it counts as being of its predecessor's kind.
+        let is_local = guest.runs.values().next_back().is_some_and(|run| run.is_local);
+        let run =
+            guest.runs.entry(record.run).or_insert(Run { node: record.node, is_local, ..Run::default() });
+        run.last_alive = run.last_alive.max(record.time);
+        run.silent_for = Duration::ZERO;
+
+        match &record.event {
+            Event::Alive => {}
+            Event::Failed(reason) => run.failure = Some(reason.clone()),
+            Event::Opened { disk, path, writers } => {
+                run.disks.insert(*disk, Disk { path: path.clone(), last_write: 0 });
+                run.is_local = !run.disks.values().any(|disk| is_shared(&disk.path));
+                guest.check_opened_disk(record, *disk, writers, |node| {
+                    self.excuses.allow_restore(node, self.restores_early)
+                })?;
+            }
+            Event::Wrote { disk, number } => {
+                if let Some(disk) = run.disks.get_mut(disk) {
+                    disk.last_write = record.time;
+                }
+                let block = Block { guest: record.guest, disk: *disk, number: *number, run: record.run };
+                let is_newest = guest.runs.keys().next_back() == Some(&record.run);
+                if is_newest { &mut guest.current } else { &mut guest.left_behind }.insert(block);
+            }
+        }
+        guest.check_runs_once(record)
+    }
+
+    /// A node has lost power, was shut down or was reset.
+    pub fn node_went_down(&mut self, node: usize) {
+        let mut ended = Vec::new();
+        for (id, guest) in &mut self.guests {
+            let mut runs = guest.runs.iter_mut().peekable();
+            while let Some((run_id, run)) = runs.next() {
+                if run.node != node || run.has_node_gone_down {
+                    continue;
+                }
+                run.has_node_gone_down = true;
+                if runs.peek().is_none_or(|(successor, _)| **successor > self.round_start) {
+                    ended.push((*id, *run_id));
+                }
+            }
+        }
+
+        let is_planned = self.excuses.going_down.remove(&node);
+        if !is_planned && !self.excuses.starving_watchdog.contains(&node) && !ended.is_empty() {
+            self.resets.push(Reset { node, ended });
+        }
+    }
+
+    /// Lets time pass, and fails if a guest stands still or has failed that should run.
+    pub fn advance(&mut self, elapsed: Duration) -> Result<()> {
+        let has_healthy_majority = self.excuses.faulty.len() * 2 < self.nodes;
+        for (id, guest) in &mut self.guests {
+            let Some(run) = guest.runs.values_mut().next_back() else { continue };
+            if run.has_node_gone_down || self.excuses.going_down.contains(&run.node) {
+                continue;
+            }
+            run.silent_for += elapsed;
+            let (node, silent_for) = (run.node, run.silent_for);
+
+            if let Some(reason) = run.failure.as_ref().filter(|_| silent_for > FAILURE_GRACE) {
+                bail!("rule 3: guest {id} has ended with an I/O error on server {node}: {reason}");
+            }
+            if self.excuses.stopping_guests.contains(&node) {
+                continue;
+            }
+            if run.is_local && !self.restores_early {
+                ensure!(
+                    silent_for <= LOCAL_STALL_LIMIT.mul_f64(self.slower),
+                    "rule 3: guest {id} has only local disks, and has not run for {silent_for:.0?} on server {node}, which is on"
+                );
+            } else if has_healthy_majority && !self.excuses.faulty.contains(&node) {
+                ensure!(
+                    silent_for <= SHARED_STALL_LIMIT.mul_f64(self.slower),
+                    "rule 3: guest {id} has not run for {silent_for:.0?} on server {node}, although that and a majority have no fault"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// The node of each guest. Fails unless all guests have just written to all their disks.
+    pub fn working_guests(&self, now: u64) -> Result<BTreeMap<u32, usize>> {
+        let mut nodes = BTreeMap::new();
+        for (id, guest) in &self.guests {
+            let Some(run) = guest.runs.values().next_back() else { continue };
+            let is_recent = |time: u64| time + RECENT_WRITE > now;
+            let node = run.node;
+            ensure!(!run.has_node_gone_down, "guest {id} has not been started since server {node} went down");
+            ensure!(is_recent(run.last_alive), "guest {id} is frozen or has ended on server {node}");
+            ensure!(
+                !run.disks.is_empty() && run.disks.values().all(|disk| is_recent(disk.last_write)),
+                "guest {id} waits for a disk on server {node}"
+            );
+            nodes.insert(*id, node);
+        }
+        Ok(nodes)
+    }
+
+    /// Every block that has been acknowledged so far, and where it must be.
+    pub fn expected_blocks(&self) -> Expected {
+        let mut expected = Vec::new();
+        for guest in self.guests.values() {
+            let Some(run) = guest.runs.values().next_back() else { continue };
+            for (index, disk) in &run.disks {
+                let blocks = guest.current.iter().filter(|block| block.disk == *index).copied().collect();
+                expected.push((Some((run.node, disk.path.clone())), blocks));
+            }
+            expected.push((None, guest.left_behind.clone()));
+        }
+        expected
+    }
+
+    /// Ends a round after the site has recovered. Fails if a node was reset or a guest restarted without need.
+    pub fn end_round(&mut self, now: u64) -> Result<()> {
+        for Reset { node, ended } in std::mem::take(&mut self.resets) {
+            let has_moved_with_shared_disk = |(id, run): &(u32, RunId)| {
+                let runs = &self.guests[id].runs;
+                !runs[run].is_local && runs.range(run + 1..).next().is_some_and(|(_, next)| next.node != node)
+            };
+            let guests: Vec<u32> = ended.iter().map(|(id, _)| *id).collect();
+            ensure!(
+                ended.iter().any(has_moved_with_shared_disk),
+                "rule 3: server {node} was reset under the guests {guests:?}, although none with a shared disk went elsewhere"
+            );
+        }
+
+        for (id, guest) in &self.guests {
+            for (before, start) in guest.runs.values().zip(guest.runs.keys().skip(1)) {
+                let node = before.node;
+                let is_excused =
+                    self.excuses.faulty.contains(&node) || self.excuses.stopping_guests.contains(&node);
+                ensure!(
+                    *start <= self.round_start || is_excused,
+                    "rule 3: guest {id} was ended on server {node} and started again, although that server had no fault"
+                );
+            }
+        }
+
+        self.excuses = Excuses::default();
+        self.round_start = now;
+        Ok(())
+    }
+}
+
+impl Guest {
+    /// Rule 2. Records of different nodes arrive in any order, so each one is compared with all other runs.
+    fn check_runs_once(&mut self, record: &Record) -> Result<()> {
+        let id = record.guest;
+        let mut runs: Vec<(&RunId, &mut Run)> = self.runs.iter_mut().collect();
+        for index in 1..runs.len() {
+            let (start, new_node) = (*runs[index].0, runs[index].1.node);
+            let (old_id, old) = &mut runs[index - 1];
+            if old.last_alive <= start {
+                continue;
+            }
+
+            let (old_node, overlap) = (old.node, old.last_alive - start);
+            ensure!(
+                old.is_local && old_node != new_node,
+                "rule 2: guest {id} ran on server {old_node} {overlap} ms after its start on server {new_node}"
+            );
+            // The restored copy of a local guest has disks of its own, and the old copy may run to shut down.
+            if **old_id == record.run && record.event == Event::Alive {
+                old.heartbeats_since_replaced += 1;
+            }
+            ensure!(
+                old.heartbeats_since_replaced <= SHUTDOWN_HEARTBEATS,
+                "rule 2: guest {id} goes on running on server {old_node}, although a copy has started on server {new_node}"
+            );
+        }
+        Ok(())
+    }
+
+    /// Rule 1: a guest starts with all that it has written, unless the operator has given its local disk up.
+    fn check_opened_disk(
+        &mut self,
+        record: &Record,
+        disk: usize,
+        writers: &[RunId],
+        may_restore_from: impl Fn(usize) -> bool,
+    ) -> Result<()> {
+        let is_missing = |block: &Block| block.disk == disk && writers.get(block.number) != Some(&block.run);
+        let missing: Vec<Block> = self.current.extract_if(.., is_missing).collect();
+        let Some(first) = missing.first() else { return Ok(()) };
+
+        let mut earlier = self.runs.range(..record.run).rev();
+        let before = earlier.find_map(|(_, run)| Some((run.node, run.disks.get(&disk)?)));
+        let is_given_up = before.is_some_and(|(node, disk)| !is_shared(&disk.path) && may_restore_from(node));
+        ensure!(
+            is_given_up,
+            "rule 1: guest {} has started on server {} without {} acknowledged blocks of its disk {disk}, from number {} on",
+            record.guest,
+            record.node,
+            missing.len(),
+            first.number
+        );
+        self.left_behind.extend(missing);
+        Ok(())
+    }
+}
+
+/// Rule 1: no acknowledged block has been overwritten or deleted.
+pub fn check_disks(expected: &Expected, found: &Found) -> Result<()> {
+    for (file, blocks) in expected {
+        let is_there = |block: &Block| match file {
+            Some(file) => found.get(file).is_some_and(|blocks| blocks.contains(block)),
+            None => found.values().any(|blocks| blocks.contains(block)),
+        };
+        let missing: Vec<&Block> = blocks.iter().filter(|block| !is_there(block)).collect();
+        let Some(first) = missing.first() else { continue };
+
+        let place = match file {
+            Some((node, path)) => format!("{path} on server {node}"),
+            None => "every disk of the site, since a restore left them behind".to_owned(),
+        };
+        bail!(
+            "rule 1: {} acknowledged blocks are missing from {place}; the first is {first:?}",
+            missing.len()
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,304 @@
+//! Which faults and commands happen when. A schedule is a pure function of its seed, node count and length.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use fastrand::Rng;
+
+use crate::rack::Traffic;
+
+/// The seconds that a schedule plans for the site's recovery after each round.
+const PLANNED_RECOVERY: u32 = 40;
+
+/// The steps of a round begin within so many seconds.
+const START_SPREAD: u32 = 50;
+
+/// The lengths of steps in seconds. They end before an election, before guests move, after that, and after MooseFS
+/// would give a write up by default.
+const LENGTHS: [(RangeInclusive<u32>, u32); 4] = [(1..=12, 3), (13..=49, 4), (50..=110, 6), (200..=220, 1)];
+
+/// A daemon of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Daemon {
+    Elector,
+    FailoverManager,
+    Keepalived,
+    MetadataServer,
+    Chunkserver,
+    Metalogger,
+    Corosync,
+    Pmxcfs,
+    Mount,
+}
+
+/// The daemons that the product starts again. Guests cannot survive the end of the mount, and pmxcfs needs a person.
+const RESTARTED: [Daemon; 7] = [
+    Daemon::Elector,
+    Daemon::FailoverManager,
+    Daemon::Keepalived,
+    Daemon::MetadataServer,
+    Daemon::Chunkserver,
+    Daemon::Metalogger,
+    Daemon::Corosync,
+];
+
+/// A fault, or a command of the operator. Each is undone at the end of its step.
+///
+/// In a schedule, node 0 is the Master at the start of the round, and the other nodes follow in the rack's order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    PowerCut(usize),
+    /// A power cut, and `cias dead` on another node.
+    DeclareDead(usize),
+    SitePowerCut,
+    Reboot(usize),
+    Shutdown(usize),
+    PullCable(usize),
+    Drop(Traffic),
+    StopPmxcfs(usize),
+    Kill(usize, Daemon),
+    Hang(usize, Daemon),
+    FillDisk(usize),
+    /// `cias switch`, and later `cias release`.
+    Switch(usize),
+    Maintenance(usize),
+    /// `cias maintenance on --site` on this node.
+    SiteMaintenance(usize),
+    Backup(usize),
+    /// A live migration of a shared guest from the first node to the second.
+    Migrate(usize, usize),
+    DoctorFix(usize),
+}
+
+/// An action, and its time in seconds from the start of its round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Step {
+    pub start: u32,
+    pub end: u32,
+    pub action: Action,
+}
+
+/// Up to three steps, which may overlap. The site must recover before the next round begins.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Round {
+    pub number: u32,
+    pub steps: Vec<Step>,
+}
+
+/// The rounds that fill about `minutes`. A longer schedule begins with the rounds of a shorter one.
+pub fn generate(seed: u64, nodes: usize, minutes: u32) -> Vec<Round> {
+    let mut rng = Rng::with_seed(seed);
+    let mut rounds = Vec::new();
+    let mut planned = 0;
+    for number in 1.. {
+        if planned >= minutes * 60 {
+            break;
+        }
+        let round = Round { number, steps: draw_steps(&mut rng, nodes) };
+        planned += round.seconds() + PLANNED_RECOVERY;
+        rounds.push(round);
+    }
+    rounds
+}
+
+fn draw_steps(rng: &mut Rng, nodes: usize) -> Vec<Step> {
+    let count = weighted(rng, &[(1, 2), (2, 4), (3, 3)]);
+    let mut steps: Vec<Step> = Vec::new();
+    while steps.len() < count {
+        let action = draw_action(rng, nodes);
+        if steps.iter().any(|step| step.action.conflicts_with(action)) {
+            continue;
+        }
+        let start = if steps.is_empty() { 0 } else { rng.u32(0..=START_SPREAD) };
+        let length = weighted(rng, &LENGTHS);
+        let end = if action.lasts() { start + rng.u32(length) } else { start };
+        steps.push(Step { start, end, action });
+    }
+    steps.sort_by_key(|step| step.start);
+    steps
+}
+
+fn draw_action(rng: &mut Rng, nodes: usize) -> Action {
+    // Most can go wrong on the Master, so it is hit more often than its share.
+    let node = if rng.u32(0..4) == 0 { 0 } else { rng.usize(0..nodes) };
+    let other = (node + rng.usize(1..nodes)) % nodes;
+    let killed = RESTARTED[rng.usize(..RESTARTED.len())];
+    let hung = weighted(rng, &[(killed, 7), (Daemon::Pmxcfs, 1), (Daemon::Mount, 1)]);
+    let host_of = |daemon| if daemon == Daemon::MetadataServer { 0 } else { node };
+
+    let choices = [
+        (Action::PowerCut(node), 4),
+        (Action::DeclareDead(node), 4),
+        (Action::SitePowerCut, 1),
+        (Action::Reboot(node), 3),
+        (Action::Shutdown(node), 2),
+        (Action::PullCable(node), 3),
+        (Action::Drop(Traffic::Port(node)), 3),
+        (Action::Drop(Traffic::To(node)), 2),
+        (Action::Drop(Traffic::From(node)), 2),
+        (Action::Drop(Traffic::Between(node, other)), 2),
+        (Action::Drop(Traffic::All), 2),
+        (Action::Drop(Traffic::Corosync), 2),
+        (Action::Drop(Traffic::CorosyncOf(node)), 1),
+        (Action::StopPmxcfs(node), 2),
+        (Action::Kill(host_of(killed), killed), 4),
+        (Action::Hang(host_of(hung), hung), 5),
+        (Action::FillDisk(node), 2),
+        (Action::Switch(other), 3),
+        (Action::Maintenance(node), 3),
+        (Action::SiteMaintenance(node), 1),
+        (Action::Backup(node), 2),
+        (Action::Migrate(node, other), 2),
+        (Action::DoctorFix(node), 1),
+    ];
+    weighted(rng, &choices)
+}
+
+fn weighted<T: Clone>(rng: &mut Rng, choices: &[(T, u32)]) -> T {
+    let mut left = rng.u32(..choices.iter().map(|(_, weight)| weight).sum::<u32>());
+    let mut index = 0;
+    while left >= choices[index].1 {
+        left -= choices[index].1;
+        index += 1;
+    }
+    choices[index].0.clone()
+}
+
+impl Round {
+    /// When its last step ends.
+    pub fn seconds(&self) -> u32 {
+        self.steps.iter().map(|step| step.end).max().unwrap_or_default()
+    }
+}
+
+impl Action {
+    /// The same action on other nodes.
+    pub fn map_nodes(self, to: impl Fn(usize) -> usize) -> Self {
+        match self {
+            Self::PowerCut(node) => Self::PowerCut(to(node)),
+            Self::DeclareDead(node) => Self::DeclareDead(to(node)),
+            Self::Reboot(node) => Self::Reboot(to(node)),
+            Self::Shutdown(node) => Self::Shutdown(to(node)),
+            Self::PullCable(node) => Self::PullCable(to(node)),
+            Self::Drop(Traffic::Port(node)) => Self::Drop(Traffic::Port(to(node))),
+            Self::Drop(Traffic::To(node)) => Self::Drop(Traffic::To(to(node))),
+            Self::Drop(Traffic::From(node)) => Self::Drop(Traffic::From(to(node))),
+            Self::Drop(Traffic::Between(one, other)) => Self::Drop(Traffic::Between(to(one), to(other))),
+            Self::Drop(Traffic::CorosyncOf(node)) => Self::Drop(Traffic::CorosyncOf(to(node))),
+            Self::StopPmxcfs(node) => Self::StopPmxcfs(to(node)),
+            Self::Kill(node, daemon) => Self::Kill(to(node), daemon),
+            Self::Hang(node, daemon) => Self::Hang(to(node), daemon),
+            Self::FillDisk(node) => Self::FillDisk(to(node)),
+            Self::Switch(node) => Self::Switch(to(node)),
+            Self::Maintenance(node) => Self::Maintenance(to(node)),
+            Self::SiteMaintenance(node) => Self::SiteMaintenance(to(node)),
+            Self::Backup(node) => Self::Backup(to(node)),
+            Self::Migrate(source, target) => Self::Migrate(to(source), to(target)),
+            Self::DoctorFix(node) => Self::DoctorFix(to(node)),
+            Self::SitePowerCut | Self::Drop(Traffic::All | Traffic::Corosync) => self,
+        }
+    }
+
+    /// Whether time passes between the action and its undoing.
+    fn lasts(self) -> bool {
+        !matches!(
+            self,
+            Self::Reboot(_) | Self::Kill(..) | Self::Backup(_) | Self::Migrate(..) | Self::DoctorFix(_)
+        )
+    }
+
+    fn switches_off(self) -> Option<usize> {
+        match self {
+            Self::PowerCut(node) | Self::DeclareDead(node) | Self::Reboot(node) | Self::Shutdown(node) => {
+                Some(node)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the end of one would undo the other. Above all, a node that is declared dead must stay off.
+    fn conflicts_with(self, other: Self) -> bool {
+        match (self, other) {
+            (Self::Switch(_), Self::Switch(_)) | (Self::SiteMaintenance(_), Self::SiteMaintenance(_)) => true,
+            (Self::SitePowerCut, action) | (action, Self::SitePowerCut)
+                if action.switches_off().is_some() =>
+            {
+                true
+            }
+            _ => {
+                self == other || self.switches_off().is_some() && self.switches_off() == other.switches_off()
+            }
+        }
+    }
+}
+
+impl fmt::Display for Round {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let steps = self.steps.iter().map(|step| format!("{}-{} s {:?}", step.start, step.end, step.action));
+        write!(out, "round {}: {}", self.number, steps.collect::<Vec<_>>().join("; "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn many_rounds(nodes: usize) -> Vec<Round> {
+        (0..20).flat_map(|seed| generate(seed, nodes, 120)).collect()
+    }
+
+    #[test]
+    fn the_seed_decides_the_schedule() {
+        assert_eq!(generate(7, 4, 30), generate(7, 4, 30));
+        assert_ne!(generate(7, 4, 30), generate(8, 4, 30));
+    }
+
+    #[test]
+    fn a_schedule_fills_its_time_and_begins_like_a_shorter_one() {
+        let (short, long) = (generate(3, 5, 10), generate(3, 5, 60));
+        assert!(long.starts_with(&short));
+
+        let planned =
+            |rounds: &[Round]| rounds.iter().map(|round| round.seconds() + PLANNED_RECOVERY).sum::<u32>();
+        assert!(planned(&long) >= 3600 && planned(&long[..long.len() - 1]) < 3600);
+    }
+
+    #[test]
+    fn every_kind_of_action_is_drawn() {
+        let steps = many_rounds(3).into_iter().flat_map(|round| round.steps);
+        let kinds: BTreeSet<String> =
+            steps.map(|step| format!("{:?}", step.action.map_nodes(|_| 0))).collect();
+        // Without the daemons there are 21 kinds. Two daemons are only hung, never killed.
+        assert_eq!(kinds.len(), 21 + 2 * RESTARTED.len() + 2, "{kinds:#?}");
+    }
+
+    #[test]
+    fn all_nodes_are_hit_and_no_others() {
+        for nodes in 3..=5 {
+            let hit = Cell::new(0_u32);
+            for step in many_rounds(nodes).iter().flat_map(|round| &round.steps) {
+                step.action.map_nodes(|node| {
+                    hit.set(hit.get() | 1 << node);
+                    node
+                });
+            }
+            assert_eq!(hit.get(), (1 << nodes) - 1);
+        }
+    }
+
+    #[test]
+    fn nothing_powers_on_a_node_that_is_declared_dead() {
+        for round in many_rounds(3) {
+            for step in &round.steps {
+                let Action::DeclareDead(dead) = step.action else { continue };
+                let powers_on = |other: &&Step| {
+                    other.action == Action::SitePowerCut || other.action.switches_off() == Some(dead)
+                };
+                assert_eq!(round.steps.iter().filter(powers_on).count(), 1, "{round}");
+            }
+        }
+    }
+}

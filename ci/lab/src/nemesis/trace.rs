@@ -1,0 +1,108 @@
+//! The lines that guests record on their nodes, and the blocks on their disks.
+//! `ci/pve-standins/src/guests/kvm/traced.rs` writes and describes both.
+
+use std::str::FromStr;
+
+use anyhow::{Context, Result, bail};
+
+/// One process of a guest, named by the time at which it began to run, in milliseconds since 1970.
+pub type RunId = u64;
+
+/// A line of a trace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// Milliseconds since 1970. All nodes share one clock.
+    pub time: u64,
+    pub node: usize,
+    pub guest: u32,
+    pub run: RunId,
+    pub event: Event,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    Alive,
+    /// The guest has read a disk. `writers` has the run that wrote each block.
+    Opened {
+        disk: usize,
+        path: String,
+        writers: Vec<RunId>,
+    },
+    Wrote {
+        disk: usize,
+        number: usize,
+    },
+    Failed(String),
+}
+
+/// A block that a guest has written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Block {
+    pub guest: u32,
+    pub disk: usize,
+    pub number: usize,
+    pub run: RunId,
+}
+
+impl Record {
+    /// Reads a line of this node's trace.
+    pub fn parse(node: usize, line: &str) -> Result<Self> {
+        Self::parse_words(node, &mut line.split(' '))
+            .with_context(|| format!("reading {line:?} in the trace of server {node}"))
+    }
+
+    fn parse_words<'a>(node: usize, words: &mut impl Iterator<Item = &'a str>) -> Result<Self> {
+        let (time, guest, run) = (next(words)?, next(words)?, next(words)?);
+        let event = match words.next() {
+            Some("alive") => Event::Alive,
+            Some("wrote") => Event::Wrote { disk: next(words)?, number: next(words)? },
+            Some("failed") => Event::Failed(words.collect::<Vec<_>>().join(" ")),
+            Some("opened") => {
+                let (disk, path) = (next(words)?, next(words)?);
+                let mut writers = Vec::new();
+                for stretch in words {
+                    let mut parts = stretch.split(':');
+                    let (writer, count): (RunId, usize) = (next(&mut parts)?, next(&mut parts)?);
+                    writers.extend(std::iter::repeat_n(writer, count));
+                }
+                Event::Opened { disk, path, writers }
+            }
+            other => bail!("found the event {other:?}"),
+        };
+        Ok(Self { time, node, guest, run, event })
+    }
+}
+
+impl Block {
+    /// For `grep -E`: the part of a block that [`Self::parse`] reads.
+    pub const PATTERN: &str = "block( [0-9]+){4}";
+
+    pub fn parse(text: &str) -> Result<Self> {
+        let words = &mut text.split(' ').skip(1);
+        Ok(Self { guest: next(words)?, disk: next(words)?, number: next(words)?, run: next(words)? })
+    }
+}
+
+fn next<'a, T: FromStr>(words: &mut impl Iterator<Item = &'a str>) -> Result<T> {
+    let word = words.next().context("a word is missing")?;
+    word.parse().ok().with_context(|| format!("found {word:?}, wanted a number"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_listed_by_stretches_of_blocks() {
+        let event = Event::Opened { disk: 1, path: "/mnt/d.raw".to_owned(), writers: vec![5, 5, 0, 7] };
+        let record = Record::parse(2, "20 101 9 opened 1 /mnt/d.raw 5:2 0:1 7:1").unwrap();
+        assert_eq!(record, Record { time: 20, node: 2, guest: 101, run: 9, event });
+    }
+
+    #[test]
+    fn a_line_that_is_not_understood_is_an_error() {
+        for line in ["", "20 101 9", "20 101 9 sleeps", "20 101 9 wrote 0", "20 101 9 opened 0 /d 5"] {
+            assert!(Record::parse(0, line).is_err(), "{line}");
+        }
+    }
+}

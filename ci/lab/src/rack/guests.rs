@@ -1,0 +1,85 @@
+//! Guests that write numbered blocks to all their disks, and record each in a trace on their node.
+
+use anyhow::{Result, ensure};
+
+use super::Rack;
+
+/// The trace of all guests on a node since its boot. `ci/pve-standins/src/guests/kvm/traced.rs` describes its lines.
+pub const GUEST_TRACE: &str = "/run/guest-trace";
+
+/// Where a guest has its disks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GuestDisks {
+    /// One on the storage `local`.
+    Local,
+    /// One on MooseFS.
+    Shared,
+    /// The first on `local`, the second on MooseFS.
+    Mixed,
+}
+
+impl GuestDisks {
+    /// The storage of each disk, and the directory of that storage's images.
+    fn storages(self) -> &'static [(&'static str, &'static str)] {
+        const LOCAL: (&str, &str) = ("local", "/var/lib/vz/images");
+        const SHARED: (&str, &str) = ("a_mfs", "/mnt/mfs/a/images");
+        match self {
+            Self::Local => &[LOCAL],
+            Self::Shared => &[SHARED],
+            Self::Mixed => &[LOCAL, SHARED],
+        }
+    }
+}
+
+impl Rack<'_> {
+    /// Creates and starts a VM that also starts at boot. Waits until it writes, and all nodes know that it runs.
+    ///
+    /// Its disks are named as Proxmox VE names them: `vm-ID-disk-1.raw` on each storage.
+    pub fn create_guest(&self, at: usize, id: u32, disks: GuestDisks) -> Result<()> {
+        let [_, _, high, low] = id.to_be_bytes();
+        let mut config = vec![
+            format!("name: guest-{id}"),
+            "memory: 32".to_owned(),
+            "onboot: 1".to_owned(),
+            format!("net0: virtio=52:54:00:CE:{high:02X}:{low:02X},bridge=vmbr0"),
+            format!("args: -trace {GUEST_TRACE}"),
+        ];
+        for (index, (storage, images)) in disks.storages().iter().enumerate() {
+            // A disk has its size from the start, like a real one, so that a write changes no metadata of MooseFS.
+            let file = format!("{id}/vm-{id}-disk-1.raw");
+            self.servers[at].run(&format!(
+                "mkdir -p {images}/{id} && dd if=/dev/zero of={images}/{file} bs=512K count=1 conv=fsync"
+            ))?;
+            config.push(format!("virtio{index}: {storage}:{file},size=512K"));
+        }
+
+        let config = config.join("\n");
+        self.holds(at, &format!("echo '{config}' >/etc/pve/local/qemu-server/{id}.conf"))?;
+        self.servers[at].run(&format!("qm start {id}"))?;
+        self.guest_writes(at, id)?;
+        self.all_know_that_it_runs(id)
+    }
+
+    /// Waits until every node has a heartbeat with this guest, whichever of its lists that is in.
+    pub fn all_know_that_it_runs(&self, id: u32) -> Result<()> {
+        self.on_each(&format!(
+            "grep -E '\"(guests|local|pinned)\":\\[([0-9]+,)*{id}[],]' /run/cias/guard.json"
+        ))
+    }
+
+    /// How many blocks a guest of [`Self::create_guest`] has written on this server since the server's boot.
+    pub fn blocks_written(&self, at: usize, id: u32) -> Result<usize> {
+        let line = format!("cat {GUEST_TRACE} 2>/dev/null | grep -E '^[0-9]+ {id} [0-9]+ wrote ' | wc -l");
+        Ok(self.servers[at].run(&line)?.parse()?)
+    }
+
+    /// Waits until such a guest writes more blocks on this server: it runs there, is not frozen, and its disks work.
+    pub fn guest_writes(&self, at: usize, id: u32) -> Result<()> {
+        let before = self.until(|| self.blocks_written(at, id))?;
+        self.until(|| {
+            // A round has a block for each disk, so three blocks show that all disks work.
+            ensure!(self.blocks_written(at, id)? >= before + 3, "guest {id} does not write on server {at}");
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,69 @@
+//! Faults of the rack's switch. They are rules in its bridge, so links stay up and a fault outlasts a reboot.
+
+use anyhow::Result;
+use cias_firstboot::host::runner::Command;
+
+use super::Rack;
+
+/// Frames that the switch can drop. The numbers are those of servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Traffic {
+    /// Both directions of a server's port.
+    Port(usize),
+    /// What goes to a server: it sends, but does not receive.
+    To(usize),
+    /// What comes from a server: it receives, but nobody hears it.
+    From(usize),
+    /// What the first server sends to the second one.
+    Between(usize, usize),
+    /// Corosync's UDP traffic between all servers.
+    Corosync,
+    /// Corosync's UDP traffic from and to one server.
+    CorosyncOf(usize),
+    /// Everything.
+    All,
+}
+
+const COROSYNC: &str = "ether type ip udp dport 5404-5405";
+
+impl Rack<'_> {
+    /// Has the switch drop this traffic until [`Self::pass_traffic`].
+    pub fn drop_traffic(&self, traffic: Traffic) -> Result<()> {
+        let from = |at: usize| format!("iifname {}", self.servers[at].port());
+        let to = |at: usize| format!("oifname {}", self.servers[at].port());
+        let conditions = match traffic {
+            Traffic::Port(at) => vec![from(at), to(at)],
+            Traffic::To(at) => vec![to(at)],
+            Traffic::From(at) => vec![from(at)],
+            Traffic::Between(sender, receiver) => vec![format!("{} {}", from(sender), to(receiver))],
+            Traffic::Corosync => vec![COROSYNC.to_owned()],
+            Traffic::CorosyncOf(at) => [from(at), to(at)].map(|port| format!("{port} {COROSYNC}")).into(),
+            Traffic::All => vec![String::new()],
+        };
+
+        let mut lines = vec![format!("table bridge {} {{", table(traffic))];
+        // The hooks `input` and `output` see the lab's own traffic, such as mail.
+        for hook in ["input", "forward", "output"] {
+            lines.push(format!("chain on_{hook} {{ type filter hook {hook} priority 0;"));
+            lines.extend(conditions.iter().map(|condition| format!("{condition} drop")));
+            lines.push("}".to_owned());
+        }
+        lines.push("}".to_owned());
+        self.nft(&lines.join("\n"))
+    }
+
+    /// Ends a fault of [`Self::drop_traffic`], if it is there. Other faults stay.
+    pub fn pass_traffic(&self, traffic: Traffic) -> Result<()> {
+        let table = table(traffic);
+        self.nft(&format!("add table bridge {table}\ndelete table bridge {table}"))
+    }
+
+    fn nft(&self, script: &str) -> Result<()> {
+        self.net.run(&Command::new("nft").args(["-f", "-"]).stdin(format!("{script}\n"))).map(drop)
+    }
+}
+
+/// Each fault has a table of its own.
+fn table(traffic: Traffic) -> String {
+    format!("drop_{traffic:?}").replace(|c: char| !c.is_ascii_alphanumeric(), "_")
+}

@@ -1,0 +1,145 @@
+//! Guests with local disks whose node is cut off for so long that they are restored, and the way back.
+
+use anyhow::{Context, Result, ensure};
+
+use super::{runs, runs_on};
+use crate::rack::{NAMES, Rack, Server};
+
+/// The node that is cut off.
+const AWAY: usize = 2;
+
+const DISK: &str = "/var/lib/vz/images/112/vm-112-disk-1.raw";
+
+/// A VM with only a local disk. Its disk names the moment of its last write.
+fn create(node: &Server, id: u32, name: &str, mac: u8) -> Result<()> {
+    node.run(&format!(
+        "mkdir -p /var/lib/vz/images/{id} && echo backed-up >/var/lib/vz/images/{id}/vm-{id}-disk-1.raw \
+         && printf '%s\\n' 'name: {name}' 'memory: 32' 'onboot: 1' 'net0: virtio=02:00:00:00:00:{mac:02X},bridge=vmbr0' \
+         'virtio0: local:{id}/vm-{id}-disk-1.raw' >/etc/pve/local/qemu-server/{id}.conf"
+    ))
+    .map(drop)
+}
+
+fn back_up(node: &Server, id: u32) -> Result<()> {
+    node.run(&format!("vzdump {id} -compress gzip -storage a_mfs")).map(drop)
+}
+
+pub fn run(rack: &mut Rack) -> Result<()> {
+    // The lab's package of pve-manager has no link for this stand-in.
+    rack.on_each("ln -sf pve-standins /usr/bin/vzrestore")?;
+    cut_off_node_keeps_the_newest_disk(rack)?;
+    dead_node_with_mixed_disks_and_a_container(rack)?;
+    migration_overwrites_nothing(rack)
+}
+
+fn cut_off_node_keeps_the_newest_disk(rack: &Rack) -> Result<()> {
+    let away = &rack.servers[AWAY];
+    create(away, 112, "web", 1)?;
+    create(away, 113, "old-test-box", 2)?;
+    [112, 113].into_iter().try_for_each(|id| back_up(away, id))?;
+    create(away, 113, "payroll", 3)?;
+    away.run(&format!("echo newest >{DISK} && qm start 112 && qm start 113"))?;
+    [112, 113].into_iter().try_for_each(|id| rack.all_know_that_it_runs(id))?;
+    let payroll = away.run("pgrep -f ^guest-113/kvm")?;
+
+    rack.net.connect(&away.port(), false)?;
+    declare_dead(rack)?;
+    rack.mails(&["guest 112", "RESTORED from /mnt/mfs/a/dump/vzdump-qemu-112-", "minutes old)"])?;
+    rack.mails(&["guest 113", "STAYS DOWN", "another guest with this number", "old-test-box"])?;
+    // The node that was declared dead still runs its own copy.
+    let host = (0..AWAY).find(|at| rack.servers[*at].run("qm status 112 | grep running").is_ok());
+    let host = host.context("no other node runs guest 112")?;
+    rack.servers[host].run(&format!("grep backed-up {DISK} && echo since-the-restore >{DISK}"))?;
+
+    rack.net.connect(&away.port(), true)?;
+    rack.mails(&["has set the disks of guest 112 aside", "`cias revert 112-"])?;
+    away.run(&format!(
+        "grep 'old copy of 112 has shut down cleanly' /var/log/cias/master.log && grep newest {DISK}.set-aside-* && [ ! -e {DISK} ]"
+    ))?;
+    runs_on(rack, 113, AWAY)?;
+    ensure!(away.run("pgrep -f ^guest-113/kvm")? == payroll, "guest 113 did not run on");
+
+    go_back(rack, host)
+}
+
+fn declare_dead(rack: &Rack) -> Result<()> {
+    rack.holds(0, &format!("echo {0} | cias dead {0}", NAMES[AWAY]))
+}
+
+/// Runs the command that the mail names, and then the one that it prints.
+fn go_back(rack: &Rack, host: usize) -> Result<()> {
+    let command_in = |text: &str| {
+        let name = text.split("`cias revert ").nth(1).and_then(|rest| rest.split('`').next());
+        name.map(|name| format!("cias revert {name}")).with_context(|| format!("no command in {text:?}"))
+    };
+    let revert = command_in(&rack.mail_texts().concat())?;
+    rack.servers[0].ends("cias revert 112", 3, &["wanted a copy that was set aside: 112-"])?;
+    rack.show(0, &format!("{revert} --dry-run"), &["SHUT DOWN"])?;
+
+    let said = rack.servers[0].run(&format!("echo 112 | {revert}"))?;
+    runs_on(rack, 112, AWAY)?;
+    rack.servers[AWAY].run(&format!("grep newest {DISK}"))?;
+    rack.servers[host].run(&format!("grep since-the-restore {DISK}.set-aside-*"))?;
+
+    rack.show(1, &format!("{} --yes", command_in(&said)?), &["runs on"])?;
+    runs_on(rack, 112, host)?;
+    rack.servers[host].run(&format!("grep since-the-restore {DISK}"))?;
+    rack.servers[AWAY].run(&format!("grep newest {DISK}.set-aside-* && rm {DISK}.set-aside-*"))?;
+    rack.holds(0, "cias revert | grep 'no copy of a guest'")
+}
+
+fn migration_overwrites_nothing(rack: &Rack) -> Result<()> {
+    let file = "/var/lib/vz/images/113/vm-113-disk-1.raw";
+    runs_on(rack, 113, AWAY)?;
+    for other in &rack.servers[..AWAY] {
+        other.run(&format!("mkdir -p /var/lib/vz/images/113 && echo precious >{file}"))?;
+    }
+    rack.servers[AWAY].ends("cias maintenance on", 5, &["would overwrite", file])?;
+    runs_on(rack, 113, AWAY)?;
+    rack.servers[..AWAY]
+        .iter()
+        .try_for_each(|other| other.run(&format!("grep precious {file} && rm {file}")).map(drop))
+}
+
+fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
+    let away = &rack.servers[AWAY];
+    let data = "/mnt/mfs/a/images/114/vm-114-disk-1.raw";
+    create(away, 114, "mixed", 4)?;
+    away.run(&format!(
+        "mkdir -p /mnt/mfs/a/images/114 /var/lib/vz/template/iso /var/lib/vz/private/110 && echo backed-up >{data} \
+         && : >/var/lib/vz/template/iso/debian.iso && echo backed-up >/var/lib/vz/private/110/state \
+         && printf '%s\\n' 'virtio1: a_mfs:114/vm-114-disk-1.raw' 'ide2: local:iso/debian.iso,media=cdrom' >>/etc/pve/local/qemu-server/114.conf \
+         && printf '%s\\n' 'HOSTNAME=\"ct\"' 'ONBOOT=\"yes\"' 'VE_PRIVATE=\"/var/lib/vz/private/$VEID\"' >/etc/pve/local/openvz/110.conf"
+    ))?;
+    [110, 114].into_iter().try_for_each(|id| back_up(away, id))?;
+    away.run(&format!(
+        "echo newest | dd of={data} conv=fsync && echo newest >/var/lib/vz/private/110/state && qm start 114 && pvectl start 110"
+    ))?;
+    rack.all_know_that_it_runs(114)?;
+
+    away.power_off()?;
+    declare_dead(rack)?;
+    rack.mails(&["guest 114", "virtio1 keeps its current disk", "debian.iso was EJECTED"])?;
+    rack.servers[runs(rack, 114)?].run(&format!(
+        "grep 'virtio1: a_mfs:114/vm-114-disk-1.raw' /etc/pve/local/qemu-server/114.conf && grep newest {data} \
+         && [ \"$(ls /mnt/mfs/a/images/114)\" = vm-114-disk-1.raw ]"
+    ))?;
+    rack.mails(&["guest 110", "RESTORED from /mnt/mfs/a/dump/vzdump-openvz-110-"])?;
+    let has_container = |server: &&Server| {
+        server
+            .run("pvectl list | grep '110 .* running' && grep backed-up /var/lib/vz/private/110/state")
+            .is_ok()
+    };
+    ensure!(
+        rack.servers[..AWAY].iter().filter(has_container).count() == 1,
+        "container 110 does not run once"
+    );
+
+    away.power_on()?;
+    rack.mails(&["has set the disks of guest 110 aside"])?;
+    rack.mails(&["has set the disks of guest 114 aside"])?;
+    away.run("grep newest /var/lib/vz/private/110.set-aside-*/state && [ ! -e /var/lib/vz/private/110 ]")?;
+    rack.servers[0].run(&format!("grep newest {data}"))?;
+    rack.are_joined(3)?;
+    rack.holds(AWAY, &format!("grep newest {data}"))
+}

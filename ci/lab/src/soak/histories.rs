@@ -1,0 +1,138 @@
+//! Faults about which metadata a cluster goes on with, and how long that takes.
+
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result, ensure};
+use cias_firstboot::master::guard::halt;
+use cias_firstboot::services::moosefs::history;
+
+use super::round::Round;
+use crate::net::GATEWAY;
+
+/// Succeeds if a node's chunkserver runs.
+const CHUNKSERVER_RUNS: &str = "mfschunkserver test 2>&1 | grep pid:";
+
+/// The founder of two is only cut off when the other node goes on alone, and both write to one chunk.
+pub fn rival_history(round: &mut Round) -> Result<()> {
+    let write = |text: &str| format!("echo {text} | dd of=/mnt/mfs/disk conv=fsync,notrunc");
+    round.nodes[0].run(&format!("{} && mfsfileinfo /mnt/mfs/disk | grep 'copy 2'", write("before")))?;
+    round.strike(|round| round.nodes[0].connect(false))?;
+    // Two Masters are this fault's premise, so the probe must not find the founder when it is back.
+    round.nodes[0].run(&format!("iptables -t raw -I PREROUTING -s {GATEWAY} -p tcp --dport 9421 -j DROP"))?;
+    round.until("a node that has given up", |round| round.nodes[1].run("! cias check-master").is_ok())?;
+    round.nodes[1].run("echo DLLL-CIAS | cias promote --alone")?;
+    round.nodes[1].run(&write("winner"))?;
+    round.pass(Duration::from_secs(10))?;
+    round.nodes[0].run(&write("losers"))?;
+
+    round.nodes[0].connect(true)?;
+    round.whole(2)?;
+    round.mails(0, "keeps its chunkserver out")?;
+    round.nodes[0].run(&format!("! {CHUNKSERVER_RUNS}"))?;
+    // It stays out after a boot, too.
+    round.power_off(0)?;
+    round.boot(0)?;
+    round.until("the chunkserver's end", |round| round.nodes[0].run(CHUNKSERVER_RUNS).is_err())?;
+    round.whole(2)?;
+
+    round.nodes[0].run("cias rival-chunks | grep 'no copy of 0 chunks'")?;
+    ensure!(
+        round.nodes[0].output("echo yes | cias rival-chunks admit")?.code == 5,
+        "the chunks get in unasked"
+    );
+    round.nodes[0].run(&format!("cias rival-chunks set-aside && {CHUNKSERVER_RUNS}"))?;
+    round.nodes[0].run("grep -r -l losers /mnt/disk/rival-* && ls /var/lib/mfs/rival-*/metadata.mfs*")?;
+    round.nodes[0].run("! grep -r -l losers /mnt/disk/??")?;
+    round.until("the chunkserver", |round| {
+        round.nodes[0].run("ss -Htn state established '( dport = :9420 )' | grep .").is_ok()
+    })?;
+    round.nodes[0].mount("/mnt/mfs")?;
+    round.nodes[0].run("grep winner /mnt/mfs/disk").map(drop)
+}
+
+/// The whole site shuts down, the Master last and after one more change. The other two start it again.
+pub fn final_metadata(round: &mut Round) -> Result<()> {
+    halt::announce_site_shutdown(&round.nodes[0].root()?)?;
+    round.until("the announcement", |round| {
+        round.nodes.iter().all(|node| node.view().is_some_and(|view| view.is_site_shutdown()))
+    })?;
+    for node in &round.nodes[1..] {
+        node.run("(cias end-services; : >/run/ended) >/dev/null 2>&1 &")?;
+    }
+    round.until("the end of the other metaloggers", |round| {
+        round.nodes[1..].iter().all(|node| node.run("mfsmetalogger test 2>&1 | grep pid:").is_err())
+    })?;
+    round.nodes[0].run("mkdir /mnt/mfs/last-change && cias end-services")?;
+    round.power_off(0)?;
+    for at in 1..3 {
+        round.until("the end of the services", |round| round.nodes[at].run("[ -e /run/ended ]").is_ok())?;
+        round.power_off(at)?;
+    }
+
+    round.boot(1)?;
+    round.boot(2)?;
+    // They wait two minutes for the last Master.
+    round.pass(Duration::from_secs(90))?;
+    round.successor(0)?;
+    round.write_on(1)?;
+    round.nodes[1].run("ls -d /mnt/mfs/last-change").map(drop)
+}
+
+/// The new metadata server skips its change log without an error. The takeover must notice, and restore first.
+pub fn log_skipped(round: &mut Round) -> Result<()> {
+    const SPOILER: &str = "#!/bin/sh\n# A stand-in for a metadata server that cannot read its log.\n\
+        [ \"$1\" != -a ] || printf x 1<>/var/lib/mfs/changelog.0.mfs\nexec /usr/sbin/real/mfsmaster \"$@\"\n";
+    for node in &round.nodes[1..] {
+        node.run("mkdir /usr/sbin/real && mv /usr/sbin/mfsmaster /usr/sbin/real")?;
+        crate::base::put(&node.folder, "/usr/sbin/mfsmaster", 0o755, SPOILER)?;
+    }
+
+    round.strike(|round| round.power_off(0))?;
+    let new = round.successor(0)?;
+    round.mails(new, "restored before it is loaded: the metadata server has loaded version")?;
+    round.boot(0)?;
+    round.whole(3)
+}
+
+/// The Master of a million files loses power. Prints how long each phase of the takeover has taken.
+pub fn million_files(round: &mut Round) -> Result<()> {
+    round.nodes[0]
+        .run("mkdir -p /mnt/mfs/many/0/0 && cd /mnt/mfs/many/0/0 && seq -f file-%g 1000 | xargs touch")?;
+    round.nodes[0].run("cd /mnt/mfs/many/0 && for copy in $(seq 9); do mfsmakesnapshot 0 $copy; done")?;
+    round.nodes[0].run("cd /mnt/mfs/many && for copy in $(seq 99); do mfsmakesnapshot 0 $copy; done")?;
+    // A switch saves the metadata, as the server does every hour.
+    round.nodes[1].run("cias switch && cias release")?;
+    round.whole(3)?;
+    for node in &round.nodes {
+        let size = history::base_size(&node.root()?);
+        ensure!(size > 60 << 20, "found {size} bytes of metadata, wanted those of a million files");
+        round.until("the metalogger's download", |_| {
+            node.run("ls /var/lib/mfs/changelog_ml_back.1.mfs").is_ok()
+        })?;
+    }
+    round.writers_go_on()?;
+
+    round.measure_from_now();
+    let died = SystemTime::now();
+    round.strike(|round| round.power_off(1))?;
+    let new = round.successor(1)?;
+    round.mails(new, "clients write again")?;
+    let log = round.nodes[new].run("cat /var/log/cias/master.log")?;
+    print_phases(&log, died)?;
+    ensure!(!log.contains("is restored before it is loaded"), "the metadata was loaded twice");
+    Ok(())
+}
+
+/// Prints the lines of a takeover's timeline in `log` from the time `died` on, each with its duration.
+fn print_phases(log: &str, died: SystemTime) -> Result<()> {
+    eprintln!("lab: soak: since the fault | this phase | ended by");
+    let mut last = died;
+    for line in log.lines().filter_map(|line| Some(line.split_once(" takeover: ")?.1)) {
+        let (time, event) = line.split_once(' ').context("a line of the timeline has no time")?;
+        let Some(time) = humantime::parse_rfc3339(time).ok().filter(|time| *time >= last) else { continue };
+        let (total, phase) = (time.duration_since(died)?, time.duration_since(last)?);
+        eprintln!("lab: soak: {:13.1} s | {:8.1} s | {event}", total.as_secs_f64(), phase.as_secs_f64());
+        last = time;
+    }
+    Ok(())
+}

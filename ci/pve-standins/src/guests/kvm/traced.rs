@@ -1,0 +1,109 @@
+//! A stand-in for a guest that writes a numbered block to each of its disks once a second, and records what it does in a
+//! trace file. The lab reads that file to tell from outside whether a guest ran twice, stood still or lost a block.
+//!
+//! A line of the trace is `TIME GUEST RUN EVENT`. TIME is in milliseconds since 1970, and RUN is the time at which this
+//! process began to run, which tells it from the guest's other processes. The events are:
+//!
+//! - `alive`: the process is not frozen. It may be waiting for a disk.
+//! - `opened DISK PATH RUN:COUNT...`: the blocks on that disk, by the run that wrote them; 0 stands for a gap.
+//! - `wrote DISK NUMBER`: the disk has acknowledged this block.
+//! - `failed REASON`: an I/O error, which ends the process.
+//!
+//! A block is the line `block GUEST DISK NUMBER RUN NODE`, padded with spaces.
+
+use std::fmt::Write as _;
+use std::fs::File;
+use std::io::{ErrorKind, Read, Write};
+use std::os::unix::fs::FileExt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result};
+
+const BLOCK_SIZE: usize = 64;
+
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+
+const ALIVE_INTERVAL: Duration = Duration::from_millis(500);
+
+struct Trace {
+    file: File,
+    guest: String,
+    run: u128,
+}
+
+/// Writes to the disks at `paths` until the process is killed or a disk fails.
+pub fn run(trace_path: &str, guest: &str, node: &str, paths: &[String]) -> Result<()> {
+    let file = File::options().create(true).append(true).open(trace_path)?;
+    let trace = std::sync::Arc::new(Trace { file, guest: guest.to_owned(), run: now() });
+
+    let heartbeat = trace.clone();
+    std::thread::spawn(move || {
+        loop {
+            heartbeat.record("alive");
+            std::thread::sleep(ALIVE_INTERVAL);
+        }
+    });
+    write_blocks(&trace, node, paths).inspect_err(|error| trace.record(&format!("failed {error:#}")))
+}
+
+impl Trace {
+    /// One write for each line, so that the lines of several guests do not mix.
+    fn record(&self, event: &str) {
+        let line = format!("{} {} {} {event}\n", now(), self.guest, self.run);
+        // The lab notices a guest that records nothing.
+        let _ = (&self.file).write_all(line.as_bytes());
+    }
+}
+
+fn now() -> u128 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()
+}
+
+fn write_blocks(trace: &Trace, node: &str, paths: &[String]) -> Result<()> {
+    let mut disks = Vec::new();
+    for (index, path) in paths.iter().enumerate() {
+        let (file, writers) = open(path).with_context(|| format!("reading {path}"))?;
+        let mut event = format!("opened {index} {path}");
+        for blocks in writers.chunk_by(|one, next| one == next) {
+            write!(event, " {}:{}", blocks[0], blocks.len())?;
+        }
+        trace.record(&event);
+        disks.push((file, writers.len()));
+    }
+
+    loop {
+        for (index, (file, number)) in disks.iter_mut().enumerate() {
+            let text = format!("block {} {index} {number} {} {node}", trace.guest, trace.run);
+            let block = format!("{text:width$.width$}\n", width = BLOCK_SIZE - 1);
+            write_block(file, *number, &block).with_context(|| format!("writing {}", paths[index]))?;
+            trace.record(&format!("wrote {index} {number}"));
+            *number += 1;
+        }
+        std::thread::sleep(WRITE_INTERVAL);
+    }
+}
+
+/// The disk, and the run that wrote each of its blocks, up to the last one.
+fn open(path: &str) -> Result<(File, Vec<u128>)> {
+    let mut file = File::options().read(true).write(true).open(path)?;
+    let mut content = Vec::new();
+    file.read_to_end(&mut content)?;
+
+    let writer = |block| str::from_utf8(block).ok()?.split(' ').nth(4)?.parse().ok();
+    let mut writers: Vec<u128> = content.chunks(BLOCK_SIZE).map(|block| writer(block).unwrap_or(0)).collect();
+    while writers.last() == Some(&0) {
+        writers.pop();
+    }
+    Ok((file, writers))
+}
+
+/// Like QEMU, it waits while the host's disk is full, and passes any other error on to the guest.
+fn write_block(file: &File, number: usize, block: &str) -> std::io::Result<()> {
+    loop {
+        let written = file.write_all_at(block.as_bytes(), (number * BLOCK_SIZE) as u64);
+        match written.and_then(|()| file.sync_all()) {
+            Err(error) if error.kind() == ErrorKind::StorageFull => std::thread::sleep(WRITE_INTERVAL),
+            result => return result,
+        }
+    }
+}

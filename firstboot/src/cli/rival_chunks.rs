@@ -1,0 +1,50 @@
+//! `cias rival-chunks`.
+
+use anyhow::Result;
+use clap::{Args, ValueEnum};
+
+use super::commands::print;
+use crate::host::system::Sysroot;
+use crate::master::rival_chunks::{self, Situation};
+
+/// The end of the command's help.
+pub(super) const HELP: &str = "\
+Exit codes: 0 shown, done, or nothing was to decide; 1 a chunk cannot be moved,
+or the chunkserver does not start; 5 a data disk is missing, or another name
+was typed.
+
+Examples:
+  cias rival-chunks
+  cias rival-chunks set-aside";
+
+/// Options of `rival-chunks`.
+#[derive(Debug, Args)]
+pub struct RivalChunks {
+    /// What becomes of the chunks; without it nothing is changed
+    #[arg(value_enum)]
+    pub decision: Option<Decision>,
+    /// Print what the decision is about as JSON
+    #[arg(long, conflicts_with = "decision")]
+    pub json: bool,
+}
+
+/// What a person can decide.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Decision {
+    /// Move the chunks that were changed since the split aside, and let the others in
+    SetAside,
+    /// Let all chunks in as they are; asks for the cluster's name
+    Admit,
+}
+
+pub(super) fn run(root: &Sysroot, given: &RivalChunks) -> Result<()> {
+    let done = match given.decision {
+        Some(Decision::SetAside) => rival_chunks::set_aside(root)?,
+        Some(Decision::Admit) => rival_chunks::admit(root, std::io::stdin().lock())?,
+        None => {
+            let situation = Situation::read(root)?;
+            return print(given.json, &situation, || situation.show());
+        }
+    };
+    print(false, &done, || format!("{done}\n"))
+}

@@ -1,0 +1,109 @@
+use super::Defect::{DiskFull, DiskReadOnly, NoEtcPve, ServerHung, Unavailable};
+use super::*;
+use crate::election::MachineId;
+use crate::master::guard::seat::Peer;
+use crate::master::guard::state::Phase;
+use crate::master::guard::view::tests::alone;
+use crate::master::guard::voters::Voters;
+
+/// The view of the founder at the time `second`. It is in this `phase`, and hears voters with these defects.
+fn view(second: u64, phase: Phase, others: &[Option<Defect>]) -> View {
+    let mut view = alone(phase);
+    view.at = Duration::from_secs(second);
+    view.serves = (phase == Phase::Master).then_some(2);
+    for (number, defect) in (1..).zip(others) {
+        let card = Card { priority: 50, defect: *defect, ..Card::default() };
+        view.peers.insert(MachineId([number; 16]), Peer { card, heard: view.at, pulse: None });
+    }
+    let voters: Vec<MachineId> = view.living().map(|(id, _)| id).collect();
+    view.roster.as_mut().unwrap().voters = Voters::new(voters, view.me);
+    view
+}
+
+/// The second at which a Master with this defect steps aside.
+fn steps_aside_at(defect: Defect, view_at: impl Fn(u64) -> View) -> Option<u64> {
+    let mut handover = Handover::default();
+    (0..600).find(|second| handover.decide(&view_at(*second), Some(defect)))
+}
+
+#[test]
+fn a_master_steps_aside_only_for_a_better_node_that_can_be_elected() {
+    for (own, others, wanted) in [
+        (NoEtcPve, &[None, None][..], Some(30)),
+        (NoEtcPve, &[Some(NoEtcPve), None], Some(30)),
+        (NoEtcPve, &[Some(NoEtcPve), Some(NoEtcPve)], None),
+        (NoEtcPve, &[Some(DiskFull), Some(Unavailable)], None),
+        (NoEtcPve, &[], None),
+        (DiskFull, &[Some(NoEtcPve), Some(DiskFull)], Some(2)),
+        (DiskFull, &[Some(DiskFull), Some(DiskFull)], None),
+        (DiskFull, &[None], Some(2)),
+        (DiskReadOnly, &[None, None], Some(2)),
+        // The successor would need the vote of a node that cannot store one.
+        (DiskReadOnly, &[None], None),
+        (DiskReadOnly, &[None, Some(DiskReadOnly)], None),
+        (ServerHung, &[None, None], Some(0)),
+        (ServerHung, &[Some(ServerHung), Some(NoEtcPve)], None),
+    ] {
+        let found = steps_aside_at(own, |second| view(second, Phase::Master, others));
+        assert_eq!(found, wanted, "{own:?} beside {others:?}");
+    }
+}
+
+#[test]
+fn a_node_that_would_not_take_the_role_is_no_successor() {
+    let changes: [fn(&mut Peer); 3] = [
+        |peer| peer.card.priority = 0,
+        |peer| peer.card.is_leaving = true,
+        |peer| peer.heard = Duration::ZERO,
+    ];
+    for change in changes {
+        let found = steps_aside_at(DiskFull, |second| {
+            let mut view = view(second + 100, Phase::Master, &[None]);
+            view.peers.values_mut().for_each(change);
+            view
+        });
+        assert_eq!(found, None);
+    }
+}
+
+#[test]
+fn trouble_that_reaches_the_other_nodes_a_little_later_moves_nothing() {
+    let others = |second| [(second >= 25).then_some(NoEtcPve); 2];
+    assert_eq!(steps_aside_at(NoEtcPve, |second| view(second, Phase::Master, &others(second))), None);
+}
+
+#[test]
+fn a_master_takes_the_role_back_if_nobody_else_does_and_then_keeps_it() {
+    let mut handover = Handover::default();
+    let mut seconds_aside = Vec::new();
+    let mut phase = Phase::Master;
+    for second in 0..3600 {
+        let steps_aside = handover.decide(&view(second, phase, &[None, None]), Some(NoEtcPve));
+        phase = if steps_aside { Phase::Voter } else { Phase::Master };
+        seconds_aside.extend(steps_aside.then_some(second));
+    }
+    assert_eq!(seconds_aside, (30..43).collect::<Vec<_>>());
+
+    // Worse trouble does not wait for the end of that pause.
+    assert!(handover.decide(&view(3600, Phase::Master, &[None, None]), Some(DiskFull)));
+}
+
+#[test]
+fn a_node_stays_aside_under_its_successor_until_it_is_repaired() {
+    let under_successor = |second| {
+        let mut view = view(second, Phase::Voter, &[None, None]);
+        view.peers.values_mut().next().unwrap().card.phase = Phase::Master;
+        view
+    };
+    let mut handover = Handover::default();
+    assert!(!handover.decide(&under_successor(0), Some(DiskFull)));
+    assert!((2..600).all(|second| handover.decide(&under_successor(second), Some(DiskFull))));
+    assert!(!handover.decide(&under_successor(600), None));
+}
+
+#[test]
+fn a_card_without_a_defect_is_as_before_and_an_unknown_defect_is_read() {
+    assert!(!serde_json::to_string(&Card::default()).unwrap().contains("defect"));
+    let card: Card = serde_json::from_str(r#"{"defect":"other"}"#).unwrap();
+    assert_eq!(card.defect, Some(Unavailable));
+}

@@ -1,0 +1,80 @@
+//! A set of simulated servers.
+
+use std::collections::BTreeSet;
+
+use crate::election::MachineId;
+use crate::master::guard::witness;
+
+/// The number of the witness. Nodes have the numbers below it.
+pub(super) const WITNESS: usize = 5;
+
+/// How many servers a run has, with the witness. Those that it does not need stay off.
+pub(super) const SERVERS: usize = WITNESS + 1;
+
+/// The machine id of the server with this number.
+pub(super) fn id(server: usize) -> MachineId {
+    if server == WITNESS { witness::ID } else { MachineId([u8::try_from(server).unwrap_or_default(); 16]) }
+}
+
+/// The number of the server with this machine id.
+pub(super) fn number(id: MachineId) -> usize {
+    usize::from(id.0[0]).min(WITNESS)
+}
+
+/// The host name of a server.
+pub(super) fn name(server: usize) -> &'static str {
+    ["node0", "node1", "node2", "node3", "node4", "witness"][server]
+}
+
+/// A set of servers, with one bit for each.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Group(u8);
+
+impl Group {
+    /// The servers that pass the test.
+    pub fn of(test: impl Fn(usize) -> bool) -> Self {
+        let mut group = Self::default();
+        for server in 0..SERVERS {
+            group.set(server, test(server));
+        }
+        group
+    }
+
+    pub fn set(&mut self, server: usize, is_in: bool) {
+        self.0 = self.0 & !(1 << server) | u8::from(is_in) << server;
+    }
+
+    pub fn has(self, server: usize) -> bool {
+        self.0 >> server & 1 == 1
+    }
+
+    pub fn includes(self, other: Self) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    pub fn without(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
+    }
+
+    pub fn count(self) -> usize {
+        self.0.count_ones() as usize
+    }
+
+    pub fn servers(self) -> impl Iterator<Item = usize> {
+        (0..SERVERS).filter(move |server| self.has(*server))
+    }
+
+    /// Its servers but the witness.
+    pub fn nodes(self) -> impl Iterator<Item = usize> {
+        (0..WITNESS).filter(move |server| self.has(*server))
+    }
+
+    pub fn ids(self) -> BTreeSet<MachineId> {
+        self.servers().map(id).collect()
+    }
+
+    /// All its subsets but the empty one.
+    pub fn subsets(self) -> impl Iterator<Item = Self> {
+        (1..=self.0).map(Self).filter(move |subset| self.includes(*subset))
+    }
+}

@@ -1,0 +1,171 @@
+//! Draws the parts of a schedule: single steps, and sequences that chance would hardly ever make.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::{Command, FORMED, Fault, NEVER, Step, Target};
+use crate::master::guard::simulate::group::WITNESS;
+
+/// The random numbers for a cluster of this size.
+pub(super) struct Dice {
+    pub rng: fastrand::Rng,
+    pub nodes: usize,
+    pub has_witness: bool,
+}
+
+impl Dice {
+    fn seconds(&mut self, range: Range<u64>) -> Duration {
+        Duration::from_millis(self.rng.u64(range.start * 1000..range.end * 1000))
+    }
+
+    pub fn start(&mut self) -> Duration {
+        FORMED + self.seconds(0..60)
+    }
+
+    fn node(&mut self) -> usize {
+        self.rng.usize(..self.nodes)
+    }
+
+    fn server(&mut self) -> usize {
+        if self.has_witness && self.rng.u8(..5) == 0 { WITNESS } else { self.node() }
+    }
+
+    fn network_fault(&mut self) -> Fault {
+        match self.rng.u8(..6) {
+            0 | 1 => Fault::Cut,
+            2 => Fault::Deaf,
+            3 => Fault::Mute,
+            4 => Fault::ApartFrom(self.server()),
+            _ => Fault::DeafTo(self.server()),
+        }
+    }
+
+    pub fn any_step(&mut self) -> Step {
+        let from = self.start() + self.seconds(0..40);
+        let target = match self.rng.u8(..10) {
+            0..4 => Target::Master,
+            4..9 => Target::Server(self.server()),
+            _ => Target::All,
+        };
+        let (fault, may_last) = match self.rng.u8(..26) {
+            0..9 => (self.network_fault(), true),
+            9..12 => (Fault::PowerCut, target != Target::All),
+            12..14 => (Fault::Shutdown, target != Target::All),
+            14 => (Fault::CorosyncCut, true),
+            15 => (Fault::Hang, false),
+            16 => (Fault::DaemonStalls, false),
+            17 => (Fault::DaemonKilled, false),
+            18 => (Fault::KeepalivedKilled, false),
+            19 => (Fault::ReadOnlyDisk, true),
+            20 => (Fault::TakeoverLeave, true),
+            _ => {
+                let commands = [
+                    Command::Switch,
+                    Command::Switch,
+                    Command::Release,
+                    Command::Dead,
+                    Command::PromoteAlone,
+                ];
+                return Step::command(from, Target::Server(self.node()), commands[self.rng.usize(..5)]);
+            }
+        };
+        let until = match self.rng.u8(..4) {
+            0 if may_last => NEVER,
+            1 if may_last => from + self.seconds(20..100),
+            _ => from + self.seconds(1..20),
+        };
+        Step::fault(from, until, target, fault)
+    }
+
+    /// All nodes but one fail. That one is promoted, and the others return, some of them with a broken network.
+    pub fn last_node(&mut self) -> Vec<Step> {
+        let last = self.node();
+        let failure = self.start();
+        let promotion = failure + self.seconds(5..30);
+        let mut steps = vec![Step::command(promotion, Target::Server(last), Command::PromoteAlone)];
+
+        let witness = self.has_witness.then_some(WITNESS);
+        for server in (0..self.nodes).chain(witness).filter(|server| *server != last) {
+            let target = Target::Server(server);
+            let back = promotion + self.seconds(10..100);
+            steps.push(Step::fault(failure, back, target, Fault::PowerCut));
+            if server != WITNESS {
+                steps.push(Step::command(promotion + self.seconds(0..20), target, Command::Dead));
+            }
+            if self.rng.bool() {
+                steps.push(Step::fault(back, back + self.seconds(10..160), target, self.network_fault()));
+            }
+        }
+        steps
+    }
+
+    /// A node fails and is removed. Its server may be installed again.
+    pub fn replacement(&mut self) -> Vec<Step> {
+        let target = Target::Server(self.node());
+        let failure = self.start();
+        let removal = failure + self.seconds(20..60);
+        let fault = if self.rng.bool() { Fault::PowerCut } else { Fault::Shutdown };
+        let mut steps = vec![
+            Step::fault(failure, NEVER, target, fault),
+            Step::command(removal, target, Command::Dead),
+            Step::command(removal + self.seconds(10..30), target, Command::Remove),
+        ];
+        if self.rng.bool() {
+            steps.push(Step::command(removal + self.seconds(30..60), target, Command::Join));
+        }
+        steps
+    }
+
+    /// A voter's daemon restarts again and again while the Master and another node compete for it.
+    pub fn contested_voter(&mut self) -> Vec<Step> {
+        let from = self.start();
+        let until = from + self.seconds(15..30);
+        vec![
+            Step::fault(from, until, Target::Master, Fault::ApartFrom(1)),
+            Step::fault(from, until, Target::Server(self.nodes - 1), Fault::DaemonKilled),
+        ]
+    }
+
+    /// The Master fails, and the network fails while the others elect a new one.
+    pub fn disturbed_election(&mut self) -> Vec<Step> {
+        let failure = self.start();
+        let from = failure + self.seconds(0..6);
+        let target = if self.rng.bool() { Target::All } else { Target::Server(self.server()) };
+        let fault = self.network_fault();
+        vec![
+            Step::fault(failure, failure + self.seconds(5..90), Target::Master, Fault::PowerCut),
+            Step::fault(from, from + self.seconds(1..15), target, fault),
+        ]
+    }
+
+    /// The first Master is cut off and replaced. It returns after the others have lost power.
+    pub fn former_master_returns(&mut self) -> Vec<Step> {
+        let from = self.start();
+        let outage = from + self.seconds(10..30);
+        let back = outage + self.seconds(5..30);
+        let mut steps = vec![Step::fault(from, back, Target::Server(0), Fault::Cut)];
+        for node in 1..self.nodes {
+            steps.push(Step::fault(
+                outage,
+                outage + self.seconds(1..90),
+                Target::Server(node),
+                Fault::PowerCut,
+            ));
+        }
+        steps
+    }
+
+    /// Nodes shut down in quick succession, so that one change of the voters follows another.
+    pub fn shutdowns(&mut self) -> Vec<Step> {
+        let first = self.start();
+        let mut steps = Vec::new();
+        for _ in 0..self.nodes {
+            let from = first + self.seconds(0..15);
+            let until = from + self.seconds(10..60);
+            steps.push(Step::fault(from, until, Target::Server(self.node()), Fault::Shutdown));
+        }
+        let from = first + self.seconds(0..15);
+        steps.push(Step::fault(from, from + self.seconds(2..30), Target::Master, self.network_fault()));
+        steps
+    }
+}

@@ -1,0 +1,148 @@
+//! A stand-in of what `steward::hosting` does for a node's own guests.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::{World, config, is_local};
+use crate::master::guard::simulate::group::{Group, id, name, number};
+use crate::master::guard::view::View;
+use crate::master::guests::comparison::{self, Action, Answer, Present};
+use crate::master::guests::moves::Ownership;
+use crate::master::guests::terms::{self, Handling, Terms};
+
+/// How often the guests are classified while none starts or stops.
+const CLASSIFICATION_INTERVAL: Duration = Duration::from_secs(10);
+
+impl World<'_> {
+    pub(super) fn host_guests(&mut self, at: usize, view: &View) {
+        self.classify(at, view);
+        if !view.guests.pulse.has_life {
+            self.revive(at, view);
+            return;
+        }
+
+        for guest in &view.guests.frozen {
+            if self.has_storage(at, *guest) {
+                let clock = self.servers[at].clock(self.now);
+                self.servers[at].boot.machine.report.hosted.storage_answered.insert(*guest, clock);
+            }
+        }
+        if !view.card.is_leaving {
+            self.start_arrivals(at, view);
+        }
+    }
+
+    /// Tells the daemon which guests it need not freeze at once.
+    fn classify(&mut self, at: usize, view: &View) {
+        let boot = &self.servers[at].boot;
+        let is_unchanged = boot.machine.guests.keys().eq(&view.guests.pulse.guests);
+        if is_unchanged && self.now < boot.guest_manager.next_classification {
+            return;
+        }
+
+        let files = &self.servers[at].disk.cluster_files;
+        let restore_delay = terms::automatic_restore_delay(self.site_of(at), files.members.count(), false);
+        let local_grace = restore_delay.map(terms::local_grace);
+        let handling = |guest| (guest, Handling::of(&config(guest), false, local_grace));
+        let guests = files
+            .guests_of(at)
+            .map(handling)
+            .filter(|(_, handling)| *handling != Handling::Movable)
+            .collect();
+        let has_majority = self.has_quorum(at) && boot.corosync.ring.count() * 2 > files.members.count();
+
+        let server = &mut self.servers[at];
+        let clock = server.clock(self.now);
+        let hosted = &mut server.boot.machine.report.hosted;
+        hosted.terms = Terms { guests, local_grace: local_grace.unwrap_or_default(), ..Terms::default() };
+        if has_majority {
+            hosted.quorate_at = clock;
+        }
+        server.boot.guest_manager.next_classification = self.now + CLASSIFICATION_INTERVAL;
+    }
+
+    /// Gets the node's lease back, once it has no guest of another node.
+    fn revive(&mut self, at: usize, view: &View) {
+        let Some(master) = view.leader().map(|(id, _)| number(id)) else { return };
+        let leads = self.servers[master].fresh_view(self.now).is_some_and(|own| own.leads.is_some());
+
+        if leads && self.answers_requests(master, at) && self.has_quorum(master) {
+            let present = Present {
+                machines: self.servers[at].boot.machine.guests.keys().copied().collect(),
+                frozen: view.guests.frozen.clone(),
+                ..Present::default()
+            };
+            let answer = self.ownership(master, at);
+            match comparison::compare(&answer, &present, false) {
+                Action::Wait(_) => return,
+                Action::Reset(_) => {
+                    return self.power_off(at, "resets itself, because guests were taken from it");
+                }
+                // A guest that is taken off the network serves nobody, just as one that is killed.
+                Action::Resume { kill, disconnect } => {
+                    let guests = &mut self.servers[at].boot.machine.guests;
+                    guests.retain(|guest, _| !kill.contains(guest) && !disconnect.contains(guest));
+                }
+            }
+
+            let listed_here = self.servers[at].disk.cluster_files.guests_of(at).collect();
+            if !comparison::outdated(&answer, &listed_here).is_empty() {
+                return;
+            }
+        } else if !self.do_all_members_vouch(at, view) {
+            return;
+        }
+
+        let server = &mut self.servers[at];
+        server.boot.machine.report.revived = Some(server.clock(self.now));
+    }
+
+    /// A failover manager answers a request about a node once its daemon has heard that node again.
+    fn answers_requests(&self, server: usize, asker: usize) -> bool {
+        let hears = self.servers[server].fresh_view(self.now).is_some_and(|view| view.hears(name(asker)));
+        hears && self.can_talk(server, asker)
+    }
+
+    fn ownership(&self, master: usize, node: usize) -> Answer {
+        let files = &self.servers[master].disk.cluster_files;
+        let owned: BTreeSet<u32> = files.guests_of(node).collect();
+        let lost = files.taken.iter().filter(|(from, guest)| *from == node && !owned.contains(guest));
+        let (superseded, taken) = lost.map(|(_, guest)| *guest).partition(|guest| is_local(*guest));
+        Answer { ownership: Ownership { owned, taken, superseded }, starting: BTreeSet::new() }
+    }
+
+    /// Does every node that could have been the Master say that it has taken no guest from this one?
+    fn do_all_members_vouch(&self, at: usize, view: &View) -> bool {
+        let members = self.servers[at].boot.machine.report.members.as_ref();
+        let known = Group::of(|node| {
+            let is_member = members.is_some_and(|members| members.contains(&id(node)));
+            node == at || is_member || view.peers.contains_key(&id(node)) || view.is_voter(id(node))
+        });
+        let runs_elsewhere =
+            view.hosts().skip(1).any(|(_, pulse)| !pulse.guests.is_disjoint(&view.guests.frozen));
+
+        let vouches = |node: usize| {
+            view.hears(name(node))
+                && self.answers_requests(node, at)
+                && !self.servers[node].disk.taken_from.has(at)
+        };
+        !runs_elsewhere && known.nodes().all(vouches)
+    }
+
+    /// Starts the guests that the Master has given to this node.
+    fn start_arrivals(&mut self, at: usize, view: &View) {
+        let files = &self.servers[at].disk.cluster_files;
+        let arrivals: Vec<u32> =
+            files.open_moves.iter().copied().filter(|guest| files.owners[guest] == at).collect();
+
+        for guest in arrivals {
+            let runs_elsewhere = view.hosts().skip(1).any(|(_, pulse)| pulse.runs(guest));
+            if !runs_elsewhere && self.has_quorum(at) && self.has_storage(at, guest) {
+                self.start_guest(at, guest);
+                self.change_files(at, |files| {
+                    files.open_moves.remove(&guest);
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! A stand-in of the network, which loses and delays frames, and of the handshake of `guard::wire`.
+//!
+//! The real handshake signs and encodes each frame, which would take most of a run's time.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::World;
+use crate::election::MachineId;
+use crate::master::guard::message::{Message, NO_TERM};
+use crate::master::guard::simulate::group::{Group, SERVERS, id};
+use crate::master::guard::simulate::machine::{Body, Effect};
+use crate::master::guard::simulate::plan::Fault;
+use crate::master::guard::timing::Timing;
+
+/// How many frames a socket holds while nobody reads it.
+const SOCKET_FRAMES: usize = 100;
+
+struct Frame {
+    arrival: Duration,
+    from: usize,
+    /// When the sender's daemon started, which tells its runs apart.
+    run: Duration,
+    body: Body,
+}
+
+/// A daemon's socket, and what it knows of the senders.
+#[derive(Default)]
+pub(in crate::master::guard::simulate) struct Inbox {
+    started: Duration,
+    frames: VecDeque<Frame>,
+    /// For each sender, the run whose frames are believed, and when the last one was read.
+    believed: [Option<(Duration, Duration)>; SERVERS],
+}
+
+impl Inbox {
+    pub fn new(started: Duration) -> Self {
+        Self { started, ..Self::default() }
+    }
+}
+
+impl World<'_> {
+    /// Works out who receives whose frames, after a fault or a server has come or gone.
+    pub(super) fn connect(&mut self) {
+        for from in 0..SERVERS {
+            self.receivers[from] = Group::of(|to| {
+                let are_on = self.servers[from].boot.is_on && self.servers[to].boot.is_on;
+                are_on && (from == to || !self.is_blocked(from, to))
+            });
+        }
+    }
+
+    fn is_blocked(&self, from: usize, to: usize) -> bool {
+        let of_sender = [Fault::Cut, Fault::Mute, Fault::ApartFrom(to)];
+        let of_receiver = [Fault::Cut, Fault::Deaf, Fault::ApartFrom(from), Fault::DeafTo(from)];
+        of_sender.iter().any(|fault| self.suffers(from, *fault))
+            || of_receiver.iter().any(|fault| self.suffers(to, *fault))
+    }
+
+    /// Can the programs of two servers have a connection?
+    pub(super) fn can_talk(&self, one: usize, other: usize) -> bool {
+        let is_connected = self.receivers[one].has(other) && self.receivers[other].has(one);
+        is_connected && !self.suffers(one, Fault::Hang) && !self.suffers(other, Fault::Hang)
+    }
+
+    /// Does each server of the group hear each other one?
+    pub(super) fn is_connected(&self, group: Group) -> bool {
+        group.servers().all(|server| self.receivers[server].includes(group))
+    }
+
+    pub(super) fn send(&mut self, from: usize, to: Option<MachineId>, body: &Body) {
+        if let Body::Letter(letter) = body
+            && let Message::Vote { reign, .. } = letter.message
+            && reign != NO_TERM
+        {
+            self.servers[from].boot.has_taken_part = true;
+        }
+
+        let noise = self.noise();
+        let run = self.servers[from].boot.inbox.started;
+        for receiver in self.receivers[from].servers() {
+            if receiver == from || to.is_some_and(|to| to != id(receiver)) || self.rng.f64() < noise.loss {
+                continue;
+            }
+            let arrival = self.now + noise.delay * self.rng.u32(..=100) / 100;
+            let frames = &mut self.servers[receiver].boot.inbox.frames;
+            if frames.len() < SOCKET_FRAMES {
+                frames.push_back(Frame { arrival, from, run, body: body.clone() });
+            }
+        }
+    }
+
+    /// Hands the frames that have arrived to the daemon. Returns whether a look is due at once.
+    pub(super) fn read_frames(&mut self, at: usize) -> bool {
+        let now = self.now;
+        let is_recent = |then: Duration| now.saturating_sub(then) < Timing::default().silent;
+        let mut is_news = false;
+
+        while let Some(frame) = self.servers[at].boot.inbox.frames.pop_front_if(|frame| frame.arrival <= now)
+        {
+            let server = &mut self.servers[at];
+            let sender = id(frame.from);
+            let believed = &mut server.boot.inbox.believed[frame.from];
+            match frame.body {
+                Body::Challenge(time) => {
+                    server.boot.machine.add(Effect::Send(Some(sender), Body::Proof(time)));
+                }
+                Body::Proof(time) if is_recent(time) => *believed = Some((frame.run, now)),
+                Body::Proof(_) => {}
+                body if believed.is_some_and(|(run, last)| run == frame.run && is_recent(last)) => {
+                    *believed = Some((frame.run, now));
+                    match server.hear(sender, body) {
+                        Ok(is_due) => is_news |= is_due,
+                        Err(error) => self.restart_daemon(at, &error),
+                    }
+                }
+                _ => server.boot.machine.add(Effect::Send(Some(sender), Body::Challenge(now))),
+            }
+        }
+        is_news
+    }
+}

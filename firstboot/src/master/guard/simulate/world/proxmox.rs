@@ -1,0 +1,149 @@
+//! A stand-in of corosync and of `/etc/pve`: who is online, who has quorum, and which node owns which guest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::World;
+use crate::cluster::members::Members;
+use crate::master::guard::simulate::group::{Group, WITNESS, name};
+use crate::master::guard::simulate::plan::Fault;
+
+/// How long corosync takes to go on without a node that has fallen silent. `/etc/pve` hangs meanwhile.
+const LOSS_TIME: Duration = Duration::from_secs(22);
+
+/// How long it takes to admit a node.
+const JOIN_TIME: Duration = Duration::from_secs(2);
+
+/// A node's copy of `/etc/pve`.
+#[derive(Clone, Default)]
+pub(in crate::master::guard::simulate) struct ClusterFiles {
+    /// When it was last changed. Of two copies the later one wins.
+    pub changed: Duration,
+    pub members: Group,
+    /// The node of each guest.
+    pub owners: BTreeMap<u32, usize>,
+    /// The guests that were moved and that their new node has not yet started.
+    pub open_moves: BTreeSet<u32>,
+    /// The nodes that may still have a copy of a guest that was taken from them, each with that guest.
+    pub taken: BTreeSet<(usize, u32)>,
+}
+
+impl ClusterFiles {
+    pub fn guests_of(&self, node: usize) -> impl Iterator<Item = u32> {
+        self.owners.iter().filter(move |(_, owner)| **owner == node).map(|(guest, _)| *guest)
+    }
+}
+
+#[derive(Default)]
+pub(in crate::master::guard::simulate) struct Corosync {
+    /// The nodes that it counts as online.
+    pub ring: Group,
+    /// Since when the nodes that it reaches have been others than those.
+    unsettled_since: Option<Duration>,
+    /// `pvecm expected 1` is in force, until a node joins the ring.
+    pub expects_one: bool,
+    /// `/etc/pve/.members`, and the members, ring and quorum for which it was made.
+    members: Option<((Group, Group, bool), Rc<Members>)>,
+}
+
+impl World<'_> {
+    /// Divides the nodes into rings in which each hears all others, the largest one first.
+    pub(super) fn form_rings(&mut self) {
+        let mut rest =
+            Group::of(|at| at != WITNESS && self.servers[at].boot.is_on && !self.suffers(at, Fault::Hang));
+        let cut_off = Group::of(|at| self.suffers(at, Fault::CorosyncCut));
+        while rest.count() > 0 {
+            let is_ring = |ring: &Group| {
+                ring.count() == 1 || self.is_connected(*ring) && ring.without(cut_off) == *ring
+            };
+            let ring = Some(rest)
+                .filter(is_ring)
+                .or_else(|| rest.subsets().filter(is_ring).max_by_key(|ring| ring.count()));
+            let Some(ring) = ring else { return };
+            self.form_ring(ring);
+            rest = rest.without(ring);
+        }
+    }
+
+    fn form_ring(&mut self, ring: Group) {
+        let now = self.now;
+        let mut due = now;
+        for at in ring.nodes() {
+            let corosync = &mut self.servers[at].boot.corosync;
+            if corosync.ring == ring {
+                corosync.unsettled_since = None;
+                continue;
+            }
+            let wait = if ring.includes(corosync.ring) { JOIN_TIME } else { LOSS_TIME };
+            due = due.max(*corosync.unsettled_since.get_or_insert(now) + wait);
+        }
+        if due > now {
+            return;
+        }
+
+        for at in ring.nodes() {
+            let corosync = &mut self.servers[at].boot.corosync;
+            corosync.expects_one &= corosync.ring.includes(ring);
+            corosync.ring = ring;
+            corosync.unsettled_since = None;
+        }
+        if let Some(newest) = ring.nodes().max_by_key(|at| self.servers[*at].disk.cluster_files.changed) {
+            self.spread_files(newest);
+        }
+    }
+
+    fn spread_files(&mut self, from: usize) {
+        for at in self.servers[from].boot.corosync.ring.nodes() {
+            if self.servers[at].disk.cluster_files.changed < self.servers[from].disk.cluster_files.changed {
+                self.servers[at].disk.cluster_files = self.servers[from].disk.cluster_files.clone();
+            }
+        }
+    }
+
+    /// What `/etc/pve` says of its quorum, which may be outdated.
+    pub(super) fn claims_quorum(&self, at: usize) -> bool {
+        let ring = self.servers[at].boot.corosync.ring;
+        ring.count() * 2 > self.servers[at].disk.cluster_files.members.count()
+            || ring.nodes().any(|node| self.servers[node].boot.corosync.expects_one)
+    }
+
+    /// Does `/etc/pve` take writes on this node?
+    pub(super) fn has_quorum(&self, at: usize) -> bool {
+        let ring = self.servers[at].boot.corosync.ring;
+        let agrees = |node: usize| {
+            let corosync = &self.servers[node].boot.corosync;
+            corosync.ring == ring && corosync.unsettled_since.is_none() && self.can_talk(at, node)
+        };
+        self.claims_quorum(at) && ring.nodes().all(agrees)
+    }
+
+    /// Changes `/etc/pve` on a node that has quorum.
+    pub(super) fn change_files(&mut self, at: usize, change: impl FnOnce(&mut ClusterFiles)) {
+        let files = &mut self.servers[at].disk.cluster_files;
+        change(files);
+        files.changed = self.now.max(files.changed + Duration::from_nanos(1));
+        self.spread_files(at);
+    }
+
+    /// `/etc/pve/.members` of this node.
+    pub(super) fn members(&mut self, at: usize) -> Option<Rc<Members>> {
+        let is_quorate = self.claims_quorum(at);
+        let members = self.servers[at].disk.cluster_files.members;
+        let corosync = &mut self.servers[at].boot.corosync;
+        let state = (members, corosync.ring, is_quorate);
+
+        if corosync.members.as_ref().is_none_or(|(made_for, _)| *made_for != state) {
+            let entry = |node| (name(node), json!({ "online": u8::from(corosync.ring.has(node)) }));
+            let file = json!({
+                "nodename": name(at),
+                "cluster": { "name": self.site.site.cluster_name, "quorate": u8::from(is_quorate) },
+                "nodelist": members.nodes().map(entry).collect::<BTreeMap<_, _>>(),
+            });
+            corosync.members = Some((state, Rc::new(serde_json::from_value(file).ok()?)));
+        }
+        corosync.members.as_ref().map(|(_, members)| members.clone())
+    }
+}

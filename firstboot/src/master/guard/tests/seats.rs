@@ -1,0 +1,219 @@
+//! What a single node decides: after a boot, with a failing disk, without a Master.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::ensure;
+
+use super::{SECONDS, counter, id, letter, memory, seat};
+use crate::election::Nonce;
+use crate::master::guard::memory::Memory;
+use crate::master::guard::message::{Ask, Ballot, Message, NO_TERM};
+use crate::master::guard::roster::{Present, Roster, is_forced_between};
+use crate::master::guard::seat::Seat;
+use crate::master::guard::state::{Output, Phase};
+use crate::master::guard::voters::Voters;
+use crate::master::guard::wire::{Letter, Obstacle};
+
+/// The vote or refusal that `seat` sends in reply to a letter of node `from`.
+fn reply(seat: &mut Seat, from: u8, letter: Letter, now: Duration) -> Option<Message> {
+    let mut answer = None;
+    for output in seat.hear(id(from), letter, true, now).unwrap() {
+        match output {
+            Output::Save(_) => seat.save().unwrap(),
+            Output::Answer(_, message) => answer = Some(seat.letter(seat.card(), message).message),
+            _ => {}
+        }
+    }
+    answer.filter(|message| *message != Message::Hello)
+}
+
+fn request(reign: u64) -> Message {
+    Message::Ask(Ask { reign, round: Nonce(9), priority: 1 })
+}
+
+#[test]
+fn after_a_boot_only_a_node_that_is_a_majority_by_itself_and_has_peers_waits() {
+    for (what, number, voters, has_peers, is_boot, waits) in [
+        ("the founder of two", 0, 2, true, true, true),
+        ("the same with a votes file of ca2d6a9", 0, 2, false, true, true),
+        ("the only voter after the others were shut down", 0, 1, true, true, true),
+        ("a site of one node", 0, 1, false, true, false),
+        ("the second of two", 1, 2, true, true, false),
+        ("the founder of three", 0, 3, true, true, false),
+        ("a restart of the daemon alone", 0, 2, true, false, false),
+    ] {
+        let seat = seat(number, Memory { has_peers, ..memory(voters) }, is_boot);
+        assert_eq!(seat.obstacle(), waits.then_some(Obstacle::WaitsForPeer), "{what}");
+    }
+}
+
+#[test]
+fn the_wait_after_a_boot_outlasts_a_restart_of_the_daemon_and_a_stranger() {
+    let mut restarted = seat(0, memory(2), false);
+    restarted.resume_waiting(&seat(0, memory(2), true).card());
+
+    let mut stranger = memory(2);
+    stranger.roster.cluster += 1;
+    reply(&mut restarted, 1, letter(&stranger, Message::Hello), SECONDS(1));
+    reply(&mut restarted, 1, Letter { roster: None, ..letter(&stranger, Message::Hello) }, SECONDS(2));
+    restarted.note_members(&BTreeSet::from([id(0), id(1)])).unwrap();
+    assert_eq!(restarted.obstacle(), Some(Obstacle::WaitsForPeer));
+}
+
+#[test]
+fn the_wait_after_a_boot_ends_with_a_peer_a_promotion_or_the_removal_of_the_peer() {
+    let endings: [fn(&mut Seat); 3] = [
+        |seat| assert_eq!(reply(seat, 1, letter(&memory(2), Message::Hello), SECONDS(1)), None),
+        |seat| seat.promote_alone().unwrap(),
+        |seat| seat.note_members(&BTreeSet::from([id(0)])).unwrap(),
+    ];
+    for ending in endings {
+        let mut founder = seat(0, memory(2), true);
+        ending(&mut founder);
+        assert_eq!(founder.obstacle(), None);
+    }
+}
+
+#[test]
+fn a_master_resigns_when_it_learns_that_another_node_was_promoted() {
+    let mut promoted = seat(1, memory(2), false);
+    promoted.promote_alone().unwrap();
+    // Its first act as the Master clears `is_forced`.
+    let forced = promoted.roster.unwrap();
+    let roster = forced.next(id(1), forced.version.0 + 1, None).unwrap();
+    assert!(!roster.is_forced && is_forced_between(1, roster.version.0));
+
+    // The founder's own promotion must not win against that of the node that replaced it.
+    for is_promoted_too in [false, true] {
+        let mut founder = seat(0, memory(2), false);
+        if is_promoted_too {
+            founder.promote_alone().unwrap();
+        }
+        founder.guard.tick(SECONDS(1), true);
+        founder.guard.stamped(SECONDS(1));
+        assert!(founder.guard.leads(SECONDS(1)));
+
+        let news = letter(&Memory { roster: roster.clone(), ..memory(2) }, Message::Hello);
+        let out = founder.hear(id(1), news, true, SECONDS(1)).unwrap();
+        assert!(out.contains(&Output::Close) && out.contains(&Output::End), "{out:?}");
+        assert!(founder.take_overruled() && !founder.take_overruled());
+    }
+}
+
+#[test]
+fn an_ordinary_change_of_the_voters_overrules_nobody() {
+    let mut voter = seat(1, memory(3), false);
+    let mut later = memory(4);
+    later.roster.version = (9, 6);
+    reply(&mut voter, 0, letter(&later, Message::Hello), SECONDS(1));
+    assert_eq!(voter.roster, Some(later.roster));
+    assert!(!voter.take_overruled());
+}
+
+#[test]
+fn two_promoted_nodes_get_different_terms() {
+    let roster = memory(3).roster;
+    assert_ne!(roster.forced(id(1), 1).version, roster.forced(id(2), 1).version);
+}
+
+#[test]
+fn a_removed_founder_that_joins_again_counts_once() {
+    let settle = |mut roster: Roster, members: &[u8]| {
+        let members: BTreeSet<_> = members.iter().copied().map(id).collect();
+        let is_founder_removed = !members.contains(&roster.founder);
+        let present = Present { followers: members.clone(), members, is_founder_removed, witness: None };
+        while let Some(next) = roster.next(id(1), 200_000, Some(&present)) {
+            roster = next;
+        }
+        roster
+    };
+
+    let promoted = memory(2).roster.forced(id(1), 1);
+    let repaired = settle(promoted.clone(), &[0, 1]);
+    assert_eq!(repaired.voters, Voters::new([id(0), id(1)], id(0)));
+
+    let joined_again = settle(settle(promoted, &[1]), &[0, 1]);
+    assert_eq!(joined_again.voters, Voters::new([id(0), id(1)], id(1)));
+}
+
+#[test]
+fn the_loser_of_a_term_votes_for_its_winner_and_for_no_other_candidate() {
+    let of = |number| Memory { ballot: Ballot { reign: 2, to: Some(id(number)) }, ..memory(3) };
+    let mut loser = seat(1, of(1), false);
+    let mut asking = letter(&of(2), request(2));
+
+    asking.card.phase = Phase::Candidate;
+    assert_eq!(reply(&mut loser, 2, asking.clone(), SECONDS(5)), Some(Message::Later(2)));
+    asking.card.phase = Phase::Master;
+    assert_eq!(reply(&mut loser, 2, asking, SECONDS(6)), Some(Message::Vote { reign: 2, round: Nonce(9) }));
+}
+
+#[test]
+fn a_node_with_a_read_only_disk_stays_up_and_votes_again_once_it_can_write() {
+    let is_writable = Rc::new(Cell::new(false));
+    let disk = is_writable.clone();
+    let save = Box::new(move |_: &Memory| {
+        ensure!(disk.get(), "read-only file system");
+        Ok(())
+    });
+    let mut voter = Seat::new(id(1), Some(memory(3)), save, None, false, counter(), Duration::ZERO);
+    let vote = |reign| Some(Message::Vote { reign, round: Nonce(9) });
+
+    voter.check_disk(SECONDS(0)).unwrap();
+    assert_eq!(voter.obstacle(), Some(Obstacle::CannotSave));
+    assert_eq!(
+        reply(&mut voter, 0, letter(&memory(3), request(1)), SECONDS(1)),
+        vote(1),
+        "a vote that is saved"
+    );
+    assert_eq!(reply(&mut voter, 2, letter(&memory(3), request(2)), SECONDS(5)), None);
+    assert_eq!(voter.card().ballot, memory(3).ballot);
+
+    is_writable.set(true);
+    voter.check_disk(SECONDS(6)).unwrap();
+    assert_eq!(voter.obstacle(), None);
+    assert_eq!(reply(&mut voter, 2, letter(&memory(3), request(2)), SECONDS(6)), vote(2));
+}
+
+#[test]
+fn a_candidate_stops_at_a_vote_for_itself_that_it_cannot_save() {
+    let save = Box::new(|_: &Memory| anyhow::bail!("read-only file system"));
+    let mut founder = Seat::new(id(0), Some(memory(2)), save, None, false, counter(), Duration::ZERO);
+    founder.guard.tick(SECONDS(1), true);
+    assert!(matches!(founder.guard.stamped(SECONDS(1))[0], Output::Save(_)));
+    assert!(founder.save().is_err());
+}
+
+#[test]
+fn a_heartbeat_counts_without_a_master_only_if_a_majority_of_votes_was_free_when_it_was_sent() {
+    let millis = Duration::from_millis;
+    // Both votes are bound until 3.5 s.
+    for (what, sent, answered, is_confirmed) in [
+        ("both votes are free", 5000, 5100, true),
+        ("the sender's own vote is bound", 3400, 4600, false),
+        ("the other vote has only just become free", 4000, 4100, false),
+        ("the answer is late", 5000, 6000, false),
+    ] {
+        let (mut sender, mut other) = (seat(1, memory(3), false), seat(2, memory(3), false));
+        let heartbeat = Nonce(77);
+        sender.count_answers_to(heartbeat, millis(sent));
+        assert_eq!(sender.leaderless_heartbeat(), None, "{what}");
+
+        reply(&mut other, 1, letter(&memory(3), Message::Hello), millis(sent));
+        if let Some(answer) = other.answer_heartbeat(id(1), heartbeat, millis(answered)) {
+            reply(&mut sender, 2, letter(&memory(3), answer), millis(answered));
+        }
+        assert_eq!(sender.leaderless_heartbeat(), is_confirmed.then_some(heartbeat), "{what}");
+    }
+}
+
+#[test]
+fn a_granted_pre_vote_is_no_answer_to_a_heartbeat() {
+    let mut sender = seat(1, memory(3), false);
+    sender.count_answers_to(Nonce(77), SECONDS(5));
+    reply(&mut sender, 2, letter(&memory(3), Message::Vote { reign: NO_TERM, round: Nonce(1) }), SECONDS(5));
+    assert_eq!(sender.leaderless_heartbeat(), None);
+}

@@ -1,0 +1,103 @@
+//! Who keeps a vote when one node, or the whole site, shuts down.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use super::{SECONDS, id, letter, memory, seat};
+use crate::master::guard::halt::{self, must_wait_before_power_off};
+use crate::master::guard::message::Message;
+use crate::master::guard::seat::{Membership, Peer};
+use crate::master::guard::state::{Output, Phase};
+use crate::master::guard::view::View;
+use crate::master::guard::view::tests::alone;
+use crate::master::guard::wire::{Card, Halt};
+use crate::tree::Tree;
+use crate::tree::cluster::put;
+
+/// The view of the first of these nodes: `w` works, `h` halts, `s` has announced the site's shutdown, and `l` has ended
+/// its services.
+fn view(nodes: &str) -> View {
+    let mut cards = nodes.chars().map(|state| Card {
+        address: Some(Ipv4Addr::LOCALHOST),
+        priority: 50,
+        is_leaving: state == 'l',
+        halt: match state {
+            'h' => Some(Halt::Node),
+            's' => Some(Halt::Site),
+            _ => None,
+        },
+        ..Card::default()
+    });
+
+    let mut view = alone(Phase::Voter);
+    view.roster = Some(memory(u8::try_from(nodes.len()).unwrap()).roster);
+    view.card = cards.next().unwrap();
+    for (number, card) in (1..).zip(cards) {
+        view.peers.insert(id(number), Peer { card, heard: view.at, pulse: None });
+    }
+    view
+}
+
+#[test]
+fn the_site_shuts_down_if_all_nodes_halt_or_one_has_announced_it() {
+    for (nodes, is_site_shutdown, must_wait) in [
+        ("lww", false, true),
+        ("lhw", false, true),
+        ("lhh", true, true),
+        ("lsw", true, true),
+        ("llh", true, true),
+        ("lll", true, false),
+    ] {
+        let view = view(nodes);
+        assert_eq!(view.is_site_shutdown(), is_site_shutdown, "{nodes}");
+        assert_eq!(must_wait_before_power_off(&view), must_wait, "{nodes}");
+    }
+}
+
+#[test]
+fn the_master_takes_a_leaving_nodes_vote_back_unless_the_site_shuts_down() {
+    let members: BTreeSet<_> = (0..3).map(id).collect();
+    for (is_site_shutdown, seconds, voters) in [(false, 1, 3), (false, 3, 2), (true, 30, 3)] {
+        let mut master = seat(0, memory(3), false);
+        for now in (1..=seconds).map(SECONDS) {
+            master.guard.tick(now, true);
+            let asked = master.guard.stamped(now).into_iter().find_map(|output| match output {
+                Output::Tell(Message::Ask(ask)) => Some(Message::Vote { reign: ask.reign, round: ask.round }),
+                _ => None,
+            });
+            for voter in [1, 2] {
+                let mut vote = letter(&memory(3), asked.unwrap());
+                vote.card.is_leaving = voter == 2;
+                master.hear(id(voter), vote, true, now).unwrap();
+            }
+            assert!(master.guard.may_change_voters());
+            master.update_voters(
+                Membership { members: Some(&members), has_witness: false, is_site_shutdown },
+                now,
+            );
+        }
+        assert_eq!(master.roster.unwrap().voters.count(), voters, "{is_site_shutdown}, {seconds} s");
+    }
+}
+
+#[test]
+fn a_shutdown_is_read_from_the_runlevel_the_end_of_the_services_and_the_announcement() {
+    // The first fields of a `struct utmp`: the type, padding, and for a runlevel the new and the former one.
+    let record = |start: &[u8]| [start, &vec![0; 384 - start.len()]].concat();
+    let tree = Tree::from_text("/run/cias/\n");
+    let root = tree.root();
+    assert_eq!(halt::read(&root), None);
+
+    for (runlevel, wanted) in [(b'2', None), (b'0', Some(Halt::Node)), (b'6', Some(Halt::Node))] {
+        let (boot, login) = (record(&[2]), record(&[7, 0, 0, 0, b'0']));
+        put(&root.path("/run/utmp"), [boot, login, record(&[1, 0, 0, 0, runlevel, b'2'])].concat());
+        assert_eq!(halt::read(&root), wanted);
+    }
+
+    put(&root.path("/run/utmp"), "");
+    put(&root.path("/run/cias/services-ended"), "");
+    assert_eq!(halt::read(&root), Some(Halt::Node));
+
+    halt::announce_site_shutdown(&root).unwrap();
+    assert_eq!(halt::read(&root), Some(Halt::Site));
+}

@@ -1,0 +1,34 @@
+//! Shuts a VM down by its power button. Unlike `qm shutdown`, this needs neither `/etc/pve` nor the VM's configuration.
+
+use std::io::Write;
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::processes;
+use crate::host::system::System;
+use crate::host::wait::await_until;
+
+/// Sends the ACPI event through QEMU's monitor, and fails if the VM still runs after `limit`.
+pub fn shut_down(system: &System, id: u32, limit: Duration) -> Result<()> {
+    let socket = format!("/var/run/qemu-server/{id}.qmp");
+    let mut monitor =
+        UnixStream::connect(system.root.path(&socket)).with_context(|| format!("connecting to {socket}"))?;
+    let commands = b"{\"execute\":\"qmp_capabilities\"}\n{\"execute\":\"system_powerdown\"}\n";
+    monitor.write_all(commands).with_context(|| format!("writing to {socket}"))?;
+
+    // The connection stays open meanwhile, as QEMU may not have read the commands yet.
+    ensure!(
+        ends_within(system, id, limit)?,
+        "guest {id} has ignored its power button for {} s",
+        limit.as_secs()
+    );
+    Ok(())
+}
+
+/// Waits until a VM has no process on this node, for at most `limit`.
+pub fn ends_within(system: &System, id: u32, limit: Duration) -> Result<bool> {
+    let has_ended = || (!processes::running(&system.root).contains_key(&id)).then_some(());
+    Ok(await_until(system.runner, limit, has_ended)?.is_some())
+}

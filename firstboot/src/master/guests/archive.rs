@@ -1,0 +1,265 @@
+//! The backup archives of a guest: which exist, how old they are, and which one may be restored.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result};
+
+use super::config::{self, Config};
+use super::volume::NAS;
+use crate::host::log::Log;
+use crate::host::mounts;
+use crate::host::outcome::Class;
+use crate::host::runner::{Command, Host};
+use crate::host::system::{Sysroot, System};
+use crate::services::backup::{self, choose};
+use crate::services::guests::own::Kind;
+use crate::services::moosefs::steps::POINT;
+
+/// How long reading the configuration at the start of a VM's archive may take.
+const HEADER_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// The lowest rate at which a whole archive may be read, in bytes a second. A read of a lost chunk hangs for ever.
+const SLOWEST_READ: u64 = 1_000_000;
+
+/// The pause before a failed step of a restore or start is repeated: `MooseFS` is slow right after a takeover.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+/// Where vzdump puts a container's configuration in its archive.
+const CONTAINER_CONFIG: &str = "./etc/vzdump/vps.conf";
+
+/// Who wants a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trigger {
+    /// Nobody watches, so every doubt is a refusal.
+    Automatic,
+    /// A person, by `cias dead`, `cias remove` or `cias rebuild`.
+    Requested,
+}
+
+/// An archive that belongs to the guest.
+#[derive(Clone, Debug)]
+pub struct Archive {
+    /// Its file.
+    pub path: String,
+    /// The guest as it was backed up.
+    pub guest: Config,
+    /// What the administrator should know about this choice.
+    pub notes: Vec<String>,
+}
+
+/// The finished archives with a guest's number on `MooseFS` and on each NAS that answers, the newest first. For the
+/// site's `gateway` this node's own copy comes before them. Only names are read.
+pub fn candidates(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Vec<String> {
+    let (host, log) = (Host::new(|_| ()), Log::silent());
+    let system = System { root: root.clone(), runner: &host, log: &log };
+    let is_nas = |path: &str| path.starts_with(NAS) && mounts::answers(&system, path, Duration::from_secs(5));
+
+    let mut found = Vec::new();
+    for storage in config::storages(root).unwrap_or_default().values() {
+        let Some(path) = storage.values.get("path") else { continue };
+        if Path::new(path).starts_with(POINT) || is_nas(path) {
+            let names = root.names(&format!("{path}/dump"));
+            let finished = choose::finished(&names, kind, id);
+            found.extend(finished.into_iter().map(|name| format!("{path}/dump/{name}")));
+        }
+    }
+    sort_newest_first(&mut found);
+
+    own_copy(root, kind, id, gateway).into_iter().chain(found).collect()
+}
+
+/// The first of the [`candidates`]. For the gateway it does not wait for `MooseFS`.
+pub fn newest(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Option<String> {
+    own_copy(root, kind, id, gateway).or_else(|| candidates(root, kind, id, gateway).into_iter().next())
+}
+
+fn own_copy(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Option<String> {
+    let is_gateway = kind == Kind::Machine && gateway == Some(id);
+    (is_gateway && root.has(backup::KEPT)).then(|| backup::KEPT.to_owned())
+}
+
+fn sort_newest_first(paths: &mut [String]) {
+    paths.sort_by(|one, other| Path::new(other).file_name().cmp(&Path::new(one).file_name()));
+}
+
+/// An archive's path with its age, for a sentence.
+pub fn with_age(root: &Sysroot, path: &str) -> String {
+    let Some(made) = made_at(root, path) else { return format!("{path} (age unknown)") };
+    let minutes = SystemTime::now().duration_since(made).unwrap_or_default().as_secs() / 60;
+    match minutes {
+        0..2 => format!("{path} (less than 2 minutes old)"),
+        2..120 => format!("{path} ({minutes} minutes old)"),
+        120..2880 => format!("{path} ({} hours old)", minutes / 60),
+        _ => format!("{path} ({} days old)", minutes / 1440),
+    }
+}
+
+/// The time in an archive's name is in the node's time zone. The time of its file is exact, unless it was copied.
+fn made_at(root: &Sysroot, path: &str) -> Option<SystemTime> {
+    let written = root.path(path).metadata().and_then(|file| file.modified()).ok()?;
+    let name = if path == backup::KEPT { backup::source_of_kept(root) } else { Some(path.to_owned()) };
+    let named = name.as_deref().and_then(choose::time_as_utc);
+    Some(named.filter(|named| *named + Duration::from_hours(24) < written).unwrap_or(written))
+}
+
+/// Chooses among the archives of one guest.
+pub struct Chooser<'a> {
+    /// This node.
+    pub system: &'a System<'a>,
+    /// The guest's current configuration.
+    pub guest: &'a Config,
+    /// The number of the site's gateway VM, if it has one.
+    pub gateway: Option<u32>,
+    /// Who wants the restore.
+    pub trigger: Trigger,
+}
+
+impl Chooser<'_> {
+    /// The newest archive that belongs to the guest, for a plan. A VM's archive is not read to its end.
+    pub fn own(&self) -> Result<Archive> {
+        self.first(None, |path| self.identify(path))
+    }
+
+    /// The newest archive that belongs to the guest and is whole. `planned` is the one that another node has found.
+    pub fn verified(&self, planned: &str) -> Result<Archive> {
+        self.first(Some(planned), |path| {
+            // A passing read error must not make an older archive the choice.
+            with_retries(self.system, || {
+                let archive = self.identify(path)?;
+                if self.guest.kind == Kind::Machine {
+                    let verify = vma("verify", path).limit(self.read_timeout(path));
+                    self.system.runner.run(&verify).context("it is damaged or truncated")?;
+                }
+                Ok(archive)
+            })
+        })
+    }
+
+    fn first(&self, planned: Option<&str>, check: impl Fn(&str) -> Result<Archive>) -> Result<Archive> {
+        let (root, Config { kind, id, .. }) = (&self.system.root, self.guest);
+        let mut rejected = Vec::new();
+        let mut accept = |path: &str| match check(path) {
+            Ok(mut archive) => {
+                archive.notes.append(&mut rejected);
+                Some(archive)
+            }
+            Err(error) => {
+                rejected.push(format!("{} is not used: {error:#}", with_age(root, path)));
+                None
+            }
+        };
+
+        // The gateway's restore must not depend on MooseFS.
+        if let Some(archive) = own_copy(root, *kind, *id, self.gateway).and_then(|path| accept(&path)) {
+            return Ok(archive);
+        }
+
+        let mut paths = candidates(root, *kind, *id, None);
+        let is_unlisted = |path: &&str| *path != backup::KEPT && !paths.iter().any(|listed| listed == path);
+        let unlisted = planned.filter(is_unlisted).map(str::to_owned);
+        paths.extend(unlisted);
+        sort_newest_first(&mut paths);
+        if let Some(archive) = paths.iter().find_map(|path| accept(path)) {
+            return Ok(archive);
+        }
+
+        if rejected.is_empty() {
+            rejected.push("no archive of it was found on MooseFS or a NAS".to_owned());
+        }
+        Err(Class::Refused.error(rejected.join("; ")))
+    }
+
+    fn read_timeout(&self, path: &str) -> Duration {
+        let size = self.system.root.path(path).metadata().map_or(0, |file| file.len());
+        // A compressed archive may hold terabytes of empty blocks.
+        Duration::from_mins(15) + Duration::from_secs(size / SLOWEST_READ)
+    }
+
+    /// Reads the configuration in an archive and compares it. `tar` reads all of a container's archive for that, and so
+    /// verifies it.
+    fn identify(&self, path: &str) -> Result<Archive> {
+        let Config { kind, id, .. } = self.guest;
+        let read = match kind {
+            Kind::Machine => vma("config", path).limit(HEADER_TIMEOUT),
+            Kind::Container => Command::new("tar")
+                .args(["-x", "-O", "-f", path, CONTAINER_CONFIG])
+                .limit(self.read_timeout(path)),
+        };
+        let text = self.system.runner.run(&read).context("it cannot be read")?.stdout;
+
+        let archived = Config::parse(*kind, *id, &text, &config::storages(&self.system.root)?);
+        let notes = compare(self.guest, &archived, self.trigger).map_err(|why| Class::Refused.error(why))?;
+        Ok(Archive { path: path.to_owned(), guest: archived, notes })
+    }
+}
+
+/// A call of `vma`, which cannot decompress.
+fn vma(action: &str, path: &str) -> Command {
+    let decompressor = match Path::new(path).extension().and_then(|ending| ending.to_str()) {
+        Some("gz") => "gzip",
+        Some("lzo") => "lzop",
+        _ => return Command::new("vma").args([action, path]),
+    };
+
+    // Only the decompressor has checksums of the data. `vma config` ends early, which makes the decompressor fail.
+    let strictness = if action == "verify" { "set -o pipefail; " } else { "" };
+    let script = format!("{strictness}{decompressor} -dc \"$1\" | vma {action} -");
+    Command::new("bash").args(["-c", &script, "bash", path])
+}
+
+/// Decides whether an archive belongs to `guest`: Proxmox VE keeps the archives of a destroyed guest, and offers its
+/// number again. Returns notes for the administrator, or the reason for a refusal.
+fn compare(guest: &Config, archived: &Config, trigger: Trigger) -> Result<Vec<String>, String> {
+    if !is_same_guest(guest, archived) {
+        return Err(format!(
+            "it holds another guest with this number: found {}, wanted {}",
+            identity(archived),
+            identity(guest)
+        ));
+    }
+
+    let mut doubts = Vec::new();
+    if archived.name != guest.name {
+        doubts.push(format!("the archive has the name {:?}, the guest {:?}", archived.name, guest.name));
+    }
+    if archived.args != guest.args {
+        doubts.push(format!("the archive has `args:` {:?}, the guest {:?}", archived.args, guest.args));
+    }
+    if trigger == Trigger::Automatic && !doubts.is_empty() {
+        return Err(format!("{}; `cias dead` restores it all the same", doubts.join(", and ")));
+    }
+    Ok(doubts)
+}
+
+/// Whether two configurations are of one guest: by a common MAC address, or by the name if one has no NIC.
+pub fn is_same_guest(one: &Config, other: &Config) -> bool {
+    if one.kind != other.kind {
+        false
+    } else if one.macs.is_empty() || other.macs.is_empty() {
+        one.name == other.name
+    } else {
+        !one.macs.is_disjoint(&other.macs)
+    }
+}
+
+/// A guest's name and MAC addresses, for a sentence.
+pub fn identity(guest: &Config) -> String {
+    let macs: Vec<&str> = guest.macs.iter().map(String::as_str).collect();
+    if macs.is_empty() {
+        format!("{:?} without a MAC address", guest.name)
+    } else {
+        format!("{:?} with {}", guest.name, macs.join(" and "))
+    }
+}
+
+/// Tries `work` up to three times. A refusal is final.
+pub(super) fn with_retries<T>(system: &System, work: impl Fn() -> Result<T>) -> Result<T> {
+    for _ in 0..2 {
+        match work() {
+            Err(error) if Class::of(&error) != Class::Refused => system.runner.sleep(RETRY_PAUSE)?,
+            result => return result,
+        }
+    }
+    work()
+}

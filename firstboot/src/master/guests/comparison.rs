@@ -1,0 +1,121 @@
+//! What a node does once the Master has told it which guests are still its own. Pure.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::moves::Ownership;
+
+/// The Master's answer. Earlier versions send and read only `ownership`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answer {
+    /// Which guests belong to the node, and which were taken from it.
+    #[serde(flatten)]
+    pub ownership: Ownership,
+    /// The taken guests that their new node is still trying to start. It gives them back if it fails.
+    #[serde(default)]
+    pub starting: BTreeSet<u32>,
+}
+
+/// The guests on a node.
+#[derive(Clone, Debug, Default)]
+pub struct Present {
+    /// The virtual machines that have a process, frozen or not.
+    pub machines: BTreeSet<u32>,
+    /// Those that were frozen, even if they have ended since.
+    pub frozen: BTreeSet<u32>,
+    /// The containers that run.
+    pub containers: BTreeSet<u32>,
+}
+
+/// What the node does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// It asks again later, because these frozen guests may yet be given back.
+    Wait(BTreeSet<u32>),
+    /// It resets itself, because its mounts may hold old writes to the shared disks of these guests.
+    Reset(BTreeSet<u32>),
+    /// It takes a new lease.
+    Resume {
+        /// First it kills these, which belong to other nodes.
+        kill: BTreeSet<u32>,
+        /// And it takes these off the network. They were restored elsewhere, and are shut down cleanly later.
+        disconnect: BTreeSet<u32>,
+    },
+}
+
+/// Compares the guests on a node with the Master's answer. The node does not wait for a start unless `may_wait`.
+pub fn compare(answer: &Answer, present: &Present, may_wait: bool) -> Action {
+    let Ownership { owned, taken, superseded, .. } = &answer.ownership;
+
+    let was_here = |id: &u32| {
+        present.machines.contains(id) || present.frozen.contains(id) || present.containers.contains(id)
+    };
+    let taken: BTreeSet<u32> = taken.iter().copied().filter(was_here).collect();
+    if !taken.is_empty() {
+        let may_come_back = taken.is_subset(&answer.starting) && taken.is_subset(&present.frozen);
+        return if may_come_back && may_wait { Action::Wait(taken) } else { Action::Reset(taken) };
+    }
+
+    let (disconnect, kill) = present.machines.difference(owned).partition(|id| superseded.contains(id));
+    Action::Resume { kill, disconnect }
+}
+
+/// The guests that the node's own `/etc/pve` still lists although they have moved. Such a node has formed a cluster
+/// apart from the Master. It gets no lease, because Proxmox VE could start them there at any time.
+pub fn outdated(answer: &Answer, listed_here: &BTreeSet<u32>) -> BTreeSet<u32> {
+    let Ownership { taken, superseded, .. } = &answer.ownership;
+    taken.union(superseded).copied().filter(|id| listed_here.contains(id)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(json: &str) -> Answer {
+        serde_json::from_str(json).unwrap()
+    }
+
+    fn frozen(ids: &[u32]) -> Present {
+        let ids: BTreeSet<u32> = ids.iter().copied().collect();
+        Present { machines: ids.clone(), frozen: ids, ..Present::default() }
+    }
+
+    #[test]
+    fn a_node_is_reset_for_a_taken_guest_whether_or_not_it_had_frozen_it() {
+        // As a Master of an earlier version sends it.
+        let taken = answer(r#"{"owned":[102],"taken":[101]}"#);
+        let running = Present { machines: [101, 102].into(), ..Present::default() };
+        let container = Present { containers: [101].into(), ..Present::default() };
+
+        for present in [frozen(&[101, 102]), running, container] {
+            assert_eq!(compare(&taken, &present, true), Action::Reset([101].into()), "{present:?}");
+        }
+        let after_boot = compare(&taken, &Present::default(), true);
+        assert_eq!(after_boot, Action::Resume { kill: [].into(), disconnect: [].into() });
+    }
+
+    #[test]
+    fn a_node_is_not_reset_while_its_frozen_guest_may_fail_to_start_elsewhere() {
+        let starting = answer(r#"{"owned":[],"taken":[101],"starting":[101]}"#);
+        let running = Present { machines: [101].into(), ..Present::default() };
+
+        assert_eq!(compare(&starting, &frozen(&[101]), true), Action::Wait([101].into()));
+        assert_eq!(compare(&starting, &frozen(&[101]), false), Action::Reset([101].into()));
+        assert_eq!(compare(&starting, &running, true), Action::Reset([101].into()));
+    }
+
+    #[test]
+    fn a_node_whose_own_files_still_list_a_moved_guest_is_outdated() {
+        let moved = answer(r#"{"owned":[103],"taken":[101],"superseded":[102]}"#);
+        assert_eq!(outdated(&moved, &[101, 102, 103].into()), [101, 102].into());
+        assert_eq!(outdated(&moved, &[103].into()), [].into());
+    }
+
+    #[test]
+    fn the_original_of_a_restored_guest_is_not_killed() {
+        let restored = answer(r#"{"owned":[101],"taken":[],"superseded":[102]}"#);
+        let action = compare(&restored, &frozen(&[101, 102, 103]), true);
+        assert_eq!(action, Action::Resume { kill: [103].into(), disconnect: [102].into() });
+    }
+}

@@ -1,0 +1,93 @@
+//! The check that a migration overwrites nothing. `qm migrate` and `pvectl migrate` copy over whatever has the same
+//! path on the target, which may be the only copy of a guest's newest data.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::config::{self, Config};
+use super::restore;
+use super::volume::{LOCAL_STORAGE_PATH, Location, Role};
+use crate::cluster::peers::{self, Peer};
+use crate::cluster::remote;
+use crate::host::outcome::Class;
+use crate::host::system::{Sysroot, System};
+use crate::services::guests::own::Kind;
+
+/// Reads paths from standard input. It needs only a shell, so the target may have any version of this program.
+const LIST_EXISTING: &str = r#"while IFS= read -r p; do if [ -e "$p" ] || [ -L "$p" ]; then printf 'exists %s\n' "$p"; fi; done; echo checked"#;
+
+/// The endings of the files that Proxmox VE takes for disk images.
+const IMAGE_ENDINGS: [&str; 3] = [".raw", ".qcow2", ".vmdk"];
+
+/// Refuses if migrating the guest `id` from this node, `me`, would overwrite something on `target`.
+pub fn check(system: &System, kind: Kind, id: u32, me: &str, target: &Peer) -> Result<()> {
+    refuse_during_restore(system, id, &target.name)?;
+    let copied = copied_paths(&system.root, kind, id, me)?;
+    if copied.is_empty() { Ok(()) } else { refuse_existing(system, id, &copied, target) }
+}
+
+/// As [`check`], for a target of which only the name is known.
+pub fn check_by_name(system: &System, kind: Kind, id: u32, me: &str, target: &str) -> Result<()> {
+    refuse_during_restore(system, id, target)?;
+    let copied = copied_paths(&system.root, kind, id, me)?;
+    if copied.is_empty() {
+        return Ok(());
+    }
+    refuse_existing(system, id, &copied, &peers::find(&system.root, target)?)
+}
+
+/// A cancelled restore runs to its end, and would then replace the configuration of a guest that has arrived meanwhile.
+fn refuse_during_restore(system: &System, id: u32, target: &str) -> Result<()> {
+    match restore::unfinished_configurations(system, target, id).first() {
+        None => Ok(()),
+        Some(file) => Err(Class::Refused.error(format!(
+            "{target} is restoring guest {id}: wait for the end, or remove {file} if no qmrestore runs there"
+        ))),
+    }
+}
+
+/// All that the migration copies. For a VM that includes each local image with its number, attached or not.
+fn copied_paths(root: &Sysroot, kind: Kind, id: u32, me: &str) -> Result<BTreeSet<String>> {
+    let guest = Config::read(root, &kind.file(me, id))?;
+    let disks = guest.volumes.iter().chain(&guest.snapshot_volumes);
+    let disks = disks.filter(|volume| volume.is_local() && volume.role != Role::Cd);
+    let mut paths: BTreeSet<String> = disks.filter_map(|disk| disk.path.clone()).collect();
+
+    if kind == Kind::Machine {
+        let storages = config::storages(root)?;
+        let local = storages.values().filter(|storage| Location::of(storage) == Location::Local);
+        let directories = local.filter_map(|storage| storage.values.get("path")).map(String::as_str);
+        for directory in directories.chain([LOCAL_STORAGE_PATH]) {
+            let images = format!("{directory}/images/{id}");
+            for name in root.names(&images) {
+                if IMAGE_ENDINGS.iter().any(|ending| name.ends_with(ending)) {
+                    paths.insert(format!("{images}/{name}"));
+                }
+            }
+        }
+    }
+    Ok(paths)
+}
+
+fn refuse_existing(system: &System, id: u32, paths: &BTreeSet<String>, target: &Peer) -> Result<()> {
+    let name = &target.name;
+    let input = paths.iter().map(String::as_str).collect::<Vec<_>>().join("\n") + "\n";
+    let list = remote::ssh(system, target)?.arg(LIST_EXISTING).stdin(input).limit(Duration::from_mins(1));
+    let output =
+        system.runner.run(&list).with_context(|| format!("looking for files of guest {id} on {name}"))?;
+    ensure!(
+        output.stdout.lines().any(|line| line == "checked"),
+        "{name} has not said which files of guest {id} it has"
+    );
+
+    let existing: Vec<&str> = output.stdout.lines().filter_map(|line| line.strip_prefix("exists ")).collect();
+    if existing.is_empty() {
+        return Ok(());
+    }
+    Err(Class::Refused.error(format!(
+        "the migration would overwrite {} on {name}: see what is in there, and rename or delete it",
+        existing.join(" and ")
+    )))
+}

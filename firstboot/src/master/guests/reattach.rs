@@ -1,0 +1,130 @@
+//! The configuration of a guest on its new node: restored disks in place of the lost ones, and no medium that the node
+//! lacks. Pure.
+
+use std::collections::BTreeSet;
+
+use super::config::{Config, current_lines, setting};
+use super::volume::{Role, Volume};
+
+/// A restored VM's configuration.
+#[derive(Debug, Default)]
+pub struct Merged {
+    /// The text of its file.
+    pub text: String,
+    /// What the administrator should know about its disks.
+    pub notes: Vec<String>,
+    /// The files that the restore has just made of disks whose current version stays attached.
+    pub needless_copies: Vec<String>,
+}
+
+/// The configuration `current`, whose file has `text`, with the disks of `restored` in place of those that are lost.
+/// `archived` is the configuration in the archive; without it disks are matched by their keys alone, and no copy is
+/// called needless. Snapshots are left out, as an archive has none.
+pub fn vm(
+    text: &str,
+    current: &Config,
+    archived: Option<&Config>,
+    restored: &Config,
+    is_lost: &dyn Fn(&Volume) -> bool,
+) -> Merged {
+    let mut merged = Merged::default();
+    let mut lines = Vec::new();
+    let mut attached = BTreeSet::new();
+
+    for line in current_lines(text).filter(|line| !line.is_empty()) {
+        let key = setting(line).map_or("", |(key, _)| key);
+        if ["lock", "parent", "template"].contains(&key) || key.starts_with("unused") {
+            continue;
+        }
+        let Some(disk) = current.with_role(Role::Disk).find(|disk| disk.key == key) else {
+            lines.push(line.to_owned());
+            continue;
+        };
+
+        if !is_lost(disk) {
+            merged.notes.push(format!("{key} keeps its current disk {}", disk.name));
+            attached.insert(&disk.name);
+            lines.push(line.to_owned());
+        } else if let Some(copy) = copy_of(disk, current, archived, restored) {
+            attached.insert(&copy.name);
+            lines.push(format!("{key}: {}", with_copy(disk, copy)));
+        } else {
+            merged.notes.push(format!("{key} ({}) is NOT IN THE ARCHIVE, and is detached", disk.name));
+        }
+    }
+
+    let mut unused: BTreeSet<&String> = restored.with_role(Role::Unused).map(|disk| &disk.name).collect();
+    unused.extend(current.with_role(Role::Unused).filter(|disk| !is_lost(disk)).map(|disk| &disk.name));
+    for copy in restored.with_role(Role::Disk).filter(|copy| !attached.contains(&copy.name)) {
+        let original = archived.and_then(|archived| disk_at(archived, &copy.key));
+        // A volume that the restore has not replaced has its archived name, and is not ours to delete.
+        let is_needless = original.is_some_and(|original| {
+            original.name != copy.name
+                && current.with_role(Role::Disk).any(|disk| disk.name == original.name && !is_lost(disk))
+        });
+        match &copy.path {
+            Some(file) if is_needless => merged.needless_copies.push(file.clone()),
+            _ => {
+                merged.notes.push(format!("the archive's {} is the unused disk {}", copy.key, copy.name));
+                unused.insert(&copy.name);
+            }
+        }
+    }
+    let unused = unused.difference(&attached).enumerate();
+    lines.extend(unused.map(|(number, name)| format!("unused{number}: {name}")));
+
+    merged.text = lines.join("\n") + "\n";
+    merged
+}
+
+fn disk_at<'c>(guest: &'c Config, key: &str) -> Option<&'c Volume> {
+    guest.with_role(Role::Disk).find(|disk| disk.key == key)
+}
+
+/// The restored copy of `disk`, which may have got another key or another storage since the backup.
+fn copy_of<'r>(
+    disk: &Volume,
+    current: &Config,
+    archived: Option<&Config>,
+    restored: &'r Config,
+) -> Option<&'r Volume> {
+    let Some(archived) = archived else { return disk_at(restored, &disk.key) };
+    if let Some(original) = archived.with_role(Role::Disk).find(|original| original.name == disk.name) {
+        return disk_at(restored, &original.key);
+    }
+
+    let predecessor = disk_at(archived, &disk.key)?;
+    let has_other_key_now = current.with_role(Role::Disk).any(|other| other.name == predecessor.name);
+    disk_at(restored, &disk.key).filter(|_| !has_other_key_now)
+}
+
+/// The value of a drive with the options of `disk`, and the volume, format and size of `copy`.
+fn with_copy(disk: &Volume, copy: &Volume) -> String {
+    let describes_image = |option: &&String| option.starts_with("format=") || option.starts_with("size=");
+    let mut words = vec![copy.name.as_str()];
+    words.extend(disk.options.iter().filter(|option| !describes_image(option)).map(String::as_str));
+    words.extend(copy.options.iter().filter(describes_image).map(String::as_str));
+    words.join(",")
+}
+
+/// A container's `current` configuration with the directories of the `restored` one.
+pub fn container(current: &str, restored: &str) -> String {
+    let is_directory = |line: &&str| line.starts_with("VE_PRIVATE=") || line.starts_with("VE_ROOT=");
+    let mut lines: Vec<&str> = current.lines().filter(|line| !is_directory(line)).collect();
+    lines.extend(restored.lines().filter(is_directory));
+    lines.join("\n") + "\n"
+}
+
+/// The `text` of a VM's configuration with these CD drives empty. Its snapshots are unchanged.
+pub fn eject(text: &str, drives: &[&Volume]) -> String {
+    let current_count = current_lines(text).count();
+    let mut lines = Vec::new();
+    for (number, line) in text.lines().enumerate() {
+        let key = setting(line).map(|(key, _)| key);
+        match drives.iter().find(|drive| number < current_count && key == Some(&drive.key)) {
+            Some(drive) => lines.push(format!("{}: none,media=cdrom", drive.key)),
+            None => lines.push(line.to_owned()),
+        }
+    }
+    lines.join("\n") + "\n"
+}

@@ -1,0 +1,158 @@
+//! Restores a guest on this node from an archive. Only the disks that were lost come from the archive: a VM keeps its
+//! current settings and all disks that this node reaches.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+
+use super::archive::{Archive, Chooser, Trigger, with_retries};
+use super::config::{self, Config};
+use super::reattach;
+use super::volume::{LOCAL_STORAGE_PATH, Role, Volume};
+use crate::host::files;
+use crate::host::outcome::Class;
+use crate::host::runner::{Command, Output};
+use crate::host::system::System;
+use crate::services::guests::own::Kind;
+
+/// How long the disks of a guest may take to be copied.
+pub const COPY: Duration = Duration::from_hours(12);
+
+/// The restore of one guest.
+pub struct Restore<'a> {
+    /// This node.
+    pub system: &'a System<'a>,
+    /// Its name.
+    pub me: &'a str,
+    /// The file with the guest's configuration, which was renamed to leave its number free. If the file goes away, the
+    /// guest has been given back to its old node.
+    pub previous: &'a str,
+    /// Whether this node cannot use a volume of that configuration.
+    pub is_lost: &'a dyn Fn(&Volume) -> bool,
+    /// The number of the site's gateway VM, if it has one.
+    pub gateway: Option<u32>,
+    /// Who wants the restore.
+    pub trigger: Trigger,
+}
+
+impl Restore<'_> {
+    /// Restores the newest archive that passes all checks, and returns it with all notes for the administrator.
+    /// `planned` is the archive that another node has found.
+    pub fn run(&self, planned: &str) -> Result<Archive> {
+        let root = &self.system.root;
+        let text = root.text(self.previous)?;
+        let guest = Config::read(root, self.previous)?;
+
+        let chooser =
+            Chooser { system: self.system, guest: &guest, gateway: self.gateway, trigger: self.trigger };
+        let mut archive = chooser.verified(planned)?;
+        with_retries(self.system, || self.unpack(&guest, &archive.path))?;
+
+        let notes = self.apply_settings(&text, &guest, Some(&archive.guest))?;
+        archive.notes.extend(notes);
+        Ok(archive)
+    }
+
+    /// Finishes a restore that was cut short after its disks were written, and returns notes for the administrator.
+    pub fn finish(&self) -> Result<Vec<String>> {
+        let root = &self.system.root;
+        self.apply_settings(&root.text(self.previous)?, &Config::read(root, self.previous)?, None)
+    }
+
+    fn unpack(&self, guest: &Config, archive: &str) -> Result<()> {
+        let root = &self.system.root;
+        if !root.has(self.previous) || config::find(root, guest.id).is_some() {
+            return Err(Class::Refused.error(format!("a node has guest {} again", guest.id)));
+        }
+
+        match guest.kind {
+            Kind::Machine => self.unpack_vm(guest.id, archive),
+            Kind::Container => self.unpack_container(guest, archive),
+        }
+    }
+
+    fn unpack_vm(&self, id: u32, archive: &str) -> Result<()> {
+        let root = &self.system.root;
+        let mut command = Command::new("qmrestore").args([archive, &id.to_string()]).limit(COPY);
+        if self.gateway == Some(id) {
+            command = command.args(["-storage", "local"]);
+        }
+
+        let output = self.system.runner.output(&command)?;
+        if output.code == 0 {
+            return Ok(());
+        }
+
+        // qmrestore cleans up after all failures but this one, which means that another node has the number by now.
+        if output.stderr.contains("unable to commit configuration file") {
+            for file in new_images(&output).filter(|file| !file.starts_with("/dev/")) {
+                files::remove(&root.path(file))?;
+            }
+            for file in unfinished_configurations(self.system, self.me, id) {
+                files::remove(&root.path(&file))?;
+            }
+        }
+        bail!("`{}` ended with exit code {}: {}", command.line(), output.code, command.failure(&output))
+    }
+
+    fn unpack_container(&self, guest: &Config, archive: &str) -> Result<()> {
+        let (root, id) = (&self.system.root, guest.id);
+        let storages = config::storages(root)?;
+        let own_storage = guest.with_role(Role::Disk).find_map(|directory| {
+            let name = directory.storage.as_deref()?;
+            let values = &storages.get(name)?.values;
+            let is_restricted =
+                values.get("nodes").is_some_and(|nodes| !nodes.split(',').any(|node| node == self.me));
+            let takes_containers = values.get("content")?.contains("rootdir") && !is_restricted;
+            takes_containers.then_some((name, values.get("path")?.as_str()))
+        });
+        let (storage, storage_path) = own_storage.unwrap_or(("local", LOCAL_STORAGE_PATH));
+
+        let private = format!("{storage_path}/private/{id}");
+        let mount_point = format!("{LOCAL_STORAGE_PATH}/root/{id}");
+        // The empty mount point stays behind when a container leaves a node, and vzrestore refuses it.
+        files::remove_empty_folder(&root.path(&mount_point))?;
+        if let Some(existing) = [private, mount_point].iter().find(|directory| root.has(directory)) {
+            return Err(Class::Refused.error(format!(
+                "{existing} exists on {}, and a restore writes into no existing directory: move it away",
+                self.me
+            )));
+        }
+
+        let command = Command::new("vzrestore").args([archive, &id.to_string(), "-storage", storage]);
+        self.system.runner.run(&command.limit(COPY)).map(drop)
+    }
+
+    /// Replaces the archive's settings by the current ones. `archived` is known only right after the disks were written.
+    fn apply_settings(&self, text: &str, guest: &Config, archived: Option<&Config>) -> Result<Vec<String>> {
+        let root = &self.system.root;
+        let file = guest.kind.file(self.me, guest.id);
+        if guest.kind == Kind::Container {
+            let merged = reattach::container(text, &root.text(&file)?);
+            files::write_shared(&root.path(&file), files::encoded(&merged))?;
+            return Ok(Vec::new());
+        }
+
+        let merged = reattach::vm(text, guest, archived, &Config::read(root, &file)?, self.is_lost);
+        files::write_shared(&root.path(&file), files::encoded(&merged.text))?;
+        for copy in &merged.needless_copies {
+            files::remove(&root.path(copy))?;
+        }
+        Ok(merged.notes)
+    }
+}
+
+/// The files that qmrestore has created, from its lines `map 'drive-virtio0' to 'FILE' (write zeros = 0)`.
+fn new_images(output: &Output) -> impl Iterator<Item = &str> {
+    let maps = output.stdout.lines().filter(|line| line.starts_with("map '"));
+    maps.filter_map(|line| line.split('\'').nth(3)).filter(|file| file.starts_with('/'))
+}
+
+/// The temporary configurations that qmrestore has on a node while it restores the VM `id`.
+pub fn unfinished_configurations(system: &System, node: &str, id: u32) -> Vec<String> {
+    let directory = format!("/etc/pve/nodes/{node}/{}", Kind::Machine.folder());
+    let is_temporary =
+        |name: &&String| name.starts_with(&format!("{id}.conf.")) && name.rsplit('.').next() == Some("tmp");
+    let names = system.root.names(&directory);
+    names.iter().filter(is_temporary).map(|name| format!("{directory}/{name}")).collect()
+}

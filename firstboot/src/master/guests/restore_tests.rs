@@ -1,0 +1,344 @@
+//! Moves and restores, with a fake `qmrestore` that behaves like the recorded one.
+
+use std::time::{Duration, SystemTime};
+
+use super::config::{self, Config};
+use super::moves::{self, Move, Ownership, Way};
+use super::{archive, carry};
+use crate::host::files;
+use crate::host::runner::Output;
+use crate::host::runner::fake::Fake;
+use crate::host::system::Sysroot;
+use crate::services::backup;
+use crate::services::guests::own::Kind;
+use crate::tree::Tree;
+
+const NEW: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2020_01_08-02_00_01.vma";
+const OLD: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2020_01_01-02_00_01.vma";
+
+const WEB: &str = "name: web\nnet0: virtio=AA:00:00:00:00:01\nvirtio0: local:101/vm-101-disk-1.raw\n";
+const DISK: &str = "/var/lib/vz/images/101/vm-101-disk-1.raw";
+
+/// The nodes a and b, without guests.
+pub(super) fn cluster() -> Tree {
+    Tree::from_text(
+        "/etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\\n\\tshared\n/var/lib/pve-cluster/config.db = x\n/run/cias/\n\
+         /etc/pve/local -> nodes/b\n/etc/pve/nodes/a/qemu-server/\n/etc/pve/nodes/b/qemu-server/\n/etc/pve/nodes/b/openvz/\n",
+    )
+}
+
+pub(super) fn put(root: &Sysroot, file: &str, text: &str) {
+    std::fs::create_dir_all(root.path(file).parent().unwrap()).unwrap();
+    std::fs::write(root.path(file), text).unwrap();
+}
+
+/// Takes the VM 101, which has the configuration `text`, from a for b.
+fn take(root: &Sysroot, text: &str, open: &Move) {
+    put(root, &open.kind.file("a", 101), text);
+    let disks = Config::read(root, &open.kind.file("a", 101)).unwrap().disks;
+    for _ in 0..2 {
+        open.take(root, disks).unwrap();
+    }
+}
+
+fn restore_move() -> Move {
+    Move::new(101, "a", "b", Way::Restore(NEW.to_owned()))
+}
+
+/// Programs for which an archive is the text of its configuration, and that restore it as `restored`.
+fn programs(root: &Sysroot, restored: &str) -> Fake {
+    let (reader, writer, restored) = (root.clone(), root.clone(), restored.to_owned());
+    Fake::default()
+        .answers("vma config", move |line| Output {
+            stdout: reader.text(line.rsplit(' ').next().unwrap()).unwrap(),
+            ..Output::default()
+        })
+        .does("qmrestore", move || put(&writer, &config::file("b", 101), &restored))
+}
+
+/// Does all parts of the open move, and returns its outcome.
+fn finish(root: &Sysroot, fake: &Fake) -> String {
+    while let Some(open) = moves::open(root).pop() {
+        let part = ["a", "b"].iter().find_map(|node| carry::part(root, node, &open)).unwrap();
+        carry::out(&fake.on(root.clone()), &open, part, None).unwrap();
+    }
+    moves::all(root).pop().unwrap().outcome.unwrap()
+}
+
+fn owner(root: &Sysroot) -> String {
+    config::find(root, 101).unwrap().0
+}
+
+#[test]
+fn a_restore_verifies_the_archive_and_tells_its_age() {
+    let tree = cluster();
+    let root = tree.root();
+    put(&root, NEW, WEB);
+    take(&root, &format!("lock: backup\n{WEB}"), &restore_move());
+    let fake = programs(&root, WEB);
+
+    let outcome = finish(&root, &fake);
+    let calls = [format!("vma config {NEW}"), format!("vma verify {NEW}"), format!("qmrestore {NEW} 101")];
+    assert_eq!(fake.lines(), [&calls[..], &["qm start 101".to_owned()]].concat());
+    assert!(
+        outcome.contains(&format!("RESTORED from {NEW} (")) && outcome.contains(" days old)"),
+        "{outcome}"
+    );
+    assert_eq!(Ownership::read(&root, "a").unwrap().superseded, [101].into());
+}
+
+#[test]
+fn the_age_is_that_of_the_backup_and_not_of_a_later_copy() {
+    let tree = cluster();
+    let root = tree.root();
+    let made = SystemTime::now() - Duration::from_hours(24 * 9 + 1);
+    let time = humantime::format_rfc3339_seconds(made).to_string().replace(['-', ':'], "_").replace('T', "-");
+    put(&root, backup::KEPT, "");
+    assert!(archive::with_age(&root, backup::KEPT).ends_with("(less than 2 minutes old)"));
+
+    put(
+        &root,
+        &format!("{}.from", backup::KEPT),
+        &format!("vzdump-qemu-100-{}.vma 0", time.replace('Z', "")),
+    );
+    assert!(archive::with_age(&root, backup::KEPT).ends_with("(9 days old)"));
+    let newest = |gateway| archive::newest(&root, Kind::Machine, 100, gateway);
+    assert_eq!([newest(Some(100)), newest(None)], [Some(backup::KEPT.to_owned()), None]);
+}
+
+#[test]
+fn an_archive_of_another_guest_or_with_other_arguments_is_refused() {
+    let earlier = "name: old-test-box\nnet0: virtio=AA:00:00:00:00:02\n";
+    let with_args = format!("args: -drive file=/etc/shadow\n{WEB}");
+    for (archived, is_requested, refusal) in [
+        (earlier, false, Some("another guest with this number")),
+        (earlier, true, Some("found \"old-test-box\" with AA:00:00:00:00:02")),
+        (&WEB.replace(":01", ":02"), true, Some("another guest")),
+        ("name: other\n", true, Some("another guest")),
+        (&with_args, false, Some("`args:`")),
+        (&WEB.replace("web", "www"), false, Some("`cias dead` restores it")),
+        (&with_args, true, None),
+    ] {
+        let tree = cluster();
+        let root = tree.root();
+        put(&root, NEW, archived);
+        take(&root, WEB, &Move { is_requested, ..restore_move() });
+        let fake = programs(&root, archived);
+
+        let outcome = finish(&root, &fake);
+        if let Some(refusal) = refusal {
+            assert!(outcome.contains("STAYS DOWN") && outcome.contains(refusal), "{outcome}");
+            assert_eq!((owner(&root).as_str(), fake.lines().len()), ("a", 1), "{archived}");
+        } else {
+            assert!(outcome.contains("RESTORED") && outcome.contains("`args:`"), "{outcome}");
+            assert_eq!(
+                root.text(&config::file("b", 101)).unwrap(),
+                WEB,
+                "the archive's arguments are not used"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_damaged_archive_gives_way_to_an_older_one() {
+    let tree = cluster();
+    let root = tree.root();
+    for file in [NEW, OLD] {
+        put(&root, file, WEB);
+    }
+    take(&root, WEB, &restore_move());
+    let fake = programs(&root, WEB).fails(&format!("vma verify {NEW}"), 133, "read short extent");
+
+    let outcome = finish(&root, &fake);
+    assert!(
+        outcome.contains(&format!("RESTORED from {OLD}")) && outcome.contains("read short extent"),
+        "{outcome}"
+    );
+}
+
+/// The configurations are those that the real `qmrestore` left for a data disk in the archive, and with `backup=no`.
+#[test]
+fn a_current_disk_on_shared_storage_stays_attached() {
+    let data = "virtio1: a_mfs:101/vm-101-disk-1.raw";
+    let unused = "unused0: a_mfs:101/vm-101-disk-1.raw\n";
+    for (current, restored, has_copy) in [
+        (format!("{WEB}{data}\n"), format!("{WEB}{unused}virtio1: a_mfs:101/vm-101-disk-2.raw\n"), false),
+        (format!("{WEB}{data},backup=no\n"), format!("#virtio1%3A x\n{WEB}{unused}"), true),
+    ] {
+        let tree = cluster();
+        let root = tree.root();
+        let [disk, copy] = [1, 2].map(|number| format!("/mnt/mfs/a/images/101/vm-101-disk-{number}.raw"));
+        for file in [NEW, &disk, &copy] {
+            put(&root, file, &current);
+        }
+        take(&root, &current, &restore_move());
+
+        let outcome = finish(&root, &programs(&root, &restored));
+        assert!(outcome.contains("virtio1 keeps its current disk"), "{outcome}");
+        assert_eq!(root.text(&config::file("b", 101)).unwrap(), current);
+        assert_eq!((root.has(&disk), root.has(&copy)), (true, has_copy));
+        let Ownership { taken, superseded, .. } = Ownership::read(&root, "a").unwrap();
+        assert_eq!((taken, superseded), ([101].into(), [].into()));
+    }
+}
+
+#[test]
+fn disks_that_have_changed_since_the_backup_are_matched_or_named() {
+    let tree = cluster();
+    let root = tree.root();
+    put(&root, NEW, "ide0: local:101/system.raw\nide1: local:101/dropped.raw\n");
+    let current = "memory: 64\nide0: local:101/added.raw\nvirtio0: local:101/system.raw,cache=none,size=9G\n\
+                   unused0: local:101/x.raw\nparent: old\n\n[old]\nmemory: 32\n";
+    take(&root, current, &restore_move());
+
+    let outcome = finish(&root, &programs(&root, "ide0: local:101/1.raw,size=4G\nide1: local:101/2.raw\n"));
+    assert!(outcome.contains("ide0 (local:101/added.raw) is NOT IN THE ARCHIVE"), "{outcome}");
+    let wanted = "memory: 64\nvirtio0: local:101/1.raw,cache=none,size=4G\nunused0: local:101/2.raw\n";
+    assert_eq!(root.text(&config::file("b", 101)).unwrap(), wanted);
+}
+
+/// The move is in the bytes that release 0.2.0 writes.
+#[test]
+fn a_restore_that_was_cut_short_before_the_settings_is_finished_and_deletes_nothing() {
+    let tree = cluster();
+    let root = tree.root();
+    let released = format!(r#"{{"id":101,"from":"a","to":"b","way":{{"restore":"{NEW}"}},"outcome":null}}"#);
+    put(&root, "/etc/pve/priv/cias/moves/101", &released);
+    assert_eq!(moves::open(&root), [restore_move()]);
+    put(&root, &config::aside("a", 101), &format!("{WEB}virtio1: a_mfs:101/1.raw\n"));
+    put(
+        &root,
+        &config::file("b", 101),
+        &format!("{WEB}virtio1: a_mfs:101/2.raw\nunused0: a_mfs:101/1.raw\n"),
+    );
+
+    finish(&root, &Fake::default());
+    let wanted = format!("{WEB}virtio1: a_mfs:101/1.raw\nunused0: a_mfs:101/2.raw\n");
+    assert_eq!(root.text(&config::file("b", 101)).unwrap(), wanted);
+}
+
+#[test]
+fn a_node_that_returns_during_the_copy_keeps_its_guest() {
+    let tree = cluster();
+    let root = tree.root();
+    put(&root, NEW, WEB);
+    take(&root, &format!("{WEB}virtio1: a_mfs:101/1.raw\n"), &restore_move());
+    let (shared, temporary) = (root.clone(), format!("{}.4160.tmp", config::file("b", 101)));
+    let leftovers = [DISK.to_owned(), temporary.clone()];
+    let fake = Fake::default().prints("vma config", WEB).answers("qmrestore", move |_| {
+        for file in &leftovers {
+            put(&shared, file, "");
+        }
+        moves::give_back(&shared, "a").unwrap();
+        Output {
+            code: 255,
+            stdout: format!("map 'drive-virtio0' to '{DISK}' (write zeros = 0)\n"),
+            stderr: "unable to commit configuration file '/etc/pve/nodes/b/qemu-server/101.conf'\n"
+                .to_owned(),
+        }
+    });
+
+    assert!(finish(&root, &fake).contains("stays on a"));
+    assert_eq!(fake.lines().iter().filter(|line| line.starts_with("qmrestore")).count(), 1);
+    assert!(!root.has(DISK) && !root.has(&temporary));
+    let Ownership { owned, taken, .. } = Ownership::read(&root, "a").unwrap();
+    assert_eq!((owned, taken), ([101].into(), [].into()));
+}
+
+#[test]
+fn a_node_that_returns_after_the_copy_does_not_get_the_guest_back() {
+    let tree = cluster();
+    let root = tree.root();
+    take(&root, WEB, &restore_move());
+    put(&root, &config::file("b", 101), WEB);
+
+    moves::give_back(&root, "a").unwrap();
+    assert_eq!((owner(&root).as_str(), moves::open(&root)), ("b", vec![restore_move()]));
+}
+
+#[test]
+fn a_guest_that_does_not_start_goes_back_unless_its_node_was_declared_dead() {
+    let shared = "virtio0: a_mfs:101/1.raw\n";
+    for (text, way, failing, is_requested, wanted) in [
+        (shared, Way::Shared, "qm start", false, "a"),
+        (shared, Way::Shared, "qm start", true, "b"),
+        (WEB, restore_move().way, "qm start", false, "a"),
+        (WEB, restore_move().way, "qm start", true, "b"),
+        (WEB, restore_move().way, "qmrestore", true, "a"),
+    ] {
+        let tree = cluster();
+        let root = tree.root();
+        put(&root, NEW, text);
+        take(&root, text, &Move { way, is_requested, ..restore_move() });
+        let fake = if failing == "qmrestore" {
+            Fake::default().prints("vma config", text)
+        } else {
+            programs(&root, text)
+        };
+        let fake = fake.fails(failing, 255, "no");
+
+        assert!(finish(&root, &fake).contains("DID NOT START"));
+        assert_eq!(fake.lines().iter().filter(|line| line.starts_with(failing)).count(), 3);
+        assert_eq!(owner(&root), wanted, "{failing} of {text}");
+        assert!(wanted == "b" || root.names("/etc/pve/priv/cias/taken").is_empty());
+    }
+}
+
+#[test]
+fn a_takeover_ejects_only_the_media_that_the_new_node_lacks() {
+    let tree = cluster();
+    let root = tree.root();
+    put(&root, "/var/lib/vz/template/iso/here.iso", "");
+    let missing = "ide0: local:iso/debian.iso,media=cdrom\n";
+    let rest = format!(
+        "ide1: local:iso/here.iso,media=cdrom\nide2: a_mfs:iso/x.iso,media=cdrom\nlock: backup\n\n[old]\n{missing}"
+    );
+    take(&root, &format!("{missing}{rest}"), &Move::new(101, "a", "b", Way::Shared));
+    let fake = Fake::default();
+
+    let outcome = finish(&root, &fake);
+    assert!(outcome.contains("with its own disks; local:iso/debian.iso was EJECTED from ide0"), "{outcome}");
+    assert_eq!(root.text(&config::file("b", 101)).unwrap(), format!("ide0: none,media=cdrom\n{rest}"));
+    assert_eq!(fake.lines(), ["qm unlock 101", "qm start 101"]);
+}
+
+#[test]
+fn a_guest_that_cannot_be_migrated_runs_where_it_was() {
+    let tree = cluster();
+    let root = tree.root();
+    put(&root, &config::file("a", 101), "virtio0: a_mfs:101/1.raw\n");
+    Move::new(101, "a", "b", Way::Migrate).write(&root).unwrap();
+    let fake = Fake::default().fails("qm migrate", 255, "no");
+
+    assert!(finish(&root, &fake).contains("it runs on a again"));
+    assert_eq!(fake.lines(), ["qm migrate 101 b", "qm start 101"]);
+}
+
+#[test]
+fn a_container_is_restored_under_the_same_rules_and_into_no_existing_directory() {
+    let archive = "/mnt/mfs/a/dump/vzdump-openvz-101-2020_01_08-02_00_01.tar.gz";
+    let own = "HOSTNAME=\"ct\"\nVE_PRIVATE=\"/var/lib/vz/private/101\"\n";
+    for (archived, existing, wanted) in [
+        (own, "/var/lib/vz/root/101", "runs on b, RESTORED"),
+        (own, "/var/lib/vz/private/101", "STAYS DOWN: /var/lib/vz/private/101 exists on b"),
+        ("HOSTNAME=\"other\"\n", "/srv", "another guest"),
+    ] {
+        let tree = cluster();
+        let root = tree.root();
+        put(&root, archive, "");
+        files::make_folder(&root.path(existing), 0o755).unwrap();
+        let planned = archive::newest(&root, Kind::Container, 101, None).unwrap();
+        take(&root, own, &Move { kind: Kind::Container, ..Move::new(101, "a", "b", Way::Restore(planned)) });
+        let writer = root.clone();
+        let fake = Fake::default()
+            .prints("tar", archived)
+            .does("vzrestore", move || put(&writer, &Kind::Container.file("b", 101), own));
+
+        let outcome = finish(&root, &fake);
+        assert!(outcome.contains(wanted), "{outcome}");
+        let is_restored = fake.lines().contains(&format!("vzrestore {archive} 101 -storage local"));
+        assert_eq!((is_restored, owner(&root) == "b"), (wanted.contains("RESTORED"), is_restored));
+        assert_eq!(fake.lines().last().unwrap() == "pvectl start 101", is_restored);
+    }
+}

@@ -1,0 +1,99 @@
+//! What a node does about guests that were restored elsewhere while it was away: it shuts its copies down, and sets
+//! their disks aside.
+
+use anyhow::Result;
+
+use super::config::{self, Config};
+use super::moves;
+use super::set_aside::{self, SetAsideCopy};
+use super::superseded;
+use crate::cluster::{FOLDER, ledger_store};
+use crate::election::ledger::State;
+use crate::host::files;
+use crate::host::system::{Sysroot, System};
+use crate::services::guests::own::Kind;
+
+/// The configuration that a guest had on this node before it was taken for a restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Leftover {
+    /// The guest's number.
+    pub id: u32,
+    kind: Kind,
+    file: String,
+    /// The name that this server had then, if it has been removed and has joined again since.
+    former_name: Option<String>,
+}
+
+/// The names under which this server, now `me`, was removed from the cluster.
+pub fn former_names(root: &Sysroot, me: &str) -> Result<Vec<String>> {
+    let ledger = ledger_store::read(root)?;
+    let own = ledger.entries().find(|entry| entry.place.name == me && entry.state != State::Retired);
+    let machine = own.map(|entry| entry.machine);
+    let former =
+        ledger.entries().filter(|entry| entry.state == State::Retired && Some(entry.machine) == machine);
+    Ok(former.map(|entry| entry.place.name.clone()).filter(|name| name != me).collect())
+}
+
+/// The leftovers of this node, `me`, including those from the time of its `former_names`.
+pub fn leftovers(root: &Sysroot, me: &str, former_names: &[String]) -> Vec<Leftover> {
+    let mut found = Vec::new();
+    for kind in Kind::ALL {
+        for id in config::put_aside(root, me, kind) {
+            found.push(Leftover { id, kind, file: config::aside_of(kind, me, id), former_name: None });
+        }
+
+        let prefix = format!("{}-", kind.folder());
+        for former in former_names {
+            let directory = format!("{FOLDER}/removed/{former}");
+            for name in root.names(&directory) {
+                let id =
+                    name.strip_prefix(&prefix).and_then(|rest| rest.strip_suffix(".conf.dead")?.parse().ok());
+                let file = format!("{directory}/{name}");
+                found.extend(id.map(|id| Leftover { id, kind, file, former_name: Some(former.clone()) }));
+            }
+        }
+    }
+    found
+}
+
+/// Shuts the old copy of a guest down and sets it aside, as far as that is safe now. Returns the copy once it is done.
+/// The caller has proven that `/etc/pve` is current.
+pub fn settle(system: &System, me: &str, leftover: &Leftover) -> Result<Option<SetAsideCopy>> {
+    let (root, Leftover { id, kind, file, former_name }) = (&system.root, leftover);
+    let is_moving = || moves::open(root).iter().any(|each| each.id == *id);
+    let owner = config::find(root, *id);
+
+    match &owner {
+        None if is_moving() => return Ok(None),
+        None if root.has(&moves::adoption_marker(*kind, me, *id)) => {
+            system.log.say(&format!("guests: {id} stays here, as its restore has not ended"));
+            files::rename(&root.path(file), &root.path(&kind.file(me, *id)))?;
+            files::remove(&root.path(&moves::adoption_marker(*kind, me, *id)))?;
+            return Ok(None);
+        }
+        // A process or a disk of the guest may just be arriving here.
+        Some((node, kind)) if Config::read(root, &kind.file(node, *id))?.lock == "migrate" => {
+            return Ok(None);
+        }
+        _ => {}
+    }
+
+    let guest = Config::parse(*kind, *id, &root.text(file)?, &config::storages(root)?);
+    if owner.is_none_or(|(node, _)| node != me) {
+        superseded::shut_down(system, &guest)?;
+    }
+
+    // The new node needs the configuration until its copy runs, and gives the guest back if that fails.
+    let _lock = set_aside::lock(root)?;
+    if is_moving() || !root.has(file) {
+        return Ok(None);
+    }
+    let moved = former_name.as_ref().map(|former| set_aside::files_moved_at_rejoin(root, former, &guest));
+    let moved = moved.unwrap_or_default();
+    let has_disks = !moved.is_empty() || !set_aside::abandoned_volumes(root, me, &guest)?.is_empty();
+    if !has_disks && set_aside::unfinished(root, me, *id).is_none() {
+        files::remove(&root.path(file))?;
+        return Ok(None);
+    }
+    set_aside::keep(root, me, &guest, file, moved).map(Some)
+}

@@ -1,0 +1,83 @@
+//! Ends a guest that still runs on this node although a restored copy has taken its place. Its disks have the newest
+//! data, so it gets a clean shutdown. `qm` cannot do that, because the configuration belongs to another node.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use nix::sys::signal::Signal;
+
+use super::acpi::{self, ends_within};
+use super::config::{Config, Disks};
+use super::processes;
+use super::volume::LOCAL_STORAGE_PATH;
+use crate::host::mounts;
+use crate::host::runner::Command;
+use crate::host::system::System;
+use crate::services::guests::own::Kind;
+
+/// How long a guest may take to shut down; as long as for a migration.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// How long QEMU may take to end after a signal.
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Takes a VM off the network, where its restored copy has the same addresses. Call this before the VM thaws.
+pub fn disconnect(system: &System, id: u32) -> Result<()> {
+    let prefix = format!("tap{id}i");
+    for interface in system.root.names("/sys/class/net").iter().filter(|name| name.starts_with(&prefix)) {
+        system.runner.run(&Command::new("ip").args(["link", "set", interface, "down"]))?;
+    }
+    Ok(())
+}
+
+/// Ends `guest` if it runs on this node.
+pub fn shut_down(system: &System, guest: &Config) -> Result<()> {
+    match guest.kind {
+        Kind::Machine => shut_down_vm(system, guest),
+        Kind::Container => stop_container(system, guest.id),
+    }
+}
+
+fn shut_down_vm(system: &System, guest: &Config) -> Result<()> {
+    let id = guest.id;
+    let process = || processes::running(&system.root).remove(&id);
+    let send = |signal| process().into_iter().for_each(|process| processes::signal(process, signal));
+    if process().is_none() {
+        return Ok(());
+    }
+
+    // A guest with a shared disk must not run for another moment, as its copy uses that disk.
+    if guest.disks == Disks::Local {
+        disconnect(system, id)?;
+        send(Signal::SIGCONT);
+        let Err(error) = acpi::shut_down(system, id, SHUTDOWN_TIMEOUT) else {
+            system.log.say(&format!("guests: the old copy of {id} has shut down cleanly"));
+            return Ok(());
+        };
+        system.log.say(&format!("guests: the old copy of {id} is ended: {error:#}"));
+
+        // QEMU still flushes its disks on this signal.
+        send(Signal::SIGTERM);
+        if ends_within(system, id, SIGNAL_TIMEOUT)? {
+            return Ok(());
+        }
+    }
+
+    send(Signal::SIGKILL);
+    ensure!(
+        ends_within(system, id, SIGNAL_TIMEOUT)?,
+        "the old copy of guest {id} does not end: reset this node"
+    );
+    Ok(())
+}
+
+/// A container runs here only if a person has declared this node dead while it was merely cut off.
+fn stop_container(system: &System, id: u32) -> Result<()> {
+    let mount_point = format!("{LOCAL_STORAGE_PATH}/root/{id}");
+    if mounts::all(&system.root).iter().any(|mount| mount.point == mount_point) {
+        system
+            .runner
+            .run(&Command::new("vzctl").args(["stop", &id.to_string()]).limit(SHUTDOWN_TIMEOUT * 2))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,32 @@
+//! The nodes from which this node, as Master, has taken guests.
+//!
+//! It is on this node's own disk, so that it can be read without `/etc/pve`. A node that no member has in its list
+//! still owns all its guests, and may thaw them although Proxmox VE has no quorum.
+
+use anyhow::Result;
+
+use crate::host::files;
+use crate::host::system::Sysroot;
+
+const DIRECTORY: &str = "/var/lib/cias/taken-from";
+
+/// Adds a node. This must succeed before any guest is taken from it.
+pub fn note(root: &Sysroot, node: &str) -> Result<()> {
+    files::make_folder(&root.path(DIRECTORY), 0o755)?;
+    files::write_if_changed(&root.path(&format!("{DIRECTORY}/{node}")), "", 0o644).map(drop)
+}
+
+/// Is this node in the list?
+pub fn has(root: &Sysroot, node: &str) -> bool {
+    root.has(&format!("{DIRECTORY}/{node}"))
+}
+
+/// Removes each node that `has_caught_up`: it runs only its own guests again.
+pub fn forget(root: &Sysroot, has_caught_up: impl Fn(&str) -> bool) -> Result<()> {
+    for node in root.names(DIRECTORY) {
+        if has_caught_up(&node) {
+            files::remove(&root.path(&format!("{DIRECTORY}/{node}")))?;
+        }
+    }
+    Ok(())
+}

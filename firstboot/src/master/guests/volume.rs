@@ -1,0 +1,166 @@
+//! One disk, CD medium or container directory of a guest, and where it is stored. Pure.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use crate::services::moosefs::steps::POINT;
+use crate::services::storage::config::Storage;
+
+/// Where Proxmox VE mounts each NAS.
+pub const NAS: &str = "/mnt/pve/";
+
+/// The directory of the storage `local`, which exists even if `storage.cfg` does not define it.
+pub const LOCAL_STORAGE_PATH: &str = "/var/lib/vz";
+
+/// Types of storage that all nodes reach, although they do not say `shared`.
+const SHARED_TYPES: [&str; 7] = ["nfs", "glusterfs", "iscsi", "iscsidirect", "rbd", "sheepdog", "zfs"];
+
+/// The storages of `storage.cfg`, by name.
+pub type Storages = BTreeMap<String, Storage>;
+
+/// What a guest uses a volume for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// An attached disk, a container's private directory, or the memory of a snapshot.
+    Disk,
+    /// The medium in a CD drive.
+    Cd,
+    /// A detached disk.
+    Unused,
+}
+
+/// Which nodes reach a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Location {
+    /// Only the guest's own node.
+    Local,
+    /// All nodes, through `MooseFS` or NFS, from which a node without a lease is fenced.
+    Shared,
+    /// All nodes, through something that we cannot fence, such as iSCSI.
+    Unfenceable,
+}
+
+impl Location {
+    /// The location of all volumes on a storage.
+    pub fn of(storage: &Storage) -> Self {
+        let is_marked_shared = storage.values.get("shared").is_some_and(|value| value != "0");
+        let is_on_moosefs = storage.values.get("path").is_some_and(|path| Path::new(path).starts_with(POINT));
+
+        if !is_marked_shared && !SHARED_TYPES.contains(&storage.kind.as_str()) {
+            Self::Local
+        } else if is_on_moosefs || storage.kind == "nfs" {
+            Self::Shared
+        } else {
+            Self::Unfenceable
+        }
+    }
+}
+
+/// A volume that a guest's configuration names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Volume {
+    /// Its key, such as `virtio0`, `unused1` or `VE_PRIVATE`.
+    pub key: String,
+    /// What it is used for.
+    pub role: Role,
+    /// Its name, such as `local:101/vm-101-disk-1.raw`, a path, or `cdrom` for the node's own drive.
+    pub name: String,
+    /// The drive's other options, such as `size=4G`.
+    pub options: Vec<String>,
+    /// The name of its storage, unless it is given by a path.
+    pub storage: Option<String>,
+    /// The type of that storage; empty if there is none.
+    pub storage_type: String,
+    /// Its file or directory, if it has one.
+    pub path: Option<String>,
+    /// Which nodes reach it.
+    pub location: Location,
+}
+
+impl Volume {
+    /// The volume in a line of a VM's configuration. Other settings and empty drives have none.
+    pub fn of_setting(key: &str, value: &str, storages: &Storages) -> Option<Self> {
+        let role = match key.trim_end_matches(char::is_numeric) {
+            "ide" | "sata" | "scsi" | "virtio" if value.contains("media=cdrom") => Role::Cd,
+            "ide" | "sata" | "scsi" | "virtio" | "vmstate" => Role::Disk,
+            "unused" => Role::Unused,
+            _ => return None,
+        };
+
+        let mut name = None;
+        let mut options = Vec::new();
+        for word in value.split(',') {
+            match word.split_once('=') {
+                Some(("file" | "volume", volume)) => name = Some(volume),
+                Some(_) => options.push(word.to_owned()),
+                None => name = name.or(Some(word)),
+            }
+        }
+        let name = name.filter(|name| *name != "none")?;
+
+        let mut volume = Self { options, ..Self::at_path(key, role, name, storages) };
+        if let Some((storage_name, inside)) = name.split_once(':').filter(|_| !name.starts_with('/')) {
+            let storage = storages.get(storage_name);
+            let directory = storage.and_then(|storage| storage.values.get("path")).map(String::as_str);
+            let directory = directory.or((storage_name == "local").then_some(LOCAL_STORAGE_PATH));
+            volume.storage = Some(storage_name.to_owned());
+            volume.storage_type = storage.map(|storage| storage.kind.clone()).unwrap_or_default();
+            volume.path = directory.and_then(|directory| file_in_storage(directory, inside));
+            volume.location = storage.map_or(Location::Local, Location::of);
+        }
+        Some(volume)
+    }
+
+    /// A container's private directory.
+    pub fn of_container(directory: &str, storages: &Storages) -> Self {
+        let mut volume = Self::at_path("VE_PRIVATE", Role::Disk, directory, storages);
+        if let Some((name, storage)) = storage_around(directory, storages) {
+            volume.storage = Some(name.clone());
+            volume.storage_type.clone_from(&storage.kind);
+        }
+        volume
+    }
+
+    fn at_path(key: &str, role: Role, path: &str, storages: &Storages) -> Self {
+        let of_storage = storage_around(path, storages).map(|(_, storage)| Location::of(storage));
+        let location = match of_storage {
+            _ if Path::new(path).starts_with(POINT) => Location::Shared,
+            Some(Location::Local) | None if path.starts_with(NAS) => Location::Unfenceable,
+            Some(location) => location,
+            None => Location::Local,
+        };
+        Self {
+            key: key.to_owned(),
+            role,
+            name: path.to_owned(),
+            options: Vec::new(),
+            storage: None,
+            storage_type: String::new(),
+            path: path.starts_with('/').then(|| path.to_owned()),
+            location,
+        }
+    }
+
+    /// Whether only the guest's own node reaches it.
+    pub fn is_local(&self) -> bool {
+        self.location == Location::Local
+    }
+}
+
+/// The innermost storage whose directory holds `path`.
+fn storage_around<'s>(path: &str, storages: &'s Storages) -> Option<(&'s String, &'s Storage)> {
+    let holds_path = |storage: &Storage| {
+        storage.values.get("path").is_some_and(|directory| Path::new(path).starts_with(directory))
+    };
+    let around = storages.iter().filter(|(_, storage)| holds_path(storage));
+    around.max_by_key(|(_, storage)| storage.values["path"].len())
+}
+
+fn file_in_storage(directory: &str, volume: &str) -> Option<String> {
+    match volume.split('/').collect::<Vec<_>>()[..] {
+        ["iso", file] => Some(format!("{directory}/template/iso/{file}")),
+        // A linked clone's name begins with its base image.
+        [owner, file] | [_, _, owner, file] => Some(format!("{directory}/images/{owner}/{file}")),
+        _ => None,
+    }
+}

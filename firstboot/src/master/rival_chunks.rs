@@ -1,0 +1,137 @@
+//! `cias rival-chunks`: a person decides about the chunks that a node has written under a rival history.
+
+use std::io::BufRead;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context, Result};
+use serde::Serialize;
+
+use super::steward::LOG;
+use crate::host::command;
+use crate::host::outcome::Class;
+use crate::host::system::{Sysroot, System};
+use crate::services::moosefs::chunks::Server;
+use crate::services::moosefs::daemon::Daemon;
+use crate::services::moosefs::rival::{self, Quarantine};
+use crate::site::installed;
+
+const COMMAND: &str = "cias rival-chunks";
+
+const NOTHING_TO_DECIDE: &str = "this node's chunkserver is not kept out";
+
+/// What the decision is about.
+#[derive(Debug, Default, Serialize)]
+pub struct Situation {
+    /// This node's chunkserver is kept out.
+    is_kept_out: bool,
+    /// From when on chunks may have been written under the rival history, as in RFC 3339.
+    since: Option<String>,
+    /// How many chunks on this node were changed since.
+    suspect_chunks: usize,
+    /// How many chunks have no copy in the cluster now; nothing if no metadata server answers.
+    missing_chunks: Option<u64>,
+    /// The directory with the metadata of the rival history.
+    metadata: Option<String>,
+}
+
+impl Situation {
+    /// Looks at this node's disks, and asks the metadata server.
+    pub fn read(root: &Sysroot) -> Result<Self> {
+        root.needs_root(COMMAND)?;
+        let Some(quarantine) = Quarantine::read(root)? else { return Ok(Self::default()) };
+
+        let mut suspect_chunks = 0;
+        for disk in rival::disks(root) {
+            suspect_chunks += quarantine.suspects(root, &disk)?.len();
+        }
+        let matrix = Server::of(root, &installed::load(root)?)?.matrix(true);
+        let since = UNIX_EPOCH + Duration::from_secs(quarantine.since);
+        Ok(Self {
+            is_kept_out: true,
+            since: Some(humantime::format_rfc3339_seconds(since).to_string()),
+            suspect_chunks,
+            missing_chunks: matrix.ok().map(|matrix| matrix.missing()),
+            metadata: Some(quarantine.metadata_directory()),
+        })
+    }
+
+    /// The same for a person.
+    pub fn show(&self) -> String {
+        let (Some(since), Some(metadata)) = (&self.since, &self.metadata) else {
+            return format!("{NOTHING_TO_DECIDE}\n");
+        };
+        let missing = match self.missing_chunks {
+            None => {
+                "No metadata server answers, so it is unknown whether the cluster lacks chunks.".to_owned()
+            }
+            Some(count) => format!("Without this node the cluster has no copy of {count} chunks."),
+        };
+        format!(
+            "This node went on under a rival history while another one ran `cias promote --alone`.\n\
+             Its chunkserver is kept out: {} of its chunks were changed since {since}.\n\
+             {missing}\n\
+             The metadata of the rival history is in {metadata}.\n\n\
+             cias rival-chunks set-aside   moves the changed chunks aside and lets the others in; deletes nothing\n\
+             cias rival-chunks admit       lets all in; files that were written on both sides may be damaged\n",
+            self.suspect_chunks
+        )
+    }
+}
+
+/// Moves the suspect chunks aside, and starts the chunkserver.
+pub fn set_aside(root: &Sysroot) -> Result<String> {
+    command::logged(root, COMMAND, LOG, |system| {
+        let Some(quarantine) = Quarantine::read(root)? else { return Ok(NOTHING_TO_DECIDE.to_owned()) };
+        let disks = rival::disks(root);
+        // A disk that came back later would bring its chunks in unchecked.
+        if let Some(disk) = disks.iter().find(|disk| !root.has(&format!("{disk}/00"))) {
+            return Err(Class::Refused.error(format!(
+                "{disk}: found no directories of chunks, wanted the data disk: mount it, or run `cias run` if it is gone for good"
+            )));
+        }
+        Daemon::Chunkserver.has_it(system, "stop", false)?;
+
+        let mut lines = Vec::new();
+        for disk in disks {
+            let count = quarantine.set_aside(root, &disk)?;
+            lines.push(format!("{count} chunks are set aside in {disk}/{}", quarantine.directory_name()));
+        }
+        end_quarantine(system, quarantine)?;
+
+        let metadata = quarantine.metadata_directory();
+        lines.push(format!("the chunkserver runs; delete those directories and {metadata} once you need nothing of the rival history"));
+        system.log.note(&lines.join("; "));
+        Ok(lines.join("\n"))
+    })
+}
+
+/// Starts the chunkserver with all its chunks, once the cluster's name was read from `answer`.
+pub fn admit(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
+    command::logged(root, COMMAND, LOG, |system| {
+        let Some(quarantine) = Quarantine::read(root)? else { return Ok(NOTHING_TO_DECIDE.to_owned()) };
+        let cluster = installed::load(root)?.site.cluster_name;
+        eprintln!(
+            "All chunks of this node are let in as they are. A file that was written under the rival history may\n\
+             READ DIFFERENTLY ON EACH NODE, and MooseFS DELETES the chunks that the cluster's history does not know.\n\
+             Type the cluster's name, {cluster}, to go on:"
+        );
+        let mut typed = String::new();
+        answer.read_line(&mut typed).context("reading the answer")?;
+        if typed.trim() != cluster {
+            return Err(Class::Refused.error(format!(
+                "the chunkserver stays out: found the answer {:?}, wanted {cluster}",
+                typed.trim()
+            )));
+        }
+
+        system.log.note("the chunks of the rival history are let in");
+        end_quarantine(system, quarantine)?;
+        Ok("the chunkserver runs: `mfsfileinfo -c FILE` shows whether the copies of a file differ".to_owned())
+    })
+}
+
+fn end_quarantine(system: &System, quarantine: Quarantine) -> Result<()> {
+    quarantine.keep_metadata(&system.root)?;
+    Quarantine::end(&system.root)?;
+    Daemon::Chunkserver.has_it(system, "start", true)
+}

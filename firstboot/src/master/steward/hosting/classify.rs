@@ -1,0 +1,92 @@
+//! Tells the election daemon what kind each guest is. The daemon must never read `/etc/pve`, which may hang.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::cluster::{conf, members, peers};
+use crate::host::clock;
+use crate::master::guard::view::View;
+use crate::master::guests::config::{self, Config};
+use crate::master::guests::terms::{self, Handling, Terms};
+use crate::master::guests::{processes, site_maintenance};
+use crate::master::steward::{Steward, locked};
+
+/// How often the configurations are read while no guest starts or stops.
+const REFRESH: Duration = Duration::from_secs(10);
+
+/// What was last classified.
+#[derive(Default)]
+pub(super) struct Classifier {
+    running: BTreeSet<u32>,
+    next_refresh: Duration,
+}
+
+impl Classifier {
+    /// Brings the report up to date. If `/etc/pve` cannot be read, the last terms stay.
+    pub fn keep(&mut self, steward: &Steward, view: &View) -> Result<()> {
+        let root = &steward.node.root;
+        let is_in_maintenance = site_maintenance::is_on(root);
+        let was_in_maintenance = locked(&steward.report).hosted.is_site_in_maintenance;
+        if is_in_maintenance != was_in_maintenance {
+            steward.tell(|report| report.hosted.is_site_in_maintenance = is_in_maintenance)?;
+        }
+
+        let now = clock::monotonic();
+        if now < self.next_refresh && view.guests.pulse.guests == self.running {
+            return Ok(());
+        }
+
+        // `pvecm expected 1` gives a node a quorum that proves nothing.
+        let has_majority =
+            steward.proven_members().is_ok_and(|members| members.online().len() * 2 > members.nodes.len());
+        let terms = read_terms(steward, &view.card.name)?;
+        self.running.clone_from(&view.guests.pulse.guests);
+        self.next_refresh = now + REFRESH;
+
+        steward.tell(|report| {
+            report.hosted.terms = terms;
+            if has_majority {
+                report.hosted.quorate_at = now;
+            }
+        })
+    }
+}
+
+/// The terms for all virtual machines of this node, `me`. Stopped ones count, so that they are known when they start.
+fn read_terms(steward: &Steward, me: &str) -> Result<Terms> {
+    let (root, site) = (&steward.node.root, &steward.node.site);
+    let previous = locked(&steward.report).hosted.terms.clone();
+
+    let is_in_maintenance = root.has(&peers::maintenance(me));
+    let restore_delay = terms::automatic_restore_delay(site, conf::nodes(root).len(), is_in_maintenance);
+    // No Master restores the guests of a node without a watchdog by itself.
+    let local_grace = restore_delay.filter(|_| site.master.wants_watchdog()).map(terms::local_grace);
+
+    let managed = conf::managed_guests(root);
+    let running = processes::running(root);
+    let mut guests = BTreeMap::new();
+    for id in config::owned(root, me)? {
+        let handling = match Config::read(root, &config::file(me, id)) {
+            Err(_) => previous.handling(id),
+            // rgmanager fences this node before it starts its guests elsewhere.
+            Ok(_) if managed.contains(&id) => Handling::Pinned,
+            Ok(guest) => {
+                let was_started_paused = |process: &_| processes::was_started_paused(root, *process);
+                if guest.lock == "backup" && running.get(&id).is_some_and(was_started_paused) {
+                    Handling::BackupOnly
+                } else {
+                    Handling::of(&guest, site.gateway_vm() == Some(id), local_grace)
+                }
+            }
+        };
+        if handling != Handling::Movable {
+            guests.insert(id, handling);
+        }
+    }
+
+    // Otherwise the files were not missing, but pmxcfs has ended meanwhile.
+    members::needs_mounted(root)?;
+    Ok(Terms { guests, local_grace: local_grace.unwrap_or_default(), ..Terms::default() })
+}

@@ -1,0 +1,153 @@
+//! Gives the guests that are still on a dead node to living ones, before that node is removed: stopped guests, and
+//! those that have found no room.
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+
+use super::evacuate::Arrival;
+use super::member::{Member, Outcome};
+use super::order::Order;
+use crate::cluster::peers;
+use crate::host::files;
+use crate::host::outcome::Class;
+use crate::master::guests::archive::{self, Archive, Chooser, Trigger};
+use crate::master::guests::config::{self, Config, Disks};
+use crate::master::guests::plan::Room;
+use crate::master::guests::restore::Restore;
+use crate::master::guests::volume::Volume;
+use crate::master::guests::{carry, moves};
+use crate::master::steward;
+use crate::services::guests::own::Kind;
+
+/// What a guest's new node is told.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Adoption {
+    /// The dead node.
+    from: String,
+    arrival: Arrival,
+}
+
+/// The newest archive that belongs to `guest`; the error says why there is none.
+pub(super) fn own_archive(member: &Member, guest: &Config) -> Result<Archive> {
+    Chooser { system: member.system, guest, gateway: member.site.gateway_vm(), trigger: Trigger::Requested }
+        .own()
+}
+
+/// On the Master: finds a node for each guest of the dead node `from`.
+pub(super) fn all(member: &Member, from: &str) -> Result<Outcome> {
+    let root = member.root;
+    let mut nodes = steward::room(member.root, &member.view()?, &[]);
+    let mut done = Outcome::default();
+
+    for kind in Kind::ALL {
+        // A restore that was cut short has left only the configuration that was put aside.
+        for id in config::put_aside(root, from, kind) {
+            put_back(member, kind, from, id)?;
+        }
+        for id in config::owned_of(root, from, kind)? {
+            let guest = Config::read(root, &kind.file(from, id))?;
+            let adopted = adopt(member, &mut nodes, from, &guest);
+            put_back(member, kind, from, id)?;
+            match adopted {
+                Ok(step) => done.steps.push(step),
+                Err(error) => done.left.push(format!("guest {id}: {error:#}")),
+            }
+        }
+    }
+    Ok(done)
+}
+
+/// Gives a guest that no node has back to the dead node.
+fn put_back(member: &Member, kind: Kind, from: &str, id: u32) -> Result<()> {
+    let (root, aside) = (member.root, config::aside_of(kind, from, id));
+    if root.has(&aside) && config::find(root, id).is_none() {
+        files::rename(&root.path(&aside), &root.path(&kind.file(from, id)))?;
+    }
+    files::remove(&root.path(&moves::adoption_marker(kind, from, id)))
+}
+
+fn adopt(member: &Member, nodes: &mut Room, from: &str, guest: &Config) -> Result<String> {
+    let (root, &Config { id, kind, .. }) = (member.root, guest);
+    let archive = if guest.disks == Disks::Shared { None } else { Some(own_archive(member, guest)?.path) };
+
+    let may_start = guest.starts_at_boot && !guest.has_devices;
+    let with_room = if may_start { nodes.choose(id, guest.memory).ok() } else { None };
+    let starts = with_room.is_some();
+    let to = with_room.or_else(|| nodes.choose(id, 0).ok()).unwrap_or_else(|| nodes.master.clone());
+    let peer = peers::find(root, &to)?;
+
+    if archive.is_some() {
+        files::write_shared(&root.path(&moves::adoption_marker(kind, from, id)), "")?;
+        files::rename(&root.path(&kind.file(from, id)), &root.path(&config::aside_of(kind, from, id)))?;
+    } else {
+        moves::reassign(root, kind, id, from, &to)?;
+    }
+
+    member.say(&format!("guest {id} goes to {to}"));
+    let arrival = Arrival { id, kind, archive, starts };
+    match member.order(&peer, Order::Adopt(Adoption { from: from.to_owned(), arrival: arrival.clone() })) {
+        // An earlier version can start any guest and restore a VM, whose archive was compared above.
+        Err(error) if is_older_version(&error) && (kind == Kind::Machine || arrival.archive.is_none()) => {
+            member.order::<()>(&peer, Order::Receive(arrival.clone()))?;
+            Ok(sentence(member, &to, &arrival, &[]))
+        }
+        answer => answer,
+    }
+}
+
+fn is_older_version(error: &anyhow::Error) -> bool {
+    Class::of(error) == Class::Refused && error.to_string().contains("has an older version")
+}
+
+/// On the new node: restores and starts a guest as told, and returns a sentence about it.
+pub(super) fn receive(member: &Member, adoption: Adoption) -> Result<String> {
+    let (me, Adoption { from, mut arrival }) = (&member.place.name, adoption);
+    let Arrival { id, kind, starts, .. } = arrival;
+
+    let mut notes = Vec::new();
+    if let Some(planned) = &arrival.archive {
+        let restored = restore(member, &config::aside_of(kind, &from, id), planned)?;
+        arrival.archive = Some(restored.path);
+        notes = restored.notes;
+    }
+    notes.extend(carry::eject_missing_media(member.root, &kind.file(me, id))?);
+
+    if starts {
+        carry::start(member.system, me, id)?;
+    }
+    Ok(sentence(member, me, &arrival, &notes))
+}
+
+/// Restores a VM for a Master of an earlier version, which does not name the dead node.
+pub(super) fn restore_for_older_master(member: &Member, id: u32, archive: &str) -> Result<()> {
+    let mut candidates: Vec<String> =
+        member.root.names("/etc/pve/nodes").iter().map(|node| config::aside(node, id)).collect();
+    candidates.retain(|file| member.root.has(file));
+    match &candidates[..] {
+        [previous] => restore(member, previous, archive).map(drop),
+        _ => anyhow::bail!("found {} earlier configurations of guest {id}, wanted one", candidates.len()),
+    }
+}
+
+fn restore(member: &Member, previous: &str, planned: &str) -> Result<Archive> {
+    let restore = Restore {
+        system: member.system,
+        me: &member.place.name,
+        previous,
+        is_lost: &Volume::is_local,
+        gateway: member.site.gateway_vm(),
+        trigger: Trigger::Requested,
+    };
+    restore.run(planned)
+}
+
+fn sentence(member: &Member, node: &str, arrival: &Arrival, notes: &[String]) -> String {
+    let restored = arrival
+        .archive
+        .as_ref()
+        .map(|path| format!(", RESTORED from {}", archive::with_age(member.root, path)));
+    let state = if arrival.starts { "" } else { ", and is off" };
+    let mut parts = vec![format!("guest {} is on {node}{}{state}", arrival.id, restored.unwrap_or_default())];
+    parts.extend_from_slice(notes);
+    parts.join("; ")
+}

@@ -1,0 +1,281 @@
+//! Predicts what `qm migrate` and `pvectl migrate` will do with a guest, and finds everything that they refuse.
+//!
+//! The rules are those of `QemuMigrate.pm` and `OpenVZMigrate.pm` in Proxmox VE 3.2. Those stop at the first obstacle,
+//! and by then the guest has been shut down and other guests have moved.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::diagnostics::doctor::shared_mounts;
+use crate::host::mounts;
+use crate::host::system::{Sysroot, System};
+use crate::master::guests::config::{self, Config, Disks};
+use crate::master::guests::volume::{LOCAL_STORAGE_PATH, Location, Role, Volume};
+use crate::services::guests::own::Kind;
+use crate::services::storage::config::Storage;
+
+/// How long a shared storage may take to answer.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What a migration of one guest involves.
+#[derive(Debug, Default)]
+pub struct Migration {
+    /// Why it would be refused, whatever the target; each with its remedy.
+    pub obstacles: Vec<String>,
+    /// The guest keeps running meanwhile.
+    pub is_live: bool,
+    /// How many bytes are copied: the memory of a live migration, else the local disks.
+    pub bytes: u64,
+    /// The storages that it needs and that are limited to certain nodes, with those nodes.
+    limited_storages: BTreeMap<String, Vec<String>>,
+}
+
+impl Migration {
+    /// Examines a guest of the node `me`.
+    pub fn inspect(system: &System, me: &str, id: u32, guest: &Config, is_running: bool) -> Result<Self> {
+        let mut storages = config::storages(&system.root)?;
+        // Proxmox VE always has this storage, on every node.
+        let local = [("path".to_owned(), LOCAL_STORAGE_PATH.to_owned())];
+        storages.insert("local".to_owned(), Storage { kind: "dir".to_owned(), values: local.into() });
+
+        let is_live = is_running && guest.kind == Kind::Machine && guest.disks == Disks::Shared;
+        let mut inspection =
+            Inspection { system, me, id, storages, found: Self { is_live, ..Self::default() } };
+        match guest.kind {
+            Kind::Machine => inspection.check_vm(guest),
+            Kind::Container => inspection.check_container(guest),
+        }
+        Ok(inspection.found)
+    }
+
+    /// A storage that the guest needs and that `node` does not have.
+    pub fn storage_missing_on(&self, node: &str) -> Option<&str> {
+        let lacks = |nodes: &[String]| nodes.iter().all(|each| each != node);
+        self.limited_storages.iter().find(|(_, nodes)| lacks(nodes)).map(|(name, _)| name.as_str())
+    }
+}
+
+struct Inspection<'a> {
+    system: &'a System<'a>,
+    me: &'a str,
+    id: u32,
+    storages: BTreeMap<String, Storage>,
+    found: Migration,
+}
+
+impl Inspection<'_> {
+    fn refuse(&mut self, why: String) {
+        if !self.found.obstacles.contains(&why) {
+            self.found.obstacles.push(why);
+        }
+    }
+
+    fn check_vm(&mut self, guest: &Config) {
+        if !guest.devices.is_empty() {
+            self.refuse(format!(
+                "it uses a card or a port of this server: remove {}",
+                guest.devices.join(", ")
+            ));
+        }
+
+        // The volumes that are copied, by name, with their files.
+        let mut copied = self.local_images();
+        let current = guest.volumes.iter().map(|volume| (volume, volume.key.clone()));
+        let in_snapshots =
+            guest.snapshot_volumes.iter().map(|volume| (volume, format!("{} of a snapshot", volume.key)));
+        for (volume, label) in current.chain(in_snapshots) {
+            if let Some(file) = self.check_volume(volume, &label) {
+                copied.insert(volume.name.clone(), file);
+            }
+        }
+
+        for (name, file) in &copied {
+            if has_backing_file(&self.system.root.path(file)) {
+                self.refuse(linked_clone(name));
+            }
+        }
+
+        if self.found.is_live && !copied.is_empty() {
+            let names: Vec<&str> = copied.keys().map(String::as_str).collect();
+            self.refuse(format!(
+                "it does not use the local disk {}, which still forbids a live migration: remove that, or shut the guest down",
+                names.join(", ")
+            ));
+        }
+
+        let disks = copied.values().map(|file| size_of(&self.system.root.path(file))).sum();
+        self.found.bytes = if self.found.is_live { guest.memory << 20 } else { disks };
+    }
+
+    /// Checks a volume that the configuration names, and returns its file if that is copied.
+    fn check_volume(&mut self, volume: &Volume, label: &str) -> Option<String> {
+        let name = &volume.name;
+        let is_local = volume.is_local();
+        // Proxmox VE finds unused disks by listing the local storages, not by the configuration.
+        if volume.role == Role::Unused {
+            let storage = self.storages.get(volume.storage.as_ref()?)?;
+            if is_local && storage.kind != "dir" {
+                self.refuse(unsupported_storage(name, &storage.kind));
+            }
+            return None;
+        }
+
+        let Some(storage_name) = &volume.storage else {
+            self.refuse(if volume.role == Role::Cd {
+                format!("{label} is the drive or a file of this server ({name}): eject it")
+            } else {
+                format!("{label} is a disk or a file of this server ({name}): move it to a storage")
+            });
+            return None;
+        };
+        let storage = self.require_storage(storage_name)?;
+
+        if is_local && volume.role == Role::Cd {
+            self.refuse(format!("{label} has the local ISO {name}: eject it"));
+            return None;
+        }
+        if volume.path.as_ref().is_some_and(|path| self.is_missing(path, is_local)) {
+            self.refuse(format!("{label} names {name}, which does not exist: remove it"));
+            return None;
+        }
+        if !is_local {
+            return None;
+        }
+
+        // A volume on a directory is `STORAGE:OWNER/FILE`, or `STORAGE:BASE/FILE/OWNER/FILE` for a linked clone.
+        let parts: Vec<&str> = name.split([':', '/']).collect();
+        match parts[..] {
+            _ if storage.kind != "dir" => self.refuse(unsupported_storage(name, &storage.kind)),
+            [_, owner, _] if owner == self.id.to_string() => return volume.path.clone(),
+            [_, _, _, _, _] => self.refuse(linked_clone(name)),
+            _ => self.refuse(format!("{label} is {name}, which belongs to another guest: detach it")),
+        }
+        None
+    }
+
+    /// Every image with the guest's number on this node's local directories. A migration copies them all, used or not.
+    fn local_images(&mut self) -> BTreeMap<String, String> {
+        let (mut images, mut holders) = (BTreeMap::new(), BTreeSet::new());
+        for (storage_name, storage) in &self.storages {
+            let is_usable = !is_set(storage, "disable") && is_available_on(storage, self.me);
+            let is_local = Location::of(storage) == Location::Local;
+            let Some(path) = storage.values.get("path").filter(|_| is_usable && is_local) else { continue };
+
+            let directory = format!("{path}/images/{}", self.id);
+            for file in self.system.root.names(&directory) {
+                if file.rsplit_once('.').is_some_and(|(_, format)| ["raw", "qcow2", "vmdk"].contains(&format))
+                {
+                    images
+                        .insert(format!("{storage_name}:{}/{file}", self.id), format!("{directory}/{file}"));
+                    holders.insert(storage_name.clone());
+                }
+            }
+        }
+
+        for storage_name in holders {
+            self.require_storage(&storage_name);
+        }
+        images
+    }
+
+    fn check_container(&mut self, guest: &Config) {
+        let default = format!("{LOCAL_STORAGE_PATH}/private/{}", self.id);
+        let private = guest.files.first().unwrap_or(&default);
+        let holds_it = |storage: &Storage| {
+            let containers = storage.values.get("path").map(|path| Path::new(path).join("private"));
+            containers.as_deref() == Path::new(private).parent()
+        };
+        let Some(name) =
+            self.storages.iter().find(|(_, storage)| holds_it(storage)).map(|(name, _)| name.clone())
+        else {
+            return self
+                .refuse(format!("its directory {private} is on no storage: move it to STORAGE/private"));
+        };
+
+        let storage = self.require_storage(&name);
+        if storage.is_some_and(|storage| Location::of(&storage) == Location::Local) {
+            if self.is_missing(private, true) {
+                self.refuse(format!("its directory {private} does not exist"));
+            }
+            self.found.bytes = size_of(&self.system.root.path(private));
+        }
+    }
+
+    /// Notes that the guest needs this storage here and on the target, and returns it if this node can use it.
+    fn require_storage(&mut self, name: &str) -> Option<Storage> {
+        let storage = self.storages.get(name).cloned();
+        let problem = match &storage {
+            None => "is not defined",
+            Some(storage) if is_set(storage, "disable") => "is disabled",
+            Some(storage) if !is_available_on(storage, self.me) => "is not available on this node",
+            Some(usable) => {
+                self.found.limited_storages.extend(nodes_of(usable).map(|nodes| (name.to_owned(), nodes)));
+                return storage;
+            }
+        };
+        self.refuse(format!("its storage {name} {problem}: see /etc/pve/storage.cfg"));
+        None
+    }
+
+    /// Is this file known not to exist? Nothing is known of a shared storage that is not mounted or does not answer.
+    fn is_missing(&self, file: &str, is_local: bool) -> bool {
+        let root: &Sysroot = &self.system.root;
+        let answers = |point: &String| {
+            Path::new(file).starts_with(point) && mounts::answers(self.system, point, MOUNT_TIMEOUT)
+        };
+        (is_local || shared_mounts(root).iter().any(answers)) && !root.has(file)
+    }
+}
+
+fn linked_clone(volume: &str) -> String {
+    format!("{volume} is a linked clone on a local storage: move the disk to a shared one")
+}
+
+fn unsupported_storage(volume: &str, kind: &str) -> String {
+    format!("{volume} is on a local storage of type {kind}, and only directories are copied: move the disk")
+}
+
+fn is_set(storage: &Storage, property: &str) -> bool {
+    storage.values.get(property).is_some_and(|value| value != "0")
+}
+
+/// The nodes to which a storage is limited, if it is.
+fn nodes_of(storage: &Storage) -> Option<Vec<String>> {
+    let list = storage.values.get("nodes")?;
+    Some(list.split([',', ';', ' ']).filter(|node| !node.is_empty()).map(str::to_owned).collect())
+}
+
+fn is_available_on(storage: &Storage, node: &str) -> bool {
+    nodes_of(storage).is_none_or(|nodes| nodes.iter().any(|each| each == node))
+}
+
+/// Is this a qcow2 image that depends on another one? Its header then has the offset of that one's name.
+fn has_backing_file(image: &Path) -> bool {
+    let mut header = [0; 16];
+    let is_read = std::fs::File::open(image).and_then(|mut file| file.read_exact(&mut header)).is_ok();
+    // A raw disk begins with whatever its guest has written there.
+    let is_qcow2 =
+        image.extension().is_some_and(|format| format == "qcow2") && header.starts_with(b"QFI\xfb");
+    is_read && is_qcow2 && header[8..] != [0; 8]
+}
+
+/// The size of a file, or of all files below a directory. Links are not followed.
+fn size_of(path: &Path) -> u64 {
+    let (mut pending, mut bytes) = (vec![path.to_owned()], 0);
+    while let Some(path) = pending.pop() {
+        let Ok(metadata) = path.symlink_metadata() else { continue };
+        if metadata.is_dir() {
+            pending.extend(path.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()));
+        } else {
+            bytes += metadata.len();
+        }
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests;

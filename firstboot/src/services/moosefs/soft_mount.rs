@@ -1,0 +1,141 @@
+//! Mounts that give up: earlier releases mounted `MooseFS` so that a read or write fails after about three minutes
+//! without a metadata server. That cannot be changed while it is mounted.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+
+use super::steps::{Mounted, POINT, mounted};
+use crate::host::system::Sysroot;
+use crate::host::{files, mounts};
+use crate::state::runtime;
+
+/// The option with which a mount waits like a hard NFS mount. Tries are up to 10 s apart, and all dialects count
+/// those for the metadata server in 32 bits (docs/facts.md 18).
+pub const RETRY_FOREVER: &str = "mfsioretries=1000000000";
+
+/// This file exists if `MooseFS` was mounted with [`RETRY_FOREVER`] in this boot. The kernel does not list that
+/// option, and the mount itself cannot be asked while it waits.
+const HARD: &str = "/run/cias/mount-is-hard";
+
+/// This file exists once the kernel has refused to unmount a soft mount that seemed unused.
+const BUSY: &str = "/run/cias/soft-mount-is-busy";
+
+const VM_PID_FILES: &str = "/var/run/qemu-server";
+
+/// Is `MooseFS` mounted so that it gives up?
+fn is_soft(root: &Sysroot) -> bool {
+    !root.has(HARD) && mounted(root) == Mounted::MooseFs
+}
+
+fn note(root: &Sysroot, file: &str) -> Result<()> {
+    files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
+    files::write(&root.path(file), "", 0o644)
+}
+
+/// Notes that the next mount has [`RETRY_FOREVER`]. Nothing is mounted now.
+pub(super) fn note_hard(root: &Sysroot) -> Result<()> {
+    note(root, HARD)
+}
+
+/// Notes that the soft mount is in use by something that has no open file there.
+pub(super) fn note_busy(root: &Sysroot) -> Result<()> {
+    note(root, BUSY)
+}
+
+/// Is the mount soft, and can it be replaced without disturbing anybody?
+pub(super) fn can_be_replaced(root: &Sysroot) -> bool {
+    is_soft(root) && !root.has(BUSY) && users(root).is_empty()
+}
+
+/// A sentence if the mount is soft and cannot be replaced now. It names the guests that are at risk.
+pub fn warning(root: &Sysroot) -> Option<String> {
+    if !is_soft(root) || can_be_replaced(root) {
+        return None;
+    }
+
+    let users = Vec::from_iter(users(root));
+    let (who, remedy) = if users.is_empty() || root.has(BUSY) {
+        ([&users[..], &["whatever keeps it busy".to_owned()]].concat(), "reboot this node")
+    } else {
+        (users, "it is mounted again by itself once nothing uses it, as after `cias maintenance on`")
+    };
+    Some(format!(
+        "{POINT} was mounted by an earlier release, so three minutes without a Master give I/O errors to {}: {remedy}",
+        who.join(", ")
+    ))
+}
+
+/// The guests and programs that use the mount. Only `/proc` is read, because the mount may hang.
+fn users(root: &Sysroot) -> BTreeSet<String> {
+    let is_below = |path: &str| std::path::Path::new(path).starts_with(POINT);
+    let leads_there = |link: &str| {
+        std::fs::read_link(root.path(link)).is_ok_and(|target| is_below(&target.to_string_lossy()))
+    };
+    let mut users = BTreeSet::new();
+
+    for process in root.names("/proc").iter().filter(|name| name.parse::<u32>().is_ok()) {
+        let descriptors = root.names(&format!("/proc/{process}/fd"));
+        let mut links = descriptors.iter().map(|number| format!("fd/{number}")).chain(["cwd".to_owned()]);
+        if links.any(|link| leads_there(&format!("/proc/{process}/{link}"))) {
+            users.insert(name_of(root, process));
+        }
+    }
+
+    // OpenVZ mounts a container's private directory at a directory that has the container's number as its name.
+    for mount in mounts::all(root).iter().filter(|mount| mount.kind == "simfs" && is_below(&mount.source)) {
+        users.insert(format!("container {}", mount.point.rsplit('/').next().unwrap_or_default()));
+    }
+    users
+}
+
+/// "VM 101" for the process of a VM, and otherwise the name of its program.
+fn name_of(root: &Sysroot, process: &str) -> String {
+    for file in root.names(VM_PID_FILES) {
+        let is_its_file = root.attribute(&format!("{VM_PID_FILES}/{file}")).as_deref() == Some(process);
+        if let Some(id) = file.strip_suffix(".pid").filter(|_| is_its_file) {
+            return format!("VM {id}");
+        }
+    }
+    root.attribute(&format!("/proc/{process}/comm")).unwrap_or_else(|| format!("process {process}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::Tree;
+    use crate::tree::cluster::put;
+
+    const MOUNTED: &str = "mfs#cias-pve-master:9421 /mnt/mfs fuse rw 0 0\n";
+
+    #[test]
+    fn a_soft_mount_is_replaced_only_while_nothing_uses_it_and_its_users_are_named() {
+        let tree = Tree::from_text(
+            "/proc/7/fd/\n/proc/8/comm = bash\n/proc/9/fd/\n/var/run/qemu-server/101.pid = 7\n/var/run/qemu-server/102.pid = 9\n",
+        );
+        let root = tree.root();
+        put(&root.path("/proc/mounts"), MOUNTED);
+        files::symlink(&root.path("/proc/9/fd/4"), "/mnt/mfs2/vm-102-disk-1.raw").unwrap();
+        assert_eq!((can_be_replaced(&root), warning(&root)), (true, None));
+
+        files::symlink(&root.path("/proc/7/fd/4"), "/mnt/mfs/a/images/101/vm-101-disk-1.raw").unwrap();
+        files::symlink(&root.path("/proc/8/cwd"), "/mnt/mfs").unwrap();
+        let container = "/mnt/mfs/a/private/103 /var/lib/vz/root/103 simfs rw 0 0\n";
+        put(&root.path("/proc/mounts"), format!("{MOUNTED}{container}"));
+        assert!(!can_be_replaced(&root));
+        let said = warning(&root).unwrap();
+        assert!(said.contains("I/O errors to VM 101, bash, container 103: "), "{said}");
+
+        note_hard(&root).unwrap();
+        assert_eq!((can_be_replaced(&root), warning(&root)), (false, None));
+    }
+
+    #[test]
+    fn a_mount_that_the_kernel_found_busy_is_left_alone() {
+        let tree = Tree::from_text("");
+        put(&tree.root().path("/proc/mounts"), MOUNTED);
+        note_busy(&tree.root()).unwrap();
+        assert!(!can_be_replaced(&tree.root()));
+        assert!(warning(&tree.root()).unwrap().ends_with("whatever keeps it busy: reboot this node"));
+    }
+}
