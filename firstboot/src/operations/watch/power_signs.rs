@@ -12,8 +12,9 @@ use crate::host::system::Sysroot;
 use crate::host::{crew, port};
 use crate::master::guard::view::View;
 use crate::master::guests::site_maintenance;
+use crate::master::guests::terms::Handling;
 use crate::operations::member::Member;
-use crate::services::guests::own::Kind;
+use crate::services::guests::own::{self, Kind};
 use crate::services::keepalived::BRIDGE;
 use crate::state::journal;
 use crate::state::role::{Office, is_voting};
@@ -62,6 +63,9 @@ pub struct Signs {
     /// It hears the Master; the Master hears any other node.
     pub others: bool,
     pub is_master: bool,
+    /// It is one of several nodes, and has a guest that needs none of the others.
+    #[serde(skip)]
+    pub has_independent_guest: bool,
 }
 
 impl Signs {
@@ -71,6 +75,8 @@ impl Signs {
             Some(Ups::Mains) => None,
             Some(_) => Some("the UPS runs on its battery"),
             None if self.internet || self.upstream == Sign::There => None,
+            // A pulled cable looks the same, and plain Proxmox VE would keep that guest running.
+            None if self.has_independent_guest && !self.others => None,
             None if self.carrier == Sign::Silent && !self.others => Some("no network port has a link"),
             None if self.upstream == Sign::Silent && (self.is_master || !self.others) => {
                 Some("neither the router outside nor any of power.targets answers")
@@ -122,8 +128,19 @@ impl Signs {
             internet: !far.is_empty(),
             others,
             is_master,
+            has_independent_guest: all.len() > 1 && has_independent_guest(root),
         }
     }
+}
+
+/// Has this node a guest that the loss of the other nodes does not stop at once?
+fn has_independent_guest(root: &Sysroot) -> bool {
+    let pulse = View::read(root).map(|view| view.guests.pulse).unwrap_or_default();
+    let frozen = pulse.frozen_guests();
+    let is_independent = |id: &u32| !frozen.contains(id) || pulse.handling(*id) == Handling::Local;
+
+    own::alive(root, Kind::Machine).iter().any(is_independent)
+        || !own::alive(root, Kind::Container).is_empty()
 }
 
 /// The Ethernet address that the kernel has for a neighbour.
@@ -206,15 +223,15 @@ mod tests {
             .take_while(|line| line.starts_with('|'))
             .map(|line| line.split('|').skip(1).map(str::trim).collect())
             .collect();
-        for case in 0..216_usize {
+        for case in 0..432_usize {
             let ups =
                 [("none", None), ("mains", Some(Ups::Mains)), ("battery", Some(Ups::Battery))][case % 3];
             let [carrier, upstream] = [3, 9].map(|by| {
                 [("never", Sign::Never), ("lost", Sign::Silent), ("yes", Sign::There)][case / by % 3]
             });
-            let [internet, others, master] =
-                [27, 54, 108].map(|by| [("no", false), ("yes", true)][case / by % 2]);
-            let words = [ups.0, carrier.0, upstream.0, internet.0, others.0, master.0];
+            let [internet, others, master, guest] =
+                [27, 54, 108, 216].map(|by| [("no", false), ("yes", true)][case / by % 2]);
+            let words = [ups.0, carrier.0, upstream.0, internet.0, others.0, master.0, guest.0];
             let row = rows
                 .iter()
                 .find(|row| row.iter().zip(words).all(|(cell, word)| cell.is_empty() || *cell == word))
@@ -226,8 +243,9 @@ mod tests {
                 internet: internet.1,
                 others: others.1,
                 is_master: master.1,
+                has_independent_guest: guest.1,
             };
-            assert_eq!(signs.cut().is_some(), row[6].starts_with("**off**"), "{words:?}");
+            assert_eq!(signs.cut().is_some(), row[7].starts_with("**off**"), "{words:?}");
         }
     }
 

@@ -92,6 +92,23 @@ fn guests_end_before_their_node_unless_the_line_returns_in_time() {
 }
 
 #[test]
+fn a_node_that_is_cut_off_stays_on_for_its_own_guests_unless_its_ups_objects() {
+    let node = master(&[Died, Died], "[power]\ntargets = [\"10.0.9.1\"]\n");
+    line(&node, true);
+    says(&node, "watch power", 0, &["the power is on"]);
+    line(&node, false);
+    says(&node, "watch power --dry-run", 0, &["shuts down in 15 minutes"]);
+
+    node.put("proc/vz/vestat", "Version: 2.2\n  VEID  user  nice\n   110  42  0\n");
+    for words in ["watch power", "watch power --later 99"] {
+        says(&node, words, 0, &["the power is on"]);
+    }
+
+    node.answers("upsc", Some("test $1 = -l && echo ups || echo OB"));
+    says(&node, "watch power --dry-run", 0, &["the UPS runs on its battery"]);
+}
+
+#[test]
 fn one_reading_of_a_low_battery_shuts_nothing_down() {
     let node = with_power("\"10.0.9.1\"");
     let once = "test $1 = -l && echo ups && exit; test -e $ROOT/was-read && echo OL && exit; : >$ROOT/was-read; echo OB LB";
