@@ -25,6 +25,7 @@ const ANNOUNCE: Duration = Duration::from_secs(5);
 pub(super) fn keep(steward: &Steward) {
     let root = &steward.node.root;
     let (mut announced, mut is_contested, mut told) = (Duration::ZERO, false, String::new());
+    let mut favoured = Duration::ZERO;
     steward.repeat(|view| {
         let must_rest = view.rests || !view.is_fresh();
         let may_start = !must_rest && root.has(&format!("/sys/class/net/{BRIDGE}"));
@@ -36,6 +37,10 @@ pub(super) fn keep(steward: &Steward) {
                 files::remove(&root.path(STOPPED))
             })?,
             Running::No | Running::Yes => {}
+        }
+        if clock::since(favoured) >= CALM {
+            favoured = clock::monotonic();
+            service::favour(root);
         }
         let sentence = sentence(view);
         if sentence != told {
@@ -50,7 +55,6 @@ pub(super) fn keep(steward: &Steward) {
         let has_role = view.is_master || view.takes().is_some();
         if has_role && !must_rest && clock::since(announced) >= if is_contested { CALM } else { ANNOUNCE } {
             (announced, is_contested) = (clock::monotonic(), false);
-            service::favour(root);
             announce(&steward.node.site.network)?;
         }
         Ok(())

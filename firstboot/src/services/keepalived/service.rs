@@ -60,8 +60,8 @@ fn children(root: &Sysroot) -> impl Iterator<Item = &'static str> {
     CHILDREN.into_iter().filter(|file| root.runs(file, SERVICE))
 }
 
-/// Has its adverts and its health script go before the machine's other work, so that a busy Master keeps the role.
-/// The daemons of `MooseFS` run at -19.
+/// Has its adverts and its health script go before the machine's other work. A script that takes more than 2 s counts
+/// as failed, so a busy Master would lose the role, and no busy node could take it. The daemons of `MooseFS` run at -19.
 pub fn favour(root: &Sysroot) {
     let processes = children(root).filter_map(|file| Pid::from_raw(root.attribute(file)?.parse().ok()?));
     for process in processes {
