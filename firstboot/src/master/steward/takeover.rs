@@ -46,6 +46,9 @@ const POINT: &str = "/run/cias/takeover";
 /// How many numbers of files are skipped.
 const SKIPPED: usize = 1000;
 
+/// After so many of them the takeover checks that it is still wanted.
+const SKIPPED_AT_ONCE: usize = 100;
+
 struct Takeover<'a> {
     steward: &'a Arc<Steward>,
     system: &'a System<'a>,
@@ -235,8 +238,15 @@ impl Takeover<'_> {
     /// to. Files that are made in `folder` now take those numbers, which rest for a day once they are deleted.
     fn skip_numbers(&mut self, folder: &Path) -> Result<()> {
         files::make_folder(folder, 0o700)?;
-        let link = |number| files::symlink(&folder.join(format!("{}-{number}", self.reign)), ".");
-        (0..SKIPPED).try_for_each(link)?;
+        for number in 0..SKIPPED {
+            if number % SKIPPED_AT_ONCE == 0 {
+                self.view()?;
+            }
+            let link = folder.join(format!("{}-{number}", self.reign));
+            // The mount repeats a request whose answer is late, and then reports that the link exists.
+            files::symlink(&link, ".")
+                .or_else(|error| if link.is_symlink() { Ok(()) } else { Err(error) })?;
+        }
         self.note(&format!("{SKIPPED} numbers of files skipped"));
         Ok(())
     }
