@@ -22,6 +22,16 @@ pub(super) fn mark(member: &Member, name: &str, more: &[Trip]) -> Result<()> {
     member.members().map(drop)
 }
 
+fn unmark(member: &Member, name: &str) -> Result<()> {
+    files::remove(&member.root.path(&peers::maintenance(name)))?;
+    member.members().map(drop)
+}
+
+/// The nodes that were in maintenance when the members were last read.
+fn marked_nodes(member: &Member) -> Vec<String> {
+    peers::all(member.root).into_iter().filter(|peer| peer.in_maintenance).map(|peer| peer.name).collect()
+}
+
 /// Begins it for this node, whose guests go. Unless it `is_forced`, no chunk may depend on this node. Another `node`,
 /// which may be unreachable, is only marked.
 pub fn on(member: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcome> {
@@ -31,6 +41,7 @@ pub fn on(member: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcom
     let mut done = Outcome::default();
     if name == member.place.name {
         let mut evacuation = Evacuation::plan(member, false)?;
+        let marked_before = marked_nodes(member);
         if !is_forced && last_copies::ensure_copied(member)? {
             done.steps.push(format!("the chunks that only {name} had were copied to other nodes"));
             // That has taken minutes.
@@ -38,6 +49,18 @@ pub fn on(member: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcom
         }
 
         mark(member, &name, &evacuation.trips)?;
+        // Another node may have begun its own maintenance meanwhile, and counted on this node's copies.
+        let is_new = |other: &String| *other != name && !marked_before.contains(other);
+        if !is_forced
+            && marked_nodes(member).iter().any(is_new)
+            && let Err(refusal) = last_copies::ensure_copied(member)
+        {
+            if !marked_before.contains(&name) {
+                unmark(member, &name)?;
+            }
+            return Err(refusal);
+        }
+
         done.add(evacuation.carry_out(member)?);
         let warning = |silent| format!("leave {name} on until {silent} is back: the others have no majority");
         done.left.extend(member.missed().map(warning));
@@ -77,8 +100,7 @@ pub fn off(member: &Member, node: Option<&str>) -> Result<Outcome> {
             Err(error) => done.left.push(format!("guest {id} has not come back: {error:#}")),
         }
     }
-    files::remove(&root.path(&file))?;
-    member.members()?;
+    unmark(member, &name)?;
     done.steps.push(format!("{name} is not in maintenance"));
     Ok(done)
 }
