@@ -14,6 +14,7 @@ pub mod config;
 pub mod life;
 pub mod migration_target;
 pub mod moves;
+pub mod opt_out;
 pub mod plan;
 pub mod processes;
 mod reattach;

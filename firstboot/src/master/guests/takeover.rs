@@ -43,7 +43,8 @@ impl Obstacle {
         match self {
             Self::Unguarded => {
                 format!(
-                    "STAYS DOWN: that node had no armed watchdog, or guests.takeover is \"leave\"; {dead}"
+                    "STAYS DOWN: it may still run, because that node had no armed watchdog, has guests.takeover = \"leave\", \
+                     or stayed online after its last heartbeat; {dead}"
                 )
             }
             Self::Container => {

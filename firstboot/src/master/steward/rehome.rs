@@ -23,7 +23,7 @@ use crate::master::guests::plan::{self, Room};
 use crate::master::guests::silence::{self, Gone, LocalGuests};
 use crate::master::guests::takeover::{self, Candidate, Decision, Obstacle};
 use crate::master::guests::terms::automatic_restore_delay;
-use crate::master::guests::{archive, site_maintenance, taken_from};
+use crate::master::guests::{archive, opt_out, site_maintenance, taken_from};
 use crate::services::guests::own::Kind;
 use crate::services::keepalived::conf::MANUAL;
 use crate::services::moosefs::history::FIRST;
@@ -189,11 +189,16 @@ fn take(steward: &Steward, name: &str, gone: &Gone, guest: &Stranded, to: &str, 
     let (root, site) = (&steward.node.root, &steward.node.site);
     let _owners = locked(&steward.owners);
     let members = steward.proven_members()?;
+    let has_opted_out = opt_out::has(root, name);
 
     // `confirm_untouched` holds the same lock, so it either sees the note or has made this check fail.
     let silence = locked(&steward.silence);
     let view = View::read(root).context("the guard does not answer")?;
-    ensure!(silence.gone(site, &view, &members).get(name) == Some(gone), "{name} may be back");
+    let mut still_gone = silence.gone(site, &view, &members).remove(name);
+    if let Some(still_gone) = &mut still_gone {
+        still_gone.is_guarded &= !has_opted_out;
+    }
+    ensure!(still_gone.as_ref() == Some(gone), "{name} may be back");
     taken_from::note(root, name)?;
     drop(silence);
 
@@ -204,9 +209,14 @@ fn take(steward: &Steward, name: &str, gone: &Gone, guest: &Stranded, to: &str, 
 
 /// The nodes that are gone by the guard's present view: reading `/etc/pve` may have taken long.
 fn gone(steward: &Steward, members: &Members) -> BTreeMap<String, Gone> {
-    View::read(&steward.node.root)
-        .map(|view| locked(&steward.silence).gone(&steward.node.site, &view, members))
-        .unwrap_or_default()
+    let (root, site) = (&steward.node.root, &steward.node.site);
+    let Some(view) = View::read(root) else { return BTreeMap::new() };
+
+    let mut all = locked(&steward.silence).gone(site, &view, members);
+    for (name, gone) in &mut all {
+        gone.is_guarded &= !opt_out::has(root, name);
+    }
+    all
 }
 
 /// Has this node a lease again, and only guests of its own? A rival Master's lease alone would prove nothing.
@@ -258,4 +268,51 @@ pub fn room(root: &Sysroot, view: &View, open: &[Move]) -> Room {
     let master = view.leader().map_or(&view.card, |(_, card)| card).name.clone();
     let gateway = installed::load(root).ok().and_then(|site| site.gateway_vm());
     Room { master, gateway, free: free.collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::election::MachineId;
+    use crate::host::clock;
+    use crate::master::guard::seat::Peer;
+    use crate::master::guard::state::Phase;
+    use crate::master::guard::view::{self, Report, tests::alone};
+    use crate::master::guard::wire::Card;
+    use crate::master::guests::life::Pulse;
+    use crate::master::resident::Node;
+    use crate::services::moosefs::dialect::V3_0;
+    use crate::site::tests::{example_site, example_with};
+    use crate::state::role::VIEW;
+    use crate::tree::{Tree, cluster};
+
+    #[test]
+    fn an_old_heartbeat_is_not_trusted_once_its_node_has_opted_out() {
+        let tree = Tree::from_text("/run/cias/\n");
+        let root = tree.root();
+        cluster::join(tree.path(), "a", 1, &[("a", 1), ("b", 0), ("c", 1)]);
+        let members = Members::read(&root).unwrap().unwrap();
+
+        let pulse = Pulse { guests: [101].into(), is_guarded: true, ..Pulse::default() };
+        let card = Card { name: "b".to_owned(), ..Card::default() };
+        let peer = Peer { card, heard: Duration::ZERO, pulse: Some((Duration::ZERO, pulse)) };
+        let view = View {
+            at: clock::monotonic() + Duration::from_mins(10),
+            leads: Some(Duration::ZERO),
+            peers: [(MachineId([1; 16]), peer)].into(),
+            ..alone(Phase::Master)
+        };
+        view::publish(&root, VIEW, &view).unwrap();
+        let steward = Steward::new(Node::example(tree.root()), &V3_0, Report::default());
+
+        for change in ["[guests]\ntakeover = \"leave\"\n", "[master]\nwatchdog = \"off\"\n"] {
+            opt_out::publish(&root, &example_with(change), "b").unwrap();
+            assert!(!gone(&steward, &members)["b"].is_guarded, "{change}");
+
+            opt_out::publish(&root, &example_site(), "b").unwrap();
+            assert!(gone(&steward, &members)["b"].is_guarded, "{change}");
+        }
+    }
 }

@@ -10,7 +10,7 @@ use crate::host::clock;
 use crate::master::guard::view::View;
 use crate::master::guests::config::{self, Config};
 use crate::master::guests::terms::{self, Handling, Terms};
-use crate::master::guests::{processes, site_maintenance};
+use crate::master::guests::{opt_out, processes, site_maintenance};
 use crate::master::steward::{Steward, locked};
 
 /// How often the configurations are read while no guest starts or stops.
@@ -38,9 +38,13 @@ impl Classifier {
             return Ok(());
         }
 
+        let members = steward.proven_members().ok();
+        if members.is_some() {
+            opt_out::publish(root, &steward.node.site, &view.card.name)?;
+        }
+
         // `pvecm expected 1` gives a node a quorum that proves nothing.
-        let has_majority =
-            steward.proven_members().is_ok_and(|members| members.online().len() * 2 > members.nodes.len());
+        let has_majority = members.is_some_and(|members| members.online().len() * 2 > members.nodes.len());
         let terms = read_terms(steward, &view.card.name)?;
         self.running.clone_from(&view.guests.pulse.guests);
         self.next_refresh = now + REFRESH;
