@@ -108,7 +108,7 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
     for name in ["pvesm", "qm", "qmrestore"] {
         manager.add(&format!("/usr/sbin/{name}"), 0o777, Content::Link("../bin/pve-standins".to_owned()));
     }
-    for name in ["pvectl", "vma", "vzdump"] {
+    for name in ["pvectl", "vma", "vzdump", "vzrestore"] {
         manager.add(&format!("/usr/bin/{name}"), 0o777, Content::Link("pve-standins".to_owned()));
     }
     let mut enable = "set -e\nupdate-rc.d pvebanner defaults >/dev/null\n".to_owned();

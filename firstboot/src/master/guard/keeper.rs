@@ -135,7 +135,8 @@ impl Keeper {
         }
 
         for (id, process) in &running {
-            if !kept.may_run(*id, hosted.quorate_at, now) {
+            let is_shutting_down = hosted.shutting_down.contains(id);
+            if !is_shutting_down && !kept.may_run(*id, hosted.quorate_at, now) {
                 if !is_left_out("freeze") {
                     platform.signal(*process, Signal::SIGSTOP);
                 }
@@ -144,7 +145,8 @@ impl Keeper {
             }
 
             let storage_answers = hosted.storage_answered.get(id).is_some_and(|at| *at > kept.lapsed_at);
-            let may_thaw = storage_answers || kept.is_forced || kept.handling(*id) == Handling::Local;
+            let is_local = is_shutting_down || kept.handling(*id) == Handling::Local;
+            let may_thaw = storage_answers || kept.is_forced || is_local;
             if may_thaw && kept.frozen.remove(id) {
                 platform.signal(*process, Signal::SIGCONT);
             }

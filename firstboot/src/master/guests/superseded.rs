@@ -33,42 +33,45 @@ pub fn disconnect(system: &System, id: u32) -> Result<()> {
 /// Ends `guest` if it runs on this node.
 pub fn shut_down(system: &System, guest: &Config) -> Result<()> {
     match guest.kind {
-        Kind::Machine => shut_down_vm(system, guest),
+        Kind::Machine if guest.disks == Disks::Local => shut_down_local_vm(system, guest.id),
+        // A guest with a shared disk must not run for another moment, as its copy uses that disk.
+        Kind::Machine => kill(system, guest.id),
         Kind::Container => stop_container(system, guest.id),
     }
 }
 
-fn shut_down_vm(system: &System, guest: &Config) -> Result<()> {
-    let id = guest.id;
-    let process = || processes::running(&system.root).remove(&id);
-    let send = |signal| process().into_iter().for_each(|process| processes::signal(process, signal));
-    if process().is_none() {
+/// Shuts the old copy of a VM down that has only local disks. It is killed if it does not end by itself.
+pub fn shut_down_local_vm(system: &System, id: u32) -> Result<()> {
+    if !processes::running(&system.root).contains_key(&id) {
         return Ok(());
     }
 
-    // A guest with a shared disk must not run for another moment, as its copy uses that disk.
-    if guest.disks == Disks::Local {
-        disconnect(system, id)?;
-        send(Signal::SIGCONT);
-        let Err(error) = acpi::shut_down(system, id, SHUTDOWN_TIMEOUT) else {
-            system.log.say(&format!("guests: the old copy of {id} has shut down cleanly"));
-            return Ok(());
-        };
-        system.log.say(&format!("guests: the old copy of {id} is ended: {error:#}"));
+    disconnect(system, id)?;
+    send(system, id, Signal::SIGCONT);
+    let Err(error) = acpi::shut_down(system, id, SHUTDOWN_TIMEOUT) else {
+        system.log.say(&format!("guests: the old copy of {id} has shut down cleanly"));
+        return Ok(());
+    };
+    system.log.say(&format!("guests: the old copy of {id} is ended: {error:#}"));
 
-        // QEMU still flushes its disks on this signal.
-        send(Signal::SIGTERM);
-        if ends_within(system, id, SIGNAL_TIMEOUT)? {
-            return Ok(());
-        }
-    }
+    // QEMU still flushes its disks on this signal.
+    send(system, id, Signal::SIGTERM);
+    if ends_within(system, id, SIGNAL_TIMEOUT)? { Ok(()) } else { kill(system, id) }
+}
 
-    send(Signal::SIGKILL);
+fn kill(system: &System, id: u32) -> Result<()> {
+    send(system, id, Signal::SIGKILL);
     ensure!(
         ends_within(system, id, SIGNAL_TIMEOUT)?,
         "the old copy of guest {id} does not end: reset this node"
     );
     Ok(())
+}
+
+fn send(system: &System, id: u32, signal: Signal) {
+    if let Some(process) = processes::running(&system.root).remove(&id) {
+        processes::signal(process, signal);
+    }
 }
 
 /// A container runs here only if a person has declared this node dead while it was merely cut off.

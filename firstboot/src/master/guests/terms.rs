@@ -3,7 +3,7 @@
 //! A node announces its terms in each heartbeat, and every Master goes by those. So the two sides agree even if
 //! their site files differ.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -96,6 +96,8 @@ pub struct Hosted {
     pub is_site_in_maintenance: bool,
     /// When the storage of each guest that was frozen has last answered.
     pub storage_answered: BTreeMap<u32, Duration>,
+    /// Old copies with only local disks that are off the network, and run without a lease until they have shut down.
+    pub shutting_down: BTreeSet<u32>,
 }
 
 /// After how long the local guests of an unreachable node are restored without a person, in a cluster of `nodes`

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 
-use super::{runs, runs_on};
+use super::{guest, runs, runs_on};
 use crate::rack::{NAMES, Rack, Server};
 
 /// The node that is cut off.
@@ -25,11 +25,35 @@ fn back_up(node: &Server, id: u32) -> Result<()> {
 }
 
 pub fn run(rack: &mut Rack) -> Result<()> {
-    // The lab's package of pve-manager has no link for this stand-in.
-    rack.on_each("ln -sf pve-standins /usr/bin/vzrestore")?;
     cut_off_node_keeps_the_newest_disk(rack)?;
     dead_node_with_mixed_disks_and_a_container(rack)?;
-    migration_overwrites_nothing(rack)
+    migration_overwrites_nothing(rack)?;
+    old_copy_shuts_down_before_a_reset(rack)
+}
+
+/// The node must reset for its shared guest, and has the frozen original of a restored one.
+fn old_copy_shuts_down_before_a_reset(rack: &Rack) -> Result<()> {
+    let away = &rack.servers[AWAY];
+    away.run(r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 0/' /etc/cias/site.toml")?;
+    create(away, 116, "notes", 5)?;
+    back_up(away, 116)?;
+    away.run("qm start 116")?;
+    guest(rack, AWAY, 115, "a_mfs")?;
+    [115, 116].into_iter().try_for_each(|id| rack.all_know_that_it_runs(id))?;
+
+    rack.net.connect(&away.port(), false)?;
+    rack.holds(AWAY, "ps -o stat= -p $(pgrep -f ^guest-116/kvm) | grep T")?;
+    declare_dead(rack)?;
+    rack.mails(&["guest 116", "RESTORED from"])?;
+    rack.mails(&["guest 115", "with its own disks"])?;
+
+    rack.net.connect(&away.port(), true)?;
+    rack.mails(&["has set the disks of guest 116 aside"])?;
+    let log = "/var/log/cias/master.log";
+    away.run(&format!(
+        "sed -n '/this machine restarts/,$p' {log} | grep 'old copy of 116 has shut down cleanly'"
+    ))
+    .map(drop)
 }
 
 fn cut_off_node_keeps_the_newest_disk(rack: &Rack) -> Result<()> {

@@ -16,8 +16,9 @@ use crate::host::wait::await_until;
 use crate::host::{clock, files};
 use crate::master::guard::view::View;
 use crate::master::guests::config::{self, Config};
+use crate::master::guests::moves::{self, Ownership};
 use crate::master::guests::terms::Handling;
-use crate::master::guests::{carry, moves};
+use crate::master::guests::{carry, superseded};
 use crate::master::steward::{Steward, locked};
 use crate::notify::{self, Event, event};
 use crate::services::guests::own::{self, Kind};
@@ -90,9 +91,10 @@ pub(super) fn keep(steward: &Arc<Steward>, view: &View) -> Result<()> {
 /// Resets this node because `taken` run elsewhere. Its mounts may hold writes of theirs, which a clean shutdown
 /// would bring to disks that have changed since. It returns only with an error.
 pub(super) fn reset(
+    steward: &Steward,
     system: &System,
     view: &View,
-    owned: &BTreeSet<u32>,
+    ownership: &Ownership,
     taken: &BTreeSet<u32>,
 ) -> Result<()> {
     let root = &system.root;
@@ -110,19 +112,36 @@ pub(super) fn reset(
     drop(recording);
 
     let containers = own::alive(root, Kind::Container);
+    let old_copies = thaw_old_copies(steward, system, ownership);
     std::thread::scope(|scope| {
+        for id in old_copies {
+            // The reset ends one that does not shut down.
+            scope.spawn(move || drop(steward.logged(|system| superseded::shut_down_local_vm(system, id))));
+        }
         for id in guests.difference(taken).copied().filter(|id| !view.guests.frozen.contains(id)) {
             if containers.contains(&id) {
                 scope.spawn(move || shut_down(Kind::Container, id));
-            } else if owned.contains(&id) {
+            } else if ownership.owned.contains(&id) {
                 scope.spawn(move || shut_down(Kind::Machine, id));
             }
         }
     });
 
+    let _ = steward.tell(|report| report.hosted.shutting_down.clear());
     system.log.sync();
     system.runner.run(&Command::new("reboot").args(["-f", "-n"]))?;
     bail!("this machine must be reset, and `reboot` has not done it")
+}
+
+/// Takes the VMs off the network that were restored elsewhere and have only local disks, and has the election daemon
+/// let them run. Their disks have the newest data, so they get a clean shutdown. Returns those that are ready for it.
+fn thaw_old_copies(steward: &Steward, system: &System, ownership: &Ownership) -> BTreeSet<u32> {
+    let mut old_copies = own::alive(&system.root, Kind::Machine);
+    old_copies.retain(|id| ownership.superseded.contains(id) && !ownership.taken.contains(id));
+    old_copies.retain(|id| superseded::disconnect(system, *id).is_ok());
+
+    let told = steward.tell(|report| report.hosted.shutting_down.clone_from(&old_copies));
+    if told.is_ok() { old_copies } else { BTreeSet::new() }
 }
 
 fn shut_down(kind: Kind, id: u32) {

@@ -103,7 +103,7 @@ impl Revival {
             }
             Action::Reset(taken) => steward.logged(|system| {
                 signal_all(system, &taken, Signal::SIGKILL);
-                restart::reset(system, view, &answer.ownership.owned, &taken)
+                restart::reset(steward, system, view, &answer.ownership, &taken)
             }),
             Action::Resume { kill, disconnect } => {
                 if !kill.is_empty() || !disconnect.is_empty() {
