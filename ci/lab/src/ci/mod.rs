@@ -2,6 +2,7 @@
 
 pub mod list;
 pub mod order;
+mod output;
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -56,7 +57,7 @@ pub fn run(budget: Duration) -> Result<()> {
     eprintln!("lab: this machine takes {slower:.1} times as long as a quick one");
     let (tell, told) = mpsc::channel();
     let (mut waiting, mut running) = (LIST.to_vec(), Vec::<(Job, Instant)>::new());
-    let mut ended = Vec::new();
+    let (mut ended, mut failures) = (Vec::new(), Vec::new());
     loop {
         let left = budget.saturating_sub(start.elapsed());
         let beside: Vec<Running> =
@@ -68,20 +69,29 @@ pub fn run(budget: Duration) -> Result<()> {
             eprintln!("lab: {} begins, {} s are left", job.name, left.as_secs());
             running.push((job, Instant::now()));
             // Sending only fails if this function has already returned with an error.
-            std::thread::spawn(move || drop(tell.send((job, command.status()))));
+            std::thread::spawn(move || drop(tell.send((job, output::run(&mut command)))));
         } else if running.is_empty() {
             break;
         } else {
-            let (job, status) = told.recv().context("waiting for a job")?;
-            let status = status.with_context(|| format!("starting {}", job.name))?;
+            let (job, result) = told.recv().context("waiting for a job")?;
+            let (status, last_lines) = result.with_context(|| format!("running {}", job.name))?;
             let took = running
                 .iter()
                 .find(|(other, _)| *other == job)
                 .map_or(Duration::ZERO, |(_, since)| since.elapsed());
             eprintln!("lab: {} has ended after {} s", job.name, took.as_secs());
             running.retain(|(other, _)| *other != job);
-            ended.push((job, End::of(status.code(), took, order::expected(&job, slower))));
+            let end = End::of(status.code(), took, order::expected(&job, slower));
+            if end == End::Failed {
+                failures.push(format!("lab: the last lines of {}, which failed:\n{last_lines}", job.name));
+            }
+            ended.push((job, end));
         }
+    }
+
+    // The end of a long log is what people look at, and often all that is kept.
+    for failure in failures {
+        eprintln!("{failure}");
     }
     conclude(&ended, &waiting)
 }

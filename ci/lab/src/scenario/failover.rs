@@ -57,7 +57,26 @@ fn run(lab: &Lab, name: &str, fault: Fault) -> Result<()> {
     let mut guests = fleet.start(0..3)?;
     let result = fail_over(lab, &fleet, &environment, &mut guests, fault);
     keep_logs(&fleet);
-    result
+    result.map_err(|error| {
+        let decisions = last_decisions(&fleet);
+        if error.is::<Late>() {
+            Late(format!("{error:#}\n{decisions}")).into()
+        } else {
+            eprintln!("{decisions}");
+            error
+        }
+    })
+}
+
+/// What the nodes that answer have last logged of the election, the takeover and the guests.
+fn last_decisions(fleet: &Fleet) -> String {
+    const LINES: &str = "grep -E 'Z (guard|takeover|guests|health):' /var/log/cias/master.log | tail -n 20; \
+        grep -E 'Keepalived.*(timed_out|FAULT)' /var/log/syslog | tail -n 3";
+    let of_node = |address| {
+        let lines = fleet.net.answers(address).ok()?.then(|| fleet.node(address).ask(LINES))?.ok()?;
+        Some(format!("last decisions of {address}:\n{lines}"))
+    };
+    NODES.into_iter().filter_map(of_node).collect::<Vec<_>>().join("\n")
 }
 
 /// Copies the logs of the nodes that answer into the scenario's folder: their disks go with the saved state.
