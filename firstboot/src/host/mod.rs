@@ -21,6 +21,7 @@ pub mod runner;
 pub mod service;
 pub mod ssh_keys;
 pub mod startup;
+pub mod syscalls;
 pub mod system;
 pub mod text;
 pub mod tickle;

@@ -1,6 +1,4 @@
-//! The kernel's watchdog, which restarts the machine unless it is fed. This is the one module with `unsafe`: only
-//! ioctls set and show its timeouts.
-#![expect(unsafe_code, reason = "no library wraps WDIOC_SETTIMEOUT")]
+//! The kernel's watchdog, which restarts the machine unless it is fed.
 #![expect(clippy::disallowed_methods, reason = "a device, of which a power cut leaves nothing")]
 
 mod driver;
@@ -8,14 +6,13 @@ mod driver;
 use std::ffi::c_int;
 use std::fs::File;
 use std::io::Write;
-use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
 pub use self::driver::load_driver;
-use super::files;
 use super::system::Sysroot;
+use super::{files, syscalls};
 
 const DEVICE: &str = "/dev/watchdog";
 
@@ -31,13 +28,6 @@ const ILO_PRETIMEOUT: c_int = 9;
 
 /// The longest pretimeout that is added to the timeout. The Master's wait for a silent node has no room for more.
 const MAX_PRETIMEOUT: c_int = ILO_PRETIMEOUT;
-
-mod ioctl {
-    // `struct watchdog_info`: two numbers of four bytes, then the driver's name.
-    nix::ioctl_read!(get_support, b'W', 0, [u8; 40]);
-    nix::ioctl_readwrite!(set_timeout, b'W', 6, std::ffi::c_int);
-    nix::ioctl_read!(get_pretimeout, b'W', 9, std::ffi::c_int);
-}
 
 /// What the machine has, found without opening the device, which would arm it.
 pub fn name(root: &Sysroot) -> Option<String> {
@@ -84,19 +74,13 @@ impl Watchdog {
     }
 
     /// Asks for this timeout, and returns the one that is in force.
-    fn set_timeout(&self, root: &Sysroot, mut seconds: c_int) -> Option<c_int> {
-        // SAFETY: the file is open, and the kernel reads and writes one int, which outlives the call.
-        match unsafe { ioctl::set_timeout(self.0.as_raw_fd(), &raw mut seconds) } {
-            Ok(_) => Some(seconds),
-            Err(_) => sysfs_seconds(root, "timeout"),
-        }
+    fn set_timeout(&self, root: &Sysroot, seconds: c_int) -> Option<c_int> {
+        syscalls::set_watchdog_timeout(&self.0, seconds).ok().or_else(|| sysfs_seconds(root, "timeout"))
     }
 
     /// How many seconds before its timeout it panics the kernel.
     fn pretimeout(&self, root: &Sysroot) -> c_int {
-        let mut seconds = 0;
-        // SAFETY: the file is open, and the kernel writes one int, which outlives the call.
-        if unsafe { ioctl::get_pretimeout(self.0.as_raw_fd(), &raw mut seconds) }.is_ok() {
+        if let Ok(seconds) = syscalls::watchdog_pretimeout(&self.0) {
             return seconds;
         }
         let unreported = if self.identity(root).contains("iLO") { ILO_PRETIMEOUT } else { 0 };
@@ -105,12 +89,8 @@ impl Watchdog {
 
     /// What its driver calls it.
     fn identity(&self, root: &Sysroot) -> String {
-        let mut info = [0; 40];
-        // SAFETY: the file is open, and the kernel writes at most the 40 bytes that the request's number names.
-        match unsafe { ioctl::get_support(self.0.as_raw_fd(), &raw mut info) } {
-            Ok(_) => String::from_utf8_lossy(&info[8..]).into_owned(),
-            Err(_) => root.attribute(&format!("{SYSFS}/identity")).unwrap_or_default(),
-        }
+        let identity = syscalls::watchdog_identity(&self.0).ok();
+        identity.or_else(|| root.attribute(&format!("{SYSFS}/identity"))).unwrap_or_default()
     }
 
     /// Has its term begin anew.

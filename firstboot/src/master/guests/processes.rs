@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::host::files;
 use crate::host::system::Sysroot;
+use crate::host::{files, syscalls};
 
 const FOLDER: &str = "/var/run/qemu-server";
 
@@ -24,6 +24,19 @@ pub fn running(root: &Sysroot) -> BTreeMap<u32, Pid> {
 /// Sends a signal to a guest's process, which may have ended just now.
 pub fn signal(process: Pid, signal: Signal) {
     let _ = kill(process, signal);
+
+    // The kernel gives that signal to one thread, and stops the others only once that one has taken it. A thread
+    // that waits for unreachable storage never does, and the guest's processors would run on.
+    if signal == Signal::SIGSTOP {
+        for thread in threads(process) {
+            let _ = syscalls::signal_thread(process, thread, signal);
+        }
+    }
+}
+
+fn threads(process: Pid) -> Vec<Pid> {
+    let entries = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).map(Pid::from_raw).collect()
 }
 
 /// Was this QEMU started with its processors stopped? vzdump does that to back up a guest that is off. So does the
@@ -42,4 +55,53 @@ pub fn mounted_files(root: &Sysroot, process: Pid) -> Vec<String> {
     let names = root.names(&directory);
     let files = names.iter().filter_map(target).filter(|file| file.starts_with("/mnt"));
     files.map(|file| file.display().to_string()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::host::runner::Host;
+    use crate::host::wait::await_soon;
+
+    /// Its main thread waits for a child that cannot open a FIFO. No signal but SIGKILL ends that wait, as with FUSE.
+    const STUCK: &str = "import os, sys, threading, time
+threading.Thread(target=time.sleep, args=[600]).start()
+os.mkfifo(sys.argv[1])
+os.posix_spawn('/bin/true', ['true'], {}, file_actions=[(os.POSIX_SPAWN_OPEN, 0, sys.argv[1], os.O_RDONLY, 0)])";
+
+    fn state(process: Pid, thread: Pid) -> Option<char> {
+        let status = std::fs::read_to_string(format!("/proc/{process}/task/{thread}/status")).ok()?;
+        status.split_once("State:")?.1.trim_start().chars().next()
+    }
+
+    fn comes_true(condition: impl Fn() -> bool) -> bool {
+        await_soon(&Host::new(|_| ()), Duration::from_secs(30), || condition().then_some(()))
+            .unwrap()
+            .is_some()
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the process must run beside the test")]
+    fn a_process_freezes_although_its_main_thread_waits_for_storage() {
+        let directory = tempfile::tempdir().unwrap();
+        let fifo = directory.path().join("fifo");
+        let mut python = std::process::Command::new("setsid");
+        python.args(["python3", "-c", STUCK]).arg(&fifo);
+        let mut child = python.spawn().unwrap();
+        let process = Pid::from_raw(child.id().try_into().unwrap());
+
+        let is_stuck = comes_true(|| fifo.exists() && state(process, process) == Some('D'));
+        let is_stopped = |thread: &Pid| state(process, *thread) == Some('T');
+
+        signal(process, Signal::SIGSTOP);
+        let has_frozen = comes_true(|| threads(process).iter().any(is_stopped));
+        signal(process, Signal::SIGCONT);
+        let has_thawed = comes_true(|| !threads(process).iter().any(is_stopped));
+
+        nix::sys::signal::killpg(process, Signal::SIGKILL).unwrap();
+        child.wait().unwrap();
+        assert_eq!((is_stuck, has_frozen, has_thawed), (true, true, true));
+    }
 }
