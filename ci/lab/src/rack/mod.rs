@@ -10,7 +10,7 @@ mod server;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use cias_firstboot::host::runner::Command;
 use toml_edit::{DocumentMut, value};
 
@@ -47,6 +47,8 @@ pub struct Rack<'n> {
     pub net: &'n Net,
     /// The site file that new servers get.
     pub site: DocumentMut,
+    /// An earlier release has mounted `MooseFS`, which the doctor reports while a guest uses it.
+    pub has_old_mounts: bool,
     lab: &'n Lab,
     name: &'n str,
     image: PathBuf,
@@ -83,6 +85,7 @@ impl<'n> Rack<'n> {
             servers: Vec::new(),
             net,
             site,
+            has_old_mounts: false,
             lab,
             name,
             image,
@@ -156,11 +159,24 @@ impl<'n> Rack<'n> {
     pub fn whole(&self, count: usize) -> Result<()> {
         self.are_joined(count)?;
         let on = self.servers.iter().position(|server| server.is_on().is_ok_and(|is_on| is_on));
-        // MooseFS takes up to five minutes to make the copies of a node that is gone. Disks that a restore
-        // has set aside stay a finding until a person decides, and a mount from before an upgrade while a guest uses it.
-        self.holds(on.context("all servers are off")?, "said=$(cias doctor --patient 2>/dev/null); echo \"$said\"; ! grep -qv -e '^nothing is wrong' -e 'cias revert' -e 'mounted by an earlier release' -e ' 0 of them none: MooseFS' <<<\"$said\"")?;
+        let on = on.context("all servers are off")?;
+        self.until(|| {
+            let said = self.servers[on].run("cias doctor --patient 2>/dev/null; true")?;
+            let is_sound = !said.is_empty() && said.lines().all(|line| self.is_expected(line));
+            ensure!(is_sound, "the doctor says:\n{said}");
+            Ok(())
+        })?;
         self.note(&format!("a sound cluster of {count}"));
         Ok(())
+    }
+
+    /// May the doctor of a sound cluster say this?
+    fn is_expected(&self, line: &str) -> bool {
+        // MooseFS takes up to five minutes to make the copies of a node that is gone.
+        let is_copying = line.contains(" 0 of them none: MooseFS");
+        let is_set_aside = line.contains("cias revert") && self.count(&["has set the disks of guest"]) > 0;
+        let is_old_mount = line.contains("mounted by an earlier release") && self.has_old_mounts;
+        line.starts_with("nothing is wrong") || is_copying || is_set_aside || is_old_mount
     }
 
     /// Waits until `look` succeeds. In the end its last error counts.

@@ -94,6 +94,10 @@ pub fn log_skipped(round: &mut Round) -> Result<()> {
     round.whole(3)
 }
 
+/// Prints the most memory that the metadata server and each of our daemons has had.
+const PEAK_MEMORY: &str = "for process in $(pgrep -ox mfsmaster) $(pgrep -x cias-firstboot); do \
+    grep -shE '^(Name|VmHWM)' /proc/$process/status | paste - -; done";
+
 /// The Master of a million files loses power. Prints how long each phase of the takeover has taken.
 pub fn million_files(round: &mut Round) -> Result<()> {
     round.nodes[0]
@@ -120,6 +124,7 @@ pub fn million_files(round: &mut Round) -> Result<()> {
     let log = round.nodes[new].run("cat /var/log/cias/master.log")?;
     print_phases(&log, died)?;
     ensure!(!log.contains("is restored before it is loaded"), "the metadata was loaded twice");
+    eprintln!("lab: soak: the new Master's peak memory:\n{}", round.nodes[new].run(PEAK_MEMORY)?);
     Ok(())
 }
 

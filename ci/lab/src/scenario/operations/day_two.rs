@@ -128,6 +128,7 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
     };
     let (net, package) = (Net::new()?, std::fs::read(image::ensure(lab)?.join("cias.deb"))?);
     let mut rack = Rack::new(&old, &net, "upgrade")?;
+    rack.has_old_mounts = true;
     rack.fill(3)?;
     let (founder, server) = (&rack.servers[0], "pgrep -xo mfsmaster");
     let (before, has_guard) = (founder.run(server)?, founder.run("cias guard --help").is_ok());
