@@ -9,6 +9,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use cias_firstboot::cluster::peers::Peer;
 use cias_firstboot::master::guests::terms::Handling;
 
 use super::faults::{GUARD, STEWARD};
@@ -40,6 +41,18 @@ fn configure(round: &Round, keys: &str) -> Result<()> {
         add_keys(round, at, keys)?;
     }
     round.whole(round.nodes.len())
+}
+
+/// Gives a node the list of members, which the agent keeps on a whole node.
+fn list_members(round: &Round, at: usize) -> Result<()> {
+    let members = round.nodes.iter().map(|node| Peer {
+        name: node.place.name.clone(),
+        address: node.place.address,
+        keys: None,
+        in_maintenance: false,
+    });
+    let list = serde_json::to_string(&members.collect::<Vec<_>>())?;
+    round.nodes[at].run(&format!("echo '{list}' >/var/lib/cias/peers.json")).map(drop)
 }
 
 /// Makes an archive of a guest on `MooseFS`.
@@ -231,6 +244,7 @@ pub fn by_hand(round: &mut Round) -> Result<()> {
     configure(round, GATEWAY)?;
     create(round, 0, 100, "local")?;
     create(round, 0, 101, "a_mfs")?;
+    list_members(round, 0)?;
     let begin = Instant::now();
     round.nodes[1].run("cias switch")?;
     writes_on(round, 1, 100)?;

@@ -18,11 +18,17 @@ const STANDINS: &str = "target/x86_64-unknown-linux-musl/release/pve-standins";
 const STORAGES: &str = "dir: local\n\tpath /var/lib/vz\n\tcontent images\n\ndir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n\tcontent images,backup\n";
 
 /// Programs that must not reach this machine, or have no other end here.
-const SCRIPTS: [(&str, &str); 5] = [
+const SCRIPTS: [(&str, &str); 6] = [
     ("sendmail", "cat >>/var/log/mails"),
     ("reboot", ": >/run/reset"),
     ("modprobe", "exit 1"),
     ("pvecm", "[ \"$*\" = 'expected 1' ] && : >/run/expects-one"),
+    // The only command here reads paths, and prints those that the other node has.
+    (
+        "ssh",
+        "while [ $# -gt 2 ]; do shift; done; other=/mnt/all/${1#root@}\n\
+         sed \"s,^,$other,\" | sh -c \"$2\" | sed \"s,$other,,\"",
+    ),
     ("rsync", "to=${3#root@}; cp --parents \"$2\" \"/mnt/all/${to%:/}\""),
 ];
 

@@ -202,11 +202,17 @@ fn guest(rack: &Rack, at: usize, id: u32, storage: &str) -> Result<()> {
     rack.all_know_that_it_runs(id)
 }
 
+/// Succeeds if a thread of `$process` can run. One that waits for storage is frozen once it has a SIGSTOP pending.
+const IS_NOT_FROZEN: &str = "for status in /proc/$process/task/*/status; do \
+    grep -q '^State:.[TZ]' $status || (( 0x$(sed -n 's/^SigPnd:.//p' $status) >> 18 & 1 )) || exit 0; done; exit 1";
+
 /// Waits until a guest runs on exactly one server, and returns that.
 fn runs(rack: &Rack, id: u32) -> Result<usize> {
     rack.until(|| {
         let runs_there = |at: &usize| {
-            rack.servers[*at].run(&format!("pgrep -r S,R,D -f '^guest-{id}/kvm' && qm status {id}")).is_ok()
+            let line =
+                format!("process=$(pgrep -of '^guest-{id}/kvm') && ({IS_NOT_FROZEN}) && qm status {id}");
+            rack.servers[*at].run(&line).is_ok()
         };
         match (0..rack.servers.len()).filter(runs_there).collect::<Vec<_>>()[..] {
             [at] => Ok(at),
