@@ -63,9 +63,9 @@ pub struct Signs {
     /// It hears the Master; the Master hears any other node.
     pub others: bool,
     pub is_master: bool,
-    /// It is one of several nodes, and has a guest that needs none of the others.
+    /// If it is one of several nodes: how many of its guests need none of the others.
     #[serde(skip)]
-    pub has_independent_guest: bool,
+    pub independent_guests: usize,
 }
 
 impl Signs {
@@ -76,7 +76,7 @@ impl Signs {
             Some(_) => Some("the UPS runs on its battery"),
             None if self.internet || self.upstream == Sign::There => None,
             // A pulled cable looks the same, and plain Proxmox VE would keep that guest running.
-            None if self.has_independent_guest && !self.others => None,
+            None if self.independent_guests > 0 && !self.others => None,
             None if self.carrier == Sign::Silent && !self.others => Some("no network port has a link"),
             None if self.upstream == Sign::Silent && (self.is_master || !self.others) => {
                 Some("neither the router outside nor any of power.targets answers")
@@ -128,19 +128,19 @@ impl Signs {
             internet: !far.is_empty(),
             others,
             is_master,
-            has_independent_guest: all.len() > 1 && has_independent_guest(root),
+            independent_guests: if all.len() > 1 { independent_guests(root) } else { 0 },
         }
     }
 }
 
-/// Has this node a guest that the loss of the other nodes does not stop at once?
-fn has_independent_guest(root: &Sysroot) -> bool {
+/// Counts the guests of this node that the loss of the other nodes does not stop at once.
+fn independent_guests(root: &Sysroot) -> usize {
     let pulse = View::read(root).map(|view| view.guests.pulse).unwrap_or_default();
     let frozen = pulse.frozen_guests();
-    let is_independent = |id: &u32| !frozen.contains(id) || pulse.handling(*id) == Handling::Local;
 
-    own::alive(root, Kind::Machine).iter().any(is_independent)
-        || !own::alive(root, Kind::Container).is_empty()
+    let mut machines = own::alive(root, Kind::Machine);
+    machines.retain(|id| !frozen.contains(id) || pulse.handling(*id) == Handling::Local);
+    machines.len() + own::alive(root, Kind::Container).len()
 }
 
 /// The Ethernet address that the kernel has for a neighbour.
@@ -243,7 +243,7 @@ mod tests {
                 internet: internet.1,
                 others: others.1,
                 is_master: master.1,
-                has_independent_guest: guest.1,
+                independent_guests: usize::from(guest.1),
             };
             assert_eq!(signs.cut().is_some(), row[7].starts_with("**off**"), "{words:?}");
         }
