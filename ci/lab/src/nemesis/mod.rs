@@ -165,7 +165,7 @@ impl Plan {
         let mut rack = Rack::new(lab, &net, name)?;
         rack.form(self.nodes)?;
         if self.restores_early() {
-            rack.on_each(RESTORE_EARLY)?;
+            rack.edit_site(RESTORE_EARLY)?;
         }
         self.create_guests(&rack)?;
 

@@ -21,6 +21,7 @@ use crate::net::Net;
 use crate::scenario::Lab;
 use crate::sink::Sink;
 use crate::sink::smtp::{self, Mail};
+use crate::soak::faults::GUARD;
 use crate::{cache, wait};
 
 /// The longest that anything may take.
@@ -146,6 +147,22 @@ impl<'n> Rack<'n> {
     pub fn on_each(&self, line: &str) -> Result<()> {
         (0..self.servers.len())
             .try_for_each(|at| if self.servers[at].is_on()? { self.holds(at, line) } else { Ok(()) })
+    }
+
+    /// Runs a line that edits the site file on all servers, and waits until their election daemons have started again.
+    /// Meanwhile no Master would take their guests.
+    pub fn edit_site(&self, line: &str) -> Result<()> {
+        let mut daemons = Vec::new();
+        for server in &self.servers {
+            daemons.push(server.run(&format!("echo {GUARD}"))?);
+            server.run(line)?;
+        }
+        for (at, old) in daemons.iter().enumerate() {
+            self.holds(at, &format!("[ {GUARD} != {old} ]"))?;
+        }
+
+        let count = self.servers.len();
+        self.on_each(&format!(r#"[ $(grep -o '"is_guarded":true' /run/cias/guard.json | wc -l) = {count} ]"#))
     }
 
     /// Waits until the servers that are on are a cluster of so many, in which all vote and know each other's keys.

@@ -1,6 +1,6 @@
 //! `lab soak`: rounds in which the Master of a cluster in namespaces fails under load (docs/failover.md).
 
-mod faults;
+pub(crate) mod faults;
 pub mod guests;
 mod handover;
 mod histories;

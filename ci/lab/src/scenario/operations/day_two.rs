@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::runs_on;
 use crate::net::Net;
-use crate::rack::{Rack, image};
+use crate::rack::{NAMES, Rack, image};
 use crate::scenario::Lab;
 use crate::site::Programs;
 use crate::soak::guests::creation;
@@ -131,7 +131,7 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
     rack.has_old_mounts = true;
     rack.fill(3)?;
     let (founder, server) = (&rack.servers[0], "pgrep -xo mfsmaster");
-    let (before, has_guard) = (founder.run(server)?, founder.run("cias guard --help").is_ok());
+    let (mut before, has_guard) = (founder.run(server)?, founder.run("cias guard --help").is_ok());
     start_writer(&rack)?;
     for at in [1, 0, 2] {
         ensure!(
@@ -149,6 +149,12 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
         rack.holds(at, "[ -e /run/cias/guard.json ] && cias run")?;
         writes(&rack, 2)?;
         rack.note(&format!("server {at} has today's package"));
+
+        if has_guard && at == 1 {
+            ensure!(founder.run(server)? == before, "the metadata server was restarted");
+            move_role_between_releases(&rack)?;
+            before = founder.run(server)?;
+        }
     }
     rack.whole(3)?;
     rack.holds(0, concat!("[ $(cias status | grep -c ' version ", env!("CARGO_PKG_VERSION"), ",') = 3 ]"))?;
@@ -162,4 +168,15 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
     rack.show(0, "cias switch pve-rack-a-1-1", &[])?;
     rack.servers[2].run("! grep 'frozen were {1' /var/log/cias/master.log")?;
     writes(&rack, 2)
+}
+
+/// The only upgraded node is elected by two of the earlier release, and then hands the role back to one of them.
+fn move_role_between_releases(rack: &Rack) -> Result<()> {
+    for at in [1, 0] {
+        rack.holds(at, "cias switch && cias release && pgrep -x mfsmaster")?;
+        rack.holds(2, &format!("cias status | grep '{} is the Master.*3 of 3 voters'", NAMES[at]))?;
+        writes(rack, 2)?;
+        rack.note(&format!("server {at} is the Master of a mixed cluster"));
+    }
+    Ok(())
 }

@@ -34,7 +34,7 @@ pub fn run(rack: &mut Rack) -> Result<()> {
 /// The node must reset for its shared guest, and has the frozen original of a restored one.
 fn old_copy_shuts_down_before_a_reset(rack: &Rack) -> Result<()> {
     let away = &rack.servers[AWAY];
-    away.run(r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 0/' /etc/cias/site.toml")?;
+    rack.edit_site(r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 0/' /etc/cias/site.toml")?;
     create(away, 116, "notes", 5)?;
     back_up(away, 116)?;
     away.run("qm start 116")?;

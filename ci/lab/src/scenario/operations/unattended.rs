@@ -32,7 +32,7 @@ pub fn site_maintenance(rack: &mut Rack) -> Result<()> {
 
 /// The watcher restores the local guests of a dead node, and removes it once none is left.
 pub fn dead_node(rack: &mut Rack) -> Result<()> {
-    rack.on_each("sed -i 's/^\\[watch\\]$/&\\nminutes = 1/' /etc/cias/site.toml")?;
+    rack.edit_site("sed -i 's/^\\[watch\\]$/&\\nminutes = 1/' /etc/cias/site.toml")?;
     for id in [102, 103] {
         guest(rack, 2, id, "local")?;
     }
