@@ -204,8 +204,13 @@ pub fn isolated(round: &mut Round) -> Result<()> {
     round.nodes[2].run("cias status | grep 'FROZEN: no Master is heard'")?;
     writes_on(round, 2, 102)?;
     round.until("the gateway", |round| journal(round, 100).contains(&round.nodes[0].place.name))?;
+    round.mails(0, "guest 100 of pve-rack-a-1-2 runs on")?;
+    ran_on(round, 100, &[2, 0], false)?;
+
     round.nodes[2].connect(true)?;
     round.until("a reset", |round| round.nodes[2].wants_reset())?;
+    round.nodes[2].run("grep 'old copy of 100 has shut down cleanly' /var/log/cias/master.log")?;
+    let gateway_writes = journal(round, 100);
     // A reset may come late, and the mount tries again meanwhile.
     round.pass(Duration::from_secs(20))?;
     resets(round, 2)?;
@@ -218,7 +223,7 @@ pub fn isolated(round: &mut Round) -> Result<()> {
     round.mails(2, "guest 102 of pve-rack-a-1-2 was started again")?;
     writes_on(round, 2, 102)?;
     ran_on(round, 102, &[2], true)?;
-    ran_on(round, 100, &[2, 0], false)?;
+    ensure!(journal(round, 100) == gateway_writes, "the old copy of the gateway has run again");
     ran_on(round, 101, &[2, 1], true)
 }
 
