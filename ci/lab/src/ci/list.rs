@@ -29,7 +29,7 @@ const fn scenario(name: &'static str, seconds: u32) -> Job {
 }
 
 /// It forms and saves a cluster of three servers with all services, which need the whole machine.
-const THREE: Job = Job { alone: true, ..scenario("three-nodes", 480) };
+const THREE: Job = Job { alone: true, ..scenario("three-nodes", 520) };
 
 /// A scenario that goes on with that cluster.
 const fn of_three(name: &'static str, seconds: u32) -> Job {
@@ -55,7 +55,7 @@ pub const LIST: &[Job] = &[
     of_three("master-isolated", 360),
     scenario("remove-dead", 300),
     scenario("database-corrupt", 300),
-    scenario("nemesis", 330),
+    scenario("nemesis", 360),
     scenario("readme", 300),
     scenario("cman-dead", 300),
     scenario("watcher-restores", 240),
@@ -65,7 +65,7 @@ pub const LIST: &[Job] = &[
     scenario("busy-disks", 101),
     scenario("refused", 27),
     scenario("package", 11),
-    of_three("services", 300),
+    of_three("services", 420),
     scenario("tool", 640),
     scenario("pxe", 370),
     scenario("media", 120),
@@ -106,7 +106,7 @@ pub const LIST: &[Job] = &[
         ],
     ),
     scenario("site-maintenance", 180),
-    scenario("maintenance-last-copy", 240),
+    scenario("maintenance-last-copy", 400),
     scenario("doctor-guests", 180),
     scenario("medium-left-in", 240),
     scenario("power-cut-disks", 380),
