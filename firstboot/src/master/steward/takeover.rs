@@ -46,8 +46,8 @@ const POINT: &str = "/run/cias/takeover";
 /// How many numbers of files are skipped.
 const SKIPPED: usize = 1000;
 
-/// After so many of them the takeover checks that it is still wanted.
-const SKIPPED_AT_ONCE: usize = 100;
+/// After how many skipped inode numbers the takeover checks again that it is still wanted.
+const SKIPS_BETWEEN_CHECKS: usize = 100;
 
 struct Takeover<'a> {
     steward: &'a Arc<Steward>,
@@ -239,7 +239,7 @@ impl Takeover<'_> {
     fn skip_numbers(&mut self, folder: &Path) -> Result<()> {
         files::make_folder(folder, 0o700)?;
         for number in 0..SKIPPED {
-            if number % SKIPPED_AT_ONCE == 0 {
+            if number % SKIPS_BETWEEN_CHECKS == 0 {
                 self.view()?;
             }
             let link = folder.join(format!("{}-{number}", self.reign));
