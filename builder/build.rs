@@ -15,8 +15,14 @@ use std::{env, fs};
 const GIVEN: &str = "CIAS_NODE_BINARY";
 
 /// What the program is made from, below the repository.
-const SOURCES: [&str; 6] =
-    [".cargo", "Cargo.lock", "Cargo.toml", "firstboot/Cargo.toml", "firstboot/src", "overlay/templates"];
+const SOURCES: [&str; 6] = [
+    ".cargo",
+    "Cargo.lock",
+    "Cargo.toml",
+    "firstboot/Cargo.toml",
+    "firstboot/src",
+    "overlay/templates",
+];
 
 fn main() {
     println!("cargo::rerun-if-env-changed={GIVEN}");
@@ -31,7 +37,8 @@ fn main() {
 fn list_manuals() -> Result<(), String> {
     let folder = PathBuf::from(variable("CARGO_MANIFEST_DIR")?).join("../docs/man");
     println!("cargo::rerun-if-changed=../docs/man");
-    let entries = fs::read_dir(&folder).map_err(|error| format!("listing {}: {error}", folder.display()))?;
+    let entries =
+        fs::read_dir(&folder).map_err(|error| format!("listing {}: {error}", folder.display()))?;
     let page = |entry: fs::DirEntry| {
         let name = entry.file_name().to_str()?.strip_suffix(".8")?.to_owned();
         Some(format!(
@@ -84,7 +91,9 @@ fn make(out: &Path) -> Result<PathBuf, String> {
         println!("cargo::rerun-if-changed={}", root.join(source).display());
     }
     let mut library = Command::new(variable("RUSTC")?);
-    let library = library.args(["--print", "target-libdir", "--target", TARGET]).output();
+    let library = library
+        .args(["--print", "target-libdir", "--target", TARGET])
+        .output();
     let library = library.map_err(|error| format!("starting rustc: {error}"))?;
     if !Path::new(String::from_utf8_lossy(&library.stdout).trim()).exists() {
         return Err(format!(
@@ -93,7 +102,16 @@ fn make(out: &Path) -> Result<PathBuf, String> {
     }
     let folder = out.join("node");
     let built = Command::new(variable("CARGO")?)
-        .args(["build", "--locked", "--release", "--package", NAME, "--target", TARGET, "--target-dir"])
+        .args([
+            "build",
+            "--locked",
+            "--release",
+            "--package",
+            NAME,
+            "--target",
+            TARGET,
+            "--target-dir",
+        ])
         .arg(&folder)
         // Here cargo finds the flags of `.cargo/config.toml`, and no others may take their place.
         .current_dir(&root)
@@ -103,7 +121,10 @@ fn make(out: &Path) -> Result<PathBuf, String> {
         .output()
         .map_err(|error| format!("starting cargo: {error}"))?;
     if !built.status.success() {
-        return Err(format!("building {NAME} failed:\n{}", String::from_utf8_lossy(&built.stderr)));
+        return Err(format!(
+            "building {NAME} failed:\n{}",
+            String::from_utf8_lossy(&built.stderr)
+        ));
     }
     Ok(folder.join(TARGET).join("release").join(NAME))
 }

@@ -43,7 +43,12 @@ pub struct Report {
 }
 
 /// Checks the image at `path`; with a `key` it must also be an image of the site that has this site key.
-pub fn audit(path: &Path, key: Option<&str>, progress: Progress, interrupt: &Interrupt) -> Result<Report> {
+pub fn audit(
+    path: &Path,
+    key: Option<&str>,
+    progress: Progress,
+    interrupt: &Interrupt,
+) -> Result<Report> {
     let verifying = || format!("verifying {}", path.display());
     let source = FileSource::open(path).with_context(verifying)?;
     audit_source(Rc::new(source), key, progress, interrupt).with_context(verifying)
@@ -56,8 +61,10 @@ pub fn audit_source(
     progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<Report> {
-    let made =
-        Made { bytes: Shared(Rc::clone(&source)), image: Image::from_source(Box::new(Shared(source)))? };
+    let made = Made {
+        bytes: Shared(Rc::clone(&source)),
+        image: Image::from_source(Box::new(Shared(source)))?,
+    };
     let (payload, text) = made.manifest(key)?;
     let manifest = Manifest::from_bytes(&text)?;
     let plan = manifest.plan()?;
@@ -70,14 +77,22 @@ pub fn audit_source(
         .iter()
         .any(|path| findings.iter().any(|(found, _)| found == path))
     {
-        (originals, vendor_files) = made.originals(&plan, &manifest, &mut findings, interrupt, &mut phase)?;
+        (originals, vendor_files) =
+            made.originals(&plan, &manifest, &mut findings, interrupt, &mut phase)?;
     }
     phase.done();
     if findings.is_empty() {
         let (builder, source_sha256) = (manifest.builder, manifest.source.sha256);
         let added = plan.added.len();
         let build_id = payload.build_id;
-        return Ok(Report { build_id, builder, source_sha256, added, originals, vendor_files });
+        return Ok(Report {
+            build_id,
+            builder,
+            source_sha256,
+            added,
+            originals,
+            vendor_files,
+        });
     }
     Err(refusal(&findings))
 }
@@ -86,16 +101,26 @@ pub fn audit_source(
 type Finding = (String, String);
 
 fn refusal(findings: &[Finding]) -> anyhow::Error {
-    let mut named: Vec<&str> = findings.iter().take(NAMED).map(|(_, what)| what.as_str()).collect();
+    let mut named: Vec<&str> = findings
+        .iter()
+        .take(NAMED)
+        .map(|(_, what)| what.as_str())
+        .collect();
     let more = format!("{} more", findings.len().saturating_sub(NAMED));
     if findings.len() > NAMED {
         named.push(&more);
     }
-    Class::BadInput.error(format!("{}; the image is damaged, copy or build it again", named.join(", ")))
+    Class::BadInput.error(format!(
+        "{}; the image is damaged, copy or build it again",
+        named.join(", ")
+    ))
 }
 
 fn changed(path: &str) -> Finding {
-    (path.to_owned(), format!("{path} was changed after the build"))
+    (
+        path.to_owned(),
+        format!("{path} was changed after the build"),
+    )
 }
 
 /// An image that was built.
@@ -130,7 +155,9 @@ impl Made {
         let mut findings = Vec::new();
         for file in files {
             let entry = self.image.get(&file.path);
-            let found = entry.map(|entry| self.image.read(entry, region::SIZE as u64)).transpose()?;
+            let found = entry
+                .map(|entry| self.image.read(entry, region::SIZE as u64))
+                .transpose()?;
             if found.is_some_and(|found| found != file.bytes) {
                 findings.push(changed(&file.path));
             }
@@ -146,7 +173,9 @@ impl Made {
         interrupt: &Interrupt,
         phase: &mut Phase,
     ) -> Result<Vec<Finding>> {
-        let wanted = records.iter().filter_map(|record| Some((&record.path, record.sha256.as_ref()?)));
+        let wanted = records
+            .iter()
+            .filter_map(|record| Some((&record.path, record.sha256.as_ref()?)));
         let wanted: HashMap<&String, &String> = wanted.collect();
         let mut findings = Vec::new();
         for added in &plan.added {
@@ -179,31 +208,65 @@ impl Made {
         phase: &mut Phase,
     ) -> Result<(usize, usize)> {
         let kept = |path: &str| {
-            self.image
-                .read(self.image.get(path).with_context(|| format!("finding {path}"))?, manifest::KEPT_LIMIT)
+            self.image.read(
+                self.image
+                    .get(path)
+                    .with_context(|| format!("finding {path}"))?,
+                manifest::KEPT_LIMIT,
+            )
         };
         let sectors = kept(manifest::VENDOR_SECTORS)?;
-        let vendor =
-            Vendor::new(self.bytes.clone(), manifest.source.bytes, &manifest.vendor_sectors, &sectors)?;
+        let vendor = Vendor::new(
+            self.bytes.clone(),
+            manifest.source.bytes,
+            &manifest.vendor_sectors,
+            &sectors,
+        )?;
         let before = Image::from_source(Box::new(vendor.clone()))?;
         let mut sums = Sums::new(sums::stretches(&before)?);
-        let (found, _) =
-            copy::hash_and_show(&mut Stream::new(&vendor), |bytes| sums.update(bytes), interrupt, phase)?;
+        let (found, _) = copy::hash_and_show(
+            &mut Stream::new(&vendor),
+            |bytes| sums.update(bytes),
+            interrupt,
+            phase,
+        )?;
         if found != manifest.source.sha256 {
             let names = sums.changed(&before, &kept(sums::PATH)?);
-            let now =
-                |path: &str| plan.moved.iter().find(|moved| moved.from == path).map(|moved| moved.to.clone());
-            findings.extend(names.iter().map(|path| changed(&now(path).unwrap_or((*path).to_owned()))));
+            let now = |path: &str| {
+                plan.moved
+                    .iter()
+                    .find(|moved| moved.from == path)
+                    .map(|moved| moved.to.clone())
+            };
+            findings.extend(
+                names
+                    .iter()
+                    .map(|path| changed(&now(path).unwrap_or((*path).to_owned()))),
+            );
             if names.is_empty() {
-                findings.push((String::new(), "bytes between the vendor's files were changed".to_owned()));
+                findings.push((
+                    String::new(),
+                    "bytes between the vendor's files were changed".to_owned(),
+                ));
             }
         }
         let boot = plan::boot_files(&before)?;
-        for result in
-            [verify::tree(&before, &self.image, plan, &boot), verify::boots(&before, &self.image, &boot)]
-        {
-            findings.extend(result.err().map(|error| (String::new(), format!("{error:#}"))));
+        for result in [
+            verify::tree(&before, &self.image, plan, &boot),
+            verify::boots(&before, &self.image, &boot),
+        ] {
+            findings.extend(
+                result
+                    .err()
+                    .map(|error| (String::new(), format!("{error:#}"))),
+            );
         }
-        Ok((before.entries().count(), before.entries().filter(|entry| entry.kind == Kind::File).count()))
+        Ok((
+            before.entries().count(),
+            before
+                .entries()
+                .filter(|entry| entry.kind == Kind::File)
+                .count(),
+        ))
     }
 }

@@ -20,7 +20,14 @@ pub const AUTO_WORD: &str = "cias.auto";
 /// Tenths of a second until the default label starts: time to choose another.
 const TIMEOUT: u32 = 100;
 /// Settings of the vendor's file that would override ours wherever they stand.
-const OVERRIDDEN: [&str; 6] = ["default", "timeout", "totaltimeout", "ontimeout", "prompt", "display"];
+const OVERRIDDEN: [&str; 6] = [
+    "default",
+    "timeout",
+    "totaltimeout",
+    "ontimeout",
+    "prompt",
+    "display",
+];
 /// The longest name of a site, which is that of a cluster.
 const LONGEST: usize = 15;
 /// File with the text above the prompt, beside the menu.
@@ -57,7 +64,9 @@ impl Label {
     pub fn initrds(&self) -> Vec<&str> {
         let word = || {
             let words = self.append.iter().flat_map(|text| text.split_whitespace());
-            words.filter_map(|word| word.strip_prefix("initrd=")).next_back()
+            words
+                .filter_map(|word| word.strip_prefix("initrd="))
+                .next_back()
         };
         let value = self.initrd.as_deref().or_else(word).unwrap_or_default();
         value.split(',').filter(|name| !name.is_empty()).collect()
@@ -76,18 +85,30 @@ fn setting(line: &str) -> Option<(String, &str)> {
 
 /// Value of a setting of the whole menu; the last one counts, as for isolinux.
 pub fn value_of<'a>(text: &'a str, key: &str) -> Option<&'a str> {
-    text.lines().filter_map(setting).filter(|(found, _)| found == key).map(|(_, value)| value).next_back()
+    text.lines()
+        .filter_map(setting)
+        .filter(|(found, _)| found == key)
+        .map(|(_, value)| value)
+        .next_back()
 }
 
 /// Reads a configuration.
 pub fn parse(text: &str) -> Menu {
-    let mut menu = Menu { default: None, graphical: false, append: None, labels: Vec::new() };
+    let mut menu = Menu {
+        default: None,
+        graphical: false,
+        append: None,
+        labels: Vec::new(),
+    };
     for (key, value) in text.lines().filter_map(setting) {
         let owned = Some(value.to_owned());
         match (key.as_str(), menu.labels.last_mut()) {
             ("default", _) => menu.default = owned,
             ("ui", _) => menu.graphical = true,
-            ("label", _) => menu.labels.push(Label { name: value.to_owned(), ..Label::default() }),
+            ("label", _) => menu.labels.push(Label {
+                name: value.to_owned(),
+                ..Label::default()
+            }),
             ("kernel" | "linux", Some(label)) => label.kernel = owned,
             ("append", Some(label)) => label.append = owned,
             ("append", None) => menu.append = owned,
@@ -111,14 +132,25 @@ impl Menu {
     /// The menu program (`*.c32`), if `default` names one instead of a label.
     fn program(&self) -> Option<&str> {
         let program = self.default.as_deref()?;
-        program.split_whitespace().next()?.strip_suffix(".c32").map(|_| program)
+        program
+            .split_whitespace()
+            .next()?
+            .strip_suffix(".c32")
+            .map(|_| program)
     }
 
     /// The label that starts the vendor's normal installation: the default one, or `linux`.
     pub fn normal(&self) -> Result<&Label> {
         let usable = |label: &&Label| label.kernel.is_some() && !label.initrds().is_empty();
-        let named = |name: &str| self.labels.iter().find(|label| label.name.eq_ignore_ascii_case(name));
-        let default = self.default.as_deref().and_then(|value| value.split_whitespace().next());
+        let named = |name: &str| {
+            self.labels
+                .iter()
+                .find(|label| label.name.eq_ignore_ascii_case(name))
+        };
+        let default = self
+            .default
+            .as_deref()
+            .and_then(|value| value.split_whitespace().next());
         default.and_then(named).filter(usable).or_else(|| named("linux").filter(usable)).ok_or_else(|| {
             let known: Vec<_> = self.labels.iter().map(|label| label.name.as_str()).collect();
             Class::BadInput.error(format!(
@@ -135,7 +167,11 @@ impl Menu {
 /// give the kernel `more` arguments.
 pub fn render(vendor: &str, more: &[String]) -> Result<String> {
     let menu = parse(vendor);
-    let ours = |name: &str| [LABEL, DIRECT, REINSTALL].iter().any(|own| name.eq_ignore_ascii_case(own));
+    let ours = |name: &str| {
+        [LABEL, DIRECT, REINSTALL]
+            .iter()
+            .any(|own| name.eq_ignore_ascii_case(own))
+    };
     if let Some(label) = menu.labels.iter().find(|label| ours(&label.name)) {
         return Err(Class::BadInput.error(format!(
             "the boot menu has a label `{}` already; use the vendor's unchanged ISO",
@@ -143,7 +179,9 @@ pub fn render(vendor: &str, more: &[String]) -> Result<String> {
         )));
     }
     let normal = menu.normal()?;
-    let is = |line: &str, keys: &[&str]| setting(line).is_some_and(|(key, _)| keys.contains(&key.as_str()));
+    let is = |line: &str, keys: &[&str]| {
+        setting(line).is_some_and(|(key, _)| keys.contains(&key.as_str()))
+    };
     let serial = vendor.lines().filter(|line| is(line, &["serial"]));
     let mut lines: Vec<String> = serial.map(str::to_owned).collect();
     if menu.graphical {
@@ -158,23 +196,45 @@ pub fn render(vendor: &str, more: &[String]) -> Result<String> {
         format!("display {NOTICE}"),
         String::new(),
     ]);
-    lines.extend([format!("label {LABEL}"), format!("linux {GUARD}"), String::new()]);
-    for (name, words) in [(DIRECT, &[AUTO_WORD][..]), (REINSTALL, &[AUTO_WORD, REINSTALL_WORD])] {
+    lines.extend([
+        format!("label {LABEL}"),
+        format!("linux {GUARD}"),
+        String::new(),
+    ]);
+    for (name, words) in [
+        (DIRECT, &[AUTO_WORD][..]),
+        (REINSTALL, &[AUTO_WORD, REINSTALL_WORD]),
+    ] {
         let words = more.iter().map(String::as_str).chain(words.iter().copied());
         lines.extend(label_lines(name, normal, words)?);
         lines.push(String::new());
     }
-    lines.push("# The vendor's menu. Lines marked `vendor:` were settings of the whole menu.".to_owned());
-    lines.extend(vendor.lines().filter(|line| !is(line, &["serial"])).map(|line| {
-        let mark = if is(line, &OVERRIDDEN) { "# vendor: " } else { "" };
-        format!("{mark}{line}")
-    }));
+    lines.push(
+        "# The vendor's menu. Lines marked `vendor:` were settings of the whole menu.".to_owned(),
+    );
+    lines.extend(
+        vendor
+            .lines()
+            .filter(|line| !is(line, &["serial"]))
+            .map(|line| {
+                let mark = if is(line, &OVERRIDDEN) {
+                    "# vendor: "
+                } else {
+                    ""
+                };
+                format!("{mark}{line}")
+            }),
+    );
     Ok(lines.join("\n") + "\n")
 }
 
 /// The text above the prompt: what happens by itself, when, and how to stop it. It is as long for every site.
 pub fn notice(vendor: &str, site: &str) -> String {
-    let labels: Vec<String> = parse(vendor).labels.into_iter().map(|label| label.name).collect();
+    let labels: Vec<String> = parse(vendor)
+        .labels
+        .into_iter()
+        .map(|label| label.name)
+        .collect();
     format!(
         "\r\nCIAS, site {site:LONGEST$}\r\n\
          In {} seconds this server INSTALLS ITSELF WITHOUT A QUESTION;\r\n\
@@ -192,8 +252,18 @@ fn label_lines<'a>(
     more: impl Iterator<Item = &'a str>,
 ) -> Result<Vec<String>> {
     let mut lines = vec![format!("label {name}")];
-    lines.extend(normal.kernel.iter().map(|kernel| format!("kernel {kernel}")));
-    lines.extend(normal.initrd.iter().map(|initrd| format!("initrd {initrd}")));
+    lines.extend(
+        normal
+            .kernel
+            .iter()
+            .map(|kernel| format!("kernel {kernel}")),
+    );
+    lines.extend(
+        normal
+            .initrd
+            .iter()
+            .map(|initrd| format!("initrd {initrd}")),
+    );
     let words = normal.append.as_deref().into_iter().chain(more);
     let words = words.collect::<Vec<_>>().join(" ");
     kernel_args::fits(normal.kernel.as_deref().unwrap_or_default(), &words)?;
@@ -212,10 +282,17 @@ mod tests {
         let text = render(PLAIN, &[]).unwrap();
         let menu = parse(&text);
         assert_eq!(menu.default.as_deref(), Some("cias"));
-        let names: Vec<_> = menu.labels.iter().map(|label| label.name.as_str()).collect();
+        let names: Vec<_> = menu
+            .labels
+            .iter()
+            .map(|label| label.name.as_str())
+            .collect();
         assert_eq!(names[..3], ["cias", "cias-direct", "cias-reinstall"]);
         assert_eq!(menu.labels[0].kernel.as_deref(), Some(GUARD));
-        assert_eq!(menu.labels[1].append.as_deref(), Some("initrd=initrd.img rw quiet cias.auto"));
+        assert_eq!(
+            menu.labels[1].append.as_deref(),
+            Some("initrd=initrd.img rw quiet cias.auto")
+        );
         let again = Some("initrd=initrd.img rw quiet cias.auto cias.reinstall");
         assert_eq!(menu.labels[2].append.as_deref(), again);
         assert_eq!(menu.labels[1].initrds(), ["initrd.img"]);
@@ -225,7 +302,11 @@ mod tests {
     #[test]
     fn more_arguments_come_before_our_own_words_and_only_in_our_labels() {
         let menu = parse(&render(PLAIN, &["console=ttyS1".into(), "nomodeset".into()]).unwrap());
-        let labels: Vec<&str> = menu.labels.iter().filter_map(|label| label.append.as_deref()).collect();
+        let labels: Vec<&str> = menu
+            .labels
+            .iter()
+            .filter_map(|label| label.append.as_deref())
+            .collect();
         let line = "initrd=initrd.img rw quiet console=ttyS1 nomodeset cias.auto";
         assert_eq!(labels[..2], [line, &format!("{line} cias.reinstall")]);
         assert_eq!(menu.labels[3..], parse(PLAIN).labels[..]);
@@ -234,8 +315,12 @@ mod tests {
 
     #[test]
     fn the_notice_is_as_long_for_every_site() {
-        let lengths = ["", "a", "DLLL-CIAS", "fifteen-letters"].map(|site| notice(PLAIN, site).len());
-        assert!(lengths.iter().all(|length| *length == lengths[0]), "{lengths:?}");
+        let lengths =
+            ["", "a", "DLLL-CIAS", "fifteen-letters"].map(|site| notice(PLAIN, site).len());
+        assert!(
+            lengths.iter().all(|length| *length == lengths[0]),
+            "{lengths:?}"
+        );
     }
 
     #[test]
@@ -247,23 +332,38 @@ mod tests {
             "{text}"
         );
         assert!(text.ends_with("label linux\n  kernel linux26\n  append initrd=initrd.img rw quiet\nlabel debug\n  kernel linux26\n  append initrd=initrd.img rw proxdebug\n"));
-        assert!(text.contains("# vendor: display pve.txt\n") && text.contains("\ndisplay cias.txt\n"));
+        assert!(
+            text.contains("# vendor: display pve.txt\n") && text.contains("\ndisplay cias.txt\n")
+        );
     }
 
     #[test]
     fn the_normal_label_is_the_default_or_linux() {
         let body = "kernel k\nappend initrd=i\n";
         let table = [
-            (format!("default a\nlabel a\n{body}label linux\n{body}"), Some("a")),
-            (format!("default hd\nlabel hd\nlocalboot 0x80\nlabel linux\n{body}"), Some("linux")),
-            (format!("default vesamenu.c32\nlabel linux\n{body}"), Some("linux")),
+            (
+                format!("default a\nlabel a\n{body}label linux\n{body}"),
+                Some("a"),
+            ),
+            (
+                format!("default hd\nlabel hd\nlocalboot 0x80\nlabel linux\n{body}"),
+                Some("linux"),
+            ),
+            (
+                format!("default vesamenu.c32\nlabel linux\n{body}"),
+                Some("linux"),
+            ),
             ("label linux\nkernel k\n".to_owned(), None),
             (format!("label other\n{body}"), None),
             (String::new(), None),
         ];
         for (text, wanted) in table {
             let menu = parse(&text);
-            assert_eq!(menu.normal().ok().map(|label| label.name.as_str()), wanted, "{text}");
+            assert_eq!(
+                menu.normal().ok().map(|label| label.name.as_str()),
+                wanted,
+                "{text}"
+            );
         }
     }
 
@@ -276,8 +376,15 @@ mod tests {
 
     #[test]
     fn a_menu_program_stays_and_times_out_into_our_label() {
-        let text = render("default vesamenu.c32\nlabel linux\nkernel k\nappend initrd=i\n", &[]).unwrap();
-        assert!(text.starts_with("default vesamenu.c32\nprompt 0\ntimeout 100\nontimeout cias\n"), "{text}");
+        let text = render(
+            "default vesamenu.c32\nlabel linux\nkernel k\nappend initrd=i\n",
+            &[],
+        )
+        .unwrap();
+        assert!(
+            text.starts_with("default vesamenu.c32\nprompt 0\ntimeout 100\nontimeout cias\n"),
+            "{text}"
+        );
         assert!(notice(PLAIN, "site X").contains("linux, debug"));
     }
 

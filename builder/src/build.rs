@@ -82,7 +82,8 @@ pub struct Report {
 /// Builds the image. Only the finished image is left behind, and nothing after an error.
 pub fn build(request: &Request, progress: Progress, interrupt: &Interrupt) -> Result<Report> {
     let runner = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
-    let mut prepared = interrupt.at_once(|| Prepared::new(request, &runner, progress, interrupt))?;
+    let mut prepared =
+        interrupt.at_once(|| Prepared::new(request, &runner, progress, interrupt))?;
     prepared.shipped = storage::obtain(&prepared.selection.shipped, &request.mirror, interrupt)?;
     workplace::within(&request.out, interrupt, |work| {
         steps(request, prepared, &runner, work, progress, interrupt)
@@ -102,7 +103,12 @@ fn steps(
     let overwritten = prepared.checked.overwritten.clone();
     // Ends the other threads if this one fails.
     let others = interrupt.nested();
-    let copying = Copying { request, progress, interrupt: &others, file: &work.file };
+    let copying = Copying {
+        request,
+        progress,
+        interrupt: &others,
+        file: &work.file,
+    };
     let known = request.sha256.as_ref().filter(|_| shared);
     let report = thread::scope(|scope| {
         let copy = scope.spawn(|| match known {
@@ -118,10 +124,15 @@ fn steps(
         let _ = rustix::process::nice(5);
         let ready = Ready::new(request, prepared, runner, work, interrupt);
         let ready = ready.inspect_err(|_| others.stop().ask())?;
-        let made = copy::joined(copy)?.and_then(|(sha256, sums)| ready.finish(progress, sha256, &sums));
-        let Some((wanted, check)) = check else { return made };
+        let made =
+            copy::joined(copy)?.and_then(|(sha256, sums)| ready.finish(progress, sha256, &sums));
+        let Some((wanted, check)) = check else {
+            return made;
+        };
         match copy::joined(check)? {
-            Ok(found) => copying::matches(&request.iso.display().to_string(), wanted, &found).and(made),
+            Ok(found) => {
+                copying::matches(&request.iso.display().to_string(), wanted, &found).and(made)
+            }
             // If both failed, the error of the build says more.
             Err(error) => made.and(Err(error)),
         }
@@ -155,17 +166,29 @@ impl Prepared {
         progress: Progress,
         interrupt: &Interrupt,
     ) -> Result<Self> {
-        let inputs =
-            [Some(&request.iso), Some(&request.site), request.firstboot.as_ref(), request.gateway.as_ref()];
+        let inputs = [
+            Some(&request.iso),
+            Some(&request.site),
+            request.firstboot.as_ref(),
+            request.gateway.as_ref(),
+        ];
         if !stream::is_meant(&request.out) {
             workplace::check(&request.out, request.force, inputs.into_iter().flatten())?;
         }
         let loaded = site::load(&request.site)?;
         let binary = binary::load(request.firstboot.as_deref())?;
-        let tools = Tools { xorriso: grow::version(runner)?, grub: guard::version(runner)? };
+        let tools = Tools {
+            xorriso: grow::version(runner)?,
+            grub: guard::version(runner)?,
+        };
         let mut original = Original::open(&request.iso)?;
         let given = packages::given(mem::take(&mut original.added), &request.packages)?;
-        let gateway = request.gateway.as_deref().map(Archive::open).transpose()?.or(original.gateway.take());
+        let gateway = request
+            .gateway
+            .as_deref()
+            .map(Archive::open)
+            .transpose()?
+            .or(original.gateway.take());
         let source = &original.image;
         let mut checked = Checked::new(source)?;
         check::fits(&loaded, &request.site, source, &request.iso)?;
@@ -174,10 +197,13 @@ impl Prepared {
         selection.require_fit(&loaded.site)?;
         if gateway.is_some() && loaded.site.gateway.is_none() {
             checked.warnings.push(
-                "the gateway VM is on the ISO, but nobody imports it: the site has no gateway.kind".into(),
+                "the gateway VM is on the ISO, but nobody imports it: the site has no gateway.kind"
+                    .into(),
             );
         }
-        let gateway = gateway.map(|archive| archive.added(progress, interrupt)).transpose()?;
+        let gateway = gateway
+            .map(|archive| archive.added(progress, interrupt))
+            .transpose()?;
         let kept = bytes_of(source, &checked.overwritten)?;
         Ok(Self {
             loaded,
@@ -236,7 +262,11 @@ impl<'a> Ready<'a> {
             kept,
         } = prepared;
         let source = &original.image;
-        let own = firstboot_package::package(binary.clone(), env!("CARGO_PKG_VERSION"), checked.dates.epoch)?;
+        let own = firstboot_package::package(
+            binary.clone(),
+            env!("CARGO_PKG_VERSION"),
+            checked.dates.epoch,
+        )?;
         shipped.push((own.file_name(), own.write()?));
         let chosen = packages::choose(source, given, shipped, interrupt)?;
         checked.warnings.extend(chosen.notes);
@@ -245,7 +275,12 @@ impl<'a> Ready<'a> {
         } else {
             request.kernel_args.clone()
         };
-        let additions = Additions { binary, debs: chosen.debs, outdated: chosen.outdated, kernel_args };
+        let additions = Additions {
+            binary,
+            debs: chosen.debs,
+            outdated: chosen.outdated,
+            kernel_args,
+        };
         let mut plan = plan::changes(source, &checked.boot, additions)?;
         plan.added.extend(gateway);
         plan.add(manifest::VENDOR_SECTORS, 0o644, kept);
@@ -257,17 +292,25 @@ impl<'a> Ready<'a> {
             installer: checked.installer.map(str::to_owned),
             kernel: checked.kernel.clone(),
         };
-        let draft = Manifest::new(&described, &tools, &plan, &[], &checked.overwritten).to_bytes()?;
+        let draft =
+            Manifest::new(&described, &tools, &plan, &[], &checked.overwritten).to_bytes()?;
         let image_id = manifest::image_id(&draft);
         let screen = Screen::new(source, &checked.boot)?;
-        let subject = Subject { image_id: &image_id, menu: &screen.menu, kernel_args: &plan.kernel_args };
+        let subject = Subject {
+            image_id: &image_id,
+            menu: &screen.menu,
+            kernel_args: &plan.kernel_args,
+        };
         let guard = guard::image(runner, source, &checked.boot, &subject, &work.stage);
         plan.add(&guard::medium(&image_id), 0o644, Vec::new());
         let packages = chosen.count;
         let grown = guard.and_then(|guard| {
             plan.add(&checked.boot.resolve(bootmenu::GUARD), 0o644, guard);
             plan.add(sums::PATH, 0o644, sums::blank(source)?);
-            let blank = manifest::Source { sha256: "0".repeat(64), ..described.clone() };
+            let blank = manifest::Source {
+                sha256: "0".repeat(64),
+                ..described.clone()
+            };
             let installed = sums::blank_installed(source)?;
             let manifest = Manifest::new(&blank, &tools, &plan, &installed, &checked.overwritten);
             plan.add(manifest::PATH, 0o644, manifest.to_bytes()?);
@@ -292,12 +335,25 @@ impl<'a> Ready<'a> {
 
     /// Adds to the copy what xorriso made, with the hash and what depends on it, then reads it back and compares.
     fn finish(self, progress: Progress, sha256: String, sums: &Sums) -> Result<Report> {
-        let Self { request, interrupt, loaded, tools, original, checked, mut plan, work, .. } = self;
+        let Self {
+            request,
+            interrupt,
+            loaded,
+            tools,
+            original,
+            checked,
+            mut plan,
+            work,
+            ..
+        } = self;
         let (source, shadow) = (&original.image, self.grown?);
         let mut phase = progress.phase("write", plan.bytes());
         shadow.carry_over(&work.file)?;
 
-        let described = manifest::Source { sha256: sha256.clone(), ..self.described };
+        let described = manifest::Source {
+            sha256: sha256.clone(),
+            ..self.described
+        };
         let sums_file = |bytes| Added {
             path: sums::PATH.to_owned(),
             mode: 0o644,
@@ -308,37 +364,52 @@ impl<'a> Ready<'a> {
         plan.fill([sums_file(sums.to_bytes())]);
         plan.remove(manifest::PATH);
         let installed = sums.installed(source)?;
-        let manifest =
-            Manifest::new(&described, &tools, &plan, &installed, &checked.overwritten).to_bytes()?;
+        let manifest = Manifest::new(&described, &tools, &plan, &installed, &checked.overwritten)
+            .to_bytes()?;
         let (build_id, files) = self.screen.filled(&loaded.site, &loaded.text, &manifest)?;
         plan.fill(files);
         plan.add(manifest::PATH, 0o644, manifest);
         let reading = "reading the new image back, which is not what was wanted";
         let made = Image::open(&work.image)?;
-        for added in plan.added.iter().filter(|added| added.of_site || LATE.contains(&added.path.as_str())) {
+        for added in plan
+            .added
+            .iter()
+            .filter(|added| added.of_site || LATE.contains(&added.path.as_str()))
+        {
             shadow::replace(&made, &work.file, added).context(reading)?;
         }
         phase.add(plan.bytes());
         phase.done();
 
         let mut phase = progress.phase("verify", plan.bytes());
-        verify::compare(source, &made, &plan, &checked.boot, interrupt, &mut phase).context(reading)?;
+        verify::compare(source, &made, &plan, &checked.boot, interrupt, &mut phase)
+            .context(reading)?;
         phase.done();
         let mut warnings = checked.warnings;
         if request.sha256.is_none() {
-            warnings
-                .push(format!("the image was not checked; give --sha256 {sha256} next time if it is right"));
+            warnings.push(format!(
+                "the image was not checked; give --sha256 {sha256} next time if it is right"
+            ));
         }
         let out = request.out.display().to_string();
         // Without modes the image is usable, but others may read its secrets.
-        warnings.extend(modes::set(&work.file, 0o600).err().map(|error| format!("{out}: {error}")));
+        warnings.extend(
+            modes::set(&work.file, 0o600)
+                .err()
+                .map(|error| format!("{out}: {error}")),
+        );
         Ok(Report {
             out,
             bytes: made.size(),
             build_id,
             source_sha256: sha256,
             packages: self.packages,
-            shipped: self.selection.shipped.iter().map(|package| package.name()).collect(),
+            shipped: self
+                .selection
+                .shipped
+                .iter()
+                .map(|package| package.name())
+                .collect(),
             limitations: self.selection.limitations(),
             gateway: plan.added.iter().any(|added| added.archive.is_some()),
             medium: archive::medium(made.size()),
@@ -351,7 +422,13 @@ impl<'a> Ready<'a> {
 const LATE: [&str; 2] = [sums::PATH, manifest::PATH];
 
 /// Has xorriso apply the plan to an image without the content of the vendor's files.
-fn grow(runner: &dyn Runner, plan: &Plan, source: &Image, dates: &Dates, work: &Workplace) -> Result<Shadow> {
+fn grow(
+    runner: &dyn Runner,
+    plan: &Plan,
+    source: &Image,
+    dates: &Dates,
+    work: &Workplace,
+) -> Result<Shadow> {
     grow::stage(plan, dates, &work.stage).context("writing the files to be added")?;
     let shadow = Shadow::new(source, &work.image.with_file_name("shadow.iso"))?;
     grow::grow(runner, plan, source, dates, &shadow.path, &work.stage)?;

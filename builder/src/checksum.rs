@@ -1,8 +1,13 @@
 //! A SHA-256 as people paste it: the digits alone, or a line that a program for checksums wrote.
 
 /// Names of other sums by their number of hexadecimal digits.
-const OTHERS: [(usize, &str); 5] =
-    [(32, "MD5"), (40, "SHA-1"), (56, "SHA-224"), (96, "SHA-384"), (128, "SHA-512")];
+const OTHERS: [(usize, &str); 5] = [
+    (32, "MD5"),
+    (40, "SHA-1"),
+    (56, "SHA-224"),
+    (96, "SHA-384"),
+    (128, "SHA-512"),
+];
 /// Hexadecimal digits of a SHA-256.
 const DIGITS: usize = 64;
 /// What programs call a SHA-256 where they name the kind of their sum.
@@ -32,7 +37,11 @@ fn read(text: &str) -> Result<String, String> {
         Some((kind, sum)) if NAMES.iter().any(|name| kind.eq_ignore_ascii_case(name)) => sum,
         Some((kind, _)) => return Err(format!("a sum of the kind {kind}")),
         // sha256sum puts a backslash in front if it had to escape the file's name.
-        None => text.trim_start_matches('\\').split_whitespace().next().unwrap_or_default(),
+        None => text
+            .trim_start_matches('\\')
+            .split_whitespace()
+            .next()
+            .unwrap_or_default(),
     };
     if !sum.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err("something else than hexadecimal digits".into());
@@ -49,13 +58,17 @@ fn read(text: &str) -> Result<String, String> {
 
 /// The kind and the sum in `KIND (FILE) = SUM`, with or without the blanks, and in `KIND:SUM`.
 fn named(text: &str) -> Option<(&str, &str)> {
-    if let Some((kind, sum)) =
-        text.split_once(':').filter(|(kind, _)| kind.len() < DIGITS && !kind.contains([' ', '(']))
+    if let Some((kind, sum)) = text
+        .split_once(':')
+        .filter(|(kind, _)| kind.len() < DIGITS && !kind.contains([' ', '(']))
     {
         return Some((kind, sum.trim()));
     }
     let (name, sum) = text.rsplit_once(')')?;
-    Some((name.split_once('(')?.0.trim_end(), sum.trim_start().strip_prefix('=')?.trim_start()))
+    Some((
+        name.split_once('(')?.0.trim_end(),
+        sum.trim_start().strip_prefix('=')?.trim_start(),
+    ))
 }
 
 #[cfg(test)]
@@ -94,14 +107,26 @@ mod tests {
             (digits(128), "an SHA-512"),
             (digits(63), "63 digits"),
             ("proxmox.iso".into(), "something else"),
-            (format!("MD5 (proxmox.iso) = {}", digits(32)), "the kind MD5"),
-            (format!("SHA3-256(proxmox.iso)= {}", digits(64)), "the kind SHA3-256"),
+            (
+                format!("MD5 (proxmox.iso) = {}", digits(32)),
+                "the kind MD5",
+            ),
+            (
+                format!("SHA3-256(proxmox.iso)= {}", digits(64)),
+                "the kind SHA3-256",
+            ),
             (format!("md5:{}", digits(32)), "the kind md5"),
-            (format!("SHA512/256 (proxmox.iso) = {}", digits(64)), "the kind SHA512/256"),
+            (
+                format!("SHA512/256 (proxmox.iso) = {}", digits(64)),
+                "the kind SHA512/256",
+            ),
             (format!("{}  a\n{}  b", digits(64), digits(64)), "2 lines"),
         ] {
             let error = parse(&text).unwrap_err();
-            assert!(error.contains(wanted) && error.contains("64 hexadecimal digits"), "{text:?}: {error}");
+            assert!(
+                error.contains(wanted) && error.contains("64 hexadecimal digits"),
+                "{text:?}: {error}"
+            );
         }
     }
 }

@@ -36,7 +36,10 @@ pub struct Cli {
 /// This program as it was called, for the commands that messages suggest: it may not be in the shell's search
 /// path.
 pub fn program() -> String {
-    std::env::args_os().next().map_or_else(|| "cias-builder".to_owned(), |name| quote::path(Path::new(&name)))
+    std::env::args_os().next().map_or_else(
+        || "cias-builder".to_owned(),
+        |name| quote::path(Path::new(&name)),
+    )
 }
 
 /// The commands.
@@ -311,13 +314,15 @@ impl InspectArgs {
             (false, Some(iso), None) => Ok(Inspection::Probe(iso)),
             (true, Some(iso), None) => Ok(Inspection::Verify(iso, None)),
             (true, Some(iso), Some(Some(site))) => Ok(Inspection::Verify(iso, Some(site))),
-            (false, None, Some(Some(iso))) | (false, Some(iso), Some(None)) => Ok(Inspection::Site(iso)),
+            (false, None, Some(Some(iso))) | (false, Some(iso), Some(None)) => {
+                Ok(Inspection::Site(iso))
+            }
             (false, Some(_), Some(Some(_))) => usage(
                 "--site found two files, wanted one ISO whose site is printed; to check an ISO against a site file, add --verify",
             ),
-            (true, _, Some(_)) => {
-                usage("--verify with --site wants two files: `--verify --site site.toml cluster.iso`")
-            }
+            (true, _, Some(_)) => usage(
+                "--verify with --site wants two files: `--verify --site site.toml cluster.iso`",
+            ),
             (_, None, _) => usage("found no ISO, wanted one: `inspect --site cluster.iso`"),
         }
     }

@@ -37,7 +37,11 @@ pub fn check(
 ) -> Result<()> {
     let world = World::new(base, image.iter().chain(added));
     let mut problems = harm(base, image, outdated, added, &world);
-    for Unpacked { file, control: package } in added {
+    for Unpacked {
+        file,
+        control: package,
+    } in added
+    {
         let name = package.field("Package");
         let architecture = package.field("Architecture");
         if !["amd64", "all"].contains(&architecture) {
@@ -58,8 +62,11 @@ pub fn check(
             )
         }));
         for field in ["Conflicts", "Breaks"] {
-            let against = clauses(package.field(field)).flatten().filter(|wish| world.has_beside(wish, name));
-            problems.extend(against.map(|wish| format!("{name} does not go with {}", shown(&[wish]))));
+            let against = clauses(package.field(field))
+                .flatten()
+                .filter(|wish| world.has_beside(wish, name));
+            problems
+                .extend(against.map(|wish| format!("{name} does not go with {}", shown(&[wish]))));
         }
     }
     if problems.is_empty() {
@@ -83,28 +90,40 @@ fn harm(
 ) -> Vec<String> {
     let before = World::new(base, image.iter().chain(outdated));
     let mut problems = Vec::new();
-    for Unpacked { control: package, .. } in image {
+    for Unpacked {
+        control: package, ..
+    } in image
+    {
         for field in ["Pre-Depends", "Depends"] {
-            let lost =
-                clauses(package.field(field)).filter(|clause| before.grants(clause) && !world.grants(clause));
-            problems
-                .extend(lost.map(|clause| format!("{} needs {}", package.field("Package"), shown(&clause))));
+            let lost = clauses(package.field(field))
+                .filter(|clause| before.grants(clause) && !world.grants(clause));
+            problems.extend(
+                lost.map(|clause| format!("{} needs {}", package.field("Package"), shown(&clause))),
+            );
         }
     }
     let names = |packages: &[Unpacked]| -> HashSet<String> {
-        packages.iter().map(|package| package.control.field("Package").to_owned()).collect()
+        packages
+            .iter()
+            .map(|package| package.control.field("Package").to_owned())
+            .collect()
     };
     let (new, unpacked) = (names(added), names(image));
     let stays = |package: &&Paragraph| {
         let name = package.field("Package");
         !new.contains(name) && !unpacked.contains(name)
     };
-    for package in base.iter().filter(stays).chain(image.iter().map(|package| &package.control)) {
+    for package in base
+        .iter()
+        .filter(stays)
+        .chain(image.iter().map(|package| &package.control))
+    {
         for field in ["Conflicts", "Breaks"] {
             let against = clauses(package.field(field)).flatten();
             let against = against.filter_map(|wish| world.met_by(&wish, &new));
             problems.extend(
-                against.map(|other| format!("{} does not go with {other}", package.field("Package"))),
+                against
+                    .map(|other| format!("{} does not go with {other}", package.field("Package"))),
             );
         }
     }
@@ -125,8 +144,10 @@ mod tests {
 
     /// Packages in files of their own names.
     fn unpacked(text: &str) -> Vec<Unpacked> {
-        let package =
-            |control: Paragraph| Unpacked { file: format!("{}.deb", control.field("Package")), control };
+        let package = |control: Paragraph| Unpacked {
+            file: format!("{}.deb", control.field("Package")),
+            control,
+        };
         parse(text).into_iter().map(package).collect()
     }
 
@@ -138,9 +159,15 @@ mod tests {
         for (fields, problem) in [
             ("Depends: libc6 (>= 2.3)", ""),
             ("Depends: libc6 (>= 2.14)", "demo needs libc6 (>= 2.14)"),
-            ("Depends: libc6 (>> 2.13-38+deb7u1~), libc6:any (<< 3) [amd64]", ""),
+            (
+                "Depends: libc6 (>> 2.13-38+deb7u1~), libc6:any (<< 3) [amd64]",
+                "",
+            ),
             ("Depends: nothing | mail-transport-agent", ""),
-            ("Depends: mail-transport-agent (>= 1)", "demo needs mail-transport-agent (>= 1)"),
+            (
+                "Depends: mail-transport-agent (>= 1)",
+                "demo needs mail-transport-agent (>= 1)",
+            ),
             ("Depends: image-package", ""),
             (
                 "Pre-Depends: missing-a\nDepends: missing-b | missing-c",
@@ -151,7 +178,9 @@ mod tests {
             ("Breaks: libc6 (<< 2.13)", ""),
             ("Depends: demo (= 1.0)", ""),
         ] {
-            let added = unpacked(&format!("Package: demo\nVersion: 1.0\nArchitecture: amd64\n{fields}\n"));
+            let added = unpacked(&format!(
+                "Package: demo\nVersion: 1.0\nArchitecture: amd64\n{fields}\n"
+            ));
             let image = unpacked("Package: image-package\nVersion: 1\n");
             match check(&parse(BASE), &image, &[], &added) {
                 Ok(()) => assert_eq!(problem, "", "{fields}"),
@@ -180,7 +209,10 @@ mod tests {
             ("Package: new\nVersion: 1", "other does not go with new"),
             ("Package: new\nVersion: 2", ""),
             // The relations of a package that is replaced no longer count.
-            ("Package: postfix\nVersion: 3\nProvides: mail-transport-agent", ""),
+            (
+                "Package: postfix\nVersion: 3\nProvides: mail-transport-agent",
+                "",
+            ),
         ] {
             let result = check(
                 &parse(base),
@@ -188,20 +220,33 @@ mod tests {
                 &[],
                 &unpacked(&format!("{added}\nArchitecture: all\n")),
             );
-            let error = result.err().map(|error| error.to_string()).unwrap_or_default();
-            assert!(error.contains(&format!("`: {problem}; add")) || error == problem, "{added}: {error}");
+            let error = result
+                .err()
+                .map(|error| error.to_string())
+                .unwrap_or_default();
+            assert!(
+                error.contains(&format!("`: {problem}; add")) || error == problem,
+                "{added}: {error}"
+            );
         }
         let outdated = unpacked("Package: part\nVersion: 1\n");
         let needs = unpacked("Package: whole\nVersion: 1\nDepends: part (<< 2)\n");
         let added = unpacked("Package: part\nVersion: 2\nArchitecture: all\n");
-        let error = check(&[], &needs, &outdated, &added).unwrap_err().to_string();
+        let error = check(&[], &needs, &outdated, &added)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("`: whole needs part (<< 2); add"), "{error}");
     }
 
     #[test]
     fn another_architecture_is_refused() {
         let added = unpacked("Package: demo\nVersion: 1\nArchitecture: i386\n");
-        assert!(check(&[], &[], &[], &added).unwrap_err().to_string().contains("demo is for i386"));
+        assert!(
+            check(&[], &[], &[], &added)
+                .unwrap_err()
+                .to_string()
+                .contains("demo is for i386")
+        );
     }
 
     #[test]
@@ -212,18 +257,33 @@ mod tests {
                  Package: demo\nVersion: 1\nArchitecture: all\nBreaks: exim4 (<< 4.90)\nDepends: mail-transport-agent\n"
             )
         };
-        check(&parse(BASE), &[], &[], &unpacked(&both("Provides: mail-transport-agent"))).unwrap();
+        check(
+            &parse(BASE),
+            &[],
+            &[],
+            &unpacked(&both("Provides: mail-transport-agent")),
+        )
+        .unwrap();
         let error = check(&parse(BASE), &[], &[], &unpacked(&both("Section: mail"))).unwrap_err();
-        assert!(error.to_string().contains("demo needs mail-transport-agent"), "{error}");
+        assert!(
+            error
+                .to_string()
+                .contains("demo needs mail-transport-agent"),
+            "{error}"
+        );
     }
 
     #[test]
     fn what_is_needed_before_unpacking_must_come_first() {
         let demo = "Package: demo\nVersion: 1\nArchitecture: all\nPre-Depends: tool\n\n";
         let tool = "Package: tool\nVersion: 1\nArchitecture: all\n";
-        let error =
-            check(&parse(BASE), &[], &[], &unpacked(&format!("{demo}{tool}"))).unwrap_err().to_string();
-        assert!(error.contains("`: demo needs tool before it is unpacked"), "{error}");
+        let error = check(&parse(BASE), &[], &[], &unpacked(&format!("{demo}{tool}")))
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("`: demo needs tool before it is unpacked"),
+            "{error}"
+        );
         assert!(check(&parse(BASE), &unpacked(tool), &[], &unpacked(demo)).is_err());
         check(&parse(tool), &[], &[], &unpacked(&format!("{demo}{tool}"))).unwrap();
         let mut early = unpacked(&format!("{demo}{tool}"));
@@ -234,13 +294,17 @@ mod tests {
     #[test]
     fn ten_times_the_packages_take_ten_times_the_work() {
         let work = |count: usize| {
-            let package = |n| format!("Package: p{n}\nVersion: 1\nArchitecture: all\nPre-Depends: libc6\n\n");
+            let package =
+                |n| format!("Package: p{n}\nVersion: 1\nArchitecture: all\nPre-Depends: libc6\n\n");
             let added = unpacked(&(0..count).map(package).collect::<String>());
             let before = READ.get();
             check(&parse(BASE), &[], &[], &added).unwrap();
             READ.get() - before
         };
         let (few, many) = (work(50), work(500));
-        assert!(few >= 50 && many <= few * 10, "{few} fields were read for 50 packages, {many} for 500");
+        assert!(
+            few >= 50 && many <= few * 10,
+            "{few} fields were read for 50 packages, {many} for 500"
+        );
     }
 }

@@ -86,11 +86,17 @@ fn flush(target: &File, written: u64) -> std::io::Result<()> {
 
 /// What a thread returned.
 pub fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> Result<T> {
-    thread.join().map_err(|_| anyhow!("a thread of the build panicked"))
+    thread
+        .join()
+        .map_err(|_| anyhow!("a thread of the build panicked"))
 }
 
 /// SHA-256 of all that `input` gives, in hex, and its length.
-pub fn hash(input: &mut impl Read, interrupt: &Interrupt, phase: &mut Phase) -> Result<(String, u64)> {
+pub fn hash(
+    input: &mut impl Read,
+    interrupt: &Interrupt,
+    phase: &mut Phase,
+) -> Result<(String, u64)> {
     consume(Hasher::small(), input, interrupt, phase, |_| Ok(()))
 }
 
@@ -191,7 +197,10 @@ fn fill(input: &mut impl Read, buffer: &mut [u8]) -> std::io::Result<usize> {
 /// Lower-case hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> String {
     let digit = |value: u8| char::from_digit(value.into(), 16).unwrap_or_default();
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+    bytes
+        .iter()
+        .flat_map(|byte| [digit(byte >> 4), digit(byte & 15)])
+        .collect()
 }
 
 #[cfg(test)]
@@ -200,14 +209,30 @@ mod tests {
 
     #[test]
     fn however_long_the_input_is_the_hash_is_sha_256() {
-        let bytes: Vec<u8> =
-            (0..800_000_u32).flat_map(|at| at.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
-        for length in [0, 1, 55, 56, 63, 64, 65, 127, 128, 1000, STEP, STEP + 1, bytes.len()] {
+        let bytes: Vec<u8> = (0..800_000_u32)
+            .flat_map(|at| at.wrapping_mul(2_654_435_761).to_le_bytes())
+            .collect();
+        for length in [
+            0,
+            1,
+            55,
+            56,
+            63,
+            64,
+            65,
+            127,
+            128,
+            1000,
+            STEP,
+            STEP + 1,
+            bytes.len(),
+        ] {
             let (interrupt, mut phase) = (Interrupt::default(), Phase::silent());
             let found = hash(&mut &bytes[..length], &interrupt, &mut phase).unwrap();
             let wanted = hex(&Sha256::digest(&bytes[..length]));
             assert_eq!(found, (wanted.clone(), length as u64), "{length} bytes");
-            let large = hash_and_show(&mut &bytes[..length], |_| (), &interrupt, &mut phase).unwrap();
+            let large =
+                hash_and_show(&mut &bytes[..length], |_| (), &interrupt, &mut phase).unwrap();
             assert_eq!(large.0, wanted, "{length} bytes");
             assert_eq!(hash_bytes(&bytes[..length]), wanted, "{length} bytes");
         }

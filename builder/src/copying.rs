@@ -33,18 +33,37 @@ impl Copying<'_> {
     /// Copies the image, unless its bytes are `shared` already. Returns its sums and its SHA-256, which is
     /// refused if it is not the wanted one.
     pub fn copy(&self, shared: bool) -> Result<(String, Sums)> {
-        let Self { request, interrupt, mut file, .. } = *self;
+        let Self {
+            request,
+            interrupt,
+            mut file,
+            ..
+        } = *self;
         let original = Original::open(&request.iso)?;
         let (sha256, sums) = self.look(&original, |see, phase| {
             if shared {
                 return Ok(copy::hash_and_show(&mut file, see, interrupt, phase)?.0);
             }
             let source = original.image.source();
-            copy::copy_and_hash(&mut Stream::new(source.as_ref()), file, see, interrupt, phase)
+            copy::copy_and_hash(
+                &mut Stream::new(source.as_ref()),
+                file,
+                see,
+                interrupt,
+                phase,
+            )
         })?;
         if let Some(wanted) = &request.sha256 {
-            let inside = if original.taken_out.is_some() { "the vendor's ISO inside of " } else { "" };
-            matches(&format!("{inside}{}", request.iso.display()), wanted, &sha256)?;
+            let inside = if original.taken_out.is_some() {
+                "the vendor's ISO inside of "
+            } else {
+                ""
+            };
+            matches(
+                &format!("{inside}{}", request.iso.display()),
+                wanted,
+                &sha256,
+            )?;
         }
         original.is_as_it_was(&sha256)?;
         Ok((sha256, sums))
@@ -53,8 +72,9 @@ impl Copying<'_> {
     /// The sums of an image whose bytes are shared and whose SHA-256 another thread checks.
     pub fn sum(&self) -> Result<Sums> {
         let original = Original::open(&self.request.iso)?;
-        let ((), sums) =
-            self.look(&original, |see, phase| copy::show(&mut &*self.file, see, self.interrupt, phase))?;
+        let ((), sums) = self.look(&original, |see, phase| {
+            copy::show(&mut &*self.file, see, self.interrupt, phase)
+        })?;
         Ok(sums)
     }
 
@@ -84,8 +104,9 @@ pub fn matches(shown: &str, wanted: &str, found: &str) -> Result<()> {
     if wanted.eq_ignore_ascii_case(found) {
         return Ok(());
     }
-    Err(Class::BadInput
-        .error(format!("{shown} has the SHA-256 {found}, wanted {wanted}; get the image again")))
+    Err(Class::BadInput.error(format!(
+        "{shown} has the SHA-256 {found}, wanted {wanted}; get the image again"
+    )))
 }
 
 /// SHA-256 of the vendor's image of `size` bytes, read from `copy` while the build writes to that file.
@@ -97,7 +118,12 @@ pub fn hash_of_vendor(
     kept: &[u8],
     interrupt: &Interrupt,
 ) -> Result<String> {
-    let vendor = Vendor::new(Shared(Rc::new(FileSource::open(copy)?)), size, overwritten, kept)?;
+    let vendor = Vendor::new(
+        Shared(Rc::new(FileSource::open(copy)?)),
+        size,
+        overwritten,
+        kept,
+    )?;
     let mut phase = Phase::silent();
     Ok(copy::hash_and_show(&mut Stream::new(&vendor), |_| (), interrupt, &mut phase)?.0)
 }

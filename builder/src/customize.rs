@@ -59,11 +59,21 @@ pub fn customize(args: &CustomizeArgs) -> Result<()> {
         eprintln!("note: {note}");
     }
     let Change { build_id, site, .. } = change;
-    let report = Report { iso: args.iso.display().to_string(), site, build_id, changed };
+    let report = Report {
+        iso: args.iso.display().to_string(),
+        site,
+        build_id,
+        changed,
+    };
     if args.json {
         return output::json(&report);
     }
-    let Report { iso, site, build_id, .. } = report;
+    let Report {
+        iso,
+        site,
+        build_id,
+        ..
+    } = report;
     let had = if changed { "" } else { ", as before" };
     output::text(&format!("{iso}: site {site}, build {build_id}{had}\n"))
 }
@@ -79,7 +89,9 @@ struct Change {
 
 impl Change {
     fn new(args: &CustomizeArgs) -> Result<Self> {
-        let CustomizeArgs { iso, site: path, .. } = args;
+        let CustomizeArgs {
+            iso, site: path, ..
+        } = args;
         let loaded = site::load(path)?;
         let ours = Image::open_part(iso, &|folder| folder == plan::FOLDER)?;
         let medium = Medium::open(iso)?;
@@ -88,7 +100,10 @@ impl Change {
             .with_context(|| format!("reading the site on {}", iso.display()))?;
         let text = embedded::manifest(&ours, &payload)?.ok_or_else(|| {
             let what = format!("{} was changed after the build", manifest::PATH);
-            Class::BadInput.error(format!("{}: {what}; copy or build the image again", iso.display()))
+            Class::BadInput.error(format!(
+                "{}: {what}; copy or build the image again",
+                iso.display()
+            ))
         })?;
         let manifest = Manifest::from_bytes(&text)?;
         let image = open(iso, &manifest)?;
@@ -107,25 +122,46 @@ impl Change {
             );
         }
         let site = loaded.site.site.cluster_name;
-        Ok(Self { writes: writes(&image, files, current)?, medium, site, build_id, notes })
+        Ok(Self {
+            writes: writes(&image, files, current)?,
+            medium,
+            site,
+            build_id,
+            notes,
+        })
     }
 }
 
 /// Opens the image without reading more of its tree than is needed, so that its size does not matter.
 fn open(path: &Path, manifest: &Manifest) -> Result<Image> {
-    let of_site = manifest.files.iter().filter(|file| file.sha256.is_none()).map(|file| file.path.as_str());
+    let of_site = manifest
+        .files
+        .iter()
+        .filter(|file| file.sha256.is_none())
+        .map(|file| file.path.as_str());
     let wanted: Vec<&str> = of_site.chain([tables::COUNTRIES, tables::ZONES]).collect();
-    let leads =
-        |folder: &str, file: &str| file.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/'));
-    let image = Image::open_part(path, &|folder| wanted.iter().any(|file| leads(folder, file)))?;
+    let leads = |folder: &str, file: &str| {
+        file.strip_prefix(folder)
+            .is_some_and(|rest| rest.starts_with('/'))
+    };
+    let image = Image::open_part(path, &|folder| {
+        wanted.iter().any(|file| leads(folder, file))
+    })?;
     // Where the vendor has linked a folder to another place, the whole tree is needed.
     let is_there = wanted.iter().all(|file| image.resolve(file).is_some());
-    if is_there { Ok(image) } else { Image::open(path) }
+    if is_there {
+        Ok(image)
+    } else {
+        Image::open(path)
+    }
 }
 
 /// The keys of a site file that release 0.1.0 refuses as unknown, by section.
-const KEYS_SINCE_0_2: [(&str, &str); 3] =
-    [("guests", "watchdog"), ("moosefs", "wan_web_view"), ("power", "ups")];
+const KEYS_SINCE_0_2: [(&str, &str); 3] = [
+    ("guests", "watchdog"),
+    ("moosefs", "wan_web_view"),
+    ("power", "ups"),
+];
 
 /// Can the node program on an image that `builder` made read the site file `site_toml`? `customize` does not replace that program.
 fn can_read_site(builder: &str, site_toml: &str) -> bool {
@@ -133,10 +169,14 @@ fn can_read_site(builder: &str, site_toml: &str) -> bool {
         return builder == manifest::BUILDER;
     }
 
-    let Ok(site) = site_toml.parse::<toml_edit::DocumentMut>() else { return false };
-    !KEYS_SINCE_0_2
-        .iter()
-        .any(|(section, key)| site.get(section).and_then(|section| section.get(key)).is_some())
+    let Ok(site) = site_toml.parse::<toml_edit::DocumentMut>() else {
+        return false;
+    };
+    !KEYS_SINCE_0_2.iter().any(|(section, key)| {
+        site.get(section)
+            .and_then(|section| section.get(key))
+            .is_some()
+    })
 }
 
 fn of_another_version(args: &CustomizeArgs, builder: &str) -> anyhow::Error {
@@ -161,20 +201,39 @@ pub struct Write {
 /// What has to be written so that the image has `files`, in this order, each on the medium before the next. Copy
 /// `current` of the site's region counts now. It stays whole until the other one holds the new site, so that the
 /// old or the new site is there, whenever the power goes.
-pub fn writes(image: &Image, files: impl IntoIterator<Item = Added>, current: usize) -> Result<Vec<Write>> {
+pub fn writes(
+    image: &Image,
+    files: impl IntoIterator<Item = Added>,
+    current: usize,
+) -> Result<Vec<Write>> {
     let mut writes = Vec::new();
     for file in files {
-        let entry = image.get(&file.path).with_context(|| format!("finding {}", file.path))?;
+        let entry = image
+            .get(&file.path)
+            .with_context(|| format!("finding {}", file.path))?;
         let found = image.read(entry, region::SIZE as u64)?;
-        let [extent] = entry.extents[..] else { bail!("{} lies in several pieces", file.path) };
-        ensure!(found.len() == file.bytes.len(), "{} has another length than the new one", file.path);
+        let [extent] = entry.extents[..] else {
+            bail!("{} lies in several pieces", file.path)
+        };
+        ensure!(
+            found.len() == file.bytes.len(),
+            "{} has another length than the new one",
+            file.path
+        );
         let offset = u64::from(extent.block) * BLOCK;
-        let mut pieces: Vec<_> = found.chunks(COPY).zip(file.bytes.chunks(COPY)).enumerate().collect();
+        let mut pieces: Vec<_> = found
+            .chunks(COPY)
+            .zip(file.bytes.chunks(COPY))
+            .enumerate()
+            .collect();
         if current == 0 {
             pieces.reverse();
         }
         for (at, (_, new)) in pieces.into_iter().filter(|(_, (old, new))| old != new) {
-            writes.push(Write { offset: offset + (at * COPY) as u64, bytes: new.to_vec() });
+            writes.push(Write {
+                offset: offset + (at * COPY) as u64,
+                bytes: new.to_vec(),
+            });
         }
     }
     Ok(writes)
@@ -189,11 +248,21 @@ struct Medium {
 impl Medium {
     fn open(path: &Path) -> Result<Self> {
         let shown = path.display();
-        let is_drive = path.metadata().is_ok_and(|found| found.file_type().is_block_device());
+        let is_drive = path
+            .metadata()
+            .is_ok_and(|found| found.file_type().is_block_device());
         // Of a drive that is mounted, the kernel refuses this.
-        let flags = if is_drive { OFlags::EXCL } else { OFlags::empty() };
+        let flags = if is_drive {
+            OFlags::EXCL
+        } else {
+            OFlags::empty()
+        };
         let flags = i32::try_from(flags.bits()).context("opening a drive")?;
-        let file = OpenOptions::new().read(true).write(true).custom_flags(flags).open(path);
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .custom_flags(flags)
+            .open(path);
         let file = file.map_err(|error| {
             let way_out = match Errno::from_io_error(&error) {
                 Some(Errno::BUSY) => "unmount it first",
@@ -203,15 +272,23 @@ impl Medium {
         })?;
         // A file system without locks is no reason to stop.
         if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
-            return Err(Class::TryLater
-                .error(format!("another program is changing {shown}; wait for it, then run this again")));
+            return Err(Class::TryLater.error(format!(
+                "another program is changing {shown}; wait for it, then run this again"
+            )));
         }
-        Ok(Self { file, path: path.to_owned() })
+        Ok(Self {
+            file,
+            path: path.to_owned(),
+        })
     }
 
     /// A sentence if others than the owner can read the site's secrets there.
     fn is_open_to_others(&self) -> Option<String> {
-        let found = self.file.metadata().ok().filter(|found| found.is_file() && found.mode() & 0o077 != 0)?;
+        let found = self
+            .file
+            .metadata()
+            .ok()
+            .filter(|found| found.is_file() && found.mode() & 0o077 != 0)?;
         let (shown, way_out) = (self.path.display(), modes::way_out(&self.path));
         Some(format!(
             "{shown} holds secrets, and others can read it (mode {:04o}): {way_out}",
@@ -222,18 +299,28 @@ impl Medium {
     /// Writes one after the other, each only after the one before is on the medium, and reads all of them back.
     fn carry_out(&self, writes: &[Write]) -> Result<()> {
         let shown = self.path.display();
-        let writing =
-            || format!("writing the site to {shown}, which has the old or the new one; run this again");
+        let writing = || {
+            format!("writing the site to {shown}, which has the old or the new one; run this again")
+        };
         for Write { offset, bytes } in writes {
-            self.file.write_all_at(bytes, *offset).with_context(writing)?;
+            self.file
+                .write_all_at(bytes, *offset)
+                .with_context(writing)?;
             self.file.sync_data().with_context(writing)?;
         }
         for Write { offset, bytes } in writes {
             let length = bytes.len() as u64;
             // So that the medium is asked and not the kernel's memory. The kernel may ignore it.
-            let _ = fadvise(&self.file, *offset, NonZeroU64::new(length), Advice::DontNeed);
+            let _ = fadvise(
+                &self.file,
+                *offset,
+                NonZeroU64::new(length),
+                Advice::DontNeed,
+            );
             let mut found = vec![0; bytes.len()];
-            self.file.read_exact_at(&mut found, *offset).with_context(writing)?;
+            self.file
+                .read_exact_at(&mut found, *offset)
+                .with_context(writing)?;
             if found != *bytes {
                 return Err(Class::Failed.error(format!(
                     "{shown} reads back otherwise than it was written at byte {offset}: the medium is worn out, take another"
@@ -252,9 +339,17 @@ mod tests {
     fn an_image_of_the_earlier_release_takes_a_site_without_the_new_keys() {
         for (builder, site, wanted) in [
             (manifest::BUILDER, "[power]\nups = []\n", true),
-            ("cias-builder 0.1.0", "[power]\nminutes = 0\n# ups = []\n", true),
+            (
+                "cias-builder 0.1.0",
+                "[power]\nminutes = 0\n# ups = []\n",
+                true,
+            ),
             ("cias-builder 0.1.0", "[power]\nups = []\n", false),
-            ("cias-builder 0.1.0", "guests = { watchdog = \"softdog\" }\n", false),
+            (
+                "cias-builder 0.1.0",
+                "guests = { watchdog = \"softdog\" }\n",
+                false,
+            ),
             ("cias-builder 9.0.0", "", false),
         ] {
             assert_eq!(can_read_site(builder, site), wanted, "{builder}: {site}");

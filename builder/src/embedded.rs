@@ -30,16 +30,27 @@ impl Screen {
     /// That for the vendor's image.
     pub fn new(image: &Image, boot: &BootFiles) -> Result<Self> {
         let folder = boot.menu.strip_suffix(plan::MENU).unwrap_or_default();
-        Ok(Self { path: format!("{folder}{}", bootmenu::NOTICE), menu: plan::menu_text(image, &boot.menu)? })
+        Ok(Self {
+            path: format!("{folder}{}", bootmenu::NOTICE),
+            menu: plan::menu_text(image, &boot.menu)?,
+        })
     }
 
     /// That of a built image, or nothing if a version built it that had no such files of fixed length.
     pub fn of(image: &Image, manifest: &Manifest) -> Result<Option<Self>> {
         let has = |path: &str| manifest.files.iter().any(|file| file.path == path);
-        let notice = manifest.files.iter().find_map(|file| file.path.strip_suffix(bootmenu::NOTICE));
-        let Some(folder) = notice.filter(|_| has(BUILD)) else { return Ok(None) };
+        let notice = manifest
+            .files
+            .iter()
+            .find_map(|file| file.path.strip_suffix(bootmenu::NOTICE));
+        let Some(folder) = notice.filter(|_| has(BUILD)) else {
+            return Ok(None);
+        };
         let menu = plan::menu_text(image, &format!("{folder}{}{VENDOR_SUFFIX}", plan::MENU))?;
-        Ok(Some(Self { path: format!("{folder}{}", bootmenu::NOTICE), menu }))
+        Ok(Some(Self {
+            path: format!("{folder}{}", bootmenu::NOTICE),
+            menu,
+        }))
     }
 
     /// The files with no site in them yet.
@@ -48,14 +59,23 @@ impl Screen {
     }
 
     /// The build's id and the files of `site`, whose text is `site_toml`, on the image with this manifest.
-    pub fn filled(&self, site: &Site, site_toml: &str, manifest: &[u8]) -> Result<(String, [Added; 3])> {
+    pub fn filled(
+        &self,
+        site: &Site,
+        site_toml: &str,
+        manifest: &[u8],
+    ) -> Result<(String, [Added; 3])> {
         let build_id = manifest::build_id(&site.secrets.key, manifest)?;
         let payload = Payload {
             build_id: build_id.clone(),
             manifest_sha256: copy::hash_bytes(manifest),
             site_toml: site_toml.to_owned(),
         };
-        let files = self.files(&site.site.cluster_name, &build_id, region::encode(&payload)?);
+        let files = self.files(
+            &site.site.cluster_name,
+            &build_id,
+            region::encode(&payload)?,
+        );
         Ok((build_id, files))
     }
 
@@ -80,15 +100,19 @@ impl Screen {
 /// The bytes of the site's region on a built image.
 pub fn region(image: &Image) -> Result<Vec<u8>> {
     let entry = image.get(region::PATH).ok_or_else(|| {
-        Class::BadInput
-            .error(format!("found no {} on the image, wanted one that cias-builder has built", region::PATH))
+        Class::BadInput.error(format!(
+            "found no {} on the image, wanted one that cias-builder has built",
+            region::PATH
+        ))
     })?;
     image.read(entry, region::SIZE as u64)
 }
 
 /// The manifest's bytes, if they are those that the region names.
 pub fn manifest(image: &Image, payload: &Payload) -> Result<Option<Vec<u8>>> {
-    let entry = image.get(manifest::PATH).with_context(|| format!("finding {}", manifest::PATH))?;
+    let entry = image
+        .get(manifest::PATH)
+        .with_context(|| format!("finding {}", manifest::PATH))?;
     let bytes = image.read(entry, manifest::LIMIT)?;
     Ok((copy::hash_bytes(&bytes) == payload.manifest_sha256).then_some(bytes))
 }

@@ -13,8 +13,12 @@ use serde::Serialize;
 use std::fmt;
 
 /// The files that make the live-root layout.
-pub const LIVE_ROOT_FILES: [&str; 4] =
-    ["/sbin/unconfigured.sh", "/usr/bin/proxinstall", "/proxmox/pve-base.tar", "/proxmox/packages"];
+pub const LIVE_ROOT_FILES: [&str; 4] = [
+    "/sbin/unconfigured.sh",
+    "/usr/bin/proxinstall",
+    "/proxmox/pve-base.tar",
+    "/proxmox/packages",
+];
 
 /// Layouts of the installation image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -55,7 +59,10 @@ fn squashfs_family(image: &Image) -> Option<Family> {
     if image.get("/auto-installer-capable").is_some() {
         return Some(Family::Auto);
     }
-    image.children("/").any(|entry| entry.name().ends_with(".squashfs")).then_some(Family::Squashfs)
+    image
+        .children("/")
+        .any(|entry| entry.name().ends_with(".squashfs"))
+        .then_some(Family::Squashfs)
 }
 
 /// The family of the image; an unknown one is bad input, and the error lists what was found at its root.
@@ -63,12 +70,23 @@ pub fn detect(image: &Image) -> Result<Family> {
     if let Some(family) = squashfs_family(image) {
         return Ok(family);
     }
-    let missing: Vec<_> = LIVE_ROOT_FILES.into_iter().filter(|path| image.resolve(path).is_none()).collect();
+    let missing: Vec<_> = LIVE_ROOT_FILES
+        .into_iter()
+        .filter(|path| image.resolve(path).is_none())
+        .collect();
     if missing.is_empty() && image.rock_ridge() {
         return Ok(Family::LiveRoot);
     }
-    let found: Vec<_> = image.children("/").map(crate::iso9660::Entry::name).take(24).collect();
-    let why = if missing.is_empty() { "Rock Ridge names".to_owned() } else { missing.join(", ") };
+    let found: Vec<_> = image
+        .children("/")
+        .map(crate::iso9660::Entry::name)
+        .take(24)
+        .collect();
+    let why = if missing.is_empty() {
+        "Rock Ridge names".to_owned()
+    } else {
+        missing.join(", ")
+    };
     Err(Class::BadInput.error(format!(
         "the image is none that is known: it lacks {why} and has {} at its root; use the Proxmox VE 3.2 ISO",
         if found.is_empty() { "nothing".to_owned() } else { found.join(", ") }
@@ -80,6 +98,8 @@ pub fn require_live_root(family: Family) -> Result<()> {
     if family == Family::LiveRoot {
         return Ok(());
     }
-    Err(Class::BadInput
-        .error(format!("the ISO is {}, but cias-builder needs the ISO of Proxmox VE 3.2", family.releases())))
+    Err(Class::BadInput.error(format!(
+        "the ISO is {}, but cias-builder needs the ISO of Proxmox VE 3.2",
+        family.releases()
+    )))
 }

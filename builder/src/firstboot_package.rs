@@ -15,8 +15,14 @@ const SCRIPTS: [(&str, &str); 3] = [
 ];
 
 const INIT: [(&str, &str); 2] = [
-    ("/etc/init.d/cias-identity", include_str!("../../overlay/init.d/cias-identity")),
-    ("/etc/init.d/cias-provision", include_str!("../../overlay/init.d/cias-provision")),
+    (
+        "/etc/init.d/cias-identity",
+        include_str!("../../overlay/init.d/cias-identity"),
+    ),
+    (
+        "/etc/init.d/cias-provision",
+        include_str!("../../overlay/init.d/cias-provision"),
+    ),
 ];
 
 /// Name and text of each man page, as `build.rs` has found them.
@@ -37,25 +43,40 @@ pub(crate) fn control_fields(control: &str) -> Vec<(String, String)> {
 
 /// As Debian wants its documents: compressed as far as it goes, without a date.
 fn compressed(text: &str) -> Result<Content> {
-    let mut encoder = GzBuilder::new().mtime(0).write(Vec::new(), Compression::best());
-    encoder.write_all(text.as_bytes()).context("compressing a document")?;
-    Ok(Content::Bytes(encoder.finish().context("compressing a document")?))
+    let mut encoder = GzBuilder::new()
+        .mtime(0)
+        .write(Vec::new(), Compression::best());
+    encoder
+        .write_all(text.as_bytes())
+        .context("compressing a document")?;
+    Ok(Content::Bytes(
+        encoder.finish().context("compressing a document")?,
+    ))
 }
 
 /// The package around the static program `binary`, dated `epoch`.
 pub fn package(binary: Vec<u8>, version: &str, epoch: u64) -> Result<Package> {
     let control = include_str!("../../overlay/debian/control").replace("{{ version }}", version);
     let fields = control_fields(&control);
-    let fields: Vec<(&str, &str)> =
-        fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    let fields: Vec<(&str, &str)> = fields
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()))
+        .collect();
     let mut package = Package::new(epoch, &fields);
     // Each build packs it anew: the usual level takes three times as long, and saves a tenth.
     package.level = 1;
     package.add("/usr/sbin/cias-firstboot", 0o755, Content::Bytes(binary));
-    package.add("/usr/sbin/cias", 0o777, Content::Link("cias-firstboot".into()));
+    package.add(
+        "/usr/sbin/cias",
+        0o777,
+        Content::Link("cias-firstboot".into()),
+    );
     // The name that the original plan uses, for servers that were installed by hand.
     package.add(
-        &format!("/usr/sbin/{}", cias_firstboot::services::inventory::names::SETUP),
+        &format!(
+            "/usr/sbin/{}",
+            cias_firstboot::services::inventory::names::SETUP
+        ),
         0o777,
         Content::Link("cias-firstboot".into()),
     );
@@ -71,20 +92,38 @@ pub fn package(binary: Vec<u8>, version: &str, epoch: u64) -> Result<Package> {
         package.add(folder, 0o700, Content::Folder);
     }
     let copyright = include_str!("../../overlay/debian/copyright");
-    package.add("/usr/share/doc/cias-firstboot/copyright", 0o644, Content::Bytes(copyright.into()));
+    package.add(
+        "/usr/share/doc/cias-firstboot/copyright",
+        0o644,
+        Content::Bytes(copyright.into()),
+    );
     let changelog = compressed(include_str!("../../overlay/debian/changelog"))?;
-    package.add("/usr/share/doc/cias-firstboot/changelog.gz", 0o644, changelog);
+    package.add(
+        "/usr/share/doc/cias-firstboot/changelog.gz",
+        0o644,
+        changelog,
+    );
     for &(name, text) in MANUALS {
-        package.add(&format!("/usr/share/man/man8/{name}.8.gz"), 0o644, compressed(text)?);
+        package.add(
+            &format!("/usr/share/man/man8/{name}.8.gz"),
+            0o644,
+            compressed(text)?,
+        );
     }
-    for (name, of) in
-        [("cias-firstboot", "cias"), (cias_firstboot::services::inventory::names::SETUP, "cias-setup")]
-    {
+    for (name, of) in [
+        ("cias-firstboot", "cias"),
+        (
+            cias_firstboot::services::inventory::names::SETUP,
+            "cias-setup",
+        ),
+    ] {
         let link = Content::Link(format!("{of}.8.gz"));
         package.add(&format!("/usr/share/man/man8/{name}.8.gz"), 0o777, link);
     }
     package.conffiles = INIT.iter().map(|(path, _)| (*path).to_owned()).collect();
-    package.conffiles.push("/etc/logrotate.d/cias-firstboot".into());
+    package
+        .conffiles
+        .push("/etc/logrotate.d/cias-firstboot".into());
     for (name, text) in SCRIPTS {
         package.script(name, text);
     }
@@ -115,6 +154,10 @@ mod tests {
             "{description}"
         );
         let changelog = include_str!("../../overlay/debian/changelog");
-        assert!(changelog.starts_with(concat!("cias-firstboot (", env!("CARGO_PKG_VERSION"), ") ")));
+        assert!(changelog.starts_with(concat!(
+            "cias-firstboot (",
+            env!("CARGO_PKG_VERSION"),
+            ") "
+        )));
     }
 }

@@ -36,10 +36,18 @@ pub struct Dates {
 impl Dates {
     /// The date on which the vendor made the volume.
     pub fn of(volume: &Volume) -> Self {
-        let parsed = |text: &str| epoch(text).map(|epoch| Self { volume: text.to_owned(), epoch });
+        let parsed = |text: &str| {
+            epoch(text).map(|epoch| Self {
+                volume: text.to_owned(),
+                epoch,
+            })
+        };
         parsed(&volume.created)
             .or_else(|| parsed(FALLBACK_DATE))
-            .unwrap_or(Self { volume: FALLBACK_DATE.to_owned(), epoch: 0 })
+            .unwrap_or(Self {
+                volume: FALLBACK_DATE.to_owned(),
+                epoch: 0,
+            })
     }
 }
 
@@ -51,23 +59,41 @@ fn epoch(digits: &str) -> Option<u64> {
     let field = |from: usize, to: usize| digits[from..to].parse::<u64>().ok();
     let (year, month, day) = (field(0, 4)?, field(4, 6)?, field(6, 8)?);
     let (hour, minute, second) = (field(8, 10)?, field(10, 12)?, field(12, 14)?);
-    let fits = (1970..=2105).contains(&year) && (1..=12).contains(&month) && (1..=31).contains(&day);
+    let fits =
+        (1970..=2105).contains(&year) && (1..=12).contains(&month) && (1..=31).contains(&day);
     if !fits || hour > 23 || minute > 59 || second > 59 {
         return None;
     }
     // Days since 1970-01-01 with the year starting in March, so that the leap day comes last.
-    let (y, m) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
+    let (y, m) = if month > 2 {
+        (year, month - 3)
+    } else {
+        (year - 1, month + 9)
+    };
     let days = 365 * y + y / 4 - y / 100 + y / 400 + (153 * m + 2) / 5 + day - 1;
     Some((days - 719_468) * 86_400 + hour * 3600 + minute * 60 + second)
 }
 
 /// The name and version of xorriso; fails if it is not installed.
 pub fn version(runner: &dyn Runner) -> Result<String> {
-    let output = runner.run(&Command::new("xorriso").arg("-version")).map_err(|error| {
-        Class::MissingTool.error(format!("{error:#}; install it with `apt-get install xorriso`"))
-    })?;
-    let line = output.stdout.lines().find(|line| line.contains(|c: char| c.is_ascii_digit()));
-    Ok(line.unwrap_or_default().split(" : ").next().unwrap_or_default().trim().to_owned())
+    let output = runner
+        .run(&Command::new("xorriso").arg("-version"))
+        .map_err(|error| {
+            Class::MissingTool.error(format!(
+                "{error:#}; install it with `apt-get install xorriso`"
+            ))
+        })?;
+    let line = output
+        .stdout
+        .lines()
+        .find(|line| line.contains(|c: char| c.is_ascii_digit()));
+    Ok(line
+        .unwrap_or_default()
+        .split(" : ")
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .to_owned())
 }
 
 /// Writes the added files into the empty folder `stage`, with numbers as names. Some hold secrets, so only
@@ -107,7 +133,16 @@ fn put(path: &Path, mut content: impl Read, dates: &Dates) -> Result<PathBuf> {
 fn arguments(source: &Image, dates: &Dates, image: &str, code: Option<&str>) -> Vec<String> {
     let mut args: Vec<String> = Vec::new();
     let mut command = |words: &[&str]| args.extend(words.iter().map(|word| (*word).to_owned()));
-    command(&["-no_rc", "-abort_on", "FAILURE", "-return_with", "FAILURE", "32", "-report_about", "WARNING"]);
+    command(&[
+        "-no_rc",
+        "-abort_on",
+        "FAILURE",
+        "-return_with",
+        "FAILURE",
+        "32",
+        "-report_about",
+        "WARNING",
+    ]);
     command(&["-iso_rr_pattern", "off", "-disk_pattern", "off"]);
     // The build syncs the image at its end, so xorriso need not. By default it would also check for its end
     // only once a second.
@@ -146,7 +181,17 @@ fn commands(plan: &Plan, folders: &[String], stage: &str) -> String {
         command(&["-map", &format!("{stage}/{index}"), &added.path]);
     }
     for (verb, value) in [("chown", "0"), ("chgrp", "0"), ("chmod", "0644")] {
-        command(&["-find", "/", "-type", "f", "-pending_data", "-exec", verb, value, "--"]);
+        command(&[
+            "-find",
+            "/",
+            "-type",
+            "f",
+            "-pending_data",
+            "-exec",
+            verb,
+            value,
+            "--",
+        ]);
     }
     for added in plan.added.iter().filter(|added| added.mode != 0o644) {
         command(&["-chmod", &format!("{:04o}", added.mode), &added.path, "--"]);
@@ -169,13 +214,21 @@ pub fn grow(
     stage: &Path,
 ) -> Result<()> {
     let text = |path: &Path| {
-        let shown = path.to_str().filter(|text| !text.contains(char::is_control)).map(str::to_owned);
+        let shown = path
+            .to_str()
+            .filter(|text| !text.contains(char::is_control))
+            .map(str::to_owned);
         shown.ok_or_else(|| {
-            Class::BadInput
-                .error(format!("the path {} is no plain UTF-8 text; choose another --out", path.display()))
+            Class::BadInput.error(format!(
+                "the path {} is no plain UTF-8 text; choose another --out",
+                path.display()
+            ))
         })
     };
-    let code = Start::of(source)?.code().map(|code| put(&stage.join(CODE), code, dates)).transpose()?;
+    let code = Start::of(source)?
+        .code()
+        .map(|code| put(&stage.join(CODE), code, dates))
+        .transpose()?;
     let code = code.as_deref().map(text).transpose()?;
     let call = Command::new("xorriso")
         .args(arguments(source, dates, &text(image)?, code.as_deref()))
@@ -189,9 +242,17 @@ pub fn grow(
         return Ok(());
     }
     // Only the lines on errors: in the whole output they would be hard to find.
-    let grave = |line: &&str| ["FAILURE", "FATAL", "ABORT", "SORRY"].iter().any(|word| line.contains(word));
+    let grave = |line: &&str| {
+        ["FAILURE", "FATAL", "ABORT", "SORRY"]
+            .iter()
+            .any(|word| line.contains(word))
+    };
     let lines: Vec<&str> = output.stderr.lines().filter(grave).collect();
-    let said = if lines.is_empty() { output.complaint() } else { lines.join("; ") };
+    let said = if lines.is_empty() {
+        output.complaint()
+    } else {
+        lines.join("; ")
+    };
     Err(anyhow!("xorriso ended with exit code {}: {said}", output.code).context(adding))
 }
 
@@ -225,7 +286,10 @@ mod tests {
         assert_eq!(lines[0], r#"'-mkdir' '/it'"'"'s here' '--'"#);
         assert_eq!(
             lines[4..6],
-            [r#"'-map' '/tmp/a b/0' '/it'"'"'s here/a "b"'"#, "'-map' '/tmp/a b/1' '/b'",]
+            [
+                r#"'-map' '/tmp/a b/0' '/it'"'"'s here/a "b"'"#,
+                "'-map' '/tmp/a b/1' '/b'",
+            ]
         );
         assert_eq!(lines[9..], ["'-chmod' '0600' '/b' '--'"]);
     }

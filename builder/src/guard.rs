@@ -82,7 +82,12 @@ pub(crate) fn serial(vendor: &str) -> Option<Serial> {
     let value = bootmenu::value_of(vendor, "serial")?;
     let mut words = value.split_whitespace();
     let unit = words.next()?.parse().ok().filter(|unit| *unit < 4)?;
-    Some(Serial { unit, speed: words.next().map_or(Some(9600), |speed| speed.parse().ok())? })
+    Some(Serial {
+        unit,
+        speed: words
+            .next()
+            .map_or(Some(9600), |speed| speed.parse().ok())?,
+    })
 }
 
 /// One word for GRUB's script: in single quotes, so that nothing in it is expanded.
@@ -115,22 +120,36 @@ fn config(subject: &Subject, normal: &Label, path: impl Fn(&str) -> String) -> R
         direct: &'static str,
         timeout: u32,
     }
-    let words = normal.append.iter().flat_map(|text| text.split_whitespace());
+    let words = normal
+        .append
+        .iter()
+        .flat_map(|text| text.split_whitespace());
     let more = subject.kernel_args.iter().map(String::as_str);
-    let words = words.filter(|word| !word.starts_with("initrd=")).chain(more).chain([AUTO_WORD]);
+    let words = words
+        .filter(|word| !word.starts_with("initrd="))
+        .chain(more)
+        .chain([AUTO_WORD]);
     let values = Values {
         serial: serial(subject.menu),
         marker: marker::PREFIX,
         medium: medium(subject.image_id),
         build: embedded::BUILD,
         kernel: quoted(&path(normal.kernel.as_deref().unwrap_or_default())),
-        initrds: normal.initrds().into_iter().map(|name| quoted(&path(name))).collect(),
+        initrds: normal
+            .initrds()
+            .into_iter()
+            .map(|name| quoted(&path(name)))
+            .collect(),
         words: words.map(quoted).collect::<Vec<_>>().join(" "),
         reinstall: REINSTALL_WORD,
         direct: DIRECT,
         timeout: TIMEOUT,
     };
-    render("guard.cfg", include_str!("../../overlay/templates/guard.cfg.j2"), values)
+    render(
+        "guard.cfg",
+        include_str!("../../overlay/templates/guard.cfg.j2"),
+        values,
+    )
 }
 
 /// Makes the guard of an image. `folder` is an empty folder that only this user can read.
@@ -145,7 +164,9 @@ pub fn image(
     // The name by which Linux and GRUB know the file; isolinux takes others, too.
     let path = |name: &str| {
         let path = boot.resolve(name);
-        source.resolve(&path).map_or(path, |entry| entry.path.clone())
+        source
+            .resolve(&path)
+            .map_or(path, |entry| entry.path.clone())
     };
     let config = config(subject, menu.normal()?, path)?;
     // grub-mkimage syncs what it writes, which on a disk would wait for the copy of the image.
@@ -156,7 +177,10 @@ pub fn image(
     let archive = archive(&config).context("packing GRUB's configuration")?;
     // Not `files::write`: its syncs would wait for the copy of the image, too.
     std::fs::write(&memdisk, archive).with_context(|| format!("writing {}", memdisk.display()))?;
-    let prefix = format!("(memdisk)/{}", CONFIG.rsplit_once('/').map_or("", |(folder, _)| folder));
+    let prefix = format!(
+        "(memdisk)/{}",
+        CONFIG.rsplit_once('/').map_or("", |(folder, _)| folder)
+    );
     let call = Command::new("grub-mkimage")
         .args(["-O", "i386-pc", "-d", PARTS, "-p", &prefix, "-m"])
         .arg(memdisk.to_string_lossy())
@@ -193,16 +217,30 @@ mod tests {
 
     fn example(vendor: &str) -> String {
         let menu = bootmenu::parse(vendor);
-        let subject = Subject { image_id: "00ff", menu: vendor, kernel_args: &["console=ttyS1".into()] };
-        config(&subject, menu.normal().unwrap(), |name| format!("/boot/{name}")).unwrap()
+        let subject = Subject {
+            image_id: "00ff",
+            menu: vendor,
+            kernel_args: &["console=ttyS1".into()],
+        };
+        config(&subject, menu.normal().unwrap(), |name| {
+            format!("/boot/{name}")
+        })
+        .unwrap()
     }
 
     #[test]
     fn the_configuration_is_a_grub_script() {
         for vendor in [VENDOR, "label linux\nkernel k\nappend initrd=i\n"] {
-            let mut check =
-                std::process::Command::new("grub-script-check").stdin(Stdio::piped()).spawn().unwrap();
-            check.stdin.take().unwrap().write_all(example(vendor).as_bytes()).unwrap();
+            let mut check = std::process::Command::new("grub-script-check")
+                .stdin(Stdio::piped())
+                .spawn()
+                .unwrap();
+            check
+                .stdin
+                .take()
+                .unwrap()
+                .write_all(example(vendor).as_bytes())
+                .unwrap();
             assert!(check.wait().unwrap().success(), "{}", example(vendor));
         }
     }
@@ -226,8 +264,20 @@ mod tests {
     #[test]
     fn the_serial_console_is_the_vendors() {
         for (line, wanted) in [
-            ("serial 1", Some(Serial { unit: 1, speed: 9600 })),
-            ("SERIAL 0 115200 0x3", Some(Serial { unit: 0, speed: 115_200 })),
+            (
+                "serial 1",
+                Some(Serial {
+                    unit: 1,
+                    speed: 9600,
+                }),
+            ),
+            (
+                "SERIAL 0 115200 0x3",
+                Some(Serial {
+                    unit: 0,
+                    speed: 115_200,
+                }),
+            ),
             ("serial 0x3f8 9600", None),
             ("serial 0 fast", None),
             ("label x\nkernel serial", None),

@@ -69,7 +69,9 @@ impl Hasher {
         match self {
             Self::Here(hasher) => hasher.update(bytes),
             Self::OpenSsl(_, input) => {
-                input.write_all(bytes).context("passing the image to `openssl dgst`")?;
+                input
+                    .write_all(bytes)
+                    .context("passing the image to `openssl dgst`")?;
             }
         }
         Ok(())
@@ -92,7 +94,8 @@ impl Hasher {
                     continue;
                 }
                 let piece = &mut buffer[..left.min(PIECE)];
-                file.read_exact_at(piece, start).context("reading the copy of the image")?;
+                file.read_exact_at(piece, start)
+                    .context("reading the copy of the image")?;
                 self.update(piece)?;
                 start += piece.len() as u64;
             }
@@ -105,9 +108,14 @@ impl Hasher {
         match self {
             Self::Here(hasher) => Ok(hasher.finalize().into()),
             Self::OpenSsl(mut child, input) => {
-                input.shutdown(Shutdown::Write).context("passing the image to `openssl dgst`")?;
+                input
+                    .shutdown(Shutdown::Write)
+                    .context("passing the image to `openssl dgst`")?;
                 let mut sum = Vec::new();
-                let mut output = child.stdout.take().context("finding the pipe from OpenSSL")?;
+                let mut output = child
+                    .stdout
+                    .take()
+                    .context("finding the pipe from OpenSSL")?;
                 let read = output.read_to_end(&mut sum);
                 let status = child.wait().context("waiting for `openssl dgst`")?;
                 read.context("reading what `openssl dgst` prints")?;
@@ -115,7 +123,9 @@ impl Hasher {
                     status.success(),
                     "`openssl dgst -sha256` failed ({status}): repair the package openssl, or remove it"
                 );
-                sum.try_into().ok().context("`openssl dgst -sha256` printed no SHA-256")
+                sum.try_into()
+                    .ok()
+                    .context("`openssl dgst -sha256` printed no SHA-256")
             }
         }
     }

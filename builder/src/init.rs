@@ -80,8 +80,13 @@ pub struct InitArgs {
 impl fmt::Debug for InitArgs {
     /// Leaves out the password hash.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { out: file, secrets, .. } = self;
-        out.debug_struct("InitArgs").field("out", file).field("secrets", secrets).finish_non_exhaustive()
+        let Self {
+            out: file, secrets, ..
+        } = self;
+        out.debug_struct("InitArgs")
+            .field("out", file)
+            .field("secrets", secrets)
+            .finish_non_exhaustive()
     }
 }
 
@@ -109,7 +114,9 @@ pub fn init(args: &InitArgs) -> Result<()> {
         files::write(path, text, 0o600)?;
         files::write(&args.out, first, 0o644)?;
         let path = site::visible(&path.display().to_string());
-        eprintln!("wrote {shown}, and fresh secrets to {path}, mode 0600: keep it like a root password");
+        eprintln!(
+            "wrote {shown}, and fresh secrets to {path}, mode 0600: keep it like a root password"
+        );
     } else {
         files::write(&args.out, first, 0o600)?;
         eprintln!("wrote {shown} with fresh secrets, mode 0600: keep it like a root password");
@@ -167,6 +174,9 @@ mod tests {
             force: false,
         };
         let shown = format!("{args:?} {args:#?}");
-        assert!(shown.contains("site.toml") && !shown.contains("hunter2"), "{shown}");
+        assert!(
+            shown.contains("site.toml") && !shown.contains("hunter2"),
+            "{shown}"
+        );
     }
 }

@@ -50,10 +50,15 @@ pub struct SiteReport {
 pub fn site(path: &Path) -> Result<SiteReport> {
     let reading = || format!("reading the site on {}", path.display());
     let image = Image::open_part(path, &|folder| folder == plan::FOLDER)?;
-    let payload = region::decode(&embedded::region(&image).with_context(reading)?).with_context(reading)?;
+    let payload =
+        region::decode(&embedded::region(&image).with_context(reading)?).with_context(reading)?;
     let site = payload.site().with_context(reading)?;
     let site_toml = diagnostics::without_secrets(&payload.site_toml).with_context(reading)?;
-    Ok(SiteReport { build_id: payload.build_id, site, site_toml })
+    Ok(SiteReport {
+        build_id: payload.build_id,
+        site,
+        site_toml,
+    })
 }
 
 /// Runs all probes on the image at `path`, with the packages in `folders` added and the programs in `without`
@@ -69,8 +74,9 @@ pub fn inspect(
     let mut original = Original::open(path)?;
     let given = packages::given(mem::take(&mut original.added), folders)?;
     let image = &original.image;
-    let other_version =
-        OtherVersion::of(path).filter(|other| !other.is_buildable).map(|other| other.sentence);
+    let other_version = OtherVersion::of(path)
+        .filter(|other| !other.is_buildable)
+        .map(|other| other.sentence);
 
     let mut phase = progress.phase("hash", original.size());
     let (sha256, zeros) = original.hash(interrupt, &mut phase)?;
@@ -78,9 +84,16 @@ pub fn inspect(
 
     let mut probes = vec![probes::checksum(&sha256, wanted)];
     if let Some(sentence) = &other_version {
-        probes.push(Finding { probe: 1, name: "layout", level: Level::Fatal, found: sentence.clone() });
+        probes.push(Finding {
+            probe: 1,
+            name: "layout",
+            level: Level::Fatal,
+            found: sentence.clone(),
+        });
     } else {
-        probes.push(probes::storage::to_be_built(Selection::for_image(image, &given, without)));
+        probes.push(probes::storage::to_be_built(Selection::for_image(
+            image, &given, without,
+        )));
         probes.extend(probes::survey(image, Some(given)).findings);
         probes.push(probes::whole(image, &zeros, interrupt));
     }
@@ -104,7 +117,12 @@ impl Report {
         if self.usable {
             return Ok(());
         }
-        let fatal = || format!("{} can't be used, the reasons are marked FATAL", path.display());
+        let fatal = || {
+            format!(
+                "{} can't be used, the reasons are marked FATAL",
+                path.display()
+            )
+        };
         Err(Class::BadInput.error(self.other_version.clone().unwrap_or_else(fatal)))
     }
 
@@ -116,9 +134,17 @@ impl Report {
                 Level::Note => "note",
                 Level::Fatal => "FATAL",
             };
-            format!("{level:>5}  {:>2} {}: {}\n", finding.probe, finding.name, finding.found)
+            format!(
+                "{level:>5}  {:>2} {}: {}\n",
+                finding.probe, finding.name, finding.found
+            )
         };
         let lines: String = self.probes.iter().map(line).collect();
-        lines + if self.usable { "usable\n" } else { "not usable\n" }
+        lines
+            + if self.usable {
+                "usable\n"
+            } else {
+                "not usable\n"
+            }
     }
 }

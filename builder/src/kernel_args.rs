@@ -11,7 +11,10 @@ const LONGEST: usize = 2047;
 /// Names before the `=` that would keep the installation from starting or from running unattended, and why.
 const HARMFUL: [(&str, &str); 7] = [
     ("root", "the installer would look for its own files there"),
-    ("lvm2root", "the installer would look for its own files there"),
+    (
+        "lvm2root",
+        "the installer would look for its own files there",
+    ),
     ("initrd", "the boot menu names it already"),
     ("init", "another program than the installer would start"),
     ("rdinit", "another program than the installer would start"),
@@ -22,7 +25,11 @@ const HARMFUL: [(&str, &str); 7] = [
 /// One argument as it was typed; the error says what is wrong with it.
 pub fn parse(text: &str) -> Result<String, String> {
     let name = text.split('=').next().unwrap_or_default();
-    let refuse = |why: &str| Err(format!("{why}, wanted one argument of the kernel, such as console=ttyS1"));
+    let refuse = |why: &str| {
+        Err(format!(
+            "{why}, wanted one argument of the kernel, such as console=ttyS1"
+        ))
+    };
     if name.is_empty() {
         return refuse("found no name");
     }
@@ -66,7 +73,14 @@ mod tests {
 
     #[test]
     fn what_would_stop_an_unattended_installation_is_refused_with_the_reason() {
-        for good in ["console=ttyS1,115200n8", "nomodeset", "x=a=b", "pci=noacpi", "roots=1", "ext4"] {
+        for good in [
+            "console=ttyS1,115200n8",
+            "nomodeset",
+            "x=a=b",
+            "pci=noacpi",
+            "roots=1",
+            "ext4",
+        ] {
             assert_eq!(parse(good).as_deref(), Ok(good));
         }
         for (bad, wanted) in [
@@ -85,7 +99,10 @@ mod tests {
             ("cias.countdown=0", "the installer's own"),
         ] {
             let error = parse(bad).unwrap_err();
-            assert!(error.contains(wanted) && error.contains("wanted"), "{bad:?}: {error}");
+            assert!(
+                error.contains(wanted) && error.contains("wanted"),
+                "{bad:?}: {error}"
+            );
         }
     }
 
@@ -93,7 +110,12 @@ mod tests {
     fn a_line_is_as_long_as_the_kernel_keeps() {
         let room = LONGEST - "BOOT_IMAGE=linux26 ".len();
         assert!(fits("linux26", &"a".repeat(room)).is_ok());
-        let error = fits("linux26", &"a".repeat(room + 1)).unwrap_err().to_string();
-        assert!(error.contains("has 2048 characters") && error.contains("--kernel-arg"), "{error}");
+        let error = fits("linux26", &"a".repeat(room + 1))
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("has 2048 characters") && error.contains("--kernel-arg"),
+            "{error}"
+        );
     }
 }

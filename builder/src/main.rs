@@ -69,7 +69,12 @@ fn run_build(args: BuildArgs) -> Result<()> {
     if args.json {
         return output::json(&report);
     }
-    let build::Report { out, bytes, build_id, .. } = &report;
+    let build::Report {
+        out,
+        bytes,
+        build_id,
+        ..
+    } = &report;
     let packages = match report.packages {
         0 if request.packages.is_empty() => String::new(),
         count => format!("packages added: {count}, "),
@@ -97,7 +102,11 @@ fn run_inspect(args: &InspectArgs) -> Result<()> {
         Inspection::Verify(iso, site) => run_audit(args, iso, site),
         Inspection::Site(iso) => {
             let report = inspect::site(iso)?;
-            if args.json { output::json(&report) } else { output::text(&report.site_toml) }
+            if args.json {
+                output::json(&report)
+            } else {
+                output::text(&report.site_toml)
+            }
         }
     }
 }
@@ -126,13 +135,21 @@ fn run_audit(args: &InspectArgs, iso: &Path, site: Option<&Path>) -> Result<()> 
     let interrupt = Interrupt::install()?;
     let report = interrupt.at_once(|| {
         let loaded = site.map(site::load).transpose()?;
-        let key = loaded.as_ref().map(|loaded| loaded.site.secrets.key.as_str());
+        let key = loaded
+            .as_ref()
+            .map(|loaded| loaded.site.secrets.key.as_str());
         audit::audit(iso, key, Progress::new(), &interrupt)
     })?;
     if args.json {
         return output::json(&report);
     }
-    let audit::Report { build_id, builder, added, vendor_files, .. } = &report;
+    let audit::Report {
+        build_id,
+        builder,
+        added,
+        vendor_files,
+        ..
+    } = &report;
     output::text(&format!(
         "{}: intact, build {build_id} of {builder}, {added} files added to {vendor_files} of the vendor's\n",
         iso.display()

@@ -118,9 +118,17 @@ impl Manifest {
             path: added.path.clone(),
             mode: format!("{:04o}", added.mode),
             bytes: added.size(),
-            sha256: (!added.of_site).then(|| added.sha256.get_or_init(|| hash_bytes(&added.bytes)).clone()),
+            sha256: (!added.of_site).then(|| {
+                added
+                    .sha256
+                    .get_or_init(|| hash_bytes(&added.bytes))
+                    .clone()
+            }),
         };
-        let moved = |moved: &Moved| MovedRecord { from: moved.from.clone(), to: moved.to.clone() };
+        let moved = |moved: &Moved| MovedRecord {
+            from: moved.from.clone(),
+            to: moved.to.clone(),
+        };
         Self {
             format: FORMAT,
             builder: BUILDER.into(),
@@ -136,9 +144,15 @@ impl Manifest {
 
     /// Parses the manifest. Comparing `bytes` with the hash in the site region is up to the caller.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self> {
-        let other =
-            || Class::BadInput.error(format!("{PATH} is of another version of cias-builder; use that one"));
-        serde_json::from_slice(bytes).ok().filter(|found: &Self| found.format == FORMAT).ok_or_else(other)
+        let other = || {
+            Class::BadInput.error(format!(
+                "{PATH} is of another version of cias-builder; use that one"
+            ))
+        };
+        serde_json::from_slice(bytes)
+            .ok()
+            .filter(|found: &Self| found.format == FORMAT)
+            .ok_or_else(other)
     }
 
     /// The plan that the file describes, without contents.
@@ -150,8 +164,14 @@ impl Manifest {
             plan.add(&file.path, mode, Vec::new());
         }
         plan.add(PATH, 0o644, Vec::new());
-        plan.moved =
-            self.moved.iter().map(|moved| Moved { from: moved.from.clone(), to: moved.to.clone() }).collect();
+        plan.moved = self
+            .moved
+            .iter()
+            .map(|moved| Moved {
+                from: moved.from.clone(),
+                to: moved.to.clone(),
+            })
+            .collect();
         Ok(plan)
     }
 

@@ -22,9 +22,9 @@ pub struct NodeProgramArgs {
 pub fn node_program(args: &NodeProgramArgs) -> Result<()> {
     let shown = args.out.display();
     if !args.force && args.out.symlink_metadata().is_ok() {
-        return Err(
-            Class::Refused.error(format!("{shown} exists; choose another name, or replace it with --force"))
-        );
+        return Err(Class::Refused.error(format!(
+            "{shown} exists; choose another name, or replace it with --force"
+        )));
     }
     files::write(&args.out, binary::load(None)?, 0o755)?;
     output::text(&format!(

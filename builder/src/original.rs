@@ -44,14 +44,34 @@ impl Original {
         let (path, file) = (path.to_owned(), image.source());
         if image.get(manifest::PATH).is_none() {
             let (added, kernel_args) = (Vec::new(), Vec::new());
-            return Ok(Self { image, taken_out: None, added, kernel_args, gateway: None, path, file });
+            return Ok(Self {
+                image,
+                taken_out: None,
+                added,
+                kernel_args,
+                gateway: None,
+                path,
+                file,
+            });
         }
         let taking = || format!("taking the vendor's ISO out of {}", path.display());
         let (vendor, manifest) = inside(&image).with_context(taking)?;
         let added = added(&image, &vendor).with_context(taking)?;
-        let Manifest { source, kernel_args, .. } = manifest;
+        let Manifest {
+            source,
+            kernel_args,
+            ..
+        } = manifest;
         let gateway = Archive::on(&image, &path);
-        Ok(Self { image: vendor, taken_out: Some(source.sha256), added, kernel_args, gateway, path, file })
+        Ok(Self {
+            image: vendor,
+            taken_out: Some(source.sha256),
+            added,
+            kernel_args,
+            gateway,
+            path,
+            file,
+        })
     }
 
     /// Length of the file or drive that was opened.
@@ -63,13 +83,18 @@ impl Original {
     pub fn hash(&self, interrupt: &Interrupt, phase: &mut Phase) -> Result<(String, Zeros)> {
         let mut zeros = Zeros::default();
         let mut stream = Stream::new(self.file.as_ref());
-        let (sha256, _) = copy::hash_and_show(&mut stream, |bytes| zeros.update(bytes), interrupt, phase)?;
+        let (sha256, _) =
+            copy::hash_and_show(&mut stream, |bytes| zeros.update(bytes), interrupt, phase)?;
         Ok((sha256, zeros))
     }
 
     /// Refuses an image that was taken out of a built one and whose SHA-256 has changed since that build.
     pub fn is_as_it_was(&self, sha256: &str) -> Result<()> {
-        if self.taken_out.as_ref().is_none_or(|wanted| wanted == sha256) {
+        if self
+            .taken_out
+            .as_ref()
+            .is_none_or(|wanted| wanted == sha256)
+        {
             return Ok(());
         }
         let path = &self.path;
@@ -88,8 +113,9 @@ impl Original {
             return Ok(());
         }
         let shown = self.path.display();
-        Err(Class::BadInput
-            .error(format!("{shown} had {before} bytes and now has {now}; let whatever writes it finish")))
+        Err(Class::BadInput.error(format!(
+            "{shown} had {before} bytes and now has {now}; let whatever writes it finish"
+        )))
     }
 }
 
@@ -100,8 +126,12 @@ fn inside(image: &Image) -> Result<(Image, Manifest)> {
     };
     let manifest = Manifest::from_bytes(&read(manifest::PATH, manifest::LIMIT)?)?;
     let sectors = read(manifest::VENDOR_SECTORS, manifest::KEPT_LIMIT)?;
-    let vendor =
-        Vendor::new(Shared(image.source()), manifest.source.bytes, &manifest.vendor_sectors, &sectors)?;
+    let vendor = Vendor::new(
+        Shared(image.source()),
+        manifest.source.bytes,
+        &manifest.vendor_sectors,
+        &sectors,
+    )?;
     Ok((Image::from_source(Box::new(vendor))?, manifest))
 }
 
@@ -111,16 +141,24 @@ fn added(made: &Image, vendor: &Image) -> Result<Vec<Found>> {
     for entry in made.children(PACKAGES) {
         let path = PathBuf::from(&entry.path);
         // The vendor's files stay where they are; an added one may have the name of one that it replaced.
-        let is_vendors = vendor.get(&entry.path).is_some_and(|own| own.extents == entry.extents);
+        let is_vendors = vendor
+            .get(&entry.path)
+            .is_some_and(|own| own.extents == entry.extents);
         if is_vendors || !is_package(&path) {
             continue;
         }
         let deb = made.read(entry, MAX_PACKAGE)?;
         let control = read::control(&entry.path, &deb)?;
         let name = control.field("Package");
-        let is_shipped = ShippedPackage::ALL.iter().any(|package| package.name() == name);
+        let is_shipped = ShippedPackage::ALL
+            .iter()
+            .any(|package| package.name() == name);
         if name != firstboot_package::NAME && !is_shipped {
-            found.push(Found { file: entry.name().to_owned(), path, deb });
+            found.push(Found {
+                file: entry.name().to_owned(),
+                path,
+                deb,
+            });
         }
     }
     Ok(found)

@@ -32,12 +32,30 @@ const OUR_XINIT: &str = include_str!("../../preseed/xinit");
 const OUR_INTERFACES: &str = include_str!("../../preseed/interfaces");
 /// The front end: it replaces Gtk3 and answers the vendor's installer.
 const PERL: [(&str, &str); 6] = [
-    ("/cias/perl/Gtk3.pm", include_str!("../../preseed/perl/Gtk3.pm")),
-    ("/cias/perl/Gtk3/Answers.pm", include_str!("../../preseed/perl/Gtk3/Answers.pm")),
-    ("/cias/perl/Gtk3/Overrides.pm", include_str!("../../preseed/perl/Gtk3/Overrides.pm")),
-    ("/cias/perl/Gtk3/Report.pm", include_str!("../../preseed/perl/Gtk3/Report.pm")),
-    ("/cias/perl/Gtk3/WebKit.pm", include_str!("../../preseed/perl/Gtk3/WebKit.pm")),
-    ("/cias/perl/Gtk3/Widgets.pm", include_str!("../../preseed/perl/Gtk3/Widgets.pm")),
+    (
+        "/cias/perl/Gtk3.pm",
+        include_str!("../../preseed/perl/Gtk3.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/Answers.pm",
+        include_str!("../../preseed/perl/Gtk3/Answers.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/Overrides.pm",
+        include_str!("../../preseed/perl/Gtk3/Overrides.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/Report.pm",
+        include_str!("../../preseed/perl/Gtk3/Report.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/WebKit.pm",
+        include_str!("../../preseed/perl/Gtk3/WebKit.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/Widgets.pm",
+        include_str!("../../preseed/perl/Gtk3/Widgets.pm"),
+    ),
 ];
 
 /// A file that is added.
@@ -60,7 +78,9 @@ pub struct Added {
 impl Added {
     /// The length of its content.
     pub fn size(&self) -> u64 {
-        self.archive.as_ref().map_or(self.bytes.len() as u64, |archive| archive.bytes)
+        self.archive
+            .as_ref()
+            .map_or(self.bytes.len() as u64, |archive| archive.bytes)
     }
 
     /// Its content.
@@ -115,18 +135,26 @@ pub struct BootFiles {
 impl BootFiles {
     /// Absolute path of a file that the menu names.
     pub fn resolve(&self, name: &str) -> String {
-        if name.starts_with('/') { name.to_owned() } else { format!("{}/{name}", self.folder) }
+        if name.starts_with('/') {
+            name.to_owned()
+        } else {
+            format!("{}/{name}", self.folder)
+        }
     }
 }
 
 /// Finds isolinux and its menu: the loader from the boot catalog, the menu where isolinux looks for it.
 pub fn boot_files(image: &Image) -> Result<BootFiles> {
     let refuse = |what: String| {
-        Class::BadInput
-            .error(format!("{what}; wanted an ISO that boots by isolinux, use the Proxmox VE 3.2 ISO"))
+        Class::BadInput.error(format!(
+            "{what}; wanted an ISO that boots by isolinux, use the Proxmox VE 3.2 ISO"
+        ))
     };
-    let catalog =
-        image.volume().boot.as_ref().ok_or_else(|| refuse("the image has no boot catalog".into()))?;
+    let catalog = image
+        .volume()
+        .boot
+        .as_ref()
+        .ok_or_else(|| refuse("the image has no boot catalog".into()))?;
     let loader = catalog
         .images
         .iter()
@@ -134,17 +162,27 @@ pub fn boot_files(image: &Image) -> Result<BootFiles> {
         .find_map(|boot| {
             image.entries().find(|entry| {
                 entry.kind == Kind::File
-                    && entry.extents.first().is_some_and(|extent| extent.block == boot.block)
+                    && entry
+                        .extents
+                        .first()
+                        .is_some_and(|extent| extent.block == boot.block)
             })
         })
         .ok_or_else(|| refuse("the boot catalog names no file of the image".into()))?;
-    let own = loader.path.rsplit_once('/').map_or("", |(folder, _)| folder);
+    let own = loader
+        .path
+        .rsplit_once('/')
+        .map_or("", |(folder, _)| folder);
     [own, "/boot/isolinux", "/isolinux", ""]
         .into_iter()
         .find_map(|folder| image.get(&format!("{folder}/{MENU}")))
         .map(|menu| BootFiles {
             loader: loader.path.clone(),
-            folder: menu.path.rsplit_once('/').map_or("", |(folder, _)| folder).to_owned(),
+            folder: menu
+                .path
+                .rsplit_once('/')
+                .map_or("", |(folder, _)| folder)
+                .to_owned(),
             menu: menu.path.clone(),
         })
         .ok_or_else(|| refuse(format!("found no {MENU} beside {}", loader.path)))
@@ -154,7 +192,9 @@ pub fn boot_files(image: &Image) -> Result<BootFiles> {
 pub fn menu_text(image: &Image, path: &str) -> Result<String> {
     let entry = image.get(path).context("finding the boot menu")?;
     String::from_utf8(image.read(entry, MAX_MENU)?).map_err(|_| {
-        Class::BadInput.error(format!("{path} is no UTF-8 text; use the vendor's unchanged ISO"))
+        Class::BadInput.error(format!(
+            "{path} is no UTF-8 text; use the vendor's unchanged ISO"
+        ))
     })
 }
 
@@ -178,10 +218,18 @@ pub fn changes(image: &Image, boot: &BootFiles, additions: Additions) -> Result<
             "the image has a folder {FOLDER} already, so it was made by cias-builder; use the vendor's ISO"
         )));
     }
-    let Additions { binary, debs, outdated, kernel_args } = additions;
+    let Additions {
+        binary,
+        debs,
+        outdated,
+        kernel_args,
+    } = additions;
     let screen = Screen::new(image, boot)?;
     let menu = bootmenu::render(&screen.menu, &kernel_args)?;
-    let mut plan = Plan { kernel_args, ..Plan::default() };
+    let mut plan = Plan {
+        kernel_args,
+        ..Plan::default()
+    };
     plan.replace(image, XINIT, 0o755, OUR_XINIT.into())?;
     plan.replace(image, INTERFACES, 0o644, OUR_INTERFACES.into())?;
     plan.replace(image, &boot.menu, 0o644, menu.into_bytes())?;
@@ -210,7 +258,13 @@ pub fn changes(image: &Image, boot: &BootFiles, additions: Additions) -> Result<
 impl Plan {
     /// Adds a file.
     pub fn add(&mut self, path: &str, mode: u32, bytes: Vec<u8>) {
-        self.added.push(Added { path: path.to_owned(), mode, bytes, of_site: false, ..Added::default() });
+        self.added.push(Added {
+            path: path.to_owned(),
+            mode,
+            bytes,
+            of_site: false,
+            ..Added::default()
+        });
     }
 
     /// Puts files in the place of those that were blank until now.
@@ -241,7 +295,10 @@ impl Plan {
                 "wanted {path} and no {to} on the image, found otherwise; use the vendor's unchanged ISO"
             )));
         }
-        self.moved.push(Moved { from: path.to_owned(), to });
+        self.moved.push(Moved {
+            from: path.to_owned(),
+            to,
+        });
         Ok(())
     }
 
@@ -269,7 +326,10 @@ impl Plan {
 /// volume (padding, a backup GPT). File data in either would be lost, so it is refused.
 pub fn overwritten(image: &Image) -> Result<Vec<Range>> {
     let end = u64::from(image.volume().blocks) * BLOCK;
-    let tail = Range { offset: end, bytes: image.size().saturating_sub(end) };
+    let tail = Range {
+        offset: end,
+        bytes: image.size().saturating_sub(end),
+    };
     if tail.bytes > MAX_TAIL {
         return Err(Class::BadInput.error(format!(
             "{} bytes follow the end of the volume, wanted at most {MAX_TAIL}; use the vendor's unchanged ISO",
@@ -287,8 +347,15 @@ pub fn overwritten(image: &Image) -> Result<Vec<Range>> {
             }
         }
     }
-    let head = Range { offset: 0, bytes: HEAD };
-    Ok(if tail.bytes == 0 { vec![head] } else { vec![head, tail] })
+    let head = Range {
+        offset: 0,
+        bytes: HEAD,
+    };
+    Ok(if tail.bytes == 0 {
+        vec![head]
+    } else {
+        vec![head, tail]
+    })
 }
 
 #[cfg(test)]
@@ -302,7 +369,12 @@ mod tests {
             .into_iter()
             .map(Result::unwrap)
             .filter(|entry| entry.file_type().is_file())
-            .map(|entry| format!("/cias/perl/{}", entry.path().strip_prefix(&folder).unwrap().display()))
+            .map(|entry| {
+                format!(
+                    "/cias/perl/{}",
+                    entry.path().strip_prefix(&folder).unwrap().display()
+                )
+            })
             .collect();
         found.sort();
         assert_eq!(found, PERL.map(|(path, _)| path));

@@ -13,7 +13,9 @@ pub struct Progress {
 impl Progress {
     /// Bars if stderr is a terminal.
     pub fn new() -> Self {
-        Self { terminal: std::io::stderr().is_terminal() }
+        Self {
+            terminal: std::io::stderr().is_terminal(),
+        }
     }
 
     /// Starts a phase of `bytes` bytes.
@@ -23,11 +25,19 @@ impl Progress {
         } else {
             ProgressBar::hidden()
         };
-        if let Ok(style) = ProgressStyle::with_template("{msg:>8} [{bar:40}] {bytes}/{total_bytes} {eta}") {
+        if let Ok(style) =
+            ProgressStyle::with_template("{msg:>8} [{bar:40}] {bytes}/{total_bytes} {eta}")
+        {
             bar.set_style(style.progress_chars("=> "));
         }
         bar.set_message(name);
-        Phase { name, bar, started: Instant::now(), bytes: 0, plain: !self.terminal }
+        Phase {
+            name,
+            bar,
+            started: Instant::now(),
+            bytes: 0,
+            plain: !self.terminal,
+        }
     }
 }
 
@@ -51,7 +61,13 @@ impl Phase {
     /// A phase that shows nothing, for work that runs during another one.
     pub fn silent() -> Self {
         let (name, bar) = ("", ProgressBar::hidden());
-        Self { name, bar, started: Instant::now(), bytes: 0, plain: false }
+        Self {
+            name,
+            bar,
+            started: Instant::now(),
+            bytes: 0,
+            plain: false,
+        }
     }
 
     /// Counts `bytes` more.
@@ -65,7 +81,11 @@ impl Phase {
         self.bar.finish_and_clear();
         if self.plain {
             let seconds = self.started.elapsed().as_secs_f32();
-            eprintln!("{}: {:.1} MiB in {seconds:.1} s", self.name, mebibytes(self.bytes));
+            eprintln!(
+                "{}: {:.1} MiB in {seconds:.1} s",
+                self.name,
+                mebibytes(self.bytes)
+            );
         }
     }
 }

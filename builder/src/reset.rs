@@ -44,7 +44,11 @@ struct Report {
 /// Writes the vendor's image. Whatever is there already stays until all of it is written and compared.
 pub fn reset(args: &ResetArgs) -> Result<()> {
     let out = args.out.as_deref().unwrap_or(&args.iso);
-    let (is_stream, progress, interrupt) = (stream::is_meant(out), Progress::new(), Interrupt::install()?);
+    let (is_stream, progress, interrupt) = (
+        stream::is_meant(out),
+        Progress::new(),
+        Interrupt::install()?,
+    );
     // Without --out the image itself is what is replaced.
     let replaces = args.force || args.out.is_none();
     let original = interrupt.at_once(|| {
@@ -60,7 +64,11 @@ pub fn reset(args: &ResetArgs) -> Result<()> {
         work.finish(out, replaces, progress, &interrupt)?;
         Ok(sha256)
     })?;
-    let report = Report { out: out.display().to_string(), bytes: original.image.size(), sha256 };
+    let report = Report {
+        out: out.display().to_string(),
+        bytes: original.image.size(),
+        sha256,
+    };
     if args.json {
         return output::json(&report);
     }
@@ -85,7 +93,12 @@ fn open(path: &Path) -> Result<Original> {
 }
 
 /// Copies the vendor's image into the workplace. It must be what it was when the image was built from it.
-fn write(original: &Original, work: &Workplace, progress: Progress, interrupt: &Interrupt) -> Result<String> {
+fn write(
+    original: &Original,
+    work: &Workplace,
+    progress: Progress,
+    interrupt: &Interrupt,
+) -> Result<String> {
     let source = original.image.source();
     let mut phase = progress.phase("copy", original.image.size());
     let mut stream = Stream::new(source.as_ref());

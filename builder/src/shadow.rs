@@ -28,11 +28,20 @@ impl Shadow {
     /// Makes one of `image` at `path`.
     pub fn new(image: &Image, path: &Path) -> Result<Self> {
         let making = || format!("making {}", path.display());
-        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path);
         let file = file.with_context(making)?;
         file.set_len(image.size()).with_context(making)?;
         let end = u64::from(image.volume().blocks) * BLOCK;
-        let shadow = Self { file, path: path.to_owned(), end };
+        let shadow = Self {
+            file,
+            path: path.to_owned(),
+            end,
+        };
         let mut at = 0;
         for stretch in sums::stretches(image)? {
             shadow.put(image, at, stretch.start as u64)?;
@@ -52,7 +61,9 @@ impl Shadow {
         while at < end {
             let length = STEP.min(end - at);
             let bytes = image.raw(at, length, STEP)?;
-            self.file.write_all_at(&bytes, at).with_context(|| format!("writing {}", self.path.display()))?;
+            self.file
+                .write_all_at(&bytes, at)
+                .with_context(|| format!("writing {}", self.path.display()))?;
             at += length;
         }
         Ok(())
@@ -82,7 +93,11 @@ fn read_part(image: &Image, entry: &Entry) -> Option<(u64, u64)> {
     let extent = entry.extents.first().filter(|_| entry.kind == Kind::File)?;
     let catalog = image.volume().boot.as_ref();
     let boots = catalog.is_some_and(|catalog| {
-        catalog.block == extent.block || catalog.images.iter().any(|image| image.block == extent.block)
+        catalog.block == extent.block
+            || catalog
+                .images
+                .iter()
+                .any(|image| image.block == extent.block)
     });
     let bytes = match (boots, entry.zisofs) {
         (true, _) => extent.bytes,
@@ -96,8 +111,13 @@ fn read_part(image: &Image, entry: &Entry) -> Option<(u64, u64)> {
 pub fn replace(made: &Image, file: &File, added: &Added) -> Result<()> {
     let path = &added.path;
     let entry = made.get(path).with_context(|| format!("finding {path}"))?;
-    let [extent] = entry.extents[..] else { bail!("{path} lies in several pieces") };
-    ensure!(extent.bytes == added.bytes.len() as u64, "{path} has another length than was planned");
+    let [extent] = entry.extents[..] else {
+        bail!("{path} lies in several pieces")
+    };
+    ensure!(
+        extent.bytes == added.bytes.len() as u64,
+        "{path} has another length than was planned"
+    );
     file.write_all_at(&added.bytes, u64::from(extent.block) * BLOCK)
         .with_context(|| format!("writing {path}"))
 }

@@ -24,8 +24,9 @@ pub fn is_meant(out: &Path) -> bool {
 
 /// Refuses a terminal, which an image would only upset, and JSON in the same place.
 pub fn check(json: bool) -> Result<()> {
-    let refuse =
-        |what: &str| Err(Class::Usage.error(format!("--out - sends the ISO to standard output, {what}")));
+    let refuse = |what: &str| {
+        Err(Class::Usage.error(format!("--out - sends the ISO to standard output, {what}")))
+    };
     if json {
         return refuse("where the result of --json would go, too; leave one of them out");
     }
@@ -47,8 +48,14 @@ pub fn folder() -> PathBuf {
 /// Sends all of `image`. A signal ends this at once, also while the reader takes nothing.
 pub fn send(image: &File, progress: Progress, interrupt: &Interrupt) -> Result<()> {
     let sending = "sending the image to standard output";
-    let out = std::io::stdout().as_fd().try_clone_to_owned().context(sending)?;
-    let (image, size) = (image.try_clone().context(sending)?, image.metadata().context(sending)?.len());
+    let out = std::io::stdout()
+        .as_fd()
+        .try_clone_to_owned()
+        .context(sending)?;
+    let (image, size) = (
+        image.try_clone().context(sending)?,
+        image.metadata().context(sending)?.len(),
+    );
     let (ended, wait) = mpsc::channel();
     let stopped = (ended.clone(), interrupt.clone());
     interrupt.stop().when_asked(move || {
@@ -62,7 +69,9 @@ pub fn send(image: &File, progress: Progress, interrupt: &Interrupt) -> Result<(
         phase.done();
         let _ = ended.send(sent);
     });
-    wait.recv().map_err(|_| anyhow!("the thread that sends panicked"))?.context(sending)
+    wait.recv()
+        .map_err(|_| anyhow!("the thread that sends panicked"))?
+        .context(sending)
 }
 
 fn copy(image: &File, size: u64, out: &mut impl Write, mut count: impl FnMut(u64)) -> Result<()> {
@@ -71,10 +80,11 @@ fn copy(image: &File, size: u64, out: &mut impl Write, mut count: impl FnMut(u64
     while at < size {
         let step = usize::try_from(size - at).unwrap_or(STEP).min(STEP);
         image.read_exact_at(&mut buffer[..step], at)?;
-        out.write_all(&buffer[..step]).map_err(|error| match error.kind() {
-            ErrorKind::BrokenPipe => anyhow!("its reader ended before the image did"),
-            _ => error.into(),
-        })?;
+        out.write_all(&buffer[..step])
+            .map_err(|error| match error.kind() {
+                ErrorKind::BrokenPipe => anyhow!("its reader ended before the image did"),
+                _ => error.into(),
+            })?;
         at += step as u64;
         count(step as u64);
     }

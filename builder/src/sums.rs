@@ -33,7 +33,10 @@ pub fn stretches(image: &Image) -> Result<Vec<Range<usize>>> {
 }
 
 fn places(entry: &Entry) -> Result<Vec<Range<usize>>, std::num::TryFromIntError> {
-    let extents = entry.extents.iter().filter(|extent| entry.kind == Kind::File && extent.bytes > 0);
+    let extents = entry
+        .extents
+        .iter()
+        .filter(|extent| entry.kind == Kind::File && extent.bytes > 0);
     extents
         .map(|extent| {
             let start = u64::from(extent.block) * BLOCK;
@@ -65,7 +68,11 @@ fn installed(image: &Image, sum: impl Fn(&Entry) -> Result<u32>) -> Result<Vec<V
     };
     let record = |entry: &Entry| {
         let crc32 = format!("{:08x}", sum(entry)?);
-        Ok(VendorFile { path: entry.path.clone(), bytes: entry.size(), crc32 })
+        Ok(VendorFile {
+            path: entry.path.clone(),
+            bytes: entry.size(),
+            crc32,
+        })
     };
     image.entries().filter(is_read).map(record).collect()
 }
@@ -87,15 +94,25 @@ pub struct Sums {
 impl Sums {
     /// Starts at the first byte of the image.
     pub fn new(stretches: Vec<Range<usize>>) -> Self {
-        Self { stretches, at: 0, current: crc32fast::Hasher::new(), done: Vec::new() }
+        Self {
+            stretches,
+            at: 0,
+            current: crc32fast::Hasher::new(),
+            done: Vec::new(),
+        }
     }
 
     /// The next bytes of the image.
     pub fn update(&mut self, bytes: &[u8]) {
         let end = self.at + bytes.len();
-        while let Some(stretch) = self.stretches.get(self.done.len()).filter(|stretch| stretch.start < end) {
+        while let Some(stretch) = self
+            .stretches
+            .get(self.done.len())
+            .filter(|stretch| stretch.start < end)
+        {
             let from = stretch.start.saturating_sub(self.at);
-            self.current.update(&bytes[from..stretch.end.min(end) - self.at]);
+            self.current
+                .update(&bytes[from..stretch.end.min(end) - self.at]);
             if stretch.end > end {
                 break;
             }
@@ -116,8 +133,13 @@ impl Sums {
     /// The sum of a file that is stored uncompressed and in one piece.
     fn of(&self, entry: &Entry) -> Option<u32> {
         let places = places(entry).ok().filter(|_| entry.zisofs.is_none())?;
-        let [place] = places.as_slice() else { return None };
-        let at = self.stretches.binary_search_by_key(&place.start, |stretch| stretch.start).ok()?;
+        let [place] = places.as_slice() else {
+            return None;
+        };
+        let at = self
+            .stretches
+            .binary_search_by_key(&place.start, |stretch| stretch.start)
+            .ok()?;
         self.stretches.get(at).filter(|stretch| *stretch == place)?;
         self.done.get(at).copied()
     }
@@ -137,10 +159,17 @@ impl Sums {
             .filter_map(|((found, wanted), stretch)| (found != wanted).then_some(stretch))
             .collect();
         let touched = |place: &Range<usize>| {
-            stretches.iter().any(|stretch| place.start < stretch.end && stretch.start < place.end)
+            stretches
+                .iter()
+                .any(|stretch| place.start < stretch.end && stretch.start < place.end)
         };
-        let lies_there = |entry: &&Entry| places(entry).is_ok_and(|places| places.iter().any(touched));
-        image.entries().filter(lies_there).map(|entry| entry.path.as_str()).collect()
+        let lies_there =
+            |entry: &&Entry| places(entry).is_ok_and(|places| places.iter().any(touched));
+        image
+            .entries()
+            .filter(lies_there)
+            .map(|entry| entry.path.as_str())
+            .collect()
     }
 }
 

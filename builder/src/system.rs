@@ -44,18 +44,26 @@ pub struct System {
 impl System {
     /// Reads it from the vendor's image.
     pub fn read(image: &Image) -> Result<Self> {
-        let base =
-            image.get(BASE).ok_or_else(|| Class::BadInput.error(format!("the image has no {BASE}")))?;
+        let base = image
+            .get(BASE)
+            .ok_or_else(|| Class::BadInput.error(format!("the image has no {BASE}")))?;
         let base = match base.zisofs {
             None => closure::base_status_in(image.stored(base))?,
             Some(_) => closure::base_status(image.reader(base)?)?,
         };
         let image = image
             .children(PACKAGES)
-            .filter(|entry| Path::new(&entry.path).extension().is_some_and(|extension| extension == "deb"))
+            .filter(|entry| {
+                Path::new(&entry.path)
+                    .extension()
+                    .is_some_and(|extension| extension == "deb")
+            })
             .map(|entry| {
                 let control = control_of(&entry.path, image.reader(entry)?)?;
-                Ok(Unpacked { file: entry.name().to_owned(), control })
+                Ok(Unpacked {
+                    file: entry.name().to_owned(),
+                    control,
+                })
             })
             .collect::<Result<_>>()?;
         Ok(Self { base, image })
@@ -63,8 +71,12 @@ impl System {
 
     /// The packages by name, as installed in the end: those on the image replace those of the base system.
     pub fn installed(&self) -> BTreeMap<&str, &Paragraph> {
-        let all = self.base.iter().chain(self.image.iter().map(|package| &package.control));
-        all.map(|package| (package.field("Package"), package)).collect()
+        let all = self
+            .base
+            .iter()
+            .chain(self.image.iter().map(|package| &package.control));
+        all.map(|package| (package.field("Package"), package))
+            .collect()
     }
 
     /// dpkg's status file with these packages.
@@ -95,7 +107,13 @@ mod tests {
             "Package: a\nVersion: 1\nDepends: b,\n c (>= 2)\nMaintainer: x\n\nPackage: d\nVersion: 1\n",
         );
         let control = parse("Package: d\nVersion: 2\nArchitecture: all\n").remove(0);
-        let system = System { base, image: vec![Unpacked { file: "d_2_all.deb".into(), control }] };
+        let system = System {
+            base,
+            image: vec![Unpacked {
+                file: "d_2_all.deb".into(),
+                control,
+            }],
+        };
         let status = "Package: a\nStatus: install ok installed\nVersion: 1\nDepends: b,\n c (>= 2)\n\n\
                       Package: d\nStatus: install ok installed\nVersion: 2\nArchitecture: all\n\n";
         assert_eq!(system.status(), status);

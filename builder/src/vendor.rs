@@ -38,16 +38,29 @@ impl Vendor {
         let mut pieces = Vec::new();
         for range in ranges {
             let bytes = usize::try_from(range.bytes).context("sizing the kept bytes")?;
-            let inside = range.offset.checked_add(range.bytes).is_some_and(|end| end <= size);
-            ensure!(inside && bytes <= rest.len(), "the kept bytes do not fit the vendor's image");
+            let inside = range
+                .offset
+                .checked_add(range.bytes)
+                .is_some_and(|end| end <= size);
+            ensure!(
+                inside && bytes <= rest.len(),
+                "the kept bytes do not fit the vendor's image"
+            );
             let (piece, behind) = rest.split_at(bytes);
             pieces.push((*range, piece.to_vec()));
             rest = behind;
         }
-        ensure!(rest.is_empty(), "more bytes were kept than there are places for");
+        ensure!(
+            rest.is_empty(),
+            "more bytes were kept than there are places for"
+        );
         let there = made.size().saturating_add(kept.len() as u64);
         ensure!(size <= there, "the image is smaller than the vendor's");
-        Ok(Self { made, size, kept: pieces.into() })
+        Ok(Self {
+            made,
+            size,
+            kept: pieces.into(),
+        })
     }
 }
 
@@ -64,7 +77,10 @@ impl Source for Vendor {
         buffer[inside..].fill(0);
         let end = offset + buffer.len() as u64;
         for (range, bytes) in self.kept.iter() {
-            let (from, to) = (range.offset.max(offset), (range.offset + range.bytes).min(end));
+            let (from, to) = (
+                range.offset.max(offset),
+                (range.offset + range.bytes).min(end),
+            );
             if from < to {
                 let at = place(from - range.offset)?;
                 let target = &mut buffer[place(from - offset)?..place(to - offset)?];
@@ -103,8 +119,13 @@ mod tests {
     use super::*;
 
     fn vendor(made: Vec<u8>, size: u64, ranges: &[(u64, u64)], kept: &[u8]) -> Result<Vendor> {
-        let ranges: Vec<Range> =
-            ranges.iter().map(|(offset, bytes)| Range { offset: *offset, bytes: *bytes }).collect();
+        let ranges: Vec<Range> = ranges
+            .iter()
+            .map(|(offset, bytes)| Range {
+                offset: *offset,
+                bytes: *bytes,
+            })
+            .collect();
         Vendor::new(Shared(Rc::new(made)), size, &ranges, kept)
     }
 
@@ -125,10 +146,16 @@ mod tests {
 
     #[test]
     fn ranges_that_do_not_fit_are_refused() {
-        for (size, ranges, kept) in
-            [(8, &[(7, 2)][..], &b"gh"[..]), (8, &[(0, 2)], b"a"), (8, &[(0, 2)], b"abc"), (99, &[], b"")]
-        {
-            assert!(vendor(vec![0; 12], size, ranges, kept).is_err(), "{ranges:?}");
+        for (size, ranges, kept) in [
+            (8, &[(7, 2)][..], &b"gh"[..]),
+            (8, &[(0, 2)], b"a"),
+            (8, &[(0, 2)], b"abc"),
+            (99, &[], b""),
+        ] {
+            assert!(
+                vendor(vec![0; 12], size, ranges, kept).is_err(),
+                "{ranges:?}"
+            );
         }
         assert!(vendor(vec![0; 12], 8, &[(u64::MAX, 2)], b"ab").is_err());
     }

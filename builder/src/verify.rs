@@ -36,7 +36,9 @@ pub fn compare(
     }
     for moved in &plan.moved {
         let (from, to) = (source.get(&moved.from), made.get(&moved.to));
-        let (from, to) = from.zip(to).with_context(|| format!("finding {}", moved.to))?;
+        let (from, to) = from
+            .zip(to)
+            .with_context(|| format!("finding {}", moved.to))?;
         let equal = same(made.stored(to), source.stored(from), interrupt, phase)?;
         ensure!(equal, "{} reads back otherwise", moved.to);
     }
@@ -56,8 +58,16 @@ fn same(
         interrupt.check()?;
         left.clear();
         right.clear();
-        found.by_ref().take(STEP).read_to_end(&mut left).context("reading the new image")?;
-        wanted.by_ref().take(STEP).read_to_end(&mut right).context("reading what it was made from")?;
+        found
+            .by_ref()
+            .take(STEP)
+            .read_to_end(&mut left)
+            .context("reading the new image")?;
+        wanted
+            .by_ref()
+            .take(STEP)
+            .read_to_end(&mut right)
+            .context("reading what it was made from")?;
         if left != right {
             return Ok(false);
         }
@@ -70,7 +80,9 @@ fn same(
 
 /// The entry of an added file; its kind, mode and owner are what they have to be.
 pub fn entry<'a>(made: &'a Image, added: &Added) -> Result<&'a Entry> {
-    let entry = made.get(&added.path).with_context(|| format!("{} is missing", added.path))?;
+    let entry = made
+        .get(&added.path)
+        .with_context(|| format!("{} is missing", added.path))?;
     ensure!(
         entry.kind == Kind::File && entry.mode == added.mode && (entry.uid, entry.gid) == (0, 0),
         "{} is {entry}, wanted a file, mode {:04o}, owner 0:0",
@@ -83,8 +95,10 @@ pub fn entry<'a>(made: &'a Image, added: &Added) -> Result<&'a Entry> {
 /// Fails unless every entry that the build did not add is unchanged: kind, mode, owner, position,
 /// compression.
 pub fn tree(source: &Image, made: &Image, plan: &Plan, boot: &BootFiles) -> Result<()> {
-    let mut wanted: BTreeMap<&str, &Entry> =
-        source.entries().map(|entry| (entry.path.as_str(), entry)).collect();
+    let mut wanted: BTreeMap<&str, &Entry> = source
+        .entries()
+        .map(|entry| (entry.path.as_str(), entry))
+        .collect();
     for moved in &plan.moved {
         if let Some(entry) = wanted.remove(moved.from.as_str()) {
             wanted.insert(&moved.to, entry);
@@ -98,22 +112,33 @@ pub fn tree(source: &Image, made: &Image, plan: &Plan, boot: &BootFiles) -> Resu
         .chain(folders.iter().map(String::as_str))
         .collect();
     let catalog = catalog_path(source);
-    for entry in made.entries().filter(|entry| !ours.contains(entry.path.as_str())) {
+    for entry in made
+        .entries()
+        .filter(|entry| !ours.contains(entry.path.as_str()))
+    {
         let path = entry.path.as_str();
         let Some(before) = wanted.remove(path) else {
             bail!("{path} is on the new image but not on the old one")
         };
-        let rewritten = entry.kind == Kind::Directory || path == boot.loader || Some(path) == catalog;
+        let rewritten =
+            entry.kind == Kind::Directory || path == boot.loader || Some(path) == catalog;
         let same = entry.kind == before.kind
-            && (path == "/" || (entry.mode, entry.uid, entry.gid) == (before.mode, before.uid, before.gid))
+            && (path == "/"
+                || (entry.mode, entry.uid, entry.gid) == (before.mode, before.uid, before.gid))
             && entry.zisofs == before.zisofs
             && (rewritten || entry.kind != Kind::File || entry.extents == before.extents);
         ensure!(same, "{path} was {before} and became {entry}");
     }
     for folder in &folders {
-        let entry = made.get(folder).with_context(|| format!("finding {folder}"))?;
+        let entry = made
+            .get(folder)
+            .with_context(|| format!("finding {folder}"))?;
         let found = (entry.mode, entry.uid, entry.gid);
-        ensure!(found == (0o755, 0, 0), "{folder} was written with mode {:04o}", entry.mode);
+        ensure!(
+            found == (0o755, 0, 0),
+            "{folder} was written with mode {:04o}",
+            entry.mode
+        );
     }
     match wanted.keys().find(|path| !ours.contains(*path)) {
         Some(path) => bail!("{path} is missing on the new image"),
@@ -124,7 +149,11 @@ pub fn tree(source: &Image, made: &Image, plan: &Plan, boot: &BootFiles) -> Resu
 fn catalog_path(image: &Image) -> Option<&str> {
     let block = image.volume().boot.as_ref()?.block;
     let at = |entry: &&Entry| {
-        entry.kind == Kind::File && entry.extents.first().is_some_and(|extent| extent.block == block)
+        entry.kind == Kind::File
+            && entry
+                .extents
+                .first()
+                .is_some_and(|extent| extent.block == block)
     };
     image.entries().find(at).map(|entry| entry.path.as_str())
 }
@@ -135,7 +164,10 @@ pub fn boots(source: &Image, made: &Image, boot: &BootFiles) -> Result<()> {
     let before = source.get(&boot.loader).with_context(missing)?;
     let after = made.get(&boot.loader).with_context(missing)?;
     let block = first_block(after)?;
-    let (mut old, mut new) = (source.read(before, MAX_LOADER)?, made.read(after, MAX_LOADER)?);
+    let (mut old, mut new) = (
+        source.read(before, MAX_LOADER)?,
+        made.read(after, MAX_LOADER)?,
+    );
     let table = boot_info(made, &new, block);
     ensure!(
         table.is_some() && table.as_deref() == new.get(BOOT_INFO),
@@ -151,14 +183,25 @@ pub fn boots(source: &Image, made: &Image, boot: &BootFiles) -> Result<()> {
     let images = |image: &Image| {
         let catalog = image.volume().boot.as_ref();
         let keys = catalog.into_iter().flat_map(|catalog| &catalog.images);
-        keys.map(|entry| (entry.platform, entry.bootable, entry.media, entry.sectors)).collect::<Vec<_>>()
+        keys.map(|entry| (entry.platform, entry.bootable, entry.media, entry.sectors))
+            .collect::<Vec<_>>()
     };
     let path = catalog_path(made).unwrap_or("the boot catalog");
-    ensure!(images(source) == images(made), "{path} names other boot images than the vendor's");
-    let found =
-        made.volume().boot.iter().flat_map(|catalog| &catalog.images).any(|entry| entry.block == block);
+    ensure!(
+        images(source) == images(made),
+        "{path} names other boot images than the vendor's"
+    );
+    let found = made
+        .volume()
+        .boot
+        .iter()
+        .flat_map(|catalog| &catalog.images)
+        .any(|entry| entry.block == block);
     ensure!(found, "{path} does not point to {}", boot.loader);
-    ensure!(is_plain_catalog(source, made)?, "{path} reads back otherwise");
+    ensure!(
+        is_plain_catalog(source, made)?,
+        "{path} reads back otherwise"
+    );
     ensure!(
         source.volume().label == made.volume().label,
         "the volume label was \"{}\" and became \"{}\"",
@@ -170,7 +213,9 @@ pub fn boots(source: &Image, made: &Image, boot: &BootFiles) -> Result<()> {
 
 /// Fails unless the boot loader has its boot information table, without which it finds nothing on the medium.
 pub fn knows_its_place(image: &Image, boot: &BootFiles) -> Result<()> {
-    let entry = image.get(&boot.loader).with_context(|| format!("finding {}", boot.loader))?;
+    let entry = image
+        .get(&boot.loader)
+        .with_context(|| format!("finding {}", boot.loader))?;
     let loader = image.read(entry, MAX_LOADER)?;
     let table = boot_info(image, &loader, first_block(entry)?);
     // Only its four numbers count: not every program clears the reserved bytes behind them.
@@ -184,7 +229,11 @@ pub fn knows_its_place(image: &Image, boot: &BootFiles) -> Result<()> {
 }
 
 fn first_block(entry: &Entry) -> Result<u32> {
-    Ok(entry.extents.first().with_context(|| format!("{} is empty", entry.path))?.block)
+    Ok(entry
+        .extents
+        .first()
+        .with_context(|| format!("{} is empty", entry.path))?
+        .block)
 }
 
 /// The boot information table that a loader at `block` must have: the block of the volume descriptor, its own
@@ -192,17 +241,31 @@ fn first_block(entry: &Entry) -> Result<u32> {
 /// `boot_info_table`.
 fn boot_info(made: &Image, loader: &[u8], block: u32) -> Option<Vec<u8>> {
     let descriptor = u32::from_le_bytes(loader.get(8..12)?.try_into().ok()?);
-    let root = |block: u64| made.raw(block * BLOCK, BLOCK, BLOCK).ok().map(|found| found[ROOT].to_vec());
+    let root = |block: u64| {
+        made.raw(block * BLOCK, BLOCK, BLOCK)
+            .ok()
+            .map(|found| found[ROOT].to_vec())
+    };
     // In a grown image the table points to a second descriptor, before the new tree: both must name the same
     // root.
     if root(descriptor.into())? != root(DESCRIPTOR)? {
         return None;
     }
-    let word = |bytes: &[u8]| bytes.iter().rev().fold(0_u32, |word, byte| word << 8 | u32::from(*byte));
-    let sum = loader[BOOT_INFO.end..].chunks(4).map(word).fold(0, u32::wrapping_add);
+    let word = |bytes: &[u8]| {
+        bytes
+            .iter()
+            .rev()
+            .fold(0_u32, |word, byte| word << 8 | u32::from(*byte))
+    };
+    let sum = loader[BOOT_INFO.end..]
+        .chunks(4)
+        .map(word)
+        .fold(0, u32::wrapping_add);
     let length = u32::try_from(loader.len()).ok()?;
-    let mut table: Vec<u8> =
-        [descriptor, block, length, sum].iter().flat_map(|number| number.to_le_bytes()).collect();
+    let mut table: Vec<u8> = [descriptor, block, length, sum]
+        .iter()
+        .flat_map(|number| number.to_le_bytes())
+        .collect();
     table.resize(BOOT_INFO.len(), 0);
     Some(table)
 }
@@ -211,12 +274,25 @@ fn boot_info(made: &Image, loader: &[u8], block: u32) -> Option<Vec<u8>> {
 /// all but the loader's position is as in the vendor's. Source: El Torito 1.0, sections 2.1 and 2.2.
 fn is_plain_catalog(source: &Image, made: &Image) -> Result<bool> {
     let raw = |image: &Image| {
-        let block = image.volume().boot.as_ref().context("finding the boot catalog")?.block;
+        let block = image
+            .volume()
+            .boot
+            .as_ref()
+            .context("finding the boot catalog")?
+            .block;
         image.raw(u64::from(block) * BLOCK, BLOCK, BLOCK)
     };
     let (old, new) = (raw(source)?, raw(made)?);
-    let words = new[..32].chunks(2).map(|word| u16::from_le_bytes([word[0], word[1]]));
-    let several = made.volume().boot.as_ref().is_some_and(|catalog| catalog.images.len() > 1);
+    let words = new[..32]
+        .chunks(2)
+        .map(|word| u16::from_le_bytes([word[0], word[1]]));
+    let several = made
+        .volume()
+        .boot
+        .as_ref()
+        .is_some_and(|catalog| catalog.images.len() > 1);
     let end = if several { 64 } else { new.len() };
-    Ok(words.fold(0, u16::wrapping_add) == 0 && old[32..40] == new[32..40] && old[44..end] == new[44..end])
+    Ok(words.fold(0, u16::wrapping_add) == 0
+        && old[32..40] == new[32..40]
+        && old[44..end] == new[44..end])
 }

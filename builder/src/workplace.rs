@@ -15,15 +15,23 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 /// Messages that mean a full disk. Sources: glibc, errno(3); xorriso, before it begins to write.
-const FULL: [&str; 3] = ["No space left on device", "Disk quota exceeded", "exceeds free space on media"];
+const FULL: [&str; 3] = [
+    "No space left on device",
+    "Disk quota exceeded",
+    "exceeds free space on media",
+];
 
 /// Refuses an output that must not be replaced: one of the `inputs`, a device, a link, or any file without
 /// `force`.
 pub fn check<'a>(out: &Path, force: bool, inputs: impl Iterator<Item = &'a PathBuf>) -> Result<()> {
     let shown = out.display();
-    let Ok(found) = out.symlink_metadata() else { return Ok(()) };
+    let Ok(found) = out.symlink_metadata() else {
+        return Ok(());
+    };
     if found.is_dir() {
-        return Err(Class::Refused.error(format!("{shown} is a folder; give --out a file's name in it")));
+        return Err(Class::Refused.error(format!(
+            "{shown} is a folder; give --out a file's name in it"
+        )));
     }
     if !found.is_file() {
         return Err(Class::Refused.error(format!("{shown} is no plain file; choose another --out")));
@@ -32,7 +40,8 @@ pub fn check<'a>(out: &Path, force: bool, inputs: impl Iterator<Item = &'a PathB
         return Err(exists(out));
     }
     for input in inputs {
-        let same = |input: std::fs::Metadata| (input.dev(), input.ino()) == (found.dev(), found.ino());
+        let same =
+            |input: std::fs::Metadata| (input.dev(), input.ino()) == (found.dev(), found.ino());
         if input.metadata().is_ok_and(same) {
             return Err(Class::Refused.error(format!(
                 "{shown} is the same file as {}, which is read; choose another --out",
@@ -44,11 +53,18 @@ pub fn check<'a>(out: &Path, force: bool, inputs: impl Iterator<Item = &'a PathB
 }
 
 fn exists(out: &Path) -> anyhow::Error {
-    Class::Refused.error(format!("{} exists already; give --force to replace it", out.display()))
+    Class::Refused.error(format!(
+        "{} exists already; give --force to replace it",
+        out.display()
+    ))
 }
 
 /// Does `work` in a workplace beside `out`, of which nothing is left behind.
-pub fn within<T>(out: &Path, interrupt: &Interrupt, work: impl FnOnce(&Workplace) -> Result<T>) -> Result<T> {
+pub fn within<T>(
+    out: &Path,
+    interrupt: &Interrupt,
+    work: impl FnOnce(&Workplace) -> Result<T>,
+) -> Result<T> {
     let place = Workplace::new(out)?;
     let result = work(&place);
     let full = result.as_ref().err().and_then(|error| place.full(error));
@@ -87,8 +103,13 @@ impl Workplace {
     /// Makes one beside `out`, and for standard output where temporary files are.
     fn new(out: &Path) -> Result<Self> {
         let (parent, elsewhere) = match out.parent() {
-            _ if stream::is_meant(out) => (stream::folder(), "name another folder in the variable TMPDIR"),
-            Some(parent) if !parent.as_os_str().is_empty() => (parent.to_owned(), "choose another --out"),
+            _ if stream::is_meant(out) => (
+                stream::folder(),
+                "name another folder in the variable TMPDIR",
+            ),
+            Some(parent) if !parent.as_os_str().is_empty() => {
+                (parent.to_owned(), "choose another --out")
+            }
             _ => (".".into(), "choose another --out"),
         };
         let making = || format!("making a temporary folder in {}", parent.display());
@@ -108,19 +129,37 @@ impl Workplace {
             .open(&image)
             .with_context(making)?;
         files::make_folder(&stage, 0o700)?;
-        Ok(Self { folder, image, file, stage, elsewhere })
+        Ok(Self {
+            folder,
+            image,
+            file,
+            stage,
+            elsewhere,
+        })
     }
 
     /// Syncs the image and moves it to `out`, or sends it to standard output. Without `force` an existing `out` is
     /// an error, even one that was made since the start.
-    pub fn finish(&self, out: &Path, force: bool, progress: Progress, interrupt: &Interrupt) -> Result<()> {
+    pub fn finish(
+        &self,
+        out: &Path,
+        force: bool,
+        progress: Progress,
+        interrupt: &Interrupt,
+    ) -> Result<()> {
         if stream::is_meant(out) {
             return stream::send(&self.file, progress, interrupt);
         }
-        self.file.sync_all().with_context(|| format!("syncing {}", self.image.display()))?;
+        self.file
+            .sync_all()
+            .with_context(|| format!("syncing {}", self.image.display()))?;
         // The last chance to stop: after the rename the new image is in place.
         interrupt.check()?;
-        let moved = if force { std::fs::rename(&self.image, out) } else { self.rename_if_free(out)? };
+        let moved = if force {
+            std::fs::rename(&self.image, out)
+        } else {
+            self.rename_if_free(out)?
+        };
         moved.with_context(|| format!("renaming the image to {}", out.display()))?;
         files::sync_folder_of(out)
     }
@@ -141,10 +180,17 @@ impl Workplace {
     /// A clearer error for `error`, if that means that the disk is full.
     fn full(&self, error: &anyhow::Error) -> Option<anyhow::Error> {
         let text = format!("{error:#}");
-        let parent = self.folder.path().parent().unwrap_or(Path::new("/")).display();
+        let parent = self
+            .folder
+            .path()
+            .parent()
+            .unwrap_or(Path::new("/"))
+            .display();
         FULL.iter().any(|what| text.contains(what)).then(|| {
-            Class::Failed
-                .error(format!("{error}: {parent}: the disk is full; make room there or {}", self.elsewhere))
+            Class::Failed.error(format!(
+                "{error}: {parent}: the disk is full; make room there or {}",
+                self.elsewhere
+            ))
         })
     }
 
@@ -155,7 +201,10 @@ impl Workplace {
         drop(file);
         let path = folder.path().to_owned();
         folder.close().with_context(|| {
-            format!("removing {}, which may hold secrets: remove it yourself", path.display())
+            format!(
+                "removing {}, which may hold secrets: remove it yourself",
+                path.display()
+            )
         })
     }
 }

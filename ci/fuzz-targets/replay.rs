@@ -22,7 +22,9 @@ const PIECE: u64 = 1 << 16;
 
 /// An image: its tree, what every file holds, its family and what the probes say.
 pub fn iso(bytes: &[u8]) {
-    let Ok(image) = Image::from_source(Box::new(bytes.to_vec())) else { return };
+    let Ok(image) = Image::from_source(Box::new(bytes.to_vec())) else {
+        return;
+    };
     for entry in image.entries() {
         // The rest of the program joins paths of entries with folders of this machine.
         assert!(
@@ -48,11 +50,19 @@ pub fn deb(bytes: &[u8]) {
 
 /// A site file; each finding stands in a line that there is, on one line of its own, and nothing in it drives a terminal.
 pub fn site(bytes: &[u8]) {
-    let Ok(text) = std::str::from_utf8(bytes) else { return };
+    let Ok(text) = std::str::from_utf8(bytes) else {
+        return;
+    };
     let lines = text.matches('\n').count() + 1;
     for finding in site::from_text(text).err().unwrap_or_default() {
-        assert!((1..=lines).contains(&finding.line), "{finding} in {lines} lines");
-        assert!(!finding.to_string().contains(char::is_control), "{finding:?}");
+        assert!(
+            (1..=lines).contains(&finding.line),
+            "{finding} in {lines} lines"
+        );
+        assert!(
+            !finding.to_string().contains(char::is_control),
+            "{finding:?}"
+        );
     }
 }
 
@@ -69,9 +79,17 @@ pub fn hello(bytes: &[u8]) {
     let key = "5a".repeat(32);
     let Ok(codec) = Codec::new(&key) else { return };
     let _ = codec.decode(bytes);
-    let Some(signed) = sign(&key, bytes) else { return };
-    let Ok(frame) = codec.decode(&signed) else { return };
-    assert_eq!(codec.encode(&frame).ok().as_deref(), Some(&signed[..]), "{frame:?}");
+    let Some(signed) = sign(&key, bytes) else {
+        return;
+    };
+    let Ok(frame) = codec.decode(&signed) else {
+        return;
+    };
+    assert_eq!(
+        codec.encode(&frame).ok().as_deref(),
+        Some(&signed[..]),
+        "{frame:?}"
+    );
     let me = Me {
         id: MachineId([1; 16]),
         may_found: true,
@@ -98,7 +116,9 @@ pub fn hello(bytes: &[u8]) {
 /// `bytes` with the magic, the length, the site's tag and the signature put right; nothing if they are too short or too long.
 pub fn sign(key: &str, bytes: &[u8]) -> Option<Vec<u8>> {
     let mut frame = bytes.to_vec();
-    let total = u16::try_from(bytes.len() + 32).ok().filter(|_| bytes.len() >= 40)?;
+    let total = u16::try_from(bytes.len() + 32)
+        .ok()
+        .filter(|_| bytes.len() >= 40)?;
     frame[..4].copy_from_slice(b"CIAS");
     frame[6..8].copy_from_slice(&total.to_be_bytes());
     frame[8..16].copy_from_slice(&keyed_hash(key, "cias hello tag", b"").ok()?[..8]);

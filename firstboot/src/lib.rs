@@ -1,7 +1,10 @@
 //! The node side of CIAS: what the installer and an installed server run, and the schema of `site.toml`.
 //!
 //! Each room uses only those below it.
-#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set their machines up"))]
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "tests set their machines up")
+)]
 
 pub mod cli; // What was typed, and the function that does it.
 

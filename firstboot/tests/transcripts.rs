@@ -26,14 +26,20 @@ use transcripts::Record;
 const CLUSTER: &str = "DLLL-CIAS";
 
 fn record(file: &str, line: usize) -> Record {
-    let found = transcripts::all().into_iter().find(|record| record.file == file && record.line == line);
+    let found = transcripts::all()
+        .into_iter()
+        .find(|record| record.file == file && record.line == line);
     found.unwrap_or_else(|| panic!("no record begins at {file}.txt:{line}"))
 }
 
 /// Answers every command as the record did.
 impl Runner for Record {
     fn output(&self, _: &Command) -> anyhow::Result<Output> {
-        Ok(Output { code: self.code, stdout: self.stdout.clone(), stderr: self.stderr.clone() })
+        Ok(Output {
+            code: self.code,
+            stdout: self.stdout.clone(),
+            stderr: self.stderr.clone(),
+        })
     }
 }
 
@@ -72,18 +78,35 @@ fn every_recorded_members_file_is_understood() {
     ];
 
     let mut found = Vec::new();
-    for record in
-        transcripts::all().iter().filter(|record| record.command.starts_with("cat /etc/pve/.members"))
+    for record in transcripts::all()
+        .iter()
+        .filter(|record| record.command.starts_with("cat /etc/pve/.members"))
     {
         // Other commands' output may follow the file.
         let text = &record.stdout[..=record.stdout.rfind('}').unwrap()];
         let (_directory, root) = node(&[("/etc/pve/.members", text)]);
         let members = Members::read(&root).unwrap().unwrap();
 
-        let quorum = members.cluster.is_some().then(|| members.is_quorate_in(CLUSTER));
-        assert_eq!(members.lacks_quorum_in(CLUSTER), quorum == Some(false), "line {}", record.line);
-        let online = members.nodes.keys().filter(|name| members.is_online(name)).count();
-        let with_address = members.nodes.values().filter(|node| node.ip.is_some()).count();
+        let quorum = members
+            .cluster
+            .is_some()
+            .then(|| members.is_quorate_in(CLUSTER));
+        assert_eq!(
+            members.lacks_quorum_in(CLUSTER),
+            quorum == Some(false),
+            "line {}",
+            record.line
+        );
+        let online = members
+            .nodes
+            .keys()
+            .filter(|name| members.is_online(name))
+            .count();
+        let with_address = members
+            .nodes
+            .values()
+            .filter(|node| node.ip.is_some())
+            .count();
         found.push((record.line, quorum, online, with_address));
     }
     assert_eq!(found, wanted);
@@ -92,10 +115,15 @@ fn every_recorded_members_file_is_understood() {
 #[test]
 fn the_list_of_guests_may_have_no_ids() {
     for (line, wanted) in [(14, &[][..]), (127, &[101, 102, 103])] {
-        let (_directory, root) = node(&[("/etc/pve/.vmlist", &record("pmxcfs-files", line).stdout)]);
+        let (_directory, root) =
+            node(&[("/etc/pve/.vmlist", &record("pmxcfs-files", line).stdout)]);
         let guests = vmlist::read(&root).unwrap().ids;
         assert_eq!(guests.keys().copied().collect::<Vec<_>>(), wanted);
-        assert!(guests.values().all(|owner| owner.node == "pve-rack-a-0-1" && owner.kind == "qemu"));
+        assert!(
+            guests
+                .values()
+                .all(|owner| owner.node == "pve-rack-a-0-1" && owner.kind == "qemu")
+        );
     }
 }
 
@@ -103,7 +131,10 @@ fn the_list_of_guests_may_have_no_ids() {
 fn nodes_that_share_a_line_of_cluster_conf_are_all_found() {
     let names = ["pve-rack-a-0-1", "pve-rack-a-1-1", "pve-rack-a-1-2"];
     for (line, wanted) in [(23, &names[..1]), (54, &names[..]), (258, &names[1..])] {
-        let (_directory, root) = node(&[("/etc/pve/cluster.conf", &record("pmxcfs-files", line).stdout)]);
+        let (_directory, root) = node(&[(
+            "/etc/pve/cluster.conf",
+            &record("pmxcfs-files", line).stdout,
+        )]);
         assert_eq!(conf::nodes(&root), wanted);
     }
 }
@@ -111,7 +142,11 @@ fn nodes_that_share_a_line_of_cluster_conf_are_all_found() {
 #[test]
 fn the_recorded_storages_need_no_change() {
     let (_directory, root) = node(&[(site::installed::FILE, include_str!("support/site.toml"))]);
-    fs::set_permissions(root.path(site::installed::FILE), fs::Permissions::from_mode(0o600)).unwrap();
+    fs::set_permissions(
+        root.path(site::installed::FILE),
+        fs::Permissions::from_mode(0o600),
+    )
+    .unwrap();
     let mut wanted = storage::wanted(&site::installed::load(&root).unwrap(), true);
     wanted.retain(|storage| storage.kind == "dir");
     assert_eq!(wanted.len(), 2);
@@ -123,19 +158,33 @@ fn the_recorded_storages_need_no_change() {
 #[test]
 fn a_disabled_nas_is_told_from_an_enabled_one() {
     for (line, is_disabled) in [(52, true), (68, false)] {
-        let nas = storage::parse(&record("pvesm", line).stdout).remove("nas1").unwrap();
-        assert_eq!((nas.kind.as_str(), nas.values["server"].as_str()), ("nfs", "10.253.0.1"));
+        let nas = storage::parse(&record("pvesm", line).stdout)
+            .remove("nas1")
+            .unwrap();
+        assert_eq!(
+            (nas.kind.as_str(), nas.values["server"].as_str()),
+            ("nfs", "10.253.0.1")
+        );
         assert_eq!(nas.values.contains_key("disable"), is_disabled);
     }
 }
 
 #[test]
 fn the_schedule_that_the_real_web_interface_listed_is_the_products() {
-    let backup = Backup { guests: "0 2 * * 7".to_owned(), gateway: "0 2 * * 1".to_owned() };
-    let wanted =
-        schedule::Wanted { backup: &backup, mail: "admin@example.com", gateway: schedule::Gateway::Missing };
+    let backup = Backup {
+        guests: "0 2 * * 7".to_owned(),
+        gateway: "0 2 * * 1".to_owned(),
+    };
+    let wanted = schedule::Wanted {
+        backup: &backup,
+        mail: "admin@example.com",
+        gateway: schedule::Gateway::Missing,
+    };
     let written = schedule::corrected(None, &wanted).unwrap();
-    assert_eq!(String::from_utf8(written).unwrap(), record("vzdump", 1).stdout);
+    assert_eq!(
+        String::from_utf8(written).unwrap(),
+        record("vzdump", 1).stdout
+    );
 }
 
 #[test]
@@ -149,9 +198,17 @@ fn running_guests_are_read_from_the_lists() {
         ("pvectl", 16, Kind::Container, &[110]),
     ] {
         let (_directory, root) = node(&[]);
-        let system = System { root, runner: &record(file, line), log: &Log::silent() };
+        let system = System {
+            root,
+            runner: &record(file, line),
+            log: &Log::silent(),
+        };
         let wanted: BTreeSet<u32> = wanted.iter().copied().collect();
-        assert_eq!(own::running(&system, kind).unwrap(), wanted, "{file}.txt:{line}");
+        assert_eq!(
+            own::running(&system, kind).unwrap(),
+            wanted,
+            "{file}.txt:{line}"
+        );
     }
 }
 
@@ -161,23 +218,56 @@ fn the_disks_of_recorded_guests_are_located() {
     let path = "/etc/pve/nodes/me/qemu-server/100.conf";
     for (file, line, disks, files) in [
         // A CD drive, a commented-out drive and an unused disk are not among a guest's disks.
-        ("qm", 14, Disks::Shared, &["/mnt/mfs/a/images/103/vm-103-disk-1.raw"][..]),
-        ("qmrestore", 1, Disks::Local, &["/var/lib/vz/images/107/vm-107-disk-1.raw"]),
+        (
+            "qm",
+            14,
+            Disks::Shared,
+            &["/mnt/mfs/a/images/103/vm-103-disk-1.raw"][..],
+        ),
+        (
+            "qmrestore",
+            1,
+            Disks::Local,
+            &["/var/lib/vz/images/107/vm-107-disk-1.raw"],
+        ),
         (
             "qmrestore",
             13,
             Disks::Mixed,
-            &["/var/lib/vz/images/108/vm-108-disk-1.raw", "/mnt/mfs/a/images/108/vm-108-disk-2.raw"],
+            &[
+                "/var/lib/vz/images/108/vm-108-disk-1.raw",
+                "/mnt/mfs/a/images/108/vm-108-disk-2.raw",
+            ],
         ),
-        ("qmrestore", 41, Disks::Local, &["/var/lib/vz/images/130/vm-130-disk-1.raw"]),
-        ("vma", 1, Disks::Local, &["/var/lib/vz/images/102/vm-102-disk-1.raw"]),
+        (
+            "qmrestore",
+            41,
+            Disks::Local,
+            &["/var/lib/vz/images/130/vm-130-disk-1.raw"],
+        ),
+        (
+            "vma",
+            1,
+            Disks::Local,
+            &["/var/lib/vz/images/102/vm-102-disk-1.raw"],
+        ),
     ] {
-        let (_directory, root) =
-            node(&[("/etc/pve/storage.cfg", &storages), (path, &record(file, line).stdout)]);
+        let (_directory, root) = node(&[
+            ("/etc/pve/storage.cfg", &storages),
+            (path, &record(file, line).stdout),
+        ]);
         let config = Config::read(&root, path).unwrap();
         assert_eq!(config.files, files, "{file}.txt:{line}");
-        assert_eq!((config.disks, config.starts_at_boot), (disks, true), "{file}.txt:{line}");
-        assert_eq!(own::all(&root).unwrap()[0].is_on_moosefs, disks != Disks::Local, "{file}.txt:{line}");
+        assert_eq!(
+            (config.disks, config.starts_at_boot),
+            (disks, true),
+            "{file}.txt:{line}"
+        );
+        assert_eq!(
+            own::all(&root).unwrap()[0].is_on_moosefs,
+            disks != Disks::Local,
+            "{file}.txt:{line}"
+        );
     }
 }
 
@@ -185,7 +275,9 @@ fn the_disks_of_recorded_guests_are_located() {
 fn an_archive_is_chosen_and_not_its_log() {
     let listing = record("vzdump", 92).stdout;
     let names: Vec<String> = listing.lines().take(6).map(str::to_owned).collect();
-    let newest = choose::finished(&names, own::Kind::Machine, 107).first().copied();
+    let newest = choose::finished(&names, own::Kind::Machine, 107)
+        .first()
+        .copied();
     assert_eq!(newest, Some("vzdump-qemu-107-2026_12_26-07_16_54.vma.gz"));
 }
 
@@ -196,12 +288,19 @@ fn the_error_of_a_failed_task_has_the_reason_from_stdout() {
         ("qm", 66, "can't migrate local cdrom 'local:iso/debian.iso'"),
         ("qm", 135, "can't migrate VM which uses local devices"),
         ("qm", 191, "VM is locked (backup)"),
-        ("pvectl", 29, "cant migrate running container without --online"),
+        (
+            "pvectl",
+            29,
+            "cant migrate running container without --online",
+        ),
         ("qmrestore", 65, "unable to commit configuration file"),
         ("qmrestore", 103, "short vma extent"),
         ("vzdump", 72, "unable to find VM '100'"),
     ] {
-        let error = record(file, line).run(&Command::new(file)).unwrap_err().to_string();
+        let error = record(file, line)
+            .run(&Command::new(file))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(reason), "{file}.txt:{line}: {error}");
     }
 }

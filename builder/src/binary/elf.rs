@@ -7,7 +7,8 @@ pub const TARGET: &str = "x86_64-unknown-linux-musl";
 /// Largest binary: it lies on the image twice and in the installer's memory.
 pub const MAX_BYTES: usize = 8 << 20;
 /// Program header types that a fully static binary must not have: dynamic section, interpreter.
-const FORBIDDEN_SEGMENTS: [(u64, &str); 2] = [(2, "has a dynamic section"), (3, "has an interpreter")];
+const FORBIDDEN_SEGMENTS: [(u64, &str); 2] =
+    [(2, "has a dynamic section"), (3, "has an interpreter")];
 
 /// Whether the bytes are a static x86-64 ELF program that is not too large; if not, what is wrong. Layout: elf(5).
 pub fn check(bytes: &[u8]) -> Result<(), String> {
@@ -29,9 +30,15 @@ fn shape(bytes: &[u8]) -> Result<(), &'static str> {
     let size = number(bytes, 54, 2).ok_or(cut)?;
     let count = number(bytes, 56, 2).ok_or(cut)?;
     for index in 0..count {
-        let at = table.checked_add(index * size).and_then(|at| usize::try_from(at).ok()).ok_or(cut)?;
+        let at = table
+            .checked_add(index * size)
+            .and_then(|at| usize::try_from(at).ok())
+            .ok_or(cut)?;
         let kind = number(bytes, at, 4).ok_or(cut)?;
-        if let Some((_, what)) = FORBIDDEN_SEGMENTS.iter().find(|(forbidden, _)| *forbidden == kind) {
+        if let Some((_, what)) = FORBIDDEN_SEGMENTS
+            .iter()
+            .find(|(forbidden, _)| *forbidden == kind)
+        {
             return Err(what);
         }
     }
@@ -40,7 +47,12 @@ fn shape(bytes: &[u8]) -> Result<(), &'static str> {
 
 fn number(bytes: &[u8], at: usize, length: usize) -> Option<u64> {
     let bytes = bytes.get(at..at.checked_add(length)?)?;
-    Some(bytes.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+    Some(
+        bytes
+            .iter()
+            .rev()
+            .fold(0, |sum, byte| sum << 8 | u64::from(*byte)),
+    )
 }
 
 #[cfg(test)]

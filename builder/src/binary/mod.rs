@@ -22,12 +22,14 @@ pub fn load(given: Option<&Path>) -> Result<Vec<u8>> {
     };
     let shown = path.display();
     let found = std::fs::metadata(&path).map_err(|error| {
-        Class::BadInput.error(format!("{shown}: {error}; give the binary with --firstboot"))
+        Class::BadInput.error(format!(
+            "{shown}: {error}; give the binary with --firstboot"
+        ))
     })?;
     if !found.is_file() {
-        return Err(
-            Class::BadInput.error(format!("{shown} is no plain file; give the binary with --firstboot"))
-        );
+        return Err(Class::BadInput.error(format!(
+            "{shown} is no plain file; give the binary with --firstboot"
+        )));
     }
     let bytes = read(&path).with_context(|| format!("reading {shown}"))?;
     elf::check(&bytes).map_err(|what| {
@@ -41,7 +43,9 @@ pub fn load(given: Option<&Path>) -> Result<Vec<u8>> {
 /// Reads a file, but not much more than a binary may have.
 fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+    File::open(path)?
+        .take(MAX_BYTES as u64 + 1)
+        .read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 

@@ -56,7 +56,11 @@ pub fn check(args: &CheckArgs) -> Result<()> {
 
     let judged = site::examine(&args.site)?.and_then(|loaded| {
         let findings = misfits(&loaded, tables.as_ref());
-        if findings.is_empty() { Ok(loaded) } else { Err(findings) }
+        if findings.is_empty() {
+            Ok(loaded)
+        } else {
+            Err(findings)
+        }
     });
     match judged {
         Ok(loaded) => {
@@ -65,8 +69,13 @@ pub fn check(args: &CheckArgs) -> Result<()> {
         }
         Err(findings) if args.json => {
             output::json(&json!({"findings": findings}))?;
-            let (shown, number) = (site::visible(&args.site.display().to_string()), findings.len());
-            Err(Class::BadInput.error(format!("{shown}: {number} finding(s), mend them and run this again")))
+            let (shown, number) = (
+                site::visible(&args.site.display().to_string()),
+                findings.len(),
+            );
+            Err(Class::BadInput.error(format!(
+                "{shown}: {number} finding(s), mend them and run this again"
+            )))
         }
         Err(findings) => Err(refusal(&args.site, args.iso.as_deref(), &findings)),
     }
@@ -77,7 +86,11 @@ fn print_plan(loaded: &Loaded, selection: &Selection, as_json: bool) -> Result<(
     let plan = Plan::new(&loaded.site);
     let warnings = [loaded.warnings.clone(), warnings::about_servers(loaded)].concat();
     let limitations = selection.limitations();
-    let shipped: Vec<&str> = selection.shipped.iter().map(|package| package.name()).collect();
+    let shipped: Vec<&str> = selection
+        .shipped
+        .iter()
+        .map(|package| package.name())
+        .collect();
 
     if as_json {
         return output::json(&json!({
@@ -103,24 +116,46 @@ fn print_plan(loaded: &Loaded, selection: &Selection, as_json: bool) -> Result<(
 /// Refuses a site that the installer on `image` could not carry out.
 pub fn fits(loaded: &Loaded, path: &Path, image: &Image, iso: &Path) -> Result<()> {
     let findings = misfits(loaded, Some(&tables_of(image, iso)?));
-    if findings.is_empty() { Ok(()) } else { Err(refusal(path, Some(iso), &findings)) }
+    if findings.is_empty() {
+        Ok(())
+    } else {
+        Err(refusal(path, Some(iso), &findings))
+    }
 }
 
 /// Findings in a valid site that the image can't carry out: values that the installer's tables lack (without
 /// an image, those of Proxmox VE 3.2), and a site file that is too long for its region.
 fn misfits(loaded: &Loaded, tables: Option<&Tables>) -> Vec<Finding> {
-    let mut findings = tables.map_or_else(|| loaded.against_builtin(), |tables| loaded.against(tables));
+    let mut findings =
+        tables.map_or_else(|| loaded.against_builtin(), |tables| loaded.against(tables));
     if let Err((found, wanted)) = region::fits(&loaded.text) {
         let (file, key) = (site::visible(&loaded.file), "(file)".to_owned());
-        findings.insert(0, Finding { file, line: 1, column: 1, key, found, wanted, nearest: None });
+        findings.insert(
+            0,
+            Finding {
+                file,
+                line: 1,
+                column: 1,
+                key,
+                found,
+                wanted,
+                nearest: None,
+            },
+        );
     }
     findings
 }
 
 /// The error that lists `findings`, with the command to repeat.
 fn refusal(path: &Path, iso: Option<&Path>, findings: &[Finding]) -> anyhow::Error {
-    let iso = iso.map_or_else(String::new, |iso| format!(" --iso {}", crate::quote::path(iso)));
-    let again = format!("{} check{iso} {}", crate::cli::program(), crate::quote::path(path));
+    let iso = iso.map_or_else(String::new, |iso| {
+        format!(" --iso {}", crate::quote::path(iso))
+    });
+    let again = format!(
+        "{} check{iso} {}",
+        crate::cli::program(),
+        crate::quote::path(path)
+    );
     document::refusal(path, &again, findings)
 }
 
@@ -135,5 +170,8 @@ fn tables_of(image: &Image, iso: &Path) -> Result<Tables> {
         })?;
         Ok(String::from_utf8_lossy(&image.read(entry, TABLE_LIMIT)?).into_owned())
     };
-    Ok(Tables { country: table(tables::COUNTRIES)?, zones: table(tables::ZONES)? })
+    Ok(Tables {
+        country: table(tables::COUNTRIES)?,
+        zones: table(tables::ZONES)?,
+    })
 }

@@ -6,7 +6,9 @@ use std::net::Ipv4Addr;
 use cias_firstboot::facts::minimum::PRIORITY;
 use cias_firstboot::services::keepalived::conf;
 use cias_firstboot::services::storage::schedule::GATEWAY;
-use cias_firstboot::site::{DiskFilter, MAX_NODES, Machine, Nas, NodeAddress, PortRules, Site, gateway};
+use cias_firstboot::site::{
+    DiskFilter, MAX_NODES, Machine, Nas, NodeAddress, PortRules, Site, gateway,
+};
 use serde::Serialize;
 
 use crate::storage::Selection;
@@ -95,7 +97,8 @@ impl Plan {
         let server = |machine: &Machine| {
             let founder = founds(&machine);
             Server {
-                matched_by: known_by(machine.mac.as_deref(), machine.serial.as_deref()).unwrap_or_default(),
+                matched_by: known_by(machine.mac.as_deref(), machine.serial.as_deref())
+                    .unwrap_or_default(),
                 founder,
                 place: if founder {
                     Some(site.founder_place(Some(machine)))
@@ -103,13 +106,21 @@ impl Plan {
                     site.entry_place(machine)
                 },
                 priority: machine.priority.or(site.role.priority),
-                disk: machine.disk.clone().unwrap_or_else(|| site.install.disk.clone()),
+                disk: machine
+                    .disk
+                    .clone()
+                    .unwrap_or_else(|| site.install.disk.clone()),
             }
         };
         let pinned_by = known_by(mac.as_deref(), serial.as_deref());
         // `None` follows from the hardware and may be above 0.
-        let mut priorities = site.nodes.machine.iter().map(|machine| machine.priority.or(site.role.priority));
-        let may_found = site.role.priority != Some(0) || priorities.any(|priority| priority != Some(0));
+        let mut priorities = site
+            .nodes
+            .machine
+            .iter()
+            .map(|machine| machine.priority.or(site.role.priority));
+        let may_found =
+            site.role.priority != Some(0) || priorities.any(|priority| priority != Some(0));
         Self {
             founder: Founder {
                 elected: pinned_by.is_none() && may_found,
@@ -126,7 +137,10 @@ impl Plan {
             },
             machines: site.nodes.machine.iter().map(server).collect(),
             nas: site.nas.clone(),
-            gateway: Gateway { guest: GATEWAY, backup: site.backup.gateway.clone() },
+            gateway: Gateway {
+                guest: GATEWAY,
+                backup: site.backup.gateway.clone(),
+            },
         }
     }
 
@@ -134,7 +148,10 @@ impl Plan {
     pub fn text(&self, site: &Site, selection: &Selection) -> String {
         let (founder, pool, net) = (&self.founder, &self.pool, &site.network);
         let outside = net.wan_address.zip(net.wan_gateway).map(|(wan, gateway)| {
-            format!("outside   {}/{}, gateway {gateway}\n", wan.address, wan.network.prefix)
+            format!(
+                "outside   {}/{}, gateway {gateway}\n",
+                wan.address, wan.network.prefix
+            )
         });
         // This fails only with a broken site key, which a valid site does not have.
         let vrid = conf::vrid(site).map_or(String::new(), |vrid| format!(", VRRP number {vrid}"));
@@ -201,7 +218,11 @@ impl Plan {
         text.extend(site.gateway.as_ref().map(outside_of));
         for nas in &self.nas {
             let (name, content) = (&nas.name, nas.content.join(", "));
-            let _ = writeln!(text, "NAS       {name} at {}, its export /{name}: {content}", nas.address);
+            let _ = writeln!(
+                text,
+                "NAS       {name} at {}, its export /{name}: {content}",
+                nas.address
+            );
         }
         text.extend(self.machines.iter().map(|server| server.line(founder)));
         text
@@ -228,13 +249,30 @@ fn outside_of(gateway: &gateway::Gateway) -> String {
         gateway::Kind::Appliance => "the appliance",
         gateway::Kind::Zentyal3 => "Zentyal 3.0",
     };
-    let mut parts = vec![format!("{}/{} for the nodes", gateway.proxmox_address, gateway.outside().prefix)];
-    parts.extend(gateway.nas_address.map(|address| format!("{address} for the NAS")));
-    parts.extend(gateway.vm_addresses.first().map(|first| match gateway.vm_addresses.len() - 1 {
-        0 => format!("{first} for guests"),
-        more => format!("{first} and {more} more for guests"),
-    }));
-    format!("gateway   {kind}, behind {}: {}\n", gateway.gateway, parts.join(", "))
+    let mut parts = vec![format!(
+        "{}/{} for the nodes",
+        gateway.proxmox_address,
+        gateway.outside().prefix
+    )];
+    parts.extend(
+        gateway
+            .nas_address
+            .map(|address| format!("{address} for the NAS")),
+    );
+    parts.extend(
+        gateway
+            .vm_addresses
+            .first()
+            .map(|first| match gateway.vm_addresses.len() - 1 {
+                0 => format!("{first} for guests"),
+                more => format!("{first} and {more} more for guests"),
+            }),
+    );
+    format!(
+        "gateway   {kind}, behind {}: {}\n",
+        gateway.gateway,
+        parts.join(", ")
+    )
 }
 
 impl Founder {
@@ -260,7 +298,9 @@ impl Server {
         let may_found = founder.elected && self.priority != Some(0);
         let founds = may_found.then(|| format!(" (if it is elected, {})", founder.place.address));
         let role = if self.founder { "founder, " } else { "" };
-        let priority = self.priority.map_or("from the hardware".into(), |number| number.to_string());
+        let priority = self
+            .priority
+            .map_or("from the hardware".into(), |number| number.to_string());
         let disk = rule(&self.disk);
         format!(
             "machine   {}: {role}{place}{}, priority {priority}, system on the disk: {disk}\n",
@@ -273,24 +313,34 @@ impl Server {
 /// The line on ports that differ from the usual ones, if any.
 fn ports(rules: &PortRules) -> String {
     let lists = [("also", &rules.also), ("but not", &rules.except)];
-    let lists = lists.iter().filter(|(_, marks)| !marks.is_empty()).map(|(word, marks)| {
-        let marks: Vec<String> = marks.iter().map(ToString::to_string).collect();
-        format!(", {word} {}", marks.join(", "))
-    });
+    let lists = lists
+        .iter()
+        .filter(|(_, marks)| !marks.is_empty())
+        .map(|(word, marks)| {
+            let marks: Vec<String> = marks.iter().map(ToString::to_string).collect();
+            format!(", {word} {}", marks.join(", "))
+        });
     let lists: String = lists.collect();
-    if lists.is_empty() { lists } else { format!("ports     as usual{lists}\n") }
+    if lists.is_empty() {
+        lists
+    } else {
+        format!("ports     as usual{lists}\n")
+    }
 }
 
 fn known_by(mac: Option<&str>, serial: Option<&str>) -> Option<String> {
     let names = [("MAC", mac), ("serial", serial)];
-    let names: Vec<String> =
-        names.iter().filter_map(|(what, name)| name.map(|name| format!("{what} {name}"))).collect();
+    let names: Vec<String> = names
+        .iter()
+        .filter_map(|(what, name)| name.map(|name| format!("{what} {name}")))
+        .collect();
     (!names.is_empty()).then(|| names.join(" or "))
 }
 
 /// Which disks pass, in words.
 fn rule(filter: &DiskFilter) -> String {
-    let text = |key: &str, value: &Option<String>| value.as_ref().map(|value| format!("{key} {value}"));
+    let text =
+        |key: &str, value: &Option<String>| value.as_ref().map(|value| format!("{key} {value}"));
     let size = |key: &str, gib: Option<u32>| gib.map(|gib| format!("{key} {gib} GiB"));
     let parts = [
         text("path", &filter.path),

@@ -11,7 +11,10 @@ pub fn about_servers(loaded: &Loaded) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut warn = |path: &str, key: &str, sentence: &str| {
         let (line, column) = loaded.places.of(path);
-        warnings.push(format!("{}:{line}:{column}: {key}: {sentence}", site::visible(&loaded.file)));
+        warnings.push(format!(
+            "{}:{line}:{column}: {key}: {sentence}",
+            site::visible(&loaded.file)
+        ));
     };
 
     let no_rule = "found no rule for the system disk, so the installation stops on any server with two disks that would \
@@ -21,7 +24,11 @@ pub fn about_servers(loaded: &Loaded) -> Vec<String> {
     }
     for (index, machine) in machines.iter().enumerate() {
         if machine.disk == Some(DiskFilter::default()) {
-            warn(&format!("nodes.machine[{index}].install.disk"), "nodes.machine.install.disk", no_rule);
+            warn(
+                &format!("nodes.machine[{index}].install.disk"),
+                "nodes.machine.install.disk",
+                no_rule,
+            );
         }
     }
 
@@ -30,7 +37,11 @@ pub fn about_servers(loaded: &Loaded) -> Vec<String> {
             "found {} servers, but a cluster has at most {MAX_NODES} nodes and refuses the others: put them into a second site",
             machines.len()
         );
-        warn(&format!("nodes.machine[{MAX_NODES}]"), "nodes.machine", &sentence);
+        warn(
+            &format!("nodes.machine[{MAX_NODES}]"),
+            "nodes.machine",
+            &sentence,
+        );
     }
 
     if gateway_url_needs_gateway(&loaded.site) {
@@ -44,8 +55,13 @@ pub fn about_servers(loaded: &Loaded) -> Vec<String> {
 /// Could the founder download the gateway VM's archive only through that very VM?
 fn gateway_url_needs_gateway(site: &Site) -> bool {
     let network = &site.network;
-    let download = site.gateway.as_ref().and_then(|gateway| gateway.download.as_ref());
-    let Some(download) = download.filter(|_| network.wan_address.is_none()) else { return false };
+    let download = site
+        .gateway
+        .as_ref()
+        .and_then(|gateway| gateway.download.as_ref());
+    let Some(download) = download.filter(|_| network.wan_address.is_none()) else {
+        return false;
+    };
 
     // `host_of` gives `SCHEME://HOST[:PORT]/...`.
     let url = values::host_of(&download.url);

@@ -61,7 +61,10 @@ fn status(walk: impl FnOnce(&mut Take<'_>) -> Result<()>) -> Result<Vec<Paragrap
         Ok(ControlFlow::Break(()))
     })?;
     let installed = |package: &Paragraph| package.field("Status").ends_with(" installed");
-    Ok(parse(&status.ok_or_else(bad)?).into_iter().filter(installed).collect())
+    Ok(parse(&status.ok_or_else(bad)?)
+        .into_iter()
+        .filter(installed)
+        .collect())
 }
 
 fn files(wanted: &BTreeSet<&str>, walk: impl FnOnce(&mut Take<'_>) -> Result<()>) -> Result<Files> {
@@ -70,19 +73,30 @@ fn files(wanted: &BTreeSet<&str>, walk: impl FnOnce(&mut Take<'_>) -> Result<()>
         if is_folder && wanted.contains(path) {
             files.folders.insert(path.to_owned());
         }
-        let Some(name) = path.strip_prefix("/var/lib/dpkg/") else { return Ok(ControlFlow::Continue(())) };
+        let Some(name) = path.strip_prefix("/var/lib/dpkg/") else {
+            return Ok(ControlFlow::Continue(()));
+        };
         // `NAME.list`, or `NAME:amd64.list`.
-        if let Some(package) = name.strip_prefix("info/").and_then(|name| name.strip_suffix(".list")) {
+        if let Some(package) = name
+            .strip_prefix("info/")
+            .and_then(|name| name.strip_suffix(".list"))
+        {
             let package = package.split(':').next().unwrap_or_default();
             for path in text(content)?.lines().filter(|path| wanted.contains(path)) {
-                files.owners.entry(path.to_owned()).or_default().push(package.to_owned());
+                files
+                    .owners
+                    .entry(path.to_owned())
+                    .or_default()
+                    .push(package.to_owned());
             }
         }
         if name == "diversions" {
             // Three lines for each diversion: the path, the new path, and the package that diverts it.
             let text = text(content)?;
             let lines: Vec<&str> = text.lines().collect();
-            let diverted = lines.chunks_exact(3).map(|lines| (lines[0].to_owned(), lines[2].to_owned()));
+            let diverted = lines
+                .chunks_exact(3)
+                .map(|lines| (lines[0].to_owned(), lines[2].to_owned()));
             files.diverted.extend(diverted);
         }
         Ok(ControlFlow::Continue(()))
@@ -95,14 +109,19 @@ fn read(mut tar: impl Read, take: &mut Take<'_>) -> Result<()> {
     tar.read_exact(&mut magic).context(READING)?;
     let whole = Cursor::new(magic).chain(tar);
     if magic == GZIP {
-        return each(Archive::new(flate2::read::MultiGzDecoder::new(whole)).entries(), take);
+        return each(
+            Archive::new(flate2::read::MultiGzDecoder::new(whole)).entries(),
+            take,
+        );
     }
     each(Archive::new(whole).entries(), take)
 }
 
 fn read_in(mut tar: impl Read + Seek, take: &mut Take<'_>) -> Result<()> {
     let mut magic = [0; 2];
-    tar.read_exact(&mut magic).and_then(|()| tar.rewind()).context(READING)?;
+    tar.read_exact(&mut magic)
+        .and_then(|()| tar.rewind())
+        .context(READING)?;
     if magic == GZIP {
         return read(tar, take);
     }
@@ -111,9 +130,16 @@ fn read_in(mut tar: impl Read + Seek, take: &mut Take<'_>) -> Result<()> {
 
 fn each<R: Read>(entries: std::io::Result<Entries<'_, R>>, take: &mut Take<'_>) -> Result<()> {
     for entry in entries.context(READING)? {
-        let Ok(mut entry) = entry else { return Err(bad()) };
+        let Ok(mut entry) = entry else {
+            return Err(bad());
+        };
         let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-        let path = format!("/{}", path.strip_prefix("./").unwrap_or(&path).trim_end_matches('/'));
+        let path = format!(
+            "/{}",
+            path.strip_prefix("./")
+                .unwrap_or(&path)
+                .trim_end_matches('/')
+        );
         let is_folder = entry.header().entry_type().is_dir();
         if take(&path, is_folder, &mut entry)?.is_break() {
             break;
@@ -130,7 +156,10 @@ fn bad() -> anyhow::Error {
 
 fn text(content: &mut dyn Read) -> Result<String> {
     let mut text = Vec::new();
-    content.take(LIMIT).read_to_end(&mut text).context("reading dpkg's records in the base system")?;
+    content
+        .take(LIMIT)
+        .read_to_end(&mut text)
+        .context("reading dpkg's records in the base system")?;
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
@@ -145,16 +174,24 @@ mod tests {
     fn the_records_are_found_in_a_plain_and_in_a_packed_tar() {
         let mut builder = tar::Builder::new(Vec::new());
         for (path, text) in [
-            ("./var/lib/dpkg/info/libc6:amd64.list", "/.\n/lib\n/lib/libc.so.6\n"),
+            (
+                "./var/lib/dpkg/info/libc6:amd64.list",
+                "/.\n/lib\n/lib/libc.so.6\n",
+            ),
             ("var/lib/dpkg/info/exim4.list", "/.\n/lib\n/bin/sendmail\n"),
             ("var/lib/dpkg/info/exim4.postinst", "exit 0\n"),
-            ("var/lib/dpkg/diversions", "/bin/sh\n/bin/sh.distrib\ndash\n"),
+            (
+                "var/lib/dpkg/diversions",
+                "/bin/sh\n/bin/sh.distrib\ndash\n",
+            ),
             ("var/lib/dpkg/status", STATUS),
         ] {
             let mut header = tar::Header::new_gnu();
             header.set_size(text.len() as u64);
             header.set_mode(0o644);
-            builder.append_data(&mut header, path, text.as_bytes()).unwrap();
+            builder
+                .append_data(&mut header, path, text.as_bytes())
+                .unwrap();
         }
         let mut folder = tar::Header::new_gnu();
         folder.set_entry_type(tar::EntryType::Directory);
@@ -167,7 +204,10 @@ mod tests {
         for bytes in [plain, packed.finish().unwrap()] {
             assert_eq!(base_status(&bytes[..]).unwrap().len(), 2);
             assert_eq!(base_status_in(Cursor::new(&bytes)).unwrap().len(), 2);
-            for files in [base_files(&bytes[..], &wanted), base_files_in(Cursor::new(&bytes), &wanted)] {
+            for files in [
+                base_files(&bytes[..], &wanted),
+                base_files_in(Cursor::new(&bytes), &wanted),
+            ] {
                 let files = files.unwrap();
                 assert_eq!(files.owners["/lib"], ["libc6", "exim4"]);
                 assert_eq!(files.owners["/bin/sendmail"], ["exim4"]);
@@ -175,7 +215,13 @@ mod tests {
                 assert!(files.folders.iter().eq(["/lib"]) && files.diverted["/bin/sh"] == "dash");
             }
         }
-        assert_eq!(Class::of(&base_status(&[0; 2048][..]).unwrap_err()), Class::BadInput);
-        assert_eq!(Class::of(&base_status_in(Cursor::new([0; 2048])).unwrap_err()), Class::BadInput);
+        assert_eq!(
+            Class::of(&base_status(&[0; 2048][..]).unwrap_err()),
+            Class::BadInput
+        );
+        assert_eq!(
+            Class::of(&base_status_in(Cursor::new([0; 2048])).unwrap_err()),
+            Class::BadInput
+        );
     }
 }

@@ -47,21 +47,42 @@ impl<'a> Owner<'a> {
 
 /// Simulates the unpacking of `packages` over the base system. One error names all files on which it would
 /// fail.
-pub fn check_files(base: &[Paragraph], files: &Files, mut packages: Vec<Bringing<'_>>) -> Result<()> {
+pub fn check_files(
+    base: &[Paragraph],
+    files: &Files,
+    mut packages: Vec<Bringing<'_>>,
+) -> Result<()> {
     packages.sort_by_key(|package| package.file);
-    let installed: HashMap<&str, &Paragraph> =
-        base.iter().map(|package| (package.field("Package"), package)).collect();
+    let installed: HashMap<&str, &Paragraph> = base
+        .iter()
+        .map(|package| (package.field("Package"), package))
+        .collect();
     let mut owners: HashMap<&str, Vec<Owner<'_>>> = HashMap::new();
     for (path, names) in &files.owners {
         let found = names.iter().filter_map(|name| installed.get(name.as_str()));
-        let found = found.map(|control| Owner { control, preinst: "", is_added: false, turn: None });
+        let found = found.map(|control| Owner {
+            control,
+            preinst: "",
+            is_added: false,
+            turn: None,
+        });
         owners.insert(path, found.collect());
     }
     let mut turns: HashMap<&str, usize> = HashMap::new();
     let mut problems: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for (turn, package) in packages.iter().enumerate() {
-        let Whole { control, preinst, files: brought, .. } = package.whole;
-        let own = Owner { control, preinst, is_added: package.is_added, turn: Some(turn) };
+        let Whole {
+            control,
+            preinst,
+            files: brought,
+            ..
+        } = package.whole;
+        let own = Owner {
+            control,
+            preinst,
+            is_added: package.is_added,
+            turn: Some(turn),
+        };
         turns.insert(own.name(), turn);
         for file in brought {
             let path = file.path.as_str();
@@ -80,10 +101,16 @@ pub fn check_files(base: &[Paragraph], files: &Files, mut packages: Vec<Bringing
             let by = files.diverted.get(path).map(String::as_str);
             let clash = before.iter().find(|other| {
                 let is_diverted = by.is_some_and(|by| by == own.name() || by == other.name());
-                (own.is_added || other.is_added) && !is_diverted && !own.diverts(path) && !other.diverts(path)
+                (own.is_added || other.is_added)
+                    && !is_diverted
+                    && !own.diverts(path)
+                    && !other.diverts(path)
             });
             if let Some(other) = clash {
-                problems.entry((other.name(), own.name())).or_default().push(path);
+                problems
+                    .entry((other.name(), own.name()))
+                    .or_default()
+                    .push(path);
             }
             before.push(own);
         }
@@ -121,16 +148,25 @@ mod tests {
         let whole = |(_, control, preinst, _): &Case<'_>| Whole {
             control: parse(control).remove(0),
             preinst: (*preinst).to_owned(),
-            files: vec![Brought { path: "/bin/tool".into(), is_link }],
+            files: vec![Brought {
+                path: "/bin/tool".into(),
+                is_link,
+            }],
             news: News::None,
             new_trigger: None,
         };
         let wholes: Vec<Whole> = cases.iter().map(whole).collect();
         let packages = cases.iter().zip(&wholes);
-        let packages =
-            packages.map(|((file, _, _, is_added), whole)| Bringing { file, whole, is_added: *is_added });
+        let packages = packages.map(|((file, _, _, is_added), whole)| Bringing {
+            file,
+            whole,
+            is_added: *is_added,
+        });
         let result = check_files(&parse(BASE), files, packages.collect());
-        result.err().map(|error| error.to_string()).unwrap_or_default()
+        result
+            .err()
+            .map(|error| error.to_string())
+            .unwrap_or_default()
     }
 
     #[test]
@@ -138,16 +174,43 @@ mod tests {
         let (a, b) = ("Package: a\nVersion: 1\n", "Package: b\nVersion: 1\n");
         let diverts = "dpkg-divert --package b --rename --add /bin/tool";
         for (cases, wanted) in [
-            (&[("a", a, "", false), ("b", b, "", true)][..], "a and b both bring /bin/tool;"),
-            (&[("b", a, "", true), ("a", b, "", false)], "b and a both bring /bin/tool;"),
+            (
+                &[("a", a, "", false), ("b", b, "", true)][..],
+                "a and b both bring /bin/tool;",
+            ),
+            (
+                &[("b", a, "", true), ("a", b, "", false)],
+                "b and a both bring /bin/tool;",
+            ),
             (&[("a", a, "", false), ("b", b, "", false)], ""),
             (&[("a", a, "", true), ("b", b, diverts, true)], ""),
-            (&[("a", a, "", true), ("b", "Package: b\nVersion: 1\nReplaces: a\n", "", true)], ""),
-            (&[("a", "Package: a\nVersion: 1\nReplaces: b\n", "", true), ("b", b, "", true)], ""),
-            (&[("a", a, "", true), ("b", "Package: a\nVersion: 2\n", "", true)], ""),
+            (
+                &[
+                    ("a", a, "", true),
+                    ("b", "Package: b\nVersion: 1\nReplaces: a\n", "", true),
+                ],
+                "",
+            ),
+            (
+                &[
+                    ("a", "Package: a\nVersion: 1\nReplaces: b\n", "", true),
+                    ("b", b, "", true),
+                ],
+                "",
+            ),
+            (
+                &[
+                    ("a", a, "", true),
+                    ("b", "Package: a\nVersion: 2\n", "", true),
+                ],
+                "",
+            ),
         ] {
             let error = judge(&Files::default(), cases, false);
-            assert!(error.contains(wanted) && error.is_empty() == wanted.is_empty(), "{cases:?}: {error}");
+            assert!(
+                error.contains(wanted) && error.is_empty() == wanted.is_empty(),
+                "{cases:?}: {error}"
+            );
         }
     }
 
@@ -160,19 +223,36 @@ mod tests {
         let new = &[("a", "Package: a\nVersion: 1\n", "", true)][..];
         let clash = "base-tool and a both bring /bin/tool;";
         assert!(judge(&owned("base-tool"), new, false).contains(clash));
-        assert_eq!(judge(&owned("removed"), new, false), "", "a file of a package that is gone");
         assert_eq!(
-            judge(&owned("base-tool"), &[("a", "Package: base-tool\nVersion: 2\n", "", true)], false),
+            judge(&owned("removed"), new, false),
+            "",
+            "a file of a package that is gone"
+        );
+        assert_eq!(
+            judge(
+                &owned("base-tool"),
+                &[("a", "Package: base-tool\nVersion: 2\n", "", true)],
+                false
+            ),
             ""
         );
         let mut diverted = owned("base-tool");
         diverted.diverted.insert("/bin/tool".into(), "dash".into());
-        assert!(judge(&diverted, new, false).contains(clash), "diverted by a third package");
-        diverted.diverted.insert("/bin/tool".into(), "base-tool".into());
+        assert!(
+            judge(&diverted, new, false).contains(clash),
+            "diverted by a third package"
+        );
+        diverted
+            .diverted
+            .insert("/bin/tool".into(), "base-tool".into());
         assert_eq!(judge(&diverted, new, false), "");
         let mut folder = owned("base-tool");
         folder.folders.insert("/bin/tool".into());
-        assert_eq!(judge(&folder, new, true), "", "a link where there is a folder");
+        assert_eq!(
+            judge(&folder, new, true),
+            "",
+            "a link where there is a folder"
+        );
         assert!(judge(&folder, new, false).contains(clash));
     }
 }

@@ -12,7 +12,14 @@ pub fn write(out: &mut impl Write, epoch: u64, members: &[(&str, &[u8])]) -> io:
     out.write_all(MAGIC)?;
     for (name, bytes) in members {
         // dpkg 1.16 wants the name without the slash that System V puts behind it.
-        writeln!(out, "{name:<16}{epoch:<12}{:<6}{:<6}{:<8}{:<10}`", 0, 0, "100644", bytes.len())?;
+        writeln!(
+            out,
+            "{name:<16}{epoch:<12}{:<6}{:<6}{:<8}{:<10}`",
+            0,
+            0,
+            "100644",
+            bytes.len()
+        )?;
         out.write_all(bytes)?;
         if bytes.len() % 2 == 1 {
             out.write_all(b"\n")?;
@@ -24,7 +31,9 @@ pub fn write(out: &mut impl Write, epoch: u64, members: &[(&str, &[u8])]) -> io:
 /// Splits an archive into its members. A member that is cut off is an error, or is left out if `archive` is
 /// only the `start` of one.
 pub fn read(archive: &[u8], start: bool) -> Result<Vec<(&str, &[u8])>> {
-    let Some(mut rest) = archive.strip_prefix(MAGIC) else { bail!("found no ar archive") };
+    let Some(mut rest) = archive.strip_prefix(MAGIC) else {
+        bail!("found no ar archive")
+    };
     let mut members = Vec::new();
     while !rest.is_empty() {
         let Some((header, tail)) = rest.split_at_checked(HEADER) else {
@@ -33,10 +42,14 @@ pub fn read(archive: &[u8], start: bool) -> Result<Vec<(&str, &[u8])>> {
             }
             bail!("found a cut ar header")
         };
-        let text =
-            |from: usize, to: usize| std::str::from_utf8(&header[from..to]).unwrap_or_default().trim_end();
-        let size: usize =
-            text(48, 58).parse().map_err(|_| anyhow::anyhow!("found no size in an ar header"))?;
+        let text = |from: usize, to: usize| {
+            std::str::from_utf8(&header[from..to])
+                .unwrap_or_default()
+                .trim_end()
+        };
+        let size: usize = text(48, 58)
+            .parse()
+            .map_err(|_| anyhow::anyhow!("found no size in an ar header"))?;
         if start && size > tail.len() {
             break;
         }

@@ -68,7 +68,10 @@ fn zstd(mut content: &[u8], plain: &mut Bounded) -> Result<()> {
         let mut frame = StreamingDecoder::new(&mut content).map_err(|error| anyhow!("{error}"))?;
         io::copy(&mut frame, plain)?;
         let decoder = frame.into_frame_decoder();
-        let (wanted, found) = (decoder.get_checksum_from_data(), decoder.get_calculated_checksum());
+        let (wanted, found) = (
+            decoder.get_checksum_from_data(),
+            decoder.get_calculated_checksum(),
+        );
         ensure!(wanted.is_none() || wanted == found, "its sum does not fit");
     }
     Ok(())
@@ -76,7 +79,9 @@ fn zstd(mut content: &[u8], plain: &mut Bounded) -> Result<()> {
 
 /// Packs with gzip; the same bytes always give the same ones.
 pub fn gzip(mut plain: impl Read) -> io::Result<Vec<u8>> {
-    let mut packed = GzBuilder::new().mtime(0).write(Vec::new(), Compression::default());
+    let mut packed = GzBuilder::new()
+        .mtime(0)
+        .write(Vec::new(), Compression::default());
     io::copy(&mut plain, &mut packed)?;
     packed.finish()
 }

@@ -46,7 +46,12 @@ pub enum News {
 
 /// The directives that dpkg 1.16 knows in a list of triggers. Source: its `lib/dpkg/triglib.c`,
 /// `trig_parse_ci`.
-const TRIGGERS: [&str; 4] = ["interest", "interest-noawait", "activate", "activate-noawait"];
+const TRIGGERS: [&str; 4] = [
+    "interest",
+    "interest-noawait",
+    "activate",
+    "activate-noawait",
+];
 
 /// The files of a control archive that are needed; a missing one is empty.
 struct Scripts {
@@ -66,7 +71,10 @@ pub fn control_of(name: &str, mut deb: impl Read) -> Result<Paragraph> {
     let mut found = find(name, &start, true);
     for bytes in STARTS {
         let more = bytes - start.len() as u64;
-        deb.by_ref().take(more).read_to_end(&mut start).with_context(|| format!("reading {name}"))?;
+        deb.by_ref()
+            .take(more)
+            .read_to_end(&mut start)
+            .with_context(|| format!("reading {name}"))?;
         found = find(name, &start, true);
         if found.is_ok() {
             break;
@@ -78,7 +86,11 @@ pub fn control_of(name: &str, mut deb: impl Read) -> Result<Paragraph> {
 /// The package in `deb`, without the contents of its files.
 pub fn whole(name: &str, deb: &[u8]) -> Result<Whole> {
     let parts = Parts::of(name, deb)?;
-    let Scripts { control, preinst, triggers } = scripts(name, parts.control)?;
+    let Scripts {
+        control,
+        preinst,
+        triggers,
+    } = scripts(name, parts.control)?;
     let (member, content) = parts.data;
     let contents = packing::open(member, content)
         .and_then(tape::contents)
@@ -88,10 +100,20 @@ pub fn whole(name: &str, deb: &[u8]) -> Result<Whole> {
         false if parts.is_old => News::None,
         false => News::Members,
     };
-    let words = triggers.lines().filter_map(|line| line.split_whitespace().next());
-    let new_trigger = words.filter(|word| !word.starts_with('#')).find(|word| !TRIGGERS.contains(word));
+    let words = triggers
+        .lines()
+        .filter_map(|line| line.split_whitespace().next());
+    let new_trigger = words
+        .filter(|word| !word.starts_with('#'))
+        .find(|word| !TRIGGERS.contains(word));
     let new_trigger = new_trigger.map(str::to_owned);
-    Ok(Whole { control, preinst, files: contents.files, news, new_trigger })
+    Ok(Whole {
+        control,
+        preinst,
+        files: contents.files,
+        news,
+        new_trigger,
+    })
 }
 
 /// The two archives in a package, each with the name of its member.
@@ -106,7 +128,10 @@ impl<'a> Parts<'a> {
     pub fn of(name: &str, deb: &'a [u8]) -> Result<Self> {
         let members = ar::read(deb, false).map_err(|error| bad(name, &error.to_string()))?;
         // Members that a reader may ignore have names that begin with `_` (deb(5)).
-        let members: Vec<_> = members.into_iter().filter(|(member, _)| !member.starts_with('_')).collect();
+        let members: Vec<_> = members
+            .into_iter()
+            .filter(|(member, _)| !member.starts_with('_'))
+            .collect();
         if !members
             .first()
             .is_some_and(|(member, text)| *member == "debian-binary" && text.starts_with(b"2."))
@@ -114,25 +139,35 @@ impl<'a> Parts<'a> {
             return Err(bad(name, "found no version 2 of the format at its start"));
         }
         let find = |start: &str| {
-            let found = members.iter().position(|(member, _)| member.starts_with(start));
+            let found = members
+                .iter()
+                .position(|(member, _)| member.starts_with(start));
             found.ok_or_else(|| bad(name, &format!("found no {start} in it")))
         };
         let (control, data) = (find("control.tar")?, find("data.tar")?);
         let is_old = (control, data) == (1, 2)
             && members[control].0 == "control.tar.gz"
             && packing::OLD.contains(&ending(members[data].0));
-        Ok(Self { control: members[control], data: members[data], is_old })
+        Ok(Self {
+            control: members[control],
+            data: members[data],
+            is_old,
+        })
     }
 }
 
 /// The error for a damaged package `name`.
 pub(super) fn bad(name: &str, what: &str) -> anyhow::Error {
-    Class::BadInput.error(format!("{name}: {what}, wanted a whole Debian package: get it again"))
+    Class::BadInput.error(format!(
+        "{name}: {what}, wanted a whole Debian package: get it again"
+    ))
 }
 
 fn find(name: &str, deb: &[u8], start: bool) -> Result<Paragraph> {
     let members = ar::read(deb, start).map_err(|error| bad(name, &error.to_string()))?;
-    let control = members.into_iter().find(|(member, _)| member.starts_with("control.tar"));
+    let control = members
+        .into_iter()
+        .find(|(member, _)| member.starts_with("control.tar"));
     let control = control.ok_or_else(|| bad(name, "found no control archive"))?;
     Ok(scripts(name, control)?.control)
 }
@@ -145,23 +180,44 @@ fn scripts(name: &str, (member, content): (&str, &[u8])) -> Result<Scripts> {
 
 fn read_scripts(mut archive: impl Read) -> Result<Scripts> {
     let mut texts = BTreeMap::new();
-    for entry in tar::Archive::new(&mut archive).entries().context("listing it")? {
+    for entry in tar::Archive::new(&mut archive)
+        .entries()
+        .context("listing it")?
+    {
         let mut entry = entry.context("listing it")?;
         let path = entry.path().context("reading a name")?.to_path_buf();
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .unwrap_or_default();
         if path.components().count() > 2 || !["control", "preinst", "triggers"].contains(&name) {
             continue;
         }
         let mut bytes = Vec::new();
-        entry.read_to_end(&mut bytes).with_context(|| format!("reading {name}"))?;
-        texts.insert(name.to_owned(), String::from_utf8_lossy(&bytes).into_owned());
+        entry
+            .read_to_end(&mut bytes)
+            .with_context(|| format!("reading {name}"))?;
+        texts.insert(
+            name.to_owned(),
+            String::from_utf8_lossy(&bytes).into_owned(),
+        );
     }
     io::copy(&mut archive, &mut io::sink()).context("reading its end")?;
     let mut text = |name| texts.remove(name);
     let control = text("control").context("found no control file")?;
-    let control = parse(&control).into_iter().next().context("found an empty control file")?;
-    let (preinst, triggers) = (text("preinst").unwrap_or_default(), text("triggers").unwrap_or_default());
-    Ok(Scripts { control, preinst, triggers })
+    let control = parse(&control)
+        .into_iter()
+        .next()
+        .context("found an empty control file")?;
+    let (preinst, triggers) = (
+        text("preinst").unwrap_or_default(),
+        text("triggers").unwrap_or_default(),
+    );
+    Ok(Scripts {
+        control,
+        preinst,
+        triggers,
+    })
 }
 
 #[cfg(test)]
@@ -208,8 +264,16 @@ mod tests {
     #[test]
     fn a_packing_that_the_target_does_not_know_is_named() {
         let mut deb = package().write().unwrap();
-        let at = deb.windows(14).position(|window| window == b"control.tar.gz").unwrap();
+        let at = deb
+            .windows(14)
+            .position(|window| window == b"control.tar.gz")
+            .unwrap();
         deb[at..at + 15].copy_from_slice(b"control.tar.zst");
-        assert!(control("new.deb", &deb).unwrap_err().to_string().contains("control.tar.zst"));
+        assert!(
+            control("new.deb", &deb)
+                .unwrap_err()
+                .to_string()
+                .contains("control.tar.zst")
+        );
     }
 }

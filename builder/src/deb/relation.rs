@@ -17,7 +17,9 @@ impl Wish {
     /// Does a package of `version` fulfil the wish? A provided name without a version fulfils only a wish
     /// without one.
     pub fn accepts(&self, version: Option<&Version>) -> bool {
-        let Some((relation, wanted)) = &self.version else { return true };
+        let Some((relation, wanted)) = &self.version else {
+            return true;
+        };
         let Some(version) = version else { return false };
         match relation.as_str() {
             "<<" => version < wanted,
@@ -48,7 +50,9 @@ pub fn clauses(field: &str) -> impl Iterator<Item = Vec<Wish>> {
 
 fn wish(text: &str) -> Option<Wish> {
     let text = text.split('[').next()?.trim();
-    let (name, rest) = text.split_once('(').map_or((text, None), |(name, rest)| (name.trim(), Some(rest)));
+    let (name, rest) = text
+        .split_once('(')
+        .map_or((text, None), |(name, rest)| (name.trim(), Some(rest)));
     let name = name.split(':').next()?.to_owned();
     let version = match rest {
         Some(rest) => {

@@ -34,9 +34,16 @@ pub fn repacked(path: &Path, deb: &[u8], news: News) -> Result<Vec<u8>> {
     } else if OLD.contains(&ending(member)) {
         (member, data.to_vec())
     } else {
-        ("data.tar.gz", gzip(open()?).with_context(|| format!("packing {name}"))?)
+        (
+            "data.tar.gz",
+            gzip(open()?).with_context(|| format!("packing {name}"))?,
+        )
     };
-    let members = [("debian-binary", &b"2.0\n"[..]), ("control.tar.gz", &control), (member, &data)];
+    let members = [
+        ("debian-binary", &b"2.0\n"[..]),
+        ("control.tar.gz", &control),
+        (member, &data),
+    ];
     let mut old = Vec::with_capacity(control.len() + data.len() + 256);
     ar::write(&mut old, 0, &members).context("writing the ar archive")?;
     Ok(old)

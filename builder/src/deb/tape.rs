@@ -17,8 +17,10 @@ const REST: std::ops::Range<usize> = 345..512;
 
 /// The PAX records of a file that need no PAX header: names and numbers fit into the old header, and some
 /// dates are set by no dpkg.
-const CARRIED: [&str; 11] =
-    ["path", "linkpath", "size", "uid", "gid", "uname", "gname", "mtime", "atime", "ctime", "comment"];
+const CARRIED: [&str; 11] = [
+    "path", "linkpath", "size", "uid", "gid", "uname", "gname", "mtime", "atime", "ctime",
+    "comment",
+];
 
 /// A file, link or device in a package. Folders are left out, because packages may share them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,11 +48,15 @@ pub fn contents(mut tar: impl Read) -> Result<Contents> {
         // The message of the `tar` crate would show the raw bytes of the broken header.
         let mut entry = entry.map_err(|_| anyhow!("its files can't be listed"))?;
         let kind = entry.header().entry_type();
-        contents.is_new |= entry.pax_extensions()?.is_some() || !matches!(kind.as_byte(), 0 | b'0'..=b'6');
+        contents.is_new |=
+            entry.pax_extensions()?.is_some() || !matches!(kind.as_byte(), 0 | b'0'..=b'6');
         let path = entry.path_bytes();
         if !kind.is_dir() && !kind.is_pax_global_extensions() && !path.ends_with(b"/") {
             let path = absolute(&String::from_utf8_lossy(&path));
-            contents.files.push(Brought { path, is_link: kind.is_symlink() });
+            contents.files.push(Brought {
+                path,
+                is_link: kind.is_symlink(),
+            });
         }
     }
     io::copy(&mut tar, &mut io::sink())?;
@@ -69,7 +75,11 @@ fn absolute(path: &str) -> String {
 /// The same archive with headers that dpkg 1.16 reads, packed with gzip. An attribute that would be lost is
 /// an error.
 pub fn rewritten(mut tar: impl Read) -> Result<Vec<u8>> {
-    let mut new = Builder::new(GzBuilder::new().mtime(0).write(Vec::new(), Compression::default()));
+    let mut new = Builder::new(
+        GzBuilder::new()
+            .mtime(0)
+            .write(Vec::new(), Compression::default()),
+    );
     let mut archive = Archive::new(&mut tar);
     for entry in archive.entries()? {
         let mut entry = entry?;
@@ -80,9 +90,14 @@ pub fn rewritten(mut tar: impl Read) -> Result<Vec<u8>> {
         match entry.header().entry_type() {
             EntryType::XGlobalHeader => continue,
             // The `tar` crate fills in the holes when it reads these.
-            EntryType::GNUSparse | EntryType::Continuous => header.set_entry_type(EntryType::Regular),
+            EntryType::GNUSparse | EntryType::Continuous => {
+                header.set_entry_type(EntryType::Regular)
+            }
             kind if matches!(kind.as_byte(), 0 | b'0'..=b'6') => {}
-            kind => bail!("an entry {shown} of the unknown kind {:?}", char::from(kind.as_byte())),
+            kind => bail!(
+                "an entry {shown} of the unknown kind {:?}",
+                char::from(kind.as_byte())
+            ),
         }
         header.set_size(entry.size());
         let link = entry.link_name_bytes().unwrap_or_default().into_owned();
@@ -109,7 +124,10 @@ fn carry(entry: &mut Entry<'_, impl Read>, header: &mut Header, shown: &str) -> 
             "gname" => header.set_groupname(value()?)?,
             "mtime" => {
                 // A date before 1970 has no place in an old header.
-                let seconds = value()?.split('.').next().and_then(|seconds| seconds.parse().ok());
+                let seconds = value()?
+                    .split('.')
+                    .next()
+                    .and_then(|seconds| seconds.parse().ok());
                 header.set_mtime(seconds.unwrap_or_default());
             }
             known if CARRIED.contains(&known) => {}
@@ -139,7 +157,8 @@ fn place(
     header.set_mode(0o644);
     header.set_size(text.len() as u64 + 1);
     header.set_cksum();
-    new.append(&header, text.chain(&[0][..])).map_err(|error| anyhow!("writing a long name: {error}"))
+    new.append(&header, text.chain(&[0][..]))
+        .map_err(|error| anyhow!("writing a long name: {error}"))
 }
 
 #[cfg(test)]
@@ -149,25 +168,38 @@ mod tests {
     /// An archive with one file and these PAX records.
     fn archive(kind: EntryType, records: &[(&str, &[u8])]) -> Vec<u8> {
         let mut builder = Builder::new(Vec::new());
-        builder.append_pax_extensions(records.iter().copied()).unwrap();
+        builder
+            .append_pax_extensions(records.iter().copied())
+            .unwrap();
         let mut header = Header::new_ustar();
         header.set_entry_type(kind);
         header.set_size(1);
-        builder.append_data(&mut header, "usr/bin/ping", &b"x"[..]).unwrap();
+        builder
+            .append_data(&mut header, "usr/bin/ping", &b"x"[..])
+            .unwrap();
         builder.into_inner().unwrap()
     }
 
     #[test]
     fn what_an_old_header_holds_is_carried_over_and_the_rest_refused() {
-        let tar =
-            archive(EntryType::Regular, &[("mtime", b"1400000000.25"), ("uname", b"root"), ("path", b"./a")]);
+        let tar = archive(
+            EntryType::Regular,
+            &[
+                ("mtime", b"1400000000.25"),
+                ("uname", b"root"),
+                ("path", b"./a"),
+            ],
+        );
         assert!(contents(&tar[..]).unwrap().is_new);
         let old = rewritten(&tar[..]).unwrap();
         let old = flate2::read::GzDecoder::new(&old[..]);
         let mut old = Archive::new(old);
         let entry = old.entries().unwrap().raw(true).next().unwrap().unwrap();
         assert_eq!(
-            (entry.header().mtime().unwrap(), entry.path_bytes().into_owned()),
+            (
+                entry.header().mtime().unwrap(),
+                entry.path_bytes().into_owned()
+            ),
             (1_400_000_000, b"./a".to_vec())
         );
         assert_eq!(entry.header().username().unwrap(), Some("root"));
@@ -177,9 +209,15 @@ mod tests {
                 &[("SCHILY.xattr.security.capability", &b"x"[..])][..],
                 "the attribute SCHILY.xattr.security.capability of usr/bin/ping",
             ),
-            (EntryType::new(b'V'), &[("mtime", b"1")], "an entry usr/bin/ping of the unknown kind 'V'"),
+            (
+                EntryType::new(b'V'),
+                &[("mtime", b"1")],
+                "an entry usr/bin/ping of the unknown kind 'V'",
+            ),
         ] {
-            let error = rewritten(&archive(kind, records)[..]).unwrap_err().to_string();
+            let error = rewritten(&archive(kind, records)[..])
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(wanted), "{error}");
         }
     }

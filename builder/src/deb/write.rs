@@ -53,9 +53,19 @@ pub struct Package {
 impl Package {
     /// A package without files.
     pub fn new(epoch: u64, fields: &[(&str, &str)]) -> Self {
-        let control = fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let control = fields
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect();
         let (scripts, conffiles, files) = Default::default();
-        Self { control, scripts, conffiles, files, epoch, level: 6 }
+        Self {
+            control,
+            scripts,
+            conffiles,
+            files,
+            epoch,
+            level: 6,
+        }
     }
 
     /// Adds a file, folder or link at the absolute `path`.
@@ -72,11 +82,19 @@ impl Package {
 
     /// The name under which Debian knows the file: `name_version_arch.deb`.
     pub fn file_name(&self) -> String {
-        let field =
-            |name: &str| self.control.iter().find(|(found, _)| found == name).map_or("", |(_, value)| value);
+        let field = |name: &str| {
+            self.control
+                .iter()
+                .find(|(found, _)| found == name)
+                .map_or("", |(_, value)| value)
+        };
         // An epoch of a version is not part of the file's name.
         let version = field("Version").rsplit(':').next().unwrap_or_default();
-        format!("{}_{version}_{}.deb", field("Package"), field("Architecture"))
+        format!(
+            "{}_{version}_{}.deb",
+            field("Package"),
+            field("Architecture")
+        )
     }
 
     /// The bytes of the .deb; the same package always gives the same ones.
@@ -90,7 +108,9 @@ impl Package {
             match &entry.content {
                 Content::Folder => data.add(path, entry.mode, tar::EntryType::Directory, &[])?,
                 Content::Link(target) => data.link(path, target)?,
-                Content::Bytes(bytes) => data.file(path, entry.mode, bytes, &mut sums, &mut size)?,
+                Content::Bytes(bytes) => {
+                    data.file(path, entry.mode, bytes, &mut sums, &mut size)?
+                }
                 Content::File(source) => {
                     let mut bytes = Vec::new();
                     std::fs::File::open(source)
@@ -102,7 +122,12 @@ impl Package {
         }
         let mut control = Archive::new(self.epoch, 9);
         control.add("/", 0o755, tar::EntryType::Directory, &[])?;
-        control.add("/control", 0o644, tar::EntryType::Regular, self.control_file(size).as_bytes())?;
+        control.add(
+            "/control",
+            0o644,
+            tar::EntryType::Regular,
+            self.control_file(size).as_bytes(),
+        )?;
         if !self.conffiles.is_empty() {
             control.add(
                 "/conffiles",
@@ -113,11 +138,19 @@ impl Package {
         }
         control.add("/md5sums", 0o644, tar::EntryType::Regular, sums.as_bytes())?;
         for (name, text) in &self.scripts {
-            control.add(&format!("/{name}"), 0o755, tar::EntryType::Regular, text.as_bytes())?;
+            control.add(
+                &format!("/{name}"),
+                0o755,
+                tar::EntryType::Regular,
+                text.as_bytes(),
+            )?;
         }
         let (control, data) = (control.finish()?, data.finish()?);
-        let members =
-            [("debian-binary", &b"2.0\n"[..]), ("control.tar.gz", &control), ("data.tar.gz", &data)];
+        let members = [
+            ("debian-binary", &b"2.0\n"[..]),
+            ("control.tar.gz", &control),
+            ("data.tar.gz", &data),
+        ];
         let mut deb = Vec::with_capacity(control.len() + data.len() + 256);
         ar::write(&mut deb, self.epoch, &members).context("writing the ar archive")?;
         Ok(deb)
@@ -126,9 +159,15 @@ impl Package {
     fn folders(&self) -> Vec<String> {
         let mut all = std::collections::BTreeSet::from(["/".to_owned()]);
         for path in self.files.keys() {
-            all.extend(path.match_indices('/').skip(1).map(|(at, _)| path[..at].to_owned()));
+            all.extend(
+                path.match_indices('/')
+                    .skip(1)
+                    .map(|(at, _)| path[..at].to_owned()),
+            );
         }
-        all.into_iter().filter(|path| !self.files.contains_key(path)).collect()
+        all.into_iter()
+            .filter(|path| !self.files.contains_key(path))
+            .collect()
     }
 
     fn control_file(&self, bytes: u64) -> String {
@@ -151,8 +190,13 @@ struct Archive {
 
 impl Archive {
     fn new(epoch: u64, level: u32) -> Self {
-        let gzip = GzBuilder::new().mtime(0).write(Vec::new(), Compression::new(level));
-        Self { epoch, tar: tar::Builder::new(gzip) }
+        let gzip = GzBuilder::new()
+            .mtime(0)
+            .write(Vec::new(), Compression::new(level));
+        Self {
+            epoch,
+            tar: tar::Builder::new(gzip),
+        }
     }
 
     fn header(&self, mode: u32, kind: tar::EntryType, size: usize) -> tar::Header {
@@ -170,15 +214,27 @@ impl Archive {
 
     fn add(&mut self, path: &str, mode: u32, kind: tar::EntryType, bytes: &[u8]) -> Result<()> {
         let mut header = self.header(mode, kind, bytes.len());
-        let slash = if kind == tar::EntryType::Directory && path != "/" { "/" } else { "" };
+        let slash = if kind == tar::EntryType::Directory && path != "/" {
+            "/"
+        } else {
+            ""
+        };
         self.tar
             .append_data(&mut header, format!(".{path}{slash}"), bytes)
             .with_context(|| format!("packing {path}"))
     }
 
-    fn file(&mut self, path: &str, mode: u32, bytes: &[u8], sums: &mut String, size: &mut u64) -> Result<()> {
-        let sum: String =
-            Md5::digest(bytes).iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
+    fn file(
+        &mut self,
+        path: &str,
+        mode: u32,
+        bytes: &[u8],
+        sums: &mut String,
+        size: &mut u64,
+    ) -> Result<()> {
+        let sum: String = Md5::digest(bytes)
+            .iter()
+            .fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
         let _ = writeln!(sums, "{sum}  {}", path.trim_start_matches('/'));
         *size += bytes.len() as u64;
         self.add(path, mode, tar::EntryType::Regular, bytes)
@@ -192,6 +248,9 @@ impl Archive {
     }
 
     fn finish(self) -> Result<Vec<u8>> {
-        self.tar.into_inner().and_then(flate2::write::GzEncoder::finish).context("compressing")
+        self.tar
+            .into_inner()
+            .and_then(flate2::write::GzEncoder::finish)
+            .context("compressing")
     }
 }

@@ -46,7 +46,11 @@ struct Moved {
 
 /// Compares all entries, and calls `count` with the number of bytes that were compared.
 pub fn compare(before: &Image, after: &Image, mut count: impl FnMut(u64)) -> Result<Files> {
-    let mut pair = Pair { before, after, count: &mut count };
+    let mut pair = Pair {
+        before,
+        after,
+        count: &mut count,
+    };
     let mut files = Files::default();
     // Files of which the content is not where it was.
     let mut gone: Vec<&Entry> = Vec::new();
@@ -73,19 +77,32 @@ pub fn compare(before: &Image, after: &Image, mut count: impl FnMut(u64)) -> Res
             changed.insert(old.path.clone(), what);
         }
     }
-    files.changed = changed.into_iter().map(|(path, what)| Changed { path, what }).collect();
+    files.changed = changed
+        .into_iter()
+        .map(|(path, what)| Changed { path, what })
+        .collect();
     let mut left = BTreeSet::new();
-    for new in after.entries().filter(|new| before.get(&new.path).is_none()) {
+    for new in after
+        .entries()
+        .filter(|new| before.get(&new.path).is_none())
+    {
         match pair.origin(new, &gone)? {
             Some(old) => {
                 left.insert(old.path.clone());
-                files.moved.push(Moved { from: old.path.clone(), to: new.path.clone() });
+                files.moved.push(Moved {
+                    from: old.path.clone(),
+                    to: new.path.clone(),
+                });
             }
             None => files.added.push(Added::new(new)),
         }
     }
     let is_removed = |old: &&Entry| after.get(&old.path).is_none() && !left.contains(&old.path);
-    files.removed = before.entries().filter(is_removed).map(Added::new).collect();
+    files.removed = before
+        .entries()
+        .filter(is_removed)
+        .map(Added::new)
+        .collect();
     Ok(files)
 }
 
@@ -99,7 +116,10 @@ fn attributes(old: &Entry, new: &Entry) -> Vec<String> {
         what.push(format!("mode {:04o}, now {:04o}", old.mode, new.mode));
     }
     if (old.uid, old.gid) != (new.uid, new.gid) {
-        what.push(format!("owner {}:{}, now {}:{}", old.uid, old.gid, new.uid, new.gid));
+        what.push(format!(
+            "owner {}:{}, now {}:{}",
+            old.uid, old.gid, new.uid, new.gid
+        ));
     }
     what
 }
@@ -135,7 +155,8 @@ impl Pair<'_> {
         if old.zisofs == new.zisofs && old.stored_size() == new.stored_size() {
             let (mut old_bytes, mut new_bytes) = (self.before.stored(old), self.after.stored(new));
             let loader = self.is_loader(old, new).then_some(BOOT_INFO);
-            let same = equal(&mut old_bytes, &mut new_bytes, loader, self.count).with_context(reading)?;
+            let same =
+                equal(&mut old_bytes, &mut new_bytes, loader, self.count).with_context(reading)?;
             if same || old.zisofs.is_none() {
                 return Ok(same);
             }
@@ -146,8 +167,9 @@ impl Pair<'_> {
 
     /// The file among `gone` that has the content of the new file.
     fn origin<'e>(&mut self, new: &Entry, gone: &[&'e Entry]) -> Result<Option<&'e Entry>> {
-        let is_like =
-            |old: &&&Entry| old.kind == Kind::File && new.kind == Kind::File && old.size() == new.size();
+        let is_like = |old: &&&Entry| {
+            old.kind == Kind::File && new.kind == Kind::File && old.size() == new.size()
+        };
         // Nobody moves an empty file.
         for old in gone.iter().filter(is_like).filter(|old| old.size() > 0) {
             if self.is_same(old, new)? {
@@ -159,8 +181,17 @@ impl Pair<'_> {
 
     fn is_loader(&self, old: &Entry, new: &Entry) -> bool {
         let is_one = |image: &Image, entry: &Entry| {
-            let mut images = image.volume().boot.iter().flat_map(|catalog| &catalog.images);
-            images.any(|boot| entry.extents.first().is_some_and(|extent| extent.block == boot.block))
+            let mut images = image
+                .volume()
+                .boot
+                .iter()
+                .flat_map(|catalog| &catalog.images);
+            images.any(|boot| {
+                entry
+                    .extents
+                    .first()
+                    .is_some_and(|extent| extent.block == boot.block)
+            })
         };
         is_one(self.before, old) && is_one(self.after, new)
     }
@@ -169,7 +200,10 @@ impl Pair<'_> {
         let is_one = |image: &Image, entry: &Entry| {
             let catalog = image.volume().boot.as_ref();
             catalog.is_some_and(|catalog| {
-                entry.extents.first().is_some_and(|extent| extent.block == catalog.block)
+                entry
+                    .extents
+                    .first()
+                    .is_some_and(|extent| extent.block == catalog.block)
             })
         };
         is_one(self.before, old) && is_one(self.after, new)
@@ -215,7 +249,10 @@ fn fill(from: &mut dyn Read, buffer: &mut [u8]) -> std::io::Result<usize> {
 
 impl Added {
     fn new(entry: &Entry) -> Self {
-        Self { path: entry.path.clone(), what: kind(entry) }
+        Self {
+            path: entry.path.clone(),
+            what: kind(entry),
+        }
     }
 }
 

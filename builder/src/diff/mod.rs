@@ -60,9 +60,17 @@ pub fn diff(args: &DiffArgs) -> Result<()> {
         let mut phase = Progress::new().phase("compare", before.size());
         let files = files::compare(&before, &after, |bytes| phase.add(bytes))?;
         phase.done();
-        let (boot, site) = (boot::compare(&before, &after)?, site::compare(&before, &after)?);
+        let (boot, site) = (
+            boot::compare(&before, &after)?,
+            site::compare(&before, &after)?,
+        );
         let differences = files.count() + boot.len() + site.len();
-        anyhow::Ok(Report { differences, files, boot, site })
+        anyhow::Ok(Report {
+            differences,
+            files,
+            boot,
+            site,
+        })
     })?;
     if args.json {
         output::json(&report)?;
@@ -80,10 +88,21 @@ impl Report {
     fn text(&self) -> String {
         let mut text = self.files.text();
         for (name, changes) in [("boot", &self.boot), ("site", &self.site)] {
-            for Change { what, before, after } in changes {
-                let shown = |value: &Option<String>| value.clone().unwrap_or_else(|| "nothing".to_owned());
+            for Change {
+                what,
+                before,
+                after,
+            } in changes
+            {
+                let shown =
+                    |value: &Option<String>| value.clone().unwrap_or_else(|| "nothing".to_owned());
                 // Writing into a String cannot fail.
-                let _ = writeln!(text, "{name:<8} {what}: was {}, is {}", shown(before), shown(after));
+                let _ = writeln!(
+                    text,
+                    "{name:<8} {what}: was {}, is {}",
+                    shown(before),
+                    shown(after)
+                );
             }
         }
         text + &match self.differences {
@@ -97,9 +116,13 @@ impl Report {
 /// The values that differ, in the order of `before`, then those that only `after` has.
 fn changes(before: &[(String, String)], after: &[(String, String)]) -> Vec<Change> {
     let value = |list: &[(String, String)], what: &str| {
-        list.iter().find(|(name, _)| name == what).map(|(_, value)| value.clone())
+        list.iter()
+            .find(|(name, _)| name == what)
+            .map(|(_, value)| value.clone())
     };
-    let new = after.iter().filter(|(what, _)| value(before, what).is_none());
+    let new = after
+        .iter()
+        .filter(|(what, _)| value(before, what).is_none());
     let all = before.iter().chain(new).map(|(what, _)| Change {
         what: what.clone(),
         before: value(before, what),

@@ -13,13 +13,19 @@ const HIDDEN: &str = "a secret";
 
 /// What differs; nothing if one of the images has no site.
 pub fn compare(before: &Image, after: &Image) -> Result<Vec<Change>> {
-    if [before, after].iter().any(|image| image.get(region::PATH).is_none()) {
+    if [before, after]
+        .iter()
+        .any(|image| image.get(region::PATH).is_none())
+    {
         return Ok(Vec::new());
     }
     let mut found = changes(&keys(before)?, &keys(after)?);
     for change in &mut found {
         if diagnostics::is_secret(change.what.rsplit('.').next().unwrap_or_default()) {
-            for value in [&mut change.before, &mut change.after].into_iter().flatten() {
+            for value in [&mut change.before, &mut change.after]
+                .into_iter()
+                .flatten()
+            {
                 HIDDEN.clone_into(value);
             }
             if change.before.is_some() && change.after.is_some() {
@@ -43,7 +49,11 @@ fn keys(image: &Image) -> Result<Vec<(String, String)>> {
 
 fn table(name: &str, table: &dyn TableLike, found: &mut Vec<(String, String)>) {
     for (key, item) in table.iter() {
-        let name = if name.is_empty() { key.to_owned() } else { format!("{name}.{key}") };
+        let name = if name.is_empty() {
+            key.to_owned()
+        } else {
+            format!("{name}.{key}")
+        };
         put(&name, item, found);
     }
 }
@@ -65,7 +75,10 @@ fn put(name: &str, item: &Item, found: &mut Vec<(String, String)>) {
 /// The value in one line, without the comments around it.
 fn plain(value: &Value) -> String {
     match value.as_array() {
-        Some(list) => format!("[{}]", list.iter().map(plain).collect::<Vec<_>>().join(", ")),
+        Some(list) => format!(
+            "[{}]",
+            list.iter().map(plain).collect::<Vec<_>>().join(", ")
+        ),
         None => visible(&value.clone().decorated("", "").to_string()),
     }
 }

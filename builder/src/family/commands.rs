@@ -15,7 +15,9 @@ pub fn check_iso_versions(command: &Command) -> Result<()> {
     let takes_any_iso = matches!(command, Command::Diff(_) | Command::Write(_));
 
     for path in isos(command) {
-        let Some(other) = OtherVersion::of(path) else { continue };
+        let Some(other) = OtherVersion::of(path) else {
+            continue;
+        };
         if !takes_any_iso && !other.is_buildable {
             // `inspect --json` still prints its report, and then ends with the same sentence.
             if !reports_as_json(command) {
@@ -29,7 +31,9 @@ pub fn check_iso_versions(command: &Command) -> Result<()> {
 }
 
 fn reports_as_json(command: &Command) -> bool {
-    let Command::Inspect(args) = command else { return false };
+    let Command::Inspect(args) = command else {
+        return false;
+    };
     args.json && matches!(args.wanted(), Ok(Inspection::Probe(_)))
 }
 
@@ -39,7 +43,9 @@ fn isos(command: &Command) -> Vec<&Path> {
         Command::Check(args) => args.iso.as_deref().into_iter().collect(),
         Command::Build(args) => vec![&args.iso],
         Command::Inspect(args) => match args.wanted() {
-            Ok(Inspection::Probe(iso) | Inspection::Verify(iso, _) | Inspection::Site(iso)) => vec![iso],
+            Ok(Inspection::Probe(iso) | Inspection::Verify(iso, _) | Inspection::Site(iso)) => {
+                vec![iso]
+            }
             Err(_) => Vec::new(),
         },
         Command::Packages(args) => match &args.command {

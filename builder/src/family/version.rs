@@ -48,7 +48,10 @@ impl OtherVersion {
         } else {
             format!("{shown} is {name}, but cias-builder needs the ISO of Proxmox VE 3.2")
         };
-        Some(Self { sentence, is_buildable })
+        Some(Self {
+            sentence,
+            is_buildable,
+        })
     }
 }
 
@@ -68,7 +71,9 @@ fn name(image: &Image) -> Option<String> {
 
     match release.as_deref().and_then(major_and_minor) {
         Some(release) => Some(format!("{product} {release}")),
-        None => squashfs_family(image).map(Family::releases).map(str::to_owned),
+        None => squashfs_family(image)
+            .map(Family::releases)
+            .map(str::to_owned),
     }
 }
 
@@ -85,12 +90,17 @@ fn release_value(image: &Image, key: &str) -> Option<String> {
 
 /// The version of the package pve-manager, which is that of the release.
 fn manager_version(image: &Image) -> Option<String> {
-    image.children(PACKAGES).find_map(|entry| entry.name().strip_prefix("pve-manager_")).map(str::to_owned)
+    image
+        .children(PACKAGES)
+        .find_map(|entry| entry.name().strip_prefix("pve-manager_"))
+        .map(str::to_owned)
 }
 
 /// `9.2` for `9.2`, `9.2.1` or `9.2-1_all.deb`. Only numbers are taken, so the result is safe to print.
 fn major_and_minor(version: &str) -> Option<String> {
-    let mut numbers = version.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u8>);
+    let mut numbers = version
+        .split(|c: char| !c.is_ascii_digit())
+        .map(str::parse::<u8>);
     let (major, minor) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
     Some(format!("{major}.{minor}"))
 }

@@ -39,7 +39,10 @@ pub fn read(path: &Path) -> Result<Survey> {
     let again = "run it as root on the machine, and keep its output in a file";
     let mut bytes = Vec::new();
     let read = if path == Path::new(STDIN) {
-        std::io::stdin().lock().take(LIMIT + 1).read_to_end(&mut bytes)
+        std::io::stdin()
+            .lock()
+            .take(LIMIT + 1)
+            .read_to_end(&mut bytes)
     } else {
         File::open(path).and_then(|file| file.take(LIMIT + 1).read_to_end(&mut bytes))
     };
@@ -50,8 +53,8 @@ pub fn read(path: &Path) -> Result<Survey> {
     if bytes.trim_ascii().is_empty() {
         return Err(refusal("nothing in it", again));
     }
-    let value: Value =
-        serde_json::from_slice(&bytes).map_err(|error| refusal(&format!("no JSON ({error})"), again))?;
+    let value: Value = serde_json::from_slice(&bytes)
+        .map_err(|error| refusal(&format!("no JSON ({error})"), again))?;
     if value["disks"].is_array() && value["installer"].is_null() {
         return Err(refusal(
             "the facts of an older release, which do not say all that the installer decides by",
@@ -59,8 +62,8 @@ pub fn read(path: &Path) -> Result<Survey> {
              `./cias-firstboot facts --json` there as root",
         ));
     }
-    let survey: Survey =
-        serde_json::from_value(value).map_err(|error| refusal(&format!("other JSON ({error})"), again))?;
+    let survey: Survey = serde_json::from_value(value)
+        .map_err(|error| refusal(&format!("other JSON ({error})"), again))?;
     if !survey.installer.by_root {
         return Err(refusal(
             "facts that were not gathered by root, and so tell nothing of what disks hold",
@@ -69,7 +72,9 @@ pub fn read(path: &Path) -> Result<Survey> {
     }
     let disks = &survey.report.disks;
     let parts = disks.iter().flat_map(|disk| &disk.partitions);
-    let mut sizes = parts.flat_map(|part| [part.start, part.size]).chain(disks.iter().map(|disk| disk.size));
+    let mut sizes = parts
+        .flat_map(|part| [part.start, part.size])
+        .chain(disks.iter().map(|disk| disk.size));
     if sizes.any(|size| size > LARGEST) {
         return Err(refusal("a disk of a size that none has", again));
     }

@@ -119,25 +119,44 @@ impl Forecast {
         let entry = site.machine(&who).with_context(|| facts.clone())?;
         let filter = preinstall::filter(site, entry);
         let foreseen = foresee::foresee(survey, filter, reinstall);
-        let (system, refusal) =
-            match foreseen.system.and_then(|disk| guards::guard_ports(&known).map(|()| disk)) {
-                Ok(disk) => (Some(disk), None),
-                Err(error) => (None, Some(format!("{error:#}"))),
-            };
-        let items = system.as_ref().map_or_else(Vec::new, |system| data_disks(site, survey, system));
+        let (system, refusal) = match foreseen
+            .system
+            .and_then(|disk| guards::guard_ports(&known).map(|()| disk))
+        {
+            Ok(disk) => (Some(disk), None),
+            Err(error) => (None, Some(format!("{error:#}"))),
+        };
+        let items = system
+            .as_ref()
+            .map_or_else(Vec::new, |system| data_disks(site, survey, system));
         let node = if site.is_founder(&who) {
             Some(site.founder_place(entry))
         } else {
             entry.and_then(|entry| site.entry_place(entry))
         };
-        let master = system.as_ref().map(|system| master(site, site_file, &known.hardware, &who, system));
+        let master = system
+            .as_ref()
+            .map(|system| master(site, site_file, &known.hardware, &who, system));
         let unknown = unknown::list(survey, filter, system.as_ref(), &items, reinstall);
-        let Hardware { vendor, product, serial, .. } = known.hardware.clone();
+        let Hardware {
+            vendor,
+            product,
+            serial,
+            ..
+        } = known.hardware.clone();
         Ok(Self {
             facts,
-            machine: Machine { vendor, product, serial },
+            machine: Machine {
+                vendor,
+                product,
+                serial,
+            },
             refusal,
-            disks: foreseen.table.iter().map(|line| line.trim().to_owned()).collect(),
+            disks: foreseen
+                .table
+                .iter()
+                .map(|line| line.trim().to_owned())
+                .collect(),
             data: items.iter().filter_map(DataDisk::of).collect(),
             ports: ports(&known),
             node,
@@ -152,9 +171,18 @@ impl Forecast {
 fn data_disks(site: &Site, survey: &Survey, system: &Chosen) -> Vec<disks::Item> {
     // An array or volume group that no longer runs then does not protect its disks, so none counts as running.
     let later = foresee::at_boot(survey).into_iter().map(|disk| {
-        let disk = Disk { holders: Vec::new(), together: Vec::new(), ..disk };
+        let disk = Disk {
+            holders: Vec::new(),
+            together: Vec::new(),
+            ..disk
+        };
         if disk.name == system.disk.name {
-            Disk { system: true, partitions: Vec::new(), contents: Contents::Read(Vec::new()), ..disk }
+            Disk {
+                system: true,
+                partitions: Vec::new(),
+                contents: Contents::Read(Vec::new()),
+                ..disk
+            }
         } else {
             disk
         }
@@ -162,7 +190,10 @@ fn data_disks(site: &Site, survey: &Survey, system: &Chosen) -> Vec<disks::Item>
     let later: Vec<Disk> = later.collect();
     let policy = Policy::of(&site.disks, &site.secrets.key, Vec::new(), Vec::new());
     let mut items = disks::plan(&later, &policy, &std::collections::BTreeMap::new(), &[]);
-    for item in items.iter_mut().filter(|item| item.verdict == Verdict::Format) {
+    for item in items
+        .iter_mut()
+        .filter(|item| item.verdict == Verdict::Format)
+    {
         if let Some(look) = survey.installer.looks.get(&item.disk.name) {
             item.spare(look);
         }
@@ -177,9 +208,16 @@ fn master(
     who: &HardwareId,
     system: &Chosen,
 ) -> Result<Master> {
-    let found = standing(site, who, &minimum::misses(hardware, Some(system.disk.size)))?;
+    let found = standing(
+        site,
+        who,
+        &minimum::misses(hardware, Some(system.disk.size)),
+    )?;
     // The node has its site file elsewhere.
-    let obstacles = found.obstacles.iter().map(|why| why.replace(installed::FILE, site_file));
+    let obstacles = found
+        .obstacles
+        .iter()
+        .map(|why| why.replace(installed::FILE, site_file));
     Ok(Master {
         possible: found.may_found,
         pinned: found.priority == PINNED,
@@ -221,6 +259,11 @@ impl DataDisk {
             Verdict::Format | Verdict::Reuse { .. } => None,
         };
         let formatted = item.verdict == Verdict::Format;
-        Some(Self { name: item.disk.describe(), formatted, point: item.point(), reason })
+        Some(Self {
+            name: item.disk.describe(),
+            formatted,
+            point: item.point(),
+            reason,
+        })
     }
 }

@@ -53,7 +53,13 @@ pub fn forecast(args: &MatchArgs) -> Result<()> {
     let site_file = site::visible(&args.site.display().to_string());
     let judged = args.facts.iter().map(|path| {
         let survey = facts::read(path)?;
-        Forecast::new(&loaded.site, &site_file, facts::name(path), &survey, args.reinstall)
+        Forecast::new(
+            &loaded.site,
+            &site_file,
+            facts::name(path),
+            &survey,
+            args.reinstall,
+        )
     });
     let (mut machines, mut unusable) = (Vec::new(), Vec::new());
     for result in judged {
@@ -70,8 +76,11 @@ pub fn forecast(args: &MatchArgs) -> Result<()> {
     } else {
         output::text(&lines(&text::show(&machines)))?;
     }
-    let refused: Vec<&str> =
-        machines.iter().filter(|it| it.refusal.is_some()).map(|it| it.facts.as_str()).collect();
+    let refused: Vec<&str> = machines
+        .iter()
+        .filter(|it| it.refusal.is_some())
+        .map(|it| it.facts.as_str())
+        .collect();
     if refused.is_empty() {
         return Ok(());
     }

@@ -17,10 +17,19 @@ fn brief(machine: &Forecast) -> String {
     let mut text = String::new();
     let what = match (&machine.refusal, &machine.system) {
         (None, Some(system)) => {
-            let data = machine.data.iter().filter(|disk| disk.point.is_some()).count();
+            let data = machine
+                .data
+                .iter()
+                .filter(|disk| disk.point.is_some())
+                .count();
             let names: Vec<&str> = bonded(machine).map(|port| port.name.as_str()).collect();
             let disks = if data == 1 { "disk" } else { "disks" };
-            format!("{}; {data} data {disks}; bond0 of {}; {}", system.name, names.join(", "), node(machine))
+            format!(
+                "{}; {data} data {disks}; bond0 of {}; {}",
+                system.name,
+                names.join(", "),
+                node(machine)
+            )
         }
         (refusal, _) => format!("REFUSED: {}", refusal.as_deref().unwrap_or_default()),
     };
@@ -32,10 +41,20 @@ fn brief(machine: &Forecast) -> String {
 fn whole(machine: &Forecast) -> String {
     let mut text = String::new();
     let firmware = &machine.machine;
-    let names = [&firmware.vendor, &firmware.product].into_iter().flatten().cloned();
-    let serial = firmware.serial.iter().map(|serial| format!("serial {serial:?}"));
+    let names = [&firmware.vendor, &firmware.product]
+        .into_iter()
+        .flatten()
+        .cloned();
+    let serial = firmware
+        .serial
+        .iter()
+        .map(|serial| format!("serial {serial:?}"));
     let who: Vec<String> = names.chain(serial).collect();
-    let who = if who.is_empty() { "without a name or serial number".into() } else { who.join(" ") };
+    let who = if who.is_empty() {
+        "without a name or serial number".into()
+    } else {
+        who.join(" ")
+    };
     add(&mut text, format_args!("machine   {who}"));
     for line in &machine.disks {
         add(&mut text, format_args!("disk      {line}"));
@@ -44,10 +63,19 @@ fn whole(machine: &Forecast) -> String {
         add(&mut text, format_args!("REFUSED   {refusal}"));
     }
     if let Some(system) = &machine.system {
-        let holds = system.holds.as_ref().map_or(String::new(), |what| format!(", which holds {what}"));
-        add(&mut text, format_args!("system    ALL DATA ON {}{holds} WOULD BE LOST", system.name));
+        let holds = system
+            .holds
+            .as_ref()
+            .map_or(String::new(), |what| format!(", which holds {what}"));
+        add(
+            &mut text,
+            format_args!("system    ALL DATA ON {}{holds} WOULD BE LOST", system.name),
+        );
         for group in &system.groups {
-            add(&mut text, format_args!("system    its volume group {group} would be stopped"));
+            add(
+                &mut text,
+                format_args!("system    its volume group {group} would be stopped"),
+            );
         }
     }
     for disk in &machine.data {
@@ -59,10 +87,22 @@ fn whole(machine: &Forecast) -> String {
         add(&mut text, format_args!("data      {}: {fate}", disk.name));
     }
     for port in &machine.ports {
-        let Port { name, mac, driver, unused } = port;
-        let driver = driver.as_ref().map_or(String::new(), |driver| format!(", {driver}"));
-        let fate = unused.as_ref().map_or("in bond0".to_owned(), |why| format!("not used, {why}"));
-        add(&mut text, format_args!("port      {name}, {mac}{driver}: {fate}"));
+        let Port {
+            name,
+            mac,
+            driver,
+            unused,
+        } = port;
+        let driver = driver
+            .as_ref()
+            .map_or(String::new(), |driver| format!(", {driver}"));
+        let fate = unused
+            .as_ref()
+            .map_or("in bond0".to_owned(), |why| format!("not used, {why}"));
+        add(
+            &mut text,
+            format_args!("port      {name}, {mac}{driver}: {fate}"),
+        );
     }
     add(&mut text, format_args!("node      {}", node(machine)));
     if let Some(master) = &machine.master {
@@ -89,8 +129,15 @@ fn chances(master: &Master) -> String {
     let place = || format!("{} at {}", master.place.fqdn, master.place.address);
     match master {
         Master { pinned: true, .. } => "yes, role.founder names it".to_owned(),
-        Master { possible: true, priority, .. } => {
-            format!("if the servers elect it, with priority {priority}; then it is {}", place())
+        Master {
+            possible: true,
+            priority,
+            ..
+        } => {
+            format!(
+                "if the servers elect it, with priority {priority}; then it is {}",
+                place()
+            )
         }
         Master { obstacles, .. } => format!("no: {}", obstacles.join("; ")),
     }

@@ -46,7 +46,12 @@ pub fn list(
             ));
         }
     }
-    let has_array = survey.report.disks.iter().flat_map(Disk::signatures).any(|it| it.kind == Kind::MdRaid);
+    let has_array = survey
+        .report
+        .disks
+        .iter()
+        .flat_map(Disk::signatures)
+        .any(|it| it.kind == Kind::MdRaid);
     if has_array && survey.installer.groups.is_none() {
         list.push(
             "LVM could not be asked where the facts come from, so volume groups on arrays are not known"
@@ -54,7 +59,11 @@ pub fn list(
         );
     }
     if let Some(system) = system.filter(|_| !reinstall) {
-        let others = survey.installer.looks.iter().filter(|(name, _)| **name != system.disk.name);
+        let others = survey
+            .installer
+            .looks
+            .iter()
+            .filter(|(name, _)| **name != system.disk.name);
         list.extend(others.filter(|(_, look)| !look.installed.is_empty()).map(|(name, look)| {
             format!(
                 "/dev/{name} carries {}: an ISO of that very build refuses to install again",
@@ -63,9 +72,16 @@ pub fn list(
         }));
     }
     let formatted = data.iter().filter(|item| item.verdict == Verdict::Format);
-    list.extend(formatted.filter(|item| item.disk.signatures().any(Signature::is_member)).map(|item| {
-        format!("{} is formatted unless its array or volume group runs by then", item.disk.path.display())
-    }));
+    list.extend(
+        formatted
+            .filter(|item| item.disk.signatures().any(Signature::is_member))
+            .map(|item| {
+                format!(
+                    "{} is formatted unless its array or volume group runs by then",
+                    item.disk.path.display()
+                )
+            }),
+    );
     list
 }
 

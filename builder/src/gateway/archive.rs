@@ -38,32 +38,48 @@ impl Archive {
     pub fn open(path: &Path) -> Result<Self> {
         let refuse = |found: String| {
             let shown = path.display();
-            Class::BadInput.error(format!("--gateway {shown}: {found}, wanted an archive of less than 4 GiB"))
+            Class::BadInput.error(format!(
+                "--gateway {shown}: {found}, wanted an archive of less than 4 GiB"
+            ))
         };
         let found = path.metadata().map_err(|error| refuse(error.to_string()))?;
         match found.len() {
             _ if !found.is_file() => Err(refuse("found no plain file".into())),
             bytes if bytes > MAX_BYTES => Err(refuse(format!("found {bytes} bytes"))),
-            bytes => Ok(Self { path: path.to_owned(), at: 0, bytes }),
+            bytes => Ok(Self {
+                path: path.to_owned(),
+                at: 0,
+                bytes,
+            }),
         }
     }
 
     /// The one on `image`, which was opened at `path`.
     pub fn on(image: &Image, path: &Path) -> Option<Self> {
-        let entry = ENDINGS.iter().find_map(|ending| image.get(&format!("{ON_MEDIUM}{ending}")))?;
+        let entry = ENDINGS
+            .iter()
+            .find_map(|ending| image.get(&format!("{ON_MEDIUM}{ending}")))?;
         let at = u64::from(entry.extents.first()?.block) * BLOCK;
-        Some(Self { path: path.to_owned(), at, bytes: entry.size() })
+        Some(Self {
+            path: path.to_owned(),
+            at,
+            bytes: entry.size(),
+        })
     }
 
     /// Its bytes.
     pub fn reader(&self) -> Result<io::Take<File>> {
-        let mut file = File::open(&self.path).with_context(|| format!("opening {}", self.path.display()))?;
+        let mut file =
+            File::open(&self.path).with_context(|| format!("opening {}", self.path.display()))?;
         file.seek(SeekFrom::Start(self.at))?;
         Ok(file.take(self.bytes))
     }
 
     fn refusal(&self, found: &str, wanted: &str) -> anyhow::Error {
-        Class::BadInput.error(format!("{}: found {found}, wanted {wanted}", self.path.display()))
+        Class::BadInput.error(format!(
+            "{}: found {found}, wanted {wanted}",
+            self.path.display()
+        ))
     }
 
     /// The ending that fits its content, and its unpacked beginning, unless it was packed with LZO.
@@ -71,7 +87,10 @@ impl Archive {
         let mut head = Vec::new();
         self.reader()?.take(HEAD).read_to_end(&mut head)?;
         let other = || {
-            self.refusal("no archive of a virtual machine", "a .vma, .vma.gz or .vma.lzo as vzdump makes it")
+            self.refusal(
+                "no archive of a virtual machine",
+                "a .vma, .vma.gz or .vma.lzo as vzdump makes it",
+            )
         };
         let ending = gateway::ending(&head).ok_or_else(other)?;
         if ending == ".vma.lzo" {
@@ -79,26 +98,37 @@ impl Archive {
         }
         if ending == ".vma.gz" {
             head.clear();
-            MultiGzDecoder::new(self.reader()?).take(HEAD).read_to_end(&mut head).map_err(|_| other())?;
+            MultiGzDecoder::new(self.reader()?)
+                .take(HEAD)
+                .read_to_end(&mut head)
+                .map_err(|_| other())?;
         }
         let is_archive = gateway::ending(&head) == Some(".vma");
-        is_archive.then(|| (ending, Some(String::from_utf8_lossy(&head).into_owned()))).ok_or_else(other)
+        is_archive
+            .then(|| (ending, Some(String::from_utf8_lossy(&head).into_owned())))
+            .ok_or_else(other)
     }
 
     /// Refuses a machine of another kind, or one that could reach nothing.
     fn require(&self, kind: Kind) -> Result<()> {
         let (_, head) = self.look()?;
         let has = |text| head.as_ref().map(|head| head.contains(text));
-        match (kind, has(CONFIG.lines().next().unwrap_or_default()) == Some(true)) {
+        match (
+            kind,
+            has(CONFIG.lines().next().unwrap_or_default()) == Some(true),
+        ) {
             (Kind::Appliance, false) => Err(self.refusal(
                 "a machine that `gateway-image` has not made",
                 "one that it has, or gateway.kind = \"zentyal3\"",
             )),
-            (Kind::Zentyal3, true) => {
-                Err(self.refusal("an image of `gateway-image`", "a Zentyal, or gateway.kind = \"appliance\""))
-            }
-            _ if has("bridge=vmbr0") == Some(false) => Err(self
-                .refusal("a machine without a network card on vmbr0", "one: add it, and run vzdump again")),
+            (Kind::Zentyal3, true) => Err(self.refusal(
+                "an image of `gateway-image`",
+                "a Zentyal, or gateway.kind = \"appliance\"",
+            )),
+            _ if has("bridge=vmbr0") == Some(false) => Err(self.refusal(
+                "a machine without a network card on vmbr0",
+                "one: add it, and run vzdump again",
+            )),
             _ => Ok(()),
         }
     }
@@ -110,27 +140,44 @@ impl Archive {
         let (sha256, _) = copy::hash(&mut self.reader()?, interrupt, &mut phase)?;
         if ending == ".vma.gz" {
             let mut unpacked = MultiGzDecoder::new(self.reader()?);
-            let damaged =
-                |error| self.refusal(&format!("a damaged archive ({error})"), "a whole one: copy it again");
-            while io::copy(&mut unpacked.by_ref().take(8 << 20), &mut io::sink()).map_err(damaged)? > 0 {
+            let damaged = |error| {
+                self.refusal(
+                    &format!("a damaged archive ({error})"),
+                    "a whole one: copy it again",
+                )
+            };
+            while io::copy(&mut unpacked.by_ref().take(8 << 20), &mut io::sink())
+                .map_err(damaged)?
+                > 0
+            {
                 interrupt.check()?;
             }
         }
         phase.done();
         let path = format!("{ON_MEDIUM}{ending}");
-        Ok(Added { path, mode: 0o600, sha256: sha256.into(), archive: Some(self), ..Added::default() })
+        Ok(Added {
+            path,
+            mode: 0o600,
+            sha256: sha256.into(),
+            archive: Some(self),
+            ..Added::default()
+        })
     }
 }
 
 /// Refuses a site whose founder would not get the gateway VM that it asks for.
 pub fn fits(site: &Site, archive: Option<&Archive>) -> Result<()> {
-    let Some(gateway) = &site.gateway else { return Ok(()) };
+    let Some(gateway) = &site.gateway else {
+        return Ok(());
+    };
     match (archive, gateway.kind) {
         (Some(archive), kind) => archive.require(kind),
         (None, _) if gateway.download.is_some() => Ok(()),
         (None, kind) => {
             let what = match kind {
-                Kind::Appliance => format!("the image that `{} gateway-image` makes", cli::program()),
+                Kind::Appliance => {
+                    format!("the image that `{} gateway-image` makes", cli::program())
+                }
                 Kind::Zentyal3 => "your archive of Zentyal".to_owned(),
             };
             Err(Class::BadInput.error(format!(
@@ -142,7 +189,10 @@ pub fn fits(site: &Site, archive: Option<&Archive>) -> Result<()> {
 
 /// The smallest medium for an ISO of this length.
 pub fn medium(bytes: u64) -> &'static str {
-    DISCS.iter().find(|(room, _)| bytes <= *room).map_or("USB stick", |(_, name)| name)
+    DISCS
+        .iter()
+        .find(|(room, _)| bytes <= *room)
+        .map_or("USB stick", |(_, name)| name)
 }
 
 #[cfg(test)]
@@ -151,6 +201,9 @@ mod tests {
 
     #[test]
     fn the_medium_is_the_smallest_that_holds_the_iso() {
-        assert_eq!([737_280_000, 737_280_001, 4_700_372_993].map(medium), ["CD", "DVD", "USB stick"]);
+        assert_eq!(
+            [737_280_000, 737_280_001, 4_700_372_993].map(medium),
+            ["CD", "DVD", "USB stick"]
+        );
     }
 }

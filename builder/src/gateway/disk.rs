@@ -37,13 +37,33 @@ const INIT: &str = include_str!("../../../overlay/gateway/init");
 
 /// What lies over Debian's files: path, mode and text.
 const FILES: [(&str, u32, &str); 7] = [
-    ("etc/acpi/PWRF/00000080", 0o755, include_str!("../../../overlay/gateway/power-button")),
+    (
+        "etc/acpi/PWRF/00000080",
+        0o755,
+        include_str!("../../../overlay/gateway/power-button"),
+    ),
     ("etc/cias-router/appliance", 0o644, ""),
     ("etc/hosts", 0o644, "127.0.0.1 localhost cias-router\n"),
-    ("etc/inittab", 0o644, include_str!("../../../overlay/gateway/inittab")),
-    ("etc/ssh/sshd_config", 0o644, include_str!("../../../overlay/gateway/sshd_config")),
-    ("usr/lib/cias/boot", 0o755, include_str!("../../../overlay/gateway/boot")),
-    ("usr/lib/cias/service", 0o755, include_str!("../../../overlay/gateway/service")),
+    (
+        "etc/inittab",
+        0o644,
+        include_str!("../../../overlay/gateway/inittab"),
+    ),
+    (
+        "etc/ssh/sshd_config",
+        0o644,
+        include_str!("../../../overlay/gateway/sshd_config"),
+    ),
+    (
+        "usr/lib/cias/boot",
+        0o755,
+        include_str!("../../../overlay/gateway/boot"),
+    ),
+    (
+        "usr/lib/cias/service",
+        0o755,
+        include_str!("../../../overlay/gateway/service"),
+    ),
 ];
 
 /// The disk up to where only zeros follow, and how long that is. `scratch` is a folder for temporary files.
@@ -58,19 +78,42 @@ pub fn content(
     head[at..at + seed::LABEL.len()].copy_from_slice(seed::LABEL);
     // GRUB reads them by their sectors.
     let mut append = |bytes: Vec<u8>| {
-        let sectors = format!("(hd0){}+{}", head.len() / SECTOR, bytes.len().div_ceil(SECTOR));
+        let sectors = format!(
+            "(hd0){}+{}",
+            head.len() / SECTOR,
+            bytes.len().div_ceil(SECTOR)
+        );
         head.extend(bytes);
         head.resize(head.len().next_multiple_of(MIB), 0);
         sectors
     };
-    let (kernel, initrd) = (append(system.read("vmlinuz")?), append(initrd(system, program)?));
-    let loader = loader(runner, &format!("linux {kernel} {KERNEL_ARGS}\ninitrd {initrd}\nboot\n"), scratch)?;
-    ensure!(loader.len() <= at, "GRUB has {} bytes, wanted at most {at}", loader.len());
+    let (kernel, initrd) = (
+        append(system.read("vmlinuz")?),
+        append(initrd(system, program)?),
+    );
+    let loader = loader(
+        runner,
+        &format!("linux {kernel} {KERNEL_ARGS}\ninitrd {initrd}\nboot\n"),
+        scratch,
+    )?;
+    ensure!(
+        loader.len() <= at,
+        "GRUB has {} bytes, wanted at most {at}",
+        loader.len()
+    );
     head[..loader.len()].copy_from_slice(&loader);
     let root = system.root()?;
-    let (first, used) = (head.len() as u64, head.len() as u64 + root.metadata()?.len());
+    let (first, used) = (
+        head.len() as u64,
+        head.len() as u64 + root.metadata()?.len(),
+    );
     let second = used.next_multiple_of(MIB as u64);
-    let table = [partition(0x80, first, second)?, partition(0, second, BYTES)?, vec![0; 32]].concat();
+    let table = [
+        partition(0x80, first, second)?,
+        partition(0, second, BYTES)?,
+        vec![0; 32],
+    ]
+    .concat();
     head[TABLE..SECTOR - 2].copy_from_slice(&table);
     Ok((Cursor::new(head).chain(root), used))
 }
@@ -78,7 +121,13 @@ pub fn content(
 /// An entry of the partition table for Linux, without cylinders and heads.
 fn partition(flag: u8, start: u64, end: u64) -> Result<Vec<u8>> {
     let sectors = |bytes: u64| u32::try_from(bytes / SECTOR as u64).map(u32::to_le_bytes);
-    Ok([[flag, 0xfe, 0xff, 0xff], [0x83, 0xfe, 0xff, 0xff], sectors(start)?, sectors(end - start)?].concat())
+    Ok([
+        [flag, 0xfe, 0xff, 0xff],
+        [0x83, 0xfe, 0xff, 0xff],
+        sectors(start)?,
+        sectors(end - start)?,
+    ]
+    .concat())
 }
 
 /// GRUB with these commands. Unless it is told otherwise, its first sector loads the rest from the second one on.
@@ -86,7 +135,16 @@ fn loader(runner: &dyn Runner, commands: &str, scratch: &Path) -> Result<Vec<u8>
     let (config, core) = (scratch.join("grub.cfg"), scratch.join("core.img"));
     fs::write(&config, commands).with_context(|| format!("writing {}", config.display()))?;
     let call = Command::new("grub-mkimage")
-        .args(["-O", "i386-pc", "-d", PARTS, "-p", "(hd0)", "-c", &config.to_string_lossy()])
+        .args([
+            "-O",
+            "i386-pc",
+            "-d",
+            PARTS,
+            "-p",
+            "(hd0)",
+            "-c",
+            &config.to_string_lossy(),
+        ])
         .args(["-o", &core.to_string_lossy(), "biosdisk", "linux", "boot"]);
     runner.run(&call).context("making the boot loader")?;
     let read = |path: &Path| fs::read(path).with_context(|| format!("reading {}", path.display()));
@@ -103,7 +161,10 @@ fn initrd(system: &System, program: &[u8]) -> Result<Vec<u8>> {
     let mut add = |path: &str, entry: &dyn Fn(&str) -> Vec<u8>| {
         let path = format!("files/{path}");
         // The kernel makes no folder by itself, and does not mind one that comes twice.
-        all.extend(path.match_indices('/').flat_map(|(at, _)| cpio::folder(&path[..at])));
+        all.extend(
+            path.match_indices('/')
+                .flat_map(|(at, _)| cpio::folder(&path[..at])),
+        );
         all.extend(entry(&path));
     };
     for (path, mode, text) in FILES {

@@ -71,21 +71,43 @@ pub fn gateway_image(args: &GatewayImageArgs) -> Result<()> {
             "--out: found {shown}, wanted a name that ends in .vma.gz, by which Proxmox VE knows the format"
         )));
     }
-    workplace::check(&args.out, args.force, [&args.firstboot, &args.sources].into_iter().flatten())?;
-    let report = make(args, &binary::load(args.firstboot.as_deref())?, &Interrupt::install()?)?;
+    workplace::check(
+        &args.out,
+        args.force,
+        [&args.firstboot, &args.sources].into_iter().flatten(),
+    )?;
+    let report = make(
+        args,
+        &binary::load(args.firstboot.as_deref())?,
+        &Interrupt::install()?,
+    )?;
     if args.json {
         return output::json(&report);
     }
-    let Report { out, bytes, sha256, packages } = report;
-    output::text(&format!("{out}: {bytes} bytes, {} packages, SHA-256 {sha256}\n", packages.len()))
+    let Report {
+        out,
+        bytes,
+        sha256,
+        packages,
+    } = report;
+    output::text(&format!(
+        "{out}: {bytes} bytes, {} packages, SHA-256 {sha256}\n",
+        packages.len()
+    ))
 }
 
 /// Makes the image with this `program` in it. After an error no image is left behind.
 pub fn make(args: &GatewayImageArgs, program: &[u8], interrupt: &Interrupt) -> Result<Report> {
-    let (runner, progress) = (Host::unchecked(|_| ()).stopped_by(interrupt.stop()), Progress::new());
+    let (runner, progress) = (
+        Host::unchecked(|_| ()).stopped_by(interrupt.stop()),
+        Progress::new(),
+    );
     guard::version(&runner)?;
     workplace::within(&args.out, interrupt, |work| {
-        let folder = args.system.clone().unwrap_or_else(|| work.stage.join("system"));
+        let folder = args
+            .system
+            .clone()
+            .unwrap_or_else(|| work.stage.join("system"));
         let system = System::ensure(&runner, &folder, args.sources.as_deref())?;
         let (content, bytes) = disk::content(&runner, &system, program, &work.stage)?;
         let mut phase = progress.phase("pack", bytes);
@@ -94,11 +116,22 @@ pub fn make(args: &GatewayImageArgs, program: &[u8], interrupt: &Interrupt) -> R
             phase.add(count);
             interrupt.check()
         })?;
-        packed.finish().and_then(|mut file| file.flush()).context("writing the image")?;
+        packed
+            .finish()
+            .and_then(|mut file| file.flush())
+            .context("writing the image")?;
         phase.done();
-        let (sha256, bytes) =
-            copy::hash(&mut std::fs::File::open(&work.image)?, interrupt, &mut Phase::silent())?;
+        let (sha256, bytes) = copy::hash(
+            &mut std::fs::File::open(&work.image)?,
+            interrupt,
+            &mut Phase::silent(),
+        )?;
         work.finish(&args.out, args.force, progress, interrupt)?;
-        Ok(Report { out: args.out.display().to_string(), bytes, sha256, packages: system.packages()? })
+        Ok(Report {
+            out: args.out.display().to_string(),
+            bytes,
+            sha256,
+            packages: system.packages()?,
+        })
     })
 }

@@ -48,27 +48,44 @@ pub struct System(PathBuf);
 impl System {
     /// Takes the one in `folder`, or makes it there. The folder appears only when it is complete.
     pub fn ensure(runner: &dyn Runner, folder: &Path, sources: Option<&Path>) -> Result<Self> {
-        let recipe = copy::hash_bytes([SUITE, EPOCH, FINISH, &PACKAGES.join(",")].concat().as_bytes());
+        let recipe = copy::hash_bytes(
+            [SUITE, EPOCH, FINISH, &PACKAGES.join(",")]
+                .concat()
+                .as_bytes(),
+        );
         let (system, shown) = (Self(folder.to_owned()), folder.display());
         if fs::read_to_string(folder.join(RECIPE)).is_ok_and(|found| found == recipe) {
             return Ok(system);
         }
-        if folder.exists() && !folder.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
+        if folder.exists()
+            && !folder
+                .read_dir()
+                .is_ok_and(|mut entries| entries.next().is_none())
+        {
             return Err(Class::Refused.error(format!(
                 "--system: found {shown}, which this version of cias-builder has not made, wanted a new or empty folder"
             )));
         }
         if let Some(Err(error)) = sources.map(fs::read) {
-            return Err(Class::BadInput.error(format!("--sources: {error}, wanted a source list of apt")));
+            return Err(
+                Class::BadInput.error(format!("--sources: {error}, wanted a source list of apt"))
+            );
         }
         for (program, package, option) in TOOLS {
-            runner.run(&Command::new(program).arg(option)).map_err(|error| {
-                Class::MissingTool.error(format!("{error:#}; install it with `apt-get install {package}`"))
-            })?;
+            runner
+                .run(&Command::new(program).arg(option))
+                .map_err(|error| {
+                    Class::MissingTool.error(format!(
+                        "{error:#}; install it with `apt-get install {package}`"
+                    ))
+                })?;
         }
         let parent = std::path::absolute(folder)?.with_file_name("");
-        let part = tempfile::Builder::new().prefix(".cias-system-").tempdir_in(&parent);
-        let part = part.with_context(|| format!("making a temporary folder in {}", parent.display()))?;
+        let part = tempfile::Builder::new()
+            .prefix(".cias-system-")
+            .tempdir_in(&parent);
+        let part =
+            part.with_context(|| format!("making a temporary folder in {}", parent.display()))?;
         eprintln!("installing Debian's packages, which takes a minute or some");
         install(runner, part.path(), sources)?;
         files::write(&part.path().join(RECIPE), recipe, 0o644)?;
@@ -78,18 +95,24 @@ impl System {
 
     /// The root file system.
     pub fn root(&self) -> Result<File> {
-        File::open(self.0.join(ROOT)).with_context(|| format!("opening {ROOT} in {}", self.0.display()))
+        File::open(self.0.join(ROOT))
+            .with_context(|| format!("opening {ROOT} in {}", self.0.display()))
     }
 
     /// One of the collected files.
     pub fn read(&self, name: &str) -> Result<Vec<u8>> {
-        fs::read(self.0.join(name)).with_context(|| format!("reading {name} in {}", self.0.display()))
+        fs::read(self.0.join(name))
+            .with_context(|| format!("reading {name} in {}", self.0.display()))
     }
 
     /// The names of the modules without which the root can't be mounted, in the order in which they are loaded.
     pub fn modules(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in self.0.read_dir().with_context(|| format!("listing {}", self.0.display()))? {
+        for entry in self
+            .0
+            .read_dir()
+            .with_context(|| format!("listing {}", self.0.display()))?
+        {
             let name = PathBuf::from(entry?.file_name());
             if name.extension().is_some_and(|ending| ending == "ko") {
                 names.push(name.display().to_string());
@@ -101,19 +124,30 @@ impl System {
 
     /// The name and version of each package.
     pub fn packages(&self) -> Result<Vec<String>> {
-        Ok(String::from_utf8(self.read("packages")?)?.lines().map(|line| line.replace('\t', " ")).collect())
+        Ok(String::from_utf8(self.read("packages")?)?
+            .lines()
+            .map(|line| line.replace('\t', " "))
+            .collect())
     }
 }
 
 fn install(runner: &dyn Runner, folder: &Path, sources: Option<&Path>) -> Result<()> {
     let (tar, root) = (folder.join("root.tar"), folder.join(ROOT));
     let shown = |path: &Path| path.display().to_string();
-    let unwanted =
-        ["doc", "info", "locale", "man"].map(|name| format!("--dpkgopt=path-exclude=/usr/share/{name}/*"));
+    let unwanted = ["doc", "info", "locale", "man"]
+        .map(|name| format!("--dpkgopt=path-exclude=/usr/share/{name}/*"));
     // The hook is given as text: for an ordinary user it runs under an id that can't read that user's files.
-    let hooks = [FINISH, &format!("sync-out /start {}", quote::path(folder)), "rm -r \"$1/start\""];
+    let hooks = [
+        FINISH,
+        &format!("sync-out /start {}", quote::path(folder)),
+        "rm -r \"$1/start\"",
+    ];
     let call = Command::new("mmdebstrap")
-        .args(["--variant=essential", "--architectures=amd64", "--format=tar"])
+        .args([
+            "--variant=essential",
+            "--architectures=amd64",
+            "--format=tar",
+        ])
         .arg(format!("--include={}", PACKAGES.join(",")))
         .args(unwanted)
         .args(hooks.map(|hook| format!("--customize-hook={hook}")))
@@ -122,17 +156,28 @@ fn install(runner: &dyn Runner, folder: &Path, sources: Option<&Path>) -> Result
         .env("SOURCE_DATE_EPOCH", EPOCH);
     let output = runner.output(&call.limit(LIMIT))?;
     if output.code != 0 {
-        let errors: Vec<&str> =
-            output.stderr.lines().filter(|line| line.starts_with("E: ")).take(3).collect();
-        let said = if errors.is_empty() { output.failure() } else { errors.join("; ") };
+        let errors: Vec<&str> = output
+            .stderr
+            .lines()
+            .filter(|line| line.starts_with("E: "))
+            .take(3)
+            .collect();
+        let said = if errors.is_empty() {
+            output.failure()
+        } else {
+            errors.join("; ")
+        };
         return Err(Class::Failed.error(format!(
             "installing Debian: {said}; mmdebstrap needs a mirror, which --sources may name, and root or the package uidmap"
         )));
     }
     // Of the methods that pack well, zstd costs the machine least to read.
-    let pack = "exec tar2sqfs --quiet --no-xattr --compressor zstd --comp-extra level=7 \"$1\" <\"$2\"";
+    let pack =
+        "exec tar2sqfs --quiet --no-xattr --compressor zstd --comp-extra level=7 \"$1\" <\"$2\"";
     let call = Command::new("sh").args(["-c", pack, "sh", &shown(&root), &shown(&tar)]);
-    runner.run(&call.env("SOURCE_DATE_EPOCH", EPOCH).limit(LIMIT)).context("packing the root file system")?;
+    runner
+        .run(&call.env("SOURCE_DATE_EPOCH", EPOCH).limit(LIMIT))
+        .context("packing the root file system")?;
     File::open(&root)?.sync_all()?;
     files::remove(&tar)
 }

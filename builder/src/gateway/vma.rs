@@ -29,18 +29,28 @@ pub fn write(
     (mut content, bytes): (impl Read, u64),
     mut done: impl FnMut(u64) -> Result<()>,
 ) -> Result<()> {
-    out.write_all(&header(config, bytes)?).context("writing the image")?;
+    out.write_all(&header(config, bytes)?)
+        .context("writing the image")?;
     // The reader wants each cluster named, an empty one too.
     let numbers: Vec<u32> = (0..u32::try_from(bytes.div_ceil(CLUSTER))?).collect();
     for numbers in numbers.chunks(CLUSTERS) {
         let mut extent = vec![0; SECTOR];
         for (slot, number) in numbers.iter().enumerate() {
             let mut cluster = Vec::new();
-            done(content.by_ref().take(CLUSTER).read_to_end(&mut cluster).context("reading the system")?
-                as u64)?;
+            done(
+                content
+                    .by_ref()
+                    .take(CLUSTER)
+                    .read_to_end(&mut cluster)
+                    .context("reading the system")? as u64,
+            )?;
             cluster.resize(cluster.len().next_multiple_of(BLOCK), 0);
             let mut mask = 0_u16;
-            for (bit, block) in cluster.chunks(BLOCK).enumerate().filter(|(_, block)| *block != [0; BLOCK]) {
+            for (bit, block) in cluster
+                .chunks(BLOCK)
+                .enumerate()
+                .filter(|(_, block)| *block != [0; BLOCK])
+            {
                 mask |= 1 << bit;
                 extent.extend_from_slice(block);
             }
@@ -51,7 +61,11 @@ pub fn write(
             );
         }
         let blocks = u16::try_from((extent.len() - SECTOR) / BLOCK)?;
-        put(&mut extent, 0, &[&b"VMAE\0\0"[..], &blocks.to_be_bytes(), UUID].concat());
+        put(
+            &mut extent,
+            0,
+            &[&b"VMAE\0\0"[..], &blocks.to_be_bytes(), UUID].concat(),
+        );
         let sum = Md5::digest(&extent[..SECTOR]);
         put(&mut extent, 24, &sum);
         out.write_all(&extent).context("writing the image")?;
@@ -64,7 +78,11 @@ fn header(config: &str, bytes: u64) -> Result<Vec<u8>> {
     // A blob at 0 would mean none.
     let mut all = vec![0; HEADER + 1];
     // The places that point to the first configuration's name and text, and to the name of our device.
-    for (pointer, blob) in [(2044, &b"qemu-server.conf\0"[..]), (3068, config.as_bytes()), (4128, DRIVE)] {
+    for (pointer, blob) in [
+        (2044, &b"qemu-server.conf\0"[..]),
+        (3068, config.as_bytes()),
+        (4128, DRIVE),
+    ] {
         let at = number(all.len() - HEADER)?;
         put(&mut all, pointer, &at);
         all.extend(u16::try_from(blob.len())?.to_le_bytes());

@@ -14,9 +14,16 @@ const RECORD: u64 = 512;
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 
 /// Fails unless the archive is whole. Only files with zeros (`runs`) are compared with their checksums.
-pub fn check(content: impl Read + Seek + Clone, runs: &[Range<u64>], interrupt: &Interrupt) -> Result<()> {
+pub fn check(
+    content: impl Read + Seek + Clone,
+    runs: &[Range<u64>],
+    interrupt: &Interrupt,
+) -> Result<()> {
     let mut magic = [0; GZIP.len()];
-    content.clone().read_exact(&mut magic).context("reading its first bytes")?;
+    content
+        .clone()
+        .read_exact(&mut magic)
+        .context("reading its first bytes")?;
     if magic == GZIP {
         return read_all(MultiGzDecoder::new(content));
     }
@@ -62,7 +69,10 @@ fn only_zeros(mut rest: impl Read) -> Result<()> {
     loop {
         match rest.read(&mut buffer)? {
             0 => return Ok(()),
-            count => ensure!(buffer[..count].iter().all(|byte| *byte == 0), "more follows behind its end"),
+            count => ensure!(
+                buffer[..count].iter().all(|byte| *byte == 0),
+                "more follows behind its end"
+            ),
         }
     }
 }

@@ -32,7 +32,11 @@ impl Files {
     pub fn add(&mut self, path: &str, mut content: impl Read) -> Result<()> {
         let mut hasher = Md5::new();
         std::io::copy(&mut content, &mut hasher)?;
-        let found = Found { md5: hex(&hasher.finalize()), is_known: false, is_right: false };
+        let found = Found {
+            md5: hex(&hasher.finalize()),
+            is_known: false,
+            is_right: false,
+        };
         self.0.insert(path.to_owned(), found);
         Ok(())
     }
@@ -47,7 +51,10 @@ impl Files {
     pub fn compare(&mut self, list: impl Read) -> Result<()> {
         let mut bytes = Vec::new();
         list.take(LIMIT).read_to_end(&mut bytes)?;
-        for (sum, path) in String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.split_once("  ")) {
+        for (sum, path) in String::from_utf8_lossy(&bytes)
+            .lines()
+            .filter_map(|line| line.split_once("  "))
+        {
             if let Some(found) = self.0.get_mut(path) {
                 found.is_known = true;
                 found.is_right |= found.md5 == sum;
@@ -58,6 +65,9 @@ impl Files {
 
     /// A file that is not what any of its packages had.
     pub fn changed(&self) -> Option<&str> {
-        self.0.iter().find(|(_, found)| found.is_known && !found.is_right).map(|(path, _)| path.as_str())
+        self.0
+            .iter()
+            .find(|(_, found)| found.is_known && !found.is_right)
+            .map(|(path, _)| path.as_str())
     }
 }

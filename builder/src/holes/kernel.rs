@@ -22,7 +22,10 @@ pub fn check(mut content: impl Read, size: u64) -> Option<Result<()>> {
     let end = (u64::from(sectors) + 1) * SECTOR + u64::from(paragraphs) * PARAGRAPH;
     let has_sum = head[0x202..0x206] == *b"HdrS" && version >= SINCE && end == size;
     has_sum.then(|| {
-        ensure!(crc32(head.chain(content))? == u32::MAX, "its sum does not fit");
+        ensure!(
+            crc32(head.chain(content))? == u32::MAX,
+            "its sum does not fit"
+        );
         Ok(())
     })
 }

@@ -54,7 +54,9 @@ impl Zeros {
         for extent in &entry.extents {
             let start = u64::from(extent.block) * BLOCK;
             let from = self.runs.partition_point(|run| run.end <= start);
-            let runs = self.runs[from..].iter().take_while(|run| run.start < start + extent.bytes);
+            let runs = self.runs[from..]
+                .iter()
+                .take_while(|run| run.start < start + extent.bytes);
             found.extend(runs.map(|run| {
                 let end = run.end.min(start + extent.bytes);
                 before + run.start.max(start) - start..before + end - start
@@ -80,12 +82,18 @@ pub fn check(image: &Image, zeros: &Zeros, interrupt: &Interrupt) -> Result<()> 
         .filter(|(_, runs)| !runs.is_empty())
         .collect();
     for run in &zeros.runs {
-        let hollow: Vec<&Entry> =
-            doubtful.iter().map(|(entry, _)| *entry).filter(|entry| lies_in(entry, run)).collect();
+        let hollow: Vec<&Entry> = doubtful
+            .iter()
+            .map(|(entry, _)| *entry)
+            .filter(|entry| lies_in(entry, run))
+            .collect();
         // One file may have several names.
         let places: BTreeSet<u32> = hollow.iter().map(|entry| entry.extents[0].block).collect();
         if places.len() >= HOLLOW {
-            return Err(refuse(&hollow[0].path, "holds nothing but zeros, and so do those beside it"));
+            return Err(refuse(
+                &hollow[0].path,
+                "holds nothing but zeros, and so do those beside it",
+            ));
         }
     }
     let mut installed = dpkg::Files::default();
@@ -101,7 +109,9 @@ pub fn check(image: &Image, zeros: &Zeros, interrupt: &Interrupt) -> Result<()> 
     }
     let is_list = |entry: &&Entry| !installed.is_empty() && dpkg::is_list(&entry.path[1..]);
     let lists: Vec<&Entry> = image.entries().filter(is_list).collect();
-    lists.into_iter().try_for_each(|list| installed.compare(image.reader(list)?))?;
+    lists
+        .into_iter()
+        .try_for_each(|list| installed.compare(image.reader(list)?))?;
     match installed.changed() {
         Some(path) => Err(refuse(&format!("/{path}"), "is not what its package had")),
         None => Ok(()),
@@ -116,12 +126,25 @@ fn lies_in(entry: &Entry, run: &Range<u64>) -> bool {
 }
 
 /// Checks a file by the checksum that it has inside; `None` if it has none.
-fn own_sum(image: &Image, entry: &Entry, runs: &[Range<u64>], interrupt: &Interrupt) -> Option<Result<()>> {
+fn own_sum(
+    image: &Image,
+    entry: &Entry,
+    runs: &[Range<u64>],
+    interrupt: &Interrupt,
+) -> Option<Result<()>> {
     if entry.zisofs.is_some() {
         return Some(image.reader(entry).and_then(read_all));
     }
-    match Path::new(&entry.path).extension().and_then(|kind| kind.to_str()).unwrap_or_default() {
-        "deb" => Some(image.read(entry, MAX_VENDORS).and_then(|bytes| whole(&entry.path, &bytes).map(drop))),
+    match Path::new(&entry.path)
+        .extension()
+        .and_then(|kind| kind.to_str())
+        .unwrap_or_default()
+    {
+        "deb" => Some(
+            image
+                .read(entry, MAX_VENDORS)
+                .and_then(|bytes| whole(&entry.path, &bytes).map(drop)),
+        ),
         "tar" => Some(base::check(image.stored(entry), runs, interrupt)),
         "gz" => Some(read_all(MultiGzDecoder::new(image.stored(entry)))),
         _ => kernel::check(image.stored(entry), entry.size()),
@@ -142,13 +165,21 @@ mod tests {
     fn however_the_bytes_come_long_runs_are_found_and_short_ones_are_not() {
         let mut bytes = vec![1; 200 << 10];
         // All runs consist of whole blocks; the second one is too short.
-        for run in [(20 << 10)..(40 << 10), (60 << 10)..(70 << 10), (150 << 10)..(200 << 10)] {
+        for run in [
+            (20 << 10)..(40 << 10),
+            (60 << 10)..(70 << 10),
+            (150 << 10)..(200 << 10),
+        ] {
             bytes[run].fill(0);
         }
         for step in [2048, 4096, 100 << 10, 200 << 10] {
             let mut zeros = Zeros::default();
             bytes.chunks(step).for_each(|chunk| zeros.update(chunk));
-            assert_eq!(zeros.runs, [(20 << 10)..(40 << 10), (150 << 10)..(200 << 10)], "in steps of {step}");
+            assert_eq!(
+                zeros.runs,
+                [(20 << 10)..(40 << 10), (150 << 10)..(200 << 10)],
+                "in steps of {step}"
+            );
         }
     }
 }

@@ -35,9 +35,15 @@ impl Start {
         if is_hybrid(image)? {
             return Ok(Self::Own);
         }
-        let Some(block) = loader(image) else { return Ok(Self::Never) };
+        let Some(block) = loader(image) else {
+            return Ok(Self::Never);
+        };
         let magic = image.raw(u64::from(block) * BLOCK + MAGIC_AT, 4, 4)?;
-        Ok(if magic == MAGIC { Self::Added } else { Self::Never })
+        Ok(if magic == MAGIC {
+            Self::Added
+        } else {
+            Self::Never
+        })
     }
 
     /// The boot code that has to be added.
@@ -75,7 +81,13 @@ pub fn is_unchanged(source: &Image, made: &Image) -> Result<()> {
     if start != Start::Own && before == after {
         return Ok(());
     }
-    ensure!(after == start.code().unwrap_or(&before), "the boot code of the MBR changed");
-    ensure!(is_hybrid(made)?, "the MBR does not point to the boot loader");
+    ensure!(
+        after == start.code().unwrap_or(&before),
+        "the boot code of the MBR changed"
+    );
+    ensure!(
+        is_hybrid(made)?,
+        "the MBR does not point to the boot loader"
+    );
     Ok(())
 }

@@ -13,8 +13,7 @@ Each server erases one disk for its system; an operating system on that disk is 
 Which disk? smallest, largest, first, only (stop if there are several), /dev/sdX,
 model=PATTERN, serial=NUMBER or wwn=NAME";
 
-const WANTED: &str =
-    "smallest, largest, first, only, a path such as /dev/sda, model=PATTERN, serial=NUMBER or wwn=NAME";
+const WANTED: &str = "smallest, largest, first, only, a path such as /dev/sda, model=PATTERN, serial=NUMBER or wwn=NAME";
 
 /// The section of the site file that holds the rule.
 const SECTION: &str = "[install.disk]\n";
@@ -51,7 +50,8 @@ impl SystemDisk {
 
     /// Puts the rule in the place of its example in the site file `site`.
     pub fn put_into(&self, site: &str) -> String {
-        let (Self::Filter(key, value), Some((head, section))) = (self, site.split_once(SECTION)) else {
+        let (Self::Filter(key, value), Some((head, section))) = (self, site.split_once(SECTION))
+        else {
             return site.to_owned();
         };
         let line = format!("{key} = {}", Value::from(value));

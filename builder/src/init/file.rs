@@ -8,7 +8,8 @@ use super::given::Given;
 use super::keys;
 
 /// How to treat a file with secrets.
-const CARE: &str = "# It holds secrets: keep it at mode 0600, and keep a copy where you keep root passwords.";
+const CARE: &str =
+    "# It holds secrets: keep it at mode 0600, and keep a copy where you keep root passwords.";
 
 /// Where a password hash comes from.
 const HASH_NOTE: &str = "# $6$ or $5$, as `openssl passwd -6` makes it";
@@ -30,13 +31,24 @@ pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<Str
             ("enrol_host_key", &host.private),
             ("enrol_host_key_public", &host.public),
             ("vrrp_password", &vrrp),
-            ("gateway_password", &given.gateway.as_ref().and_then(Gateway::secret).unwrap_or_default()),
+            (
+                "gateway_password",
+                &given
+                    .gateway
+                    .as_ref()
+                    .and_then(Gateway::secret)
+                    .unwrap_or_default(),
+            ),
         ],
     );
     let hash = format!("{HASH_NOTE}\nroot_password_hash = \"{}\"", given.hash);
     let site = |root: &str, care: &str, secrets: &str| {
         let eula = given.eula.to_string();
-        let values = [("domain", &*given.domain), ("mail", &given.mail), ("eula", &eula)];
+        let values = [
+            ("domain", &*given.domain),
+            ("mail", &given.mail),
+            ("eula", &eula),
+        ];
         let parts = [("root", root), ("care", care), ("secrets", secrets)];
         let site = fill(&template(given), &[values, parts].concat());
         // Last, because a disk's model or serial number may look like a placeholder.
@@ -45,10 +57,14 @@ pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<Str
     Ok(match second {
         None => (site(&hash, CARE, &format!("{secrets}\n")), None),
         Some(name) => {
-            let root = format!("# The second file, at mode 0600\nsecrets_file = {}", Value::from(name));
+            let root = format!(
+                "# The second file, at mode 0600\nsecrets_file = {}",
+                Value::from(name)
+            );
             let care = format!("# Its secrets stand in {name}, a file beside this one.");
-            let second =
-                format!("# The secrets of a site, for its site file.\n{CARE}\n[site]\n{hash}\n\n{secrets}");
+            let second = format!(
+                "# The secrets of a site, for its site file.\n{CARE}\n[site]\n{hash}\n\n{secrets}"
+            );
             (site(&root, &care, ""), Some(second))
         }
     })
@@ -56,9 +72,19 @@ pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<Str
 
 /// The template of the site file, with the keys set that have no placeholder.
 fn template(given: &Given) -> String {
-    let mut site = given.addresses.put_into(include_str!("../../../overlay/templates/site.toml"));
-    site = put(&site, "timezone", &format!("timezone = \"{}\"", given.timezone));
-    site = put(&site, "keyboard", &format!("keyboard = \"{}\"", given.keyboard));
+    let mut site = given
+        .addresses
+        .put_into(include_str!("../../../overlay/templates/site.toml"));
+    site = put(
+        &site,
+        "timezone",
+        &format!("timezone = \"{}\"", given.timezone),
+    );
+    site = put(
+        &site,
+        "keyboard",
+        &format!("keyboard = \"{}\"", given.keyboard),
+    );
     site = put(&site, "trash_time", &format!("trash_time = {TRASH_TIME}"));
     match &given.gateway {
         Some(gateway) => gateway.put_into(&site),
@@ -90,7 +116,9 @@ fn fill(template: &str, values: &[(&str, &str)]) -> String {
             let mark = format!("@{name}@");
             Some((rest.find(&mark)?, mark.len(), value))
         });
-        let Some((at, length, value)) = found.min() else { return text + rest };
+        let Some((at, length, value)) = found.min() else {
+            return text + rest;
+        };
         text += &[&rest[..at], value].concat();
         rest = &rest[at + length..];
     }
@@ -127,13 +155,32 @@ mod tests {
         let (text, second) = render(&complete(), None).unwrap();
         assert!(second.is_none());
         // Two mail addresses and the name of a UPS.
-        assert_eq!(text.matches('@').count(), 3, "a placeholder is left: {text}");
+        assert_eq!(
+            text.matches('@').count(),
+            3,
+            "a placeholder is left: {text}"
+        );
         site::from_text(&text).unwrap();
-        let empty = Given { mail: String::new(), hash: String::new(), eula: false, ..complete() };
+        let empty = Given {
+            mail: String::new(),
+            hash: String::new(),
+            eula: false,
+            ..complete()
+        };
         let text = render(&empty, None).unwrap().0;
-        let keys: Vec<String> =
-            site::from_text(&text).unwrap_err().into_iter().map(|finding| finding.key).collect();
-        assert_eq!(keys, ["site.mail", "site.root_password_hash", "install.accept_eula"]);
+        let keys: Vec<String> = site::from_text(&text)
+            .unwrap_err()
+            .into_iter()
+            .map(|finding| finding.key)
+            .collect();
+        assert_eq!(
+            keys,
+            [
+                "site.mail",
+                "site.root_password_hash",
+                "install.accept_eula"
+            ]
+        );
     }
 
     /// The file with `mark` removed from all keys and sections that it comments out.
@@ -141,7 +188,9 @@ mod tests {
         let key = |line: &str| match line.strip_prefix(mark) {
             Some(rest)
                 if rest.starts_with('[')
-                    || rest.split_once(" = ").is_some_and(|(key, _)| !key.contains(' ')) =>
+                    || rest
+                        .split_once(" = ")
+                        .is_some_and(|(key, _)| !key.contains(' ')) =>
             {
                 format!("{rest}\n")
             }
@@ -152,16 +201,28 @@ mod tests {
 
     #[test]
     fn what_the_comments_call_defaults_are_the_defaults_behind_each_gateway() {
-        for gateway in [GATEWAY, "10.0.0.1/8", "192.168.1.1/24", "172.16.4.254/12", "10.0.5.9/29"] {
+        for gateway in [
+            GATEWAY,
+            "10.0.0.1/8",
+            "192.168.1.1/24",
+            "172.16.4.254/12",
+            "10.0.5.9/29",
+        ] {
             let text = render(&behind(gateway), None).unwrap().0;
             let defaults = uncommented(&text, "# ");
-            assert!(defaults.lines().count() == text.lines().count() && defaults.contains("\ngoal"));
-            let read =
-                |text: &str| site::from_text(text).unwrap_or_else(|found| panic!("{gateway}: {found:?}"));
+            assert!(
+                defaults.lines().count() == text.lines().count() && defaults.contains("\ngoal")
+            );
+            let read = |text: &str| {
+                site::from_text(text).unwrap_or_else(|found| panic!("{gateway}: {found:?}"))
+            };
             let json = |text: &str| serde_json::to_string_pretty(&read(text)).unwrap();
             assert_eq!(json(&defaults), json(&text), "{gateway}");
             let lan = read(&text).network.lan;
-            assert!(gateway.ends_with(&format!("/{}", lan.prefix)) && lan.holds(read(&text).network.gateway));
+            assert!(
+                gateway.ends_with(&format!("/{}", lan.prefix))
+                    && lan.holds(read(&text).network.gateway)
+            );
         }
     }
 
@@ -170,7 +231,10 @@ mod tests {
         let text = render(&complete(), None).unwrap().0;
         let trash_time = |text: &str| site::from_text(text).unwrap().moosefs.trash_time;
         assert_eq!(trash_time(&text), 3600);
-        assert_eq!(trash_time(&text.replace("\ntrash_time = 3600\n", "\n")), 86400);
+        assert_eq!(
+            trash_time(&text.replace("\ntrash_time = 3600\n", "\n")),
+            86400
+        );
     }
 
     #[test]
@@ -181,24 +245,40 @@ mod tests {
             ("first", Some(("pick", "first"))),
             ("only", None),
             ("/dev/cciss/c0d0", Some(("path", "/dev/cciss/c0d0"))),
-            ("model=INTEL \"@mail@\"*", Some(("model", "INTEL \"@mail@\"*"))),
+            (
+                "model=INTEL \"@mail@\"*",
+                Some(("model", "INTEL \"@mail@\"*")),
+            ),
             ("serial=S3Z=1", Some(("serial", "S3Z=1"))),
-            ("wwn=0x5000c500a1b2c3d5", Some(("wwn", "0x5000c500a1b2c3d5"))),
+            (
+                "wwn=0x5000c500a1b2c3d5",
+                Some(("wwn", "0x5000c500a1b2c3d5")),
+            ),
         ] {
-            let given = Given { system_disk: SystemDisk::parse(rule).unwrap(), ..complete() };
+            let given = Given {
+                system_disk: SystemDisk::parse(rule).unwrap(),
+                ..complete()
+            };
             let site = site::from_text(&render(&given, None).unwrap().0).unwrap();
 
             let filter = serde_json::to_value(&site.install.disk).unwrap();
             let keys = filter.as_object().unwrap().iter();
-            let set: Vec<_> = keys.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))).collect();
+            let set: Vec<_> = keys
+                .filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))
+                .collect();
             assert_eq!(set, Vec::from_iter(wanted), "{rule}");
         }
     }
 
     #[test]
     fn the_name_of_a_second_file_is_written_as_toml_whatever_it_is() {
-        for name in ["keys.toml", "it's \"mine\".toml", "Schlu\u{308}ssel\u{200b}.toml", "@secrets@", "a\\b"]
-        {
+        for name in [
+            "keys.toml",
+            "it's \"mine\".toml",
+            "Schlu\u{308}ssel\u{200b}.toml",
+            "@secrets@",
+            "a\\b",
+        ] {
             let text = render(&complete(), Some(name)).unwrap().0;
             let site: toml_edit::DocumentMut = text.parse().unwrap();
             assert_eq!(site["site"]["secrets_file"].as_str(), Some(name));

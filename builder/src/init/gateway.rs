@@ -19,16 +19,32 @@ pub struct GatewayVmArgs {
     #[arg(long = "gateway-vm", value_name = "KIND")]
     pub kind: Option<String>,
     /// The gateway VM's WAN address for the nodes, such as 192.168.56.102/24
-    #[arg(long = "gateway-vm-address", value_name = "ADDRESS/PREFIX", requires = "kind")]
+    #[arg(
+        long = "gateway-vm-address",
+        value_name = "ADDRESS/PREFIX",
+        requires = "kind"
+    )]
     pub nodes_address: Option<String>,
     /// The upstream router of the gateway VM
-    #[arg(long = "gateway-vm-router", value_name = "ADDRESS", requires = "nodes_address")]
+    #[arg(
+        long = "gateway-vm-router",
+        value_name = "ADDRESS",
+        requires = "nodes_address"
+    )]
     pub router: Option<String>,
     /// The gateway VM's WAN address for the guests
-    #[arg(long = "gateway-vm-guest-address", value_name = "ADDRESS", requires = "router")]
+    #[arg(
+        long = "gateway-vm-guest-address",
+        value_name = "ADDRESS",
+        requires = "router"
+    )]
     pub guest_address: Option<String>,
     /// A file with the password hash of the gateway VM's account admin
-    #[arg(long = "gateway-vm-password-hash-file", value_name = "FILE", requires = "kind")]
+    #[arg(
+        long = "gateway-vm-password-hash-file",
+        value_name = "FILE",
+        requires = "kind"
+    )]
     pub admin_hash_file: Option<PathBuf>,
 }
 
@@ -51,8 +67,11 @@ const NODES_ADDRESS: Question = Question {
     prompt: "Its WAN address for the nodes, such as 192.168.56.102/24",
     default: None,
 };
-const ROUTER: Question =
-    Question { option: "--gateway-vm-router", prompt: "The router of that network", default: None };
+const ROUTER: Question = Question {
+    option: "--gateway-vm-router",
+    prompt: "The router of that network",
+    default: None,
+};
 const GUEST_ADDRESS: Question = Question {
     option: "--gateway-vm-guest-address",
     prompt: "Its WAN address for the guests",
@@ -65,11 +84,19 @@ impl GatewayVmArgs {
         KIND.validate(self.kind.as_deref(), kind)?;
 
         // Each of these options requires the one before it.
-        let Some(nodes) = &self.nodes_address else { return Ok(()) };
+        let Some(nodes) = &self.nodes_address else {
+            return Ok(());
+        };
         let nodes = judged(NODES_ADDRESS.option, nodes, wan_interface)?;
-        let Some(router) = &self.router else { return Ok(()) };
-        let router = judged(ROUTER.option, router, |text| free_address(text, nodes, None))?;
-        GUEST_ADDRESS.validate(self.guest_address.as_deref(), |text| free_address(text, nodes, Some(router)))
+        let Some(router) = &self.router else {
+            return Ok(());
+        };
+        let router = judged(ROUTER.option, router, |text| {
+            free_address(text, nodes, None)
+        })?;
+        GUEST_ADDRESS.validate(self.guest_address.as_deref(), |text| {
+            free_address(text, nodes, Some(router))
+        })
     }
 
     /// The gateway VM of a site with this `lan`, if it has one. `hash` is that of `admin_hash_file`.
@@ -95,14 +122,22 @@ impl GatewayVmArgs {
             return Ok(None);
         }
 
-        let nodes = questions.answer(&NODES_ADDRESS, self.nodes_address.as_deref(), wan_interface)?;
-        let router =
-            questions.answer(&ROUTER, self.router.as_deref(), |text| free_address(text, nodes, None))?;
+        let nodes =
+            questions.answer(&NODES_ADDRESS, self.nodes_address.as_deref(), wan_interface)?;
+        let router = questions.answer(&ROUTER, self.router.as_deref(), |text| {
+            free_address(text, nodes, None)
+        })?;
         let guests = questions.answer(&GUEST_ADDRESS, self.guest_address.as_deref(), |text| {
             free_address(text, nodes, Some(router))
         })?;
         let hash = questions.password_hash("The password of its account admin: ", hash)?;
-        Ok(Some(Gateway { kind, nodes, router, guests, hash }))
+        Ok(Some(Gateway {
+            kind,
+            nodes,
+            router,
+            guests,
+            hash,
+        }))
     }
 }
 
@@ -119,10 +154,17 @@ fn wan_interface(text: &str) -> Result<Interface, String> {
 }
 
 /// An address in the network of `nodes` that neither the nodes nor the router have.
-fn free_address(text: &str, nodes: Interface, router: Option<Ipv4Addr>) -> Result<Ipv4Addr, String> {
+fn free_address(
+    text: &str,
+    nodes: Interface,
+    router: Option<Ipv4Addr>,
+) -> Result<Ipv4Addr, String> {
     let address = values::address(text)?;
     if !nodes.network.holds(address) || address == nodes.address || Some(address) == router {
-        return Err(format!("another address inside {}/{}", nodes.network.base, nodes.network.prefix));
+        return Err(format!(
+            "another address inside {}/{}",
+            nodes.network.base, nodes.network.prefix
+        ));
     }
     Ok(address)
 }
@@ -137,16 +179,23 @@ impl Gateway {
             ("netmask", format!("\"{}\"", self.nodes.network.mask())),
             ("gateway", format!("\"{}\"", self.router)),
         ];
-        let line = |line: &str| match values.iter().find(|(key, _)| line.starts_with(&format!("#~ {key} = ")))
+        let line = |line: &str| match values
+            .iter()
+            .find(|(key, _)| line.starts_with(&format!("#~ {key} = ")))
         {
             Some((key, value)) => format!("{key} = {value}\n"),
             None => format!("{line}\n"),
         };
-        site.lines().filter(|line| !line.starts_with("# kind = ")).map(line).collect()
+        site.lines()
+            .filter(|line| !line.starts_with("# kind = "))
+            .map(line)
+            .collect()
     }
 
     /// Its line in `[site.secrets]`, if its administrator has a password.
     pub fn secret(&self) -> Option<String> {
-        self.hash.as_ref().map(|hash| format!("gateway_password_hash = \"{hash}\"\n"))
+        self.hash
+            .as_ref()
+            .map(|hash| format!("gateway_password_hash = \"{hash}\"\n"))
     }
 }

@@ -19,18 +19,27 @@ use super::terminal::Asking;
 /// The largest file with a password hash, in bytes.
 const LONGEST: u64 = 4096;
 
-const MAIL: Question =
-    Question { option: "--mail", prompt: "The administrator's mail address", default: None };
+const MAIL: Question = Question {
+    option: "--mail",
+    prompt: "The administrator's mail address",
+    default: None,
+};
 /// The default is reserved for examples (RFC 2606).
-const DOMAIN: Question =
-    Question { option: "--domain", prompt: "The DNS domain of the nodes", default: Some("example.com") };
+const DOMAIN: Question = Question {
+    option: "--domain",
+    prompt: "The DNS domain of the nodes",
+    default: Some("example.com"),
+};
 const GATEWAY: Question = Question {
     option: "--gateway",
     prompt: "The servers' gateway with the prefix of its network, such as 192.168.1.1/24",
     default: Some(network::GATEWAY),
 };
-const SYSTEM_DISK: Question =
-    Question { option: "--system-disk", prompt: disk::QUESTION, default: Some(disk::DEFAULT) };
+const SYSTEM_DISK: Question = Question {
+    option: "--system-disk",
+    prompt: disk::QUESTION,
+    default: Some(disk::DEFAULT),
+};
 const TIMEZONE: Question = Question {
     option: "--timezone",
     prompt: "The time zone of the nodes, such as America/New_York or UTC",
@@ -68,13 +77,16 @@ pub fn given(args: &InitArgs, hashes: Hashes, interrupt: &Interrupt) -> Result<G
 
     // If all values without a default are given, nothing is asked: a script may run in a terminal, too.
     let is_complete = hashes.root.is_some() && args.mail.is_some() && args.accept_eula;
-    let questions = if !is_complete && std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
-        Questions::Interactive(Asking::begin(interrupt)?)
-    } else {
-        Questions::Unattended
-    };
+    let questions =
+        if !is_complete && std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+            Questions::Interactive(Asking::begin(interrupt)?)
+        } else {
+            Questions::Unattended
+        };
 
-    let hash = questions.password_hash("Root's password for all nodes: ", hashes.root)?.unwrap_or_default();
+    let hash = questions
+        .password_hash("Root's password for all nodes: ", hashes.root)?
+        .unwrap_or_default();
     let mail = if args.mail.is_some() || questions.is_interactive() {
         questions.answer(&MAIL, args.mail.as_deref(), values::mail)?
     } else {
@@ -82,7 +94,8 @@ pub fn given(args: &InitArgs, hashes: Hashes, interrupt: &Interrupt) -> Result<G
     };
     let domain = questions.answer(&DOMAIN, args.domain.as_deref(), values::domain)?;
     let addresses = questions.answer(&GATEWAY, args.gateway.as_deref(), Addresses::behind)?;
-    let system_disk = questions.answer(&SYSTEM_DISK, args.system_disk.as_deref(), SystemDisk::parse)?;
+    let system_disk =
+        questions.answer(&SYSTEM_DISK, args.system_disk.as_deref(), SystemDisk::parse)?;
     let timezone = questions.answer(&TIMEZONE, args.timezone.as_deref(), known_timezone)?;
     let keyboard = questions.answer(&KEYBOARD, args.keyboard.as_deref(), known_keyboard)?;
     let eula = if args.accept_eula || !questions.is_interactive() {
@@ -90,9 +103,21 @@ pub fn given(args: &InitArgs, hashes: Hashes, interrupt: &Interrupt) -> Result<G
     } else {
         ask(LICENCE, "", yes_or_no)?
     };
-    let gateway = args.gateway_vm.resolve(&questions, addresses.lan(), hashes.gateway_admin)?;
+    let gateway = args
+        .gateway_vm
+        .resolve(&questions, addresses.lan(), hashes.gateway_admin)?;
 
-    Ok(Given { domain, mail, hash, addresses, system_disk, timezone, keyboard, eula, gateway })
+    Ok(Given {
+        domain,
+        mail,
+        hash,
+        addresses,
+        system_disk,
+        timezone,
+        keyboard,
+        eula,
+        gateway,
+    })
 }
 
 /// Refuses a wrong option before the person has answered any question.
@@ -117,13 +142,18 @@ pub fn password_hashes(args: &InitArgs) -> Result<Hashes> {
         Some(path) => Some(read_hash("--gateway-vm-password-hash-file", path)?),
         None => None,
     };
-    Ok(Hashes { root, gateway_admin })
+    Ok(Hashes {
+        root,
+        gateway_admin,
+    })
 }
 
 fn valid_hash(option: &str, text: &str) -> Result<String> {
     values::password_hash(text.trim()).map_err(|wanted| {
         // The text may be the password itself, so it must not be shown.
-        Class::BadInput.error(format!("{option}: found something else (not shown), wanted {wanted}"))
+        Class::BadInput.error(format!(
+            "{option}: found something else (not shown), wanted {wanted}"
+        ))
     })
 }
 

@@ -30,12 +30,21 @@ pub fn pair(comment: &str) -> Result<Pair> {
     der.extend(b"\xa0\x0a\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\xa1\x44\x03\x42\x00");
     der.extend(point.as_bytes());
     let body = STANDARD.encode(der);
-    let lines: Vec<&str> = (0..body.len()).step_by(64).map(|at| &body[at..body.len().min(at + 64)]).collect();
-    let private =
-        format!("-----BEGIN EC PRIVATE KEY-----\n{}\n-----END EC PRIVATE KEY-----\n", lines.join("\n"));
+    let lines: Vec<&str> = (0..body.len())
+        .step_by(64)
+        .map(|at| &body[at..body.len().min(at + 64)])
+        .collect();
+    let private = format!(
+        "-----BEGIN EC PRIVATE KEY-----\n{}\n-----END EC PRIVATE KEY-----\n",
+        lines.join("\n")
+    );
     let mut blob = Vec::new();
     for part in [&b"ecdsa-sha2-nistp256"[..], b"nistp256", point.as_bytes()] {
-        blob.extend(u32::try_from(part.len()).context("measuring a key")?.to_be_bytes());
+        blob.extend(
+            u32::try_from(part.len())
+                .context("measuring a key")?
+                .to_be_bytes(),
+        );
         blob.extend(part);
     }
     let public = format!("ecdsa-sha2-nistp256 {} {comment}", STANDARD.encode(blob));
@@ -44,14 +53,19 @@ pub fn pair(comment: &str) -> Result<Pair> {
 
 /// 32 random bytes as hexadecimal digits.
 pub fn hexadecimal() -> Result<String> {
-    Ok(random::<32>()?.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}")))
+    Ok(random::<32>()?
+        .iter()
+        .fold(String::new(), |text, byte| format!("{text}{byte:02x}")))
 }
 
 /// Eight random letters and digits.
 pub fn word() -> Result<String> {
     const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
     // 256 is a multiple of 32, so every letter is as likely as the others.
-    Ok(random::<8>()?.iter().map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()])).collect())
+    Ok(random::<8>()?
+        .iter()
+        .map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()]))
+        .collect())
 }
 
 fn random<const N: usize>() -> Result<[u8; N]> {

@@ -11,7 +11,10 @@ use super::file::put;
 pub const GATEWAY: &str = "10.0.0.254/8";
 
 /// Where the original plan has its nodes.
-const NODES: Network = Network { base: Ipv4Addr::new(10, 254, 0, 0), prefix: 16 };
+const NODES: Network = Network {
+    base: Ipv4Addr::new(10, 254, 0, 0),
+    prefix: 16,
+};
 
 /// The number of addresses for nodes, if the network has room for them.
 const POOL: u8 = 50;
@@ -38,12 +41,19 @@ impl Addresses {
         let gateway = values::interface(gateway)?;
         let lan = gateway.network;
         let has_plans = lan.prefix < NODES.prefix && lan.overlaps(&NODES);
-        if has_plans && !NODES.contains(gateway.address) && !Nas::NETWORK.contains(gateway.address) {
-            return Ok(Self { gateway, servers: None });
+        if has_plans && !NODES.contains(gateway.address) && !Nas::NETWORK.contains(gateway.address)
+        {
+            return Ok(Self {
+                gateway,
+                servers: None,
+            });
         }
-        let servers =
-            Servers::beside(&gateway).ok_or("a network with room for servers: a prefix of 8 to 29")?;
-        Ok(Self { gateway, servers: Some(servers) })
+        let servers = Servers::beside(&gateway)
+            .ok_or("a network with room for servers: a prefix of 8 to 29")?;
+        Ok(Self {
+            gateway,
+            servers: Some(servers),
+        })
     }
 
     /// The servers' network.
@@ -54,13 +64,22 @@ impl Addresses {
     /// Puts the addresses into `site`, a site file in which the default addresses are comments.
     pub fn put_into(&self, site: &str) -> String {
         let mut site = site.to_owned();
-        let Interface { address, network: lan } = self.gateway;
+        let Interface {
+            address,
+            network: lan,
+        } = self.gateway;
         let mut lines = vec![
             ("lan", format!("lan = \"{}/{}\"", lan.base, lan.prefix)),
             ("gateway", format!("gateway = \"{address}\"")),
             ("dns", format!("# dns = [\"{address}\"]")),
         ];
-        if let Some(Servers { master, founder, row, positions: (first, last) }) = &self.servers {
+        if let Some(Servers {
+            master,
+            founder,
+            row,
+            positions: (first, last),
+        }) = &self.servers
+        {
             let [a, b, _, _] = founder.octets();
             let mounts = if lan.prefix < 16 {
                 format!("{a}.{b}.0.0/16")
@@ -76,7 +95,9 @@ impl Addresses {
             ]);
             site = site.replace("10.254.ROW.POSITION", &format!("{a}.{b}.ROW.POSITION"));
         }
-        lines.into_iter().fold(site, |site, (key, line)| put(&site, key, &line))
+        lines
+            .into_iter()
+            .fold(site, |site, (key, line)| put(&site, key, &line))
     }
 }
 
@@ -86,10 +107,15 @@ impl Servers {
     fn beside(gateway: &Interface) -> Option<Self> {
         let [a, b, row, own] = gateway.address.octets();
         let address = |pos| Ipv4Addr::new(a, b, row, pos);
-        let mut free = (1..=254).rev().filter(|pos| *pos != own && gateway.network.holds(address(*pos)));
+        let mut free = (1..=254)
+            .rev()
+            .filter(|pos| *pos != own && gateway.network.holds(address(*pos)));
         let (master, founder, last) = (free.next()?, free.next()?, free.next()?);
         // The pool is one range without a gap, and the gateway must not be in it.
-        let first = free.take(usize::from(POOL) - 1).take_while(|pos| own > last || *pos > own).last();
+        let first = free
+            .take(usize::from(POOL) - 1)
+            .take_while(|pos| own > last || *pos > own)
+            .last();
         Some(Self {
             master: address(master),
             founder: address(founder),
@@ -106,24 +132,65 @@ mod tests {
     #[test]
     fn the_servers_get_the_last_addresses_of_the_gateways_network() {
         for (gateway, master, founder, row, positions) in [
-            ("192.168.1.1/24", "192.168.1.254", "192.168.1.253", 1, (203, 252)),
-            ("192.168.1.254/24", "192.168.1.253", "192.168.1.252", 1, (202, 251)),
-            ("192.168.1.230/24", "192.168.1.254", "192.168.1.253", 1, (231, 252)),
-            ("172.16.4.1/12", "172.16.4.254", "172.16.4.253", 4, (203, 252)),
-            ("10.254.0.1/16", "10.254.0.254", "10.254.0.253", 0, (203, 252)),
+            (
+                "192.168.1.1/24",
+                "192.168.1.254",
+                "192.168.1.253",
+                1,
+                (203, 252),
+            ),
+            (
+                "192.168.1.254/24",
+                "192.168.1.253",
+                "192.168.1.252",
+                1,
+                (202, 251),
+            ),
+            (
+                "192.168.1.230/24",
+                "192.168.1.254",
+                "192.168.1.253",
+                1,
+                (231, 252),
+            ),
+            (
+                "172.16.4.1/12",
+                "172.16.4.254",
+                "172.16.4.253",
+                4,
+                (203, 252),
+            ),
+            (
+                "10.254.0.1/16",
+                "10.254.0.254",
+                "10.254.0.253",
+                0,
+                (203, 252),
+            ),
             ("10.0.5.9/29", "10.0.5.14", "10.0.5.13", 5, (10, 12)),
         ] {
-            let Servers { master: found, founder: own, row: at, positions: pool } =
-                Addresses::behind(gateway).unwrap().servers.unwrap();
+            let Servers {
+                master: found,
+                founder: own,
+                row: at,
+                positions: pool,
+            } = Addresses::behind(gateway).unwrap().servers.unwrap();
             let found = (found.to_string(), own.to_string(), at, pool);
-            assert_eq!(found, (master.to_owned(), founder.to_owned(), row, positions), "{gateway}");
+            assert_eq!(
+                found,
+                (master.to_owned(), founder.to_owned(), row, positions),
+                "{gateway}"
+            );
         }
     }
 
     #[test]
     fn a_network_that_has_the_plans_addresses_keeps_them() {
         for gateway in [GATEWAY, "10.0.0.1/8", "10.128.0.1/9"] {
-            assert!(Addresses::behind(gateway).unwrap().servers.is_none(), "{gateway}");
+            assert!(
+                Addresses::behind(gateway).unwrap().servers.is_none(),
+                "{gateway}"
+            );
         }
     }
 

@@ -18,7 +18,11 @@ pub struct Question {
 
 impl Question {
     /// Validates the value of the option, if it was given.
-    pub fn validate<T>(&self, given: Option<&str>, parse: impl Fn(&str) -> Result<T, String>) -> Result<()> {
+    pub fn validate<T>(
+        &self,
+        given: Option<&str>,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<()> {
         match given {
             Some(text) => judged(self.option, text, parse).map(drop),
             None => Ok(()),
@@ -47,17 +51,24 @@ impl Questions {
         given: Option<&str>,
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<T> {
-        let Question { option, prompt, default } = *question;
+        let Question {
+            option,
+            prompt,
+            default,
+        } = *question;
         if let Some(text) = given {
             return judged(option, text, parse);
         }
 
         match (self, default) {
-            (Self::Interactive(_), Some(default)) => ask(&format!("{prompt} [{default}]: "), default, parse),
+            (Self::Interactive(_), Some(default)) => {
+                ask(&format!("{prompt} [{default}]: "), default, parse)
+            }
             (Self::Interactive(_), None) => ask(&format!("{prompt}: "), "", parse),
             (Self::Unattended, Some(default)) => judged(option, default, parse),
-            (Self::Unattended, None) => Err(Class::BadInput
-                .error(format!("{option}: found nothing, wanted a value, because it has no default"))),
+            (Self::Unattended, None) => Err(Class::BadInput.error(format!(
+                "{option}: found nothing, wanted a value, because it has no default"
+            ))),
         }
     }
 
@@ -73,15 +84,24 @@ impl Questions {
 /// The value of an option, or an error that says what was wanted.
 pub fn judged<T>(option: &str, text: &str, judge: impl Fn(&str) -> Result<T, String>) -> Result<T> {
     judge(text).map_err(|wanted| {
-        Class::BadInput.error(format!("{option}: found {}, wanted {wanted}", site::shown_value(text)))
+        Class::BadInput.error(format!(
+            "{option}: found {}, wanted {wanted}",
+            site::shown_value(text)
+        ))
     })
 }
 
 /// Asks until the answer is right; an empty one stands for `default`.
-pub fn ask<T>(question: &str, default: &str, judge: impl Fn(&str) -> Result<T, String>) -> Result<T> {
+pub fn ask<T>(
+    question: &str,
+    default: &str,
+    judge: impl Fn(&str) -> Result<T, String>,
+) -> Result<T> {
     loop {
         let answer = line(question)?;
-        let answer = Some(answer.trim()).filter(|answer| !answer.is_empty()).unwrap_or(default);
+        let answer = Some(answer.trim())
+            .filter(|answer| !answer.is_empty())
+            .unwrap_or(default);
         match judge(answer) {
             Ok(value) => return Ok(value),
             Err(wanted) => eprintln!("wanted {wanted}"),

@@ -66,7 +66,9 @@ pub fn line(question: &str) -> Result<String> {
     eprint!("{question}");
     std::io::stderr().flush().context("asking")?;
     let mut line = String::new();
-    let length = std::io::stdin().read_line(&mut line).context("reading the answer")?;
+    let length = std::io::stdin()
+        .read_line(&mut line)
+        .context("reading the answer")?;
     if length == 0 {
         // The cursor is still on the line of the question.
         eprintln!();

@@ -35,7 +35,13 @@ pub fn walk(
         if !seen.insert(block) {
             return Err(damaged(&format!("directory {path}/ contains itself")));
         }
-        for entry in list(source, &path, (block, bytes), skip.unwrap_or(0), &mut budget)? {
+        for entry in list(
+            source,
+            &path,
+            (block, bytes),
+            skip.unwrap_or(0),
+            &mut budget,
+        )? {
             if entry.kind == Kind::Directory && enters(&entry.path) {
                 let extent = entry.extents.first().copied().unwrap_or_default();
                 let bytes = u32::try_from(extent.bytes).unwrap_or(u32::MAX);
@@ -53,9 +59,18 @@ pub fn walk(
 /// Bytes to skip in each System Use area, from the `SP` entry in the root's first record; nothing without
 /// Rock Ridge.
 fn root_skip(source: &dyn Source, block: u32, budget: &mut Budget) -> Result<Option<u8>> {
-    let bytes = read_range(source, u64::from(block) * BLOCK, BLOCK, BLOCK, "the root directory")?;
+    let bytes = read_range(
+        source,
+        u64::from(block) * BLOCK,
+        BLOCK,
+        BLOCK,
+        "the root directory",
+    )?;
     let length = usize::from(bytes[0]);
-    let Some(record) = bytes.get(..length).filter(|record| record.len() >= MIN_RECORD) else {
+    let Some(record) = bytes
+        .get(..length)
+        .filter(|record| record.len() >= MIN_RECORD)
+    else {
         return Err(damaged("its root directory starts with a broken record"));
     };
     Ok(rockridge::parse(source, &record[MIN_RECORD..], budget)?.skip)
@@ -71,7 +86,13 @@ fn list(
 ) -> Result<Vec<Entry>> {
     budget.spend(length.into())?;
     let what = format!("directory {parent}/");
-    let bytes = read_range(source, u64::from(block) * BLOCK, length.into(), MAX_DIRECTORY, &what)?;
+    let bytes = read_range(
+        source,
+        u64::from(block) * BLOCK,
+        length.into(),
+        MAX_DIRECTORY,
+        &what,
+    )?;
     let mut entries = Vec::new();
     let mut parts: Vec<Extent> = Vec::new();
     for record in records(&bytes, &what)? {
@@ -82,7 +103,9 @@ fn list(
         let flags = record[25];
         let name_length = usize::from(record[32]);
         let Some(name) = record.get(33..33 + name_length) else {
-            return Err(damaged(&format!("{what} has a record whose name is cut off")));
+            return Err(damaged(&format!(
+                "{what} has a record whose name is cut off"
+            )));
         };
         if matches!(name, [] | [0 | 1]) || flags & FLAG_ASSOCIATED != 0 {
             continue;
@@ -93,8 +116,9 @@ fn list(
         }
         let extents = std::mem::take(&mut parts);
         budget.count_entry()?;
-        let area =
-            record.get(33 + name_length + (1 - name_length % 2) + usize::from(skip)..).unwrap_or_default();
+        let area = record
+            .get(33 + name_length + (1 - name_length % 2) + usize::from(skip)..)
+            .unwrap_or_default();
         let attributes = rockridge::parse(source, area, budget)?;
         if !attributes.relocated {
             entries.push(entry(source, parent, name, flags, extents, attributes)?);
@@ -129,8 +153,12 @@ fn entry(
     mut extents: Vec<Extent>,
     attributes: Attributes,
 ) -> Result<Entry> {
-    let name = attributes.name.unwrap_or_else(|| plain_name(iso_name).to_vec());
-    if matches!(name.as_slice(), b"" | b"." | b"..") || name.iter().any(|byte| matches!(byte, b'/' | 0)) {
+    let name = attributes
+        .name
+        .unwrap_or_else(|| plain_name(iso_name).to_vec());
+    if matches!(name.as_slice(), b"" | b"." | b"..")
+        || name.iter().any(|byte| matches!(byte, b'/' | 0))
+    {
         return Err(damaged(&format!(
             "directory {parent}/ has an entry with the name {:?}",
             readable(&name)
@@ -142,10 +170,16 @@ fn entry(
         return Err(damaged(&format!("a path is longer than {MAX_PATH} bytes")));
     }
     let directory = flags & FLAG_DIRECTORY != 0 || attributes.child.is_some();
-    let (mode, uid, gid) =
-        attributes.posix.unwrap_or(if directory { (0o040_555, 0, 0) } else { (0o100_444, 0, 0) });
+    let (mode, uid, gid) = attributes.posix.unwrap_or(if directory {
+        (0o040_555, 0, 0)
+    } else {
+        (0o100_444, 0, 0)
+    });
     if let Some(block) = attributes.child {
-        extents = vec![Extent { block, bytes: relocated_length(source, block)? }];
+        extents = vec![Extent {
+            block,
+            bytes: relocated_length(source, block)?,
+        }];
     }
     let kind = if directory {
         Kind::Directory
@@ -227,7 +261,13 @@ mod tests {
         ];
         let readable: HashSet<String> = names.iter().map(|name| readable(name)).collect();
         assert_eq!(readable.len(), names.len(), "{readable:?}");
-        assert!(readable.contains("caf\u{e9}") && readable.contains("caf\u{fffd}e9"), "{readable:?}");
-        assert!(!readable.iter().any(|name| name.contains(char::is_control)), "{readable:?}");
+        assert!(
+            readable.contains("caf\u{e9}") && readable.contains("caf\u{fffd}e9"),
+            "{readable:?}"
+        );
+        assert!(
+            !readable.iter().any(|name| name.contains(char::is_control)),
+            "{readable:?}"
+        );
     }
 }

@@ -81,7 +81,10 @@ impl Entry {
             mode: 0o555,
             uid: 0,
             gid: 0,
-            extents: vec![Extent { block, bytes: bytes.into() }],
+            extents: vec![Extent {
+                block,
+                bytes: bytes.into(),
+            }],
             zisofs: None,
         }
     }
@@ -98,7 +101,8 @@ impl Entry {
 
     /// Length in bytes as the installer's kernel sees it.
     pub fn size(&self) -> u64 {
-        self.zisofs.map_or_else(|| self.stored_size(), |zisofs| zisofs.size.into())
+        self.zisofs
+            .map_or_else(|| self.stored_size(), |zisofs| zisofs.size.into())
     }
 }
 
@@ -114,7 +118,11 @@ impl fmt::Display for Entry {
         if let (Kind::File, Some(extent)) = (&self.kind, self.extents.first()) {
             write!(out, " at block {}", extent.block)?;
         }
-        write!(out, ", mode {:04o}, owner {}:{}", self.mode, self.uid, self.gid)
+        write!(
+            out,
+            ", mode {:04o}, owner {}:{}",
+            self.mode, self.uid, self.gid
+        )
     }
 }
 
@@ -151,7 +159,12 @@ impl Image {
         let bytes = u64::from(volume.blocks) * BLOCK;
         source::check_range(source.as_ref(), 0, bytes, "the volume")?;
         let (entries, rock_ridge) = directory::walk(source.as_ref(), volume.root, enters)?;
-        Ok(Self { source: source.into(), volume, entries, rock_ridge })
+        Ok(Self {
+            source: source.into(),
+            volume,
+            entries,
+            rock_ridge,
+        })
     }
 
     /// All bytes of the image.
@@ -241,7 +254,8 @@ impl Image {
         let stored = self.stored(entry);
         Ok(match entry.zisofs {
             Some(parameters) => Box::new(
-                zisofs::Unpack::new(stored, parameters).with_context(|| format!("reading {}", entry.path))?,
+                zisofs::Unpack::new(stored, parameters)
+                    .with_context(|| format!("reading {}", entry.path))?,
             ),
             None => Box::new(stored),
         })
@@ -269,7 +283,13 @@ impl Image {
 
     /// Raw bytes of the image: `bytes` at `offset`, at most `limit`.
     pub fn raw(&self, offset: u64, bytes: u64, limit: u64) -> Result<Vec<u8>> {
-        source::read_range(self.source.as_ref(), offset, bytes, limit, "a range of the image")
+        source::read_range(
+            self.source.as_ref(),
+            offset,
+            bytes,
+            limit,
+            "a range of the image",
+        )
     }
 }
 
@@ -289,11 +309,17 @@ struct Budget {
 impl Budget {
     /// Ten times what the largest of the vendor's images needs.
     fn new() -> Self {
-        Self { entries: 500_000, bytes: 256 << 20 }
+        Self {
+            entries: 500_000,
+            bytes: 256 << 20,
+        }
     }
 
     fn count_entry(&mut self) -> Result<()> {
-        self.entries = self.entries.checked_sub(1).ok_or_else(|| damaged("it has more than 500000 files"))?;
+        self.entries = self
+            .entries
+            .checked_sub(1)
+            .ok_or_else(|| damaged("it has more than 500000 files"))?;
         Ok(())
     }
 

@@ -37,10 +37,18 @@ pub fn parse(source: &dyn Source, area: &[u8], budget: &mut Budget) -> Result<At
     let mut link = Link::default();
     let mut next = scan(area, &mut found, &mut link)?;
     for _ in 0..MAX_CONTINUATIONS {
-        let Some((block, offset, bytes)) = next else { break };
+        let Some((block, offset, bytes)) = next else {
+            break;
+        };
         budget.spend(u64::from(bytes))?;
         let start = u64::from(block) * BLOCK + u64::from(offset);
-        let area = read_range(source, start, bytes.into(), 16 * BLOCK, "a continuation area")?;
+        let area = read_range(
+            source,
+            start,
+            bytes.into(),
+            16 * BLOCK,
+            "a continuation area",
+        )?;
         next = scan(&area, &mut found, &mut link)?;
     }
     if next.is_some() {
@@ -51,7 +59,11 @@ pub fn parse(source: &dyn Source, area: &[u8], budget: &mut Budget) -> Result<At
 }
 
 /// Reads one area; returns block, offset and length of its continuation.
-fn scan(mut area: &[u8], found: &mut Attributes, link: &mut Link) -> Result<Option<(u32, u32, u32)>> {
+fn scan(
+    mut area: &[u8],
+    found: &mut Attributes,
+    link: &mut Link,
+) -> Result<Option<(u32, u32, u32)>> {
     let mut next = None;
     while area.len() >= 4 {
         let length = usize::from(area[2]);
@@ -93,7 +105,9 @@ fn add_name(entry: &[u8], found: &mut Attributes) -> Result<()> {
     let name = found.name.get_or_insert_default();
     name.extend_from_slice(entry.get(5..).unwrap_or_default());
     if name.len() > MAX_NAME {
-        return Err(damaged(&format!("a file name is longer than {MAX_NAME} bytes")));
+        return Err(damaged(&format!(
+            "a file name is longer than {MAX_NAME} bytes"
+        )));
     }
     Ok(())
 }
@@ -127,7 +141,9 @@ impl Link {
             }
             self.open = flags & 1 != 0;
             if self.target.len() > MAX_TARGET {
-                return Err(damaged(&format!("a symbolic link is longer than {MAX_TARGET} bytes")));
+                return Err(damaged(&format!(
+                    "a symbolic link is longer than {MAX_TARGET} bytes"
+                )));
             }
         }
         Ok(())
@@ -158,7 +174,10 @@ mod tests {
         let table: [(&[u8], &str); 4] = [
             (b"SL\x0c\x01\x00\x08\x00\x00\x03etc", "/etc"),
             (b"SL\x0c\x01\x00\x04\x00\x00\x03run", "../run"),
-            (b"SL\x0a\x01\x01\x01\x03libSL\x0c\x01\x00\x00\x0264\x00\x01x", "lib64/x"),
+            (
+                b"SL\x0a\x01\x01\x01\x03libSL\x0c\x01\x00\x00\x0264\x00\x01x",
+                "lib64/x",
+            ),
             (b"SL\x07\x01\x00\x02\x00", "."),
         ];
         for (area, target) in table {

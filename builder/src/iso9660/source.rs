@@ -31,12 +31,20 @@ impl FileSource {
     pub fn open(path: &Path) -> Result<Self> {
         let (mut file, is_drive) = open(path)?;
         // A drive has no length in its metadata.
-        let size = file.seek(SeekFrom::End(0)).with_context(|| format!("measuring {}", path.display()))?;
-        let mut source = Self { file, size, path: path.to_owned() };
+        let size = file
+            .seek(SeekFrom::End(0))
+            .with_context(|| format!("measuring {}", path.display()))?;
+        let mut source = Self {
+            file,
+            size,
+            path: path.to_owned(),
+        };
         if let Some(volume) = is_drive.then(|| volume::read(&source).ok()).flatten() {
             let end = stick::end(&source, &volume).min(size);
             let last = size.saturating_sub(BLOCK);
-            if size - end > MAX_TAIL || read_range(&source, last, BLOCK, BLOCK, "the last block").is_err() {
+            if size - end > MAX_TAIL
+                || read_range(&source, last, BLOCK, BLOCK, "the last block").is_err()
+            {
                 source.size = end;
             }
         }
@@ -48,7 +56,8 @@ impl FileSource {
 /// would block.
 fn open(path: &Path) -> Result<(File, bool)> {
     let shown = path.display();
-    let refuse = |error| Class::BadInput.error(format!("{shown} can't be opened: {error}; check the path"));
+    let refuse =
+        |error| Class::BadInput.error(format!("{shown} can't be opened: {error}; check the path"));
     let found = path.metadata().map_err(refuse)?;
     let kind = found.file_type();
     let what = match kind {
@@ -60,8 +69,9 @@ fn open(path: &Path) -> Result<(File, bool)> {
         _ => None,
     };
     match what {
-        Some(what) => Err(Class::BadInput
-            .error(format!("{shown} is {what}, wanted an ISO image or a drive that holds one"))),
+        Some(what) => Err(Class::BadInput.error(format!(
+            "{shown} is {what}, wanted an ISO image or a drive that holds one"
+        ))),
         None => Ok((File::open(path).map_err(refuse)?, kind.is_block_device())),
     }
 }
@@ -72,7 +82,10 @@ impl Source for FileSource {
     }
     fn fill(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
         let named = |error: Error| {
-            Error::new(error.kind(), format!("{} at byte {offset}: {error}", self.path.display()))
+            Error::new(
+                error.kind(),
+                format!("{} at byte {offset}: {error}", self.path.display()),
+            )
         };
         self.file.read_exact_at(buffer, offset).map_err(named)
     }
@@ -106,22 +119,36 @@ pub fn check_range(source: &dyn Source, offset: u64, bytes: u64, what: &str) -> 
 
 /// Reads `bytes` bytes at `offset`; allocates only after the range was found to exist and to be at most
 /// `limit` bytes.
-pub fn read_range(source: &dyn Source, offset: u64, bytes: u64, limit: u64, what: &str) -> Result<Vec<u8>> {
+pub fn read_range(
+    source: &dyn Source,
+    offset: u64,
+    bytes: u64,
+    limit: u64,
+    what: &str,
+) -> Result<Vec<u8>> {
     check_range(source, offset, bytes, what)?;
     if bytes > limit {
-        return Err(damaged(&format!("{what} has {bytes} bytes, more than the {limit} that make sense")));
+        return Err(damaged(&format!(
+            "{what} has {bytes} bytes, more than the {limit} that make sense"
+        )));
     }
     let mut buffer = vec![0; usize::try_from(bytes).context("sizing a buffer")?];
-    source.fill(&mut buffer, offset).with_context(|| format!("reading {what}"))?;
+    source
+        .fill(&mut buffer, offset)
+        .with_context(|| format!("reading {what}"))?;
     Ok(buffer)
 }
 
 /// Little-endian u16 at `at`, if it is there.
 pub fn le16(bytes: &[u8], at: usize) -> Option<u16> {
-    Some(u16::from_le_bytes(bytes.get(at..at.checked_add(2)?)?.try_into().ok()?))
+    Some(u16::from_le_bytes(
+        bytes.get(at..at.checked_add(2)?)?.try_into().ok()?,
+    ))
 }
 
 /// Little-endian u32 at `at`, if it is there. ISO 9660 stores most numbers twice, little-endian first.
 pub fn le32(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(bytes.get(at..at.checked_add(4)?)?.try_into().ok()?))
+    Some(u32::from_le_bytes(
+        bytes.get(at..at.checked_add(4)?)?.try_into().ok()?,
+    ))
 }

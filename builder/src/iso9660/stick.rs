@@ -26,7 +26,9 @@ pub fn end(source: &dyn Source, volume: &Volume) -> u64 {
         .iter()
         .filter(|partition| partition.start == 0)
         .map(|partition| partition.sectors * SECTOR);
-    ends.filter(|end| (least..=most).contains(end)).max().unwrap_or(least)
+    ends.filter(|end| (least..=most).contains(end))
+        .max()
+        .unwrap_or(least)
 }
 
 /// An error if `path` is a copy of a whole stick or disk. It names the command that cuts the ISO image out.
@@ -43,15 +45,21 @@ pub fn explain(source: &dyn Source, path: &Path) -> Option<anyhow::Error> {
         let end = end(source, &volume::read(source).ok()?);
         return (source.size() > end.saturating_add(MAX_TAIL)).then(|| cut(0, end));
     }
-    let partitions = partitions(source).ok().filter(|partitions| !partitions.is_empty())?;
+    let partitions = partitions(source)
+        .ok()
+        .filter(|partitions| !partitions.is_empty())?;
     let found = partitions.iter().find_map(|Partition { start, .. }| {
-        let inside = Inside { source, start: start.checked_mul(SECTOR)? };
+        let inside = Inside {
+            source,
+            start: start.checked_mul(SECTOR)?,
+        };
         Some((*start, end(&inside, &volume::read(&inside).ok()?)))
     });
     Some(found.map_or_else(
         || {
-            Class::BadInput
-                .error(format!("{what}, and no partition of it holds an ISO image; give the ISO file itself"))
+            Class::BadInput.error(format!(
+                "{what}, and no partition of it holds an ISO image; give the ISO file itself"
+            ))
         },
         |(start, bytes)| cut(start, bytes),
     ))
@@ -70,18 +78,31 @@ fn partitions(source: &dyn Source) -> Result<Vec<Partition>> {
     let field = |record: &[u8], at: usize| le32(record, at).map_or(0, u64::from);
     if head[510..512] == [0x55, 0xaa] {
         let records = head[446..510].chunks(16).filter(|record| record[4] != 0);
-        found.extend(records.map(|record| Partition { start: field(record, 8), sectors: field(record, 12) }));
+        found.extend(records.map(|record| Partition {
+            start: field(record, 8),
+            sectors: field(record, 12),
+        }));
     }
     if head[512..].starts_with(b"EFI PART") {
         let head = &head[512..];
         let (table, count) = (field(head, 72), field(head, 80).min(MAX_PARTITIONS));
         let size = field(head, 84).clamp(128, 4096);
-        let bytes =
-            read_range(source, table * SECTOR, count * size, MAX_PARTITIONS * 4096, "the partition table")?;
-        let records = bytes.chunks(usize::try_from(size)?).filter(|record| record[..16] != [0; 16]);
+        let bytes = read_range(
+            source,
+            table * SECTOR,
+            count * size,
+            MAX_PARTITIONS * 4096,
+            "the partition table",
+        )?;
+        let records = bytes
+            .chunks(usize::try_from(size)?)
+            .filter(|record| record[..16] != [0; 16]);
         found.extend(records.map(|record| {
             let (start, last) = (field(record, 32), field(record, 40));
-            Partition { start, sectors: (last + 1).saturating_sub(start) }
+            Partition {
+                start,
+                sectors: (last + 1).saturating_sub(start),
+            }
         }));
     }
     Ok(found)
@@ -139,7 +160,9 @@ mod tests {
         for table in [mbr, gpt] {
             let text = explained(&[table.clone(), volume()].concat()).unwrap();
             assert!(
-                text.contains("`dd if='my stick.img' of=proxmox.iso conv=excl bs=512 skip=64 count=80`"),
+                text.contains(
+                    "`dd if='my stick.img' of=proxmox.iso conv=excl bs=512 skip=64 count=80`"
+                ),
                 "{text}"
             );
             let text = explained(&[table, vec![0; 40960]].concat()).unwrap();

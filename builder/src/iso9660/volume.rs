@@ -54,8 +54,14 @@ pub struct BootImage {
 
 /// Whether a volume begins at the first byte of `source`.
 pub fn is_there(source: &dyn Source) -> bool {
-    read_range(source, FIRST_DESCRIPTOR * BLOCK, BLOCK, BLOCK, "a volume descriptor")
-        .is_ok_and(|block| block[1..6] == *b"CD001")
+    read_range(
+        source,
+        FIRST_DESCRIPTOR * BLOCK,
+        BLOCK,
+        BLOCK,
+        "a volume descriptor",
+    )
+    .is_ok_and(|block| block[1..6] == *b"CD001")
 }
 
 /// Reads the descriptors.
@@ -67,10 +73,14 @@ pub fn read(source: &dyn Source) -> Result<Volume> {
         let offset = (FIRST_DESCRIPTOR + index) * BLOCK;
         let block = read_range(source, offset, BLOCK, BLOCK, "a volume descriptor")?;
         if block.get(1..6) != Some(b"CD001") {
-            return Err(damaged(&format!("found no ISO 9660 volume descriptor at byte {offset}")));
+            return Err(damaged(&format!(
+                "found no ISO 9660 volume descriptor at byte {offset}"
+            )));
         }
         match block.first() {
-            Some(0) if block[7..].starts_with(b"EL TORITO SPECIFICATION") => catalog = le32(&block, 71),
+            Some(0) if block[7..].starts_with(b"EL TORITO SPECIFICATION") => {
+                catalog = le32(&block, 71)
+            }
             Some(1) if primary.is_none() => primary = Some(primary_fields(&block)?),
             Some(2) if block[88..].starts_with(b"%/") => joliet = true,
             Some(255) => break,
@@ -81,7 +91,9 @@ pub fn read(source: &dyn Source) -> Result<Volume> {
         return Err(damaged("it has no primary volume descriptor"));
     };
     volume.joliet = joliet;
-    volume.boot = catalog.map(|block| read_catalog(source, block)).transpose()?;
+    volume.boot = catalog
+        .map(|block| read_catalog(source, block))
+        .transpose()?;
     Ok(volume)
 }
 
@@ -89,14 +101,19 @@ fn primary_fields(block: &[u8]) -> Result<Volume> {
     let field = || damaged("its primary volume descriptor is short");
     let block_size = le16(block, 128).ok_or_else(field)?;
     if u64::from(block_size) != BLOCK {
-        return Err(damaged(&format!("its block size is {block_size}, wanted {BLOCK}")));
+        return Err(damaged(&format!(
+            "its block size is {block_size}, wanted {BLOCK}"
+        )));
     }
     Ok(Volume {
         label: text(&block[40..72]),
         blocks: le32(block, 80).ok_or_else(field)?,
         created: text(&block[813..829]),
         modified: text(&block[830..846]),
-        root: (le32(block, 158).ok_or_else(field)?, le32(block, 166).ok_or_else(field)?),
+        root: (
+            le32(block, 158).ok_or_else(field)?,
+            le32(block, 166).ok_or_else(field)?,
+        ),
         joliet: false,
         boot: None,
     })
@@ -104,7 +121,13 @@ fn primary_fields(block: &[u8]) -> Result<Volume> {
 
 /// The catalog is a row of 32-byte records in one block: validation, initial entry, then sections.
 fn read_catalog(source: &dyn Source, block: u32) -> Result<BootCatalog> {
-    let bytes = read_range(source, u64::from(block) * BLOCK, BLOCK, BLOCK, "the boot catalog")?;
+    let bytes = read_range(
+        source,
+        u64::from(block) * BLOCK,
+        BLOCK,
+        BLOCK,
+        "the boot catalog",
+    )?;
     let mut records = bytes.chunks_exact(32);
     let validation = records.next().unwrap_or_default();
     if validation.first() != Some(&1) || validation.get(30..32) != Some(&[0x55, 0xAA]) {
@@ -123,7 +146,10 @@ fn read_catalog(source: &dyn Source, block: u32) -> Result<BootCatalog> {
             _ => break,
         }
     }
-    Ok(BootCatalog { block, images: images.into_iter().flatten().collect() })
+    Ok(BootCatalog {
+        block,
+        images: images.into_iter().flatten().collect(),
+    })
 }
 
 fn image(record: &[u8], platform: u8, bootable: bool) -> Option<BootImage> {
@@ -137,5 +163,7 @@ fn image(record: &[u8], platform: u8, bootable: bool) -> Option<BootImage> {
 }
 
 fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).trim_end_matches([' ', '\0']).to_owned()
+    String::from_utf8_lossy(bytes)
+        .trim_end_matches([' ', '\0'])
+        .to_owned()
 }

@@ -25,7 +25,10 @@ impl Zisofs {
     pub fn from_entry(entry: &[u8]) -> Option<Self> {
         let block_log2 = *entry.get(7)?;
         let usable = entry.get(4..6) == Some(b"pz") && entry.get(6) == Some(&4);
-        (usable && (15..=17).contains(&block_log2)).then_some(Self { block_log2, size: le32(entry, 8)? })
+        (usable && (15..=17).contains(&block_log2)).then_some(Self {
+            block_log2,
+            size: le32(entry, 8)?,
+        })
     }
 }
 
@@ -48,9 +51,17 @@ impl<'a> Unpack<'a> {
             || header[12] != 4
             || header[13] != parameters.block_log2
         {
-            return Err(damaged("the header of a zisofs file contradicts its ZF entry"));
+            return Err(damaged(
+                "the header of a zisofs file contradicts its ZF entry",
+            ));
         }
-        Ok(Self { content, parameters, block: 0, plain: Vec::new(), used: 0 })
+        Ok(Self {
+            content,
+            parameters,
+            block: 0,
+            plain: Vec::new(),
+            used: 0,
+        })
     }
 
     /// Unpacks the next block; false at the end.
@@ -62,11 +73,15 @@ impl<'a> Unpack<'a> {
             return Ok(false);
         }
         let mut pointers = [0; 8];
-        self.content.fill_at(&mut pointers, HEADER + self.block * 4)?;
+        self.content
+            .fill_at(&mut pointers, HEADER + self.block * 4)?;
         let start = u64::from(le32(&pointers, 0).unwrap_or_default());
         let end = u64::from(le32(&pointers, 4).unwrap_or_default());
         // A packed block is never much longer than a plain one.
-        let Some(length) = end.checked_sub(start).filter(|&length| length <= 2 * block_size) else {
+        let Some(length) = end
+            .checked_sub(start)
+            .filter(|&length| length <= 2 * block_size)
+        else {
             return Err(damaged("a zisofs block table runs backwards or jumps"));
         };
         let wanted = usize::try_from(left.min(block_size))?;

@@ -51,15 +51,28 @@ impl<'a> Apt<'a> {
         let shown = root.display().to_string();
         // apt's configuration has no way to escape these characters.
         if shown.contains(['"', '\n', '\\']) {
-            return Err(Class::BadInput
-                .error(format!("the temporary folder {shown:?}: wanted a path without quotes; set TMPDIR")));
+            return Err(Class::BadInput.error(format!(
+                "the temporary folder {shown:?}: wanted a path without quotes; set TMPDIR"
+            )));
         }
-        let apt = Self { runner, root: root.to_owned() };
-        for folder in ["lists/partial", "archives/partial", "sources", "no-parts", "probe"] {
+        let apt = Self {
+            runner,
+            root: root.to_owned(),
+        };
+        for folder in [
+            "lists/partial",
+            "archives/partial",
+            "sources",
+            "no-parts",
+            "probe",
+        ] {
             let path = apt.root.join(folder);
             std::fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
         }
-        apt.put("apt.conf", &apt.configuration("no-parts", "no-list", "sources"))?;
+        apt.put(
+            "apt.conf",
+            &apt.configuration("no-parts", "no-list", "sources"),
+        )?;
         apt.put("status", "")?;
         let script = apt.root.join("gpgv");
         files::write(&script, include_str!("gpgv.sh"), 0o755)?;
@@ -93,11 +106,14 @@ impl<'a> Apt<'a> {
             );
         }
         if source.allow_sha1 {
-            text.push_str("APT::Hashes::SHA1::Untrusted \"false\";\nAPT::Hashes::SHA1::Weak \"true\";\n");
+            text.push_str(
+                "APT::Hashes::SHA1::Untrusted \"false\";\nAPT::Hashes::SHA1::Weak \"true\";\n",
+            );
         }
         let configuration = format!("apt-{number}.conf");
         self.put(&configuration, &text)?;
-        self.runner.output(&self.call("apt-get", &configuration).args(["-q", "update"]))
+        self.runner
+            .output(&self.call("apt-get", &configuration).args(["-q", "update"]))
     }
 
     /// The package lists of the `number`th source, after an update. apt writes no file for an empty list.
@@ -109,18 +125,32 @@ impl<'a> Apt<'a> {
             "$(FILENAME)",
             "Created-By: Packages",
         ]))?;
-        Ok(output.stdout.lines().map(PathBuf::from).filter(|path| path.exists()).collect())
+        Ok(output
+            .stdout
+            .lines()
+            .map(PathBuf::from)
+            .filter(|path| path.exists())
+            .collect())
     }
 
     /// The Release files of all sources that were fetched, by file name.
     pub fn releases(&self) -> Result<BTreeMap<String, String>> {
         let folder = self.root.join("lists");
         let mut found = BTreeMap::new();
-        for entry in std::fs::read_dir(&folder).with_context(|| format!("listing {}", folder.display()))? {
-            let path = entry.with_context(|| format!("listing {}", folder.display()))?.path();
-            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        for entry in
+            std::fs::read_dir(&folder).with_context(|| format!("listing {}", folder.display()))?
+        {
+            let path = entry
+                .with_context(|| format!("listing {}", folder.display()))?
+                .path();
+            let name = path
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned();
             if name.ends_with("Release") {
-                let bytes = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
+                let bytes =
+                    std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
                 found.insert(name, String::from_utf8_lossy(&bytes).into_owned());
             }
         }
@@ -129,13 +159,18 @@ impl<'a> Apt<'a> {
 
     /// apt's output on what it would do to install `packages`.
     pub fn simulate(&self, packages: impl IntoIterator<Item = String>) -> Result<Output> {
-        let call = self.call("apt-get", "apt.conf").args(["-q", "-y", "-s", "install", "--"]).args(packages);
+        let call = self
+            .call("apt-get", "apt.conf")
+            .args(["-q", "-y", "-s", "install", "--"])
+            .args(packages);
         self.runner.output(&call)
     }
 
     /// Downloads `uri` to `path`; the caller has to check the content.
     pub fn download(&self, uri: &str, path: &Path) -> Result<Output> {
-        let call = self.call(HELPER, "apt.conf").args(["-q", "download-file", uri]);
+        let call = self
+            .call(HELPER, "apt.conf")
+            .args(["-q", "download-file", uri]);
         self.runner.output(&call.arg(path.display().to_string()))
     }
 
@@ -148,7 +183,14 @@ impl<'a> Apt<'a> {
             format!("{}/dists/{}/", source.uri, source.suite)
         };
         for name in ["InRelease", "Release"] {
-            if self.download(&format!("{folder}{name}"), &self.root.join("probe").join(name))?.code == 0 {
+            if self
+                .download(
+                    &format!("{folder}{name}"),
+                    &self.root.join("probe").join(name),
+                )?
+                .code
+                == 0
+            {
                 return Ok(true);
             }
         }
@@ -164,7 +206,9 @@ impl<'a> Apt<'a> {
     }
 
     fn call(&self, program: &str, configuration: &str) -> Command {
-        Command::new(program).limit(LIMIT).env("APT_CONFIG", self.root.join(configuration))
+        Command::new(program)
+            .limit(LIMIT)
+            .env("APT_CONFIG", self.root.join(configuration))
     }
 
     fn put(&self, name: &str, text: &str) -> Result<()> {
@@ -209,5 +253,8 @@ fn stanza(source: &Source) -> String {
         none if none.is_empty() => String::new(),
         list => format!("Components: {list}\n"),
     };
-    format!("Types: deb\nURIs: {}/\nSuites: {}\n{components}Architectures: amd64\n", source.uri, source.suite)
+    format!(
+        "Types: deb\nURIs: {}/\nSuites: {}\n{components}Architectures: amd64\n",
+        source.uri, source.suite
+    )
 }

@@ -49,41 +49,96 @@ pub fn choose(
     ours: Vec<(String, Vec<u8>)>,
     interrupt: &Interrupt,
 ) -> Result<Chosen> {
-    let System { base, image: vendors } = System::read(image)?;
-    let (mut all, repacked) = readable(given, closure::has_dpkg(&base, AWAITING_TRIGGERS), interrupt)?;
+    let System {
+        base,
+        image: vendors,
+    } = System::read(image)?;
+    let (mut all, repacked) = readable(
+        given,
+        closure::has_dpkg(&base, AWAITING_TRIGGERS),
+        interrupt,
+    )?;
     for (file, deb) in ours {
         let whole = whole(&file, &deb)?;
-        all.push(Candidate::new(Origin::Builder, file, whole.control.clone(), Some((deb, whole))));
+        all.push(Candidate::new(
+            Origin::Builder,
+            file,
+            whole.control.clone(),
+            Some((deb, whole)),
+        ));
     }
     let vendors = vendors.into_iter();
-    all.extend(vendors.map(|package| Candidate::new(Origin::Vendor, package.file, package.control, None)));
+    all.extend(
+        vendors.map(|package| Candidate::new(Origin::Vendor, package.file, package.control, None)),
+    );
 
     let (all, outdated) = newest(&base, all);
-    let (vendors, added): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| one.origin == Origin::Vendor);
-    let (outdated, refused): (Vec<_>, Vec<_>) =
-        outdated.into_iter().partition(|one| one.origin == Origin::Vendor);
-    let packages = |all: &[Candidate]| all.iter().map(|one| one.package.clone()).collect::<Vec<Unpacked>>();
-    closure::check(&base, &packages(&vendors), &packages(&outdated), &packages(&added))?;
-    let count = added.iter().filter(|one| one.origin == Origin::Site).count();
+    let (vendors, added): (Vec<_>, Vec<_>) = all
+        .into_iter()
+        .partition(|one| one.origin == Origin::Vendor);
+    let (outdated, refused): (Vec<_>, Vec<_>) = outdated
+        .into_iter()
+        .partition(|one| one.origin == Origin::Vendor);
+    let packages = |all: &[Candidate]| {
+        all.iter()
+            .map(|one| one.package.clone())
+            .collect::<Vec<Unpacked>>()
+    };
+    closure::check(
+        &base,
+        &packages(&vendors),
+        &packages(&outdated),
+        &packages(&added),
+    )?;
+    let count = added
+        .iter()
+        .filter(|one| one.origin == Origin::Site)
+        .count();
     if count > 0 {
         check_files(image, &base, &vendors, &added, interrupt)?;
     }
 
-    let files = |all: Vec<Candidate>| all.into_iter().map(|one| one.package.file).collect::<Vec<_>>();
+    let files = |all: Vec<Candidate>| {
+        all.into_iter()
+            .map(|one| one.package.file)
+            .collect::<Vec<_>>()
+    };
     let (outdated, refused) = (files(outdated), files(refused));
     let notes = [
-        ("packed anew, because the installer's dpkg 1.16 could not read them", &repacked),
-        ("left out of the image, because --packages has newer versions", &outdated),
-        ("not added, because the same or a newer version is there", &refused),
+        (
+            "packed anew, because the installer's dpkg 1.16 could not read them",
+            &repacked,
+        ),
+        (
+            "left out of the image, because --packages has newer versions",
+            &outdated,
+        ),
+        (
+            "not added, because the same or a newer version is there",
+            &refused,
+        ),
     ];
     let notes = notes.iter().filter(|(_, files)| !files.is_empty());
     let notes = notes.map(|(what, files)| format!("{what}: {}", named(files)));
-    let on_image = vendors.iter().filter_map(|one| image.get(&format!("{PACKAGES}/{}", one.package.file)));
+    let on_image = vendors
+        .iter()
+        .filter_map(|one| image.get(&format!("{PACKAGES}/{}", one.package.file)));
     let kept: u64 = on_image.map(Entry::size).sum();
-    let debs: Vec<_> = added.into_iter().filter_map(|one| Some((one.package.file, one.content?.0))).collect();
-    let notes =
-        notes.chain(crowded(kept + debs.iter().map(|(_, deb)| deb.len() as u64).sum::<u64>())).collect();
-    Ok(Chosen { debs, outdated, count, notes })
+    let debs: Vec<_> = added
+        .into_iter()
+        .filter_map(|one| Some((one.package.file, one.content?.0)))
+        .collect();
+    let notes = notes
+        .chain(crowded(
+            kept + debs.iter().map(|(_, deb)| deb.len() as u64).sum::<u64>(),
+        ))
+        .collect();
+    Ok(Chosen {
+        debs,
+        outdated,
+        count,
+        notes,
+    })
 }
 
 /// A note if packages of `bytes` bytes need more memory than the vendor asks for: the installer copies them
@@ -117,7 +172,12 @@ fn readable(
     interrupt: &Interrupt,
 ) -> Result<(Vec<Candidate>, Vec<String>)> {
     let (mut all, mut anew) = (Vec::new(), Vec::new());
-    for Found { file, path, mut deb } in debs {
+    for Found {
+        file,
+        path,
+        mut deb,
+    } in debs
+    {
         interrupt.check()?;
         let shown = path.display().to_string();
         let whole = whole(&shown, &deb)?;
@@ -134,7 +194,12 @@ fn readable(
             check_size(&shown, deb.len() as u64)?;
             anew.push(file.clone());
         }
-        all.push(Candidate::new(Origin::Site, file, whole.control.clone(), Some((deb, whole))));
+        all.push(Candidate::new(
+            Origin::Site,
+            file,
+            whole.control.clone(),
+            Some((deb, whole)),
+        ));
     }
     Ok((all, anew))
 }
@@ -147,9 +212,14 @@ fn check_files(
     added: &[Candidate],
     interrupt: &Interrupt,
 ) -> Result<()> {
-    let own = added.iter().filter_map(|one| Some((one, &one.content.as_ref()?.1)));
-    let wanted: BTreeSet<&str> =
-        own.clone().flat_map(|(_, whole)| &whole.files).map(|file| file.path.as_str()).collect();
+    let own = added
+        .iter()
+        .filter_map(|one| Some((one, &one.content.as_ref()?.1)));
+    let wanted: BTreeSet<&str> = own
+        .clone()
+        .flat_map(|(_, whole)| &whole.files)
+        .map(|file| file.path.as_str())
+        .collect();
     let tar = image.get(BASE).with_context(|| format!("finding {BASE}"))?;
     let files = match tar.zisofs {
         None => closure::base_files_in(image.stored(tar), &wanted)?,
@@ -160,7 +230,9 @@ fn check_files(
         .map(|one| {
             interrupt.check()?;
             let path = format!("{PACKAGES}/{}", one.package.file);
-            let entry = image.get(&path).with_context(|| format!("finding {path}"))?;
+            let entry = image
+                .get(&path)
+                .with_context(|| format!("finding {path}"))?;
             Ok((one, whole(&path, &image.read(entry, MAX_VENDORS)?)?))
         })
         .collect::<Result<Vec<_>>>()?;
@@ -181,6 +253,9 @@ mod tests {
     fn packages_that_ask_for_more_memory_than_the_vendor_are_told() {
         assert_eq!(crowded(512 << 20), None);
         let note = crowded(700 << 20).unwrap();
-        assert!(note.contains("700 MiB") && note.contains("more than 1400 MiB"), "{note}");
+        assert!(
+            note.contains("700 MiB") && note.contains("more than 1400 MiB"),
+            "{note}"
+        );
     }
 }

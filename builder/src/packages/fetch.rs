@@ -57,8 +57,14 @@ pub fn fetch(order: &Order, progress: Progress, interrupt: &Interrupt) -> Result
 }
 
 fn steps(order: &Order, progress: Progress, interrupt: &Interrupt) -> Result<Report> {
-    let (_, lock) = resolve::locked(&order.packages, &format!("{} packages fetch", cli::program()))?;
-    let out = order.out.clone().unwrap_or_else(|| order.packages.with_extension(""));
+    let (_, lock) = resolve::locked(
+        &order.packages,
+        &format!("{} packages fetch", cli::program()),
+    )?;
+    let out = order
+        .out
+        .clone()
+        .unwrap_or_else(|| order.packages.with_extension(""));
     let cache = match &order.cache {
         Some(cache) => cache.clone(),
         None => default_cache(|name| std::env::var_os(name))?,
@@ -74,10 +80,20 @@ fn steps(order: &Order, progress: Progress, interrupt: &Interrupt) -> Result<Rep
     for folder in [&cache, &out] {
         std::fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
     }
-    let busy = || format!("another `{FETCH}` works in {}; wait until it has ended", cache.display());
+    let busy = || {
+        format!(
+            "another `{FETCH}` works in {}; wait until it has ended",
+            cache.display()
+        )
+    };
     let _lock = files::lock(&cache.join("lock"), busy)?;
     let runner = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
-    let mut shop = Shop { cache: &cache, out: &out, interrupt, downloaded: 0 };
+    let mut shop = Shop {
+        cache: &cache,
+        out: &out,
+        interrupt,
+        downloaded: 0,
+    };
     let bytes = lock.packages.iter().map(|package| package.size).sum();
     let mut phase = progress.phase("fetch", bytes);
     let folder = temporary(&cache)?;
@@ -92,12 +108,21 @@ fn steps(order: &Order, progress: Progress, interrupt: &Interrupt) -> Result<Rep
         files::remove(&out.join(name))?;
     }
     let out = out.display().to_string();
-    Ok(Report { out, packages: lock.packages.len(), downloaded: shop.downloaded, bytes })
+    Ok(Report {
+        out,
+        packages: lock.packages.len(),
+        downloaded: shop.downloaded,
+        bytes,
+    })
 }
 
 /// This program's cache, by the XDG base directory specification.
 pub(crate) fn user_cache(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Option<PathBuf> {
-    let absolute = |name| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let absolute = |name| {
+        variable(name)
+            .map(PathBuf::from)
+            .filter(|path| path.is_absolute())
+    };
     let cache = absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")))?;
     Some(cache.join("cias-builder"))
 }
@@ -113,18 +138,25 @@ fn default_cache(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Resul
 
 /// Packages in `out` that are not among `packages`.
 fn foreign(out: &Path, packages: &[Locked]) -> Result<Vec<String>> {
-    let ours: BTreeSet<&str> = packages.iter().map(|package| package.file.as_str()).collect();
+    let ours: BTreeSet<&str> = packages
+        .iter()
+        .map(|package| package.file.as_str())
+        .collect();
     let entries = match std::fs::read_dir(out) {
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => {
-            return Err(Class::BadInput
-                .error(format!("{}: {error}, wanted a folder: give another --out", out.display())));
+            return Err(Class::BadInput.error(format!(
+                "{}: {error}, wanted a folder: give another --out",
+                out.display()
+            )));
         }
     };
     let mut found = Vec::new();
     for entry in entries {
-        let name = entry.with_context(|| format!("listing {}", out.display()))?.file_name();
+        let name = entry
+            .with_context(|| format!("listing {}", out.display()))?
+            .file_name();
         let name = name.to_string_lossy().into_owned();
         if folders::is_package(Path::new(&name)) && !ours.contains(name.as_str()) {
             found.push(name);
@@ -144,8 +176,10 @@ struct Shop<'a> {
 impl Shop<'_> {
     /// Puts `package` into the folder, if it is not there yet; a download is written to `part` first.
     fn fetch(&mut self, apt: &Apt, package: &Locked, part: &Path) -> Result<()> {
-        let (kept, target) =
-            (self.cache.join(format!("{}.deb", package.sha256)), self.out.join(&package.file));
+        let (kept, target) = (
+            self.cache.join(format!("{}.deb", package.sha256)),
+            self.out.join(&package.file),
+        );
         if self.is(&target, package)? {
             return Ok(());
         }
@@ -159,7 +193,15 @@ impl Shop<'_> {
     }
 
     fn download(&self, apt: &Apt, package: &Locked, part: &Path) -> Result<()> {
-        let Locked { name, version, uri, size, sha256, source, .. } = package;
+        let Locked {
+            name,
+            version,
+            uri,
+            size,
+            sha256,
+            source,
+            ..
+        } = package;
         let output = apt.download(uri, part)?;
         if output.code != 0 {
             return Err(Class::Failed.error(format!(
@@ -196,7 +238,9 @@ impl Shop<'_> {
 fn copy_to(from: &Path, to: &Path) -> Result<()> {
     files::write_by(to, 0o644, |file| {
         let mut source = File::open(from).with_context(|| format!("reading {}", from.display()))?;
-        std::io::copy(&mut source, file).map(drop).context("copying it")
+        std::io::copy(&mut source, file)
+            .map(drop)
+            .context("copying it")
     })
 }
 
@@ -208,7 +252,11 @@ mod tests {
     fn the_cache_is_where_the_user_keeps_caches() {
         for (xdg, home, wanted) in [
             ("/x", "/home/a", Some("/x/cias-builder/packages")),
-            ("relative", "/home/a", Some("/home/a/.cache/cias-builder/packages")),
+            (
+                "relative",
+                "/home/a",
+                Some("/home/a/.cache/cias-builder/packages"),
+            ),
             ("", "", None),
         ] {
             let found = default_cache(|name| Some(if name == "HOME" { home } else { xdg }.into()));

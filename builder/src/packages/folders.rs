@@ -27,9 +27,15 @@ pub struct Found {
 /// The packages in `folders`, and those that the image had `before`; of two with the same name, that in the
 /// folder.
 pub fn given(before: Vec<Found>, folders: &[PathBuf]) -> Result<Vec<Found>> {
-    let mut all: BTreeMap<String, Found> =
-        before.into_iter().map(|found| (found.file.clone(), found)).collect();
-    all.extend(read_folders(folders)?.into_iter().map(|found| (found.file.clone(), found)));
+    let mut all: BTreeMap<String, Found> = before
+        .into_iter()
+        .map(|found| (found.file.clone(), found))
+        .collect();
+    all.extend(
+        read_folders(folders)?
+            .into_iter()
+            .map(|found| (found.file.clone(), found)),
+    );
     Ok(all.into_values().collect())
 }
 
@@ -39,7 +45,9 @@ fn read_folders(folders: &[PathBuf]) -> Result<Vec<Found>> {
     for folder in folders {
         let shown = folder.display();
         let entries = std::fs::read_dir(folder).map_err(|error| {
-            Class::BadInput.error(format!("--packages {shown}: {error}; give a folder that holds .deb files"))
+            Class::BadInput.error(format!(
+                "--packages {shown}: {error}; give a folder that holds .deb files"
+            ))
         })?;
         let mut count = 0;
         for entry in entries {
@@ -71,10 +79,14 @@ fn read_folders(folders: &[PathBuf]) -> Result<Vec<Found>> {
 fn read_package(path: &Path) -> Result<Vec<u8>> {
     let shown = path.display();
     let found = path.metadata().map_err(|error| {
-        Class::BadInput.error(format!("{shown} can't be read: {error}; remove it or get it again"))
+        Class::BadInput.error(format!(
+            "{shown} can't be read: {error}; remove it or get it again"
+        ))
     })?;
     if !found.is_file() {
-        return Err(Class::BadInput.error(format!("{shown} is no plain file, wanted a package; remove it")));
+        return Err(Class::BadInput.error(format!(
+            "{shown} is no plain file, wanted a package; remove it"
+        )));
     }
     check_size(&shown.to_string(), found.len())?;
     std::fs::read(path).with_context(|| format!("reading {shown}"))
@@ -83,8 +95,13 @@ fn read_package(path: &Path) -> Result<Vec<u8>> {
 /// Is the file at `path` a package by its name? Old file systems write `.DEB`. Hidden files don't count: the
 /// installer skips them, and a Mac leaves one beside each file on a stick.
 pub fn is_package(path: &Path) -> bool {
-    let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-    !is_hidden && path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("deb"))
+    let is_hidden = path
+        .file_name()
+        .is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+    !is_hidden
+        && path
+            .extension()
+            .is_some_and(|extension| extension.eq_ignore_ascii_case("deb"))
 }
 
 /// Refuses a package of `size` bytes that the installer can't hold.
@@ -101,7 +118,10 @@ pub fn check_size(shown: &str, size: u64) -> Result<()> {
 /// the name to a shell without quotes (docs/facts.md 3.5), so an unsafe one, such as apt's with `%3a`,
 /// becomes Debian's own.
 fn name_on_image(path: &Path, bytes: &[u8]) -> Result<String> {
-    let stem = path.file_stem().and_then(|name| name.to_str()).unwrap_or_default();
+    let stem = path
+        .file_stem()
+        .and_then(|name| name.to_str())
+        .unwrap_or_default();
     if is_usable(stem) {
         return Ok(format!("{stem}.deb"));
     }
@@ -119,5 +139,8 @@ fn name_on_image(path: &Path, bytes: &[u8]) -> Result<String> {
 
 /// Is the name safe in a shell without quotes?
 pub fn is_usable(name: &str) -> bool {
-    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "._+~-".contains(c))
+    !name.is_empty()
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "._+~-".contains(c))
 }

@@ -13,7 +13,11 @@ pub fn init(args: &InitArgs) -> Result<()> {
     files::write(&args.out, text(&args.profile), 0o644)?;
     let shown = visible(&args.out.display().to_string());
     eprintln!("wrote {shown}; fill in mirrors and keys");
-    eprintln!("next: {} packages resolve --iso IN {}", cli::program(), quote::path(&args.out));
+    eprintln!(
+        "next: {} packages resolve --iso IN {}",
+        cli::program(),
+        quote::path(&args.out)
+    );
     Ok(())
 }
 
@@ -42,29 +46,41 @@ mod tests {
             let error = request::load(&path, "x").unwrap_err().to_string();
             let findings: Vec<&str> = error.lines().skip(1).collect();
             assert!(
-                findings.iter().all(|line| line.contains("source.uri") || line.contains("source.keys")),
+                findings
+                    .iter()
+                    .all(|line| line.contains("source.uri") || line.contains("source.keys")),
                 "{error}"
             );
 
             let mut filled =
                 text(profile).replace("uri = \"\"", "uri = \"http://mirror.example.com/debian\"");
-            for key in filled
-                .clone()
-                .split('"')
-                .filter(|word| ["debian-wheezy.asc", "moosefs.asc", "debian-bookworm.asc"].contains(word))
-            {
-                std::fs::write(folder.path().join(key), "-----BEGIN PGP PUBLIC KEY BLOCK-----\n").unwrap();
+            for key in filled.clone().split('"').filter(|word| {
+                ["debian-wheezy.asc", "moosefs.asc", "debian-bookworm.asc"].contains(word)
+            }) {
+                std::fs::write(
+                    folder.path().join(key),
+                    "-----BEGIN PGP PUBLIC KEY BLOCK-----\n",
+                )
+                .unwrap();
             }
             // Two sources of the example may have one suite, but then at two addresses.
             filled = filled.replacen("mirror.example.com/debian", "other.example.com/debian", 1);
             std::fs::write(&path, &filled).unwrap();
             let plain = request::load(&path, "x").unwrap();
             assert_eq!(plain.profile.as_deref(), Some(profile));
-            let defaults =
-                filled.replace("\n# packages = ", "\npackages = ").replace("\n# allow_", "\nallow_");
+            let defaults = filled
+                .replace("\n# packages = ", "\npackages = ")
+                .replace("\n# allow_", "\nallow_");
             assert_ne!(defaults, filled);
-            std::fs::write(&path, defaults.replace("\n# architectures", "\narchitectures")).unwrap();
-            assert_eq!(request::load(&path, "x").unwrap().id().unwrap(), plain.id().unwrap());
+            std::fs::write(
+                &path,
+                defaults.replace("\n# architectures", "\narchitectures"),
+            )
+            .unwrap();
+            assert_eq!(
+                request::load(&path, "x").unwrap().id().unwrap(),
+                plain.id().unwrap()
+            );
         }
     }
 }

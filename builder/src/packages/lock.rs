@@ -17,8 +17,7 @@ use super::request::uri;
 /// The command that writes the file.
 pub const RESOLVE: &str = "cias-builder packages resolve";
 
-const HEAD: &str =
-    "# Written by `cias-builder packages resolve`: do not edit, but keep it beside packages.toml.\n";
+const HEAD: &str = "# Written by `cias-builder packages resolve`: do not edit, but keep it beside packages.toml.\n";
 
 /// The whole file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,8 +91,10 @@ impl Lock {
         document::examine(path, &way_out, read)?.map_err(|findings| {
             let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
             let shown = visible(&path.display().to_string());
-            Class::BadInput
-                .error(format!("{shown} was changed, make it again with `{RESOLVE}`:\n{}", lines.join("\n")))
+            Class::BadInput.error(format!(
+                "{shown} was changed, make it again with `{RESOLVE}`:\n{}",
+                lines.join("\n")
+            ))
         })
     }
 }
@@ -102,13 +103,19 @@ fn read(root: &Section<'_, '_>) -> Lock {
     if root.number("schema", 1..=1).is_none() && !root.has("schema") {
         root.note_missing("schema", "schema = 1");
     }
-    let request = root.needed("request", "64 hexadecimal digits", sha256).unwrap_or_default();
+    let request = root
+        .needed("request", "64 hexadecimal digits", sha256)
+        .unwrap_or_default();
     let sections = root.sections("package");
     let packages: Vec<_> = sections.iter().map(package).collect();
     let mut seen = BTreeSet::new();
     for (package, section) in packages.iter().zip(&sections) {
         if !seen.insert(&package.file) {
-            section.note("file", "a name that an earlier package has", "another one for each");
+            section.note(
+                "file",
+                "a name that an earlier package has",
+                "another one for each",
+            );
         }
     }
     Lock { request, packages }
@@ -116,12 +123,16 @@ fn read(root: &Section<'_, '_>) -> Lock {
 
 fn package(section: &Section<'_, '_>) -> Locked {
     let text = |key, judge: fn(&str) -> Result<String, String>| {
-        section.needed(key, "what `resolve` writes", judge).unwrap_or_default()
+        section
+            .needed(key, "what `resolve` writes", judge)
+            .unwrap_or_default()
     };
     if !section.has("size") {
         section.note_missing("size", "a number of bytes");
     }
-    let size = section.number("size", 0..=i64::MAX).and_then(|size| u64::try_from(size).ok());
+    let size = section
+        .number("size", 0..=i64::MAX)
+        .and_then(|size| u64::try_from(size).ok());
     let line = cias_firstboot::site::values::line;
     let locked = Locked {
         name: text("name", line),
@@ -138,13 +149,19 @@ fn package(section: &Section<'_, '_>) -> Locked {
 }
 
 fn sha256(text: &str) -> Result<String, String> {
-    let good = text.len() == 64 && text.chars().all(|c| c.is_ascii_digit() || ('a'..='f').contains(&c));
-    good.then(|| text.to_owned()).ok_or_else(|| "64 hexadecimal digits".into())
+    let good = text.len() == 64
+        && text
+            .chars()
+            .all(|c| c.is_ascii_digit() || ('a'..='f').contains(&c));
+    good.then(|| text.to_owned())
+        .ok_or_else(|| "64 hexadecimal digits".into())
 }
 
 fn file(text: &str) -> Result<String, String> {
-    let good =
-        folders::is_usable(text) && Path::new(text).extension().is_some_and(|extension| extension == "deb");
+    let good = folders::is_usable(text)
+        && Path::new(text)
+            .extension()
+            .is_some_and(|extension| extension == "deb");
     let good = good && !text.starts_with('.');
     good.then(|| text.to_owned())
         .ok_or_else(|| "a file name that ends in .deb, of letters, digits and . _ + ~ -".into())
@@ -171,13 +188,17 @@ mod tests {
     fn what_was_written_is_read_and_a_bad_name_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("packages.lock");
-        let mut lock =
-            Lock { request: "1".repeat(64), packages: vec![locked("a", "a.deb"), locked("b", "b.deb")] };
+        let mut lock = Lock {
+            request: "1".repeat(64),
+            packages: vec![locked("a", "a.deb"), locked("b", "b.deb")],
+        };
         lock.write(&path).unwrap();
         assert_eq!(Lock::load(&path).unwrap(), lock);
-        for (file, wanted) in
-            [("../b.deb", "a file name"), ("a.deb", "another one"), (".b.deb", "a file name")]
-        {
+        for (file, wanted) in [
+            ("../b.deb", "a file name"),
+            ("a.deb", "another one"),
+            (".b.deb", "a file name"),
+        ] {
             lock.packages[1].file = file.into();
             lock.write(&path).unwrap();
             let error = Lock::load(&path).unwrap_err();
@@ -191,6 +212,9 @@ mod tests {
 
     #[test]
     fn an_epoch_is_no_part_of_a_files_name() {
-        assert_eq!(file_name("keepalived", "1:1.2.2-3", "amd64"), "keepalived_1.2.2-3_amd64.deb");
+        assert_eq!(
+            file_name("keepalived", "1:1.2.2-3", "amd64"),
+            "keepalived_1.2.2-3_amd64.deb"
+        );
     }
 }

@@ -36,19 +36,37 @@ pub fn packages(args: PackagesArgs) -> Result<()> {
         PackagesCommand::Init(args) => init::init(&args),
         PackagesCommand::Resolve(args) => {
             let report = resolve::resolve(&args.file, &args.iso, &Interrupt::install()?)?;
-            report.notes().iter().for_each(|note| eprintln!("note: {note}"));
-            if args.json { output::json(&report) } else { output::text(&report.text()) }
+            report
+                .notes()
+                .iter()
+                .for_each(|note| eprintln!("note: {note}"));
+            if args.json {
+                output::json(&report)
+            } else {
+                output::text(&report.text())
+            }
         }
         PackagesCommand::Storage(args) => crate::storage::write_packages(&args),
         PackagesCommand::Fetch(args) => {
-            let order =
-                fetch::Order { packages: args.file, out: args.out, cache: args.cache, force: args.force };
+            let order = fetch::Order {
+                packages: args.file,
+                out: args.out,
+                cache: args.cache,
+                force: args.force,
+            };
             let report = fetch::fetch(&order, Progress::new(), &Interrupt::install()?)?;
             if args.json {
                 return output::json(&report);
             }
-            let fetch::Report { out, packages, downloaded, bytes } = report;
-            output::text(&format!("{out}: {packages} packages, {bytes} bytes, {downloaded} downloaded now\n"))
+            let fetch::Report {
+                out,
+                packages,
+                downloaded,
+                bytes,
+            } = report;
+            output::text(&format!(
+                "{out}: {packages} packages, {bytes} bytes, {downloaded} downloaded now\n"
+            ))
         }
     }
 }

@@ -18,7 +18,9 @@ pub fn name_files(base: &[Paragraph], added: &[Paragraph], locked: &mut [Locked]
     let base = World::new(base, std::iter::empty());
     let mut known: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for (index, package) in added.iter().enumerate() {
-        let provided = clauses(package.field("Provides")).flatten().map(|wish| wish.name);
+        let provided = clauses(package.field("Provides"))
+            .flatten()
+            .map(|wish| wish.name);
         for name in provided.chain([package.field("Package").to_owned()]) {
             known.entry(name).or_default().push(index);
         }
@@ -27,7 +29,12 @@ pub fn name_files(base: &[Paragraph], added: &[Paragraph], locked: &mut [Locked]
         .iter()
         .map(|package| {
             let missing = closure::needed_before(package, &base);
-            missing.iter().filter_map(|name| known.get(name)).flatten().copied().collect()
+            missing
+                .iter()
+                .filter_map(|name| known.get(name))
+                .flatten()
+                .copied()
+                .collect()
         })
         .collect();
     let needed: BTreeSet<usize> = needs.iter().flatten().copied().collect();
@@ -44,7 +51,11 @@ fn depth_below(needs: &[Vec<usize>], index: usize, limit: usize) -> usize {
     if limit == 0 {
         return 0;
     }
-    needs[index].iter().map(|&other| 1 + depth_below(needs, other, limit - 1)).max().unwrap_or(0)
+    needs[index]
+        .iter()
+        .map(|&other| 1 + depth_below(needs, other, limit - 1))
+        .max()
+        .unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -74,7 +85,11 @@ mod tests {
             .collect();
         name_files(&parse(base), &added, &mut locked);
         let files: Vec<String> = locked.into_iter().map(|package| package.file).collect();
-        let unpacked = files.iter().cloned().zip(added).map(|(file, control)| Unpacked { file, control });
+        let unpacked = files
+            .iter()
+            .cloned()
+            .zip(added)
+            .map(|(file, control)| Unpacked { file, control });
         closure::check(&parse(base), &[], &[], &unpacked.collect::<Vec<_>>()).unwrap();
         files
     }
@@ -85,8 +100,19 @@ mod tests {
                         Package: c\nVersion: 1\nArchitecture: all\nPre-Depends: z\n\n\
                         Package: y\nVersion: 1\nArchitecture: all\nProvides: v\n\n\
                         Package: z\nVersion: 1\nArchitecture: all\n";
-        assert_eq!(named("", packages), ["a_1_all.deb", "1-c_1_all.deb", "0-y_1_all.deb", "0-z_1_all.deb"]);
+        assert_eq!(
+            named("", packages),
+            [
+                "a_1_all.deb",
+                "1-c_1_all.deb",
+                "0-y_1_all.deb",
+                "0-z_1_all.deb"
+            ]
+        );
         let base = "Package: c\nVersion: 1\n\nPackage: v\nVersion: 1\n\nPackage: z\nVersion: 1\n";
-        assert_eq!(named(base, packages), ["a_1_all.deb", "c_1_all.deb", "y_1_all.deb", "z_1_all.deb"]);
+        assert_eq!(
+            named(base, packages),
+            ["a_1_all.deb", "c_1_all.deb", "y_1_all.deb", "z_1_all.deb"]
+        );
     }
 }

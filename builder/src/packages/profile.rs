@@ -13,11 +13,17 @@ pub struct Wanted {
 pub const NAMES: [&str; 2] = ["pve-3.2", "lab"];
 
 const fn old(name: &'static str, version: &'static str) -> Wanted {
-    Wanted { name, version: Some(version) }
+    Wanted {
+        name,
+        version: Some(version),
+    }
 }
 
 const fn any(name: &'static str) -> Wanted {
-    Wanted { name, version: None }
+    Wanted {
+        name,
+        version: None,
+    }
 }
 
 /// Debian wheezy. The configurations are written for these versions. `MooseFS` has the package names of its
@@ -58,7 +64,9 @@ impl Wanted {
     /// Does `version` begin as it should?
     pub fn accepts(&self, version: &str) -> bool {
         let upstream = version.split_once(':').map_or(version, |(_, rest)| rest);
-        let rest = self.version.map_or(Some(""), |wanted| upstream.strip_prefix(wanted));
+        let rest = self
+            .version
+            .map_or(Some(""), |wanted| upstream.strip_prefix(wanted));
         rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_ascii_digit()))
     }
 }
@@ -76,7 +84,11 @@ mod tests {
             ("1:1.2.13-1", false),
             ("1.2.2.1-1", true),
         ] {
-            assert_eq!(old("keepalived", "1.2.2").accepts(version), good, "{version}");
+            assert_eq!(
+                old("keepalived", "1.2.2").accepts(version),
+                good,
+                "{version}"
+            );
         }
         assert!(any("keepalived").accepts("1:2.2.7-1+b2"));
     }

@@ -52,37 +52,64 @@ pub fn load(path: &Path, again: &str) -> Result<Request> {
     let folder = path.parent().unwrap_or(Path::new(""));
     let way_out = "one that `cias-builder packages init` makes";
     document::examine(path, way_out, |root| read(root, folder))?.map_err(|findings| {
-        document::refusal(path, &format!("{again} {}", crate::quote::path(path)), &findings)
+        document::refusal(
+            path,
+            &format!("{again} {}", crate::quote::path(path)),
+            &findings,
+        )
     })
 }
 
 fn read(root: &Section<'_, '_>, folder: &Path) -> Request {
     match root.number("schema", 0..=i64::MAX) {
         Some(1) => {}
-        Some(other) => root.note("schema", other.to_string(), "1, the only one that this version knows"),
+        Some(other) => root.note(
+            "schema",
+            other.to_string(),
+            "1, the only one that this version knows",
+        ),
         None if root.has("schema") => {}
         None => root.note_missing("schema", "schema = 1 in the first line"),
     }
     // Proxmox VE 3.2 has one architecture. The key exists for users who look for it, and allows no other
     // value.
     root.texts("architectures", Show::Value, word(&["amd64"]));
-    if root.length("architectures").is_some_and(|length| length != 1) {
-        root.note("architectures", "another list", r#"["amd64"], the only one that Proxmox VE 3.2 has"#);
+    if root
+        .length("architectures")
+        .is_some_and(|length| length != 1)
+    {
+        root.note(
+            "architectures",
+            "another list",
+            r#"["amd64"], the only one that Proxmox VE 3.2 has"#,
+        );
     }
     let profile = root.text("profile", word(&profile::NAMES));
-    let packages = root.texts("packages", Show::Value, package).unwrap_or_default();
+    let packages = root
+        .texts("packages", Show::Value, package)
+        .unwrap_or_default();
     if profile.is_none() && packages.is_empty() && !root.has("profile") {
         root.note_missing("packages", "a profile, or the names of packages");
     }
     let sections = root.sections("source");
     if sections.is_empty() {
-        root.note_missing("source", "at least one [[source]] with name, uri, suite, components and keys");
+        root.note_missing(
+            "source",
+            "at least one [[source]] with name, uri, suite, components and keys",
+        );
     }
-    let sources = sections.iter().map(|section| source(section, folder)).collect::<Vec<_>>();
+    let sources = sections
+        .iter()
+        .map(|section| source(section, folder))
+        .collect::<Vec<_>>();
     let (mut names, mut places) = (BTreeSet::new(), BTreeSet::new());
     for (source, section) in sources.iter().zip(&sections) {
         if !source.name.is_empty() && !names.insert(&source.name) {
-            section.note("name", format!("{:?} again", source.name), "a name that no other source has");
+            section.note(
+                "name",
+                format!("{:?} again", source.name),
+                "a name that no other source has",
+            );
         }
         // apt keeps one set of lists for both, and could not tell whose keys apply.
         if !source.uri.is_empty() && !places.insert((&source.uri, &source.suite)) {
@@ -93,15 +120,28 @@ fn read(root: &Section<'_, '_>, folder: &Path) -> Request {
             );
         }
     }
-    Request { profile, packages, sources }
+    Request {
+        profile,
+        packages,
+        sources,
+    }
 }
 
 fn source(section: &Section<'_, '_>, folder: &Path) -> Source {
-    let name = section.needed("name", "a short name for messages", cias_firstboot::site::values::label);
-    let wanted = "the mirror's address, such as http://mirror.example.com/debian or file:///srv/debian";
+    let name = section.needed(
+        "name",
+        "a short name for messages",
+        cias_firstboot::site::values::label,
+    );
+    let wanted =
+        "the mirror's address, such as http://mirror.example.com/debian or file:///srv/debian";
     let uri = section.needed("uri", wanted, uri).unwrap_or_default();
-    let suite = section.needed("suite", "a suite such as wheezy", suite).unwrap_or_default();
-    let components = section.texts("components", Show::Value, component).unwrap_or_default();
+    let suite = section
+        .needed("suite", "a suite such as wheezy", suite)
+        .unwrap_or_default();
+    let components = section
+        .texts("components", Show::Value, component)
+        .unwrap_or_default();
     match (suite.ends_with('/'), components.is_empty()) {
         (false, true) if !suite.is_empty() && !section.has("components") => {
             section.note_missing("components", r#"a list such as ["main"]"#);
@@ -112,21 +152,31 @@ fn source(section: &Section<'_, '_>, folder: &Path) -> Source {
         (true, false) => section.note("components", "a list", "none, as the suite ends in a slash"),
         _ => {}
     }
-    let keys = section.texts("keys", Show::Value, |name| key(&folder.join(name))).unwrap_or_default();
+    let keys = section
+        .texts("keys", Show::Value, |name| key(&folder.join(name)))
+        .unwrap_or_default();
     if !section.has("keys") || section.length("keys") == Some(0) {
-        let wanted =
-            "files with the public keys that sign the source: packages that nobody signed are never taken";
+        let wanted = "files with the public keys that sign the source: packages that nobody signed are never taken";
         section.note("keys", "no key", wanted);
     }
     let allow = |key| section.flag(key).unwrap_or(false);
     let (allow_expired, allow_sha1) = (allow("allow_expired"), allow("allow_sha1"));
     section.finish();
-    Source { name: name.unwrap_or_default(), uri, suite, components, keys, allow_expired, allow_sha1 }
+    Source {
+        name: name.unwrap_or_default(),
+        uri,
+        suite,
+        components,
+        keys,
+        allow_expired,
+        allow_sha1,
+    }
 }
 
 /// Judges the address of a source or a package. User and password are refused: the lock would publish them.
 pub fn uri(text: &str) -> Judged {
-    let wanted = "an address such as http://mirror.example.com/debian, https://... or file:///srv/debian";
+    let wanted =
+        "an address such as http://mirror.example.com/debian, https://... or file:///srv/debian";
     let (scheme, rest) = text.split_once("://").ok_or(wanted)?;
     let host = rest.split('/').next().unwrap_or_default();
     let good = match scheme {
@@ -137,30 +187,45 @@ pub fn uri(text: &str) -> Judged {
     if host.contains('@') {
         return Err("an address without user and password: the lock would tell them".into());
     }
-    let plain = text.chars().all(|c| c.is_ascii_graphic() && !"\"'\\?#[]{}<>|^`".contains(c));
-    if good && plain { Ok(text.trim_end_matches('/').to_owned()) } else { Err(wanted.into()) }
+    let plain = text
+        .chars()
+        .all(|c| c.is_ascii_graphic() && !"\"'\\?#[]{}<>|^`".contains(c));
+    if good && plain {
+        Ok(text.trim_end_matches('/').to_owned())
+    } else {
+        Err(wanted.into())
+    }
 }
 
 fn word_of(text: &str, more: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || more.contains(c))
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || more.contains(c))
         && !text.contains("..")
 }
 
 fn suite(text: &str) -> Judged {
     let good = text == "/" || text == "./" || word_of(text, "-._/");
-    good.then(|| text.to_owned()).ok_or_else(|| "a suite such as wheezy or wheezy/updates".into())
+    good.then(|| text.to_owned())
+        .ok_or_else(|| "a suite such as wheezy or wheezy/updates".into())
 }
 
 fn component(text: &str) -> Judged {
-    word_of(text, "-._/").then(|| text.to_owned()).ok_or_else(|| "a component such as main".into())
+    word_of(text, "-._/")
+        .then(|| text.to_owned())
+        .ok_or_else(|| "a component such as main".into())
 }
 
 /// `name` or `name=version`; the characters are those of Debian's policy.
 fn package(text: &str) -> Judged {
-    let (name, version) = text.split_once('=').map_or((text, None), |(name, version)| (name, Some(version)));
+    let (name, version) = text
+        .split_once('=')
+        .map_or((text, None), |(name, version)| (name, Some(version)));
     let good = name.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit())
-        && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "+-.".contains(c))
+        && name
+            .chars()
+            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "+-.".contains(c))
         && version.is_none_or(|version| word_of(version, "+-.~:"));
     good.then(|| text.to_owned())
         .ok_or_else(|| "the name of a package, such as keepalived or keepalived=1:1.2.2-3".into())
@@ -168,7 +233,8 @@ fn package(text: &str) -> Judged {
 
 /// Judges a file with public keys, which must have a form that [`key_form`] knows.
 fn key(path: &Path) -> Result<PathBuf, String> {
-    let bytes = std::fs::read(path).map_err(|error| format!("a file with a public key ({error})"))?;
+    let bytes =
+        std::fs::read(path).map_err(|error| format!("a file with a public key ({error})"))?;
     key_form(&bytes)
         .map(|_| path.to_owned())
         .ok_or_else(|| "a public key as `gpg --export` or `gpg --export --armor` writes it".into())
@@ -198,16 +264,25 @@ impl Request {
     /// The version that the profile wants of `package`; nothing if `package` is `name=version` or any version
     /// will do.
     pub fn pinned(&self, package: &str) -> Option<(&'static Wanted, &'static str)> {
-        let wanted = self.of_profile().iter().find(|wanted| wanted.name == package)?;
+        let wanted = self
+            .of_profile()
+            .iter()
+            .find(|wanted| wanted.name == package)?;
         Some((wanted, wanted.version?))
     }
 
     /// All packages that are wanted, as apt takes them.
     pub fn wanted(&self) -> BTreeSet<String> {
-        let listed: BTreeSet<&str> = self.packages.iter().map(|package| name_of(package)).collect();
+        let listed: BTreeSet<&str> = self
+            .packages
+            .iter()
+            .map(|package| name_of(package))
+            .collect();
         // A package that the file lists overrides the profile's entry.
         let of_profile = self.of_profile().iter().map(|wanted| wanted.name);
-        let rest = of_profile.filter(|name| !listed.contains(name)).map(str::to_owned);
+        let rest = of_profile
+            .filter(|name| !listed.contains(name))
+            .map(str::to_owned);
         self.packages.iter().cloned().chain(rest).collect()
     }
 }
@@ -226,7 +301,11 @@ mod tests {
         for (judge, good, bad) in [
             (
                 uri as fn(&str) -> Judged,
-                &["http://mirror.example.com/debian", "https://a/", "file:///srv/debian"][..],
+                &[
+                    "http://mirror.example.com/debian",
+                    "https://a/",
+                    "file:///srv/debian",
+                ][..],
                 &[
                     "",
                     "ftp://a/b",
@@ -259,9 +338,17 @@ mod tests {
 
     #[test]
     fn keys_are_known_by_their_first_bytes() {
-        assert_eq!(key_form(b"-----BEGIN PGP PUBLIC KEY BLOCK-----\n"), Some("asc"));
+        assert_eq!(
+            key_form(b"-----BEGIN PGP PUBLIC KEY BLOCK-----\n"),
+            Some("asc")
+        );
         assert_eq!(key_form(&[0x99, 1, 2]), Some("gpg"));
-        for bytes in [&b"-----BEGIN PGP PRIVATE KEY BLOCK-----"[..], &[0x95, 1], b"", b"KBXf"] {
+        for bytes in [
+            &b"-----BEGIN PGP PRIVATE KEY BLOCK-----"[..],
+            &[0x95, 1],
+            b"",
+            b"KBXf",
+        ] {
             assert_eq!(key_form(bytes), None);
         }
     }
@@ -269,7 +356,11 @@ mod tests {
     #[test]
     fn a_listed_version_has_the_last_word_over_the_profile() {
         let packages = vec!["keepalived=1:1.2.13-1".to_owned(), "htop".to_owned()];
-        let request = Request { profile: Some("pve-3.2".into()), packages, sources: Vec::new() };
+        let request = Request {
+            profile: Some("pve-3.2".into()),
+            packages,
+            sources: Vec::new(),
+        };
         let wanted = request.wanted();
         assert_eq!(wanted.len(), 9);
         assert!(wanted.contains("keepalived=1:1.2.13-1") && !wanted.contains("keepalived"));

@@ -45,8 +45,14 @@ pub fn resolve(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<Rep
 }
 
 fn steps(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<Report> {
-    let request =
-        request::load(packages, &format!("{} packages resolve --iso {}", cli::program(), quote::path(iso)))?;
+    let request = request::load(
+        packages,
+        &format!(
+            "{} packages resolve --iso {}",
+            cli::program(),
+            quote::path(iso)
+        ),
+    )?;
     let system = System::read(&Original::open(iso)?.image)?;
     let runner = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
     let folder = temporary(&std::env::temp_dir())?;
@@ -65,35 +71,67 @@ fn steps(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<Report> {
         interrupt.check()?;
     }
     let shown = visible(&packages.display().to_string());
-    let world = World { request: &request, system: &system, index: &index, shown: &shown };
+    let world = World {
+        request: &request,
+        system: &system,
+        index: &index,
+        shown: &shown,
+    };
     let (wanted, present) = world.wanted()?;
-    let changes = if wanted.is_empty() { Vec::new() } else { world.changes(&apt, wanted)? };
+    let changes = if wanted.is_empty() {
+        Vec::new()
+    } else {
+        world.changes(&apt, wanted)?
+    };
     let found = world.index.find(
-        &changes.iter().map(|change| (change.name.clone(), change.version.clone())).collect::<Vec<_>>(),
+        &changes
+            .iter()
+            .map(|change| (change.name.clone(), change.version.clone()))
+            .collect::<Vec<_>>(),
     );
     let mut locked = Vec::new();
     let mut added = Vec::new();
     for change in &changes {
-        let listed = found.get(&(change.name.clone(), change.version.clone())).with_context(|| {
-            format!("finding {} {} in the lists that apt fetched", change.name, change.version)
-        })?;
+        let listed = found
+            .get(&(change.name.clone(), change.version.clone()))
+            .with_context(|| {
+                format!(
+                    "finding {} {} in the lists that apt fetched",
+                    change.name, change.version
+                )
+            })?;
         locked.push(world.locked(listed)?);
         added.push(listed.paragraph.clone());
     }
     naming::name_files(&system.base, &added, &mut locked);
     let files = locked.iter().map(|package| package.file.clone());
-    let added: Vec<_> = files.zip(added).map(|(file, control)| Unpacked { file, control }).collect();
+    let added: Vec<_> = files
+        .zip(added)
+        .map(|(file, control)| Unpacked { file, control })
+        .collect();
     let replaced = world.replaced(&changes)?;
-    let gives_way =
-        |package: &Unpacked| replaced.iter().any(|(name, ..)| name == package.control.field("Package"));
+    let gives_way = |package: &Unpacked| {
+        replaced
+            .iter()
+            .any(|(name, ..)| name == package.control.field("Package"))
+    };
     let (outdated, image): (Vec<_>, Vec<_>) = system.image.iter().cloned().partition(gives_way);
     closure::check(&system.base, &image, &outdated, &added)
         .with_context(|| format!("judging what {shown} asks for"))?;
     locked.sort();
     let path = lock::path(packages);
     interrupt.check()?;
-    Lock { request: request.id()?, packages: locked.clone() }.write(&path)?;
-    Ok(Report { lock: path.display().to_string(), packages: locked, present, replaced })
+    Lock {
+        request: request.id()?,
+        packages: locked.clone(),
+    }
+    .write(&path)?;
+    Ok(Report {
+        lock: path.display().to_string(),
+        packages: locked,
+        present,
+        replaced,
+    })
 }
 
 /// Fetches a source's lists. If apt refuses the source, the error says which setting would help.
@@ -113,12 +151,19 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
     for (expired, sha1) in [(true, false), (false, true), (true, true)] {
         let allow_expired = source.allow_expired || expired;
         let allow_sha1 = source.allow_sha1 || sha1;
-        let tried = Source { allow_expired, allow_sha1, ..source.clone() };
+        let tried = Source {
+            allow_expired,
+            allow_sha1,
+            ..source.clone()
+        };
         let same = allow_expired == source.allow_expired && allow_sha1 == source.allow_sha1;
         if !same && apt.update(number, &tried)?.code == 0 {
             let keys = [(expired, "allow_expired"), (sha1, "allow_sha1")];
-            let keys: Vec<_> =
-                keys.iter().filter(|(on, _)| *on).map(|(_, key)| format!("`{key} = true`")).collect();
+            let keys: Vec<_> = keys
+                .iter()
+                .filter(|(on, _)| *on)
+                .map(|(_, key)| format!("`{key} = true`"))
+                .collect();
             return Err(Class::BadInput.error(format!(
                 "source {name}: found an archive that is signed by the given keys, but no longer to be trusted as new ({complaint}), wanted a current one: if that is meant, say {} in its [[source]] (docs/packages.md)",
                 keys.join(" and ")
@@ -171,8 +216,9 @@ impl World<'_> {
         for package in self.request.wanted() {
             let name = name_of(&package);
             let found = installed.get(name).map(|found| found.field("Version"));
-            match found.filter(|version| name == package || package.split_once('=') == Some((name, version)))
-            {
+            match found.filter(|version| {
+                name == package || package.split_once('=') == Some((name, version))
+            }) {
                 Some(version) => {
                     self.chosen(&package, &[version.to_owned()])?;
                     present.push(package);
@@ -195,7 +241,9 @@ impl World<'_> {
     /// `package=VERSION` with the newest of `versions` for which the profile's configuration is written, or
     /// `package` alone if the profile wants no certain version of it.
     fn chosen(&self, package: &str, versions: &[String]) -> Result<String> {
-        let Some((wanted, version)) = self.request.pinned(package) else { return Ok(package.to_owned()) };
+        let Some((wanted, version)) = self.request.pinned(package) else {
+            return Ok(package.to_owned());
+        };
         match versions.iter().find(|version| wanted.accepts(version)) {
             Some(version) => Ok(format!("{package}={version}")),
             None => Err(self.bad(&format!(
@@ -211,33 +259,58 @@ impl World<'_> {
         let names = wanted.join(", ");
         let output = apt.simulate(wanted)?;
         if output.code != 0 {
-            let told = output.stdout.split_once("unmet dependencies:").map(|(_, rest)| rest);
+            let told = output
+                .stdout
+                .split_once("unmet dependencies:")
+                .map(|(_, rest)| rest);
             let told: Vec<&str> = told.unwrap_or_default().split_whitespace().collect();
-            let told = if told.is_empty() { output.complaint() } else { told.join(" ") };
+            let told = if told.is_empty() {
+                output.complaint()
+            } else {
+                told.join(" ")
+            };
             return Err(self.bad(&format!(
                 "packages: found no way to install {names} on this image ({told}), wanted one: add a [[source]] that has what is missing, or ask for other versions"
             )));
         }
-        if let Some(name) = output.stdout.lines().find_map(|line| line.strip_prefix("Remv ")) {
+        if let Some(name) = output
+            .stdout
+            .lines()
+            .find_map(|line| line.strip_prefix("Remv "))
+        {
             let name = name.split(' ').next().unwrap_or_default();
             return Err(self.bad(&format!(
                 "packages: found that {names} can't be installed without removing {name}, which the image brings, wanted packages that get along with it: leave out the one that does not"
             )));
         }
-        let changes = output.stdout.lines().filter_map(|line| line.strip_prefix("Inst ")).map(change);
+        let changes = output
+            .stdout
+            .lines()
+            .filter_map(|line| line.strip_prefix("Inst "))
+            .map(change);
         // Another build of a version that is installed already changes nothing.
         let new = |change: &Change| {
-            let found = installed.get(change.name.as_str()).map(|found| found.field("Version"));
+            let found = installed
+                .get(change.name.as_str())
+                .map(|found| found.field("Version"));
             found != Some(change.version.as_str())
         };
-        changes.filter(|change| change.as_ref().map_or(true, new)).collect()
+        changes
+            .filter(|change| change.as_ref().map_or(true, new))
+            .collect()
     }
 
     fn locked(&self, Listed { source, paragraph }: &Listed) -> Result<Locked> {
-        let Source { name: source, uri, .. } = &self.request.sources[*source];
+        let Source {
+            name: source, uri, ..
+        } = &self.request.sources[*source];
         let field = |name: &str| paragraph.field(name).to_owned();
-        let (name, version, architecture) = (field("Package"), field("Version"), field("Architecture"));
-        let (size, sha256) = (field("Size").parse().ok(), field("SHA256").to_ascii_lowercase());
+        let (name, version, architecture) =
+            (field("Package"), field("Version"), field("Architecture"));
+        let (size, sha256) = (
+            field("Size").parse().ok(),
+            field("SHA256").to_ascii_lowercase(),
+        );
         let Some((size, sha256)) = size.zip(Some(sha256).filter(|sum| sum.len() == 64)) else {
             return Err(self.bad(&format!(
                 "source {source}: its list gives {name} {version} without size and SHA256, wanted both: use another source"
@@ -246,7 +319,16 @@ impl World<'_> {
         let path = field("Filename");
         let file = lock::file_name(&name, &version, &architecture);
         let uri = format!("{uri}/{}", path.trim_start_matches("./"));
-        Ok(Locked { name, version, architecture, size, sha256, source: source.clone(), uri, file })
+        Ok(Locked {
+            name,
+            version,
+            architecture,
+            size,
+            sha256,
+            source: source.clone(),
+            uri,
+            file,
+        })
     }
 
     /// The image's packages that newer versions replace. Older versions are refused, because `build` puts
@@ -259,7 +341,9 @@ impl World<'_> {
         };
         let mut replaced = Vec::new();
         for Change { name, version } in changes {
-            let Some(old) = installed.get(name.as_str()).map(|old| old.field("Version")) else { continue };
+            let Some(old) = installed.get(name.as_str()).map(|old| old.field("Version")) else {
+                continue;
+            };
             if !is_newer(version, old) {
                 return Err(self.bad(&format!(
                     "packages: found that {name} {version} would come in the place of {old}, which the image has, wanted a newer one: ask for versions that go with the image's"
@@ -274,8 +358,12 @@ impl World<'_> {
 /// Parses what apt writes after `Inst`: `NAME [OLD] (VERSION ORIGIN [ARCHITECTURE])`.
 fn change(line: &str) -> Result<Change> {
     let name = line.split([' ', ':']).next().unwrap_or_default().to_owned();
-    let version = line.split_once('(').and_then(|(_, rest)| rest.split([' ', ')']).next());
-    let version = version.with_context(|| format!("reading apt's line `Inst {line}`"))?.to_owned();
+    let version = line
+        .split_once('(')
+        .and_then(|(_, rest)| rest.split([' ', ')']).next());
+    let version = version
+        .with_context(|| format!("reading apt's line `Inst {line}`"))?
+        .to_owned();
     Ok(Change { name, version })
 }
 
@@ -283,17 +371,31 @@ impl Report {
     /// The report as text.
     pub fn text(&self) -> String {
         let lines = self.packages.iter().map(|package| {
-            let Locked { name, version, architecture, size, source, .. } = package;
+            let Locked {
+                name,
+                version,
+                architecture,
+                size,
+                source,
+                ..
+            } = package;
             format!("{name} {version} {architecture}, {size} bytes from {source}\n")
         });
         let bytes: u64 = self.packages.iter().map(|package| package.size).sum();
-        let sum = format!("{}: {} packages, {bytes} bytes\n", self.lock, self.packages.len());
+        let sum = format!(
+            "{}: {} packages, {bytes} bytes\n",
+            self.lock,
+            self.packages.len()
+        );
         lines.chain([sum]).collect()
     }
 
     /// What the user should know.
     pub fn notes(&self) -> Vec<String> {
-        let present = self.present.iter().map(|name| format!("{name} is on the image already"));
+        let present = self
+            .present
+            .iter()
+            .map(|name| format!("{name} is on the image already"));
         let replaced = self.replaced.iter().map(|(name, old, new)| {
             format!("{name} {new} replaces {old} of the image, because another package needs it")
         });
@@ -324,12 +426,23 @@ mod tests {
     #[test]
     fn lines_of_apt_are_read() {
         for (line, name, version) in [
-            ("libc6 [2.13-38] (2.13-38+deb7u1 Debian:7.11/oldoldstable [amd64])", "libc6", "2.13-38+deb7u1"),
-            ("keepalived (1:1.2.2-3 localhost [amd64]) []", "keepalived", "1:1.2.2-3"),
+            (
+                "libc6 [2.13-38] (2.13-38+deb7u1 Debian:7.11/oldoldstable [amd64])",
+                "libc6",
+                "2.13-38+deb7u1",
+            ),
+            (
+                "keepalived (1:1.2.2-3 localhost [amd64]) []",
+                "keepalived",
+                "1:1.2.2-3",
+            ),
             ("a:amd64 (1)", "a", "1"),
         ] {
             let change = change(line).unwrap();
-            assert_eq!((change.name.as_str(), change.version.as_str()), (name, version));
+            assert_eq!(
+                (change.name.as_str(), change.version.as_str()),
+                (name, version)
+            );
         }
         assert!(change("a").is_err());
     }

@@ -34,8 +34,17 @@ pub struct Candidate {
 
 impl Candidate {
     /// A package in the file `file`.
-    pub fn new(origin: Origin, file: String, control: Paragraph, content: Option<(Vec<u8>, Whole)>) -> Self {
-        Self { origin, package: Unpacked { file, control }, content }
+    pub fn new(
+        origin: Origin,
+        file: String,
+        control: Paragraph,
+        content: Option<(Vec<u8>, Whole)>,
+    ) -> Self {
+        Self {
+            origin,
+            package: Unpacked { file, control },
+            content,
+        }
     }
 
     fn name(&self) -> &str {
@@ -46,8 +55,16 @@ impl Candidate {
     /// versions the vendor's.
     fn rank(&self) -> impl Ord + use<> {
         let version: Option<Version> = self.package.control.field("Version").parse().ok();
-        let (is_ours, is_vendors) = (self.origin == Origin::Builder, self.origin == Origin::Vendor);
-        (is_ours, version, is_vendors, Reverse(self.package.file.clone()))
+        let (is_ours, is_vendors) = (
+            self.origin == Origin::Builder,
+            self.origin == Origin::Vendor,
+        );
+        (
+            is_ours,
+            version,
+            is_vendors,
+            Reverse(self.package.file.clone()),
+        )
     }
 }
 
@@ -55,11 +72,14 @@ impl Candidate {
 /// system. Packages that only the vendor has all stay.
 pub fn newest(base: &[Paragraph], all: Vec<Candidate>) -> (Vec<Candidate>, Vec<Candidate>) {
     let version = |package: &Paragraph| package.field("Version").parse::<Version>().ok();
-    let base: BTreeMap<&str, _> =
-        base.iter().map(|package| (package.field("Package"), version(package))).collect();
+    let base: BTreeMap<&str, _> = base
+        .iter()
+        .map(|package| (package.field("Package"), version(package)))
+        .collect();
     let is_there = |one: &Candidate| {
         let installed = base.get(one.name());
-        one.origin == Origin::Site && installed.is_some_and(|old| *old >= version(&one.package.control))
+        one.origin == Origin::Site
+            && installed.is_some_and(|old| *old >= version(&one.package.control))
     };
     let (mut outdated, all): (Vec<_>, Vec<_>) = all.into_iter().partition(is_there);
     let added = all.iter().filter(|one| one.origin != Origin::Vendor);
@@ -72,8 +92,9 @@ pub fn newest(base: &[Paragraph], all: Vec<Candidate>) -> (Vec<Candidate>, Vec<C
         }
     }
     drop(added);
-    let (stay, more): (Vec<_>, Vec<_>) =
-        all.into_iter().partition(|one| best.get(one.name()).is_none_or(|best| *best == one.rank()));
+    let (stay, more): (Vec<_>, Vec<_>) = all
+        .into_iter()
+        .partition(|one| best.get(one.name()).is_none_or(|best| *best == one.rank()));
     outdated.extend(more);
     (stay, outdated)
 }
@@ -101,17 +122,30 @@ mod tests {
             (&["vendor a_1 a 1", "site a_2 a 2"][..], &["a_2"][..]),
             (&["vendor a_1:10 a 1:10", "site a_9 a 9"], &["a_1:10"]),
             (&["vendor a_1 a 1", "site a a 1"], &["a_1"]),
-            (&["vendor a_1 a 1", "vendor a_2 a 2", "site b b 1"], &["a_1", "a_2", "b"]),
-            (&["vendor a_1 a 1", "vendor a_2 a 2", "site a_3 a 3"], &["a_3"]),
+            (
+                &["vendor a_1 a 1", "vendor a_2 a 2", "site b b 1"],
+                &["a_1", "a_2", "b"],
+            ),
+            (
+                &["vendor a_1 a 1", "vendor a_2 a 2", "site a_3 a 3"],
+                &["a_3"],
+            ),
             (&["site x a 1~rc1", "site y a 1"], &["y"]),
             (&["site x a 1", "site y a 1"], &["x"]),
             (&["site a_9 a 9", "ours a_1 a 1"], &["a_1"]),
             (&["site based_2 based 2", "site based_1 based 1"], &[]),
-            (&["vendor based_2 based 2", "site based_1 based 1"], &["based_2"]),
-            (&["vendor based_1 based 1", "site based_3 based 3"], &["based_3"]),
+            (
+                &["vendor based_2 based 2", "site based_1 based 1"],
+                &["based_2"],
+            ),
+            (
+                &["vendor based_1 based 1", "site based_3 based 3"],
+                &["based_3"],
+            ),
         ] {
             let base = parse("Package: based\nVersion: 2\n");
-            let (kept, outdated) = newest(&base, lines.iter().map(|line| candidate(line)).collect());
+            let (kept, outdated) =
+                newest(&base, lines.iter().map(|line| candidate(line)).collect());
             let files: Vec<&str> = kept.iter().map(|one| one.package.file.as_str()).collect();
             assert_eq!(files, stay, "{lines:?}");
             assert_eq!(kept.len() + outdated.len(), lines.len());

@@ -13,11 +13,18 @@ use std::path::Path;
 
 /// Whether the image installs with our own package and those that are `given`.
 pub fn packages(image: &Image, given: Vec<Found>) -> Result<Finding> {
-    let count = image.children(PACKAGES).filter(|entry| is_package(Path::new(&entry.path))).count();
+    let count = image
+        .children(PACKAGES)
+        .filter(|entry| is_package(Path::new(&entry.path)))
+        .count();
     ensure!(count > 0, "found no package in {PACKAGES}");
     let own = firstboot_package::package(Vec::new(), env!("CARGO_PKG_VERSION"), 0)?;
-    let chosen =
-        packages::choose(image, given, vec![(own.file_name(), own.write()?)], &Interrupt::default())?;
+    let chosen = packages::choose(
+        image,
+        given,
+        vec![(own.file_name(), own.write()?)],
+        &Interrupt::default(),
+    )?;
     let added = match chosen.count {
         0 => String::new(),
         count => format!(" and {count} more"),
@@ -29,10 +36,23 @@ pub fn packages(image: &Image, given: Vec<Found>) -> Result<Finding> {
 /// The ranges of the image that a build overwrites, if nothing of the vendor's is in the way.
 pub fn room(image: &Image, boot: &BootFiles) -> Result<(Vec<Range>, Finding)> {
     for path in [tables::COUNTRIES, tables::ZONES] {
-        let is_file = image.resolve(path).is_some_and(|entry| entry.kind == Kind::File);
-        ensure!(is_file, "found no {path}, which the vendor's installer reads");
+        let is_file = image
+            .resolve(path)
+            .is_some_and(|entry| entry.kind == Kind::File);
+        ensure!(
+            is_file,
+            "found no {path}, which the vendor's installer reads"
+        );
     }
     plan::changes(image, boot, plan::Additions::default())?;
     let ranges = plan::overwritten(image)?;
-    Ok((ranges, Finding::new(18, "additions", Level::Ok, "nothing is in the way of what a build adds")))
+    Ok((
+        ranges,
+        Finding::new(
+            18,
+            "additions",
+            Level::Ok,
+            "nothing is in the way of what a build adds",
+        ),
+    ))
 }

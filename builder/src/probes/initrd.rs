@@ -28,15 +28,28 @@ pub fn probe(image: &Image, initrd: Option<&Entry>) -> [Result<Finding>; 2] {
     let found = initrd
         .context("the initrd of the normal label is not on the image")
         .and_then(|entry| Ok((entry, image.read(entry, MAX_INITRD)?)))
-        .and_then(|(entry, bytes)| scan(&bytes).with_context(|| format!("looking into {}", entry.path)));
+        .and_then(|(entry, bytes)| {
+            scan(&bytes).with_context(|| format!("looking into {}", entry.path))
+        });
     match found {
         Ok(scan) => {
             let text = format!("segments: {}", scan.formats.join(", "));
-            [Ok(Finding::new(5, "initrd format", Level::Ok, text)), Ok(medium(&scan))]
+            [
+                Ok(Finding::new(5, "initrd format", Level::Ok, text)),
+                Ok(medium(&scan)),
+            ]
         }
         Err(error) => {
             let unknown = "not looked at, because the initrd can't be read";
-            [Err(error), Ok(Finding::new(6, "search for the medium", Level::Note, unknown))]
+            [
+                Err(error),
+                Ok(Finding::new(
+                    6,
+                    "search for the medium",
+                    Level::Note,
+                    unknown,
+                )),
+            ]
         }
     }
 }
@@ -46,14 +59,32 @@ fn medium(scan: &Scan) -> Finding {
     let Some(init) = &scan.init else {
         return Finding::new(6, name, Level::Note, "found no /init that can be read");
     };
-    let has = |word: &str| init.windows(word.len()).any(|window| window == word.as_bytes());
-    let found: Vec<_> = TRACES.iter().filter(|(word, _)| has(word)).map(|(_, meaning)| *meaning).collect();
-    let level = if has("unconfigured.sh") && has("proxmox.iso") { Level::Ok } else { Level::Note };
+    let has = |word: &str| {
+        init.windows(word.len())
+            .any(|window| window == word.as_bytes())
+    };
+    let found: Vec<_> = TRACES
+        .iter()
+        .filter(|(word, _)| has(word))
+        .map(|(_, meaning)| *meaning)
+        .collect();
+    let level = if has("unconfigured.sh") && has("proxmox.iso") {
+        Level::Ok
+    } else {
+        Level::Note
+    };
     Finding::new(
         6,
         name,
         level,
-        format!("/init {}", if found.is_empty() { "has no known trace".into() } else { found.join(", ") }),
+        format!(
+            "/init {}",
+            if found.is_empty() {
+                "has no known trace".into()
+            } else {
+                found.join(", ")
+            }
+        ),
     )
 }
 
@@ -96,7 +127,10 @@ fn scan(bytes: &[u8]) -> Result<Scan> {
                 break;
             }
             _ => {
-                bail!("found the bytes {:02x?}, wanted gzip, bzip2, lzma or newc", &rest[..rest.len().min(6)])
+                bail!(
+                    "found the bytes {:02x?}, wanted gzip, bzip2, lzma or newc",
+                    &rest[..rest.len().min(6)]
+                )
             }
         }
     }
@@ -109,17 +143,26 @@ fn archive(input: &mut impl BufRead, found: &mut Scan) -> Result<()> {
     let mut position = 0_u64;
     loop {
         let mut header = [0; HEADER];
-        input.read_exact(&mut header).context("a cpio archive is cut off")?;
-        ensure!(header.starts_with(b"070701") || header.starts_with(b"070702"), "a cpio header is broken");
+        input
+            .read_exact(&mut header)
+            .context("a cpio archive is cut off")?;
+        ensure!(
+            header.starts_with(b"070701") || header.starts_with(b"070702"),
+            "a cpio header is broken"
+        );
         let number = |index: usize| {
             let digits = std::str::from_utf8(&header[6 + index * 8..14 + index * 8]).ok();
-            digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()).context("a cpio number is broken")
+            digits
+                .and_then(|digits| u64::from_str_radix(digits, 16).ok())
+                .context("a cpio number is broken")
         };
         let (size, name_length) = (number(6)?, number(11)?);
         ensure!(name_length <= 4096, "a cpio name has {name_length} bytes");
         position += HEADER as u64 + name_length;
         let mut name = vec![0; usize::try_from(name_length)?];
-        input.read_exact(&mut name).context("a cpio archive is cut off")?;
+        input
+            .read_exact(&mut name)
+            .context("a cpio archive is cut off")?;
         position += skip(input, padding(position))?;
         let name = name.strip_suffix(&[0]).unwrap_or(&name);
         if name == b"TRAILER!!!" {
@@ -128,7 +171,11 @@ fn archive(input: &mut impl BufRead, found: &mut Scan) -> Result<()> {
         }
         if matches!(name, b"init" | b"/init" | b"./init") && size <= MAX_INIT {
             let mut content = Vec::new();
-            input.by_ref().take(size).read_to_end(&mut content).context("reading /init")?;
+            input
+                .by_ref()
+                .take(size)
+                .read_to_end(&mut content)
+                .context("reading /init")?;
             position += size;
             found.init = Some(content);
         } else {
@@ -143,8 +190,8 @@ fn padding(position: u64) -> u64 {
 }
 
 fn skip(input: &mut impl Read, bytes: u64) -> Result<u64> {
-    let skipped =
-        std::io::copy(&mut input.take(bytes), &mut std::io::sink()).context("reading a cpio archive")?;
+    let skipped = std::io::copy(&mut input.take(bytes), &mut std::io::sink())
+        .context("reading a cpio archive")?;
     ensure!(skipped == bytes, "a cpio archive is cut off");
     Ok(bytes)
 }
@@ -211,13 +258,22 @@ mod tests {
     fn several_archives_may_be_compressed_as_one() {
         let both = [cpio("other", b"x"), vec![0; 100], cpio("init", b"second")].concat();
         let scan = scan(&[gzip(&both), gzip(&cpio("more", b"x"))].concat()).unwrap();
-        assert_eq!((scan.formats.len(), scan.init.as_deref()), (2, Some(&b"second"[..])));
+        assert_eq!(
+            (scan.formats.len(), scan.init.as_deref()),
+            (2, Some(&b"second"[..]))
+        );
     }
 
     #[test]
     fn what_the_kernel_can_not_unpack_is_refused() {
         let whole = gzip(&cpio("init", b"x"));
-        for bytes in [&b""[..], b"\xFD7zXZ\0", b"\x28\xB5\x2F\xFD", b"070701zz", &whole[..30]] {
+        for bytes in [
+            &b""[..],
+            b"\xFD7zXZ\0",
+            b"\x28\xB5\x2F\xFD",
+            b"070701zz",
+            &whole[..30],
+        ] {
             assert!(scan(bytes).is_err(), "{bytes:?}");
         }
     }

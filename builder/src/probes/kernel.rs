@@ -31,19 +31,33 @@ fn parse(head: &[u8]) -> Option<String> {
     }
     let pointer = u16::from_le_bytes(head.get(0x20E..0x210)?.try_into().ok()?);
     let text = head.get(0x200 + usize::from(pointer)..)?;
-    let word: Vec<u8> = text.iter().copied().take(128).take_while(u8::is_ascii_graphic).collect();
-    String::from_utf8(word).ok().filter(|word| pointer != 0 && word.starts_with(|c: char| c.is_ascii_digit()))
+    let word: Vec<u8> = text
+        .iter()
+        .copied()
+        .take(128)
+        .take_while(u8::is_ascii_graphic)
+        .collect();
+    String::from_utf8(word)
+        .ok()
+        .filter(|word| pointer != 0 && word.starts_with(|c: char| c.is_ascii_digit()))
 }
 
 pub fn package(image: &Image, version: &str) -> Finding {
     let prefix = format!("pve-kernel-{version}_");
-    let kernels = image.children(PACKAGES).map(Entry::name).filter(|name| name.starts_with("pve-kernel-"));
+    let kernels = image
+        .children(PACKAGES)
+        .map(Entry::name)
+        .filter(|name| name.starts_with("pve-kernel-"));
     let kernels: Vec<_> = kernels.collect();
     let (level, text) = match kernels.iter().find(|name| name.starts_with(&prefix)) {
         Some(name) => (Level::Ok, format!("{version}, packaged as {name}")),
-        None => {
-            (Level::Fatal, format!("boots {version}, but the kernel packages are [{}]", kernels.join(", ")))
-        }
+        None => (
+            Level::Fatal,
+            format!(
+                "boots {version}, but the kernel packages are [{}]",
+                kernels.join(", ")
+            ),
+        ),
     };
     Finding::new(7, "kernel and package", level, text)
 }

@@ -9,8 +9,16 @@ use anyhow::Result;
 
 pub fn zisofs(image: &Image) -> Finding {
     let files = || image.entries().filter(|entry| entry.kind == Kind::File);
-    let (total, packed) = (files().count(), files().filter(|entry| entry.zisofs.is_some()).count());
-    Finding::new(2, "compression", Level::Ok, format!("{packed} of {total} files are zisofs and stay so"))
+    let (total, packed) = (
+        files().count(),
+        files().filter(|entry| entry.zisofs.is_some()).count(),
+    );
+    Finding::new(
+        2,
+        "compression",
+        Level::Ok,
+        format!("{packed} of {total} files are zisofs and stay so"),
+    )
 }
 
 pub fn hybrid(image: &Image) -> Result<Finding> {
@@ -49,10 +57,15 @@ pub fn writable(image: &Image) -> Finding {
 }
 
 pub fn identity(image: &Image) -> Finding {
-    let kept =
-        ["/.cd-info", "/.pve-cd-id.txt", "/dists"].into_iter().filter(|path| image.get(path).is_some());
+    let kept = ["/.cd-info", "/.pve-cd-id.txt", "/dists"]
+        .into_iter()
+        .filter(|path| image.get(path).is_some());
     let kept: Vec<_> = kept.collect();
-    let text = format!("volume label {:?}, kept as they are: [{}]", image.volume().label, kept.join(", "));
+    let text = format!(
+        "volume label {:?}, kept as they are: [{}]",
+        image.volume().label,
+        kept.join(", ")
+    );
     Finding::new(17, "identity of the medium", Level::Ok, text)
 }
 

@@ -51,7 +51,12 @@ pub struct Finding {
 impl Finding {
     fn new(probe: u8, name: &'static str, level: Level, found: impl Into<String>) -> Self {
         // Names and labels come from the image, so make them safe to print.
-        Self { probe, name, level, found: text::line(&found.into()) }
+        Self {
+            probe,
+            name,
+            level,
+            found: text::line(&found.into()),
+        }
     }
 }
 
@@ -77,19 +82,31 @@ impl Survey {
             .findings
             .iter()
             .filter(|finding| finding.level == Level::Fatal)
-            .map(|finding| format!("probe {} ({}): {}", finding.probe, finding.name, finding.found))
+            .map(|finding| {
+                format!(
+                    "probe {} ({}): {}",
+                    finding.probe, finding.name, finding.found
+                )
+            })
             .collect();
         if fatal.is_empty() {
             return Ok(());
         }
-        Err(Class::BadInput
-            .error(format!("the image can't be used: {}; use the Proxmox VE 3.2 ISO", fatal.join("; "))))
+        Err(Class::BadInput.error(format!(
+            "the image can't be used: {}; use the Proxmox VE 3.2 ISO",
+            fatal.join("; ")
+        )))
     }
 
     /// The notes, for the user.
     pub fn notes(&self) -> Vec<String> {
-        let notes = self.findings.iter().filter(|finding| finding.level == Level::Note);
-        notes.map(|finding| format!("{}: {}", finding.name, finding.found)).collect()
+        let notes = self
+            .findings
+            .iter()
+            .filter(|finding| finding.level == Level::Note);
+        notes
+            .map(|finding| format!("{}: {}", finding.name, finding.found))
+            .collect()
     }
 }
 
@@ -101,7 +118,9 @@ pub fn usable(path: &Path, folders: &[PathBuf], without: &[Without]) -> Result<(
 
     // An error of the selection is reported last: if the image is damaged, the probes say more.
     let selection = Selection::for_image(&image, &given, without);
-    survey(&image, Some(given)).require_usable().with_context(|| format!("looking at {}", path.display()))?;
+    survey(&image, Some(given))
+        .require_usable()
+        .with_context(|| format!("looking at {}", path.display()))?;
     Ok((image, selection?))
 }
 
@@ -110,11 +129,12 @@ pub fn usable(path: &Path, folders: &[PathBuf], without: &[Without]) -> Result<(
 /// build passes `None`, because it checks them itself.
 pub fn survey(image: &Image, given: Option<Vec<Found>>) -> Survey {
     let mut findings = Vec::new();
-    let mut note = |finding: Result<Finding>, probe: u8, name: &'static str| {
-        findings.push(
-            finding.unwrap_or_else(|error| Finding::new(probe, name, Level::Fatal, format!("{error:#}"))),
-        );
-    };
+    let mut note =
+        |finding: Result<Finding>, probe: u8, name: &'static str| {
+            findings.push(finding.unwrap_or_else(|error| {
+                Finding::new(probe, name, Level::Fatal, format!("{error:#}"))
+            }));
+        };
     note(installer_family(image), 1, "layout");
     note(Ok(layout::zisofs(image)), 2, "compression");
     let boot = plan::boot_files(image);
@@ -127,14 +147,24 @@ pub fn survey(image: &Image, given: Option<Vec<Found>>) -> Survey {
     note(layout::hybrid(image), 4, "boot from USB");
     let normal = menu.as_ref().and_then(|menu| menu.normal().ok());
     let boot = boot.ok();
-    let file = |name: &str| boot.as_ref().and_then(|boot| image.resolve(&boot.resolve(name)));
+    let file = |name: &str| {
+        boot.as_ref()
+            .and_then(|boot| image.resolve(&boot.resolve(name)))
+    };
     let initrd = normal.and_then(|label| label.initrds().into_iter().find_map(file));
     let init = initrd::probe(image, initrd);
-    for (finding, (probe, name)) in init.into_iter().zip([(5, "initrd format"), (6, "search for the medium")])
+    for (finding, (probe, name)) in init
+        .into_iter()
+        .zip([(5, "initrd format"), (6, "search for the medium")])
     {
         note(finding, probe, name);
     }
-    let kernel = kernel::version(image, normal.and_then(|label| label.kernel.as_deref()).and_then(file));
+    let kernel = kernel::version(
+        image,
+        normal
+            .and_then(|label| label.kernel.as_deref())
+            .and_then(file),
+    );
     note(
         kernel.as_ref().map_or_else(
             |error| Err(anyhow::anyhow!("{error:#}")),
@@ -152,12 +182,23 @@ pub fn survey(image: &Image, given: Option<Vec<Found>>) -> Survey {
     note(Ok(layout::identity(image)), 17, "identity of the medium");
     let (overwritten, finding) = match &boot {
         Some(boot) => parts(additions::room(image, boot)),
-        None => (None, Err(anyhow::anyhow!("not looked at, because the image has no boot loader"))),
+        None => (
+            None,
+            Err(anyhow::anyhow!(
+                "not looked at, because the image has no boot loader"
+            )),
+        ),
     };
     note(finding, 18, "additions");
     let (installer, finding) = parts(installer::probe(image));
     note(finding, 0, "installer");
-    Survey { findings, boot, kernel: kernel.ok(), installer: installer.flatten(), overwritten }
+    Survey {
+        findings,
+        boot,
+        kernel: kernel.ok(),
+        installer: installer.flatten(),
+        overwritten,
+    }
 }
 
 /// Splits the result of a probe into what a build needs of it and the finding.
@@ -174,12 +215,22 @@ fn installer_family(image: &Image) -> Result<Finding> {
     Ok(Finding::new(1, "layout", Level::Ok, family.to_string()))
 }
 
-fn boot_loader(image: &Image, boot: &Result<BootFiles>, menu: Option<&bootmenu::Menu>) -> Result<Finding> {
-    let boot = boot.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
+fn boot_loader(
+    image: &Image,
+    boot: &Result<BootFiles>,
+    menu: Option<&bootmenu::Menu>,
+) -> Result<Finding> {
+    let boot = boot
+        .as_ref()
+        .map_err(|error| anyhow::anyhow!("{error:#}"))?;
     verify::knows_its_place(image, boot)?;
     let menu = menu.ok_or_else(|| anyhow::anyhow!("{} can't be read", boot.menu))?;
     let normal = menu.normal()?;
-    let labels: Vec<_> = menu.labels.iter().map(|label| label.name.as_str()).collect();
+    let labels: Vec<_> = menu
+        .labels
+        .iter()
+        .map(|label| label.name.as_str())
+        .collect();
     Ok(Finding::new(
         3,
         "boot loader",
@@ -201,7 +252,10 @@ pub fn checksum(found: &str, wanted: Option<&str>) -> Finding {
             (Level::Ok, format!("SHA-256 {found}, as wanted"))
         }
         Some(wanted) => (Level::Fatal, format!("SHA-256 {found}, wanted {wanted}")),
-        None => (Level::Note, format!("SHA-256 {found}, compared with nothing (give --sha256)")),
+        None => (
+            Level::Note,
+            format!("SHA-256 {found}, compared with nothing (give --sha256)"),
+        ),
     };
     Finding::new(16, "checksum", level, text)
 }

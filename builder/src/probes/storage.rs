@@ -16,12 +16,24 @@ pub fn to_be_built(selection: Result<Selection>) -> Finding {
         Err(error) => return Finding::new(PROBE, NAME, Level::Fatal, format!("{error:#}")),
     };
 
-    let added: Vec<&str> = selection.shipped.iter().map(|package| package.name()).collect();
-    let added = if added.is_empty() { "nothing".to_owned() } else { added.join(", ") };
+    let added: Vec<&str> = selection
+        .shipped
+        .iter()
+        .map(|package| package.name())
+        .collect();
+    let added = if added.is_empty() {
+        "nothing".to_owned()
+    } else {
+        added.join(", ")
+    };
     let mut sentences = vec![format!("`build` adds {added}")];
 
     let limitations = selection.limitations();
-    let level = if limitations.is_empty() { Level::Ok } else { Level::Note };
+    let level = if limitations.is_empty() {
+        Level::Ok
+    } else {
+        Level::Note
+    };
     sentences.extend(limitations);
     Finding::new(PROBE, NAME, level, sentences.join("; "))
 }
@@ -32,5 +44,6 @@ pub fn as_built(built: &Image) -> Option<Finding> {
         Ok(selection) => selection.limitations().join("; "),
         Err(error) => format!("{error:#}"),
     };
-    (!text.is_empty()).then(|| Finding::new(PROBE + 1, "this ISO as it was built", Level::Note, text))
+    (!text.is_empty())
+        .then(|| Finding::new(PROBE + 1, "this ISO as it was built", Level::Note, text))
 }

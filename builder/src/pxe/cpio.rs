@@ -40,7 +40,12 @@ pub fn whole(name: &str, mode: u32, content: &[u8]) -> Vec<u8> {
 /// A symbolic link.
 pub fn link(name: &str, target: &str) -> Vec<u8> {
     let bytes = target.len() as u64;
-    [&entry(name, LINK | 0o777, bytes, (0, 0)), target.as_bytes(), padding(bytes)].concat()
+    [
+        &entry(name, LINK | 0o777, bytes, (0, 0)),
+        target.as_bytes(),
+        padding(bytes),
+    ]
+    .concat()
 }
 
 /// The zeros behind `bytes` of content.
@@ -58,7 +63,21 @@ fn entry(name: &str, mode: u32, bytes: u64, (major, minor): (u32, u32)) -> Vec<u
     let named = name.len() as u64 + 1;
     // Inode, mode, owner, group, links, date, length, device, device of the entry, length of the name,
     // checksum.
-    let fields = [0, mode.into(), 0, 0, 1, 0, bytes, 0, 0, major.into(), minor.into(), named, 0];
+    let fields = [
+        0,
+        mode.into(),
+        0,
+        0,
+        1,
+        0,
+        bytes,
+        0,
+        0,
+        major.into(),
+        minor.into(),
+        named,
+        0,
+    ];
     let mut head = String::from("070701");
     for field in fields {
         let _ = write!(head, "{field:08x}");
@@ -90,13 +109,29 @@ mod tests {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        cpio.stdin.take().unwrap().write_all(&archive.concat()).unwrap();
+        cpio.stdin
+            .take()
+            .unwrap()
+            .write_all(&archive.concat())
+            .unwrap();
         let listed = String::from_utf8(cpio.wait_with_output().unwrap().stdout).unwrap();
-        let lines: Vec<Vec<&str>> = listed.lines().map(|line| line.split_whitespace().collect()).collect();
+        let lines: Vec<Vec<&str>> = listed
+            .lines()
+            .map(|line| line.split_whitespace().collect())
+            .collect();
         assert_eq!(lines.len(), 4, "{listed}");
         assert_eq!((lines[0][0], lines[0][8]), ("drwxr-xr-x", "dev"));
-        assert_eq!((lines[1][0], lines[1][4], lines[1][5]), ("crw-------", "1,", "3"));
-        assert_eq!((lines[2][0], lines[2][4], lines[2][8]), ("-rw-------", "3", "three"));
-        assert_eq!((lines[3][0], lines[3][4], lines[3][8]), ("-rwxr-xr-x", "0", "none"));
+        assert_eq!(
+            (lines[1][0], lines[1][4], lines[1][5]),
+            ("crw-------", "1,", "3")
+        );
+        assert_eq!(
+            (lines[2][0], lines[2][4], lines[2][8]),
+            ("-rw-------", "3", "three")
+        );
+        assert_eq!(
+            (lines[3][0], lines[3][4], lines[3][8]),
+            ("-rwxr-xr-x", "0", "none")
+        );
     }
 }

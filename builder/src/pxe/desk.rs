@@ -46,7 +46,10 @@ struct Client {
 impl Office {
     fn client(&self, address: SocketAddr) -> Option<Client> {
         let mac = neighbours::mac(&self.neighbours, address.ip())?;
-        Some(Client { mac, address: address.ip().to_string() })
+        Some(Client {
+            mac,
+            address: address.ip().to_string(),
+        })
     }
 
     /// What this client is to do. While the window is open, one that nobody named comes onto the list.
@@ -54,14 +57,21 @@ impl Office {
         let is_open = self.open_until.is_some_and(|end| Instant::now() < end);
         self.register.change(|machines: &mut Machines| {
             if is_open {
-                machines.entry(client.mac.clone()).or_insert_with(Machine::allowed);
+                machines
+                    .entry(client.mac.clone())
+                    .or_insert_with(Machine::allowed);
             }
             judge(machines.get(&client.mac), looked)
         })
     }
 
     /// The menu for this client. It has looked if it comes from the guard, which alone starts pxelinux.
-    fn menu(&self, (loader, name): (Loader, &str), (asked, more): (&str, &str), client: &Client) -> String {
+    fn menu(
+        &self,
+        (loader, name): (Loader, &str),
+        (asked, more): (&str, &str),
+        client: &Client,
+    ) -> String {
         let looked = loader == Loader::Pxelinux || asked == menu::LOOKED;
         if loader == Loader::Ipxe {
             let Some(digits) = more.strip_prefix(menu::MEMORY) else {
@@ -75,17 +85,27 @@ impl Office {
                     end >> 10,
                     self.folder.memory_mib
                 );
-                self.show.tell(&client.mac, &client.address, Event::Refused, &format!("is refused: {why}"));
+                self.show.tell(
+                    &client.mac,
+                    &client.address,
+                    Event::Refused,
+                    &format!("is refused: {why}"),
+                );
                 return menu::refusal(loader, &why);
             }
         }
         let verdict = self.verdict(client, looked);
-        let tell = |event, detail: &str| self.show.tell(&client.mac, &client.address, event, detail);
+        let tell =
+            |event, detail: &str| self.show.tell(&client.mac, &client.address, event, detail);
         match verdict {
             Ok(Verdict::Install) => match std::fs::read_to_string(self.folder.menu(name)) {
                 Ok(text) => {
                     tell(Event::Menu, "installs");
-                    if self.reinstalls(client) { menu::again(&text) } else { text }
+                    if self.reinstalls(client) {
+                        menu::again(&text)
+                    } else {
+                        text
+                    }
                 }
                 Err(error) => {
                     let why = format!("the menu {name} can't be read ({error})");
@@ -94,14 +114,24 @@ impl Office {
                 }
             },
             Ok(Verdict::Look) if loader == Loader::Ipxe => {
-                tell(Event::Look, "was here before, looks for an installed system on its disks");
-                format!("#!ipxe\nchain tftp://{}/{} || exit\n", self.address, dnsmasq::GUARD)
+                tell(
+                    Event::Look,
+                    "was here before, looks for an installed system on its disks",
+                );
+                format!(
+                    "#!ipxe\nchain tftp://{}/{} || exit\n",
+                    self.address,
+                    dnsmasq::GUARD
+                )
             }
             Ok(Verdict::Look) => menu::refusal(loader, "this server was here before"),
             Ok(Verdict::Refuse(why)) => {
                 tell(
                     Event::Refused,
-                    &format!("is refused: {why}; `{} {}` lets it install", self.allow, client.mac),
+                    &format!(
+                        "is refused: {why}; `{} {}` lets it install",
+                        self.allow, client.mac
+                    ),
                 );
                 menu::refusal(loader, why)
             }
@@ -114,9 +144,11 @@ impl Office {
     }
 
     fn reinstalls(&self, client: &Client) -> bool {
-        self.register
-            .read()
-            .is_ok_and(|machines| machines.get(&client.mac).is_some_and(|machine| machine.reinstall))
+        self.register.read().is_ok_and(|machines| {
+            machines
+                .get(&client.mac)
+                .is_some_and(|machine| machine.reinstall)
+        })
     }
 
     /// Why pxelinux starts nothing of ours; the menu shows it.
@@ -144,20 +176,27 @@ impl Office {
                     // A person may have changed the file.
                     machine.left = machine.left.saturating_sub(1);
                     machine.reinstall = false;
-                    machine.given.push(Given { time: now(), address: client.address.clone() });
+                    machine.given.push(Given {
+                        time: now(),
+                        address: client.address.clone(),
+                    });
                 }
                 Some(machine.left)
             })?;
             Ok((region, left))
         });
-        let tell = |event, detail: &str| self.show.tell(&client.mac, &client.address, event, detail);
+        let tell =
+            |event, detail: &str| self.show.tell(&client.mac, &client.address, event, detail);
         match given {
             Ok((region, Some(left))) => {
                 if ask {
                     // A server that was to install again is no longer.
                     let written = guard::write_installed(&self.folder, &self.register);
                     if let Err(error) = written {
-                        tell(Event::Site, &format!("may install again, which can't be undone: {error:#}"));
+                        tell(
+                            Event::Site,
+                            &format!("may install again, which can't be undone: {error:#}"),
+                        );
                     }
                     tell(
                         Event::Site,
@@ -168,11 +207,17 @@ impl Office {
                 Answer::Bytes([cpio::whole(name, 0o600, &region), cpio::end()].concat())
             }
             Ok((_, None)) => {
-                tell(Event::Refused, "asked for the site's data, which it may not have");
+                tell(
+                    Event::Refused,
+                    "asked for the site's data, which it may not have",
+                );
                 Answer::Forbidden
             }
             Err(error) => {
-                tell(Event::Refused, &format!("did not get the site's data: {error:#}"));
+                tell(
+                    Event::Refused,
+                    &format!("did not get the site's data: {error:#}"),
+                );
                 Answer::Forbidden
             }
         }
@@ -180,10 +225,14 @@ impl Office {
 
     /// A client has fetched the file by which the guard tells that it starts the installed system.
     pub fn installed(&self, address: Ipv4Addr) -> anyhow::Result<()> {
-        let Some(client) = self.client((address, 0).into()) else { return Ok(()) };
+        let Some(client) = self.client((address, 0).into()) else {
+            return Ok(());
+        };
         let starts = self.register.change(|machines| {
             // One that is not on the list was installed from a CD or a stick.
-            let Some(machine) = machines.get_mut(&client.mac) else { return true };
+            let Some(machine) = machines.get_mut(&client.mac) else {
+                return true;
+            };
             if !machine.reinstall {
                 machine.installed.get_or_insert_with(now);
                 machine.left = 0;
@@ -193,7 +242,12 @@ impl Office {
         if !starts {
             return Ok(());
         }
-        self.show.tell(&client.mac, &client.address, Event::Installed, "starts its installed system");
+        self.show.tell(
+            &client.mac,
+            &client.address,
+            Event::Installed,
+            "starts its installed system",
+        );
         Ok(())
     }
 }
@@ -203,12 +257,14 @@ impl Desk for Office {
         let (path, more) = path.split_once('?').unwrap_or((path, ""));
         let open = |file: PathBuf| File::open(file).ok();
         let quiet = || Box::new(|_, _| ());
-        if path == menu::KERNEL || (0..self.folder.initrds).any(|index| path == menu::initrd(index)) {
+        if path == menu::KERNEL || (0..self.folder.initrds).any(|index| path == menu::initrd(index))
+        {
             return open(self.folder.served(path))
                 .map_or(Answer::Missing, |file| Answer::File(file, quiet()));
         }
         if path == super::serve::MODULE {
-            return open(super::serve::module()).map_or(Answer::Missing, |file| Answer::File(file, quiet()));
+            return open(super::serve::module())
+                .map_or(Answer::Missing, |file| Answer::File(file, quiet()));
         }
         let name = match path {
             menu::LOOKED => "boot.ipxe",
@@ -231,7 +287,10 @@ impl Desk for Office {
         match (loader, path) {
             (Some(menu), _) => Answer::Bytes(self.menu(menu, (path, more), &client).into()),
             (_, menu::IMAGE) => open(self.folder.served(path)).map_or(Answer::Missing, |file| {
-                Answer::File(file, Box::new(self.show.download(&client.mac, &client.address)))
+                Answer::File(
+                    file,
+                    Box::new(self.show.download(&client.mac, &client.address)),
+                )
             }),
             (_, menu::SITE) => self.site(&client, ask),
             _ => Answer::Bytes(self.why(&client).into()),

@@ -40,7 +40,15 @@ pub struct Config<'a> {
 impl Config<'_> {
     /// The configuration file. Option 175 is what iPXE is known by.
     fn text(&self) -> String {
-        let Self { interface, address: (own, mask), menu, without_ipxe, range, files, leases } = self;
+        let Self {
+            interface,
+            address: (own, mask),
+            menu,
+            without_ipxe,
+            range,
+            files,
+            leases,
+        } = self;
         let mut text = format!(
             "port=0\ninterface={interface}\nexcept-interface=lo\nbind-interfaces\nuser=root\ngroup=root\nenable-tftp\ntftp-root={}\ntftp-no-fail\n",
             files.display()
@@ -86,13 +94,21 @@ pub enum Told {
 /// must be the main one.
 pub fn start(config: &Config, file: &Path, tell: impl Fn(Told) + Send + 'static) -> Result<Child> {
     if !Path::new(PROGRAM).exists() {
-        return Err(Class::MissingTool
-            .error(format!("found no {PROGRAM}; install it with `apt-get install dnsmasq-base`")));
+        return Err(Class::MissingTool.error(format!(
+            "found no {PROGRAM}; install it with `apt-get install dnsmasq-base`"
+        )));
     }
     cias_firstboot::host::files::write(file, config.text(), 0o600)?;
     let mut child = Command::new("setpriv")
         // Another user or group than root would lose the kernel's promise to end it.
-        .args(["--pdeathsig", "KILL", PROGRAM, "--keep-in-foreground", "--log-facility=-", "--pid-file="])
+        .args([
+            "--pdeathsig",
+            "KILL",
+            PROGRAM,
+            "--keep-in-foreground",
+            "--log-facility=-",
+            "--pid-file=",
+        ])
         .arg(format!("--conf-file={}", file.display()))
         // In a group of its own it hears no Ctrl-C: this program ends it.
         .process_group(0)
@@ -128,7 +144,10 @@ fn sent(line: &str) -> Option<Told> {
     let told = line.split_once("dnsmasq-tftp")?.1.split_once(": ")?.1;
     let (path, client) = told.strip_prefix("sent ")?.rsplit_once(" to ")?;
     let file = path.rsplit('/').next()?.to_owned();
-    Some(Told::Sent { file, client: client.trim().to_owned() })
+    Some(Told::Sent {
+        file,
+        client: client.trim().to_owned(),
+    })
 }
 
 #[cfg(test)]
@@ -140,19 +159,35 @@ mod tests {
         let (files, leases) = (Path::new("/d/tftp"), Path::new("/d/private/leases"));
         let menu = "http://10.0.0.1/boot.ipxe".to_owned();
         let without_ipxe = &["52:54:00:00:00:01".to_owned()];
-        Config { interface: "lan", address, menu, without_ipxe, range, files, leases }.text()
+        Config {
+            interface: "lan",
+            address,
+            menu,
+            without_ipxe,
+            range,
+            files,
+            leases,
+        }
+        .text()
     }
 
     #[test]
     fn dnsmasq_takes_the_configuration() {
-        for range in [None, Some((Ipv4Addr::new(10, 0, 0, 10), Ipv4Addr::new(10, 0, 0, 20)))] {
+        for range in [
+            None,
+            Some((Ipv4Addr::new(10, 0, 0, 10), Ipv4Addr::new(10, 0, 0, 20))),
+        ] {
             let file = tempfile::NamedTempFile::new().unwrap();
             std::fs::write(file.path(), text(range)).unwrap();
             let output = Command::new(PROGRAM)
                 .args(["--test", &format!("--conf-file={}", file.path().display())])
                 .output()
                 .expect("dnsmasq is installed by ci/setup");
-            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+            assert!(
+                output.status.success(),
+                "{}",
+                String::from_utf8_lossy(&output.stderr)
+            );
         }
     }
 
@@ -165,8 +200,20 @@ mod tests {
     #[test]
     fn a_sent_file_is_told_from_other_lines() {
         let told = sent("dnsmasq-tftp[4711]: sent /d/tftp/installed to 10.0.1.55");
-        assert_eq!(told, Some(Told::Sent { file: "installed".into(), client: "10.0.1.55".into() }));
-        assert_eq!(sent("dnsmasq-tftp[4711]: file /d/x not found for 10.0.1.55"), None);
-        assert_eq!(sent("dnsmasq-tftp[4711]: error 0 TFTP Aborted received from 10.0.1.55"), None);
+        assert_eq!(
+            told,
+            Some(Told::Sent {
+                file: "installed".into(),
+                client: "10.0.1.55".into()
+            })
+        );
+        assert_eq!(
+            sent("dnsmasq-tftp[4711]: file /d/x not found for 10.0.1.55"),
+            None
+        );
+        assert_eq!(
+            sent("dnsmasq-tftp[4711]: error 0 TFTP Aborted received from 10.0.1.55"),
+            None
+        );
     }
 }

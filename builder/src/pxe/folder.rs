@@ -41,8 +41,12 @@ const STEP: u64 = 8 << 20;
 /// File systems share whole blocks of this size between files.
 const SHARED: u64 = 4096;
 /// Devices that a program needs so early. Numbers: Linux `Documentation/devices.txt`.
-const DEVICES: [(&str, (u32, u32)); 4] =
-    [("dev/console", (5, 1)), ("dev/kmsg", (1, 11)), ("dev/null", (1, 3)), ("dev/urandom", (1, 9))];
+const DEVICES: [(&str, (u32, u32)); 4] = [
+    ("dev/console", (5, 1)),
+    ("dev/kmsg", (1, 11)),
+    ("dev/null", (1, 3)),
+    ("dev/urandom", (1, 9)),
+];
 
 /// A folder that was made.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -73,11 +77,16 @@ impl Folder {
                 "found no {DESCRIPTION} in {shown}, wanted a folder that `cias-builder pxe ISO --out {shown}` made"
             ))
         })?;
-        let found: Option<Self> =
-            serde_json::from_slice(&text).ok().filter(|found: &Self| found.format == FORMAT);
-        let path = path.canonicalize().with_context(|| format!("opening {shown}"))?;
+        let found: Option<Self> = serde_json::from_slice(&text)
+            .ok()
+            .filter(|found: &Self| found.format == FORMAT);
+        let path = path
+            .canonicalize()
+            .with_context(|| format!("opening {shown}"))?;
         found.map(|found| Self { path, ..found }).ok_or_else(|| {
-            Class::BadInput.error(format!("{shown} is of another version of cias-builder; make it again"))
+            Class::BadInput.error(format!(
+                "{shown} is of another version of cias-builder; make it again"
+            ))
         })
     }
 
@@ -111,7 +120,12 @@ pub struct Request<'a> {
 
 /// Makes the folder. After an error or Ctrl-C nothing is left behind, and an older folder is as it was.
 pub fn make(request: &Request, progress: Progress, interrupt: &Interrupt) -> Result<Folder> {
-    let Request { iso, out, force, firstboot } = *request;
+    let Request {
+        iso,
+        out,
+        force,
+        firstboot,
+    } = *request;
     replaceable(out, force)?;
     let program = binary::load(firstboot)?;
     let (image, file) = (Image::open(iso)?, File::open(iso)?);
@@ -125,7 +139,10 @@ pub fn make(request: &Request, progress: Progress, interrupt: &Interrupt) -> Res
         .permissions(Permissions::from_mode(0o755))
         .tempdir_in(parent)
         .with_context(|| format!("making a temporary folder in {}", parent.display()))?;
-    let folder = Folder { path: work.path().to_owned(), ..content.folder };
+    let folder = Folder {
+        path: work.path().to_owned(),
+        ..content.folder
+    };
     for (name, mode) in [(SERVED, 0o755), (MENUS, 0o755), (PRIVATE, 0o700)] {
         files::make_folder(&folder.path.join(name), mode)?;
     }
@@ -134,18 +151,28 @@ pub fn make(request: &Request, progress: Progress, interrupt: &Interrupt) -> Res
         files::write(&folder.menu(name), content.start.menu(loader), 0o644)?;
     }
     for (path, name) in &content.boot {
-        let entry = image.resolve(path).with_context(|| format!("finding {path} on the image"))?;
+        let entry = image
+            .resolve(path)
+            .with_context(|| format!("finding {path} on the image"))?;
         let mut from = image.reader(entry)?;
         files::write_by(&folder.served(name), 0o644, |to| {
-            io::copy(&mut from, to).map(drop).with_context(|| format!("copying {path}"))
+            io::copy(&mut from, to)
+                .map(drop)
+                .with_context(|| format!("copying {path}"))
         })?;
     }
     let mut phase = progress.phase("pack", image.size());
     files::write_by(&folder.served(menu::IMAGE), 0o644, |to| {
-        pack((&file, image.size()), to, &program, content.about, &mut |bytes| {
-            phase.add(bytes);
-            interrupt.check()
-        })
+        pack(
+            (&file, image.size()),
+            to,
+            &program,
+            content.about,
+            &mut |bytes| {
+                phase.add(bytes);
+                interrupt.check()
+            },
+        )
     })?;
     phase.done();
     let text = serde_json::to_string_pretty(&folder).context("describing the folder")?;
@@ -172,7 +199,9 @@ fn put_in_place(work: &TempDir, out: &Path) -> Result<()> {
 /// Refuses to write over anything but an older folder of ours, and that only with `force`.
 fn replaceable(out: &Path, force: bool) -> Result<()> {
     let shown = out.display();
-    let Ok(found) = out.symlink_metadata() else { return Ok(()) };
+    let Ok(found) = out.symlink_metadata() else {
+        return Ok(());
+    };
     let is_empty = || std::fs::read_dir(out).is_ok_and(|mut entries| entries.next().is_none());
     if found.is_dir() && (is_empty() || force && out.join(DESCRIPTION).exists()) {
         return Ok(());
@@ -198,11 +227,17 @@ struct Content {
 impl Content {
     fn of(image: &Image, iso: &Path) -> Result<Self> {
         let refuse = |what: &str| {
-            Class::BadInput
-                .error(format!("{}: {what}; wanted an ISO that `cias-builder build` made", iso.display()))
+            Class::BadInput.error(format!(
+                "{}: {what}; wanted an ISO that `cias-builder build` made",
+                iso.display()
+            ))
         };
-        let site = image.get(region::PATH).ok_or_else(|| refuse("it carries no site"))?;
-        let [extent] = site.extents[..] else { return Err(refuse("its site lies in several pieces")) };
+        let site = image
+            .get(region::PATH)
+            .ok_or_else(|| refuse("it carries no site"))?;
+        let [extent] = site.extents[..] else {
+            return Err(refuse("its site lies in several pieces"));
+        };
         let region = image.read(site, region::SIZE as u64)?;
         let payload = region::decode(&region)?;
         if image.get(manifest::PATH).is_none() {
@@ -212,16 +247,23 @@ impl Content {
         let text = plan::menu_text(image, &boot.menu)?;
         let menu = bootmenu::parse(&text);
         let serial = bootmenu::value_of(&text, "serial").map(str::to_owned);
-        let packages = image.children(PACKAGES).map(crate::iso9660::Entry::size).sum();
+        let packages = image
+            .children(PACKAGES)
+            .map(crate::iso9660::Entry::size)
+            .sum();
         let memory = memory::needed(image.size(), packages);
         let start = Start::new(&menu, serial.as_deref(), memory)?;
         let label = menu::label(&menu)?;
-        let kernel = label.kernel.as_deref().map(|name| (boot.resolve(name), menu::KERNEL.to_owned()));
+        let kernel = label
+            .kernel
+            .as_deref()
+            .map(|name| (boot.resolve(name), menu::KERNEL.to_owned()));
         let initrds = label.initrds().into_iter().enumerate();
         let initrds = initrds.map(|(index, name)| (boot.resolve(name), menu::initrd(index)));
         let files: Vec<(String, String)> = kernel.into_iter().chain(initrds).collect();
-        let length =
-            |(path, _): &(String, String)| image.resolve(path).map_or(0, crate::iso9660::Entry::size);
+        let length = |(path, _): &(String, String)| {
+            image.resolve(path).map_or(0, crate::iso9660::Entry::size)
+        };
         let loaded_bytes = image.size() + files.iter().map(length).sum::<u64>();
         if loaded_bytes > memory::MAX_LOADED.min(cpio::MAX_BYTES) {
             return Err(Class::BadInput.error(format!(
@@ -232,7 +274,10 @@ impl Content {
                 memory::MAX_LOADED >> 20
             )));
         }
-        let about = About { region: u64::from(extent.block) * BLOCK, memory };
+        let about = About {
+            region: u64::from(extent.block) * BLOCK,
+            memory,
+        };
         let folder = Folder {
             format: FORMAT,
             build_id: payload.build_id,
@@ -242,7 +287,13 @@ impl Content {
             serial,
             path: PathBuf::new(),
         };
-        Ok(Self { folder, start, about, region, boot: files })
+        Ok(Self {
+            folder,
+            start,
+            about,
+            region,
+            boot: files,
+        })
     }
 }
 
@@ -287,8 +338,8 @@ fn copy(
 ) -> Result<()> {
     let mut at = image.seek(SeekFrom::Start(part.start))?;
     while at < part.end {
-        let count =
-            io::copy(&mut image.take(STEP.min(part.end - at)), &mut to).context("copying the image")?;
+        let count = io::copy(&mut image.take(STEP.min(part.end - at)), &mut to)
+            .context("copying the image")?;
         anyhow::ensure!(count > 0, "the image became shorter while it was copied");
         at += count;
         done(count)?;

@@ -44,7 +44,10 @@ pub fn write_installed(folder: &Folder, register: &Register) -> Result<()> {
     let machines = register.read()?;
     let mut text = "# Made by cias-builder.\n".to_owned();
     for (mac, _) in machines.iter().filter(|(_, machine)| machine.reinstall) {
-        let _ = writeln!(text, "if [ \"$net_default_mac\" = {mac} ]; then set again=1; fi");
+        let _ = writeln!(
+            text,
+            "if [ \"$net_default_mac\" = {mac} ]; then set again=1; fi"
+        );
     }
     files::write(&folder.path.join(TFTP).join(INSTALLED), text, 0o644)
 }
@@ -60,18 +63,43 @@ fn config(build_id: &str, values: &Values) -> Result<String> {
         #[serde(flatten)]
         values: &'a Values<'a>,
     }
-    let (marker, least) = (format!("{}{build_id}", marker::PREFIX), memory::counted(values.memory));
-    let all = All { marker, installed: INSTALLED, smallest: memory::SMALLEST, least, values };
-    render("pxe-guard.cfg", include_str!("../../../overlay/templates/pxe-guard.cfg.j2"), all)
+    let (marker, least) = (
+        format!("{}{build_id}", marker::PREFIX),
+        memory::counted(values.memory),
+    );
+    let all = All {
+        marker,
+        installed: INSTALLED,
+        smallest: memory::SMALLEST,
+        least,
+        values,
+    };
+    render(
+        "pxe-guard.cfg",
+        include_str!("../../../overlay/templates/pxe-guard.cfg.j2"),
+        all,
+    )
 }
 
 /// Writes the guard of the build `build_id` to `out`, beside which it needs a little room.
 pub fn write(runner: &dyn Runner, build_id: &str, values: &Values, out: &Path) -> Result<()> {
     let config = config(build_id, values)?;
     let memdisk = out.with_extension("tar");
-    files::write(&memdisk, guard::archive(&config).context("packing GRUB's configuration")?, 0o644)?;
+    files::write(
+        &memdisk,
+        guard::archive(&config).context("packing GRUB's configuration")?,
+        0o644,
+    )?;
     let call = Command::new("grub-mkimage")
-        .args(["-O", "i386-pc-pxe", "-d", PARTS, "-p", "(memdisk)/boot/grub", "-m"])
+        .args([
+            "-O",
+            "i386-pc-pxe",
+            "-d",
+            PARTS,
+            "-p",
+            "(memdisk)/boot/grub",
+            "-m",
+        ])
         .arg(memdisk.to_string_lossy())
         .arg("-o")
         .arg(out.to_string_lossy())
@@ -91,7 +119,16 @@ mod tests {
     #[test]
     fn the_configuration_is_a_grub_script_that_names_what_is_there() {
         let mac = ["52:54:00:ca:00:0a".to_owned()];
-        for (serial, pxelinux) in [(None, &mac[..0]), (Some(guard::Serial { unit: 0, speed: 9600 }), &mac)] {
+        for (serial, pxelinux) in [
+            (None, &mac[..0]),
+            (
+                Some(guard::Serial {
+                    unit: 0,
+                    speed: 9600,
+                }),
+                &mac,
+            ),
+        ] {
             let values = Values {
                 serial,
                 server: "10.0.0.1".into(),
@@ -102,8 +139,16 @@ mod tests {
                 memory: 1280,
             };
             let text = config("00ff", &values).unwrap();
-            let mut check = Command::new("grub-script-check").stdin(Stdio::piped()).spawn().unwrap();
-            check.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
+            let mut check = Command::new("grub-script-check")
+                .stdin(Stdio::piped())
+                .spawn()
+                .unwrap();
+            check
+                .stdin
+                .take()
+                .unwrap()
+                .write_all(text.as_bytes())
+                .unwrap();
             assert!(check.wait().unwrap().success(), "{text}");
             for wanted in [
                 "\"$device/boot/cias-installed-00ff\"",

@@ -71,7 +71,11 @@ struct Request {
 fn parse(head: &[u8]) -> Result<Option<Request>> {
     let mut headers = [httparse::EMPTY_HEADER; 64];
     let mut request = httparse::Request::new(&mut headers);
-    if request.parse(head).context("reading a request")?.is_partial() {
+    if request
+        .parse(head)
+        .context("reading a request")?
+        .is_partial()
+    {
         return Ok(None);
     }
     let ask = match request.method {
@@ -82,11 +86,25 @@ fn parse(head: &[u8]) -> Result<Option<Request>> {
     let path = request.path.unwrap_or_default();
     // Loaders may double the slash between folder and name.
     let path = path.trim_start_matches('/').to_owned();
-    let range = request.headers.iter().find(|header| header.name.eq_ignore_ascii_case("range"));
-    let range = range.and_then(|header| std::str::from_utf8(header.value).ok()?.strip_prefix("bytes="));
+    let range = request
+        .headers
+        .iter()
+        .find(|header| header.name.eq_ignore_ascii_case("range"));
+    let range = range.and_then(|header| {
+        std::str::from_utf8(header.value)
+            .ok()?
+            .strip_prefix("bytes=")
+    });
     let range = range.and_then(|value| {
         let (first, last) = value.split_once('-')?;
-        Some((first.parse().ok()?, if last.is_empty() { None } else { Some(last.parse().ok()?) }))
+        Some((
+            first.parse().ok()?,
+            if last.is_empty() {
+                None
+            } else {
+                Some(last.parse().ok()?)
+            },
+        ))
     });
     Ok(Some(Request { path, ask, range }))
 }
@@ -123,7 +141,8 @@ fn talk(mut stream: &TcpStream, desk: &dyn Desk) -> Result<()> {
 }
 
 fn write_head(mut stream: &TcpStream, status: &str, bytes: u64, more: &str) -> Result<()> {
-    let head = format!("HTTP/1.1 {status}\r\nContent-Length: {bytes}\r\nConnection: close\r\n{more}\r\n");
+    let head =
+        format!("HTTP/1.1 {status}\r\nContent-Length: {bytes}\r\nConnection: close\r\n{more}\r\n");
     Ok(stream.write_all(head.as_bytes())?)
 }
 
@@ -136,7 +155,10 @@ fn send(
 ) -> Result<()> {
     let total = file.metadata()?.len();
     let (first, end) = match request.range {
-        Some((first, last)) => (first, last.map_or(total, |last| total.min(last.saturating_add(1)))),
+        Some((first, last)) => (
+            first,
+            last.map_or(total, |last| total.min(last.saturating_add(1))),
+        ),
         None => (0, total),
     };
     if first >= end && request.range.is_some() {
@@ -147,8 +169,10 @@ fn send(
             &format!("Content-Range: bytes */{total}\r\n"),
         );
     }
-    let part =
-        format!("Accept-Ranges: bytes\r\nContent-Range: bytes {first}-{}/{total}\r\n", end.saturating_sub(1));
+    let part = format!(
+        "Accept-Ranges: bytes\r\nContent-Range: bytes {first}-{}/{total}\r\n",
+        end.saturating_sub(1)
+    );
     match request.range {
         Some(_) => write_head(stream, "206 Partial Content", end - first, &part)?,
         None => write_head(stream, "200 OK", total, "Accept-Ranges: bytes\r\n")?,
@@ -185,17 +209,40 @@ mod tests {
     fn files_parts_and_errors_are_answered() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(b"0123456789").unwrap();
-        let (listener, desk) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Shelf(file)));
+        let (listener, desk) = (
+            TcpListener::bind("127.0.0.1:0").unwrap(),
+            Arc::new(Shelf(file)),
+        );
         let address = listener.local_addr().unwrap();
         thread::spawn(move || serve(&listener, &desk));
         for (request, status, body) in [
             ("GET /file HTTP/1.0\r\n\r\n", "200 OK", "0123456789"),
-            ("GET //file HTTP/1.1\r\nHost: a\r\n\r\n", "200 OK", "0123456789"),
+            (
+                "GET //file HTTP/1.1\r\nHost: a\r\n\r\n",
+                "200 OK",
+                "0123456789",
+            ),
             ("HEAD /file HTTP/1.1\r\n\r\n", "200 OK", ""),
-            ("GET /file HTTP/1.1\r\nRange: bytes=3-5\r\n\r\n", "206 Partial Content", "345"),
-            ("GET /file HTTP/1.1\r\nrange: bytes=8-\r\n\r\n", "206 Partial Content", "89"),
-            ("GET /file HTTP/1.1\r\nRange: bytes=8-99999999999999999999\r\n\r\n", "200 OK", "0123456789"),
-            ("GET /file HTTP/1.1\r\nRange: bytes=10-\r\n\r\n", "416 Range Not Satisfiable", ""),
+            (
+                "GET /file HTTP/1.1\r\nRange: bytes=3-5\r\n\r\n",
+                "206 Partial Content",
+                "345",
+            ),
+            (
+                "GET /file HTTP/1.1\r\nrange: bytes=8-\r\n\r\n",
+                "206 Partial Content",
+                "89",
+            ),
+            (
+                "GET /file HTTP/1.1\r\nRange: bytes=8-99999999999999999999\r\n\r\n",
+                "200 OK",
+                "0123456789",
+            ),
+            (
+                "GET /file HTTP/1.1\r\nRange: bytes=10-\r\n\r\n",
+                "416 Range Not Satisfiable",
+                "",
+            ),
             ("GET /text HTTP/1.0\r\n\r\n", "200 OK", "abc"),
             ("GET /../secret HTTP/1.0\r\n\r\n", "404 Not Found", ""),
             ("GET /secret HTTP/1.0\r\n\r\n", "403 Forbidden", ""),
@@ -207,7 +254,10 @@ mod tests {
             let mut answer = String::new();
             stream.read_to_string(&mut answer).unwrap();
             let (head, found) = answer.split_once("\r\n\r\n").unwrap();
-            assert!(head.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{request}{answer}");
+            assert!(
+                head.starts_with(&format!("HTTP/1.1 {status}\r\n")),
+                "{request}{answer}"
+            );
             assert_eq!(found, body, "{request}");
         }
     }

@@ -29,7 +29,10 @@ pub fn counted(mib: u64) -> u64 {
 /// digits, the lowest first. Nothing if the firmware does not say it. Source: DMTF DSP0134, 7.20.
 pub fn end(digits: &str) -> Option<u64> {
     let is_whole = digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let number = u32::from_str_radix(digits, 16).ok().filter(|_| is_whole)?.swap_bytes();
+    let number = u32::from_str_radix(digits, 16)
+        .ok()
+        .filter(|_| is_whole)?
+        .swap_bytes();
     // Less would be a part of the first MiB, and all ones mean that another field has it.
     (number > SMALLEST && number != u32::MAX).then_some(number.into())
 }

@@ -35,8 +35,11 @@ pub enum Loader {
 }
 
 /// All of them, with the names of their menus.
-pub const LOADERS: [(Loader, &str); 3] =
-    [(Loader::Pxelinux, "pxelinux.cfg"), (Loader::Ipxe, "boot.ipxe"), (Loader::Grub, "grub.cfg")];
+pub const LOADERS: [(Loader, &str); 3] = [
+    (Loader::Pxelinux, "pxelinux.cfg"),
+    (Loader::Ipxe, "boot.ipxe"),
+    (Loader::Grub, "grub.cfg"),
+];
 
 /// What the menus start.
 pub struct Start {
@@ -55,9 +58,14 @@ impl Start {
     pub fn new(menu: &Menu, serial: Option<&str>, memory: u64) -> Result<Self> {
         let label = label(menu)?;
         let words = label.append.iter().flat_map(|text| text.split_whitespace());
-        let words = words.filter(|word| !word.starts_with("initrd=")).map(str::to_owned);
+        let words = words
+            .filter(|word| !word.starts_with("initrd="))
+            .map(str::to_owned);
         // Newer kernels than the vendor's would let the first root have but half of the memory.
-        let more = ["rootfstype=ramfs".to_owned(), format!("rdinit={}", netboot::PROGRAM)];
+        let more = [
+            "rootfstype=ramfs".to_owned(),
+            format!("rdinit={}", netboot::PROGRAM),
+        ];
         Ok(Self {
             initrds: label.initrds().len(),
             words: words.chain(more).collect::<Vec<_>>().join(" "),
@@ -69,7 +77,10 @@ impl Start {
     /// Everything that is loaded behind the kernel, in this order. The site's data come last: they are
     /// given once, and not for a download that fails.
     fn behind(&self) -> Vec<String> {
-        (0..self.initrds).map(initrd).chain([IMAGE.to_owned(), SITE.to_owned()]).collect()
+        (0..self.initrds)
+            .map(initrd)
+            .chain([IMAGE.to_owned(), SITE.to_owned()])
+            .collect()
     }
 
     /// The menu that installs.
@@ -78,25 +89,35 @@ impl Start {
         let says = format!("CIAS: installing over the network, which needs {memory} MiB of memory");
         match loader {
             Loader::Pxelinux => {
-                let urls: Vec<String> =
-                    self.behind().iter().map(|name| format!("http://{SERVER}/{name}")).collect();
-                let serial = self.serial.as_ref().map_or(String::new(), |value| format!("serial {value}\n"));
+                let urls: Vec<String> = self
+                    .behind()
+                    .iter()
+                    .map(|name| format!("http://{SERVER}/{name}"))
+                    .collect();
+                let serial = self
+                    .serial
+                    .as_ref()
+                    .map_or(String::new(), |value| format!("serial {value}\n"));
                 format!(
                     "{serial}default install\nprompt 0\nlabel install\nsay {says}\nlinux http://{SERVER}/{KERNEL}\ninitrd {}\nappend {words}\n",
                     urls.join(",")
                 )
             }
             Loader::Ipxe => {
-                let mut text =
-                    format!("#!ipxe\necho {says}\nkernel http://{SERVER}/{KERNEL} {words} || goto no\n");
+                let mut text = format!(
+                    "#!ipxe\necho {says}\nkernel http://{SERVER}/{KERNEL} {words} || goto no\n"
+                );
                 for name in self.behind() {
                     let _ = writeln!(text, "initrd http://{SERVER}/{name} || goto no");
                 }
                 text + "boot || goto no\n:no\necho CIAS: not started. Is the memory too small? The next device of the boot order follows.\nsleep 20\nexit\n"
             }
             Loader::Grub => {
-                let files: Vec<String> =
-                    self.behind().iter().map(|name| format!("(http,{SERVER})/{name}")).collect();
+                let files: Vec<String> = self
+                    .behind()
+                    .iter()
+                    .map(|name| format!("(http,{SERVER})/{name}"))
+                    .collect();
                 let words: Vec<String> = words.split(' ').map(|word| format!("'{word}'")).collect();
                 format!(
                     "echo '{says}'\nlinux16 (http,{SERVER})/{KERNEL} {}\ninitrd16 {}\nboot\n",
@@ -119,8 +140,14 @@ pub fn label(menu: &Menu) -> Result<&Label> {
 /// The same menu for a server that may lose a finished installation.
 pub fn again(menu: &str) -> String {
     // GRUB's has each word in quotes.
-    let quoted = menu.replace(&format!("'{AUTO_WORD}'"), &format!("'{AUTO_WORD}' '{REINSTALL_WORD}'"));
-    quoted.replace(&format!(" {AUTO_WORD} "), &format!(" {AUTO_WORD} {REINSTALL_WORD} "))
+    let quoted = menu.replace(
+        &format!("'{AUTO_WORD}'"),
+        &format!("'{AUTO_WORD}' '{REINSTALL_WORD}'"),
+    );
+    quoted.replace(
+        &format!(" {AUTO_WORD} "),
+        &format!(" {AUTO_WORD} {REINSTALL_WORD} "),
+    )
 }
 
 /// The menu of iPXE for a server whose guard found no installed system.
@@ -176,13 +203,15 @@ mod tests {
             let at: Vec<_> = wanted
                 .iter()
                 .map(|name| {
-                    text.find(&format!("{SERVER}/{name}")).or(text.find(&format!("{SERVER})/{name}")))
+                    text.find(&format!("{SERVER}/{name}"))
+                        .or(text.find(&format!("{SERVER})/{name}")))
                 })
                 .collect();
             assert!(at.iter().all(Option::is_some) && at.is_sorted(), "{text}");
             assert!(text.contains("1280 MiB"), "{text}");
             assert!(
-                text.replace('\'', "").contains("rw quiet cias.auto rootfstype=ramfs rdinit=/cias-netboot"),
+                text.replace('\'', "")
+                    .contains("rw quiet cias.auto rootfstype=ramfs rdinit=/cias-netboot"),
                 "{text}"
             );
         }
@@ -192,7 +221,12 @@ mod tests {
     fn each_menu_can_be_told_to_install_again() {
         for (loader, _) in LOADERS {
             let text = again(&start().menu(loader)).replace('\'', "");
-            assert_eq!(text.matches("quiet cias.auto cias.reinstall rootfstype").count(), 1, "{text}");
+            assert_eq!(
+                text.matches("quiet cias.auto cias.reinstall rootfstype")
+                    .count(),
+                1,
+                "{text}"
+            );
         }
     }
 
@@ -201,7 +235,8 @@ mod tests {
         for (loader, _) in LOADERS {
             let text = refusal(loader, "it is not on the list");
             assert!(
-                !text.contains(KERNEL) && (loader == Loader::Pxelinux || text.contains("not on the list")),
+                !text.contains(KERNEL)
+                    && (loader == Loader::Pxelinux || text.contains("not on the list")),
                 "{text}"
             );
         }

@@ -133,12 +133,17 @@ pub struct AllowArgs {
 const SITE: &str = "site";
 
 fn allowed(text: &str) -> Result<String, String> {
-    if text == SITE { Ok(SITE.to_owned()) } else { register::mac(text) }
+    if text == SITE {
+        Ok(SITE.to_owned())
+    } else {
+        register::mac(text)
+    }
 }
 
 fn range(text: &str) -> Result<(Ipv4Addr, Ipv4Addr), String> {
-    let parsed =
-        text.split_once('-').and_then(|(first, last)| Some((first.parse().ok()?, last.parse().ok()?)));
+    let parsed = text
+        .split_once('-')
+        .and_then(|(first, last)| Some((first.parse().ok()?, last.parse().ok()?)));
     parsed
         .filter(|(first, last)| first <= last)
         .ok_or_else(|| format!("found {text:?}, wanted two addresses such as 10.0.0.10-10.0.0.50"))
@@ -148,7 +153,11 @@ fn range(text: &str) -> Result<(Ipv4Addr, Ipv4Addr), String> {
 pub fn pxe(args: &PxeArgs) -> Result<()> {
     match (&args.command, &args.iso, &args.out) {
         (Some(PxeCommand::Serve(given)), ..) => {
-            let (site, allow) = given.allow.iter().cloned().partition::<Vec<_>, _>(|name| name == SITE);
+            let (site, allow) = given
+                .allow
+                .iter()
+                .cloned()
+                .partition::<Vec<_>, _>(|name| name == SITE);
             let request = serve::Request {
                 folder: &given.folder,
                 interface: &given.interface,
@@ -159,17 +168,29 @@ pub fn pxe(args: &PxeArgs) -> Result<()> {
                 dhcp: given.dhcp,
                 without_ipxe: given.without_ipxe.clone(),
                 pxelinux: given.pxelinux.clone(),
-                allow_command: format!("{} pxe allow {}", cli::program(), quote::path(&given.folder)),
+                allow_command: format!(
+                    "{} pxe allow {}",
+                    cli::program(),
+                    quote::path(&given.folder)
+                ),
                 json: given.json,
             };
             serve::serve(&request, &Interrupt::install()?)
         }
-        (Some(PxeCommand::Allow(given)), ..) => {
-            output::text(&serve::let_install(&given.folder, &given.macs, given.reinstall, given.times)?)
-        }
+        (Some(PxeCommand::Allow(given)), ..) => output::text(&serve::let_install(
+            &given.folder,
+            &given.macs,
+            given.reinstall,
+            given.times,
+        )?),
         (None, Some(iso), Some(out)) => {
             let firstboot = args.firstboot.as_deref();
-            let request = folder::Request { iso, out, force: args.force, firstboot };
+            let request = folder::Request {
+                iso,
+                out,
+                force: args.force,
+                firstboot,
+            };
             let folder = folder::make(&request, Progress::new(), &Interrupt::install()?)?;
             if args.json {
                 return output::json(&folder);

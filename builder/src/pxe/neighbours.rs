@@ -23,7 +23,8 @@ pub fn address(runner: &dyn Runner, interface: &str) -> Result<(Ipv4Addr, Ipv4Ad
             known.join(", ")
         )));
     }
-    let shown = runner.run(&Command::new("ip").args(["-4", "-o", "address", "show", "dev", interface]))?;
+    let shown =
+        runner.run(&Command::new("ip").args(["-4", "-o", "address", "show", "dev", interface]))?;
     read_address(&shown.stdout).ok_or_else(|| {
         Class::BadInput.error(format!(
             "{interface} has no IPv4 address, wanted one in the servers' network; `ip address add 10.0.0.1/24 dev {interface}` \
@@ -34,9 +35,17 @@ pub fn address(runner: &dyn Runner, interface: &str) -> Result<(Ipv4Addr, Ipv4Ad
 
 /// Reads what `ip -4 -o address` prints.
 fn read_address(shown: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
-    let (address, bits) = shown.split_once(" inet ")?.1.split_whitespace().next()?.split_once('/')?;
+    let (address, bits) = shown
+        .split_once(" inet ")?
+        .1
+        .split_whitespace()
+        .next()?
+        .split_once('/')?;
     let bits: u32 = bits.parse().ok().filter(|bits| *bits <= 32)?;
-    Some((address.parse().ok()?, Ipv4Addr::from(u32::MAX.checked_shl(32 - bits).unwrap_or_default())))
+    Some((
+        address.parse().ok()?,
+        Ipv4Addr::from(u32::MAX.checked_shl(32 - bits).unwrap_or_default()),
+    ))
 }
 
 /// The MAC address of a client that talks to us, which the kernel has asked the network for. A client
@@ -57,10 +66,15 @@ mod tests {
 
     #[test]
     fn address_and_mask_are_read_as_ip_prints_them() {
-        let shown =
-            "4: lan    inet 10.0.0.254/8 scope global lan\\       valid_lft forever preferred_lft forever\n";
-        assert_eq!(read_address(shown), Some(("10.0.0.254".parse().unwrap(), "255.0.0.0".parse().unwrap())));
-        assert_eq!(read_address(&shown.replace("/8", "/0")).unwrap().1, Ipv4Addr::UNSPECIFIED);
+        let shown = "4: lan    inet 10.0.0.254/8 scope global lan\\       valid_lft forever preferred_lft forever\n";
+        assert_eq!(
+            read_address(shown),
+            Some(("10.0.0.254".parse().unwrap(), "255.0.0.0".parse().unwrap()))
+        );
+        assert_eq!(
+            read_address(&shown.replace("/8", "/0")).unwrap().1,
+            Ipv4Addr::UNSPECIFIED
+        );
         assert_eq!(read_address(""), None);
     }
 

@@ -48,7 +48,10 @@ pub enum Verdict {
 impl Machine {
     /// One that was allowed and has not come yet.
     pub fn allowed() -> Self {
-        Self { left: 1, ..Self::default() }
+        Self {
+            left: 1,
+            ..Self::default()
+        }
     }
 
     /// Lets it begin to install so many `times` more, whatever it did before.
@@ -66,12 +69,12 @@ pub fn judge(machine: Option<&Machine>, looked: bool) -> Verdict {
         Some(machine) if !looked && (!machine.given.is_empty() || machine.installed.is_some()) => {
             Verdict::Look
         }
-        Some(machine) if machine.installed.is_some() => {
-            Verdict::Refuse("this server was installed before, and its disk has that system no more")
-        }
-        Some(machine) if machine.left == 0 => {
-            Verdict::Refuse("this server has begun to install as often as it may, and never got to the end")
-        }
+        Some(machine) if machine.installed.is_some() => Verdict::Refuse(
+            "this server was installed before, and its disk has that system no more",
+        ),
+        Some(machine) if machine.left == 0 => Verdict::Refuse(
+            "this server has begun to install as often as it may, and never got to the end",
+        ),
         Some(_) => Verdict::Install,
     }
 }
@@ -87,7 +90,9 @@ impl Register {
     /// Reads the list.
     pub fn read(&self) -> Result<Machines> {
         let shown = self.path.display();
-        let Some(text) = files::edited(&self.path)? else { return Ok(Machines::new()) };
+        let Some(text) = files::edited(&self.path)? else {
+            return Ok(Machines::new());
+        };
         serde_json::from_str(&text).map_err(|error| {
             Class::BadInput.error(format!(
                 "{shown}: {error}; put it right, or remove it and name the servers with `pxe allow` again"
@@ -102,7 +107,8 @@ impl Register {
         let mut machines = before.clone();
         let done = change(&mut machines);
         if machines != before {
-            let text = serde_json::to_string_pretty(&machines).context("writing the list of servers")?;
+            let text =
+                serde_json::to_string_pretty(&machines).context("writing the list of servers")?;
             files::write(&self.path, text + "\n", 0o600)?;
         }
         Ok(done)
@@ -113,11 +119,14 @@ impl Register {
 pub fn mac(text: &str) -> Result<String, String> {
     let mac = text.trim().to_ascii_lowercase().replace('-', ":");
     let parts: Vec<&str> = mac.split(':').collect();
-    let is_byte = |part: &&str| part.len() == 2 && part.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_byte =
+        |part: &&str| part.len() == 2 && part.bytes().all(|byte| byte.is_ascii_hexdigit());
     if parts.len() == 6 && parts.iter().all(is_byte) {
         return Ok(mac);
     }
-    Err(format!("found {text:?}, wanted a MAC address such as 52:54:00:12:34:56"))
+    Err(format!(
+        "found {text:?}, wanted a MAC address such as 52:54:00:12:34:56"
+    ))
 }
 
 #[cfg(test)]
@@ -125,9 +134,17 @@ mod tests {
     use super::*;
 
     fn machine(left: u8, given: usize, installed: bool) -> Machine {
-        let one = Given { time: "t".into(), address: "a".into() };
+        let one = Given {
+            time: "t".into(),
+            address: "a".into(),
+        };
         let installed = installed.then(|| "t".into());
-        Machine { left, given: vec![one; given], installed, reinstall: false }
+        Machine {
+            left,
+            given: vec![one; given],
+            installed,
+            reinstall: false,
+        }
     }
 
     #[test]
@@ -145,20 +162,31 @@ mod tests {
             let machine = machine(left, given, installed);
             assert_eq!(judge(Some(&machine), false), at_first, "{machine:?}");
             let then = judge(Some(&machine), true);
-            assert_eq!((!refused(then.clone())).then_some(then), after_the_look, "{machine:?}");
+            assert_eq!(
+                (!refused(then.clone())).then_some(then),
+                after_the_look,
+                "{machine:?}"
+            );
         }
     }
 
     #[test]
     fn the_list_survives_and_damage_is_not_written_over() {
         let folder = tempfile::tempdir().unwrap();
-        let register = Register { path: folder.path().join("machines.json") };
-        register.change(|machines| machines.insert("a".into(), Machine::allowed())).unwrap();
+        let register = Register {
+            path: folder.path().join("machines.json"),
+        };
+        register
+            .change(|machines| machines.insert("a".into(), Machine::allowed()))
+            .unwrap();
         assert_eq!(register.read().unwrap()["a"], Machine::allowed());
         std::fs::write(&register.path, "{").unwrap();
         let error = register.change(Machines::clear).unwrap_err();
         assert_eq!(
-            (Class::of(&error), std::fs::read_to_string(&register.path).unwrap()),
+            (
+                Class::of(&error),
+                std::fs::read_to_string(&register.path).unwrap()
+            ),
             (Class::BadInput, "{".into())
         );
     }
@@ -166,7 +194,13 @@ mod tests {
     #[test]
     fn mac_addresses_are_told_from_other_words() {
         assert_eq!(mac("52-54-00-AB-cd-01").unwrap(), "52:54:00:ab:cd:01");
-        for wrong in ["", "52:54:00:ab:cd", "52:54:00:ab:cd:0g", "525400abcd01", "52:54:00:ab:cd:01:02"] {
+        for wrong in [
+            "",
+            "52:54:00:ab:cd",
+            "52:54:00:ab:cd:0g",
+            "525400abcd01",
+            "52:54:00:ab:cd:01:02",
+        ] {
             assert!(mac(wrong).is_err(), "{wrong}");
         }
     }

@@ -86,23 +86,44 @@ pub fn serve(request: &Request, interrupt: &Interrupt) -> Result<()> {
     for loader in [IPXE, PXELINUX, MODULES] {
         if !loader.path().exists() {
             let (path, package) = (loader.path(), loader.2);
-            return Err(Class::MissingTool
-                .error(format!("found no {}; install it with `apt-get install {package}`", path.display())));
+            return Err(Class::MissingTool.error(format!(
+                "found no {}; install it with `apt-get install {package}`",
+                path.display()
+            )));
         }
     }
-    if std::fs::metadata("/proc/self").context("finding out who runs this")?.uid() != 0 {
-        return Err(Class::Failed.error("the ports of DHCP and TFTP are root's; run it with sudo or as root"));
+    if std::fs::metadata("/proc/self")
+        .context("finding out who runs this")?
+        .uid()
+        != 0
+    {
+        return Err(Class::Failed
+            .error("the ports of DHCP and TFTP are root's; run it with sudo or as root"));
     }
     // dnsmasq would not notice that another one answers already.
     let _alone = files::lock(&folder.private("serve.lock"), || {
-        format!("another `pxe serve` works with {}; end that one first", request.folder.display())
+        format!(
+            "another `pxe serve` works with {}; end that one first",
+            request.folder.display()
+        )
     })?;
     let address = neighbours::address(&runner, request.interface)?;
-    let server =
-        if request.port == 80 { address.0.to_string() } else { format!("{}:{}", address.0, request.port) };
-    let register = Register { path: folder.private("machines.json") };
+    let server = if request.port == 80 {
+        address.0.to_string()
+    } else {
+        format!("{}:{}", address.0, request.port)
+    };
+    let register = Register {
+        path: folder.private("machines.json"),
+    };
     let known = allow(&folder, &register, request)?;
-    let files = prepare(&runner, &folder, &register, (address.0, &server), &request.pxelinux)?;
+    let files = prepare(
+        &runner,
+        &folder,
+        &register,
+        (address.0, &server),
+        &request.pxelinux,
+    )?;
     let listener = TcpListener::bind((address.0, request.port)).map_err(|error| {
         Class::Failed.error(format!(
             "the web server can't have port {} of {}: {error}; end what uses it, or choose another with --port",
@@ -126,9 +147,15 @@ pub fn serve(request: &Request, interrupt: &Interrupt) -> Result<()> {
     let mut child = dnsmasq::start(&config, &folder.private("dnsmasq.conf"), move |what| {
         drop(told.send(News::Dnsmasq(what)));
     })?;
-    interrupt.stop().when_asked(move || drop(tell.send(News::Stop)));
-    let window =
-        request.open.map(|time| format!(", and for {} whoever comes", humantime::format_duration(time)));
+    interrupt
+        .stop()
+        .when_asked(move || drop(tell.send(News::Stop)));
+    let window = request.open.map(|time| {
+        format!(
+            ", and for {} whoever comes",
+            humantime::format_duration(time)
+        )
+    });
     say(&format!(
         "serving build {} at {server} on {}. Servers on the list: {known}{}, each needs {} MiB of memory. Ctrl-C ends it.",
         folder.build_id,
@@ -209,7 +236,10 @@ fn prepare(
     let files = folder.path.join(TFTP);
     files::make_folder(&files.join("pxelinux.cfg"), 0o755)?;
     let values = Values {
-        serial: folder.serial.as_ref().and_then(|value| medium::serial(&format!("serial {value}\n"))),
+        serial: folder
+            .serial
+            .as_ref()
+            .and_then(|value| medium::serial(&format!("serial {value}\n"))),
         server: address.to_string(),
         ipxe_file: IPXE.0,
         script: SCRIPT,
@@ -226,7 +256,8 @@ fn prepare(
     guard::write_installed(folder, register)?;
     files::write(&files.join(SCRIPT), menu::first(server), 0o644)?;
     // pxelinux takes its menu from where it came from itself, and this one leads it to the web server.
-    let lead = format!("default net\nprompt 0\nlabel net\nconfig http://{server}/pxelinux.cfg/default\n");
+    let lead =
+        format!("default net\nprompt 0\nlabel net\nconfig http://{server}/pxelinux.cfg/default\n");
     files::write(&files.join("pxelinux.cfg/default"), lead, 0o644)?;
     Ok(files)
 }
@@ -235,14 +266,26 @@ fn prepare(
 /// finished installation is overwritten.
 pub fn let_install(folder: &Path, macs: &[String], reinstall: bool, times: u8) -> Result<String> {
     let folder = Folder::open(folder)?;
-    let register = Register { path: folder.private("machines.json") };
+    let register = Register {
+        path: folder.private("machines.json"),
+    };
     register.change(|machines| {
         for mac in macs {
-            machines.entry(mac.clone()).or_default().allow(reinstall, times);
+            machines
+                .entry(mac.clone())
+                .or_default()
+                .allow(reinstall, times);
         }
     })?;
     files::make_folder(&folder.path.join(TFTP), 0o755)?;
     guard::write_installed(&folder, &register)?;
-    let lost = if reinstall { "; ALL DATA ON THEIR SYSTEM DISKS IS LOST" } else { "" };
-    Ok(format!("{} may install at the next boot from the network{lost}\n", macs.join(", ")))
+    let lost = if reinstall {
+        "; ALL DATA ON THEIR SYSTEM DISKS IS LOST"
+    } else {
+        ""
+    };
+    Ok(format!(
+        "{} may install at the next boot from the network{lost}\n",
+        macs.join(", ")
+    ))
 }

@@ -52,14 +52,24 @@ pub fn now() -> String {
 impl Show {
     /// Lines go to standard output, bars to a terminal.
     pub fn new(json: bool) -> Self {
-        Self { json, bars: std::io::stderr().is_terminal().then(MultiProgress::new) }
+        Self {
+            json,
+            bars: std::io::stderr().is_terminal().then(MultiProgress::new),
+        }
     }
 
     /// Tells what a client does.
     pub fn tell(&self, mac: &str, address: &str, event: Event, detail: &str) {
         let time = now();
         let line = if self.json {
-            serde_json::to_string(&Line { time, mac, address, event, detail }).unwrap_or_default()
+            serde_json::to_string(&Line {
+                time,
+                mac,
+                address,
+                event,
+                detail,
+            })
+            .unwrap_or_default()
         } else {
             format!("{time} {mac} {address} {detail}")
         };
@@ -78,7 +88,9 @@ impl Show {
         let (show, mac, address) = (self.clone(), mac.to_owned(), address.to_owned());
         let bar = self.bars.as_ref().map(|bars| {
             let bar = bars.add(ProgressBar::no_length());
-            if let Ok(style) = ProgressStyle::with_template("{msg} [{bar:30}] {bytes}/{total_bytes} {eta}") {
+            if let Ok(style) =
+                ProgressStyle::with_template("{msg} [{bar:30}] {bytes}/{total_bytes} {eta}")
+            {
                 bar.set_style(style.progress_chars("=> "));
             }
             bar.set_message(mac.clone());
@@ -94,7 +106,12 @@ impl Show {
             let step = percent / STEP * STEP;
             if step > told && (bar.is_none() || step == 100) {
                 told = step;
-                show.tell(&mac, &address, Event::Image, &format!("has {step}% of the image"));
+                show.tell(
+                    &mac,
+                    &address,
+                    Event::Image,
+                    &format!("has {step}% of the image"),
+                );
             }
         }
     }

@@ -13,7 +13,10 @@ pub struct EmbeddedFile {
 
 macro_rules! embedded {
     ($path:literal) => {
-        EmbeddedFile { path: $path, text: include_str!(concat!("../../storage/", $path)) }
+        EmbeddedFile {
+            path: $path,
+            text: include_str!(concat!("../../storage/", $path)),
+        }
     };
 }
 
@@ -152,7 +155,10 @@ const MOOSEFS_PACKAGE: Definition = Definition {
     control: embedded!("debian/cias-moosefs.control"),
     sources: &[ZLIB, FUSE, MOOSEFS],
     maintainer_scripts: &[("postinst", embedded!("debian/cias-moosefs.postinst"))],
-    installed_scripts: &[("/usr/lib/cias-moosefs/python", embedded!("debian/cias-moosefs.python"))],
+    installed_scripts: &[(
+        "/usr/lib/cias-moosefs/python",
+        embedded!("debian/cias-moosefs.python"),
+    )],
 };
 
 const KEEPALIVED_PACKAGE: Definition = Definition {
@@ -162,7 +168,10 @@ const KEEPALIVED_PACKAGE: Definition = Definition {
         ("postinst", embedded!("debian/cias-keepalived.postinst")),
         ("postrm", embedded!("debian/cias-keepalived.postrm")),
     ],
-    installed_scripts: &[("/etc/init.d/keepalived", embedded!("debian/cias-keepalived.init"))],
+    installed_scripts: &[(
+        "/etc/init.d/keepalived",
+        embedded!("debian/cias-keepalived.init"),
+    )],
 };
 
 const IPTABLES_PACKAGE: Definition = Definition {
@@ -197,7 +206,9 @@ impl ShippedPackage {
 
     fn control_field(self, name: &str) -> &'static str {
         let mut lines = self.definition().control.text.lines();
-        lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap_or_default()
+        lines
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+            .unwrap_or_default()
     }
 
     /// The name under which dpkg knows it.
@@ -207,14 +218,22 @@ impl ShippedPackage {
 
     /// The name of its file.
     pub fn file_name(self) -> String {
-        format!("{}_{}_amd64.deb", self.name(), self.control_field("Version"))
+        format!(
+            "{}_{}_amd64.deb",
+            self.name(),
+            self.control_field("Version")
+        )
     }
 
     /// A checksum of all that the package is made from. A stored package with another one is outdated.
     pub fn recipe_id(self) -> String {
         let definition = self.definition();
-        let mut parts =
-            vec![include_str!("pack.rs"), COMMON_RECIPE.text, SOURCE_README.text, definition.control.text];
+        let mut parts = vec![
+            include_str!("pack.rs"),
+            COMMON_RECIPE.text,
+            SOURCE_README.text,
+            definition.control.text,
+        ];
 
         for source in definition.sources {
             parts.extend(source.archives().map(|archive| archive.sha256));
@@ -222,7 +241,11 @@ impl ShippedPackage {
             parts.extend(source.licence_files);
             parts.push(source.recipe.text);
         }
-        for (name, script) in definition.maintainer_scripts.iter().chain(definition.installed_scripts) {
+        for (name, script) in definition
+            .maintainer_scripts
+            .iter()
+            .chain(definition.installed_scripts)
+        {
             parts.extend([name, script.text]);
         }
 
@@ -246,13 +269,22 @@ mod tests {
             .map(|entry| entry.path().display().to_string().replace(directory, ""))
             .collect();
 
-        let sources = ShippedPackage::ALL.iter().flat_map(|package| package.definition().sources);
+        let sources = ShippedPackage::ALL
+            .iter()
+            .flat_map(|package| package.definition().sources);
         let applied: Vec<&EmbeddedFile> = sources.flat_map(|source| source.patches).collect();
 
-        assert_eq!(on_disk, applied.iter().map(|patch| patch.path.to_owned()).collect());
+        assert_eq!(
+            on_disk,
+            applied.iter().map(|patch| patch.path.to_owned()).collect()
+        );
         for patch in applied {
             let explanation = patch.text.split("\n--- ").next().unwrap();
-            assert!(explanation.lines().count() >= 3, "{} does not say why it is needed", patch.path);
+            assert!(
+                explanation.lines().count() >= 3,
+                "{} does not say why it is needed",
+                patch.path
+            );
         }
     }
 
@@ -260,8 +292,17 @@ mod tests {
     fn a_package_has_the_version_of_its_source() {
         for package in ShippedPackage::ALL {
             let (upstream_version, _) = package.control_field("Version").split_once('-').unwrap();
-            let archive = package.definition().sources.last().unwrap().upstream.file_name();
-            assert!(archive.contains(&format!("_{upstream_version}.orig.")), "{archive}");
+            let archive = package
+                .definition()
+                .sources
+                .last()
+                .unwrap()
+                .upstream
+                .file_name();
+            assert!(
+                archive.contains(&format!("_{upstream_version}.orig.")),
+                "{archive}"
+            );
         }
     }
 }

@@ -32,7 +32,9 @@ const COMPILE_TIMEOUT: Duration = Duration::from_hours(2);
 
 /// Fails with the packages to install if this host cannot compile the programs.
 pub fn require_tools() -> Result<()> {
-    let missing = BUILD_DEPENDENCIES.iter().filter(|(path, _)| !Path::new(path).exists());
+    let missing = BUILD_DEPENDENCIES
+        .iter()
+        .filter(|(path, _)| !Path::new(path).exists());
     let packages: Vec<&str> = missing.map(|(_, package)| *package).collect();
     if packages.is_empty() {
         return Ok(());
@@ -47,13 +49,20 @@ pub fn require_tools() -> Result<()> {
 
 /// Compiles `source` in `work`/NAME from its archives in `archives`. Programs end up in `work`/installed.
 /// If the recipe fails, its output is kept in `log`.
-pub fn compile(runner: &dyn Runner, source: &Source, archives: &Path, work: &Path, log: &Path) -> Result<()> {
+pub fn compile(
+    runner: &dyn Runner,
+    source: &Source,
+    archives: &Path,
+    work: &Path,
+    log: &Path,
+) -> Result<()> {
     let tree = work.join(source.name);
     std::fs::create_dir(&tree).with_context(|| format!("creating {}", tree.display()))?;
 
     let unpack = |file_name: &str, options: &[&str]| {
         let archive = archives.join(file_name).display().to_string();
-        let call = in_directory(&tree, "tar").args(["--extract", "--no-same-owner", "--file", &archive]);
+        let call =
+            in_directory(&tree, "tar").args(["--extract", "--no-same-owner", "--file", &archive]);
         runner.run(&call.args(options.iter().copied()))
     };
     unpack(source.upstream.file_name(), &["--strip-components=1"])?;
@@ -63,9 +72,18 @@ pub fn compile(runner: &dyn Runner, source: &Source, archives: &Path, work: &Pat
         unpack(debian.file_name(), &[])?;
         patches = debian_patches(&tree.join("debian/patches"))?;
     }
-    patches.extend(source.patches.iter().map(|patch| patch.text.as_bytes().to_vec()));
+    patches.extend(
+        source
+            .patches
+            .iter()
+            .map(|patch| patch.text.as_bytes().to_vec()),
+    );
     for patch in patches {
-        runner.run(&in_directory(&tree, "patch").args(["--batch", "--strip=1"]).stdin(patch))?;
+        runner.run(
+            &in_directory(&tree, "patch")
+                .args(["--batch", "--strip=1"])
+                .stdin(patch),
+        )?;
     }
 
     place(work, COMMON_RECIPE)?;
@@ -93,7 +111,13 @@ fn in_directory(directory: &Path, program: &str) -> Command {
             "TZ=UTC",
             &format!("SOURCE_DATE_EPOCH={EPOCH}"),
         ])
-        .args(["sh", "-c", r#"umask 022 && cd "$0" && exec "$@""#, &directory.display().to_string(), program])
+        .args([
+            "sh",
+            "-c",
+            r#"umask 022 && cd "$0" && exec "$@""#,
+            &directory.display().to_string(),
+            program,
+        ])
 }
 
 /// The patches that the file `series` in `directory` lists, in its order.
@@ -104,7 +128,11 @@ fn debian_patches(directory: &Path) -> Result<Vec<Vec<u8>>> {
     };
 
     let series = String::from_utf8(read("series")?)?;
-    series.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(read).collect()
+    series
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .map(read)
+        .collect()
 }
 
 fn place(work: &Path, file: EmbeddedFile) -> Result<()> {

@@ -82,13 +82,19 @@ fn download(runner: &dyn Runner, url: &str, directory: &Path) -> Result<Vec<u8>>
 fn mirror_of_host(runner: &dyn Runner) -> Result<String> {
     let repositories = |options: &[&str]| {
         let call = Command::new("apt-get").args(["indextargets", "--format", "$(REPO_URI)"]);
-        runner.run(&call.args(options.iter().copied())).map(|output| output.stdout).unwrap_or_default()
+        runner
+            .run(&call.args(options.iter().copied()))
+            .map(|output| output.stdout)
+            .unwrap_or_default()
     };
 
     // apt knows the label of a repository only after `apt-get update`. Before that, its address has to tell.
     let labelled = repositories(&["Origin: Debian", "Label: Debian"]);
     let all = repositories(&["--no-release-info"]);
-    let mirror = labelled.lines().next().or_else(|| all.lines().find(|url| url.ends_with("/debian/")));
+    let mirror = labelled
+        .lines()
+        .next()
+        .or_else(|| all.lines().find(|url| url.ends_with("/debian/")));
 
     mirror.map(str::to_owned).ok_or_else(|| {
         Class::Usage.error(

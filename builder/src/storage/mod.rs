@@ -49,7 +49,8 @@ pub struct StorageArgs {
 /// `cias-builder packages storage`: writes all shipped packages into a directory.
 pub fn write_packages(args: &StorageArgs) -> Result<()> {
     let packages = obtain(&ShippedPackage::ALL, &args.mirror, &Interrupt::install()?)?;
-    std::fs::create_dir_all(&args.out).with_context(|| format!("creating {}", args.out.display()))?;
+    std::fs::create_dir_all(&args.out)
+        .with_context(|| format!("creating {}", args.out.display()))?;
 
     let mut written = Vec::new();
     for (file_name, bytes) in packages {

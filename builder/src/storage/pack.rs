@@ -23,7 +23,9 @@ pub fn pack(shipped: ShippedPackage, work: &Path, archives: &Path) -> Result<Vec
     let definition = shipped.definition();
     let mut package = Package::new(EPOCH, &[]);
     package.control = control_fields(definition.control.text);
-    package.control.push((RECIPE_FIELD.to_owned(), shipped.recipe_id()));
+    package
+        .control
+        .push((RECIPE_FIELD.to_owned(), shipped.recipe_id()));
 
     add_tree(&mut package, &work.join("installed"), "")?;
     for (path, script) in definition.installed_scripts {
@@ -37,7 +39,11 @@ pub fn pack(shipped: ShippedPackage, work: &Path, archives: &Path) -> Result<Vec
     }
 
     let documents = format!("/usr/share/doc/{}", shipped.name());
-    package.add(&format!("{documents}/copyright"), 0o644, Content::Bytes(licences(shipped, work)?));
+    package.add(
+        &format!("{documents}/copyright"),
+        0o644,
+        Content::Bytes(licences(shipped, work)?),
+    );
 
     let mut recipes: Vec<EmbeddedFile> = vec![SOURCE_README, COMMON_RECIPE];
     for source in definition.sources {
@@ -45,11 +51,19 @@ pub fn pack(shipped: ShippedPackage, work: &Path, archives: &Path) -> Result<Vec
         recipes.extend(source.patches);
         for archive in source.archives() {
             let name = archive.file_name();
-            package.add(&format!("{documents}/source/{name}"), 0o644, Content::File(archives.join(name)));
+            package.add(
+                &format!("{documents}/source/{name}"),
+                0o644,
+                Content::File(archives.join(name)),
+            );
         }
     }
     for file in recipes {
-        package.add(&format!("{documents}/source/{}", file.path), 0o644, Content::Bytes(file.text.into()));
+        package.add(
+            &format!("{documents}/source/{}", file.path),
+            0o644,
+            Content::Bytes(file.text.into()),
+        );
     }
 
     package.write()
@@ -57,7 +71,10 @@ pub fn pack(shipped: ShippedPackage, work: &Path, archives: &Path) -> Result<Vec
 
 /// Adds all that is in `directory` to the package, below `prefix`.
 fn add_tree(package: &mut Package, directory: &Path, prefix: &str) -> Result<()> {
-    for entry in directory.read_dir().with_context(|| format!("listing {}", directory.display()))? {
+    for entry in directory
+        .read_dir()
+        .with_context(|| format!("listing {}", directory.display()))?
+    {
         let entry = entry?;
         let metadata = entry.metadata()?;
         let path = format!("{prefix}/{}", entry.file_name().to_string_lossy());
@@ -70,7 +87,11 @@ fn add_tree(package: &mut Package, directory: &Path, prefix: &str) -> Result<()>
             package.add(&path, 0o777, Content::Link(target.display().to_string()));
         } else {
             let is_executable = metadata.permissions().mode() & 0o100 != 0;
-            package.add(&path, if is_executable { 0o755 } else { 0o644 }, Content::File(entry.path()));
+            package.add(
+                &path,
+                if is_executable { 0o755 } else { 0o644 },
+                Content::File(entry.path()),
+            );
         }
     }
     Ok(())
@@ -81,7 +102,12 @@ fn licences(shipped: ShippedPackage, work: &Path) -> Result<Vec<u8>> {
     let mut files = Vec::new();
     for source in shipped.definition().sources {
         let tree = work.join(source.name);
-        files.extend(source.licence_files.iter().map(|name| (source.name, tree.join(name))));
+        files.extend(
+            source
+                .licence_files
+                .iter()
+                .map(|name| (source.name, tree.join(name))),
+        );
     }
     files.push(("musl", MUSL_LICENCE.into()));
 

@@ -36,7 +36,8 @@ impl Selection {
     /// The selection for `image` with the user's packages `given`.
     pub fn for_image(image: &Image, given: &[Found], without: &[Without]) -> Result<Self> {
         let system = System::read(image)?;
-        let mut names: BTreeSet<String> = system.installed().into_keys().map(str::to_owned).collect();
+        let mut names: BTreeSet<String> =
+            system.installed().into_keys().map(str::to_owned).collect();
         names.extend(names_of(given)?);
         Self::new(names, without)
     }
@@ -51,16 +52,23 @@ impl Selection {
     /// The selection where the packages `present` are installed anyway.
     fn new(present: BTreeSet<String>, without: &[Without]) -> Result<Self> {
         require_complete_moosefs(&present)?;
-        let mut selection = Self { shipped: Vec::new(), installed: present };
+        let mut selection = Self {
+            shipped: Vec::new(),
+            installed: present,
+        };
 
         if !selection.has_keepalived() && !without.contains(&Without::Keepalived) {
             selection.add(ShippedPackage::Keepalived);
         }
         // Nodes reach the metadata server at the virtual IP address, so MooseFS is of no use without keepalived.
-        if selection.has_keepalived() && !selection.has_moosefs() && !without.contains(&Without::Moosefs) {
+        if selection.has_keepalived()
+            && !selection.has_moosefs()
+            && !without.contains(&Without::Moosefs)
+        {
             selection.add(ShippedPackage::MooseFs);
         }
-        if selection.has_moosefs() && !selection.has("iptables") && !selection.has("cias-iptables") {
+        if selection.has_moosefs() && !selection.has("iptables") && !selection.has("cias-iptables")
+        {
             selection.add(ShippedPackage::Iptables);
         }
         Ok(selection)
@@ -135,8 +143,14 @@ fn is_moosefs(package: &str) -> bool {
 
 /// Refuses what every node would refuse after its installation: a part of `MooseFS`, or two versions of it.
 fn require_complete_moosefs(present: &BTreeSet<String>) -> Result<()> {
-    let found: Vec<&str> = present.iter().map(String::as_str).filter(|name| is_moosefs(name)).collect();
-    let Some(first) = found.first() else { return Ok(()) };
+    let found: Vec<&str> = present
+        .iter()
+        .map(String::as_str)
+        .filter(|name| is_moosefs(name))
+        .collect();
+    let Some(first) = found.first() else {
+        return Ok(());
+    };
 
     // The packages of one version begin with the same word: `mfs`, `moosefs` or `cias`.
     let family = |package: &str| package.split('-').next().unwrap_or_default().to_owned();
@@ -147,9 +161,13 @@ fn require_complete_moosefs(present: &BTreeSet<String>) -> Result<()> {
         )));
     }
 
-    let needed = dialect::ALL.iter().flat_map(|dialect| dialect.packages()).copied();
-    let missing: Vec<&str> =
-        needed.filter(|name| family(name) == family(first) && !found.contains(name)).collect();
+    let needed = dialect::ALL
+        .iter()
+        .flat_map(|dialect| dialect.packages())
+        .copied();
+    let missing: Vec<&str> = needed
+        .filter(|name| family(name) == family(first) && !found.contains(name))
+        .collect();
     if missing.is_empty() {
         return Ok(());
     }
@@ -170,7 +188,10 @@ mod tests {
         "mfs-common mfs-master mfs-metalogger mfs-chunkserver mfs-client mfs-cgi mfs-cgiserv";
 
     fn select(present: &str, without: &[Without]) -> Result<Selection> {
-        Selection::new(present.split_whitespace().map(str::to_owned).collect(), without)
+        Selection::new(
+            present.split_whitespace().map(str::to_owned).collect(),
+            without,
+        )
     }
 
     #[test]
@@ -181,13 +202,38 @@ mod tests {
             ("python", &[], &[Keepalived, MooseFs, Iptables], ""),
             ("iptables", &[], &[Keepalived, MooseFs], "no Python"),
             ("python iptables keepalived", &[], &[MooseFs], ""),
-            ("python cias-iptables cias-keepalived cias-moosefs", &[], &[], ""),
+            (
+                "python cias-iptables cias-keepalived cias-moosefs",
+                &[],
+                &[],
+                "",
+            ),
             (&own_moosefs, &[], &[Keepalived], ""),
             (&own_moosefs, &[Without::Moosefs], &[Keepalived], ""),
-            (&own_moosefs, &[Without::Keepalived], &[], "MooseFS will not be mounted"),
-            ("python", &[Without::Moosefs], &[Keepalived], "without MooseFS"),
-            ("python keepalived", &[Without::Moosefs], &[], "without MooseFS"),
-            ("python", &[Without::Keepalived], &[], "without keepalived and MooseFS"),
+            (
+                &own_moosefs,
+                &[Without::Keepalived],
+                &[],
+                "MooseFS will not be mounted",
+            ),
+            (
+                "python",
+                &[Without::Moosefs],
+                &[Keepalived],
+                "without MooseFS",
+            ),
+            (
+                "python keepalived",
+                &[Without::Moosefs],
+                &[],
+                "without MooseFS",
+            ),
+            (
+                "python",
+                &[Without::Keepalived],
+                &[],
+                "without keepalived and MooseFS",
+            ),
         ] {
             let selection = select(present, without).unwrap();
             assert_eq!(selection.shipped, shipped, "{present} {without:?}");

@@ -21,7 +21,8 @@ pub fn obtain(
 ) -> Result<Vec<(String, Vec<u8>)>> {
     let mut obtained = Vec::new();
     for &package in packages {
-        let installed = installed_directory().and_then(|directory| read_current(package, &directory));
+        let installed =
+            installed_directory().and_then(|directory| read_current(package, &directory));
         let bytes = match installed {
             Some(bytes) => bytes,
             None => cached_or_new(package, mirror, interrupt)?,
@@ -45,7 +46,11 @@ fn read_current(package: ShippedPackage, directory: &Path) -> Option<Vec<u8>> {
     (control.field(pack::RECIPE_FIELD) == package.recipe_id()).then_some(bytes)
 }
 
-fn cached_or_new(package: ShippedPackage, mirror: &MirrorArgs, interrupt: &Interrupt) -> Result<Vec<u8>> {
+fn cached_or_new(
+    package: ShippedPackage,
+    mirror: &MirrorArgs,
+    interrupt: &Interrupt,
+) -> Result<Vec<u8>> {
     let cache = user_cache(|name| std::env::var_os(name)).map(|cache| cache.join("storage")).ok_or_else(|| {
         Class::Usage.error(format!(
             "found neither XDG_CACHE_HOME nor HOME, wanted a directory in which {} is compiled and kept: set one of them",
@@ -58,7 +63,8 @@ fn cached_or_new(package: ShippedPackage, mirror: &MirrorArgs, interrupt: &Inter
     }
 
     compile::require_tools()?;
-    std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
+    std::fs::create_dir_all(&directory)
+        .with_context(|| format!("creating {}", directory.display()))?;
 
     // Another build may be making the same package. It is there once that build releases the lock.
     let _lock = interrupt.at_once(|| files::lock_in_turn(&directory.join("lock")))?;
@@ -82,10 +88,14 @@ fn make(
 ) -> Result<Vec<u8>> {
     let runner = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
     let (name, sources) = (package.name(), package.definition().sources);
-    eprintln!("{name}: compiling it from Debian's sources, once; it is kept in {}", cache.display());
+    eprintln!(
+        "{name}: compiling it from Debian's sources, once; it is kept in {}",
+        cache.display()
+    );
 
     let archives = cache.join("sources");
-    std::fs::create_dir_all(&archives).with_context(|| format!("creating {}", archives.display()))?;
+    std::fs::create_dir_all(&archives)
+        .with_context(|| format!("creating {}", archives.display()))?;
     for archive in sources.iter().flat_map(super::catalog::Source::archives) {
         download::fetch(&runner, archive, mirror, &archives)?;
     }
@@ -95,7 +105,12 @@ fn make(
     let work = work.context("creating a directory to compile in; set TMPDIR")?;
     for (index, source) in sources.iter().enumerate() {
         let started = Instant::now();
-        eprintln!("{name}: compiling {} ({} of {})", source.name, index + 1, sources.len());
+        eprintln!(
+            "{name}: compiling {} ({} of {})",
+            source.name,
+            index + 1,
+            sources.len()
+        );
         compile::compile(
             &runner,
             source,
@@ -103,7 +118,11 @@ fn make(
             work.path(),
             &cache.join(format!("{}.log", source.name)),
         )?;
-        eprintln!("{name}: compiled {} in {} s", source.name, started.elapsed().as_secs());
+        eprintln!(
+            "{name}: compiled {} in {} s",
+            source.name,
+            started.elapsed().as_secs()
+        );
     }
 
     pack::pack(package, work.path(), &archives)

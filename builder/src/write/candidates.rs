@@ -53,30 +53,52 @@ impl Candidates {
     /// Looks at all disks, and at the loop device `also`, which counts as one if it is named.
     pub fn look(runner: &dyn Runner, iso: &Iso, also: Option<String>) -> Result<Self> {
         let root = Sysroot::default();
-        let source = Source { also: also.into_iter().collect(), ..Source::machine(runner) };
+        let source = Source {
+            also: also.into_iter().collect(),
+            ..Source::machine(runner)
+        };
         let judged = source.disks()?.into_iter().map(|disk| {
             let kind = judge::kind(&root, &disk);
             let refused = judge::reason(&root, &disk, iso);
-            Candidate { disk, kind, refused }
+            Candidate {
+                disk,
+                kind,
+                refused,
+            }
         });
         Ok(Self(judged.collect()))
     }
 
     /// The disk that `device` names, if it may be overwritten. One that is no stick and no card must be
     /// named again as `fixed`.
-    pub fn choose(runner: &dyn Runner, iso: &Iso, device: &Path, fixed: Option<&Path>) -> Result<Candidate> {
+    pub fn choose(
+        runner: &dyn Runner,
+        iso: &Iso,
+        device: &Path,
+        fixed: Option<&Path>,
+    ) -> Result<Candidate> {
         let shown = device.display();
-        let listed = format!("`{} write {}` lists the disks", program(), quote::path(&iso.path));
-        let number =
-            number(device).map_err(|what| Class::BadInput.error(format!("{shown} {what}; {listed}")))?;
+        let listed = format!(
+            "`{} write {}` lists the disks",
+            program(),
+            quote::path(&iso.path)
+        );
+        let number = number(device)
+            .map_err(|what| Class::BadInput.error(format!("{shown} {what}; {listed}")))?;
         let whole = whole(&number);
-        let is_partition = whole.as_ref().is_some_and(|(_, is_partition)| *is_partition);
+        let is_partition = whole
+            .as_ref()
+            .is_some_and(|(_, is_partition)| *is_partition);
         let name = whole.map(|(name, _)| name).unwrap_or_default();
         let also = name.starts_with("loop").then(|| name.clone());
         let Self(found) = Self::look(runner, iso, also)?;
-        let found = found.into_iter().find(|found| found.disk.name == name.replace('!', "/"));
+        let found = found
+            .into_iter()
+            .find(|found| found.disk.name == name.replace('!', "/"));
         let found = found.ok_or_else(|| {
-            Class::Refused.error(format!("{shown} is neither a stick nor a card nor a disk; {listed}"))
+            Class::Refused.error(format!(
+                "{shown} is neither a stick nor a card nor a disk; {listed}"
+            ))
         })?;
         if is_partition {
             return Err(Class::Refused.error(format!(
@@ -87,15 +109,18 @@ impl Candidates {
         let again = fixed.map(|path| self::number(path).is_ok_and(|again| again == number));
         let why = match again {
             Some(false) => {
-                let text =
-                    format!("--fixed-disk names another disk than {shown}; name the same, or leave it out");
+                let text = format!(
+                    "--fixed-disk names another disk than {shown}; name the same, or leave it out"
+                );
                 return Err(Class::Usage.error(text));
             }
             Some(true) => found.refused.clone(),
             None => found.why_not(),
         };
         match why {
-            Some(why) => Err(Class::Refused.error(format!("{}: refused, {why}", found.disk.describe()))),
+            Some(why) => {
+                Err(Class::Refused.error(format!("{}: refused, {why}", found.disk.describe())))
+            }
             None => Ok(found),
         }
     }
@@ -113,12 +138,18 @@ impl Candidates {
         };
         let none = "No USB stick or SD card can be written. Put one in, and run this again.\n";
         let is_free = self.0.iter().any(|found| found.why_not().is_none());
-        self.0.iter().map(line).chain((!is_free).then(|| none.to_owned())).collect()
+        self.0
+            .iter()
+            .map(line)
+            .chain((!is_free).then(|| none.to_owned()))
+            .collect()
     }
 
     /// The list for a program.
     pub fn list(&self) -> List<'_> {
-        List { disks: self.0.iter().map(Candidate::listed).collect() }
+        List {
+            disks: self.0.iter().map(Candidate::listed).collect(),
+        }
     }
 }
 
@@ -144,20 +175,32 @@ impl Candidate {
     fn why_not(&self) -> Option<String> {
         let twice = || {
             let again = quote::path(&self.disk.path);
-            format!("it is neither a USB stick nor an SD card; `--fixed-disk {again}` takes it all the same")
+            format!(
+                "it is neither a USB stick nor an SD card; `--fixed-disk {again}` takes it all the same"
+            )
         };
-        self.refused.clone().or_else(|| (!self.is_portable()).then(twice))
+        self.refused
+            .clone()
+            .or_else(|| (!self.is_portable()).then(twice))
     }
 
     /// What is on it, a line each.
     fn content(&self) -> String {
         let holds = holds(&self.disk);
-        if holds.is_empty() { "  nothing\n".into() } else { format!("  {}\n", holds.join("\n  ")) }
+        if holds.is_empty() {
+            "  nothing\n".into()
+        } else {
+            format!("  {}\n", holds.join("\n  "))
+        }
     }
 
     /// What is lost if it is overwritten.
     pub fn loss(&self) -> String {
-        format!("{}: ALL DATA ON IT IS LOST.\n{}", self.disk.describe(), self.content())
+        format!(
+            "{}: ALL DATA ON IT IS LOST.\n{}",
+            self.disk.describe(),
+            self.content()
+        )
     }
 }
 
@@ -175,7 +218,11 @@ fn holds(disk: &Disk) -> Vec<String> {
         if inside.is_empty() {
             inside.push_str("blank");
         }
-        holds.push(format!("{}, {}: {inside}", part.path.display(), human(part.size)));
+        holds.push(format!(
+            "{}, {}: {inside}",
+            part.path.display(),
+            human(part.size)
+        ));
     }
     holds
 }
@@ -194,8 +241,15 @@ fn number(path: &Path) -> Result<String, String> {
 fn whole(number: &str) -> Option<(String, bool)> {
     let place = std::fs::canonicalize(format!("/sys/dev/block/{number}")).ok()?;
     let is_partition = place.join("partition").exists();
-    let disk = if is_partition { place.parent()? } else { &place };
-    Some((disk.file_name()?.to_string_lossy().into_owned(), is_partition))
+    let disk = if is_partition {
+        place.parent()?
+    } else {
+        &place
+    };
+    Some((
+        disk.file_name()?.to_string_lossy().into_owned(),
+        is_partition,
+    ))
 }
 
 /// A device's number as the kernel writes it.

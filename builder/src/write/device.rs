@@ -22,7 +22,11 @@ pub fn hold(disk: &Candidate) -> Result<File> {
     let shown = disk.disk.path.display();
     let flags = (OFlags::EXCL | OFlags::DIRECT).bits();
     let flags = i32::try_from(flags).context("opening a disk")?;
-    let opened = File::options().read(true).write(true).custom_flags(flags).open(&disk.disk.path);
+    let opened = File::options()
+        .read(true)
+        .write(true)
+        .custom_flags(flags)
+        .open(&disk.disk.path);
     opened.map_err(|error| match error.kind() {
         ErrorKind::ResourceBusy => Class::Refused.error(format!(
             "{shown} is in use, perhaps by a container or as a part of a ZFS pool; end that first, nothing was written"
@@ -41,7 +45,9 @@ pub fn is_same(held: &File, disk: &Candidate) -> Result<()> {
         return Ok(());
     }
     let shown = disk.disk.path.display();
-    Err(Class::Refused.error(format!("{shown} was exchanged meanwhile: nothing was written; run this again")))
+    Err(Class::Refused.error(format!(
+        "{shown} was exchanged meanwhile: nothing was written; run this again"
+    )))
 }
 
 /// Has the kernel read the partition table of a disk that nobody holds any more. Returns what a user
@@ -63,6 +69,7 @@ pub fn read_table(runner: &dyn Runner, disk: &Candidate) -> Option<String> {
     }
     // A loop device may have no partitions at all, and then refuses to read any.
     let has_old = !disk.disk.partitions.is_empty();
-    has_old
-        .then(|| format!("this machine still shows the old partitions of {path}, until it is put in again"))
+    has_old.then(|| {
+        format!("this machine still shows the old partitions of {path}, until it is put in again")
+    })
 }

@@ -31,7 +31,11 @@ impl Iso {
             )));
         }
         let is_ours = image.get(manifest::PATH).is_some();
-        Ok(Self { path: path.to_owned(), source: image.source(), is_ours })
+        Ok(Self {
+            path: path.to_owned(),
+            source: image.source(),
+            is_ours,
+        })
     }
 
     /// Its length.
@@ -46,8 +50,7 @@ impl Iso {
 
     /// What its user should know of it.
     pub fn note(&self) -> Option<String> {
-        let what =
-            "was not made by `build`: a server that starts from it installs nothing by itself, but asks";
+        let what = "was not made by `build`: a server that starts from it installs nothing by itself, but asks";
         (!self.is_ours).then(|| format!("{} {what}", self.shown()))
     }
 }

@@ -75,7 +75,11 @@ pub fn write(args: &WriteArgs) -> Result<()> {
     let iso = interrupt.at_once(|| Iso::open(&args.iso))?;
     let Some(device) = &args.device else {
         let found = interrupt.at_once(|| Candidates::look(&host, &iso, None))?;
-        return if args.json { output::json(&found.list()) } else { output::text(&found.text(&iso)) };
+        return if args.json {
+            output::json(&found.list())
+        } else {
+            output::text(&found.text(&iso))
+        };
     };
     let choose = || Candidates::choose(&host, &iso, device, args.fixed_disk.as_deref());
     let chosen = interrupt.at_once(choose)?;
@@ -92,7 +96,13 @@ pub fn write(args: &WriteArgs) -> Result<()> {
         interrupt.at_once(|| agreed(&iso))?;
     }
     let target = (chosen.disk.path.as_path(), chosen.disk.size);
-    transfer::transfer(&held, target, iso.source.as_ref(), Progress::new(), &interrupt)?;
+    transfer::transfer(
+        &held,
+        target,
+        iso.source.as_ref(),
+        Progress::new(),
+        &interrupt,
+    )?;
     drop(held);
     if let Some(warning) = device::read_table(&host, &chosen) {
         eprintln!("note: {warning}");
@@ -101,9 +111,20 @@ pub fn write(args: &WriteArgs) -> Result<()> {
     let (path, bytes) = (chosen.disk.path.clone(), iso.bytes());
     if args.json {
         let (model, serial) = (chosen.disk.model.clone(), chosen.disk.serial.clone());
-        return output::json(&Report { iso: iso.shown(), device: path, bytes, model, serial, warnings });
+        return output::json(&Report {
+            iso: iso.shown(),
+            device: path,
+            bytes,
+            model,
+            serial,
+            warnings,
+        });
     }
-    let next = if chosen.is_portable() { "You can pull it out." } else { "Start a server from it." };
+    let next = if chosen.is_portable() {
+        "You can pull it out."
+    } else {
+        "Start a server from it."
+    };
     output::text(&format!(
         "{}: {bytes} bytes of {} written and compared. {next}\n",
         path.display(),
@@ -115,12 +136,16 @@ pub fn write(args: &WriteArgs) -> Result<()> {
 fn agreed(iso: &Iso) -> Result<()> {
     let refused = |what: &str| Class::Refused.error(format!("{what}: nothing was written"));
     if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
-        return Err(refused("there is no terminal to ask at, and --yes was not given"));
+        return Err(refused(
+            "there is no terminal to ask at, and --yes was not given",
+        ));
     }
     eprint!("Write {} to it? (yes/no) ", iso.shown());
     std::io::stderr().flush().context("asking")?;
     let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).context("reading the answer")?;
+    std::io::stdin()
+        .read_line(&mut answer)
+        .context("reading the answer")?;
     match answer.trim() {
         "yes" | "y" => Ok(()),
         _ => Err(refused("the answer was not yes")),
@@ -129,5 +154,10 @@ fn agreed(iso: &Iso) -> Result<()> {
 
 /// The command that writes `iso` to `device`, as a user of this program would type it.
 fn command(iso: &Iso, device: &Path) -> String {
-    format!("{} write {} {}", program(), quote::path(&iso.path), quote::path(device))
+    format!(
+        "{} write {} {}",
+        program(),
+        quote::path(&iso.path),
+        quote::path(device)
+    )
 }

@@ -49,8 +49,17 @@ pub fn transfer(
     progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<()> {
-    let sector = rustix::fs::ioctl_blksszget(disk).context("asking for the size of the disk's sectors")?;
-    Transfer { disk, name, size, sector: sector.into(), iso, interrupt }.run(progress)
+    let sector =
+        rustix::fs::ioctl_blksszget(disk).context("asking for the size of the disk's sectors")?;
+    Transfer {
+        disk,
+        name,
+        size,
+        sector: sector.into(),
+        iso,
+        interrupt,
+    }
+    .run(progress)
 }
 
 /// What is written where. All numbers are bytes.
@@ -68,7 +77,10 @@ impl<M: Medium> Transfer<'_, M> {
         self.interrupt.check()?;
         let mut phase = progress.phase("write", self.iso.size());
         let sums = self.write(&mut phase).map_err(|error| {
-            self.stopped(error, "is half written, so that no server starts from it, and its old data is lost")
+            self.stopped(
+                error,
+                "is half written, so that no server starts from it, and its old data is lost",
+            )
         })?;
         phase.done();
         let mut phase = progress.phase("compare", self.iso.size());
@@ -83,7 +95,10 @@ impl<M: Medium> Transfer<'_, M> {
         if Class::of(&error) != Class::Interrupted {
             return error;
         }
-        Class::Interrupted.error(format!("interrupted: {} {is}; write it again", self.name.display()))
+        Class::Interrupted.error(format!(
+            "interrupted: {} {is}; write it again",
+            self.name.display()
+        ))
     }
 
     /// Writes everything; returns a sum of each piece.
@@ -105,7 +120,12 @@ impl<M: Medium> Transfer<'_, M> {
             let length = PIECE.min(self.iso.size() - at);
             self.iso
                 .fill(&mut bytes[..usize::try_from(length)?], at)
-                .with_context(|| format!("reading the ISO, and {} is half written", self.name.display()))?;
+                .with_context(|| {
+                    format!(
+                        "reading the ISO, and {} is half written",
+                        self.name.display()
+                    )
+                })?;
             sums[index] = crc32fast::hash(bytes);
             self.put(bytes, at)?;
             phase.add(length);
@@ -128,7 +148,11 @@ impl<M: Medium> Transfer<'_, M> {
             at += PIECE;
         }
         let (end, rest) = self.end();
-        if self.get(&mut pages, end, rest)?.iter().any(|byte| *byte != 0) {
+        if self
+            .get(&mut pages, end, rest)?
+            .iter()
+            .any(|byte| *byte != 0)
+        {
             return Err(self.broken(
                 end,
                 "gives back other bytes than were written, as if it had less room than it says",
@@ -139,7 +163,9 @@ impl<M: Medium> Transfer<'_, M> {
 
     /// Length of the piece at `at`, in whole sectors.
     fn piece(&self, at: u64) -> u64 {
-        PIECE.min(self.iso.size() - at).next_multiple_of(self.sector)
+        PIECE
+            .min(self.iso.size() - at)
+            .next_multiple_of(self.sector)
     }
 
     /// Place and length of what is cleared at the disk's end, behind the image.
@@ -150,7 +176,9 @@ impl<M: Medium> Transfer<'_, M> {
     }
 
     fn put(&self, bytes: &[u8], at: u64) -> Result<()> {
-        self.disk.put(bytes, at).map_err(|error| self.broken(at, &format!("takes no data ({error})")))
+        self.disk
+            .put(bytes, at)
+            .map_err(|error| self.broken(at, &format!("takes no data ({error})")))
     }
 
     fn get<'p>(&self, pages: &'p mut Pages, at: u64, length: u64) -> Result<&'p [u8]> {
@@ -162,7 +190,9 @@ impl<M: Medium> Transfer<'_, M> {
     }
 
     fn settle(&self) -> Result<()> {
-        self.disk.settle().map_err(|error| self.broken(0, &format!("does not keep its data ({error})")))
+        self.disk
+            .settle()
+            .map_err(|error| self.broken(0, &format!("does not keep its data ({error})")))
     }
 
     fn broken(&self, at: u64, what: &str) -> Error {
@@ -221,7 +251,11 @@ mod tests {
 
     impl Stick {
         fn place(&self, at: usize) -> usize {
-            if let Fault::Smaller(room) = self.fault { at % room } else { at }
+            if let Fault::Smaller(room) = self.fault {
+                at % room
+            } else {
+                at
+            }
         }
         fn happens(&self, at: u64, length: usize) -> io::Result<()> {
             let range = at..at + length as u64;
@@ -254,7 +288,11 @@ mod tests {
             self.happens(at, bytes.len())?;
             for (index, byte) in bytes.iter_mut().enumerate() {
                 let place = self.place(usize::try_from(at).unwrap() + index);
-                *byte = if self.fault == Fault::Stuck(place) { 0xff } else { self.bytes.borrow()[place] };
+                *byte = if self.fault == Fault::Stuck(place) {
+                    0xff
+                } else {
+                    self.bytes.borrow()[place]
+                };
             }
             Ok(())
         }
@@ -265,7 +303,9 @@ mod tests {
 
     /// An ISO of two whole pieces and a part of a third that is no whole sector.
     fn iso() -> Vec<u8> {
-        (0..(9_u32 << 20) + 100).map(|at| at.to_le_bytes()[1] | 1).collect()
+        (0..(9_u32 << 20) + 100)
+            .map(|at| at.to_le_bytes()[1] | 1)
+            .collect()
     }
 
     const SIZE: usize = (12 << 20) + 512;
@@ -273,10 +313,20 @@ mod tests {
     /// Writes the ISO to a stick that is full of old data.
     fn written(fault: Fault) -> (Vec<u8>, Result<()>) {
         let interrupt = Interrupt::default();
-        let stick = Stick { bytes: RefCell::new(vec![7; SIZE]), fault, interrupt: interrupt.clone() };
+        let stick = Stick {
+            bytes: RefCell::new(vec![7; SIZE]),
+            fault,
+            interrupt: interrupt.clone(),
+        };
         let (name, iso) = (Path::new("/dev/sdx"), iso());
-        let transfer =
-            Transfer { disk: &stick, name, size: SIZE as u64, sector: 512, iso: &iso, interrupt: &interrupt };
+        let transfer = Transfer {
+            disk: &stick,
+            name,
+            size: SIZE as u64,
+            sector: 512,
+            iso: &iso,
+            interrupt: &interrupt,
+        };
         let result = transfer.run(Progress::new());
         (stick.bytes.into_inner(), result)
     }
@@ -287,8 +337,15 @@ mod tests {
         result.unwrap();
         let iso = iso();
         assert!(bytes[..iso.len()] == iso);
-        assert!(bytes[SIZE - (2 << 20)..].iter().all(|byte| *byte == 0), "an old table is left at the end");
-        assert_eq!(bytes[10 << 20], 7, "what lies between is no business of ours");
+        assert!(
+            bytes[SIZE - (2 << 20)..].iter().all(|byte| *byte == 0),
+            "an old table is left at the end"
+        );
+        assert_eq!(
+            bytes[10 << 20],
+            7,
+            "what lies between is no business of ours"
+        );
     }
 
     #[test]
@@ -296,12 +353,17 @@ mod tests {
         for (fault, wanted) in [
             (Fault::Smaller(10 << 20), "less room than it says"),
             (Fault::Smaller(8 << 20), "gives back other bytes"),
-            (Fault::Stuck(5 << 20), "gives back other bytes than were written, at byte 4194304"),
+            (
+                Fault::Stuck(5 << 20),
+                "gives back other bytes than were written, at byte 4194304",
+            ),
             (Fault::Ends(11 << 20), "takes no data (no such sector)"),
         ] {
             let error = written(fault).1.unwrap_err();
             assert!(error.to_string().contains(wanted), "{fault:?}: {error}");
-            assert!(error.to_string().contains("it is broken") && Class::of(&error) == Class::Failed);
+            assert!(
+                error.to_string().contains("it is broken") && Class::of(&error) == Class::Failed
+            );
         }
     }
 
@@ -310,7 +372,10 @@ mod tests {
         let (bytes, result) = written(Fault::Stopped(5 << 20));
         let error = result.unwrap_err();
         assert_eq!(Class::of(&error), Class::Interrupted);
-        assert!(error.to_string().contains("/dev/sdx is half written"), "{error}");
+        assert!(
+            error.to_string().contains("/dev/sdx is half written"),
+            "{error}"
+        );
         assert!(bytes[..4 << 20].iter().all(|byte| *byte == 0));
     }
 }

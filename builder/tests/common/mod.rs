@@ -54,15 +54,35 @@ pub fn put(root: &Path, path: &str, mode: u32, bytes: &[u8]) {
 
 /// The tree of a live-root image.
 pub fn live_root_tree(root: &Path) {
-    put(root, "boot/isolinux/isolinux.cfg", 0o644, ISOLINUX_CFG.as_bytes());
-    put(root, "boot/isolinux/pve.txt", 0o644, b"Proxmox VE look-alike\n");
+    put(
+        root,
+        "boot/isolinux/isolinux.cfg",
+        0o644,
+        ISOLINUX_CFG.as_bytes(),
+    );
+    put(
+        root,
+        "boot/isolinux/pve.txt",
+        0o644,
+        b"Proxmox VE look-alike\n",
+    );
     put(root, "boot/isolinux/linux26", 0o644, &kernel(KERNEL));
     put(root, "boot/isolinux/initrd.img", 0o644, &initrd());
     let isolinux = fs::read("/usr/lib/ISOLINUX/isolinux.bin").unwrap();
     put(root, "boot/isolinux/isolinux.bin", 0o644, &isolinux);
-    put(root, "sbin/unconfigured.sh", 0o755, b"#!/bin/bash\nxinit -- -dpi 96\n");
+    put(
+        root,
+        "sbin/unconfigured.sh",
+        0o755,
+        b"#!/bin/bash\nxinit -- -dpi 96\n",
+    );
     put(root, "usr/bin/proxinstall", 0o755, PROXINSTALL.as_bytes());
-    put(root, "usr/bin/xinit", 0o755, &b"the vendor's X starter\n".repeat(4000));
+    put(
+        root,
+        "usr/bin/xinit",
+        0o755,
+        &b"the vendor's X starter\n".repeat(4000),
+    );
     put(root, "usr/bin/perl", 0o755, b"\x7fELF perl");
     put(root, "usr/share/perl/5.14.2/strict.pm", 0o644, b"1;\n");
     put(
@@ -77,16 +97,40 @@ pub fn live_root_tree(root: &Path) {
     let country = "map:de:German:de:de.kmap.gz:de:nodeadkeys:\nmap:en-us:U.S. English:en-us:us.kmap.gz:us::\n\
                    de:Germany:de:mirror.example.com:\n";
     put(root, "proxmox/country.dat", 0o644, country.as_bytes());
-    put(root, "usr/share/zoneinfo/zone.tab", 0o644, b"# zones\nDE\t+5230+01322\tEurope/Berlin\n");
+    put(
+        root,
+        "usr/share/zoneinfo/zone.tab",
+        0o644,
+        b"# zones\nDE\t+5230+01322\tEurope/Berlin\n",
+    );
     let package = format!("proxmox/packages/pve-kernel-{KERNEL}_2.6.32-121_amd64.deb");
-    put(root, &package, 0o644, &deb(&format!("pve-kernel-{KERNEL}"), "2.6.32-121"));
-    for (name, version) in [("pve-cluster", "3.0-12"), ("pve-manager", "3.2-1"), ("vzctl", "4.0-1pve4")] {
+    put(
+        root,
+        &package,
+        0o644,
+        &deb(&format!("pve-kernel-{KERNEL}"), "2.6.32-121"),
+    );
+    for (name, version) in [
+        ("pve-cluster", "3.0-12"),
+        ("pve-manager", "3.2-1"),
+        ("vzctl", "4.0-1pve4"),
+    ] {
         let path = format!("proxmox/packages/{name}_{version}_amd64.deb");
         put(root, &path, 0o644, &deb(name, version));
     }
     put(root, ".cd-info", 0o644, b"product='pve'\nrelease='3.2'\n");
-    put(root, ".pve-cd-id.txt", 0o644, b"0123456789abcdef0123456789abcdef0123\n");
-    put(root, "usr/share/large", 0o644, &b"a line that compresses well\n".repeat(20_000));
+    put(
+        root,
+        ".pve-cd-id.txt",
+        0o644,
+        b"0123456789abcdef0123456789abcdef0123\n",
+    );
+    put(
+        root,
+        "usr/share/large",
+        0o644,
+        &b"a line that compresses well\n".repeat(20_000),
+    );
     symlink(".", root.join("debian")).unwrap();
     symlink("../usr/bin/perl", root.join("sbin/perl")).unwrap();
     fs::create_dir_all(root.join("target")).unwrap();
@@ -119,7 +163,11 @@ pub fn master_at(directory: &Path, tree: &Path, day: Option<u64>) -> PathBuf {
     }
     if tree.join("boot/isolinux/isolinux.bin").exists() {
         xorriso.args(["-boot_image", "isolinux", "dir=/boot/isolinux"]);
-        xorriso.args(["-boot_image", "isolinux", "system_area=/usr/lib/ISOLINUX/isohdpfx.bin"]);
+        xorriso.args([
+            "-boot_image",
+            "isolinux",
+            "system_area=/usr/lib/ISOLINUX/isohdpfx.bin",
+        ]);
         xorriso.args(["-boot_image", "isolinux", "partition_table=on"]);
     }
     if let Some(day) = day {
@@ -184,13 +232,24 @@ pub fn deb(name: &str, version: &str) -> Vec<u8> {
     );
     let members = [
         ("debian-binary", b"2.0\n".to_vec()),
-        ("control.tar.gz", gzip(&tar_of(&[("./control", control.as_bytes())]))),
+        (
+            "control.tar.gz",
+            gzip(&tar_of(&[("./control", control.as_bytes())])),
+        ),
         ("data.tar.gz", gzip(&tar_of(&[]))),
     ];
     let mut archive = b"!<arch>\n".to_vec();
     for (member, data) in members {
         archive.extend_from_slice(
-            format!("{member:<16}{:<12}{:<6}{:<6}{:<8}{:<10}`\n", 0, 0, 0, 100_644, data.len()).as_bytes(),
+            format!(
+                "{member:<16}{:<12}{:<6}{:<6}{:<8}{:<10}`\n",
+                0,
+                0,
+                0,
+                100_644,
+                data.len()
+            )
+            .as_bytes(),
         );
         archive.extend_from_slice(&data);
         pad(&mut archive, 2);

@@ -14,9 +14,14 @@ const COMPLETE: &str = "\
     echo \"${COMPREPLY[*]}\"\n";
 
 fn script(shell: &str) -> String {
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_cias-builder")).args(["completions", shell]).output().unwrap();
-    assert!(output.status.success() && output.stderr.is_empty(), "{shell}: {output:?}");
+    let output = Command::new(env!("CARGO_BIN_EXE_cias-builder"))
+        .args(["completions", shell])
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success() && output.stderr.is_empty(),
+        "{shell}: {output:?}"
+    );
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -37,15 +42,26 @@ fn bash_completes_commands_options_and_values() {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        bash.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
+        bash.stdin
+            .take()
+            .unwrap()
+            .write_all(script.as_bytes())
+            .unwrap();
         let output = bash.wait_with_output().unwrap();
-        assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), wanted, "{typed:?}");
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout).trim(),
+            wanted,
+            "{typed:?}"
+        );
     }
 }
 
 #[test]
 fn every_shell_knows_every_command() {
-    let help = Command::new(env!("CARGO_BIN_EXE_cias-builder")).arg("--help").output().unwrap();
+    let help = Command::new(env!("CARGO_BIN_EXE_cias-builder"))
+        .arg("--help")
+        .output()
+        .unwrap();
     let help = String::from_utf8(help.stdout).unwrap();
     let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
     let commands: Vec<&str> = commands
@@ -64,8 +80,10 @@ fn every_shell_knows_every_command() {
 
 #[test]
 fn an_unknown_shell_is_refused_with_those_that_there_are() {
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_cias-builder")).args(["completions", "tcsh"]).output().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_cias-builder"))
+        .args(["completions", "tcsh"])
+        .output()
+        .unwrap();
     let told = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{told}");
     assert!(SHELLS.iter().all(|shell| told.contains(shell)), "{told}");

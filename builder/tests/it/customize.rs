@@ -19,10 +19,23 @@ use crate::{common, release};
 
 /// Writes `new.toml`, a site with secrets of its own and another name.
 pub fn another_site(bench: &Bench) {
-    let args =
-        ["init", "--out", "new.toml", "--mail", "b@example.com", "--accept-eula", "--password-hash", HASH];
+    let args = [
+        "init",
+        "--out",
+        "new.toml",
+        "--mail",
+        "b@example.com",
+        "--accept-eula",
+        "--password-hash",
+        HASH,
+    ];
     succeeded(&bench.run(&args));
-    change(bench, "new.toml", "# cluster_name = \"DLLL-CIAS\"", "cluster_name = \"rack-b\"");
+    change(
+        bench,
+        "new.toml",
+        "# cluster_name = \"DLLL-CIAS\"",
+        "cluster_name = \"rack-b\"",
+    );
 }
 
 /// Replaces a line of a site file.
@@ -36,18 +49,41 @@ pub fn change(bench: &Bench, name: &str, line: &str, by: &str) {
 fn a_new_image_a_stream_and_a_change_in_place_are_the_same_bytes() {
     let bench = Bench::new();
     another_site(&bench);
-    common::put(bench.path(), "packages/a_1_amd64.deb", 0o644, &common::deb("a", "1"));
-    let more = ["--packages", "packages", "--kernel-arg", "console=ttyS1", "--without=keepalived"];
+    common::put(
+        bench.path(),
+        "packages/a_1_amd64.deb",
+        0o644,
+        &common::deb("a", "1"),
+    );
+    let more = [
+        "--packages",
+        "packages",
+        "--kernel-arg",
+        "console=ttyS1",
+        "--without=keepalived",
+    ];
     let build = |site: &str, out: &str| {
-        let args =
-            ["build", "--iso", "in.iso", "--firstboot", "cias-firstboot", "--site", site, "--out", out];
+        let args = [
+            "build",
+            "--iso",
+            "in.iso",
+            "--firstboot",
+            "cias-firstboot",
+            "--site",
+            site,
+            "--out",
+            out,
+        ];
         bench.run(&[&args[..], &more].concat())
     };
     succeeded(&build("site.toml", "old.iso"));
     succeeded(&build("new.toml", "new.iso"));
     let streamed = build("new.toml", "-");
     let told = String::from_utf8(streamed.stderr).unwrap();
-    assert!(streamed.status.success() && told.contains("bytes, packages added: 1, build "), "{told}");
+    assert!(
+        streamed.status.success() && told.contains("bytes, packages added: 1, build "),
+        "{told}"
+    );
     let (old, new) = (bench.bytes("old.iso"), bench.bytes("new.iso"));
     assert!(streamed.stdout == new, "the stream differs from the file");
     assert!(old != new && old.len() == new.len());
@@ -55,8 +91,10 @@ fn a_new_image_a_stream_and_a_change_in_place_are_the_same_bytes() {
         let told = succeeded(&bench.run(&["customize", "old.iso", "--site", site, "--json"]));
         let told: serde_json::Value = serde_json::from_str(&told).unwrap();
         assert!(bench.bytes("old.iso") == *wanted, "{site}: {told}");
-        let payload =
-            region::decode(&read(&Image::open(&bench.path().join("old.iso")).unwrap(), region::PATH));
+        let payload = region::decode(&read(
+            &Image::open(&bench.path().join("old.iso")).unwrap(),
+            region::PATH,
+        ));
         assert_eq!(told["build_id"], payload.unwrap().build_id);
         succeeded(&bench.run(&["inspect", "--verify", "--site", site, "old.iso"]));
     }
@@ -67,7 +105,11 @@ fn cut_off(image: &[u8], writes: &[Write], whole: usize, torn: usize) -> Vec<u8>
     let mut bytes = image.to_vec();
     for (at, write) in writes.iter().enumerate().take(whole + 1) {
         let start = usize::try_from(write.offset).unwrap();
-        let length = if at == whole { torn.min(write.bytes.len()) } else { write.bytes.len() };
+        let length = if at == whole {
+            torn.min(write.bytes.len())
+        } else {
+            write.bytes.len()
+        };
         bytes[start..start + length].copy_from_slice(&write.bytes[..length]);
     }
     bytes
@@ -79,14 +121,21 @@ fn wherever_the_power_goes_the_old_or_the_new_site_is_there_and_a_second_run_com
     another_site(&bench);
     let image = bench.built();
     let (old, text) = (bench.bytes("out.iso"), read(&image, "/cias/manifest.json"));
-    let screen = Screen::of(&image, &Manifest::from_bytes(&text).unwrap()).unwrap().unwrap();
+    let screen = Screen::of(&image, &Manifest::from_bytes(&text).unwrap())
+        .unwrap()
+        .unwrap();
     let loaded = site::load(&bench.path().join("new.toml")).unwrap();
     let (_, files) = screen.filled(&loaded.site, &loaded.text, &text).unwrap();
     let steps = writes(&image, files.clone(), 0).unwrap();
     let new = cut_off(&old, &steps, steps.len(), 0);
     let name = |bytes: &[u8]| {
         let image = Image::from_source(Box::new(bytes.to_vec())).unwrap();
-        region::decode(&read(&image, region::PATH)).unwrap().site().unwrap().site.cluster_name
+        region::decode(&read(&image, region::PATH))
+            .unwrap()
+            .site()
+            .unwrap()
+            .site
+            .cluster_name
     };
     let mut names = Vec::new();
     for whole in 0..steps.len() {
@@ -100,11 +149,20 @@ fn wherever_the_power_goes_the_old_or_the_new_site_is_there_and_a_second_run_com
             for whole in 0..again.len() {
                 name(&cut_off(&left, &again, whole, 512));
             }
-            assert!(cut_off(&left, &again, again.len(), 0) == new, "after {whole} writes and {torn} bytes");
+            assert!(
+                cut_off(&left, &again, again.len(), 0) == new,
+                "after {whole} writes and {torn} bytes"
+            );
         }
     }
-    assert!(names.first().unwrap() == "DLLL-CIAS" && names.last().unwrap() == "rack-b", "{names:?}");
-    assert!(names.is_sorted(), "from the old site to the new one, and not back: {names:?}");
+    assert!(
+        names.first().unwrap() == "DLLL-CIAS" && names.last().unwrap() == "rack-b",
+        "{names:?}"
+    );
+    assert!(
+        names.is_sorted(),
+        "from the old site to the new one, and not back: {names:?}"
+    );
     fs::write(bench.path().join("out.iso"), cut_off(&old, &steps, 0, 8192)).unwrap();
     succeeded(&bench.run(&["customize", "out.iso", "--site", "new.toml"]));
     assert!(bench.bytes("out.iso") == new);
@@ -114,32 +172,84 @@ fn wherever_the_power_goes_the_old_or_the_new_site_is_there_and_a_second_run_com
 fn what_can_not_be_changed_is_refused_before_a_byte_is_written() {
     let bench = Bench::new();
     bench.built();
-    fs::copy(bench.path().join("site.toml"), bench.path().join("wrong.toml")).unwrap();
-    change(&bench, "wrong.toml", "# keyboard = \"en-us\"", "keyboard = \"fr\"");
+    fs::copy(
+        bench.path().join("site.toml"),
+        bench.path().join("wrong.toml"),
+    )
+    .unwrap();
+    change(
+        &bench,
+        "wrong.toml",
+        "# keyboard = \"en-us\"",
+        "keyboard = \"fr\"",
+    );
     let packed = File::open(release::folder().join("cluster.iso.gz")).unwrap();
-    std::io::copy(&mut GzDecoder::new(packed), &mut File::create(bench.path().join("released.iso")).unwrap())
-        .unwrap();
+    std::io::copy(
+        &mut GzDecoder::new(packed),
+        &mut File::create(bench.path().join("released.iso")).unwrap(),
+    )
+    .unwrap();
     let mut changed = bench.bytes("out.iso");
-    let at = changed.windows(12).rposition(|window| window == b"\"builder\": \"").unwrap();
+    let at = changed
+        .windows(12)
+        .rposition(|window| window == b"\"builder\": \"")
+        .unwrap();
     changed[at + 12] ^= 1;
     fs::write(bench.path().join("changed.iso"), changed).unwrap();
     let before = bench.names();
     for (iso, site, code, wanted) in [
-        ("in.iso", "site.toml", 3, "found no /cias/site.bin on the image"),
-        ("out.iso", "wrong.toml", 3, "site.keyboard: found \"fr\", wanted one that the image knows"),
+        (
+            "in.iso",
+            "site.toml",
+            3,
+            "found no /cias/site.bin on the image",
+        ),
+        (
+            "out.iso",
+            "wrong.toml",
+            3,
+            "site.keyboard: found \"fr\", wanted one that the image knows",
+        ),
         ("out.iso", "none.toml", 3, "none.toml: found no file"),
-        ("released.iso", "site.toml", 3, "build --iso released.iso --site site.toml --out new.iso`"),
-        ("changed.iso", "site.toml", 3, "/cias/manifest.json was changed after the build"),
-        ("site.toml", "site.toml", 3, "the image is damaged or no ISO 9660 image"),
+        (
+            "released.iso",
+            "site.toml",
+            3,
+            "build --iso released.iso --site site.toml --out new.iso`",
+        ),
+        (
+            "changed.iso",
+            "site.toml",
+            3,
+            "/cias/manifest.json was changed after the build",
+        ),
+        (
+            "site.toml",
+            "site.toml",
+            3,
+            "the image is damaged or no ISO 9660 image",
+        ),
     ] {
         let bytes = bench.bytes(iso);
-        refused(&bench, &bench.run(&["customize", iso, "--site", site]), code, wanted, &before);
+        refused(
+            &bench,
+            &bench.run(&["customize", iso, "--site", site]),
+            code,
+            wanted,
+            &before,
+        );
         assert!(bench.bytes(iso) == bytes, "{iso} was written to");
     }
     let file = File::open(bench.path().join("out.iso")).unwrap();
     flock(&file, FlockOperation::LockExclusive).unwrap();
     let output = bench.run(&["customize", "out.iso", "--site", "site.toml"]);
-    refused(&bench, &output, 6, "another program is changing out.iso", &before);
+    refused(
+        &bench,
+        &output,
+        6,
+        "another program is changing out.iso",
+        &before,
+    );
 }
 
 #[test]
@@ -152,7 +262,12 @@ fn a_change_of_the_key_and_an_image_that_others_can_read_are_told() {
         assert!(output.status.success());
         String::from_utf8(output.stderr).unwrap()
     };
-    change(&bench, "site.toml", "# timezone = \"Europe/Berlin\"", "timezone = \"Etc/UTC\"");
+    change(
+        &bench,
+        "site.toml",
+        "# timezone = \"Europe/Berlin\"",
+        "timezone = \"Etc/UTC\"",
+    );
     assert_eq!(notes("site.toml"), "");
     assert!(notes("new.toml").contains("note: the site key is another one"));
     fs::set_permissions(bench.path().join("out.iso"), Permissions::from_mode(0o644)).unwrap();
@@ -181,7 +296,10 @@ fn a_stick_is_changed_like_a_file_unless_it_is_in_use() {
              cmp --bytes=$(stat -c %s out.iso) \"$drive\" out.iso && echo same\n"
         ),
     );
-    assert!(text.contains("can't be changed (") && text.contains("unmount it first\n5\n"), "{text}");
+    assert!(
+        text.contains("can't be changed (") && text.contains("unmount it first\n5\n"),
+        "{text}"
+    );
     assert!(text.ends_with("same\n"), "{text}");
 }
 
@@ -205,18 +323,36 @@ fn a_stream_whose_reader_ends_or_stops_leaves_nothing_behind() {
     drop(child.stdout.take());
     let output = child.wait_with_output().unwrap();
     let error = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(1) && error.contains("its reader ended before"), "{error}");
+    assert!(
+        output.status.code() == Some(1) && error.contains("its reader ended before"),
+        "{error}"
+    );
     assert_eq!(fs::read_dir(&temporary).unwrap().count(), 0);
     // It reads the first byte and no more, so that the program waits.
     let mut child = start();
     let mut pipe = child.stdout.take().unwrap();
     std::io::Read::read_exact(&mut pipe, &mut [0]).unwrap();
     assert!(
-        Command::new("sh").args(["-c", &format!("kill -INT {}", child.id())]).status().unwrap().success()
+        Command::new("sh")
+            .args(["-c", &format!("kill -INT {}", child.id())])
+            .status()
+            .unwrap()
+            .success()
     );
     let output = child.wait_with_output().unwrap();
-    assert_eq!(output.status.code(), Some(130), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(
+        output.status.code(),
+        Some(130),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     assert_eq!(fs::read_dir(&temporary).unwrap().count(), 0);
     let before = bench.names();
-    refused(&bench, &bench.build("-", &["--json"]), 2, "where the result of --json would go", &before);
+    refused(
+        &bench,
+        &bench.build("-", &["--json"]),
+        2,
+        "where the result of --json would go",
+        &before,
+    );
 }

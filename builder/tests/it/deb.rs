@@ -13,7 +13,11 @@ fn package() -> Package {
         ("Description", "a package for a test"),
     ];
     let mut package = Package::new(1_400_000_000, &fields);
-    package.add("/usr/share/demo/file", 0o640, Content::Bytes(b"content\n".to_vec()));
+    package.add(
+        "/usr/share/demo/file",
+        0o640,
+        Content::Bytes(b"content\n".to_vec()),
+    );
     package.add("/usr/share/demo/link", 0o777, Content::Link("file".into()));
     package.add("/etc/demo", 0o700, Content::Folder);
     package.script("postinst", "#!/bin/sh\nset -e\n");
@@ -21,8 +25,16 @@ fn package() -> Package {
 }
 
 fn output(program: &str, args: &[&str]) -> String {
-    let output = Command::new(program).args(args).env("TZ", "UTC").output().unwrap();
-    assert!(output.status.success(), "{program} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new(program)
+        .args(args)
+        .env("TZ", "UTC")
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{program} {args:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -36,17 +48,28 @@ fn dpkg_reads_it_and_everything_belongs_to_root() {
     for archive in ["--fsys-tarfile", "--ctrl-tarfile"] {
         let line = format!("dpkg-deb {archive} \"$0\" | tar --numeric-owner -tvf -");
         let listed = output("sh", &["-c", &line, deb]);
-        let foreign: Vec<&str> = listed.lines().filter(|line| !line.contains(" 0/0 ")).collect();
-        assert!(!listed.is_empty() && foreign.is_empty(), "{archive}: {foreign:?}");
+        let foreign: Vec<&str> = listed
+            .lines()
+            .filter(|line| !line.contains(" 0/0 "))
+            .collect();
+        assert!(
+            !listed.is_empty() && foreign.is_empty(),
+            "{archive}: {foreign:?}"
+        );
     }
-    assert_eq!(output("ar", &["t", deb]), "debian-binary\ncontrol.tar.gz\ndata.tar.gz\n");
+    assert_eq!(
+        output("ar", &["t", deb]),
+        "debian-binary\ncontrol.tar.gz\ndata.tar.gz\n"
+    );
     assert_eq!(
         output("dpkg-deb", &["-f", deb, "Package", "Installed-Size"]),
         "Package: demo\nInstalled-Size: 1\n"
     );
     let listing = output("dpkg-deb", &["-c", deb]);
-    let lines: Vec<String> =
-        listing.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+    let lines: Vec<String> = listing
+        .lines()
+        .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
+        .collect();
     assert_eq!(
         lines,
         [
@@ -60,9 +83,15 @@ fn dpkg_reads_it_and_everything_belongs_to_root() {
             "lrwxrwxrwx root/root 0 2014-05-13 16:53 usr/share/demo/link -> file",
         ]
     );
-    output("dpkg-deb", &["-x", deb, folder.path().join("out").to_str().unwrap()]);
+    output(
+        "dpkg-deb",
+        &["-x", deb, folder.path().join("out").to_str().unwrap()],
+    );
     assert!(Path::new(&folder.path().join("out/usr/share/demo/file")).exists());
-    output("dpkg-deb", &["-e", deb, folder.path().join("control").to_str().unwrap()]);
+    output(
+        "dpkg-deb",
+        &["-e", deb, folder.path().join("control").to_str().unwrap()],
+    );
     assert!(folder.path().join("control/postinst").exists());
 }
 

@@ -11,7 +11,10 @@ use crate::customize::{another_site, change};
 use crate::shop::succeeded;
 
 fn lines(bench: &Bench, before: &str, after: &str) -> Vec<String> {
-    succeeded(&bench.run(&["diff", before, after])).lines().map(str::to_owned).collect()
+    succeeded(&bench.run(&["diff", before, after]))
+        .lines()
+        .map(str::to_owned)
+        .collect()
 }
 
 #[test]
@@ -25,7 +28,13 @@ fn equal_images_are_the_same_and_the_exit_code_tells_only_if_asked() {
         assert_eq!(output.status.code(), Some(wanted), "{after}");
     }
     let before = bench.names();
-    refused(&bench, &bench.run(&["diff", "out.iso", "site.toml"]), 3, "site.toml", &before);
+    refused(
+        &bench,
+        &bench.run(&["diff", "out.iso", "site.toml"]),
+        3,
+        "site.toml",
+        &before,
+    );
 }
 
 #[test]
@@ -39,16 +48,26 @@ fn what_a_build_adds_moves_and_replaces_is_told() {
         "added    /cias, a folder",
         "added    /cias/site.bin, a file of 524288 bytes",
     ] {
-        assert!(lines.iter().any(|line| line == wanted), "{wanted}: {lines:#?}");
+        assert!(
+            lines.iter().any(|line| line == wanted),
+            "{wanted}: {lines:#?}"
+        );
     }
     let begins = |start: &str| lines.iter().filter(|line| line.starts_with(start)).count();
     assert_eq!(
-        (begins("changed  /usr/bin/xinit: "), begins("changed  "), begins("removed  ")),
+        (
+            begins("changed  /usr/bin/xinit: "),
+            begins("changed  "),
+            begins("removed  ")
+        ),
         (1, 3, 0),
         "{lines:#?}"
     );
     assert_eq!(begins("boot     length of the image: was "), 1);
-    assert_eq!(*lines.last().unwrap(), format!("{} differences", lines.len() - 1));
+    assert_eq!(
+        *lines.last().unwrap(),
+        format!("{} differences", lines.len() - 1)
+    );
 }
 
 #[test]
@@ -56,22 +75,35 @@ fn each_kind_of_difference_is_named_also_in_compressed_files() {
     let bench = Bench::new();
     let tree = bench.path().join("tree");
     fs::rename(bench.path().join("in.iso"), bench.path().join("old.iso")).unwrap();
-    common::put(&tree, "usr/share/large", 0o600, &b"a line that compresses WELL\n".repeat(20_000));
+    common::put(
+        &tree,
+        "usr/share/large",
+        0o600,
+        &b"a line that compresses WELL\n".repeat(20_000),
+    );
     fs::rename(tree.join("proxmox/country.dat"), tree.join("country.dat")).unwrap();
     fs::remove_file(tree.join("sbin/perl")).unwrap();
     symlink("/usr/bin/perl", tree.join("sbin/perl")).unwrap();
     fs::remove_file(tree.join(".cd-info")).unwrap();
     common::put(&tree, "new", 0o644, b"new");
     common::master(bench.path(), &tree);
-    let told: Value =
-        serde_json::from_str(&succeeded(&bench.run(&["diff", "--json", "old.iso", "in.iso"]))).unwrap();
+    let told: Value = serde_json::from_str(&succeeded(
+        &bench.run(&["diff", "--json", "old.iso", "in.iso"]),
+    ))
+    .unwrap();
     let changed = json!([
         {"path": "/sbin/perl", "what": ["a link to ../usr/bin/perl, now a link to /usr/bin/perl"]},
         {"path": "/usr/share/large", "what": ["mode 0644, now 0600", "another content of the same length"]},
     ]);
     assert_eq!(told["changed"], changed);
-    assert_eq!(told["moved"], json!([{"from": "/proxmox/country.dat", "to": "/country.dat"}]));
-    assert_eq!(told["added"], json!([{"path": "/new", "what": "a file of 3 bytes"}]));
+    assert_eq!(
+        told["moved"],
+        json!([{"from": "/proxmox/country.dat", "to": "/country.dat"}])
+    );
+    assert_eq!(
+        told["added"],
+        json!([{"path": "/new", "what": "a file of 3 bytes"}])
+    );
     assert_eq!(told["removed"][0]["path"], "/.cd-info");
 }
 
@@ -81,7 +113,15 @@ fn a_file_that_is_only_compressed_on_one_image_is_the_same() {
     fs::rename(bench.path().join("in.iso"), bench.path().join("packed.iso")).unwrap();
     let plain = bench.path().join("plain.iso");
     let output = std::process::Command::new("xorriso")
-        .args(["-report_about", "SORRY", "-volid", "PVE", "-joliet", "on", "-outdev"])
+        .args([
+            "-report_about",
+            "SORRY",
+            "-volid",
+            "PVE",
+            "-joliet",
+            "on",
+            "-outdev",
+        ])
         .arg(&plain)
         .arg("-map")
         .arg(bench.path().join("tree"))
@@ -90,7 +130,10 @@ fn a_file_that_is_only_compressed_on_one_image_is_the_same() {
         .unwrap();
     assert!(output.status.success());
     let lines = lines(&bench, "packed.iso", "plain.iso");
-    assert!(!lines.iter().any(|line| line.contains(" /usr/")), "{lines:#?}");
+    assert!(
+        !lines.iter().any(|line| line.contains(" /usr/")),
+        "{lines:#?}"
+    );
 }
 
 #[test]
@@ -117,9 +160,15 @@ fn of_two_sites_the_keys_that_differ_are_told_and_no_secret() {
         assert!(text.contains(wanted), "{wanted} is not in {text}");
     }
     assert!(!text.contains("boot  "), "{text}");
-    let site = cias_firstboot::site::load(&bench.path().join("new.toml")).unwrap().site;
+    let site = cias_firstboot::site::load(&bench.path().join("new.toml"))
+        .unwrap()
+        .site;
     let secrets = site.secrets;
-    for secret in [&secrets.key, &secrets.vrrp_password, secrets.join_key.lines().nth(1).unwrap()] {
+    for secret in [
+        &secrets.key,
+        &secrets.vrrp_password,
+        secrets.join_key.lines().nth(1).unwrap(),
+    ] {
         assert!(!text.contains(secret), "{text}");
     }
 }

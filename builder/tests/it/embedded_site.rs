@@ -22,7 +22,10 @@ fn the_site_on_an_image_is_printed_with_its_secrets_hidden() {
     );
     bench.built();
     let text = succeeded(&bench.run(&["inspect", "--site", "out.iso"]));
-    assert_eq!(text, succeeded(&bench.run(&["inspect", "out.iso", "--site"])));
+    assert_eq!(
+        text,
+        succeeded(&bench.run(&["inspect", "out.iso", "--site"]))
+    );
     let json = succeeded(&bench.run(&["inspect", "--site", "out.iso", "--json"]));
     let told: Value = serde_json::from_str(&json).unwrap();
     assert_eq!(
@@ -33,12 +36,20 @@ fn the_site_on_an_image_is_printed_with_its_secrets_hidden() {
     let loaded = site::load(&bench.path().join("site.toml")).unwrap();
     let secrets = &loaded.site.secrets;
     let keys = [&secrets.join_key, &secrets.enrol_host_key];
-    let lines = keys.into_iter().flat_map(|key| key.lines().filter(|line| !line.starts_with("-----")));
+    let lines = keys
+        .into_iter()
+        .flat_map(|key| key.lines().filter(|line| !line.starts_with("-----")));
     for secret in lines.chain([&*secrets.key, &secrets.vrrp_password, HASH, "oldPW123"]) {
-        assert!(!text.contains(secret) && !json.contains(secret), "{secret} in {text}");
+        assert!(
+            !text.contains(secret) && !json.contains(secret),
+            "{secret} in {text}"
+        );
     }
     // All else is as it was written.
-    let hidden: Vec<&str> = text.lines().filter(|line| line.contains("[redacted]")).collect();
+    let hidden: Vec<&str> = text
+        .lines()
+        .filter(|line| line.contains("[redacted]"))
+        .collect();
     assert!(
         text.contains("mail = \"a@example.com\"\n") && text.contains(&*secrets.join_key_public),
         "{text}"
@@ -52,18 +63,37 @@ fn both_meanings_of_the_option_are_told_apart() {
     bench.built();
     let before = bench.names();
     for (args, wanted) in [
-        (&["--site", "site.toml", "out.iso"][..], "to check an ISO against a site file, add --verify"),
-        (&["--verify", "--site", "out.iso"], "wants two files: `--verify --site site.toml cluster.iso`"),
+        (
+            &["--site", "site.toml", "out.iso"][..],
+            "to check an ISO against a site file, add --verify",
+        ),
+        (
+            &["--verify", "--site", "out.iso"],
+            "wants two files: `--verify --site site.toml cluster.iso`",
+        ),
         (&["--verify", "out.iso", "--site"], "wants two files"),
         (&["--site"], "found no ISO"),
         (&[], "required arguments were not provided"),
     ] {
-        refused(&bench, &bench.run(&[&["inspect"], args].concat()), 2, wanted, &before);
+        refused(
+            &bench,
+            &bench.run(&[&["inspect"], args].concat()),
+            2,
+            wanted,
+            &before,
+        );
     }
-    refused(&bench, &bench.run(&["inspect", "--site", "in.iso"]), 3, "found no /cias/site.bin", &before);
-    for args in
-        [["--verify", "--site", "site.toml", "out.iso"], ["--verify", "out.iso", "--site", "site.toml"]]
-    {
+    refused(
+        &bench,
+        &bench.run(&["inspect", "--site", "in.iso"]),
+        3,
+        "found no /cias/site.bin",
+        &before,
+    );
+    for args in [
+        ["--verify", "--site", "site.toml", "out.iso"],
+        ["--verify", "out.iso", "--site", "site.toml"],
+    ] {
         succeeded(&bench.run(&[&["inspect"][..], &args].concat()));
     }
 }
@@ -75,5 +105,8 @@ fn the_site_on_an_image_of_the_release_is_read() {
     let mut image = File::create(bench.path().join("released.iso")).unwrap();
     std::io::copy(&mut GzDecoder::new(packed), &mut image).unwrap();
     let text = succeeded(&bench.run(&["inspect", "--site", "released.iso"]));
-    assert!(text.contains("schema = 1\n") && text.contains("[redacted]"), "{text}");
+    assert!(
+        text.contains("schema = 1\n") && text.contains("[redacted]"),
+        "{text}"
+    );
 }

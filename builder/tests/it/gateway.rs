@@ -21,7 +21,8 @@ for name in root.tar vmlinuz busybox 10-virtio.ko packages; do echo "the $name" 
 "#;
 
 /// A stand-in for tar2sqfs, which packs nothing.
-const TAR2SQFS: &str = "#!/bin/sh\n[ \"$1\" != --version ] || exit 0\nfor last; do :; done\ncat >\"$last\"\n";
+const TAR2SQFS: &str =
+    "#!/bin/sh\n[ \"$1\" != --version ] || exit 0\nfor last; do :; done\ncat >\"$last\"\n";
 
 /// The beginning of somebody's own archive.
 const ZENTYAL: &[u8] = b"VMA\0\0\0\0\x01 net0: virtio=52:54:00:00:00:01,bridge=vmbr0\n";
@@ -43,10 +44,21 @@ fn bench(kind: &str) -> Bench {
 }
 
 fn image(bench: &Bench, more: &[&str], no_mirror: &str) -> Output {
-    let path = format!("{}/bin:{}", bench.path().display(), std::env::var("PATH").unwrap());
+    let path = format!(
+        "{}/bin:{}",
+        bench.path().display(),
+        std::env::var("PATH").unwrap()
+    );
     let mut command = Command::new(env!("CARGO_BIN_EXE_cias-builder"));
-    command.args(["gateway-image", "--firstboot", "cias-firstboot"]).args(more).current_dir(bench.path());
-    command.env("PATH", path).env("NO_MIRROR", no_mirror).output().unwrap()
+    command
+        .args(["gateway-image", "--firstboot", "cias-firstboot"])
+        .args(more)
+        .current_dir(bench.path());
+    command
+        .env("PATH", path)
+        .env("NO_MIRROR", no_mirror)
+        .output()
+        .unwrap()
 }
 
 #[test]
@@ -58,11 +70,17 @@ fn the_same_system_gives_the_same_image_and_is_installed_once() {
     assert!(bench.bytes("a.vma.gz") == bench.bytes("b.vma.gz"));
     assert_eq!(bench.bytes("bin/runs"), b"run\n");
     let mut archive = Vec::new();
-    GzDecoder::new(&*bench.bytes("a.vma.gz")).read_to_end(&mut archive).unwrap();
+    GzDecoder::new(&*bench.bytes("a.vma.gz"))
+        .read_to_end(&mut archive)
+        .unwrap();
     let text = String::from_utf8_lossy(&archive);
-    for part in
-        ["memory: 2048\n", "net1: virtio=", "the vmlinuz", "the root.tar", "files/opt/cias/create_user.sh"]
-    {
+    for part in [
+        "memory: 2048\n",
+        "net1: virtio=",
+        "the vmlinuz",
+        "the root.tar",
+        "files/opt/cias/create_user.sh",
+    ] {
         assert!(text.contains(part), "{part}");
     }
 }
@@ -77,9 +95,20 @@ fn no_image_is_made_over_something_else_or_without_a_mirror() {
         (["--out", "old.vma.gz"], "", 5, "--force"),
         (["--system", "bin"], "", 5, "a new or empty folder"),
         (["--sources", "missing.list"], "", 3, "a source list of apt"),
-        (["--system", "debian"], "1", 1, "E: apt-get update failed; mmdebstrap needs a mirror"),
+        (
+            ["--system", "debian"],
+            "1",
+            1,
+            "E: apt-get update failed; mmdebstrap needs a mirror",
+        ),
     ] {
-        refused(&bench, &image(&bench, &args, no_mirror), code, wanted, &before);
+        refused(
+            &bench,
+            &image(&bench, &args, no_mirror),
+            code,
+            wanted,
+            &before,
+        );
     }
 }
 
@@ -97,7 +126,15 @@ fn the_image_goes_onto_the_iso_and_stays_there_when_that_is_built_again() {
     assert!(read(&iso, "/cias/gateway.vma.gz") == bench.bytes("gateway.vma.gz"));
     succeeded(&bench.run(&["inspect", "--verify", "out.iso"]));
     succeeded(&bench.run(&["customize", "out.iso", "--site", "site.toml"]));
-    let again = ["build", "--iso", "out.iso", "--site", "site.toml", "--firstboot", "cias-firstboot"];
+    let again = [
+        "build",
+        "--iso",
+        "out.iso",
+        "--site",
+        "site.toml",
+        "--firstboot",
+        "cias-firstboot",
+    ];
     succeeded(&bench.run(&[&again[..], &["--out", "again.iso"]].concat()));
     assert!(bench.bytes("again.iso") == bench.bytes("out.iso"));
     succeeded(&bench.run(&["reset", "out.iso", "--out", "vendor.iso"]));
@@ -107,11 +144,18 @@ fn the_image_goes_onto_the_iso_and_stays_there_when_that_is_built_again() {
 #[test]
 fn an_archive_gets_the_ending_of_its_content_whatever_its_name() {
     let bench = bench("zentyal3");
-    for (content, path) in [(ZENTYAL, "/cias/gateway.vma"), (b"\x89LZO\0\r\n\x1a\n", "/cias/gateway.vma.lzo")]
-    {
+    for (content, path) in [
+        (ZENTYAL, "/cias/gateway.vma"),
+        (b"\x89LZO\0\r\n\x1a\n", "/cias/gateway.vma.lzo"),
+    ] {
         put(bench.path(), "zentyal.tar.gz", 0o644, content);
-        succeeded(&bench.build_with_storage("out.iso", &["--gateway", "zentyal.tar.gz", "--force"]));
-        assert_eq!(read(&Image::open(&bench.path().join("out.iso")).unwrap(), path), content);
+        succeeded(
+            &bench.build_with_storage("out.iso", &["--gateway", "zentyal.tar.gz", "--force"]),
+        );
+        assert_eq!(
+            read(&Image::open(&bench.path().join("out.iso")).unwrap(), path),
+            content
+        );
     }
 }
 
@@ -121,7 +165,11 @@ fn a_site_is_not_built_without_the_machine_that_it_names() {
     succeeded(&image(&appliance, &[], ""));
     let ours = appliance.bytes("gateway.vma.gz");
     for (bench, content, wanted) in [
-        (&appliance, ZENTYAL, "a machine that `gateway-image` has not made"),
+        (
+            &appliance,
+            ZENTYAL,
+            "a machine that `gateway-image` has not made",
+        ),
         (&appliance, &ours[..ours.len() - 9], "a damaged archive"),
         (&zentyal, &ours, "wanted a Zentyal"),
         (&zentyal, &ZENTYAL[..20], "without a network card on vmbr0"),
@@ -129,7 +177,13 @@ fn a_site_is_not_built_without_the_machine_that_it_names() {
     ] {
         put(bench.path(), "given", 0o644, content);
         let before = bench.names();
-        refused(bench, &bench.build_with_storage("out.iso", &["--gateway", "given"]), 3, wanted, &before);
+        refused(
+            bench,
+            &bench.build_with_storage("out.iso", &["--gateway", "given"]),
+            3,
+            wanted,
+            &before,
+        );
     }
     let before = appliance.names();
     refused(
@@ -147,6 +201,15 @@ fn a_gateway_without_keepalived_is_refused() {
     put(bench.path(), "given", 0o644, ZENTYAL);
 
     let before = bench.names();
-    let output = bench.build_with_storage("out.iso", &["--gateway", "given", "--without", "keepalived"]);
-    refused(&bench, &output, 3, "found a gateway VM and no keepalived", &before);
+    let output = bench.build_with_storage(
+        "out.iso",
+        &["--gateway", "given", "--without", "keepalived"],
+    );
+    refused(
+        &bench,
+        &output,
+        3,
+        "found a gateway VM and no keepalived",
+        &before,
+    );
 }

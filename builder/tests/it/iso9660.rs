@@ -45,11 +45,19 @@ fn every_file_reads_as_it_was_put_in() {
             continue;
         }
         let wanted = fs::read(tree.join(&entry.path[1..])).unwrap();
-        assert_eq!(image.read(entry, 1 << 24).unwrap(), wanted, "{}", entry.path);
+        assert_eq!(
+            image.read(entry, 1 << 24).unwrap(),
+            wanted,
+            "{}",
+            entry.path
+        );
         files += 1;
         compressed += usize::from(entry.zisofs.is_some());
     }
-    assert!(files > 15 && compressed >= 2, "{files} files, {compressed} compressed");
+    assert!(
+        files > 15 && compressed >= 2,
+        "{files} files, {compressed} compressed"
+    );
     let large = image.get("/usr/share/large").unwrap();
     assert!(large.stored_size() < large.size() / 10);
     let mut magic = [0; 8];
@@ -63,10 +71,16 @@ fn modes_links_and_directories_are_as_in_the_tree() {
     let image = open(&bytes).unwrap();
     assert_eq!(image.get("/sbin/unconfigured.sh").unwrap().mode, 0o755);
     assert_eq!(image.get("/debian").unwrap().kind, Kind::Link(".".into()));
-    assert_eq!(image.resolve("/debian/debian/sbin/perl").unwrap().path, "/usr/bin/perl");
+    assert_eq!(
+        image.resolve("/debian/debian/sbin/perl").unwrap().path,
+        "/usr/bin/perl"
+    );
     assert!(image.resolve("/debian/nothing").is_none());
     let names: Vec<_> = image.children("/proxmox").map(Entry::name).collect();
-    assert_eq!(names, ["country.dat", "packages", "pve-base.cnt", "pve-base.tar"]);
+    assert_eq!(
+        names,
+        ["country.dat", "packages", "pve-base.cnt", "pve-base.tar"]
+    );
     assert_eq!(image.children("/target").count(), 0);
     assert!(image.children("/").any(|entry| entry.path == "/boot"));
 }
@@ -74,7 +88,16 @@ fn modes_links_and_directories_are_as_in_the_tree() {
 #[test]
 fn a_truncated_image_is_refused_as_bad_input() {
     let (_directory, bytes) = image();
-    for length in [0, 1, 2048, 32 * 1024, 34 * 1024 + 5, 60 * 1024, bytes.len() / 2, 1_000_000] {
+    for length in [
+        0,
+        1,
+        2048,
+        32 * 1024,
+        34 * 1024 + 5,
+        60 * 1024,
+        bytes.len() / 2,
+        1_000_000,
+    ] {
         let Err(error) = open(&bytes[..length]) else {
             panic!("an image cut at {length} was accepted");
         };
@@ -102,7 +125,12 @@ fn no_broken_image_makes_the_reader_panic() {
     let (_directory, bytes) = image();
     let whole = open(&bytes).unwrap();
     let blocks: Vec<u64> = (16..20)
-        .chain(whole.entries().flat_map(|entry| &entry.extents).map(|extent| extent.block.into()))
+        .chain(
+            whole
+                .entries()
+                .flat_map(|entry| &entry.extents)
+                .map(|extent| extent.block.into()),
+        )
         .collect();
     let (mut opened, mut refused) = (0, 0);
     for seed in 1..=800 {
@@ -127,7 +155,10 @@ fn no_broken_image_makes_the_reader_panic() {
             }
         }
     }
-    assert!(opened > 100 && refused > 40, "{opened} opened, {refused} refused");
+    assert!(
+        opened > 100 && refused > 40,
+        "{opened} opened, {refused} refused"
+    );
 }
 
 /// Directory records whose lengths and places are extreme.
@@ -140,7 +171,9 @@ fn a_directory_that_contains_itself_ends() {
     // Make every record that points to /target point to the root.
     let mut changed = 0;
     for at in 0..bytes.len() - 8 {
-        if bytes[at..at + 4] == target.to_le_bytes() && bytes[at + 4..at + 8] == target.to_be_bytes() {
+        if bytes[at..at + 4] == target.to_le_bytes()
+            && bytes[at + 4..at + 8] == target.to_be_bytes()
+        {
             bytes[at..at + 4].copy_from_slice(&root.to_le_bytes());
             changed += 1;
         }

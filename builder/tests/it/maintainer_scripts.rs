@@ -7,12 +7,22 @@ const HELD: &str = "pve-manager pve-cluster";
 
 /// A root in which each script may only touch what lies below; paths in the scripts are led there.
 fn run(root: &Path, script: &str, args: &[&str]) -> String {
-    let text =
-        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../overlay/debian").join(script))
-            .unwrap();
+    let text = fs::read_to_string(
+        Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../overlay/debian")
+            .join(script),
+    )
+    .unwrap();
     let shown = root.display();
     let mut inside = text;
-    for path in ["/etc/", "/var/", "/proc/", "/run/", "/root/", "/proxmox_install_mode"] {
+    for path in [
+        "/etc/",
+        "/var/",
+        "/proc/",
+        "/run/",
+        "/root/",
+        "/proxmox_install_mode",
+    ] {
         inside = inside.replace(path, &format!("{shown}{path}"));
     }
     let path = root.join(script);
@@ -20,13 +30,33 @@ fn run(root: &Path, script: &str, args: &[&str]) -> String {
     let calls = root.join("calls");
     let _ = fs::remove_file(&calls);
     fs::create_dir_all(root.join("bin")).unwrap();
-    fs::write(root.join("bin/update-rc.d"), format!("#!/bin/sh\necho \"$*\" >>{}\n", calls.display()))
+    fs::write(
+        root.join("bin/update-rc.d"),
+        format!("#!/bin/sh\necho \"$*\" >>{}\n", calls.display()),
+    )
+    .unwrap();
+    Command::new("chmod")
+        .arg("+x")
+        .arg(root.join("bin/update-rc.d"))
+        .status()
         .unwrap();
-    Command::new("chmod").arg("+x").arg(root.join("bin/update-rc.d")).status().unwrap();
     let search = format!("{}:/usr/bin:/bin", root.join("bin").display());
-    let output = Command::new("dash").arg(&path).args(args).env("PATH", search).output().unwrap();
-    assert!(output.status.success(), "{script} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
-    assert!(output.stderr.is_empty(), "{script} talks: {}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new("dash")
+        .arg(&path)
+        .args(args)
+        .env("PATH", search)
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{script} {args:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    assert!(
+        output.stderr.is_empty(),
+        "{script} talks: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     fs::read_to_string(calls).unwrap_or_default()
 }
 
@@ -37,7 +67,13 @@ const VENDORS_LABEL: &str = "initrd=/boot/initrd.img splash=verbose console=ttyS
 /// A root: under the installer if that was started with `install` on the kernel's line.
 fn root(install: Option<&str>) -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
-    for folder in ["etc/init.d", "etc/cias", "var/lib/cias", "var/log/cias", "proc"] {
+    for folder in [
+        "etc/init.d",
+        "etc/cias",
+        "var/lib/cias",
+        "var/log/cias",
+        "proc",
+    ] {
         fs::create_dir_all(root.path().join(folder)).unwrap();
     }
     for service in HELD.split(' ') {
@@ -48,7 +84,11 @@ fn root(install: Option<&str>) -> tempfile::TempDir {
     if install.is_some() {
         fs::write(root.path().join("proxmox_install_mode"), "").unwrap();
     }
-    fs::write(root.path().join("proc/cmdline"), install.unwrap_or("root=/dev/mapper/pve-root\n")).unwrap();
+    fs::write(
+        root.path().join("proc/cmdline"),
+        install.unwrap_or("root=/dev/mapper/pve-root\n"),
+    )
+    .unwrap();
     root
 }
 
@@ -58,22 +98,41 @@ const OURS: &str = "cias-identity defaults\ncias-provision defaults\n";
 fn an_unattended_installation_holds_the_cluster_back_those_that_need_others_first() {
     let root = root(Some(OUR_LABEL));
     let calls = run(root.path(), "postinst", &["configure", ""]);
-    assert_eq!(calls, format!("{OURS}pve-manager disable\npve-cluster disable\n"));
+    assert_eq!(
+        calls,
+        format!("{OURS}pve-manager disable\npve-cluster disable\n")
+    );
 }
 
 #[test]
 fn an_upgrade_or_an_installation_by_hand_holds_nothing_back() {
-    assert_eq!(run(root(Some(OUR_LABEL)).path(), "postinst", &["configure", "0.0.9"]), OURS);
+    assert_eq!(
+        run(
+            root(Some(OUR_LABEL)).path(),
+            "postinst",
+            &["configure", "0.0.9"]
+        ),
+        OURS
+    );
     assert_eq!(run(root(None).path(), "postinst", &["configure", ""]), OURS);
-    assert_eq!(run(root(Some(VENDORS_LABEL)).path(), "postinst", &["configure", ""]), OURS);
+    assert_eq!(
+        run(
+            root(Some(VENDORS_LABEL)).path(),
+            "postinst",
+            &["configure", ""]
+        ),
+        OURS
+    );
 }
 
 /// A version before may not have noted it, and then `cias run` would start again what a person has shut down since.
 #[test]
 fn an_upgrade_notes_that_the_guests_of_this_boot_were_started_unless_that_is_under_way() {
-    for (version, is_under_way, is_noted) in
-        [("0.1.0", false, true), ("0.1.0", true, false), ("", false, false)]
-    {
+    for (version, is_under_way, is_noted) in [
+        ("0.1.0", false, true),
+        ("0.1.0", true, false),
+        ("", false, false),
+    ] {
         let root = root(None);
         if is_under_way {
             fs::create_dir_all(root.path().join("run/cias")).unwrap();
@@ -92,8 +151,15 @@ fn an_upgrade_notes_that_the_guests_of_this_boot_were_started_unless_that_is_und
 fn removal_releases_what_is_held_in_the_other_order() {
     let root = root(Some(OUR_LABEL));
     run(root.path(), "postinst", &["configure", ""]);
-    assert_eq!(run(root.path(), "prerm", &["remove"]), "pve-cluster enable\npve-manager enable\n");
-    assert_eq!(run(root.path(), "prerm", &["remove"]), "", "a second removal has nothing to release");
+    assert_eq!(
+        run(root.path(), "prerm", &["remove"]),
+        "pve-cluster enable\npve-manager enable\n"
+    );
+    assert_eq!(
+        run(root.path(), "prerm", &["remove"]),
+        "",
+        "a second removal has nothing to release"
+    );
 }
 
 /// Of Debian 7, without its comments.
@@ -101,28 +167,40 @@ const INITTAB: &str = "id:2:initdefault:\nsi::sysinit:/etc/init.d/rcS\nl0:0:wait
                        l6:6:wait:/etc/init.d/rc 6\nz6:6:respawn:/sbin/sulogin\n1:2345:respawn:/sbin/getty 38400 tty1\n";
 
 #[test]
-fn init_keeps_the_agent_from_the_first_boot_script_on_and_writes_the_banner_between_the_last_and_a_login() {
+fn init_keeps_the_agent_from_the_first_boot_script_on_and_writes_the_banner_between_the_last_and_a_login()
+ {
     let root = root(None);
     let inittab = root.path().join("etc/inittab");
     fs::write(&inittab, INITTAB).unwrap();
     let ids = || {
         let text = fs::read_to_string(&inittab).unwrap();
-        text.lines().map(|line| line.split(':').next().unwrap().to_owned()).collect::<Vec<_>>()
+        text.lines()
+            .map(|line| line.split(':').next().unwrap().to_owned())
+            .collect::<Vec<_>>()
     };
     for version in ["", "0.1.0"] {
         run(root.path(), "postinst", &["configure", version]);
         assert_eq!(
             ids(),
-            ["id", "si", "cias", "ciag", "ciaw", "ciav", "l0", "l2", "l6", "ciab", "z6", "1"],
+            [
+                "id", "si", "cias", "ciag", "ciaw", "ciav", "l0", "l2", "l6", "ciab", "z6", "1"
+            ],
             "{version:?}"
         );
     }
     let whole = fs::read_to_string(&inittab).unwrap();
-    assert!(whole.contains("\nciab:2345:wait:/usr/sbin/cias-firstboot write-issue\n"), "{whole}");
+    assert!(
+        whole.contains("\nciab:2345:wait:/usr/sbin/cias-firstboot write-issue\n"),
+        "{whole}"
+    );
     // A person's own word stays, and a version before knew the first alone.
     fs::write(&inittab, whole.replace("ciab:2345:wait", "ciab:2345:off")).unwrap();
     run(root.path(), "postinst", &["configure", "0.1.0"]);
-    assert!(fs::read_to_string(&inittab).unwrap().contains("\nciab:2345:off:"));
+    assert!(
+        fs::read_to_string(&inittab)
+            .unwrap()
+            .contains("\nciab:2345:off:")
+    );
     run(root.path(), "prerm", &["remove"]);
     assert_eq!(fs::read_to_string(&inittab).unwrap(), INITTAB);
     // Somebody's own table, which has other ids.
@@ -135,7 +213,10 @@ fn init_keeps_the_agent_from_the_first_boot_script_on_and_writes_the_banner_betw
 #[test]
 fn the_package_needs_whatever_has_a_script_that_it_holds_back() {
     let control = include_str!("../../../overlay/debian/control");
-    let depends = control.lines().find_map(|line| line.strip_prefix("Depends: ")).unwrap();
+    let depends = control
+        .lines()
+        .find_map(|line| line.strip_prefix("Depends: "))
+        .unwrap();
     let names: Vec<&str> = depends.split(", ").collect();
     // pve-manager needs all others: qemu-server, redhat-cluster-pve and, by libpve-storage-perl, clvm.
     for name in ["pve-cluster", "pve-manager", "vzctl"] {
@@ -146,18 +227,29 @@ fn the_package_needs_whatever_has_a_script_that_it_holds_back() {
 #[test]
 fn only_a_purge_removes_the_site_and_what_cron_runs() {
     let root = root(Some(OUR_LABEL));
-    let files = ["etc/cias/site.toml", "etc/cron.d/cias", "etc/cron.d/cias-export"]
-        .map(|name| root.path().join(name));
+    let files = [
+        "etc/cias/site.toml",
+        "etc/cron.d/cias",
+        "etc/cron.d/cias-export",
+    ]
+    .map(|name| root.path().join(name));
     fs::create_dir(root.path().join("etc/cron.d")).unwrap();
     for file in &files {
         fs::write(file, "x").unwrap();
     }
     let keys = root.path().join("root/.ssh/authorized_keys2");
     fs::create_dir_all(keys.parent().unwrap()).unwrap();
-    fs::write(&keys, "ssh-rsa AAAA ann\nfrom=\"10.254.1.1\" ssh-rsa BBBB cias-member\n").unwrap();
+    fs::write(
+        &keys,
+        "ssh-rsa AAAA ann\nfrom=\"10.254.1.1\" ssh-rsa BBBB cias-member\n",
+    )
+    .unwrap();
     assert_eq!(run(root.path(), "postrm", &["remove"]), "");
     assert!(files.iter().all(|file| file.exists()));
-    assert_eq!(run(root.path(), "postrm", &["purge"]), "cias-identity remove\ncias-provision remove\n");
+    assert_eq!(
+        run(root.path(), "postrm", &["purge"]),
+        "cias-identity remove\ncias-provision remove\n"
+    );
     assert!(!root.path().join("etc/cias").exists() && !files.iter().any(|file| file.exists()));
     assert_eq!(fs::read_to_string(keys).unwrap(), "ssh-rsa AAAA ann\n");
 }

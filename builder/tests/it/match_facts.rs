@@ -53,7 +53,9 @@ fn facts(disks: &[Value]) -> Value {
 
 /// The same with another value at a JSON pointer.
 fn with(mut facts: Value, place: &str, value: Value) -> Value {
-    *facts.pointer_mut(place).unwrap_or_else(|| panic!("{place}")) = value;
+    *facts
+        .pointer_mut(place)
+        .unwrap_or_else(|| panic!("{place}")) = value;
     facts
 }
 
@@ -61,8 +63,14 @@ fn with(mut facts: Value, place: &str, value: Value) -> Value {
 fn folder(more: &str) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let site = folder.path().join("site.toml");
-    fs::write(&site, format!("{}{more}", include_str!("../../../firstboot/tests/support/site.toml")))
-        .unwrap();
+    fs::write(
+        &site,
+        format!(
+            "{}{more}",
+            include_str!("../../../firstboot/tests/support/site.toml")
+        ),
+    )
+    .unwrap();
     fs::set_permissions(&site, PermissionsExt::from_mode(0o600)).unwrap();
     folder
 }
@@ -84,20 +92,34 @@ fn wants(code: i32, folder: &Path, args: &[&str], input: &str) -> (String, Strin
     let output = child.wait_with_output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     let (stdout, stderr) = (text(output.stdout), text(output.stderr));
-    assert_eq!(output.status.code(), Some(code), "{args:?}:\n{stdout}{stderr}");
+    assert_eq!(
+        output.status.code(),
+        Some(code),
+        "{args:?}:\n{stdout}{stderr}"
+    );
     (stdout, stderr)
 }
 
 /// Runs `match` for one machine.
 #[track_caller]
 fn one(code: i32, site: &str, facts: &Value, args: &[&str]) -> String {
-    wants(code, folder(site).path(), &[&["-"], args].concat(), &facts.to_string()).0
+    wants(
+        code,
+        folder(site).path(),
+        &[&["-"], args].concat(),
+        &facts.to_string(),
+    )
+    .0
 }
 
 #[test]
 fn all_that_would_become_of_a_machine_is_said() {
     let ext4 = json!({"kind": "ext4", "offset": 1024, "label": "photos", "uuid": "u"});
-    let disks = [disk("sda", 146 * GB), disk("sdb", 2000 * GB), holding("sdc", 2000 * GB, &ext4)];
+    let disks = [
+        disk("sda", 146 * GB),
+        disk("sdb", 2000 * GB),
+        holding("sdc", 2000 * GB, &ext4),
+    ];
     let site = "[install.disk]\npick = \"smallest\"\n[[nodes.machine]]\nserial = \"CZ3104ABCD\"\nposition = \"1-7\"\n";
     let wanted = "\
 machine   HP ProLiant DL360 G7 serial \"CZ3104ABCD\"
@@ -122,7 +144,14 @@ Master    if the servers elect it, with priority 50; then it is pve-rack-a-1-7.e
 fn fresh_site() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_cias-builder"))
-        .args(["init", "--mail", "a@example.com", "--accept-eula", "--password-hash", crate::bench::HASH])
+        .args([
+            "init",
+            "--mail",
+            "a@example.com",
+            "--accept-eula",
+            "--password-hash",
+            crate::bench::HASH,
+        ])
         .current_dir(folder.path())
         .output()
         .unwrap();
@@ -134,13 +163,21 @@ fn fresh_site() -> tempfile::TempDir {
 fn a_server_with_an_ssd_and_a_blank_disk_of_4_tb_installs_from_a_fresh_site() {
     let site = fresh_site();
     for (ssd, large) in [("sda", "sdb"), ("sdb", "sda")] {
-        let mut disks = [with(disk(ssd, 240 * GB), "/rotational", json!(false)), disk(large, 4000 * GB)];
+        let mut disks = [
+            with(disk(ssd, 240 * GB), "/rotational", json!(false)),
+            disk(large, 4000 * GB),
+        ];
         disks.sort_by_key(|disk| disk["name"].to_string());
 
         let (text, _) = wants(0, site.path(), &["-"], &facts(&disks).to_string());
-        assert!(text.contains(&format!("system    ALL DATA ON /dev/{ssd}, 240.0 GB")), "{text}");
         assert!(
-            text.contains(&format!("\"SERIAL-{large}\": formatted, and mounted at /data/disk1")),
+            text.contains(&format!("system    ALL DATA ON /dev/{ssd}, 240.0 GB")),
+            "{text}"
+        );
+        assert!(
+            text.contains(&format!(
+                "\"SERIAL-{large}\": formatted, and mounted at /data/disk1"
+            )),
             "{text}"
         );
     }
@@ -182,7 +219,8 @@ fn only() -> Value {
 fn the_site_file_and_the_facts_decide_about_the_disks() {
     let two = || facts(&[disk("sda", 146 * GB), disk("sdb", 2000 * GB)]);
     let running = || {
-        let look = json!({"installed": [{"build": "ffff", "site": "old"}], "system": null, "doubt": null});
+        let look =
+            json!({"installed": [{"build": "ffff", "site": "old"}], "system": null, "doubt": null});
         let busy = with(only(), "/disks/0/mounts", json!(["/", "/boot"]));
         with(busy, "/installer/looks", json!({"sda": look}))
     };
@@ -196,8 +234,22 @@ fn the_site_file_and_the_facts_decide_about_the_disks() {
     let uefi = with(only(), "/installer/by_uefi", json!(true));
     let yes = &["--reinstall"][..];
     all([
-        ("two disks", 5, "", two(), &[], "\nREFUSED   2 disks are fit for the system and install.disk.pick"),
-        ("named for this machine", 0, &own, two(), &[], "\nsystem    ALL DATA ON /dev/sdb, 2000.0 GB"),
+        (
+            "two disks",
+            5,
+            "",
+            two(),
+            &[],
+            "\nREFUSED   2 disks are fit for the system and install.disk.pick",
+        ),
+        (
+            "named for this machine",
+            0,
+            &own,
+            two(),
+            &[],
+            "\nsystem    ALL DATA ON /dev/sdb, 2000.0 GB",
+        ),
         (
             "a node",
             5,
@@ -206,7 +258,14 @@ fn the_site_file_and_the_facts_decide_about_the_disks() {
             &[],
             "\nREFUSED   /dev/sda carries the finished installation of the build",
         ),
-        ("it is to be replaced", 0, "", running(), yes, "which holds Proxmox VE WOULD BE LOST"),
+        (
+            "it is to be replaced",
+            0,
+            "",
+            running(),
+            yes,
+            "which holds Proxmox VE WOULD BE LOST",
+        ),
         (
             "its disk is in use",
             0,
@@ -223,7 +282,14 @@ fn the_site_file_and_the_facts_decide_about_the_disks() {
             &[],
             "serial \"SERIAL-sdb\": formatted, and mounted at /data/disk1",
         ),
-        ("unless they run", 0, wipe, members(), &[], "\nunknown   /dev/sdb is formatted unless its array or"),
+        (
+            "unless they run",
+            0,
+            wipe,
+            members(),
+            &[],
+            "\nunknown   /dev/sdb is formatted unless its array or",
+        ),
         (
             "by its path",
             0,
@@ -240,7 +306,14 @@ fn the_site_file_and_the_facts_decide_about_the_disks() {
             &[],
             "\nunknown   the machine was started by UEFI, and the ISO starts by BIOS only",
         ),
-        ("another kernel", 0, "", newer, &[], "\nunknown   the facts come from the kernel 6.1.0-40-amd64"),
+        (
+            "another kernel",
+            0,
+            "",
+            newer,
+            &[],
+            "\nunknown   the facts come from the kernel 6.1.0-40-amd64",
+        ),
     ]);
 }
 
@@ -250,23 +323,72 @@ fn the_site_file_and_the_facts_decide_about_ports_and_role() {
     let forged = with(only(), "/product", json!("a\nsystem    none\u{1b}[2J"));
     let except = |mark: &str| format!("[network]\nports.except = [\"{mark}\"]\n");
     let founder = |serial: &str| format!("[role]\nfounder = {{ serial = \"{serial}\" }}\n");
-    let out =
-        "\nport      eth1, e4:11:5b:aa:00:02, bnx2: not used, network.ports.except has e4:11:5b:aa:00:02\n";
+    let out = "\nport      eth1, e4:11:5b:aa:00:02, bnx2: not used, network.ports.except has e4:11:5b:aa:00:02\n";
     all([
-        ("a port is left out", 0, &except("e4:11:5b:aa:00:02"), only(), &[], out),
-        ("no port is left", 5, &except("bnx2"), only(), &[], "\nREFUSED   found no network port to use"),
-        ("no place of its own", 0, "", only(), &[], "\nnode      the next free address and name"),
-        ("pinned", 0, &founder("CZ3104ABCD"), weak(), &[], "\nMaster    yes, role.founder names it\n"),
-        ("another is", 0, &founder("X1"), only(), &[], "\nMaster    no: role.founder in site.toml pins the"),
-        ("too weak for a Master", 0, "", weak(), &[], "\nMaster    no: the memory is 2.0 GiB"),
-        ("a name with a line's end", 0, "", forged, &[], "machine   HP a\\nsystem    none\\u{1b}[2J "),
+        (
+            "a port is left out",
+            0,
+            &except("e4:11:5b:aa:00:02"),
+            only(),
+            &[],
+            out,
+        ),
+        (
+            "no port is left",
+            5,
+            &except("bnx2"),
+            only(),
+            &[],
+            "\nREFUSED   found no network port to use",
+        ),
+        (
+            "no place of its own",
+            0,
+            "",
+            only(),
+            &[],
+            "\nnode      the next free address and name",
+        ),
+        (
+            "pinned",
+            0,
+            &founder("CZ3104ABCD"),
+            weak(),
+            &[],
+            "\nMaster    yes, role.founder names it\n",
+        ),
+        (
+            "another is",
+            0,
+            &founder("X1"),
+            only(),
+            &[],
+            "\nMaster    no: role.founder in site.toml pins the",
+        ),
+        (
+            "too weak for a Master",
+            0,
+            "",
+            weak(),
+            &[],
+            "\nMaster    no: the memory is 2.0 GiB",
+        ),
+        (
+            "a name with a line's end",
+            0,
+            "",
+            forged,
+            &[],
+            "machine   HP a\\nsystem    none\\u{1b}[2J ",
+        ),
     ]);
 }
 
 #[test]
 fn several_machines_have_a_line_each_and_one_refusal_is_enough_for_the_exit_code() {
     let folder = folder("");
-    let write = |name: &str, facts: &Value| fs::write(folder.path().join(name), facts.to_string()).unwrap();
+    let write =
+        |name: &str, facts: &Value| fs::write(folder.path().join(name), facts.to_string()).unwrap();
     write("a.json", &facts(&[disk("sda", 146 * GB)]));
     write("b.json", &facts(&[disk("sda", 146 * GB), disk("sdb", GB)]));
     write("c.json", &facts(&[]));
@@ -280,10 +402,14 @@ Master gives
     assert_eq!(text, wanted);
     let (text, error) = wants(5, folder.path(), &["a.json", "c.json"], "");
     assert!(
-        text.contains("\nc.json: REFUSED: no disk is fit for the system") && text.lines().count() == 2,
+        text.contains("\nc.json: REFUSED: no disk is fit for the system")
+            && text.lines().count() == 2,
         "{text}"
     );
-    assert_eq!(error, "error: c.json: the installer would refuse, for the reason that is marked REFUSED\n");
+    assert_eq!(
+        error,
+        "error: c.json: the installer would refuse, for the reason that is marked REFUSED\n"
+    );
 }
 
 #[test]
@@ -291,11 +417,19 @@ fn a_program_reads_the_same_as_json() {
     let found: Value =
         serde_json::from_str(&one(0, "", &facts(&[disk("sda", 146 * GB)]), &["--json"])).unwrap();
     let machine = &found["machines"][0];
-    assert_eq!((&machine["refusal"], &machine["system"]["path"]), (&Value::Null, &json!("/dev/sda")));
+    assert_eq!(
+        (&machine["refusal"], &machine["system"]["path"]),
+        (&Value::Null, &json!("/dev/sda"))
+    );
     assert_eq!(machine["ports"][0]["mac"], "e4:11:5b:aa:00:01");
     let found: Value = serde_json::from_str(&one(5, "", &facts(&[]), &["--json"])).unwrap();
     assert_eq!(found["machines"][0]["system"], Value::Null);
-    assert!(found["machines"][0]["refusal"].as_str().unwrap().starts_with("no disk is fit for the system"));
+    assert!(
+        found["machines"][0]["refusal"]
+            .as_str()
+            .unwrap()
+            .starts_with("no disk is fit for the system")
+    );
 }
 
 #[test]
@@ -303,7 +437,11 @@ fn what_tells_too_little_is_refused_with_the_way_out() {
     let older = release::said("facts").to_string();
     let good = || facts(&[disk("sda", 146 * GB)]);
     for (what, input, wanted) in [
-        ("an older release", older, "found the facts of an older release"),
+        (
+            "an older release",
+            older,
+            "found the facts of an older release",
+        ),
         (
             "an older release",
             release::said("facts").to_string(),
@@ -311,7 +449,11 @@ fn what_tells_too_little_is_refused_with_the_way_out() {
         ),
         ("nothing", String::new(), "found nothing in it"),
         ("no JSON", "cias: command not found".into(), "found no JSON"),
-        ("cut short", good().to_string()[..200].to_owned(), "found no JSON"),
+        (
+            "cut short",
+            good().to_string()[..200].to_owned(),
+            "found no JSON",
+        ),
         ("an error", "{\"error\": {}}".into(), "found other JSON"),
         (
             "not root",
@@ -325,19 +467,31 @@ fn what_tells_too_little_is_refused_with_the_way_out() {
         ),
     ] {
         let (text, error) = wants(3, folder("").path(), &["-"], &input);
-        assert!(text.is_empty() && error.starts_with("error: standard input: found "), "{what}: {error}");
+        assert!(
+            text.is_empty() && error.starts_with("error: standard input: found "),
+            "{what}: {error}"
+        );
         assert!(
             error.contains(wanted) && error.contains("wanted what `cias facts --json` prints: "),
             "{what}: {error}"
         );
     }
-    let (text, error) = wants(3, folder("").path(), &["a.json", "-", "b.json"], &good().to_string());
+    let (text, error) = wants(
+        3,
+        folder("").path(),
+        &["a.json", "-", "b.json"],
+        &good().to_string(),
+    );
     assert!(
-        text.is_empty() && error.contains("a.json: found nothing that") && error.contains("b.json: "),
+        text.is_empty()
+            && error.contains("a.json: found nothing that")
+            && error.contains("b.json: "),
         "{error}"
     );
-    let twice =
-        "[[nodes.machine]]\nserial = \"CZ3104ABCD\"\n[[nodes.machine]]\nmac = \"e4:11:5b:aa:00:01\"\n";
+    let twice = "[[nodes.machine]]\nserial = \"CZ3104ABCD\"\n[[nodes.machine]]\nmac = \"e4:11:5b:aa:00:01\"\n";
     let (_, error) = wants(3, folder(twice).path(), &["-"], &good().to_string());
-    assert!(error.contains("found two entries for this server"), "{error}");
+    assert!(
+        error.contains("found two entries for this server"),
+        "{error}"
+    );
 }

@@ -37,27 +37,51 @@ impl Signer {
     }
 
     fn made(old: bool, kind: &str, life: &str) -> Self {
-        let signer = Self { home: tempfile::tempdir().unwrap(), old };
-        let args =
-            ["--batch", "--passphrase", "", "--quick-gen-key", "mirror@example.com", kind, "sign", life];
+        let signer = Self {
+            home: tempfile::tempdir().unwrap(),
+            old,
+        };
+        let args = [
+            "--batch",
+            "--passphrase",
+            "",
+            "--quick-gen-key",
+            "mirror@example.com",
+            kind,
+            "sign",
+            life,
+        ];
         signer.gpg(&args);
         signer
     }
 
     fn gpg(&self, args: &[&str]) -> Vec<u8> {
         let mut gpg = Command::new("gpg");
-        gpg.arg("--homedir").arg(self.home.path()).args(["--quiet", "--no-tty", "--yes"]);
+        gpg.arg("--homedir")
+            .arg(self.home.path())
+            .args(["--quiet", "--no-tty", "--yes"]);
         if self.old {
             gpg.args(["--faked-system-time", LONG_AGO]);
         }
-        let output = gpg.args(args).output().expect("gpg is installed by ci/setup");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let output = gpg
+            .args(args)
+            .output()
+            .expect("gpg is installed by ci/setup");
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         output.stdout
     }
 
     /// The public key, as text or as bytes.
     pub fn public(&self, armored: bool) -> Vec<u8> {
-        self.gpg(if armored { &["--armor", "--export"] } else { &["--export"] })
+        self.gpg(if armored {
+            &["--armor", "--export"]
+        } else {
+            &["--export"]
+        })
     }
 }
 
@@ -82,12 +106,19 @@ impl Mirror {
     /// An empty one at `root`.
     pub fn new(root: &Path) -> Self {
         fs::create_dir_all(root.join("pool")).unwrap();
-        Self { root: root.to_owned(), list: String::new() }
+        Self {
+            root: root.to_owned(),
+            list: String::new(),
+        }
     }
 
     /// Adds a package; `fields` are more lines of its control file.
     pub fn add(&mut self, name: &str, version: &str, fields: &[(&str, &str)]) -> &mut Self {
-        let always = [("Package", name), ("Version", version), ("Architecture", "amd64")];
+        let always = [
+            ("Package", name),
+            ("Version", version),
+            ("Architecture", "amd64"),
+        ];
         let rest = [("Maintainer", "a <a@example.com>"), ("Description", "x")];
         let fields = [&always[..], fields, &rest].concat();
         let deb = Package::new(0, &fields).write().unwrap();
@@ -124,13 +155,26 @@ impl Mirror {
     /// Signs what [`Mirror::release`] wrote, over `digest`.
     pub fn sign(&self, signer: &Signer, digest: &str) {
         let file = |name: &str| self.dist().join(name).display().to_string();
-        let args = ["--digest-algo", digest, "--output", &file("InRelease"), "--clearsign", &file("Release")];
+        let args = [
+            "--digest-algo",
+            digest,
+            "--output",
+            &file("InRelease"),
+            "--clearsign",
+            &file("Release"),
+        ];
         signer.gpg(&args);
     }
 
     /// The same with the signature in a file of its own.
     pub fn sign_apart(&self, signer: &Signer) {
         let file = |name: &str| self.dist().join(name).display().to_string();
-        signer.gpg(&["--armor", "--output", &file("Release.gpg"), "--detach-sign", &file("Release")]);
+        signer.gpg(&[
+            "--armor",
+            "--output",
+            &file("Release.gpg"),
+            "--detach-sign",
+            &file("Release"),
+        ]);
     }
 }

@@ -22,9 +22,16 @@ fn made() -> Bench {
     let bench = Bench::new();
     bench.built();
     let output = pxe(&bench, &["out.iso", "--out", "net"]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(said.contains("512 MiB of memory") && said.contains("pxe serve net"), "{said}");
+    assert!(
+        said.contains("512 MiB of memory") && said.contains("pxe serve net"),
+        "{said}"
+    );
     bench
 }
 
@@ -35,7 +42,13 @@ fn what_a_server_loads_becomes_the_very_image() {
     fs::create_dir(&root).unwrap();
     let archive = fs::File::open(bench.path().join("net/served/image.cpio")).unwrap();
     let unpacked = Command::new("cpio")
-        .args(["-id", "--quiet", "--no-absolute-filenames", "cias*", "proxmox.iso"])
+        .args([
+            "-id",
+            "--quiet",
+            "--no-absolute-filenames",
+            "cias*",
+            "proxmox.iso",
+        ])
         .current_dir(&root)
         .stdin(Stdio::from(archive))
         .status()
@@ -43,7 +56,11 @@ fn what_a_server_loads_becomes_the_very_image() {
     assert!(unpacked.success());
     let blank = fs::read(root.join("proxmox.iso")).unwrap();
     assert!(blank != bench.bytes("out.iso"), "the site was served");
-    fs::copy(bench.path().join("net/private/site.bin"), root.join("cias-site.bin")).unwrap();
+    fs::copy(
+        bench.path().join("net/private/site.bin"),
+        root.join("cias-site.bin"),
+    )
+    .unwrap();
     netboot::prepare(&Sysroot::new(&root), 512).unwrap();
     assert!(
         fs::read(root.join("proxmox.iso")).unwrap() == bench.bytes("out.iso"),
@@ -64,22 +81,37 @@ fn nothing_that_is_served_holds_a_secret() {
     ];
     let folder = bench.path().join("net");
     let mut looked = 0;
-    for entry in walkdir::WalkDir::new(&folder).into_iter().map(Result::unwrap) {
+    for entry in walkdir::WalkDir::new(&folder)
+        .into_iter()
+        .map(Result::unwrap)
+    {
         let mode = entry.metadata().unwrap().permissions().mode() & 0o777;
         if entry.path().starts_with(folder.join("private")) {
-            assert_eq!(mode & 0o077, 0, "others may read {}", entry.path().display());
+            assert_eq!(
+                mode & 0o077,
+                0,
+                "others may read {}",
+                entry.path().display()
+            );
         } else if entry.file_type().is_file() {
             let bytes = fs::read(entry.path()).unwrap();
             looked += 1;
             for secret in &secrets {
-                let found = bytes.windows(secret.len()).any(|part| part == secret.as_bytes());
+                let found = bytes
+                    .windows(secret.len())
+                    .any(|part| part == secret.as_bytes());
                 assert!(!found, "{} holds a secret", entry.path().display());
             }
         }
     }
     assert!(looked >= 7, "{looked} files");
     let private = fs::read(folder.join("private/site.bin")).unwrap();
-    assert!(private.windows(64).any(|part| part == secrets[0].as_bytes()), "the search finds nothing");
+    assert!(
+        private
+            .windows(64)
+            .any(|part| part == secrets[0].as_bytes()),
+        "the search finds nothing"
+    );
 }
 
 #[test]
@@ -92,22 +124,42 @@ fn what_cannot_be_done_is_refused_with_its_reason_and_changes_nothing() {
             3,
             "it carries no site; wanted an ISO that `cias-builder build` made",
         ),
-        (&["pxe", "out.iso", "--out", "net"], 5, "net exists already; give --force to replace it"),
+        (
+            &["pxe", "out.iso", "--out", "net"],
+            5,
+            "net exists already; give --force to replace it",
+        ),
         (
             &["pxe", "out.iso", "--out", "site.toml", "--force"],
             5,
             "site.toml exists already; choose another --out",
         ),
         (&["pxe", "out.iso"], 2, "--out"),
-        (&["pxe", "serve", "tree", "--interface", "lo"], 3, "found no pxe.json in tree"),
+        (
+            &["pxe", "serve", "tree", "--interface", "lo"],
+            3,
+            "found no pxe.json in tree",
+        ),
         (
             &["pxe", "serve", "net", "--interface", "none0"],
             3,
             "found no network interface \"none0\", wanted one of: ",
         ),
-        (&["pxe", "serve", "net", "--interface", "lo", "--allow", "me"], 2, "wanted a MAC address such as"),
         (
-            &["pxe", "serve", "net", "--interface", "lo", "--dhcp", "10.0.0.9-10.0.0.1"],
+            &["pxe", "serve", "net", "--interface", "lo", "--allow", "me"],
+            2,
+            "wanted a MAC address such as",
+        ),
+        (
+            &[
+                "pxe",
+                "serve",
+                "net",
+                "--interface",
+                "lo",
+                "--dhcp",
+                "10.0.0.9-10.0.0.1",
+            ],
             2,
             "wanted two addresses",
         ),
@@ -119,7 +171,16 @@ fn what_cannot_be_done_is_refused_with_its_reason_and_changes_nothing() {
         assert!(said.contains(wanted), "{args:?}: {said}");
     }
     assert_eq!(bench.names(), before);
-    assert!(bench.run(&["pxe", "allow", "net", "52-54-00-CA-00-0A"]).status.success());
-    assert!(pxe(&bench, &["out.iso", "--out", "net", "--force"]).status.success());
+    assert!(
+        bench
+            .run(&["pxe", "allow", "net", "52-54-00-CA-00-0A"])
+            .status
+            .success()
+    );
+    assert!(
+        pxe(&bench, &["out.iso", "--out", "net", "--force"])
+            .status
+            .success()
+    );
     assert_eq!(bench.names(), before);
 }

@@ -14,12 +14,21 @@ fn the_vendors_bytes_come_back_into_a_file_a_stream_and_in_place() {
     let vendor = bench.bytes("in.iso");
     let told = succeeded(&bench.run(&["reset", "out.iso", "--out", "vendor.iso", "--json"]));
     let told: serde_json::Value = serde_json::from_str(&told).unwrap();
-    assert_eq!((&told["sha256"], &told["bytes"]), (&hash_bytes(&vendor).into(), &vendor.len().into()));
+    assert_eq!(
+        (&told["sha256"], &told["bytes"]),
+        (&hash_bytes(&vendor).into(), &vendor.len().into())
+    );
     assert!(bench.bytes("vendor.iso") == vendor);
     let output = bench.run(&["reset", "out.iso", "--out", "-"]);
     assert!(output.status.success() && output.stdout == vendor);
     let before = bench.names();
-    refused(&bench, &bench.run(&["reset", "out.iso", "--out", "vendor.iso"]), 5, "exists already", &before);
+    refused(
+        &bench,
+        &bench.run(&["reset", "out.iso", "--out", "vendor.iso"]),
+        5,
+        "exists already",
+        &before,
+    );
     refused(
         &bench,
         &bench.run(&["reset", "out.iso", "--out", "out.iso", "--force"]),
@@ -29,7 +38,13 @@ fn the_vendors_bytes_come_back_into_a_file_a_stream_and_in_place() {
     );
     succeeded(&bench.run(&["reset", "out.iso"]));
     assert!(bench.bytes("out.iso") == vendor && bench.names() == before);
-    refused(&bench, &bench.run(&["reset", "out.iso"]), 3, "was not made by `cias-builder build`", &before);
+    refused(
+        &bench,
+        &bench.run(&["reset", "out.iso"]),
+        3,
+        "was not made by `cias-builder build`",
+        &before,
+    );
 }
 
 #[test]
@@ -43,7 +58,13 @@ fn an_image_of_which_a_file_was_changed_stays_as_it_is() {
     let before = bench.names();
     for more in [&[][..], &["--out", "vendor.iso"]] {
         let output = bench.run(&[&["reset", "out.iso"], more].concat());
-        refused(&bench, &output, 3, "out.iso was changed after it was built", &before);
+        refused(
+            &bench,
+            &output,
+            3,
+            "out.iso was changed after it was built",
+            &before,
+        );
     }
     assert!(bench.bytes("out.iso") == bytes);
 }

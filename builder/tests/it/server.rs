@@ -34,7 +34,12 @@ impl Server {
                 std::thread::spawn(move || serve(stream.unwrap(), &root, halting, &told));
             }
         });
-        Self { uri, halves, over, thread: Some(thread) }
+        Self {
+            uri,
+            halves,
+            over,
+            thread: Some(thread),
+        }
     }
 }
 
@@ -49,18 +54,37 @@ impl Drop for Server {
 fn serve(mut stream: TcpStream, root: &Path, halting: bool, told: &Sender<()>) {
     let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
     while let Some(Ok(line)) = lines.next() {
-        let Some(path) = line.strip_prefix("GET ").and_then(|rest| rest.split(' ').next()) else { continue };
+        let Some(path) = line
+            .strip_prefix("GET ")
+            .and_then(|rest| rest.split(' ').next())
+        else {
+            continue;
+        };
         // A request ends with an empty line.
-        while lines.next().is_some_and(|line| line.is_ok_and(|line| !line.is_empty())) {}
+        while lines
+            .next()
+            .is_some_and(|line| line.is_ok_and(|line| !line.is_empty()))
+        {}
         let file: PathBuf = root.join(path.trim_start_matches('/').replace("%25", "%"));
         let (status, body) = match fs::read(&file) {
             Ok(body) => ("200 OK", body),
             Err(_) => ("404 Not Found", Vec::new()),
         };
-        let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", body.len());
+        let head = format!(
+            "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n",
+            body.len()
+        );
         let half = halting && path.starts_with("/pool/");
-        let part = if half { &body[..body.len() / 2] } else { &body[..] };
-        if stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(part)).is_err() {
+        let part = if half {
+            &body[..body.len() / 2]
+        } else {
+            &body[..]
+        };
+        if stream
+            .write_all(head.as_bytes())
+            .and_then(|()| stream.write_all(part))
+            .is_err()
+        {
             return;
         }
         if half {

@@ -47,7 +47,10 @@ impl Shop {
         // apt gives up root's rights while it reads a mirror.
         fs::set_permissions(bench.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let mut mirror = Mirror::new(&bench.path().join("mirror"));
-        let needs = [("Pre-Depends", "zz-early"), ("Depends", "libnl1 (>= 1.1), libc6 (>= 2.13)")];
+        let needs = [
+            ("Pre-Depends", "zz-early"),
+            ("Depends", "libnl1 (>= 1.1), libc6 (>= 2.13)"),
+        ];
         mirror
             .add("keepalived", "1:1.2.2-3", &needs)
             .add("keepalived", "1:1.2.13-1", &needs)
@@ -66,14 +69,22 @@ impl Shop {
         mirror.release(more);
         mirror.sign(&signer, digest);
         fs::write(bench.path().join("mirror.asc"), signer.public(true)).unwrap();
-        let shop = Self { bench, mirror, signer };
+        let shop = Self {
+            bench,
+            mirror,
+            signer,
+        };
         shop.ask(r#"packages = ["keepalived"]"#, "");
         shop
     }
 
     /// Writes `packages.toml` with these lines before and in its only source.
     pub fn ask(&self, wanted: &str, source: &str) {
-        self.ask_at(&format!("file://{}", self.mirror.root.display()), wanted, source);
+        self.ask_at(
+            &format!("file://{}", self.mirror.root.display()),
+            wanted,
+            source,
+        );
     }
 
     pub fn ask_at(&self, uri: &str, wanted: &str, source: &str) {
@@ -86,7 +97,10 @@ impl Shop {
 
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cias-builder"));
-        command.arg("packages").args(args).current_dir(self.bench.path());
+        command
+            .arg("packages")
+            .args(args)
+            .current_dir(self.bench.path());
         // What this machine's user says to apt must change nothing.
         fs::write(
             self.bench.path().join("host.conf"),
@@ -99,7 +113,9 @@ impl Shop {
     }
 
     pub fn resolve(&self) -> Output {
-        self.command(&["resolve", "--iso", "in.iso", "packages.toml"]).output().unwrap()
+        self.command(&["resolve", "--iso", "in.iso", "packages.toml"])
+            .output()
+            .unwrap()
     }
 
     pub fn fetch(&self, more: &[&str]) -> Output {
@@ -113,9 +129,12 @@ impl Shop {
 
     /// The names in a folder, sorted; none if there is no folder.
     pub fn names(&self, folder: &str) -> Vec<String> {
-        let entries = fs::read_dir(self.bench.path().join(folder)).into_iter().flatten();
-        let mut names: Vec<_> =
-            entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        let entries = fs::read_dir(self.bench.path().join(folder))
+            .into_iter()
+            .flatten();
+        let mut names: Vec<_> = entries
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .collect();
         names.sort();
         names
     }

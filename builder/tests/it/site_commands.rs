@@ -3,11 +3,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-const HASH: &str =
-    "$6$saltsalt$qFmFH.bQmmtXzyBY0s9v7Oicd2z4XSIecDzlB5KiA2/jctKu9YterLp8wwnSq.qc.eoxqOmSuNp2xS0ktL3nh/";
+const HASH: &str = "$6$saltsalt$qFmFH.bQmmtXzyBY0s9v7Oicd2z4XSIecDzlB5KiA2/jctKu9YterLp8wwnSq.qc.eoxqOmSuNp2xS0ktL3nh/";
 
 fn builder(folder: &Path, args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_cias-builder")).args(args).current_dir(folder).output().unwrap()
+    Command::new(env!("CARGO_BIN_EXE_cias-builder"))
+        .args(args)
+        .current_dir(folder)
+        .output()
+        .unwrap()
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -15,7 +18,17 @@ fn text(bytes: &[u8]) -> String {
 }
 
 fn init(folder: &Path) -> Output {
-    builder(folder, &["init", "--mail", "a@example.com", "--password-hash", HASH, "--accept-eula"])
+    builder(
+        folder,
+        &[
+            "init",
+            "--mail",
+            "a@example.com",
+            "--password-hash",
+            HASH,
+            "--accept-eula",
+        ],
+    )
 }
 
 #[test]
@@ -23,7 +36,10 @@ fn a_fresh_site_is_for_its_owner_only_and_passes_the_check() {
     let folder = tempfile::tempdir().unwrap();
     let output = init(folder.path());
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
-    let mode = std::fs::metadata(folder.path().join("site.toml")).unwrap().permissions().mode();
+    let mode = std::fs::metadata(folder.path().join("site.toml"))
+        .unwrap()
+        .permissions()
+        .mode();
     assert_eq!(mode & 0o777, 0o600);
     let output = builder(folder.path(), &["check", "site.toml"]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
@@ -37,7 +53,10 @@ fn the_examples_of_ports_are_read_and_shown_in_the_plan() {
     let file = folder.path().join("site.toml");
     let site = std::fs::read_to_string(&file).unwrap();
     let plan = || text(&builder(folder.path(), &["check", "site.toml"]).stdout);
-    assert!(!plan().contains("ports  "), "nothing is said of what is as usual");
+    assert!(
+        !plan().contains("ports  "),
+        "nothing is said of what is as usual"
+    );
     std::fs::write(&file, site.replace("#~ ports.", "ports.")).unwrap();
     let wanted = "\nports     as usual, also cdc_ether, but not 0000:04:00.0, 52:54:00:12:34:56\n";
     assert!(plan().contains(wanted), "{}", plan());
@@ -49,25 +68,42 @@ fn the_plan_as_json_carries_no_secret() {
     init(folder.path());
     let json = text(&builder(folder.path(), &["check", "--json", "site.toml"]).stdout);
     let site = std::fs::read_to_string(folder.path().join("site.toml")).unwrap();
-    let key = site.lines().find_map(|line| line.strip_prefix("key = ")).unwrap().trim_matches('"');
+    let key = site
+        .lines()
+        .find_map(|line| line.strip_prefix("key = "))
+        .unwrap()
+        .trim_matches('"');
     for secret in [key, HASH, "PRIVATE KEY"] {
-        assert!(site.contains(secret) && !json.contains(secret), "{secret} in {json}");
+        assert!(
+            site.contains(secret) && !json.contains(secret),
+            "{secret} in {json}"
+        );
     }
-    assert_eq!(serde_json::from_str::<serde_json::Value>(&json).unwrap()["plan"]["pool"]["nodes"], 495);
+    assert_eq!(
+        serde_json::from_str::<serde_json::Value>(&json).unwrap()["plan"]["pool"]["nodes"],
+        495
+    );
 }
 
 #[test]
 fn ssh_reads_the_private_keys_and_gives_the_same_public_ones() {
     let folder = tempfile::tempdir().unwrap();
     init(folder.path());
-    let site: toml_edit::DocumentMut =
-        std::fs::read_to_string(folder.path().join("site.toml")).unwrap().parse().unwrap();
+    let site: toml_edit::DocumentMut = std::fs::read_to_string(folder.path().join("site.toml"))
+        .unwrap()
+        .parse()
+        .unwrap();
     for name in ["join_key", "enrol_host_key"] {
         let secrets = &site["site"]["secrets"];
         let private = folder.path().join(name);
         std::fs::write(&private, secrets[name].as_str().unwrap()).unwrap();
         std::fs::set_permissions(&private, std::fs::Permissions::from_mode(0o600)).unwrap();
-        let output = Command::new("ssh-keygen").arg("-y").arg("-f").arg(&private).output().unwrap();
+        let output = Command::new("ssh-keygen")
+            .arg("-y")
+            .arg("-f")
+            .arg(&private)
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{}", text(&output.stderr));
         let wanted = secrets[&format!("{name}_public")].as_str().unwrap();
         assert!(wanted.starts_with(text(&output.stdout).trim()), "{name}");
@@ -81,8 +117,15 @@ fn an_existing_site_is_never_replaced_by_chance() {
     let before = std::fs::read(folder.path().join("site.toml")).unwrap();
     let output = init(folder.path());
     assert_eq!(output.status.code(), Some(5));
-    assert!(text(&output.stderr).contains("--force"), "{}", text(&output.stderr));
-    assert_eq!(std::fs::read(folder.path().join("site.toml")).unwrap(), before);
+    assert!(
+        text(&output.stderr).contains("--force"),
+        "{}",
+        text(&output.stderr)
+    );
+    assert_eq!(
+        std::fs::read(folder.path().join("site.toml")).unwrap(),
+        before
+    );
 }
 
 #[test]
@@ -91,15 +134,21 @@ fn findings_are_listed_and_end_with_bad_input() {
     init(folder.path());
     let path = folder.path().join("site.toml");
     let site = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(&path, site.replace("mail = \"a@example.com\"", "mail = \"nobody\"") + "\n[wach]\n")
-        .unwrap();
+    std::fs::write(
+        &path,
+        site.replace("mail = \"a@example.com\"", "mail = \"nobody\"") + "\n[wach]\n",
+    )
+    .unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
     let output = builder(folder.path(), &["check", "site.toml"]);
     assert_eq!(output.status.code(), Some(3));
     let errors = text(&output.stderr);
-    for wanted in
-        ["found mode 0644, wanted 0600", "site.mail: found \"nobody\"", "wach: found", "3 finding(s)"]
-    {
+    for wanted in [
+        "found mode 0644, wanted 0600",
+        "site.mail: found \"nobody\"",
+        "wach: found",
+        "3 finding(s)",
+    ] {
         assert!(errors.contains(wanted), "{wanted} in {errors}");
     }
 }
@@ -107,25 +156,63 @@ fn findings_are_listed_and_end_with_bad_input() {
 #[test]
 fn a_bad_hash_names_the_command_that_makes_a_good_one() {
     let folder = tempfile::tempdir().unwrap();
-    let output =
-        builder(folder.path(), &["init", "--mail", "a@example.com", "--password-hash", "$y$j9T$abc$def"]);
+    let output = builder(
+        folder.path(),
+        &[
+            "init",
+            "--mail",
+            "a@example.com",
+            "--password-hash",
+            "$y$j9T$abc$def",
+        ],
+    );
     assert_eq!(output.status.code(), Some(3));
-    assert!(text(&output.stderr).contains("openssl passwd -6"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("openssl passwd -6"),
+        "{}",
+        text(&output.stderr)
+    );
     assert!(!folder.path().join("site.toml").exists());
 }
 
 #[test]
 fn secrets_in_a_second_file_leave_none_in_the_first() {
     let folder = tempfile::tempdir().unwrap();
-    let args = ["init", "--secrets", "keys.toml", "--mail", "a@example.com", "--password-hash", HASH];
+    let args = [
+        "init",
+        "--secrets",
+        "keys.toml",
+        "--mail",
+        "a@example.com",
+        "--password-hash",
+        HASH,
+    ];
     let output = builder(folder.path(), &[&args[..], &["--accept-eula"]].concat());
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
-    assert!(!text(&output.stderr).contains("still to do"), "{}", text(&output.stderr));
-    let mode = |name: &str| std::fs::metadata(folder.path().join(name)).unwrap().permissions().mode() & 0o777;
+    assert!(
+        !text(&output.stderr).contains("still to do"),
+        "{}",
+        text(&output.stderr)
+    );
+    let mode = |name: &str| {
+        std::fs::metadata(folder.path().join(name))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777
+    };
     assert_eq!((mode("site.toml"), mode("keys.toml")), (0o644, 0o600));
     let first = std::fs::read_to_string(folder.path().join("site.toml")).unwrap();
-    assert!(!first.contains("PRIVATE KEY") && !first.contains(HASH), "{first}");
-    assert_eq!(builder(folder.path(), &["check", "site.toml"]).status.code(), Some(0));
+    assert!(
+        !first.contains("PRIVATE KEY") && !first.contains(HASH),
+        "{first}"
+    );
+    assert_eq!(
+        builder(folder.path(), &["check", "site.toml"])
+            .status
+            .code(),
+        Some(0)
+    );
     // The second file alone is enough to stop a second init.
     std::fs::remove_file(folder.path().join("site.toml")).unwrap();
     let output = builder(folder.path(), &[&args[..], &["--accept-eula"]].concat());
@@ -137,9 +224,16 @@ fn without_a_terminal_nothing_is_asked_and_what_is_missing_is_named() {
     let folder = tempfile::tempdir().unwrap();
     let output = builder(folder.path(), &["init", "--out", "new.toml"]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
-    let missing = ["site.mail", "site.root_password_hash", "install.accept_eula"];
+    let missing = [
+        "site.mail",
+        "site.root_password_hash",
+        "install.accept_eula",
+    ];
     for key in missing {
-        assert!(text(&output.stderr).contains(&format!(": {key}: found")), "{key}");
+        assert!(
+            text(&output.stderr).contains(&format!(": {key}: found")),
+            "{key}"
+        );
     }
     let output = builder(folder.path(), &["check", "--json", "new.toml"]);
     assert_eq!(output.status.code(), Some(3));
@@ -175,7 +269,11 @@ fn the_plan_names_every_server_that_the_site_names() {
         "machine   MAC 52:54:00:00:00:07: pve-rack-a-2-7.example.com at 10.254.2.7, priority 40, system on the disk: model INTEL*",
         "machine   serial X: the next free place, priority 40, system on the disk: the smallest that is blank or has an operating system",
     ] {
-        assert!(plan.lines().any(|found| found == line), "{line} in {plan}{}", text(&output.stderr));
+        assert!(
+            plan.lines().any(|found| found == line),
+            "{line} in {plan}{}",
+            text(&output.stderr)
+        );
     }
 }
 
@@ -184,32 +282,61 @@ fn a_site_that_is_not_there_is_bad_input() {
     let folder = tempfile::tempdir().unwrap();
     let output = builder(folder.path(), &["check", "nowhere.toml"]);
     assert_eq!(output.status.code(), Some(3));
-    assert!(text(&output.stderr).contains("cias-builder init"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("cias-builder init"),
+        "{}",
+        text(&output.stderr)
+    );
 }
 
 #[test]
 fn a_password_where_a_hash_is_wanted_is_not_shown() {
     let folder = tempfile::tempdir().unwrap();
-    let output =
-        builder(folder.path(), &["init", "--mail", "a@example.com", "--password-hash", "hunter2Kq7"]);
+    let output = builder(
+        folder.path(),
+        &[
+            "init",
+            "--mail",
+            "a@example.com",
+            "--password-hash",
+            "hunter2Kq7",
+        ],
+    );
     assert_eq!(output.status.code(), Some(3));
     let said = text(&output.stderr) + &text(&output.stdout);
-    assert!(said.contains("--password-hash") && !said.contains("hunter2"), "{said}");
+    assert!(
+        said.contains("--password-hash") && !said.contains("hunter2"),
+        "{said}"
+    );
 }
 
 #[test]
 fn a_second_file_that_check_would_refuse_is_never_written() {
-    for name in
-        ["sub/keys.toml", "/tmp/keys.toml", "../keys.toml", "./keys.toml", "", "..", "site.toml", "a\u{1b}b"]
-    {
+    for name in [
+        "sub/keys.toml",
+        "/tmp/keys.toml",
+        "../keys.toml",
+        "./keys.toml",
+        "",
+        "..",
+        "site.toml",
+        "a\u{1b}b",
+    ] {
         let folder = tempfile::tempdir().unwrap();
         std::fs::create_dir(folder.path().join("sub")).unwrap();
         let output = builder(folder.path(), &["init", "--secrets", name, "--force"]);
         assert_eq!(output.status.code(), Some(3), "{name:?}");
         let errors = text(&output.stderr);
-        assert!(errors.contains("--secrets: found") && errors.contains("in this folder"), "{errors}");
+        assert!(
+            errors.contains("--secrets: found") && errors.contains("in this folder"),
+            "{errors}"
+        );
         assert!(!errors.contains('\u{1b}'), "{errors:?}");
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1, "{name:?}");
+        assert_eq!(
+            std::fs::read_dir(folder.path()).unwrap().count(),
+            1,
+            "{name:?}"
+        );
     }
 }
 
@@ -229,7 +356,10 @@ fn what_is_no_plain_file_is_never_replaced_not_even_by_force() {
             let output = builder(folder.path(), &[&["init"], &args[..]].concat());
             let errors = text(&output.stderr);
             assert_eq!(output.status.code(), Some(5), "{args:?}: {errors}");
-            assert!(errors.contains("is no plain file") && !errors.contains("give --force"), "{errors}");
+            assert!(
+                errors.contains("is no plain file") && !errors.contains("give --force"),
+                "{errors}"
+            );
             assert_eq!(kind(name), before, "{args:?}");
         }
     }
@@ -245,7 +375,10 @@ fn a_folder_that_is_not_there_is_named_before_anything_is_asked_or_written() {
         let output = builder(folder.path(), &["init", "--out", out]);
         let errors = text(&output.stderr);
         assert_eq!(output.status.code(), Some(3), "{errors}");
-        assert!(errors.contains("--out: found no folder") && errors.contains("mkdir -p"), "{errors}");
+        assert!(
+            errors.contains("--out: found no folder") && errors.contains("mkdir -p"),
+            "{errors}"
+        );
         assert!(!errors.contains(".cias-new"), "{errors}");
     }
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
@@ -254,7 +387,13 @@ fn a_folder_that_is_not_there_is_named_before_anything_is_asked_or_written() {
 #[test]
 fn no_umask_opens_secrets_to_others() {
     let folder = tempfile::tempdir().unwrap();
-    let mode = |name: &str| std::fs::metadata(folder.path().join(name)).unwrap().permissions().mode() & 0o777;
+    let mode = |name: &str| {
+        std::fs::metadata(folder.path().join(name))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777
+    };
     for (args, file, wanted) in [
         ("--out one.toml", "one.toml", 0o600),
         ("--out two.toml --secrets keys.toml", "keys.toml", 0o600),
@@ -268,7 +407,11 @@ fn no_umask_opens_secrets_to_others() {
                 .output()
                 .unwrap()
                 .status;
-            assert_eq!((status.code(), mode(file)), (Some(0), wanted), "umask {umask}, {args}");
+            assert_eq!(
+                (status.code(), mode(file)),
+                (Some(0), wanted),
+                "umask {umask}, {args}"
+            );
         }
     }
 }
@@ -279,18 +422,36 @@ fn a_reader_that_goes_away_is_no_failure_and_a_full_disk_is_one() {
     init(folder.path());
     let run = |args: &[&str], stdout: Stdio| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cias-builder"));
-        command.args(args).current_dir(folder.path()).stdout(stdout).output().unwrap()
+        command
+            .args(args)
+            .current_dir(folder.path())
+            .stdout(stdout)
+            .output()
+            .unwrap()
     };
-    for args in [&["check", "site.toml"][..], &["check", "--json", "site.toml"]] {
+    for args in [
+        &["check", "site.toml"][..],
+        &["check", "--json", "site.toml"],
+    ] {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let output = run(args, writer.into());
-        assert_eq!((output.status.code(), text(&output.stderr)), (Some(0), String::new()), "{args:?}");
-        let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+        assert_eq!(
+            (output.status.code(), text(&output.stderr)),
+            (Some(0), String::new()),
+            "{args:?}"
+        );
+        let full = std::fs::File::options()
+            .write(true)
+            .open("/dev/full")
+            .unwrap();
         let output = run(args, full.into());
         let errors = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{args:?}: {errors}");
-        assert!(errors.starts_with("error: writing to standard output: No space left"), "{errors}");
+        assert!(
+            errors.starts_with("error: writing to standard output: No space left"),
+            "{errors}"
+        );
     }
 }
 
@@ -312,17 +473,46 @@ fn the_plan_says_how_the_founder_is_chosen() {
             "elected: the highest priority wins\npriority  50, or 0 (never Master) without 8 GB of memory",
             true,
         ),
-        ("priority = 40", String::new(), "elected: the highest priority wins\npriority  ", true),
-        ("priority = 0", String::new(), "but nobody becomes it: every priority is 0", false),
-        ("priority = 0", format!("{entry}0\n"), "but nobody becomes it: every priority is 0", false),
-        ("priority = 0", format!("{entry}7\n"), "elected: the highest priority wins\npriority  ", true),
-        ("founder.serial = \"F\"", String::new(), "pinned by serial F\n", false),
+        (
+            "priority = 40",
+            String::new(),
+            "elected: the highest priority wins\npriority  ",
+            true,
+        ),
+        (
+            "priority = 0",
+            String::new(),
+            "but nobody becomes it: every priority is 0",
+            false,
+        ),
+        (
+            "priority = 0",
+            format!("{entry}0\n"),
+            "but nobody becomes it: every priority is 0",
+            false,
+        ),
+        (
+            "priority = 0",
+            format!("{entry}7\n"),
+            "elected: the highest priority wins\npriority  ",
+            true,
+        ),
+        (
+            "founder.serial = \"F\"",
+            String::new(),
+            "pinned by serial F\n",
+            false,
+        ),
     ] {
         let folder = tempfile::tempdir().unwrap();
         let change = |site: String| site.replace("[role]", &format!("[role]\n{role}")) + &more;
         let output = check_changed(folder.path(), change, &[]);
         let plan = text(&output.stdout);
-        assert!(plan.contains(wanted), "{role}: {plan}{}", text(&output.stderr));
+        assert!(
+            plan.contains(wanted),
+            "{role}: {plan}{}",
+            text(&output.stderr)
+        );
         let json = text(&builder(folder.path(), &["check", "--json", "site.toml"]).stdout);
         let json: serde_json::Value = serde_json::from_str(&json).unwrap();
         assert_eq!(json["plan"]["founder"]["elected"], elected, "{role}");
@@ -335,11 +525,16 @@ fn the_plan_has_the_gateway_vm_and_each_nas() {
     let nas = "\n[[nas]]\nrack = \"rack-c\"\nposition = \"1-1\"\ncontent = [\"backup\", \"iso\"]\n";
     let output = check_changed(folder.path(), |site| site + nas, &[]);
     let plan = text(&output.stdout);
-    assert!(plan.contains("\nguests    backed up at 0 2 * * 7\n") && !plan.contains("gateway VM"), "{plan}");
+    assert!(
+        plan.contains("\nguests    backed up at 0 2 * * 7\n") && !plan.contains("gateway VM"),
+        "{plan}"
+    );
 
     let gateway = |site: String| {
         let keys = ["kind", "proxmox_address", "netmask", "gateway"];
-        keys.iter().fold(site, |site, key| site.replace(&format!("#~ {key} = "), &format!("{key} = ")))
+        keys.iter().fold(site, |site, key| {
+            site.replace(&format!("#~ {key} = "), &format!("{key} = "))
+        })
     };
     let output = check_changed(folder.path(), gateway, &[]);
     let plan = text(&output.stdout);
@@ -347,17 +542,26 @@ fn the_plan_has_the_gateway_vm_and_each_nas() {
         "guests    backed up at 0 2 * * 7; number 100 is the gateway VM, backed up at 0 2 * * 1",
         "NAS       nas-rack-c-1-1 at 10.253.1.1, its export /nas-rack-c-1-1: backup, iso",
     ] {
-        assert!(plan.lines().any(|found| found == line), "{line} in {plan}{}", text(&output.stderr));
+        assert!(
+            plan.lines().any(|found| found == line),
+            "{line} in {plan}{}",
+            text(&output.stderr)
+        );
     }
 }
 
 #[test]
 fn warnings_stand_beside_the_plan() {
     let folder = tempfile::tempdir().unwrap();
-    let change = |site: String| site.replace("# bond_mode = \"active-backup\"", "bond_mode = \"802.3ad\"");
+    let change =
+        |site: String| site.replace("# bond_mode = \"active-backup\"", "bond_mode = \"802.3ad\"");
     let output = check_changed(folder.path(), change, &[]);
     assert_eq!(output.status.code(), Some(0));
-    assert!(text(&output.stderr).starts_with("warning: site.toml:"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).starts_with("warning: site.toml:"),
+        "{}",
+        text(&output.stderr)
+    );
     let json = text(&builder(folder.path(), &["check", "--json", "site.toml"]).stdout);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["warnings"].as_array().unwrap().len(), 1);
@@ -369,17 +573,30 @@ fn without_an_image_the_names_are_those_of_proxmox_ve_3_2() {
         ("timezone", "Etc/UTC", None),
         ("timezone", "Asia/Shanghai", None),
         ("timezone", "Europe/Kyiv", Some("did you mean Europe/Kiev?")),
-        ("timezone", "Asia/Berlin", Some("did you mean Europe/Berlin?")),
+        (
+            "timezone",
+            "Asia/Berlin",
+            Some("did you mean Europe/Berlin?"),
+        ),
         ("keyboard", "us", Some("did you mean en-us?")),
         ("keyboard", "fr-ch", None),
-        ("country", "uk", Some("one that Proxmox VE 3.2 knows, such as de, gb or us")),
+        (
+            "country",
+            "uk",
+            Some("one that Proxmox VE 3.2 knows, such as de, gb or us"),
+        ),
         ("country", "br", None),
     ] {
         let folder = tempfile::tempdir().unwrap();
-        let change = |site: String| site.replace("[site]\n", &format!("[site]\n{key} = \"{value}\"\n"));
+        let change =
+            |site: String| site.replace("[site]\n", &format!("[site]\n{key} = \"{value}\"\n"));
         let output = check_changed(folder.path(), change, &[]);
         let errors = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(if wanted.is_some() { 3 } else { 0 }), "{value}: {errors}");
+        assert_eq!(
+            output.status.code(),
+            Some(if wanted.is_some() { 3 } else { 0 }),
+            "{value}: {errors}"
+        );
         assert!(errors.contains(wanted.unwrap_or_default()), "{errors}");
     }
 }
@@ -391,22 +608,41 @@ fn a_site_that_has_no_room_on_an_image_is_refused_by_the_check() {
     let output = check_changed(folder.path(), |site| site + &"#\n".repeat(100_000), &[]);
     let errors = text(&output.stderr);
     assert_eq!(output.status.code(), Some(3), "{errors}");
-    assert!(errors.contains("site.toml:1:1: (file): found a site that takes 3"), "{errors}");
+    assert!(
+        errors.contains("site.toml:1:1: (file): found a site that takes 3"),
+        "{errors}"
+    );
 }
 
 #[test]
 fn a_suggested_command_can_be_pasted_whatever_the_file_is_called() {
-    for name in ["rack a.toml", "it's.toml", "-rf.toml", "$(id).toml", "a\u{1b}b.toml"] {
+    for name in [
+        "rack a.toml",
+        "it's.toml",
+        "-rf.toml",
+        "$(id).toml",
+        "a\u{1b}b.toml",
+    ] {
         let folder = tempfile::tempdir().unwrap();
         let out = format!("--out={name}");
         let output = builder(folder.path(), &["init", &out]);
         let errors = text(&output.stderr);
-        let next = errors.lines().find_map(|line| line.strip_prefix("next: ")).unwrap();
-        let pasted = Command::new("bash").args(["-c", next]).current_dir(folder.path()).output().unwrap();
+        let next = errors
+            .lines()
+            .find_map(|line| line.strip_prefix("next: "))
+            .unwrap();
+        let pasted = Command::new("bash")
+            .args(["-c", next])
+            .current_dir(folder.path())
+            .output()
+            .unwrap();
         let errors = text(&pasted.stderr);
         assert_eq!(pasted.status.code(), Some(3), "{next}: {errors}");
         // The command that the findings end with is the same.
-        assert!(errors.contains("site.mail") && errors.contains(&format!("run `{next}` again")), "{errors}");
+        assert!(
+            errors.contains("site.mail") && errors.contains(&format!("run `{next}` again")),
+            "{errors}"
+        );
     }
 }
 
@@ -425,11 +661,17 @@ fn secrets_are_written_to_files_that_nobody_else_can_read_from_the_first_byte_on
         .status;
     assert_eq!(status.code(), Some(0));
     let calls = std::fs::read_to_string(&trace).unwrap();
-    let made: Vec<&str> = calls.lines().filter(|line| line.contains("O_CREAT")).collect();
+    let made: Vec<&str> = calls
+        .lines()
+        .filter(|line| line.contains("O_CREAT"))
+        .collect();
     assert_eq!(made.len(), 2, "{calls}");
     for (call, name) in made.iter().zip(["keys", "new"]) {
         // A name without a folder: beside the file whose place it takes.
-        assert!(call.contains(&format!("\".{name}.toml.")) && call.contains("O_EXCL"), "{call}");
+        assert!(
+            call.contains(&format!("\".{name}.toml.")) && call.contains("O_EXCL"),
+            "{call}"
+        );
         assert!(call.contains(", 0600)"), "{call}");
     }
 }
@@ -440,7 +682,9 @@ fn a_password_hash_comes_from_a_file_or_from_standard_input_too() {
     let file = |text: &str| std::fs::write(folder.path().join("hash"), text).unwrap();
     let run = |option: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cias-builder"));
-        command.args(["init", "--force", "--password-hash-file", option]).current_dir(folder.path());
+        command
+            .args(["init", "--force", "--password-hash-file", option])
+            .current_dir(folder.path());
         let hash = std::fs::File::open(folder.path().join("hash")).unwrap();
         command.stdin(hash).output().unwrap()
     };
@@ -448,20 +692,34 @@ fn a_password_hash_comes_from_a_file_or_from_standard_input_too() {
     for option in ["hash", "-"] {
         let output = run(option);
         assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
-        assert!(std::fs::read_to_string(folder.path().join("site.toml")).unwrap().contains(HASH));
+        assert!(
+            std::fs::read_to_string(folder.path().join("site.toml"))
+                .unwrap()
+                .contains(HASH)
+        );
     }
     file("hunter2Kq7\n");
     for option in ["hash", "-", "nowhere"] {
         let output = run(option);
         let errors = text(&output.stderr);
         assert_eq!(output.status.code(), Some(3), "{errors}");
-        assert!(errors.contains("--password-hash-file: found") && !errors.contains("hunter2"), "{errors}");
+        assert!(
+            errors.contains("--password-hash-file: found") && !errors.contains("hunter2"),
+            "{errors}"
+        );
     }
 }
 
 /// Runs `init` without a terminal, with the values that have no default and with `options`.
 fn init_with(folder: &Path, options: &str) -> Output {
-    let mut args = vec!["init", "--mail", "a@example.com", "--password-hash", HASH, "--accept-eula"];
+    let mut args = vec![
+        "init",
+        "--mail",
+        "a@example.com",
+        "--password-hash",
+        HASH,
+        "--accept-eula",
+    ];
     args.extend(options.split_whitespace());
     builder(folder, &args)
 }
@@ -478,25 +736,52 @@ fn every_question_has_an_option() {
     );
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
 
-    let site = cias_firstboot::site::load(&folder.path().join("site.toml")).unwrap().site;
-    assert_eq!((site.install.disk.model.as_deref(), site.install.disk.pick), (Some("INTEL*"), None));
-    assert_eq!((&*site.site.timezone, &*site.site.keyboard), ("Etc/UTC", "fr-ch"));
+    let site = cias_firstboot::site::load(&folder.path().join("site.toml"))
+        .unwrap()
+        .site;
+    assert_eq!(
+        (site.install.disk.model.as_deref(), site.install.disk.pick),
+        (Some("INTEL*"), None)
+    );
+    assert_eq!(
+        (&*site.site.timezone, &*site.site.keyboard),
+        ("Etc/UTC", "fr-ch")
+    );
     assert_eq!(site.secrets.gateway_password_hash.as_deref(), Some(HASH));
     let gateway = site.gateway.unwrap();
-    let addresses = [gateway.proxmox_address, gateway.gateway, gateway.vm_addresses[0]];
-    assert_eq!(addresses.map(|address| address.to_string()), ["192.0.2.10", "192.0.2.1", "192.0.2.11"]);
+    let addresses = [
+        gateway.proxmox_address,
+        gateway.gateway,
+        gateway.vm_addresses[0],
+    ];
+    assert_eq!(
+        addresses.map(|address| address.to_string()),
+        ["192.0.2.10", "192.0.2.1", "192.0.2.11"]
+    );
 }
 
 #[test]
 fn a_wrong_option_is_named_and_nothing_is_written() {
     for (options, wanted) in [
-        ("--system-disk ssd", "--system-disk: found \"ssd\", wanted smallest, largest"),
-        ("--system-disk /dev/nvme0n1", "--system-disk: found \"/dev/nvme0n1\""),
+        (
+            "--system-disk ssd",
+            "--system-disk: found \"ssd\", wanted smallest, largest",
+        ),
+        (
+            "--system-disk /dev/nvme0n1",
+            "--system-disk: found \"/dev/nvme0n1\"",
+        ),
         ("--system-disk model=", "--system-disk: found \"model=\""),
         ("--timezone Europe/Kyiv", "did you mean Europe/Kiev?"),
         ("--keyboard us", "did you mean en-us?"),
-        ("--gateway-vm appliance", "--gateway-vm-address: found nothing"),
-        ("--gateway-vm appliance --gateway 192.168.1.1/24", "found the network 192.168.1.0/24"),
+        (
+            "--gateway-vm appliance",
+            "--gateway-vm-address: found nothing",
+        ),
+        (
+            "--gateway-vm appliance --gateway 192.168.1.1/24",
+            "found the network 192.168.1.0/24",
+        ),
         (
             "--gateway-vm appliance --gateway-vm-address 192.0.2.10/25 --gateway-vm-router 192.0.2.200",
             "--gateway-vm-router: found \"192.0.2.200\", wanted another address inside 192.0.2.0/25",
@@ -517,8 +802,10 @@ fn warnings_after(change: impl FnOnce(String) -> String) -> Vec<String> {
     let output = check_changed(folder.path(), change, &[]);
     let errors = text(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{errors}");
-    let warnings: Vec<String> =
-        errors.lines().map(|line| line.strip_prefix("warning: ").unwrap().to_owned()).collect();
+    let warnings: Vec<String> = errors
+        .lines()
+        .map(|line| line.strip_prefix("warning: ").unwrap().to_owned())
+        .collect();
 
     let json = builder(folder.path(), &["check", "--json", "site.toml"]).stdout;
     assert_eq!(
@@ -532,28 +819,43 @@ fn warnings_after(change: impl FnOnce(String) -> String) -> Vec<String> {
 fn a_site_that_would_stop_on_any_server_with_two_disks_gets_a_warning() {
     let pick = "\npick = \"smallest\"\n";
     assert_eq!(warnings_after(|site| site), [""; 0]);
-    assert_eq!(warnings_after(|site| site.replace(pick, "\nmax_gib = 500\n")), [""; 0]);
+    assert_eq!(
+        warnings_after(|site| site.replace(pick, "\nmax_gib = 500\n")),
+        [""; 0]
+    );
 
     let warnings = warnings_after(|site| site.replace(pick, "\n"));
-    assert!(warnings.len() == 1 && warnings[0].contains(": install.disk: found no rule"), "{warnings:?}");
-    assert!(warnings[0].contains("two disks") && warnings[0].contains("pick = \"smallest\""), "{warnings:?}");
+    assert!(
+        warnings.len() == 1 && warnings[0].contains(": install.disk: found no rule"),
+        "{warnings:?}"
+    );
+    assert!(
+        warnings[0].contains("two disks") && warnings[0].contains("pick = \"smallest\""),
+        "{warnings:?}"
+    );
 
-    let warnings = warnings_after(|site| site + "[[nodes.machine]]\nserial = \"A\"\ninstall.disk = {}\n");
-    assert!(warnings.len() == 1 && warnings[0].contains(": nodes.machine.install.disk: "), "{warnings:?}");
+    let warnings =
+        warnings_after(|site| site + "[[nodes.machine]]\nserial = \"A\"\ninstall.disk = {}\n");
+    assert!(
+        warnings.len() == 1 && warnings[0].contains(": nodes.machine.install.disk: "),
+        "{warnings:?}"
+    );
 }
 
 #[test]
 fn a_site_that_lists_more_nodes_than_a_cluster_can_have_gets_a_warning() {
     let with_servers = |count: usize| {
-        let entries: Vec<String> =
-            (0..count).map(|n| format!("[[nodes.machine]]\nserial = \"CZ{n}\"\n")).collect();
+        let entries: Vec<String> = (0..count)
+            .map(|n| format!("[[nodes.machine]]\nserial = \"CZ{n}\"\n"))
+            .collect();
         warnings_after(|site| site + &entries.concat())
     };
     assert_eq!(with_servers(128), [""; 0]);
 
     let warnings = with_servers(129);
     assert!(
-        warnings.len() == 1 && warnings[0].contains("found 129 servers, but a cluster has at most 128"),
+        warnings.len() == 1
+            && warnings[0].contains("found 129 servers, but a cluster has at most 128"),
         "{warnings:?}"
     );
 }
@@ -567,10 +869,22 @@ fn a_gateway_archive_that_only_the_gateway_could_fetch_gets_a_warning() {
         ("192.168.56.7", &["wan_address", "wan_gateway"], false),
     ] {
         let warnings = warnings_after(|site| {
-            let keys =
-                [&["kind", "proxmox_address", "netmask", "gateway", "url", "sha256"], more_keys].concat();
+            let keys = [
+                &[
+                    "kind",
+                    "proxmox_address",
+                    "netmask",
+                    "gateway",
+                    "url",
+                    "sha256",
+                ],
+                more_keys,
+            ]
+            .concat();
             let site = site.replace("//192.168.56.7/", &format!("//{host}/"));
-            keys.iter().fold(site, |site, key| site.replace(&format!("#~ {key} = "), &format!("{key} = ")))
+            keys.iter().fold(site, |site, key| {
+                site.replace(&format!("#~ {key} = "), &format!("{key} = "))
+            })
         });
         assert_eq!(
             warnings.iter().any(|line| line.contains(": gateway.url: ")),

@@ -27,10 +27,17 @@ impl Terminal {
              [ \"$before\" = \"$(stty -g)\" ] && echo 'as it was' || echo changed"
         );
         let mut command = Command::new("script");
-        command.args(["-q", "-e", "-c", &line, "typescript"]).current_dir(folder);
-        command.env("SHELL", "/bin/sh").env("BUILDER", env!("CARGO_BIN_EXE_cias-builder"));
+        command
+            .args(["-q", "-e", "-c", &line, "typescript"])
+            .current_dir(folder);
+        command
+            .env("SHELL", "/bin/sh")
+            .env("BUILDER", env!("CARGO_BIN_EXE_cias-builder"));
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        Self { child: command.spawn().unwrap(), seen: String::new() }
+        Self {
+            child: command.spawn().unwrap(),
+            seen: String::new(),
+        }
     }
 
     /// Waits until `prompt` is shown, and types `answer`.
@@ -42,12 +49,22 @@ impl Terminal {
             assert_eq!(more, 1, "{prompt:?} in {:?}", self.seen);
             self.seen.push(char::from(byte[0]));
         }
-        self.child.stdin.as_mut().unwrap().write_all(answer.as_bytes()).unwrap();
+        self.child
+            .stdin
+            .as_mut()
+            .unwrap()
+            .write_all(answer.as_bytes())
+            .unwrap();
     }
 
     /// All that was shown, without the ends of lines of a terminal.
     pub fn end(mut self) -> String {
-        self.child.stdout.as_mut().unwrap().read_to_string(&mut self.seen).unwrap();
+        self.child
+            .stdout
+            .as_mut()
+            .unwrap()
+            .read_to_string(&mut self.seen)
+            .unwrap();
         self.child.wait().unwrap();
         self.seen.replace('\r', "")
     }
@@ -59,8 +76,9 @@ impl Terminal {
 
 /// Files that `init` left in `folder`.
 fn files(folder: &Path) -> Vec<String> {
-    let names =
-        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let names = std::fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.filter(|name| name != "typescript").collect()
 }
 
@@ -111,7 +129,10 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
     ] {
         assert!(seen.contains(wanted), "{wanted} in {seen}");
     }
-    assert!(!seen.contains("hunter2") && !seen.contains("still to do"), "{seen}");
+    assert!(
+        !seen.contains("hunter2") && !seen.contains("still to do"),
+        "{seen}"
+    );
     assert_eq!(files(folder.path()), ["site.toml"]);
     let site = std::fs::read_to_string(folder.path().join("site.toml")).unwrap();
     for line in [
@@ -147,7 +168,10 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
         terminal.answer(prompt, answer);
     }
     let seen = terminal.end();
-    assert!(seen.contains("code 0\n") && seen.contains("still to do: site.toml:"), "{seen}");
+    assert!(
+        seen.contains("code 0\n") && seen.contains("still to do: site.toml:"),
+        "{seen}"
+    );
     let site = std::fs::read_to_string(folder.path().join("site.toml")).unwrap();
     for line in [
         "domain = \"example.com\"",
@@ -162,7 +186,10 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
 #[test]
 fn the_answers_about_the_gateway_vm_make_a_whole_site() {
     let folder = tempfile::tempdir().unwrap();
-    let options = format!("--accept-eula --domain example.com --password-hash '$6$salt${}'", "a".repeat(86));
+    let options = format!(
+        "--accept-eula --domain example.com --password-hash '$6$salt${}'",
+        "a".repeat(86)
+    );
     let mut terminal = Terminal::with(folder.path(), &options);
     for (prompt, answer) in [
         ("mail address: ", "a@example.com\r"),
@@ -187,10 +214,21 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
         seen.contains("code 0\n") && !seen.contains("hunter2") && !seen.contains("still to do"),
         "{seen}"
     );
-    let site = cias_firstboot::site::load(&folder.path().join("site.toml")).unwrap().site;
-    assert!(site.secrets.gateway_password_hash.is_some_and(|hash| hash != site.site.root_password_hash));
+    let site = cias_firstboot::site::load(&folder.path().join("site.toml"))
+        .unwrap()
+        .site;
+    assert!(
+        site.secrets
+            .gateway_password_hash
+            .is_some_and(|hash| hash != site.site.root_password_hash)
+    );
     let gateway = site.gateway.unwrap();
-    let found = [gateway.proxmox_address, gateway.netmask, gateway.gateway, gateway.vm_addresses[0]];
+    let found = [
+        gateway.proxmox_address,
+        gateway.netmask,
+        gateway.gateway,
+        gateway.vm_addresses[0],
+    ];
     assert_eq!(
         found.map(|address| address.to_string()),
         ["192.0.2.10", "255.255.255.128", "192.0.2.1", "192.0.2.11"]
@@ -213,11 +251,19 @@ fn answers_that_end_leave_no_file_and_name_the_way_out() {
     terminal.answer("for all nodes: ", "\u{4}");
     let seen = terminal.end();
     assert!(
-        seen.contains("\nerror: the answers ended, and nothing was written") && seen.contains("init --help"),
+        seen.contains("\nerror: the answers ended, and nothing was written")
+            && seen.contains("init --help"),
         "{seen}"
     );
-    assert!(seen.contains("code 1\n") && seen.contains("as it was\n"), "{seen}");
-    assert!(files(folder.path()).is_empty(), "{:?}", files(folder.path()));
+    assert!(
+        seen.contains("code 1\n") && seen.contains("as it was\n"),
+        "{seen}"
+    );
+    assert!(
+        files(folder.path()).is_empty(),
+        "{:?}",
+        files(folder.path())
+    );
 }
 
 #[test]
@@ -233,9 +279,21 @@ fn an_interrupted_question_leaves_the_terminal_as_it_was_and_no_file() {
             terminal.answer("for all nodes: ", key);
         }
         let seen = terminal.end();
-        assert!(seen.contains("code 130\n") && seen.contains("as it was\n"), "{seen}");
-        assert_eq!(seen.matches("error: interrupted; nothing was left behind").count(), 1, "{seen}");
-        assert!(files(folder.path()).is_empty(), "{:?}", files(folder.path()));
+        assert!(
+            seen.contains("code 130\n") && seen.contains("as it was\n"),
+            "{seen}"
+        );
+        assert_eq!(
+            seen.matches("error: interrupted; nothing was left behind")
+                .count(),
+            1,
+            "{seen}"
+        );
+        assert!(
+            files(folder.path()).is_empty(),
+            "{:?}",
+            files(folder.path())
+        );
     }
 }
 
@@ -245,16 +303,30 @@ fn a_question_that_is_ended_from_elsewhere_leaves_the_terminal_as_it_was() {
     let mut terminal = Terminal::new(folder.path());
     terminal.answer("for all nodes: ", "half");
     let init = init_below(terminal.process()).unwrap();
-    assert!(Command::new("kill").args(["-TERM", &init]).status().unwrap().success());
+    assert!(
+        Command::new("kill")
+            .args(["-TERM", &init])
+            .status()
+            .unwrap()
+            .success()
+    );
     let seen = terminal.end();
-    assert!(seen.contains("code 130\n") && seen.contains("as it was\n"), "{seen}");
+    assert!(
+        seen.contains("code 130\n") && seen.contains("as it was\n"),
+        "{seen}"
+    );
 }
 
 /// The process of `init` among those that `process` started.
 fn init_below(process: u32) -> Option<String> {
-    let children = std::fs::read_to_string(format!("/proc/{process}/task/{process}/children")).ok()?;
+    let children =
+        std::fs::read_to_string(format!("/proc/{process}/task/{process}/children")).ok()?;
     children.split_whitespace().find_map(|child| {
         let name = std::fs::read_to_string(format!("/proc/{child}/comm")).ok()?;
-        if name.trim() == "cias-builder" { Some(child.to_owned()) } else { init_below(child.parse().ok()?) }
+        if name.trim() == "cias-builder" {
+            Some(child.to_owned())
+        } else {
+            init_below(child.parse().ok()?)
+        }
     })
 }

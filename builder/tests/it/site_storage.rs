@@ -6,7 +6,11 @@ use crate::bench::Bench;
 use crate::common;
 
 /// The commands that forecast a build.
-const COMMANDS: [&str; 3] = ["check site.toml", "check site.toml --iso in.iso", "inspect in.iso"];
+const COMMANDS: [&str; 3] = [
+    "check site.toml",
+    "check site.toml --iso in.iso",
+    "inspect in.iso",
+];
 
 /// Runs a command line and wants its exit `code`. Returns standard output and standard error together.
 #[track_caller]
@@ -29,7 +33,10 @@ fn what_is_added_and_what_will_be_missing_is_said() {
 
         for program in ["moosefs", "keepalived"] {
             let text = said(&bench, &format!("{command} --without {program}"), 0);
-            assert!(text.contains("no shared storage") && text.contains("no failover"), "{command}: {text}");
+            assert!(
+                text.contains("no shared storage") && text.contains("no failover"),
+                "{command}: {text}"
+            );
             assert!(
                 !text.contains("moves with the role") && !text.contains("backed up at"),
                 "{command}: {text}"
@@ -40,7 +47,13 @@ fn what_is_added_and_what_will_be_missing_is_said() {
     let json = said(&bench, "check site.toml --json --without moosefs", 0);
     let report: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(report["shipped"], serde_json::json!(["cias-keepalived"]));
-    assert!(report["limitations"][0].as_str().unwrap().contains("no shared storage"), "{json}");
+    assert!(
+        report["limitations"][0]
+            .as_str()
+            .unwrap()
+            .contains("no shared storage"),
+        "{json}"
+    );
 }
 
 #[test]
@@ -49,7 +62,10 @@ fn an_iso_that_was_built_without_storage_says_so() {
     bench.built();
 
     let text = said(&bench, "inspect out.iso", 0);
-    assert!(text.contains("this ISO as it was built: without keepalived and MooseFS"), "{text}");
+    assert!(
+        text.contains("this ISO as it was built: without keepalived and MooseFS"),
+        "{text}"
+    );
     assert!(!said(&bench, "inspect in.iso", 0).contains("as it was built"));
 }
 
@@ -65,7 +81,10 @@ fn a_part_of_moosefs_is_refused() {
 
     for command in COMMANDS {
         let text = said(&bench, &format!("{command} --packages debs"), 3);
-        assert!(text.contains("found a part of MooseFS (mfs-master)"), "{command}: {text}");
+        assert!(
+            text.contains("found a part of MooseFS (mfs-master)"),
+            "{command}: {text}"
+        );
     }
 }
 
@@ -80,5 +99,8 @@ fn a_gateway_vm_without_keepalived_is_refused() {
 
     said(&bench, "check site.toml --without moosefs", 0);
     let text = said(&bench, "check site.toml --without keepalived", 3);
-    assert!(text.contains("found a gateway VM and no keepalived"), "{text}");
+    assert!(
+        text.contains("found a gateway VM and no keepalived"),
+        "{text}"
+    );
 }

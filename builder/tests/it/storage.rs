@@ -11,20 +11,36 @@ use cias_builder::storage::ShippedPackage;
 use crate::bench::{ARGS_WITH_STORAGE, Bench, refused};
 use crate::common;
 
-const OLD_MOOSEFS: [&str; 7] =
-    ["mfs-common", "mfs-master", "mfs-metalogger", "mfs-chunkserver", "mfs-client", "mfs-cgi", "mfs-cgiserv"];
+const OLD_MOOSEFS: [&str; 7] = [
+    "mfs-common",
+    "mfs-master",
+    "mfs-metalogger",
+    "mfs-chunkserver",
+    "mfs-client",
+    "mfs-cgi",
+    "mfs-cgiserv",
+];
 
 /// The names of the packages that a successful build has added to `out.iso`, besides `cias-firstboot`.
 fn added_packages(bench: &Bench, output: &Output) -> Vec<String> {
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let names = |iso: &str| -> Vec<String> {
         let image = Image::open(&bench.path().join(iso)).unwrap();
         let files = image.children("/proxmox/packages");
-        files.map(|entry| entry.name().split('_').next().unwrap().to_owned()).collect()
+        files
+            .map(|entry| entry.name().split('_').next().unwrap().to_owned())
+            .collect()
     };
 
     let stock = names("in.iso");
-    names("out.iso").into_iter().filter(|name| !stock.contains(name) && name != "cias-firstboot").collect()
+    names("out.iso")
+        .into_iter()
+        .filter(|name| !stock.contains(name) && name != "cias-firstboot")
+        .collect()
 }
 
 fn give_packages(bench: &Bench, names: &[&str], version: &str) {
@@ -43,11 +59,20 @@ fn a_plain_build_has_the_storage_and_gives_the_same_bytes_again() {
     let bench = Bench::new();
     let output = bench.build_with_storage("out.iso", &[]);
 
-    assert_eq!(added_packages(&bench, &output), ["cias-iptables", "cias-keepalived", "cias-moosefs"]);
-    assert!(String::from_utf8_lossy(&output.stdout).contains("with cias-keepalived + cias-moosefs"));
+    assert_eq!(
+        added_packages(&bench, &output),
+        ["cias-iptables", "cias-keepalived", "cias-moosefs"]
+    );
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains("with cias-keepalived + cias-moosefs")
+    );
 
-    let from_built =
-        [&["build", "--iso", "out.iso"], &ARGS_WITH_STORAGE[3..], &["--out", "again.iso"]].concat();
+    let from_built = [
+        &["build", "--iso", "out.iso"],
+        &ARGS_WITH_STORAGE[3..],
+        &["--out", "again.iso"],
+    ]
+    .concat();
     assert!(bench.run(&from_built).status.success());
     assert!(bench.bytes("again.iso") == bench.bytes("out.iso"));
 }
@@ -61,11 +86,18 @@ fn what_is_left_out_is_not_on_the_iso_and_the_user_is_told_what_that_means() {
             &["cias-keepalived"][..],
             "warning: without MooseFS the cluster will have no shared storage",
         ),
-        ("keepalived", &[], "warning: without keepalived and MooseFS the cluster will have no virtual IP"),
+        (
+            "keepalived",
+            &[],
+            "warning: without keepalived and MooseFS the cluster will have no virtual IP",
+        ),
     ] {
         let output = bench.build_with_storage("out.iso", &["--force", "--without", without]);
         assert_eq!(added_packages(&bench, &output), wanted);
-        assert!(String::from_utf8_lossy(&output.stderr).contains(warning), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains(warning),
+            "{output:?}"
+        );
     }
 }
 
@@ -77,38 +109,81 @@ fn the_packages_of_the_user_take_the_place_of_ours_also_on_an_iso_that_had_ours(
     give_packages(&bench, &["keepalived", "iptables"], "1.2.2-3");
 
     let more = ["--packages", "debs", "--out", "out.iso"];
-    let output = bench.run(&[&["build", "--iso", "first.iso"], &ARGS_WITH_STORAGE[3..], &more].concat());
+    let output = bench.run(
+        &[
+            &["build", "--iso", "first.iso"],
+            &ARGS_WITH_STORAGE[3..],
+            &more,
+        ]
+        .concat(),
+    );
 
     let added = added_packages(&bench, &output);
     assert_eq!(added.len(), OLD_MOOSEFS.len() + 2, "{added:?}");
-    assert!(added.iter().all(|name| !name.starts_with("cias-")), "{added:?}");
+    assert!(
+        added.iter().all(|name| !name.starts_with("cias-")),
+        "{added:?}"
+    );
 }
 
 #[test]
 fn a_part_of_moosefs_is_refused() {
     let bench = Bench::new();
-    give_packages(&bench, &["mfs-common", "mfs-master", "mfs-client"], "1.6.27-5");
+    give_packages(
+        &bench,
+        &["mfs-common", "mfs-master", "mfs-client"],
+        "1.6.27-5",
+    );
 
     let before = bench.names();
     let output = bench.build_with_storage("out.iso", &["--packages", "debs"]);
-    refused(&bench, &output, 3, "wanted also mfs-metalogger, mfs-chunkserver, mfs-cgi, mfs-cgiserv", &before);
+    refused(
+        &bench,
+        &output,
+        3,
+        "wanted also mfs-metalogger, mfs-chunkserver, mfs-cgi, mfs-cgiserv",
+        &before,
+    );
 }
 
 #[test]
 fn each_package_suits_dpkg_1_16_and_carries_its_licences_and_its_source() {
     let bench = Bench::new();
-    assert!(bench.run(&["packages", "storage", "--out", "storage"]).status.success());
+    assert!(
+        bench
+            .run(&["packages", "storage", "--out", "storage"])
+            .status
+            .success()
+    );
 
     for (package, program, sources) in [
-        (ShippedPackage::MooseFs, "usr/sbin/mfsmaster", &["moosefs", "fuse3", "zlib"][..]),
-        (ShippedPackage::Keepalived, "usr/sbin/keepalived", &["keepalived"]),
-        (ShippedPackage::Iptables, "sbin/xtables-legacy-multi", &["iptables"]),
+        (
+            ShippedPackage::MooseFs,
+            "usr/sbin/mfsmaster",
+            &["moosefs", "fuse3", "zlib"][..],
+        ),
+        (
+            ShippedPackage::Keepalived,
+            "usr/sbin/keepalived",
+            &["keepalived"],
+        ),
+        (
+            ShippedPackage::Iptables,
+            "sbin/xtables-legacy-multi",
+            &["iptables"],
+        ),
     ] {
         let file = format!("storage/{}", package.file_name());
-        assert_eq!(whole(&file, &bench.bytes(&file)).unwrap().news, News::None, "{file}");
+        assert_eq!(
+            whole(&file, &bench.bytes(&file)).unwrap().news,
+            News::None,
+            "{file}"
+        );
 
-        let unpacked =
-            Command::new("dpkg-deb").args(["--extract", &file, "tree"]).current_dir(bench.path()).status();
+        let unpacked = Command::new("dpkg-deb")
+            .args(["--extract", &file, "tree"])
+            .current_dir(bench.path())
+            .status();
         assert!(unpacked.unwrap().success());
         let headers = Command::new("readelf")
             .arg("--program-headers")
@@ -122,17 +197,28 @@ fn each_package_suits_dpkg_1_16_and_carries_its_licences_and_its_source() {
 
         let documents = bench.path().join("tree/usr/share/doc").join(package.name());
         let licences = fs::read_to_string(documents.join("copyright")).unwrap();
-        assert!(licences.contains("==== musl") && licences.contains("Version 2, June 1991"), "{file}");
+        assert!(
+            licences.contains("==== musl") && licences.contains("Version 2, June 1991"),
+            "{file}"
+        );
         let archives = documents.join("source").read_dir().unwrap();
-        let archives: Vec<String> =
-            archives.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        let archives: Vec<String> = archives
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .collect();
         for source in sources {
             assert!(licences.contains(&format!("==== {source}\n")), "{source}");
             assert!(
-                archives.iter().any(|name| name.starts_with(source) && name.contains(".orig.tar.")),
+                archives
+                    .iter()
+                    .any(|name| name.starts_with(source) && name.contains(".orig.tar.")),
                 "{archives:?}"
             );
-            assert!(documents.join(format!("source/recipes/{source}.sh")).exists(), "{source}");
+            assert!(
+                documents
+                    .join(format!("source/recipes/{source}.sh"))
+                    .exists(),
+                "{source}"
+            );
         }
     }
 }
@@ -143,14 +229,26 @@ fn a_source_that_is_missing_or_changed_on_the_mirror_is_never_compiled() {
     let mirror = format!("copy://{}/mirror", bench.path().display());
     let build_with_empty_cache = || {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cias-builder"));
-        command.args(ARGS_WITH_STORAGE).args(["--out", "out.iso", "--mirror", &mirror]);
-        command.env("XDG_CACHE_HOME", bench.path().join("cache")).current_dir(bench.path()).output().unwrap()
+        command
+            .args(ARGS_WITH_STORAGE)
+            .args(["--out", "out.iso", "--mirror", &mirror]);
+        command
+            .env("XDG_CACHE_HOME", bench.path().join("cache"))
+            .current_dir(bench.path())
+            .output()
+            .unwrap()
     };
     fs::create_dir(bench.path().join("cache")).unwrap();
     fs::create_dir(bench.path().join("mirror")).unwrap();
     let before = bench.names();
 
-    refused(&bench, &build_with_empty_cache(), 1, "could not download", &before);
+    refused(
+        &bench,
+        &build_with_empty_cache(),
+        1,
+        "could not download",
+        &before,
+    );
 
     common::put(
         bench.path(),
@@ -158,5 +256,11 @@ fn a_source_that_is_missing_or_changed_on_the_mirror_is_never_compiled() {
         0o644,
         b"changed",
     );
-    refused(&bench, &build_with_empty_cache(), 3, "this is not Debian's file", &before);
+    refused(
+        &bench,
+        &build_with_empty_cache(),
+        3,
+        "this is not Debian's file",
+        &before,
+    );
 }

@@ -26,8 +26,14 @@ impl Loop {
     }
 
     fn of(image: PathBuf, options: &[&str]) -> Self {
-        let device = run("losetup", &[&["--find", "--show"], options, &[image.to_str().unwrap()]].concat());
-        Self { image, device: device.trim().to_owned() }
+        let device = run(
+            "losetup",
+            &[&["--find", "--show"], options, &[image.to_str().unwrap()]].concat(),
+        );
+        Self {
+            image,
+            device: device.trim().to_owned(),
+        }
     }
 
     fn bytes(&self) -> Vec<u8> {
@@ -43,13 +49,21 @@ impl Drop for Loop {
 
 fn run(program: &str, args: &[&str]) -> String {
     let output = Command::new(program).args(args).output().unwrap();
-    assert!(output.status.success(), "{program} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{program} {args:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).unwrap()
 }
 
 fn said(output: &Output) -> (Option<i32>, String, String) {
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    (output.status.code(), text(&output.stdout), text(&output.stderr))
+    (
+        output.status.code(),
+        text(&output.stdout),
+        text(&output.stderr),
+    )
 }
 
 #[test]
@@ -57,26 +71,70 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_end_is_gone() {
     let bench = Bench::new();
     bench.built();
     let disk = Loop::new(&bench, "disk", ROOM);
-    let output = bench.run(&["write", "out.iso", &disk.device, "--fixed-disk", &disk.device, "--yes"]);
+    let output = bench.run(&[
+        "write",
+        "out.iso",
+        &disk.device,
+        "--fixed-disk",
+        &disk.device,
+        "--yes",
+    ]);
     let (code, out, errors) = said(&output);
     assert_eq!(code, Some(0), "{errors}");
-    assert!(errors.contains("ALL DATA ON IT IS LOST") && errors.contains("unknown data"), "{errors}");
-    assert!(errors.contains("write: ") && errors.contains("compare: "), "no progress: {errors}");
+    assert!(
+        errors.contains("ALL DATA ON IT IS LOST") && errors.contains("unknown data"),
+        "{errors}"
+    );
+    assert!(
+        errors.contains("write: ") && errors.contains("compare: "),
+        "no progress: {errors}"
+    );
     assert!(out.contains("of out.iso written and compared"), "{out}");
     let (bytes, iso) = (disk.bytes(), bench.bytes("out.iso"));
-    assert!(bytes[..iso.len()] == iso, "the disk has other bytes than the ISO");
-    assert!(bytes[bytes.len() - (2 << 20)..].iter().all(|byte| *byte == 0), "the end was not cleared");
+    assert!(
+        bytes[..iso.len()] == iso,
+        "the disk has other bytes than the ISO"
+    );
+    assert!(
+        bytes[bytes.len() - (2 << 20)..]
+            .iter()
+            .all(|byte| *byte == 0),
+        "the end was not cleared"
+    );
     // Once more onto what is an ISO now, with an answer that a program reads.
-    let again = ["write", "--json", "out.iso", &disk.device, "--fixed-disk", &disk.device, "--yes"];
+    let again = [
+        "write",
+        "--json",
+        "out.iso",
+        &disk.device,
+        "--fixed-disk",
+        &disk.device,
+        "--yes",
+    ];
     let (code, out, errors) = said(&bench.run(&again));
-    assert!(code == Some(0) && errors.contains("iso9660 \"PVE\""), "{errors}");
+    assert!(
+        code == Some(0) && errors.contains("iso9660 \"PVE\""),
+        "{errors}"
+    );
     let report: serde_json::Value = serde_json::from_str(&out).unwrap();
-    assert_eq!((&report["device"], &report["bytes"]), (&disk.device.as_str().into(), &iso.len().into()));
+    assert_eq!(
+        (&report["device"], &report["bytes"]),
+        (&disk.device.as_str().into(), &iso.len().into())
+    );
     assert_eq!(report["warnings"], serde_json::json!([]));
     // The vendor's is written as well, and what that means is said.
-    let (code, _, errors) =
-        said(&bench.run(&["write", "in.iso", &disk.device, "--fixed-disk", &disk.device, "--yes"]));
-    assert!(code == Some(0) && errors.contains("installs nothing by itself"), "{errors}");
+    let (code, _, errors) = said(&bench.run(&[
+        "write",
+        "in.iso",
+        &disk.device,
+        "--fixed-disk",
+        &disk.device,
+        "--yes",
+    ]));
+    assert!(
+        code == Some(0) && errors.contains("installs nothing by itself"),
+        "{errors}"
+    );
 }
 
 #[test]
@@ -92,7 +150,9 @@ fn a_disk_that_something_uses_or_that_does_not_fit_is_refused_and_stays_as_it_is
     let pool = Loop::new(&bench, "pool", ROOM);
     let label = File::options().write(true).open(&pool.device).unwrap();
     // The first four bytes of a software RAID, version 1.2, and its number.
-    label.write_all_at(&[0xfc, 0x4e, 0x2b, 0xa9, 1, 0, 0, 0], 4096).unwrap();
+    label
+        .write_all_at(&[0xfc, 0x4e, 0x2b, 0xa9, 1, 0, 0, 0], 4096)
+        .unwrap();
     label.sync_all().unwrap();
     drop(label);
     let mounted = Loop::new(&bench, "mounted", ROOM);
@@ -100,9 +160,16 @@ fn a_disk_that_something_uses_or_that_does_not_fit_is_refused_and_stays_as_it_is
     fs::create_dir(bench.path().join("point")).unwrap();
     let written = Loop::new(&bench, "written", ROOM);
     let writer = File::options().append(true).open(&written.device).unwrap();
-    let mut sleeper = Command::new("sleep").arg("infinity").stdout(writer).spawn().unwrap();
+    let mut sleeper = Command::new("sleep")
+        .arg("infinity")
+        .stdout(writer)
+        .spawn()
+        .unwrap();
     // The mount is one of another namespace: only the kernel's refusal tells of it.
-    let line = format!("mount -r {} point && echo ready && read -r line", mounted.device);
+    let line = format!(
+        "mount -r {} point && echo ready && read -r line",
+        mounted.device
+    );
     let mut elsewhere = Command::new("unshare")
         .args(["--mount", "sh", "-c", &line])
         .current_dir(bench.path())
@@ -115,15 +182,36 @@ fn a_disk_that_something_uses_or_that_does_not_fit_is_refused_and_stays_as_it_is
     let partition = format!("{}p1", disk.device);
     run("addpart", &[&disk.device, "1", "2048", "4096"]);
 
-    let before = [&disk, &small, &locked, &below, &pool, &mounted, &written, &itself].map(Loop::bytes);
+    let before = [
+        &disk, &small, &locked, &below, &pool, &mounted, &written, &itself,
+    ]
+    .map(Loop::bytes);
     let refused = |device: &str, more: &[&str], code: i32, wanted: &str| {
         let args = [&["write", "out.iso", device], more].concat();
         let (found, _, errors) = said(&bench.run(&args));
-        assert!(found == Some(code) && errors.contains(wanted), "{args:?}: {found:?}, {errors}");
+        assert!(
+            found == Some(code) && errors.contains(wanted),
+            "{args:?}: {found:?}, {errors}"
+        );
     };
-    refused(&disk.device, &["--yes"], 5, &format!("`--fixed-disk {}` takes it", disk.device));
-    refused(&disk.device, &["--fixed-disk", &disk.device], 5, "--yes was not given: nothing was written");
-    refused(&disk.device, &["--fixed-disk", &small.device, "--yes"], 2, "names another disk");
+    refused(
+        &disk.device,
+        &["--yes"],
+        5,
+        &format!("`--fixed-disk {}` takes it", disk.device),
+    );
+    refused(
+        &disk.device,
+        &["--fixed-disk", &disk.device],
+        5,
+        "--yes was not given: nothing was written",
+    );
+    refused(
+        &disk.device,
+        &["--fixed-disk", &small.device, "--yes"],
+        2,
+        "names another disk",
+    );
     for (device, wanted) in [
         (partition.as_str(), "is a partition"),
         (&small.device, "too small: it has 1048576 bytes"),
@@ -143,7 +231,13 @@ fn a_disk_that_something_uses_or_that_does_not_fit_is_refused_and_stays_as_it_is
     drop(elsewhere.stdin.take());
     elsewhere.wait().unwrap();
     run("delpart", &[&disk.device, "1"]);
-    assert!(before == [&disk, &small, &locked, &below, &pool, &mounted, &written, &itself].map(Loop::bytes));
+    assert!(
+        before
+            == [
+                &disk, &small, &locked, &below, &pool, &mounted, &written, &itself
+            ]
+            .map(Loop::bytes)
+    );
 }
 
 #[test]
@@ -153,12 +247,23 @@ fn what_no_server_starts_from_is_refused() {
     let mut plain = bench.bytes("in.iso");
     plain[..512].fill(0);
     fs::write(bench.path().join("plain.iso"), plain).unwrap();
-    for (iso, wanted) in
-        [("plain.iso", "has no boot code"), ("site.toml", "site.toml"), ("none.iso", "none.iso")]
-    {
-        let (code, _, errors) =
-            said(&bench.run(&["write", iso, &disk.device, "--fixed-disk", &disk.device, "--yes"]));
-        assert!(code == Some(3) && errors.contains(wanted), "{iso}: {errors}");
+    for (iso, wanted) in [
+        ("plain.iso", "has no boot code"),
+        ("site.toml", "site.toml"),
+        ("none.iso", "none.iso"),
+    ] {
+        let (code, _, errors) = said(&bench.run(&[
+            "write",
+            iso,
+            &disk.device,
+            "--fixed-disk",
+            &disk.device,
+            "--yes",
+        ]));
+        assert!(
+            code == Some(3) && errors.contains(wanted),
+            "{iso}: {errors}"
+        );
     }
     assert!(disk.bytes().iter().all(|byte| *byte == 7));
 }
@@ -186,9 +291,16 @@ fn at_a_terminal_only_a_yes_overwrites_the_disk() {
     bench.built();
     let disk = Loop::new(&bench, "disk", ROOM);
     let line = format!("write out.iso {0} --fixed-disk {0}", disk.device);
-    for (answer, wanted) in [("no\r", "code 5"), ("\r", "code 5"), ("\u{3}", "code 130"), ("yes\r", "code 0")]
-    {
-        assert!(disk.bytes().iter().all(|byte| *byte == 7), "written without a yes");
+    for (answer, wanted) in [
+        ("no\r", "code 5"),
+        ("\r", "code 5"),
+        ("\u{3}", "code 130"),
+        ("yes\r", "code 0"),
+    ] {
+        assert!(
+            disk.bytes().iter().all(|byte| *byte == 7),
+            "written without a yes"
+        );
         let mut terminal = Terminal::of(Path::new(bench.path()), &line);
         terminal.answer("Write out.iso to it? (yes/no) ", answer);
         let shown = terminal.end();

@@ -67,7 +67,11 @@ struct Ring<'a> {
 
 impl Ring<'_> {
     fn new<'a>(programs: &'a Programs, image: &Standin, folder: &Path) -> Ring<'a> {
-        Ring { programs, image: image.clone(), out: folder.join("out.iso") }
+        Ring {
+            programs,
+            image: image.clone(),
+            out: folder.join("out.iso"),
+        }
     }
 
     /// One run, from a clean start: no output, all writes done, the source in the cache.
@@ -76,7 +80,10 @@ impl Ring<'_> {
         let folder = self.out.parent().unwrap_or(Path::new("."));
         run("sync", &["--file-system", &folder.to_string_lossy()])?;
         let (source, out) = (self.image.iso.to_string_lossy(), self.out.to_string_lossy());
-        let (site, node) = (self.programs.site.to_string_lossy(), self.programs.node.to_string_lossy());
+        let (site, node) = (
+            self.programs.site.to_string_lossy(),
+            self.programs.node.to_string_lossy(),
+        );
         let builder = self.programs.builder.to_string_lossy();
         let (on, args) = match kind {
             Kind::Copy => {
@@ -105,14 +112,21 @@ impl Ring<'_> {
             Kind::Rewrite => {
                 let script = "xorriso -no_rc -report_about WARNING -indev \"$0\" -outdev \"$1\" -boot_image any replay \
                               -map \"$2\" /cias-bench -commit -end && sync \"$1\"";
-                (Processor::Whole, vec!["sh", "-c", script, &source, &out, &site])
+                (
+                    Processor::Whole,
+                    vec!["sh", "-c", script, &source, &out, &site],
+                )
             }
         };
         measure::run(Path::new("env"), &[on.variables(), &args].concat())
     }
 
     /// Runs the given kinds in turn, so that a drift of the machine's speed affects all of them.
-    fn rounds<const N: usize>(&self, kinds: [Kind; N], rounds: usize) -> Result<[Vec<measure::Run>; N]> {
+    fn rounds<const N: usize>(
+        &self,
+        kinds: [Kind; N],
+        rounds: usize,
+    ) -> Result<[Vec<measure::Run>; N]> {
         for kind in kinds {
             self.once(kind)?;
         }
@@ -134,47 +148,98 @@ fn line(what: String, runs: &[measure::Run]) -> Result<Line> {
     let figures = seconds(runs);
     let middle = median(&figures).with_context(|| format!("measuring {what}"))?;
     let cpu = median(&runs.iter().map(|run| run.cpu).collect::<Vec<_>>()).unwrap_or_default();
-    let remark = format!("{}, {cpu:.2} s of processor time", range(&figures, Unit::Seconds));
+    let remark = format!(
+        "{}, {cpu:.2} s of processor time",
+        range(&figures, Unit::Seconds)
+    );
     Ok(Line::new(PART, what, middle, Unit::Seconds).note(remark))
 }
 
 /// Builds against what limits them, on such a processor.
 fn limited(ring: &Ring, on: Processor, rounds: usize) -> Result<Vec<Line>> {
     let build = |known| Kind::Build { known, on };
-    let kinds = [Kind::Copy, Kind::Hash(on), build(false), build(true), Kind::Rewrite];
+    let kinds = [
+        Kind::Copy,
+        Kind::Hash(on),
+        build(false),
+        build(true),
+        Kind::Rewrite,
+    ];
     let [copy, hash, unknown, known, rewrite] = ring.rounds(kinds, rounds)?;
-    let place = if on == Processor::Whole { "" } else { "without SHA extensions: " };
+    let place = if on == Processor::Whole {
+        ""
+    } else {
+        "without SHA extensions: "
+    };
     let named = |what: &str, runs: &[measure::Run]| line(format!("{place}{what}"), runs);
-    let (copy, hash) = (named("plain copy (cp, fsync)", &copy)?, named("SHA-256 by OpenSSL", &hash)?);
-    let limit = copy.figure.unwrap_or_default().max(hash.figure.unwrap_or_default());
+    let (copy, hash) = (
+        named("plain copy (cp, fsync)", &copy)?,
+        named("SHA-256 by OpenSSL", &hash)?,
+    );
+    let limit = copy
+        .figure
+        .unwrap_or_default()
+        .max(hash.figure.unwrap_or_default());
     let compared = |what: &str, runs| Ok::<_, anyhow::Error>(named(what, runs)?.against(limit));
     let goal = Goal::Ratio(LIMIT_GOAL);
-    let unknown =
-        compared("build, the source's hash unknown, against the slower of both", &unknown)?.goal(goal);
-    let known = compared("build, the source's hash known, against the slower of both", &known)?.goal(goal);
-    let rewrite = compared("full rewrite by xorriso, against the slower of both", &rewrite)?;
+    let unknown = compared(
+        "build, the source's hash unknown, against the slower of both",
+        &unknown,
+    )?
+    .goal(goal);
+    let known = compared(
+        "build, the source's hash known, against the slower of both",
+        &known,
+    )?
+    .goal(goal);
+    let rewrite = compared(
+        "full rewrite by xorriso, against the slower of both",
+        &rewrite,
+    )?;
     Ok(vec![copy, hash, unknown, known, rewrite])
 }
 
 /// Measures on the work folder's own file system, with plain copies; also a build's memory and what it adds.
-pub fn plain(programs: &Programs, image: &Standin, work: &Path, rounds: usize) -> Result<Vec<Line>> {
+pub fn plain(
+    programs: &Programs,
+    image: &Standin,
+    work: &Path,
+    rounds: usize,
+) -> Result<Vec<Line>> {
     let ring = Ring::new(programs, image, work);
     let mut lines = limited(&ring, Processor::Whole, rounds)?;
     if report::has_sha_extensions()? {
         lines.extend(limited(&ring, Processor::Plain, rounds)?);
     }
-    let build = |known| ring.once(Kind::Build { known, on: Processor::Whole });
+    let build = |known| {
+        ring.once(Kind::Build {
+            known,
+            on: Processor::Whole,
+        })
+    };
     let most = build(false)?.peak.max(build(true)?.peak);
     lines.push(
-        Line::new("memory", "peak memory of a build, its largest process", bytes(most), Unit::Bytes)
-            .goal(Goal::Below(MEMORY_GOAL)),
+        Line::new(
+            "memory",
+            "peak memory of a build, its largest process",
+            bytes(most),
+            Unit::Bytes,
+        )
+        .goal(Goal::Below(MEMORY_GOAL)),
     );
-    let length = fs::metadata(&ring.out).context("reading the size of the new image")?.len();
+    let length = fs::metadata(&ring.out)
+        .context("reading the size of the new image")?
+        .len();
     files::remove(&ring.out)?;
     let added = length.saturating_sub(image.bytes);
     lines.push(
-        Line::new("size", "added extents: what the new image is longer", bytes(added), Unit::Bytes)
-            .note(format!("{length} bytes instead of {}", image.bytes)),
+        Line::new(
+            "size",
+            "added extents: what the new image is longer",
+            bytes(added),
+            Unit::Bytes,
+        )
+        .note(format!("{length} bytes instead of {}", image.bytes)),
     );
     Ok(lines)
 }
@@ -200,13 +265,31 @@ const EXT4: Ground = Ground {
     rate: DISK,
     shares: false,
 };
-const XFS: Ground = Ground { kind: "xfs", options: &["-q"], rate: None, shares: true };
-const BTRFS: Ground = Ground { kind: "btrfs", options: &["-q"], rate: None, shares: true };
+const XFS: Ground = Ground {
+    kind: "xfs",
+    options: &["-q"],
+    rate: None,
+    shares: true,
+};
+const BTRFS: Ground = Ground {
+    kind: "btrfs",
+    options: &["-q"],
+    rate: None,
+    shares: true,
+};
 
 /// File systems on which a copy duplicates the bytes, on a disk of limited speed.
 pub const DISKS: [Ground; 1] = [EXT4];
 /// File systems on which a copy can be a reflink.
-pub const REFLINKS: [Ground; 4] = [XFS, BTRFS, Ground { rate: DISK, ..XFS }, Ground { rate: DISK, ..BTRFS }];
+pub const REFLINKS: [Ground; 4] = [
+    XFS,
+    BTRFS,
+    Ground { rate: DISK, ..XFS },
+    Ground {
+        rate: DISK,
+        ..BTRFS
+    },
+];
 
 /// Measures builds on one file system against a plain copy there.
 pub fn on(
@@ -218,18 +301,37 @@ pub fn on(
 ) -> Result<Vec<Line>> {
     let kind = ground.kind;
     let disk = Loop::new(&work.join(format!("{kind}.img")), GROUND_BYTES)?;
-    run(&format!("mkfs.{kind}"), &[ground.options, &[&*disk.device()]].concat())?;
+    run(
+        &format!("mkfs.{kind}"),
+        &[ground.options, &[&*disk.device()]].concat(),
+    )?;
     let mount = Mount::new(&disk.device(), &work.join(kind))?;
     let iso = mount.point.join("vendor.iso");
-    run("cp", &[&image.iso.to_string_lossy(), &iso.to_string_lossy()])?;
+    run(
+        "cp",
+        &[&image.iso.to_string_lossy(), &iso.to_string_lossy()],
+    )?;
     run("sync", &[])?;
     let place = match ground.rate {
         Some(rate) => format!("{kind}, {} MiB/s", rate >> 20),
         None => kind.to_owned(),
     };
-    let limit = ground.rate.map(|rate| Throttle::new(std::slice::from_ref(&disk), rate)).transpose()?;
-    let ring = Ring::new(programs, &Standin { iso, ..image.clone() }, &mount.point);
-    let build = |known| Kind::Build { known, on: Processor::Whole };
+    let limit = ground
+        .rate
+        .map(|rate| Throttle::new(std::slice::from_ref(&disk), rate))
+        .transpose()?;
+    let ring = Ring::new(
+        programs,
+        &Standin {
+            iso,
+            ..image.clone()
+        },
+        &mount.point,
+    );
+    let build = |known| Kind::Build {
+        known,
+        on: Processor::Whole,
+    };
     let [copy, unknown, known] = ring.rounds([Kind::Copy, build(false), build(true)], rounds)?;
     drop(limit);
     let copy = line(format!("{place}: plain copy (cp, fsync)"), &copy)?;
@@ -242,7 +344,11 @@ pub fn on(
             "the I/O controller has no effect: the copy took {base:.2} s, not {least:.2} s"
         );
     }
-    let (how, goal) = if ground.shares { ("reflink", REFLINK_GOAL) } else { ("build", LIMIT_GOAL) };
+    let (how, goal) = if ground.shares {
+        ("reflink", REFLINK_GOAL)
+    } else {
+        ("build", LIMIT_GOAL)
+    };
     let compared = |what: &str, runs: &[measure::Run]| {
         let line = line(format!("{place}: {how}, the source's hash {what}"), runs)?;
         Ok::<_, anyhow::Error>(line.against(base).goal(Goal::Ratio(goal)))
@@ -251,7 +357,10 @@ pub fn on(
     Ok(vec![copy, unknown, known])
 }
 
-#[allow(clippy::cast_precision_loss, reason = "memory and images stay far below 2^53 bytes")]
+#[allow(
+    clippy::cast_precision_loss,
+    reason = "memory and images stay far below 2^53 bytes"
+)]
 fn bytes(count: u64) -> f64 {
     count as f64
 }

@@ -43,7 +43,10 @@ fn text(addresses: u8) -> Result<String> {
         writeln!(text, "external.vm.{index} = '192.0.2.{}'", index + 1)?;
     }
     for vmid in (0..u32::from(addresses) * 1000).filter_map(Vmid::new) {
-        writeln!(text, "[[vm]]\nvmid = {vmid}\ndomain = 'g{vmid}.example.com'")?;
+        writeln!(
+            text,
+            "[[vm]]\nvmid = {vmid}\ndomain = 'g{vmid}.example.com'"
+        )?;
     }
     Ok(text)
 }
@@ -53,10 +56,25 @@ fn applied(programs: &Programs, file: &Path) -> Result<[Run; 2]> {
     let own = std::env::current_exe().context("finding this program")?;
     let [own, node, file] = [&own, &programs.node, file].map(Path::to_string_lossy);
     let spaces = ["--net", "--mount", "--pid", "--kill-child", "--mount-proc"];
-    let said = run("unshare", &[&spaces[..], &["sh", "-c", APPLIANCE, "sh", &own, &node, &file]].concat())?;
-    let runs: Vec<Run> = said.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
-    ensure!(runs.iter().all(|run| run.code == 0), "it failed, and was taken back");
-    runs.try_into().ok().context("reading the figures of two commands")
+    let said = run(
+        "unshare",
+        &[
+            &spaces[..],
+            &["sh", "-c", APPLIANCE, "sh", &own, &node, &file],
+        ]
+        .concat(),
+    )?;
+    let runs: Vec<Run> = said
+        .lines()
+        .map(serde_json::from_str)
+        .collect::<Result<_, _>>()?;
+    ensure!(
+        runs.iter().all(|run| run.code == 0),
+        "it failed, and was taken back"
+    );
+    runs.try_into()
+        .ok()
+        .context("reading the figures of two commands")
 }
 
 /// All lines of this part.
@@ -64,17 +82,36 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
     let (file, out, mut lines) = (work.join("router.toml"), work.join("rendered"), Vec::new());
     for addresses in [1, 10, 250] {
         files::write(&file, text(addresses)?, 0o644)?;
-        let words = ["gateway", "render", &file.to_string_lossy(), "--out", &out.to_string_lossy()];
+        let words = [
+            "gateway",
+            "render",
+            &file.to_string_lossy(),
+            "--out",
+            &out.to_string_lossy(),
+        ];
         let rendered = measure::run(&programs.node, &words)?;
         let guests = format!("gateway, {addresses} x 495 guests");
         let time = |what: &str, run: Run| {
-            Line::new(PART, format!("{guests}: {what}"), run.seconds, Unit::Seconds)
-                .note(format!("{:.2} s of a processor", run.cpu))
+            Line::new(
+                PART,
+                format!("{guests}: {what}"),
+                run.seconds,
+                Unit::Seconds,
+            )
+            .note(format!("{:.2} s of a processor", run.cpu))
         };
-        #[allow(clippy::cast_precision_loss, reason = "bytes of memory stay far below 2^53")]
+        #[allow(
+            clippy::cast_precision_loss,
+            reason = "bytes of memory stay far below 2^53"
+        )]
         let memory = |what: &str, peak: u64| {
-            Line::new(PART, format!("{guests}: memory of {what}"), peak as f64, Unit::Bytes)
-                .goal(Goal::Below(MEMORY))
+            Line::new(
+                PART,
+                format!("{guests}: memory of {what}"),
+                peak as f64,
+                Unit::Bytes,
+            )
+            .goal(Goal::Below(MEMORY))
         };
         lines.extend([time("render", rendered), memory("render", rendered.peak)]);
         let [first, change] = match applied(programs, &file) {
@@ -92,7 +129,11 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
         let changed = time("change", change);
         lines.extend([
             time("first apply", first),
-            if addresses <= 10 { changed.goal(Goal::Below(4.0)) } else { changed },
+            if addresses <= 10 {
+                changed.goal(Goal::Below(4.0))
+            } else {
+                changed
+            },
             memory("apply", first.peak.max(change.peak)),
         ]);
     }

@@ -51,25 +51,44 @@ impl Line {
     /// A figure.
     pub fn new(part: &'static str, what: impl Into<String>, figure: f64, unit: Unit) -> Self {
         let (what, note) = (what.into(), String::new());
-        Self { part, what, figure: Some(figure), unit, ratio: None, goal: None, met: None, note }
+        Self {
+            part,
+            what,
+            figure: Some(figure),
+            unit,
+            ratio: None,
+            goal: None,
+            met: None,
+            note,
+        }
     }
 
     /// Something that can't be measured here.
     pub fn missing(part: &'static str, what: impl Into<String>, unit: Unit, why: String) -> Self {
-        Self { figure: None, note: why, ..Self::new(part, what, 0.0, unit) }
+        Self {
+            figure: None,
+            note: why,
+            ..Self::new(part, what, 0.0, unit)
+        }
     }
 
     /// Compares with `base`, in the same unit.
     #[must_use]
     pub fn against(mut self, base: f64) -> Self {
-        self.ratio = self.figure.filter(|_| base > 0.0).map(|figure| figure / base);
+        self.ratio = self
+            .figure
+            .filter(|_| base > 0.0)
+            .map(|figure| figure / base);
         self.judged()
     }
 
     /// Compares the speed with that of a run that took `base`: a longer time gives a smaller ratio.
     #[must_use]
     pub fn speed_against(mut self, base: f64) -> Self {
-        self.ratio = self.figure.filter(|figure| *figure > 0.0).map(|figure| base / figure);
+        self.ratio = self
+            .figure
+            .filter(|figure| *figure > 0.0)
+            .map(|figure| base / figure);
         self.judged()
     }
 
@@ -99,8 +118,12 @@ impl Line {
 
     /// Figure, ratio, goal and verdict as people read them.
     pub fn cells(&self) -> [String; 4] {
-        let figure = self.figure.map_or_else(|| "not measured".into(), |figure| shown(figure, self.unit));
-        let ratio = self.ratio.map_or_else(String::new, |ratio| format!("{ratio:.3}"));
+        let figure = self
+            .figure
+            .map_or_else(|| "not measured".into(), |figure| shown(figure, self.unit));
+        let ratio = self
+            .ratio
+            .map_or_else(String::new, |ratio| format!("{ratio:.3}"));
         let goal = match self.goal {
             Some(Goal::Ratio(most)) => format!("ratio <= {most:.3}"),
             Some(Goal::SpeedAtLeast(least)) => format!("speed >= {least:.3}"),
@@ -120,8 +143,16 @@ impl Line {
 impl fmt::Display for Line {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [figure, ratio, goal, met] = self.cells();
-        write!(out, "{:<58} {figure:>12} {ratio:>8}  {goal:<16} {met:<6}", self.what)?;
-        if self.note.is_empty() { Ok(()) } else { write!(out, "  {}", self.note) }
+        write!(
+            out,
+            "{:<58} {figure:>12} {ratio:>8}  {goal:<16} {met:<6}",
+            self.what
+        )?;
+        if self.note.is_empty() {
+            Ok(())
+        } else {
+            write!(out, "  {}", self.note)
+        }
     }
 }
 
@@ -141,7 +172,10 @@ fn shown(figure: f64, unit: Unit) -> String {
 pub fn median(figures: &[f64]) -> Option<f64> {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);
-    let (low, high) = (sorted.get(sorted.len().checked_sub(1)? / 2)?, sorted.get(sorted.len() / 2)?);
+    let (low, high) = (
+        sorted.get(sorted.len().checked_sub(1)? / 2)?,
+        sorted.get(sorted.len() / 2)?,
+    );
     Some(f64::midpoint(*low, *high))
 }
 
@@ -149,7 +183,12 @@ pub fn median(figures: &[f64]) -> Option<f64> {
 pub fn range(figures: &[f64], unit: Unit) -> String {
     let least = figures.iter().copied().fold(f64::INFINITY, f64::min);
     let most = figures.iter().copied().fold(0.0, f64::max);
-    format!("{} to {} in {} runs", shown(least, unit), shown(most, unit), figures.len())
+    format!(
+        "{} to {} in {} runs",
+        shown(least, unit),
+        shown(most, unit),
+        figures.len()
+    )
 }
 
 #[cfg(test)]
@@ -166,7 +205,9 @@ mod tests {
             (1.0, Goal::Below(1.0), "missed"),
         ];
         for (figure, goal, wanted) in table {
-            let line = Line::new("p", "w", figure, Unit::Seconds).against(1.0).goal(goal);
+            let line = Line::new("p", "w", figure, Unit::Seconds)
+                .against(1.0)
+                .goal(goal);
             assert_eq!(line.cells()[3], wanted, "{figure} {goal:?}");
         }
     }
@@ -175,7 +216,10 @@ mod tests {
     fn without_a_figure_a_goal_stays_open_and_without_a_goal_there_is_no_verdict() {
         let missing = Line::missing("p", "w", Unit::Bytes, "no root".into()).goal(Goal::Below(1.0));
         assert_eq!(missing.cells(), ["not measured", "", "< 0.0 KiB", "open"]);
-        assert_eq!(Line::new("p", "w", 2.0, Unit::Seconds).cells(), ["2.00 s", "", "-", "-"]);
+        assert_eq!(
+            Line::new("p", "w", 2.0, Unit::Seconds).cells(),
+            ["2.00 s", "", "-", "-"]
+        );
     }
 
     #[test]

@@ -9,7 +9,13 @@ use cias_firstboot::host::runner::{Command, Host, Runner};
 /// Runs `program`; any exit code but 0 is an error.
 pub fn run(program: &str, args: &[&str]) -> Result<String> {
     let limit = std::time::Duration::from_mins(20);
-    Ok(Host::unchecked(|_| ()).run(&Command::new(program).args(args.iter().copied()).limit(limit))?.stdout)
+    Ok(Host::unchecked(|_| ())
+        .run(
+            &Command::new(program)
+                .args(args.iter().copied())
+                .limit(limit),
+        )?
+        .stdout)
 }
 
 /// A loop device on a sparse file of its own.
@@ -23,12 +29,17 @@ pub struct Loop {
 impl Loop {
     /// A device of `bytes` bytes on the new file `image`; its partition table can be read again, as a disk's.
     pub fn new(image: &Path, bytes: u64) -> Result<Self> {
-        let file = fs::File::create(image).with_context(|| format!("making {}", image.display()))?;
-        file.set_len(bytes).with_context(|| format!("sizing {}", image.display()))?;
+        let file =
+            fs::File::create(image).with_context(|| format!("making {}", image.display()))?;
+        file.set_len(bytes)
+            .with_context(|| format!("sizing {}", image.display()))?;
         let shown = image.to_string_lossy();
         let device = run("losetup", &["--partscan", "--find", "--show", &shown])?;
         let name = device.trim().trim_start_matches("/dev/").to_owned();
-        Ok(Self { name, image: image.to_owned() })
+        Ok(Self {
+            name,
+            image: image.to_owned(),
+        })
     }
 
     /// As `/dev/loop3`.
@@ -39,7 +50,10 @@ impl Loop {
     /// Major and minor number, as `7:3`.
     pub fn number(&self) -> Result<String> {
         let path = format!("/sys/block/{}/dev", self.name);
-        Ok(fs::read_to_string(&path).with_context(|| format!("reading {path}"))?.trim().to_owned())
+        Ok(fs::read_to_string(&path)
+            .with_context(|| format!("reading {path}"))?
+            .trim()
+            .to_owned())
     }
 }
 
@@ -54,7 +68,9 @@ impl Drop for Loop {
 /// Bytes that were written to the block device `name` since the machine started, after syncing it.
 pub fn written(name: &str) -> Result<u64> {
     let device = format!("/dev/{name}");
-    fs::File::open(&device).and_then(|file| file.sync_all()).with_context(|| format!("syncing {device}"))?;
+    fs::File::open(&device)
+        .and_then(|file| file.sync_all())
+        .with_context(|| format!("syncing {device}"))?;
     let path = format!("/sys/block/{name}/stat");
     let text = fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
     // The seventh number: sectors of 512 bytes, whatever the device's own are. Source: Linux, block/stat.rst.
@@ -78,7 +94,9 @@ impl Mount {
     pub fn new(device: &str, point: &Path) -> Result<Self> {
         fs::create_dir_all(point).with_context(|| format!("making {}", point.display()))?;
         run("mount", &[device, &point.to_string_lossy()])?;
-        Ok(Self { point: point.to_owned() })
+        Ok(Self {
+            point: point.to_owned(),
+        })
     }
 }
 

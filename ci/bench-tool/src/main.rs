@@ -39,7 +39,10 @@ struct Cli {
     #[arg(long, default_value = "target/release/cias-builder")]
     builder: PathBuf,
     /// The static cias-firstboot
-    #[arg(long, default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot")]
+    #[arg(
+        long,
+        default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot"
+    )]
     firstboot: PathBuf,
     /// Measure the MooseFS that is unpacked in this directory, in place of the shipped one
     #[arg(long, value_name = "DIR")]
@@ -117,12 +120,22 @@ fn bench(cli: &Cli) -> Result<()> {
         return Err(Class::Failed.error("loop devices need root: run ci/bench as root"));
     }
     files::make_folder(&cli.work, 0o755)?;
-    let work = cli.work.canonicalize().with_context(|| format!("finding {}", cli.work.display()))?;
-    let mut report = Report { machine: report::machine(&work)?, lines: Vec::new() };
+    let work = cli
+        .work
+        .canonicalize()
+        .with_context(|| format!("finding {}", cli.work.display()))?;
+    let mut report = Report {
+        machine: report::machine(&work)?,
+        lines: Vec::new(),
+    };
     let mut add = |lines: Vec<Line>| {
         for line in &lines {
             // With --json, standard output belongs to the JSON.
-            if cli.json { eprintln!("{line}") } else { println!("{line}") }
+            if cli.json {
+                eprintln!("{line}")
+            } else {
+                println!("{line}")
+            }
         }
         report.lines.extend(lines);
     };

@@ -28,22 +28,40 @@ pub struct Run {
 
 /// Runs `command` as this process's only child, without its output, and prints the figures as JSON.
 pub fn child(command: &[String]) -> Result<()> {
-    let (program, args) = command.split_first().context("reading the command to measure")?;
+    let (program, args) = command
+        .split_first()
+        .context("reading the command to measure")?;
     let mut command = Command::new(program);
-    command.args(args).stdin(Stdio::null()).stdout(Stdio::null());
+    command
+        .args(args)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null());
     let started = Instant::now();
-    let status = command.status().with_context(|| format!("starting {program}"))?;
+    let status = command
+        .status()
+        .with_context(|| format!("starting {program}"))?;
     let seconds = started.elapsed().as_secs_f64();
     let usage = getrusage(UsageWho::RUSAGE_CHILDREN).context("reading the command's memory")?;
     // Linux counts in KiB: getrusage(2).
     let peak = u64::try_from(usage.max_rss()).context("reading the command's memory")? * 1024;
     let cpu = [usage.user_time(), usage.system_time()].map(|time| {
-        #[allow(clippy::cast_precision_loss, reason = "microseconds of a run stay far below 2^53")]
+        #[allow(
+            clippy::cast_precision_loss,
+            reason = "microseconds of a run stay far below 2^53"
+        )]
         let seconds = time.num_microseconds() as f64 / 1e6;
         seconds
     });
-    let run = Run { seconds, cpu: cpu.iter().sum(), peak, code: status.code().unwrap_or(-1) };
-    println!("{}", serde_json::to_string(&run).context("writing the figures")?);
+    let run = Run {
+        seconds,
+        cpu: cpu.iter().sum(),
+        peak,
+        code: status.code().unwrap_or(-1),
+    };
+    println!(
+        "{}",
+        serde_json::to_string(&run).context("writing the figures")?
+    );
     Ok(())
 }
 
@@ -64,7 +82,11 @@ pub fn run(program: &Path, args: &[&str]) -> Result<Run> {
     let run: Run = serde_json::from_slice(&output.stdout)
         .with_context(|| format!("reading the figures of `{shown}`"))?;
     if run.code != 0 {
-        bail!("`{shown}` ended with exit code {}: {}", run.code, said.trim());
+        bail!(
+            "`{shown}` ended with exit code {}: {}",
+            run.code,
+            said.trim()
+        );
     }
     Ok(run)
 }

@@ -41,7 +41,10 @@ impl Node {
         if root.exists() {
             fs::remove_dir_all(&root).with_context(|| format!("removing {}", root.display()))?;
         }
-        let mut node = Self { root, disks: Vec::new() };
+        let mut node = Self {
+            root,
+            disks: Vec::new(),
+        };
         for folder in ["sys/block", "proc", "dev", "etc", "var/lib/cias", "images"] {
             let folder = node.root.join(folder);
             fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
@@ -60,14 +63,22 @@ impl Node {
     }
 
     fn link(&self, name: &str) -> Result<()> {
-        symlink(Path::new("/").join(name), self.root.join(name)).with_context(|| format!("linking /{name}"))
+        symlink(Path::new("/").join(name), self.root.join(name))
+            .with_context(|| format!("linking /{name}"))
     }
 
     /// Brings all disks up as a boot does. Returns the seconds that it took and what was formatted.
     pub fn boot(&self, site: &Site) -> Result<(f64, Vec<Format>)> {
-        let meter = Meter { host: Host::unchecked(|_| ()), formats: Mutex::default() };
+        let meter = Meter {
+            host: Host::unchecked(|_| ()),
+            formats: Mutex::default(),
+        };
         let log = Log::silent();
-        let system = System { root: Sysroot::new(&self.root), runner: &meter, log: &log };
+        let system = System {
+            root: Sysroot::new(&self.root),
+            runner: &meter,
+            log: &log,
+        };
         let names = self.disks.iter().map(|disk| disk.name.clone()).collect();
         let step = DataDisks::new(site).with(names);
         let started = Instant::now();
@@ -80,7 +91,10 @@ impl Node {
             left.todo,
             left.warnings
         );
-        let formats = meter.formats.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let formats = meter
+            .formats
+            .into_inner()
+            .unwrap_or_else(PoisonError::into_inner);
         ensure!(
             formats.len() == self.disks.len(),
             "{} of {} disks were formatted",
@@ -112,17 +126,33 @@ impl Runner for Meter {
     fn output(&self, call: &Command) -> Result<Output> {
         // This machine may have no udev, and must load no drivers for a benchmark. Each loop device is a disk of its own.
         if ["udevadm", "modprobe"].contains(&call.program()) {
-            let name = call.arguments().last().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
-            return Ok(Output { stdout: format!("ID_WWN={name}\n"), ..Output::default() });
+            let name = call
+                .arguments()
+                .last()
+                .and_then(|path| path.rsplit('/').next())
+                .unwrap_or_default();
+            return Ok(Output {
+                stdout: format!("ID_WWN={name}\n"),
+                ..Output::default()
+            });
         }
-        let device = call.arguments().last().and_then(|arg| arg.strip_prefix("/dev/"));
+        let device = call
+            .arguments()
+            .last()
+            .and_then(|arg| arg.strip_prefix("/dev/"));
         let Some(device) = device.filter(|_| call.program() == "mkfs.ext3") else {
             return self.host.output(call);
         };
         let before = written(device)?;
         let output = self.host.output(call)?;
-        let format = Format { args: call.arguments().to_vec(), bytes: written(device)? - before };
-        self.formats.lock().unwrap_or_else(PoisonError::into_inner).push(format);
+        let format = Format {
+            args: call.arguments().to_vec(),
+            bytes: written(device)? - before,
+        };
+        self.formats
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(format);
         Ok(output)
     }
 }

@@ -40,9 +40,21 @@ fn measured(site: &Site, work: &Path, what: &str) -> Result<Vec<Line>> {
         let middle = median(figures).unwrap_or_default();
         Line::new(PART, what, middle, Unit::Seconds).note(range(figures, Unit::Seconds))
     };
-    let single = line(format!("formatting one disk of {} GiB at {} MiB/s", SIZE >> 30, RATE >> 20), &one);
+    let single = line(
+        format!(
+            "formatting one disk of {} GiB at {} MiB/s",
+            SIZE >> 30,
+            RATE >> 20
+        ),
+        &one,
+    );
     let base = single.figure.unwrap_or_default();
-    Ok(vec![single, line(what.to_owned(), &all).against(base).goal(Goal::Ratio(GOAL))])
+    Ok(vec![
+        single,
+        line(what.to_owned(), &all)
+            .against(base)
+            .goal(Goal::Ratio(GOAL)),
+    ])
 }
 
 /// Seconds of one boot with `count` blank disks.
@@ -52,7 +64,11 @@ fn once(site: &Site, work: &Path, count: usize) -> Result<f64> {
     let (seconds, formats) = node.boot(site)?;
     drop(throttle);
     // Without this an ineffective limit would pass as a good result.
-    let slowest = formats.iter().map(|format| format.bytes).max().unwrap_or_default();
+    let slowest = formats
+        .iter()
+        .map(|format| format.bytes)
+        .max()
+        .unwrap_or_default();
     #[allow(clippy::cast_precision_loss, reason = "a disk's bytes stay below 2^53")]
     let least = slowest as f64 / RATE as f64 * 0.8;
     ensure!(

@@ -28,9 +28,21 @@ pub fn lines(programs: &Programs, image: &Standin, work: &Path) -> Result<Vec<Li
     let own = std::env::current_exe().context("finding this program")?;
     let mut lines = Vec::new();
     let timed = [
-        ("check of a site file", programs.builder.as_path(), vec!["check", &*site]),
-        ("check of a site file against an image", &programs.builder, vec!["check", &site, "--iso", &iso]),
-        ("inspect without its probes: tree and family", &own, vec!["open", &iso]),
+        (
+            "check of a site file",
+            programs.builder.as_path(),
+            vec!["check", &*site],
+        ),
+        (
+            "check of a site file against an image",
+            &programs.builder,
+            vec!["check", &site, "--iso", &iso],
+        ),
+        (
+            "inspect without its probes: tree and family",
+            &own,
+            vec!["open", &iso],
+        ),
     ];
     for (what, program, args) in timed {
         measure::run(program, &args)?;
@@ -42,10 +54,21 @@ pub fn lines(programs: &Programs, image: &Standin, work: &Path) -> Result<Vec<Li
     }
     let root = node_root(programs, work)?;
     for command in ["status", "plan", "facts"] {
-        let run = measure::run(&programs.node, &["--root", &root.to_string_lossy(), command])?;
-        #[allow(clippy::cast_precision_loss, reason = "memory in bytes stays far below 2^53")]
+        let run = measure::run(
+            &programs.node,
+            &["--root", &root.to_string_lossy(), command],
+        )?;
+        #[allow(
+            clippy::cast_precision_loss,
+            reason = "memory in bytes stays far below 2^53"
+        )]
         let peak = run.peak as f64;
-        let line = Line::new("memory", format!("peak memory of `cias {command}`"), peak, Unit::Bytes);
+        let line = Line::new(
+            "memory",
+            format!("peak memory of `cias {command}`"),
+            peak,
+            Unit::Bytes,
+        );
         lines.push(line.goal(Goal::Below(MEMORY_GOAL)));
     }
     Ok(lines)
@@ -63,7 +86,8 @@ fn node_root(programs: &Programs, work: &Path) -> Result<std::path::PathBuf> {
     fs::copy(&programs.site, &site).with_context(|| format!("writing {}", site.display()))?;
     fs::write(root.join("etc/fstab"), "").context("writing an empty fstab")?;
     for name in ["sys", "proc", "dev"] {
-        symlink(Path::new("/").join(name), root.join(name)).with_context(|| format!("linking /{name}"))?;
+        symlink(Path::new("/").join(name), root.join(name))
+            .with_context(|| format!("linking /{name}"))?;
     }
     Ok(root)
 }
@@ -71,6 +95,11 @@ fn node_root(programs: &Programs, work: &Path) -> Result<std::path::PathBuf> {
 /// What `inspect` does before its probes: the whole tree, and the family. Prints both, as `inspect` would.
 pub fn open(iso: &Path) -> Result<()> {
     let image = Image::open(iso)?;
-    println!("{}: {}, {} entries", iso.display(), family::detect(&image)?, image.entries().count());
+    println!(
+        "{}: {}, {} entries",
+        iso.display(),
+        family::detect(&image)?,
+        image.entries().count()
+    );
     Ok(())
 }

@@ -27,18 +27,47 @@ pub struct Report {
 /// What the results depend on.
 pub fn machine(work: &Path) -> Result<Vec<(&'static str, String)>> {
     let (cpu, memory) = (read("/proc/cpuinfo")?, read("/proc/meminfo")?);
-    let cores = cpu.lines().filter(|line| line.starts_with("processor")).count();
-    let sha = if has_sha_extensions()? { "with" } else { "without" };
-    let kib: u64 =
-        value(&memory, "MemTotal").split(' ').next().unwrap_or_default().parse().unwrap_or_default();
-    let kind = run("stat", &["--file-system", "--format", "%T", &work.to_string_lossy()])?;
+    let cores = cpu
+        .lines()
+        .filter(|line| line.starts_with("processor"))
+        .count();
+    let sha = if has_sha_extensions()? {
+        "with"
+    } else {
+        "without"
+    };
+    let kib: u64 = value(&memory, "MemTotal")
+        .split(' ')
+        .next()
+        .unwrap_or_default()
+        .parse()
+        .unwrap_or_default();
+    let kind = run(
+        "stat",
+        &["--file-system", "--format", "%T", &work.to_string_lossy()],
+    )?;
     let version = |package: &str| run("dpkg-query", &["-W", "-f", "${Version}", package]);
     Ok(vec![
-        ("date", run("date", &["--utc", "+%Y-%m-%d"])?.trim().to_owned()),
-        ("processor", format!("{}, {cores} cores, {sha} SHA extensions", value(&cpu, "model name"))),
-        ("memory", format!("{:.1} GiB", mebibytes(kib * 1024) / 1024.0)),
+        (
+            "date",
+            run("date", &["--utc", "+%Y-%m-%d"])?.trim().to_owned(),
+        ),
+        (
+            "processor",
+            format!(
+                "{}, {cores} cores, {sha} SHA extensions",
+                value(&cpu, "model name")
+            ),
+        ),
+        (
+            "memory",
+            format!("{:.1} GiB", mebibytes(kib * 1024) / 1024.0),
+        ),
         ("load average before (1, 5 and 15 minutes)", load()?),
-        ("kernel", read("/proc/sys/kernel/osrelease")?.trim().to_owned()),
+        (
+            "kernel",
+            read("/proc/sys/kernel/osrelease")?.trim().to_owned(),
+        ),
         ("file system of the work folder", kind.trim().to_owned()),
         ("xorriso", version("xorriso")?),
         ("e2fsprogs", version("e2fsprogs")?),
@@ -47,7 +76,9 @@ pub fn machine(work: &Path) -> Result<Vec<(&'static str, String)>> {
 
 /// Whether the processor has instructions for SHA-256.
 pub fn has_sha_extensions() -> Result<bool> {
-    Ok(value(&read("/proc/cpuinfo")?, "flags").split(' ').any(|flag| flag == "sha_ni"))
+    Ok(value(&read("/proc/cpuinfo")?, "flags")
+        .split(' ')
+        .any(|flag| flag == "sha_ni"))
 }
 
 fn read(path: &str) -> Result<String> {
@@ -57,7 +88,10 @@ fn read(path: &str) -> Result<String> {
 /// The value of the first line `key : value`.
 fn value(text: &str, key: &str) -> String {
     let mut lines = text.lines().filter_map(|line| line.split_once(':'));
-    lines.find(|(name, _)| name.trim() == key).map(|(_, value)| value.trim().to_owned()).unwrap_or_default()
+    lines
+        .find(|(name, _)| name.trim() == key)
+        .map(|(_, value)| value.trim().to_owned())
+        .unwrap_or_default()
 }
 
 /// The load averages of the last 1, 5 and 15 minutes.
@@ -79,7 +113,8 @@ impl Report {
 
     fn markdown(&self) -> String {
         let mut text =
-            "# Benchmarks\n\nWritten by `ci/bench --write-docs`; don't edit the figures.\n\n".to_owned();
+            "# Benchmarks\n\nWritten by `ci/bench --write-docs`; don't edit the figures.\n\n"
+                .to_owned();
         let mut add = |line: String| {
             // Writing to a string does not fail.
             let _ = writeln!(text, "{line}");
@@ -87,7 +122,10 @@ impl Report {
         add("| what | figure | ratio | goal | | remark |\n|---|--:|--:|---|---|---|".into());
         for line in &self.lines {
             let [figure, ratio, goal, met] = line.cells();
-            add(format!("| {} | {figure} | {ratio} | {goal} | {met} | {} |", line.what, line.note));
+            add(format!(
+                "| {} | {figure} | {ratio} | {goal} | {met} | {} |",
+                line.what, line.note
+            ));
         }
         add("\n## Machine\n\n| | |\n|---|---|".into());
         for (name, value) in &self.machine {

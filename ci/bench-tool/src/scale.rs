@@ -34,15 +34,32 @@ const ROUNDS: usize = 5;
 /// All of it.
 pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
     let mut lines = Vec::new();
-    let (few, many) = (node(programs, work, DISKS.0)?, node(programs, work, DISKS.1)?);
+    let (few, many) = (
+        node(programs, work, DISKS.0)?,
+        node(programs, work, DISKS.1)?,
+    );
     for command in ["facts", "plan"] {
         let run = |root: &Path| {
-            measured(|| measure::run(&programs.node, &["--root", &root.to_string_lossy(), command]))
+            measured(|| {
+                measure::run(
+                    &programs.node,
+                    &["--root", &root.to_string_lossy(), command],
+                )
+            })
         };
         let (small, large) = (run(&few)?, run(&many)?);
         let what = |disks: usize| format!("processor time of `cias {command}` with {disks} disks");
-        lines.extend(compared(what(DISKS.0), &small, what(DISKS.1) + ", against that", &large, GROWTH));
-        #[allow(clippy::cast_precision_loss, reason = "memory in bytes stays far below 2^53")]
+        lines.extend(compared(
+            what(DISKS.0),
+            &small,
+            what(DISKS.1) + ", against that",
+            &large,
+            GROWTH,
+        ));
+        #[allow(
+            clippy::cast_precision_loss,
+            reason = "memory in bytes stays far below 2^53"
+        )]
         let peak = large.iter().map(|run| run.peak).max().unwrap_or_default() as f64;
         let line = Line::new(
             PART,
@@ -54,10 +71,19 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
     }
     // This node has no disks, because `cias support` would look at them, too.
     let bare = node(programs, work, 0)?;
-    let (log, bundle) = (bare.join("var/log/cias/firstboot.log"), work.join("bundle.tar.gz"));
+    let (log, bundle) = (
+        bare.join("var/log/cias/firstboot.log"),
+        work.join("bundle.tar.gz"),
+    );
     write_log(&log)?;
     let packed = measured(|| measure::run(Path::new("gzip"), &["-c", &log.to_string_lossy()]))?;
-    let support = ["--root", &bare.to_string_lossy(), "support", "--out", &bundle.to_string_lossy()];
+    let support = [
+        "--root",
+        &bare.to_string_lossy(),
+        "support",
+        "--out",
+        &bundle.to_string_lossy(),
+    ];
     let taken = measured(|| {
         files::remove(&bundle)?;
         measure::run(&programs.node, &support)
@@ -88,7 +114,9 @@ fn compared(base: String, bases: &[Run], what: String, runs: &[Run], most: f64) 
         Line::new(PART, what, middle, Unit::Seconds).note(range(&seconds, Unit::Seconds))
     };
     let base = line(base, bases);
-    let compared = line(what, runs).against(base.figure.unwrap_or_default()).goal(Goal::Ratio(most));
+    let compared = line(what, runs)
+        .against(base.figure.unwrap_or_default())
+        .goal(Goal::Ratio(most));
     [base, compared]
 }
 
@@ -101,16 +129,25 @@ fn node(programs: &Programs, work: &Path, disks: usize) -> Result<PathBuf> {
     let put = |path: &str, text: &str| {
         let path = root.join(path);
         let made = path.parent().map_or(Ok(()), fs::create_dir_all);
-        made.and_then(|()| fs::write(&path, text)).with_context(|| format!("writing {}", path.display()))
+        made.and_then(|()| fs::write(&path, text))
+            .with_context(|| format!("writing {}", path.display()))
     };
     fs::create_dir_all(root.join("sys/block")).context("making a folder for disks")?;
-    for path in ["etc/fstab", "proc/swaps", "proc/self/mountinfo", "var/log/cias/agent.log"] {
+    for path in [
+        "etc/fstab",
+        "proc/swaps",
+        "proc/self/mountinfo",
+        "var/log/cias/agent.log",
+    ] {
         put(path, "")?;
     }
     // Makes the folder. The copy then takes over the site file's mode, which matters too.
     put(installed::FILE.trim_start_matches('/'), "")?;
-    fs::copy(&programs.site, root.join(installed::FILE.trim_start_matches('/')))
-        .context("copying the site file")?;
+    fs::copy(
+        &programs.site,
+        root.join(installed::FILE.trim_start_matches('/')),
+    )
+    .context("copying the site file")?;
     put("dev/blank", "")?;
     let blank = root.join("dev/blank");
     File::options()
@@ -126,11 +163,18 @@ fn node(programs: &Programs, work: &Path, disks: usize) -> Result<PathBuf> {
             // The first one is the disk itself.
             let (node, folder) = match part {
                 0 => (name.clone(), format!("sys/block/{name}")),
-                _ => (format!("{name}p{part}"), format!("sys/block/{name}/{name}p{part}")),
+                _ => (
+                    format!("{name}p{part}"),
+                    format!("sys/block/{name}/{name}p{part}"),
+                ),
             };
             put(&format!("{folder}/size"), &sectors)?;
-            put(&format!("{folder}/dev"), &format!("4000:{}\n", disk * 16 + part))?;
-            fs::hard_link(&blank, root.join("dev").join(&node)).with_context(|| format!("making {node}"))?;
+            put(
+                &format!("{folder}/dev"),
+                &format!("4000:{}\n", disk * 16 + part),
+            )?;
+            fs::hard_link(&blank, root.join("dev").join(&node))
+                .with_context(|| format!("making {node}"))?;
         }
     }
     symlink("/sys/class", root.join("sys/class")).context("linking /sys/class")?;

@@ -12,7 +12,8 @@ use cias_firstboot::host::interrupt::Interrupt;
 use crate::vendor;
 
 /// Part of the cache's key, with the source of the vendor's look: change it when the content changes.
-const RECIPE: &str = "3: 250 packages of 1 MB, base system of 300 MB, 6000 compressed files of 14 KB";
+const RECIPE: &str =
+    "3: 250 packages of 1 MB, base system of 300 MB, 6000 compressed files of 14 KB";
 
 /// A finished image.
 #[derive(Clone, Debug)]
@@ -30,14 +31,20 @@ pub fn make(work: &Path) -> Result<Standin> {
     let key = hash_bytes(format!("{RECIPE}\n{}", vendor::SOURCE).as_bytes());
     let iso = work.join(format!("vendor-{}.iso", &key[..16]));
     if !iso.exists() {
-        eprintln!("bench: making a stand-in of the vendor's image, {}", iso.display());
+        eprintln!(
+            "bench: making a stand-in of the vendor's image, {}",
+            iso.display()
+        );
         let folder = tempfile::tempdir_in(work).context("making a folder for the image's tree")?;
         let tree = folder.path().join("tree");
         vendor::common::live_root_tree(&tree);
         fill(&tree)?;
         let made = vendor::common::master(folder.path(), &tree);
-        fs::File::open(&made).and_then(|file| file.sync_all()).context("syncing the image")?;
-        fs::rename(&made, &iso).with_context(|| format!("moving the image to {}", iso.display()))?;
+        fs::File::open(&made)
+            .and_then(|file| file.sync_all())
+            .context("syncing the image")?;
+        fs::rename(&made, &iso)
+            .with_context(|| format!("moving the image to {}", iso.display()))?;
     }
     let mut file = fs::File::open(&iso).with_context(|| format!("reading {}", iso.display()))?;
     let mut phase = Progress::new().phase("hash", 0);
@@ -55,13 +62,25 @@ fn fill(tree: &Path) -> Result<()> {
         // dpkg skips members whose names begin with "_"; see deb(5).
         let bytes = noise.bytes(1_000_000);
         deb.extend(
-            format!("{:<16}{:<12}{:<6}{:<6}{:<8}{:<10}`\n", "_noise", 0, 0, 0, 100_644, bytes.len()).bytes(),
+            format!(
+                "{:<16}{:<12}{:<6}{:<6}{:<8}{:<10}`\n",
+                "_noise",
+                0,
+                0,
+                0,
+                100_644,
+                bytes.len()
+            )
+            .bytes(),
         );
         deb.extend(bytes);
         put(&packages.join(format!("{name}_1.0_amd64.deb")), &deb)?;
     }
     for number in 0..6000 {
-        put(&tree.join(format!("usr/lib/noise/{:02}/{number}", number / 100)), &noise.bytes(14_000))?;
+        put(
+            &tree.join(format!("usr/lib/noise/{:02}/{number}", number / 100)),
+            &noise.bytes(14_000),
+        )?;
     }
     base(&tree.join("proxmox/pve-base.tar"), &mut noise)
 }

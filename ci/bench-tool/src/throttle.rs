@@ -46,9 +46,11 @@ impl Throttle {
             fs::read_to_string(point.join("cgroup.controllers")).unwrap_or_default()
         });
         let mut throttle = match controller.ok_or_else(lacking)? {
-            Controller::Blkio(point) => {
-                Self { file: point.join("blkio.throttle.write_bps_device"), free: Vec::new(), moved: None }
-            }
+            Controller::Blkio(point) => Self {
+                file: point.join("blkio.throttle.write_bps_device"),
+                free: Vec::new(),
+                moved: None,
+            },
             Controller::Unified(point) => Self::unified(&point)?,
         };
         if !throttle.file.exists() {
@@ -57,7 +59,10 @@ impl Throttle {
         for number in numbers {
             let (set, free) = match throttle.moved {
                 None => (format!("{number} {rate}"), format!("{number} 0")),
-                Some(_) => (format!("{number} wbps={rate}"), format!("{number} wbps=max")),
+                Some(_) => (
+                    format!("{number} wbps={rate}"),
+                    format!("{number} wbps=max"),
+                ),
             };
             // Noted before it is set, so that every limit is lifted in the end.
             throttle.free.push(free);
@@ -68,7 +73,10 @@ impl Throttle {
 
     fn unified(point: &Path) -> Result<Self> {
         let own = fs::read_to_string("/proc/self/cgroup").context("reading /proc/self/cgroup")?;
-        let own = own.lines().find_map(|line| line.strip_prefix("0::/")).context("finding our own cgroup")?;
+        let own = own
+            .lines()
+            .find_map(|line| line.strip_prefix("0::/"))
+            .context("finding our own cgroup")?;
         // Made directly below the root: any other cgroup that passes on a controller must not have processes.
         write(&point.join("cgroup.subtree_control"), "+io")?;
         let folder = point.join(format!("cias-bench-{}", std::process::id()));
@@ -78,7 +86,10 @@ impl Throttle {
             free: Vec::new(),
             moved: Some((folder.clone(), point.join(own))),
         };
-        write(&folder.join("cgroup.procs"), &std::process::id().to_string())?;
+        write(
+            &folder.join("cgroup.procs"),
+            &std::process::id().to_string(),
+        )?;
         Ok(throttle)
     }
 }
@@ -90,7 +101,10 @@ impl Drop for Throttle {
             let _ = write(&self.file, line);
         }
         if let Some((folder, before)) = &self.moved {
-            let _ = write(&before.join("cgroup.procs"), &std::process::id().to_string());
+            let _ = write(
+                &before.join("cgroup.procs"),
+                &std::process::id().to_string(),
+            );
             let _ = fs::remove_dir(folder);
         }
     }
@@ -110,7 +124,11 @@ fn controller(mounts: &str, offers: impl Fn(&Path) -> String) -> Option<Controll
             "cgroup" if options.split(',').any(|option| option == "blkio") => {
                 Some(Controller::Blkio(point.to_owned()))
             }
-            "cgroup2" if offers(point).split_ascii_whitespace().any(|offered| offered == "io") => {
+            "cgroup2"
+                if offers(point)
+                    .split_ascii_whitespace()
+                    .any(|offered| offered == "io") =>
+            {
                 Some(Controller::Unified(point.to_owned()))
             }
             _ => None,
@@ -131,8 +149,14 @@ mod tests {
         let new = "cgroup2 /sys/fs/cgroup cgroup2 rw,nosuid 0 0\n";
         let found = |mounts: &str, offered: &str| controller(mounts, |_| offered.to_owned());
         assert_eq!(found(old, "hugetlb"), None);
-        assert_eq!(found(&blkio, "hugetlb"), Some(Controller::Blkio("/sys/fs/cgroup/blkio".into())));
+        assert_eq!(
+            found(&blkio, "hugetlb"),
+            Some(Controller::Blkio("/sys/fs/cgroup/blkio".into()))
+        );
         assert_eq!(found(new, "cpu memory"), None);
-        assert_eq!(found(new, "cpu io memory\n"), Some(Controller::Unified("/sys/fs/cgroup".into())));
+        assert_eq!(
+            found(new, "cpu io memory\n"),
+            Some(Controller::Unified("/sys/fs/cgroup".into()))
+        );
     }
 }

@@ -63,8 +63,9 @@ impl<'n> Guest<'n> {
         for old in ["console", "tty", "qmp"] {
             crate::cache::remove(&file(old))?;
         }
-        let taps: Vec<String> =
-            (0..machine.nics.len()).map(|index| format!("{}{index}", machine.name)).collect();
+        let taps: Vec<String> = (0..machine.nics.len())
+            .map(|index| format!("{}{index}", machine.name))
+            .collect();
         let [first, rest @ ..] = net.inside();
         let mut command = Command::new(first);
         command.args(rest);
@@ -88,17 +89,26 @@ impl<'n> Guest<'n> {
         command.args(match how {
             Start::On | Start::Network => Vec::new(),
             Start::From(medium) => medium.words(),
-            Start::Saved(state) => {
-                ["-S", "-incoming", &format!("exec:cat {}", state.display())].map(str::to_owned).into()
-            }
+            Start::Saved(state) => ["-S", "-incoming", &format!("exec:cat {}", state.display())]
+                .map(str::to_owned)
+                .into(),
         });
         for ((index, mac), tap) in machine.nics.iter().enumerate().zip(&taps) {
             net.tap(tap)?;
-            command.args(["-netdev", &format!("tap,id=n{index},ifname={tap},script=no,downscript=no")]);
+            command.args([
+                "-netdev",
+                &format!("tap,id=n{index},ifname={tap},script=no,downscript=no"),
+            ]);
             // Without its ROM a NIC starts nothing.
-            let boot = if matches!(how, Start::Network) && index == 0 { "bootindex=0" } else { "romfile=" };
-            command
-                .args(["-device", &format!("virtio-net-pci,id=nic{index},netdev=n{index},mac={mac},{boot}")]);
+            let boot = if matches!(how, Start::Network) && index == 0 {
+                "bootindex=0"
+            } else {
+                "romfile="
+            };
+            command.args([
+                "-device",
+                &format!("virtio-net-pci,id=nic{index},netdev=n{index},mac={mac},{boot}"),
+            ]);
         }
         if taps.is_empty() {
             command.args(["-nic", "none"]);
@@ -114,16 +124,29 @@ impl<'n> Guest<'n> {
             if qemu.try_wait()?.is_some() {
                 bail!(
                     "QEMU did not start: {}",
-                    std::fs::read_to_string(file("qemu")).unwrap_or_default().trim()
+                    std::fs::read_to_string(file("qemu"))
+                        .unwrap_or_default()
+                        .trim()
                 );
             }
             Ok(UnixStream::connect(&tty).ok())
         })?;
         let console = connected.context("QEMU opened no console within 30 s")?;
         drain(&console)?;
-        let share = machine.processor.map(|percent| Share::hold(qemu.id(), percent)).transpose()?;
+        let share = machine
+            .processor
+            .map(|percent| Share::hold(qemu.id(), percent))
+            .transpose()?;
         let (folder, name) = (folder.to_owned(), machine.name.clone());
-        let guest = Self { net, taps, qemu, console, folder, name, _share: share };
+        let guest = Self {
+            net,
+            taps,
+            qemu,
+            console,
+            folder,
+            name,
+            _share: share,
+        };
         for nic in 0..if machine.link { 0 } else { machine.nics.len() } {
             guest.link(nic, false)?;
         }
@@ -154,7 +177,9 @@ impl<'n> Guest<'n> {
             }
             if said.contains(GETTY_FOLLOWS) && asked.elapsed() >= ASK_AGAIN {
                 asked = Instant::now();
-                (&guest.console).write_all(b"\r").context("pressing Enter")?;
+                (&guest.console)
+                    .write_all(b"\r")
+                    .context("pressing Enter")?;
             }
             Ok(None)
         })
@@ -168,16 +193,26 @@ impl<'n> Guest<'n> {
         limit: Duration,
         mut condition: impl FnMut(&Self) -> Result<Option<T>>,
     ) -> Result<T> {
-        all(std::slice::from_mut(self), what, limit, |guests| condition(&guests[0]))
+        all(std::slice::from_mut(self), what, limit, |guests| {
+            condition(&guests[0])
+        })
     }
 
     /// Fails if QEMU has ended or the guest has run out of memory.
     fn healthy(&mut self, what: &str) -> Result<()> {
         if self.qemu.try_wait()?.is_some() {
-            bail!("{}: QEMU ended while the lab waited for {what}\n{}", self.name, self.tail());
+            bail!(
+                "{}: QEMU ended while the lab waited for {what}\n{}",
+                self.name,
+                self.tail()
+            );
         }
         if self.console().contains("Out of memory") {
-            bail!("{}: out of memory while the lab waited for {what}\n{}", self.name, self.tail());
+            bail!(
+                "{}: out of memory while the lab waited for {what}\n{}",
+                self.name,
+                self.tail()
+            );
         }
         Ok(())
     }
@@ -229,11 +264,19 @@ impl<'n> Guest<'n> {
     /// The video card's text screen: 25 lines of 80 characters, each followed by a byte for its colour.
     pub fn screen(&self) -> Result<String> {
         let memory = self.file("screen");
-        self.qmp("pmemsave", &json!({"val": 0xb8000, "size": 80 * 25 * 2, "filename": memory}))?;
+        self.qmp(
+            "pmemsave",
+            &json!({"val": 0xb8000, "size": 80 * 25 * 2, "filename": memory}),
+        )?;
         let bytes = std::fs::read(&memory).context("reading the screen")?;
-        let text: String = bytes.iter().step_by(2).map(|byte| char::from(*byte)).collect();
-        let lines: Vec<String> =
-            (0..25).map(|line| text.chars().skip(line * 80).take(80).collect()).collect();
+        let text: String = bytes
+            .iter()
+            .step_by(2)
+            .map(|byte| char::from(*byte))
+            .collect();
+        let lines: Vec<String> = (0..25)
+            .map(|line| text.chars().skip(line * 80).take(80).collect())
+            .collect();
         Ok(lines.join("\n"))
     }
 
@@ -249,25 +292,38 @@ impl<'n> Guest<'n> {
 
     /// Resumes or pauses the server; the guest does not notice.
     pub fn run(&self, on: bool) -> Result<()> {
-        self.qmp(if on { "cont" } else { "stop" }, &json!({})).map(drop)
+        self.qmp(if on { "cont" } else { "stop" }, &json!({}))
+            .map(drop)
     }
 
     /// Has the machine hang, or go on. Unlike in a pause its clock runs on.
     pub fn hang(&self, hangs: bool) -> Result<()> {
-        let signal = if hangs { Signal::SIGSTOP } else { Signal::SIGCONT };
+        let signal = if hangs {
+            Signal::SIGSTOP
+        } else {
+            Signal::SIGCONT
+        };
         Ok(kill(Pid::from_raw(self.qemu.id().try_into()?), signal)?)
     }
 
     /// Saves the state of a paused server to a file. The state only fits the disks as they are now, so the
     /// server must not be resumed.
     pub fn save(&mut self, state: &Path) -> Result<()> {
-        self.qmp("migrate-set-parameters", &json!({"max-bandwidth": 10_000_000_000_u64}))?;
-        self.qmp("migrate", &json!({"uri": format!("exec:cat > {}", state.display())}))?;
+        self.qmp(
+            "migrate-set-parameters",
+            &json!({"max-bandwidth": 10_000_000_000_u64}),
+        )?;
+        self.qmp(
+            "migrate",
+            &json!({"uri": format!("exec:cat > {}", state.display())}),
+        )?;
         self.wait("saved state", SAVE, |guest| {
             let found = guest.qmp("query-migrate", &json!({}))?;
             match found["status"].as_str() {
                 Some("completed") => Ok(Some(())),
-                Some("failed" | "cancelled") => bail!("{}: saving its state failed: {found}", guest.name),
+                Some("failed" | "cancelled") => {
+                    bail!("{}: saving its state failed: {found}", guest.name)
+                }
                 _ => Ok(None),
             }
         })
@@ -295,7 +351,10 @@ impl<'n> Guest<'n> {
 
     fn tail(&self) -> String {
         let console = self.console();
-        let lines: Vec<&str> = console.lines().filter(|line| !line.trim().is_empty()).collect();
+        let lines: Vec<&str> = console
+            .lines()
+            .filter(|line| !line.trim().is_empty())
+            .collect();
         let mut text = format!("last lines of {}:", self.file("console").display());
         for line in &lines[lines.len().saturating_sub(30)..] {
             let _ = write!(text, "\n  | {line}");
@@ -315,7 +374,9 @@ pub fn all<'n, T>(
         if let Some(value) = condition(guests)? {
             return Ok(Some(value));
         }
-        guests.iter_mut().try_for_each(|guest| guest.healthy(what))?;
+        guests
+            .iter_mut()
+            .try_for_each(|guest| guest.healthy(what))?;
         Ok(None)
     })?;
     if let Some(value) = found {
@@ -375,6 +436,9 @@ mod tests {
 
     #[test]
     fn colours_and_control_characters_are_dropped() {
-        assert_eq!(plain("\u{1b}[33mwarn\u{1b}[0m\r\nnode login: \0LAB[1]"), "warn\nnode login: LAB[1]");
+        assert_eq!(
+            plain("\u{1b}[33mwarn\u{1b}[0m\r\nnode login: \0LAB[1]"),
+            "warn\nnode login: LAB[1]"
+        );
     }
 }

@@ -36,7 +36,11 @@ impl Disk {
     /// The value of `-drive`, without the id.
     fn drive(&self) -> String {
         let image = self.image.display();
-        let format = if self.image.extension().is_some_and(|end| end == OVERLAY) { OVERLAY } else { "raw" };
+        let format = if self.image.extension().is_some_and(|end| end == OVERLAY) {
+            OVERLAY
+        } else {
+            "raw"
+        };
         match self.fault {
             // With `cache=unsafe`, flushed data still reaches the host's cache, which outlives QEMU.
             Fault::None => format!("format={format},cache=unsafe,file={image}"),
@@ -79,8 +83,15 @@ pub struct Machine {
 /// Can this machine run servers with KVM? The device may exist without the processor's support, as in some sandboxes.
 pub fn has_kvm() -> bool {
     let processors = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let is_supported = processors.split_whitespace().any(|flag| flag == "vmx" || flag == "svm");
-    is_supported && std::fs::File::options().read(true).write(true).open("/dev/kvm").is_ok()
+    let is_supported = processors
+        .split_whitespace()
+        .any(|flag| flag == "vmx" || flag == "svm");
+    is_supported
+        && std::fs::File::options()
+            .read(true)
+            .write(true)
+            .open("/dev/kvm")
+            .is_ok()
 }
 
 impl Machine {
@@ -92,7 +103,11 @@ impl Machine {
             "-cpu",
             "qemu64",
             "-accel",
-            if self.uses_kvm { "kvm" } else { "tcg,thread=multi,tb-size=256" },
+            if self.uses_kvm {
+                "kvm"
+            } else {
+                "tcg,thread=multi,tb-size=256"
+            },
             "-smp",
             "1",
             "-display",
@@ -111,7 +126,10 @@ impl Machine {
         for (index, disk) in self.disks.iter().enumerate() {
             let boot = if disk.boot { ",bootindex=1" } else { "" };
             add("-drive", format!("if=none,id=d{index},{}", disk.drive()));
-            add("-device", format!("virtio-blk-pci,drive=d{index},serial={}{boot}", disk.serial));
+            add(
+                "-device",
+                format!("virtio-blk-pci,drive=d{index},serial={}{boot}", disk.serial),
+            );
         }
         words
     }
@@ -132,7 +150,10 @@ impl Medium<'_> {
     /// QEMU's options for it. `-no-reboot` ends QEMU at a reboot, which shows that the installation is over.
     pub(crate) fn words(self) -> Vec<String> {
         let drive = |kind: &str, image: &Path| {
-            format!("if=none,id=medium,format=raw,readonly=on{kind},file={}", image.display())
+            format!(
+                "if=none,id=medium,format=raw,readonly=on{kind},file={}",
+                image.display()
+            )
         };
         let words = match self {
             Self::Cd(image) => {
@@ -169,8 +190,12 @@ mod tests {
 
     #[test]
     fn an_overlay_is_told_from_a_raw_image_by_its_name() {
-        let disk =
-            |image: &str| Disk { image: image.into(), serial: "S".into(), boot: true, fault: Fault::None };
+        let disk = |image: &str| Disk {
+            image: image.into(),
+            serial: "S".into(),
+            boot: true,
+            fault: Fault::None,
+        };
         assert!(disk("/a/x.qcow2").drive().starts_with("format=qcow2,"));
         assert!(disk("/a/x.raw").drive().starts_with("format=raw,"));
     }

@@ -21,7 +21,11 @@ struct Cli {
     #[arg(long, default_value = "target/lab", global = true)]
     work: PathBuf,
     /// The static program of the cluster's stand-ins
-    #[arg(long, default_value = "target/x86_64-unknown-linux-musl/release/pve-standins", global = true)]
+    #[arg(
+        long,
+        default_value = "target/x86_64-unknown-linux-musl/release/pve-standins",
+        global = true
+    )]
     standins: PathBuf,
     #[command(subcommand)]
     command: Command,
@@ -97,7 +101,10 @@ struct With {
     #[arg(long, default_value = "target/release/cias-builder")]
     builder: PathBuf,
     /// The static cias-firstboot to test
-    #[arg(long, default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot")]
+    #[arg(
+        long,
+        default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot"
+    )]
     firstboot: PathBuf,
     /// What servers in containers run in its place, such as a debug build with the cargo feature `failpoints`
     #[arg(long, value_name = "PROGRAM")]
@@ -110,27 +117,45 @@ const SLOWEST: f64 = 5.0;
 fn main() -> ExitCode {
     let cli = Cli::parse();
     conclude(match cli.command {
-        Command::Base { installer, services } => {
+        Command::Base {
+            installer,
+            services,
+        } => {
             let (standins, variant) = (cli.standins, variant(services));
-            base::ensure(&base::Options { work: cli.work, installer, standins, variant })
-                .map(|base| println!("{}", base.iso.display()))
+            base::ensure(&base::Options {
+                work: cli.work,
+                installer,
+                standins,
+                variant,
+            })
+            .map(|base| println!("{}", base.iso.display()))
         }
         Command::Prepare { services, with } => {
             // How slow this machine is gets measured by this very installation.
-            Patience { slower: SLOWEST, end: None }.set();
-            let lab =
-                Bench::new(&cli.work, &cli.standins, with).and_then(|bench| bench.lab(variant(services)));
-            lab.and_then(|lab| install_run::installation(&lab)).map(|folder| println!("{}", folder.display()))
+            Patience {
+                slower: SLOWEST,
+                end: None,
+            }
+            .set();
+            let lab = Bench::new(&cli.work, &cli.standins, with)
+                .and_then(|bench| bench.lab(variant(services)));
+            lab.and_then(|lab| install_run::installation(&lab))
+                .map(|folder| println!("{}", folder.display()))
         }
         Command::Run { with } => {
-            let lab =
-                Bench::new(&cli.work, &cli.standins, with).and_then(|bench| bench.lab(Variant::Services));
+            let lab = Bench::new(&cli.work, &cli.standins, with)
+                .and_then(|bench| bench.lab(Variant::Services));
             lab.and_then(|lab| lab::scenario::demo(&lab))
         }
         Command::Test { names, .. } if names == ["list"] => {
             for each in all() {
                 let in_ci = each.name == "one-node" || LIST.iter().any(|job| job.name == each.name);
-                println!("{:14} {}{}", each.name, each.shows, if in_ci { " (CI)" } else { "" });
+                println!(
+                    "{:14} {}{}",
+                    each.name,
+                    each.shows,
+                    if in_ci { " (CI)" } else { "" }
+                );
             }
             Ok(())
         }
@@ -139,20 +164,36 @@ fn main() -> ExitCode {
             print!("{}", options.schedules());
             Ok(())
         }
-        Command::Nemesis { options, slower, with } => {
+        Command::Nemesis {
+            options,
+            slower,
+            with,
+        } => {
             Patience { slower, end: None }.set();
-            let unpacked = with.unpacked.as_ref().map(|program| format!(" --unpacked {}", program.display()));
+            let unpacked = with
+                .unpacked
+                .as_ref()
+                .map(|program| format!(" --unpacked {}", program.display()));
             let repeated = format!(" --slower {slower}{}", unpacked.unwrap_or_default());
-            let lab =
-                Bench::new(&cli.work, &cli.standins, with).and_then(|bench| bench.lab(Variant::Services));
+            let lab = Bench::new(&cli.work, &cli.standins, with)
+                .and_then(|bench| bench.lab(Variant::Services));
             lab.and_then(|lab| lab::nemesis::run(&lab, &options, &repeated))
         }
         Command::Ci { seconds } => lab::ci::run(Duration::from_secs(seconds)),
-        Command::Test { names, slower, processor, seconds, with } => {
+        Command::Test {
+            names,
+            slower,
+            processor,
+            seconds,
+            with,
+        } => {
             let end = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
             Patience { slower, end }.set();
             chosen(&names).and_then(|list| {
-                let bench = Bench { processor, ..Bench::new(&cli.work, &cli.standins, with)? };
+                let bench = Bench {
+                    processor,
+                    ..Bench::new(&cli.work, &cli.standins, with)?
+                };
                 test(&bench, &list)
             })
         }
@@ -160,7 +201,11 @@ fn main() -> ExitCode {
 }
 
 fn variant(services: bool) -> Variant {
-    if services { Variant::Services } else { Variant::Plain }
+    if services {
+        Variant::Services
+    } else {
+        Variant::Plain
+    }
 }
 
 /// What each [`Lab`] is made from; an image is only built when the first scenario needs it.
@@ -187,8 +232,18 @@ impl Bench {
             firstboot: std::path::absolute(with.firstboot).context("finding the node's program")?,
         };
         let (installer, standins) = (with.installer, standins.to_owned());
-        let options = base::Options { work, installer, standins, variant: Variant::Plain };
-        Ok(Self { options, programs, processor: None, unpacked: with.unpacked })
+        let options = base::Options {
+            work,
+            installer,
+            standins,
+            variant: Variant::Plain,
+        };
+        Ok(Self {
+            options,
+            programs,
+            processor: None,
+            unpacked: with.unpacked,
+        })
     }
 
     fn folder(&self) -> PathBuf {
@@ -196,7 +251,10 @@ impl Bench {
     }
 
     fn lab(&self, variant: Variant) -> Result<Lab> {
-        let base = base::ensure(&base::Options { variant, ..self.options.clone() })?;
+        let base = base::ensure(&base::Options {
+            variant,
+            ..self.options.clone()
+        })?;
         let folder = self.folder().join(variant.folder());
         Ok(Lab {
             folder,
@@ -215,8 +273,10 @@ fn chosen(names: &[String]) -> Result<Vec<&'static Scenario>> {
         list.extend(all().filter(|each| name == "all" || name == each.name));
         if list.len() == before {
             let known: Vec<&str> = all().map(|each| each.name).collect();
-            return Err(Class::Usage
-                .error(format!("found the scenario {name}, wanted one of: all, {}", known.join(", "))));
+            return Err(Class::Usage.error(format!(
+                "found the scenario {name}, wanted one of: all, {}",
+                known.join(", ")
+            )));
         }
     }
     Ok(list)
@@ -228,8 +288,10 @@ fn test(bench: &Bench, list: &[&Scenario]) -> Result<()> {
         // Built once, then taken from the cache.
         let lab = bench.lab(scenario.image)?;
         let mut result = scenario.run(&lab);
-        let late =
-            result.as_ref().err().and_then(|error| error.downcast_ref::<Late>().map(ToString::to_string));
+        let late = result
+            .as_ref()
+            .err()
+            .and_then(|error| error.downcast_ref::<Late>().map(ToString::to_string));
         if let (Some(reason), true) = (late, std::env::var_os("CI").is_some()) {
             println!("FLAKY {}: {reason}", scenario.name);
             result = scenario.run(&lab);
@@ -242,7 +304,11 @@ fn test(bench: &Bench, list: &[&Scenario]) -> Result<()> {
             failed.push(scenario.name);
         }
     }
-    println!("{} passed, {} failed", list.len() - failed.len(), failed.len());
+    println!(
+        "{} passed, {} failed",
+        list.len() - failed.len(),
+        failed.len()
+    );
     anyhow::ensure!(
         failed.is_empty(),
         "failed: {}: their consoles are below {}",

@@ -38,7 +38,14 @@ impl<'n> Nas<'n> {
         std::fs::write(folder.join(CONFIG), text(name, &folder))
             .context("writing the NAS's configuration")?;
         let (name, address) = (name.to_owned(), address.to_owned());
-        let mut nas = Self { net, folder, name, address, server: None, export };
+        let mut nas = Self {
+            net,
+            folder,
+            name,
+            address,
+            server: None,
+            export,
+        };
         nas.on()?;
         Ok(nas)
     }
@@ -47,7 +54,8 @@ impl<'n> Nas<'n> {
     pub fn on(&mut self) -> Result<()> {
         self.address("add")?;
         let log = self.folder.join("log");
-        let output = std::fs::File::create(self.folder.join("output")).context("making the NAS's log")?;
+        let output =
+            std::fs::File::create(self.folder.join("output")).context("making the NAS's log")?;
         // The NAS has its own /run for the portmapper's sockets, and all its processes end with the first.
         let line = format!(
             "mount -t tmpfs tmpfs /run && mkdir /run/ganesha /run/rpcbind && {{ rpcbind -f & exec ganesha.nfsd -F -f {} -L {} -p /run/ganesha.pid; }}",
@@ -57,7 +65,16 @@ impl<'n> Nas<'n> {
         let [first, rest @ ..] = self.net.inside();
         let mut server = std::process::Command::new(first)
             .args(rest)
-            .args(["unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", &line])
+            .args([
+                "unshare",
+                "--mount",
+                "--pid",
+                "--fork",
+                "--kill-child",
+                "sh",
+                "-c",
+                &line,
+            ])
             .stdin(Stdio::null())
             .stdout(output.try_clone().context("sharing the NAS's log")?)
             .stderr(output)
@@ -69,7 +86,10 @@ impl<'n> Nas<'n> {
                 bail!("the NAS ended ({status}): {} tells why", log.display());
             }
             let output = self.net.output(&asked.clone())?;
-            Ok(output.stdout.contains(&format!("/{} ", self.name)).then_some(()))
+            Ok(output
+                .stdout
+                .contains(&format!("/{} ", self.name))
+                .then_some(()))
         });
         self.server = Some(server);
         ensure!(
@@ -90,7 +110,9 @@ impl<'n> Nas<'n> {
 
     fn address(&self, verb: &str) -> Result<()> {
         let address = format!("{}/8", self.address);
-        self.net.run(&Command::new("ip").args(["address", verb, &address, "dev", "lan"])).map(drop)
+        self.net
+            .run(&Command::new("ip").args(["address", verb, &address, "dev", "lan"]))
+            .map(drop)
     }
 
     fn end(&mut self) {

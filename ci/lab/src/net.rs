@@ -33,7 +33,8 @@ impl Net {
             shared: tempfile::tempdir().context("making a folder for connections")?,
         };
         net.remove_left_over()?;
-        net.host.run(&Command::new("ip").args(["netns", "add", &net.name]))?;
+        net.host
+            .run(&Command::new("ip").args(["netns", "add", &net.name]))?;
         for line in [
             "link set lo up",
             // A bridge without an address of its own takes another one when a port goes.
@@ -48,12 +49,19 @@ impl Net {
 
     /// Removes namespaces of labs that were killed: their names end in the id of a process that is gone.
     fn remove_left_over(&self) -> Result<()> {
-        let listed = self.host.run(&Command::new("ip").args(["netns", "list"]))?.stdout;
-        for name in listed.lines().filter_map(|line| line.split_whitespace().next()) {
+        let listed = self
+            .host
+            .run(&Command::new("ip").args(["netns", "list"]))?
+            .stdout;
+        for name in listed
+            .lines()
+            .filter_map(|line| line.split_whitespace().next())
+        {
             let gone = |id: &str| !Path::new("/proc").join(id).exists();
             if name.strip_prefix(PREFIX).is_some_and(gone) {
                 // Another lab may be quicker.
-                self.host.output(&Command::new("ip").args(["netns", "delete", name]))?;
+                self.host
+                    .output(&Command::new("ip").args(["netns", "delete", name]))?;
             }
         }
         Ok(())
@@ -66,7 +74,10 @@ impl Net {
 
     /// Plugs a new tap device into the bridge.
     pub fn tap(&self, name: &str) -> Result<()> {
-        for line in [format!("tuntap add {name} mode tap"), format!("link set {name} master lan up")] {
+        for line in [
+            format!("tuntap add {name} mode tap"),
+            format!("link set {name} master lan up"),
+        ] {
             self.run(&Command::new("ip").args(line.split(' ')))?;
         }
         Ok(())
@@ -75,20 +86,43 @@ impl Net {
     /// Switches a tap device on or off, as a cable does with the port of a switch.
     pub fn link(&self, name: &str, up: bool) -> Result<()> {
         let state = if up { "up" } else { "down" };
-        self.run(&Command::new("ip").args(["link", "set", name, state])).map(drop)
+        self.run(&Command::new("ip").args(["link", "set", name, state]))
+            .map(drop)
     }
 
     /// Has a port pass everything or nothing, while its link stays up.
     pub fn connect(&self, name: &str, is_connected: bool) -> Result<()> {
-        let bridge = if is_connected { "master lan" } else { "nomaster" };
-        self.run(&Command::new("ip").args(["link", "set", name]).args(bridge.split(' '))).map(drop)
+        let bridge = if is_connected {
+            "master lan"
+        } else {
+            "nomaster"
+        };
+        self.run(
+            &Command::new("ip")
+                .args(["link", "set", name])
+                .args(bridge.split(' ')),
+        )
+        .map(drop)
     }
 
     /// Lets multicast through to these ports, or drops it as a switch with IGMP snooping and no querier does.
-    pub fn multicast<'p>(&self, ports: impl IntoIterator<Item = &'p str>, passes: bool) -> Result<()> {
+    pub fn multicast<'p>(
+        &self,
+        ports: impl IntoIterator<Item = &'p str>,
+        passes: bool,
+    ) -> Result<()> {
         let state = if passes { "on" } else { "off" };
         for port in ports {
-            let words = ["link", "set", "dev", port, "type", "bridge_slave", "mcast_flood", state];
+            let words = [
+                "link",
+                "set",
+                "dev",
+                port,
+                "type",
+                "bridge_slave",
+                "mcast_flood",
+                state,
+            ];
             self.run(&Command::new("ip").args(words))?;
         }
         Ok(())
@@ -96,20 +130,32 @@ impl Net {
 
     /// Removes a tap device.
     pub fn untap(&self, name: &str) -> Result<()> {
-        self.run(&Command::new("ip").args(["link", "delete", name])).map(drop)
+        self.run(&Command::new("ip").args(["link", "delete", name]))
+            .map(drop)
     }
 
     /// Command prefix that runs a program in the namespace and kills it when the lab ends.
     pub fn inside(&self) -> [String; 7] {
-        ["ip", "netns", "exec", &self.name, "setpriv", "--pdeathsig", "KILL"].map(str::to_owned)
+        [
+            "ip",
+            "netns",
+            "exec",
+            &self.name,
+            "setpriv",
+            "--pdeathsig",
+            "KILL",
+        ]
+        .map(str::to_owned)
     }
 
     /// Runs `job` in a thread inside the namespace, for sockets that the lab itself opens.
     pub fn enter<T: Send>(&self, job: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         let path = Path::new("/run/netns").join(&self.name);
         let enter = || -> Result<T> {
-            let space = std::fs::File::open(&path).with_context(|| format!("opening {}", path.display()))?;
-            setns(space, CloneFlags::CLONE_NEWNET).with_context(|| format!("entering {}", path.display()))?;
+            let space = std::fs::File::open(&path)
+                .with_context(|| format!("opening {}", path.display()))?;
+            setns(space, CloneFlags::CLONE_NEWNET)
+                .with_context(|| format!("entering {}", path.display()))?;
             job()
         };
         let ended = std::thread::scope(|scope| scope.spawn(enter).join());
@@ -118,9 +164,15 @@ impl Net {
 
     /// Does an echo request to `address` come back within two seconds?
     pub fn answers(&self, address: &str) -> Result<bool> {
-        let output = self.output(&Command::new("ping").args(["-n", "-c", "1", "-W", "2", address]))?;
+        let output =
+            self.output(&Command::new("ping").args(["-n", "-c", "1", "-W", "2", address]))?;
         // 1 means no reply, or no route yet; any other code but 0 means that ping itself failed.
-        ensure!(matches!(output.code, 0 | 1), "ping ended with {}: {}", output.code, output.stderr);
+        ensure!(
+            matches!(output.code, 0 | 1),
+            "ping ended with {}: {}",
+            output.code,
+            output.stderr
+        );
         Ok(output.code == 0)
     }
 
@@ -147,7 +199,10 @@ impl Net {
             "ControlMaster=auto",
             // Shorter than a server takes to boot: after a power cut it needs a new connection.
             "ControlPersist=10",
-            &format!("ControlPath={}", self.shared.path().join(socket(address, key)).display()),
+            &format!(
+                "ControlPath={}",
+                self.shared.path().join(socket(address, key)).display()
+            ),
             "ServerAliveInterval=20",
         ];
         let mut call = Command::new("ssh").args(["-i", &key.display().to_string()]);
@@ -171,12 +226,18 @@ impl Net {
 /// Name of the control socket for a node and a key.
 fn socket(address: &str, key: &Path) -> String {
     let digest = Sha256::digest(key.as_os_str().as_bytes());
-    format!("{address}-{:02x}{:02x}{:02x}{:02x}", digest[0], digest[1], digest[2], digest[3])
+    format!(
+        "{address}-{:02x}{:02x}{:02x}{:02x}",
+        digest[0], digest[1], digest[2], digest[3]
+    )
 }
 
 impl Drop for Net {
     fn drop(&mut self) {
-        if let Err(error) = self.host.run(&Command::new("ip").args(["netns", "delete", &self.name])) {
+        if let Err(error) = self
+            .host
+            .run(&Command::new("ip").args(["netns", "delete", &self.name]))
+        {
             eprintln!("lab: {error:#}");
         }
     }

@@ -24,13 +24,18 @@ pub struct Phases {
 impl Phases {
     /// Starts the clock.
     pub fn begin() -> Self {
-        Self { start: Instant::now(), rows: Vec::new() }
+        Self {
+            start: Instant::now(),
+            rows: Vec::new(),
+        }
     }
 
     /// Continues the phases that were kept in `file`, as if the last of them had just ended.
     pub fn after(file: &Path) -> Result<Self> {
         let (rows, last) = kept(file)?;
-        let start = Instant::now().checked_sub(last).context("going back before this machine's start")?;
+        let start = Instant::now()
+            .checked_sub(last)
+            .context("going back before this machine's start")?;
         Ok(Self { start, rows })
     }
 
@@ -55,26 +60,36 @@ impl Phases {
     /// Prints them and keeps them in `file`.
     pub fn end(&self, file: &Path) -> Result<()> {
         print!("{}", self.table());
-        let row = |(what, at): &(String, Duration)| Row { what: what.clone(), seconds: at.as_secs_f64() };
+        let row = |(what, at): &(String, Duration)| Row {
+            what: what.clone(),
+            seconds: at.as_secs_f64(),
+        };
         let rows: Vec<Row> = self.rows.iter().map(row).collect();
         let text = serde_json::to_string_pretty(&rows).context("writing the phases as JSON")?;
         std::fs::write(file, text + "\n").with_context(|| format!("writing {}", file.display()))
     }
 
     fn table(&self) -> String {
-        let width = self.rows.iter().map(|(what, _)| what.chars().count()).max().unwrap_or_default();
+        let width = self
+            .rows
+            .iter()
+            .map(|(what, _)| what.chars().count())
+            .max()
+            .unwrap_or_default();
         let mut last = Duration::ZERO;
-        self.rows.iter().fold(String::new(), |mut text, (what, at)| {
-            let step = at.saturating_sub(last);
-            last = *at;
-            let _ = writeln!(
-                text,
-                "  {what:width$}  {:>6.1} s  (+{:.1} s)",
-                at.as_secs_f32(),
-                step.as_secs_f32()
-            );
-            text
-        })
+        self.rows
+            .iter()
+            .fold(String::new(), |mut text, (what, at)| {
+                let step = at.saturating_sub(last);
+                last = *at;
+                let _ = writeln!(
+                    text,
+                    "  {what:width$}  {:>6.1} s  (+{:.1} s)",
+                    at.as_secs_f32(),
+                    step.as_secs_f32()
+                );
+                text
+            })
     }
 }
 
@@ -83,7 +98,10 @@ fn kept(file: &Path) -> Result<(Vec<(String, Duration)>, Duration)> {
     let text = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
     let kept: Vec<Row> =
         serde_json::from_slice(&text).with_context(|| format!("reading {}", file.display()))?;
-    let rows: Vec<_> = kept.into_iter().map(|row| (row.what, Duration::from_secs_f64(row.seconds))).collect();
+    let rows: Vec<_> = kept
+        .into_iter()
+        .map(|row| (row.what, Duration::from_secs_f64(row.seconds)))
+        .collect();
     let last = rows.iter().map(|(_, at)| *at).max().unwrap_or_default();
     Ok((rows, last))
 }
@@ -95,8 +113,13 @@ mod tests {
     #[test]
     fn the_table_shows_when_and_how_long() {
         let rows = [("power on", 0), ("identity of a", 61), ("quorum", 90)];
-        let rows = rows.map(|(what, at)| (what.to_owned(), Duration::from_secs(at))).into();
-        let phases = Phases { start: Instant::now(), rows };
+        let rows = rows
+            .map(|(what, at)| (what.to_owned(), Duration::from_secs(at)))
+            .into();
+        let phases = Phases {
+            start: Instant::now(),
+            rows,
+        };
         assert_eq!(
             phases.table(),
             "  power on          0.0 s  (+0.0 s)\n  identity of a    61.0 s  (+61.0 s)\n  quorum           90.0 s  (+29.0 s)\n"
@@ -104,8 +127,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("phases.json");
         phases.end(&file).unwrap();
-        let read: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-        assert_eq!(read[1], serde_json::json!({"what": "identity of a", "seconds": 61.0}));
+        let read: serde_json::Value =
+            serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+        assert_eq!(
+            read[1],
+            serde_json::json!({"what": "identity of a", "seconds": 61.0})
+        );
         let mut on = Phases::after(&file).unwrap();
         on.note("done");
         assert_eq!(on.rows[..3], phases.rows[..]);

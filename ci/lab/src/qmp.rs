@@ -16,10 +16,14 @@ pub struct Qmp {
 impl Qmp {
     /// Connects to the socket of a running QEMU.
     pub fn connect(socket: &Path) -> Result<Self> {
-        let stream =
-            UnixStream::connect(socket).with_context(|| format!("connecting to {}", socket.display()))?;
-        stream.set_read_timeout(Some(Duration::from_mins(1))).context("setting a limit")?;
-        let mut qmp = Self { reader: BufReader::new(stream) };
+        let stream = UnixStream::connect(socket)
+            .with_context(|| format!("connecting to {}", socket.display()))?;
+        stream
+            .set_read_timeout(Some(Duration::from_mins(1)))
+            .context("setting a limit")?;
+        let mut qmp = Self {
+            reader: BufReader::new(stream),
+        };
         qmp.line().context("reading QEMU's greeting")?;
         qmp.run("qmp_capabilities", &json!({}))?;
         Ok(qmp)
@@ -28,9 +32,12 @@ impl Qmp {
     /// Runs a command and returns its result.
     pub fn run(&mut self, command: &str, arguments: &Value) -> Result<Value> {
         let request = json!({"execute": command, "arguments": arguments});
-        writeln!(self.reader.get_mut(), "{request}").with_context(|| format!("sending {command} to QEMU"))?;
+        writeln!(self.reader.get_mut(), "{request}")
+            .with_context(|| format!("sending {command} to QEMU"))?;
         loop {
-            let mut answer = self.line().with_context(|| format!("waiting for the answer to {command}"))?;
+            let mut answer = self
+                .line()
+                .with_context(|| format!("waiting for the answer to {command}"))?;
             if let Some(value) = answer.get_mut("return") {
                 return Ok(value.take());
             }
@@ -43,7 +50,10 @@ impl Qmp {
 
     fn line(&mut self) -> Result<Value> {
         let mut line = String::new();
-        anyhow::ensure!(self.reader.read_line(&mut line)? > 0, "QEMU closed the connection");
+        anyhow::ensure!(
+            self.reader.read_line(&mut line)? > 0,
+            "QEMU closed the connection"
+        );
         serde_json::from_str(&line).with_context(|| format!("reading {line:?}"))
     }
 }

@@ -20,7 +20,10 @@ impl Share {
         let quota = PERIOD / 100 * u32::from(percent);
         let of_processors = Path::new(GROUPS).join("cpu");
         let (above, limits) = if of_processors.join("cpu.cfs_quota_us").exists() {
-            let limits = [("cpu.cfs_period_us", PERIOD.to_string()), ("cpu.cfs_quota_us", quota.to_string())];
+            let limits = [
+                ("cpu.cfs_period_us", PERIOD.to_string()),
+                ("cpu.cfs_quota_us", quota.to_string()),
+            ];
             (of_processors, limits.to_vec())
         } else {
             let above = PathBuf::from(GROUPS);
@@ -42,7 +45,10 @@ impl Share {
 impl Drop for Share {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir(&self.0) {
-            eprintln!("lab: removing the control group {}: {error}", self.0.display());
+            eprintln!(
+                "lab: removing the control group {}: {error}",
+                self.0.display()
+            );
         }
     }
 }
@@ -75,7 +81,10 @@ mod tests {
         drop(child.stdin.take());
         child.wait().unwrap();
         let told = std::fs::read_to_string(share.0.join("cpu.stat")).unwrap();
-        let throttled = told.lines().find_map(|line| line.strip_prefix("nr_throttled ")).unwrap();
+        let throttled = told
+            .lines()
+            .find_map(|line| line.strip_prefix("nr_throttled "))
+            .unwrap();
         assert_ne!(throttled, "0", "{told}");
         let group = share.0.clone();
         drop(share);

@@ -43,14 +43,25 @@ impl Sibling {
     pub fn new(net: &Net, base: &Base, id: u16, folder: &Path) -> Result<Self> {
         let port = 10_000 + id;
         let listener = Arc::new(net.enter(|| Ok(TcpListener::bind((GATEWAY, port))?))?);
-        let sibling = Self { port, listener: listener.clone(), starts: Arc::default() };
-        let (system, folder, starts) =
-            (base::sibling(base)?, folder.to_owned(), Arc::downgrade(&sibling.starts));
+        let sibling = Self {
+            port,
+            listener: listener.clone(),
+            starts: Arc::default(),
+        };
+        let (system, folder, starts) = (
+            base::sibling(base)?,
+            folder.to_owned(),
+            Arc::downgrade(&sibling.starts),
+        );
         std::thread::spawn(move || {
             // `accept` fails once the listener is shut down by `drop`.
             for (number, disk) in listener.incoming().map_while(Result::ok).enumerate() {
                 match (
-                    start(&system, disk, folder.join(format!("guest-{id}-{number}.console"))),
+                    start(
+                        &system,
+                        disk,
+                        folder.join(format!("guest-{id}-{number}.console")),
+                    ),
                     starts.upgrade(),
                 ) {
                     (Ok(started), Some(starts)) => locked(&starts).push(started),
@@ -70,24 +81,36 @@ impl Sibling {
     /// For each of its starts: the node's name, and what it has printed.
     fn consoles(&self) -> Vec<(String, String)> {
         let read = |start: &Started| {
-            (start.node.clone(), std::fs::read_to_string(&start.console).unwrap_or_default())
+            (
+                start.node.clone(),
+                std::fs::read_to_string(&start.console).unwrap_or_default(),
+            )
         };
         locked(&self.starts).iter().map(read).collect()
     }
 
     /// The nodes on which it was started, in that order.
     pub fn nodes(&self) -> Vec<String> {
-        locked(&self.starts).iter().map(|start| start.node.clone()).collect()
+        locked(&self.starts)
+            .iter()
+            .map(|start| start.node.clone())
+            .collect()
     }
 
     /// How many blocks it has written on this node.
     pub fn blocks_on(&self, node: &str) -> usize {
-        self.consoles().iter().filter(|(on, _)| on == node).map(|(_, said)| acknowledged(said).count()).sum()
+        self.consoles()
+            .iter()
+            .filter(|(on, _)| on == node)
+            .map(|(_, said)| acknowledged(said).count())
+            .sum()
     }
 
     /// Has it found that it runs twice?
     pub fn has_spoilt(&self) -> bool {
-        self.consoles().iter().any(|(_, said)| said.contains("spoilt"))
+        self.consoles()
+            .iter()
+            .any(|(_, said)| said.contains("spoilt"))
     }
 
     /// Fails unless each of these `blocks` of its disk has its checksum, and all are there that it has written.
@@ -99,7 +122,10 @@ impl Sibling {
         }
         for (_, said) in self.consoles() {
             for block in acknowledged(&said) {
-                ensure!(blocks.lines().any(|found| found == block), "found the guest's block {block:?} lost");
+                ensure!(
+                    blocks.lines().any(|found| found == block),
+                    "found the guest's block {block:?} lost"
+                );
             }
         }
         Ok(())
@@ -120,18 +146,27 @@ fn locked(starts: &Mutex<Vec<Started>>) -> MutexGuard<'_, Vec<Started>> {
 
 /// The blocks of which a console says that the disk has taken them.
 fn acknowledged(console: &str) -> impl Iterator<Item = &str> {
-    console.split_inclusive('\n').filter_map(|line| line.strip_prefix("wrote ")?.strip_suffix("\r\n"))
+    console
+        .split_inclusive('\n')
+        .filter_map(|line| line.strip_prefix("wrote ")?.strip_suffix("\r\n"))
 }
 
 /// Starts the `system` on a connection that brings a line with the node's name, and then the disk.
 fn start(system: &Path, mut disk: TcpStream, console: PathBuf) -> Result<Started> {
     let (mut node, mut byte) = (String::new(), [0]);
-    while disk.read_exact(&mut byte).map(|()| byte != *b"\n").context("reading the node's name")? {
+    while disk
+        .read_exact(&mut byte)
+        .map(|()| byte != *b"\n")
+        .context("reading the node's name")?
+    {
         node.push(byte[0].into());
     }
     let log = File::create(&console).with_context(|| format!("making {}", console.display()))?;
     let qemu = Command::new("setpriv")
-        .args("--pdeathsig KILL qemu-system-x86_64 -nodefaults -display none -no-reboot -m 128".split(' '))
+        .args(
+            "--pdeathsig KILL qemu-system-x86_64 -nodefaults -display none -no-reboot -m 128"
+                .split(' '),
+        )
         .args("-kernel vmlinuz -initrd initrd.img -serial file:/dev/stdout".split(' '))
         .args("-blockdev driver=nbd,node-name=disk,server.type=fd,server.str=0".split(' '))
         .args(["-device", "virtio-blk-pci,drive=disk", "-append"])
@@ -142,5 +177,9 @@ fn start(system: &Path, mut disk: TcpStream, console: PathBuf) -> Result<Started
         .stderr(File::create(console.with_extension("qemu"))?)
         .spawn()
         .context("starting QEMU")?;
-    Ok(Started { node, console, qemu })
+    Ok(Started {
+        node,
+        console,
+        qemu,
+    })
 }

@@ -39,17 +39,31 @@ pub struct LabSite {
 impl LabSite {
     /// The one that was made in `folder`.
     pub fn in_folder(folder: &Path) -> Self {
-        Self { file: folder.join("site.toml"), key: folder.join("key"), gateway: None }
+        Self {
+            file: folder.join("site.toml"),
+            key: folder.join("key"),
+            gateway: None,
+        }
     }
 }
 
 /// Makes a site in `folder`; `change` edits the file before it is used.
-pub fn make(programs: &Programs, folder: &Path, change: impl FnOnce(&mut DocumentMut)) -> Result<LabSite> {
+pub fn make(
+    programs: &Programs,
+    folder: &Path,
+    change: impl FnOnce(&mut DocumentMut),
+) -> Result<LabSite> {
     std::fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
     let host = Host::unchecked(|_| ());
     let site = LabSite::in_folder(folder);
     let file = site.file.display().to_string();
-    let hash = host.run(&Command::new("openssl").args(["passwd", "-6", "-stdin"]).stdin(PASSWORD))?.stdout;
+    let hash = host
+        .run(
+            &Command::new("openssl")
+                .args(["passwd", "-6", "-stdin"])
+                .stdin(PASSWORD),
+        )?
+        .stdout;
     let init = [
         "init",
         "--force",
@@ -80,7 +94,8 @@ pub fn open_to_lab(site: &mut DocumentMut, key: &Path) -> Result<()> {
     let public_file = key.with_extension("pub");
     files::remove(key)?;
     files::remove(&public_file)?;
-    let generate = Command::new("ssh-keygen").args(["-q", "-t", "ecdsa", "-b", "256", "-N", "", "-f"]);
+    let generate =
+        Command::new("ssh-keygen").args(["-q", "-t", "ecdsa", "-b", "256", "-N", "", "-f"]);
     Host::unchecked(|_| ()).run(&generate.arg(key.display().to_string()))?;
 
     let public = std::fs::read_to_string(&public_file).context("reading the lab's key")?;
@@ -94,7 +109,12 @@ pub fn open_to_lab(site: &mut DocumentMut, key: &Path) -> Result<()> {
 }
 
 /// Remasters `base` for the site.
-pub fn remaster(programs: &Programs, base: &crate::base::Base, site: &LabSite, out: &Path) -> Result<()> {
+pub fn remaster(
+    programs: &Programs,
+    base: &crate::base::Base,
+    site: &LabSite,
+    out: &Path,
+) -> Result<()> {
     let shown = |path: &Path| path.display().to_string();
     let call = Command::new(shown(&programs.builder)).args([
         "build",
@@ -104,9 +124,19 @@ pub fn remaster(programs: &Programs, base: &crate::base::Base, site: &LabSite, o
         "--site",
         &shown(&site.file),
     ]);
-    let call = call.args(["--firstboot", &shown(&programs.firstboot), "--out", &shown(out)]);
+    let call = call.args([
+        "--firstboot",
+        &shown(&programs.firstboot),
+        "--out",
+        &shown(out),
+    ]);
     let call = call.args(base.package_options());
-    let call = call.args(site.gateway.iter().flat_map(|archive| ["--gateway".to_owned(), shown(archive)]));
-    Host::unchecked(|_| ()).run(&call.limit(crate::wait::here(std::time::Duration::from_mins(10))))?;
+    let call = call.args(
+        site.gateway
+            .iter()
+            .flat_map(|archive| ["--gateway".to_owned(), shown(archive)]),
+    );
+    Host::unchecked(|_| ())
+        .run(&call.limit(crate::wait::here(std::time::Duration::from_mins(10))))?;
     Ok(())
 }

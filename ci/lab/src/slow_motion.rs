@@ -29,7 +29,9 @@ pub struct SlowMotion {
 impl SlowMotion {
     /// As this machine needs it: to its nodes every machine seems equally quick.
     pub fn here() -> Self {
-        Self { second: wait::here(SECOND) }
+        Self {
+            second: wait::here(SECOND),
+        }
     }
 
     /// How much time has passed for the server within the `real` one.
@@ -40,10 +42,16 @@ impl SlowMotion {
     /// The words that stand before QEMU's command.
     pub(crate) fn prefix(self) -> Result<[String; 3]> {
         if !Path::new(LIBRARY).exists() {
-            return Err(Class::MissingTool.error(format!("found no {LIBRARY}: `ci/setup` installs it")));
+            return Err(
+                Class::MissingTool.error(format!("found no {LIBRARY}: `ci/setup` installs it"))
+            );
         }
         let rate = self.second.as_secs_f64().recip();
-        Ok(["env".to_owned(), format!("LD_PRELOAD={LIBRARY}"), format!("FAKETIME=+0 x{rate:.4}")])
+        Ok([
+            "env".to_owned(),
+            format!("LD_PRELOAD={LIBRARY}"),
+            format!("FAKETIME=+0 x{rate:.4}"),
+        ])
     }
 }
 

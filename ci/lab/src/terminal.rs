@@ -7,9 +7,15 @@ use anyhow::{Context, Result};
 
 /// Runs `command` until it ends. `answer` is given all that was shown since the last answer, and says what is typed then.
 /// Returns whether the command succeeded, and all that it showed.
-pub fn converse(command: &mut Command, answer: impl Fn(&str) -> Option<String>) -> Result<(bool, String)> {
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("opening a terminal")?;
+pub fn converse(
+    command: &mut Command,
+    answer: impl Fn(&str) -> Option<String>,
+) -> Result<(bool, String)> {
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .context("opening a terminal")?;
     let mut keyboard = child.stdin.take().context("finding the keyboard")?;
     let mut screen = child.stdout.take().context("finding the screen")?;
 
@@ -34,7 +40,10 @@ pub fn converse(command: &mut Command, answer: impl Fn(&str) -> Option<String>) 
 pub fn final_screen(shown: &str) -> String {
     const ERASE_LINE: &str = "\u{1b}[2K";
 
-    let lines: Vec<&str> = shown.lines().filter_map(|line| line.rsplit(ERASE_LINE).next()).collect();
+    let lines: Vec<&str> = shown
+        .lines()
+        .filter_map(|line| line.rsplit(ERASE_LINE).next())
+        .collect();
     lines.join("\n")
 }
 

@@ -26,12 +26,19 @@ impl<'a> Inside<'a> {
     /// Finds the file system of the image that has the file.
     pub fn find(image: &'a Path, path: &'a str) -> Result<Self> {
         for offset in file_systems(image)? {
-            let inside = Self { image, path, offset };
+            let inside = Self {
+                image,
+                path,
+                offset,
+            };
             if inside.read().is_ok_and(|text| !text.is_empty()) {
                 return Ok(inside);
             }
         }
-        anyhow::bail!("found no {path} on {}, wanted an installed system", image.display())
+        anyhow::bail!(
+            "found no {path} on {}, wanted an installed system",
+            image.display()
+        )
     }
 
     /// Its text.
@@ -44,20 +51,28 @@ impl<'a> Inside<'a> {
         let beside = PathBuf::from(format!("{}.file", self.image.display()));
         cias_firstboot::host::files::write(&beside, text, 0o600)?;
         let (path, shown) = (self.path, beside.display());
-        for line in
-            [format!("rm {path}"), format!("write {shown} {path}"), format!("sif {path} mode 0100600")]
-        {
+        for line in [
+            format!("rm {path}"),
+            format!("write {shown} {path}"),
+            format!("sif {path} mode 0100600"),
+        ] {
             self.debugfs(&["-w", "-R", &line])?;
         }
         crate::cache::remove(&beside)?;
         // debugfs exits with 0 even if a command fails.
-        ensure!(self.read()? == text, "debugfs did not write {path} into {}", self.image.display());
+        ensure!(
+            self.read()? == text,
+            "debugfs did not write {path} into {}",
+            self.image.display()
+        );
         Ok(())
     }
 
     fn debugfs(&self, args: &[&str]) -> Result<String> {
         let image = format!("{}?offset={}", self.image.display(), self.offset);
-        let call = Command::new("debugfs").args(args.iter().copied()).arg(image);
+        let call = Command::new("debugfs")
+            .args(args.iter().copied())
+            .arg(image);
         Ok(Host::unchecked(|_| ()).run(&call)?.stdout)
     }
 }
@@ -70,7 +85,8 @@ fn file_systems(image: &Path) -> Result<Vec<u64>> {
     let mut found = Vec::new();
     for offset in (0..size / STEP).map(|step| step * STEP) {
         let mut start = [0; MAGIC_AT + 2];
-        file.read_exact_at(&mut start, offset + SUPER).with_context(reading)?;
+        file.read_exact_at(&mut start, offset + SUPER)
+            .with_context(reading)?;
         if start[MAGIC_AT..] == MAGIC {
             found.push(offset);
         }
@@ -92,12 +108,17 @@ mod tests {
         File::create(&image).unwrap().set_len(32 << 20).unwrap();
         let host = Host::unchecked(|_| ());
         for (offset, more) in [(1, None), (11, Some(folder.path().join("tree")))] {
-            let mut call =
-                Command::new("mkfs.ext3").args(["-q", "-F", "-E", &format!("offset={}", offset * STEP)]);
+            let mut call = Command::new("mkfs.ext3").args([
+                "-q",
+                "-F",
+                "-E",
+                &format!("offset={}", offset * STEP),
+            ]);
             if let Some(tree) = &more {
                 call = call.args(["-d", &tree.display().to_string()]);
             }
-            host.run(&call.args([image.display().to_string(), "8M".to_owned()])).unwrap();
+            host.run(&call.args([image.display().to_string(), "8M".to_owned()]))
+                .unwrap();
         }
         let inside = Inside::find(&image, "/etc/file").unwrap();
         assert_eq!(inside.offset, 11 * STEP);

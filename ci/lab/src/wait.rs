@@ -43,7 +43,10 @@ pub struct Patience {
 
 impl Patience {
     /// On a quick machine, without an end.
-    const USUAL: Self = Self { slower: 1.0, end: None };
+    const USUAL: Self = Self {
+        slower: 1.0,
+        end: None,
+    };
 
     /// Sets this for the whole process; only the first call counts.
     pub fn set(self) {
@@ -63,10 +66,14 @@ pub fn here(limit: Duration) -> Duration {
 }
 
 /// The shortest and the longest pause between two polls of a condition.
-const REST: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3);
+const REST: std::ops::RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(3);
 
 /// Polls `condition` until it gives a value; `None` after `limit`, which is longer on a slow machine.
-pub fn until<T>(limit: Duration, condition: impl FnMut() -> Result<Option<T>>) -> Result<Option<T>> {
+pub fn until<T>(
+    limit: Duration,
+    condition: impl FnMut() -> Result<Option<T>>,
+) -> Result<Option<T>> {
     until_with(Patience::now(), limit, condition)
 }
 
@@ -105,7 +112,11 @@ mod tests {
     #[test]
     fn the_longer_a_look_the_longer_the_rest_within_bounds() {
         for (look, wanted) in [(0, 100), (30, 100), (400, 800), (60_000, 3000)] {
-            assert_eq!(rest(Duration::from_millis(look)), Duration::from_millis(wanted), "{look} ms");
+            assert_eq!(
+                rest(Duration::from_millis(look)),
+                Duration::from_millis(wanted),
+                "{look} ms"
+            );
         }
     }
 
@@ -114,11 +125,25 @@ mod tests {
         let never = || Ok(None::<()>);
         let limit = Duration::from_millis(50);
         let start = Instant::now();
-        let slow = Patience { slower: 8.0, end: None };
+        let slow = Patience {
+            slower: 8.0,
+            end: None,
+        };
         assert!(until_with(slow, limit, never).unwrap().is_none());
         assert!(start.elapsed() >= limit * 8);
-        let over = Patience { slower: 1.0, end: Some(Instant::now()) };
-        assert!(until_with(over, Duration::from_hours(1), never).unwrap_err().is::<TimeIsUp>());
-        assert_eq!(until_with(over, limit, || Ok(Some(7))).unwrap(), Some(7), "what is there already counts");
+        let over = Patience {
+            slower: 1.0,
+            end: Some(Instant::now()),
+        };
+        assert!(
+            until_with(over, Duration::from_hours(1), never)
+                .unwrap_err()
+                .is::<TimeIsUp>()
+        );
+        assert_eq!(
+            until_with(over, limit, || Ok(Some(7))).unwrap(),
+            Some(7),
+            "what is there already counts"
+        );
     }
 }

@@ -32,7 +32,12 @@ impl Args {
 
     /// Nothing may be left.
     pub fn end(&self) -> Result<()> {
-        anyhow::ensure!(self.words.is_empty(), "{}: unknown words {:?}", self.program, self.words);
+        anyhow::ensure!(
+            self.words.is_empty(),
+            "{}: unknown words {:?}",
+            self.program,
+            self.words
+        );
         Ok(())
     }
 }

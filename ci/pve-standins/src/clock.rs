@@ -2,8 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-const MONTHS: [&str; 12] =
-    ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+const MONTHS: [&str; 12] = [
+    "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
+];
 /// 1 January 1970 was a Thursday.
 const WEEKDAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
 
@@ -29,7 +30,9 @@ pub fn time_of_day() -> String {
 
 /// The time in the name of an archive: `2026_12_26-06_59_46`.
 pub fn file_stamp() -> String {
-    rfc3339(SystemTime::now())[..19].replace(['-', ':'], "_").replace('T', "-")
+    rfc3339(SystemTime::now())[..19]
+        .replace(['-', ':'], "_")
+        .replace('T', "-")
 }
 
 /// Seconds since 1970 as C's `ctime` prints them: `Thu Jan  1 00:00:00 1970`.
@@ -37,11 +40,21 @@ pub fn ctime(seconds: u64) -> String {
     let time = rfc3339(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
     let weekday = WEEKDAYS[(seconds / 86_400 % 7) as usize];
     let day = time[8..10].trim_start_matches('0');
-    format!("{weekday} {} {day:>2} {} {}", month(&time), &time[11..19], &time[..4])
+    format!(
+        "{weekday} {} {day:>2} {} {}",
+        month(&time),
+        &time[11..19],
+        &time[..4]
+    )
 }
 
 /// `00:01:02`
 pub fn duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
-    format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
+    format!(
+        "{:02}:{:02}:{:02}",
+        seconds / 3600,
+        seconds / 60 % 60,
+        seconds % 60
+    )
 }

@@ -44,27 +44,53 @@ impl ClusterConf {
     pub fn parse(text: &str) -> Result<Self> {
         let document = roxmltree::Document::parse(text).context("parsing cluster.conf")?;
         let root = document.root_element();
-        anyhow::ensure!(root.has_tag_name("cluster"), "cluster.conf: found no <cluster>");
+        anyhow::ensure!(
+            root.has_tag_name("cluster"),
+            "cluster.conf: found no <cluster>"
+        );
         let attribute = |name: &str| {
-            root.attribute(name).with_context(|| format!("cluster.conf: <cluster> has no {name}"))
+            root.attribute(name)
+                .with_context(|| format!("cluster.conf: <cluster> has no {name}"))
         };
-        let number =
-            |text: &str| text.parse().with_context(|| format!("cluster.conf: {text:?} is no number"));
-        let child = |name: &'static str| root.children().find(move |child| child.has_tag_name(name));
-        let pair = |found: roxmltree::Attribute<'_, '_>| (found.name().to_owned(), found.value().to_owned());
+        let number = |text: &str| {
+            text.parse()
+                .with_context(|| format!("cluster.conf: {text:?} is no number"))
+        };
+        let child =
+            |name: &'static str| root.children().find(move |child| child.has_tag_name(name));
+        let pair = |found: roxmltree::Attribute<'_, '_>| {
+            (found.name().to_owned(), found.value().to_owned())
+        };
         let mut nodes = Vec::new();
-        for entry in root.descendants().filter(|entry| entry.has_tag_name("clusternode")) {
-            let name = entry.attribute("name").context("cluster.conf: a <clusternode> has no name")?;
-            let id = entry.attribute("nodeid").context("cluster.conf: a <clusternode> has no nodeid")?;
+        for entry in root
+            .descendants()
+            .filter(|entry| entry.has_tag_name("clusternode"))
+        {
+            let name = entry
+                .attribute("name")
+                .context("cluster.conf: a <clusternode> has no name")?;
+            let id = entry
+                .attribute("nodeid")
+                .context("cluster.conf: a <clusternode> has no nodeid")?;
             let votes = number(entry.attribute("votes").unwrap_or("1"))?;
             let address = entry.attribute(ADDRESS).map(str::to_owned);
-            nodes.push(Node { name: name.to_owned(), votes, id: number(id)?, address });
+            nodes.push(Node {
+                name: name.to_owned(),
+                votes,
+                id: number(id)?,
+                address,
+            });
         }
         Ok(Self {
             name: attribute("name")?.to_owned(),
             version: number(attribute("config_version")?)?,
-            cman: child("cman").map(|cman| cman.attributes().map(pair).collect()).unwrap_or_default(),
-            token: child("totem").and_then(|totem| totem.attribute("token")).map(number).transpose()?,
+            cman: child("cman")
+                .map(|cman| cman.attributes().map(pair).collect())
+                .unwrap_or_default(),
+            token: child("totem")
+                .and_then(|totem| totem.attribute("token"))
+                .map(number)
+                .transpose()?,
             nodes,
         })
     }
@@ -76,27 +102,41 @@ impl ClusterConf {
 
     /// The lowest free number.
     pub fn free_id(&self) -> u32 {
-        (1..u32::MAX).find(|id| self.nodes.iter().all(|node| node.id != *id)).unwrap_or(1)
+        (1..u32::MAX)
+            .find(|id| self.nodes.iter().all(|node| node.id != *id))
+            .unwrap_or(1)
     }
 
     /// Votes by number.
     pub fn votes(&self) -> BTreeMap<u32, u32> {
-        self.nodes.iter().map(|node| (node.id, node.votes)).collect()
+        self.nodes
+            .iter()
+            .map(|node| (node.id, node.votes))
+            .collect()
     }
 
     /// The input of the quorum arithmetic.
     pub fn settings(&self) -> Settings {
-        let word = |name: &str| self.cman.iter().find(|(found, _)| found == name).map(|(_, value)| value);
+        let word = |name: &str| {
+            self.cman
+                .iter()
+                .find(|(found, _)| found == name)
+                .map(|(_, value)| value)
+        };
         let sum = self.nodes.iter().map(|node| node.votes).sum();
         Settings {
-            expected: word("expected_votes").and_then(|text| text.parse().ok()).unwrap_or(sum),
+            expected: word("expected_votes")
+                .and_then(|text| text.parse().ok())
+                .unwrap_or(sum),
             two_node: word("two_node").is_some_and(|text| text == "1"),
         }
     }
 
     /// The number that cman makes of the cluster's name.
     pub fn cluster_id(&self) -> u16 {
-        self.name.bytes().fold(0_u16, |id, byte| (id << 1).wrapping_add(u16::from(byte)))
+        self.name
+            .bytes()
+            .fold(0_u16, |id, byte| (id << 1).wrapping_add(u16::from(byte)))
     }
 
     /// Why cman would not start with this file.
@@ -108,8 +148,11 @@ impl ClusterConf {
 
 impl Node {
     fn element(&self) -> String {
-        let address =
-            self.address.as_ref().map(|address| format!(" {ADDRESS}=\"{address}\"")).unwrap_or_default();
+        let address = self
+            .address
+            .as_ref()
+            .map(|address| format!(" {ADDRESS}=\"{address}\""))
+            .unwrap_or_default();
         format!(
             "<clusternode name=\"{}\" votes=\"{}\" nodeid=\"{}\"{address}/>",
             self.name, self.votes, self.id
@@ -134,12 +177,14 @@ pub fn next_version(text: &str, removed: Option<&str>, added: Option<&Node>) -> 
     let mut text = text.replacen(&attribute(version), &attribute(version + 1), 1);
 
     if let Some(name) = removed {
-        let element =
-            element_of(&text, name).with_context(|| format!("cluster.conf: found no node {name}"))?;
+        let element = element_of(&text, name)
+            .with_context(|| format!("cluster.conf: found no node {name}"))?;
         text.replace_range(element, "");
     }
     if let Some(node) = added {
-        let end = text.find("</clusternodes>").context("cluster.conf: found no </clusternodes>")?;
+        let end = text
+            .find("</clusternodes>")
+            .context("cluster.conf: found no </clusternodes>")?;
         text.insert_str(end, &node.element());
     }
     Ok(text)
@@ -152,8 +197,11 @@ fn element_of(text: &str, name: &str) -> Option<std::ops::Range<usize>> {
         let rest = &text[start..];
         let start_tag = &rest[..=rest.find('>')?];
         if start_tag.contains(&format!(" name=\"{name}\"")) {
-            let length =
-                if start_tag.ends_with("/>") { start_tag.len() } else { rest.find(END_TAG)? + END_TAG.len() };
+            let length = if start_tag.ends_with("/>") {
+                start_tag.len()
+            } else {
+                rest.find(END_TAG)? + END_TAG.len()
+            };
             return Some(start..start + length);
         }
     }
@@ -189,7 +237,13 @@ mod tests {
     fn version_and_votes_are_read() {
         let conf = ClusterConf::parse(EXAMPLE).unwrap();
         assert_eq!((conf.version, conf.free_id()), (3, 3));
-        assert_eq!(conf.settings(), Settings { expected: 2, two_node: false });
+        assert_eq!(
+            conf.settings(),
+            Settings {
+                expected: 2,
+                two_node: false
+            }
+        );
     }
 
     #[test]
@@ -201,7 +255,13 @@ mod tests {
     fn two_node_needs_two() {
         let two = EXAMPLE.replace("<cman ", "<cman two_node=\"1\" expected_votes=\"1\" ");
         let mut conf = ClusterConf::parse(&two).unwrap();
-        assert_eq!(conf.settings(), Settings { expected: 1, two_node: true });
+        assert_eq!(
+            conf.settings(),
+            Settings {
+                expected: 1,
+                two_node: true
+            }
+        );
         assert_eq!(conf.refusal(), None);
         conf.nodes.pop();
         assert!(conf.refusal().is_some());
@@ -209,8 +269,13 @@ mod tests {
 
     #[test]
     fn broken_files_are_refused() {
-        for broken in ["", "<cluster>", "<a/>", "<cluster name=\"x\"/>", &EXAMPLE.replace("nodeid=\"1\"", "")]
-        {
+        for broken in [
+            "",
+            "<cluster>",
+            "<a/>",
+            "<cluster name=\"x\"/>",
+            &EXAMPLE.replace("nodeid=\"1\"", ""),
+        ] {
             assert!(ClusterConf::parse(broken).is_err(), "{broken}");
         }
     }

@@ -17,13 +17,14 @@ pub fn run(args: &Args) -> Result<u8> {
     let file = Path::new(file);
     let mut tree = store::load(file)?.unwrap_or_default();
     let entries = std::fs::read_dir(folder).with_context(|| format!("listing {folder}"))?;
-    let mut entries =
-        entries.collect::<std::io::Result<Vec<_>>>().with_context(|| format!("listing {folder}"))?;
+    let mut entries = entries
+        .collect::<std::io::Result<Vec<_>>>()
+        .with_context(|| format!("listing {folder}"))?;
     entries.sort_by_key(std::fs::DirEntry::file_name);
     for entry in entries {
         if entry.file_type().is_ok_and(|kind| kind.is_file()) {
-            let bytes =
-                std::fs::read(entry.path()).with_context(|| format!("reading {}", entry.path().display()))?;
+            let bytes = std::fs::read(entry.path())
+                .with_context(|| format!("reading {}", entry.path().display()))?;
             import(&mut tree, &entry.file_name().to_string_lossy(), bytes)?;
         }
     }

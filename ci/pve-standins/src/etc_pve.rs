@@ -18,7 +18,11 @@ pub fn is_mounted(host: &Host) -> bool {
 
 /// Fails unless pmxcfs is mounted.
 pub fn require_mounted(host: &Host) -> Result<()> {
-    if is_mounted(host) { Ok(()) } else { Err(die(2, "pve configuration filesystem not mounted")) }
+    if is_mounted(host) {
+        Ok(())
+    } else {
+        Err(die(2, "pve configuration filesystem not mounted"))
+    }
 }
 
 /// Without pmxcfs, `qm`, `pvectl` and `pvesm` only warn, and go on as if /etc/pve were empty.
@@ -36,18 +40,30 @@ pub fn is_quorate(host: &Host) -> bool {
 
 /// Fails without quorum.
 pub fn require_quorum(host: &Host) -> Result<()> {
-    if is_quorate(host) { Ok(()) } else { Err(die(2, NO_QUORUM)) }
+    if is_quorate(host) {
+        Ok(())
+    } else {
+        Err(die(2, NO_QUORUM))
+    }
 }
 
 /// Replaces a file by way of a temporary one beside it.
 pub fn write(path: &Path, bytes: &[u8]) -> Result<()> {
     let temporary = format!("{}.tmp.{}", path.display(), std::process::id());
-    std::fs::write(&temporary, bytes)
-        .map_err(|error| die(2, format!("unable to open file '{temporary}' - {}", strerror(&error))))?;
+    std::fs::write(&temporary, bytes).map_err(|error| {
+        die(
+            2,
+            format!("unable to open file '{temporary}' - {}", strerror(&error)),
+        )
+    })?;
 
     std::fs::rename(&temporary, path).map_err(|error| {
         // The failed rename is the error to report.
         let _ = std::fs::remove_file(&temporary);
-        anyhow!("close (rename) atomic file '{}' failed: {}", path.display(), strerror(&error))
+        anyhow!(
+            "close (rename) atomic file '{}' failed: {}",
+            path.display(),
+            strerror(&error)
+        )
     })
 }

@@ -23,15 +23,23 @@ impl std::error::Error for Failure {}
 
 /// An error with this exit code.
 pub fn die(code: u8, message: impl Into<String>) -> anyhow::Error {
-    anyhow::Error::new(Failure { code, message: message.into() })
+    anyhow::Error::new(Failure {
+        code,
+        message: message.into(),
+    })
 }
 
 /// The exit code of a program that ends with this error.
 pub fn exit_code(error: &anyhow::Error) -> u8 {
-    error.downcast_ref::<Failure>().map_or(255, |failure| failure.code)
+    error
+        .downcast_ref::<Failure>()
+        .map_or(255, |failure| failure.code)
 }
 
 /// The text of Perl's `$!`.
 pub fn strerror(error: &std::io::Error) -> String {
-    error.raw_os_error().map_or_else(|| error.to_string(), |code| Errno::from_raw(code).desc().to_owned())
+    error.raw_os_error().map_or_else(
+        || error.to_string(),
+        |code| Errno::from_raw(code).desc().to_owned(),
+    )
 }

@@ -19,21 +19,28 @@ pub struct Host {
 impl Host {
     /// The node of this process.
     pub fn new() -> Self {
-        Self { root: std::env::var_os(ROOT).map(PathBuf::from) }
+        Self {
+            root: std::env::var_os(ROOT).map(PathBuf::from),
+        }
     }
 
     /// Where `path` really is. A path that is already below a test's node stays as it is.
     pub fn path(&self, path: &str) -> PathBuf {
         match &self.root {
-            Some(root) if !Path::new(path).starts_with(root) => root.join(path.trim_start_matches('/')),
+            Some(root) if !Path::new(path).starts_with(root) => {
+                root.join(path.trim_start_matches('/'))
+            }
             _ => PathBuf::from(path),
         }
     }
 
     /// A command; an absolute one is looked for on this node.
     pub fn command(&self, program: &str) -> Command {
-        let mut command =
-            if program.starts_with('/') { Command::new(self.path(program)) } else { Command::new(program) };
+        let mut command = if program.starts_with('/') {
+            Command::new(self.path(program))
+        } else {
+            Command::new(program)
+        };
         if self.root.is_none() {
             command.env("PATH", PATH);
         }
@@ -48,7 +55,13 @@ impl Host {
 
     /// Runs a command and drops its output.
     pub fn quietly(&self, program: &str, args: &[&str]) -> Result<()> {
-        finish(self.command(program).args(args).stdout(Stdio::null()).stderr(Stdio::null()), program)
+        finish(
+            self.command(program)
+                .args(args)
+                .stdout(Stdio::null())
+                .stderr(Stdio::null()),
+            program,
+        )
     }
 
     /// The address of a node's name that is not this machine's own loopback.
@@ -57,11 +70,19 @@ impl Host {
         let unknown = || anyhow::anyhow!("unable to get IP for node '{name}' - node offline?");
         if self.root.is_some() {
             let address = std::fs::read_to_string(self.path(&format!("/test-address/{name}")));
-            return address.map(|address| address.trim().to_owned()).map_err(|_| unknown());
+            return address
+                .map(|address| address.trim().to_owned())
+                .map_err(|_| unknown());
         }
-        let found: Vec<_> = (name, 0).to_socket_addrs().map(Iterator::collect).unwrap_or_default();
-        let addresses: Vec<_> =
-            found.iter().map(std::net::SocketAddr::ip).filter(std::net::IpAddr::is_ipv4).collect();
+        let found: Vec<_> = (name, 0)
+            .to_socket_addrs()
+            .map(Iterator::collect)
+            .unwrap_or_default();
+        let addresses: Vec<_> = found
+            .iter()
+            .map(std::net::SocketAddr::ip)
+            .filter(std::net::IpAddr::is_ipv4)
+            .collect();
         if let Some(address) = addresses.iter().find(|address| !address.is_loopback()) {
             return Ok(address.to_string());
         }
@@ -75,14 +96,19 @@ impl Host {
 
     /// The name of this node.
     pub fn name(&self) -> String {
-        let given =
-            self.root.is_some().then(|| std::fs::read_to_string(self.path("/etc/hostname")).ok()).flatten();
+        let given = self
+            .root
+            .is_some()
+            .then(|| std::fs::read_to_string(self.path("/etc/hostname")).ok())
+            .flatten();
         given.map_or_else(crate::node_name, |name| name.trim().to_owned())
     }
 }
 
 fn finish(command: &mut Command, program: &str) -> Result<()> {
-    let status = command.status().with_context(|| format!("running {program}"))?;
+    let status = command
+        .status()
+        .with_context(|| format!("running {program}"))?;
     anyhow::ensure!(status.success(), "command '{program}' failed: {status}");
     Ok(())
 }

@@ -54,7 +54,10 @@ fn main() -> ExitCode {
     if program == "pve-standins" {
         program = words.next().unwrap_or_default();
     }
-    let args = Args { program: program.clone(), words: words.collect() };
+    let args = Args {
+        program: program.clone(),
+        words: words.collect(),
+    };
     let done = match program.as_str() {
         "pmxcfs" => pmxcfs::run(args),
         "pvecm" => pvecm::run(args),

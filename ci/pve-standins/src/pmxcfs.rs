@@ -44,9 +44,12 @@ pub fn run(mut args: Args) -> Result<u8> {
     if !foreground {
         return daemon::background(&args, "-f");
     }
-    let folder = args.value("--folder").map_or_else(|| PathBuf::from(FOLDER), PathBuf::from);
-    let path =
-        |value: Option<String>, default: &str| PathBuf::from(value.unwrap_or_else(|| default.to_owned()));
+    let folder = args
+        .value("--folder")
+        .map_or_else(|| PathBuf::from(FOLDER), PathBuf::from);
+    let path = |value: Option<String>, default: &str| {
+        PathBuf::from(value.unwrap_or_else(|| default.to_owned()))
+    };
     let options = Options {
         local: args.flag("-l"),
         mount: path(args.value("--mount"), "/etc/pve"),
@@ -57,7 +60,9 @@ pub fn run(mut args: Args) -> Result<u8> {
         address: args.value("--address"),
         listen: args
             .value("--listen")
-            .map_or(Ok(SocketAddr::from(([0, 0, 0, 0], wire::PORT))), |text| text.parse())
+            .map_or(Ok(SocketAddr::from(([0, 0, 0, 0], wire::PORT))), |text| {
+                text.parse()
+            })
             .context("--listen")?,
         membership: args.value("--membership").map(PathBuf::from),
         cman: path(args.value("--cman"), crate::cman::SOCKET),
@@ -103,8 +108,8 @@ fn start(options: &Options, ready: Ready) -> Result<()> {
     }
 
     if clustered {
-        let listener =
-            TcpListener::bind(options.listen).with_context(|| format!("listening at {}", options.listen))?;
+        let listener = TcpListener::bind(options.listen)
+            .with_context(|| format!("listening at {}", options.listen))?;
         match &options.membership {
             Some(file) => group.join(listener, FakeFile(file.clone())),
             None => group.join(listener, Cman::new(options.cman.clone())),
@@ -117,9 +122,14 @@ fn own_address(options: &Options) -> Result<IpAddr> {
     if let Some(address) = &options.address {
         return address.parse().context("--address");
     }
-    let found = (options.name.as_str(), 0).to_socket_addrs().context("looking up the own name")?;
+    let found = (options.name.as_str(), 0)
+        .to_socket_addrs()
+        .context("looking up the own name")?;
     let fits = |address: &IpAddr| address.is_ipv4() && !address.is_loopback();
-    found.map(|found| found.ip()).find(fits).context("the own name has no address but 127.x")
+    found
+        .map(|found| found.ip())
+        .find(fits)
+        .context("the own name has no address but 127.x")
 }
 
 fn lock(path: &Path) -> Result<nix::fcntl::Flock<File>> {
@@ -141,7 +151,10 @@ fn database(options: &Options) -> Result<Tree> {
     let loaded = store::load(&path).map_err(|error| {
         crate::log(&format!("{error:#}"));
         daemon::report("[database] crit: unable to set WAL mode: file is not a database#010");
-        anyhow::anyhow!("memdb_open failed - unable to open database '{}'", path.display())
+        anyhow::anyhow!(
+            "memdb_open failed - unable to open database '{}'",
+            path.display()
+        )
     })?;
     let tree = if let Some(tree) = loaded {
         tree
@@ -164,16 +177,29 @@ fn database(options: &Options) -> Result<Tree> {
 /// Puts a file into the root of a database that no daemon has open.
 pub fn import(tree: &mut Tree, name: &str, bytes: Vec<u8>) -> Result<()> {
     let time = std::time::SystemTime::now().duration_since(std::time::SystemTime::UNIX_EPOCH);
-    let stamp = Stamp { writer: 0, time: time.map_or(0, |time| time.as_secs()) };
-    for op in [Op::Create(name.to_owned()), Op::Write(name.to_owned(), 0, bytes)] {
-        tree.apply(&op, stamp).ok().with_context(|| format!("memdb_create '{name}' failed"))?;
+    let stamp = Stamp {
+        writer: 0,
+        time: time.map_or(0, |time| time.as_secs()),
+    };
+    for op in [
+        Op::Create(name.to_owned()),
+        Op::Write(name.to_owned(), 0, bytes),
+    ] {
+        tree.apply(&op, stamp)
+            .ok()
+            .with_context(|| format!("memdb_create '{name}' failed"))?;
     }
     Ok(())
 }
 
 fn secret(path: &Path) -> Result<Secret> {
     let key = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
-    anyhow::ensure!(key.len() >= 128, "{}: found {} bytes, wanted 128", path.display(), key.len());
+    anyhow::ensure!(
+        key.len() >= 128,
+        "{}: found {} bytes, wanted 128",
+        path.display(),
+        key.len()
+    );
     Ok(Secret::new(key, "pmxcfs"))
 }
 
@@ -201,7 +227,11 @@ fn serve(options: &Options, group: &Arc<Group>, ready: Ready) -> Result<()> {
     let fs = Fs::new(Arc::clone(group), &options.name);
     let session = fuser::spawn_mount(fs, &options.mount, &mount)
         .with_context(|| format!("fuse_mount error at {}", options.mount.display()))?;
-    store::replace(&options.pid, format!("{}\n", std::process::id()).as_bytes(), 0o644)?;
+    store::replace(
+        &options.pid,
+        format!("{}\n", std::process::id()).as_bytes(),
+        0o644,
+    )?;
     ready.say();
     signals.wait();
 

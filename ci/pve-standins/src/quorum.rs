@@ -26,7 +26,11 @@ pub struct Settings {
 /// The quorum that `expected` votes need while `present` are there.
 pub const fn needed(expected: u32, present: u32) -> u32 {
     let (by_expected, by_present) = (u32::midpoint(expected, 2), u32::midpoint(present, 2));
-    if by_expected > by_present { by_expected } else { by_present }
+    if by_expected > by_present {
+        by_expected
+    } else {
+        by_present
+    }
 }
 
 /// One node's view of the votes.
@@ -41,8 +45,19 @@ pub struct Quorum {
 impl Quorum {
     /// A node that has just started and sees itself alone.
     pub fn start(me: u32, votes: u32, settings: Settings) -> Self {
-        let members = BTreeMap::from([(me, Ballot { votes, expected: settings.expected })]);
-        let mut new = Self { me, members, needed: 0, two_node: settings.two_node };
+        let members = BTreeMap::from([(
+            me,
+            Ballot {
+                votes,
+                expected: settings.expected,
+            },
+        )]);
+        let mut new = Self {
+            me,
+            members,
+            needed: 0,
+            two_node: settings.two_node,
+        };
         new.calculate(true, None);
         new
     }
@@ -95,7 +110,11 @@ impl Quorum {
 
     /// The highest expectation of a member.
     pub fn expected(&self) -> u32 {
-        self.members.values().map(|ballot| ballot.expected).max().unwrap_or(0)
+        self.members
+            .values()
+            .map(|ballot| ballot.expected)
+            .max()
+            .unwrap_or(0)
     }
 
     /// The votes that are needed.
@@ -115,7 +134,10 @@ impl Quorum {
 
     /// What this node tells one that joins.
     pub fn own(&self) -> Ballot {
-        self.members.get(&self.me).copied().unwrap_or(Ballot { votes: 1, expected: self.expected() })
+        self.members.get(&self.me).copied().unwrap_or(Ballot {
+            votes: 1,
+            expected: self.expected(),
+        })
     }
 
     /// The numbers of the members.
@@ -131,7 +153,11 @@ impl Quorum {
 
     fn calculate(&mut self, may_fall: bool, forced: Option<u32>) {
         let wanted = needed(forced.unwrap_or_else(|| self.expected()), self.present());
-        self.needed = if may_fall { wanted } else { self.needed.max(wanted) };
+        self.needed = if may_fall {
+            wanted
+        } else {
+            self.needed.max(wanted)
+        };
         if self.two_node && self.members.len() <= 2 {
             self.needed = 1;
         }

@@ -32,21 +32,43 @@ pub struct Secret {
 impl Secret {
     /// The key's bytes, and what they are used for here.
     pub fn new(key: Vec<u8>, purpose: &'static str) -> Self {
-        Self { key: Arc::new(key), purpose }
+        Self {
+            key: Arc::new(key),
+            purpose,
+        }
     }
 
     fn mac(&self, way: &str, challenge: &Challenge, payload: &[u8]) -> io::Result<Hmac<Sha256>> {
         let mac = <Hmac<Sha256> as Mac>::new_from_slice(&self.key).map_err(|_| broken("no key"))?;
-        Ok(mac.chain_update(self.purpose).chain_update(way).chain_update(challenge).chain_update(payload))
+        Ok(mac
+            .chain_update(self.purpose)
+            .chain_update(way)
+            .chain_update(challenge)
+            .chain_update(payload))
     }
 
-    fn send(&self, to: &mut TcpStream, way: &str, challenge: &Challenge, payload: &[u8]) -> io::Result<()> {
-        let seal: Seal = self.mac(way, challenge, payload)?.finalize().into_bytes().into();
+    fn send(
+        &self,
+        to: &mut TcpStream,
+        way: &str,
+        challenge: &Challenge,
+        payload: &[u8],
+    ) -> io::Result<()> {
+        let seal: Seal = self
+            .mac(way, challenge, payload)?
+            .finalize()
+            .into_bytes()
+            .into();
         let length = u32::try_from(payload.len()).map_err(|_| broken("too long"))?;
         to.write_all(&[&length.to_be_bytes(), seal.as_slice(), payload].concat())
     }
 
-    fn receive(&self, from: &mut TcpStream, way: &str, challenge: &Challenge) -> io::Result<Vec<u8>> {
+    fn receive(
+        &self,
+        from: &mut TcpStream,
+        way: &str,
+        challenge: &Challenge,
+    ) -> io::Result<Vec<u8>> {
         let (mut length, mut seal): ([u8; 4], Seal) = ([0; 4], [0; 32]);
         from.read_exact(&mut length)?;
         from.read_exact(&mut seal)?;
@@ -57,7 +79,8 @@ impl Secret {
         let mut payload = Vec::new();
         from.take(length as u64).read_to_end(&mut payload)?;
         let mac = self.mac(way, challenge, &payload)?;
-        mac.verify_slice(&seal).map_err(|_| broken("a message has a wrong seal"))?;
+        mac.verify_slice(&seal)
+            .map_err(|_| broken("a message has a wrong seal"))?;
         Ok(payload)
     }
 }
@@ -73,8 +96,17 @@ pub fn call<T: DeserializeOwned>(
     prepare(&stream, patience)?;
     let mut challenge = Challenge::default();
     stream.read_exact(&mut challenge)?;
-    secret.send(&mut stream, "ask", &challenge, &serde_json::to_vec(request)?)?;
-    Ok(serde_json::from_slice(&secret.receive(&mut stream, "answer", &challenge)?)?)
+    secret.send(
+        &mut stream,
+        "ask",
+        &challenge,
+        &serde_json::to_vec(request)?,
+    )?;
+    Ok(serde_json::from_slice(&secret.receive(
+        &mut stream,
+        "answer",
+        &challenge,
+    )?)?)
 }
 
 /// Answers requests until the process ends; each in a thread of its own, because one may wait for another.
@@ -106,7 +138,12 @@ fn one<Q: DeserializeOwned, A: Serialize>(
     stream.write_all(&challenge)?;
     let request = serde_json::from_slice(&secret.receive(&mut stream, "ask", &challenge)?)?;
     let reply = answer(stream.peer_addr()?, request);
-    secret.send(&mut stream, "answer", &challenge, &serde_json::to_vec(&reply)?)
+    secret.send(
+        &mut stream,
+        "answer",
+        &challenge,
+        &serde_json::to_vec(&reply)?,
+    )
 }
 
 fn prepare(stream: &TcpStream, patience: Duration) -> io::Result<()> {
@@ -127,9 +164,18 @@ mod tests {
     fn only_who_has_the_key_gets_an_answer() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        serve(listener, Secret::new(vec![1; 128], "test"), |_, number: u32| number + 1);
+        serve(
+            listener,
+            Secret::new(vec![1; 128], "test"),
+            |_, number: u32| number + 1,
+        );
         let ask = |key: u8, purpose: &'static str| {
-            call::<u32>(address, &Secret::new(vec![key; 128], purpose), &41, PATIENCE)
+            call::<u32>(
+                address,
+                &Secret::new(vec![key; 128], purpose),
+                &41,
+                PATIENCE,
+            )
         };
         assert_eq!(ask(1, "test").unwrap(), 42);
         assert!(ask(2, "test").is_err(), "another key");

@@ -30,7 +30,9 @@ fn check_restart(system: &System) -> Result<()> {
     let findings = doctor::examine(system, false)?;
     match Finding::obstacle_to_cman_start(&findings, &journal::place(&system.root)?.name) {
         None => Ok(()),
-        Some(obstacle) => Err(left_stopped(&format!("{obstacle}; `cias doctor` shows all findings"))),
+        Some(obstacle) => Err(left_stopped(&format!(
+            "{obstacle}; `cias doctor` shows all findings"
+        ))),
     }
 }
 
@@ -61,13 +63,17 @@ fn check_not_stopped_on_purpose(system: &System) -> Result<()> {
 
 fn lock_out_other_work(root: &Sysroot) -> Result<Vec<Flock<File>>> {
     let lock = |(path, work): (&str, &str)| {
-        files::lock(&root.path(path), || left_stopped(&format!("{work} is under way")).to_string())
+        files::lock(&root.path(path), || {
+            left_stopped(&format!("{work} is under way")).to_string()
+        })
     };
     LOCKS.into_iter().map(lock).collect()
 }
 
 fn left_stopped(reason: &str) -> anyhow::Error {
-    Class::TryLater.error(format!("cman has ended, and is not started again: {reason}"))
+    Class::TryLater.error(format!(
+        "cman has ended, and is not started again: {reason}"
+    ))
 }
 
 #[cfg(test)]
@@ -99,7 +105,11 @@ mod tests {
         let tree = member();
         for (path, work) in LOCKS {
             let _held = files::lock(&tree.root().path(path), String::new).unwrap();
-            assert_fails(lock_out_other_work(&tree.root()).map(drop), Class::TryLater, work);
+            assert_fails(
+                lock_out_other_work(&tree.root()).map(drop),
+                Class::TryLater,
+                work,
+            );
         }
     }
 }

@@ -25,7 +25,11 @@ pub fn start(root: &Sysroot, log: &Arc<Log>) {
     let (root, log) = (root.clone(), log.clone());
     std::thread::spawn(move || {
         let host = Host::new(|line| log.note(line));
-        watch(&System { root, runner: &host, log: &log });
+        watch(&System {
+            root,
+            runner: &host,
+            log: &log,
+        });
     });
 }
 
@@ -69,8 +73,18 @@ fn restart_and_notify(system: &System) -> Result<()> {
 
     let site = installed::load(&system.root)?;
     let advice = "/var/log/cluster/corosync.log and /var/log/syslog on that node tell why it ended";
-    let details = [format!("to keep cman stopped until the next boot: `touch {}`", cman::KEEP_STOPPED)];
-    let event = Event::report(Kind::Findings, &site, &notify::here(&system.root), subject, advice, &details);
+    let details = [format!(
+        "to keep cman stopped until the next boot: `touch {}`",
+        cman::KEEP_STOPPED
+    )];
+    let event = Event::report(
+        Kind::Findings,
+        &site,
+        &notify::here(&system.root),
+        subject,
+        advice,
+        &details,
+    );
     notify::tell_once(system, &site, event);
     Ok(())
 }

@@ -37,9 +37,15 @@ impl Master {
         let (root, log, address) = (root.clone(), log.clone(), self.address);
         self.resuming = Some(std::thread::spawn(move || {
             let host = Host::new(|line| log.note(line));
-            let system = System { root, runner: &host, log: &log };
+            let system = System {
+                root,
+                runner: &host,
+                log: &log,
+            };
             if let Err(error) = moosefs::resume::resume(&system, || port::has(address)) {
-                log.note(&format!("warning: the metadata server does not go on: {error:#}"));
+                log.note(&format!(
+                    "warning: the metadata server does not go on: {error:#}"
+                ));
             }
         }));
     }
@@ -86,7 +92,10 @@ mod tests {
     use crate::state::journal::{IDENTITY, PROVISION, Progress};
 
     fn journal(progress: Progress, boot: &str) -> State {
-        let mut state = State { boot: Some(boot.to_owned()), ..State::default() };
+        let mut state = State {
+            boot: Some(boot.to_owned()),
+            ..State::default()
+        };
         state.stage_mut(IDENTITY).progress = Progress::Done;
         state.stage_mut(PROVISION).progress = progress;
         state
@@ -129,7 +138,11 @@ mod tests {
             let mut follow = Follow::default();
             follow.look(false);
             follow.look(true);
-            assert_eq!(follow.runs(&journal(progress, boot), Some("now")), wanted, "{progress:?} {boot}");
+            assert_eq!(
+                follow.runs(&journal(progress, boot), Some("now")),
+                wanted,
+                "{progress:?} {boot}"
+            );
             assert_eq!(follow.may_run(), is_kept, "{progress:?} {boot}");
         }
         let mut follow = Follow::default();

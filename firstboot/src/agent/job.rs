@@ -39,11 +39,21 @@ pub struct Job {
 
 impl Job {
     /// Stops the job `before`, waits for its end and starts `task`. `wake` gets a byte when that has ended.
-    pub fn start(task: Task, before: Option<Self>, root: &Sysroot, log: &Arc<Log>, wake: UnixStream) -> Self {
+    pub fn start(
+        task: Task,
+        before: Option<Self>,
+        root: &Sysroot,
+        log: &Arc<Log>,
+        wake: UnixStream,
+    ) -> Self {
         let (log, root) = (log.clone(), root.clone());
         Self::begin(before, wake, move |asked| {
             let host = Host::new(|line| log.note(line)).stopped_by(asked);
-            let system = System { root, runner: &host, log: &log };
+            let system = System {
+                root,
+                runner: &host,
+                log: &log,
+            };
             match task {
                 Task::Arrive { stepped } => {
                     if stepped {
@@ -75,7 +85,11 @@ impl Job {
             let _ = tell.send(deed(&asked));
             let _ = std::io::Write::write_all(&mut wake, b"x");
         });
-        Self { ended, stop, thread }
+        Self {
+            ended,
+            stop,
+            thread,
+        }
     }
 
     /// Asks the job to end early.
@@ -95,7 +109,9 @@ impl Job {
         match self.ended.try_recv() {
             Ok(ended) => Some(ended),
             Err(TryRecvError::Empty) => None,
-            Err(TryRecvError::Disconnected) => Some(Ended::Failed("it ended without a word".to_owned())),
+            Err(TryRecvError::Disconnected) => {
+                Some(Ended::Failed("it ended without a word".to_owned()))
+            }
         }
     }
 }
@@ -121,7 +137,10 @@ mod tests {
         let first = Job::begin(None, wake.try_clone().unwrap(), move |stop| {
             assert!(stop.sleep(Duration::from_mins(1)), "nobody stopped it");
             // A second job that did not wait would send within this time.
-            assert_eq!(told.recv_timeout(Duration::from_millis(200)), Err(RecvTimeoutError::Timeout));
+            assert_eq!(
+                told.recv_timeout(Duration::from_millis(200)),
+                Err(RecvTimeoutError::Timeout)
+            );
             end();
             Ended::Failed("stopped".to_owned())
         });
@@ -133,7 +152,10 @@ mod tests {
             Ended::Left
         });
         second.thread.join().unwrap();
-        assert_eq!(*said.lock().unwrap(), ["the first ends", "the second begins"]);
+        assert_eq!(
+            *said.lock().unwrap(),
+            ["the first ends", "the second begins"]
+        );
         assert!(matches!(second.ended.recv(), Ok(Ended::Left)));
     }
 }

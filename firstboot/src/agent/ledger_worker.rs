@@ -113,7 +113,12 @@ impl Desk {
                 let _ = wake.write(b"x");
             }
         });
-        Self { work, answers, waiting: 0, looking: false }
+        Self {
+            work,
+            answers,
+            waiting: 0,
+            looking: false,
+        }
     }
 
     /// Has the thread check how this node stands, unless it is already doing so.
@@ -169,7 +174,11 @@ impl LedgerWorker {
             // each boot of a site would raise an alarm.
             asked.retain(|asking| asking.request.holds.is_none());
         }
-        let mut answers = if asked.is_empty() { Vec::new() } else { self.answer(&asked, obstacle) };
+        let mut answers = if asked.is_empty() {
+            Vec::new()
+        } else {
+            self.answer(&asked, obstacle)
+        };
         if looks {
             answers.push(match standing {
                 Ok(standing) => Answer::Stands(standing),
@@ -182,7 +191,9 @@ impl LedgerWorker {
     /// How this node stands. The founder is entered in the ledger before it serves.
     fn stand(&self) -> Result<Standing> {
         let state = journal::read(&self.root)?.unwrap_or_default();
-        let (Some(role), Some(place)) = (state.role, state.place) else { return Ok(Standing::Away) };
+        let (Some(role), Some(place)) = (state.role, state.place) else {
+            return Ok(Standing::Away);
+        };
         pause::check(&self.root)?;
         let is_master = Office::of(&self.root, Some(role)).is_master();
         if !is_master {
@@ -201,7 +212,9 @@ impl LedgerWorker {
             return Ok(Standing::Member);
         }
         let ledger = ledger_store::read(&self.root)?;
-        let known = ledger.entries().find(|entry| entry.place.address == place.address);
+        let known = ledger
+            .entries()
+            .find(|entry| entry.place.address == place.address);
         match known {
             Some(entry) if entry.machine == self.me && entry.state == State::Member => {}
             Some(entry) if entry.machine != self.me || entry.state == State::Retired => {
@@ -225,7 +238,9 @@ impl LedgerWorker {
     /// Writes what `cias status` shows about this node on the others, once every `nodes::EVERY`.
     fn leave_word(&self, name: &str, is_master: bool) {
         let mut last = self.word.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.is_some_and(|(at, was_master)| was_master == is_master && at.elapsed() < nodes::EVERY) {
+        if last
+            .is_some_and(|(at, was_master)| was_master == is_master && at.elapsed() < nodes::EVERY)
+        {
             return;
         }
         match nodes::leave_word(&self.root, name, is_master) {
@@ -238,7 +253,10 @@ impl LedgerWorker {
     /// The same reason is reported once.
     fn keep_enrolment(&self, address: Ipv4Addr) {
         let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
-        if trouble.as_ref().is_some_and(|(_, tried)| tried.elapsed() < REST) {
+        if trouble
+            .as_ref()
+            .is_some_and(|(_, tried)| tried.elapsed() < REST)
+        {
             return;
         }
         let Err(error) = self.with_system(|system| (self.keep)(system, &self.site, address)) else {
@@ -254,7 +272,8 @@ impl LedgerWorker {
 
     /// Regains the quorum if this founder is the only node. The next check repeats a try that failed.
     fn regain_quorum(&self, cluster: &str, members: &Members, place: &NodeAddress) {
-        let done = self.with_system(|system| self.regained.keep(system, cluster, members, self.me, place));
+        let done =
+            self.with_system(|system| self.regained.keep(system, cluster, members, self.me, place));
         if let Err(error) = done {
             self.log.note(&format!("warning: {error:#}"));
         }
@@ -262,7 +281,11 @@ impl LedgerWorker {
 
     fn with_system<T>(&self, what: impl FnOnce(&System) -> T) -> T {
         let host = Host::new(|line| self.log.note(line));
-        what(&System { root: self.root.clone(), runner: &host, log: &self.log })
+        what(&System {
+            root: self.root.clone(),
+            runner: &host,
+            log: &self.log,
+        })
     }
 
     fn enter(&self, place: &NodeAddress) -> Result<()> {
@@ -278,29 +301,49 @@ impl LedgerWorker {
     /// Answers all requests after one change of the ledger.
     fn answer(&self, asked: &[Asking], obstacle: Option<String>) -> Vec<Answer> {
         let refusal = |asking: &Asking, reason: String, is_final: bool| {
-            let refusal = Refusal { to: asking.from, echo: asking.nonce, is_final, reason };
+            let refusal = Refusal {
+                to: asking.from,
+                echo: asking.nonce,
+                is_final,
+                reason,
+            };
             Answer::Refusal(refusal, asking.request.who.clone())
         };
-        let no =
-            |reason: &str| asked.iter().map(|asking| refusal(asking, reason.to_owned(), false)).collect();
+        let no = |reason: &str| {
+            asked
+                .iter()
+                .map(|asking| refusal(asking, reason.to_owned(), false))
+                .collect()
+        };
         if let Some(obstacle) = obstacle {
             return no(&format!("the Master gives no place now: {obstacle}"));
         }
         let decided = ledger_store::change(&self.root, |ledger| {
-            Ok(asked.iter().map(|asking| self.decide(ledger, asking)).collect::<Vec<_>>())
+            Ok(asked
+                .iter()
+                .map(|asking| self.decide(ledger, asking))
+                .collect::<Vec<_>>())
         });
         let (decided, key, master) = match decided.and_then(|decided| {
             let place = journal::read(&self.root)?.and_then(|state| state.place);
-            Ok((decided, host_key(&self.root), place.map(|place| place.address)))
+            Ok((
+                decided,
+                host_key(&self.root),
+                place.map(|place| place.address),
+            ))
         }) {
             Ok((decided, key, Some(master))) => (decided, key, master),
             Ok(_) => return no("the Master has no place itself"),
             Err(error) => {
                 self.log.note(&format!("no place is given: {error:#}"));
-                return no(&format!("the Master could not look into the ledger: {error:#}"));
+                return no(&format!(
+                    "the Master could not look into the ledger: {error:#}"
+                ));
             }
         };
-        let time = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs());
+        let time = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .map_or(0, |time| time.as_secs());
         asked
             .iter()
             .zip(decided)
@@ -325,9 +368,13 @@ impl LedgerWorker {
         if let Some(address) = request.holds {
             return match ledger.held(asking.from, address) {
                 Held::Stands(place) => Ok(place.clone()),
-                Held::Retired if returning::is_allowed(&self.root, asking.from) => {
-                    Err((format!("the node with {address} was removed: {}", returning::INVITATION), true))
-                }
+                Held::Retired if returning::is_allowed(&self.root, asking.from) => Err((
+                    format!(
+                        "the node with {address} was removed: {}",
+                        returning::INVITATION
+                    ),
+                    true,
+                )),
                 Held::Retired => Err((
                     format!(
                         "{address} was taken from its node, which was removed from the cluster for good: install this server anew, with \
@@ -369,7 +416,10 @@ fn host_key(root: &Sysroot) -> String {
         let key = Key::read(&text).map(|key| format!("{} {}", key.kind, key.material))?;
         (key.len() <= MOST_KEY).then_some(key)
     };
-    ["rsa", "ecdsa"].into_iter().find_map(read).unwrap_or_default()
+    ["rsa", "ecdsa"]
+        .into_iter()
+        .find_map(read)
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

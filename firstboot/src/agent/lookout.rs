@@ -22,23 +22,33 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// Starts both threads, which run until their senders are dropped. They are separate because a repair may
 /// take minutes, longer than a verdict is valid.
 pub fn start(root: &Sysroot, log: &Arc<Log>, time_scale: u32) -> [Sender<()>; 2] {
-    [keep_fresh(root.clone(), log.clone(), time_scale), keep_well(root.clone(), log.clone(), time_scale)]
+    [
+        keep_fresh(root.clone(), log.clone(), time_scale),
+        keep_well(root.clone(), log.clone(), time_scale),
+    ]
 }
 
 fn keep_fresh(root: Sysroot, log: Arc<Log>, time_scale: u32) -> Sender<()> {
     let mut notes = Notes::default();
-    repeat(time_scale, move || notes.tell(role::refresh(&root), |line| log.note(line)))
+    repeat(time_scale, move || {
+        notes.tell(role::refresh(&root), |line| log.note(line))
+    })
 }
 
 fn keep_well(root: Sysroot, log: Arc<Log>, time_scale: u32) -> Sender<()> {
     let (begin, mut keeper) = (Instant::now(), Keeper::default());
     repeat(time_scale, move || {
         let may = role::expects_addresses(&root);
-        let Some(trouble) = keeper.due(mend::trouble(&root, may), begin.elapsed() * time_scale) else {
+        let Some(trouble) = keeper.due(mend::trouble(&root, may), begin.elapsed() * time_scale)
+        else {
             return;
         };
         let host = Host::new(|line| log.note(line));
-        let system = System { root: root.clone(), runner: &host, log: &log };
+        let system = System {
+            root: root.clone(),
+            runner: &host,
+            log: &log,
+        };
         if let Err(error) = mend::mend(&system, trouble, may) {
             log.note(&format!("warning: {error:#}"));
         }
@@ -131,12 +141,23 @@ mod tests {
         let end = start(&root, &Arc::new(Log::silent()), 100);
         let (host, limit) = (Host::new(|_| ()), Duration::from_secs(20));
         // Opening a pipe for writing without blocking succeeds only once it has a reader.
-        let open = || File::options().write(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(&pipe).ok();
-        let writer = await_until(&host, limit, open).unwrap().expect("nobody looks for what is to be mended");
+        let open = || {
+            File::options()
+                .write(true)
+                .custom_flags(OFlag::O_NONBLOCK.bits())
+                .open(&pipe)
+                .ok()
+        };
+        let writer = await_until(&host, limit, open)
+            .unwrap()
+            .expect("nobody looks for what is to be mended");
         // The file may not exist yet.
         let _ = std::fs::remove_file(root.path(verdict::FILE));
         let is_new = || matches!(verdict::read(&root), Ok(Some(Verdict::No(_)))).then_some(());
-        assert!(await_until(&host, limit, is_new).unwrap().is_some(), "nobody looks any more");
+        assert!(
+            await_until(&host, limit, is_new).unwrap().is_some(),
+            "nobody looks any more"
+        );
         drop((end, writer));
     }
 
@@ -144,7 +165,13 @@ mod tests {
     fn what_changed_is_noted_once() {
         let said = RefCell::new(Vec::new());
         let mut notes = Notes::default();
-        for reason in [Some("no quorum, 1 of 3"), Some("no quorum, 2 of 3"), None, None, Some("stopped")] {
+        for reason in [
+            Some("no quorum, 1 of 3"),
+            Some("no quorum, 2 of 3"),
+            None,
+            None,
+            Some("stopped"),
+        ] {
             let found = reason.map_or(Ok(()), |reason| Err(anyhow::anyhow!(reason)));
             notes.tell(found, |line| said.borrow_mut().push(line.to_owned()));
         }

@@ -124,8 +124,18 @@ fn prepare<'a>(request: &'a Request, log: &'a Arc<Log>) -> Result<work::Agent<'a
     facts.need_port()?;
     let who = facts.who();
     let state = journal::read(root)?.unwrap_or_default();
-    server::require_same(&System { root: root.clone(), runner: &host, log }, &facts, &state)?;
-    let id = state.id(&who.macs).context("found no network port to use")?;
+    server::require_same(
+        &System {
+            root: root.clone(),
+            runner: &host,
+            log,
+        },
+        &facts,
+        &state,
+    )?;
+    let id = state
+        .id(&who.macs)
+        .context("found no network port to use")?;
     let standing = eligibility::standing(&site, &who, &misses)?;
     let mut memory = agent::open(root, &who, |sentence| reporter.say(sentence))?;
     let role = state.place.as_ref().and(state.role);
@@ -189,14 +199,24 @@ fn prepare<'a>(request: &'a Request, log: &'a Arc<Log>) -> Result<work::Agent<'a
         notifier,
         supervisor,
     };
-    work::Agent::new(root, request.time_scale, reporter, log.clone(), me, memory, parts)
+    work::Agent::new(
+        root,
+        request.time_scale,
+        reporter,
+        log.clone(),
+        me,
+        memory,
+        parts,
+    )
 }
 
 /// Only one agent may run: two would send under the same machine ID.
 fn lock(root: &Sysroot) -> Result<Flock<File>> {
     files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
     files::lock(&root.path(LOCK), || {
-        format!("the agent of this node runs already (it holds {LOCK}): `cias status` shows what it says")
+        format!(
+            "the agent of this node runs already (it holds {LOCK}): `cias status` shows what it says"
+        )
     })
 }
 
@@ -207,6 +227,13 @@ mod tests {
 
     #[test]
     fn a_machine_is_not_hurried() {
-        assert_fails(run(&Request { root: Sysroot::default(), time_scale: 10 }), Class::Refused, "");
+        assert_fails(
+            run(&Request {
+                root: Sysroot::default(),
+                time_scale: 10,
+            }),
+            Class::Refused,
+            "",
+        );
     }
 }

@@ -55,7 +55,11 @@ impl Notifier {
 
     fn work(&self, told: &Receiver<News>) {
         let host = Host::new(|line| self.log.note(line));
-        let system = System { root: self.root.clone(), runner: &host, log: &self.log };
+        let system = System {
+            root: self.root.clone(),
+            runner: &host,
+            log: &self.log,
+        };
         let mut courier = Courier::new(self.time_scale);
         loop {
             courier.pass(&system, &self.site);
@@ -75,13 +79,28 @@ impl Notifier {
         let (site, here) = (&self.site, notify::here(&self.root));
         let event = match news {
             News::Founded => {
-                let place = journal::read(&self.root).ok().flatten().and_then(|state| state.place);
-                let Some(place) = place else { return Vec::new() };
+                let place = journal::read(&self.root)
+                    .ok()
+                    .flatten()
+                    .and_then(|state| state.place);
+                let Some(place) = place else {
+                    return Vec::new();
+                };
                 Event::founded(site, &place)
             }
             News::NoPlace(refusal, who) => {
-                let Refusal { to, reason, is_final, .. } = refusal;
-                let marks: Vec<&str> = who.macs.iter().chain(&who.serial).map(String::as_str).collect();
+                let Refusal {
+                    to,
+                    reason,
+                    is_final,
+                    ..
+                } = refusal;
+                let marks: Vec<&str> = who
+                    .macs
+                    .iter()
+                    .chain(&who.serial)
+                    .map(String::as_str)
+                    .collect();
                 let machine = format!("Machine {to} ({})", marks.join(", "));
                 Event::no_place(site, &to.to_string(), &reason, is_final, &[machine])
             }
@@ -91,7 +110,11 @@ impl Notifier {
             // `cias run` reports its own failures, so one with the same gist is not sent again.
             News::Failed(reason, is_tried_again) => {
                 let event = Event::step_failed(site, &here, "bring the node up", &reason);
-                let event = if is_tried_again { event.tried_again() } else { event };
+                let event = if is_tried_again {
+                    event.tried_again()
+                } else {
+                    event
+                };
                 return notify::tell_once(system, site, event);
             }
             News::Waits(reason, pause) => Event::still_waits(site, &here, &reason, pause),
@@ -113,11 +136,23 @@ mod tests {
         let (fake, log) = (Fake::default(), Arc::new(Log::silent()));
         let system = fake.on(tree.root());
         let site = example_site();
-        let notifier = Notifier { root: tree.root(), site: site.clone(), log: log.clone(), time_scale: 1 };
-        let told =
-            Event::step_failed(&site, &notify::here(&system.root), "b", "step 2 of 4: b: no such disk");
+        let notifier = Notifier {
+            root: tree.root(),
+            site: site.clone(),
+            log: log.clone(),
+            time_scale: 1,
+        };
+        let told = Event::step_failed(
+            &site,
+            &notify::here(&system.root),
+            "b",
+            "step 2 of 4: b: no such disk",
+        );
         notify::tell_once(&system, &site, told);
-        notifier.tell(&system, News::Failed("step 2 of 4: b: no such disk".into(), true));
+        notifier.tell(
+            &system,
+            News::Failed("step 2 of 4: b: no such disk".into(), true),
+        );
         assert_eq!(fake.lines().len(), 1);
         notifier.tell(&system, News::Failed("vmbr0 does not come up".into(), true));
         assert_eq!(fake.lines().len(), 2);

@@ -36,7 +36,9 @@ pub fn start(root: &Sysroot, log: &Arc<Log>, me: &Me, own: &str) {
         loop {
             std::thread::sleep(IDLE);
             if let Err(error) = refuse(&root, &log, &me, &own) {
-                log.note(&format!("warning: servers from old media get no answer: {error:#}"));
+                log.note(&format!(
+                    "warning: servers from old media get no answer: {error:#}"
+                ));
                 std::thread::sleep(Duration::from_mins(1));
             }
         }
@@ -47,7 +49,11 @@ pub fn start(root: &Sysroot, log: &Arc<Log>, me: &Me, own: &str) {
 fn refuse(root: &Sysroot, log: &Log, me: &Me, own: &str) -> Result<()> {
     let role = journal::read(root)?.and_then(|state| state.role);
     let is_master = || Office::of(root, role).is_master();
-    let mut keys = if is_master() { rotate::former_keys(root) } else { Vec::new() };
+    let mut keys = if is_master() {
+        rotate::former_keys(root)
+    } else {
+        Vec::new()
+    };
     // During a rotation the list has the key that this agent still speaks with.
     keys.retain(|key| key != own);
     if keys.is_empty() {
@@ -57,15 +63,30 @@ fn refuse(root: &Sysroot, log: &Log, me: &Me, own: &str) -> Result<()> {
     let mut voices = Vec::new();
     for key in &keys {
         let now = clock::monotonic();
-        let mut state = ElectionState::new(me.clone(), Timing::default(), nonces()?, fastrand::u64(..), now);
+        let mut state = ElectionState::new(
+            me.clone(),
+            Timing::default(),
+            nonces()?,
+            fastrand::u64(..),
+            now,
+        );
         state.set_carrier(true, now);
         state.set_member(true, now);
         voices.push((Codec::new(key)?, state));
     }
     while is_master() {
         std::thread::sleep(LOOK.0);
-        let next = || if let Ok(Received::Frame(bytes)) = link.receive() { Some(bytes) } else { None };
-        let (heard, now): (Vec<_>, _) = (std::iter::from_fn(next).take(LOOK.1).collect(), clock::monotonic());
+        let next = || {
+            if let Ok(Received::Frame(bytes)) = link.receive() {
+                Some(bytes)
+            } else {
+                None
+            }
+        };
+        let (heard, now): (Vec<_>, _) = (
+            std::iter::from_fn(next).take(LOOK.1).collect(),
+            clock::monotonic(),
+        );
         for (codec, state) in &mut voices {
             let mut out = state.tick(now);
             out.extend(
@@ -79,8 +100,9 @@ fn refuse(root: &Sysroot, log: &Log, me: &Me, own: &str) -> Result<()> {
                     Output::Send(frame) => frame,
                     Output::Asked(asking) => {
                         log.note(&format!("gives {} no place: {REASON}", asking.from));
-                        let is_retired =
-                            |address| ledger_store::read(root).is_ok_and(|ledger| ledger.is_retired(address));
+                        let is_retired = |address| {
+                            ledger_store::read(root).is_ok_and(|ledger| ledger.is_retired(address))
+                        };
                         let is_final = asking.request.holds.is_some_and(is_retired);
                         state.refuse(
                             Refusal {

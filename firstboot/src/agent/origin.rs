@@ -17,7 +17,9 @@ pub struct Origin {
 impl Origin {
     /// Reads the current files. Call this before the site is loaded, so that no change is missed.
     pub fn look(root: &Sysroot) -> Self {
-        Self { site: text(root).unwrap_or_default() }
+        Self {
+            site: text(root).unwrap_or_default(),
+        }
     }
 
     /// What has changed, if an agent that is started now would behave differently.
@@ -28,13 +30,16 @@ impl Origin {
         if root.has(pause::LEFT) {
             return Some("this node has left its cluster");
         }
-        self.has_another_site(root).then_some("/etc/cias/site.toml has changed")
+        self.has_another_site(root)
+            .then_some("/etc/cias/site.toml has changed")
     }
 
     /// An invalid file does not count, because somebody may still be writing it; nor does a change during a
     /// `cias run`, which may change the file again.
     fn has_another_site(&mut self, root: &Sysroot) -> bool {
-        let Some(text) = text(root).filter(|text| *text != self.site) else { return false };
+        let Some(text) = text(root).filter(|text| *text != self.site) else {
+            return false;
+        };
         if site_copy::without_key(&self.site).as_ref() == Some(&text) {
             // The node has joined: only the join key was removed.
             self.site = text;
@@ -47,7 +52,10 @@ impl Origin {
 /// Reads only a plain file: a pipe would block until it has a writer.
 fn text(root: &Sysroot) -> Option<String> {
     let path = root.path(installed::FILE);
-    path.is_file().then(|| std::fs::read(path).ok()).flatten().map(|bytes| decode(&bytes).text)
+    path.is_file()
+        .then(|| std::fs::read(path).ok())
+        .flatten()
+        .map(|bytes| decode(&bytes).text)
 }
 
 #[cfg(test)]

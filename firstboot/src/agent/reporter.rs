@@ -60,7 +60,10 @@ mod tests {
         let mut buffer = [0; 256];
         let count = syslog.recv(&mut buffer).unwrap();
         let text = String::from_utf8_lossy(&buffer[..count]).into_owned();
-        assert!(text.starts_with("<29>cias-agent[") && text.contains("]: refused: "), "{text}");
+        assert!(
+            text.starts_with("<29>cias-agent[") && text.contains("]: refused: "),
+            "{text}"
+        );
         assert!(!text.contains('\u{1b}'), "{text:?}");
     }
 }

@@ -40,31 +40,49 @@ const SERVE: Duration = Duration::from_secs(2);
 
 /// Starts the threads, which end with the process.
 pub fn start(root: &Sysroot, log: &Arc<Log>) {
-    each(root, log, PEERS, |root| peers::refresh(root, &journal::place(root)?.name).map(drop));
+    each(root, log, PEERS, |root| {
+        peers::refresh(root, &journal::place(root)?.name).map(drop)
+    });
     each(root, log, SNAPSHOT, |root| {
-        if members::is_writable(root) { Snapshot::take(root)?.keep(root) } else { Ok(()) }
+        if members::is_writable(root) {
+            Snapshot::take(root)?.keep(root)
+        } else {
+            Ok(())
+        }
     });
     each(root, log, PACKAGES, follow_package_changes);
     each(root, log, network::INTERVAL, network::maintain);
     start_for_gateway(root, log);
     // They act on the machine, whatever folder stands for its files.
     for watcher in Watcher::ALL.into_iter().filter(|_| root.is_machine()) {
-        let command =
-            Command::new("cias-firstboot").args(["watch", watcher.name()]).limit(Duration::from_hours(24));
-        each(root, log, watcher.interval(), move |_| Host::new(|_| ()).run(&command).map(drop));
+        let command = Command::new("cias-firstboot")
+            .args(["watch", watcher.name()])
+            .limit(Duration::from_hours(24));
+        each(root, log, watcher.interval(), move |_| {
+            Host::new(|_| ()).run(&command).map(drop)
+        });
     }
 }
 
 /// Starts `cias run` when a package mismatch has changed or ended. The agent repeats an unfinished run anyway.
 fn follow_package_changes(root: &Sysroot) -> Result<()> {
-    let is_done = Status::of(&journal::read(root)?.unwrap_or_default(), false).state == Overall::Done;
+    let is_done =
+        Status::of(&journal::read(root)?.unwrap_or_default(), false).state == Overall::Done;
     if !root.is_machine() || !is_done || !members::is_writable(root) {
         return Ok(());
     }
 
     let (host, log) = (Host::new(|_| ()), Log::silent());
-    let system = System { root: root.clone(), runner: &host, log: &log };
-    if ComparePackages::new(&journal::place(root)?).check(&system)?.todo.is_empty() {
+    let system = System {
+        root: root.clone(),
+        runner: &host,
+        log: &log,
+    };
+    if ComparePackages::new(&journal::place(root)?)
+        .check(&system)?
+        .todo
+        .is_empty()
+    {
         return Ok(());
     }
 
@@ -74,8 +92,15 @@ fn follow_package_changes(root: &Sysroot) -> Result<()> {
 
 /// In a site with a gateway each node keeps its newest backup, and answers it whenever it has the role address.
 fn start_for_gateway(root: &Sysroot, log: &Arc<Log>) {
-    let Some(site) = installed::load(root).ok().filter(|site| site.gateway.is_some()) else { return };
-    let copy = Command::new("cias-firstboot").arg("backup-gateway").limit(Duration::from_hours(24));
+    let Some(site) = installed::load(root)
+        .ok()
+        .filter(|site| site.gateway.is_some())
+    else {
+        return;
+    };
+    let copy = Command::new("cias-firstboot")
+        .arg("backup-gateway")
+        .limit(Duration::from_hours(24));
     each(root, log, GATEWAY, move |root| {
         if root.is_machine() && backup::is_behind(root) {
             Host::new(|_| ()).run(&copy).map(drop)
@@ -83,9 +108,15 @@ fn start_for_gateway(root: &Sysroot, log: &Arc<Log>) {
             Ok(())
         }
     });
-    if site.gateway.as_ref().is_some_and(|gateway| gateway.kind == Kind::Appliance) {
+    if site
+        .gateway
+        .as_ref()
+        .is_some_and(|gateway| gateway.kind == Kind::Appliance)
+    {
         let (vip, own) = (site.network.vip, log.clone());
-        each(root, log, SERVE, move |root| serve::run(root, vip, &own, &Cancel::default()));
+        each(root, log, SERVE, move |root| {
+            serve::run(root, vip, &own, &Cancel::default())
+        });
         each(root, log, GATEWAY, move |root| duties::enlist(root, &site));
     }
 }
@@ -104,7 +135,10 @@ fn each(
             std::thread::sleep(interval);
             if last_cluster::read(&root).is_some() && pause::check(&root).is_ok() {
                 let error = work(&root).err().map(|error| format!("warning: {error:#}"));
-                error.iter().filter(|_| error != last).for_each(|new| log.note(new));
+                error
+                    .iter()
+                    .filter(|_| error != last)
+                    .for_each(|new| log.note(new));
                 last = error;
             }
         }

@@ -70,7 +70,11 @@ impl Supervisor {
         };
         // Successful commands do not belong in the log four times a minute.
         let host = Host::new(|_| {});
-        let system = System { root: self.root.clone(), runner: &host, log: &self.log };
+        let system = System {
+            root: self.root.clone(),
+            runner: &host,
+            log: &self.log,
+        };
         let office = Office::of(&self.root, Some(role));
         let mut lost = steps::missing(&self.site, place, office, &system)?;
         if office == Office::Elected && members::is_writable(&self.root) {
@@ -82,10 +86,20 @@ impl Supervisor {
 
 /// The steps of this `office` that the last `cias run` did not have, because the node was not the Master then.
 fn left_out(site: &Site, state: &State, office: Office) -> Vec<String> {
-    let had = |name: &str| state.stages.iter().flat_map(|stage| &stage.steps).any(|step| step.name == name);
+    let had = |name: &str| {
+        state
+            .stages
+            .iter()
+            .flat_map(|stage| &stage.steps)
+            .any(|step| step.name == name)
+    };
     let as_node = provision::steps(site, state, Office::None);
-    let names = provision::steps(site, state, office).into_iter().map(|step| step.name().to_owned());
-    names.filter(|name| !had(name) && as_node.iter().all(|step| step.name() != name)).collect()
+    let names = provision::steps(site, state, office)
+        .into_iter()
+        .map(|step| step.name().to_owned());
+    names
+        .filter(|name| !had(name) && as_node.iter().all(|step| step.name() != name))
+        .collect()
 }
 
 /// Has `cias run` finished, apart from guests that do not start?
@@ -154,7 +168,10 @@ mod tests {
     fn what_is_gone_is_told_and_an_error_ends_nothing() {
         let looks = Mutex::new(vec![
             Ok(vec![]),
-            Ok(vec!["start mfsmetalogger".to_owned(), "mount MooseFS".to_owned()]),
+            Ok(vec![
+                "start mfsmetalogger".to_owned(),
+                "mount MooseFS".to_owned(),
+            ]),
             Err(anyhow::anyhow!("no disk can be listed")),
             Ok(vec!["mount MooseFS".to_owned()]),
         ]);
@@ -169,7 +186,10 @@ mod tests {
             })
         });
         let told: Vec<String> = seen.try_iter().collect();
-        assert_eq!(told, ["start mfsmetalogger; mount MooseFS", "mount MooseFS"]);
+        assert_eq!(
+            told,
+            ["start mfsmetalogger; mount MooseFS", "mount MooseFS"]
+        );
     }
 
     #[test]
@@ -177,7 +197,10 @@ mod tests {
         let tree = Tree::from_text("/proc/sys/kernel/random/boot_id = now\n/var/lib/cias/\n");
         let root = tree.root();
         let state = |boot: &str, progress, steps: &[(&str, Progress)]| {
-            let mut state = State { boot: Some(boot.to_owned()), ..State::default() };
+            let mut state = State {
+                boot: Some(boot.to_owned()),
+                ..State::default()
+            };
             state.stage_mut(journal::IDENTITY).progress = Progress::Done;
             let known = state.stage_mut(journal::PROVISION);
             known.progress = progress;
@@ -191,13 +214,43 @@ mod tests {
         };
         let (done, failed) = (Progress::Done, Progress::Failed);
         for (boot, progress, steps, wanted) in [
-            ("now", Progress::Waiting, [("mount MooseFS", done), (guests::LAST, failed)], true),
+            (
+                "now",
+                Progress::Waiting,
+                [("mount MooseFS", done), (guests::LAST, failed)],
+                true,
+            ),
             // In an earlier boot: the run that each boot does anyway comes first.
-            ("before", Progress::Waiting, [("mount MooseFS", done), (guests::LAST, failed)], false),
-            ("now", Progress::Working, [("mount MooseFS", done), (guests::LAST, Progress::Working)], false),
-            ("now", Progress::Waiting, [("mount MooseFS", failed), (guests::LAST, failed)], false),
-            ("now", Progress::Waiting, [("mount MooseFS", done), ("another step", failed)], false),
-            ("now", failed, [("mount MooseFS", done), (guests::LAST, failed)], false),
+            (
+                "before",
+                Progress::Waiting,
+                [("mount MooseFS", done), (guests::LAST, failed)],
+                false,
+            ),
+            (
+                "now",
+                Progress::Working,
+                [("mount MooseFS", done), (guests::LAST, Progress::Working)],
+                false,
+            ),
+            (
+                "now",
+                Progress::Waiting,
+                [("mount MooseFS", failed), (guests::LAST, failed)],
+                false,
+            ),
+            (
+                "now",
+                Progress::Waiting,
+                [("mount MooseFS", done), ("another step", failed)],
+                false,
+            ),
+            (
+                "now",
+                failed,
+                [("mount MooseFS", done), (guests::LAST, failed)],
+                false,
+            ),
         ] {
             let state = state(boot, progress, &steps);
             assert_eq!(waits_for_guests_alone(&root, &state), wanted, "{state:?}");
@@ -205,16 +258,27 @@ mod tests {
         }
         let waits = state("now", Progress::Waiting, &[(guests::LAST, failed)]);
         let at_work = journal::Journal::open(&root).unwrap();
-        assert!(!waits_for_guests_alone(&root, &waits), "it is tried just now");
+        assert!(
+            !waits_for_guests_alone(&root, &waits),
+            "it is tried just now"
+        );
         drop(at_work);
-        assert!(is_watched(&root, &state("before", done, &[(guests::LAST, done)])));
+        assert!(is_watched(
+            &root,
+            &state("before", done, &[(guests::LAST, done)])
+        ));
     }
 
     #[test]
     fn before_cias_run_is_done_nothing_counts_as_gone() {
         let tree = Tree::from_text("/etc/hostname = n\n");
         let (site, log) = (example_site(), Arc::new(Log::silent()));
-        let supervisor = Supervisor { root: tree.root(), site, log, time_scale: 1 };
+        let supervisor = Supervisor {
+            root: tree.root(),
+            site,
+            log,
+            time_scale: 1,
+        };
         assert_eq!(supervisor.look().unwrap(), [""; 0]);
     }
 }

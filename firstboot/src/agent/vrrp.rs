@@ -41,9 +41,13 @@ impl Ear {
         std::thread::spawn(move || {
             let mut noted = None;
             while ended.try_recv() == Err(TryRecvError::Empty) {
-                let error = listen(&own, &tell, &ended).err().map(|error| format!("{error:#}"));
+                let error = listen(&own, &tell, &ended)
+                    .err()
+                    .map(|error| format!("{error:#}"));
                 if let Some(error) = error.as_ref().filter(|_| error != noted) {
-                    log.note(&format!("does not hear other sites' VRRP messages now: {error}"));
+                    log.note(&format!(
+                        "does not hear other sites' VRRP messages now: {error}"
+                    ));
                 }
                 if error.is_some() {
                     // The port may exist by the next try.
@@ -52,7 +56,11 @@ impl Ear {
                 noted = error;
             }
         });
-        Ok(Self { heard, last: None, _end: end })
+        Ok(Self {
+            heard,
+            last: None,
+            _end: end,
+        })
     }
 
     /// Who else uses this site's number now, if anybody.
@@ -92,9 +100,13 @@ fn open() -> Result<OwnedFd> {
     let opening = || format!("opening a socket for VRRP messages on {BRIDGE}");
     let port = if_nametoindex(BRIDGE).with_context(opening)?;
     let protocol = std::num::NonZeroU32::new(PROTOCOL).map(Protocol::from_raw);
-    let socket =
-        rustix::net::socket_with(AddressFamily::INET, SocketType::RAW, SocketFlags::CLOEXEC, protocol)
-            .with_context(opening)?;
+    let socket = rustix::net::socket_with(
+        AddressFamily::INET,
+        SocketType::RAW,
+        SocketFlags::CLOEXEC,
+        protocol,
+    )
+    .with_context(opening)?;
     setsockopt(&socket, BindToDevice, &BRIDGE.into()).with_context(opening)?;
     set_ip_add_membership_with_ifindex(&socket, &GROUP, &std::net::Ipv4Addr::UNSPECIFIED, port)
         .with_context(opening)?;

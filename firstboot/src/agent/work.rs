@@ -127,7 +127,8 @@ impl<'a> Agent<'a> {
             ..RuntimeStatus::of_this_process()
         };
         let timing = Timing::default().hurried(time_scale);
-        let mut machine = ElectionState::new(me, timing, parts.draw, fastrand::u64(..), Duration::ZERO);
+        let mut machine =
+            ElectionState::new(me, timing, parts.draw, fastrand::u64(..), Duration::ZERO);
         if let Some(held) = parts.held {
             machine.set_offered(held);
         }
@@ -182,11 +183,18 @@ impl<'a> Agent<'a> {
     pub(super) fn work(&mut self, interrupt: &Interrupt) -> Result<()> {
         let mut wake = self.wake.try_clone().context("copying a socket")?;
         // If the socket is full, the loop has been woken already.
-        interrupt.stop().when_asked(move || drop(std::io::Write::write(&mut wake, b"x")));
+        interrupt
+            .stop()
+            .when_asked(move || drop(std::io::Write::write(&mut wake, b"x")));
         let rank = self.machine.rank();
-        self.reporter.say(&format!("begins as {} with priority {}", rank.phase.name(), rank.priority));
+        self.reporter.say(&format!(
+            "begins as {} with priority {}",
+            rank.phase.name(),
+            rank.priority
+        ));
         if let Some(stopped) = self.memory.stopped.clone() {
-            self.reporter.say(&format!("does nothing: {}", stopped.reason));
+            self.reporter
+                .say(&format!("does nothing: {}", stopped.reason));
             self.step_back(stopped.is_retired)?;
         } else if rank.phase == Phase::Offered {
             self.begin()?;
@@ -198,11 +206,15 @@ impl<'a> Agent<'a> {
         }
         while !interrupt.stop().asked() {
             if let Some(change) = self.change() {
-                self.reporter.say(&format!("ends, because {change}: init starts the new one"));
+                self.reporter
+                    .say(&format!("ends, because {change}: init starts the new one"));
                 return Ok(());
             }
             let now = self.clock.elapsed();
-            if self.looked.is_none_or(|looked| now >= looked + LOOK / self.time_scale) {
+            if self
+                .looked
+                .is_none_or(|looked| now >= looked + LOOK / self.time_scale)
+            {
                 self.looked = Some(now);
                 self.look(now)?;
             }
@@ -223,16 +235,29 @@ impl<'a> Agent<'a> {
 
     /// Why the agent must be restarted, if it must. A running job may finish first.
     fn change(&mut self) -> Option<&'static str> {
-        let is_due = self.looked.is_none_or(|looked| self.clock.elapsed() >= looked + LOOK / self.time_scale);
-        if is_due && self.job.is_none() { self.origin.change(self.root) } else { None }
+        let is_due = self
+            .looked
+            .is_none_or(|looked| self.clock.elapsed() >= looked + LOOK / self.time_scale);
+        if is_due && self.job.is_none() {
+            self.origin.change(self.root)
+        } else {
+            None
+        }
     }
 
     /// The periodic check: ports, carrier, due retries, lost services, and whether anybody may found.
     fn look(&mut self, now: Duration) -> Result<()> {
         self.choose_port()?;
-        let carrier = self.link.as_ref().is_some_and(|link| port::has_carrier(self.root, link.name()));
+        let carrier = self
+            .link
+            .as_ref()
+            .is_some_and(|link| port::has_carrier(self.root, link.name()));
         if carrier != self.shown.carrier {
-            self.reporter.say(if carrier { "the link is there" } else { "the link is gone" });
+            self.reporter.say(if carrier {
+                "the link is there"
+            } else {
+                "the link is gone"
+            });
         }
         self.shown.carrier = carrier;
         self.machine.set_carrier(carrier, now);
@@ -248,7 +273,11 @@ impl<'a> Agent<'a> {
         self.resolve()?;
         // This check can write to the ledger and start services, which a stopped machine must not do.
         let may_stand = self.memory.stopped.is_none();
-        if may_stand && self.stood.is_none_or(|stood| now >= stood + serve::STAND / self.time_scale) {
+        if may_stand
+            && self
+                .stood
+                .is_none_or(|stood| now >= stood + serve::STAND / self.time_scale)
+        {
             self.stood = Some(now);
             self.desk.look();
         }
@@ -267,7 +296,11 @@ impl<'a> Agent<'a> {
                 self.obstacles.join("; ")
             ));
         }
-        self.shown.hopeless = if hopeless { self.obstacles.clone() } else { Vec::new() };
+        self.shown.hopeless = if hopeless {
+            self.obstacles.clone()
+        } else {
+            Vec::new()
+        };
         self.publish(true);
         Ok(())
     }
@@ -287,7 +320,10 @@ impl<'a> Agent<'a> {
                 Some(reason)
             }
         };
-        if let Some(reason) = silent.as_ref().filter(|reason| Some(*reason) != self.shown.silent.as_ref()) {
+        if let Some(reason) = silent
+            .as_ref()
+            .filter(|reason| Some(*reason) != self.shown.silent.as_ref())
+        {
             self.reporter.say(&format!("waits: {reason}"));
         }
         self.shown.silent = silent;
@@ -298,11 +334,20 @@ impl<'a> Agent<'a> {
     /// Waits for a frame, the next due time or another wake-up.
     fn wait(&mut self, now: Duration) -> Result<()> {
         let look = self.looked.unwrap_or(now) + LOOK / self.time_scale;
-        let left = self.machine.due().min(look).saturating_sub(self.clock.elapsed());
+        let left = self
+            .machine
+            .due()
+            .min(look)
+            .saturating_sub(self.clock.elapsed());
         // Rounded up, so that a rest of less than a millisecond does not become a busy loop.
-        let timeout = PollTimeout::try_from(left.as_millis().saturating_add(1)).unwrap_or(PollTimeout::MAX);
+        let timeout =
+            PollTimeout::try_from(left.as_millis().saturating_add(1)).unwrap_or(PollTimeout::MAX);
         let mut polled = vec![PollFd::new(self.woken.as_fd(), PollFlags::POLLIN)];
-        polled.extend(self.link.as_ref().map(|link| PollFd::new(link.as_fd(), PollFlags::POLLIN)));
+        polled.extend(
+            self.link
+                .as_ref()
+                .map(|link| PollFd::new(link.as_fd(), PollFlags::POLLIN)),
+        );
         match poll(&mut polled, timeout) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => return Err(error).context("waiting for frames"),
@@ -313,7 +358,9 @@ impl<'a> Agent<'a> {
 
     fn hear(&mut self) -> Result<()> {
         for _ in 0..AT_ONCE {
-            let Some(link) = &self.link else { return Ok(()) };
+            let Some(link) = &self.link else {
+                return Ok(());
+            };
             let now = self.clock.elapsed();
             match link.receive()? {
                 Received::Nothing => return Ok(()),
@@ -337,7 +384,8 @@ impl<'a> Agent<'a> {
     /// Drops the link; the next periodic check opens another one.
     fn lose(&mut self) {
         if let Some(link) = self.link.take() {
-            self.reporter.say(&format!("{} went away or down", link.name()));
+            self.reporter
+                .say(&format!("{} went away or down", link.name()));
         }
     }
 
@@ -362,7 +410,9 @@ impl<'a> Agent<'a> {
     }
 
     fn send(&mut self, frame: &Frame) -> Result<()> {
-        let Some(link) = &self.link else { return Ok(()) };
+        let Some(link) = &self.link else {
+            return Ok(());
+        };
         if link.send(&self.codec.encode(frame)?)? == Sent::Lost {
             self.lose();
         }
@@ -374,14 +424,21 @@ impl<'a> Agent<'a> {
         let now = self.clock.elapsed();
         let (rank, heard) = (self.machine.rank(), self.machine.counters());
         rank.phase.name().clone_into(&mut self.shown.phase);
-        let role = match (self.memory.offer.is_some(), self.memory.elected || self.is_pinned) {
+        let role = match (
+            self.memory.offer.is_some(),
+            self.memory.elected || self.is_pinned,
+        ) {
             (true, _) => "node",
             (_, true) => "founder",
             _ => "waiting",
         };
         role.clone_into(&mut self.shown.role);
         self.shown.heard = self.machine.heard();
-        self.shown.stopped = self.memory.stopped.as_ref().map(|stopped| stopped.reason.clone());
+        self.shown.stopped = self
+            .memory
+            .stopped
+            .as_ref()
+            .map(|stopped| stopped.reason.clone());
         self.shown.leader = self.machine.leader(now).map(|leader| Leader {
             id: leader.id.to_string(),
             priority: leader.priority,
@@ -389,7 +446,12 @@ impl<'a> Agent<'a> {
         });
         if counters {
             let (stale, own, twins) = (heard.stale, heard.own, heard.twins);
-            self.shown.dropped = Counts { stale, own, twins, ..self.counts };
+            self.shown.dropped = Counts {
+                stale,
+                own,
+                twins,
+                ..self.counts
+            };
         }
         if self.shown != self.written {
             if let Err(error) = self.shown.write(self.root) {

@@ -33,8 +33,15 @@ const TELL_EACH: u64 = 250;
 pub fn dispatch(cli: Cli) -> Result<()> {
     let root = Sysroot::new(cli.root);
     match cli.command {
-        Command::Run(options) => run::run(&run::Request { root, stage: options.stage, again: options.again }),
-        Command::Agent(options) => agent::run(&agent::Request { root, time_scale: options.hurry }),
+        Command::Run(options) => run::run(&run::Request {
+            root,
+            stage: options.stage,
+            again: options.again,
+        }),
+        Command::Agent(options) => agent::run(&agent::Request {
+            root,
+            time_scale: options.hurry,
+        }),
         Command::Plan(output) => {
             let planned = plan::plan(&root)?;
             print(output.json, &planned, || plan::show(&planned))
@@ -46,7 +53,11 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::Facts(output) => {
             let log = Log::silent();
             let host = Host::new(|line| log.note(line));
-            let system = System { root: root.clone(), runner: &host, log: &log };
+            let system = System {
+                root: root.clone(),
+                runner: &host,
+                log: &log,
+            };
             let survey = Survey::gather(&system, &Source::machine(&host).below(&root))?;
             print(output.json, &survey, || survey.report.show())
         }
@@ -55,12 +66,20 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::Gateway(what) => cli::gateway::dispatch(&root, what),
         Command::Guard => process::run(&root),
         Command::Steward => steward::run(&root),
-        Command::Witness(cli::Witness { key: Some(key), listen, .. }) => witness::run(&key, listen),
+        Command::Witness(cli::Witness {
+            key: Some(key),
+            listen,
+            ..
+        }) => witness::run(&key, listen),
         Command::Witness(_) => tell(&witness::key(&root)?),
-        Command::Promote(given) if given.alone => tell(&switch::go_on_alone(&root, std::io::stdin().lock())?),
+        Command::Promote(given) if given.alone => {
+            tell(&switch::go_on_alone(&root, std::io::stdin().lock())?)
+        }
         Command::Promote(_) => transitions::moved(&root, Moved::Here),
         Command::Demote => transitions::moved(&root, Moved::Away),
-        Command::BackupGateway(given) => tell(&backup::run(&root, Duration::from_mins(given.wait))?),
+        Command::BackupGateway(given) => {
+            tell(&backup::run(&root, Duration::from_mins(given.wait))?)
+        }
         Command::ExportVms => tell(&inventory::export::run(&root, role::is_master)?),
         Command::Switch(given) => tell(&switch::switch(&root, given.node.as_deref(), given.force)?),
         Command::Dead(given) => tell(&dead::run(&root, &given.node, std::io::stdin().lock())?),
@@ -83,7 +102,10 @@ pub fn dispatch(cli: Cli) -> Result<()> {
             keep_file: given.keep_file,
         }),
         Command::Support(given) => {
-            let written = diagnostics::support(&diagnostics::Request { root, out: given.out })?;
+            let written = diagnostics::support(&diagnostics::Request {
+                root,
+                out: given.out,
+            })?;
             print(given.json, &written, || diagnostics::show(&written))
         }
         Command::Simulate(given) => simulate(&given),
@@ -100,7 +122,11 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         }
         Command::Postinstall(given) => {
             let defaults = postinstall::Options::default();
-            let options = postinstall::Options { target: given.target, region: given.region, ..defaults };
+            let options = postinstall::Options {
+                target: given.target,
+                region: given.region,
+                ..defaults
+            };
             postinstall::postinstall(&options, &Host::new(|said| eprintln!("{}", line(said))))
         }
     }
@@ -108,9 +134,10 @@ pub fn dispatch(cli: Cli) -> Result<()> {
 
 fn enrol(root: &Sysroot, what: cli::Enrol) -> Result<()> {
     match what {
-        cli::Enrol::Serve(given) => {
-            serve::serve(&serve::Request { root: root.clone(), time_scale: given.hurry })
-        }
+        cli::Enrol::Serve(given) => serve::serve(&serve::Request {
+            root: root.clone(),
+            time_scale: given.hurry,
+        }),
         cli::Enrol::List(output) => {
             let list = manage::list(root)?;
             print(output.json, &list, || list.to_string())
@@ -134,26 +161,56 @@ fn simulate(given: &cli::Simulate) -> Result<()> {
     if let Some(cli::SimulatePart::Guard(given)) = &given.part {
         return simulate_guard(given);
     }
-    let cli::Simulate { runs, seed, nodes, small, defect, .. } = *given;
-    let request = Request { runs, seed, nodes, small, defect };
+    let cli::Simulate {
+        runs,
+        seed,
+        nodes,
+        small,
+        defect,
+        ..
+    } = *given;
+    let request = Request {
+        runs,
+        seed,
+        nodes,
+        small,
+        defect,
+    };
     if given.events {
         tell_events(&simulate::trace(&request).events);
     }
     let report = simulate::simulate(&request, |done| tell_progress(done, runs))?;
     print(given.json, &report, || report.show())?;
-    let broken = report.counter_example.as_ref().map(|found| (found.seed, found.broken.as_str()));
+    let broken = report
+        .counter_example
+        .as_ref()
+        .map(|found| (found.seed, found.broken.as_str()));
     broken.map_or(Ok(()), |(seed, what)| Err(broke(seed, what)))
 }
 
 fn simulate_guard(given: &cli::SimulateGuard) -> Result<()> {
-    let cli::SimulateGuard { runs, seed, nodes, defect, .. } = *given;
-    let request = guard::Request { runs, seed, nodes, defect };
+    let cli::SimulateGuard {
+        runs,
+        seed,
+        nodes,
+        defect,
+        ..
+    } = *given;
+    let request = guard::Request {
+        runs,
+        seed,
+        nodes,
+        defect,
+    };
     if given.events {
         tell_events(&guard::trace(&request));
     }
     let report = guard::simulate(&request, |done| tell_progress(done, runs))?;
     print(given.json, &report, || report.show())?;
-    let broken = report.counter_example.as_ref().map(|found| (found.seed, found.broken.as_str()));
+    let broken = report
+        .counter_example
+        .as_ref()
+        .map(|found| (found.seed, found.broken.as_str()));
     broken.map_or(Ok(()), |(seed, what)| Err(broke(seed, what)))
 }
 
@@ -176,10 +233,15 @@ fn broke(seed: u64, what: &str) -> anyhow::Error {
 /// Data goes to standard output.
 pub(super) fn print(json: bool, value: &impl Serialize, text: impl Fn() -> String) -> Result<()> {
     let text = || lines(&text());
-    let text =
-        if json { serde_json::to_string_pretty(value).context("writing JSON")? + "\n" } else { text() };
+    let text = if json {
+        serde_json::to_string_pretty(value).context("writing JSON")? + "\n"
+    } else {
+        text()
+    };
     if json {
         outcome::has_answered();
     }
-    std::io::stdout().write_all(text.as_bytes()).context("writing to standard output")
+    std::io::stdout()
+        .write_all(text.as_bytes())
+        .context("writing to standard output")
 }

@@ -24,7 +24,9 @@ use crate::site::{Interface, values};
 /// The end of the help of a command that only reads.
 fn reads(examples: &[&str]) -> String {
     let examples = examples.join("\n  ");
-    format!("Exit codes: 0 done; 1 failed; 3 the file is missing or has findings.\n\nExamples:\n  {examples}")
+    format!(
+        "Exit codes: 0 done; 1 failed; 3 the file is missing or has findings.\n\nExamples:\n  {examples}"
+    )
 }
 
 /// The end of the help of a command that makes a version.
@@ -231,19 +233,22 @@ pub struct Editing {
 impl Editing {
     /// Changes `row`; `named` are the keys that have options of their own.
     fn run(self, system: &System, row: &Row, named: &[(&str, Option<String>)]) -> Result<()> {
-        let named =
-            named.iter().filter_map(|(key, text)| Some(((*key).to_owned(), Some(text.as_ref()?.into()))));
-        let settings: Vec<Setting> =
-            named.chain(self.set).chain(self.unset.into_iter().map(|key| (key, None))).collect();
+        let named = named
+            .iter()
+            .filter_map(|(key, text)| Some(((*key).to_owned(), Some(text.as_ref()?.into()))));
+        let settings: Vec<Setting> = named
+            .chain(self.set)
+            .chain(self.unset.into_iter().map(|key| (key, None)))
+            .collect();
         let verb = match (self.action, settings.is_empty()) {
             (Action::Set, true) => {
-                return Err(
-                    Class::Usage.error("found nothing to set, wanted an option such as --set KEY=VALUE")
-                );
+                return Err(Class::Usage
+                    .error("found nothing to set, wanted an option such as --set KEY=VALUE"));
             }
             (Action::Remove, false) => {
-                return Err(Class::Usage
-                    .error("found keys beside remove, wanted none: set with --unset deletes a key"));
+                return Err(Class::Usage.error(
+                    "found keys beside remove, wanted none: set with --unset deletes a key",
+                ));
             }
             (Action::Add, _) => "add",
             (Action::Set, _) => "set",
@@ -263,14 +268,22 @@ impl Editing {
 /// The arguments that the name of one of the gateway's scripts stands for.
 pub fn words(name: &OsStr) -> Option<Vec<OsString>> {
     let name = script::NAMES.iter().find(|known| name == **known)?;
-    Some(["cias", "gateway", "script", name, "--"].map(OsString::from).into())
+    Some(
+        ["cias", "gateway", "script", name, "--"]
+            .map(OsString::from)
+            .into(),
+    )
 }
 
 /// Does what the command line says.
 pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
     // Only the gateway runs programs for these commands, and it is no wheezy.
     let (log, host) = (Log::stderr(), Host::unchecked(|_| ()));
-    let system = &System { root: root.clone(), runner: &host, log: &log };
+    let system = &System {
+        root: root.clone(),
+        runner: &host,
+        log: &log,
+    };
     if let Gateway::Apply(_)
     | Gateway::Versions(_)
     | Gateway::Show { .. }
@@ -287,9 +300,14 @@ pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
         Gateway::Render { out, reading } => {
             let rendered = Rendered::of(&reading.load(root)?.router)?;
             rendered.write(&out)?;
-            let files: Vec<String> =
-                rendered.0.keys().map(|name| out.join(name).display().to_string()).collect();
-            print(reading.output.json, &json!({"files": files}), || files.join("\n") + "\n")
+            let files: Vec<String> = rendered
+                .0
+                .keys()
+                .map(|name| out.join(name).display().to_string())
+                .collect();
+            print(reading.output.json, &json!({"files": files}), || {
+                files.join("\n") + "\n"
+            })
         }
         Gateway::Table(reading) => {
             let router = reading.load(root)?.router;
@@ -298,42 +316,82 @@ pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
         }
         Gateway::Hosts { inside, reading } => {
             let router = reading.load(root)?.router;
-            let hosts = if inside { names::inside(&router) } else { names::outside(&router) };
-            print(reading.output.json, &json!({"hosts": hosts}), || names::show(&hosts))
+            let hosts = if inside {
+                names::inside(&router)
+            } else {
+                names::outside(&router)
+            };
+            print(reading.output.json, &json!({"hosts": hosts}), || {
+                names::show(&hosts)
+            })
         }
-        Gateway::Apply(reading) => tell(reading.output.json, change::apply(system, &reading.path(root))?),
-        Gateway::Vm { editing, vmid, domain, mac, direct } => {
-            editing.run(system, &Row::guest(&vmid)?, &[("domain", domain), ("mac", mac), ("direct", direct)])
-        }
-        Gateway::Nas { editing, name, ip, domain } => {
-            editing.run(system, &Row::nas(&name)?, &[("ip", ip), ("domain", domain)])
-        }
-        Gateway::Redirect { editing, domain, url } => {
-            editing.run(system, &Row::redirect(&domain)?, &[("url", url)])
-        }
-        Gateway::Dns { editing, domain, ip } => editing.run(system, &Row::record(&domain)?, &[("ip", ip)]),
+        Gateway::Apply(reading) => tell(
+            reading.output.json,
+            change::apply(system, &reading.path(root))?,
+        ),
+        Gateway::Vm {
+            editing,
+            vmid,
+            domain,
+            mac,
+            direct,
+        } => editing.run(
+            system,
+            &Row::guest(&vmid)?,
+            &[("domain", domain), ("mac", mac), ("direct", direct)],
+        ),
+        Gateway::Nas {
+            editing,
+            name,
+            ip,
+            domain,
+        } => editing.run(system, &Row::nas(&name)?, &[("ip", ip), ("domain", domain)]),
+        Gateway::Redirect {
+            editing,
+            domain,
+            url,
+        } => editing.run(system, &Row::redirect(&domain)?, &[("url", url)]),
+        Gateway::Dns {
+            editing,
+            domain,
+            ip,
+        } => editing.run(system, &Row::record(&domain)?, &[("ip", ip)]),
         Gateway::Versions(output) => {
             let all = store::versions(root)?;
             let listed: Vec<_> = all
                 .iter()
                 .map(|one| json!({"version": one.number, "time": one.time, "note": one.note}))
                 .collect();
-            let line = |one: &store::Version| format!("{:>4}  {}  {}\n", one.number, one.time, one.note);
-            print(output.json, &json!({"versions": listed}), || all.iter().map(line).collect())
+            let line =
+                |one: &store::Version| format!("{:>4}  {}  {}\n", one.number, one.time, one.note);
+            print(output.json, &json!({"versions": listed}), || {
+                all.iter().map(line).collect()
+            })
         }
         // Not filtered as other output is: it must stay the file that it is.
-        Gateway::Show { version } => {
-            Ok(std::io::Write::write_all(&mut std::io::stdout(), copy::shown(root, version)?.as_bytes())?)
+        Gateway::Show { version } => Ok(std::io::Write::write_all(
+            &mut std::io::stdout(),
+            copy::shown(root, version)?.as_bytes(),
+        )?),
+        Gateway::Rollback { version, output } => {
+            tell(output.json, change::rollback(system, version)?)
         }
-        Gateway::Rollback { version, output } => tell(output.json, change::rollback(system, version)?),
         Gateway::Status(output) => {
             let status = change::Status::read(root)?;
             print(output.json, &status, || status.to_string())
         }
-        Gateway::Run { lan, master } => appliance::service::run(system, lan.unwrap_or(load::LAN), master),
+        Gateway::Run { lan, master } => {
+            appliance::service::run(system, lan.unwrap_or(load::LAN), master)
+        }
         Gateway::Adopt => {
             let version = appliance::adopt(system, std::io::stdin().lock())?;
-            tell(false, change::Done { version: Some(version), changed: true })
+            tell(
+                false,
+                change::Done {
+                    version: Some(version),
+                    changed: true,
+                },
+            )
         }
         Gateway::Script { name, args } => {
             let (code, line) = script::run(system, &name, &args, std::io::stdin().lock());
@@ -350,7 +408,11 @@ fn check(system: &System, reading: &Reading) -> Result<()> {
     let Loaded { router, warnings } = match load::examine(&file, &load::text(&path)?) {
         Ok(loaded) => loaded,
         Err(findings) => {
-            print(json, &json!({"ok": false, "findings": findings}), String::new)?;
+            print(
+                json,
+                &json!({"ok": false, "findings": findings}),
+                String::new,
+            )?;
             return Err(load::refusal(&file, &findings));
         }
     };

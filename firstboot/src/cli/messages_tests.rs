@@ -23,8 +23,12 @@ const ELSEWHERE: [&str; 2] = ["cias-builder", "openssl"];
 
 /// Why the command in `quoted`, which stands between these two texts, cannot be run as it is.
 fn fault(before: &str, quoted: &str, after: &str) -> Option<String> {
-    let words = quoted.split_whitespace().filter(|word| !["\\", "//!", "///", "//"].contains(word));
-    let words: Vec<&str> = words.map(|word| if word.contains('{') { "x" } else { word }).collect();
+    let words = quoted
+        .split_whitespace()
+        .filter(|word| !["\\", "//!", "///", "//"].contains(word));
+    let words: Vec<&str> = words
+        .map(|word| if word.contains('{') { "x" } else { word })
+        .collect();
     match words[..] {
         ["cias" | "cias-firstboot", _, ..] => {
             let error = Cli::command().try_get_matches_from(&words).err()?;
@@ -52,9 +56,9 @@ fn fault(before: &str, quoted: &str, after: &str) -> Option<String> {
 /// All faults of a text with commands between backquotes.
 fn faults(text: &str) -> Vec<String> {
     let parts: Vec<&str> = text.split('`').collect();
-    let found = parts
-        .windows(3)
-        .filter_map(|part| fault(part[0], part[1], part[2]).map(|fault| format!("`{}`: {fault}", part[1])));
+    let found = parts.windows(3).filter_map(|part| {
+        fault(part[0], part[1], part[2]).map(|fault| format!("`{}`: {fault}", part[1]))
+    });
     found.collect()
 }
 
@@ -63,7 +67,10 @@ fn a_command_that_is_not_there_is_seen() {
     for (text, wanted) in [
         ("see `cias status`, or `cias enrol approve {name}`", ""),
         ("`cias run --stage identity --again` and `cias enrol`", ""),
-        ("run `cias repair` on the Master", "unrecognized subcommand 'repair'"),
+        (
+            "run `cias repair` on the Master",
+            "unrecognized subcommand 'repair'",
+        ),
         ("`cias run --now`", "unexpected argument '--now'"),
         ("`service pve-cluster status` tells why", ""),
         ("`service keepalived status` tells why", "knows no status"),
@@ -73,7 +80,10 @@ fn a_command_that_is_not_there_is_seen() {
         ("run `cias-builder check site.toml` again", "is on no node"),
     ] {
         let found = faults(text).join(" ");
-        assert!(found.contains(wanted) && found.is_empty() == wanted.is_empty(), "{text}: {found}");
+        assert!(
+            found.contains(wanted) && found.is_empty() == wanted.is_empty(),
+            "{text}: {found}"
+        );
     }
 }
 
@@ -88,9 +98,13 @@ fn messages_name_just_what_is_there() {
         .filter(is_shipped)
         .flat_map(|path| {
             let text = shipped(&path);
-            let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+            let lines = text
+                .lines()
+                .filter(|line| !line.trim_start().starts_with("//"));
             let text: Vec<&str> = lines.collect();
-            faults(&text.join("\n")).into_iter().map(move |fault| format!("{}: {fault}", path.display()))
+            faults(&text.join("\n"))
+                .into_iter()
+                .map(move |fault| format!("{}: {fault}", path.display()))
         })
         .collect();
     assert!(all.is_empty(), "{}", all.join("\n"));

@@ -33,7 +33,13 @@ pub use simulate::{Simulate, SimulateGuard, SimulatePart};
 #[command(name = "cias", version, max_term_width = 80, after_help = EXIT_CODES)]
 pub struct Cli {
     /// Folder that stands for / (for tests; commands still run on this machine)
-    #[arg(long, global = true, hide = true, default_value = "/", value_name = "DIR")]
+    #[arg(
+        long,
+        global = true,
+        hide = true,
+        default_value = "/",
+        value_name = "DIR"
+    )]
     pub root: PathBuf,
     /// What to do.
     #[command(subcommand)]
@@ -387,7 +393,11 @@ pub fn arguments(typed: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let words = Path::new(&name)
         .file_name()
         .and_then(|name| names::words(name, rest.peek()).or_else(|| gateway::words(name)));
-    words.unwrap_or_else(|| vec![name]).into_iter().chain(rest).collect()
+    words
+        .unwrap_or_else(|| vec![name])
+        .into_iter()
+        .chain(rest)
+        .collect()
 }
 
 #[cfg(test)]

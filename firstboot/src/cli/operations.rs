@@ -13,8 +13,8 @@ use crate::diagnostics::doctor;
 use crate::host::system::Sysroot;
 use crate::operations::watch::{self, Watcher};
 use crate::operations::{
-    Manner, Member, Outcome, apply, chunkserver_auth, leave, maintenance, order, rebuild, remove, revert,
-    rotate, site_maintenance, upgrade,
+    Manner, Member, Outcome, apply, chunkserver_auth, leave, maintenance, order, rebuild, remove,
+    revert, rotate, site_maintenance, upgrade,
 };
 use crate::site::values;
 
@@ -248,46 +248,66 @@ pub(super) fn dispatch(root: &Sysroot, operation: Operation) -> Result<()> {
         print(output.json, &outcome, || outcome.lines().join("\n") + "\n")
     };
     match operation {
-        Operation::Doctor { fix, patient, output } => {
+        Operation::Doctor {
+            fix,
+            patient,
+            output,
+        } => {
             let report = doctor::run(root, fix, patient)?;
             print(output.json, &report, || report.show()).and_then(|()| report.judge())
         }
-        Operation::Maintenance { state, node, site, force, output } => {
-            run("maintenance", output, &|member| match (state, site) {
-                (State::On, false) => maintenance::on(member, node.as_deref(), force),
-                (State::Off, false) => maintenance::off(member, node.as_deref()),
-                (State::On, true) => site_maintenance::on(member),
-                (State::Off, true) => site_maintenance::off(member),
-            })
-        }
-        Operation::Leave { mail, stay, how } => {
-            run("leave", how.output, &|member| leave::run(member, mail.clone(), stay, how.manner()))
-        }
-        Operation::Remove { node, how } => {
-            run("remove", how.output, &|member| remove::run(member, &node, how.manner()))
-        }
+        Operation::Maintenance {
+            state,
+            node,
+            site,
+            force,
+            output,
+        } => run("maintenance", output, &|member| match (state, site) {
+            (State::On, false) => maintenance::on(member, node.as_deref(), force),
+            (State::Off, false) => maintenance::off(member, node.as_deref()),
+            (State::On, true) => site_maintenance::on(member),
+            (State::Off, true) => site_maintenance::off(member),
+        }),
+        Operation::Leave { mail, stay, how } => run("leave", how.output, &|member| {
+            leave::run(member, mail.clone(), stay, how.manner())
+        }),
+        Operation::Remove { node, how } => run("remove", how.output, &|member| {
+            remove::run(member, &node, how.manner())
+        }),
         Operation::Revert { copy: None, how } => run("revert", how.output, &revert::list),
-        Operation::Revert { copy: Some(copy), how } => {
-            run("revert", how.output, &|member| revert::run(member, &copy, how.manner()))
-        }
-        Operation::Rebuild { without, how } => {
-            run("rebuild", how.output, &|member| rebuild::run(member, &without, how.manner()))
-        }
-        Operation::Watch { watcher, dry_run, later, output } => run("watch", output, &|member| {
+        Operation::Revert {
+            copy: Some(copy),
+            how,
+        } => run("revert", how.output, &|member| {
+            revert::run(member, &copy, how.manner())
+        }),
+        Operation::Rebuild { without, how } => run("rebuild", how.output, &|member| {
+            rebuild::run(member, &without, how.manner())
+        }),
+        Operation::Watch {
+            watcher,
+            dry_run,
+            later,
+            output,
+        } => run("watch", output, &|member| {
             watch::run(member, watcher, Duration::from_mins(later.into()), dry_run)
         }),
         Operation::Site(SiteFile::Apply { file, how }) => {
-            run("site apply", how.output, &|member| apply::run(member, &file, how.manner()))
+            run("site apply", how.output, &|member| {
+                apply::run(member, &file, how.manner())
+            })
         }
         Operation::Rotate { out, how } => run("rotate", how.output, &|member| {
             rotate::run(member, &std::path::absolute(&out)?, how.manner())
         }),
-        Operation::ChunkserverAuth { state, how } => run("chunkserver-auth", how.output, &|member| {
-            chunkserver_auth::run(member, matches!(state, State::On), how.manner())
-        }),
-        Operation::Upgrade { package, how, .. } => {
-            run("upgrade", how.output, &|member| upgrade::run(member, package.as_deref(), how.manner()))
+        Operation::ChunkserverAuth { state, how } => {
+            run("chunkserver-auth", how.output, &|member| {
+                chunkserver_auth::run(member, matches!(state, State::On), how.manner())
+            })
         }
+        Operation::Upgrade { package, how, .. } => run("upgrade", how.output, &|member| {
+            upgrade::run(member, package.as_deref(), how.manner())
+        }),
         Operation::Obey => order::obey(root),
         Operation::Consult => doctor::consult(root),
         Operation::AwaitVerdict => anew::await_verdict(root),

@@ -12,7 +12,10 @@ fn the_command_line_is_sound() {
 fn the_plans_names_are_sub_commands_and_setup_takes_a_site_file() {
     let read = |words: &[&str]| -> Vec<String> {
         let typed = words.iter().map(OsString::from);
-        arguments(typed).into_iter().map(|word| word.into_string().unwrap()).collect()
+        arguments(typed)
+            .into_iter()
+            .map(|word| word.into_string().unwrap())
+            .collect()
     };
     for (typed, wanted) in [
         (
@@ -20,10 +23,22 @@ fn the_plans_names_are_sub_commands_and_setup_takes_a_site_file() {
             &["cias", "setup", "--site", "s.toml", "--yes"][..],
         ),
         (&["dlll_cias-setup.sh"], &["cias", "setup"]),
-        (&["dlll_cias-setup.sh", "--yes"], &["cias", "setup", "--yes"]),
-        (&["/mnt/mfs/cias/keepalived_to_master.sh"], &["cias", "promote"]),
-        (&["/data/cias/dlll_cias-switch_to_master.sh"], &["cias", "switch"]),
-        (&["/data/cias/dlll_cias-swtich_to_master.sh", "--help"], &["cias", "switch", "--help"]),
+        (
+            &["dlll_cias-setup.sh", "--yes"],
+            &["cias", "setup", "--yes"],
+        ),
+        (
+            &["/mnt/mfs/cias/keepalived_to_master.sh"],
+            &["cias", "promote"],
+        ),
+        (
+            &["/data/cias/dlll_cias-switch_to_master.sh"],
+            &["cias", "switch"],
+        ),
+        (
+            &["/data/cias/dlll_cias-swtich_to_master.sh", "--help"],
+            &["cias", "switch", "--help"],
+        ),
         (&["/usr/sbin/cias", "status"], &["/usr/sbin/cias", "status"]),
     ] {
         assert_eq!(read(typed), wanted);
@@ -34,8 +49,13 @@ fn the_plans_names_are_sub_commands_and_setup_takes_a_site_file() {
 fn help_fits_80_columns() {
     let mut root = Cli::command();
     root.build();
-    let nested = root.get_subcommands().flat_map(clap::Command::get_subcommands);
-    for command in std::iter::once(&root).chain(root.get_subcommands()).chain(nested) {
+    let nested = root
+        .get_subcommands()
+        .flat_map(clap::Command::get_subcommands);
+    for command in std::iter::once(&root)
+        .chain(root.get_subcommands())
+        .chain(nested)
+    {
         let help = command.clone().render_long_help().to_string();
         for line in help.lines() {
             assert!(line.chars().count() <= 80, "{}: {line}", command.get_name());

@@ -73,19 +73,35 @@ fn claims(packet: &[u8], address: Ipv4Addr) -> Option<Mac> {
 ///
 /// A switch port may pass nothing at first, and then silence proves nothing. If `surely`, silence counts only
 /// once another machine's packet came through the port, or once the port must be open.
-pub fn find(system: &System, name: &str, address: Ipv4Addr, surely: bool) -> Result<Option<String>> {
-    let Some(link) = Link::of_type(name, ETHERTYPE)? else { return Ok(None) };
+pub fn find(
+    system: &System,
+    name: &str,
+    address: Ipv4Addr,
+    surely: bool,
+) -> Result<Option<String>> {
+    let Some(link) = Link::of_type(name, ETHERTYPE)? else {
+        return Ok(None);
+    };
     let own = own_addresses()?;
     let site = installed::load(&system.root).ok();
     // An answer of any of these proves that the port passes packets.
     let others: Vec<Ipv4Addr> = site
         .as_ref()
-        .map_or(Vec::new(), |site| vec![site.network.gateway, site.network.vip, site.network.founder])
+        .map_or(Vec::new(), |site| {
+            vec![site.network.gateway, site.network.vip, site.network.founder]
+        })
         .into_iter()
         .filter(|other| *other != address)
         .collect();
-    let opens = if surely { port_delay::until(&system.root) } else { Duration::ZERO };
-    let mut port = Port { is_open: false, questions: QUESTIONS };
+    let opens = if surely {
+        port_delay::until(&system.root)
+    } else {
+        Duration::ZERO
+    };
+    let mut port = Port {
+        is_open: false,
+        questions: QUESTIONS,
+    };
     let mut is_told = false;
     while port.questions > 0 {
         // Fails if this program was asked to stop meanwhile.
@@ -96,10 +112,15 @@ pub fn find(system: &System, name: &str, address: Ipv4Addr, surely: bool) -> Res
         }
         let end = Instant::now() + PATIENCE;
         let mut opened = false;
-        while let Some(left) = end.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
+        while let Some(left) = end
+            .checked_duration_since(Instant::now())
+            .filter(|left| !left.is_zero())
+        {
             match link.receive()? {
                 Received::Frame(packet) => {
-                    let Some(from) = sender(&packet).filter(|mac| !own.contains(mac)) else { continue };
+                    let Some(from) = sender(&packet).filter(|mac| !own.contains(mac)) else {
+                        continue;
+                    };
                     if claims(&packet, address).is_some() {
                         let holder = from.map(|byte| format!("{byte:02x}")).join(":");
                         return Ok(Some(sentence(address, &holder, site.as_ref())));
@@ -137,7 +158,9 @@ pub fn glance(address: Ipv4Addr) -> Result<Option<String>> {
 }
 
 fn holder_within(name: &str, address: Ipv4Addr, patience: Duration) -> Result<Option<String>> {
-    let Some(link) = Link::of_type(name, ETHERTYPE)? else { return Ok(None) };
+    let Some(link) = Link::of_type(name, ETHERTYPE)? else {
+        return Ok(None);
+    };
     let own = own_addresses()?;
     for _ in 0..QUESTIONS {
         link.send(&knock(link.address(), address))?;
@@ -172,7 +195,10 @@ impl Port {
     /// earlier questions may be lost. `must_pass`: no switch keeps a port closed for so long.
     fn asked(&mut self, opened: bool, must_pass: bool) {
         if opened {
-            *self = Self { is_open: true, questions: QUESTIONS };
+            *self = Self {
+                is_open: true,
+                questions: QUESTIONS,
+            };
         } else if self.is_open || must_pass {
             self.questions -= 1;
         }
@@ -180,7 +206,8 @@ impl Port {
 }
 
 fn wait(link: &Link, left: Duration) -> Result<()> {
-    let timeout = PollTimeout::try_from(left.as_millis().saturating_add(1)).unwrap_or(PollTimeout::MAX);
+    let timeout =
+        PollTimeout::try_from(left.as_millis().saturating_add(1)).unwrap_or(PollTimeout::MAX);
     match poll(&mut [PollFd::new(link.as_fd(), PollFlags::POLLIN)], timeout) {
         Ok(_) | Err(Errno::EINTR) => Ok(()),
         Err(error) => Err(error).context("waiting for answers"),
@@ -190,12 +217,18 @@ fn wait(link: &Link, left: Duration) -> Result<()> {
 /// The Ethernet addresses of all ports, since a bond may send by any.
 fn own_addresses() -> Result<Vec<Mac>> {
     let ports = nix::ifaddrs::getifaddrs().context("listing the network ports")?;
-    Ok(ports.filter_map(|port| port.address?.as_link_addr()?.addr()).collect())
+    Ok(ports
+        .filter_map(|port| port.address?.as_link_addr()?.addr())
+        .collect())
 }
 
 fn sentence(address: Ipv4Addr, holder: &str, site: Option<&Site>) -> String {
-    let serial =
-        site.and_then(|site| site.role.founder_serial.as_ref().filter(|_| address == site.network.founder));
+    let serial = site.and_then(|site| {
+        site.role
+            .founder_serial
+            .as_ref()
+            .filter(|_| address == site.network.founder)
+    });
     let shared = serial.map_or(String::new(), |serial| {
         format!(
             "; if that is a server of the same chassis, both have the serial number {serial}, and role.founder must pin one of them by a MAC address"
@@ -219,7 +252,9 @@ impl Alone {
     /// silence proves anything.
     fn look(system: &System) -> Result<Option<String>> {
         let state = journal::read(&system.root)?.unwrap_or_default();
-        let Some(place) = state.place else { return Ok(None) };
+        let Some(place) = state.place else {
+            return Ok(None);
+        };
         if !system.root.has(&format!("/sys/class/net/{BRIDGE}")) {
             return Ok(None);
         }
@@ -228,9 +263,12 @@ impl Alone {
 
     fn was_done(system: &System) -> Result<bool> {
         let state = journal::read(&system.root)?.unwrap_or_default();
-        Ok(state
-            .stage(journal::PROVISION)
-            .is_some_and(|stage| stage.steps.iter().any(|step| step.name == STEP && step.progress.is_done())))
+        Ok(state.stage(journal::PROVISION).is_some_and(|stage| {
+            stage
+                .steps
+                .iter()
+                .any(|step| step.name == STEP && step.progress.is_done())
+        }))
     }
 }
 
@@ -240,25 +278,47 @@ impl Step for Alone {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let Some(found) = Self::look(system)? else { return Ok(Finding::done()) };
+        let Some(found) = Self::look(system)? else {
+            return Ok(Finding::done());
+        };
         if Self::was_done(system)? {
-            return Ok(Finding { todo: Vec::new(), warnings: vec![found] });
+            return Ok(Finding {
+                todo: Vec::new(),
+                warnings: vec![found],
+            });
         }
-        Ok(Finding::todo(format!("take {BRIDGE} down and stop, because {found}")))
+        Ok(Finding::todo(format!(
+            "take {BRIDGE} down and stop, because {found}"
+        )))
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        let Some(found) = Self::look(system)? else { return Ok(Vec::new()) };
+        let Some(found) = Self::look(system)? else {
+            return Ok(Vec::new());
+        };
         system.runner.run(&Command::new("ifdown").arg(BRIDGE))?;
-        Err(Class::Refused
-            .error(format!("{found}; {BRIDGE} was taken down, `ifup {BRIDGE}` brings it up again")))
+        Err(Class::Refused.error(format!(
+            "{found}; {BRIDGE} was taken down, `ifup {BRIDGE}` brings it up again"
+        )))
     }
 }
 
 /// Tells all machines on `port` that this one has `address`.
 pub fn announce(port: &str, address: Ipv4Addr) -> Result<()> {
-    let Some(link) = Link::of_type(port, ETHERTYPE)? else { return Ok(()) };
-    link.send(&[&HEAD[..], &link.address(), &address.octets(), &[0; 6], &address.octets()].concat()).map(drop)
+    let Some(link) = Link::of_type(port, ETHERTYPE)? else {
+        return Ok(());
+    };
+    link.send(
+        &[
+            &HEAD[..],
+            &link.address(),
+            &address.octets(),
+            &[0; 6],
+            &address.octets(),
+        ]
+        .concat(),
+    )
+    .map(drop)
 }
 
 #[cfg(test)]
@@ -270,25 +330,55 @@ mod tests {
         let (me, other): (Mac, Mac) = ([2, 0, 0, 0, 0, 1], [2, 0, 0, 0, 0, 2]);
         let address = Ipv4Addr::new(10, 254, 0, 1);
         let packet = |kind: u8, from: Mac, sender: [u8; 4], target: [u8; 4]| {
-            [&[0, 1, 8, 0, 6, 4, 0, kind][..], &from, &sender, &me, &target].concat()
+            [
+                &[0, 1, 8, 0, 6, 4, 0, kind][..],
+                &from,
+                &sender,
+                &me,
+                &target,
+            ]
+            .concat()
         };
         let (ours, theirs) = (address.octets(), [10, 254, 0, 2]);
         for (what, bytes, wanted) in [
             ("an answer", packet(2, other, ours, [0; 4]), Some(other)),
             ("an announcement", packet(1, other, ours, ours), Some(other)),
-            ("somebody who asks for another", packet(1, other, ours, theirs), Some(other)),
+            (
+                "somebody who asks for another",
+                packet(1, other, ours, theirs),
+                Some(other),
+            ),
             ("another probe", packet(1, other, [0; 4], ours), Some(other)),
-            ("an answer of another address", packet(2, other, theirs, ours), None),
-            ("a question for the address", packet(1, other, theirs, ours), None),
-            ("cut off", packet(2, other, ours, [0; 4])[..27].to_vec(), None),
-            ("another protocol", [&[0, 1, 8, 1][..], &packet(2, other, ours, ours)[4..]].concat(), None),
+            (
+                "an answer of another address",
+                packet(2, other, theirs, ours),
+                None,
+            ),
+            (
+                "a question for the address",
+                packet(1, other, theirs, ours),
+                None,
+            ),
+            (
+                "cut off",
+                packet(2, other, ours, [0; 4])[..27].to_vec(),
+                None,
+            ),
+            (
+                "another protocol",
+                [&[0, 1, 8, 1][..], &packet(2, other, ours, ours)[4..]].concat(),
+                None,
+            ),
             ("another node tries its port", knock(other, address), None),
             ("our own probe", question(me, address), Some(me)),
         ] {
             assert_eq!(claims(&bytes, address), wanted, "{what}");
         }
         let other_site = question(other, Ipv4Addr::new(10, 254, 0, 2));
-        assert_eq!((sender(&other_site), sender(&other_site[..20])), (Some(other), None));
+        assert_eq!(
+            (sender(&other_site), sender(&other_site[..20])),
+            (Some(other), None)
+        );
         let padded = [packet(2, other, ours, [0; 4]), vec![0; 18]].concat();
         assert_eq!(claims(&padded, address), Some(other));
     }
@@ -305,11 +395,19 @@ mod tests {
             ),
             (
                 "somebody answers at once",
-                vec![(true, false), (false, false), (false, false), (false, false)],
+                vec![
+                    (true, false),
+                    (false, false),
+                    (false, false),
+                    (false, false),
+                ],
                 0,
             ),
         ] {
-            let mut port = Port { is_open: false, questions: QUESTIONS };
+            let mut port = Port {
+                is_open: false,
+                questions: QUESTIONS,
+            };
             for (opened, must_pass) in looks {
                 port.asked(opened, must_pass);
             }

@@ -20,7 +20,10 @@ const RECONNECT: Duration = Duration::from_secs(30);
 /// Has cman ended since pmxcfs was started? Before cman's first start, `.members` shows no cluster.
 pub fn has_ended(root: &Sysroot) -> bool {
     root.has("/etc/init.d/cman")
-        && Members::read(root).ok().flatten().is_some_and(|members| members.cluster.is_some())
+        && Members::read(root)
+            .ok()
+            .flatten()
+            .is_some_and(|members| members.cluster.is_some())
         && database::running(root, &["corosync"]).is_empty()
 }
 
@@ -28,11 +31,16 @@ pub fn has_ended(root: &Sysroot) -> bool {
 pub fn start(system: &System) -> Result<()> {
     let root = &system.root;
     let complaint = daemons::service(system, &["cman", "start"])?;
-    ensure!(!has_ended(root), "cman does not start ({complaint}): /var/log/cluster/corosync.log tells why");
+    ensure!(
+        !has_ended(root),
+        "cman does not start ({complaint}): /var/log/cluster/corosync.log tells why"
+    );
 
-    let has_noticed = || matches!(liveness::poll(root), Ok(()) | Err(NotLive::ReadOnly)).then_some(());
+    let has_noticed =
+        || matches!(liveness::poll(root), Ok(()) | Err(NotLive::ReadOnly)).then_some(());
     await_until(system.runner, RECONNECT, has_noticed)?.ok_or_else(|| {
-        Class::TryLater.error("cman runs again, but /etc/pve takes no writes yet: `cias doctor` tells why")
+        Class::TryLater
+            .error("cman runs again, but /etc/pve takes no writes yet: `cias doctor` tells why")
     })
 }
 
@@ -57,7 +65,10 @@ mod tests {
         assert!(!has_ended(&tree.root()));
 
         let booting = member();
-        put(&booting.root().path(members::FILE), r#"{"nodename": "a", "version": 0}"#);
+        put(
+            &booting.root().path(members::FILE),
+            r#"{"nodename": "a", "version": 0}"#,
+        );
         assert!(!has_ended(&booting.root()));
     }
 
@@ -73,6 +84,10 @@ mod tests {
         assert_eq!(works.lines(), ["service cman start"]);
 
         freeze(&tree.root());
-        assert_fails(start(&works.on(tree.root())), Class::TryLater, "takes no writes yet");
+        assert_fails(
+            start(&works.on(tree.root())),
+            Class::TryLater,
+            "takes no writes yet",
+        );
     }
 }

@@ -19,12 +19,17 @@ pub fn copied_nodes(root: &Sysroot) -> Vec<String> {
 /// The guests that rgmanager starts.
 pub fn managed_guests(root: &Sysroot) -> BTreeSet<u32> {
     let text = root.attribute(CONF).unwrap_or_default();
-    elements(&text, "pvevm").filter_map(|element| value(element, "vmid")?.parse().ok()).collect()
+    elements(&text, "pvevm")
+        .filter_map(|element| value(element, "vmid")?.parse().ok())
+        .collect()
 }
 
 /// The name of the cluster; empty if there is none.
 pub(super) fn cluster(text: &str) -> String {
-    elements(text, "cluster").find_map(|element| value(element, "name")).unwrap_or_default().to_owned()
+    elements(text, "cluster")
+        .find_map(|element| value(element, "name"))
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// The `name` of each `clusternode` element.
@@ -47,7 +52,10 @@ fn elements<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
 fn value<'a>(element: &'a str, key: &str) -> Option<&'a str> {
     element.match_indices(key).find_map(|(at, _)| {
         let rest = element[at + key.len()..].strip_prefix('=')?;
-        let quote = rest.chars().next().filter(|quote| ['"', '\''].contains(quote))?;
+        let quote = rest
+            .chars()
+            .next()
+            .filter(|quote| ['"', '\''].contains(quote))?;
         let is_whole = element[..at].ends_with(char::is_whitespace);
         is_whole.then(|| rest[1..].split(quote).next()).flatten()
     })

@@ -27,7 +27,10 @@ pub struct Found {
 impl Found {
     /// For the founder at `place`.
     pub fn new(site: &Site, place: &NodeAddress) -> Self {
-        Self { name: site.site.cluster_name.clone(), place: place.clone() }
+        Self {
+            name: site.site.cluster_name.clone(),
+            place: place.clone(),
+        }
     }
 
     /// Makes the cluster. What `pvecm` says is told only if the cluster is not seen afterwards.
@@ -37,10 +40,14 @@ impl Found {
         let authkey = system.root.path(AUTHKEY);
         if authkey.exists() {
             // Left over from an earlier cluster, or from a `pvecm create` that a power cut ended.
-            system.log.note(&format!("{AUTHKEY} is left over and renamed to {AUTHKEY}.before"));
+            system.log.note(&format!(
+                "{AUTHKEY} is left over and renamed to {AUTHKEY}.before"
+            ));
             files::rename(&authkey, &system.root.path(&format!("{AUTHKEY}.before")))?;
         }
-        let complaint = pvecm(system.runner, &["create", &self.name], |call| call.limit(CREATE))?;
+        let complaint = pvecm(system.runner, &["create", &self.name], |call| {
+            call.limit(CREATE)
+        })?;
         self.confirm(system, &complaint)
     }
 
@@ -58,7 +65,11 @@ impl Found {
         if daemons::await_members(system, &self.name, &[], daemons::SEEN)? {
             return Ok(());
         }
-        let said = if complaint.is_empty() { "no error" } else { complaint };
+        let said = if complaint.is_empty() {
+            "no error"
+        } else {
+            complaint
+        };
         Err(Class::TryLater.error(format!(
             "the cluster {} was made, but /etc/pve/.members does not show it with quorum after {} s (its start said: {said}): `cman_tool status` and \
              /var/log/cluster/corosync.log tell more",
@@ -78,7 +89,10 @@ impl Step for Found {
         match found {
             Stand::Done => Ok(Finding::done()),
             Stand::Foreign(_) | Stand::Left(_) => Err(daemons::refuse(&found, &self.name)),
-            _ => Ok(Finding::todo(format!("found the cluster {} with this node", self.name))),
+            _ => Ok(Finding::todo(format!(
+                "found the cluster {} with this node",
+                self.name
+            ))),
         }
     }
 
@@ -97,8 +111,15 @@ impl Step for Found {
 /// Runs `pvecm` without a terminal, at which it would ask, and outside of the cluster's file system; returns
 /// its complaint. Its exit code proves nothing (docs/facts.md 16). Fails only if this program is asked to
 /// stop. `limit` sets how long it may run.
-pub fn pvecm(runner: &dyn Runner, words: &[&str], limit: impl FnOnce(Command) -> Command) -> Result<String> {
-    let call = Command::new("pvecm").args(words.iter().copied()).env("HOME", "/root").inside("/");
+pub fn pvecm(
+    runner: &dyn Runner,
+    words: &[&str],
+    limit: impl FnOnce(Command) -> Command,
+) -> Result<String> {
+    let call = Command::new("pvecm")
+        .args(words.iter().copied())
+        .env("HOME", "/root")
+        .inside("/");
     match runner.output(&limit(call)) {
         Ok(output) => Ok(output.failure()),
         Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
@@ -135,7 +156,11 @@ mod tests {
         node.world.has_others(false);
         node.world.boot();
         let commands = node.commands();
-        assert_fails(node.run(step(&node).as_ref(), &commands), Class::TryLater, "");
+        assert_fails(
+            node.run(step(&node).as_ref(), &commands),
+            Class::TryLater,
+            "",
+        );
         assert_eq!(
             (commands.lines(), commands.rested()),
             (vec!["service cman start".into()], daemons::QUORUM)
@@ -148,22 +173,38 @@ mod tests {
         let node = Node::new();
         node.run(step(&node).as_ref(), &node.commands()).unwrap();
         crate::cluster::liveness::tests::freeze(&node.root());
-        assert_fails(node.run(step(&node).as_ref(), &node.commands()), Class::TryLater, "takes no writes");
+        assert_fails(
+            node.run(step(&node).as_ref(), &node.commands()),
+            Class::TryLater,
+            "takes no writes",
+        );
     }
 
     #[test]
     fn a_cluster_of_another_name_or_one_that_was_left_is_a_persons_to_decide() {
         let node = Node::new();
-        std::fs::write(node.root().path("/etc/pve/cluster.conf"), "<cluster name=\"OTHER\">").unwrap();
+        std::fs::write(
+            node.root().path("/etc/pve/cluster.conf"),
+            "<cluster name=\"OTHER\">",
+        )
+        .unwrap();
         node.world.has_others(false);
         for change in ["", "left"] {
-            let wanted = if change.is_empty() { "\"OTHER\"" } else { "member-of" };
+            let wanted = if change.is_empty() {
+                "\"OTHER\""
+            } else {
+                "member-of"
+            };
             if !change.is_empty() {
                 std::fs::remove_file(node.root().path("/etc/pve/cluster.conf")).unwrap();
                 crate::cluster::last_cluster::remember(&node.root(), NAME).unwrap();
             }
             let commands = node.commands();
-            assert_fails(node.run(step(&node).as_ref(), &commands), Class::Refused, wanted);
+            assert_fails(
+                node.run(step(&node).as_ref(), &commands),
+                Class::Refused,
+                wanted,
+            );
             assert_eq!(commands.lines(), [""; 0]);
         }
     }
@@ -173,11 +214,27 @@ mod tests {
         let node = Node::new();
         std::fs::write(node.root().path(AUTHKEY), "old").unwrap();
         node.run(step(&node).as_ref(), &node.commands()).unwrap();
-        assert_eq!(node.root().text("/var/lib/pve-cluster/corosync.authkey.before").unwrap(), "old");
+        assert_eq!(
+            node.root()
+                .text("/var/lib/pve-cluster/corosync.authkey.before")
+                .unwrap(),
+            "old"
+        );
 
         let node = Node::new();
-        std::fs::write(node.root().path("/etc/hosts"), "127.0.1.1 me\n10.254.1.1 me\n").unwrap();
-        let error = node.run(step(&node).as_ref(), &node.commands()).unwrap_err();
-        assert!(error.to_string().contains("found 127.0.1.1, wanted 10.254.1.1"), "{error:#}");
+        std::fs::write(
+            node.root().path("/etc/hosts"),
+            "127.0.1.1 me\n10.254.1.1 me\n",
+        )
+        .unwrap();
+        let error = node
+            .run(step(&node).as_ref(), &node.commands())
+            .unwrap_err();
+        assert!(
+            error
+                .to_string()
+                .contains("found 127.0.1.1, wanted 10.254.1.1"),
+            "{error:#}"
+        );
     }
 }

@@ -43,16 +43,25 @@ pub fn missing(root: &Sysroot) -> Result<Vec<String>> {
     let mut missing = Vec::new();
     for path in pair(&name) {
         // A complete file has this line, whatever else a person added.
-        if !text(root, &path)?.lines().any(|line| line.starts_with("-----END ")) {
+        if !text(root, &path)?
+            .lines()
+            .any(|line| line.starts_with("-----END "))
+        {
             missing.push(path);
         }
     }
     let known = text(root, KNOWN)?;
-    let is_known = |own: &String| known.lines().filter_map(Key::read).any(|key| key.material == own);
+    let is_known = |own: &String| {
+        known
+            .lines()
+            .filter_map(Key::read)
+            .any(|key| key.material == own)
+    };
     if !own_keys(root).iter().any(is_known) {
         missing.push(KNOWN.to_owned());
     }
-    if !std::fs::read_link(root.path(LINK)).is_ok_and(|target| target.ends_with("priv/known_hosts")) {
+    if !std::fs::read_link(root.path(LINK)).is_ok_and(|target| target.ends_with("priv/known_hosts"))
+    {
         missing.push(LINK.to_owned());
     }
     Ok(missing)
@@ -75,21 +84,32 @@ pub fn complete(system: &System) -> Result<()> {
     if lacking.is_empty() {
         return Ok(());
     }
-    system
-        .log
-        .say(&format!("this node lacks what `pvecm` makes last, and gets it now: {}", lacking.join(", ")));
+    system.log.say(&format!(
+        "this node lacks what `pvecm` makes last, and gets it now: {}",
+        lacking.join(", ")
+    ));
     let pair = pair(&Members::read(root)?.unwrap_or_default().name);
     // `pvecm` leaves existing files alone, even empty ones. If the key is broken, its certificate is useless,
     // too.
-    let broken = pair.iter().position(|path| lacking.contains(path)).map_or(&[][..], |first| &pair[first..]);
+    let broken = pair
+        .iter()
+        .position(|path| lacking.contains(path))
+        .map_or(&[][..], |first| &pair[first..]);
     for path in broken {
         files::remove(&root.path(path))?;
     }
     // It also takes over the host keys that stand in a plain file in the link's place.
     let complaint = pvecm(system.runner, &["updatecerts"], |call| call.limit(UPDATE))?;
-    let left: Vec<String> = missing(root)?.into_iter().filter(|path| path != LINK).collect();
+    let left: Vec<String> = missing(root)?
+        .into_iter()
+        .filter(|path| path != LINK)
+        .collect();
     if !left.is_empty() {
-        let said = if complaint.is_empty() { "no error" } else { &complaint };
+        let said = if complaint.is_empty() {
+            "no error"
+        } else {
+            &complaint
+        };
         return Err(Class::TryLater.error(format!(
             "`pvecm updatecerts` did not make {}, without which this node's page and ssh between the nodes do not work (it said: {said}): \
              run it by hand to see more",
@@ -149,7 +169,8 @@ mod tests {
     /// A member with all of the files.
     fn member() -> Node {
         let node = Node::new();
-        node.run(&Found::new(&node.site, &node.place), &node.commands()).unwrap();
+        node.run(&Found::new(&node.site, &node.place), &node.commands())
+            .unwrap();
         assert_eq!(missing(&node.root()).unwrap(), [""; 0]);
         node
     }
@@ -161,13 +182,28 @@ mod tests {
         for (path, left, lacking, wanted) in [
             (KEY, None, &[KEY][..], &[updates, restart][..]),
             // The write was cut off.
-            (KEY, Some("-----BEGIN RSA PRIVATE KEY-----\n"), &[KEY], &[updates, restart]),
+            (
+                KEY,
+                Some("-----BEGIN RSA PRIVATE KEY-----\n"),
+                &[KEY],
+                &[updates, restart],
+            ),
             (KEY, Some(""), &[KEY], &[updates, restart]),
             (PEM, Some(""), &[PEM], &[updates, restart]),
             (KNOWN, None, &[KNOWN], &[updates]),
-            (KNOWN, Some("|1|salt|hash ssh-rsa OTHER\n"), &[KNOWN], &[updates]),
+            (
+                KNOWN,
+                Some("|1|salt|hash ssh-rsa OTHER\n"),
+                &[KNOWN],
+                &[updates],
+            ),
             // A plain file, as before the node was in a cluster.
-            (LINK, Some("|1|salt|hash ssh-rsa OTHER\n"), &[LINK], &[updates]),
+            (
+                LINK,
+                Some("|1|salt|hash ssh-rsa OTHER\n"),
+                &[LINK],
+                &[updates],
+            ),
             (LINK, None, &[LINK], &[updates]),
         ] {
             let node = member();
@@ -191,19 +227,34 @@ mod tests {
     fn a_member_whose_cron_does_not_find_the_backups_is_not_done() {
         let node = member();
         std::fs::remove_file(node.root().path(SCHEDULE_LINK)).unwrap();
-        node.run(&Found::new(&node.site, &node.place), &node.commands()).unwrap();
-        assert_eq!(std::fs::read_link(node.root().path(SCHEDULE_LINK)).unwrap().to_str(), Some(SCHEDULE));
+        node.run(&Found::new(&node.site, &node.place), &node.commands())
+            .unwrap();
+        assert_eq!(
+            std::fs::read_link(node.root().path(SCHEDULE_LINK))
+                .unwrap()
+                .to_str(),
+            Some(SCHEDULE)
+        );
     }
 
     #[test]
     fn what_cannot_be_made_is_named_and_tried_again() {
         let node = member();
         std::fs::remove_file(node.root().path(PEM)).unwrap();
-        let commands =
-            crate::host::runner::fake::Fake::default().fails("pvecm updatecerts", 255, "no openssl");
-        let error = node.run(&Found::new(&node.site, &node.place), &commands).unwrap_err();
+        let commands = crate::host::runner::fake::Fake::default().fails(
+            "pvecm updatecerts",
+            255,
+            "no openssl",
+        );
+        let error = node
+            .run(&Found::new(&node.site, &node.place), &commands)
+            .unwrap_err();
         assert_eq!(Class::of(&error), Class::TryLater);
-        assert!(error.to_string().contains(PEM) && error.to_string().contains("no openssl"), "{error:#}");
-        node.run(&Found::new(&node.site, &node.place), &node.commands()).unwrap();
+        assert!(
+            error.to_string().contains(PEM) && error.to_string().contains("no openssl"),
+            "{error:#}"
+        );
+        node.run(&Found::new(&node.site, &node.place), &node.commands())
+            .unwrap();
     }
 }

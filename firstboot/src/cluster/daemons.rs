@@ -75,7 +75,9 @@ pub fn refuse(stand: &Stand, name: &str) -> anyhow::Error {
 
 /// Waits until the cluster's file system is there.
 pub fn await_mount(system: &System) -> Result<()> {
-    let there = await_until(system.runner, MOUNT, || membership::is_there(&system.root).then_some(()))?;
+    let there = await_until(system.runner, MOUNT, || {
+        membership::is_there(&system.root).then_some(())
+    })?;
     there.ok_or_else(|| {
         Class::TryLater.error(
             "the cluster's file system is not mounted at /etc/pve: `service pve-cluster status` and /var/log/syslog tell why",
@@ -85,7 +87,9 @@ pub fn await_mount(system: &System) -> Result<()> {
 
 /// Calls a service's script and returns its complaint, if any. Whether it worked is checked elsewhere.
 pub fn service(system: &System, words: &[&str]) -> Result<String> {
-    let call = Command::new("service").args(words.iter().copied()).limit(SERVICE);
+    let call = Command::new("service")
+        .args(words.iter().copied())
+        .limit(SERVICE);
     Ok(system.runner.output(&call)?.failure())
 }
 
@@ -96,17 +100,25 @@ pub fn restart(system: &System, services: &[&str]) -> Result<()> {
     for name in services.iter().filter(is_there) {
         let complaint = service(system, &[name, "restart"])?;
         if !complaint.is_empty() {
-            system.log.note(&format!("warning: {name} was not restarted: {complaint}"));
+            system
+                .log
+                .note(&format!("warning: {name} was not restarted: {complaint}"));
         }
     }
     Ok(())
 }
 
 /// Waits until this node and `others` are seen in the cluster `name`, with quorum.
-pub fn await_members(system: &System, name: &str, others: &[&str], limit: Duration) -> Result<bool> {
+pub fn await_members(
+    system: &System,
+    name: &str,
+    others: &[&str],
+    limit: Duration,
+) -> Result<bool> {
     let look = || {
         let members = Members::read(&system.root).ok().flatten()?;
-        let are_shown = members.is_quorate_in(name) && others.iter().all(|other| members.is_online(other));
+        let are_shown =
+            members.is_quorate_in(name) && others.iter().all(|other| members.is_online(other));
         (are_shown && members::is_writable(&system.root)).then_some(())
     };
     Ok(await_until(system.runner, limit, look)?.is_some())

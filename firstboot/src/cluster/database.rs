@@ -48,18 +48,24 @@ impl Membership {
     /// This node's. The node that asks is about to give up its database for ours, so a frozen pmxcfs refuses.
     pub fn read(root: &Sysroot) -> Result<Self> {
         if cman::has_ended(root) {
-            return Err(Class::TryLater
-                .error("its cman has ended, so it cannot pass its database on: `service cman start` there"));
+            return Err(Class::TryLater.error(
+                "its cman has ended, so it cannot pass its database on: `service cman start` there",
+            ));
         }
         liveness::refuse_false_quorum(root)?;
 
-        Ok(Self { conf: root.text(CONF)?, key: std::fs::read(root.path(AUTHKEY))? })
+        Ok(Self {
+            conf: root.text(CONF)?,
+            key: std::fs::read(root.path(AUTHKEY))?,
+        })
     }
 }
 
 /// Makes a new folder below [`SAVED`].
 pub fn new_folder(root: &Sysroot, occasion: &str) -> Result<String> {
-    let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string().replace(':', "");
+    let time = humantime::format_rfc3339_millis(SystemTime::now())
+        .to_string()
+        .replace(':', "");
     let folder = format!("{SAVED}/{time}-{occasion}");
     files::make_folder(&root.path(&folder), 0o700).map(|()| folder)
 }
@@ -68,14 +74,21 @@ pub fn new_folder(root: &Sysroot, occasion: &str) -> Result<String> {
 pub fn turn(system: &System) -> Result<Flock<File>> {
     let lock = system.root.path(journal::LOCK);
     files::lock(&lock, String::new).or_else(|_| {
-        system.log.say("waits until `cias run` has ended on this node");
+        system
+            .log
+            .say("waits until `cias run` has ended on this node");
         files::lock_in_turn(&lock)
     })
 }
 
 /// The processes of the programs with these names.
 pub(super) fn running(root: &Sysroot, names: &[&str]) -> Vec<Pid> {
-    root.processes(|words| words[0].rsplit('/').next().is_some_and(|program| names.contains(&program)))
+    root.processes(|words| {
+        words[0]
+            .rsplit('/')
+            .next()
+            .is_some_and(|program| names.contains(&program))
+    })
 }
 
 /// Ends the programs of these names, also those that hang.
@@ -88,7 +101,11 @@ fn end(system: &System, names: &[&str]) -> Result<()> {
         }
         await_soon(system.runner, END, || running().is_empty().then_some(()))?;
     }
-    ensure!(running().is_empty(), "{} does not end: restart this machine", names[0]);
+    ensure!(
+        running().is_empty(),
+        "{} does not end: restart this machine",
+        names[0]
+    );
     Ok(())
 }
 
@@ -106,8 +123,13 @@ pub fn require_stoppable(root: &Sysroot) -> Result<()> {
 pub fn stop(system: &System) -> Result<()> {
     require_stoppable(&system.root)?;
     end(system, &["pmxcfs"])?;
-    if mounts::all(&system.root).iter().any(|mount| mount.point == MOUNT) {
-        system.runner.run(&Command::new("umount").args(["--no-canonicalize", "-l", MOUNT]))?;
+    if mounts::all(&system.root)
+        .iter()
+        .any(|mount| mount.point == MOUNT)
+    {
+        system
+            .runner
+            .run(&Command::new("umount").args(["--no-canonicalize", "-l", MOUNT]))?;
     }
     clvm(system, "stop")?;
     daemons::service(system, &["cman", "stop"])?;
@@ -139,9 +161,14 @@ pub fn set_aside(root: &Sysroot, folder: &str) -> Result<()> {
     }
     // FUSE does not mount over files that a program wrote there meanwhile.
     for name in root.names(MOUNT) {
-        files::rename(&root.path(&format!("{MOUNT}/{name}")), &root.path(&format!("{folder}/stray-{name}")))?;
+        files::rename(
+            &root.path(&format!("{MOUNT}/{name}")),
+            &root.path(&format!("{folder}/stray-{name}")),
+        )?;
     }
-    FILES.iter().try_for_each(|path| files::remove(&root.path(path)))
+    FILES
+        .iter()
+        .try_for_each(|path| files::remove(&root.path(path)))
 }
 
 /// Starts with an empty database: alone, or as a member, which then gets that of the others. Returns where the old one is.
@@ -161,7 +188,10 @@ pub fn renew(system: &System, occasion: &str, membership: Option<&Membership>) -
 /// Starts pmxcfs, and cman on a member.
 pub fn start(system: &System) -> Result<()> {
     let said = daemons::service(system, &["pve-cluster", "start"])?;
-    ensure!(!running(&system.root, &["pmxcfs"]).is_empty(), "pmxcfs does not start ({said})");
+    ensure!(
+        !running(&system.root, &["pmxcfs"]).is_empty(),
+        "pmxcfs does not start ({said})"
+    );
     daemons::await_mount(system)?;
     daemons::service(system, &["cman", "start"])?;
     clvm(system, "start")?;

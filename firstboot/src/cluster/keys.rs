@@ -40,7 +40,8 @@ pub fn are_kept(root: &Sysroot) -> bool {
 pub fn restore(root: &Sysroot) -> Result<()> {
     let kept = files::edited(&root.path(KEPT))?.unwrap_or_default();
     let is_shared = members::is_mounted(root)
-        && std::fs::read_link(root.path(OWN)).is_ok_and(|target| target.ends_with("priv/authorized_keys"));
+        && std::fs::read_link(root.path(OWN))
+            .is_ok_and(|target| target.ends_with("priv/authorized_keys"));
     let path = root.path(if is_shared { SHARED } else { OWN });
     let found = files::edited(&path)?.unwrap_or_default();
     let text = ssh_keys::with_lines_of(&found, &kept);
@@ -48,7 +49,11 @@ pub fn restore(root: &Sysroot) -> Result<()> {
         return Ok(());
     }
     let bytes = files::encoded(&text);
-    if is_shared { files::write_shared(&path, bytes) } else { files::write(&path, bytes, 0o600) }
+    if is_shared {
+        files::write_shared(&path, bytes)
+    } else {
+        files::write(&path, bytes, 0o600)
+    }
 }
 
 /// Deletes the copy once the keys are restored, so that a key that a person removes later stays removed.
@@ -64,11 +69,17 @@ mod tests {
     #[test]
     fn the_keys_of_before_are_put_back_into_the_cluster_or_the_node_and_only_once() {
         for link in ["", "/etc/pve/local -> nodes/a\n"] {
-            let tree = Tree::from_text(&format!("/root/.ssh/authorized_keys = ssh-rsa A admin\n{link}"));
+            let tree = Tree::from_text(&format!(
+                "/root/.ssh/authorized_keys = ssh-rsa A admin\n{link}"
+            ));
             let root = tree.root();
             keep(&root).unwrap();
             let own = root.path(OWN);
-            let target = if link.is_empty() { own.clone() } else { root.path(SHARED) };
+            let target = if link.is_empty() {
+                own.clone()
+            } else {
+                root.path(SHARED)
+            };
             if !link.is_empty() {
                 std::fs::remove_file(&own).unwrap();
                 std::os::unix::fs::symlink("/etc/pve/priv/authorized_keys", &own).unwrap();
@@ -78,7 +89,10 @@ mod tests {
             keep(&root).unwrap();
             for _ in 0..2 {
                 restore(&root).unwrap();
-                assert_eq!(std::fs::read(&target).unwrap(), b"ssh-rsa B M\xfcller\nssh-rsa A admin\n");
+                assert_eq!(
+                    std::fs::read(&target).unwrap(),
+                    b"ssh-rsa B M\xfcller\nssh-rsa A admin\n"
+                );
             }
             forget(&root).unwrap();
             std::fs::write(&target, "").unwrap();

@@ -33,14 +33,21 @@ pub fn read(root: &Sysroot) -> Result<Ledger> {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(not_root()),
         entries => entries
             .and_then(|entries| {
-                entries.map(|entry| Ok(entry?.file_name())).collect::<std::io::Result<Vec<_>>>()
+                entries
+                    .map(|entry| Ok(entry?.file_name()))
+                    .collect::<std::io::Result<Vec<_>>>()
             })
             .with_context(|| format!("reading {folder}"))?,
     };
     rows.sort();
-    for name in rows.iter().filter_map(|name| name.to_str()).filter(|name| name.parse::<u8>().is_ok()) {
+    for name in rows
+        .iter()
+        .filter_map(|name| name.to_str())
+        .filter(|name| name.parse::<u8>().is_ok())
+    {
         let file = format!("{folder}/{name}");
-        let text = std::fs::read_to_string(root.path(&file)).with_context(|| format!("reading {file}"))?;
+        let text =
+            std::fs::read_to_string(root.path(&file)).with_context(|| format!("reading {file}"))?;
         ledger.read(&file, &text)?;
     }
     Ok(ledger)
@@ -48,7 +55,8 @@ pub fn read(root: &Sysroot) -> Result<Ledger> {
 
 /// The error for a user who is not root.
 pub fn not_root() -> anyhow::Error {
-    Class::Failed.error("only root may read the ledger, which says who is in the cluster: use su or sudo")
+    Class::Failed
+        .error("only root may read the ledger, which says who is in the cluster: use su or sudo")
 }
 
 /// Writes what changed since `before`. When this returns, the cluster has it; without quorum it is
@@ -99,7 +107,10 @@ mod tests {
         let empty = read(&root).unwrap();
         assert_eq!(empty, Ledger::default());
         let mut ledger = empty.clone();
-        let who = HardwareId { macs: vec!["52:54:00:00:00:01".into()], serial: None };
+        let who = HardwareId {
+            macs: vec!["52:54:00:00:00:01".into()],
+            serial: None,
+        };
         let (place, _) = ledger.grant(MachineId([1; 16]), &who, &site).unwrap();
         write(&root, &empty, &ledger).unwrap();
         assert_eq!(read(&root).unwrap(), ledger);
@@ -123,8 +134,14 @@ mod tests {
             for byte in 1..=8 {
                 let (root, site) = (&root, &site);
                 scope.spawn(move || {
-                    let who = HardwareId { macs: vec![format!("52:54:00:00:00:{byte:02x}")], serial: None };
-                    change(root, |ledger| ledger.grant(MachineId([byte; 16]), &who, site)).unwrap();
+                    let who = HardwareId {
+                        macs: vec![format!("52:54:00:00:00:{byte:02x}")],
+                        serial: None,
+                    };
+                    change(root, |ledger| {
+                        ledger.grant(MachineId([byte; 16]), &who, site)
+                    })
+                    .unwrap();
                 });
             }
         });
@@ -139,14 +156,25 @@ mod tests {
     #[test]
     fn a_place_is_given_only_once_a_power_cut_cannot_take_it_back() {
         // A sync of /dev/null fails.
-        let tree =
-            Tree::from_text("/etc/pve/local -> nodes/a\n/var/lib/pve-cluster/config.db-wal -> /dev/null\n");
+        let tree = Tree::from_text(
+            "/etc/pve/local -> nodes/a\n/var/lib/pve-cluster/config.db-wal -> /dev/null\n",
+        );
         let (root, site) = (tree.root(), example_site());
-        let who = HardwareId { macs: vec!["52:54:00:00:00:01".into()], serial: None };
-        let grant = || change(&root, |ledger| ledger.grant(MachineId([1; 16]), &who, &site));
+        let who = HardwareId {
+            macs: vec!["52:54:00:00:00:01".into()],
+            serial: None,
+        };
+        let grant = || {
+            change(&root, |ledger| {
+                ledger.grant(MachineId([1; 16]), &who, &site)
+            })
+        };
         for _ in 0..2 {
             let error = grant().unwrap_err().to_string();
-            assert!(error.contains("syncing /var/lib/pve-cluster/config.db"), "{error}");
+            assert!(
+                error.contains("syncing /var/lib/pve-cluster/config.db"),
+                "{error}"
+            );
             // The place was written before the sync failed. The second try finds it, and syncs again.
             assert_eq!(read(&root).unwrap().entries().count(), 1);
         }
@@ -158,9 +186,15 @@ mod tests {
 
     #[test]
     fn a_folder_that_cannot_be_read_is_no_empty_ledger() {
-        let tree = Tree::from_text("/etc/pve/local -> nodes/a\n/etc/pve/priv/cias/ledger = no folder\n");
+        let tree =
+            Tree::from_text("/etc/pve/local -> nodes/a\n/etc/pve/priv/cias/ledger = no folder\n");
         let error = read(&tree.root()).unwrap_err();
-        assert!(error.to_string().contains("reading /etc/pve/priv/cias/ledger"), "{error}");
+        assert!(
+            error
+                .to_string()
+                .contains("reading /etc/pve/priv/cias/ledger"),
+            "{error}"
+        );
     }
 
     #[test]

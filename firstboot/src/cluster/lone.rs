@@ -32,7 +32,9 @@ const COMES: Duration = Duration::from_secs(10);
 
 /// Makes one vote enough for quorum, until cman starts anew or another node joins.
 pub fn expect_one(runner: &dyn Runner) -> Result<()> {
-    runner.run(&Command::new("pvecm").args(["expected", "1"]).limit(COMMAND)).map(drop)
+    runner
+        .run(&Command::new("pvecm").args(["expected", "1"]).limit(COMMAND))
+        .map(drop)
 }
 
 /// When `pvecm expected` was last tried since the quorum was lost.
@@ -71,7 +73,9 @@ impl Regained {
             "this Master is the only node of its cluster and has no quorum, as after a removed node that booted once more: one vote is enough again",
         );
         expect_one(system.runner)?;
-        let came = await_until(system.runner, COMES, || members::is_writable(root).then_some(()))?;
+        let came = await_until(system.runner, COMES, || {
+            members::is_writable(root).then_some(())
+        })?;
         came.ok_or_else(|| {
             Class::TryLater.error(format!(
                 "`pvecm expected 1` did not bring the quorum back within {} s: `pvecm status` tells who votes; a removed node must be off, or installed anew",
@@ -92,7 +96,10 @@ fn is_alone(
     let is_only_node = |nodes: &Vec<String>| nodes.as_slice() == [place.name.as_str()];
     members.name == place.name
         && configured.iter().all(is_only_node)
-        && members.nodes.keys().all(|name| *name == place.name || !members.is_online(name))
+        && members
+            .nodes
+            .keys()
+            .all(|name| *name == place.name || !members.is_online(name))
         && entry.is_some_and(|entry| {
             entry.state == State::Member
                 && (entry.place.address, &entry.place.name) == (place.address, &place.name)
@@ -119,18 +126,38 @@ mod tests {
         machine: MachineId,
     }
 
-    const ALONE: Case =
-        Case { quorate: 0, shared: "m", copied: "m", other: 0, state: State::Member, machine: ME };
+    const ALONE: Case = Case {
+        quorate: 0,
+        shared: "m",
+        copied: "m",
+        other: 0,
+        state: State::Member,
+        machine: ME,
+    };
 
     fn run(case: &Case) -> (Vec<String>, Result<()>) {
         let tree = Tree::from_text("/run/cias/\n");
-        join(tree.path(), "m", case.quorate, &[("m", 1), ("n", case.other)]);
+        join(
+            tree.path(),
+            "m",
+            case.quorate,
+            &[("m", 1), ("n", case.other)],
+        );
         let root = tree.root();
         for (path, nodes) in [(members::CONF, case.shared), (members::COPY, case.copied)] {
             std::fs::write(root.path(path), conf(&nodes.split(' ').collect::<Vec<_>>())).unwrap();
         }
-        let place = NodeAddress { address: [10, 254, 0, 1].into(), name: "m".into(), fqdn: "m".into() };
-        let entry = Entry { machine: case.machine, state: case.state, place: place.clone(), serial: None };
+        let place = NodeAddress {
+            address: [10, 254, 0, 1].into(),
+            name: "m".into(),
+            fqdn: "m".into(),
+        };
+        let entry = Entry {
+            machine: case.machine,
+            state: case.state,
+            place: place.clone(),
+            serial: None,
+        };
         ledger_store::change(&root, |ledger| ledger.enter(entry)).unwrap();
         let fake = Fake::default();
         let system = fake.on(root.clone());
@@ -146,14 +173,58 @@ mod tests {
     fn one_vote_is_enough_only_for_a_founder_that_all_lists_show_alone() {
         assert_eq!(run(&ALONE).0, ["pvecm expected 1"]);
         for (why, case) in [
-            ("it has quorum", Case { quorate: 1, ..ALONE }),
-            ("another node is a member", Case { shared: "m n", copied: "m n", ..ALONE }),
-            ("this node has not heard of another one yet", Case { shared: "m n", ..ALONE }),
-            ("the cluster's list is older than this node's", Case { copied: "m n", ..ALONE }),
-            ("another node stands in its place", Case { shared: "n", copied: "n", ..ALONE }),
+            (
+                "it has quorum",
+                Case {
+                    quorate: 1,
+                    ..ALONE
+                },
+            ),
+            (
+                "another node is a member",
+                Case {
+                    shared: "m n",
+                    copied: "m n",
+                    ..ALONE
+                },
+            ),
+            (
+                "this node has not heard of another one yet",
+                Case {
+                    shared: "m n",
+                    ..ALONE
+                },
+            ),
+            (
+                "the cluster's list is older than this node's",
+                Case {
+                    copied: "m n",
+                    ..ALONE
+                },
+            ),
+            (
+                "another node stands in its place",
+                Case {
+                    shared: "n",
+                    copied: "n",
+                    ..ALONE
+                },
+            ),
             ("another node is there", Case { other: 1, ..ALONE }),
-            ("its place was taken from it", Case { state: State::Retired, ..ALONE }),
-            ("the place is another machine's", Case { machine: MachineId([2; 16]), ..ALONE }),
+            (
+                "its place was taken from it",
+                Case {
+                    state: State::Retired,
+                    ..ALONE
+                },
+            ),
+            (
+                "the place is another machine's",
+                Case {
+                    machine: MachineId([2; 16]),
+                    ..ALONE
+                },
+            ),
         ] {
             let (lines, done) = run(&case);
             assert_eq!(lines, [""; 0], "{why}");

@@ -63,24 +63,34 @@ impl Members {
             return Ok(None);
         }
         let text = root.text(FILE)?;
-        serde_json::from_str(&text).map(Some).with_context(|| format!("reading {FILE}"))
+        serde_json::from_str(&text)
+            .map(Some)
+            .with_context(|| format!("reading {FILE}"))
     }
 
     /// Is this node in the cluster `name`, with quorum, and online?
     pub fn is_quorate_in(&self, name: &str) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.name == name && cluster.quorate == 1)
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.name == name && cluster.quorate == 1)
             && self.is_online(&self.name)
     }
 
     /// Does this node take part in the cluster `name`, and has that no quorum? Without cman it takes part in
     /// none.
     pub fn lacks_quorum_in(&self, name: &str) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.name == name && cluster.quorate != 1)
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.name == name && cluster.quorate != 1)
     }
 
     /// The names of the nodes that are online.
     pub fn online(&self) -> Vec<String> {
-        self.nodes.keys().filter(|name| self.is_online(name)).cloned().collect()
+        self.nodes
+            .keys()
+            .filter(|name| self.is_online(name))
+            .cloned()
+            .collect()
     }
 
     /// Is this node of that name there now?

@@ -42,9 +42,13 @@ impl Seen {
     pub fn look(root: &Sysroot) -> Self {
         // If it cannot be read, the file system is just being mounted or unmounted.
         let members = Members::read(root).ok().flatten();
-        let told = members.as_ref().and_then(|members| members.cluster.as_ref());
-        let shows_quorum =
-            members.as_ref().zip(told).is_some_and(|(all, told)| all.is_quorate_in(&told.name));
+        let told = members
+            .as_ref()
+            .and_then(|members| members.cluster.as_ref());
+        let shows_quorum = members
+            .as_ref()
+            .zip(told)
+            .is_some_and(|(all, told)| all.is_quorate_in(&told.name));
         let is_quorate = shows_quorum && members::is_writable(root);
         let configured = [CONF, COPY].into_iter().find(|path| root.has(path));
         Self {
@@ -53,9 +57,9 @@ impl Seen {
                 Some(_) if torn::is_torn(root) => Files::Torn,
                 Some(_) => Files::There,
             },
-            cluster: told
-                .map(|told| told.name.clone())
-                .or_else(|| configured.map(|path| conf::cluster(&root.attribute(path).unwrap_or_default()))),
+            cluster: told.map(|told| told.name.clone()).or_else(|| {
+                configured.map(|path| conf::cluster(&root.attribute(path).unwrap_or_default()))
+            }),
             is_quorate,
             remembered: last_cluster::read(root),
             // An error counts as unfinished, so that the next step reads it again and reports it.
@@ -150,22 +154,36 @@ mod tests {
             };
             assert_eq!(stand(&seen, "A"), wanted, "{seen:?}");
             // In a cluster with quorum, the Master restores the list.
-            let torn = Seen { files: Files::Torn, ..seen };
+            let torn = Seen {
+                files: Files::Torn,
+                ..seen
+            };
             assert_eq!(stand(&torn, "A") == Stand::Torn, !quorate, "{torn:?}");
         }
     }
 
     #[test]
     fn the_name_of_a_cluster_without_quorum_is_in_its_configuration() {
-        let conf =
-            "<?xml version=\"1.0\"?>\n<cluster config_version=\"2\" name=\"DLLL-CIAS\">\n  <clusternodes>";
-        for (text, wanted) in [(conf, "DLLL-CIAS"), ("<cluster name='A'/>", "A"), ("<clus", ""), ("", "")] {
+        let conf = "<?xml version=\"1.0\"?>\n<cluster config_version=\"2\" name=\"DLLL-CIAS\">\n  <clusternodes>";
+        for (text, wanted) in [
+            (conf, "DLLL-CIAS"),
+            ("<cluster name='A'/>", "A"),
+            ("<clus", ""),
+            ("", ""),
+        ] {
             assert_eq!(conf::cluster(text), wanted, "{text}");
         }
         let tree = Tree::from_text(
             "/etc/pve/local -> nodes/a\n/etc/pve/.members = {\"nodename\": \"a\"}\n/etc/cluster/cluster.conf = <cluster name=\"A\">\n",
         );
         let seen = Seen::look(&tree.root());
-        assert_eq!(seen, Seen { files: Files::There, cluster: Some("A".into()), ..Seen::default() });
+        assert_eq!(
+            seen,
+            Seen {
+                files: Files::There,
+                cluster: Some("A".into()),
+                ..Seen::default()
+            }
+        );
     }
 }

@@ -65,7 +65,9 @@ pub fn leave_word(root: &Sysroot, name: &str, is_master: bool) -> Result<()> {
     let contact = Contact {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         role: role(is_master).to_owned(),
-        at: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs()),
+        at: SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .map_or(0, |time| time.as_secs()),
     };
     let text = serde_json::to_string(&contact).context("writing the node's word as JSON")?;
     files::write_shared(&root.path(&file(name)), text + "\n")
@@ -75,7 +77,10 @@ pub fn leave_word(root: &Sysroot, name: &str, is_master: bool) -> Result<()> {
 /// says why the cluster's list cannot be read.
 pub fn read(root: &Sysroot) -> Result<Vec<Row>> {
     let mounted = std::fs::symlink_metadata(root.path(MOUNTED));
-    if mounted.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+    if mounted
+        .as_ref()
+        .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    {
         return Err(ledger_store::not_root());
     }
     if !members::is_mounted(root) && last_cluster::read(root).is_none() {
@@ -85,11 +90,15 @@ pub fn read(root: &Sysroot) -> Result<Vec<Row>> {
     let members = Members::read(root)?.unwrap_or_default();
     let row = |entry: &crate::election::ledger::Entry| {
         let name = &entry.place.name;
-        let told = root.attribute(&file(name)).and_then(|text| serde_json::from_str::<Contact>(&text).ok());
+        let told = root
+            .attribute(&file(name))
+            .and_then(|text| serde_json::from_str::<Contact>(&text).ok());
         let online = entry.state == State::Member && members.is_online(name);
         Row {
             name: name.clone(),
-            role: told.as_ref().map_or_else(|| "node".to_owned(), |told| told.role.clone()),
+            role: told
+                .as_ref()
+                .map_or_else(|| "node".to_owned(), |told| told.role.clone()),
             address: entry.place.address,
             place: entry.state.name(),
             online,
@@ -117,9 +126,15 @@ pub fn show(rows: &[Row], now: u64, out: &mut fmt::Formatter<'_>) -> fmt::Result
             }
             _ => "not heard of yet".to_owned(),
         };
-        let lacks = row.package_mismatch.map(|lacks| format!("; {lacks}")).unwrap_or_default();
+        let lacks = row
+            .package_mismatch
+            .map(|lacks| format!("; {lacks}"))
+            .unwrap_or_default();
         let (address, name, role) = (row.address.to_string(), &row.name, &row.role);
-        write_line(out, format_args!("  {address:<15} {name:<28} {role:<7} {state:<8} {told}{lacks}"))?;
+        write_line(
+            out,
+            format_args!("  {address:<15} {name:<28} {role:<7} {state:<8} {told}{lacks}"),
+        )?;
     }
     Ok(())
 }
@@ -157,15 +172,27 @@ mod tests {
                 (3, "o", State::Offered),
                 (4, "p", State::Retired),
             ] {
-                let place =
-                    NodeAddress { address: [10, 254, 1, byte].into(), name: name.into(), fqdn: name.into() };
-                ledger.enter(Entry { machine: MachineId([byte; 16]), state, place, serial: None })?;
+                let place = NodeAddress {
+                    address: [10, 254, 1, byte].into(),
+                    name: name.into(),
+                    fqdn: name.into(),
+                };
+                ledger.enter(Entry {
+                    machine: MachineId([byte; 16]),
+                    state,
+                    place,
+                    serial: None,
+                })?;
             }
             Ok(())
         })
         .unwrap();
         let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
-        let shown: Vec<String> = Shown(read(&root).unwrap()).to_string().lines().map(words).collect();
+        let shown: Vec<String> = Shown(read(&root).unwrap())
+            .to_string()
+            .lines()
+            .map(words)
+            .collect();
         assert_eq!(
             shown,
             [
@@ -179,19 +206,26 @@ mod tests {
 
     #[test]
     fn a_member_whose_cluster_is_not_there_says_so() {
-        let error = read(&Tree::from_text("/var/lib/cias/member-of = DLLL-CIAS\n").root()).unwrap_err();
-        assert!(error.to_string().contains("is not mounted at /etc/pve"), "{error}");
+        let error =
+            read(&Tree::from_text("/var/lib/cias/member-of = DLLL-CIAS\n").root()).unwrap_err();
+        assert!(
+            error.to_string().contains("is not mounted at /etc/pve"),
+            "{error}"
+        );
     }
 
     #[test]
     fn whoever_may_not_read_the_ledger_hears_that_root_may() {
         use std::os::unix::fs::PermissionsExt;
         let ledger = "/etc/pve/priv/cias/ledger/1 = x\n";
-        for (text, closed) in
-            [(ledger, "/etc/pve"), (ledger, "/etc/pve/priv"), ("/etc/pve/priv/\n", "/etc/pve/priv")]
-        {
-            let tree =
-                Tree::from_text(&format!("/etc/pve/local -> nodes/m\n/etc/pve/.members = {{}}\n{text}"));
+        for (text, closed) in [
+            (ledger, "/etc/pve"),
+            (ledger, "/etc/pve/priv"),
+            ("/etc/pve/priv/\n", "/etc/pve/priv"),
+        ] {
+            let tree = Tree::from_text(&format!(
+                "/etc/pve/local -> nodes/m\n/etc/pve/.members = {{}}\n{text}"
+            ));
             let root = tree.root();
             let mode = |path: &str, mode| {
                 std::fs::set_permissions(root.path(path), PermissionsExt::from_mode(mode)).unwrap();
@@ -208,7 +242,10 @@ mod tests {
             nix::unistd::setfsuid(nix::unistd::geteuid());
             mode(closed, 0o700);
             let error = found.unwrap_err().to_string();
-            assert!(error.contains("only root may read the ledger"), "{closed}: {error}");
+            assert!(
+                error.contains("only root may read the ledger"),
+                "{closed}: {error}"
+            );
         }
     }
 }

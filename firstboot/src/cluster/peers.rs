@@ -40,7 +40,10 @@ impl Keys {
     pub fn own(root: &Sysroot) -> Option<Self> {
         let read = |path: &str| Some(PublicKey::read(&root.attribute(path)?).ok()?.bare());
         let host = ["rsa", "ecdsa"].map(|kind| read(&format!("/etc/ssh/ssh_host_{kind}_key.pub")));
-        Some(Self { root: read("/root/.ssh/id_rsa.pub")?, host: host.into_iter().flatten().collect() })
+        Some(Self {
+            root: read("/root/.ssh/id_rsa.pub")?,
+            host: host.into_iter().flatten().collect(),
+        })
     }
 
     /// Those that the node of this name has published.
@@ -78,18 +81,26 @@ pub fn all(root: &Sysroot) -> Vec<Peer> {
 
 /// Does what a person has `typed` mean the node with this name and address?
 pub fn is_meant(typed: &str, name: &str, address: Ipv4Addr) -> bool {
-    typed.split('.').next().is_some_and(|host| host.eq_ignore_ascii_case(name))
+    typed
+        .split('.')
+        .next()
+        .is_some_and(|host| host.eq_ignore_ascii_case(name))
         || typed.parse() == Ok(address)
 }
 
 /// The member with this name or address.
 pub fn find(root: &Sysroot, typed: &str) -> Result<Peer> {
     let all = all(root);
-    all.iter().find(|peer| is_meant(typed, &peer.name, peer.address)).cloned().ok_or_else(|| {
-        let names: Vec<&str> = all.iter().map(|peer| &*peer.name).collect();
-        Class::BadInput
-            .error(format!("found the node {typed:?}, wanted a member of the cluster: {}", names.join(", ")))
-    })
+    all.iter()
+        .find(|peer| is_meant(typed, &peer.name, peer.address))
+        .cloned()
+        .ok_or_else(|| {
+            let names: Vec<&str> = all.iter().map(|peer| &*peer.name).collect();
+            Class::BadInput.error(format!(
+                "found the node {typed:?}, wanted a member of the cluster: {}",
+                names.join(", ")
+            ))
+        })
 }
 
 /// Publishes the keys of this node, `me`, and renews its list. Returns whether `/etc/pve` could be believed.
@@ -98,8 +109,9 @@ pub fn refresh(root: &Sysroot, me: &str) -> Result<bool> {
         return Ok(false);
     }
     let (ledger, names, known) = (ledger_store::read(root)?, conf::nodes(root), all(root));
-    let both =
-        ledger.entries().filter(|entry| entry.state == State::Member && names.contains(&entry.place.name));
+    let both = ledger
+        .entries()
+        .filter(|entry| entry.state == State::Member && names.contains(&entry.place.name));
     let places: Vec<_> = both.map(|entry| &entry.place).collect();
     if places.iter().all(|place| place.name != me) {
         return Ok(false);
@@ -122,11 +134,15 @@ pub fn keep(root: &Sysroot, peers: &[Peer]) -> Result<()> {
     let _turn = files::lock_in_turn(&root.path(FILE).with_extension("lock"))?;
     files::make_folder(&root.path("/root/.ssh"), 0o700)?;
     let found = files::edited(&root.path(AUTHORIZED))?.unwrap_or_default();
-    let mut authorized: String = found.split_inclusive('\n').filter(|line| !line.ends_with(MARK)).collect();
+    let mut authorized: String = found
+        .split_inclusive('\n')
+        .filter(|line| !line.ends_with(MARK))
+        .collect();
     files::end_line(&mut authorized);
     let mut hosts = String::new();
-    for (address, keys) in
-        peers.iter().filter_map(|peer| Some((peer.address.to_string(), peer.keys.as_ref()?)))
+    for (address, keys) in peers
+        .iter()
+        .filter_map(|peer| Some((peer.address.to_string(), peer.keys.as_ref()?)))
     {
         authorized.extend(["from=\"", &address, "\" ", &keys.root, MARK]);
         hosts.extend(keys.host.iter().flat_map(|key| [&address, " ", key, "\n"]));

@@ -19,7 +19,10 @@ type Answer<T> = Result<T, (i32, String)>;
 /// A login as root on a member. The caller adds the command.
 pub fn ssh(system: &System, peer: &Peer) -> Result<Command> {
     let own = format!("BindAddress={}", journal::place(&system.root)?.address);
-    let known = format!("UserKnownHostsFile={}", system.root.path(KNOWN_HOSTS).display());
+    let known = format!(
+        "UserKnownHostsFile={}",
+        system.root.path(KNOWN_HOSTS).display()
+    );
     let mut options = vec![
         "BatchMode=yes",
         "StrictHostKeyChecking=yes",
@@ -57,7 +60,8 @@ pub fn call<T: DeserializeOwned>(
     let _ = dialog.output().read_to_string(&mut text);
     let ended = dialog.end();
     // Root's shell may greet before the answer.
-    let Ok(answer) = serde_json::from_str::<Answer<T>>(text.lines().last().unwrap_or_default()) else {
+    let Ok(answer) = serde_json::from_str::<Answer<T>>(text.lines().last().unwrap_or_default())
+    else {
         return Err(match ended {
             Ok(output) if output.code == Class::Usage as i32 => Class::Refused.error(format!(
                 "{name} has an older version of cias-firstboot: install this one there with `dpkg -i`"
@@ -67,17 +71,25 @@ pub fn call<T: DeserializeOwned>(
         });
     };
     answer.map_err(|(code, sentence)| {
-        let class = Class::FINAL.into_iter().chain([Class::TryLater]).find(|class| *class as i32 == code);
-        class.unwrap_or(Class::Failed).error(format!("{name}: {sentence}"))
+        let class = Class::FINAL
+            .into_iter()
+            .chain([Class::TryLater])
+            .find(|class| *class as i32 == code);
+        class
+            .unwrap_or(Class::Failed)
+            .error(format!("{name}: {sentence}"))
     })
 }
 
 /// The other end of [`call`].
 pub fn serve<R: DeserializeOwned, T: Serialize>(work: impl FnOnce(R) -> Result<T>) -> Result<()> {
     // The parser's message could quote a secret.
-    let request = R::deserialize(&mut serde_json::Deserializer::from_reader(std::io::stdin().lock()))
-        .map_err(|_| Class::Usage.error("found a request that this version does not know"))?;
-    let answer: Answer<T> = work(request).map_err(|error| (Class::of(&error) as i32, format!("{error:#}")));
+    let request = R::deserialize(&mut serde_json::Deserializer::from_reader(
+        std::io::stdin().lock(),
+    ))
+    .map_err(|_| Class::Usage.error("found a request that this version does not know"))?;
+    let answer: Answer<T> =
+        work(request).map_err(|error| (Class::of(&error) as i32, format!("{error:#}")));
     let line = format!("\n{}\n", serde_json::to_string(&answer)?);
     std::io::Write::write_all(&mut std::io::stdout(), line.as_bytes()).context("answering")
 }

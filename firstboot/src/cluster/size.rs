@@ -47,8 +47,13 @@ mod tests {
     #[test]
     fn members_are_counted_whether_they_are_online_and_one_that_comes_back_once() {
         let members = |count: usize| {
-            let nodes = (1..=count).map(|number| (format!("n{number}"), Node::default())).collect();
-            Members { nodes, ..Members::default() }
+            let nodes = (1..=count)
+                .map(|number| (format!("n{number}"), Node::default()))
+                .collect();
+            Members {
+                nodes,
+                ..Members::default()
+            }
         };
         for (count, name, wanted) in [
             (1, "new", "enough"),

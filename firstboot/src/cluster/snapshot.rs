@@ -31,7 +31,9 @@ impl Snapshot {
         let (mut all, mut folders) = (BTreeMap::new(), vec![String::new()]);
         while let Some(folder) = folders.pop() {
             let whole = format!("{MOUNT}/{folder}");
-            for entry in std::fs::read_dir(root.path(&whole)).with_context(|| format!("reading {whole}"))? {
+            for entry in
+                std::fs::read_dir(root.path(&whole)).with_context(|| format!("reading {whole}"))?
+            {
                 let entry = entry?;
                 let path = format!("{folder}{}", entry.file_name().to_string_lossy());
                 if path.starts_with('.') || path.contains(".tmp.") {
@@ -42,7 +44,13 @@ impl Snapshot {
                     folders.push(path + "/");
                 } else if found.is_file() {
                     let text = root.text(&format!("{MOUNT}/{path}"))?;
-                    all.insert(path, File { time: found.mtime(), text });
+                    all.insert(
+                        path,
+                        File {
+                            time: found.mtime(),
+                            text,
+                        },
+                    );
                 }
             }
         }
@@ -51,12 +59,18 @@ impl Snapshot {
 
     /// Is it a cluster's? A database that was made anew has no ledger.
     pub fn has_ledger(&self) -> bool {
-        self.0.keys().any(|path| path.starts_with("priv/cias/ledger/"))
+        self.0
+            .keys()
+            .any(|path| path.starts_with("priv/cias/ledger/"))
     }
 
     /// When its last file was written.
     pub fn time(&self) -> i64 {
-        self.0.values().map(|file| file.time).max().unwrap_or_default()
+        self.0
+            .values()
+            .map(|file| file.time)
+            .max()
+            .unwrap_or_default()
     }
 
     /// This node's copy.

@@ -88,9 +88,10 @@ impl World {
 
     /// `pvecm updatecerts`: leaves files alone that are there, even empty ones.
     fn update_certificates(&self) {
-        for (name, text) in
-            [("key", "-----END RSA PRIVATE KEY-----\n"), ("pem", "-----END CERTIFICATE-----\n")]
-        {
+        for (name, text) in [
+            ("key", "-----END RSA PRIVATE KEY-----\n"),
+            ("pem", "-----END CERTIFICATE-----\n"),
+        ] {
             let path = format!("/etc/pve/nodes/me/pve-ssl.{name}");
             if !self.has(&path) {
                 self.write(&path, text);
@@ -133,7 +134,8 @@ impl World {
         if !own.is_symlink() {
             fs::remove_file(&own).unwrap();
             // The worst case: the keys that were in it are not imported.
-            std::os::unix::fs::symlink(self.root.path("/etc/pve/priv/authorized_keys"), own).unwrap();
+            std::os::unix::fs::symlink(self.root.path("/etc/pve/priv/authorized_keys"), own)
+                .unwrap();
         }
         self.write("/var/lib/pve-cluster/corosync.authkey", "k");
         self.write("/etc/cluster/cluster.conf", &conf(nodes));
@@ -150,9 +152,13 @@ impl World {
     }
 
     fn add(&self) {
-        if ["/etc/pve/cluster.conf", "/var/lib/pve-cluster/corosync.authkey", "/run/cman"]
-            .iter()
-            .any(|path| self.has(path))
+        if [
+            "/etc/pve/cluster.conf",
+            "/var/lib/pve-cluster/corosync.authkey",
+            "/run/cman",
+        ]
+        .iter()
+        .any(|path| self.has(path))
         {
             return;
         }
@@ -199,9 +205,17 @@ impl Node {
             ends_early: Arc::default(),
         };
         world.boot();
-        let place =
-            NodeAddress { address: [10, 254, 1, 1].into(), name: "me".into(), fqdn: "me.example.com".into() };
-        Self { tree, world, site: example_site(), place }
+        let place = NodeAddress {
+            address: [10, 254, 1, 1].into(),
+            name: "me".into(),
+            fqdn: "me.example.com".into(),
+        };
+        Self {
+            tree,
+            world,
+            site: example_site(),
+            place,
+        }
     }
 
     pub(super) fn root(&self) -> Sysroot {
@@ -219,9 +233,18 @@ impl Node {
             .fails("ethtool", 71, "no")
             .does("pvecm create", does(&self.world, World::create))
             .does("pvecm add 10.254.0.1", does(&self.world, World::add))
-            .does("pvecm updatecerts", does(&self.world, World::update_certificates))
-            .does("service pve-cluster start", does(&self.world, World::start_filesystem))
-            .does("service pve-cluster stop", does(&self.world, World::stop_filesystem))
+            .does(
+                "pvecm updatecerts",
+                does(&self.world, World::update_certificates),
+            )
+            .does(
+                "service pve-cluster start",
+                does(&self.world, World::start_filesystem),
+            )
+            .does(
+                "service pve-cluster stop",
+                does(&self.world, World::stop_filesystem),
+            )
             .does(
                 "service pve-cluster restart",
                 does(&self.world, |world| {
@@ -230,10 +253,17 @@ impl Node {
                 }),
             )
             .does("service cman start", does(&self.world, World::start_cman))
-            .does("service cman stop remove", does(&self.world, World::stop_cman))
+            .does(
+                "service cman stop remove",
+                does(&self.world, World::stop_cman),
+            )
             .does("ssh-keygen -q", move || {
                 fs::write(&key, "private").unwrap();
-                fs::write(key.with_file_name(".id_rsa.cias-new.pub"), "ssh-rsa OWN me\n").unwrap();
+                fs::write(
+                    key.with_file_name(".id_rsa.cias-new.pub"),
+                    "ssh-rsa OWN me\n",
+                )
+                .unwrap();
             })
     }
 
@@ -249,12 +279,19 @@ impl Node {
         assert_eq!(found, super::membership::Stand::Done, "{context}");
         let keys = root.text("/etc/pve/priv/authorized_keys").unwrap();
         assert!(keys.lines().any(|line| line == ADMIN), "{context}: {keys}");
-        assert_eq!(super::last_cluster::read(&root).as_deref(), Some(NAME), "{context}");
+        assert_eq!(
+            super::last_cluster::read(&root).as_deref(),
+            Some(NAME),
+            "{context}"
+        );
     }
 
     /// Cuts the power before and after each command of `step` in turn; the next boot must make a member of
     /// the node.
-    pub(super) fn survives_cuts(step: impl Fn(&Self) -> Box<dyn Step>, commands: impl Fn(&Self) -> Fake) {
+    pub(super) fn survives_cuts(
+        step: impl Fn(&Self) -> Box<dyn Step>,
+        commands: impl Fn(&Self) -> Fake,
+    ) {
         let whole = Self::new();
         let undisturbed = commands(&whole);
         whole.run(step(&whole).as_ref(), &undisturbed).unwrap();
@@ -304,6 +341,13 @@ pub(crate) fn write_members(tree: &Tree, quorate: u8) {
 pub(crate) fn enter(tree: &Tree, place: NodeAddress, port: u8, state: State) {
     std::fs::create_dir_all(tree.root().path("/run/cias")).unwrap();
     let machine = MachineId::of(&[format!("52:54:00:00:00:{port:02x}")]).unwrap();
-    ledger_store::change(&tree.root(), |ledger| ledger.enter(Entry { machine, state, place, serial: None }))
-        .unwrap();
+    ledger_store::change(&tree.root(), |ledger| {
+        ledger.enter(Entry {
+            machine,
+            state,
+            place,
+            serial: None,
+        })
+    })
+    .unwrap();
 }

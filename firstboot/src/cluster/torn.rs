@@ -30,7 +30,9 @@ pub fn is_torn(root: &Sysroot) -> bool {
 /// In a cluster with quorum: restores the file from this node's copy, before a node boots without it.
 pub fn undo(system: &System) -> Result<()> {
     let root = &system.root;
-    if !is_torn(root) || await_until(system.runner, UNDER_WAY, || (!is_torn(root)).then_some(()))?.is_some() {
+    if !is_torn(root)
+        || await_until(system.runner, UNDER_WAY, || (!is_torn(root)).then_some(()))?.is_some()
+    {
         return Ok(());
     }
     let text = root.text(COPY)?;
@@ -48,7 +50,8 @@ pub fn undo(system: &System) -> Result<()> {
 pub fn mend(system: &System) -> Result<()> {
     let root = &system.root;
     let name = Members::read(root)?.unwrap_or_default().name;
-    let is_alone = |path: &&str| conf::names(&root.attribute(path).unwrap_or_default()) == [name.as_str()];
+    let is_alone =
+        |path: &&str| conf::names(&root.attribute(path).unwrap_or_default()) == [name.as_str()];
     let Some(found) = [COPY, OLD, NEW].into_iter().find(is_alone) else {
         return Err(Class::Refused.error(format!(
             "{CONF}: found none beside {}, wanted the cluster's list of nodes: `pvecm addnode` or `pvecm delnode` was cut off, and this node stands \
@@ -58,9 +61,9 @@ pub fn mend(system: &System) -> Result<()> {
             if root.has(OLD) { OLD } else { NEW }
         )));
     };
-    system
-        .log
-        .say(&format!("{CONF} is missing, because an edit of it was cut off, and is put back from {found}"));
+    system.log.say(&format!(
+        "{CONF} is missing, because an edit of it was cut off, and is put back from {found}"
+    ));
     files::write_shared(&root.path(CONF), files::encoded(&root.text(found)?))?;
     // pve-cluster notices only when it starts that it belongs to a cluster.
     daemons::service(system, &["pve-cluster", "restart"])?;
@@ -90,7 +93,8 @@ mod tests {
     /// renames.
     fn torn(before: &[&str], after: &[&str]) -> Node {
         let node = Node::new();
-        node.run(&Found::new(&node.site, &node.place), &node.commands()).unwrap();
+        node.run(&Found::new(&node.site, &node.place), &node.commands())
+            .unwrap();
         let root = node.root();
         std::fs::write(root.path(COPY), cluster::conf(before)).unwrap();
         std::fs::write(root.path(OLD), cluster::conf(before)).unwrap();
@@ -132,10 +136,20 @@ mod tests {
             let commands = node.commands();
             let system = commands.on(node.root());
             assert_eq!(undo(&system).is_ok(), wanted);
-            assert_eq!(commands.rested(), UNDER_WAY, "an edit that is under way is left alone");
-            assert_eq!(super::conf::nodes(&node.root()), if wanted { before } else { &[] });
+            assert_eq!(
+                commands.rested(),
+                UNDER_WAY,
+                "an edit that is under way is left alone"
+            );
+            assert_eq!(
+                super::conf::nodes(&node.root()),
+                if wanted { before } else { &[] }
+            );
             undo(&system).ok();
-            assert_eq!(commands.rested(), if wanted { UNDER_WAY } else { 2 * UNDER_WAY });
+            assert_eq!(
+                commands.rested(),
+                if wanted { UNDER_WAY } else { 2 * UNDER_WAY }
+            );
         }
     }
 }

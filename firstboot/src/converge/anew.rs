@@ -34,30 +34,47 @@ pub fn await_verdict(root: &Sysroot) -> Result<()> {
         // The port of the switch may pass nothing at first.
         let is_heard = || (is_told() || company().is_some()).then_some(());
         if await_until(system.runner, port_delay::LONGEST, is_heard)?.is_some() {
-            let is_known = || (is_told() || company().is_some_and(|view| has_vote(&view))).then_some(());
+            let is_known =
+                || (is_told() || company().is_some_and(|view| has_vote(&view))).then_some(());
             await_until(system.runner, MASTER, is_known)?;
         }
-        await_until(system.runner, RESTART, || (!root.has(pause::ANEW)).then_some(())).map(drop)
+        await_until(system.runner, RESTART, || {
+            (!root.has(pause::ANEW)).then_some(())
+        })
+        .map(drop)
     })
 }
 
 /// Is this node on the newest list of voters? Each majority has that list, and a removed node is not on it.
 fn has_vote(view: &View) -> bool {
     let living = view.living().map(|(id, _)| id).collect();
-    view.is_voter(view.me) && view.roster.as_ref().is_some_and(|roster| roster.voters.is_majority(&living))
+    view.is_voter(view.me)
+        && view
+            .roster
+            .as_ref()
+            .is_some_and(|roster| roster.voters.is_majority(&living))
 }
 
 /// Sets aside all that made this server the removed node, at the start of a boot, when nothing uses it. Its data disks stay.
 pub(super) fn forget_the_past(system: &System, journal: &mut Journal) -> Result<()> {
     let root = &system.root;
-    let Some(name) = root.attribute(pause::ANEW).filter(|_| !root.has(runtime::FILE)) else { return Ok(()) };
+    let Some(name) = root
+        .attribute(pause::ANEW)
+        .filter(|_| !root.has(runtime::FILE))
+    else {
+        return Ok(());
+    };
     files::write(&root.path(installed::NEVER_FOUNDS), "", 0o644)?;
     adopt::hold_services(system)?;
     let saved = database::new_folder(root, "removed")?;
     database::set_aside(root, &saved)?;
     let guests = format!("/var/lib/vz/removed-{name}");
     for kind in ["images", "private"] {
-        move_all(root, &format!("/var/lib/vz/{kind}"), &format!("{guests}/{kind}"))?;
+        move_all(
+            root,
+            &format!("/var/lib/vz/{kind}"),
+            &format!("{guests}/{kind}"),
+        )?;
     }
     move_all(root, moosefs::DATA, &format!("{saved}/mfs"))?;
     peers::keep(root, &[])?;
@@ -81,6 +98,9 @@ pub(super) fn forget_the_past(system: &System, journal: &mut Journal) -> Result<
 fn move_all(root: &Sysroot, from: &str, to: &str) -> Result<()> {
     root.names(from).iter().try_for_each(|name| {
         files::make_folder(&root.path(to), 0o700)?;
-        files::rename(&root.path(&format!("{from}/{name}")), &root.path(&format!("{to}/{name}")))
+        files::rename(
+            &root.path(&format!("{from}/{name}")),
+            &root.path(&format!("{to}/{name}")),
+        )
     })
 }

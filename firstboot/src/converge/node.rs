@@ -48,7 +48,8 @@ pub fn plan_identity(site: &Site, system: &System) -> Result<Plan> {
         Found::Nothing | Found::Unusable(_) => None,
     };
     // If the disk cannot be identified, the machine waits all the same.
-    let misses = || minimum::look_or_say(&system.root, &facts.hardware, |line| system.log.note(line));
+    let misses =
+        || minimum::look_or_say(&system.root, &facts.hardware, |line| system.log.note(line));
     let settled = identity::settle(site, &facts, decision.as_ref(), misses)?;
     Plan::new(site, &facts, settled, &present)
 }
@@ -74,7 +75,10 @@ mod tests {
         for path in ["/etc/hosts", "/etc/resolv.conf", "/etc/postfix/main.cf"] {
             // The path is a folder, so it has no text.
             let error = format!("{:#}", plan(&format!("{path}/\n")).unwrap_err());
-            assert!(error.contains("reading ") && error.contains(path), "{error}");
+            assert!(
+                error.contains("reading ") && error.contains(path),
+                "{error}"
+            );
         }
     }
 }

@@ -64,21 +64,40 @@ pub fn with_setup(root: &Sysroot, site: &Site) -> Result<Planned> {
     let mut planned = plan_for(root, site)?;
     let log = Log::silent();
     let host = Host::new(|line| log.note(line));
-    let system = System { root: root.clone(), runner: &host, log: &log };
+    let system = System {
+        root: root.clone(),
+        runner: &host,
+        log: &log,
+    };
     let steps = look(&rename::steps(site), &system)?;
-    planned.stages.insert(0, PlannedStage { name: rename::STAGE, settled: false, steps });
+    planned.stages.insert(
+        0,
+        PlannedStage {
+            name: rename::STAGE,
+            settled: false,
+            steps,
+        },
+    );
     Ok(planned)
 }
 
 fn plan_for(root: &Sysroot, site: &Site) -> Result<Planned> {
     let log = Log::silent();
     let host = Host::new(|line| log.note(line));
-    let system = System { root: root.clone(), runner: &host, log: &log };
+    let system = System {
+        root: root.clone(),
+        runner: &host,
+        log: &log,
+    };
     let plan = node::plan_identity(site, &system)?;
     let state = journal::read(root)?.unwrap_or_default();
     let settled = identity::server::is_left_alone(&state);
     // The state once the identity is settled.
-    let to_be = journal::State { role: Some(plan.role), place: plan.place.clone(), ..state };
+    let to_be = journal::State {
+        role: Some(plan.role),
+        place: plan.place.clone(),
+        ..state
+    };
     let stages = Stage::ALL
         .into_iter()
         .map(|stage| {
@@ -87,7 +106,11 @@ fn plan_for(root: &Sysroot, site: &Site) -> Result<Planned> {
                 Stage::Provision => provision::steps(site, &to_be, Office::of(root, to_be.role)),
             };
             let settled = settled && stage == Stage::Identity;
-            Ok(PlannedStage { name: stage.name(), settled, steps: look(&steps, &system)? })
+            Ok(PlannedStage {
+                name: stage.name(),
+                settled,
+                steps: look(&steps, &system)?,
+            })
         })
         .collect::<Result<_>>()?;
     Ok(Planned {
@@ -105,7 +128,11 @@ fn look(steps: &[Box<dyn Step>], system: &System) -> Result<Vec<PlannedStep>> {
         .iter()
         .map(|step| {
             let Finding { todo, warnings } = step.check(system)?;
-            Ok(PlannedStep { name: step.name().to_owned(), todo, warnings })
+            Ok(PlannedStep {
+                name: step.name().to_owned(),
+                todo,
+                warnings,
+            })
         })
         .collect()
 }
@@ -114,19 +141,35 @@ fn look(steps: &[Box<dyn Step>], system: &System) -> Result<Vec<PlannedStep>> {
 pub fn show(plan: &Planned) -> String {
     let mut text = String::new();
     let who = plan.fqdn.as_ref().zip(plan.address);
-    let who = who.map_or(String::new(), |(fqdn, address)| format!(": {fqdn}, {address}"));
-    let reason = plan.reason.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
+    let who = who.map_or(String::new(), |(fqdn, address)| {
+        format!(": {fqdn}, {address}")
+    });
+    let reason = plan
+        .reason
+        .as_ref()
+        .map_or(String::new(), |reason| format!(": {reason}"));
     append(&mut text, format_args!("{}{who}{reason}", plan.role));
     for stage in &plan.stages {
-        let settled = if stage.settled { " (settled: left alone without --again)" } else { "" };
+        let settled = if stage.settled {
+            " (settled: left alone without --again)"
+        } else {
+            ""
+        };
         append(&mut text, format_args!("{}{settled}", stage.name));
         if stage.name == journal::IDENTITY {
             append(&mut text, format_args!("  network ports: {}", plan.ports));
         }
         for (index, step) in stage.steps.iter().enumerate() {
-            let done = if step.todo.is_empty() { ": nothing to do" } else { "" };
+            let done = if step.todo.is_empty() {
+                ": nothing to do"
+            } else {
+                ""
+            };
             let (number, count) = (index + 1, stage.steps.len());
-            append(&mut text, format_args!("  step {number} of {count}: {}{done}", step.name));
+            append(
+                &mut text,
+                format_args!("  step {number} of {count}: {}{done}", step.name),
+            );
             for sentence in &step.todo {
                 append(&mut text, format_args!("    - {sentence}"));
             }

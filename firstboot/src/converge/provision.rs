@@ -33,8 +33,12 @@ pub fn steps(site: &Site, state: &State, office: Office) -> Vec<Box<dyn Step>> {
     }
     steps.push(Box::new(Minimum));
     steps.push(Box::new(DataDisks::new(site)));
-    let Some(place) = &state.place else { return steps };
-    let Some(role @ (Role::Founder | Role::Node)) = state.role else { return steps };
+    let Some(place) = &state.place else {
+        return steps;
+    };
+    let Some(role @ (Role::Founder | Role::Node)) = state.role else {
+        return steps;
+    };
     // Before MooseFS starts, so that its ports are never open to strangers.
     steps.push(Box::new(NetworkSettings::new(site)));
     // Before the cluster: once a node is in one, Proxmox VE creates the folders of the cluster's storages,
@@ -76,7 +80,10 @@ impl Step for Minimum {
             .into_iter()
             .map(|miss| format!("below the hardware minimum of a Master: {miss}"))
             .collect();
-        Ok(Finding { todo: Vec::new(), warnings })
+        Ok(Finding {
+            todo: Vec::new(),
+            warnings,
+        })
     }
 
     fn apply(&self, _system: &System) -> Result<Vec<String>> {
@@ -92,23 +99,41 @@ mod tests {
     fn names(role: Option<Role>) -> Vec<String> {
         let site = example_site();
         let place = role.map(|_| site.founder_place(None));
-        let state = State { place, role, ..State::default() };
-        steps(&site, &state, Office::None).iter().map(|step| step.name().to_owned()).collect()
+        let state = State {
+            place,
+            role,
+            ..State::default()
+        };
+        steps(&site, &state, Office::None)
+            .iter()
+            .map(|step| step.name().to_owned())
+            .collect()
     }
 
     #[test]
-    fn the_mount_point_is_closed_before_the_cluster_brings_the_storage_on_it_and_guests_come_last() {
+    fn the_mount_point_is_closed_before_the_cluster_brings_the_storage_on_it_and_guests_come_last()
+    {
         for role in [Role::Founder, Role::Node] {
             let names = names(Some(role));
             let at = |word: &str| names.iter().position(|name| name.contains(word));
             let point = at("close /mnt/mfs").unwrap_or_else(|| panic!("{names:?}"));
             let cluster = at("the cluster").unwrap_or_else(|| panic!("{names:?}"));
-            assert!(point < cluster && at("mount MooseFS") > Some(cluster), "{names:?}");
-            assert_eq!(at("start the guests"), Some(names.len() - 1), "they may take long: {names:?}");
+            assert!(
+                point < cluster && at("mount MooseFS") > Some(cluster),
+                "{names:?}"
+            );
+            assert_eq!(
+                at("start the guests"),
+                Some(names.len() - 1),
+                "they may take long: {names:?}"
+            );
             let early = at("guests that need no MooseFS");
             assert_eq!(early, Some(cluster + 1), "{names:?}");
         }
         let early = names(None);
-        assert!(!early.iter().any(|name| name.contains("/mnt/mfs")), "{early:?}");
+        assert!(
+            !early.iter().any(|name| name.contains("/mnt/mfs")),
+            "{early:?}"
+        );
     }
 }

@@ -50,7 +50,11 @@ pub fn run(request: &Request) -> Result<()> {
     let log = Log::to_file(&path)?;
     let interrupt = Interrupt::install()?;
     let host = Host::new(|line| log.note(line)).stopped_by(interrupt.stop());
-    let system = System { root: request.root.clone(), runner: &host, log: &log };
+    let system = System {
+        root: request.root.clone(),
+        runner: &host,
+        log: &log,
+    };
     anew::forget_the_past(&system, &mut journal)?;
     let stopped = agent::stopped(&system.root, system.runner)?;
     let result = match &stopped {
@@ -71,7 +75,10 @@ pub fn run(request: &Request) -> Result<()> {
 }
 
 fn stages(request: &Request, system: &System, journal: &mut Journal) -> Result<()> {
-    for stage in Stage::ALL.into_iter().filter(|stage| request.stage.is_none_or(|only| only == *stage)) {
+    for stage in Stage::ALL
+        .into_iter()
+        .filter(|stage| request.stage.is_none_or(|only| only == *stage))
+    {
         let result = match stage {
             Stage::Identity => settle_identity(request.again, system, journal),
             Stage::Provision => provision(system, journal),
@@ -84,7 +91,11 @@ fn stages(request: &Request, system: &System, journal: &mut Journal) -> Result<(
             let waits = Class::of(&error) == Class::TryLater;
             journal.update(|state| {
                 let known = state.stage_mut(stage.name());
-                known.progress = if waits { Progress::Waiting } else { Progress::Failed };
+                known.progress = if waits {
+                    Progress::Waiting
+                } else {
+                    Progress::Failed
+                };
                 known.reason = Some(format!("{error:#}"));
             })?;
             return Err(error);
@@ -99,23 +110,36 @@ fn tell(system: &System, state: &State, error: &anyhow::Error) {
         return;
     }
     // If the site file cannot be loaded, there is no address to write to.
-    let Ok(site) = installed::load(&system.root) else { return };
+    let Ok(site) = installed::load(&system.root) else {
+        return;
+    };
     let reason = format!("{error:#}");
     let step = failed_step(state, &reason);
     let event = Event::step_failed(&site, &notify::here(&system.root), step, &reason);
     let is_final = Class::FINAL.contains(&Class::of(error));
-    notify::tell_once(system, &site, if is_final { event } else { event.tried_again() });
+    notify::tell_once(
+        system,
+        &site,
+        if is_final { event } else { event.tried_again() },
+    );
 }
 
 /// The step that the reason names, or else its stage.
 fn failed_step<'s>(state: &'s State, reason: &str) -> &'s str {
     let has_failed = |stage: &&journal::Stage| stage.progress == Progress::Failed;
-    let Some(failed) = state.stages.iter().rfind(has_failed) else { return journal::IDENTITY };
+    let Some(failed) = state.stages.iter().rfind(has_failed) else {
+        return journal::IDENTITY;
+    };
     let count = failed.steps.len();
     let named = |(at, step): &(usize, &journal::Step)| {
         reason.starts_with(&format!("step {} of {count}: {}: ", at + 1, step.name))
     };
-    failed.steps.iter().enumerate().find(named).map_or(&failed.name, |(_, step)| &step.name)
+    failed
+        .steps
+        .iter()
+        .enumerate()
+        .find(named)
+        .map_or(&failed.name, |(_, step)| &step.name)
 }
 
 /// Settles the identity. A settled one is left alone: a person may have changed the network since.
@@ -130,15 +154,22 @@ fn settle_identity(again: bool, system: &System, journal: &mut Journal) -> Resul
         server::refuse_another(&marks, journal.state())?;
     }
     let has_run = server::has_run(journal.state());
-    if let (true, false, Some(place)) =
-        (server::is_left_alone(journal.state()), again, &journal.state().place)
-    {
-        system.log.say(&format!("identity: settled as {} with {}", place.fqdn, place.address));
+    if let (true, false, Some(place)) = (
+        server::is_left_alone(journal.state()),
+        again,
+        &journal.state().place,
+    ) {
+        system.log.say(&format!(
+            "identity: settled as {} with {}",
+            place.fqdn, place.address
+        ));
         let found = server::compare(journal.state(), &marks);
         if found != Server::Same {
             match server::take_ports(system, journal, marks) {
                 // The unchanged ports prove that this is the same server, and they carry its address.
-                Err(error) if found == Server::SomePorts && Class::of(&error) != Class::Interrupted => {
+                Err(error)
+                    if found == Server::SomePorts && Class::of(&error) != Class::Interrupted =>
+                {
                     let left = "some network ports were replaced, and the node is left as it is";
                     system.log.say(&format!("warning: {left}: {error:#}"));
                 }
@@ -160,7 +191,10 @@ fn settle_identity(again: bool, system: &System, journal: &mut Journal) -> Resul
     network::prepare_sshd(system, &site);
     adopt::resume(system, journal, &site)?;
     if has_run {
-        agent::adopt(&system.root, &Facts::gather(&system.root, system.runner).who())?;
+        agent::adopt(
+            &system.root,
+            &Facts::gather(&system.root, system.runner).who(),
+        )?;
     }
     let plan = node::plan_identity(&site, system)?;
     system.log.say(&format!("network ports: {}", plan.ports));
@@ -187,9 +221,13 @@ fn marks(system: &System) -> Marks {
 
 /// Waits for the drivers of the network ports.
 fn settle_devices(system: &System) {
-    let settling = Command::new("udevadm").arg("settle").arg(format!("--timeout={}", SETTLE.as_secs()));
+    let settling = Command::new("udevadm")
+        .arg("settle")
+        .arg(format!("--timeout={}", SETTLE.as_secs()));
     if let Err(error) = system.runner.run(&settling.limit(SETTLE * 2)) {
-        system.log.say(&format!("warning: not all devices may be there yet: {error:#}"));
+        system.log.say(&format!(
+            "warning: not all devices may be there yet: {error:#}"
+        ));
     }
 }
 
@@ -199,7 +237,9 @@ fn refuse_a_stopped_one(system: &System, stopped: &Stopped) -> Result<()> {
     if !stopped.is_retired
         && let Ended::Failed(reason) = withdraw(system)
     {
-        system.log.say(&format!("warning: not all was given up: {reason}"));
+        system
+            .log
+            .say(&format!("warning: not all was given up: {reason}"));
     }
     Err(Class::Refused.error(format!("{}; {}", stopped.reason, status::out_of_a_stop())))
 }
@@ -211,7 +251,9 @@ fn refuse_another_place(plan: &Plan, journal: &Journal) -> Result<()> {
         return Ok(());
     }
     let show = |place: Option<&crate::site::NodeAddress>| {
-        place.map_or("no place".to_owned(), |place| format!("{} with {}", place.fqdn, place.address))
+        place.map_or("no place".to_owned(), |place| {
+            format!("{} with {}", place.fqdn, place.address)
+        })
     };
     Err(Class::Refused.error(format!(
         "this node is settled as {} and {} now gives it {}: a node that has run keeps its place; undo the change, or install the node anew",
@@ -229,6 +271,10 @@ fn provision(system: &System, journal: &mut Journal) -> Result<()> {
         ));
     }
     let site = installed::load(&system.root)?;
-    let steps = provision::steps(&site, journal.state(), Office::of(&system.root, journal.state().role));
+    let steps = provision::steps(
+        &site,
+        journal.state(),
+        Office::of(&system.root, journal.state().role),
+    );
     engine::run(journal::PROVISION, &steps, system, journal)
 }

@@ -1,6 +1,9 @@
 //! The archive of a bundle. Each text is first filtered into an unnamed scratch file, because an archive has
 //! the size before the content. Only one line is in memory at a time.
-#![expect(clippy::disallowed_methods, reason = "it empties a scratch file that has no name")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "it empties a scratch file that has no name"
+)]
 
 use std::fs::File;
 use std::io::{self, BufWriter, ErrorKind, Read, Seek, Write};
@@ -113,7 +116,11 @@ impl<'a> Bundle<'a> {
 
     fn miss(&mut self, name: &str, reason: &str) {
         let reason = Some(self.filter.text(reason));
-        self.manifest.push(Item { name: name.to_owned(), size: None, reason });
+        self.manifest.push(Item {
+            name: name.to_owned(),
+            size: None,
+            reason,
+        });
     }
 
     /// Filters a text into the scratch file.
@@ -141,7 +148,9 @@ impl<'a> Bundle<'a> {
         }
         let broken = match self.filter.copy(part.from, &mut to, part.skip) {
             Err(error) if is_full(&error) => return Err(error),
-            copied => copied.err().map(|error| format!("only its beginning: {error:#}")),
+            copied => copied
+                .err()
+                .map(|error| format!("only its beginning: {error:#}")),
         };
         if let Some(broken) = &broken {
             writeln!(to, "\n[cias support: {broken}]").context(SPOOLING)?;
@@ -157,19 +166,33 @@ impl<'a> Bundle<'a> {
         let mut header = tar::Header::new_gnu();
         header.set_size(size);
         header.set_mode(0o600);
-        header.set_mtime(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs()));
+        header.set_mtime(
+            SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .map_or(0, |now| now.as_secs()),
+        );
         let path = format!("{}/{}", self.folder, self.filter.text(name));
         self.archive
             .append_data(&mut header, path, (&self.scratch).take(size))
             .context("writing the archive")?;
-        self.manifest.push(Item { name: name.to_owned(), size: Some(size), reason });
+        self.manifest.push(Item {
+            name: name.to_owned(),
+            size: Some(size),
+            reason,
+        });
         Ok(())
     }
 }
 
 /// Was there no more room, on the disk or because of a limit?
 fn is_full(error: &anyhow::Error) -> bool {
-    let mut kinds = error.chain().filter_map(|cause| Some(cause.downcast_ref::<io::Error>()?.kind()));
-    let full = [ErrorKind::StorageFull, ErrorKind::QuotaExceeded, ErrorKind::FileTooLarge];
+    let mut kinds = error
+        .chain()
+        .filter_map(|cause| Some(cause.downcast_ref::<io::Error>()?.kind()));
+    let full = [
+        ErrorKind::StorageFull,
+        ErrorKind::QuotaExceeded,
+        ErrorKind::FileTooLarge,
+    ];
     kinds.any(|kind| full.contains(&kind))
 }

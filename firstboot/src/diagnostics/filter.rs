@@ -62,7 +62,8 @@ impl Filter {
                 }
             }
         }
-        let (short, long): (Vec<_>, Vec<_>) = forms.into_iter().partition(|form| form.len() < WINDOW);
+        let (short, long): (Vec<_>, Vec<_>) =
+            forms.into_iter().partition(|form| form.len() < WINDOW);
         let mut sought: Vec<Sought> = marks::TELLING.into_iter().map(Sought::Telling).collect();
         sought.extend([Sought::Url, Sought::Pem]);
         sought.extend(short.into_iter().map(Sought::Secret));
@@ -70,12 +71,19 @@ impl Filter {
             .ascii_case_insensitive(true)
             .build(sought.iter().map(Sought::bytes))
             .context("preparing the search for secrets")?;
-        Ok(Self { windows: pieces(&long), parts: pieces(&long), sought, searcher })
+        Ok(Self {
+            windows: pieces(&long),
+            parts: pieces(&long),
+            sought,
+            searcher,
+        })
     }
 
     /// The line without what must not be shown; `pem` is the state that the lines before it left.
     pub fn line(&self, line: &[u8], pem: &mut Pem) -> Vec<u8> {
-        let (text, end) = line.strip_suffix(b"\n").map_or((line, &b""[..]), |line| (line, b"\n"));
+        let (text, end) = line
+            .strip_suffix(b"\n")
+            .map_or((line, &b""[..]), |line| (line, b"\n"));
         let ranges = self.secrets(text, pem);
         if ranges.is_empty() {
             return line.to_vec();
@@ -103,11 +111,14 @@ impl Filter {
         let (mut words, mut in_pem) = (0, pem.is_open());
         for found in self.searcher.find_overlapping_iter(line) {
             match &self.sought[found.pattern().as_usize()] {
-                Sought::Secret(secret) if line[found.range()] == **secret => hidden.push(found.range()),
+                Sought::Secret(secret) if line[found.range()] == **secret => {
+                    hidden.push(found.range())
+                }
                 Sought::Secret(_) => {}
                 Sought::Telling(word) => {
                     words += 1;
-                    let value = (words <= WORDS).then(|| marks::value_behind(line, found.end(), word));
+                    let value =
+                        (words <= WORDS).then(|| marks::value_behind(line, found.end(), word));
                     hidden.extend(value.flatten());
                 }
                 Sought::Url => hidden.extend(marks::user_of_url(line, found.end())),
@@ -125,11 +136,17 @@ impl Filter {
 
     /// The windows of a line that are part of a secret.
     fn known(&self, line: &[u8]) -> impl Iterator<Item = Range<usize>> {
-        let parts = line.chunks_exact(PART).enumerate().filter(|(_, part)| self.parts.contains(*part));
+        let parts = line
+            .chunks_exact(PART)
+            .enumerate()
+            .filter(|(_, part)| self.parts.contains(*part));
         // All windows in which this is the first such part.
         let begins = parts.flat_map(|(at, _)| (at * PART).saturating_sub(PART - 1)..=at * PART);
         let windows = begins.map(|begin| begin..begin + WINDOW);
-        windows.filter(|window| line.get(window.clone()).is_some_and(|bytes| self.windows.contains(bytes)))
+        windows.filter(|window| {
+            line.get(window.clone())
+                .is_some_and(|bytes| self.windows.contains(bytes))
+        })
     }
 
     /// Copies a text line by line without what must not be shown. The filter reads the first `skip` bytes,
@@ -139,7 +156,10 @@ impl Filter {
         let (mut pem, mut read, mut line) = (Pem::default(), 0, Vec::new());
         loop {
             line.clear();
-            let count = (&mut from).take(LINE as u64).read_until(b'\n', &mut line).context("reading it")?;
+            let count = (&mut from)
+                .take(LINE as u64)
+                .read_until(b'\n', &mut line)
+                .context("reading it")?;
             if count == 0 {
                 return Ok(());
             }
@@ -161,7 +181,9 @@ impl Filter {
     /// A short text without what must not be shown.
     pub fn text(&self, text: &str) -> String {
         let mut pem = Pem::default();
-        let lines = text.split_inclusive('\n').map(|line| self.line(line.as_bytes(), &mut pem));
+        let lines = text
+            .split_inclusive('\n')
+            .map(|line| self.line(line.as_bytes(), &mut pem));
         String::from_utf8_lossy(&lines.collect::<Vec<_>>().concat()).into_owned()
     }
 }
@@ -219,7 +241,10 @@ fn pass_over(from: &mut impl BufRead) -> Result<u64> {
 /// form for each of the three, without the characters that depend on neighbouring bytes.
 fn encoded(bytes: &[u8]) -> Vec<Vec<u8>> {
     let digit = |value: u8| char::from_digit(u32::from(value), 16).unwrap_or_default();
-    let hex: String = bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect();
+    let hex: String = bytes
+        .iter()
+        .flat_map(|byte| [digit(byte >> 4), digit(byte & 15)])
+        .collect();
     let mut forms = vec![hex.to_ascii_uppercase().into_bytes(), hex.into_bytes()];
     for before in 0..3 {
         let padded = [vec![0; before], bytes.to_vec()].concat();
@@ -235,9 +260,13 @@ fn encoded(bytes: &[u8]) -> Vec<Vec<u8>> {
 
 /// The bytes that a text stands for, if it has only hexadecimal digits.
 fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
-    let text =
-        std::str::from_utf8(text).ok().filter(|text| text.len().is_multiple_of(2) && text.is_ascii())?;
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).ok()).collect()
+    let text = std::str::from_utf8(text)
+        .ok()
+        .filter(|text| text.len().is_multiple_of(2) && text.is_ascii())?;
+    (0..text.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).ok())
+        .collect()
 }
 
 #[cfg(test)]
@@ -247,7 +276,9 @@ mod tests {
     const KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
     fn clean(secrets: &[&str], text: &str) -> String {
-        Filter::new(secrets.iter().map(|secret| secret.as_bytes())).unwrap().text(text)
+        Filter::new(secrets.iter().map(|secret| secret.as_bytes()))
+            .unwrap()
+            .text(text)
     }
 
     #[test]
@@ -264,7 +295,9 @@ mod tests {
         ] {
             // The last character of base64 encodes less than a byte.
             let shown = clean(&[KEY], &format!("a {form} b\n"));
-            let rest = shown.strip_prefix("a [redacted]").and_then(|rest| rest.strip_suffix(" b\n"));
+            let rest = shown
+                .strip_prefix("a [redacted]")
+                .and_then(|rest| rest.strip_suffix(" b\n"));
             assert!(rest.is_some_and(|rest| rest.len() <= 3), "{form}: {shown}");
         }
         for before in ["", "x", "xy"] {
@@ -274,41 +307,67 @@ mod tests {
             let text = STANDARD.encode(format!("{before}abcd1234 and more"));
             assert!(clean(&["abcd1234"], &text).contains(HIDDEN), "{text}");
         }
-        assert_eq!(clean(&[KEY], "0123456789 is a number\n"), "0123456789 is a number\n");
+        assert_eq!(
+            clean(&[KEY], "0123456789 is a number\n"),
+            "0123456789 is a number\n"
+        );
     }
 
     #[test]
     fn values_behind_telling_words_are_hidden() {
         for (line, wanted) in [
             ("auth_pass abcd1234", "auth_pass [redacted]"),
-            ("<fence passwd=\"p w\" x=\"1\"/>", "<fence passwd=[redacted]\" x=\"1\"/>"),
-            ("{\"Secret_key\": \"ab\", \"b\": 1}", "{\"Secret_key\": [redacted]\", \"b\": 1}"),
+            (
+                "<fence passwd=\"p w\" x=\"1\"/>",
+                "<fence passwd=[redacted]\" x=\"1\"/>",
+            ),
+            (
+                "{\"Secret_key\": \"ab\", \"b\": 1}",
+                "{\"Secret_key\": [redacted]\", \"b\": 1}",
+            ),
             ("PassWord=hunter2&user=me", "PassWord=[redacted]&user=me"),
             ("password=passwd=\"p w\" x", "password=[redacted]\" x"),
-            ("https://me:pw@example.com/x", "https://[redacted]@example.com/x"),
-            ("vrrp_password: found nothing", "vrrp_password: found nothing"),
+            (
+                "https://me:pw@example.com/x",
+                "https://[redacted]@example.com/x",
+            ),
+            (
+                "vrrp_password: found nothing",
+                "vrrp_password: found nothing",
+            ),
             ("Failed password for root", "Failed password for root"),
             ("password=", "password="),
         ] {
             assert_eq!(clean(&[], line), wanted);
         }
-        assert_eq!(clean(&[], &format!("a{}\nb", "password=".repeat(WORDS + 1))), "[redacted]\nb");
+        assert_eq!(
+            clean(&[], &format!("a{}\nb", "password=".repeat(WORDS + 1))),
+            "[redacted]\nb"
+        );
     }
 
     #[test]
     fn a_cut_begins_after_a_whole_line_and_knows_what_came_before_it() {
-        let text =
-            "one\n-----BEGIN RSA PRIVATE KEY-----\nMHcCAQEE\nQQ==\n-----END RSA PRIVATE KEY-----\ntwo\n";
+        let text = "one\n-----BEGIN RSA PRIVATE KEY-----\nMHcCAQEE\nQQ==\n-----END RSA PRIVATE KEY-----\ntwo\n";
         let mut out = Vec::new();
-        Filter::new([]).unwrap().copy(text.as_bytes(), &mut out, 40).unwrap();
-        assert_eq!(String::from_utf8(out).unwrap(), "[redacted]\n[redacted]\ntwo\n");
+        Filter::new([])
+            .unwrap()
+            .copy(text.as_bytes(), &mut out, 40)
+            .unwrap();
+        assert_eq!(
+            String::from_utf8(out).unwrap(),
+            "[redacted]\n[redacted]\ntwo\n"
+        );
     }
 
     #[test]
     fn a_line_without_an_end_is_left_out() {
         let text = format!("one\n{}{KEY}\ntwo\n", "a ".repeat(LINE));
         let mut out = Vec::new();
-        Filter::new([]).unwrap().copy(text.as_bytes(), &mut out, 0).unwrap();
+        Filter::new([])
+            .unwrap()
+            .copy(text.as_bytes(), &mut out, 0)
+            .unwrap();
         let wanted = format!("one\n{HIDDEN}, a line of more than {LINE} bytes\ntwo\n");
         assert_eq!(String::from_utf8(out).unwrap(), wanted);
     }

@@ -48,7 +48,9 @@ impl Pem {
         let mut at = 0;
         loop {
             if self.left == 0 {
-                let Some(begin) = find(line, BEGIN, at) else { return hidden };
+                let Some(begin) = find(line, BEGIN, at) else {
+                    return hidden;
+                };
                 self.left = PEM_LINES;
                 at = begin;
             }
@@ -69,8 +71,15 @@ pub fn hashes(line: &[u8]) -> Vec<Range<usize>> {
     let is_material = |byte: u8| byte.is_ascii_alphanumeric() || b"./$=,+\\".contains(&byte);
     let mut hidden = Vec::new();
     let mut at = 0;
-    while let Some(begin) = line[at..].iter().position(|byte| *byte == b'$').map(|dollar| at + dollar) {
-        let id = line[begin + 1..].iter().take_while(|byte| byte.is_ascii_alphanumeric()).count();
+    while let Some(begin) = line[at..]
+        .iter()
+        .position(|byte| *byte == b'$')
+        .map(|dollar| at + dollar)
+    {
+        let id = line[begin + 1..]
+            .iter()
+            .take_while(|byte| byte.is_ascii_alphanumeric())
+            .count();
         let rest = &line[begin + 1 + id..];
         at = begin + 1;
         if (1..=8).contains(&id) && (rest.starts_with(b"$") || rest.starts_with(b"\\$")) {
@@ -86,8 +95,13 @@ pub fn hashes(line: &[u8]) -> Vec<Range<usize>> {
 
 /// The user name and password in a URL whose host part begins at `at`.
 pub fn user_of_url(line: &[u8], at: usize) -> Option<Range<usize>> {
-    let authority = line[at..].iter().take_while(|byte| !b"/ \t\"'<>".contains(byte)).count();
-    let user = line[at..at + authority].iter().rposition(|byte| *byte == b'@')?;
+    let authority = line[at..]
+        .iter()
+        .take_while(|byte| !b"/ \t\"'<>".contains(byte))
+        .count();
+    let user = line[at..at + authority]
+        .iter()
+        .rposition(|byte| *byte == b'@')?;
     Some(at..at + user)
 }
 
@@ -98,7 +112,9 @@ pub fn value_behind(line: &[u8], at: usize, word: &str) -> Option<Range<usize>> 
     let skip = |from: usize, of: &dyn Fn(u8) -> bool| {
         from + line[from..].iter().take_while(|byte| of(**byte)).count()
     };
-    let name = skip(at, &|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+    let name = skip(at, &|byte| {
+        byte.is_ascii_alphanumeric() || b"_-".contains(&byte)
+    });
     // `passive` and `passed` are no secrets.
     if word == "pass" && name > at {
         return None;
@@ -112,7 +128,9 @@ pub fn value_behind(line: &[u8], at: usize, word: &str) -> Option<Range<usize>> 
     if !(sign || blank_is_enough && quoted > name) {
         return None;
     }
-    let begin = skip(if sign { quoted + 1 } else { quoted }, &|byte| b" \t\\".contains(&byte));
+    let begin = skip(if sign { quoted + 1 } else { quoted }, &|byte| {
+        b" \t\\".contains(&byte)
+    });
     let end = match line.get(begin) {
         Some(quote @ (b'"' | b'\'')) => skip(begin + 1, &|byte| byte != *quote),
         _ => skip(begin, &|byte| !b" \t,;<>&\"'".contains(&byte)),
@@ -122,7 +140,10 @@ pub fn value_behind(line: &[u8], at: usize, word: &str) -> Option<Range<usize>> 
 
 /// Where `part` begins in `line`, from `from` on.
 fn find(line: &[u8], part: &[u8], from: usize) -> Option<usize> {
-    let found = line.get(from..)?.windows(part.len()).position(|window| window == part)?;
+    let found = line
+        .get(from..)?
+        .windows(part.len())
+        .position(|window| window == part)?;
     Some(from + found)
 }
 
@@ -132,7 +153,9 @@ mod tests {
 
     fn shown(line: &str, hidden: &[Range<usize>]) -> String {
         let hides = |at: usize| hidden.iter().any(|range| range.contains(&at));
-        line.char_indices().map(|(at, c)| if hides(at) { '*' } else { c }).collect()
+        line.char_indices()
+            .map(|(at, c)| if hides(at) { '*' } else { c })
+            .collect()
     }
 
     #[test]
@@ -141,9 +164,15 @@ mod tests {
             ("root:$6$salt$abcDEF/.09:1:", "root:*******************:1:"),
             ("x=\\$6\\$salt\\$abcDEF0 y", "x=\\********************* y"),
             ("$y$j9T$abcdefgh", "***************"),
-            ("echo $1$2 costs $5 and ${HOME}", "echo $1$2 costs $5 and ${HOME}"),
+            (
+                "echo $1$2 costs $5 and ${HOME}",
+                "echo $1$2 costs $5 and ${HOME}",
+            ),
         ] {
-            assert_eq!(shown(line, &hashes(line.as_bytes())).replace('*', ""), wanted.replace('*', ""));
+            assert_eq!(
+                shown(line, &hashes(line.as_bytes())).replace('*', ""),
+                wanted.replace('*', "")
+            );
         }
     }
 
@@ -151,17 +180,30 @@ mod tests {
     fn blocks_are_followed_over_lines_and_inside_one() {
         let mut pem = Pem::default();
         let mut all = |lines: &[&str]| -> Vec<String> {
-            lines.iter().map(|line| shown(line, &pem.hidden(line.as_bytes())).replace('*', "")).collect()
+            lines
+                .iter()
+                .map(|line| shown(line, &pem.hidden(line.as_bytes())).replace('*', ""))
+                .collect()
         };
         assert_eq!(
-            all(&["a -----BEGIN X KEY-----", "12:00 MHc", "x -----END X KEY----- b"]),
+            all(&[
+                "a -----BEGIN X KEY-----",
+                "12:00 MHc",
+                "x -----END X KEY----- b"
+            ]),
             ["a ", "", " b"]
         );
         assert_eq!(
-            all(&["k = \"-----BEGIN A-----\\nMHc\\n-----END A-----\" -----BEGIN B-----", "-----END B-----c"]),
+            all(&[
+                "k = \"-----BEGIN A-----\\nMHc\\n-----END A-----\" -----BEGIN B-----",
+                "-----END B-----c"
+            ]),
             ["k = \"\" ", "c"]
         );
         assert_eq!(all(&["-----BEGIN A-----"; PEM_LINES]).concat(), "");
-        assert_eq!(all(&["after an end that never came"]), ["after an end that never came"]);
+        assert_eq!(
+            all(&["after an end that never came"]),
+            ["after an end that never came"]
+        );
     }
 }

@@ -66,8 +66,14 @@ pub struct Written {
 pub fn support(request: &Request) -> Result<Written> {
     request.root.needs_root("cias support")?;
     let (root, silent) = answering(&request.root);
-    let name = name(root.attribute("/proc/sys/kernel/hostname").as_deref(), SystemTime::now());
-    let path = request.out.clone().unwrap_or_else(|| root.path("/root").join(format!("{name}.tar.gz")));
+    let name = name(
+        root.attribute("/proc/sys/kernel/hostname").as_deref(),
+        SystemTime::now(),
+    );
+    let path = request
+        .out
+        .clone()
+        .unwrap_or_else(|| root.path("/root").join(format!("{name}.tar.gz")));
     if path.symlink_metadata().is_ok() {
         return Err(Class::Refused.error(format!(
             "{}: found a file of that name, wanted none: name another one with --out, or remove it",
@@ -84,7 +90,9 @@ pub fn support(request: &Request) -> Result<Written> {
     // It has no secret, so a USB stick without file modes will do. The mode is set before the first write.
     files::write_by(&path, 0o644, |out| {
         match modes::set(out, 0o600) {
-            Err(error) if Class::of(&error) == Class::Refused => eprintln!("{}", open_to_all(&path)),
+            Err(error) if Class::of(&error) == Class::Refused => {
+                eprintln!("{}", open_to_all(&path))
+            }
             set => set?,
         }
         let mut bundle = Bundle::new(out, beside, &name, &filter)?;
@@ -94,11 +102,19 @@ pub fn support(request: &Request) -> Result<Written> {
         manifest = gather(&root, site, &filter, bundle)?;
         Ok(())
     })?;
-    let bytes = path.metadata().with_context(|| format!("reading {}", path.display()))?.len();
+    let bytes = path
+        .metadata()
+        .with_context(|| format!("reading {}", path.display()))?
+        .len();
     eprintln!(
         "cias: {bytes} bytes; look into it before you send it: names, addresses and public keys are in it"
     );
-    Ok(Written { schema: 1, path, size: bytes, manifest })
+    Ok(Written {
+        schema: 1,
+        path,
+        size: bytes,
+        manifest,
+    })
 }
 
 fn open_to_all(path: &Path) -> String {
@@ -110,12 +126,15 @@ fn open_to_all(path: &Path) -> String {
 
 /// Leaves the cluster's file system out if it does not answer: a bundle is most needed on a node that hangs.
 fn answering(root: &Sysroot) -> (Sysroot, Option<anyhow::Error>) {
-    let call = Command::new("/bin/cat").arg(root.path(MEMBERS).display().to_string()).limit(ANSWER);
+    let call = Command::new("/bin/cat")
+        .arg(root.path(MEMBERS).display().to_string())
+        .limit(ANSWER);
     match Host::new(|_| ()).output(&call) {
         Ok(_) => (root.clone(), None),
-        Err(error) => {
-            (root.without(PVE), Some(error.context(format!("{PVE} does not answer and is left out"))))
-        }
+        Err(error) => (
+            root.without(PVE),
+            Some(error.context(format!("{PVE} does not answer and is left out"))),
+        ),
     }
 }
 
@@ -128,14 +147,31 @@ fn gather(
     let tell = |what: &str| eprintln!("cias: support: {}", line(&filter.text(what)));
     let log = Log::silent();
     let runner = Host::new(|line| log.note(line));
-    let system = System { root: root.clone(), runner: &runner, log: &log };
+    let system = System {
+        root: root.clone(),
+        runner: &runner,
+        log: &log,
+    };
     let source = Source::machine(&runner).below(root);
     tell("status, facts, plan and site");
     bundle.text("site.json", site.and_then(|site| json(&site)))?;
-    bundle.text("status.json", Status::read(root).and_then(|status| json(&status)))?;
-    bundle.text("facts.json", Survey::gather(&system, &source).and_then(|survey| json(&survey)))?;
-    bundle.text("plan.txt", plan::plan(root).map(|planned| plan::show(&planned)))?;
-    bundle.text("versions.txt", root.text(packages::FILE).map(|status| sources::versions(&status)))?;
+    bundle.text(
+        "status.json",
+        Status::read(root).and_then(|status| json(&status)),
+    )?;
+    bundle.text(
+        "facts.json",
+        Survey::gather(&system, &source).and_then(|survey| json(&survey)),
+    )?;
+    bundle.text(
+        "plan.txt",
+        plan::plan(root).map(|planned| plan::show(&planned)),
+    )?;
+    bundle.text(
+        "versions.txt",
+        root.text(packages::FILE)
+            .map(|status| sources::versions(&status)),
+    )?;
     for source in sources::sources(root) {
         tell(&source.path);
         bundle.file(root, &source)?;
@@ -151,7 +187,9 @@ fn json(value: &impl Serialize) -> Result<String> {
 fn name(host: Option<&str>, now: SystemTime) -> String {
     let is_plain = |c: &char| c.is_ascii_alphanumeric() || *c == '-';
     let host: String = host.unwrap_or("unknown").chars().filter(is_plain).collect();
-    let time = humantime::format_rfc3339_seconds(now).to_string().replace(['-', ':'], "");
+    let time = humantime::format_rfc3339_seconds(now)
+        .to_string()
+        .replace(['-', ':'], "");
     format!("cias-support-{host}-{time}")
 }
 
@@ -167,6 +205,9 @@ mod tests {
     #[test]
     fn a_bundle_is_named_after_host_and_time() {
         let time = SystemTime::UNIX_EPOCH + std::time::Duration::from_hours(24);
-        assert_eq!(name(Some("pve-a/0"), time), "cias-support-pve-a0-19700102T000000Z");
+        assert_eq!(
+            name(Some("pve-a/0"), time),
+            "cias-support-pve-a0-19700102T000000Z"
+        );
     }
 }

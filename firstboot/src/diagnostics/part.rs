@@ -31,7 +31,11 @@ pub struct Part<'a> {
 impl<'a> Part<'a> {
     /// All that `from` has.
     pub fn whole(from: impl Read + 'a) -> Self {
-        Self { from: Box::new(from), skip: 0, cut: (0, 0) }
+        Self {
+            from: Box::new(from),
+            skip: 0,
+            cut: (0, 0),
+        }
     }
 
     /// A sentence for a text whose beginning is left out.
@@ -47,23 +51,43 @@ impl Part<'static> {
     pub fn open(path: &Path, tail: Option<u64>) -> Result<Self, String> {
         let metadata = path.metadata().map_err(|error| error.to_string())?;
         if !metadata.is_file() {
-            let found = if metadata.is_dir() { "a folder with nothing to take" } else { "no plain file" };
+            let found = if metadata.is_dir() {
+                "a folder with nothing to take"
+            } else {
+                "no plain file"
+            };
             return Err(found.to_owned());
         }
-        let open = || File::options().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path);
+        let open = || {
+            File::options()
+                .read(true)
+                .custom_flags(OFlag::O_NONBLOCK.bits())
+                .open(path)
+        };
         let mut file = open().map_err(|error| error.to_string())?;
         if path.to_string_lossy().ends_with(PACKED) {
             let text = MultiGzDecoder::new(file);
-            let Some(tail) = tail else { return Ok(Self::whole(text)) };
+            let Some(tail) = tail else {
+                return Ok(Self::whole(text));
+            };
             let length = open().map_or(0, |file| length(MultiGzDecoder::new(file)));
             let left_out = length.saturating_sub(tail);
-            return Ok(Self { from: Box::new(text), skip: left_out, cut: (left_out, length) });
+            return Ok(Self {
+                from: Box::new(text),
+                skip: left_out,
+                cut: (left_out, length),
+            });
         }
         let left_out = tail.map_or(0, |tail| metadata.len().saturating_sub(tail));
         // Begins a little earlier, so that the filter recognises a private key at the cut.
         let begin = left_out.saturating_sub(LOOK_BACK);
-        file.seek(SeekFrom::Start(begin)).map_err(|error| error.to_string())?;
-        Ok(Self { from: Box::new(file), skip: left_out - begin, cut: (left_out, metadata.len()) })
+        file.seek(SeekFrom::Start(begin))
+            .map_err(|error| error.to_string())?;
+        Ok(Self {
+            from: Box::new(file),
+            skip: left_out - begin,
+            cut: (left_out, metadata.len()),
+        })
     }
 }
 

@@ -46,7 +46,11 @@ const LIMIT: u64 = 256 << 10;
 /// A filter that knows the secrets of the node below `root`.
 pub fn filter(root: &Sysroot, site: Option<&Site>) -> Result<Filter> {
     let mut secrets = site.map_or_else(Vec::new, of_site);
-    for name in root.names(SITES).iter().filter(|name| name.contains(".toml")) {
+    for name in root
+        .names(SITES)
+        .iter()
+        .filter(|name| name.contains(".toml"))
+    {
         let bytes = head(root, &format!("{SITES}/{name}"));
         secrets.extend(of_text(&String::from_utf8_lossy(&bytes)));
         // Once more as decoded text, because the file may be in UTF-16.
@@ -108,7 +112,11 @@ fn of_text(text: &str) -> Vec<Vec<u8>> {
     for line in text.lines() {
         let is_material = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
         if let Some((key, value)) = line.split_once('=') {
-            let key = key.rsplit('.').next().unwrap_or(key).trim_matches(|c: char| " \t\"'{".contains(c));
+            let key = key
+                .rsplit('.')
+                .next()
+                .unwrap_or(key)
+                .trim_matches(|c: char| " \t\"'{".contains(c));
             let value = value.trim().trim_matches(['"', '\'']);
             let value = value.split(['"', '\'']).next().unwrap_or(value);
             match key {
@@ -117,7 +125,11 @@ fn of_text(text: &str) -> Vec<Vec<u8>> {
                 _ => {}
             }
         }
-        all.extend(line.split(|c| !is_material(c)).filter(|word| is_of_a_key(word)).map(ToOwned::to_owned));
+        all.extend(
+            line.split(|c| !is_material(c))
+                .filter(|word| is_of_a_key(word))
+                .map(ToOwned::to_owned),
+        );
     }
     all.into_iter().map(String::into_bytes).collect()
 }
@@ -133,8 +145,14 @@ mod tests {
 
     #[test]
     fn of_a_url_everything_behind_the_host_is_secret() {
-        assert_eq!(of_url("https://h.example/a/b?c=d"), Some("/a/b?c=d".to_owned()));
-        assert_eq!(of_url("https://h.example/a"), Some("h.example/a".to_owned()));
+        assert_eq!(
+            of_url("https://h.example/a/b?c=d"),
+            Some("/a/b?c=d".to_owned())
+        );
+        assert_eq!(
+            of_url("https://h.example/a"),
+            Some("h.example/a".to_owned())
+        );
         assert!(of_url("https://h.example/").is_none());
     }
 
@@ -145,7 +163,10 @@ mod tests {
                     join_key = \"\"\"-----BEGIN X-----\nMHcCAQEEIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n\
                     join_key_public = \"ecdsa AAAAE2VjZHNhLXNoYTItbmlzdHAyNTYAAAAIbmlzdHAy\"\nwebhook = \"https://h/tok\"\n";
         let found = of_text(text);
-        let found: Vec<&str> = found.iter().map(|bytes| std::str::from_utf8(bytes).unwrap()).collect();
+        let found: Vec<&str> = found
+            .iter()
+            .map(|bytes| std::str::from_utf8(bytes).unwrap())
+            .collect();
         for wanted in [
             "$6$s$h0123456",
             "5a5a",
@@ -156,6 +177,9 @@ mod tests {
         ] {
             assert!(found.contains(&wanted), "{wanted}: {found:?}");
         }
-        assert!(!found.iter().any(|word| word.starts_with("AAAAE2")), "{found:?}");
+        assert!(
+            !found.iter().any(|word| word.starts_with("AAAAE2")),
+            "{found:?}"
+        );
     }
 }

@@ -10,12 +10,17 @@ use super::secrets::{is_of_a_key, is_secret};
 /// The text of a site file without its secrets, those in comments too.
 pub fn without_secrets(text: &str) -> Result<String> {
     // The whole error would show a line, and so perhaps a secret.
-    let mut document: DocumentMut =
-        text.parse().map_err(|error: toml_edit::TomlError| anyhow!("{}", error.message()))?;
+    let mut document: DocumentMut = text
+        .parse()
+        .map_err(|error: toml_edit::TomlError| anyhow!("{}", error.message()))?;
     hide(document.as_table_mut());
     let mut pem = Pem::default();
     // What is left of secrets stands in comments.
-    Ok(document.to_string().split_inclusive('\n').map(|line| comment(line, &mut pem)).collect())
+    Ok(document
+        .to_string()
+        .split_inclusive('\n')
+        .map(|line| comment(line, &mut pem))
+        .collect())
 }
 
 fn hide(table: &mut dyn TableLike) {

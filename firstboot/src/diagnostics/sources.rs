@@ -55,7 +55,10 @@ const PACKAGES: [&str; 12] = [
 pub fn sources(root: &Sysroot) -> Vec<Source> {
     let whole = |path: String| Source { path, tail: None };
     let mut all: Vec<Source> = FILES.iter().map(|path| whole((*path).to_owned())).collect();
-    all.extend(LOGS.iter().map(|path| Source { path: (*path).to_owned(), tail: Some(TAIL) }));
+    all.extend(LOGS.iter().map(|path| Source {
+        path: (*path).to_owned(),
+        tail: Some(TAIL),
+    }));
     let ledger = format!("{}/ledger", cluster::FOLDER);
     for folder in ["/proc/net/bonding", &ledger, "/var/log/cias"] {
         let mut names = root.names(folder);
@@ -72,13 +75,17 @@ pub fn sources(root: &Sysroot) -> Vec<Source> {
 /// How often a log of this name was rotated: `a.log.2.gz` twice.
 fn rotations(name: &str) -> u32 {
     let name = name.strip_suffix(PACKED).unwrap_or(name);
-    name.rsplit('.').next().and_then(|end| end.parse().ok()).unwrap_or(0)
+    name.rsplit('.')
+        .next()
+        .and_then(|end| end.parse().ok())
+        .unwrap_or(0)
 }
 
 /// Name, version and state of each package that matters, from dpkg's status file.
 pub fn versions(status: &str) -> String {
     let matters = |package: &Package| PACKAGES.iter().any(|start| package.name.starts_with(start));
-    let line = |package: Package| format!("{} {} ({})\n", package.name, package.version, package.state);
+    let line =
+        |package: Package| format!("{} {} ({})\n", package.name, package.version, package.state);
     packages(status).filter(matters).map(line).collect()
 }
 
@@ -101,12 +108,28 @@ mod tests {
     #[test]
     fn every_log_and_bond_is_taken_newer_logs_first_and_a_missing_folder_is_told() {
         let names = ["a.log", "a.log.1", "a.log.10.gz", "a.log.2.gz", "b.log"];
-        let tree = Tree::from_text(&names.map(|name| format!("/var/log/cias/{name} = x\n")).concat());
-        let paths: Vec<String> = sources(&tree.root()).into_iter().map(|source| source.path).collect();
+        let tree = Tree::from_text(
+            &names
+                .map(|name| format!("/var/log/cias/{name} = x\n"))
+                .concat(),
+        );
+        let paths: Vec<String> = sources(&tree.root())
+            .into_iter()
+            .map(|source| source.path)
+            .collect();
         for wanted in ["/proc/net/bonding", "/etc/hosts", "/var/log/syslog"] {
-            assert!(paths.iter().any(|path| path == wanted), "{wanted}: {paths:?}");
+            assert!(
+                paths.iter().any(|path| path == wanted),
+                "{wanted}: {paths:?}"
+            );
         }
-        let logs: Vec<&str> = paths.iter().filter_map(|path| path.strip_prefix("/var/log/cias/")).collect();
-        assert_eq!(logs, ["a.log", "b.log", "a.log.1", "a.log.2.gz", "a.log.10.gz"]);
+        let logs: Vec<&str> = paths
+            .iter()
+            .filter_map(|path| path.strip_prefix("/var/log/cias/"))
+            .collect();
+        assert_eq!(
+            logs,
+            ["a.log", "b.log", "a.log.1", "a.log.2.gz", "a.log.10.gz"]
+        );
     }
 }

@@ -153,7 +153,10 @@ impl Codec {
         let hash = keyed_hash(key, "cias hello tag", b"")?;
         let mut tag = [0; 8];
         tag.copy_from_slice(&hash[..8]);
-        Ok(Self { key: key.to_owned(), tag })
+        Ok(Self {
+            key: key.to_owned(),
+            tag,
+        })
     }
 
     fn seal(&self, bytes: &[u8]) -> Result<[u8; SEAL]> {
@@ -171,7 +174,11 @@ impl Codec {
     pub fn wrap(&self, kind: u8, from: MachineId, nonce: Nonce, body: &[u8]) -> Result<Vec<u8>> {
         let total = u16::try_from(HEAD + body.len() + SEAL).unwrap_or(u16::MAX);
         let mut out = Writer::default();
-        out.bytes(MAGIC).byte(VERSION).byte(kind).bytes(&total.to_be_bytes()).bytes(&self.tag);
+        out.bytes(MAGIC)
+            .byte(VERSION)
+            .byte(kind)
+            .bytes(&total.to_be_bytes())
+            .bytes(&self.tag);
         out.bytes(&from.0).bytes(&nonce.0.to_be_bytes()).bytes(body);
         let seal = self.seal(&out.0)?;
         Ok(out.bytes(&seal).0.clone())
@@ -180,7 +187,11 @@ impl Codec {
     /// Verifies and reads a frame. Bytes after it are Ethernet's padding.
     pub fn decode(&self, bytes: &[u8]) -> Result<Frame, Dropped> {
         let (kind, from, nonce, body) = self.verify(bytes)?;
-        Ok(Frame { from, nonce, body: Body::read(kind, from, body).ok_or(Dropped::Malformed)? })
+        Ok(Frame {
+            from,
+            nonce,
+            body: Body::read(kind, from, body).ok_or(Dropped::Malformed)?,
+        })
     }
 
     /// Verifies a frame of any kind, and returns what [`Codec::wrap`] was given.
@@ -202,7 +213,12 @@ impl Codec {
 
 /// Compares all bytes of two signatures: the time must not tell how much of a forged one was right.
 pub fn is_same_seal(wanted: &[u8], found: &[u8]) -> bool {
-    wanted.len() == found.len() && wanted.iter().zip(found).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0
+    wanted.len() == found.len()
+        && wanted
+            .iter()
+            .zip(found)
+            .fold(0, |sum, (a, b)| sum | (a ^ b))
+            == 0
 }
 
 impl std::fmt::Debug for Codec {
@@ -226,12 +242,26 @@ fn split(bytes: &[u8]) -> Option<(Head, &[u8], &[u8])> {
         return None;
     }
     let (version, kind, total) = (reader.byte()?, reader.byte()?, usize::from(reader.short()?));
-    let (tag, from, nonce) = (reader.array()?, MachineId(reader.array()?), Nonce(reader.long()?));
+    let (tag, from, nonce) = (
+        reader.array()?,
+        MachineId(reader.array()?),
+        Nonce(reader.long()?),
+    );
     if !(HEAD + SEAL..=MOST).contains(&total) {
         return None;
     }
     let (signed, seal) = bytes.get(..total)?.split_at(total - SEAL);
-    Some((Head { version, kind, tag, from, nonce }, signed, seal))
+    Some((
+        Head {
+            version,
+            kind,
+            tag,
+            from,
+            nonce,
+        },
+        signed,
+        seal,
+    ))
 }
 
 impl Body {
@@ -263,14 +293,18 @@ impl Body {
             }
             Self::Offer(offer) => {
                 out.bytes(&offer.to.0).bytes(&offer.echo.0.to_be_bytes());
-                out.bytes(&offer.address.octets()).bytes(&offer.master.octets());
+                out.bytes(&offer.address.octets())
+                    .bytes(&offer.master.octets());
                 out.bytes(&offer.time.to_be_bytes());
-                out.text(MOST_NAME, &offer.name).text(MOST_KEY, &offer.host_key);
+                out.text(MOST_NAME, &offer.name)
+                    .text(MOST_KEY, &offer.host_key);
                 3
             }
             Self::Refusal(refusal) => {
-                out.bytes(&refusal.to.0).bytes(&refusal.echo.0.to_be_bytes());
-                out.byte(u8::from(refusal.is_final)).text(MOST_TEXT, &refusal.reason);
+                out.bytes(&refusal.to.0)
+                    .bytes(&refusal.echo.0.to_be_bytes());
+                out.byte(u8::from(refusal.is_final))
+                    .text(MOST_TEXT, &refusal.reason);
                 4
             }
             Self::Versions(highest) => {
@@ -295,7 +329,8 @@ impl Body {
                     serial: Some(reader.text(MOST_NAME)?).filter(|text| !text.is_empty()),
                 },
                 release: reader.text(MOST_NAME)?,
-                holds: Some(Ipv4Addr::from(reader.array::<4>()?)).filter(|held| !held.is_unspecified()),
+                holds: Some(Ipv4Addr::from(reader.array::<4>()?))
+                    .filter(|held| !held.is_unspecified()),
             }),
             3 => Self::Offer(Offer {
                 to: MachineId(reader.array()?),
@@ -332,7 +367,13 @@ fn rank(reader: &mut Reader, id: MachineId) -> Option<Rank> {
     let phase = *Phase::ALL.get(usize::from(reader.byte()?))?;
     let progress = *Progress::ALL.get(usize::from(reader.byte()?))?;
     let may_found = flag(reader)?;
-    Some(Rank { phase, progress, may_found, priority: reader.byte()?, id })
+    Some(Rank {
+        phase,
+        progress,
+        may_found,
+        priority: reader.byte()?,
+        id,
+    })
 }
 
 #[cfg(test)]

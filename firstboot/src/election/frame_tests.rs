@@ -7,16 +7,38 @@ fn codec(digit: &str) -> Codec {
 }
 
 fn rank() -> Rank {
-    Rank { phase: Phase::Claiming, progress: Progress::Settled, may_found: true, priority: 101, id: ME }
+    Rank {
+        phase: Phase::Claiming,
+        progress: Progress::Settled,
+        may_found: true,
+        priority: 101,
+        id: ME,
+    }
 }
 
 fn bodies() -> Vec<Body> {
-    let who = HardwareId { macs: vec!["52:54:00:00:00:01".into(); 32], serial: Some("LAB-1".into()) };
+    let who = HardwareId {
+        macs: vec!["52:54:00:00:00:01".into(); 32],
+        serial: Some("LAB-1".into()),
+    };
     let key = format!("ssh-rsa {}", "A".repeat(540));
     vec![
-        Body::Hello(Hello { rank: rank(), echoes: vec![], asks: vec![] }),
-        Body::Hello(Hello { rank: rank(), echoes: vec![Nonce(9); MOST_ECHOES], asks: vec![ME; MOST_ASKED] }),
-        Body::Request(Request { echo: Nonce(1), who, release: "3.2-1/1933730b".into(), holds: None }),
+        Body::Hello(Hello {
+            rank: rank(),
+            echoes: vec![],
+            asks: vec![],
+        }),
+        Body::Hello(Hello {
+            rank: rank(),
+            echoes: vec![Nonce(9); MOST_ECHOES],
+            asks: vec![ME; MOST_ASKED],
+        }),
+        Body::Request(Request {
+            echo: Nonce(1),
+            who,
+            release: "3.2-1/1933730b".into(),
+            holds: None,
+        }),
         Body::Request(Request {
             echo: Nonce(1),
             who: HardwareId::default(),
@@ -32,7 +54,12 @@ fn bodies() -> Vec<Body> {
             host_key: key,
             time: 1_400_000_000,
         }),
-        Body::Refusal(Refusal { to: ME, echo: Nonce(3), is_final: true, reason: "x".repeat(MOST_TEXT) }),
+        Body::Refusal(Refusal {
+            to: ME,
+            echo: Nonce(3),
+            is_final: true,
+            reason: "x".repeat(MOST_TEXT),
+        }),
         Body::Versions(3),
     ]
 }
@@ -40,7 +67,11 @@ fn bodies() -> Vec<Body> {
 #[test]
 fn every_kind_comes_back_as_it_was_sent_and_fits_a_frame() {
     for body in bodies() {
-        let frame = Frame { from: ME, nonce: Nonce(u64::MAX), body };
+        let frame = Frame {
+            from: ME,
+            nonce: Nonce(u64::MAX),
+            body,
+        };
         let mut bytes = codec("5").encode(&frame).unwrap();
         assert!(bytes.len() <= MOST, "{}", bytes.len());
         assert_eq!(codec("5").decode(&bytes), Ok(frame.clone()));
@@ -52,10 +83,20 @@ fn every_kind_comes_back_as_it_was_sent_and_fits_a_frame() {
 #[test]
 fn what_is_not_exactly_as_signed_is_dropped_and_told_apart() {
     for body in bodies() {
-        let bytes = codec("5").encode(&Frame { from: ME, nonce: Nonce(1), body }).unwrap();
+        let bytes = codec("5")
+            .encode(&Frame {
+                from: ME,
+                nonce: Nonce(1),
+                body,
+            })
+            .unwrap();
         assert_eq!(codec("6").decode(&bytes), Err(Dropped::Foreign));
         for length in 0..bytes.len() {
-            assert_eq!(codec("5").decode(&bytes[..length]), Err(Dropped::Malformed), "{length}");
+            assert_eq!(
+                codec("5").decode(&bytes[..length]),
+                Err(Dropped::Malformed),
+                "{length}"
+            );
         }
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();
@@ -78,7 +119,11 @@ fn what_is_not_exactly_as_signed_is_dropped_and_told_apart() {
 #[test]
 fn an_unknown_version_is_told_only_if_it_is_signed() {
     let codec = codec("5");
-    let frame = Frame { from: ME, nonce: Nonce(1), body: Body::Versions(1) };
+    let frame = Frame {
+        from: ME,
+        nonce: Nonce(1),
+        body: Body::Versions(1),
+    };
     let mut bytes = codec.encode(&frame).unwrap();
     bytes[4] = 9;
     assert_eq!(codec.decode(&bytes), Err(Dropped::Forged));
@@ -106,23 +151,54 @@ fn a_signed_body_with_values_that_are_none_is_dropped() {
     ] {
         let mut out = Writer::default();
         let total = u16::try_from(HEAD + body.len() + SEAL).unwrap();
-        out.bytes(MAGIC).byte(VERSION).byte(kind).bytes(&total.to_be_bytes()).bytes(&codec.tag);
+        out.bytes(MAGIC)
+            .byte(VERSION)
+            .byte(kind)
+            .bytes(&total.to_be_bytes())
+            .bytes(&codec.tag);
         out.bytes(&ME.0).bytes(&[0; 8]).bytes(body);
         let seal = codec.seal(&out.0).unwrap();
         out.bytes(&seal);
-        assert_eq!(codec.decode(&out.0), Err(Dropped::Malformed), "{kind} {body:?}");
+        assert_eq!(
+            codec.decode(&out.0),
+            Err(Dropped::Malformed),
+            "{kind} {body:?}"
+        );
     }
 }
 
 #[test]
 fn texts_for_people_carry_no_control_characters() {
     let body = |reason: &str| {
-        Body::Refusal(Refusal { to: ME, echo: Nonce(1), is_final: false, reason: reason.into() })
+        Body::Refusal(Refusal {
+            to: ME,
+            echo: Nonce(1),
+            is_final: false,
+            reason: reason.into(),
+        })
     };
     let codec = codec("5");
-    let escape = codec.encode(&Frame { from: ME, nonce: Nonce(1), body: body("\u{1b}[2J") }).unwrap();
+    let escape = codec
+        .encode(&Frame {
+            from: ME,
+            nonce: Nonce(1),
+            body: body("\u{1b}[2J"),
+        })
+        .unwrap();
     assert_eq!(codec.decode(&escape).unwrap().body, body("\\u{1b}[2J"));
-    assert_eq!((Reader(b"\0\x02\x1b[").text(9), Reader(b"\0\x02x[").text(9)), (None, Some("x[".into())));
-    let long = codec.encode(&Frame { from: ME, nonce: Nonce(1), body: body(&"ä".repeat(400)) }).unwrap();
-    assert_eq!(codec.decode(&long).unwrap().body, body(&"ä".repeat(MOST_TEXT / 2)));
+    assert_eq!(
+        (Reader(b"\0\x02\x1b[").text(9), Reader(b"\0\x02x[").text(9)),
+        (None, Some("x[".into()))
+    );
+    let long = codec
+        .encode(&Frame {
+            from: ME,
+            nonce: Nonce(1),
+            body: body(&"ä".repeat(400)),
+        })
+        .unwrap();
+    assert_eq!(
+        codec.decode(&long).unwrap().body,
+        body(&"ä".repeat(MOST_TEXT / 2))
+    );
 }

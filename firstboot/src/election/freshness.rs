@@ -28,7 +28,11 @@ impl Asked {
     }
 
     fn expire(&mut self, now: Duration, good_for: Duration) {
-        while self.0.front().is_some_and(|(sent, _)| now.saturating_sub(*sent) > good_for) {
+        while self
+            .0
+            .front()
+            .is_some_and(|(sent, _)| now.saturating_sub(*sent) > good_for)
+        {
             self.0.pop_front();
         }
     }
@@ -75,7 +79,10 @@ mod tests {
         asked.sent(Nonce(7), Duration::from_secs(10), good);
         assert!(asked.proves(&[Nonce(1), Nonce(7)], Duration::from_secs(15), good));
         assert!(!asked.proves(&[Nonce(1)], Duration::from_secs(15), good));
-        assert!(!asked.proves(&[Nonce(7)], Duration::from_secs(16), good), "too late");
+        assert!(
+            !asked.proves(&[Nonce(7)], Duration::from_secs(16), good),
+            "too late"
+        );
         assert!(!asked.is_own(Nonce(7)));
     }
 

@@ -78,15 +78,20 @@ const LAST_WITH_PORTS: u8 = 99;
 
 impl Places for Site {
     fn fixed(&self, who: &HardwareId) -> Result<Option<NodeAddress>> {
-        Ok(self.machine(who)?.and_then(|machine| self.entry_place(machine)))
+        Ok(self
+            .machine(who)?
+            .and_then(|machine| self.entry_place(machine)))
     }
 
     /// Positions with a block of ports come first.
     fn positions(&self) -> Vec<(u8, u8)> {
         let ((first, last), (from, to)) = (self.nodes.rows, self.nodes.positions);
-        let part =
-            |from: u8, to: u8| (first..=last).flat_map(move |row| (from..=to).map(move |pos| (row, pos)));
-        part(from, to.min(LAST_WITH_PORTS)).chain(part(from.max(LAST_WITH_PORTS + 1), to)).collect()
+        let part = |from: u8, to: u8| {
+            (first..=last).flat_map(move |row| (from..=to).map(move |pos| (row, pos)))
+        };
+        part(from, to.min(LAST_WITH_PORTS))
+            .chain(part(from.max(LAST_WITH_PORTS + 1), to))
+            .collect()
     }
 
     fn place(&self, who: &HardwareId, position: (u8, u8)) -> Result<NodeAddress> {
@@ -94,9 +99,17 @@ impl Places for Site {
     }
 
     fn is_taken(&self, address: Ipv4Addr) -> bool {
-        let fixed = |machine| self.entry_place(machine).is_some_and(|place| place.address == address);
+        let fixed = |machine| {
+            self.entry_place(machine)
+                .is_some_and(|place| place.address == address)
+        };
         let net = &self.network;
-        let own = [Some(net.founder), Some(net.vip), Some(net.gateway), net.witness];
+        let own = [
+            Some(net.founder),
+            Some(net.vip),
+            Some(net.gateway),
+            net.witness,
+        ];
         own.contains(&Some(address))
             || net.dns.contains(&address)
             || self.nas.iter().any(|nas| nas.address == address)
@@ -104,7 +117,10 @@ impl Places for Site {
     }
 
     fn is_reserved(&self, position: (u8, u8), name: &str) -> bool {
-        let named = |machine| self.entry_place(machine).is_some_and(|place| place.name == name);
+        let named = |machine| {
+            self.entry_place(machine)
+                .is_some_and(|place| place.name == name)
+        };
         let mut machines = self.nodes.machine.iter();
         machines.any(|machine| machine.position == Some(position) || named(machine))
     }
@@ -112,7 +128,10 @@ impl Places for Site {
 
 /// The end of the error message if `entry` has the same serial number as this machine; else empty.
 fn shared(entry: &Entry, who: &HardwareId) -> String {
-    let serial = who.serial.as_ref().filter(|serial| entry.serial.as_ref() == Some(serial));
+    let serial = who
+        .serial
+        .as_ref()
+        .filter(|serial| entry.serial.as_ref() == Some(serial));
     serial.map_or(String::new(), |serial| {
         format!("; both have the serial number {serial}, as servers of one chassis may, so name each by a MAC address")
     })
@@ -157,8 +176,12 @@ impl Ledger {
             },
             None => self.free(who, places)?,
         };
-        let entry =
-            Entry { machine, state: State::Offered, place: place.clone(), serial: who.serial.clone() };
+        let entry = Entry {
+            machine,
+            state: State::Offered,
+            place: place.clone(),
+            serial: who.serial.clone(),
+        };
         self.entries.insert(place.address, entry);
         Ok((place, true))
     }
@@ -168,12 +191,19 @@ impl Ledger {
         let count = positions.len();
         for position in positions {
             let place = places.place(who, position)?;
-            let is_given = self.entries.contains_key(&place.address) || self.namesake(&place).is_some();
-            if !is_given && !places.is_taken(place.address) && !places.is_reserved(position, &place.name) {
+            let is_given =
+                self.entries.contains_key(&place.address) || self.namesake(&place).is_some();
+            if !is_given
+                && !places.is_taken(place.address)
+                && !places.is_reserved(position, &place.name)
+            {
                 return Ok(place);
             }
         }
-        let retired = self.entries().filter(|entry| entry.state == State::Retired).count();
+        let retired = self
+            .entries()
+            .filter(|entry| entry.state == State::Retired)
+            .count();
         Err(Class::Refused.error(format!(
             "all {count} addresses of nodes.rows and nodes.positions are given, {retired} of them to nodes that were removed, and none is \
              given twice: widen nodes.positions in the Master's /etc/cias/site.toml (up to 1..254), and end its agent, which init starts anew: \
@@ -193,17 +223,21 @@ impl Ledger {
 
     /// The place that this machine has now.
     pub fn of(&self, machine: MachineId) -> Option<&Entry> {
-        self.entries().find(|entry| entry.machine == machine && entry.state != State::Retired)
+        self.entries()
+            .find(|entry| entry.machine == machine && entry.state != State::Retired)
     }
 
     /// The entry at another address with this name, in any state. The cluster knows its nodes by name, so
     /// only a ledger that was edited by hand has the same name twice.
     pub fn namesake(&self, place: &NodeAddress) -> Option<&Entry> {
-        self.entries().find(|entry| entry.place.name == place.name && entry.place.address != place.address)
+        self.entries()
+            .find(|entry| entry.place.name == place.name && entry.place.address != place.address)
     }
 
     fn unless_named(&self, place: &NodeAddress) -> Result<()> {
-        let Some(other) = self.namesake(place) else { return Ok(()) };
+        let Some(other) = self.namesake(place) else {
+            return Ok(());
+        };
         Err(Class::Refused.error(format!(
             "site.toml gives {} the name {}, and the ledger has that name as {} of machine {} with {}: no name is given twice, so give this \
              server a position of its own there, without an address beside it",
@@ -224,12 +258,17 @@ impl Ledger {
 
     /// Records that the node with this address joined or was removed; false if the address was never given.
     pub fn set(&mut self, address: Ipv4Addr, state: State) -> bool {
-        self.entries.get_mut(&address).map(|entry| entry.state = state).is_some()
+        self.entries
+            .get_mut(&address)
+            .map(|entry| entry.state = state)
+            .is_some()
     }
 
     /// Was the place at this address taken from its node for good?
     pub fn is_retired(&self, address: Ipv4Addr) -> bool {
-        self.entries.get(&address).is_some_and(|entry| entry.state == State::Retired)
+        self.entries
+            .get(&address)
+            .is_some_and(|entry| entry.state == State::Retired)
     }
 
     /// The content of each row's file, by row.
@@ -252,7 +291,11 @@ impl Ledger {
                     "{file}:{number}: found no entry of the ledger ({error}): no place is given until this line is mended or restored"
                 ))
             })?;
-            if let Some(other) = self.entries.get(&entry.place.address).filter(|other| **other != entry) {
+            if let Some(other) = self
+                .entries
+                .get(&entry.place.address)
+                .filter(|other| **other != entry)
+            {
                 return Err(Class::BadInput.error(format!(
                     "{file}:{number}: {} is machine {}'s and machine {}'s: no place is given until one of the two lines is removed",
                     entry.place.address, other.machine, entry.machine

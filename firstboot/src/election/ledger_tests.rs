@@ -13,11 +13,16 @@ fn machine(number: u16) -> MachineId {
 }
 
 fn who(serial: &str) -> HardwareId {
-    HardwareId { macs: Vec::new(), serial: Some(serial.to_owned()) }
+    HardwareId {
+        macs: Vec::new(),
+        serial: Some(serial.to_owned()),
+    }
 }
 
 fn address(ledger: &mut Ledger, number: u16, site: &Site) -> Result<String> {
-    ledger.grant(machine(number), &HardwareId::default(), site).map(|(place, _)| place.address.to_string())
+    ledger
+        .grant(machine(number), &HardwareId::default(), site)
+        .map(|(place, _)| place.address.to_string())
 }
 
 #[test]
@@ -38,7 +43,10 @@ fn places_with_a_block_of_ports_come_first_and_past_the_last_is_a_refusal() {
     }
     let error = address(&mut ledger, 1270, &site).unwrap_err();
     assert_eq!(Class::of(&error), Class::Refused);
-    assert!(error.to_string().starts_with("all 1270 addresses"), "{error}");
+    assert!(
+        error.to_string().starts_with("all 1270 addresses"),
+        "{error}"
+    );
     let files = ledger.files().unwrap();
     assert_eq!(files.len(), 5);
     assert!(
@@ -67,9 +75,17 @@ fn a_place_that_the_site_fixes_is_nobody_elses() {
     let (site, mut ledger) = (site(text), Ledger::default());
     assert_eq!(address(&mut ledger, 1, &site).unwrap(), "10.254.1.2");
     let (place, is_new) = ledger.grant(machine(2), &who("A"), &site).unwrap();
-    assert_eq!((place.address.to_string().as_str(), is_new), ("10.254.1.1", true));
+    assert_eq!(
+        (place.address.to_string().as_str(), is_new),
+        ("10.254.1.1", true)
+    );
     let error = ledger.grant(machine(3), &who("A"), &site).unwrap_err();
-    assert!(error.to_string().contains("the ledger has it as offered of machine 0002"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains("the ledger has it as offered of machine 0002"),
+        "{error}"
+    );
     assert!(
         error.to_string().ends_with(
             "both have the serial number A, as servers of one chassis may, so name each by a MAC address"
@@ -91,24 +107,39 @@ fn it_comes_back_from_its_files_and_a_damaged_line_gives_no_places() {
         back.read("ledger", text).unwrap();
     }
     assert_eq!(back, ledger);
-    let error = Ledger::default().read("ledger-1", &files[&1][..files[&1].len() - 4]).unwrap_err();
-    assert!(error.to_string().starts_with("ledger-1:2: found no entry"), "{error}");
+    let error = Ledger::default()
+        .read("ledger-1", &files[&1][..files[&1].len() - 4])
+        .unwrap_err();
+    assert!(
+        error.to_string().starts_with("ledger-1:2: found no entry"),
+        "{error}"
+    );
     let other = files[&1].replace("0001", "0009");
     let error = back.read("ledger-1", &other).unwrap_err();
-    assert!(error.to_string().contains("10.254.1.98 is machine 0001"), "{error}");
+    assert!(
+        error.to_string().contains("10.254.1.98 is machine 0001"),
+        "{error}"
+    );
 }
 
 /// A position and an address that do not belong together.
-const APART: &str = "[[nodes.machine]]\nserial = \"A\"\nposition = \"1-1\"\naddress = \"10.254.9.9\"\n";
+const APART: &str =
+    "[[nodes.machine]]\nserial = \"A\"\nposition = \"1-1\"\naddress = \"10.254.9.9\"\n";
 
 #[test]
 fn the_pool_gives_no_position_or_name_that_the_site_gives_to_a_machine_at_another_address() {
     let (site, mut ledger) = (site(APART), Ledger::default());
     assert_eq!(address(&mut ledger, 1, &site).unwrap(), "10.254.1.2");
     let (place, _) = ledger.grant(machine(2), &who("A"), &site).unwrap();
-    assert_eq!((place.name.as_str(), place.address.to_string().as_str()), ("pve-rack-a-1-1", "10.254.9.9"));
+    assert_eq!(
+        (place.name.as_str(), place.address.to_string().as_str()),
+        ("pve-rack-a-1-1", "10.254.9.9")
+    );
     // Also after the entry was taken out of the site file.
-    assert_eq!(address(&mut ledger, 3, &self::site("")).unwrap(), "10.254.1.3");
+    assert_eq!(
+        address(&mut ledger, 3, &self::site("")).unwrap(),
+        "10.254.1.3"
+    );
 }
 
 #[test]
@@ -116,21 +147,38 @@ fn a_name_is_given_once_whatever_became_of_its_machine() {
     for state in [State::Offered, State::Member, State::Retired] {
         let mut ledger = Ledger::default();
         // Given by the pool before the site file fixed the position.
-        let (first, _) = ledger.grant(machine(1), &HardwareId::default(), &site("")).unwrap();
+        let (first, _) = ledger
+            .grant(machine(1), &HardwareId::default(), &site(""))
+            .unwrap();
         ledger.set(first.address, state);
         let before = ledger.clone();
-        let error = ledger.grant(machine(2), &who("A"), &site(APART)).unwrap_err();
+        let error = ledger
+            .grant(machine(2), &who("A"), &site(APART))
+            .unwrap_err();
         assert_eq!(Class::of(&error), Class::Refused);
         let wanted = format!(
             "site.toml gives 10.254.9.9 the name pve-rack-a-1-1, and the ledger has that name as {} of machine 0001",
             state.name()
         );
         assert!(error.to_string().starts_with(&wanted), "{error}");
-        let place = NodeAddress { address: [10, 254, 9, 9].into(), ..first.clone() };
-        let entry = Entry { machine: machine(2), state: State::Member, place, serial: None };
+        let place = NodeAddress {
+            address: [10, 254, 9, 9].into(),
+            ..first.clone()
+        };
+        let entry = Entry {
+            machine: machine(2),
+            state: State::Member,
+            place,
+            serial: None,
+        };
         assert_eq!(Class::of(&ledger.enter(entry).unwrap_err()), Class::Refused);
         assert_eq!(ledger, before, "a refusal changes nothing");
-        let own = Entry { machine: machine(1), state: State::Member, place: first, serial: None };
+        let own = Entry {
+            machine: machine(1),
+            state: State::Member,
+            place: first,
+            serial: None,
+        };
         ledger.enter(own).unwrap();
     }
 }

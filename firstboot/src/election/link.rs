@@ -62,12 +62,19 @@ impl Link {
         let ports = nix::ifaddrs::getifaddrs().context("listing the network ports")?;
         let found = ports
             .filter(|port| port.interface_name == name)
-            .find_map(|port| port.address.as_ref().and_then(|address| address.as_link_addr().copied()));
-        let Some(address) = found else { return Ok(None) };
+            .find_map(|port| {
+                port.address
+                    .as_ref()
+                    .and_then(|address| address.as_link_addr().copied())
+            });
+        let Some(address) = found else {
+            return Ok(None);
+        };
         let mac = address.addr().with_context(opening)?;
         let protocol = NonZeroU32::new(u32::from(ethertype.to_be())).map(Protocol::from_raw);
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-        let socket = rustix::net::socket_with(AddressFamily::PACKET, SocketType::RAW, flags, protocol);
+        let socket =
+            rustix::net::socket_with(AddressFamily::PACKET, SocketType::RAW, flags, protocol);
         let socket = match socket {
             Err(rustix::io::Errno::PERM) => {
                 return Err(Class::Failed.error(format!(
@@ -85,7 +92,11 @@ impl Link {
         let mut head = [0xff; HEAD];
         head[6..12].copy_from_slice(&mac);
         head[12..].copy_from_slice(&ethertype.to_be_bytes());
-        let link = Self { name: name.to_owned(), socket, head };
+        let link = Self {
+            name: name.to_owned(),
+            socket,
+            head,
+        };
         link.forget_others();
         Ok(Some(link))
     }
@@ -116,9 +127,10 @@ impl Link {
     pub fn send(&self, bytes: &[u8]) -> Result<Sent> {
         let frame = [&self.head, bytes].concat();
         match rustix::net::send(&self.socket, &frame, SendFlags::empty()).map_err(errno) {
-            Ok(_) | Err(Errno::EAGAIN | Errno::EINTR | Errno::ENOBUFS | Errno::ENOMEM | Errno::EMSGSIZE) => {
-                Ok(Sent::Done)
-            }
+            Ok(_)
+            | Err(
+                Errno::EAGAIN | Errno::EINTR | Errno::ENOBUFS | Errno::ENOMEM | Errno::EMSGSIZE,
+            ) => Ok(Sent::Done),
             Err(Errno::ENXIO | Errno::ENODEV | Errno::ENETDOWN) => Ok(Sent::Lost),
             Err(error) => Err(error).with_context(|| format!("sending on {}", self.name)),
         }
@@ -130,7 +142,9 @@ impl Link {
         let mut buffer = [0; HEAD + MOST + 1];
         match rustix::net::recv(&self.socket, &mut buffer, RecvFlags::empty()).map_err(errno) {
             Ok((count, _)) => Ok(Received::Frame(buffer[HEAD.min(count)..count].to_vec())),
-            Err(Errno::EAGAIN | Errno::EINTR | Errno::ENOBUFS | Errno::ENOMEM) => Ok(Received::Nothing),
+            Err(Errno::EAGAIN | Errno::EINTR | Errno::ENOBUFS | Errno::ENOMEM) => {
+                Ok(Received::Nothing)
+            }
             Err(Errno::ENXIO | Errno::ENODEV | Errno::ENETDOWN) => Ok(Received::Lost),
             Err(error) => Err(error).with_context(|| format!("receiving on {}", self.name)),
         }

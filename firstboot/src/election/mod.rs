@@ -43,7 +43,10 @@ impl MachineId {
     /// less trustworthy. `None` for a machine without a port.
     pub fn of(macs: &[String]) -> Option<Self> {
         let lowest = macs.iter().map(|mac| mac.to_ascii_lowercase()).min()?;
-        let digest = Sha256::new().chain_update("cias machine ").chain_update(lowest).finalize();
+        let digest = Sha256::new()
+            .chain_update("cias machine ")
+            .chain_update(lowest)
+            .finalize();
         digest[..16].try_into().ok().map(Self)
     }
 }
@@ -70,9 +73,13 @@ impl TryFrom<String> for MachineId {
             .map(|c| c.to_digit(16).and_then(|digit| u8::try_from(digit).ok()))
             .collect::<Option<_>>()
             .ok_or_else(wrong)?;
-        let bytes: Vec<u8> =
-            digits.chunks(2).map(|pair| pair.iter().fold(0, |sum, digit| sum << 4 | digit)).collect();
-        let exact = (digits.len() == 32).then(|| bytes.try_into().ok()).flatten();
+        let bytes: Vec<u8> = digits
+            .chunks(2)
+            .map(|pair| pair.iter().fold(0, |sum, digit| sum << 4 | digit))
+            .collect();
+        let exact = (digits.len() == 32)
+            .then(|| bytes.try_into().ok())
+            .flatten();
         exact.map(Self).ok_or_else(wrong)
     }
 }
@@ -94,8 +101,16 @@ pub fn nonces() -> Result<Draw> {
     let mut count = 0_u64;
     Ok(Box::new(move || {
         count += 1;
-        let digest = Sha256::new().chain_update(secret).chain_update(count.to_be_bytes()).finalize();
-        Nonce(digest.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+        let digest = Sha256::new()
+            .chain_update(secret)
+            .chain_update(count.to_be_bytes())
+            .finalize();
+        Nonce(
+            digest
+                .iter()
+                .take(8)
+                .fold(0, |sum, byte| sum << 8 | u64::from(*byte)),
+        )
     }))
 }
 
@@ -106,19 +121,27 @@ mod tests {
     #[test]
     fn nonces_do_not_repeat_nor_follow_from_each_other() {
         let (mut one, mut two) = (nonces().unwrap(), nonces().unwrap());
-        let drawn: std::collections::HashSet<Nonce> = (0..1000).flat_map(|_| [one(), two()]).collect();
+        let drawn: std::collections::HashSet<Nonce> =
+            (0..1000).flat_map(|_| [one(), two()]).collect();
         assert_eq!(drawn.len(), 2000);
     }
 
     #[test]
     fn a_machine_is_known_by_its_lowest_address_in_any_spelling() {
-        let of = |macs: &[&str]| MachineId::of(&macs.iter().map(|mac| (*mac).to_owned()).collect::<Vec<_>>());
+        let of = |macs: &[&str]| {
+            MachineId::of(&macs.iter().map(|mac| (*mac).to_owned()).collect::<Vec<_>>())
+        };
         let id = of(&["52:54:00:00:00:0a"]).unwrap();
         assert_eq!(of(&["52:54:00:00:00:FF", "52:54:00:00:00:0A"]), Some(id));
         assert_ne!(of(&["52:54:00:00:00:0b"]), Some(id));
         assert_eq!(of(&[]), None);
         assert_eq!(MachineId::try_from(id.to_string()), Ok(id));
-        for wrong in ["", "00", "zz000000000000000000000000000000", &"0".repeat(34)] {
+        for wrong in [
+            "",
+            "00",
+            "zz000000000000000000000000000000",
+            &"0".repeat(34),
+        ] {
             assert!(MachineId::try_from(wrong.to_owned()).is_err(), "{wrong}");
         }
     }

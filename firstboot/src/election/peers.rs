@@ -32,7 +32,8 @@ pub(super) struct Peer {
 
 impl Peer {
     pub fn is_alive(&self, now: Duration, timing: &Timing) -> bool {
-        self.proved.is_some_and(|proved| now.saturating_sub(proved) <= timing.alive)
+        self.proved
+            .is_some_and(|proved| now.saturating_sub(proved) <= timing.alive)
     }
 }
 
@@ -55,7 +56,11 @@ impl Count {
 
     /// Linear counting: estimates the number of ids from how many of the `BITS` places are still empty.
     #[expect(clippy::cast_precision_loss, reason = "a few thousand")]
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "at most BITS * ln(BITS)")]
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "at most BITS * ln(BITS)"
+    )]
     fn estimate(&self) -> usize {
         let (all, empty) = (BITS as f64, (BITS - self.set).max(1) as f64);
         (all * (all / empty).ln()).round() as usize
@@ -64,7 +69,10 @@ impl Count {
 
 impl Default for Count {
     fn default() -> Self {
-        Self { bits: Box::new([0; BITS / 64]), set: 0 }
+        Self {
+            bits: Box::new([0; BITS / 64]),
+            set: 0,
+        }
     }
 }
 
@@ -108,15 +116,31 @@ impl Peers {
         if let Some(at) = known {
             let peer = &mut self.known[at];
             if is_proof {
-                *peer = Peer { rank, nonce, heard: now, proved, asked: None };
+                *peer = Peer {
+                    rank,
+                    nonce,
+                    heard: now,
+                    proved,
+                    asked: None,
+                };
             } else {
                 peer.heard = now;
                 // This frame may be a replayed one, so it does not change a rank that was proved.
-                peer.rank = if peer.proved.is_none() { rank } else { peer.rank };
+                peer.rank = if peer.proved.is_none() {
+                    rank
+                } else {
+                    peer.rank
+                };
             }
             return;
         }
-        self.known.push(Peer { rank, nonce, heard: now, proved, asked: None });
+        self.known.push(Peer {
+            rank,
+            nonce,
+            heard: now,
+            proved,
+            asked: None,
+        });
         if self.known.len() > MOST {
             let lowest = (0..self.known.len()).min_by_key(|at| self.known[*at].rank.key());
             lowest.map(|lowest| self.known.swap_remove(lowest));
@@ -134,7 +158,10 @@ impl Peers {
                 // Its proof has expired. From now on it is a peer that was only heard.
                 peer.heard = peer.heard.max(proved);
             }
-            if peer.asked.is_some_and(|asked| now.saturating_sub(asked) > timing.proof) {
+            if peer
+                .asked
+                .is_some_and(|asked| now.saturating_sub(asked) > timing.proof)
+            {
                 silent.push_back(peer.rank.id);
                 if silent.len() > MOST_SILENT {
                     silent.pop_front();
@@ -154,17 +181,36 @@ impl Peers {
     }
 
     /// All peers that are alive.
-    pub fn alive<'a>(&'a self, now: Duration, timing: &'a Timing) -> impl Iterator<Item = &'a Peer> {
-        self.known.iter().filter(move |peer| peer.is_alive(now, timing))
+    pub fn alive<'a>(
+        &'a self,
+        now: Duration,
+        timing: &'a Timing,
+    ) -> impl Iterator<Item = &'a Peer> {
+        self.known
+            .iter()
+            .filter(move |peer| peer.is_alive(now, timing))
     }
 
     /// Peers before `mine` that have yet to prove that they are alive.
-    pub fn unproved(&self, mine: &Rank, now: Duration, timing: &Timing) -> impl Iterator<Item = &Peer> {
-        self.known.iter().filter(move |peer| !peer.is_alive(now, timing) && peer.rank.is_before(mine))
+    pub fn unproved(
+        &self,
+        mine: &Rank,
+        now: Duration,
+        timing: &Timing,
+    ) -> impl Iterator<Item = &Peer> {
+        self.known
+            .iter()
+            .filter(move |peer| !peer.is_alive(now, timing) && peer.rank.is_before(mine))
     }
 
     /// The highest `most` of these. Their time to answer starts now.
-    pub fn ask(&mut self, mine: &Rank, most: usize, now: Duration, timing: &Timing) -> Vec<MachineId> {
+    pub fn ask(
+        &mut self,
+        mine: &Rank,
+        most: usize,
+        now: Duration,
+        timing: &Timing,
+    ) -> Vec<MachineId> {
         let mut open: Vec<&mut Peer> = self
             .known
             .iter_mut()
@@ -190,12 +236,22 @@ mod tests {
             let digest = Sha256::digest(number.to_be_bytes());
             MachineId(digest[..16].try_into().unwrap())
         };
-        for (machines, least, most) in [(0, 0, 0), (1, 1, 1), (3, 3, 3), (32, 31, 33), (1270, 1200, 1340)] {
+        for (machines, least, most) in [
+            (0, 0, 0),
+            (1, 1, 1),
+            (3, 3, 3),
+            (32, 31, 33),
+            (1270, 1200, 1340),
+        ] {
             let mut count = Count::default();
             for number in (0..machines).chain(0..machines) {
                 count.add(id(number));
             }
-            assert!((least..=most).contains(&count.estimate()), "{machines}: {}", count.estimate());
+            assert!(
+                (least..=most).contains(&count.estimate()),
+                "{machines}: {}",
+                count.estimate()
+            );
         }
     }
 }

@@ -56,7 +56,9 @@ impl Phase {
 }
 
 /// How far a machine once got as a founder; it survives a restart.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(rename_all = "lowercase")]
 #[repr(u8)]
 pub enum Progress {
@@ -129,7 +131,13 @@ mod tests {
     use super::*;
 
     fn rank(phase: Phase, progress: Progress, priority: u8, id: u8) -> Rank {
-        Rank { phase, progress, may_found: priority > 0, priority, id: MachineId([id; 16]) }
+        Rank {
+            phase,
+            progress,
+            may_found: priority > 0,
+            priority,
+            id: MachineId([id; 16]),
+        }
     }
 
     #[test]
@@ -151,7 +159,10 @@ mod tests {
         ];
         for (place, before) in order.iter().enumerate() {
             for after in &order[place + 1..] {
-                assert!(before.is_before(after) && !after.is_before(before), "{before:?} {after:?}");
+                assert!(
+                    before.is_before(after) && !after.is_before(before),
+                    "{before:?} {after:?}"
+                );
             }
             assert!(!before.is_before(before));
         }
@@ -166,8 +177,10 @@ mod tests {
 
     #[test]
     fn two_that_serve_leave_each_other_alone() {
-        let (a, b) =
-            (rank(Phase::Serving, Progress::Founded, 9, 9), rank(Phase::Serving, Progress::Founded, 1, 1));
+        let (a, b) = (
+            rank(Phase::Serving, Progress::Founded, 9, 9),
+            rank(Phase::Serving, Progress::Founded, 1, 1),
+        );
         assert!(!a.is_before(&b) && !b.is_before(&a));
     }
 }

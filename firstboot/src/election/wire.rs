@@ -29,7 +29,11 @@ impl<'a> Reader<'a> {
     }
 
     /// A list whose length stands in one byte and is at most `most`.
-    pub fn list<T>(&mut self, most: usize, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+    pub fn list<T>(
+        &mut self,
+        most: usize,
+        mut item: impl FnMut(&mut Self) -> Option<T>,
+    ) -> Option<Vec<T>> {
         let count = usize::from(self.byte()?);
         if count > most {
             return None;
@@ -68,7 +72,12 @@ impl Writer {
     }
 
     /// Writes at most `most` of the `items`.
-    pub fn list<T>(&mut self, most: usize, items: &[T], mut item: impl FnMut(&mut Self, &T)) -> &mut Self {
+    pub fn list<T>(
+        &mut self,
+        most: usize,
+        items: &[T],
+        mut item: impl FnMut(&mut Self, &T),
+    ) -> &mut Self {
         let count = items.len().min(most);
         self.byte(u8::try_from(count).unwrap_or(u8::MAX));
         items.iter().take(count).for_each(|one| item(self, one));
@@ -80,7 +89,10 @@ impl Writer {
     /// calls it.
     pub fn text(&mut self, most: usize, text: &str) -> &mut Self {
         let text = visible(text);
-        let end = (0..=text.len().min(most)).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
+        let end = (0..=text.len().min(most))
+            .rev()
+            .find(|end| text.is_char_boundary(*end))
+            .unwrap_or(0);
         let part = &text.as_bytes()[..end];
         self.bytes(&u16::try_from(part.len()).unwrap_or(u16::MAX).to_be_bytes());
         self.bytes(part)

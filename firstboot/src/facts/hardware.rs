@@ -37,13 +37,20 @@ impl Hardware {
     /// Reads `/proc`, the firmware's table in `/sys/class/dmi/id` and dpkg's status file.
     pub fn read(root: &Sysroot) -> Self {
         let cpuinfo = root.attribute("/proc/cpuinfo").unwrap_or_default();
-        let flags: Vec<&str> = value(&cpuinfo, "flags").unwrap_or_default().split_whitespace().collect();
+        let flags: Vec<&str> = value(&cpuinfo, "flags")
+            .unwrap_or_default()
+            .split_whitespace()
+            .collect();
         let dmi = |name: &str| {
-            root.attribute(&format!("/sys/class/dmi/id/{name}")).filter(|text| !site::is_placeholder(text))
+            root.attribute(&format!("/sys/class/dmi/id/{name}"))
+                .filter(|text| !site::is_placeholder(text))
         };
         Self {
             cpu: value(&cpuinfo, "model name").map(ToOwned::to_owned),
-            cpus: cpuinfo.lines().filter(|line| line.starts_with("processor")).count(),
+            cpus: cpuinfo
+                .lines()
+                .filter(|line| line.starts_with("processor"))
+                .count(),
             cpu_64_bit: flags.contains(&"lm"),
             virtualisation: ["vmx", "svm"]
                 .into_iter()
@@ -81,7 +88,9 @@ fn memory(meminfo: &str) -> u64 {
 /// The version of an installed package.
 fn version(status: &str, package: &str) -> Option<String> {
     let wanted = format!("Package: {package}");
-    let paragraph = status.split("\n\n").find(|paragraph| paragraph.lines().any(|line| line == wanted))?;
+    let paragraph = status
+        .split("\n\n")
+        .find(|paragraph| paragraph.lines().any(|line| line == wanted))?;
     value(paragraph, "Status").filter(|state| state.ends_with(" installed"))?;
     value(paragraph, "Version").map(ToOwned::to_owned)
 }

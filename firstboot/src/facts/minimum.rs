@@ -27,7 +27,9 @@ pub fn look(root: &Sysroot, hardware: &Hardware) -> Result<Vec<String>> {
 /// `say` gets the reason.
 pub fn look_or_say(root: &Sysroot, hardware: &Hardware, say: impl Fn(&str)) -> Vec<String> {
     let disk = disks::system_size(root).unwrap_or_else(|error| {
-        say(&format!("warning: the disks cannot be listed, so the system disk counts as missing: {error:#}"));
+        say(&format!(
+            "warning: the disks cannot be listed, so the system disk counts as missing: {error:#}"
+        ));
         None
     });
     misses(hardware, disk)
@@ -57,7 +59,10 @@ pub fn misses(hardware: &Hardware, disk: Option<u64>) -> Vec<String> {
     }
     match disk {
         Some(size) if size < DISK => {
-            misses.push(format!("the system disk has {}, wanted 80 GB", gigabytes(size)));
+            misses.push(format!(
+                "the system disk has {}, wanted 80 GB",
+                gigabytes(size)
+            ));
         }
         Some(_) => {}
         None => misses.push("the system disk was not found, wanted one of 80 GB".to_owned()),
@@ -85,12 +90,43 @@ mod tests {
         };
         let table: [(Hardware, Option<u64>, &[&str]); 7] = [
             (good.clone(), Some(80_026_361_856), &[]),
-            (Hardware { memory: 15 << 29, ..good.clone() }, Some(DISK), &[]),
-            (Hardware { memory: (15 << 29) - 1024, ..good.clone() }, Some(DISK), &["is 7.4 GiB"]),
-            (Hardware { cpu_64_bit: false, ..good.clone() }, Some(DISK), &["64-bit"]),
-            (Hardware { virtualisation: None, ..good.clone() }, Some(DISK), &["AMD-V"]),
             (
-                Hardware { memory: 4 << 30, ..good.clone() },
+                Hardware {
+                    memory: 15 << 29,
+                    ..good.clone()
+                },
+                Some(DISK),
+                &[],
+            ),
+            (
+                Hardware {
+                    memory: (15 << 29) - 1024,
+                    ..good.clone()
+                },
+                Some(DISK),
+                &["is 7.4 GiB"],
+            ),
+            (
+                Hardware {
+                    cpu_64_bit: false,
+                    ..good.clone()
+                },
+                Some(DISK),
+                &["64-bit"],
+            ),
+            (
+                Hardware {
+                    virtualisation: None,
+                    ..good.clone()
+                },
+                Some(DISK),
+                &["AMD-V"],
+            ),
+            (
+                Hardware {
+                    memory: 4 << 30,
+                    ..good.clone()
+                },
                 Some(79_999_999_999),
                 &["is 4.0 GiB", "has 79.9 GB"],
             ),

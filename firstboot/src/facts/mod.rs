@@ -33,9 +33,16 @@ impl Facts {
     /// Reads them. Which ports are used also depends on the node's site file; without one, the defaults
     /// apply.
     pub fn gather(root: &Sysroot, runner: &dyn Runner) -> Self {
-        let facts = Self { hardware: Hardware::read(root), nics: nics::read(root, runner) };
+        let facts = Self {
+            hardware: Hardware::read(root),
+            nics: nics::read(root, runner),
+        };
         let site = site::load_of_node(&root.path(installed::FILE)).ok();
-        facts.under(&site.map(|loaded| loaded.site.network.ports).unwrap_or_default())
+        facts.under(
+            &site
+                .map(|loaded| loaded.site.network.ports)
+                .unwrap_or_default(),
+        )
     }
 
     /// The same machine under the `network.ports` of another site file.
@@ -71,6 +78,9 @@ impl Facts {
     pub fn who(&self) -> HardwareId {
         let macs = self.ports().map(|nic| nic.mac.clone()).collect();
         // As it is shown, so that people can copy it into the site file.
-        HardwareId { macs, serial: self.hardware.serial.as_deref().map(site::visible) }
+        HardwareId {
+            macs,
+            serial: self.hardware.serial.as_deref().map(site::visible),
+        }
     }
 }

@@ -57,9 +57,16 @@ pub(super) fn read(root: &Sysroot, runner: &dyn Runner) -> Vec<Nic> {
         .filter_map(|name| {
             let at = |attribute: &str| format!("/sys/class/net/{name}/{attribute}");
             let kind = kind(root, &at);
-            let burnt_in = || (kind != Kind::Other).then(|| burnt_in(runner, &name)).flatten();
-            let mac =
-                bonded.get(&name).cloned().or_else(burnt_in).or_else(|| root.attribute(&at("address")))?;
+            let burnt_in = || {
+                (kind != Kind::Other)
+                    .then(|| burnt_in(runner, &name))
+                    .flatten()
+            };
+            let mac = bonded
+                .get(&name)
+                .cloned()
+                .or_else(burnt_in)
+                .or_else(|| root.attribute(&at("address")))?;
             Some(Nic {
                 mac: mac.to_ascii_lowercase(),
                 driver: root.link_name(&at("device/driver")),
@@ -95,9 +102,17 @@ fn kind(root: &Sysroot, at: &dyn Fn(&str) -> String) -> Kind {
 /// The innermost PCI device on the way to what the link `device` points to.
 fn path(root: &Sysroot, device: &str) -> Option<String> {
     let link = root.path(device);
-    let target = std::fs::canonicalize(&link).or_else(|_| std::fs::read_link(&link)).ok()?;
-    let parts = target.components().rev().filter_map(|part| part.as_os_str().to_str());
-    parts.into_iter().find(|part| is_pci_path(part)).map(ToOwned::to_owned)
+    let target = std::fs::canonicalize(&link)
+        .or_else(|_| std::fs::read_link(&link))
+        .ok()?;
+    let parts = target
+        .components()
+        .rev()
+        .filter_map(|part| part.as_os_str().to_str());
+    parts
+        .into_iter()
+        .find(|part| is_pci_path(part))
+        .map(ToOwned::to_owned)
 }
 
 /// `eth10` comes after `eth9`.
@@ -110,7 +125,9 @@ fn order(name: &str) -> (String, u32) {
 fn permanent_addresses(root: &Sysroot) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     for bond in root.names("/proc/net/bonding") {
-        let text = root.attribute(&format!("/proc/net/bonding/{bond}")).unwrap_or_default();
+        let text = root
+            .attribute(&format!("/proc/net/bonding/{bond}"))
+            .unwrap_or_default();
         let mut port = None;
         for line in text.lines() {
             if let Some(name) = line.strip_prefix("Slave Interface: ") {
@@ -128,8 +145,14 @@ fn permanent_addresses(root: &Sysroot) -> BTreeMap<String, String> {
 /// The burnt-in address as the driver reports it. Some drivers of 2.6.32 only answer with zeros, and ethtool
 /// may not be installed.
 fn burnt_in(runner: &dyn Runner, name: &str) -> Option<String> {
-    let output = runner.run(&Command::new("ethtool").args(["-P", name])).ok()?;
-    let mac = output.stdout.trim().strip_prefix("Permanent address: ")?.to_owned();
+    let output = runner
+        .run(&Command::new("ethtool").args(["-P", name]))
+        .ok()?;
+    let mac = output
+        .stdout
+        .trim()
+        .strip_prefix("Permanent address: ")?
+        .to_owned();
     (mac.len() == 17 && mac != "00:00:00:00:00:00").then_some(mac)
 }
 
@@ -142,14 +165,18 @@ mod tests {
     #[test]
     fn ports_with_hardware_are_found_in_their_natural_order_with_their_kind_and_place() {
         let tree = Tree::of("server-two-bnx2");
-        let fake = Fake::default().prints("ethtool -P eth0", "Permanent address: E4:11:5B:AA:00:01\n").fails(
-            "ethtool",
-            71,
-            "Cannot read permanent address: Operation not supported",
-        );
+        let fake = Fake::default()
+            .prints("ethtool -P eth0", "Permanent address: E4:11:5B:AA:00:01\n")
+            .fails(
+                "ethtool",
+                71,
+                "Cannot read permanent address: Operation not supported",
+            );
         let nics = read(&tree.root(), &fake);
-        let brief: Vec<_> =
-            nics.iter().map(|nic| (nic.name.as_str(), nic.mac.as_str(), nic.carrier, nic.speed)).collect();
+        let brief: Vec<_> = nics
+            .iter()
+            .map(|nic| (nic.name.as_str(), nic.mac.as_str(), nic.carrier, nic.speed))
+            .collect();
         assert_eq!(
             brief[..3],
             [
@@ -158,8 +185,15 @@ mod tests {
                 ("eth10", "00:1b:21:00:00:03", Some(false), None),
             ]
         );
-        let kinds: Vec<_> = nics[3..].iter().map(|nic| (nic.name.as_str(), nic.kind)).collect();
-        assert_eq!(kinds, [("wlan0", Kind::Wireless)], "a port without any address is nobody's");
+        let kinds: Vec<_> = nics[3..]
+            .iter()
+            .map(|nic| (nic.name.as_str(), nic.kind))
+            .collect();
+        assert_eq!(
+            kinds,
+            [("wlan0", Kind::Wireless)],
+            "a port without any address is nobody's"
+        );
         assert_eq!(nics[0].driver.as_deref(), Some("bnx2"));
         assert_eq!(nics[0].path.as_deref(), Some("0000:03:00.0"));
     }
@@ -168,7 +202,13 @@ mod tests {
     fn a_port_in_a_bond_keeps_its_own_address() {
         let tree = Tree::of("node-bonded-virtio");
         let nics = read(&tree.root(), &Fake::default());
-        let brief: Vec<_> = nics.iter().map(|nic| (nic.name.as_str(), nic.mac.as_str())).collect();
-        assert_eq!(brief, [("eth0", "52:54:00:00:00:01"), ("eth1", "52:54:00:00:00:02")]);
+        let brief: Vec<_> = nics
+            .iter()
+            .map(|nic| (nic.name.as_str(), nic.mac.as_str()))
+            .collect();
+        assert_eq!(
+            brief,
+            [("eth0", "52:54:00:00:00:01"), ("eth1", "52:54:00:00:00:02")]
+        );
     }
 }

@@ -23,11 +23,20 @@ impl Package<'_> {
 
 /// All packages of a status file.
 pub fn packages(status: &str) -> impl Iterator<Item = Package<'_>> {
-    status.split("\n\n").filter(|paragraph| !paragraph.trim().is_empty()).map(|paragraph| {
-        let field = |key: &str| {
-            let value = paragraph.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(": "));
-            value.unwrap_or("unknown")
-        };
-        Package { name: field("Package"), version: field("Version"), state: field("Status") }
-    })
+    status
+        .split("\n\n")
+        .filter(|paragraph| !paragraph.trim().is_empty())
+        .map(|paragraph| {
+            let field = |key: &str| {
+                let value = paragraph
+                    .lines()
+                    .find_map(|line| line.strip_prefix(key)?.strip_prefix(": "));
+                value.unwrap_or("unknown")
+            };
+            Package {
+                name: field("Package"),
+                version: field("Version"),
+                state: field("Status"),
+            }
+        })
 }

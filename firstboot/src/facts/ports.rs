@@ -33,10 +33,17 @@ pub(super) fn judge(nics: &mut [Nic], rules: &PortRules) {
 
 /// A rule for a single port counts before one for all ports of a driver.
 fn why_not(nic: &Nic, rules: &PortRules) -> Option<String> {
-    let own = [Some(PortMark::Mac(nic.mac.clone())), nic.path.clone().map(PortMark::Path)];
+    let own = [
+        Some(PortMark::Mac(nic.mac.clone())),
+        nic.path.clone().map(PortMark::Path),
+    ];
     let driver = nic.driver.clone().map(PortMark::Driver);
     let named = |list: &[PortMark], marks: &[Option<PortMark>]| {
-        marks.iter().flatten().find(|mark| list.contains(mark)).cloned()
+        marks
+            .iter()
+            .flatten()
+            .find(|mark| list.contains(mark))
+            .cloned()
     };
     let except = |mark: PortMark| Some(format!("network.ports.except has {mark}"));
     if let Some(obstacle) = obstacle(nic) {
@@ -76,23 +83,40 @@ fn obstacle(nic: &Nic) -> Option<&'static str> {
 /// `rename7`, older ones `eth1-eth0`. The port keeps it if its own name is not free within 90 s.
 pub fn is_left_over(name: &str) -> bool {
     let number = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_digit());
-    let cut = |rest: &str| rest.split_once(['-', '_']).is_some_and(|(before, _)| number(before));
+    let cut = |rest: &str| {
+        rest.split_once(['-', '_'])
+            .is_some_and(|(before, _)| number(before))
+    };
     name.strip_prefix("rename").is_some_and(number) || name.strip_prefix("eth").is_some_and(cut)
 }
 
 /// Which ports are used, and why not the rest, in one sentence.
 pub fn sentence(nics: &[Nic]) -> String {
-    let used: Vec<&str> =
-        nics.iter().filter(|nic| nic.unused.is_none()).map(|nic| nic.name.as_str()).collect();
+    let used: Vec<&str> = nics
+        .iter()
+        .filter(|nic| nic.unused.is_none())
+        .map(|nic| nic.name.as_str())
+        .collect();
     let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for nic in nics {
         if let Some(why) = &nic.unused {
             reasons.entry(why).or_default().push(&nic.name);
         }
     }
-    let rest: Vec<String> = reasons.iter().map(|(why, names)| format!("{} ({why})", list(names))).collect();
-    let used = if used.is_empty() { "none".to_owned() } else { used.join(", ") };
-    if rest.is_empty() { used } else { format!("{used}; not used: {}", rest.join(", ")) }
+    let rest: Vec<String> = reasons
+        .iter()
+        .map(|(why, names)| format!("{} ({why})", list(names)))
+        .collect();
+    let used = if used.is_empty() {
+        "none".to_owned()
+    } else {
+        used.join(", ")
+    };
+    if rest.is_empty() {
+        used
+    } else {
+        format!("{used}; not used: {}", rest.join(", "))
+    }
 }
 
 fn list(names: &[&str]) -> String {
@@ -118,8 +142,15 @@ mod tests {
     }
 
     fn rules(also: &[&str], except: &[&str]) -> PortRules {
-        let marks = |list: &[&str]| list.iter().map(|text| crate::site::ports::mark(text).unwrap()).collect();
-        PortRules { also: marks(also), except: marks(except) }
+        let marks = |list: &[&str]| {
+            list.iter()
+                .map(|text| crate::site::ports::mark(text).unwrap())
+                .collect()
+        };
+        PortRules {
+            also: marks(also),
+            except: marks(except),
+        }
     }
 
     #[test]
@@ -128,19 +159,91 @@ mod tests {
         let table: [(&str, &str, Kind, PortRules, Option<&str>); 20] = [
             ("eth0", "bnx2", Kind::Ethernet, rules(&[], &[]), None),
             ("usb0", "asix", Kind::Ethernet, rules(&[], &[]), None),
-            ("usb0", "cdc_ether", Kind::Ethernet, rules(&[], &[]), Some("cdc_ether links")),
-            ("eth4", "rndis_host", Kind::Ethernet, rules(&[], &[]), Some("rndis_host links")),
-            ("eth2", "igbvf", Kind::VirtualFunction, rules(&[], &[]), Some("a virtual function")),
-            ("rename7", "bnx2", Kind::Ethernet, rules(&[], &[]), Some("left from a failed rename")),
-            ("eth1-eth0", "bnx2", Kind::Ethernet, rules(&[], &[]), Some("left from a failed rename")),
+            (
+                "usb0",
+                "cdc_ether",
+                Kind::Ethernet,
+                rules(&[], &[]),
+                Some("cdc_ether links"),
+            ),
+            (
+                "eth4",
+                "rndis_host",
+                Kind::Ethernet,
+                rules(&[], &[]),
+                Some("rndis_host links"),
+            ),
+            (
+                "eth2",
+                "igbvf",
+                Kind::VirtualFunction,
+                rules(&[], &[]),
+                Some("a virtual function"),
+            ),
+            (
+                "rename7",
+                "bnx2",
+                Kind::Ethernet,
+                rules(&[], &[]),
+                Some("left from a failed rename"),
+            ),
+            (
+                "eth1-eth0",
+                "bnx2",
+                Kind::Ethernet,
+                rules(&[], &[]),
+                Some("left from a failed rename"),
+            ),
             ("rename", "bnx2", Kind::Ethernet, rules(&[], &[]), None),
-            ("ib0", "mlx4_core", Kind::Other, rules(&[], &[]), Some("no Ethernet")),
-            ("wlan0", "iwlagn", Kind::Wireless, rules(&["iwlagn"], &[]), Some("wireless")),
-            ("rename7", "bnx2", Kind::Ethernet, rules(&[mac], &[]), Some("left from a failed rename")),
-            ("usb0", "cdc_ether", Kind::Ethernet, rules(&["cdc_ether"], &[]), None),
-            ("usb0", "cdc_ether", Kind::Ethernet, rules(&[mac], &[]), None),
-            ("eth2", "igbvf", Kind::VirtualFunction, rules(&[path], &[]), None),
-            ("eth0", "bnx2", Kind::Ethernet, rules(&[], &["bnx2"]), Some("network.ports.except has bnx2")),
+            (
+                "ib0",
+                "mlx4_core",
+                Kind::Other,
+                rules(&[], &[]),
+                Some("no Ethernet"),
+            ),
+            (
+                "wlan0",
+                "iwlagn",
+                Kind::Wireless,
+                rules(&["iwlagn"], &[]),
+                Some("wireless"),
+            ),
+            (
+                "rename7",
+                "bnx2",
+                Kind::Ethernet,
+                rules(&[mac], &[]),
+                Some("left from a failed rename"),
+            ),
+            (
+                "usb0",
+                "cdc_ether",
+                Kind::Ethernet,
+                rules(&["cdc_ether"], &[]),
+                None,
+            ),
+            (
+                "usb0",
+                "cdc_ether",
+                Kind::Ethernet,
+                rules(&[mac], &[]),
+                None,
+            ),
+            (
+                "eth2",
+                "igbvf",
+                Kind::VirtualFunction,
+                rules(&[path], &[]),
+                None,
+            ),
+            (
+                "eth0",
+                "bnx2",
+                Kind::Ethernet,
+                rules(&[], &["bnx2"]),
+                Some("network.ports.except has bnx2"),
+            ),
             (
                 "eth0",
                 "bnx2",
@@ -148,10 +251,34 @@ mod tests {
                 rules(&[], &[path]),
                 Some("network.ports.except has 0000:02:00.0"),
             ),
-            ("eth0", "bnx2", Kind::Ethernet, rules(&[], &["igb", "02:01.0"]), None),
-            ("eth0", "bnx2", Kind::Ethernet, rules(&[path], &["bnx2"]), None),
-            ("usb0", "cdc_ether", Kind::Ethernet, rules(&["cdc_ether"], &[mac]), Some("except has 52:54")),
-            ("eth0", "bnx2", Kind::Ethernet, rules(&[path], &[mac]), Some("except has 52:54")),
+            (
+                "eth0",
+                "bnx2",
+                Kind::Ethernet,
+                rules(&[], &["igb", "02:01.0"]),
+                None,
+            ),
+            (
+                "eth0",
+                "bnx2",
+                Kind::Ethernet,
+                rules(&[path], &["bnx2"]),
+                None,
+            ),
+            (
+                "usb0",
+                "cdc_ether",
+                Kind::Ethernet,
+                rules(&["cdc_ether"], &[mac]),
+                Some("except has 52:54"),
+            ),
+            (
+                "eth0",
+                "bnx2",
+                Kind::Ethernet,
+                rules(&[path], &[mac]),
+                Some("except has 52:54"),
+            ),
         ];
         for (name, driver, kind, rules, wanted) in table {
             let mut nics = [nic(name, driver, kind)];
@@ -161,16 +288,24 @@ mod tests {
                 Some(wanted) => found.is_some_and(|found| found.contains(wanted)),
                 None => found.is_none(),
             };
-            assert!(fits, "{name} {driver} {rules:?}: found {found:?}, wanted {wanted:?}");
+            assert!(
+                fits,
+                "{name} {driver} {rules:?}: found {found:?}, wanted {wanted:?}"
+            );
         }
     }
 
     #[test]
     fn a_port_without_an_address_of_its_own_is_not_used() {
-        for (mac, is_used) in
-            [("00:00:00:00:00:00", false), ("ff:ff:ff:ff:ff:ff", false), ("02:00:00:00:00:01", true)]
-        {
-            let mut nics = [Nic { mac: mac.into(), ..nic("eth0", "forcedeth", Kind::Ethernet) }];
+        for (mac, is_used) in [
+            ("00:00:00:00:00:00", false),
+            ("ff:ff:ff:ff:ff:ff", false),
+            ("02:00:00:00:00:01", true),
+        ] {
+            let mut nics = [Nic {
+                mac: mac.into(),
+                ..nic("eth0", "forcedeth", Kind::Ethernet)
+            }];
             judge(&mut nics, &PortRules::default());
             assert_eq!(nics[0].unused.is_none(), is_used, "{mac}");
         }
@@ -178,7 +313,10 @@ mod tests {
 
     #[test]
     fn the_sentence_names_the_used_ports_and_groups_the_others_by_their_reason() {
-        let mut nics = vec![nic("eth0", "igb", Kind::Ethernet), nic("eth1", "igb", Kind::Ethernet)];
+        let mut nics = vec![
+            nic("eth0", "igb", Kind::Ethernet),
+            nic("eth1", "igb", Kind::Ethernet),
+        ];
         judge(&mut nics, &PortRules::default());
         assert_eq!(sentence(&nics), "eth0, eth1");
         nics.extend((2..9).map(|n| nic(&format!("eth{n}"), "igbvf", Kind::VirtualFunction)));
@@ -191,7 +329,8 @@ mod tests {
         );
         judge(&mut nics[..2], &rules(&[], &["igb"]));
         assert!(
-            sentence(&nics[..2]).starts_with("none; not used: eth0, eth1 (network.ports.except has igb)")
+            sentence(&nics[..2])
+                .starts_with("none; not used: eth0, eth1 (network.ports.except has igb)")
         );
     }
 }

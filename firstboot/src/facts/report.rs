@@ -26,7 +26,11 @@ impl Report {
     pub fn gather(root: &Sysroot, runner: &dyn Runner, disks: Vec<Disk>) -> Result<Self> {
         let facts = Facts::gather(root, runner);
         let below_minimum = minimum::look(root, &facts.hardware)?;
-        Ok(Self { facts, disks, below_minimum })
+        Ok(Self {
+            facts,
+            disks,
+            below_minimum,
+        })
     }
 
     /// For a person.
@@ -35,13 +39,25 @@ impl Report {
         let hardware = &self.facts.hardware;
         let known = |value: &Option<String>| value.clone().unwrap_or_else(|| "unknown".into());
         for (key, value) in [
-            ("machine", format!("{} {}", known(&hardware.vendor), known(&hardware.product))),
+            (
+                "machine",
+                format!("{} {}", known(&hardware.vendor), known(&hardware.product)),
+            ),
             ("serial", known(&hardware.serial)),
-            ("cpu", format!("{} x {}", hardware.cpus, known(&hardware.cpu))),
+            (
+                "cpu",
+                format!("{} x {}", hardware.cpus, known(&hardware.cpu)),
+            ),
             ("virtualisation", known(&hardware.virtualisation)),
             ("memory", format!("{} MiB", hardware.memory >> 20)),
             ("kernel", known(&hardware.kernel)),
-            ("watchdog", hardware.watchdog.clone().unwrap_or_else(|| "none; the guard loads softdog".into())),
+            (
+                "watchdog",
+                hardware
+                    .watchdog
+                    .clone()
+                    .unwrap_or_else(|| "none; the guard loads softdog".into()),
+            ),
             ("proxmox ve", known(&hardware.pve_version)),
         ] {
             line(&mut text, format_args!("{key:15} {value}"));
@@ -53,21 +69,41 @@ impl Report {
                 (Some(false), _) => "no link".into(),
                 (None, _) => "down".into(),
             };
-            let place = nic.path.as_ref().map_or(String::new(), |path| format!(" {path}"));
-            let unused = nic.unused.as_ref().map_or(String::new(), |why| format!("; not used: {why}"));
+            let place = nic
+                .path
+                .as_ref()
+                .map_or(String::new(), |path| format!(" {path}"));
+            let unused = nic
+                .unused
+                .as_ref()
+                .map_or(String::new(), |why| format!("; not used: {why}"));
             line(
                 &mut text,
-                format_args!("{:15} {} {}{place} {link}{unused}", nic.name, nic.mac, known(&nic.driver)),
+                format_args!(
+                    "{:15} {} {}{place} {link}{unused}",
+                    nic.name,
+                    nic.mac,
+                    known(&nic.driver)
+                ),
             );
         }
         for disk in &self.disks {
             let gib = disk.size >> 30;
             let (model, serial) = (known(&disk.model), known(&disk.serial));
             let use_ = if disk.system { " system" } else { "" };
-            line(&mut text, format_args!("{:15} {gib} GiB {model} {serial}{use_}", disk.path.display()));
+            line(
+                &mut text,
+                format_args!(
+                    "{:15} {gib} GiB {model} {serial}{use_}",
+                    disk.path.display()
+                ),
+            );
         }
         for miss in &self.below_minimum {
-            line(&mut text, format_args!("below the minimum of a Master: {miss}"));
+            line(
+                &mut text,
+                format_args!("below the minimum of a Master: {miss}"),
+            );
         }
         text
     }

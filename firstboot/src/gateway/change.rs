@@ -34,7 +34,9 @@ impl fmt::Display for Done {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.version, self.changed) {
             (Some(number), true) => writeln!(out, "version {number} is in force"),
-            (Some(number), false) => writeln!(out, "nothing to change: version {number} is in force"),
+            (Some(number), false) => {
+                writeln!(out, "nothing to change: version {number} is in force")
+            }
             (None, true) => writeln!(out, "the file was changed"),
             (None, false) => writeln!(out, "nothing to change"),
         }
@@ -48,7 +50,10 @@ fn master(root: &Sysroot) -> Result<Option<Master>> {
     }
     let shelf = Shelf::best(root);
     let (key, newest) = shelf.key().zip(shelf.newest()?).ok_or_else(store::none)?;
-    Ok(Some(Master { address: load::load(NAME, &newest.text)?.router.lan.master_vip, key }))
+    Ok(Some(Master {
+        address: load::load(NAME, &newest.text)?.router.lan.master_vip,
+        key,
+    }))
 }
 
 /// Changes the text of the newest version with `edit`, and waits until the result is in force.
@@ -62,14 +67,24 @@ pub fn edit(system: &System, note: &str, edit: impl Fn(&str) -> Result<String>) 
 }
 
 /// Changes a plain file with `edit`, and puts nothing in force.
-pub fn edit_file(system: &System, path: &Path, edit: impl Fn(&str) -> Result<String>) -> Result<Done> {
+pub fn edit_file(
+    system: &System,
+    path: &Path,
+    edit: impl Fn(&str) -> Result<String>,
+) -> Result<Done> {
     let before = load::text(path)?;
     let text = edit(&before)?;
-    tell(system, &load::load(&path.display().to_string(), &text)?.warnings);
+    tell(
+        system,
+        &load::load(&path.display().to_string(), &text)?.warnings,
+    );
     if text != before {
         files::rewrite(&path.canonicalize()?, &text)?;
     }
-    Ok(Done { version: None, changed: text != before })
+    Ok(Done {
+        version: None,
+        changed: text != before,
+    })
 }
 
 /// Makes the file at `path` the newest version, and waits until it is in force.
@@ -104,10 +119,12 @@ pub fn rollback(system: &System, number: Option<u64>) -> Result<Done> {
     let known = store::versions(&system.root)?;
     change(system, |base| {
         let origin = base.ok_or_else(store::none)?.origin();
-        let fits = |old: &&Version| number.map_or(old.number < origin, |number| old.number == number);
+        let fits =
+            |old: &&Version| number.map_or(old.number < origin, |number| old.number == number);
         let Some(old) = known.iter().rfind(fits) else {
-            let found =
-                number.map_or(format!("no version before {origin}"), |number| format!("no version {number}"));
+            let found = number.map_or(format!("no version before {origin}"), |number| {
+                format!("no version {number}")
+            });
             return Err(store::unknown(&found));
         };
         tell(system, &load::load(NAME, &old.text)?.warnings);
@@ -116,7 +133,10 @@ pub fn rollback(system: &System, number: Option<u64>) -> Result<Done> {
 }
 
 fn restoring(old: &Version, number: u64, note: &str) -> Version {
-    Version { restores: Some(old.origin()), ..Version::new(number, note, &old.text) }
+    Version {
+        restores: Some(old.origin()),
+        ..Version::new(number, note, &old.text)
+    }
 }
 
 fn tell(system: &System, warnings: &[String]) {
@@ -134,9 +154,15 @@ fn change(system: &System, make: impl Fn(Option<&Version>) -> Result<Version>) -
         None => appliance::current(&system.root),
     };
     let last = base.as_ref().map_or(0, |base| base.number);
-    let version = Version { number: last + 1, ..make(base.as_ref())? };
+    let version = Version {
+        number: last + 1,
+        ..make(base.as_ref())?
+    };
     let changed = base.as_ref().is_none_or(|base| base.text != version.text);
-    let done = Done { version: Some(if changed { version.number } else { last }), changed };
+    let done = Done {
+        version: Some(if changed { version.number } else { last }),
+        changed,
+    };
     match master.zip(base) {
         Some((master, base)) if changed => by_master(system, &master, &base, version)?,
         Some((master, _)) => await_in_force(system, &master, last)?,
@@ -149,16 +175,30 @@ fn change(system: &System, make: impl Fn(Option<&Version>) -> Result<Version>) -
 /// Has the Master store `version`. If VM 100 cannot put it in force, `base` becomes the newest again.
 fn by_master(system: &System, master: &Master, base: &Version, version: Version) -> Result<()> {
     let number = version.number;
-    master.ask::<()>(&Ask::Store { base: base.number, version })?;
+    master.ask::<()>(&Ask::Store {
+        base: base.number,
+        version,
+    })?;
     let result = await_in_force(system, master, number);
     if result.as_ref().is_err_and(anyhow::Error::is::<NotInForce>) {
-        let version = restoring(base, number + 1, &format!("version {number} failed in the gateway"));
-        if let Err(error) = master.ask::<()>(&Ask::Store { base: number, version }) {
-            system.log.say(&format!("warning: version {number} is still the newest: {error:#}"));
+        let version = restoring(
+            base,
+            number + 1,
+            &format!("version {number} failed in the gateway"),
+        );
+        if let Err(error) = master.ask::<()>(&Ask::Store {
+            base: number,
+            version,
+        }) {
+            system.log.say(&format!(
+                "warning: version {number} is still the newest: {error:#}"
+            ));
         }
     }
     if let Err(error) = store::follow(&system.root) {
-        system.log.say(&format!("warning: copying router.toml: {error:#}"));
+        system
+            .log
+            .say(&format!("warning: copying router.toml: {error:#}"));
     }
     result
 }
@@ -169,7 +209,10 @@ fn await_in_force(system: &System, master: &Master, number: u64) -> Result<()> {
         let progress = master.ask::<Progress>(&Ask::Progress).unwrap_or_default();
         match progress.report {
             Some(report) if report.version >= number => return Ok(()),
-            Some(store::Report { failed: Some((bad, why)), .. }) if bad == number => {
+            Some(store::Report {
+                failed: Some((bad, why)),
+                ..
+            }) if bad == number => {
                 return Err(NotInForce(why).into());
             }
             _ => {}
@@ -182,7 +225,9 @@ fn await_in_force(system: &System, master: &Master, number: u64) -> Result<()> {
                 )));
             }
             if !std::mem::replace(&mut has_told, true) {
-                system.log.say(&format!("the gateway is still at work on version {number}"));
+                system
+                    .log
+                    .say(&format!("the gateway is still at work on version {number}"));
             }
         }
         system.runner.sleep(Duration::from_millis(200))?;
@@ -205,24 +250,49 @@ pub struct Status {
 impl Status {
     /// Asks the Master, if there is one.
     pub fn read(root: &Sysroot) -> Result<Self> {
-        let asked = master(root)?.map(|master| master.ask::<Progress>(&Ask::Progress)).transpose();
+        let asked = master(root)?
+            .map(|master| master.ask::<Progress>(&Ask::Progress))
+            .transpose();
         let (progress, silence) = match asked {
             Ok(progress) => (progress.unwrap_or_default(), None),
             Err(error) => (Progress::default(), Some(format!("{error:#}"))),
         };
         let report = progress.report.unwrap_or_default();
-        let version = if appliance::is_here(root) { appliance::stamp(root).number } else { report.version };
+        let version = if appliance::is_here(root) {
+            appliance::stamp(root).number
+        } else {
+            report.version
+        };
         let problem = silence.or(report.failed.map(|(_, why)| why));
-        Ok(Self { version, newest: Shelf::best(root).last(), silent_for: progress.silent_for, problem })
+        Ok(Self {
+            version,
+            newest: Shelf::best(root).last(),
+            silent_for: progress.silent_for,
+            problem,
+        })
     }
 }
 
 impl fmt::Display for Status {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let version =
-            |number: u64| if number == 0 { "none known".into() } else { format!("version {number}") };
-        writeln!(out, "in force: {}\nnewest:   {}", version(self.version), version(self.newest))?;
-        self.silent_for.iter().try_for_each(|seconds| writeln!(out, "heard:    {seconds} s ago"))?;
-        self.problem.iter().try_for_each(|problem| writeln!(out, "problem:  {problem}"))
+        let version = |number: u64| {
+            if number == 0 {
+                "none known".into()
+            } else {
+                format!("version {number}")
+            }
+        };
+        writeln!(
+            out,
+            "in force: {}\nnewest:   {}",
+            version(self.version),
+            version(self.newest)
+        )?;
+        self.silent_for
+            .iter()
+            .try_for_each(|seconds| writeln!(out, "heard:    {seconds} s ago"))?;
+        self.problem
+            .iter()
+            .try_for_each(|problem| writeln!(out, "problem:  {problem}"))
     }
 }

@@ -22,7 +22,10 @@ pub fn shown(root: &Sysroot, number: Option<u64>) -> Result<String> {
 
 /// The version's text behind that first line.
 fn marked(version: &Version) -> String {
-    format!("{MARK}{}. After an edit run `cias gateway apply`.\n{}", version.number, version.text)
+    format!(
+        "{MARK}{}. After an edit run `cias gateway apply`.\n{}",
+        version.number, version.text
+    )
 }
 
 /// The version that a text was made from, and the text without that line.
@@ -37,7 +40,9 @@ pub(super) fn unmarked(text: &str) -> (Option<u64>, &str) {
 /// Makes the copy that of the machine's newest version, unless a person has edited it.
 pub(super) fn refresh(root: &Sysroot) -> Result<()> {
     let shelf = Shelf::own(root);
-    let Some(newest) = shelf.newest()? else { return Ok(()) };
+    let Some(newest) = shelf.newest()? else {
+        return Ok(());
+    };
     let path = root.path(FILE);
     if let Some(found) = files::edited(&path)? {
         let found = crate::site::decode::decode(&files::encoded(&found)).text;

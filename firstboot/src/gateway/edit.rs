@@ -44,9 +44,21 @@ pub struct Row {
 impl Row {
     /// The guest with this number or address.
     pub fn guest(typed: &str) -> Result<Self> {
-        let by_number = || typed.parse().ok().filter(|_| !typed.starts_with(['0', '+'])).and_then(Vmid::new);
+        let by_number = || {
+            typed
+                .parse()
+                .ok()
+                .filter(|_| !typed.starts_with(['0', '+']))
+                .and_then(Vmid::new)
+        };
         let vmid = by_number().or_else(|| Vmid::at(typed.parse().ok()?));
-        Self::of("vm", "vmid", typed, vmid.map(|vmid| i64::from(vmid.number())).ok_or(Vmid::WANTED.into()))
+        Self::of(
+            "vm",
+            "vmid",
+            typed,
+            vmid.map(|vmid| i64::from(vmid.number()))
+                .ok_or(Vmid::WANTED.into()),
+        )
     }
 
     /// The NAS with this name.
@@ -70,13 +82,19 @@ impl Row {
         typed: &str,
         judged: Result<impl Into<Value>, String>,
     ) -> Result<Self> {
-        let value =
-            judged.map_err(|wanted| Class::BadInput.error(format!("found {typed:?}, wanted {wanted}")))?;
-        Ok(Self { table, key, value: value.into() })
+        let value = judged
+            .map_err(|wanted| Class::BadInput.error(format!("found {typed:?}, wanted {wanted}")))?;
+        Ok(Self {
+            table,
+            key,
+            value: value.into(),
+        })
     }
 
     fn is(&self, row: &Table) -> bool {
-        let Some(found) = row.get(self.key) else { return false };
+        let Some(found) = row.get(self.key) else {
+            return false;
+        };
         match (found.as_str(), self.value.as_str()) {
             (Some(found), Some(own)) => found.trim_end_matches('.').eq_ignore_ascii_case(own),
             _ => found.as_integer().is_some() && found.as_integer() == self.value.as_integer(),
@@ -95,13 +113,23 @@ pub type Setting = (String, Option<Value>);
 
 /// Reads `KEY=VALUE`. What is no number, truth value, list or table of TOML is text.
 pub fn setting(typed: &str) -> Result<Setting, String> {
-    let (key, text) = typed.split_once('=').ok_or("wanted KEY=VALUE, such as services.rdp.enable=true")?;
-    let value = text.trim().parse::<Value>().ok().filter(|value| !value.is_datetime() && !value.is_float());
-    Ok((key.trim().to_owned(), Some(value.unwrap_or_else(|| text.into()))))
+    let (key, text) = typed
+        .split_once('=')
+        .ok_or("wanted KEY=VALUE, such as services.rdp.enable=true")?;
+    let value = text
+        .trim()
+        .parse::<Value>()
+        .ok()
+        .filter(|value| !value.is_datetime() && !value.is_float());
+    Ok((
+        key.trim().to_owned(),
+        Some(value.unwrap_or_else(|| text.into())),
+    ))
 }
 
 fn parse(text: &str) -> Result<DocumentMut> {
-    text.parse().map_err(|_| load::refusal(NAME, &load::examine(NAME, text).err().unwrap_or_default()))
+    text.parse()
+        .map_err(|_| load::refusal(NAME, &load::examine(NAME, text).err().unwrap_or_default()))
 }
 
 /// The text after `action` on `row`.
@@ -112,7 +140,9 @@ pub fn row(text: &str, action: Action, row: &Row, settings: &[Setting]) -> Resul
     let bad = |sentence: String| Err(Class::BadInput.error(format!("{NAME}: {sentence}")));
     let target = match (action, place) {
         (Action::Add, Some(_)) => {
-            return bad(format!("found {row} already, wanted a new one: use `set` to change it"));
+            return bad(format!(
+                "found {row} already, wanted a new one: use `set` to change it"
+            ));
         }
         (Action::Set | Action::Remove, None) => {
             return bad(format!("found no {row}, wanted one: `add` makes it"));
@@ -132,7 +162,9 @@ pub fn row(text: &str, action: Action, row: &Row, settings: &[Setting]) -> Resul
             all.iter_mut().last()
         }
     };
-    target.into_iter().try_for_each(|target| set_all(target, settings))?;
+    target
+        .into_iter()
+        .try_for_each(|target| set_all(target, settings))?;
     Ok(document.to_string())
 }
 
@@ -149,13 +181,20 @@ pub(super) fn enlist(text: &str, nodes: &[Member], nas: &[Member]) -> Result<Str
     for (table, members) in [("pve", nodes), ("nas", nas)] {
         let matches = |row: &Table, member: &Member| {
             let has = |key, text: &str| {
-                row.get(key).and_then(Item::as_str).is_some_and(|found| found.eq_ignore_ascii_case(text))
+                row.get(key)
+                    .and_then(Item::as_str)
+                    .is_some_and(|found| found.eq_ignore_ascii_case(text))
             };
-            [has("node", &member.name), has("ip", &member.address.to_string())]
+            [
+                has("node", &member.name),
+                has("ip", &member.address.to_string()),
+            ]
         };
-        let is_gone = |row: &Table| is_auto(row) && !members.iter().any(|member| matches(row, member)[0]);
+        let is_gone =
+            |row: &Table| is_auto(row) && !members.iter().any(|member| matches(row, member)[0]);
         // A site has a node at all times, so an empty list is one that could not be read.
-        while let Some(at) = position(&mut document, table, is_gone)?.filter(|_| !nodes.is_empty()) {
+        while let Some(at) = position(&mut document, table, is_gone)?.filter(|_| !nodes.is_empty())
+        {
             remove(&mut document, table, at)?;
         }
         for member in members {
@@ -168,7 +207,11 @@ pub(super) fn enlist(text: &str, nodes: &[Member], nas: &[Member]) -> Result<Str
                 Some(row) if is_auto(row) => set(row, "ip", Some(&address))?,
                 Some(_) => {}
                 None => {
-                    let keys = [("node", Value::from(&member.name)), ("ip", address), ("auto", true.into())];
+                    let keys = [
+                        ("node", Value::from(&member.name)),
+                        ("ip", address),
+                        ("auto", true.into()),
+                    ];
                     all.push(Table::from_iter(keys));
                 }
             }
@@ -177,7 +220,11 @@ pub(super) fn enlist(text: &str, nodes: &[Member], nas: &[Member]) -> Result<Str
     Ok(document.to_string())
 }
 
-fn position(document: &mut DocumentMut, table: &str, fits: impl Fn(&Table) -> bool) -> Result<Option<usize>> {
+fn position(
+    document: &mut DocumentMut,
+    table: &str,
+    fits: impl Fn(&Table) -> bool,
+) -> Result<Option<usize>> {
     Ok(rows(document, table)?.iter().position(fits))
 }
 
@@ -188,8 +235,11 @@ fn is_auto(row: &Table) -> bool {
 /// The array at `path`, which is made if it is missing. One that was written as a list becomes `[[path]]`.
 fn rows<'d>(document: &'d mut DocumentMut, path: &str) -> Result<&'d mut ArrayOfTables> {
     let mut item = document.as_item_mut();
-    let wrong =
-        || Class::BadInput.error(format!("{NAME}: {path}: found something else, wanted tables: [[{path}]]"));
+    let wrong = || {
+        Class::BadInput.error(format!(
+            "{NAME}: {path}: found something else, wanted tables: [[{path}]]"
+        ))
+    };
     for key in path.split('.') {
         if item.is_none() {
             let mut table = Table::new();
@@ -198,12 +248,18 @@ fn rows<'d>(document: &'d mut DocumentMut, path: &str) -> Result<&'d mut ArrayOf
         } else if let Some(inline) = item.as_inline_table() {
             *item = Item::Table(inline.clone().into_table());
         }
-        item = item.as_table_mut().ok_or_else(wrong)?.entry(key).or_insert(Item::None);
+        item = item
+            .as_table_mut()
+            .ok_or_else(wrong)?
+            .entry(key)
+            .or_insert(Item::None);
     }
     if item.is_none() || item.as_array().is_some_and(toml_edit::Array::is_empty) {
         *item = Item::ArrayOfTables(ArrayOfTables::new());
     } else if item.is_array() {
-        *item = std::mem::take(item).into_array_of_tables().map_or_else(|same| same, Item::ArrayOfTables);
+        *item = std::mem::take(item)
+            .into_array_of_tables()
+            .map_or_else(|same| same, Item::ArrayOfTables);
     }
     item.as_array_of_tables_mut().ok_or_else(wrong)
 }
@@ -211,14 +267,21 @@ fn rows<'d>(document: &'d mut DocumentMut, path: &str) -> Result<&'d mut ArrayOf
 /// Deletes a row with the comment right above it. Comments that a blank line parts from it stay.
 fn remove(document: &mut DocumentMut, table: &str, at: usize) -> Result<()> {
     let row = rows(document, table)?.remove(at);
-    let above = row.decor().prefix().and_then(|prefix| prefix.as_str()).unwrap_or_default();
+    let above = row
+        .decor()
+        .prefix()
+        .and_then(|prefix| prefix.as_str())
+        .unwrap_or_default();
     let kept = above.rfind("\n\n").map_or("", |end| &above[..=end]);
     if !kept.contains('#') {
         return Ok(());
     }
     let mut next = None;
     each_header(document, &mut |table| {
-        next = next.into_iter().chain(table.position().filter(|own| Some(*own) > row.position())).min();
+        next = next
+            .into_iter()
+            .chain(table.position().filter(|own| Some(*own) > row.position()))
+            .min();
     });
     if next.is_none() {
         let rest = document.trailing().as_str().unwrap_or_default().to_owned();
@@ -227,7 +290,12 @@ fn remove(document: &mut DocumentMut, table: &str, at: usize) -> Result<()> {
     }
     each_header(document, &mut |table| {
         if table.position() == next {
-            let own = table.decor().prefix().and_then(|prefix| prefix.as_str()).unwrap_or("\n").to_owned();
+            let own = table
+                .decor()
+                .prefix()
+                .and_then(|prefix| prefix.as_str())
+                .unwrap_or("\n")
+                .to_owned();
             table.decor_mut().set_prefix(format!("{kept}{own}"));
         }
     });
@@ -252,7 +320,9 @@ fn each_header(outer: &mut Table, visit: &mut dyn FnMut(&mut Table)) {
 }
 
 fn set_all(table: &mut Table, settings: &[Setting]) -> Result<()> {
-    settings.iter().try_for_each(|(key, value)| set(table, key, value.as_ref()))
+    settings
+        .iter()
+        .try_for_each(|(key, value)| set(table, key, value.as_ref()))
 }
 
 fn set(table: &mut dyn TableLike, path: &str, value: Option<&Value>) -> Result<()> {
@@ -266,8 +336,11 @@ fn set(table: &mut dyn TableLike, path: &str, value: Option<&Value>) -> Result<(
             table.insert(key, Item::Table(inner));
         }
         let inner = table.get_mut(key).and_then(Item::as_table_like_mut);
-        let wrong =
-            || Class::BadInput.error(format!("{NAME}: {key}: found a value, wanted a table with {rest}"));
+        let wrong = || {
+            Class::BadInput.error(format!(
+                "{NAME}: {key}: found a value, wanted a table with {rest}"
+            ))
+        };
         return set(inner.ok_or_else(wrong)?, rest, value);
     }
     match (table.get_mut(path).and_then(Item::as_value_mut), value) {

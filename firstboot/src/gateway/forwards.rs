@@ -9,7 +9,8 @@ use super::numbers::MASTER_BLOCK;
 use super::schema::{Level, MASTER_NAME, Router};
 
 /// The ports of the Master's role address: name, last two digits outside, and the port inside.
-const OF_THE_MASTER: [(&str, u16, u16); 3] = [("ssh", 22, 22), ("moosefs", 25, 9425), ("web", 43, 8006)];
+const OF_THE_MASTER: [(&str, u16, u16); 3] =
+    [("ssh", 22, 22), ("moosefs", 25, 9425), ("web", 43, 8006)];
 
 /// One port that is forwarded.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -67,10 +68,19 @@ impl<'r> Table<'r> {
         let (mut forwards, mut direct) = (Vec::from(of_the_master), Vec::new());
         for row in router.machines.iter().filter(|row| row.publish) {
             let (inside, machine) = (row.address, &*row.name);
-            direct.extend(row.direct.map(|outside| Direct { outside, inside, level: row.level, machine }));
-            let Some(address) = row.outside(&router.external) else { continue };
+            direct.extend(row.direct.map(|outside| Direct {
+                outside,
+                inside,
+                level: row.level,
+                machine,
+            }));
+            let Some(address) = row.outside(&router.external) else {
+                continue;
+            };
             for port in &row.ports {
-                let Some(number) = port.number(row.block()) else { continue };
+                let Some(number) = port.number(row.block()) else {
+                    continue;
+                };
                 forwards.extend(port.protocols.iter().map(|protocol| Forward {
                     outside: SocketAddrV4::new(address, number),
                     protocol,
@@ -89,13 +99,40 @@ impl<'r> Table<'r> {
 
 impl fmt::Display for Table<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(out, "{:<21}    {:<23} {:<9} MACHINE, SERVICE", "OUTSIDE", "INSIDE", "LEVEL")?;
-        for Forward { outside, protocol, inside, level, machine, service, .. } in &self.forwards {
+        writeln!(
+            out,
+            "{:<21}    {:<23} {:<9} MACHINE, SERVICE",
+            "OUTSIDE", "INSIDE", "LEVEL"
+        )?;
+        for Forward {
+            outside,
+            protocol,
+            inside,
+            level,
+            machine,
+            service,
+            ..
+        } in &self.forwards
+        {
             let inside = format!("{inside}/{protocol}");
-            writeln!(out, "{outside:<21} -> {inside:<23} {:<9} {machine}, {service}", level.name())?;
+            writeln!(
+                out,
+                "{outside:<21} -> {inside:<23} {:<9} {machine}, {service}",
+                level.name()
+            )?;
         }
-        for Direct { outside, inside, level, machine } in &self.direct {
-            writeln!(out, "{outside:<21} -> {inside:<23} {:<9} {machine}, all ports", level.name())?;
+        for Direct {
+            outside,
+            inside,
+            level,
+            machine,
+        } in &self.direct
+        {
+            writeln!(
+                out,
+                "{outside:<21} -> {inside:<23} {:<9} {machine}, all ports",
+                level.name()
+            )?;
         }
         Ok(())
     }

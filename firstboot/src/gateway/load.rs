@@ -28,7 +28,11 @@ pub struct Loaded {
 
 /// The text of the file at `path`, however an editor saved it.
 pub fn text(path: &Path) -> Result<String> {
-    document::text(path, LIMIT, "name a router.toml; a site has one once its gateway is set up")
+    document::text(
+        path,
+        LIMIT,
+        "name a router.toml; a site has one once its gateway is set up",
+    )
 }
 
 /// Reads `text`, which came from `file`; on failure all findings, in the order of the text.
@@ -39,7 +43,9 @@ pub fn examine(file: &str, text: &str) -> Result<Loaded, Vec<Finding>> {
         router
     })?;
     // From here on nothing depends on the order of the rows.
-    router.machines.sort_by_key(|machine| (machine.kind, machine.address));
+    router
+        .machines
+        .sort_by_key(|machine| (machine.kind, machine.address));
     router.redirects.sort_by(|a, b| a.domain.cmp(&b.domain));
     router.dns.records.sort_by(|a, b| a.domain.cmp(&b.domain));
     Ok(Loaded { router, warnings })
@@ -52,11 +58,17 @@ pub fn load(file: &str, text: &str) -> Result<Loaded> {
 
 /// The error that carries `findings`.
 pub fn refusal(file: &str, findings: &[Finding]) -> anyhow::Error {
-    let mut lines: Vec<String> = findings.iter().take(SHOWN).map(ToString::to_string).collect();
+    let mut lines: Vec<String> = findings
+        .iter()
+        .take(SHOWN)
+        .map(ToString::to_string)
+        .collect();
     if findings.len() > SHOWN {
         lines.push(format!("and {} more", findings.len() - SHOWN));
     }
     let count = findings.len();
-    Class::BadInput
-        .error(format!("{file}: {count} finding(s), and nothing was changed:\n{}", lines.join("\n")))
+    Class::BadInput.error(format!(
+        "{file}: {count} finding(s), and nothing was changed:\n{}",
+        lines.join("\n")
+    ))
 }

@@ -28,22 +28,31 @@ pub struct Vmid {
 
 impl Vmid {
     /// What is wanted instead of another number.
-    pub const WANTED: &str =
-        "a VMID such as 101 or 10501: an index up to 250 or none, a digit from 1 to 5, and 01 to 99";
+    pub const WANTED: &str = "a VMID such as 101 or 10501: an index up to 250 or none, a digit from 1 to 5, and 01 to 99";
 
     fn of(index: u8, row: u8, position: u8) -> Option<Self> {
-        (index <= LAST_INDEX && has_block(row, position)).then_some(Self { index, row, position })
+        (index <= LAST_INDEX && has_block(row, position)).then_some(Self {
+            index,
+            row,
+            position,
+        })
     }
 
     /// The guest with this number.
     pub fn new(number: u32) -> Option<Self> {
         let part = |part: u32| u8::try_from(part).ok();
-        Self::of(part(number / 1000)?, part(number / 100 % 10)?, part(number % 100)?)
+        Self::of(
+            part(number / 1000)?,
+            part(number / 100 % 10)?,
+            part(number % 100)?,
+        )
     }
 
     /// The guest with this address.
     pub fn at(address: Ipv4Addr) -> Option<Self> {
-        let [10, index, row, position] = address.octets() else { return None };
+        let [10, index, row, position] = address.octets() else {
+            return None;
+        };
         Self::of(index, row, position)
     }
 
@@ -87,7 +96,9 @@ pub fn block(address: Ipv4Addr) -> Option<u16> {
 /// As [`block`] for a node. Row 0, in which the founder stands, lies behind the Master's block.
 pub fn node_block(address: Ipv4Addr) -> Option<u16> {
     match address.octets() {
-        [_, _, 0, position @ 1..=LAST_OF_ROW_ZERO] => Some(MASTER_BLOCK + u16::from(position) * 100),
+        [_, _, 0, position @ 1..=LAST_OF_ROW_ZERO] => {
+            Some(MASTER_BLOCK + u16::from(position) * 100)
+        }
         _ => block(address),
     }
 }
@@ -115,9 +126,26 @@ mod tests {
             (250_599, "10.250.5.99", 59_900),
         ] {
             let found = Vmid::new(number).unwrap().address();
-            assert_eq!((found, block(found)), (address.parse().unwrap(), Some(first)), "{number}");
+            assert_eq!(
+                (found, block(found)),
+                (address.parse().unwrap(), Some(first)),
+                "{number}"
+            );
         }
-        for number in [0, 99, 100, 200, 500, 600, 999, 1000, 1100, 251_101, 256_101, u32::MAX] {
+        for number in [
+            0,
+            99,
+            100,
+            200,
+            500,
+            600,
+            999,
+            1000,
+            1100,
+            251_101,
+            256_101,
+            u32::MAX,
+        ] {
             assert_eq!(Vmid::new(number), None, "{number}");
         }
     }
@@ -127,9 +155,15 @@ mod tests {
         let mut blocks = BTreeSet::new();
         for (number, vmid) in (0..300_000).filter_map(|number| Some((number, Vmid::new(number)?))) {
             let first = block(vmid.address()).unwrap();
-            assert_eq!((vmid.number(), Vmid::at(vmid.address())), (number, Some(vmid)));
+            assert_eq!(
+                (vmid.number(), Vmid::at(vmid.address())),
+                (number, Some(vmid))
+            );
             for port in [first, first + 99] {
-                assert!(Vmid::behind(vmid.index(), port) == Some(vmid) && !is_reserved(port), "{number}");
+                assert!(
+                    Vmid::behind(vmid.index(), port) == Some(vmid) && !is_reserved(port),
+                    "{number}"
+                );
             }
             assert!(blocks.insert((vmid.index(), first)), "{number}");
         }
@@ -147,7 +181,10 @@ mod tests {
             ("10.254.6.1", None, None),
         ] {
             let address = address.parse().unwrap();
-            assert_eq!((node_block(address), block(address), Vmid::at(address)), (of_node, of_other, None));
+            assert_eq!(
+                (node_block(address), block(address), Vmid::at(address)),
+                (of_node, of_other, None)
+            );
         }
     }
 }

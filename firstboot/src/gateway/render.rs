@@ -48,7 +48,11 @@ pub struct Card {
 impl Card {
     /// The card `device` with one address.
     pub fn with(device: &str, own: Interface) -> Self {
-        Self { device: device.to_owned(), prefix: own.network.prefix, addresses: vec![own.address] }
+        Self {
+            device: device.to_owned(),
+            prefix: own.network.prefix,
+            addresses: vec![own.address],
+        }
     }
 }
 
@@ -90,7 +94,10 @@ impl Rendered {
         let mut all = BTreeMap::from([
             (NFTABLES, nftables(router, &table, &values)?),
             (DNSMASQ, dnsmasq(router, &values)?),
-            (NETWORK, serde_json::to_string_pretty(&network(router, &table))? + "\n"),
+            (
+                NETWORK,
+                serde_json::to_string_pretty(&network(router, &table))? + "\n",
+            ),
             ("error.html", error_page(&router.error_page)),
             ("hosts.export", names::show(&names::outside(router))),
             ("vmid-map.json", vmid_map(router)?),
@@ -104,20 +111,34 @@ impl Rendered {
         if !folder.is_dir() {
             files::make_folder(folder, 0o755)?;
         }
-        self.0.iter().try_for_each(|(name, text)| files::write(&folder.join(name), text, 0o644))
+        self.0
+            .iter()
+            .try_for_each(|(name, text)| files::write(&folder.join(name), text, 0o644))
     }
 }
 
 /// The rules of a gateway that has no `router.toml` yet.
 pub fn closed(device: &str, master: Ipv4Addr) -> Result<String> {
-    render(NFTABLES, CLOSED, json!({"device": device, "master": master}))
+    render(
+        NFTABLES,
+        CLOSED,
+        json!({"device": device, "master": master}),
+    )
 }
 
 fn network(router: &Router, table: &Table) -> Network {
-    let addresses = router.external.all().chain(table.direct.iter().map(|direct| direct.outside)).collect();
+    let addresses = router
+        .external
+        .all()
+        .chain(table.direct.iter().map(|direct| direct.outside))
+        .collect();
     Network {
         lan: Card::with(&router.lan.device, router.lan.address),
-        wan: Card { device: router.wan.device.clone(), prefix: router.wan.prefix, addresses },
+        wan: Card {
+            device: router.wan.device.clone(),
+            prefix: router.wan.prefix,
+            addresses,
+        },
         gateway: router.wan.gateway,
         master: router.lan.master_vip,
         name: format!("{}.{}", router.site.hostname, router.site.domain),
@@ -131,17 +152,42 @@ fn nftables(router: &Router, table: &Table, values: &Value) -> Result<String> {
     let mut add = |set: &str, element: &dyn std::fmt::Display| {
         writeln!(sets.entry(set.to_owned()).or_default(), "    {element},")
     };
-    let Router { lists, lan, external, .. } = router;
+    let Router {
+        lists,
+        lan,
+        external,
+        ..
+    } = router;
     // Who may do everything may also do what the workplace may.
     let workplace: BTreeSet<_> = lists.workplace.iter().chain(&lists.admin).collect();
-    workplace.iter().try_for_each(|network| add("workplace", network))?;
-    lists.admin.iter().try_for_each(|network| add("admin", network))?;
-    lists.blacklist.iter().try_for_each(|network| add("blacklist", network))?;
-    lan.mgmt_ssh.iter().try_for_each(|address| add("mgmt_ssh", address))?;
-    lan.mgmt_macs.iter().try_for_each(|mac| add("mgmt_macs", mac))?;
-    external.all().chain([lan.address.address]).try_for_each(|address| add("proxied", &address))?;
+    workplace
+        .iter()
+        .try_for_each(|network| add("workplace", network))?;
+    lists
+        .admin
+        .iter()
+        .try_for_each(|network| add("admin", network))?;
+    lists
+        .blacklist
+        .iter()
+        .try_for_each(|network| add("blacklist", network))?;
+    lan.mgmt_ssh
+        .iter()
+        .try_for_each(|address| add("mgmt_ssh", address))?;
+    lan.mgmt_macs
+        .iter()
+        .try_for_each(|mac| add("mgmt_macs", mac))?;
+    external
+        .all()
+        .chain([lan.address.address])
+        .try_for_each(|address| add("proxied", &address))?;
     for forward in &table.forwards {
-        let key = format!("{} . {} . {}", forward.protocol, forward.outside.ip(), forward.outside.port());
+        let key = format!(
+            "{} . {} . {}",
+            forward.protocol,
+            forward.outside.ip(),
+            forward.outside.port()
+        );
         let (set, to) = (format!("ports_{}", forward.level.name()), forward.inside);
         add(&set, &format_args!("{key} : {} . {}", to.ip(), to.port()))?;
         if forward.log {
@@ -150,14 +196,23 @@ fn nftables(router: &Router, table: &Table, values: &Value) -> Result<String> {
     }
     for direct in &table.direct {
         let (outside, inside) = (direct.outside, direct.inside);
-        add(&format!("direct_{}", direct.level.name()), &format_args!("{outside} : {inside}"))?;
+        add(
+            &format!("direct_{}", direct.level.name()),
+            &format_args!("{outside} : {inside}"),
+        )?;
         add("egress_of_machine", &format_args!("{inside} : {outside}"))?;
     }
-    for machine in router.machines.iter().filter(|machine| machine.kind == Kind::Nas) {
-        external
-            .nas
-            .iter()
-            .try_for_each(|to| add("egress_of_machine", &format_args!("{} : {to}", machine.address)))?;
+    for machine in router
+        .machines
+        .iter()
+        .filter(|machine| machine.kind == Kind::Nas)
+    {
+        external.nas.iter().try_for_each(|to| {
+            add(
+                "egress_of_machine",
+                &format_args!("{} : {to}", machine.address),
+            )
+        })?;
     }
     for (index, to) in &external.vm {
         add("egress_of_index", &format_args!("10.{index}.0.0/16 : {to}"))?;
@@ -175,10 +230,22 @@ fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String)
     let (mut sites, mut urls, mut shared) = (String::new(), String::new(), Vec::new());
     for (name, mut machines) in names::published(router) {
         machines.retain(|machine| machine.scheme != Scheme::None);
-        let Some(level) = machines.iter().map(|machine| machine.level).max() else { continue };
+        let Some(level) = machines.iter().map(|machine| machine.level).max() else {
+            continue;
+        };
         if let [one] = machines[..] {
-            let backend = if one.scheme == Scheme::Https { "tls" } else { "plain" };
-            writeln!(sites, "{name} {backend}|{}|{}|{}", level.name(), one.address, one.port)?;
+            let backend = if one.scheme == Scheme::Https {
+                "tls"
+            } else {
+                "plain"
+            };
+            writeln!(
+                sites,
+                "{name} {backend}|{}|{}|{}",
+                level.name(),
+                one.address,
+                one.port
+            )?;
         } else {
             writeln!(sites, "{name} shared:{name}|{}", level.name())?;
             shared
@@ -187,8 +254,11 @@ fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String)
     }
     let mut redirects = BTreeSet::new();
     for row in &router.redirects {
-        let (how, url) =
-            if row.append_path { ("prefix", row.url.trim_end_matches('/')) } else { ("location", &*row.url) };
+        let (how, url) = if row.append_path {
+            ("prefix", row.url.trim_end_matches('/'))
+        } else {
+            ("location", &*row.url)
+        };
         writeln!(sites, "{} {how}{}|public", row.domain, row.code)?;
         writeln!(urls, "{} {url}", row.domain)?;
         redirects.insert((how, row.code));
@@ -196,13 +266,21 @@ fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String)
     values["shared"] = json!(shared);
     values["redirects"] = json!(redirects);
     let lan = router.lan.address.network;
-    let list = |networks: &[String]| networks.iter().flat_map(|network| [network, "\n"]).collect::<String>();
+    let list = |networks: &[String]| {
+        networks
+            .iter()
+            .flat_map(|network| [network, "\n"])
+            .collect::<String>()
+    };
     let admin = format!("{}/{}\n{}", lan.base, lan.prefix, list(&router.lists.admin));
     Ok([
         (HAPROXY, render(HAPROXY, PROXY, values)?),
         ("sites.map", sites),
         ("redirects.map", urls),
-        ("workplace.lst", admin.clone() + &list(&router.lists.workplace)),
+        (
+            "workplace.lst",
+            admin.clone() + &list(&router.lists.workplace),
+        ),
         ("admin.lst", admin),
     ])
 }
@@ -214,7 +292,11 @@ fn server(machine: &Machine) -> Value {
 }
 
 fn vmid(machine: &Machine) -> Option<u32> {
-    if let Kind::Vm(vmid) = machine.kind { Some(vmid.number()) } else { None }
+    if let Kind::Vm(vmid) = machine.kind {
+        Some(vmid.number())
+    } else {
+        None
+    }
 }
 
 /// The guests behind each name, for the scripts of administrators.
@@ -231,12 +313,24 @@ fn vmid_map(router: &Router) -> Result<String> {
 
 fn dnsmasq(router: &Router, values: &Value) -> Result<String> {
     let mut text = render(DNSMASQ, NAMES, values)?;
-    for host in names::inside(router).into_iter().chain(names::outside(router)) {
-        writeln!(text, "host-record={},{}", host.names.join(","), host.address)?;
+    for host in names::inside(router)
+        .into_iter()
+        .chain(names::outside(router))
+    {
+        writeln!(
+            text,
+            "host-record={},{}",
+            host.names.join(","),
+            host.address
+        )?;
     }
     for machine in router.machines.iter().filter(|_| router.dhcp.enable) {
         if let Some(mac) = &machine.mac {
-            writeln!(text, "dhcp-host={mac},{},{}", machine.address, router.dhcp.lease)?;
+            writeln!(
+                text,
+                "dhcp-host={mac},{},{}",
+                machine.address, router.dhcp.lease
+            )?;
         }
     }
     Ok(text)
@@ -244,10 +338,17 @@ fn dnsmasq(router: &Router, values: &Value) -> Result<String> {
 
 fn error_page(page: &ErrorPage) -> String {
     let escaped = |text: &str| {
-        text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+        text.replace('&', "&amp;")
+            .replace('<', "&lt;")
+            .replace('>', "&gt;")
+            .replace('"', "&quot;")
     };
     let title = escaped(&page.title);
-    let message = if page.html { page.message.clone() } else { format!("<p>{}</p>", escaped(&page.message)) };
+    let message = if page.html {
+        page.message.clone()
+    } else {
+        format!("<p>{}</p>", escaped(&page.message))
+    };
     let link = |(label, url): &(&str, String)| format!("<a href=\"{}\">{label}</a>", escaped(url));
     let links: Vec<String> = page.links.iter().map(link).collect();
     format!(

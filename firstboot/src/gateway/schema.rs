@@ -100,7 +100,10 @@ pub struct External {
 impl External {
     /// All of them, the gateway's own first.
     pub fn all(&self) -> impl Iterator<Item = Ipv4Addr> {
-        [self.pve].into_iter().chain(self.nas).chain(self.vm.values().copied())
+        [self.pve]
+            .into_iter()
+            .chain(self.nas)
+            .chain(self.vm.values().copied())
     }
 }
 
@@ -274,7 +277,11 @@ pub struct Machine {
 impl Machine {
     /// The first of its hundred ports.
     pub fn block(&self) -> Option<u16> {
-        if self.kind == Kind::Pve { numbers::node_block(self.address) } else { numbers::block(self.address) }
+        if self.kind == Kind::Pve {
+            numbers::node_block(self.address)
+        } else {
+            numbers::block(self.address)
+        }
     }
 
     /// The outside address on which its block lies.
@@ -309,7 +316,11 @@ pub struct Port {
 impl Port {
     /// The port outside, for a machine with this `block`.
     pub fn number(&self, block: Option<u16>) -> Option<u16> {
-        if self.outside < 100 { block.map(|first| first + self.outside) } else { Some(self.outside) }
+        if self.outside < 100 {
+            block.map(|first| first + self.outside)
+        } else {
+            Some(self.outside)
+        }
     }
 }
 

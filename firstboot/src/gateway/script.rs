@@ -23,8 +23,13 @@ use crate::site::values::{address, password_hash};
 pub const FOLDER: &str = "/opt/cias";
 
 /// Their names.
-pub const NAMES: [&str; 5] =
-    ["create_user.sh", "setup_ip_proxmox.sh", "setup_ip_nas.sh", "setup_ip_vm.sh", "dev_clean.sh"];
+pub const NAMES: [&str; 5] = [
+    "create_user.sh",
+    "setup_ip_proxmox.sh",
+    "setup_ip_nas.sh",
+    "setup_ip_vm.sh",
+    "dev_clean.sh",
+];
 
 /// What each takes.
 const USAGE: [&str; 5] = [
@@ -68,11 +73,19 @@ pub fn run(system: &System, name: &str, args: &[String], input: impl BufRead) ->
         class @ (Class::Usage | Class::BadInput) => class as u8,
         _ => 1,
     };
-    (code, format!("ERROR {}", text::line(&format!("{error:#}").replace('\n', " "))))
+    (
+        code,
+        format!(
+            "ERROR {}",
+            text::line(&format!("{error:#}").replace('\n', " "))
+        ),
+    )
 }
 
 fn judged<T>(what: &str, typed: &str, accept: impl Fn(&str) -> Result<T, String>) -> Result<T> {
-    accept(typed).map_err(|wanted| Class::BadInput.error(format!("{what}: found {typed:?}, wanted {wanted}")))
+    accept(typed).map_err(|wanted| {
+        Class::BadInput.error(format!("{what}: found {typed:?}, wanted {wanted}"))
+    })
 }
 
 fn job<'a>(name: &str, args: &'a [String]) -> Result<Job<'a>> {
@@ -82,20 +95,27 @@ fn job<'a>(name: &str, args: &'a [String]) -> Result<Job<'a>> {
     let index = |typed: &str| judged("INDEX", typed, values::index);
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let script = NAMES.iter().position(|known| *known == name);
-    let script = script
-        .ok_or_else(|| Class::Usage.error(format!("found {name}, wanted one of: {}", NAMES.join(", "))))?;
+    let script = script.ok_or_else(|| {
+        Class::Usage.error(format!("found {name}, wanted one of: {}", NAMES.join(", ")))
+    })?;
     let usage = || Err(Class::Usage.error(format!("usage: {name} {}", USAGE[script])));
     Ok(match (script, &args[..]) {
         (_, ["--help" | "-h"]) => return usage(),
         (0, [user]) => Job::User(user),
-        (1, [own, netmask, gateway]) => {
-            Job::Address(Outside::Own(ip(own)?, mask(netmask)?, judged("GATEWAY", gateway, address)?))
+        (1, [own, netmask, gateway]) => Job::Address(Outside::Own(
+            ip(own)?,
+            mask(netmask)?,
+            judged("GATEWAY", gateway, address)?,
+        )),
+        (2, [own, rest @ ..]) if rest.len() <= 1 => {
+            Job::Address(Outside::Nas(ip(own)?, perhaps(rest)?))
         }
-        (2, [own, rest @ ..]) if rest.len() <= 1 => Job::Address(Outside::Nas(ip(own)?, perhaps(rest)?)),
         (3, [number, "-"]) => Job::Address(Outside::Guests(index(number)?, None, None)),
-        (3, [number, own, rest @ ..]) if rest.len() <= 1 => {
-            Job::Address(Outside::Guests(index(number)?, Some(ip(own)?), perhaps(rest)?))
-        }
+        (3, [number, own, rest @ ..]) if rest.len() <= 1 => Job::Address(Outside::Guests(
+            index(number)?,
+            Some(ip(own)?),
+            perhaps(rest)?,
+        )),
         (4, []) => Job::Clean,
         _ => return usage(),
     })
@@ -122,7 +142,9 @@ fn perform(system: &System, name: &str, job: &Job, input: impl BufRead) -> Resul
 
 /// The text of `router.toml` with this address.
 fn set(text: &str, outside: Outside) -> Result<String> {
-    let to = |key: &str, value: Ipv4Addr| -> Setting { (key.to_owned(), Some(value.to_string().into())) };
+    let to = |key: &str, value: Ipv4Addr| -> Setting {
+        (key.to_owned(), Some(value.to_string().into()))
+    };
     let (settings, prefix) = match outside {
         Outside::Own(own, prefix, gateway) => (
             vec![
@@ -133,9 +155,13 @@ fn set(text: &str, outside: Outside) -> Result<String> {
             None,
         ),
         Outside::Nas(own, prefix) => (vec![to("external.nas", own)], prefix),
-        Outside::Guests(index, own, prefix) => {
-            (vec![(format!("external.vm.{index}"), own.map(|own| own.to_string().into()))], prefix)
-        }
+        Outside::Guests(index, own, prefix) => (
+            vec![(
+                format!("external.vm.{index}"),
+                own.map(|own| own.to_string().into()),
+            )],
+            prefix,
+        ),
     };
     let known = load::load(NAME, text)?.router.wan.prefix;
     if let Some(prefix) = prefix.filter(|prefix| *prefix != known) {
@@ -151,18 +177,24 @@ fn set(text: &str, outside: Outside) -> Result<String> {
 fn user_name(text: &str) -> Result<(), String> {
     let good = text.len() <= 32
         && text.starts_with(|c: char| c.is_ascii_lowercase())
-        && text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c));
-    good.then_some(()).ok_or_else(|| "lower-case letters, digits, - and _, a letter first, at most 32".into())
+        && text
+            .chars()
+            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c));
+    good.then_some(())
+        .ok_or_else(|| "lower-case letters, digits, - and _, a letter first, at most 32".into())
 }
 
 /// Makes an administrator, or gives one a new password.
 fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRead) -> Result<()> {
     judged("NAME", user, user_name)?;
     let known = nix::unistd::User::from_name(user).context("reading /etc/passwd")?;
-    if known.as_ref().is_some_and(|known| !(1000..60_000).contains(&known.uid.as_raw())) {
-        return Err(
-            Class::BadInput.error(format!("NAME: found {user}, an account of the system, wanted a person's"))
-        );
+    if known
+        .as_ref()
+        .is_some_and(|known| !(1000..60_000).contains(&known.uid.as_raw()))
+    {
+        return Err(Class::BadInput.error(format!(
+            "NAME: found {user}, an account of the system, wanted a person's"
+        )));
     }
     let mut line = String::new();
     // What is no text is no password, and is refused below.
@@ -179,14 +211,23 @@ fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRea
     system.runner.run(&groupadd.args(["-f", group]))?;
     if known.is_none() {
         // Debian has groups with names that people choose, such as `operator`.
-        system.runner.run(&useradd.args(["-m", "-s", "/bin/bash", "-g", "users", user]))?;
+        system
+            .runner
+            .run(&useradd.args(["-m", "-s", "/bin/bash", "-g", "users", user]))?;
     }
-    system.runner.run(&usermod.args(["-a", "-G", group, user]))?;
+    system
+        .runner
+        .run(&usermod.args(["-a", "-G", group, user]))?;
     let chpasswd = chpasswd.args(password_hash(password).ok().map(|_| "-e"));
-    system.runner.run(&chpasswd.stdin(format!("{user}:{password}\n")))?;
+    system
+        .runner
+        .run(&chpasswd.stdin(format!("{user}:{password}\n")))?;
     if !is_zentyal {
         // Not `cias gateway` itself, which reads and writes any file that it is told.
-        let scripts: Vec<String> = NAMES[1..4].iter().map(|name| format!("{FOLDER}/{name}")).collect();
+        let scripts: Vec<String> = NAMES[1..4]
+            .iter()
+            .map(|name| format!("{FOLDER}/{name}"))
+            .collect();
         let rule = format!("%{ADMINS} ALL = (root) {}\n", scripts.join(", "));
         files::write_if_changed(&system.root.path("/etc/sudoers.d/cias-admin"), rule, 0o440)?;
     }
@@ -195,19 +236,36 @@ fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRea
 
 /// Removes what a copy of this machine must not carry along. `router.toml` and its versions stay.
 fn clean(root: &Sysroot) -> Result<()> {
-    let homes = root.names("/home").into_iter().map(|name| format!("/home/{name}")).chain(["/root".into()]);
+    let homes = root
+        .names("/home")
+        .into_iter()
+        .map(|name| format!("/home/{name}"))
+        .chain(["/root".into()]);
     let mut gone: Vec<String> = homes.map(|home| format!("{home}/.bash_history")).collect();
     for (folder, fits) in [
-        ("/etc/ssh", (|name| name.starts_with("ssh_host_")) as fn(&str) -> bool),
+        (
+            "/etc/ssh",
+            (|name| name.starts_with("ssh_host_")) as fn(&str) -> bool,
+        ),
         ("/var/cache/apt", |name| name.ends_with("cache.bin")),
-        ("/var/cache/apt/archives", |name| name.rsplit('.').next() == Some("deb")),
+        ("/var/cache/apt/archives", |name| {
+            name.rsplit('.').next() == Some("deb")
+        }),
     ] {
         gone.extend(
-            root.names(folder).into_iter().filter(|name| fits(name)).map(|name| format!("{folder}/{name}")),
+            root.names(folder)
+                .into_iter()
+                .filter(|name| fits(name))
+                .map(|name| format!("{folder}/{name}")),
         );
     }
-    gone.iter().try_for_each(|path| files::remove(&root.path(path)))?;
-    for path in ["/etc/machine-id", "/var/lib/cias-router/leases", "/var/lib/dhcp/dhcpd.leases"] {
+    gone.iter()
+        .try_for_each(|path| files::remove(&root.path(path)))?;
+    for path in [
+        "/etc/machine-id",
+        "/var/lib/cias-router/leases",
+        "/var/lib/dhcp/dhcpd.leases",
+    ] {
         empty(root, path)?;
     }
     empty(root, "/var/log")
@@ -216,9 +274,10 @@ fn clean(root: &Sysroot) -> Result<()> {
 /// Empties a plain file, or all that lie below a folder: daemons need their logs to exist. No link is followed.
 fn empty(root: &Sysroot, path: &str) -> Result<()> {
     match std::fs::symlink_metadata(root.path(path)) {
-        Ok(found) if found.is_dir() => {
-            root.names(path).iter().try_for_each(|name| empty(root, &format!("{path}/{name}")))
-        }
+        Ok(found) if found.is_dir() => root
+            .names(path)
+            .iter()
+            .try_for_each(|name| empty(root, &format!("{path}/{name}"))),
         // In place, since a daemon that has the file open would go on writing to a replaced one.
         Ok(found) if found.is_file() && found.len() > 0 => {
             nix::unistd::truncate(&root.path(path), 0).with_context(|| format!("emptying {path}"))

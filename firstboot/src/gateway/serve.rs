@@ -57,20 +57,34 @@ struct Server {
 
 /// Answers at the `role` address, and keeps this node's copy of the versions fresh, until `stop` is asked.
 pub fn run(root: &Sysroot, role: Ipv4Addr, log: &Log, stop: &Cancel) -> Result<()> {
-    let listener = listen(role).with_context(|| format!("listening at {role}:{PORT} for the gateway"))?;
-    let server = Arc::new(Server { root: root.clone(), role, state: Mutex::default() });
+    let listener =
+        listen(role).with_context(|| format!("listening at {role}:{PORT} for the gateway"))?;
+    let server = Arc::new(Server {
+        root: root.clone(),
+        role,
+        state: Mutex::default(),
+    });
     let (complaints, mut said) = (follow(root, stop), String::new());
     while !stop.asked() {
         for complaint in complaints.try_iter() {
             if complaint != said && !complaint.is_empty() {
-                log.say(&format!("gateway: warning: copying router.toml: {complaint}"));
+                log.say(&format!(
+                    "gateway: warning: copying router.toml: {complaint}"
+                ));
             }
             said = complaint;
         }
         // A signal or a client that has gone again only costs a round.
-        let _ = poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], 500_u16);
-        let Ok((stream, peer)) = listener.accept() else { continue };
-        let Some(seat) = Seat::take(&server, peer.ip()) else { continue };
+        let _ = poll(
+            &mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)],
+            500_u16,
+        );
+        let Ok((stream, peer)) = listener.accept() else {
+            continue;
+        };
+        let Some(seat) = Seat::take(&server, peer.ip()) else {
+            continue;
+        };
         // Not joined: a client must not delay the end. What goes wrong is the client's to report.
         let _ = std::thread::Builder::new().spawn(move || {
             let key = Shelf::best(&seat.server.root).key()?;
@@ -85,7 +99,12 @@ pub fn run(root: &Sysroot, role: Ipv4Addr, log: &Log, stop: &Cancel) -> Result<(
 fn follow(root: &Sysroot, stop: &Cancel) -> Receiver<String> {
     let (root, stop, (tell, complaints)) = (root.clone(), stop.clone(), channel());
     std::thread::spawn(move || {
-        let round = || store::follow(&root).err().map(|error| format!("{error:#}")).unwrap_or_default();
+        let round = || {
+            store::follow(&root)
+                .err()
+                .map(|error| format!("{error:#}"))
+                .unwrap_or_default()
+        };
         while tell.send(round()).is_ok() && !stop.sleep(FOLLOW) {}
     });
     complaints
@@ -96,7 +115,10 @@ fn listen(role: Ipv4Addr) -> Result<TcpListener> {
     let fd = socket::socket(AddressFamily::Inet, SockType::Stream, flags, None)?;
     socket::setsockopt(&fd, sockopt::ReuseAddr, &true)?;
     socket::setsockopt(&fd, sockopt::IpFreebind, &true)?;
-    socket::bind(fd.as_raw_fd(), &SockaddrIn::from(SocketAddrV4::new(role, PORT)))?;
+    socket::bind(
+        fd.as_raw_fd(),
+        &SockaddrIn::from(SocketAddrV4::new(role, PORT)),
+    )?;
     socket::listen(&fd, Backlog::new(64)?)?;
     Ok(fd.into())
 }
@@ -114,7 +136,10 @@ impl Seat {
             return None;
         }
         *state.open.entry(peer).or_default() += 1;
-        Some(Self { server: Arc::clone(server), peer })
+        Some(Self {
+            server: Arc::clone(server),
+            peer,
+        })
     }
 }
 
@@ -153,7 +178,10 @@ impl Server {
             Ask::Progress => {
                 let state = self.state();
                 let silent_for = state.heard.map(|then| then.elapsed().as_secs());
-                json!(Progress { silent_for, ..state.progress.clone() })
+                json!(Progress {
+                    silent_for,
+                    ..state.progress.clone()
+                })
             }
         })
     }
@@ -163,14 +191,24 @@ impl Server {
         let mut newest = self.newest()?;
         if has.number >= newest.number && *has != newest.stamp() {
             // The cluster has lost versions. VM 100 takes none that is not newer than its own.
-            let again = Version::new(has.number + 1, "renumbered: the gateway was ahead", &newest.text);
-            let again = Version { restores: Some(newest.origin()), ..again };
+            let again = Version::new(
+                has.number + 1,
+                "renumbered: the gateway was ahead",
+                &newest.text,
+            );
+            let again = Version {
+                restores: Some(newest.origin()),
+                ..again
+            };
             store::add(&self.root, newest.number, &again)?;
             newest = again;
         }
-        let is_due =
-            newest.number > has.number && failed.as_ref().is_none_or(|(bad, _)| *bad != newest.number);
-        let report = Report { version: has.number, failed };
+        let is_due = newest.number > has.number
+            && failed.as_ref().is_none_or(|(bad, _)| *bad != newest.number);
+        let report = Report {
+            version: has.number,
+            failed,
+        };
         if store::report(&self.root).as_ref() != Some(&report) {
             store::keep_report(&self.root, &report)?;
         }

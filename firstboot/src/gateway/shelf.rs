@@ -39,7 +39,13 @@ impl Version {
     /// One that is made now.
     pub(super) fn new(number: u64, note: &str, text: &str) -> Self {
         let time = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
-        Self { number, time, note: note.to_owned(), restores: None, text: text.to_owned() }
+        Self {
+            number,
+            time,
+            note: note.to_owned(),
+            restores: None,
+            text: text.to_owned(),
+        }
     }
 
     /// The version that first had this text.
@@ -49,7 +55,10 @@ impl Version {
 
     /// What tells it from all others.
     pub(super) fn stamp(&self) -> Stamp {
-        Stamp { number: self.number, digest: format!("{:x}", Sha256::digest(&self.text)) }
+        Stamp {
+            number: self.number,
+            digest: format!("{:x}", Sha256::digest(&self.text)),
+        }
     }
 }
 
@@ -73,29 +82,41 @@ pub struct Shelf<'r> {
 impl<'r> Shelf<'r> {
     /// The one on this machine's own disk.
     pub fn own(root: &'r Sysroot) -> Self {
-        Self { root, folder: "/etc/cias-router", is_shared: false }
+        Self {
+            root,
+            folder: "/etc/cias-router",
+            is_shared: false,
+        }
     }
 
     /// The cluster's, while its file system is mounted (docs/facts.md 15).
     pub fn shared(root: &'r Sysroot) -> Result<Self> {
         if root.link_name("/etc/pve/local").is_none() {
-            return Err(
-                Class::TryLater.error("/etc/pve is not mounted: `service pve-cluster status` tells why")
-            );
+            return Err(Class::TryLater
+                .error("/etc/pve is not mounted: `service pve-cluster status` tells why"));
         }
-        Ok(Self { root, folder: "/etc/pve/priv/cias/gateway", is_shared: true })
+        Ok(Self {
+            root,
+            folder: "/etc/pve/priv/cias/gateway",
+            is_shared: true,
+        })
     }
 
     /// The cluster's if that has a version, else this machine's.
     pub fn best(root: &'r Sysroot) -> Self {
-        Self::shared(root).ok().filter(|shelf| shelf.last() > 0).unwrap_or_else(|| Self::own(root))
+        Self::shared(root)
+            .ok()
+            .filter(|shelf| shelf.last() > 0)
+            .unwrap_or_else(|| Self::own(root))
     }
 
     /// The numbers of its versions, rising.
     pub fn numbers(&self) -> Vec<u64> {
         let names = self.root.names(&format!("{}/versions", self.folder));
-        let mut all: Vec<u64> =
-            names.iter().filter_map(|name| name.strip_suffix(".gz")?.parse().ok()).collect();
+        let mut all: Vec<u64> = names
+            .iter()
+            .filter_map(|name| name.strip_suffix(".gz")?.parse().ok())
+            .collect();
         all.sort_unstable();
         all
     }
@@ -118,7 +139,10 @@ impl<'r> Shelf<'r> {
 
     /// The version with the highest number.
     pub fn newest(&self) -> Result<Option<Version>> {
-        self.numbers().pop().map(|number| self.get(number)).transpose()
+        self.numbers()
+            .pop()
+            .map(|number| self.get(number))
+            .transpose()
     }
 
     /// Adds a version, and drops the oldest beyond ten.
@@ -136,12 +160,15 @@ impl<'r> Shelf<'r> {
         self.write(&self.file(version.number), &packed)?;
         let numbers = self.numbers();
         let old = &numbers[..numbers.len().saturating_sub(KEPT)];
-        old.iter().try_for_each(|number| files::remove(&self.root.path(&self.file(*number))))
+        old.iter()
+            .try_for_each(|number| files::remove(&self.root.path(&self.file(*number))))
     }
 
     /// The key.
     pub fn key(&self) -> Option<String> {
-        self.root.attribute(&format!("{}/key", self.folder)).filter(|key| !key.is_empty())
+        self.root
+            .attribute(&format!("{}/key", self.folder))
+            .filter(|key| !key.is_empty())
     }
 
     /// Makes this the key. The versions of another key are those of another site, and go; the copy
@@ -153,10 +180,16 @@ impl<'r> Shelf<'r> {
         if !self.is_shared {
             files::remove_folder(&self.root.path(&format!("{}/versions", self.folder)))?;
             if self.root.has(FILE) {
-                files::rename(&self.root.path(FILE), &self.root.path(FILE).with_extension("toml.old"))?;
+                files::rename(
+                    &self.root.path(FILE),
+                    &self.root.path(FILE).with_extension("toml.old"),
+                )?;
             }
         }
-        self.write(&format!("{}/key", self.folder), format!("{key}\n").as_bytes())
+        self.write(
+            &format!("{}/key", self.folder),
+            format!("{key}\n").as_bytes(),
+        )
     }
 
     fn file(&self, number: u64) -> String {

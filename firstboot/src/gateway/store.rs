@@ -41,7 +41,9 @@ pub(super) fn none() -> anyhow::Error {
 
 /// The error of a command that wants a version which is not kept.
 pub(super) fn unknown(found: &str) -> anyhow::Error {
-    Class::BadInput.error(format!("found {found}, wanted one that `cias gateway versions` lists"))
+    Class::BadInput.error(format!(
+        "found {found}, wanted one that `cias gateway versions` lists"
+    ))
 }
 
 /// The newest version that this machine knows.
@@ -52,7 +54,11 @@ pub fn newest(root: &Sysroot) -> Result<Option<Version>> {
 /// All versions that this machine knows, the oldest first.
 pub fn versions(root: &Sysroot) -> Result<Vec<Version>> {
     let shelf = Shelf::best(root);
-    shelf.numbers().into_iter().map(|number| shelf.get(number)).collect()
+    shelf
+        .numbers()
+        .into_iter()
+        .map(|number| shelf.get(number))
+        .collect()
 }
 
 /// Makes the key, and `text` version 1, unless the site has a version. Returns the newest.
@@ -88,14 +94,20 @@ pub fn replace_key(root: &Sysroot) -> Result<()> {
 /// Gives each of these nodes and NAS a row, and removes the rows that were made for others. Returns whether
 /// that made a version. Only the Master calls it.
 pub fn enlist(root: &Sysroot, nodes: &[Member], nas: &[Member]) -> Result<bool> {
-    let Some(newest) = newest(root)? else { return Ok(false) };
+    let Some(newest) = newest(root)? else {
+        return Ok(false);
+    };
     let text = edit::enlist(&newest.text, nodes, nas)?;
     if text == newest.text {
         return Ok(false);
     }
     load::load(NAME, &text)?;
-    add(root, newest.number, &Version::new(newest.number + 1, "nodes and NAS of the site", &text))
-        .map(|()| true)
+    add(
+        root,
+        newest.number,
+        &Version::new(newest.number + 1, "nodes and NAS of the site", &text),
+    )
+    .map(|()| true)
 }
 
 /// Stores a version that was made from the one with the number `base`, if that still is the newest.
@@ -105,9 +117,9 @@ pub(super) fn add(root: &Sysroot, base: u64, version: &Version) -> Result<()> {
     mirror(root)?;
     if shared.last() != base || version.number <= base {
         let last = shared.last();
-        return Err(
-            Class::TryLater.error(format!("version {last} was made meanwhile: run the command again"))
-        );
+        return Err(Class::TryLater.error(format!(
+            "version {last} was made meanwhile: run the command again"
+        )));
     }
     shared.put(version)?;
     // `/etc/pve` has it on no disk yet (docs/facts.md 15); the own copy does.
@@ -129,8 +141,12 @@ pub fn report(root: &Sysroot) -> Option<Report> {
 /// Keeps what [`report`] returns.
 pub(super) fn keep_report(root: &Sysroot, report: &Report) -> Result<()> {
     let _turn = turn(root, "report")?;
-    files::write_if_changed(&root.path(&format!("{RUN}/report.json")), serde_json::to_vec(report)?, 0o644)
-        .map(drop)
+    files::write_if_changed(
+        &root.path(&format!("{RUN}/report.json")),
+        serde_json::to_vec(report)?,
+        0o644,
+    )
+    .map(drop)
 }
 
 /// Brings this node's own copy up to date.
@@ -141,13 +157,19 @@ pub(super) fn follow(root: &Sysroot) -> Result<()> {
 
 /// Copies what is newer from the cluster to this node, or back.
 fn mirror(root: &Sysroot) -> Result<()> {
-    let (own, Ok(shared)) = (Shelf::own(root), Shelf::shared(root)) else { return Ok(()) };
+    let (own, Ok(shared)) = (Shelf::own(root), Shelf::shared(root)) else {
+        return Ok(());
+    };
     match (shared.key(), own.key()) {
         (Some(key), _) => own.set_key(&key)?,
         (None, Some(key)) => shared.set_key(&key)?,
         (None, None) => return Ok(()),
     }
-    let (from, to) = if own.last() > shared.last() { (own, shared) } else { (shared, own) };
+    let (from, to) = if own.last() > shared.last() {
+        (own, shared)
+    } else {
+        (shared, own)
+    };
     if from.newest()? != to.newest().ok().flatten() {
         // The newest first: whoever reads meanwhile must not take an older one for it.
         for number in from.numbers().into_iter().rev() {

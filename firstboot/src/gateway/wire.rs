@@ -35,7 +35,10 @@ const EXCHANGE: Duration = Duration::from_mins(1);
 #[derive(Serialize, Deserialize)]
 pub enum Ask {
     /// VM 100 says what it has, and which version has `failed` there: an `Option<Version>`.
-    Poll { has: Stamp, failed: Option<(u64, String)> },
+    Poll {
+        has: Stamp,
+        failed: Option<(u64, String)>,
+    },
     /// The newest [`Version`].
     Newest,
     /// Stores the successor of the version `base`: nothing.
@@ -73,13 +76,22 @@ impl Line {
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(EXCHANGE))?;
         let keyed = Hmac::<Sha256>::new_from_slice(key.as_bytes())?;
-        let mut line = Self { stream, end: Instant::now() + PROOF, sent: keyed.clone(), received: keyed };
+        let mut line = Self {
+            stream,
+            end: Instant::now() + PROOF,
+            sent: keyed.clone(),
+            received: keyed,
+        };
         let own = random::<16>()?;
         line.stream.write_all(&[&MAGIC[..], &own].concat())?;
         let greeting = line.read(MAGIC.len() + own.len())?;
-        let other = greeting.strip_prefix(MAGIC).context("it speaks another protocol")?;
-        line.sent.update(&[&[u8::from(is_master)][..], &own, other].concat());
-        line.received.update(&[&[u8::from(!is_master)][..], other, &own].concat());
+        let other = greeting
+            .strip_prefix(MAGIC)
+            .context("it speaks another protocol")?;
+        line.sent
+            .update(&[&[u8::from(is_master)][..], &own, other].concat());
+        line.received
+            .update(&[&[u8::from(!is_master)][..], other, &own].concat());
         Ok(line)
     }
 
@@ -87,10 +99,20 @@ impl Line {
     fn read(&mut self, length: usize) -> Result<Vec<u8>> {
         let (mut bytes, mut filled) = (vec![0; length], 0);
         while filled < length {
-            let left = self.end.checked_duration_since(Instant::now()).filter(|left| !left.is_zero());
-            self.stream.set_read_timeout(Some(left.context("it took too long")?))?;
-            match self.stream.read(&mut bytes[filled..]).map_err(|error| error.kind()) {
-                Ok(0) | Err(ErrorKind::ConnectionReset) => bail!("it hung up, as it does if the keys differ"),
+            let left = self
+                .end
+                .checked_duration_since(Instant::now())
+                .filter(|left| !left.is_zero());
+            self.stream
+                .set_read_timeout(Some(left.context("it took too long")?))?;
+            match self
+                .stream
+                .read(&mut bytes[filled..])
+                .map_err(|error| error.kind())
+            {
+                Ok(0) | Err(ErrorKind::ConnectionReset) => {
+                    bail!("it hung up, as it does if the keys differ")
+                }
                 Ok(count) => filled += count,
                 Err(ErrorKind::Interrupted) => {}
                 Err(ErrorKind::WouldBlock) => bail!("it took too long"),
@@ -114,14 +136,21 @@ impl Line {
     fn signed(&mut self, length: usize) -> Result<Vec<u8>> {
         let (part, signature) = (self.read(length)?, self.read(32)?);
         self.received.update(&part);
-        ensure!(self.received.clone().verify_slice(&signature).is_ok(), "it has another key");
+        ensure!(
+            self.received.clone().verify_slice(&signature).is_ok(),
+            "it has another key"
+        );
         Ok(part)
     }
 
     fn receive<T: DeserializeOwned>(&mut self) -> Result<T> {
-        let length = self.signed(4)?.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
+        let length = self
+            .signed(4)?
+            .iter()
+            .fold(0, |sum, byte| sum << 8 | usize::from(*byte));
         self.end = Instant::now() + EXCHANGE;
-        serde_json::from_slice(&self.signed(length)?).context("it has another version of cias-firstboot")
+        serde_json::from_slice(&self.signed(length)?)
+            .context("it has another version of cias-firstboot")
     }
 }
 
@@ -137,17 +166,29 @@ impl Master {
     /// Its answer. A Master that is silent, or has another key, is [`Class::TryLater`].
     pub fn ask<T: DeserializeOwned>(&self, question: &Ask) -> Result<T> {
         let exchange = || -> Result<Answer<T>> {
-            let stream = TcpStream::connect_timeout(&(self.address, PORT).into(), Duration::from_secs(2))?;
+            let stream =
+                TcpStream::connect_timeout(&(self.address, PORT).into(), Duration::from_secs(2))?;
             let mut line = Line::open(stream, &self.key, false)?;
             line.send(question)?;
-            line.end = Instant::now() + if matches!(question, Ask::Store { .. }) { EXCHANGE } else { PROOF };
+            line.end = Instant::now()
+                + if matches!(question, Ask::Store { .. }) {
+                    EXCHANGE
+                } else {
+                    PROOF
+                };
             line.receive()
         };
         let answer = exchange().map_err(|error| {
-            Class::TryLater.error(format!("the Master does not answer at {}:{PORT}: {error:#}", self.address))
+            Class::TryLater.error(format!(
+                "the Master does not answer at {}:{PORT}: {error:#}",
+                self.address
+            ))
         })?;
         answer.map_err(|(code, sentence)| {
-            let class = Class::FINAL.into_iter().chain([Class::TryLater]).find(|class| *class as u8 == code);
+            let class = Class::FINAL
+                .into_iter()
+                .chain([Class::TryLater])
+                .find(|class| *class as u8 == code);
             class.unwrap_or(Class::Failed).error(sentence)
         })
     }

@@ -44,44 +44,77 @@ pub fn is_here(root: &Sysroot) -> bool {
 /// Sets the address, and saves. On failure Zentyal revokes all that is not saved.
 pub fn set(system: &System, outside: Outside) -> Result<()> {
     let root = &system.root;
-    let router =
-        if root.has(FILE) { Some(load::load(FILE, &load::text(&root.path(FILE))?)?.router) } else { None };
+    let router = if root.has(FILE) {
+        Some(load::load(FILE, &load::text(&root.path(FILE))?)?.router)
+    } else {
+        None
+    };
     let calls = calls(outside, router.filter(|router| router.site.is_zentyal))?;
     let action = |name: &str| {
         system
             .runner
-            .run(&Command::new(ACTION).args(["--action", name]).limit(Duration::from_mins(15)))
+            .run(
+                &Command::new(ACTION)
+                    .args(["--action", name])
+                    .limit(Duration::from_mins(15)),
+            )
             .map(drop)
     };
     let shell = |calls: &[String]| {
-        let expression: String = calls.iter().flat_map(|call| ["do { ", call, " }, "]).collect();
-        let call = Command::new(SHELL).arg(format!("{expression}'{DONE}'")).limit(Duration::from_mins(10));
+        let expression: String = calls
+            .iter()
+            .flat_map(|call| ["do { ", call, " }, "])
+            .collect();
+        let call = Command::new(SHELL)
+            .arg(format!("{expression}'{DONE}'"))
+            .limit(Duration::from_mins(10));
         let output = system.runner.output(&call)?;
         let said = format!("{} {}", output.stdout.trim(), output.failure());
-        anyhow::ensure!(output.stdout.lines().last() == Some(DONE), "{}", said.trim());
+        anyhow::ensure!(
+            output.stdout.lines().last() == Some(DONE),
+            "{}",
+            said.trim()
+        );
         Ok(())
     };
-    let Err(error) = calls.chunks(AT_ONCE).try_for_each(shell).and_then(|()| action("saveAllModules")) else {
+    let Err(error) = calls
+        .chunks(AT_ONCE)
+        .try_for_each(shell)
+        .and_then(|()| action("saveAllModules"))
+    else {
         return Ok(());
     };
     action("revokeAllModules")?;
-    Err(NotInForce(format!("Zentyal refused it, and the change is revoked: {error:#}")).into())
+    Err(NotInForce(format!(
+        "Zentyal refused it, and the change is revoked: {error:#}"
+    ))
+    .into())
 }
 
 /// The Perl for it. No text of a user gets into it but names and addresses that were judged.
 fn calls(outside: Outside, router: Option<Router>) -> Result<Vec<String>> {
-    let card = router.as_ref().map_or(CARD, |router| &router.wan.device).to_owned();
+    let card = router
+        .as_ref()
+        .map_or(CARD, |router| &router.wan.device)
+        .to_owned();
     let alias = |name: &str, address: Option<Ipv4Addr>, prefix: Option<u8>| {
         let of_card = format!("{NETWORK}->ifaceNetmask('{card}')");
         let mask = prefix.map_or(of_card, |prefix| format!("'{}'", values::mask(prefix)));
-        let add =
-            address.map(|address| format!("{NETWORK}->setViface('{card}', '{name}', '{address}', {mask})"));
-        [format!("{NETWORK}->removeViface('{card}', '{name}', 1)")].into_iter().chain(add).collect::<Vec<_>>()
+        let add = address.map(|address| {
+            format!("{NETWORK}->setViface('{card}', '{name}', '{address}', {mask})")
+        });
+        [format!("{NETWORK}->removeViface('{card}', '{name}', 1)")]
+            .into_iter()
+            .chain(add)
+            .collect::<Vec<_>>()
     };
     Ok(match outside {
         Outside::Own(address, prefix, gateway) => {
             let mask = values::mask(prefix);
-            let network = Network { base: address & mask, prefix };
+            let network = Network {
+                base: address & mask,
+                prefix,
+            };
             if address == gateway || !network.holds(address) || !network.holds(gateway) {
                 return Err(Class::BadInput.error(format!(
                     "found {address} and {gateway}, wanted two hosts of {}/{prefix}",
@@ -108,7 +141,10 @@ fn calls(outside: Outside, router: Option<Router>) -> Result<Vec<String>> {
             if let Some((mut router, address)) = router.zip(address) {
                 router.external.vm = [(index, address)].into();
                 let table = Table::of(&router);
-                let own = table.forwards.iter().filter(|forward| *forward.outside.ip() == address);
+                let own = table
+                    .forwards
+                    .iter()
+                    .filter(|forward| *forward.outside.ip() == address);
                 all.extend(own.flat_map(|forward| redirects(&router, index, forward)));
             }
             all
@@ -126,12 +162,26 @@ fn redirects(router: &Router, index: u8, forward: &Forward) -> Vec<String> {
     };
     let mut sources: Vec<String> = match forward.level {
         Level::Public => vec!["source_selected => 'source_any'".into()],
-        Level::Workplace => router.lists.workplace.iter().chain(&router.lists.admin).map(from).collect(),
+        Level::Workplace => router
+            .lists
+            .workplace
+            .iter()
+            .chain(&router.lists.admin)
+            .map(from)
+            .collect(),
         Level::Admin => router.lists.admin.iter().map(from).collect(),
     };
     sources.sort();
     sources.dedup();
-    let Forward { outside, protocol, inside, machine, service, log, .. } = forward;
+    let Forward {
+        outside,
+        protocol,
+        inside,
+        machine,
+        service,
+        log,
+        ..
+    } = forward;
     let row = |source: String| {
         format!(
             "{REDIRECTS}->addRow(interface => '{}', origDest_selected => 'origDest_ipaddr', origDest_ipaddr_ip => '{}', \

@@ -16,14 +16,19 @@ const FINE: u64 = 1;
 /// Sets the clock to `time`, in seconds since 1970, if it is further off than a second; returns by how many
 /// seconds it was behind. In a test's folder nothing is set.
 pub fn set(root: &Sysroot, time: u64) -> Result<Option<i64>> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |now| now.as_secs());
     if now.abs_diff(time) <= FINE {
         return Ok(None);
     }
-    let off = i64::try_from(time).unwrap_or(i64::MAX).saturating_sub_unsigned(now);
+    let off = i64::try_from(time)
+        .unwrap_or(i64::MAX)
+        .saturating_sub_unsigned(now);
     if root.is_machine() {
         let time = i64::try_from(time).context("reading the Master's time")?;
-        clock_settime(ClockId::CLOCK_REALTIME, TimeSpec::new(time, 0)).context("setting the clock")?;
+        clock_settime(ClockId::CLOCK_REALTIME, TimeSpec::new(time, 0))
+            .context("setting the clock")?;
     }
     Ok(Some(off))
 }
@@ -44,13 +49,17 @@ pub fn keep(system: &System) {
 /// The time by a clock that nobody sets, and that all processes of this boot share.
 pub fn monotonic() -> Duration {
     // Every Linux has this clock.
-    ClockId::CLOCK_MONOTONIC.now().map_or(Duration::ZERO, Duration::from)
+    ClockId::CLOCK_MONOTONIC
+        .now()
+        .map_or(Duration::ZERO, Duration::from)
 }
 
 /// How much processor time the calling thread has used.
 pub fn worked() -> Duration {
     // Every Linux has this clock.
-    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
+    ClockId::CLOCK_THREAD_CPUTIME_ID
+        .now()
+        .map_or(Duration::ZERO, Duration::from)
 }
 
 /// How long ago that time of [`monotonic`] was.
@@ -67,7 +76,10 @@ mod tests {
     #[test]
     fn only_what_is_off_by_more_than_a_second_is_set() {
         let tree = Tree::from_text("");
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap()
+            .as_secs();
         assert_eq!(set(&tree.root(), now).unwrap(), None);
         let off = set(&tree.root(), 946_684_800).unwrap().unwrap();
         assert!(off < -800_000_000, "{off}");
@@ -78,7 +90,10 @@ mod tests {
     fn the_hardwares_clock_and_ntp_follow() {
         for (text, wanted) in [
             ("", vec!["hwclock --systohc --utc"]),
-            ("/etc/init.d/ntp = x\n", vec!["hwclock --systohc --utc", "invoke-rc.d ntp restart"]),
+            (
+                "/etc/init.d/ntp = x\n",
+                vec!["hwclock --systohc --utc", "invoke-rc.d ntp restart"],
+            ),
         ] {
             let (tree, fake) = (Tree::from_text(text), Fake::default());
             keep(&fake.on(tree.root()));

@@ -29,7 +29,11 @@ pub fn logged<T>(
         log
     });
     let host = Host::new(|line| log.note(line));
-    let result = work(&System { root: root.clone(), runner: &host, log: &log });
+    let result = work(&System {
+        root: root.clone(),
+        runner: &host,
+        log: &log,
+    });
     if let Err(error) = &result {
         log.note(&format!("error: {command}: {error:#}"));
     }
@@ -50,10 +54,15 @@ mod tests {
     fn what_went_wrong_stands_in_the_log() {
         let tree = Tree::from_text("/etc/hostname = n\n");
         let root = tree.root();
-        let run = |result: Result<u8>| logged(&root, "cias test", "/var/log/cias/x.log", |_| result);
+        let run =
+            |result: Result<u8>| logged(&root, "cias test", "/var/log/cias/x.log", |_| result);
         assert_eq!(run(Ok(7)).unwrap(), 7);
         assert!(run(Err(anyhow::anyhow!("no"))).is_err());
-        assert!(root.text("/var/log/cias/x.log").unwrap().ends_with("error: cias test: no\n"));
+        assert!(
+            root.text("/var/log/cias/x.log")
+                .unwrap()
+                .ends_with("error: cias test: no\n")
+        );
         assert!(root.has(RUN));
     }
 

@@ -1,7 +1,10 @@
 //! The screens that a person in front of a server may look at: VGA and serial, at the same time.
 //!
 //! The installer runs with its output on a console that nobody sees, so these are opened by name.
-#![expect(clippy::disallowed_methods, reason = "terminals are devices, and the shell is a person's")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "terminals are devices, and the shell is a person's"
+)]
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
@@ -36,13 +39,20 @@ impl Console {
     /// line, if they exist. `devices` is `/dev` on a machine.
     pub fn open(devices: &Path, kernel_line: &str) -> Self {
         let mut names = vec!["tty0", "ttyS0"];
-        let words = kernel_line.split_whitespace().filter_map(|word| word.strip_prefix("console="));
+        let words = kernel_line
+            .split_whitespace()
+            .filter_map(|word| word.strip_prefix("console="));
         for name in words.filter_map(|value| value.split(',').next()) {
             if !names.contains(&name) && name.starts_with("tty") {
                 names.push(name);
             }
         }
-        Self { terminals: names.iter().filter_map(|name| terminal(&devices.join(name))).collect() }
+        Self {
+            terminals: names
+                .iter()
+                .filter_map(|name| terminal(&devices.join(name)))
+                .collect(),
+        }
     }
 
     /// Shows a line, or more, everywhere. A terminal that takes no more output must not stop the
@@ -71,16 +81,21 @@ impl Console {
         loop {
             let left = end.saturating_duration_since(Instant::now());
             // Rounded up, since a timeout of 0 ms would make this loop spin.
-            let timeout =
-                PollTimeout::try_from(left.as_millis().saturating_add(1)).unwrap_or(PollTimeout::MAX);
-            let mut polled: Vec<PollFd> =
-                self.terminals.iter().map(|it| PollFd::new(it.file.as_fd(), PollFlags::POLLIN)).collect();
+            let timeout = PollTimeout::try_from(left.as_millis().saturating_add(1))
+                .unwrap_or(PollTimeout::MAX);
+            let mut polled: Vec<PollFd> = self
+                .terminals
+                .iter()
+                .map(|it| PollFd::new(it.file.as_fd(), PollFlags::POLLIN))
+                .collect();
             match poll(&mut polled, timeout) {
                 Ok(_) | Err(nix::errno::Errno::EINTR) => {}
                 Err(error) => return Err(error).context("waiting for a key"),
             }
-            let ready: Vec<bool> =
-                polled.iter().map(|it| it.revents().is_some_and(|events| !events.is_empty())).collect();
+            let ready: Vec<bool> = polled
+                .iter()
+                .map(|it| it.revents().is_some_and(|events| !events.is_empty()))
+                .collect();
             for (at, _) in ready.iter().enumerate().filter(|(_, ready)| **ready).rev() {
                 let mut byte = [0];
                 match (&self.terminals[at].file).read(&mut byte) {
@@ -103,15 +118,14 @@ impl Console {
             // Keys that were pressed before the countdown must not stop it.
             let _ = tcflush(&terminal.file, FlushArg::TCIFLUSH);
         }
-        let result =
-            (0..seconds).rev().try_for_each(|left| {
-                self.write(&format!("\r{} {:>3} s ", text::line(text), left + 1));
-                match self.key(Duration::from_secs(1))? {
-                    None => Ok(()),
-                    Some(_) => Err(Class::Interrupted
-                        .error("a key was pressed during the countdown: nothing was written")),
-                }
-            });
+        let result = (0..seconds).rev().try_for_each(|left| {
+            self.write(&format!("\r{} {:>3} s ", text::line(text), left + 1));
+            match self.key(Duration::from_secs(1))? {
+                None => Ok(()),
+                Some(_) => Err(Class::Interrupted
+                    .error("a key was pressed during the countdown: nothing was written")),
+            }
+        });
         self.raw(false);
         self.write("\n");
         result
@@ -153,7 +167,12 @@ impl Console {
 /// that waits for its modem or for flow control must not stop the installation.
 fn terminal(path: &Path) -> Option<Terminal> {
     let flags = OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
-    let file = OpenOptions::new().read(true).write(true).custom_flags(flags.bits()).open(path).ok()?;
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .custom_flags(flags.bits())
+        .open(path)
+        .ok()?;
     let settings = tcgetattr(&file).ok()?;
     Some(Terminal { file, settings })
 }
@@ -161,7 +180,13 @@ fn terminal(path: &Path) -> Option<Terminal> {
 /// Does not go through the runner, because a person talks to this command.
 fn shell(terminal: &File) -> Result<()> {
     let name = nix::unistd::ttyname(terminal).context("finding the terminal's name")?;
-    let open = || OpenOptions::new().read(true).write(true).open(&name).context("opening the terminal");
+    let open = || {
+        OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(&name)
+            .context("opening the terminal")
+    };
     process::Command::new("/bin/bash")
         .arg("-l")
         .stdin(Stdio::from(open()?))
@@ -182,7 +207,12 @@ mod tests {
     fn pair() -> (OwnedFd, Console) {
         let pty = openpty(None, None).unwrap();
         let path = nix::unistd::ttyname(&pty.slave).unwrap();
-        (pty.master, Console { terminals: vec![terminal(&path).unwrap()] })
+        (
+            pty.master,
+            Console {
+                terminals: vec![terminal(&path).unwrap()],
+            },
+        )
     }
 
     fn shown(master: &OwnedFd) -> String {
@@ -222,7 +252,11 @@ mod tests {
     fn what_is_no_terminal_is_left_out() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("tty0"), "").unwrap();
-        assert!(Console::open(folder.path(), "console=ttyS1,115200n8 quiet").terminals.is_empty());
+        assert!(
+            Console::open(folder.path(), "console=ttyS1,115200n8 quiet")
+                .terminals
+                .is_empty()
+        );
     }
 
     #[test]

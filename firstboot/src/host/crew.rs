@@ -12,14 +12,19 @@ pub fn each<I: Sync, T: Send>(items: &[I], most: usize, work: impl Fn(&I) -> T +
         let mut done = Vec::new();
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);
-            let Some(item) = items.get(at) else { return done };
+            let Some(item) = items.get(at) else {
+                return done;
+            };
             done.push((at, work(item)));
         }
     };
     let mut done = thread::scope(|scope| {
-        let threads: Vec<_> = (0..most.min(items.len())).map(|_| scope.spawn(take)).collect();
-        let ended =
-            threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        let threads: Vec<_> = (0..most.min(items.len()))
+            .map(|_| scope.spawn(take))
+            .collect();
+        let ended = threads
+            .into_iter()
+            .map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
         ended.flatten().collect::<Vec<_>>()
     });
     done.sort_by_key(|(at, _)| *at);
@@ -45,7 +50,10 @@ mod tests {
             state.0 -= 1;
             item * 2
         });
-        assert_eq!(doubled, items.iter().map(|item| item * 2).collect::<Vec<_>>());
+        assert_eq!(
+            doubled,
+            items.iter().map(|item| item * 2).collect::<Vec<_>>()
+        );
         assert_eq!(working.into_inner().unwrap().1, most);
     }
 }

@@ -53,7 +53,9 @@ impl Table {
 
     fn without_line(&self, root: &Sysroot) -> Result<Option<Vec<u8>>> {
         let text = files::edited(&root.path(self.path))?.unwrap_or_default();
-        Ok(without(&files::encoded(&text), |line| self.likeness(line) != Likeness::Other))
+        Ok(without(&files::encoded(&text), |line| {
+            self.likeness(line) != Likeness::Other
+        }))
     }
 
     fn due(&self, root: &Sysroot) -> Result<Option<Vec<u8>>> {
@@ -68,7 +70,8 @@ impl Table {
 
     fn likeness(&self, line: &str) -> Likeness {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let is_ours = |pair: &[&str]| pair[0].ends_with("cias-firstboot") && pair[1] == self.command;
+        let is_ours =
+            |pair: &[&str]| pair[0].ends_with("cias-firstboot") && pair[1] == self.command;
         if words == self.line.split_whitespace().collect::<Vec<_>>() {
             Likeness::Same
         } else if !line.trim_start().starts_with('#') && words.windows(2).any(is_ours) {
@@ -97,22 +100,36 @@ pub enum Likeness {
 /// If the line is there, only its repetitions and those of earlier versions are removed. If not, it replaces
 /// one of an earlier version, or else the first changed one, or else it is added at the end. `judge` compares
 /// a line with the wanted one of that index.
-pub fn corrected(text: &[u8], wanted: &[&str], judge: impl Fn(usize, &str) -> Likeness) -> Option<Vec<u8>> {
-    let mut lines: Vec<Vec<u8>> = text.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect();
+pub fn corrected(
+    text: &[u8],
+    wanted: &[&str],
+    judge: impl Fn(usize, &str) -> Likeness,
+) -> Option<Vec<u8>> {
+    let mut lines: Vec<Vec<u8>> = text
+        .split_inclusive(|byte| *byte == b'\n')
+        .map(<[u8]>::to_vec)
+        .collect();
     for (at, line) in wanted.iter().enumerate() {
         let likeness = |found: &Vec<u8>| match judge(at, &String::from_utf8_lossy(found)) {
             // Cron ignores a last line without a newline, and takes a carriage return for a part of the command.
-            Likeness::Same if !found.ends_with(b"\n") || found.ends_with(b"\r\n") => Likeness::Changed,
+            Likeness::Same if !found.ends_with(b"\n") || found.ends_with(b"\r\n") => {
+                Likeness::Changed
+            }
             likeness => likeness,
         };
         let ended = format!("{line}\n").into_bytes();
         let place_of = |wanted| lines.iter().position(|found| likeness(found) == wanted);
         if let Some(place) = place_of(Likeness::Same) {
-            let is_again = |found: &Vec<u8>| matches!(likeness(found), Likeness::Same | Likeness::Earlier);
+            let is_again =
+                |found: &Vec<u8>| matches!(likeness(found), Likeness::Same | Likeness::Earlier);
             let all = std::mem::take(&mut lines).into_iter().enumerate();
-            lines =
-                all.filter(|(at, found)| *at == place || !is_again(found)).map(|(_, found)| found).collect();
-        } else if let Some(place) = place_of(Likeness::Earlier).or_else(|| place_of(Likeness::Changed)) {
+            lines = all
+                .filter(|(at, found)| *at == place || !is_again(found))
+                .map(|(_, found)| found)
+                .collect();
+        } else if let Some(place) =
+            place_of(Likeness::Earlier).or_else(|| place_of(Likeness::Changed))
+        {
             lines[place] = ended;
         } else {
             if let Some(last) = lines.last_mut().filter(|last| !last.ends_with(b"\n")) {
@@ -128,7 +145,10 @@ pub fn corrected(text: &[u8], wanted: &[&str], judge: impl Fn(usize, &str) -> Li
 /// The table without the lines for which `is_ours` is true, or nothing if there are none.
 pub fn without(text: &[u8], is_ours: impl Fn(&str) -> bool) -> Option<Vec<u8>> {
     let lines = text.split_inclusive(|byte| *byte == b'\n');
-    let new = lines.filter(|line| !is_ours(&String::from_utf8_lossy(line))).collect::<Vec<_>>().concat();
+    let new = lines
+        .filter(|line| !is_ours(&String::from_utf8_lossy(line)))
+        .collect::<Vec<_>>()
+        .concat();
     (new != text).then_some(new)
 }
 
@@ -151,25 +171,40 @@ mod tests {
         let others = b"# M\xfcller\r\n\nothers".as_slice();
         assert_eq!(of(others), Some([others, b"\nours a\n"].concat()));
         assert_eq!(of(&[b"ours a\n", others].concat()), None);
-        assert_eq!(of(&[b"ours b\nours c\n", others].concat()), Some([b"ours a\nours c\n", others].concat()));
+        assert_eq!(
+            of(&[b"ours b\nours c\n", others].concat()),
+            Some([b"ours a\nours c\n", others].concat())
+        );
     }
 
     #[test]
     fn what_stands_twice_goes_and_a_line_without_an_end_gets_one() {
-        assert_eq!(of(b"ours b\nours a\nours c\nours a\n").unwrap(), b"ours b\nours a\nours c\n");
+        assert_eq!(
+            of(b"ours b\nours a\nours c\nours a\n").unwrap(),
+            b"ours b\nours a\nours c\n"
+        );
         assert_eq!(of(b"others\nours a").unwrap(), b"others\nours a\n");
     }
 
     #[test]
     fn a_line_of_an_earlier_version_makes_room_before_one_that_a_person_changed() {
-        assert_eq!(of(b"ours b\nours old\nothers\n").unwrap(), b"ours b\nours a\nothers\n");
-        assert_eq!(of(b"ours old\nours b\nours a\nours old\n").unwrap(), b"ours b\nours a\n");
+        assert_eq!(
+            of(b"ours b\nours old\nothers\n").unwrap(),
+            b"ours b\nours a\nothers\n"
+        );
+        assert_eq!(
+            of(b"ours old\nours b\nours a\nours old\n").unwrap(),
+            b"ours b\nours a\n"
+        );
     }
 
     #[test]
     fn what_is_taken_out_leaves_the_rest_byte_for_byte() {
         let is_ours = |line: &str| line.trim_end() == "ours";
-        assert_eq!(without(b"# M\xfcller\nours\n\nothers", is_ours).unwrap(), b"# M\xfcller\n\nothers");
+        assert_eq!(
+            without(b"# M\xfcller\nours\n\nothers", is_ours).unwrap(),
+            b"# M\xfcller\n\nothers"
+        );
         assert_eq!(without(b"others\n", is_ours), None);
     }
 
@@ -195,18 +230,30 @@ mod tests {
     #[test]
     fn a_file_that_is_missing_is_written_and_one_that_says_the_same_is_not() {
         assert_eq!(written(None), Some(format!("{HEAD}{}\n", TABLE.line)));
-        assert_eq!(written(Some(&format!("# mine\n{}\n", TABLE.line.replace(' ', "\t ")))), None);
+        assert_eq!(
+            written(Some(&format!(
+                "# mine\n{}\n",
+                TABLE.line.replace(' ', "\t ")
+            ))),
+            None
+        );
     }
 
     #[test]
     fn in_a_file_of_cron_added_lines_stay_and_ours_is_corrected_or_added() {
-        let (ours, others) = (TABLE.line, "# mine\nPATH=/opt\n5 5 * * * root cias-firstboot export-vms\n");
+        let (ours, others) = (
+            TABLE.line,
+            "# mine\nPATH=/opt\n5 5 * * * root cias-firstboot export-vms\n",
+        );
         for text in [format!("{others}{ours}\n"), format!("{ours}\n{others}")] {
             assert_eq!(written(Some(&text)), None);
             assert_eq!(written(Some(&text.replace("0 4 *", "0 5 *"))), Some(text));
         }
         let commented = format!("{others}#{ours}\n");
-        assert_eq!(written(Some(&commented)), Some(format!("{commented}{ours}\n")));
+        assert_eq!(
+            written(Some(&commented)),
+            Some(format!("{commented}{ours}\n"))
+        );
     }
 
     #[test]

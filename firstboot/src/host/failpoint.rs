@@ -6,7 +6,10 @@
 //! kills it after the first write to a disk that FILE does not have yet, and adds that.
 #![cfg_attr(
     feature = "failpoints",
-    expect(clippy::disallowed_methods, reason = "the list of points, in tests alone")
+    expect(
+        clippy::disallowed_methods,
+        reason = "the list of points, in tests alone"
+    )
 )]
 
 use std::sync::LazyLock;
@@ -21,8 +24,13 @@ pub fn hit(name: &str) {
     let count = COUNT.fetch_add(1, Ordering::SeqCst) + 1;
     if let Some(list) = std::env::var_os("CIAS_FAILPOINT_LIST") {
         // One write for each line: disks are formatted at the same time.
-        let opened = std::fs::OpenOptions::new().create(true).append(true).open(&list);
-        if let Err(error) = opened.and_then(|mut file| file.write_all(format!("{name}\n").as_bytes())) {
+        let opened = std::fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&list);
+        if let Err(error) =
+            opened.and_then(|mut file| file.write_all(format!("{name}\n").as_bytes()))
+        {
             // A test that counts points must not go on with a short list.
             eprintln!("error: listing failpoints in {}: {error}", list.display());
             std::process::abort();
@@ -37,8 +45,12 @@ pub fn hit(name: &str) {
 
 #[cfg(feature = "failpoints")]
 fn is_next_write(name: &str) -> bool {
-    let Some(list) = std::env::var_os("CIAS_FAILPOINT_EACH") else { return false };
-    let is_write = ["write /", "rename /", "remove /", "sync /"].iter().any(|verb| name.starts_with(verb));
+    let Some(list) = std::env::var_os("CIAS_FAILPOINT_EACH") else {
+        return false;
+    };
+    let is_write = ["write /", "rename /", "remove /", "sync /"]
+        .iter()
+        .any(|verb| name.starts_with(verb));
     // Names with the time in them are new at each run.
     let line = name
         .split('/')
@@ -61,13 +73,16 @@ pub fn hit(_name: &str) {}
 /// Is this precaution left out, so that `lab soak --without` or a simulation shows what it prevents? Never in a
 /// release. `CIAS_WITHOUT` names the precautions, separated by commas.
 pub fn is_left_out(precaution: &str) -> bool {
-    static NAMES: LazyLock<String> = LazyLock::new(|| std::env::var("CIAS_WITHOUT").unwrap_or_default());
+    static NAMES: LazyLock<String> =
+        LazyLock::new(|| std::env::var("CIAS_WITHOUT").unwrap_or_default());
 
     #[cfg(test)]
     if LEFT_OUT.get().contains(&precaution) {
         return true;
     }
-    cfg!(feature = "failpoints") && !NAMES.is_empty() && NAMES.split(',').any(|name| name == precaution)
+    cfg!(feature = "failpoints")
+        && !NAMES.is_empty()
+        && NAMES.split(',').any(|name| name == precaution)
 }
 
 #[cfg(test)]

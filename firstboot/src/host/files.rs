@@ -1,7 +1,10 @@
 //! The one way to write a file: a temporary file beside it, fsync, rename, fsync of the folder.
 //!
 //! A reader, or a boot after a power cut, sees either the old file or the new one, never a part.
-#![expect(clippy::disallowed_methods, reason = "the one place for files, and for locks")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the one place for files, and for locks"
+)]
 
 mod shared;
 
@@ -31,7 +34,12 @@ pub fn write(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> Result<()> {
 /// As [`write()`], but the file, which must be there, keeps its mode and its owner.
 pub fn rewrite(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
     let found = std::fs::metadata(path).with_context(|| format!("reading {}", path.display()))?;
-    replace(path, bytes.as_ref(), found.mode() & 0o7777, Some((found.uid(), found.gid())))
+    replace(
+        path,
+        bytes.as_ref(),
+        found.mode() & 0o7777,
+        Some((found.uid(), found.gid())),
+    )
 }
 
 /// As [`write()`], for content that is too large for memory: `fill` writes it.
@@ -45,8 +53,15 @@ pub fn overwrite(path: &Path, offset: u64, bytes: &[u8]) -> Result<()> {
     use std::os::unix::fs::FileExt;
     let shown = path.display();
     failpoint::hit(&format!("overwrite {shown} before"));
-    let write = |file: File| file.write_all_at(bytes, offset).and_then(|()| file.sync_data());
-    OpenOptions::new().write(true).open(path).and_then(write).with_context(|| format!("writing {shown}"))?;
+    let write = |file: File| {
+        file.write_all_at(bytes, offset)
+            .and_then(|()| file.sync_data())
+    };
+    OpenOptions::new()
+        .write(true)
+        .open(path)
+        .and_then(write)
+        .with_context(|| format!("writing {shown}"))?;
     failpoint::hit(&format!("overwrite {shown} after"));
     Ok(())
 }
@@ -65,7 +80,12 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         found => {
             let (bytes, found) = found.with_context(|| format!("reading {}", from.display()))?;
-            replace(to, &bytes, found.mode() & 0o7777, Some((found.uid(), found.gid())))
+            replace(
+                to,
+                &bytes,
+                found.mode() & 0o7777,
+                Some((found.uid(), found.gid())),
+            )
         }
     }
 }
@@ -75,9 +95,9 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
 pub fn edited(path: &Path) -> Result<Option<String>> {
     match std::fs::read(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        found => {
-            found.map(|bytes| Some(decoded(&bytes))).with_context(|| format!("reading {}", path.display()))
-        }
+        found => found
+            .map(|bytes| Some(decoded(&bytes)))
+            .with_context(|| format!("reading {}", path.display())),
     }
 }
 
@@ -91,7 +111,11 @@ pub fn decoded(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for part in bytes.utf8_chunks() {
         text.push_str(part.valid());
-        text.extend(part.invalid().iter().filter_map(|byte| char::from_u32(BYTES + u32::from(*byte))));
+        text.extend(
+            part.invalid()
+                .iter()
+                .filter_map(|byte| char::from_u32(BYTES + u32::from(*byte))),
+        );
     }
     text
 }
@@ -100,7 +124,10 @@ pub fn decoded(bytes: &[u8]) -> String {
 pub fn encoded(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     for c in text.chars() {
-        match u32::from(c).checked_sub(BYTES).and_then(|byte| u8::try_from(byte).ok()) {
+        match u32::from(c)
+            .checked_sub(BYTES)
+            .and_then(|byte| u8::try_from(byte).ok())
+        {
             Some(byte) => bytes.push(byte),
             None => bytes.extend(c.encode_utf8(&mut [0; 4]).as_bytes()),
         }
@@ -127,7 +154,9 @@ pub fn scratch(folder: &Path) -> Result<File> {
 }
 
 fn replace(path: &Path, bytes: &[u8], mode: u32, owner: Option<(u32, u32)>) -> Result<()> {
-    replace_by(path, mode, owner, |file| file.write_all(bytes).context("writing its content"))
+    replace_by(path, mode, owner, |file| {
+        file.write_all(bytes).context("writing its content")
+    })
 }
 
 fn replace_by(
@@ -141,12 +170,13 @@ fn replace_by(
     let temporary = temporary_beside(path);
     let written = write_temporary(&temporary, mode, fill)
         .and_then(|()| match owner {
-            Some((user, group)) => {
-                std::os::unix::fs::chown(&temporary, Some(user), Some(group)).context("setting its owner")
-            }
+            Some((user, group)) => std::os::unix::fs::chown(&temporary, Some(user), Some(group))
+                .context("setting its owner"),
             None => Ok(()),
         })
-        .and_then(|()| std::fs::rename(&temporary, path).with_context(|| format!("renaming onto {shown}")));
+        .and_then(|()| {
+            std::fs::rename(&temporary, path).with_context(|| format!("renaming onto {shown}"))
+        });
     if written.is_err() {
         // The first error is the one to report; the leftover may not even exist.
         let _ = std::fs::remove_file(&temporary);
@@ -260,7 +290,8 @@ pub fn link(from: &Path, to: &Path) -> Result<()> {
 pub fn symlink(path: &Path, target: &str) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("lead {shown} before"));
-    std::os::unix::fs::symlink(target, path).with_context(|| format!("leading {shown} to {target}"))?;
+    std::os::unix::fs::symlink(target, path)
+        .with_context(|| format!("leading {shown} to {target}"))?;
     failpoint::hit(&format!("lead {shown} after"));
     Ok(())
 }
@@ -288,12 +319,16 @@ fn flock(path: &Path, how: FlockArg) -> Result<Flock<File>> {
         .write(true)
         .open(path)
         .with_context(|| format!("opening {shown}"))?;
-    Flock::lock(file, how).map_err(|(_, error)| error).with_context(|| format!("locking {shown}"))
+    Flock::lock(file, how)
+        .map_err(|(_, error)| error)
+        .with_context(|| format!("locking {shown}"))
 }
 
 /// The process that holds a POSIX lock on this file, as daemons do for as long as they run.
 pub fn holder(path: &Path) -> Option<Pid> {
-    let holder = fcntl_getlk(File::open(path).ok()?, &FlockType::WriteLock.into()).ok()??.pid?;
+    let holder = fcntl_getlk(File::open(path).ok()?, &FlockType::WriteLock.into())
+        .ok()??
+        .pid?;
     Some(Pid::from_raw(holder.as_raw_nonzero().get()))
 }
 
@@ -312,10 +347,17 @@ pub fn sync_folder_of(path: &Path) -> Result<()> {
 
 /// Always the same name, so that the next write removes what a power cut left behind.
 fn temporary_beside(path: &Path) -> PathBuf {
-    path.with_file_name(format!(".{}.cias-new", path.file_name().unwrap_or_default().to_string_lossy()))
+    path.with_file_name(format!(
+        ".{}.cias-new",
+        path.file_name().unwrap_or_default().to_string_lossy()
+    ))
 }
 
-fn write_temporary(temporary: &Path, mode: u32, fill: impl FnOnce(&mut File) -> Result<()>) -> Result<()> {
+fn write_temporary(
+    temporary: &Path,
+    mode: u32,
+    fill: impl FnOnce(&mut File) -> Result<()>,
+) -> Result<()> {
     let mut new = create(temporary, &mut OpenOptions::new())?;
     modes::set(&new, mode)?;
     fill(&mut new)?;
@@ -345,7 +387,10 @@ mod tests {
         std::fs::write(&path, "old").unwrap();
         write(&path, "new", 0o600).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "new");
-        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o600);
+        assert_eq!(
+            std::fs::metadata(&path).unwrap().permissions().mode() & 0o7777,
+            0o600
+        );
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
     }
 
@@ -354,12 +399,23 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("keys");
         assert_eq!(edited(&path).unwrap(), None);
-        let mixed = [b"a M\xfcller\n", "b Müller\r\n".as_bytes(), b"\x80\xff\xe2\x82"].concat();
+        let mixed = [
+            b"a M\xfcller\n",
+            "b Müller\r\n".as_bytes(),
+            b"\x80\xff\xe2\x82",
+        ]
+        .concat();
         std::fs::write(&path, &mixed).unwrap();
         let text = edited(&path).unwrap().unwrap();
-        assert!(text.starts_with("a M") && text.contains("\nb Müller\r\n"), "{text}");
+        assert!(
+            text.starts_with("a M") && text.contains("\nb Müller\r\n"),
+            "{text}"
+        );
         assert_eq!(encoded(&text), mixed);
-        assert_eq!(encoded(&text.replace("ller\n", "ller c\n"))[..12], *b"a M\xfcller c\nb");
+        assert_eq!(
+            encoded(&text.replace("ller\n", "ller c\n"))[..12],
+            *b"a M\xfcller c\nb"
+        );
         assert!(edited(folder.path()).is_err());
     }
 

@@ -26,7 +26,11 @@ pub fn require(root: &Sysroot, name: &str, address: Ipv4Addr) -> Result<()> {
 /// The first address that `name` leads to.
 fn first<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| {
-        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+        let mut words = line
+            .split('#')
+            .next()
+            .unwrap_or_default()
+            .split_whitespace();
         let address = words.next()?;
         words.any(|word| word == name).then_some(address)
     })
@@ -38,7 +42,8 @@ mod tests {
 
     #[test]
     fn the_first_line_with_the_whole_name_counts() {
-        let text = "127.0.0.1 localhost # me\n10.0.0.9 me.example.com\n\n10.0.0.1 x me # y\n10.0.0.2 me\n";
+        let text =
+            "127.0.0.1 localhost # me\n10.0.0.9 me.example.com\n\n10.0.0.1 x me # y\n10.0.0.2 me\n";
         assert_eq!(first(text, "me"), Some("10.0.0.1"));
         assert_eq!(first(text, "y"), None);
     }

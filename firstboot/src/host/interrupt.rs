@@ -81,7 +81,9 @@ impl Interrupt {
 fn is_ignored(signal: i32) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default();
+    let mask = mask
+        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .unwrap_or_default();
     mask >> (signal - 1) & 1 == 1
 }
 
@@ -119,7 +121,9 @@ mod tests {
                 .stdout(Stdio::piped())
                 .spawn()
                 .unwrap();
-            let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+            let mut lines = BufReader::new(child.stdout.take().unwrap())
+                .lines()
+                .map(Result::unwrap);
             assert!(lines.any(|line| line == "waiting"));
             kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), signal).unwrap();
             assert_eq!(child.wait().unwrap().code(), Some(130), "{signal}");
@@ -131,6 +135,9 @@ mod tests {
         let interrupt = Interrupt::default();
         assert_eq!(interrupt.at_once(|| 1), 1);
         interrupt.stop().ask();
-        assert_eq!(Class::of(&interrupt.check().unwrap_err()), Class::Interrupted);
+        assert_eq!(
+            Class::of(&interrupt.check().unwrap_err()),
+            Class::Interrupted
+        );
     }
 }

@@ -12,14 +12,22 @@ pub fn is_installed(root: &Sysroot) -> bool {
 
 /// All rules of the table `filter`, each as a line that begins with `-A`.
 pub fn rules(runner: &dyn Runner) -> Result<Vec<String>> {
-    let saved = runner.run(&Command::new("iptables-save").args(["-t", "filter"]))?.stdout;
-    Ok(saved.lines().filter(|line| line.starts_with("-A ")).map(|line| line.trim().to_owned()).collect())
+    let saved = runner
+        .run(&Command::new("iptables-save").args(["-t", "filter"]))?
+        .stdout;
+    Ok(saved
+        .lines()
+        .filter(|line| line.starts_with("-A "))
+        .map(|line| line.trim().to_owned())
+        .collect())
 }
 
 /// Applies all `lines` at once, and leaves the rules of others alone.
 pub fn restore(runner: &dyn Runner, lines: &[String]) -> Result<()> {
     let text = format!("*filter\n{}\nCOMMIT\n", lines.join("\n"));
-    let call = Command::new("iptables-restore").arg("--noflush").stdin(text);
+    let call = Command::new("iptables-restore")
+        .arg("--noflush")
+        .stdin(text);
 
     // iptables 1.4.14 takes no lock. Of two processes that change the table at once, one fails and changes nothing.
     if runner.output(&call)?.code == 0 {

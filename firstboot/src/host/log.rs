@@ -1,5 +1,8 @@
 //! What happens, line by line: to standard error, and to a file that outlives the boot.
-#![expect(clippy::disallowed_methods, reason = "a lost line of the log changes nothing")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "a lost line of the log changes nothing"
+)]
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -39,12 +42,18 @@ impl Log {
             .mode(0o600)
             .open(path)
             .with_context(|| format!("opening {}", path.display()))?;
-        Ok(Self { file: Some(Mutex::new(file)), quiet: false })
+        Ok(Self {
+            file: Some(Mutex::new(file)),
+            quiet: false,
+        })
     }
 
     /// Keeps nothing, for tests and for `cias plan`, whose commands only read.
     pub fn silent() -> Self {
-        Self { file: None, quiet: true }
+        Self {
+            file: None,
+            quiet: true,
+        }
     }
 
     /// Tells a person: standard error and the file.
@@ -59,7 +68,9 @@ impl Log {
     pub fn note(&self, line: &str) {
         let Some(file) = &self.file else { return };
         let stamp = humantime::format_rfc3339_seconds(SystemTime::now());
-        let mut file = file.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut file = file
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
         // One write for each line, so that lines of two processes never mix; a full disk must not stop the
         // work.
         let _ = file.write_all(format!("{stamp} {}\n", text::line(line)).as_bytes());
@@ -69,7 +80,10 @@ impl Log {
     /// must not stop that restart.
     pub fn sync(&self) {
         let Some(file) = &self.file else { return };
-        let copy = file.lock().unwrap_or_else(std::sync::PoisonError::into_inner).try_clone();
+        let copy = file
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
+            .try_clone();
         wait::within(SYNC, move || copy?.sync_data());
     }
 }
@@ -82,10 +96,15 @@ mod tests {
     fn whatever_a_line_holds_it_is_one() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("enrol.log");
-        Log::to_file(&path).unwrap().note("found a\n2001-01-01T10:00:00Z enrol: n has joined\u{1b}[2J");
+        Log::to_file(&path)
+            .unwrap()
+            .note("found a\n2001-01-01T10:00:00Z enrol: n has joined\u{1b}[2J");
         let text = std::fs::read_to_string(&path).unwrap();
         assert_eq!(text.lines().count(), 1, "{text}");
-        assert!(text.ends_with("Z found a\\n2001-01-01T10:00:00Z enrol: n has joined\\u{1b}[2J\n"), "{text}");
+        assert!(
+            text.ends_with("Z found a\\n2001-01-01T10:00:00Z enrol: n has joined\\u{1b}[2J\n"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -97,8 +116,14 @@ mod tests {
             Log::to_file(&path).unwrap().note(line);
         }
         let text = std::fs::read_to_string(&path).unwrap();
-        let words: Vec<&str> = text.lines().map(|line| line.split_once("Z ").unwrap().1).collect();
+        let words: Vec<&str> = text
+            .lines()
+            .map(|line| line.split_once("Z ").unwrap().1)
+            .collect();
         assert_eq!(words, ["one", "two"]);
-        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            std::fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
     }
 }

@@ -29,7 +29,10 @@ const KINDS: [(u32, &str); 10] = [
 
 /// The kind of file system, if it is one that may keep no modes.
 fn kind(number: u32) -> Option<&'static str> {
-    KINDS.iter().find(|(known, _)| *known == number).map(|(_, name)| *name)
+    KINDS
+        .iter()
+        .find(|(known, _)| *known == number)
+        .map(|(_, name)| *name)
 }
 
 fn kind_of(found: &StatFs) -> Option<&'static str> {
@@ -58,13 +61,19 @@ pub fn set(file: &File, mode: u32) -> Result<()> {
     let kind = fstatfs(file.as_fd()).ok().and_then(|found| kind_of(&found));
     judge(mode, found, kind)?;
     // On file systems without modes an error of `chmod` does not matter: `judge` has accepted the result.
-    if kind.is_some() { Ok(()) } else { set.context("setting its mode") }
+    if kind.is_some() {
+        Ok(())
+    } else {
+        set.context("setting its mode")
+    }
 }
 
 /// `found` is the mode that a file has after `wanted` was set.
 fn judge(wanted: u32, found: u32, kind: Option<&str>) -> Result<()> {
     let others = |mode: u32| mode & 0o077;
-    let Some(kind) = kind.filter(|_| others(wanted) == 0 && others(found) != 0) else { return Ok(()) };
+    let Some(kind) = kind.filter(|_| others(wanted) == 0 && others(found) != 0) else {
+        return Ok(());
+    };
     Err(Class::Refused.error(format!(
         "it holds secrets, and others could read it: {kind} keeps no modes (found {found:04o}, wanted {wanted:04o}); choose a \
          place on a file system of Linux, or mount this one for yourself alone (umask=077)"
@@ -97,14 +106,27 @@ mod tests {
     #[test]
     fn chmod_is_the_advice_where_it_helps() {
         let path = Path::new("/media/my stick/site.toml");
-        assert_eq!(advice(path, None), "run `chmod 600 '/media/my stick/site.toml'`");
-        for (number, name) in
-            [(0x4d44, "FAT"), (0x6573_5546, "ntfs-3g"), (0x0102_1997, "9p"), (0xfe53_4d42, "SMB")]
-        {
+        assert_eq!(
+            advice(path, None),
+            "run `chmod 600 '/media/my stick/site.toml'`"
+        );
+        for (number, name) in [
+            (0x4d44, "FAT"),
+            (0x6573_5546, "ntfs-3g"),
+            (0x0102_1997, "9p"),
+            (0xfe53_4d42, "SMB"),
+        ] {
             let text = advice(path, kind(number));
-            assert!(text.contains(name) && text.contains("home folder"), "{text}");
+            assert!(
+                text.contains(name) && text.contains("home folder"),
+                "{text}"
+            );
         }
         // ext4, tmpfs, btrfs.
-        assert!([0xef53, 0x0102_1994, 0x9123_683e].into_iter().all(|number| kind(number).is_none()));
+        assert!(
+            [0xef53, 0x0102_1994, 0x9123_683e]
+                .into_iter()
+                .all(|number| kind(number).is_none())
+        );
     }
 }

@@ -25,15 +25,35 @@ pub fn all(root: &Sysroot) -> Vec<Mount> {
     let mount = |line: &str| {
         let mut words = line.split(' ').map(str::to_owned);
         let (source, point, kind) = (words.next()?, words.next()?, words.next()?);
-        let options: Vec<String> = words.next().unwrap_or_default().split(',').map(str::to_owned).collect();
+        let options: Vec<String> = words
+            .next()
+            .unwrap_or_default()
+            .split(',')
+            .map(str::to_owned)
+            .collect();
         let is_read_only = options.iter().any(|option| option == "ro");
-        Some(Mount { source, point, kind, is_read_only, options })
+        Some(Mount {
+            source,
+            point,
+            kind,
+            is_read_only,
+            options,
+        })
     };
-    root.attribute("/proc/mounts").unwrap_or_default().lines().filter_map(mount).collect()
+    root.attribute("/proc/mounts")
+        .unwrap_or_default()
+        .lines()
+        .filter_map(mount)
+        .collect()
 }
 
 /// Does the file system at `point` answer within `limit`? Another process asks, as one that waits there cannot end.
 pub fn answers(system: &System, point: &str, limit: Duration) -> bool {
-    let stat = Command::new("stat").arg("-f").arg(system.root.path(point).display().to_string());
-    system.runner.run(&stat.limit(limit).grace(Duration::from_millis(100))).is_ok()
+    let stat = Command::new("stat")
+        .arg("-f")
+        .arg(system.root.path(point).display().to_string());
+    system
+        .runner
+        .run(&stat.limit(limit).grace(Duration::from_millis(100)))
+        .is_ok()
 }

@@ -43,7 +43,12 @@ pub enum Class {
 
 impl Class {
     /// Classes for which a retry would fail in the same way until a person acts.
-    pub const FINAL: [Self; 4] = [Self::Usage, Self::BadInput, Self::MissingTool, Self::Refused];
+    pub const FINAL: [Self; 4] = [
+        Self::Usage,
+        Self::BadInput,
+        Self::MissingTool,
+        Self::Refused,
+    ];
 
     /// The class as JSON names it.
     pub fn name(self) -> &'static str {
@@ -61,7 +66,10 @@ impl Class {
     /// An error of this class. `message` is one sentence that says what was found, what was wanted and the
     /// way out.
     pub fn error(self, message: impl Into<String>) -> anyhow::Error {
-        anyhow::Error::new(Classified { class: self, message: message.into() })
+        anyhow::Error::new(Classified {
+            class: self,
+            message: message.into(),
+        })
     }
 
     /// The class of the innermost [`Class::error`] that `error` wraps.
@@ -75,9 +83,15 @@ impl Class {
 
 /// Joins the errors of several attempts, none of which depends on another, into one of [`Class::Failed`].
 pub fn all(results: impl IntoIterator<Item = anyhow::Result<()>>) -> anyhow::Result<()> {
-    let failed: Vec<String> =
-        results.into_iter().filter_map(|result| result.err().map(|error| format!("{error:#}"))).collect();
-    if failed.is_empty() { Ok(()) } else { Err(Class::Failed.error(failed.join("; "))) }
+    let failed: Vec<String> = results
+        .into_iter()
+        .filter_map(|result| result.err().map(|error| format!("{error:#}")))
+        .collect();
+    if failed.is_empty() {
+        Ok(())
+    } else {
+        Err(Class::Failed.error(failed.join("; ")))
+    }
 }
 
 #[derive(Debug)]
@@ -115,7 +129,11 @@ pub fn parsed<T>(line: Result<T, clap::Error>) -> T {
     line.unwrap_or_else(|error| {
         if error.use_stderr() {
             let text = error.render().to_string();
-            let words: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
+            let words: Vec<&str> = text
+                .lines()
+                .take_while(|line| !line.is_empty())
+                .map(str::trim)
+                .collect();
             answer(Class::Usage, words.join(" ").trim_start_matches("error: "));
         }
         error.exit()
@@ -141,7 +159,11 @@ fn document(class: Class, message: &str) -> Value {
 /// Whether `--json` is among the options. The words are read as typed, since a wrong command line has no
 /// parsed form.
 fn asks_for_json(words: impl IntoIterator<Item = OsString>) -> bool {
-    words.into_iter().skip(1).take_while(|word| word != "--").any(|word| word == "--json")
+    words
+        .into_iter()
+        .skip(1)
+        .take_while(|word| word != "--")
+        .any(|word| word == "--json")
 }
 
 #[cfg(test)]
@@ -153,7 +175,10 @@ pub(crate) mod tests {
     #[track_caller]
     pub(crate) fn assert_fails<T>(result: Result<T, anyhow::Error>, class: Class, part: &str) {
         let error = result.err().expect("it fails");
-        assert!(Class::of(&error) == class && format!("{error:#}").contains(part), "{error:#}");
+        assert!(
+            Class::of(&error) == class && format!("{error:#}").contains(part),
+            "{error:#}"
+        );
     }
 
     #[test]
@@ -166,14 +191,19 @@ pub(crate) mod tests {
             ("cias check -- --json", false),
             ("cias check --out=--json", false),
         ] {
-            assert_eq!(asks_for_json(line.split(' ').map(OsString::from)), wanted, "{line}");
+            assert_eq!(
+                asks_for_json(line.split(' ').map(OsString::from)),
+                wanted,
+                "{line}"
+            );
         }
     }
 
     #[test]
     fn context_keeps_the_class() {
-        let wrapped =
-            Err::<(), _>(Class::Refused.error("disk in use")).context("choosing a disk").unwrap_err();
+        let wrapped = Err::<(), _>(Class::Refused.error("disk in use"))
+            .context("choosing a disk")
+            .unwrap_err();
         assert_eq!(Class::of(&wrapped), Class::Refused);
         assert_eq!(format!("{wrapped:#}"), "choosing a disk: disk in use");
         assert_eq!(Class::of(&anyhow::anyhow!("plain")), Class::Failed);

@@ -42,7 +42,9 @@ pub struct Own {
 pub fn addresses() -> Vec<Own> {
     let ports = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let own = |port: nix::ifaddrs::InterfaceAddress| {
-        let netmask = port.netmask.and_then(|netmask| Some(netmask.as_sockaddr_in()?.ip()));
+        let netmask = port
+            .netmask
+            .and_then(|netmask| Some(netmask.as_sockaddr_in()?.ip()));
         Some(Own {
             address: port.address?.as_sockaddr_in()?.ip(),
             prefix: netmask.map_or(Ipv4Addr::BITS, |netmask| netmask.to_bits().count_ones()),
@@ -56,7 +58,11 @@ pub fn addresses() -> Vec<Own> {
 pub fn has(address: Ipv4Addr) -> anyhow::Result<bool> {
     let mut all = nix::ifaddrs::getifaddrs().context("listing the addresses of this node")?;
     Ok(all.any(|one| {
-        one.address.is_some_and(|found| found.as_sockaddr_in().is_some_and(|found| found.ip() == address))
+        one.address.is_some_and(|found| {
+            found
+                .as_sockaddr_in()
+                .is_some_and(|found| found.ip() == address)
+        })
     }))
 }
 
@@ -68,7 +74,8 @@ fn is_up(flags: &str) -> bool {
 /// Is there a link? A bridge of kernel 2.6.32 always reports one, so the bond below it must have one too.
 pub fn has_carrier(root: &Sysroot, name: &str) -> bool {
     [name, BOND].iter().all(|name| {
-        root.attribute(&format!("/sys/class/net/{name}/carrier")).is_some_and(|carrier| carrier == "1")
+        root.attribute(&format!("/sys/class/net/{name}/carrier"))
+            .is_some_and(|carrier| carrier == "1")
     })
 }
 
@@ -79,10 +86,12 @@ mod tests {
 
     #[test]
     fn the_bridge_is_spoken_on_once_the_bond_is_its_port() {
-        let bond =
-            |flags: &str| format!("/sys/class/net/bond0/flags = {flags}\n/sys/class/net/bond0/carrier = 1\n");
-        let bridge =
-            |flags: &str| format!("/sys/class/net/vmbr0/flags = {flags}\n/sys/class/net/vmbr0/carrier = 1\n");
+        let bond = |flags: &str| {
+            format!("/sys/class/net/bond0/flags = {flags}\n/sys/class/net/bond0/carrier = 1\n")
+        };
+        let bridge = |flags: &str| {
+            format!("/sys/class/net/vmbr0/flags = {flags}\n/sys/class/net/vmbr0/carrier = 1\n")
+        };
         let port = "/sys/class/net/vmbr0/brif/bond0/\n";
         for (text, wanted) in [
             (String::new(), Err("there is no bond0")),
@@ -90,7 +99,10 @@ mod tests {
             (bond("0x1403"), Ok("bond0")),
             (bond("0x1403") + &bridge("0x1003"), Ok("bond0")),
             (bond("0x1403") + &bridge("0x1003") + port, Ok("vmbr0")),
-            (bond("0x1403") + &bridge("0x1002") + port, Err("vmbr0 is down")),
+            (
+                bond("0x1403") + &bridge("0x1002") + port,
+                Err("vmbr0 is down"),
+            ),
         ] {
             let found = choose(&Tree::from_text(&text).root());
             match (&found, wanted) {

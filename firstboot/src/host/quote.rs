@@ -13,7 +13,11 @@ const PLAIN: &[u8] = b"_@%+=:,./-";
 /// The path of a file as one word of a command line. A leading dash would make it an option, so such a name
 /// begins with `./`.
 pub fn path(path: &Path) -> String {
-    if path.as_os_str().as_bytes().starts_with(b"-") { word(Path::new(".").join(path)) } else { word(path) }
+    if path.as_os_str().as_bytes().starts_with(b"-") {
+        word(Path::new(".").join(path))
+    } else {
+        word(path)
+    }
 }
 
 /// `text` as one word of a command line: as it is where that is safe, else in quotes.
@@ -61,7 +65,10 @@ mod tests {
     fn plain_names_stay_as_they_are_and_others_are_quoted() {
         for (name, wanted) in [
             ("site.toml", "site.toml"),
-            ("/srv/iso/proxmox-ve_3.2-5a885216-5.iso", "/srv/iso/proxmox-ve_3.2-5a885216-5.iso"),
+            (
+                "/srv/iso/proxmox-ve_3.2-5a885216-5.iso",
+                "/srv/iso/proxmox-ve_3.2-5a885216-5.iso",
+            ),
             ("rack a.toml", "'rack a.toml'"),
             ("it's.toml", r"'it'\''s.toml'"),
             ("~root", "'~root'"),
@@ -79,8 +86,15 @@ mod tests {
     #[test]
     fn the_shell_reads_each_name_back_byte_for_byte() {
         let every_byte: Vec<u8> = (1..=255).collect();
-        for name in [&every_byte[..], b"it's\n\\x41 b", b"\xc3\xb6\xff'\\", b"#a", b"!x", b"a=b c", b"{a,b}"]
-        {
+        for name in [
+            &every_byte[..],
+            b"it's\n\\x41 b",
+            b"\xc3\xb6\xff'\\",
+            b"#a",
+            b"!x",
+            b"a=b c",
+            b"{a,b}",
+        ] {
             let line = format!("printf %s {}", word(OsStr::from_bytes(name)));
             let output = Command::new("bash").args(["-c", &line]).output().unwrap();
             assert_eq!(output.stdout, name, "{line}");

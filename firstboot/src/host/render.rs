@@ -17,7 +17,9 @@ pub fn render(name: &str, template: &str, values: impl Serialize) -> Result<Stri
         Some(text) => Ok(out.write_str(&visible(text))?),
         None => escape_formatter(out, state, value),
     });
-    environment.render_named_str(name, template, values).with_context(|| format!("rendering {name}"))
+    environment
+        .render_named_str(name, template, values)
+        .with_context(|| format!("rendering {name}"))
 }
 
 #[cfg(test)]
@@ -27,8 +29,12 @@ mod tests {
     #[test]
     fn a_value_stays_on_its_line_and_a_missing_one_is_an_error() {
         let values = serde_json::json!({"driver": "a\nNAME=\"eth0\"", "count": 7});
-        let text =
-            render("rules", "# driver {{ driver }}\n{{ count }}{{ 1 if count == 8 }}\n", &values).unwrap();
+        let text = render(
+            "rules",
+            "# driver {{ driver }}\n{{ count }}{{ 1 if count == 8 }}\n",
+            &values,
+        )
+        .unwrap();
         assert_eq!(text, "# driver a\\nNAME=\"eth0\"\n7\n");
         assert!(render("rules", "{{ other }}", &values).is_err());
     }

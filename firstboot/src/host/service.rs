@@ -29,12 +29,17 @@ pub const HELD: [&str; 11] = [
 
 /// Those of [`HELD`] that are installed, in that order.
 pub fn installed(root: &Sysroot) -> impl DoubleEndedIterator<Item = &'static str> {
-    HELD.into_iter().filter(|service| root.has(&format!("/etc/init.d/{service}")))
+    HELD.into_iter()
+        .filter(|service| root.has(&format!("/etc/init.d/{service}")))
 }
 
 /// Has the boot script of `service` do `word` as at a boot, and returns its complaint, if it failed.
 pub fn invoke(system: &System, service: &str, word: &str) -> Result<Option<String>> {
-    let output = system.runner.output(&Command::new("invoke-rc.d").args([service, word]).limit(LIMIT))?;
+    let output = system.runner.output(
+        &Command::new("invoke-rc.d")
+            .args([service, word])
+            .limit(LIMIT),
+    )?;
     Ok((output.code != 0).then(|| output.complaint()))
 }
 
@@ -50,7 +55,9 @@ pub fn held(root: &Sysroot) -> impl Iterator<Item = &'static str> {
 /// Is `service` installed but kept from starting? `update-rc.d disable` turns each of its start links into a
 /// stop link.
 pub fn is_held(root: &Sysroot, service: &str) -> bool {
-    root.has(&format!("/etc/init.d/{service}")) && has_link(root, 'K', service) && !starts(root, service)
+    root.has(&format!("/etc/init.d/{service}"))
+        && has_link(root, 'K', service)
+        && !starts(root, service)
 }
 
 /// Has `service` a start link in a runlevel that a node works in?
@@ -59,8 +66,11 @@ pub fn starts(root: &Sysroot, service: &str) -> bool {
 }
 
 fn has_link(root: &Sysroot, kind: char, service: &str) -> bool {
-    (2..=5).flat_map(|level| root.names(&format!("/etc/rc{level}.d"))).any(|link| {
-        link.strip_prefix(kind)
-            .is_some_and(|rest| rest.trim_start_matches(|c: char| c.is_ascii_digit()) == service)
-    })
+    (2..=5)
+        .flat_map(|level| root.names(&format!("/etc/rc{level}.d")))
+        .any(|link| {
+            link.strip_prefix(kind).is_some_and(|rest| {
+                rest.trim_start_matches(|c: char| c.is_ascii_digit()) == service
+            })
+        })
 }

@@ -41,7 +41,12 @@ impl<'t> Key<'t> {
             if KINDS.contains(&word) {
                 let before = line[..line.len() - rest.len()].trim_end();
                 let (material, comment) = first_word(behind);
-                return (!material.is_empty()).then_some(Self { before, kind: word, material, comment });
+                return (!material.is_empty()).then_some(Self {
+                    before,
+                    kind: word,
+                    material,
+                    comment,
+                });
             }
             rest = behind;
         }
@@ -66,7 +71,9 @@ impl<'t> Key<'t> {
     /// or the point of an ECDSA key. `None` for another kind, and for a key that is not what its kind says.
     pub fn number(&self) -> Option<Vec<u8>> {
         let parts = self.parts()?;
-        let [kind, second, third] = &parts[..] else { return None };
+        let [kind, second, third] = &parts[..] else {
+            return None;
+        };
         if kind != self.kind.as_bytes() || second.is_empty() {
             return None;
         }
@@ -79,7 +86,8 @@ impl<'t> Key<'t> {
             "nistp384" => 97,
             _ => 133,
         };
-        (second == curve.as_bytes() && third.len() == length && third[0] == 4).then(|| third.clone())
+        (second == curve.as_bytes() && third.len() == length && third[0] == 4)
+            .then(|| third.clone())
     }
 }
 
@@ -118,15 +126,30 @@ mod tests {
     fn the_key_of_a_line_is_found_behind_options_and_hosts() {
         for (line, wanted) in [
             ("ssh-rsa AAAA", Some(("", "ssh-rsa", "AAAA", ""))),
-            (" ssh-rsa  AAAA\troot@pve of rack 1\r\n", Some(("", "ssh-rsa", "AAAA", "root@pve of rack 1"))),
-            ("no-pty,from=\"*\" ssh-dss AAAA a", Some(("no-pty,from=\"*\"", "ssh-dss", "AAAA", "a"))),
+            (
+                " ssh-rsa  AAAA\troot@pve of rack 1\r\n",
+                Some(("", "ssh-rsa", "AAAA", "root@pve of rack 1")),
+            ),
+            (
+                "no-pty,from=\"*\" ssh-dss AAAA a",
+                Some(("no-pty,from=\"*\"", "ssh-dss", "AAAA", "a")),
+            ),
             (
                 r#"command="a \"ssh-rsa BBBB\" c" ssh-rsa AAAA"#,
                 Some((r#"command="a \"ssh-rsa BBBB\" c""#, "ssh-rsa", "AAAA", "")),
             ),
-            ("10.254.0.1,m ssh-rsa AAAA", Some(("10.254.0.1,m", "ssh-rsa", "AAAA", ""))),
-            ("@revoked |1|s|h ssh-ed25519 AAAA", Some(("@revoked |1|s|h", "ssh-ed25519", "AAAA", ""))),
-            ("ssh-gateway ssh-rsa AAAA", Some(("ssh-gateway", "ssh-rsa", "AAAA", ""))),
+            (
+                "10.254.0.1,m ssh-rsa AAAA",
+                Some(("10.254.0.1,m", "ssh-rsa", "AAAA", "")),
+            ),
+            (
+                "@revoked |1|s|h ssh-ed25519 AAAA",
+                Some(("@revoked |1|s|h", "ssh-ed25519", "AAAA", "")),
+            ),
+            (
+                "ssh-gateway ssh-rsa AAAA",
+                Some(("ssh-gateway", "ssh-rsa", "AAAA", "")),
+            ),
             ("", None),
             (" \n", None),
             ("# ssh-rsa AAAA", None),
@@ -135,7 +158,8 @@ mod tests {
             ("ssh-rsa2 AAAA", None),
             ("command=\"never closed ssh-rsa AAAA", None),
         ] {
-            let found = Key::read(line).map(|key| (key.before, key.kind, key.material, key.comment));
+            let found =
+                Key::read(line).map(|key| (key.before, key.kind, key.material, key.comment));
             assert_eq!(found, wanted, "{line:?}");
         }
     }
@@ -146,14 +170,30 @@ mod tests {
         for (text, more, wanted) in [
             (theirs, "", theirs.to_owned()),
             (theirs, "ssh-rsa A a\n\n# A", theirs.to_owned()),
-            (theirs, "# B\n\nssh-rsa A a\nssh-rsa B b\n# B", format!("{theirs}# B\n\nssh-rsa B b\n# B\n")),
+            (
+                theirs,
+                "# B\n\nssh-rsa A a\nssh-rsa B b\n# B",
+                format!("{theirs}# B\n\nssh-rsa B b\n# B\n"),
+            ),
             ("", theirs, theirs.to_owned()),
-            ("ssh-rsa B b", "ssh-rsa A a", "ssh-rsa B b\nssh-rsa A a\n".to_owned()),
-            ("ssh-rsa A a", "from=\"*\" ssh-rsa A a", "ssh-rsa A a\nfrom=\"*\" ssh-rsa A a\n".to_owned()),
+            (
+                "ssh-rsa B b",
+                "ssh-rsa A a",
+                "ssh-rsa B b\nssh-rsa A a\n".to_owned(),
+            ),
+            (
+                "ssh-rsa A a",
+                "from=\"*\" ssh-rsa A a",
+                "ssh-rsa A a\nfrom=\"*\" ssh-rsa A a\n".to_owned(),
+            ),
         ] {
             let found = with_lines_of(text, more);
             assert_eq!(found, wanted, "{text:?} {more:?}");
-            assert_eq!(with_lines_of(&found, more), found, "{text:?} {more:?}: a second time");
+            assert_eq!(
+                with_lines_of(&found, more),
+                found,
+                "{text:?} {more:?}: a second time"
+            );
         }
     }
 }

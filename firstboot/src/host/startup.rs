@@ -12,16 +12,19 @@ use super::outcome::Class;
 const NEEDED: [(&str, &str); 3] = [
     ("/proc/self", "mount it with `mount -t proc proc /proc`"),
     ("/dev/null", "make it with `mknod -m 666 /dev/null c 1 3`"),
-    ("/dev/urandom", "make it with `mknod -m 444 /dev/urandom c 1 9`"),
+    (
+        "/dev/urandom",
+        "make it with `mknod -m 444 /dev/urandom c 1 9`",
+    ),
 ];
 
 /// Is everything there that the program needs?
 pub fn check() -> Result<()> {
     for (path, way_out) in NEEDED {
         if !Path::new(path).exists() {
-            return Err(
-                Class::Failed.error(format!("{path} is missing and cias-firstboot needs it: {way_out}"))
-            );
+            return Err(Class::Failed.error(format!(
+                "{path} is missing and cias-firstboot needs it: {way_out}"
+            )));
         }
     }
     Ok(())
@@ -35,7 +38,8 @@ pub fn is_replaced() -> bool {
 /// Was the file that this link of proc(5) leads to deleted or replaced?
 fn is_gone(link: &Path) -> bool {
     use std::os::unix::ffi::OsStrExt;
-    std::fs::read_link(link).is_ok_and(|target| target.as_os_str().as_bytes().ends_with(b" (deleted)"))
+    std::fs::read_link(link)
+        .is_ok_and(|target| target.as_os_str().as_bytes().ends_with(b" (deleted)"))
 }
 
 #[cfg(test)]

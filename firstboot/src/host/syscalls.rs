@@ -1,5 +1,8 @@
 //! The system calls that no library wraps safely. This is the one module with `unsafe`.
-#![expect(unsafe_code, reason = "no library wraps the watchdog's ioctls or tgkill")]
+#![expect(
+    unsafe_code,
+    reason = "no library wraps the watchdog's ioctls or tgkill"
+)]
 
 use std::ffi::c_int;
 use std::fs::File;
@@ -43,7 +46,13 @@ pub(super) fn watchdog_identity(device: &File) -> nix::Result<String> {
 /// Sends a signal to one `thread` of another `process`.
 pub fn signal_thread(process: Pid, thread: Pid, signal: Signal) -> nix::Result<()> {
     // SAFETY: tgkill takes three numbers, and touches no memory of this process.
-    let result =
-        unsafe { libc::syscall(libc::SYS_tgkill, process.as_raw(), thread.as_raw(), signal as c_int) };
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_tgkill,
+            process.as_raw(),
+            thread.as_raw(),
+            signal as c_int,
+        )
+    };
     Errno::result(result).map(drop)
 }

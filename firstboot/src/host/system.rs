@@ -22,14 +22,20 @@ pub struct Sysroot {
 impl Sysroot {
     /// The tree below `root`.
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        Self { base: root.into(), hidden: None }
+        Self {
+            base: root.into(),
+            hidden: None,
+        }
     }
 
     /// The same tree, but the folder `hidden` appears to be missing, for when its file system does not
     /// answer.
     #[must_use]
     pub fn without(&self, hidden: &'static str) -> Self {
-        Self { hidden: Some(hidden), ..self.clone() }
+        Self {
+            hidden: Some(hidden),
+            ..self.clone()
+        }
     }
 
     /// Is this the machine's own tree?
@@ -67,7 +73,8 @@ impl Sysroot {
     /// The text of a file that must be there, as [`files::decoded`] makes it, so that a comment in Latin-1
     /// does no harm.
     pub fn text(&self, absolute: &str) -> Result<String> {
-        let bytes = std::fs::read(self.path(absolute)).with_context(|| format!("reading {absolute}"))?;
+        let bytes =
+            std::fs::read(self.path(absolute)).with_context(|| format!("reading {absolute}"))?;
         Ok(files::decoded(&bytes))
     }
 
@@ -78,9 +85,13 @@ impl Sysroot {
 
     /// The sorted names in a folder; none if it is not there.
     pub fn names(&self, absolute: &str) -> Vec<String> {
-        let entries = std::fs::read_dir(self.path(absolute)).into_iter().flatten().flatten();
-        let mut names: Vec<String> =
-            entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+        let entries = std::fs::read_dir(self.path(absolute))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let mut names: Vec<String> = entries
+            .map(|entry| entry.file_name().to_string_lossy().into_owned())
+            .collect();
         names.sort();
         names
     }
@@ -88,12 +99,16 @@ impl Sysroot {
     /// The last component of what a symbolic link points to.
     pub fn link_name(&self, absolute: &str) -> Option<String> {
         let target = std::fs::read_link(self.path(absolute)).ok()?;
-        target.file_name().map(|name| name.to_string_lossy().into_owned())
+        target
+            .file_name()
+            .map(|name| name.to_string_lossy().into_owned())
     }
 
     /// Does the process run whose id is in `pid_file`, and is it called `name`?
     pub fn runs(&self, pid_file: &str, name: &str) -> bool {
-        let pid = self.attribute(pid_file).and_then(|text| text.parse::<u32>().ok());
+        let pid = self
+            .attribute(pid_file)
+            .and_then(|text| text.parse::<u32>().ok());
         pid.and_then(|pid| self.attribute(&format!("/proc/{pid}/stat")))
             .is_some_and(|stat| stat.contains(&format!(" ({name}) ")))
     }
@@ -101,7 +116,10 @@ impl Sysroot {
     /// The processes whose command line `fits`.
     pub fn processes(&self, fits: impl Fn(&[&str]) -> bool) -> Vec<nix::unistd::Pid> {
         let process = |name: &String| {
-            let (id, line) = (name.parse().ok()?, self.attribute(&format!("/proc/{name}/cmdline"))?);
+            let (id, line) = (
+                name.parse().ok()?,
+                self.attribute(&format!("/proc/{name}/cmdline"))?,
+            );
             fits(&line.split('\0').collect::<Vec<_>>()).then_some(nix::unistd::Pid::from_raw(id))
         };
         self.names("/proc").iter().filter_map(process).collect()
@@ -144,8 +162,17 @@ mod tests {
     #[test]
     fn a_file_with_a_comment_in_latin_1_is_read() {
         let tree = Tree::from_text("/etc/\n");
-        std::fs::write(tree.root().path("/etc/hosts"), b"10.1.1.1 nas # M\xfcller\n").unwrap();
-        assert!(tree.root().text("/etc/hosts").unwrap().starts_with("10.1.1.1 nas # M"));
+        std::fs::write(
+            tree.root().path("/etc/hosts"),
+            b"10.1.1.1 nas # M\xfcller\n",
+        )
+        .unwrap();
+        assert!(
+            tree.root()
+                .text("/etc/hosts")
+                .unwrap()
+                .starts_with("10.1.1.1 nas # M")
+        );
         assert!(tree.root().text("/etc/other").is_err());
     }
 
@@ -154,7 +181,11 @@ mod tests {
         let tree = Tree::from_text("/etc/pve/.members = x\n/etc/pve-manager = y\n");
         let (whole, part) = (tree.root(), tree.root().without("/etc/pve"));
         assert_eq!(whole.attribute("/etc/pve/.members").as_deref(), Some("x"));
-        assert!(!part.has("/etc/pve/.members") && !part.has("/etc/pve") && part.names("/etc/pve").is_empty());
+        assert!(
+            !part.has("/etc/pve/.members")
+                && !part.has("/etc/pve")
+                && part.names("/etc/pve").is_empty()
+        );
         assert_eq!(part.attribute("/etc/pve-manager").as_deref(), Some("y"));
     }
 }

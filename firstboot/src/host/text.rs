@@ -53,7 +53,10 @@ pub fn at_most(text: String, most: usize) -> String {
         return text;
     }
     let note = format!("... ({count} characters)");
-    text.chars().take(most.saturating_sub(note.len())).chain(note.chars()).collect()
+    text.chars()
+        .take(most.saturating_sub(note.len()))
+        .chain(note.chars())
+        .collect()
 }
 
 /// Writes `words` as one line, with escaped line ends.
@@ -67,7 +70,12 @@ mod tests {
 
     #[test]
     fn ordinary_text_stays_as_it_is() {
-        for text in ["", "\"K\u{f6}ln\" it's C:\\x", "Mu\u{308}ller & Söhne, 東京", "LAB-1  (2 \u{b5}s)"] {
+        for text in [
+            "",
+            "\"K\u{f6}ln\" it's C:\\x",
+            "Mu\u{308}ller & Söhne, 東京",
+            "LAB-1  (2 \u{b5}s)",
+        ] {
             assert_eq!(line(text), text);
         }
     }
@@ -75,10 +83,19 @@ mod tests {
     #[test]
     fn what_ends_a_line_or_a_terminal_would_obey_is_escaped_once() {
         for (text, wanted) in [
-            ("S1\n2026-12-19T10:00:00Z n has joined", "S1\\n2026-12-19T10:00:00Z n has joined"),
+            (
+                "S1\n2026-12-19T10:00:00Z n has joined",
+                "S1\\n2026-12-19T10:00:00Z n has joined",
+            ),
             ("a\r\n\u{85}\u{2028}", "a\\r\\n\\u{85}\\u{2028}"),
-            ("\u{1b}]0;x\u{7}\u{9b}2J\u{7f}\0", "\\u{1b}]0;x\\u{7}\\u{9b}2J\\u{7f}\\0"),
-            ("a\u{202e}b\u{2066}\u{200b}", "a\\u{202e}b\\u{2066}\\u{200b}"),
+            (
+                "\u{1b}]0;x\u{7}\u{9b}2J\u{7f}\0",
+                "\\u{1b}]0;x\\u{7}\\u{9b}2J\\u{7f}\\0",
+            ),
+            (
+                "a\u{202e}b\u{2066}\u{200b}",
+                "a\\u{202e}b\\u{2066}\\u{200b}",
+            ),
         ] {
             assert_eq!(line(text), wanted);
             assert_eq!(line(wanted), wanted);
@@ -91,15 +108,20 @@ mod tests {
         assert_eq!(line(&whole), whole);
         let cut = line(&format!("{whole}ü"));
         assert_eq!(cut.chars().count(), LONGEST);
-        assert!(cut.ends_with("ü... (8001 characters)"), "{}", &cut[cut.len() - 40..]);
+        assert!(
+            cut.ends_with("ü... (8001 characters)"),
+            "{}",
+            &cut[cut.len() - 40..]
+        );
         assert_eq!(line(&cut), cut);
     }
 
     #[test]
     fn a_message_has_one_first_line() {
-        for (text, wanted) in
-            [("one\u{7}", "one\\u{7}"), ("2 findings:\na: b\n\n  c\n", "2 findings:\n  a: b\n  \n  c")]
-        {
+        for (text, wanted) in [
+            ("one\u{7}", "one\\u{7}"),
+            ("2 findings:\na: b\n\n  c\n", "2 findings:\n  a: b\n  \n  c"),
+        ] {
             assert_eq!(message(text), wanted);
             assert_eq!(message(wanted), wanted);
         }

@@ -37,11 +37,16 @@ fn established(table: &str) -> impl Iterator<Item = (SocketAddrV4, SocketAddrV4)
     let end = |word: &str| {
         let (address, port) = word.split_once(':')?;
         let address = Ipv4Addr::from(u32::from_str_radix(address, 16).ok()?.to_ne_bytes());
-        Some(SocketAddrV4::new(address, u16::from_str_radix(port, 16).ok()?))
+        Some(SocketAddrV4::new(
+            address,
+            u16::from_str_radix(port, 16).ok()?,
+        ))
     };
-    table.lines().filter_map(move |line| match line.split_whitespace().take(4).collect::<Vec<_>>()[..] {
-        [_, near, far, "01"] => end(near).zip(end(far)),
-        _ => None,
+    table.lines().filter_map(move |line| {
+        match line.split_whitespace().take(4).collect::<Vec<_>>()[..] {
+            [_, near, far, "01"] => end(near).zip(end(far)),
+            _ => None,
+        }
     })
 }
 
@@ -54,14 +59,26 @@ fn packet(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
     let addresses = [from.ip().octets(), to.ip().octets()].concat();
     let segment = |checksum: u16| {
         let ports = [from.port().to_be_bytes(), to.port().to_be_bytes()].concat();
-        [&ports[..], &[0; 8], &[HEADER << 2, URG_ACK, 0, 0], &checksum.to_be_bytes(), &[0; 2]].concat()
+        [
+            &ports[..],
+            &[0; 8],
+            &[HEADER << 2, URG_ACK, 0, 0],
+            &checksum.to_be_bytes(),
+            &[0; 2],
+        ]
+        .concat()
     };
     let summed = [&addresses[..], &[0, TCP, 0, HEADER], &segment(0)].concat();
     let sum = summed.chunks(2).fold(0_u16, |sum, pair| {
         let (sum, carry) = sum.overflowing_add(u16::from_be_bytes([pair[0], pair[1]]));
         sum + u16::from(carry)
     });
-    [&[0x45, 0, 0, 2 * HEADER, 0, 0, 0, 0, 64, TCP, 0, 0][..], &addresses, &segment(!sum)].concat()
+    [
+        &[0x45, 0, 0, 2 * HEADER, 0, 0, 0, 0, 64, TCP, 0, 0][..],
+        &addresses,
+        &segment(!sum),
+    ]
+    .concat()
 }
 
 #[cfg(test)]
@@ -81,22 +98,39 @@ mod tests {
         let test = || {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             let run = |program, line: &str| {
-                Host::unchecked(|_| ()).run(&Command::new(program).args(line.split(' '))).unwrap();
+                Host::unchecked(|_| ())
+                    .run(&Command::new(program).args(line.split(' ')))
+                    .unwrap();
             };
             run("ip", "link set lo up");
             let [(mut good, mut served), (mut stale, _unaware)] = [9420, 9421].map(|port| {
                 let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
-                (TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap(), listener.accept().unwrap().0)
+                (
+                    TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap(),
+                    listener.accept().unwrap().0,
+                )
             });
-            run("iptables", "-A INPUT -p tcp --dport 9421 -j REJECT --reject-with tcp-reset");
+            run(
+                "iptables",
+                "-A INPUT -p tcp --dport 9421 -j REJECT --reject-with tcp-reset",
+            );
             // `/proc/net` is that of the process, and this thread has its own.
             let tree = Tree::from_text("/proc/\n");
-            std::os::unix::fs::symlink("/proc/thread-self/net", tree.root().path("/proc/net")).unwrap();
-
-            tickle(&tree.root(), &[9420, 9421].map(|port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port)))
+            std::os::unix::fs::symlink("/proc/thread-self/net", tree.root().path("/proc/net"))
                 .unwrap();
-            stale.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-            assert_eq!(stale.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
+
+            tickle(
+                &tree.root(),
+                &[9420, 9421].map(|port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port)),
+            )
+            .unwrap();
+            stale
+                .set_read_timeout(Some(Duration::from_secs(10)))
+                .unwrap();
+            assert_eq!(
+                stale.read(&mut [0]).unwrap_err().kind(),
+                ErrorKind::ConnectionReset
+            );
             served.write_all(b"x").unwrap();
             assert_eq!(good.read(&mut [0]).unwrap(), 1);
         };

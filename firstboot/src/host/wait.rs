@@ -48,7 +48,10 @@ fn await_each<T>(
 }
 
 /// Does `work` in a thread, and returns its result if that comes within `limit`. A later result is dropped.
-pub fn within<T: Send + 'static>(limit: Duration, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub fn within<T: Send + 'static>(
+    limit: Duration,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
     let (tell, told) = mpsc::channel();
     std::thread::spawn(move || drop(tell.send(work())));
     told.recv_timeout(limit).ok()
@@ -63,16 +66,31 @@ mod tests {
     fn work_that_hangs_is_left_behind() {
         assert_eq!(within(Duration::from_mins(1), || 7), Some(7));
         let (_holds, hangs) = mpsc::channel::<()>();
-        assert_eq!(within(Duration::from_millis(10), move || hangs.recv()), None);
+        assert_eq!(
+            within(Duration::from_millis(10), move || hangs.recv()),
+            None
+        );
     }
 
     #[test]
     fn it_looks_at_once_and_for_the_last_time_when_the_limit_is_over() {
         let limit = Duration::from_millis(1700);
-        for (there_at, found, rested) in [(0, true, 0), (2, true, 1000), (4, true, 1700), (5, false, 1700)] {
+        for (there_at, found, rested) in [
+            (0, true, 0),
+            (2, true, 1000),
+            (4, true, 1700),
+            (5, false, 1700),
+        ] {
             let (fake, mut looks) = (Fake::default(), 0..);
-            let result = await_until(&fake, limit, || looks.next().filter(|look| *look >= there_at)).unwrap();
-            assert_eq!((result.is_some(), fake.rested().as_millis()), (found, rested), "{there_at}");
+            let result = await_until(&fake, limit, || {
+                looks.next().filter(|look| *look >= there_at)
+            })
+            .unwrap();
+            assert_eq!(
+                (result.is_some(), fake.rested().as_millis()),
+                (found, rested),
+                "{there_at}"
+            );
         }
     }
 }

@@ -1,5 +1,8 @@
 //! The kernel's watchdog, which restarts the machine unless it is fed.
-#![expect(clippy::disallowed_methods, reason = "a device, of which a power cut leaves nothing")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "a device, of which a power cut leaves nothing"
+)]
 
 mod driver;
 
@@ -37,7 +40,8 @@ pub fn name(root: &Sysroot) -> Option<String> {
             .find(|name| root.has(&format!("/sys/module/{name}")))
     };
     root.has(DEVICE).then(|| {
-        root.attribute(&format!("{SYSFS}/identity")).unwrap_or_else(|| driver().unwrap_or(DEVICE).to_owned())
+        root.attribute(&format!("{SYSFS}/identity"))
+            .unwrap_or_else(|| driver().unwrap_or(DEVICE).to_owned())
     })
 }
 
@@ -75,7 +79,9 @@ impl Watchdog {
 
     /// Asks for this timeout, and returns the one that is in force.
     fn set_timeout(&self, root: &Sysroot, seconds: c_int) -> Option<c_int> {
-        syscalls::set_watchdog_timeout(&self.0, seconds).ok().or_else(|| sysfs_seconds(root, "timeout"))
+        syscalls::set_watchdog_timeout(&self.0, seconds)
+            .ok()
+            .or_else(|| sysfs_seconds(root, "timeout"))
     }
 
     /// How many seconds before its timeout it panics the kernel.
@@ -83,14 +89,20 @@ impl Watchdog {
         if let Ok(seconds) = syscalls::watchdog_pretimeout(&self.0) {
             return seconds;
         }
-        let unreported = if self.identity(root).contains("iLO") { ILO_PRETIMEOUT } else { 0 };
+        let unreported = if self.identity(root).contains("iLO") {
+            ILO_PRETIMEOUT
+        } else {
+            0
+        };
         sysfs_seconds(root, "pretimeout").unwrap_or(unreported)
     }
 
     /// What its driver calls it.
     fn identity(&self, root: &Sysroot) -> String {
         let identity = syscalls::watchdog_identity(&self.0).ok();
-        identity.or_else(|| root.attribute(&format!("{SYSFS}/identity"))).unwrap_or_default()
+        identity
+            .or_else(|| root.attribute(&format!("{SYSFS}/identity")))
+            .unwrap_or_default()
     }
 
     /// Has its term begin anew.
@@ -105,7 +117,9 @@ impl Watchdog {
 }
 
 fn sysfs_seconds(root: &Sysroot, attribute: &str) -> Option<c_int> {
-    root.attribute(&format!("{SYSFS}/{attribute}"))?.parse().ok()
+    root.attribute(&format!("{SYSFS}/{attribute}"))?
+        .parse()
+        .ok()
 }
 
 #[cfg(test)]
@@ -116,10 +130,16 @@ mod tests {
     #[test]
     fn one_with_another_term_is_switched_off_again() {
         for (term, is_armed, written) in [(10, true, "."), (60, false, "V")] {
-            let tree = Tree::from_text(&format!("{DEVICE} = x\n{SYSFS}/timeout = {term}\n{PANIC} = 0\n"));
-            let fed = Watchdog::arm(&tree.root(), Duration::from_secs(10)).and_then(|mut armed| armed.feed());
+            let tree = Tree::from_text(&format!(
+                "{DEVICE} = x\n{SYSFS}/timeout = {term}\n{PANIC} = 0\n"
+            ));
+            let fed = Watchdog::arm(&tree.root(), Duration::from_secs(10))
+                .and_then(|mut armed| armed.feed());
             assert_eq!(fed.is_ok(), is_armed, "{fed:?}");
-            assert_eq!([DEVICE, PANIC].map(|file| tree.root().attribute(file).unwrap()), [written, "10"]);
+            assert_eq!(
+                [DEVICE, PANIC].map(|file| tree.root().attribute(file).unwrap()),
+                [written, "10"]
+            );
         }
     }
 
@@ -132,8 +152,9 @@ mod tests {
             ("pretimeout = 4", 14, true),
             ("pretimeout = 30", 40, false),
         ] {
-            let tree =
-                Tree::from_text(&format!("{DEVICE} = x\n{SYSFS}/timeout = {timeout}\n{SYSFS}/{attribute}\n"));
+            let tree = Tree::from_text(&format!(
+                "{DEVICE} = x\n{SYSFS}/timeout = {timeout}\n{SYSFS}/{attribute}\n"
+            ));
             let armed = Watchdog::arm(&tree.root(), Duration::from_secs(10));
             assert_eq!(armed.is_ok(), is_armed, "{attribute}, {timeout} s");
             assert_eq!(tree.root().attribute(DEVICE).unwrap() == "V", !is_armed);

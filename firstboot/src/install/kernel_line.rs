@@ -16,9 +16,14 @@ const FILE: &str = "/proc/cmdline";
 /// The line with the site's words behind those that it has. The installer takes the first of a kind, so what a
 /// person types at the boot prompt comes before the site.
 fn extended(line: &str, install: &Install) -> String {
-    let sizes = install.sizes.iter().map(|(name, gib)| format!("{name}={gib}"));
+    let sizes = install
+        .sizes
+        .iter()
+        .map(|(name, gib)| format!("{name}={gib}"));
     let filesystem = (install.filesystem != "ext3").then(|| install.filesystem.clone());
-    let words = std::iter::once(line.trim_end().to_owned()).chain(filesystem).chain(sizes);
+    let words = std::iter::once(line.trim_end().to_owned())
+        .chain(filesystem)
+        .chain(sizes);
     // The installer finds only words that a blank or the end of the line follows.
     words.collect::<Vec<_>>().join(" ") + "\n"
 }
@@ -34,7 +39,9 @@ pub fn extend(runner: &dyn Runner, install: &Install) -> Result<()> {
 
 /// Gives `/proc/cmdline` back: the vendor's script unmounts `/proc` before it reboots.
 pub fn give_back(runner: &dyn Runner) -> Result<()> {
-    runner.run(&Command::new("umount").args(["-l", FILE])).map(drop)
+    runner
+        .run(&Command::new("umount").args(["-l", FILE]))
+        .map(drop)
 }
 
 #[cfg(test)]
@@ -49,7 +56,11 @@ mod tests {
             ("filesystem = \"ext4\"", "ro quiet ext4\n"),
             ("hdsize = 100\nmaxvz = 20", "ro quiet hdsize=100 maxvz=20\n"),
         ] {
-            assert_eq!(extended("ro quiet\n", &example_with(more).install), wanted, "{more}");
+            assert_eq!(
+                extended("ro quiet\n", &example_with(more).install),
+                wanted,
+                "{more}"
+            );
         }
     }
 }

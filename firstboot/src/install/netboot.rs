@@ -5,7 +5,10 @@
 //!
 //! At that time nothing is mounted, so this needs no `/proc`, and its messages go through the kernel, which
 //! shows them on every console.
-#![expect(clippy::disallowed_methods, reason = "it changes a file in place, in the memory of this boot")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "it changes a file in place, in the memory of this boot"
+)]
 
 use std::ffi::{CString, OsStr};
 use std::fs::{File, OpenOptions};
@@ -70,8 +73,9 @@ pub fn start() -> ! {
 /// Joins the image and the site's region, if both have arrived whole and the memory, in MiB, is enough.
 pub fn prepare(root: &Sysroot, memory: u64) -> Result<()> {
     let about = std::fs::read(root.path(ABOUT)).with_context(|| format!("reading {ABOUT}"))?;
-    let about: About = serde_json::from_slice(&about)
-        .map_err(|_| Class::BadInput.error(format!("{ABOUT} is damaged; start this server again")))?;
+    let about: About = serde_json::from_slice(&about).map_err(|_| {
+        Class::BadInput.error(format!("{ABOUT} is damaged; start this server again"))
+    })?;
     let short = |what: &str| {
         Class::Refused.error(format!(
             "{what}: this server has {memory} MiB of memory, and an installation over the network needs {} MiB; \
@@ -86,13 +90,20 @@ pub fn prepare(root: &Sysroot, memory: u64) -> Result<()> {
     // image's length says nothing: a kernel gives a file its length before it fills it.
     let site = std::fs::read(root.path(SITE)).unwrap_or_default();
     if site.len() != region::SIZE {
-        return Err(short("the image and the site's data have not arrived whole"));
+        return Err(short(
+            "the image and the site's data have not arrived whole",
+        ));
     }
-    let image =
-        OpenOptions::new().read(true).write(true).open(root.path(IMAGE)).context("opening the image")?;
+    let image = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .open(root.path(IMAGE))
+        .context("opening the image")?;
     put(&image, about.region, &site).context("putting the site's data into the image")?;
     // The program itself stays usable until it ends, also without its name.
-    [SITE, ABOUT, PROGRAM].iter().try_for_each(|path| files::remove(&root.path(path)))
+    [SITE, ABOUT, PROGRAM]
+        .iter()
+        .try_for_each(|path| files::remove(&root.path(path)))
 }
 
 /// Writes the region where the image has room for it. Room that is not blank would mean another image.
@@ -100,8 +111,9 @@ fn put(image: &File, at: u64, site: &[u8]) -> Result<()> {
     let mut room = vec![0; site.len()];
     image.read_exact_at(&mut room, at)?;
     if room.iter().any(|byte| *byte != 0) {
-        return Err(Class::BadInput
-            .error("its place is taken; make the folder again with `cias-builder pxe` on your workstation"));
+        return Err(Class::BadInput.error(
+            "its place is taken; make the folder again with `cias-builder pxe` on your workstation",
+        ));
     }
     image.write_all_at(site, at)?;
     Ok(())
@@ -109,8 +121,12 @@ fn put(image: &File, at: u64, site: &[u8]) -> Result<()> {
 
 /// Becomes the vendor's `/init`, with the arguments that the kernel gave.
 fn go_on() -> Result<std::convert::Infallible> {
-    let given = std::env::args_os().skip(1).map(|word| CString::new(word.as_bytes()));
-    let words: Vec<CString> = std::iter::once(CString::new(INIT)).chain(given).collect::<Result<_, _>>()?;
+    let given = std::env::args_os()
+        .skip(1)
+        .map(|word| CString::new(word.as_bytes()));
+    let words: Vec<CString> = std::iter::once(CString::new(INIT))
+        .chain(given)
+        .collect::<Result<_, _>>()?;
     nix::unistd::execv(&words[0], &words).with_context(|| format!("starting {INIT}"))
 }
 
@@ -122,12 +138,15 @@ pub fn memory() -> u64 {
 /// Shows a message on all consoles.
 fn say(message: &str) {
     let line = text::line(message);
-    let told = OpenOptions::new().write(true).open(KERNEL_LOG).and_then(|mut log| {
-        // The kernel cuts long lines.
-        words_of(&line, 200)
-            .iter()
-            .try_for_each(|part| log.write_all(format!("<0>cias: {part}\n").as_bytes()))
-    });
+    let told = OpenOptions::new()
+        .write(true)
+        .open(KERNEL_LOG)
+        .and_then(|mut log| {
+            // The kernel cuts long lines.
+            words_of(&line, 200)
+                .iter()
+                .try_for_each(|part| log.write_all(format!("<0>cias: {part}\n").as_bytes()))
+        });
     if told.is_err() {
         eprintln!("cias: {line}");
     }
@@ -162,9 +181,15 @@ mod tests {
     fn arrived(site: usize) -> (tempfile::TempDir, Sysroot) {
         let folder = tempfile::tempdir().unwrap();
         let root = Sysroot::new(folder.path());
-        let about = About { region: AT, memory: 1600 };
+        let about = About {
+            region: AT,
+            memory: 1600,
+        };
         std::fs::write(root.path(ABOUT), serde_json::to_vec(&about).unwrap()).unwrap();
-        File::create(root.path(IMAGE)).unwrap().set_len(BYTES).unwrap();
+        File::create(root.path(IMAGE))
+            .unwrap()
+            .set_len(BYTES)
+            .unwrap();
         std::fs::write(root.path(SITE), vec![7; site]).unwrap();
         std::fs::write(root.path(PROGRAM), "").unwrap();
         (folder, root)
@@ -175,11 +200,22 @@ mod tests {
         let (folder, root) = arrived(region::SIZE);
         prepare(&root, 1536).unwrap();
         let mut image = Vec::new();
-        File::open(root.path(IMAGE)).unwrap().read_to_end(&mut image).unwrap();
+        File::open(root.path(IMAGE))
+            .unwrap()
+            .read_to_end(&mut image)
+            .unwrap();
         let (before, rest) = image.split_at(4096);
         let (site, after) = rest.split_at(region::SIZE);
-        assert!(before.iter().chain(after).all(|byte| *byte == 0) && site.iter().all(|byte| *byte == 7));
-        assert_eq!((image.len() as u64, std::fs::read_dir(folder.path()).unwrap().count()), (BYTES, 1));
+        assert!(
+            before.iter().chain(after).all(|byte| *byte == 0) && site.iter().all(|byte| *byte == 7)
+        );
+        assert_eq!(
+            (
+                image.len() as u64,
+                std::fs::read_dir(folder.path()).unwrap().count()
+            ),
+            (BYTES, 1)
+        );
     }
 
     #[test]

@@ -58,11 +58,16 @@ pub fn postinstall(options: &Options, runner: &dyn Runner) -> Result<()> {
     let (payload, site) = payload(&options.region)?;
     let at = |path: &str| options.target.join(path.trim_start_matches('/'));
     let shadow = at("/etc/shadow");
-    let text = std::fs::read_to_string(&shadow).with_context(|| format!("reading {}", shadow.display()))?;
+    let text = std::fs::read_to_string(&shadow)
+        .with_context(|| format!("reading {}", shadow.display()))?;
     files::rewrite(&shadow, with_hash(&text, &site.site.root_password_hash)?)?;
     if !site.site.ssh_keys.is_empty() {
         files::make_folder(&at("/root/.ssh"), 0o700)?;
-        files::write(&at("/root/.ssh/authorized_keys"), site.site.ssh_keys.join("\n") + "\n", 0o600)?;
+        files::write(
+            &at("/root/.ssh/authorized_keys"),
+            site.site.ssh_keys.join("\n") + "\n",
+            0o600,
+        )?;
     }
     files::make_folder(&at("/etc/cias"), 0o700)?;
     files::write(&at("/etc/cias/site.toml"), &payload.site_toml, 0o600)?;
@@ -81,7 +86,11 @@ pub fn postinstall(options: &Options, runner: &dyn Runner) -> Result<()> {
     hold(&options.target, runner)?;
     // Everything that was written so far, by us and by the vendor, is on the disk before the marker says so.
     runner.run(&Command::new("sync"))?;
-    files::write(&at("/boot").join(format!("{}{}", marker::PREFIX, payload.build_id)), &build, 0o644)
+    files::write(
+        &at("/boot").join(format!("{}{}", marker::PREFIX, payload.build_id)),
+        &build,
+        0o644,
+    )
 }
 
 /// Keeps services of the site's packages from starting at the first boot, before a step has configured them.
@@ -96,25 +105,43 @@ fn hold(target: &Path, runner: &dyn Runner) -> Result<()> {
 
 /// Would it be started? `update-rc.d` fails where a script has no link at all.
 fn starts(target: &Path, service: &str) -> bool {
-    let folders = (2..=5).filter_map(|level| target.join(format!("etc/rc{level}.d")).read_dir().ok());
-    let names = folders.flatten().flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
+    let folders =
+        (2..=5).filter_map(|level| target.join(format!("etc/rc{level}.d")).read_dir().ok());
+    let names = folders
+        .flatten()
+        .flatten()
+        .map(|entry| entry.file_name().to_string_lossy().into_owned());
     let of = |link: &str| {
-        Some(link.strip_prefix('S')?.trim_start_matches(|c: char| c.is_ascii_digit()) == service)
+        Some(
+            link.strip_prefix('S')?
+                .trim_start_matches(|c: char| c.is_ascii_digit())
+                == service,
+        )
     };
     names.into_iter().any(|link| of(&link) == Some(true))
 }
 
 /// Copies the archive of the gateway VM, which lies beside the site's region. Any server may become the founder.
 fn keep_gateway(region: &Path, to: &Path) -> Result<()> {
-    let name = Path::new(ON_MEDIUM).file_name().unwrap_or_default().to_string_lossy();
+    let name = Path::new(ON_MEDIUM)
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy();
     let beside = |ending| (ending, region.with_file_name(format!("{name}{ending}")));
-    let Some((ending, from)) = ENDINGS.map(beside).into_iter().find(|(_, from)| from.exists()) else {
+    let Some((ending, from)) = ENDINGS
+        .map(beside)
+        .into_iter()
+        .find(|(_, from)| from.exists())
+    else {
         return Ok(());
     };
     files::make_folder(&to.with_file_name(""), 0o755)?;
     files::write_by(&to.with_extension(&ending[1..]), 0o600, |file| {
-        let copied = std::fs::File::open(&from).and_then(|mut archive| std::io::copy(&mut archive, file));
-        copied.map(drop).with_context(|| format!("copying {}", from.display()))
+        let copied =
+            std::fs::File::open(&from).and_then(|mut archive| std::io::copy(&mut archive, file));
+        copied
+            .map(drop)
+            .with_context(|| format!("copying {}", from.display()))
     })
 }
 
@@ -135,8 +162,9 @@ fn with_hash(shadow: &str, hash: &str) -> Result<String> {
     };
     let lines: Vec<String> = shadow.lines().map(line).collect();
     if !found {
-        return Err(Class::Failed
-            .error("found no root in /etc/shadow of the target: the vendor's installation is not complete"));
+        return Err(Class::Failed.error(
+            "found no root in /etc/shadow of the target: the vendor's installation is not complete",
+        ));
     }
     Ok(lines.join("\n") + "\n")
 }
@@ -151,7 +179,8 @@ mod tests {
     #[test]
     fn only_roots_hash_changes() {
         let shadow = "root:*:16139:0:99999:7:::\ndaemon:*:16139:0:99999:7:::\nroot2:x:1::::::\n";
-        let wanted = "root:$6$s$h:16139:0:99999:7:::\ndaemon:*:16139:0:99999:7:::\nroot2:x:1::::::\n";
+        let wanted =
+            "root:$6$s$h:16139:0:99999:7:::\ndaemon:*:16139:0:99999:7:::\nroot2:x:1::::::\n";
         assert_eq!(with_hash(shadow, "$6$s$h").unwrap(), wanted);
         assert!(with_hash("daemon:*:1::::::\n", "x").is_err());
     }
@@ -164,7 +193,10 @@ mod tests {
         assert!(!at("dump").exists());
         std::fs::write(at("gateway.vma.lzo"), "archive").unwrap();
         keep_gateway(&at("site.bin"), &at("dump/cias-gateway")).unwrap();
-        assert_eq!(std::fs::read_to_string(at("dump/cias-gateway.vma.lzo")).unwrap(), "archive");
+        assert_eq!(
+            std::fs::read_to_string(at("dump/cias-gateway.vma.lzo")).unwrap(),
+            "archive"
+        );
     }
 
     #[test]
@@ -175,7 +207,11 @@ mod tests {
             std::fs::create_dir_all(target.join(path)).unwrap();
         }
         std::fs::write(target.join("etc/shadow"), "root:*:1::::::\n").unwrap();
-        std::fs::set_permissions(target.join("etc/shadow"), std::fs::Permissions::from_mode(0o640)).unwrap();
+        std::fs::set_permissions(
+            target.join("etc/shadow"),
+            std::fs::Permissions::from_mode(0o640),
+        )
+        .unwrap();
         let payload = Payload {
             build_id: "00ff".into(),
             manifest_sha256: String::new(),
@@ -185,24 +221,67 @@ mod tests {
         std::fs::write(&region, region::encode(&payload).unwrap()).unwrap();
         let at = |name: &str| folder.path().join(name);
         std::fs::create_dir_all(target.join("etc/rc3.d")).unwrap();
-        for link in ["S02moosefs-master", "S20mfs-chunkserver", "K01mfs-master", "S02ssh"] {
+        for link in [
+            "S02moosefs-master",
+            "S20mfs-chunkserver",
+            "K01mfs-master",
+            "S02ssh",
+        ] {
             std::fs::write(target.join("etc/rc3.d").join(link), "").unwrap();
         }
-        let options =
-            Options { target: target.clone(), region, log: at("install.log"), own_log: at("preinstall.log") };
-        assert!(postinstall(&options, &Fake::default()).is_err(), "without a log it is no installation");
+        let options = Options {
+            target: target.clone(),
+            region,
+            log: at("install.log"),
+            own_log: at("preinstall.log"),
+        };
+        assert!(
+            postinstall(&options, &Fake::default()).is_err(),
+            "without a log it is no installation"
+        );
         assert!(!target.join("boot/cias-installed-00ff").exists());
         std::fs::write(&options.log, "log").unwrap();
         std::fs::write(&options.own_log, "own").unwrap();
         let fake = Fake::default();
         postinstall(&options, &fake).unwrap();
         assert!(target.join("boot/cias-installed-00ff").exists());
-        let held = |service: &str| format!("chroot {} update-rc.d {service} disable", target.display());
-        assert_eq!(fake.lines(), [held("mfs-chunkserver"), held("moosefs-master"), "sync".into()]);
-        assert!(std::fs::read_to_string(target.join("etc/shadow")).unwrap().starts_with("root:$6$"));
-        assert_eq!(std::fs::read_to_string(target.join("var/log/cias/preinstall.log")).unwrap(), "own");
-        let mode = |path: &str| std::fs::metadata(target.join(path)).unwrap().permissions().mode() & 0o777;
-        assert_eq!((mode("etc/cias"), mode("etc/cias/site.toml"), mode("etc/shadow")), (0o700, 0o600, 0o640));
-        assert_eq!(std::fs::read_to_string(target.join("etc/cias/site.toml")).unwrap(), payload.site_toml);
+        let held =
+            |service: &str| format!("chroot {} update-rc.d {service} disable", target.display());
+        assert_eq!(
+            fake.lines(),
+            [
+                held("mfs-chunkserver"),
+                held("moosefs-master"),
+                "sync".into()
+            ]
+        );
+        assert!(
+            std::fs::read_to_string(target.join("etc/shadow"))
+                .unwrap()
+                .starts_with("root:$6$")
+        );
+        assert_eq!(
+            std::fs::read_to_string(target.join("var/log/cias/preinstall.log")).unwrap(),
+            "own"
+        );
+        let mode = |path: &str| {
+            std::fs::metadata(target.join(path))
+                .unwrap()
+                .permissions()
+                .mode()
+                & 0o777
+        };
+        assert_eq!(
+            (
+                mode("etc/cias"),
+                mode("etc/cias/site.toml"),
+                mode("etc/shadow")
+            ),
+            (0o700, 0o600, 0o640)
+        );
+        assert_eq!(
+            std::fs::read_to_string(target.join("etc/cias/site.toml")).unwrap(),
+            payload.site_toml
+        );
     }
 }

@@ -37,7 +37,11 @@ pub fn preinstall(options: &Options) -> Result<Option<Turn>> {
     files::make_folder(Path::new(WORK), 0o700)?;
     let log = Log::to_file(&Path::new(WORK).join("preinstall.log"))?;
     let host = Host::new(|line| log.note(line));
-    let system = System { root: root.clone(), runner: &host, log: &log };
+    let system = System {
+        root: root.clone(),
+        runner: &host,
+        log: &log,
+    };
     let source = Source::machine(&host).below(&root);
     let (payload, site) = preinstall::payload(&options.region)?;
     let facts = Facts::gather(&root, &host).under(&site.network.ports);
@@ -54,7 +58,8 @@ pub fn preinstall(options: &Options) -> Result<Option<Turn>> {
     let mut console = open_console(&root);
     // A region from another path says nothing about this medium.
     if options.region == Path::new(region::PATH) {
-        let tell = |percent| console.progress("cias: comparing the medium with what was built", percent);
+        let tell =
+            |percent| console.progress("cias: comparing the medium with what was built", percent);
         let count = medium::compare(&root, &payload, tell)?;
         log.say(&format!("medium: {count} files are as they were built"));
     }
@@ -97,7 +102,10 @@ fn stopped(error: &anyhow::Error) -> String {
 }
 
 fn open_console(root: &Sysroot) -> Console {
-    Console::open(Path::new("/dev"), &root.text("/proc/cmdline").unwrap_or_default())
+    Console::open(
+        Path::new("/dev"),
+        &root.text("/proc/cmdline").unwrap_or_default(),
+    )
 }
 
 /// Runs the vendor's installer `program`, shows the front end's lines as they come, and removes the answers
@@ -119,7 +127,11 @@ pub fn run_installer(console: &Console, program: &Path, answers: &Path) -> Resul
 }
 
 /// How the installer ended, and the front end's last line.
-fn watch_installer(console: &Console, program: &Path, answers: &Path) -> Result<(ExitStatus, String)> {
+fn watch_installer(
+    console: &Console,
+    program: &Path,
+    answers: &Path,
+) -> Result<(ExitStatus, String)> {
     failpoint::hit("command proxinstall before");
     let mut child = Command::new(program)
         .env("PERL5LIB", FRONT_END)
@@ -133,7 +145,10 @@ fn watch_installer(console: &Console, program: &Path, answers: &Path) -> Result<
     let mut last = String::new();
     if let Some(lines) = child.stderr.take() {
         // A read error ends the loop like the end of the output: the exit code tells how the installer ended.
-        for line in BufReader::new(lines).split(b'\n').map_while(std::io::Result::ok) {
+        for line in BufReader::new(lines)
+            .split(b'\n')
+            .map_while(std::io::Result::ok)
+        {
             let line = String::from_utf8_lossy(&line).into_owned();
             if line.starts_with("cias: ") {
                 console.say(&line);
@@ -153,6 +168,9 @@ mod tests {
     #[test]
     fn a_medium_that_is_refused_is_not_mended_by_another_disk() {
         let text = stopped(&Class::Refused.error("/cias/x on the medium is not what was built"));
-        assert!(text.contains("not what was built\n*** Mend what it says.\n"), "{text}");
+        assert!(
+            text.contains("not what was built\n*** Mend what it says.\n"),
+            "{text}"
+        );
     }
 }

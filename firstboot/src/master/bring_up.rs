@@ -38,7 +38,11 @@ pub enum Ended {
 
 impl Ended {
     fn badly(is_final: bool, reason: String) -> Self {
-        if is_final { Self::Refused(reason) } else { Self::Failed(reason) }
+        if is_final {
+            Self::Refused(reason)
+        } else {
+            Self::Failed(reason)
+        }
     }
 }
 
@@ -51,9 +55,13 @@ pub fn arrive(system: &System) -> Ended {
     if identity != Ended::Done {
         return identity;
     }
-    if let Err(error) =
-        start(system, &port::addresses().into_iter().map(|own| own.address).collect::<Vec<_>>())
-    {
+    if let Err(error) = start(
+        system,
+        &port::addresses()
+            .into_iter()
+            .map(|own| own.address)
+            .collect::<Vec<_>>(),
+    ) {
         return failed(&error);
     }
     provision(system)
@@ -67,14 +75,20 @@ pub fn provision(system: &System) -> Ended {
 /// Ends the services of the cluster: this node was removed from it, and must not confuse the others.
 pub fn leave(system: &System) -> Ended {
     let ended = services::end(system, Occasion::Removed);
-    ended.map_or_else(|error| Ended::Failed(format!("{error:#}")), |()| Ended::Left)
+    ended.map_or_else(
+        |error| Ended::Failed(format!("{error:#}")),
+        |()| Ended::Left,
+    )
 }
 
 /// The program is found by its name, like every other one.
 fn run(root: &Sysroot, stage: &str) -> Command {
     let call = Command::new("cias-firstboot").limit(LIMIT);
-    let call =
-        if root.is_machine() { call } else { call.arg("--root").arg(root.path("/").display().to_string()) };
+    let call = if root.is_machine() {
+        call
+    } else {
+        call.arg("--root").arg(root.path("/").display().to_string())
+    };
     call.args(["run", "--stage", stage])
 }
 
@@ -111,8 +125,9 @@ fn start(system: &System, addresses: &[Ipv4Addr]) -> Result<()> {
         "`cias run` is at work on this node, and the services are started after it".to_owned()
     })?;
 
-    let place =
-        journal::read(&system.root)?.and_then(|state| state.place).context("reading the node's place")?;
+    let place = journal::read(&system.root)?
+        .and_then(|state| state.place)
+        .context("reading the node's place")?;
     if !addresses.contains(&place.address) {
         // Checked before the address is up: a second holder would disturb the first one at once.
         if let Ok(port) = port::choose(&system.root)
@@ -127,7 +142,9 @@ fn start(system: &System, addresses: &[Ipv4Addr]) -> Result<()> {
     for name in service::installed(&system.root) {
         if let Some(complaint) = service::invoke(system, name, "start")? {
             // A boot would go on, too: cman has nothing to do before there is a cluster.
-            system.log.say(&format!("agent: warning: {name} did not start: {complaint}"));
+            system.log.say(&format!(
+                "agent: warning: {name} did not start: {complaint}"
+            ));
         }
     }
     Ok(())
@@ -139,7 +156,9 @@ pub fn begin_anew(system: &System) -> Ended {
     let restart = || {
         files::write(&root.path(pause::ANEW), journal::place(root)?.name, 0o644)?;
         system.log.sync();
-        system.runner.run(&Command::new("reboot").args(["-f", "-n"]))
+        system
+            .runner
+            .run(&Command::new("reboot").args(["-f", "-n"]))
     };
     restart().map_or_else(|error| failed(&error), |_| Ended::Left)
 }
@@ -152,15 +171,33 @@ mod tests {
 
     #[test]
     fn the_exit_code_and_the_last_line_tell_what_became_of_it() {
-        let output = |code, stderr: &str| Ok(Output { code, stdout: String::new(), stderr: stderr.into() });
+        let output = |code, stderr: &str| {
+            Ok(Output {
+                code,
+                stdout: String::new(),
+                stderr: stderr.into(),
+            })
+        };
         for (result, wanted) in [
             (output(0, "cias: step 1\n"), Ended::Done),
-            (output(6, "cias: step 1\nerror: too early\n"), Ended::TryLater("too early".into())),
-            (output(5, "error: no\n"), Ended::Refused("exit code 5: no".into())),
-            (output(1, "error: no\n"), Ended::Failed("exit code 1: no".into())),
+            (
+                output(6, "cias: step 1\nerror: too early\n"),
+                Ended::TryLater("too early".into()),
+            ),
+            (
+                output(5, "error: no\n"),
+                Ended::Refused("exit code 5: no".into()),
+            ),
+            (
+                output(1, "error: no\n"),
+                Ended::Failed("exit code 1: no".into()),
+            ),
             (output(137, ""), Ended::Failed("exit code 137: ".into())),
             (Err(anyhow::anyhow!("gone")), Ended::Failed("gone".into())),
-            (Err(Class::MissingTool.error("no ssh")), Ended::Refused("no ssh".into())),
+            (
+                Err(Class::MissingTool.error("no ssh")),
+                Ended::Refused("no ssh".into()),
+            ),
         ] {
             assert_eq!(judge(result), wanted);
         }
@@ -168,7 +205,10 @@ mod tests {
 
     #[test]
     fn only_a_test_names_a_root() {
-        assert_eq!(run(&Sysroot::default(), "identity").line(), "cias-firstboot run --stage identity");
+        assert_eq!(
+            run(&Sysroot::default(), "identity").line(),
+            "cias-firstboot run --stage identity"
+        );
         let line = run(&Sysroot::new("/tmp/x"), "provision").line();
         assert_eq!(line, "cias-firstboot --root /tmp/x/ run --stage provision");
     }
@@ -189,8 +229,9 @@ mod tests {
         drop(run);
 
         let root = tree.root();
-        let fake =
-            Fake::default().does("invoke-rc.d", move || assert!(journal::Journal::open(&root).is_err()));
+        let fake = Fake::default().does("invoke-rc.d", move || {
+            assert!(journal::Journal::open(&root).is_err())
+        });
         start(&fake.on(tree.root()), &addresses).unwrap();
         assert_eq!(fake.lines(), ["invoke-rc.d pve-cluster start"]);
     }
@@ -202,12 +243,21 @@ mod tests {
             "/var/lib/cias/journal.json = {journal}\n/etc/init.d/pveproxy = x\n/etc/init.d/cman = x\n/etc/init.d/pve-cluster = x\n"
         );
         let tree = Tree::from_text(&text);
-        let services =
-            ["invoke-rc.d pve-cluster start", "invoke-rc.d cman start", "invoke-rc.d pveproxy start"];
+        let services = [
+            "invoke-rc.d pve-cluster start",
+            "invoke-rc.d cman start",
+            "invoke-rc.d pveproxy start",
+        ];
         let network = ["ifdown vmbr0", "ifup vmbr0"];
         for (addresses, wanted) in [
-            (vec![[10, 254, 1, 8].into()], [&network[..], &services].concat()),
-            (vec![[127, 0, 0, 1].into(), [10, 254, 1, 7].into()], services.to_vec()),
+            (
+                vec![[10, 254, 1, 8].into()],
+                [&network[..], &services].concat(),
+            ),
+            (
+                vec![[127, 0, 0, 1].into(), [10, 254, 1, 7].into()],
+                services.to_vec(),
+            ),
         ] {
             let fake = Fake::default().fails("invoke-rc.d cman start", 1, "no cluster.conf");
             start(&fake.on(tree.root()), &addresses).unwrap();
@@ -215,6 +265,10 @@ mod tests {
         }
         let fake = Fake::default().fails("ifup", 1, "no such port");
         assert!(start(&fake.on(tree.root()), &[]).is_err());
-        assert_eq!(fake.lines(), network, "no service starts without its address");
+        assert_eq!(
+            fake.lines(),
+            network,
+            "no service starts without its address"
+        );
     }
 }

@@ -20,15 +20,25 @@ pub fn run(root: &Sysroot, node: &str, mut answer: impl BufRead) -> Result<Strin
     command::logged(root, "cias dead", LOG, |_| {
         let (site, nodes) = (installed::load(root)?, conf::nodes(root));
         let is_named = |name: &str, typed: &str| {
-            typed.trim().split('.').next().is_some_and(|typed| typed.eq_ignore_ascii_case(name))
+            typed
+                .trim()
+                .split('.')
+                .next()
+                .is_some_and(|typed| typed.eq_ignore_ascii_case(name))
         };
-        let name = nodes.iter().find(|name| is_named(name, node)).ok_or_else(|| {
-            Class::BadInput
-                .error(format!("found the node {node:?}, wanted one of the cluster: {}", nodes.join(", ")))
-        })?;
+        let name = nodes
+            .iter()
+            .find(|name| is_named(name, node))
+            .ok_or_else(|| {
+                Class::BadInput.error(format!(
+                    "found the node {node:?}, wanted one of the cluster: {}",
+                    nodes.join(", ")
+                ))
+            })?;
         let master = View::read(root).and_then(|view| view.leader()?.1.address);
-        let master = master
-            .ok_or_else(|| Class::TryLater.error("no elected Master is heard: `cias status` tells why"))?;
+        let master = master.ok_or_else(|| {
+            Class::TryLater.error("no elected Master is heard: `cias status` tells why")
+        })?;
         eprintln!(
             "The virtual machines that ran on {name}, and all guests that start at its boot, are started on other nodes.\n\
              Those with a disk on {name} are RESTORED from their last backup, without the changes since.\n\
@@ -39,7 +49,10 @@ pub fn run(root: &Sysroot, node: &str, mut answer: impl BufRead) -> Result<Strin
         answer.read_line(&mut typed).context("reading the answer")?;
         let refused = |why: String| Class::Refused.error(format!("no guest is moved: {why}"));
         if !is_named(name, &typed) {
-            return Err(refused(format!("found the answer {:?}, wanted {name}", typed.trim())));
+            return Err(refused(format!(
+                "found the answer {:?}, wanted {name}",
+                typed.trim()
+            )));
         }
         declare(&site, master, name)?;
         Ok(format!(

@@ -34,12 +34,16 @@ pub fn is_due(system: &System, site: &Site) -> Result<bool> {
 
 /// Brings rule and routes up to date, if this node holds the WAN address.
 pub fn update(system: &System, site: &Site) -> Result<()> {
-    changes(system.runner, site)?.iter().try_for_each(|command| system.runner.run(command).map(drop))
+    changes(system.runner, site)?
+        .iter()
+        .try_for_each(|command| system.runner.run(command).map(drop))
 }
 
 /// Removes rule and routes from a node that has lost the WAN address. `rules` is the output of `ip rule show`.
 pub(super) fn remove(runner: &dyn Runner, rules: &str) -> Result<()> {
-    removal(rules).iter().try_for_each(|command| runner.run(command).map(drop))
+    removal(rules)
+        .iter()
+        .try_for_each(|command| runner.run(command).map(drop))
 }
 
 /// The commands that take all of it away, given the output of `ip rule show`.
@@ -72,29 +76,52 @@ fn changes(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
     let mut commands = route_changes(runner, wan.address, router)?;
 
     let subnet = format!("{}/{}", wan.network.base, wan.network.prefix);
-    let reply = [&subnet, "via", &site.network.gateway.to_string(), "dev", BRIDGE];
+    let reply = [
+        &subnet,
+        "via",
+        &site.network.gateway.to_string(),
+        "dev",
+        BRIDGE,
+    ];
     if !has_route(&routes(runner, REPLY_TABLE)?, &reply) {
-        commands.push(ip(["route", "replace"]).args(reply).args(["table", REPLY_TABLE]));
+        commands.push(
+            ip(["route", "replace"])
+                .args(reply)
+                .args(["table", REPLY_TABLE]),
+        );
     }
 
     let lan = format!("{}/{}", site.network.lan.base, site.network.lan.prefix);
     for (source, table) in [("0.0.0.0/32", TABLE), (&lan, REPLY_TABLE)] {
         if rule_count(&rules, table) == 0 {
-            commands.push(ip(["rule", "add", "from", source, "table", table, "priority", table]));
+            commands.push(ip([
+                "rule", "add", "from", source, "table", table, "priority", table,
+            ]));
         }
     }
     Ok(commands)
 }
 
 /// The commands that give [`TABLE`] its default route by `router`, and an exception for each route of the main table.
-fn route_changes(runner: &dyn Runner, wan_address: Ipv4Addr, router: Ipv4Addr) -> Result<Vec<Command>> {
+fn route_changes(
+    runner: &dyn Runner,
+    wan_address: Ipv4Addr,
+    router: Ipv4Addr,
+) -> Result<Vec<Command>> {
     let main = runner.run(&ip(["route", "show"]))?.stdout;
     let own = routes(runner, TABLE)?;
     let (wanted, found) = (destinations(&main), destinations(&own));
 
     let mut commands = Vec::new();
     for destination in wanted.difference(&found) {
-        commands.push(ip(["route", "replace", "throw", destination, "table", TABLE]));
+        commands.push(ip([
+            "route",
+            "replace",
+            "throw",
+            destination,
+            "table",
+            TABLE,
+        ]));
     }
     for destination in found.difference(&wanted) {
         commands.push(ip(["route", "del", "throw", destination, "table", TABLE]));
@@ -103,32 +130,50 @@ fn route_changes(runner: &dyn Runner, wan_address: Ipv4Addr, router: Ipv4Addr) -
     let (router, source) = (router.to_string(), wan_address.to_string());
     let default = ["default", "via", &router, "dev", BRIDGE, "src", &source];
     if !has_route(&own, &default) {
-        commands.push(ip(["route", "replace"]).args(default).args(["table", TABLE]));
+        commands.push(
+            ip(["route", "replace"])
+                .args(default)
+                .args(["table", TABLE]),
+        );
     }
     Ok(commands)
 }
 
 /// The routes of a table. Newer versions of `ip` fail if it was never used.
 fn routes(runner: &dyn Runner, table: &str) -> Result<String> {
-    Ok(runner.output(&ip(["route", "show", "table", table]))?.stdout)
+    Ok(runner
+        .output(&ip(["route", "show", "table", table]))?
+        .stdout)
 }
 
 fn has_route(routes: &str, words: &[&str]) -> bool {
-    routes.lines().any(|line| line.split_whitespace().collect::<Vec<_>>().starts_with(words))
+    routes.lines().any(|line| {
+        line.split_whitespace()
+            .collect::<Vec<_>>()
+            .starts_with(words)
+    })
 }
 
 /// The destinations in the output of `ip route show`, without the default. A type such as `throw` may come first.
 fn destinations(routes: &str) -> BTreeSet<&str> {
     let is_address = |word: &&str| word.starts_with(|first: char| first.is_ascii_digit());
-    routes.lines().filter_map(|line| line.split(' ').take(2).find(is_address)).collect()
+    routes
+        .lines()
+        .filter_map(|line| line.split(' ').take(2).find(is_address))
+        .collect()
 }
 
 fn rule_count(rules: &str, table: &str) -> usize {
-    rules.lines().filter(|line| line.trim_end().ends_with(&format!(" lookup {table}"))).count()
+    rules
+        .lines()
+        .filter(|line| line.trim_end().ends_with(&format!(" lookup {table}")))
+        .count()
 }
 
 fn ip<const N: usize>(words: [&str; N]) -> Command {
-    Command::new("ip").args(words).limit(Duration::from_secs(10))
+    Command::new("ip")
+        .args(words)
+        .limit(Duration::from_secs(10))
 }
 
 #[cfg(test)]

@@ -54,7 +54,11 @@ impl Defect {
     /// How long a node waits before it hands over a second time. Without `/etc/pve` it still serves `MooseFS`,
     /// which each attempt interrupts.
     fn pause(self) -> Duration {
-        if self == Self::NoEtcPve { Duration::from_hours(1) } else { Duration::from_mins(1) }
+        if self == Self::NoEtcPve {
+            Duration::from_hours(1)
+        } else {
+            Duration::from_mins(1)
+        }
     }
 }
 
@@ -73,18 +77,28 @@ impl fmt::Display for Defect {
 /// Is there a node that would be a better Master than this one with its `defect`, and that could be elected?
 fn has_better_node(view: &View, defect: Defect) -> bool {
     let can_vote = |card: &Card| card.defect != Some(Defect::DiskReadOnly);
-    let mut voters: BTreeSet<_> =
-        view.living().filter(|(_, card)| can_vote(card)).map(|(id, _)| id).collect();
+    let mut voters: BTreeSet<_> = view
+        .living()
+        .filter(|(_, card)| can_vote(card))
+        .map(|(id, _)| id)
+        .collect();
     if defect == Defect::DiskReadOnly {
         voters.remove(&view.me);
     }
-    if !view.roster.as_ref().is_some_and(|roster| roster.voters.is_majority(&voters)) {
+    if !view
+        .roster
+        .as_ref()
+        .is_some_and(|roster| roster.voters.is_majority(&voters))
+    {
         return false;
     }
 
-    let would_lead =
-        |card: &Card| card.priority > 0 && !card.is_leaving && card.halt.is_none() && card.obstacle.is_none();
-    let mut others = view.living().filter(|(id, _)| *id != view.me && view.is_voter(*id));
+    let would_lead = |card: &Card| {
+        card.priority > 0 && !card.is_leaving && card.halt.is_none() && card.obstacle.is_none()
+    };
+    let mut others = view
+        .living()
+        .filter(|(id, _)| *id != view.me && view.is_voter(*id));
     others.any(|(_, card)| would_lead(card) && card.defect < Some(defect))
 }
 
@@ -105,12 +119,17 @@ impl Handover {
     pub fn decide(&mut self, view: &View, defect: Option<Defect>) -> bool {
         let now = view.at;
         let Some(defect) = defect.filter(|defect| has_better_node(view, *defect)) else {
-            *self = Self { paused: self.paused, ..Self::default() };
+            *self = Self {
+                paused: self.paused,
+                ..Self::default()
+            };
             return false;
         };
 
         let outranked_since = *self.outranked_since.get_or_insert(now);
-        let is_paused = self.paused.is_some_and(|(last, until)| defect <= last && now < until);
+        let is_paused = self
+            .paused
+            .is_some_and(|(last, until)| defect <= last && now < until);
         if !self.steps_aside && !is_paused && now >= outranked_since + defect.grace() {
             self.steps_aside = true;
             if view.serves.is_some() {

@@ -60,12 +60,16 @@ pub fn trouble(root: &Sysroot, may: bool) -> Option<Trouble> {
 
 /// The addresses in keepalived's configuration, which may be older than the site file.
 fn addresses(root: &Sysroot) -> Vec<(Ipv4Addr, u8)> {
-    root.text(FILE).map(|text| conf::addresses(&text)).unwrap_or_default()
+    root.text(FILE)
+        .map(|text| conf::addresses(&text))
+        .unwrap_or_default()
 }
 
 /// An address that cannot be looked for counts as here.
 fn has_all(addresses: &[(Ipv4Addr, u8)]) -> bool {
-    addresses.iter().all(|(address, _)| port::has(*address).unwrap_or(true))
+    addresses
+        .iter()
+        .all(|(address, _)| port::has(*address).unwrap_or(true))
 }
 
 /// Repairs `trouble` on a node that `may` be Master.
@@ -73,8 +77,14 @@ pub fn mend(system: &System, trouble: Trouble, may: bool) -> Result<()> {
     let addresses = addresses(&system.root);
     match trouble {
         Trouble::Crashed => {
-            system.log.say("keepalived: it was killed, and is started again");
-            let released = if may { Ok(()) } else { release(system, &addresses) };
+            system
+                .log
+                .say("keepalived: it was killed, and is started again");
+            let released = if may {
+                Ok(())
+            } else {
+                release(system, &addresses)
+            };
             outcome::all([released, service::start(system)])
         }
         Trouble::Missing => {
@@ -99,12 +109,21 @@ pub(super) fn release_addresses(system: &System) -> Result<()> {
 
 /// Removes the addresses that a killed keepalived has left, because the new one does not know of them.
 fn release(system: &System, addresses: &[(Ipv4Addr, u8)]) -> Result<()> {
-    let here: Vec<_> = addresses.iter().filter(|(address, _)| port::has(*address).unwrap_or(false)).collect();
+    let here: Vec<_> = addresses
+        .iter()
+        .filter(|(address, _)| port::has(*address).unwrap_or(false))
+        .collect();
     for (address, prefix) in &here {
         let network = format!("{address}/{prefix}");
-        system.runner.run(&Command::new("ip").args(["addr", "del", &network, "dev", BRIDGE]))?;
+        system
+            .runner
+            .run(&Command::new("ip").args(["addr", "del", &network, "dev", BRIDGE]))?;
     }
-    if here.is_empty() { Ok(()) } else { transitions::moved(&system.root, Moved::Away) }
+    if here.is_empty() {
+        Ok(())
+    } else {
+        transitions::moved(&system.root, Moved::Away)
+    }
 }
 
 #[cfg(test)]
@@ -143,7 +162,11 @@ mod tests {
             ("", MARK, true, None),
         ] {
             let files = format!("{running}{LINK}");
-            assert_eq!(found(&files, &conf(first), may), wanted, "{running} {first} {may}");
+            assert_eq!(
+                found(&files, &conf(first), may),
+                wanted,
+                "{running} {first} {may}"
+            );
         }
     }
 
@@ -158,13 +181,19 @@ mod tests {
     #[test]
     fn nothing_is_mended_before_the_port_is_there_and_no_address_is_missed_without_a_link() {
         let of = |bridge: &str, bond: &str| {
-            format!("/sys/class/net/vmbr0/carrier = {bridge}\n/sys/class/net/bond0/carrier = {bond}\n")
+            format!(
+                "/sys/class/net/vmbr0/carrier = {bridge}\n/sys/class/net/bond0/carrier = {bond}\n"
+            )
         };
         let (crashed, missing) = (Some(Trouble::Crashed), Some(Trouble::Missing));
         for (ports, killed, runs) in [
             (String::new(), None, None),
             ("/sys/class/net/bond0/carrier = 1\n".to_owned(), None, None),
-            ("/sys/class/net/vmbr0/carrier = 1\n".to_owned(), crashed, None),
+            (
+                "/sys/class/net/vmbr0/carrier = 1\n".to_owned(),
+                crashed,
+                None,
+            ),
             (of("1", "0"), crashed, None),
             (of("0", "1"), crashed, None),
             (LINK.to_owned(), crashed, missing),

@@ -43,14 +43,21 @@ impl Node {
     /// An error says why this node cannot vote yet.
     fn read(root: &Sysroot, is_ended: Arc<AtomicBool>) -> Result<Self> {
         ensure!(!root.has(pause::LEFT), "this node has left its cluster");
-        ensure!(!mismatch::excludes_failover(root), "its MooseFS or keepalived differs from the cluster's");
-        let has_packages = root.has(keepalived::service::DAEMON) && Daemon::Master.is_installed(root);
+        ensure!(
+            !mismatch::excludes_failover(root),
+            "its MooseFS or keepalived differs from the cluster's"
+        );
+        let has_packages =
+            root.has(keepalived::service::DAEMON) && Daemon::Master.is_installed(root);
         ensure!(has_packages, "keepalived or MooseFS is not installed");
-        let has_metadata =
-            role::is_voting(root) || metadata::is_a_base(metadata::version_of(root, metadata::FETCHED)?);
+        let has_metadata = role::is_voting(root)
+            || metadata::is_a_base(metadata::version_of(root, metadata::FETCHED)?);
         ensure!(has_metadata, "this node has no metadata yet");
         let state = journal::read(root)?.unwrap_or_default();
-        let (id, place) = state.id(&[]).zip(state.place).context("this node has no address yet")?;
+        let (id, place) = state
+            .id(&[])
+            .zip(state.place)
+            .context("this node has no address yet")?;
         Ok(Self {
             root: root.clone(),
             site: installed::load(root)?,
@@ -72,7 +79,10 @@ impl Node {
         std::thread::spawn(move || {
             while let Some(flag) = flag.upgrade() {
                 let has_changed = stamp(&root) != before && installed::load(&root).is_ok();
-                flag.store(has_changed || root.has(pause::LEFT) || startup::is_replaced(), Ordering::Relaxed);
+                flag.store(
+                    has_changed || root.has(pause::LEFT) || startup::is_replaced(),
+                    Ordering::Relaxed,
+                );
                 drop(flag);
                 std::thread::sleep(LOOK);
             }
@@ -84,10 +94,20 @@ impl Node {
 impl Node {
     /// The founder of the example's site.
     pub(super) fn example(root: Sysroot) -> Self {
-        let place =
-            NodeAddress { address: [10, 254, 0, 1].into(), name: "a".into(), fqdn: "a.example.com".into() };
+        let place = NodeAddress {
+            address: [10, 254, 0, 1].into(),
+            name: "a".into(),
+            fqdn: "a.example.com".into(),
+        };
         let (site, id) = (crate::site::tests::example_site(), MachineId([0; 16]));
-        Self { root, site, place, id, is_outdated: Arc::default(), is_ended: Arc::default() }
+        Self {
+            root,
+            site,
+            place,
+            id,
+            is_outdated: Arc::default(),
+            is_ended: Arc::default(),
+        }
     }
 }
 
@@ -107,7 +127,11 @@ pub fn run(root: &Sysroot, name: &str, work: impl Fn(&Node) -> Result<()>) -> Re
     let busy = || format!("the {name} of this node runs already: `cias status` shows what it says");
     let _lock = files::lock(&file(".lock"), busy)?;
     files::make_folder(&root.path(SPARED), 0o755)?;
-    files::write(&root.path(&format!("{SPARED}/cias-{name}")), format!("{}\n", std::process::id()), 0o644)?;
+    files::write(
+        &root.path(&format!("{SPARED}/cias-{name}")),
+        format!("{}\n", std::process::id()),
+        0o644,
+    )?;
     // The guard must disarm the watchdog first.
     let is_ended = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(signal_hook::consts::SIGTERM, is_ended.clone())?;

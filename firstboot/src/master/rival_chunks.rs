@@ -38,7 +38,9 @@ impl Situation {
     /// Looks at this node's disks, and asks the metadata server.
     pub fn read(root: &Sysroot) -> Result<Self> {
         root.needs_root(COMMAND)?;
-        let Some(quarantine) = Quarantine::read(root)? else { return Ok(Self::default()) };
+        let Some(quarantine) = Quarantine::read(root)? else {
+            return Ok(Self::default());
+        };
 
         let mut suspect_chunks = 0;
         for disk in rival::disks(root) {
@@ -62,7 +64,8 @@ impl Situation {
         };
         let missing = match self.missing_chunks {
             None => {
-                "No metadata server answers, so it is unknown whether the cluster lacks chunks.".to_owned()
+                "No metadata server answers, so it is unknown whether the cluster lacks chunks."
+                    .to_owned()
             }
             Some(count) => format!("Without this node the cluster has no copy of {count} chunks."),
         };
@@ -81,7 +84,9 @@ impl Situation {
 /// Moves the suspect chunks aside, and starts the chunkserver.
 pub fn set_aside(root: &Sysroot) -> Result<String> {
     command::logged(root, COMMAND, LOG, |system| {
-        let Some(quarantine) = Quarantine::read(root)? else { return Ok(NOTHING_TO_DECIDE.to_owned()) };
+        let Some(quarantine) = Quarantine::read(root)? else {
+            return Ok(NOTHING_TO_DECIDE.to_owned());
+        };
         let disks = rival::disks(root);
         // A disk that came back later would bring its chunks in unchecked.
         if let Some(disk) = disks.iter().find(|disk| !root.has(&format!("{disk}/00"))) {
@@ -94,7 +99,10 @@ pub fn set_aside(root: &Sysroot) -> Result<String> {
         let mut lines = Vec::new();
         for disk in disks {
             let count = quarantine.set_aside(root, &disk)?;
-            lines.push(format!("{count} chunks are set aside in {disk}/{}", quarantine.directory_name()));
+            lines.push(format!(
+                "{count} chunks are set aside in {disk}/{}",
+                quarantine.directory_name()
+            ));
         }
         end_quarantine(system, quarantine)?;
 
@@ -108,7 +116,9 @@ pub fn set_aside(root: &Sysroot) -> Result<String> {
 /// Starts the chunkserver with all its chunks, once the cluster's name was read from `answer`.
 pub fn admit(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
     command::logged(root, COMMAND, LOG, |system| {
-        let Some(quarantine) = Quarantine::read(root)? else { return Ok(NOTHING_TO_DECIDE.to_owned()) };
+        let Some(quarantine) = Quarantine::read(root)? else {
+            return Ok(NOTHING_TO_DECIDE.to_owned());
+        };
         let cluster = installed::load(root)?.site.cluster_name;
         eprintln!(
             "All chunks of this node are let in as they are. A file that was written under the rival history may\n\
@@ -124,9 +134,14 @@ pub fn admit(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
             )));
         }
 
-        system.log.note("the chunks of the rival history are let in");
+        system
+            .log
+            .note("the chunks of the rival history are let in");
         end_quarantine(system, quarantine)?;
-        Ok("the chunkserver runs: `mfsfileinfo -c FILE` shows whether the copies of a file differ".to_owned())
+        Ok(
+            "the chunkserver runs: `mfsfileinfo -c FILE` shows whether the copies of a file differ"
+                .to_owned(),
+        )
     })
 }
 

@@ -48,7 +48,9 @@ pub fn check(root: &Sysroot) -> Result<()> {
     }
     match verdict::read(root)? {
         None => look_beside(root, &["--look"], LIMIT),
-        Some(verdict) => verdict.against().map_or(Ok(()), |reason| Err(Class::TryLater.error(reason))),
+        Some(verdict) => verdict
+            .against()
+            .map_or(Ok(()), |reason| Err(Class::TryLater.error(reason))),
     }
 }
 
@@ -56,10 +58,13 @@ pub fn check(root: &Sysroot) -> Result<()> {
 fn ask_guard(root: &Sysroot) -> Option<Result<View>> {
     let view = View::last(root).filter(|view| view.roster.is_some());
     (view.is_some() || is_voting(root)).then(|| match view.filter(View::is_fresh) {
-        None => Err(Class::TryLater.error("the guard of this node is silent: `cias status` tells why")),
-        Some(View { against: Some(reason), .. }) => {
-            Err(Class::TryLater.error(format!("this node cannot be the Master: {reason}")))
+        None => {
+            Err(Class::TryLater.error("the guard of this node is silent: `cias status` tells why"))
         }
+        Some(View {
+            against: Some(reason),
+            ..
+        }) => Err(Class::TryLater.error(format!("this node cannot be the Master: {reason}"))),
         Some(view) => Ok(view),
     })
 }
@@ -94,7 +99,10 @@ fn look_beside(root: &Sysroot, words: &[&str], limit: Duration) -> Result<()> {
     let program = if root.is_machine() {
         PROGRAM.to_owned()
     } else {
-        std::env::current_exe().context("finding this program")?.to_string_lossy().into_owned()
+        std::env::current_exe()
+            .context("finding this program")?
+            .to_string_lossy()
+            .into_owned()
     };
     let call = Command::new(program)
         .args(["--root", &root.path("/").to_string_lossy(), "check-master"])
@@ -113,7 +121,14 @@ fn look_beside(root: &Sysroot, words: &[&str], limit: Duration) -> Result<()> {
 /// the result is written for the health script.
 pub fn look(root: &Sysroot, keeps: bool) -> Result<()> {
     let (host, log) = (Host::new(|_| ()), crate::host::log::Log::silent());
-    look_as(&System { root: root.clone(), runner: &host, log: &log }, keeps)
+    look_as(
+        &System {
+            root: root.clone(),
+            runner: &host,
+            log: &log,
+        },
+        keeps,
+    )
 }
 
 fn look_as(system: &System, keeps: bool) -> Result<()> {
@@ -124,7 +139,9 @@ fn look_as(system: &System, keeps: bool) -> Result<()> {
     let found = installed::load(root).and_then(|site| is_master(system, &site));
     let against = found.as_ref().err().map(|error| format!("{error:#}"));
     // If the check failed, as while somebody edits the site file, the last result stays valid for its time.
-    let is_doubt = found.as_ref().is_err_and(|error| Class::of(error) != Class::TryLater);
+    let is_doubt = found
+        .as_ref()
+        .is_err_and(|error| Class::of(error) != Class::TryLater);
     if keeps && !is_doubt {
         verdict::write(root, &begin, against.as_deref())?;
     }
@@ -160,7 +177,10 @@ pub fn is_master(system: &System, site: &Site) -> Result<()> {
     let state = journal::read(root)?.unwrap_or_default();
     let me = state.id(&Facts::gather(root, system.runner).who().macs);
     let ledger = ledger_store::read(root)?;
-    match ledger.entries().find(|entry| entry.place.address == place.address) {
+    match ledger
+        .entries()
+        .find(|entry| entry.place.address == place.address)
+    {
         Some(entry) if Some(entry.machine) == me && entry.state == State::Member => Ok(()),
         Some(entry) => no(format!(
             "the ledger has {} as {} of machine {}, wanted this one as a member",
@@ -168,7 +188,10 @@ pub fn is_master(system: &System, site: &Site) -> Result<()> {
             entry.state.name(),
             entry.machine
         )),
-        None => no(format!("the ledger does not have {} yet: the agent enters it", place.address)),
+        None => no(format!(
+            "the ledger does not have {} yet: the agent enters it",
+            place.address
+        )),
     }
 }
 
@@ -211,7 +234,10 @@ mod tests {
         }
 
         let node = master();
-        Journal::open(&node.0.root()).unwrap().update(|state| state.role = Some(Role::Node)).unwrap();
+        Journal::open(&node.0.root())
+            .unwrap()
+            .update(|state| state.role = Some(Role::Node))
+            .unwrap();
         assert!(found(&node).contains("not the founder"));
 
         let empty = master();
@@ -245,6 +271,10 @@ mod tests {
         std::fs::write(&members, text).unwrap();
         assert_eq!(look(true), Some(Verdict::Yes));
         std::fs::write(root.path(installed::FILE), "rubbish").unwrap();
-        assert_eq!(look(true), Some(Verdict::Yes), "somebody edits the site file");
+        assert_eq!(
+            look(true),
+            Some(Verdict::Yes),
+            "somebody edits the site file"
+        );
     }
 }

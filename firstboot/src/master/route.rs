@@ -32,12 +32,19 @@ impl Way {
     /// For a site with an outside address; `None` for others.
     pub fn of(net: &Net) -> Option<Self> {
         let (wan, gateway) = net.wan_address.zip(net.wan_gateway)?;
-        Some(Self { wan, gateway, lan: net.lan })
+        Some(Self {
+            wan,
+            gateway,
+            lan: net.lan,
+        })
     }
 
     /// A sentence for people.
     pub fn sentence(&self) -> String {
-        format!("what comes from {} leaves by {}", self.wan.address, self.gateway)
+        format!(
+            "what comes from {} leaves by {}",
+            self.wan.address, self.gateway
+        )
     }
 
     /// Adds what is missing, and removes rules for an address that the site had before.
@@ -52,7 +59,9 @@ impl Way {
             })?;
         }
         let gateway = self.gateway.to_string();
-        let default = ["replace", "default", "via", &gateway, "dev", BRIDGE, "src", &own, "table", TABLE];
+        let default = [
+            "replace", "default", "via", &gateway, "dev", BRIDGE, "src", &own, "table", TABLE,
+        ];
         runner.run(&ip("route").args(default))?;
         let sources = sources(&runner.run(&ip("rule").arg("show"))?.stdout);
         let mut is_there = false;
@@ -64,7 +73,8 @@ impl Way {
             }
         }
         if !is_there {
-            runner.run(&ip("rule").args(["add", "from", &own, "table", TABLE, "priority", TABLE]))?;
+            runner
+                .run(&ip("rule").args(["add", "from", &own, "table", TABLE, "priority", TABLE]))?;
         }
         Ok(())
     }
@@ -92,7 +102,11 @@ pub fn remove(runner: &dyn Runner) -> Result<bool> {
 /// Takes the way out away from a node that has lost the Master's addresses.
 pub(super) fn give_up(system: &System) -> Result<()> {
     let was_there = remove(system.runner)?;
-    let done = if was_there { "its way out is taken away" } else { "there is no way out to take away" };
+    let done = if was_there {
+        "its way out is taken away"
+    } else {
+        "there is no way out to take away"
+    };
     system.log.say(&format!("demote: {done}"));
     Ok(())
 }
@@ -102,12 +116,16 @@ fn ip(what: &str) -> Command {
 }
 
 fn forget(runner: &dyn Runner, source: &str) -> Result<()> {
-    runner.run(&ip("rule").args(["del", "from", source, "table", TABLE])).map(drop)
+    runner
+        .run(&ip("rule").args(["del", "from", source, "table", TABLE]))
+        .map(drop)
 }
 
 /// The sources of the rules for our table, from lines like `7322: from 192.168.56.101 lookup 7322`.
 fn sources(rules: &str) -> Vec<String> {
-    let words = rules.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let words = rules
+        .lines()
+        .map(|line| line.split_whitespace().collect::<Vec<_>>());
     words
         .filter_map(|words| match words[..] {
             [_, "from", source, .., "lookup", table] if table == TABLE => Some(source.to_owned()),
@@ -122,17 +140,19 @@ mod tests {
     use crate::host::runner::fake::Fake;
     use crate::site::tests::example_with;
 
-    const KERNEL: &str =
-        "0:\tfrom all lookup local \n32766:\tfrom all lookup main \n32767:\tfrom all lookup default \n";
+    const KERNEL: &str = "0:\tfrom all lookup local \n32766:\tfrom all lookup main \n32767:\tfrom all lookup default \n";
 
     fn way() -> Way {
-        let more = "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
+        let more =
+            "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
         Way::of(&example_with(more).network).unwrap()
     }
 
     fn rules(sources: &[&str]) -> String {
-        let own: Vec<String> =
-            sources.iter().map(|source| format!("7322:\tfrom {source} lookup 7322 \n")).collect();
+        let own: Vec<String> = sources
+            .iter()
+            .map(|source| format!("7322:\tfrom {source} lookup 7322 \n"))
+            .collect();
         own.concat() + KERNEL
     }
 
@@ -179,7 +199,11 @@ mod tests {
                 "ip route flush table 7322",
             ]
         );
-        let fake = Fake::default().prints("ip rule show", KERNEL).fails("ip route show", 2, "no such table");
+        let fake = Fake::default().prints("ip rule show", KERNEL).fails(
+            "ip route show",
+            2,
+            "no such table",
+        );
         assert!(!remove(&fake).unwrap());
         assert_eq!(fake.lines(), ["ip rule show", "ip route show table 7322"]);
     }

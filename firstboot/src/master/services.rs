@@ -38,28 +38,44 @@ fn ends(occasion: Occasion) -> &'static [End] {
             moosefs::shutdown::end_master,
         ],
         Occasion::Removed => &[end_cluster],
-        Occasion::Shutdown => &[moosefs::shutdown::end, switch::give_vote_back, steward::await_final_copy],
+        Occasion::Shutdown => &[
+            moosefs::shutdown::end,
+            switch::give_vote_back,
+            steward::await_final_copy,
+        ],
     }
 }
 
 /// Ends what must end on this occasion, until the next boot. A failure does not keep the rest running.
 pub fn end(system: &System, occasion: Occasion) -> Result<()> {
-    let mut failed: Vec<_> = ends(occasion).iter().map(|end| end(system)).filter(Result::is_err).collect();
+    let mut failed: Vec<_> = ends(occasion)
+        .iter()
+        .map(|end| end(system))
+        .filter(Result::is_err)
+        .collect();
     // A single error keeps its class, and with it the exit code.
-    if failed.len() == 1 { failed.remove(0) } else { outcome::all(failed) }
+    if failed.len() == 1 {
+        failed.remove(0)
+    } else {
+        outcome::all(failed)
+    }
 }
 
 /// `cias end-services`: the boot script calls it when the machine shuts down.
 pub fn shut_down(root: &Sysroot) -> Result<()> {
-    command::logged(root, "cias end-services", log::FILE, |system| end(system, Occasion::Shutdown))
+    command::logged(root, "cias end-services", log::FILE, |system| {
+        end(system, Occasion::Shutdown)
+    })
 }
 
 /// Ends the services of Proxmox VE, each before those that it needs.
 fn end_cluster(system: &System) -> Result<()> {
     outcome::all(service::installed(&system.root).rev().map(|name| {
-        let complaint =
-            service::invoke(system, name, "stop").unwrap_or_else(|error| Some(format!("{error:#}")));
-        complaint.map_or(Ok(()), |complaint| Err(anyhow::anyhow!("{name}: {complaint}")))
+        let complaint = service::invoke(system, name, "stop")
+            .unwrap_or_else(|error| Some(format!("{error:#}")));
+        complaint.map_or(Ok(()), |complaint| {
+            Err(anyhow::anyhow!("{name}: {complaint}"))
+        })
     }))
 }
 
@@ -79,8 +95,16 @@ pub(super) mod tests {
         let runs = AtomicBool::new(true);
         Fake::default().answers("mfsmaster", move |line| {
             runs.fetch_and(line != "mfsmaster stop", Relaxed);
-            let said = if runs.load(Relaxed) { "mfsmaster pid: 7" } else { "mfsmaster is not running" };
-            Output { code: 0, stdout: said.into(), stderr: String::new() }
+            let said = if runs.load(Relaxed) {
+                "mfsmaster pid: 7"
+            } else {
+                "mfsmaster is not running"
+            };
+            Output {
+                code: 0,
+                stdout: said.into(),
+                stderr: String::new(),
+            }
         })
     }
 
@@ -89,11 +113,22 @@ pub(super) mod tests {
         let tree = Tree::from_text(
             "/etc/init.d/pve-cluster = x\n/etc/init.d/cman = x\n/etc/init.d/pveproxy = x\n/usr/sbin/mfsmaster = x\n",
         );
-        let (fake, log) = (Fake::default().fails("invoke-rc.d cman stop", 1, "busy"), Log::silent());
-        let system = System { root: tree.root(), runner: &fake, log: &log };
+        let (fake, log) = (
+            Fake::default().fails("invoke-rc.d cman stop", 1, "busy"),
+            Log::silent(),
+        );
+        let system = System {
+            root: tree.root(),
+            runner: &fake,
+            log: &log,
+        };
         let error = end(&system, Occasion::Removed).unwrap_err();
-        assert_eq!((error.to_string().as_str(), Class::of(&error)), ("cman: busy", Class::Failed));
-        let stopped = ["pveproxy", "cman", "pve-cluster"].map(|name| format!("invoke-rc.d {name} stop"));
+        assert_eq!(
+            (error.to_string().as_str(), Class::of(&error)),
+            ("cman: busy", Class::Failed)
+        );
+        let stopped =
+            ["pveproxy", "cman", "pve-cluster"].map(|name| format!("invoke-rc.d {name} stop"));
         assert_eq!(fake.lines(), stopped);
     }
 }

@@ -13,7 +13,10 @@ use crate::state::journal::{self, Role};
 /// Gives all of it up until the next boot. What is already gone is left alone.
 pub fn withdraw(system: &System) -> Ended {
     let ended = services::end(system, Occasion::GivingWay);
-    ended.map_or_else(|error| Ended::Failed(format!("{error:#}")), |()| Ended::Withdrawn)
+    ended.map_or_else(
+        |error| Ended::Failed(format!("{error:#}")),
+        |()| Ended::Withdrawn,
+    )
 }
 
 /// Takes the founder's own address away from a founder.
@@ -23,10 +26,14 @@ pub(super) fn release_address(system: &System) -> Result<()> {
 
 fn release(system: &System, owned: &[Own]) -> Result<()> {
     let state = journal::read(&system.root)?.unwrap_or_default();
-    let (Some(Role::Founder), Some(place)) = (state.role, state.place) else { return Ok(()) };
+    let (Some(Role::Founder), Some(place)) = (state.role, state.place) else {
+        return Ok(());
+    };
     for own in owned.iter().filter(|own| own.address == place.address) {
         let address = format!("{}/{}", own.address, own.prefix);
-        system.runner.run(&Command::new("ip").args(["addr", "del", &address, "dev", &own.port]))?;
+        system
+            .runner
+            .run(&Command::new("ip").args(["addr", "del", &address, "dev", &own.port]))?;
     }
     Ok(())
 }
@@ -40,8 +47,11 @@ mod tests {
 
     #[test]
     fn a_founder_gives_up_its_address_and_a_node_keeps_its_own() {
-        let own =
-            |port: &str, address: [u8; 4]| Own { port: port.into(), address: address.into(), prefix: 8 };
+        let own = |port: &str, address: [u8; 4]| Own {
+            port: port.into(),
+            address: address.into(),
+            prefix: 8,
+        };
         let owned = [own("lo", [127, 0, 0, 1]), own("vmbr0", [10, 254, 0, 1])];
         let deleted = vec!["ip addr del 10.254.0.1/8 dev vmbr0"];
         for (role, address, wanted) in [
@@ -79,7 +89,15 @@ mod tests {
         ));
         let fake = Fake::default().fails("start-stop-daemon", 1, "no");
         let system = fake.on(tree.root());
-        assert!(matches!(withdraw(&system), Ended::Failed(reason) if reason.contains("start-stop-daemon")));
-        assert!(fake.lines().iter().any(|line| line.starts_with("ip addr del")), "{:?}", fake.lines());
+        assert!(
+            matches!(withdraw(&system), Ended::Failed(reason) if reason.contains("start-stop-daemon"))
+        );
+        assert!(
+            fake.lines()
+                .iter()
+                .any(|line| line.starts_with("ip addr del")),
+            "{:?}",
+            fake.lines()
+        );
     }
 }

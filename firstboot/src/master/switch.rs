@@ -35,7 +35,9 @@ const LEAVE: Duration = Duration::from_secs(45);
 const SITE_SHUTDOWN: Duration = Duration::from_mins(4);
 
 fn refused(why: &str) -> anyhow::Error {
-    Class::Refused.error(format!("the role is not moved, and nothing was changed: {why}"))
+    Class::Refused.error(format!(
+        "the role is not moved, and nothing was changed: {why}"
+    ))
 }
 
 /// Refuses on a node that takes no part in failover because of its packages.
@@ -49,8 +51,9 @@ fn view(root: &Sysroot) -> Result<View> {
             "the nodes do not vote yet, so that the founder stays the Master: `cias status` tells why",
         ));
     }
-    View::read(root)
-        .ok_or_else(|| Class::TryLater.error("the guard of this node is silent: `cias status` tells why"))
+    View::read(root).ok_or_else(|| {
+        Class::TryLater.error("the guard of this node is silent: `cias status` tells why")
+    })
 }
 
 /// `cias switch`: makes the node with this name or address the Master, or else this one.
@@ -64,23 +67,38 @@ pub fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Result<Str
         }
         let view = view(root)?;
         let (id, card) = find(&view, node)?;
-        let name = if id == view.me { "this node" } else { &card.name };
+        let name = if id == view.me {
+            "this node"
+        } else {
+            &card.name
+        };
         if card.phase == Phase::Master {
             return Ok(format!("{name} is the Master already"));
         }
         if let Some(why) = refusal_of_switch(&view, id) {
             return Err(refused(&why));
         }
-        let doubts = if is_forced { Vec::new() } else { doubts(system, &site, &view, card)? };
+        let doubts = if is_forced {
+            Vec::new()
+        } else {
+            doubts(system, &site, &view, card)?
+        };
         if !doubts.is_empty() {
-            return Err(refused(&format!("{}; --force switches all the same", doubts.join("; "))));
+            return Err(refused(&format!(
+                "{}; --force switches all the same",
+                doubts.join("; ")
+            )));
         }
         release_all(&site, &view)?;
-        system.log.say(&format!("switch: {name} takes the addresses, and then the metadata"));
+        system.log.say(&format!(
+            "switch: {name} takes the addresses, and then the metadata"
+        ));
         set_manual(&site, card, true)?;
         // A node that cannot take over must not go on taking the addresses from one that can.
         await_master(system, id, name).inspect_err(|_| drop(set_manual(&site, card, false)))?;
-        Ok(format!("{name} is the Master, and takes the role back after a failure until `cias release`"))
+        Ok(format!(
+            "{name} is the Master, and takes the role back after a failure until `cias release`"
+        ))
     })
 }
 
@@ -89,32 +107,53 @@ pub(super) fn refusal_of_switch(view: &View, id: MachineId) -> Option<String> {
     let Some((_, card)) = view.living().find(|(other, _)| *other == id) else {
         return Some("that node is not heard".to_owned());
     };
-    let name = if id == view.me { "this node" } else { &card.name };
+    let name = if id == view.me {
+        "this node"
+    } else {
+        &card.name
+    };
     if !view.is_voter(id) || card.is_leaving {
-        return Some(format!("{name} has no vote, or shuts down: `cias status` there tells more"));
+        return Some(format!(
+            "{name} has no vote, or shuts down: `cias status` there tells more"
+        ));
     }
-    card.obstacle.map(|obstacle| format!("{name} cannot be the Master: {}", obstacle.explanation()))
+    card.obstacle
+        .map(|obstacle| format!("{name} cannot be the Master: {}", obstacle.explanation()))
 }
 
 /// Why this node may not make itself the only voter.
 pub(super) fn refusal_of_promote(view: &View) -> Option<String> {
-    if let Some((_, card)) = view.leader().filter(|(_, card)| card.phase == Phase::Master) {
-        return Some(format!("{} is the Master: `cias switch` moves the role", card.name));
+    if let Some((_, card)) = view
+        .leader()
+        .filter(|(_, card)| card.phase == Phase::Master)
+    {
+        return Some(format!(
+            "{} is the Master: `cias switch` moves the role",
+            card.name
+        ));
     }
-    let cannot_save = view.card.obstacle.filter(|obstacle| *obstacle == Obstacle::CannotSave);
-    cannot_save.map(|obstacle| format!("this node cannot be the Master: {}", obstacle.explanation()))
+    let cannot_save = view
+        .card
+        .obstacle
+        .filter(|obstacle| *obstacle == Obstacle::CannotSave);
+    cannot_save
+        .map(|obstacle| format!("this node cannot be the Master: {}", obstacle.explanation()))
 }
 
 fn find<'v>(view: &'v View, node: Option<&str>) -> Result<(MachineId, &'v Card)> {
-    let Some(node) = node else { return Ok((view.me, &view.card)) };
+    let Some(node) = node else {
+        return Ok((view.me, &view.card));
+    };
     let nodes = || view.living().filter(|(_, card)| card.address.is_some());
     let name = node.split('.').next().unwrap_or(node);
     nodes()
         .find(|(_, card)| card.name.eq_ignore_ascii_case(name) || card.address == node.parse().ok())
         .ok_or_else(|| {
             let names: Vec<&str> = nodes().map(|(_, card)| &*card.name).collect();
-            Class::BadInput
-                .error(format!("found the node {node:?}, wanted one that is heard now: {}", names.join(", ")))
+            Class::BadInput.error(format!(
+                "found the node {node:?}, wanted one that is heard now: {}",
+                names.join(", ")
+            ))
         })
 }
 
@@ -122,23 +161,34 @@ fn find<'v>(view: &'v View, node: Option<&str>) -> Result<(MachineId, &'v Card)>
 fn doubts(system: &System, site: &Site, view: &View, card: &Card) -> Result<Vec<String>> {
     let mut doubts = Vec::new();
     if card.priority == 0 {
-        doubts.push(format!("{} has the priority 0, by site.toml or for its hardware", card.name));
+        doubts.push(format!(
+            "{} has the priority 0, by site.toml or for its hardware",
+            card.name
+        ));
     }
-    if view.leader().is_none_or(|(_, leader)| leader.phase != Phase::Master) {
+    if view
+        .leader()
+        .is_none_or(|(_, leader)| leader.phase != Phase::Master)
+    {
         doubts.push("no Master serves now that could hand over".to_owned());
         return Ok(doubts);
     }
     let dialect = detect::dialect(&system.root)?.context("MooseFS is not installed")?;
-    let servers =
-        moosefs::ask::chunkservers(dialect, SocketAddrV4::new(site.network.vip, moosefs::ask::PORT))?;
+    let servers = moosefs::ask::chunkservers(
+        dialect,
+        SocketAddrV4::new(site.network.vip, moosefs::ask::PORT),
+    )?;
     let away = servers.iter().filter(|server| !server.is_connected);
     doubts.extend(away.map(|server| format!("the chunkserver at {} is away", server.address)));
     Ok(doubts)
 }
 
 fn set_manual(site: &Site, card: &Card, is_manual: bool) -> Result<()> {
-    let mut channel =
-        Channel::connect(card.address.context("a witness has no keepalived")?, &site.secrets.key, &|_| true)?;
+    let mut channel = Channel::connect(
+        card.address.context("a witness has no keepalived")?,
+        &site.secrets.key,
+        &|_| true,
+    )?;
     ask(&mut channel, &Request::Manual(is_manual))
         .with_context(|| format!("setting keepalived up on {}", card.name))
 }
@@ -147,29 +197,41 @@ fn set_manual(site: &Site, card: &Card, is_manual: bool) -> Result<()> {
 fn await_master(system: &System, id: MachineId, name: &str) -> Result<()> {
     let mut has_begun = false;
     let has_succeeded = await_until(system.runner, TAKEOVER, || {
-        match View::read(&system.root)?.living().find(|(other, _)| *other == id).map(|(_, card)| card.phase) {
+        match View::read(&system.root)?
+            .living()
+            .find(|(other, _)| *other == id)
+            .map(|(_, card)| card.phase)
+        {
             Some(Phase::Master) => return Some(true),
             Some(Phase::Voter) | None if has_begun => return Some(false),
             phase => has_begun |= phase == Some(Phase::Taker),
         }
         None
     })?;
-    ensure!(has_succeeded == Some(true), "{name} has not become the Master: {LOG} there tells why");
+    ensure!(
+        has_succeeded == Some(true),
+        "{name} has not become the Master: {LOG} there tells why"
+    );
     Ok(())
 }
 
 /// Gives each living node its own priority back, and returns the names of those that had another one.
 fn release_all<'v>(site: &Site, view: &'v View) -> Result<Vec<&'v str>> {
     let manual = view.living().filter(|(_, card)| card.priority == MANUAL);
-    manual.map(|(_, card)| set_manual(site, card, false).map(|()| &*card.name)).collect()
+    manual
+        .map(|(_, card)| set_manual(site, card, false).map(|()| &*card.name))
+        .collect()
 }
 
 /// `cias release`: ends what `cias switch` has set.
 pub fn release(root: &Sysroot) -> Result<String> {
     command::logged(root, "cias release", LOG, |_| {
         let site = installed::load(root)?;
-        let names =
-            if is_voting(root) { release_all(&site, &view(root)?)?.join(", ") } else { String::new() };
+        let names = if is_voting(root) {
+            release_all(&site, &view(root)?)?.join(", ")
+        } else {
+            String::new()
+        };
         Ok(if names.is_empty() {
             "no node that is heard has the priority of a switch by hand".to_owned()
         } else {
@@ -201,7 +263,10 @@ pub fn go_on_alone(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
         let mut typed = String::new();
         answer.read_line(&mut typed).context("reading the answer")?;
         if typed.trim() != cluster {
-            return Err(refused(&format!("found the answer {:?}, wanted {cluster}", typed.trim())));
+            return Err(refused(&format!(
+                "found the answer {:?}, wanted {cluster}",
+                typed.trim()
+            )));
         }
         let view = without_master()?;
         if view.card.priority == 0 {
@@ -218,7 +283,8 @@ pub fn go_on_alone(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
 ///
 /// In a shutdown of the whole site it keeps its vote, and waits until all nodes have ended their services.
 pub(super) fn give_vote_back(system: &System) -> Result<()> {
-    let is_needed = || View::read(&system.root).is_some_and(|view| must_wait_before_power_off(&view));
+    let is_needed =
+        || View::read(&system.root).is_some_and(|view| must_wait_before_power_off(&view));
     let wait = |limit| await_until(system.runner, limit, || (!is_needed()).then_some(()));
     if wait(LEAVE)?.is_some() {
         return Ok(());

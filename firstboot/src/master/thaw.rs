@@ -26,8 +26,9 @@ pub fn run(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
             return Ok("no guest is frozen on this node".to_owned());
         }
 
-        let reason =
-            Report::last(root).stays_frozen.unwrap_or_else(|| "the Master is being asked".to_owned());
+        let reason = Report::last(root)
+            .stays_frozen
+            .unwrap_or_else(|| "the Master is being asked".to_owned());
         eprintln!(
             "The guests {frozen:?} are frozen: {reason}\n\
              If another node has started one of them, or does so later, it RUNS TWICE AND DESTROYS ITS DISKS.\n\
@@ -38,21 +39,23 @@ pub fn run(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
         answer.read_line(&mut typed).context("reading the answer")?;
         if !typed.trim().eq_ignore_ascii_case(name) {
             let found = typed.trim();
-            return Err(Class::Refused
-                .error(format!("no guest is thawed: found the answer {found:?}, wanted {name}")));
+            return Err(Class::Refused.error(format!(
+                "no guest is thawed: found the answer {found:?}, wanted {name}"
+            )));
         }
 
         // The question may have been open for long.
         view_if_safe(root)?;
-        system.log.note(&format!("guests: a person thaws {frozen:?}"));
+        system
+            .log
+            .note(&format!("guests: a person thaws {frozen:?}"));
         files::write(&root.path(THAW), "", 0o644)?;
 
         let are_thawed = || View::read(root).filter(|view| view.guests.frozen.is_empty());
         if await_soon(system.runner, THAW_TIMEOUT, are_thawed)?.is_none() {
             files::remove(&root.path(THAW))?;
-            return Err(
-                Class::TryLater.error("this node's guard has not thawed them: `cias status` tells why")
-            );
+            return Err(Class::TryLater
+                .error("this node's guard has not thawed them: `cias status` tells why"));
         }
         Ok(format!(
             "the guests {frozen:?} run; when a Master is heard again, those that it has moved are ended here"
@@ -62,13 +65,16 @@ pub fn run(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
 
 /// The election daemon's view, unless that shows a frozen guest of this node on another one.
 fn view_if_safe(root: &Sysroot) -> Result<View> {
-    let view = View::read(root)
-        .ok_or_else(|| Class::TryLater.error("this node's guard does not answer: `cias status` tells why"))?;
+    let view = View::read(root).ok_or_else(|| {
+        Class::TryLater.error("this node's guard does not answer: `cias status` tells why")
+    })?;
 
     for (card, pulse) in view.hosts().filter(|(card, _)| card.name != view.card.name) {
         if let Some(id) = pulse.guests.intersection(&view.guests.frozen).next() {
             let other = &card.name;
-            return Err(Class::Refused.error(format!("no guest is thawed: guest {id} also runs on {other}")));
+            return Err(Class::Refused.error(format!(
+                "no guest is thawed: guest {id} also runs on {other}"
+            )));
         }
     }
     Ok(view)

@@ -68,22 +68,33 @@ fn in_turn(system: &System, how: Moved) -> Result<()> {
 }
 
 /// Follows the addresses; `is_here` tells whether this node has the role address now.
-fn follow(system: &System, site: &Site, how: Moved, is_here: impl Fn() -> Result<bool>) -> Result<()> {
+fn follow(
+    system: &System,
+    site: &Site,
+    how: Moved,
+    is_here: impl Fn() -> Result<bool>,
+) -> Result<()> {
     let vip = site.network.vip;
     if how == Moved::Away {
         return leave(system, vip, is_here);
     }
     system.runner.sleep(DEBOUNCE)?;
     if !is_here()? {
-        system.log.say(&format!("promote: {vip} is not on this node now, so that nothing is done"));
+        system.log.say(&format!(
+            "promote: {vip} is not on this node now, so that nothing is done"
+        ));
         return Ok(());
     }
     match Way::of(&site.network) {
-        None => system.log.say(&format!("promote: {vip} is here; the site has no address outside")),
+        None => system.log.say(&format!(
+            "promote: {vip} is here; the site has no address outside"
+        )),
         Some(way) => {
             way.add(system.runner)?;
             super::default_route::update(system, site)?;
-            system.log.say(&format!("promote: {vip} is here; {}", way.sentence()));
+            system
+                .log
+                .say(&format!("promote: {vip} is here; {}", way.sentence()));
         }
     }
     Ok(())
@@ -118,7 +129,8 @@ mod tests {
     use crate::tree::Tree;
     use std::cell::RefCell;
 
-    const WAN: &str = "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
+    const WAN: &str =
+        "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
 
     /// The result, the commands and the time slept, if the address is here or not as `looks` says, in turn.
     fn run(more: &str, how: Moved, looks: &[bool]) -> (Result<()>, Vec<String>, Duration) {
@@ -127,7 +139,9 @@ mod tests {
         let system = fake.on(tree.root());
         let left = RefCell::new(looks.iter().copied());
         let site = example_with(more);
-        let result = follow(&system, &site, how, || Ok(left.borrow_mut().next().unwrap()));
+        let result = follow(&system, &site, how, || {
+            Ok(left.borrow_mut().next().unwrap())
+        });
         assert_eq!(left.borrow_mut().next(), None);
         (result, fake.lines(), fake.rested())
     }
@@ -143,7 +157,11 @@ mod tests {
         ] {
             let (result, lines, rested) = run(more, how, looks);
             result.unwrap();
-            assert_eq!((lines.len(), rested == DEBOUNCE), (commands, rests), "{how:?} {looks:?} {lines:?}");
+            assert_eq!(
+                (lines.len(), rested == DEBOUNCE),
+                (commands, rests),
+                "{how:?} {looks:?} {lines:?}"
+            );
         }
         let (result, lines, _) = run(WAN, Moved::Away, &[true, true]);
         assert_eq!(Class::of(&result.unwrap_err()), Class::Refused);
@@ -159,8 +177,10 @@ mod tests {
         follow(&system, &site, Moved::Away, || Ok(false)).unwrap();
         follow(&system, &site, Moved::Here, || Ok(true)).unwrap();
         let lines = fake.lines();
-        let own: Vec<&String> =
-            lines.iter().filter(|line| line.starts_with("mfs") && !line.ends_with(" test")).collect();
+        let own: Vec<&String> = lines
+            .iter()
+            .filter(|line| line.starts_with("mfs") && !line.ends_with(" test"))
+            .collect();
         assert_eq!(own, ["mfsmaster stop"]);
     }
 
@@ -174,8 +194,15 @@ mod tests {
         let system = fake.on(tree.root());
         let site = example_with(WAN);
         let error = follow(&system, &site, Moved::Away, || Ok(false)).unwrap_err();
-        assert!(format!("{error:#}").contains("kept by the kernel"), "{error:#}");
-        assert!(fake.lines().contains(&"ip route flush table 7322".into()), "{:?}", fake.lines());
+        assert!(
+            format!("{error:#}").contains("kept by the kernel"),
+            "{error:#}"
+        );
+        assert!(
+            fake.lines().contains(&"ip route flush table 7322".into()),
+            "{:?}",
+            fake.lines()
+        );
     }
 
     #[test]
@@ -185,14 +212,24 @@ mod tests {
         );
         let fake = Fake::default();
         let system = fake.on(tree.root());
-        assert_eq!(Class::of(&in_turn(&system, Moved::Away).unwrap_err()), Class::BadInput);
-        assert!(fake.lines().contains(&"mfsmaster test".into()), "{:?}", fake.lines());
+        assert_eq!(
+            Class::of(&in_turn(&system, Moved::Away).unwrap_err()),
+            Class::BadInput
+        );
+        assert!(
+            fake.lines().contains(&"mfsmaster test".into()),
+            "{:?}",
+            fake.lines()
+        );
     }
 
     #[test]
     fn the_role_address_is_known_once_keepalived_ran() {
         assert_eq!(role_address(&Tree::from_text("").root()), None);
         let tree = Tree::from_text("/run/cias/role-address = 192.0.2.77\n");
-        assert_eq!(role_address(&tree.root()), Some(([192, 0, 2, 77].into(), false)));
+        assert_eq!(
+            role_address(&tree.root()),
+            Some(([192, 0, 2, 77].into(), false))
+        );
     }
 }

@@ -67,10 +67,14 @@ impl Moment {
     pub fn now() -> Result<Self> {
         let read = |path: &str| fs::read_to_string(path).with_context(|| format!("reading {path}"));
         let uptime = read("/proc/uptime")?;
-        let seconds = uptime.split(['.', ' ']).next().and_then(|word| word.parse().ok());
+        let seconds = uptime
+            .split(['.', ' '])
+            .next()
+            .and_then(|word| word.parse().ok());
         Ok(Self {
-            seconds: seconds
-                .with_context(|| format!("/proc/uptime: found {uptime:?}, wanted seconds since the boot"))?,
+            seconds: seconds.with_context(|| {
+                format!("/proc/uptime: found {uptime:?}, wanted seconds since the boot")
+            })?,
             boot: read("/proc/sys/kernel/random/boot_id")?.trim().to_owned(),
         })
     }
@@ -78,8 +82,11 @@ impl Moment {
 
 /// Writes the result of the check that began at `begin`.
 pub fn write(root: &Sysroot, begin: &Moment, against: Option<&str>) -> Result<()> {
-    let found =
-        Found { against: against.map(ToOwned::to_owned), from: begin.seconds, boot: begin.boot.clone() };
+    let found = Found {
+        against: against.map(ToOwned::to_owned),
+        from: begin.seconds,
+        boot: begin.boot.clone(),
+    };
     let text = serde_json::to_string(&found).context("writing what was found as JSON")?;
     files::write(&root.path(FILE), text + "\n", 0o644)
 }
@@ -89,12 +96,16 @@ pub fn read(root: &Sysroot) -> Result<Option<Verdict>> {
     if !root.has(FILE) {
         return Ok(None);
     }
-    let found = serde_json::from_str(&root.text(FILE)?).with_context(|| format!("reading {FILE}"))?;
+    let found =
+        serde_json::from_str(&root.text(FILE)?).with_context(|| format!("reading {FILE}"))?;
     Ok(Some(judge(found, &Moment::now()?)))
 }
 
 fn judge(found: Found, now: &Moment) -> Verdict {
-    let age = now.seconds.checked_sub(found.from).filter(|_| found.boot == now.boot);
+    let age = now
+        .seconds
+        .checked_sub(found.from)
+        .filter(|_| found.boot == now.boot);
     match (found.against, age) {
         (_, None) => Verdict::Old(None),
         (Some(reason), _) => Verdict::No(reason),
@@ -121,8 +132,22 @@ mod tests {
             (Some("no quorum"), "b", 100_000, no()),
             (Some("no quorum"), "another", 100, Verdict::Old(None)),
         ] {
-            let found = Found { against: against.map(Into::into), from: 100, boot: "b".into() };
-            assert_eq!(judge(found, &Moment { seconds, boot: boot.into() }), wanted, "{boot} {seconds}");
+            let found = Found {
+                against: against.map(Into::into),
+                from: 100,
+                boot: "b".into(),
+            };
+            assert_eq!(
+                judge(
+                    found,
+                    &Moment {
+                        seconds,
+                        boot: boot.into()
+                    }
+                ),
+                wanted,
+                "{boot} {seconds}"
+            );
         }
     }
 
@@ -137,7 +162,10 @@ mod tests {
         assert_eq!(read(&root).unwrap(), Some(Verdict::No("no quorum".into())));
         for broken in ["", "yes", "{\"from\": 1}"] {
             fs::write(root.path(FILE), broken).unwrap();
-            assert!(format!("{:#}", read(&root).unwrap_err()).contains(FILE), "{broken:?}");
+            assert!(
+                format!("{:#}", read(&root).unwrap_err()).contains(FILE),
+                "{broken:?}"
+            );
         }
     }
 }

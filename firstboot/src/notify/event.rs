@@ -103,10 +103,17 @@ struct Posted<'e> {
 const SUBJECT: usize = 200;
 
 /// The way out of a refused or failed join: where to see who may join, and who tried.
-const ENROL: &str = "`cias enrol list` on the Master shows who may join, /var/log/cias/enrol.log what was";
+const ENROL: &str =
+    "`cias enrol list` on the Master shows who may join, /var/log/cias/enrol.log what was";
 
 impl Event {
-    fn new(event: Kind, site: &Site, (node, role): (&str, &str), subject: String, reason: &str) -> Self {
+    fn new(
+        event: Kind,
+        site: &Site,
+        (node, role): (&str, &str),
+        subject: String,
+        reason: &str,
+    ) -> Self {
         Self {
             event,
             subject,
@@ -125,19 +132,43 @@ impl Event {
     /// The cluster was created, with its founder at `place`.
     pub fn founded(site: &Site, place: &NodeAddress) -> Self {
         let cluster = &site.site.cluster_name;
-        let reason =
-            format!("The cluster {cluster} was founded at {}, and gives places from now on.", place.address);
+        let reason = format!(
+            "The cluster {cluster} was founded at {}, and gives places from now on.",
+            place.address
+        );
         let way_out = "nothing is to be done: servers installed from the same image join by themselves, `cias status` shows them";
         let subject = format!("the cluster {cluster} was founded");
-        let event = Self::new(Kind::Founded, site, (&place.fqdn, "founder"), subject, &reason);
-        Self { way_out: way_out.to_owned(), ..event }
+        let event = Self::new(
+            Kind::Founded,
+            site,
+            (&place.fqdn, "founder"),
+            subject,
+            &reason,
+        );
+        Self {
+            way_out: way_out.to_owned(),
+            ..event
+        }
     }
 
     /// The node `name` is a member.
     pub fn joined(site: &Site, name: &str, machine: &[String]) -> Self {
-        let reason = format!("{name} is a member of the cluster {} now.", site.site.cluster_name);
-        let event = Self::new(Kind::Joined, site, (name, "node"), format!("{name} has joined"), &reason);
-        Self { way_out: "nothing is to be done".to_owned(), machine: Some(about(machine)), ..event }
+        let reason = format!(
+            "{name} is a member of the cluster {} now.",
+            site.site.cluster_name
+        );
+        let event = Self::new(
+            Kind::Joined,
+            site,
+            (name, "node"),
+            format!("{name} has joined"),
+            &reason,
+        );
+        Self {
+            way_out: "nothing is to be done".to_owned(),
+            machine: Some(about(machine)),
+            ..event
+        }
     }
 
     /// The join of the node `name` failed.
@@ -164,16 +195,38 @@ impl Event {
         let subject = format!("{name} was refused ({kind})");
         let event = Self::new(Kind::Refused, site, (name, "newcomer"), subject, reason);
         let next_try = (!is_final).then(|| "the server asks again by itself".to_owned());
-        Self { next_try, way_out: ENROL.to_owned(), machine: Some(about(machine)), ..event }
+        Self {
+            next_try,
+            way_out: ENROL.to_owned(),
+            machine: Some(about(machine)),
+            ..event
+        }
     }
 
     /// The Master had no place for a server, which has no name yet.
-    pub fn no_place(site: &Site, id: &str, reason: &str, is_final: bool, machine: &[String]) -> Self {
+    pub fn no_place(
+        site: &Site,
+        id: &str,
+        reason: &str,
+        is_final: bool,
+        machine: &[String],
+    ) -> Self {
         let subject = "a server was refused a place".to_owned();
-        let event = Self::new(Kind::Refused, site, (&format!("machine {id}"), "newcomer"), subject, reason);
+        let event = Self::new(
+            Kind::Refused,
+            site,
+            (&format!("machine {id}"), "newcomer"),
+            subject,
+            reason,
+        );
         let next_try = (!is_final).then(|| "the server asks again by itself".to_owned());
         let way_out = "the server's console and `cias status` there show the reason; /var/log/cias/agent.log on the Master has each refusal";
-        Self { next_try, way_out: way_out.to_owned(), machine: Some(about(machine)), ..event }
+        Self {
+            next_try,
+            way_out: way_out.to_owned(),
+            machine: Some(about(machine)),
+            ..event
+        }
     }
 
     /// A step failed on this node, `here`.
@@ -203,40 +256,69 @@ impl Event {
         let subject = format!("{} still waits", here.node);
         let event = Self::new(Kind::StillWaits, site, here.pair(), subject, reason);
         let way_out = "nothing failed: it goes on by itself once what it waits for is there, `cias status` on that node shows it";
-        Self { next_try: Some(format!("in {pause} s")), way_out: way_out.to_owned(), ..event }
+        Self {
+            next_try: Some(format!("in {pause} s")),
+            way_out: way_out.to_owned(),
+            ..event
+        }
     }
 
     /// This node, `here`, heard the founder or Master `other`.
     pub fn rival(site: &Site, here: &Here, other: &str) -> Self {
         let subject = "another founder or Master is there".to_owned();
-        let event =
-            Self::new(Kind::Rival, site, here.pair(), subject.clone(), &format!("{subject}: {other}"));
+        let event = Self::new(
+            Kind::Rival,
+            site,
+            here.pair(),
+            subject.clone(),
+            &format!("{subject}: {other}"),
+        );
         let way_out = "a serving Master goes on, and of two neither touches the other: a person decides which cluster is to stay, docs/cluster.md tells what happens then";
-        Self { way_out: way_out.to_owned(), ..event }
+        Self {
+            way_out: way_out.to_owned(),
+            ..event
+        }
     }
 
     /// This node, `here`, hears VRRP messages that have the site's number and are not the site's.
     pub fn foreign_vrrp(site: &Site, here: &Here, reason: &str) -> Self {
         let subject = "another site uses this one's VRRP number".to_owned();
         let event = Self::new(Kind::ForeignVrrp, site, here.pair(), subject, reason);
-        Self { way_out: OTHER_VRRP_WAY_OUT.to_owned(), ..event }
+        Self {
+            way_out: OTHER_VRRP_WAY_OUT.to_owned(),
+            ..event
+        }
     }
 
     /// This node, `here`, has stopped; `way_out` is how it goes on.
     pub fn stopped(site: &Site, here: &Here, reason: &str, way_out: &str) -> Self {
         let subject = "this machine has stopped".to_owned();
         let event = Self::new(Kind::Stopped, site, here.pair(), subject, reason);
-        Self { way_out: way_out.to_owned(), ..event }
+        Self {
+            way_out: way_out.to_owned(),
+            ..event
+        }
     }
 
     /// This node, `here`, has become the Master in `reign`.
     pub fn master_moved(site: &Site, here: &Here, reign: u64, timeline: &[String]) -> Self {
-        let reason =
-            format!("{} has the Master's addresses and the metadata server, in reign {reign}.", here.node);
-        let event =
-            Self::new(Kind::MasterMoved, site, here.pair(), format!("{} is the Master", here.node), &reason);
+        let reason = format!(
+            "{} has the Master's addresses and the metadata server, in reign {reign}.",
+            here.node
+        );
+        let event = Self::new(
+            Kind::MasterMoved,
+            site,
+            here.pair(),
+            format!("{} is the Master", here.node),
+            &reason,
+        );
         let way_out = "`cias status` shows which nodes are silent";
-        Self { way_out: way_out.to_owned(), machine: Some(about(timeline)), ..event }
+        Self {
+            way_out: way_out.to_owned(),
+            machine: Some(about(timeline)),
+            ..event
+        }
     }
 
     /// This Master, `here`, has seen to the guests of another node; `lines` has one for each.
@@ -250,7 +332,11 @@ impl Event {
             "Their node is silent, or no longer the Master.",
         );
         let way_out = "check each guest that is named; `cias status` shows which nodes are silent";
-        Self { way_out: way_out.to_owned(), machine: Some(about(lines)), ..event }
+        Self {
+            way_out: way_out.to_owned(),
+            machine: Some(about(lines)),
+            ..event
+        }
     }
 
     /// This node, `here`, had a majority and could not take over.
@@ -267,11 +353,16 @@ impl Event {
 
     /// This former Master, `here`, made `count` changes that nobody else has; `file` lists them.
     pub fn changes_lost(site: &Site, here: &Here, count: usize, file: &str) -> Self {
-        let reason =
-            format!("{} made {count} changes as the Master that its successor did not get.", here.node);
+        let reason = format!(
+            "{} made {count} changes as the Master that its successor did not get.",
+            here.node
+        );
         let subject = "the last changes of a former Master are lost".to_owned();
         let way_out = format!("{file} on that node lists them: check the files that it names");
-        Self { way_out, ..Self::new(Kind::ChangesLost, site, here.pair(), subject, &reason) }
+        Self {
+            way_out,
+            ..Self::new(Kind::ChangesLost, site, here.pair(), subject, &reason)
+        }
     }
 
     /// What a command or a watcher on this node, `here`, has done or seen, with a line for each detail.
@@ -283,8 +374,18 @@ impl Event {
         way_out: &str,
         lines: &[String],
     ) -> Self {
-        let event = Self::new(kind, site, here.pair(), subject.to_owned(), &format!("{subject}."));
-        Self { way_out: way_out.to_owned(), machine: Some(about(lines)), ..event }
+        let event = Self::new(
+            kind,
+            site,
+            here.pair(),
+            subject.to_owned(),
+            &format!("{subject}."),
+        );
+        Self {
+            way_out: way_out.to_owned(),
+            machine: Some(about(lines)),
+            ..event
+        }
     }
 
     /// Somebody on this node, `here`, wants to see whether messages arrive.
@@ -292,14 +393,23 @@ impl Event {
         let reason = format!("Somebody called `cias notify test` on {}.", here.node);
         let subject = "a test of the notifications".to_owned();
         let event = Self::new(Kind::Test, site, here.pair(), subject, &reason);
-        Self { way_out: "nothing is to be done".to_owned(), ..event }
+        Self {
+            way_out: "nothing is to be done".to_owned(),
+            ..event
+        }
     }
 
     /// The event for a mail. Control characters from others are escaped, and only the reason and the
     /// machine's details may have several lines.
     pub(super) fn plain(&self) -> Self {
-        let [subject, cluster, node, role, way_out] =
-            [&self.subject, &self.cluster, &self.node, &self.role, &self.way_out].map(|text| line(text));
+        let [subject, cluster, node, role, way_out] = [
+            &self.subject,
+            &self.cluster,
+            &self.node,
+            &self.role,
+            &self.way_out,
+        ]
+        .map(|text| line(text));
         let reason = message(&self.reason);
         let [step, next_try] = [&self.step, &self.next_try].map(|text| text.as_deref().map(line));
         let subject = at_most(subject, SUBJECT);
@@ -326,17 +436,35 @@ impl Event {
         let mut text = format!("{}\n\n", self.reason);
         text.push_str(&line("Node", &format!("{} ({})", self.node, self.role)));
         text.extend(self.step.as_deref().map(|step| line("Step", step)));
-        text.push_str(&line("Next try", self.next_try.as_deref().unwrap_or("none")));
+        text.push_str(&line(
+            "Next try",
+            self.next_try.as_deref().unwrap_or("none"),
+        ));
         text.push_str(&line("Way out", &self.way_out));
         text.push_str(&line("Time", &self.time));
-        text.extend(self.machine.as_deref().map(|machine| format!("\n{machine}\n")));
+        text.extend(
+            self.machine
+                .as_deref()
+                .map(|machine| format!("\n{machine}\n")),
+        );
         text
     }
 
     /// What a webhook gets.
     pub fn posted(&self) -> serde_json::Result<Vec<u8>> {
-        let Self { event, subject: _, cluster, node, role, step, reason, next_try, way_out, machine, time } =
-            self;
+        let Self {
+            event,
+            subject: _,
+            cluster,
+            node,
+            role,
+            step,
+            reason,
+            next_try,
+            way_out,
+            machine,
+            time,
+        } = self;
         serde_json::to_vec(&Posted {
             event: *event,
             cluster,
@@ -354,7 +482,11 @@ impl Event {
 
 /// Joins the lines about a machine. Line breaks within one are escaped, so that a machine cannot forge lines.
 fn about(machine: &[String]) -> String {
-    machine.iter().map(|text| line(text)).collect::<Vec<_>>().join("\n")
+    machine
+        .iter()
+        .map(|text| line(text))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 /// This node.

@@ -23,12 +23,23 @@ pub fn to(site: &Site) -> &str {
 /// Sends the event as a mail of the node `from`.
 pub fn send(system: &System, site: &Site, from: &str, event: &Event) -> Sent {
     let message = message(site, from, &event.subject, &event.body());
-    let call = Command::new("sendmail").args(["-t", "-oi"]).stdin(message).limit(LIMIT);
+    let call = Command::new("sendmail")
+        .args(["-t", "-oi"])
+        .stdin(message)
+        .limit(LIMIT);
     match system.runner.output(&call) {
         Ok(output) if output.code == 0 => Sent::Taken,
         Ok(output) => {
-            let reason = format!("sendmail: exit code {}: {}", output.code, output.complaint());
-            if NEVER.contains(&output.code) { Sent::Never(reason) } else { Sent::Later(reason) }
+            let reason = format!(
+                "sendmail: exit code {}: {}",
+                output.code,
+                output.complaint()
+            );
+            if NEVER.contains(&output.code) {
+                Sent::Never(reason)
+            } else {
+                Sent::Later(reason)
+            }
         }
         Err(error) => Sent::Later(format!("{error:#}")),
     }
@@ -51,7 +62,10 @@ fn message(site: &Site, from: &str, subject: &str, body: &str) -> String {
 /// `text` for a mail's header: without line breaks, and without characters that old mail programs would show
 /// wrong.
 fn plain(text: &str) -> String {
-    line(text).chars().map(|c| if c.is_ascii() { c } else { '?' }).collect()
+    line(text)
+        .chars()
+        .map(|c| if c.is_ascii() { c } else { '?' })
+        .collect()
 }
 
 #[cfg(test)]
@@ -66,7 +80,12 @@ mod tests {
     fn a_mail_in_full() {
         let site = example_site();
         let subject = "pve-a-1-1 was refused\r\nBcc: everybody@example.org";
-        let found = message(&site, "pve-a-0-1", subject, "It said \u{1b}[2Jthis.\n.\nWay out: ü");
+        let found = message(
+            &site,
+            "pve-a-0-1",
+            subject,
+            "It said \u{1b}[2Jthis.\n.\nWay out: ü",
+        );
         let wanted = "From: CIAS <root@pve-a-0-1.example.com>\nTo: admin@example.com\n\
                       Subject: [DLLL-CIAS] pve-a-1-1 was refused\\r\\nBcc: everybody@example.org\nAuto-Submitted: auto-generated\n\
                       MIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n\n\
@@ -79,13 +98,32 @@ mod tests {
     #[test]
     fn what_is_wrong_with_the_mail_itself_is_not_tried_again() {
         let site = example_site();
-        let event = Event::test(&site, &Here { node: "n".into(), role: "node".into() });
-        for (code, again) in [(75, true), (69, true), (127, true), (65, false), (67, false)] {
+        let event = Event::test(
+            &site,
+            &Here {
+                node: "n".into(),
+                role: "node".into(),
+            },
+        );
+        for (code, again) in [
+            (75, true),
+            (69, true),
+            (127, true),
+            (65, false),
+            (67, false),
+        ] {
             let fake = Fake::default().fails("sendmail", code, "queue full");
             let system = fake.on(Sysroot::new("/nowhere"));
             let sent = send(&system, &site, "n", &event);
             let reason = format!("sendmail: exit code {code}: queue full");
-            assert_eq!(sent, if again { Sent::Later(reason) } else { Sent::Never(reason) });
+            assert_eq!(
+                sent,
+                if again {
+                    Sent::Later(reason)
+                } else {
+                    Sent::Never(reason)
+                }
+            );
             assert_eq!(fake.lines(), ["sendmail -t -oi"]);
         }
     }

@@ -29,15 +29,27 @@ fn settings(text: &str) -> Vec<Setting> {
         }
         // A line without `=` is for postfix to report. It is kept, since later lines may continue it.
         let (name, value) = line.split_once('=').unwrap_or(("", line));
-        all.push(Setting { name: name.trim().to_owned(), value: value.to_owned(), lines: vec![at] });
+        all.push(Setting {
+            name: name.trim().to_owned(),
+            value: value.to_owned(),
+            lines: vec![at],
+        });
     }
     all
 }
 
 /// The value of `name`, with single blanks for runs of white space. The last of several settings counts.
 pub fn value(text: &str, name: &str) -> Option<String> {
-    let setting = settings(text).into_iter().rfind(|setting| setting.name == name)?;
-    Some(setting.value.split_whitespace().collect::<Vec<_>>().join(" "))
+    let setting = settings(text)
+        .into_iter()
+        .rfind(|setting| setting.name == name)?;
+    Some(
+        setting
+            .value
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" "),
+    )
 }
 
 /// The text with `name` set to `wanted`, where it is set first or else at the end; unchanged if it has that
@@ -46,14 +58,20 @@ pub fn with(text: &str, name: &str, wanted: &str) -> String {
     if value(text, name).as_deref() == Some(wanted) {
         return text.to_owned();
     }
-    let found = settings(text).into_iter().filter(|setting| setting.name == name);
+    let found = settings(text)
+        .into_iter()
+        .filter(|setting| setting.name == name);
     let own: Vec<usize> = found.flat_map(|setting| setting.lines).collect();
     let mut changed = String::new();
     for (at, line) in text.split_inclusive('\n').enumerate() {
         match own.iter().position(|own| *own == at) {
             Some(0) => {
                 // Keep the line's style: the vendor's installer writes `name=`, postconf `name = `.
-                let sign = if line.starts_with(&format!("{name}=")) { "=" } else { " = " };
+                let sign = if line.starts_with(&format!("{name}=")) {
+                    "="
+                } else {
+                    " = "
+                };
                 changed.extend([name, sign, wanted, "\n"]);
             }
             Some(_) => {}
@@ -76,11 +94,17 @@ mod tests {
     #[test]
     fn values_are_read_as_postfix_reads_them() {
         assert_eq!(value(TEXT, "myhostname").as_deref(), Some("n.example.com"));
-        assert_eq!(value(TEXT, "mynetworks").as_deref(), Some("127.0.0.0/8, 10.0.0.0/8"));
+        assert_eq!(
+            value(TEXT, "mynetworks").as_deref(),
+            Some("127.0.0.0/8, 10.0.0.0/8")
+        );
         assert_eq!(value(TEXT, "relayhost").as_deref(), Some("[a] :26"));
         assert_eq!(value("relayhost =\n", "relayhost").as_deref(), Some(""));
         assert_eq!(value(TEXT, "biff"), None);
-        assert_eq!(value("# relayhost = x\n relayhost = y\n", "relayhost"), None);
+        assert_eq!(
+            value("# relayhost = x\n relayhost = y\n", "relayhost"),
+            None
+        );
     }
 
     #[test]
@@ -88,10 +112,25 @@ mod tests {
         let changed = with(TEXT, "relayhost", "[mail.example.com]:587");
         let wanted = "# of the vendor\nmyhostname=n.example.com\nrelayhost = [mail.example.com]:587\n\nmynetworks = 127.0.0.0/8,\n# among them\n\t10.0.0.0/8\nno setting\n";
         assert_eq!(changed, wanted);
-        assert_eq!(with(&changed, "relayhost", "[mail.example.com]:587"), changed);
-        assert_eq!(with(TEXT, "mynetworks", "x").matches("# among them\nrelayhost = [a]").count(), 1);
+        assert_eq!(
+            with(&changed, "relayhost", "[mail.example.com]:587"),
+            changed
+        );
+        assert_eq!(
+            with(TEXT, "mynetworks", "x")
+                .matches("# among them\nrelayhost = [a]")
+                .count(),
+            1
+        );
         assert_eq!(with("a = b", "biff", "no"), "a = b\nbiff = no\n");
-        assert_eq!(with("biff  =\tno \n", "biff", "no"), "biff  =\tno \n", "it says so already");
-        assert_eq!(with("a = b\r\nbiff=yes\n\r\n# c", "biff", "no"), "a = b\r\nbiff=no\n\r\n# c");
+        assert_eq!(
+            with("biff  =\tno \n", "biff", "no"),
+            "biff  =\tno \n",
+            "it says so already"
+        );
+        assert_eq!(
+            with("a = b\r\nbiff=yes\n\r\n# c", "biff", "no"),
+            "a = b\r\nbiff=no\n\r\n# c"
+        );
     }
 }

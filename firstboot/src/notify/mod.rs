@@ -52,7 +52,10 @@ impl Mailed {
 
 /// The reason without its digits: reasons that differ only in counters or times count as the same.
 pub fn gist(reason: &str) -> String {
-    reason.chars().filter(|letter| !letter.is_ascii_digit()).collect()
+    reason
+        .chars()
+        .filter(|letter| !letter.is_ascii_digit())
+        .collect()
 }
 
 /// Which failures of this node were told, and when, in seconds since 1970. The file survives a boot.
@@ -98,7 +101,11 @@ impl Way {
     fn send(self, system: &System, site: &Site, from: &str, event: &Event) -> Option<Sent> {
         match self {
             Self::Mail => Some(mail::send(system, site, from, &event.plain())),
-            Self::Webhook => site.notify.webhook.as_ref().map(|url| webhook::post(system, url, event)),
+            Self::Webhook => site
+                .notify
+                .webhook
+                .as_ref()
+                .map(|url| webhook::post(system, url, event)),
         }
     }
 }
@@ -112,11 +119,23 @@ pub fn tell(system: &System, site: &Site, event: Event) -> Vec<Way> {
     for way in Way::all(site) {
         match way.send(system, site, &from, &event) {
             None | Some(Sent::Taken) => {}
-            Some(Sent::Never(reason)) => note(system, way, &event, &format!("was not taken: {reason}")),
+            Some(Sent::Never(reason)) => {
+                note(system, way, &event, &format!("was not taken: {reason}"))
+            }
             Some(Sent::Later(reason)) => {
-                note(system, way, &event, &format!("was not sent and is kept: {reason}"));
+                note(
+                    system,
+                    way,
+                    &event,
+                    &format!("was not sent and is kept: {reason}"),
+                );
                 if let Err(error) = queue::keep(system, way, &from, &event, now()) {
-                    note(system, way, &event, &format!("could not be kept and is lost: {error:#}"));
+                    note(
+                        system,
+                        way,
+                        &event,
+                        &format!("could not be kept and is lost: {error:#}"),
+                    );
                 }
                 later.push(way);
             }
@@ -131,7 +150,9 @@ pub fn mail_to(system: &System, site: &Site, address: String, event: Event) -> O
     site.notify.mail = Some(address);
     match mail::send(system, &site, &host(&system.root), &stamped(event).plain()) {
         Sent::Taken => None,
-        Sent::Later(why) | Sent::Never(why) => Some(format!("{} has got no mail: {why}", mail::to(&site))),
+        Sent::Later(why) | Sent::Never(why) => {
+            Some(format!("{} has got no mail: {why}", mail::to(&site)))
+        }
     }
 }
 
@@ -170,11 +191,15 @@ pub fn here(root: &Sysroot) -> Here {
     // An unreadable journal is reported elsewhere.
     let state = journal::read(root).ok().flatten().unwrap_or_default();
     let node = state.place.map_or_else(|| host(root), |place| place.fqdn);
-    Here { node, role: state.role.map_or("server", journal::Role::word).to_owned() }
+    Here {
+        node,
+        role: state.role.map_or("server", journal::Role::word).to_owned(),
+    }
 }
 
 fn host(root: &Sysroot) -> String {
-    root.attribute("/etc/hostname").unwrap_or_else(|| "cias".to_owned())
+    root.attribute("/etc/hostname")
+        .unwrap_or_else(|| "cias".to_owned())
 }
 
 /// Sets the event's time, unless it has one.
@@ -186,12 +211,18 @@ fn stamped(mut event: Event) -> Event {
 }
 
 fn now() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs())
+    SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .map_or(0, |time| time.as_secs())
 }
 
 /// Logs as a warning what became of a message.
 fn note(system: &System, way: Way, event: &Event, what: &str) {
-    system.log.note(&format!("warning: the {} {:?} {what}", way.word(), event.subject));
+    system.log.note(&format!(
+        "warning: the {} {:?} {what}",
+        way.word(),
+        event.subject
+    ));
 }
 
 #[cfg(test)]
@@ -214,8 +245,14 @@ mod tests {
         assert!(mailed.is_new(&key("a1", "3 of 50 answered"), 10 + HOUR));
         // After the clock was set back, an entry does not block for ever.
         assert!(mailed.is_new(&key("a1", "3 of 50 answered"), 1));
-        let count = (0..1000).filter(|number| mailed.is_new(&number.to_string(), 2)).count();
-        assert_eq!((count, mailed.0.len()), (MOST - 3, MOST), "three were there");
+        let count = (0..1000)
+            .filter(|number| mailed.is_new(&number.to_string(), 2))
+            .count();
+        assert_eq!(
+            (count, mailed.0.len()),
+            (MOST - 3, MOST),
+            "three were there"
+        );
     }
 
     #[test]
@@ -223,16 +260,25 @@ mod tests {
         let tree = Tree::from_text("/etc/hostname = n\n");
         let fake = Fake::default().fails("sendmail", 75, "queue full");
         let log = Log::to_file(&tree.path().join("log")).unwrap();
-        let system = System { log: &log, ..fake.on(tree.root()) };
+        let system = System {
+            log: &log,
+            ..fake.on(tree.root())
+        };
         let site = example_with("[notify]\nwebhook = \"http://10.0.0.9/T0KEN\"\n");
         let event = Event::test(&site, &here(&system.root));
         assert_eq!((event.node.as_str(), event.role.as_str()), ("n", "server"));
         assert_eq!(tell(&system, &site, event), [Way::Mail]);
         assert_eq!(fake.lines().len(), 2, "{:?}", fake.lines());
         let log = system.root.text("/log").unwrap();
-        assert!(log.contains("the mail \"a test of the notifications\" was not sent and is kept"), "{log}");
+        assert!(
+            log.contains("the mail \"a test of the notifications\" was not sent and is kept"),
+            "{log}"
+        );
         let names = system.root.names(queue::FOLDER);
-        assert!(names.len() == 1 && names[0].ends_with("-mail.json"), "{names:?}");
+        assert!(
+            names.len() == 1 && names[0].ends_with("-mail.json"),
+            "{names:?}"
+        );
         assert!(!log.contains("T0KEN"), "{log}");
     }
 
@@ -243,7 +289,12 @@ mod tests {
         let system = fake.on(tree.root());
         let site = example_site();
         let event = |reason: &str| Event::step_failed(&site, &here(&system.root), "a step", reason);
-        for reason in ["3 of 50 answered", "7 of 50 answered", "no quorum", "3 of 50 answered"] {
+        for reason in [
+            "3 of 50 answered",
+            "7 of 50 answered",
+            "no quorum",
+            "3 of 50 answered",
+        ] {
             assert!(tell_once(&system, &site, event(reason)).is_empty());
         }
         assert_eq!(fake.lines(), ["sendmail -t -oi", "sendmail -t -oi"]);

@@ -54,11 +54,21 @@ pub(super) fn keep(system: &System, way: Way, from: &str, event: &Event, since: 
         ));
         files::remove(&root.path(&path(name)))?;
     }
-    let item = Item { way, from: from.to_owned(), since, event: event.clone() };
+    let item = Item {
+        way,
+        from: from.to_owned(),
+        since,
+        event: event.clone(),
+    };
     // The process number and the nanoseconds make the name unique.
-    let nanos =
-        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.subsec_nanos());
-    let name = format!("{since:012}-{nanos:09}-{}-{}.json", std::process::id(), way.word());
+    let nanos = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .map_or(0, |time| time.subsec_nanos());
+    let name = format!(
+        "{since:012}-{nanos:09}-{}-{}.json",
+        std::process::id(),
+        way.word()
+    );
     files::write(&root.path(&path(&name)), serde_json::to_vec(&item)?, 0o600)
 }
 
@@ -97,7 +107,12 @@ struct Rest {
 impl Courier {
     /// All waits are divided by `time_scale`.
     pub fn new(time_scale: u32) -> Self {
-        Self { clock: Instant::now(), time_scale, rests: BTreeMap::new(), done: BTreeSet::new() }
+        Self {
+            clock: Instant::now(),
+            time_scale,
+            rests: BTreeMap::new(),
+            done: BTreeSet::new(),
+        }
     }
 
     /// Starts the pause of a way by which a message has just failed.
@@ -111,9 +126,18 @@ impl Courier {
     }
 
     fn rest(&mut self, way: Way, at: Duration) -> Duration {
-        let next = self.rests.get(&way).map_or(PAUSE.0, |rest| (rest.pause * 2).min(PAUSE.1));
+        let next = self
+            .rests
+            .get(&way)
+            .map_or(PAUSE.0, |rest| (rest.pause * 2).min(PAUSE.1));
         let pause = next / self.time_scale;
-        self.rests.insert(way, Rest { pause: next, until: at + pause });
+        self.rests.insert(
+            way,
+            Rest {
+                pause: next,
+                until: at + pause,
+            },
+        );
         pause
     }
 
@@ -123,7 +147,10 @@ impl Courier {
                 continue;
             }
             let ending = format!("-{}.json", way.word());
-            for name in names(&system.root).iter().filter(|name| name.ends_with(&ending)) {
+            for name in names(&system.root)
+                .iter()
+                .filter(|name| name.ends_with(&ending))
+            {
                 // If one message fails, the next one by the same way would fail, too.
                 if !self.try_one(system, site, name, at) {
                     break;
@@ -153,27 +180,48 @@ impl Courier {
         let item = match read(&system.root, name) {
             Ok(item) => item,
             Err(error) => {
-                system.log.note(&format!("warning: a kept message is dropped: {error:#}"));
+                system
+                    .log
+                    .note(&format!("warning: a kept message is dropped: {error:#}"));
                 return true;
             }
         };
         let (way, event) = (item.way, &item.event);
         if item.since >= SANE && now().saturating_sub(item.since) > AGE {
-            note(system, way, event, &format!("is dropped: it waited for {} days", AGE / 86400));
+            note(
+                system,
+                way,
+                event,
+                &format!("is dropped: it waited for {} days", AGE / 86400),
+            );
             return true;
         }
         match way.send(system, site, &item.from, event) {
             Some(Sent::Taken) => {
                 self.rests.remove(&way);
-                system.log.note(&format!("the {} {:?} was sent after all", way.word(), event.subject));
+                system.log.note(&format!(
+                    "the {} {:?} was sent after all",
+                    way.word(),
+                    event.subject
+                ));
             }
             Some(Sent::Later(reason)) => {
                 let pause = self.rest(way, at).as_secs();
-                note(system, way, event, &format!("was not sent and is tried again in {pause} s: {reason}"));
+                note(
+                    system,
+                    way,
+                    event,
+                    &format!("was not sent and is tried again in {pause} s: {reason}"),
+                );
                 return false;
             }
             Some(Sent::Never(reason)) => note(system, way, event, &format!("is dropped: {reason}")),
-            None => note(system, way, event, "is dropped: the site has no webhook any more"),
+            None => note(
+                system,
+                way,
+                event,
+                "is dropped: the site has no webhook any more",
+            ),
         }
         true
     }

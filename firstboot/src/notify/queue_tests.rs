@@ -23,7 +23,14 @@ fn the_pauses_grow_and_what_is_taken_is_gone() {
     let fails = Fake::default().fails("sendmail", 75, "no");
     let system = fails.on(tree.root());
     for reason in ["one", "two"] {
-        keep(&system, Way::Mail, "n", &event(&site, &system.root, reason), now()).unwrap();
+        keep(
+            &system,
+            Way::Mail,
+            "n",
+            &event(&site, &system.root, reason),
+            now(),
+        )
+        .unwrap();
     }
     let mut courier = Courier::new(1);
     let tries: Vec<u64> = (0..20_000)
@@ -35,7 +42,12 @@ fn the_pauses_grow_and_what_is_taken_is_gone() {
         .collect();
     // Only the first of them is tried: the second would not go either.
     assert_eq!(fails.lines().len(), tries.len());
-    assert_eq!(tries, [0, 30, 90, 210, 450, 930, 1890, 3810, 7410, 11010, 14610, 18210]);
+    assert_eq!(
+        tries,
+        [
+            0, 30, 90, 210, 450, 930, 1890, 3810, 7410, 11010, 14610, 18210
+        ]
+    );
     let takes = Fake::default();
     let system = takes.on(tree.root());
     courier.pass_at(&system, &site, seconds(18_300));
@@ -58,7 +70,11 @@ fn each_way_rests_on_its_own() {
     let mut courier = Courier::new(1);
     courier.failed(Way::Webhook);
     courier.pass_at(&system, &site, seconds(1));
-    assert_eq!(fake.lines(), ["sendmail -t -oi"], "the webhook has failed a moment ago");
+    assert_eq!(
+        fake.lines(),
+        ["sendmail -t -oi"],
+        "the webhook has failed a moment ago"
+    );
     courier.pass_at(&system, &site, seconds(31));
     assert!(fake.lines().len() == 2 && fake.lines()[1].starts_with("wget "));
     assert_eq!(names(&system.root).len(), 1);
@@ -70,7 +86,10 @@ fn it_is_bounded_in_count_and_in_age_and_what_is_refused_for_good_is_dropped() {
     let log = Log::to_file(&tree.path().join("log")).unwrap();
     let site = example_with(HOOK);
     let fake = Fake::default().fails("sendmail", 65, "no such address");
-    let system = System { log: &log, ..fake.on(tree.root()) };
+    let system = System {
+        log: &log,
+        ..fake.on(tree.root())
+    };
     let count = u64::try_from(MOST).unwrap() + 3;
     for number in 0..count {
         let event = event(&site, &system.root, "why");
@@ -78,21 +97,46 @@ fn it_is_bounded_in_count_and_in_age_and_what_is_refused_for_good_is_dropped() {
     }
     assert_eq!(names(&system.root).len(), MOST);
     let text = system.root.text("/log").unwrap();
-    assert_eq!(text.matches("is dropped: 100 wait in /var/lib/cias/notify").count(), 3, "{text}");
+    assert_eq!(
+        text.matches("is dropped: 100 wait in /var/lib/cias/notify")
+            .count(),
+        3,
+        "{text}"
+    );
     Courier::new(1).pass_at(&system, &site, seconds(0));
     assert!(names(&system.root).is_empty(), "no such address: for good");
     assert_eq!(fake.lines().len(), MOST);
 
-    keep(&system, Way::Webhook, "n", &event(&site, &system.root, "old"), now() - AGE - 60).unwrap();
+    keep(
+        &system,
+        Way::Webhook,
+        "n",
+        &event(&site, &system.root, "old"),
+        now() - AGE - 60,
+    )
+    .unwrap();
     // Kept while the clock was still in 1970: its age is unknown, so it is sent.
-    keep(&system, Way::Webhook, "n", &event(&site, &system.root, "early"), 60).unwrap();
+    keep(
+        &system,
+        Way::Webhook,
+        "n",
+        &event(&site, &system.root, "early"),
+        60,
+    )
+    .unwrap();
     std::fs::write(system.root.path(&path("1-mail.json")), "{").unwrap();
     Courier::new(1).pass_at(&system, &site, seconds(0));
     let lines = fake.lines();
-    assert!(lines.len() == MOST + 1 && lines[MOST].starts_with("wget "), "{lines:?}");
+    assert!(
+        lines.len() == MOST + 1 && lines[MOST].starts_with("wget "),
+        "{lines:?}"
+    );
     assert!(names(&system.root).is_empty());
     let text = system.root.text("/log").unwrap();
-    assert!(text.contains("is dropped: it waited for 3 days") && !text.contains("T0KEN"), "{text}");
+    assert!(
+        text.contains("is dropped: it waited for 3 days") && !text.contains("T0KEN"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -101,14 +145,34 @@ fn a_kept_message_is_roots_alone_and_holds_no_url() {
     let (tree, fake) = (Tree::from_text("/etc/hostname = n\n"), Fake::default());
     let site = example_with(HOOK);
     let system = fake.on(tree.root());
-    keep(&system, Way::Webhook, "n", &event(&site, &system.root, "why"), now()).unwrap();
+    keep(
+        &system,
+        Way::Webhook,
+        "n",
+        &event(&site, &system.root, "why"),
+        now(),
+    )
+    .unwrap();
     let file = system.root.path(&path(&names(&system.root)[0]));
-    assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-    assert_eq!(std::fs::metadata(file.parent().unwrap()).unwrap().permissions().mode() & 0o777, 0o700);
+    assert_eq!(
+        std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
+    assert_eq!(
+        std::fs::metadata(file.parent().unwrap())
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777,
+        0o700
+    );
     assert!(!std::fs::read_to_string(file).unwrap().contains("10.0.0.9"));
     let without = example_site();
     Courier::new(1).pass_at(&system, &without, seconds(0));
-    assert!(names(&system.root).is_empty() && fake.lines().is_empty(), "the site has no webhook any more");
+    assert!(
+        names(&system.root).is_empty() && fake.lines().is_empty(),
+        "the site has no webhook any more"
+    );
 }
 
 #[test]
@@ -116,7 +180,11 @@ fn a_message_whose_file_cannot_be_removed_is_sent_once_and_keeps_no_other_waitin
     let (tree, log) = (Tree::from_text("/etc/hostname = n\n"), Log::silent());
     let (root, site) = (tree.root(), example_site());
     for since in [now() - 1, now()] {
-        let system = System { root: root.clone(), runner: &Fake::default(), log: &log };
+        let system = System {
+            root: root.clone(),
+            runner: &Fake::default(),
+            log: &log,
+        };
         keep(&system, Way::Mail, "n", &event(&site, &root, "why"), since).unwrap();
     }
     let file = root.path(&path(&names(&root)[0]));

@@ -67,9 +67,19 @@ impl Relay {
         let notify = &site.notify;
         // The brackets keep postfix from asking the DNS who takes mail for that name.
         let relay = format!("[{}]:{}", notify.relay.as_ref()?, notify.relay_port);
-        let level = if notify.relay_tls == "required" { "encrypt" } else { &notify.relay_tls };
-        let mut settings = vec![("relayhost", relay.clone()), ("smtp_tls_security_level", level.to_owned())];
-        let table = notify.relay_user.as_ref().zip(site.secrets.relay_password.as_ref());
+        let level = if notify.relay_tls == "required" {
+            "encrypt"
+        } else {
+            &notify.relay_tls
+        };
+        let mut settings = vec![
+            ("relayhost", relay.clone()),
+            ("smtp_tls_security_level", level.to_owned()),
+        ];
+        let table = notify
+            .relay_user
+            .as_ref()
+            .zip(site.secrets.relay_password.as_ref());
         if table.is_some() {
             settings.extend([
                 ("smtp_sasl_auth_enable", "yes".to_owned()),
@@ -86,16 +96,29 @@ impl Relay {
     fn wanted(&self, text: &str) -> String {
         let mut settings = self.settings.clone();
         // The site file names no user any more: switch authentication off, unless the table is not ours.
-        if self.table.is_none() && maincf::value(text, "smtp_sasl_password_maps").as_deref() == Some(MAP) {
-            let off = [("smtp_sasl_auth_enable", "no"), ("smtp_sasl_password_maps", "")];
+        if self.table.is_none()
+            && maincf::value(text, "smtp_sasl_password_maps").as_deref() == Some(MAP)
+        {
+            let off = [
+                ("smtp_sasl_auth_enable", "no"),
+                ("smtp_sasl_password_maps", ""),
+            ];
             settings.extend(off.map(|(name, value)| (name, value.to_owned())));
         }
-        settings.iter().fold(text.to_owned(), |text, (name, value)| maincf::with(&text, name, value))
+        settings
+            .iter()
+            .fold(text.to_owned(), |text, (name, value)| {
+                maincf::with(&text, name, value)
+            })
     }
 
     fn deeds(&self, root: &Sysroot, text: &str) -> Vec<Action> {
         let mut deeds = Vec::new();
-        if self.table.as_ref().is_some_and(|table| !files::is(&root.path(TABLE), table, 0o600)) {
+        if self
+            .table
+            .as_ref()
+            .is_some_and(|table| !files::is(&root.path(TABLE), table, 0o600))
+        {
             deeds.push(Action::WriteTable);
         }
         if self.wanted(text) != text {
@@ -118,12 +141,15 @@ impl Relay {
             files::write(&root.path(UNREAD), "", 0o644)?;
         }
         match deed {
-            Action::WriteTable => {
-                files::write(&root.path(TABLE), self.table.as_deref().unwrap_or_default(), 0o600)
-            }
-            Action::WriteMain => {
-                files::rewrite(&root.path(MAIN), files::encoded(&self.wanted(&root.text(MAIN)?)))
-            }
+            Action::WriteTable => files::write(
+                &root.path(TABLE),
+                self.table.as_deref().unwrap_or_default(),
+                0o600,
+            ),
+            Action::WriteMain => files::rewrite(
+                &root.path(MAIN),
+                files::encoded(&self.wanted(&root.text(MAIN)?)),
+            ),
             Action::RemoveTable => files::remove(&root.path(TABLE)),
             Action::Reload => {
                 system.runner.run(&Command::new("postfix").arg("reload"))?;
@@ -139,7 +165,11 @@ impl Relay {
                 "postfix: found no process by {PID_FILE}, so that mails wait in its queue: `service postfix start`, and /var/log/mail.log tells why it ended"
             ));
         }
-        let is_there = |folder: &str| root.names(folder).iter().any(|name| name.starts_with("libplain.so"));
+        let is_there = |folder: &str| {
+            root.names(folder)
+                .iter()
+                .any(|name| name.starts_with("libplain.so"))
+        };
         if self.table.is_some() && !SASL.iter().any(|folder| is_there(folder)) {
             warnings.push(format!(
                 "notify.relay_user: found no libplain.so in {}, without which postfix tells the relay no password: install the package libsasl2-modules (in packages.toml: packages = [\"libsasl2-modules\"])",
@@ -166,12 +196,16 @@ impl Step for Relay {
             });
         }
         let deeds = self.deeds(root, &root.text(MAIN)?);
-        Ok(Finding { todo: deeds.into_iter().map(Action::sentence).collect(), warnings: self.warnings(root) })
+        Ok(Finding {
+            todo: deeds.into_iter().map(Action::sentence).collect(),
+            warnings: self.warnings(root),
+        })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         for deed in self.deeds(&system.root, &system.root.text(MAIN)?) {
-            self.apply_one(system, deed).with_context(|| deed.sentence())?;
+            self.apply_one(system, deed)
+                .with_context(|| deed.sentence())?;
         }
         Ok(Vec::new())
     }

@@ -23,10 +23,20 @@ fn node() -> Tree {
 fn site(user: bool) -> Site {
     let mut text = example();
     if user {
-        text = text.replace("[install]", "relay_password = \"correct-horse9\"\n[install]");
+        text = text.replace(
+            "[install]",
+            "relay_password = \"correct-horse9\"\n[install]",
+        );
     }
-    let user = if user { "relay_port = 587\nrelay_user = \"cias\"\n" } else { "" };
-    from_text(&format!("{text}[notify]\nrelay = \"mail.example.com\"\n{user}")).unwrap()
+    let user = if user {
+        "relay_port = 587\nrelay_user = \"cias\"\n"
+    } else {
+        ""
+    };
+    from_text(&format!(
+        "{text}[notify]\nrelay = \"mail.example.com\"\n{user}"
+    ))
+    .unwrap()
 }
 
 /// Applies the step, which must then be done; returns what there was to do.
@@ -55,7 +65,13 @@ fn without_a_relay_there_is_no_step() {
 fn the_relay_is_set_and_all_else_stays_and_a_second_run_does_nothing() {
     let (tree, fake) = (node(), Fake::default());
     let todo = settle(&tree, &fake, &site(false));
-    assert_eq!(todo, ["set the relay in /etc/postfix/main.cf", "have postfix read its configuration anew"]);
+    assert_eq!(
+        todo,
+        [
+            "set the relay in /etc/postfix/main.cf",
+            "have postfix read its configuration anew"
+        ]
+    );
     let wanted = BEFORE.replace("relayhost =", "relayhost = [mail.example.com]:25")
         + "smtp_tls_security_level = may\n";
     assert_eq!(main_cf(&tree), wanted);
@@ -75,7 +91,8 @@ fn a_comment_in_another_encoding_stays_byte_for_byte() {
     let path = tree.root().path(MAIN);
     std::fs::write(&path, b"# M\xfcller\r\nrelayhost =\n").unwrap();
     settle(&tree, &fake, &site(false));
-    let wanted = b"# M\xfcller\r\nrelayhost = [mail.example.com]:25\nsmtp_tls_security_level = may\n";
+    let wanted =
+        b"# M\xfcller\r\nrelayhost = [mail.example.com]:25\nsmtp_tls_security_level = may\n";
     assert_eq!(std::fs::read(&path).unwrap(), wanted);
 }
 
@@ -83,7 +100,10 @@ fn a_comment_in_another_encoding_stays_byte_for_byte() {
 fn the_password_is_in_a_file_of_roots_and_nowhere_else_and_goes_with_its_user() {
     let (tree, fake) = (node(), Fake::default());
     let log = Log::to_file(&tree.path().join("log")).unwrap();
-    let system = System { log: &log, ..fake.on(tree.root()) };
+    let system = System {
+        log: &log,
+        ..fake.on(tree.root())
+    };
     Relay::new(&site(true)).unwrap().apply(&system).unwrap();
     assert!(settle(&tree, &fake, &site(true)).is_empty());
     let text = main_cf(&tree);
@@ -97,32 +117,44 @@ fn the_password_is_in_a_file_of_roots_and_nowhere_else_and_goes_with_its_user() 
         assert!(text.lines().any(|found| found == line), "{line} in {text}");
     }
     let table = tree.root().path(TABLE);
-    assert_eq!(std::fs::read_to_string(&table).unwrap(), "[mail.example.com]:587 cias:correct-horse9\n");
-    assert_eq!(std::fs::metadata(&table).unwrap().permissions().mode() & 0o7777, 0o600);
+    assert_eq!(
+        std::fs::read_to_string(&table).unwrap(),
+        "[mail.example.com]:587 cias:correct-horse9\n"
+    );
+    assert_eq!(
+        std::fs::metadata(&table).unwrap().permissions().mode() & 0o7777,
+        0o600
+    );
     let said = fake.lines().join("\n") + &tree.root().text("/log").unwrap() + &text;
     assert!(!said.contains("correct-horse9"), "{said}");
     // A table that others may read is no longer a secret.
     std::fs::set_permissions(&table, PermissionsExt::from_mode(0o644)).unwrap();
-    assert_eq!(settle(&tree, &fake, &site(true))[0], "write /etc/postfix/cias-relay");
+    assert_eq!(
+        settle(&tree, &fake, &site(true))[0],
+        "write /etc/postfix/cias-relay"
+    );
 
     let todo = settle(&tree, &fake, &site(false));
     assert_eq!(todo[1], "remove /etc/postfix/cias-relay");
     let text = main_cf(&tree);
-    assert!(text.contains("smtp_sasl_auth_enable = no\nsmtp_sasl_password_maps = \n"), "{text}");
+    assert!(
+        text.contains("smtp_sasl_auth_enable = no\nsmtp_sasl_password_maps = \n"),
+        "{text}"
+    );
     assert!(!table.exists());
 }
 
 #[test]
 fn a_table_of_somebody_elses_stays_in_use() {
     let (tree, fake) = (node(), Fake::default());
-    let own =
-        format!("{BEFORE}smtp_sasl_auth_enable = yes\nsmtp_sasl_password_maps = hash:/etc/postfix/sasl\n");
+    let own = format!(
+        "{BEFORE}smtp_sasl_auth_enable = yes\nsmtp_sasl_password_maps = hash:/etc/postfix/sasl\n"
+    );
     std::fs::write(tree.root().path(MAIN), own).unwrap();
     settle(&tree, &fake, &site(false));
-    assert!(
-        main_cf(&tree)
-            .contains("smtp_sasl_auth_enable = yes\nsmtp_sasl_password_maps = hash:/etc/postfix/sasl\n")
-    );
+    assert!(main_cf(&tree).contains(
+        "smtp_sasl_auth_enable = yes\nsmtp_sasl_password_maps = hash:/etc/postfix/sasl\n"
+    ));
 }
 
 #[test]
@@ -146,17 +178,29 @@ fn where_postfix_is_not_or_does_not_run_or_knows_no_passwords_the_step_warns() {
     let tree = Tree::from_text("/etc/hostname = n\n");
     let system = fake.on(tree.root());
     let found = Relay::new(&site(true)).unwrap().check(&system).unwrap();
-    assert!(found.todo.is_empty() && found.warnings[0].contains("install the package postfix"), "{found:?}");
+    assert!(
+        found.todo.is_empty() && found.warnings[0].contains("install the package postfix"),
+        "{found:?}"
+    );
 
     let tree = node();
     let system = fake.on(tree.root());
-    for path in ["/proc/77/stat", "/usr/lib/x86_64-linux-gnu/sasl2/libplain.so.2"] {
+    for path in [
+        "/proc/77/stat",
+        "/usr/lib/x86_64-linux-gnu/sasl2/libplain.so.2",
+    ] {
         std::fs::remove_file(tree.root().path(path)).unwrap();
     }
     let step = Relay::new(&site(true)).unwrap();
     step.apply(&system).unwrap();
     let found = step.check(&system).unwrap();
-    assert!(found.todo.is_empty() && found.warnings.len() == 2, "{found:?}");
+    assert!(
+        found.todo.is_empty() && found.warnings.len() == 2,
+        "{found:?}"
+    );
     assert!(found.warnings[1].contains("libsasl2-modules"), "{found:?}");
-    assert!(fake.lines().is_empty(), "what does not run reads it when it starts");
+    assert!(
+        fake.lines().is_empty(),
+        "what does not run reads it when it starts"
+    );
 }

@@ -39,7 +39,11 @@ pub fn test(root: &Sysroot) -> Result<Tested> {
     let site = installed::load(root)?;
     let log = Log::silent();
     let runner = Host::new(|line| log.note(line));
-    let system = System { root: root.clone(), runner: &runner, log: &log };
+    let system = System {
+        root: root.clone(),
+        runner: &runner,
+        log: &log,
+    };
     Ok(send(&system, &site))
 }
 
@@ -56,9 +60,17 @@ fn send(system: &System, site: &Site) -> Tested {
             Sent::Later(reason) => (false, true, Some(reason)),
             Sent::Never(reason) => (false, false, Some(reason)),
         };
-        Some(Tried { way, to, taken, later, reason })
+        Some(Tried {
+            way,
+            to,
+            taken,
+            later,
+            reason,
+        })
     };
-    Tested { ways: Way::all(site).into_iter().filter_map(tried).collect() }
+    Tested {
+        ways: Way::all(site).into_iter().filter_map(tried).collect(),
+    }
 }
 
 impl Tested {
@@ -69,7 +81,11 @@ impl Tested {
         if missed.is_empty() {
             return Ok(());
         }
-        let class = if missed.iter().all(|tried| tried.later) { Class::TryLater } else { Class::Failed };
+        let class = if missed.iter().all(|tried| tried.later) {
+            Class::TryLater
+        } else {
+            Class::Failed
+        };
         let words: Vec<&str> = missed.iter().map(|tried| tried.way.word()).collect();
         Err(class.error(format!("not taken by: {}", words.join(", "))))
     }
@@ -77,13 +93,22 @@ impl Tested {
     /// For people.
     pub fn show(&self) -> String {
         let mut text = String::new();
-        for Tried { way, to, taken, reason, .. } in &self.ways {
+        for Tried {
+            way,
+            to,
+            taken,
+            reason,
+            ..
+        } in &self.ways
+        {
             let what = match (taken, way, reason) {
                 (true, Way::Mail, _) => {
                     "taken by sendmail; `mailq` shows whether it has left this node".to_owned()
                 }
                 (true, Way::Webhook, _) => "taken".to_owned(),
-                (false, _, reason) => format!("NOT taken: {}", reason.as_deref().unwrap_or_default()),
+                (false, _, reason) => {
+                    format!("NOT taken: {}", reason.as_deref().unwrap_or_default())
+                }
             };
             // Writing to a string cannot fail.
             let _ = write_line(&mut text, format_args!("{} to {to}: {what}", way.word()));
@@ -103,16 +128,26 @@ mod tests {
     fn each_way_says_what_became_of_it_and_the_worst_decides() {
         let tree = Tree::from_text("/etc/hostname = n\n");
         let site = example_with("[notify]\nwebhook = \"http://u:pw@10.0.0.9/T0KEN\"\n");
-        let later = Fake::default().fails("sendmail", 75, "queue full").fails("wget", 4, "");
+        let later = Fake::default()
+            .fails("sendmail", 75, "queue full")
+            .fails("wget", 4, "");
         for (fake, class) in [
             (Fake::default(), None),
             (later, Some(Class::TryLater)),
-            (Fake::default().fails("sendmail", 65, "no").fails("wget", 4, ""), Some(Class::Failed)),
+            (
+                Fake::default()
+                    .fails("sendmail", 65, "no")
+                    .fails("wget", 4, ""),
+                Some(Class::Failed),
+            ),
         ] {
             let tested = send(&fake.on(tree.root()), &site);
             assert_eq!(tested.judge().err().map(|error| Class::of(&error)), class);
             let shown = tested.show() + &serde_json::to_string(&tested).unwrap();
-            assert!(shown.contains("mail to admin@example.com: ") && shown.contains("http://10.0.0.9/..."));
+            assert!(
+                shown.contains("mail to admin@example.com: ")
+                    && shown.contains("http://10.0.0.9/...")
+            );
             assert!(!shown.contains("T0KEN") && !shown.contains("pw"), "{shown}");
             assert_eq!(shown.contains("NOT taken: "), class.is_some());
         }

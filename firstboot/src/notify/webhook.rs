@@ -35,7 +35,13 @@ fn names() -> (String, String) {
     (name("json"), name("said"))
 }
 
-fn try_post(system: &System, url: &str, event: &Event, body: &str, said: &str) -> anyhow::Result<Sent> {
+fn try_post(
+    system: &System,
+    url: &str,
+    event: &Event,
+    body: &str,
+    said: &str,
+) -> anyhow::Result<Sent> {
     let root = &system.root;
     files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
     files::write(&root.path(body), event.posted()?, 0o600)?;
@@ -46,7 +52,12 @@ fn try_post(system: &System, url: &str, event: &Event, body: &str, said: &str) -
         .arg(root.path(said).display().to_string())
         .arg(format!("--post-file={}", root.path(body).display()))
         .arg("--header=Content-Type: application/json")
-        .args(["--tries=1", "--max-redirect=0", "--no-proxy", "--no-http-keep-alive"])
+        .args([
+            "--tries=1",
+            "--max-redirect=0",
+            "--no-proxy",
+            "--no-http-keep-alive",
+        ])
         .arg(format!("--timeout={WAIT}"))
         .stdin(format!("{url}\n"))
         .limit(LIMIT);
@@ -60,7 +71,14 @@ fn try_post(system: &System, url: &str, event: &Event, body: &str, said: &str) -
 
 /// The last HTTP status in wget's messages.
 fn status(said: &str) -> Option<u16> {
-    let word = |line: &str| line.trim_start().strip_prefix("HTTP/")?.split(' ').nth(1)?.parse().ok();
+    let word = |line: &str| {
+        line.trim_start()
+            .strip_prefix("HTTP/")?
+            .split(' ')
+            .nth(1)?
+            .parse()
+            .ok()
+    };
     said.lines().rev().find_map(word)
 }
 
@@ -100,7 +118,10 @@ mod tests {
 
     #[test]
     fn the_answer_decides_whether_it_is_tried_again() {
-        let output = |code| Output { code, ..Output::default() };
+        let output = |code| Output {
+            code,
+            ..Output::default()
+        };
         for (code, said, again) in [
             (8, Some(404), Some(false)),
             (8, Some(401), Some(false)),
@@ -120,7 +141,10 @@ mod tests {
             assert_eq!(found, again, "{code} {said:?}");
         }
         let said = "  HTTP/1.1 100 Continue\n  HTTP/1.1 404 Not Found\n  X: HTTP/1.1 200\n";
-        assert_eq!((status(said), status("failed: Connection refused.\n")), (Some(404), None));
+        assert_eq!(
+            (status(said), status("failed: Connection refused.\n")),
+            (Some(404), None)
+        );
     }
 
     #[test]
@@ -128,12 +152,18 @@ mod tests {
         let tree = Tree::from_text("/");
         let root = tree.root();
         let said = root.path(&names().1);
-        let fake = Fake::default()
-            .fails("wget", 4, "")
-            .does("wget", move || std::fs::write(&said, "  HTTP/1.1 204 No Content\n").unwrap());
+        let fake = Fake::default().fails("wget", 4, "").does("wget", move || {
+            std::fs::write(&said, "  HTTP/1.1 204 No Content\n").unwrap()
+        });
         let system = fake.on(root);
         let site = example_site();
-        let event = Event::test(&site, &Here { node: "n".into(), role: "node".into() });
+        let event = Event::test(
+            &site,
+            &Here {
+                node: "n".into(),
+                role: "node".into(),
+            },
+        );
         assert_eq!(post(&system, URL, &event), Sent::Taken);
     }
 
@@ -145,21 +175,43 @@ mod tests {
         let (body, said) = names();
         let (seen, told) = (root.path(&body), root.path(&said));
         let fake = Fake::default().fails("wget", 8, "").does("wget", move || {
-            let json: serde_json::Value = serde_json::from_slice(&std::fs::read(&seen).unwrap()).unwrap();
+            let json: serde_json::Value =
+                serde_json::from_slice(&std::fs::read(&seen).unwrap()).unwrap();
             assert_eq!(json["event"], "test");
             assert!(files::is(&seen, std::fs::read(&seen).unwrap(), 0o600));
-            std::fs::write(&told, format!("--2026-- {URL}\n  HTTP/1.1 410 Gone\n  Location: {URL}\n"))
-                .unwrap();
+            std::fs::write(
+                &told,
+                format!("--2026-- {URL}\n  HTTP/1.1 410 Gone\n  Location: {URL}\n"),
+            )
+            .unwrap();
         });
-        let system = System { log: &log, ..fake.on(root.clone()) };
+        let system = System {
+            log: &log,
+            ..fake.on(root.clone())
+        };
         let site = example_site();
-        let event = Event::test(&site, &Here { node: "n".into(), role: "node".into() });
-        let Sent::Never(reason) = post(&system, URL, &event) else { panic!("410 is for good") };
+        let event = Event::test(
+            &site,
+            &Here {
+                node: "n".into(),
+                role: "node".into(),
+            },
+        );
+        let Sent::Never(reason) = post(&system, URL, &event) else {
+            panic!("410 is for good")
+        };
         assert!(reason.starts_with("the webhook answered 410: "), "{reason}");
         let lines = fake.lines().join("\n");
         for text in [&lines, &reason, &root.text("/log").unwrap()] {
-            assert!(!text.contains("T0KEN") && !text.contains("alarm.example.com"), "{text}");
+            assert!(
+                !text.contains("T0KEN") && !text.contains("alarm.example.com"),
+                "{text}"
+            );
         }
-        assert_eq!(root.names("/run/cias"), Vec::<String>::new(), "nothing is left");
+        assert_eq!(
+            root.names("/run/cias"),
+            Vec::<String>::new(),
+            "nothing is left"
+        );
     }
 }

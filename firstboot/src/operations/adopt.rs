@@ -29,8 +29,13 @@ pub(super) struct Adoption {
 
 /// The newest archive that belongs to `guest`; the error says why there is none.
 pub(super) fn own_archive(member: &Member, guest: &Config) -> Result<Archive> {
-    Chooser { system: member.system, guest, gateway: member.site.gateway_vm(), trigger: Trigger::Requested }
-        .own()
+    Chooser {
+        system: member.system,
+        guest,
+        gateway: member.site.gateway_vm(),
+        trigger: Trigger::Requested,
+    }
+    .own()
 }
 
 /// On the Master: finds a node for each guest of the dead node `from`.
@@ -68,26 +73,52 @@ fn put_back(member: &Member, kind: Kind, from: &str, id: u32) -> Result<()> {
 
 fn adopt(member: &Member, nodes: &mut Room, from: &str, guest: &Config) -> Result<String> {
     let (root, &Config { id, kind, .. }) = (member.root, guest);
-    let archive = if guest.disks == Disks::Shared { None } else { Some(own_archive(member, guest)?.path) };
+    let archive = if guest.disks == Disks::Shared {
+        None
+    } else {
+        Some(own_archive(member, guest)?.path)
+    };
 
     let may_start = guest.starts_at_boot && !guest.has_devices;
-    let with_room = if may_start { nodes.choose(id, guest.memory).ok() } else { None };
+    let with_room = if may_start {
+        nodes.choose(id, guest.memory).ok()
+    } else {
+        None
+    };
     let starts = with_room.is_some();
-    let to = with_room.or_else(|| nodes.choose(id, 0).ok()).unwrap_or_else(|| nodes.master.clone());
+    let to = with_room
+        .or_else(|| nodes.choose(id, 0).ok())
+        .unwrap_or_else(|| nodes.master.clone());
     let peer = peers::find(root, &to)?;
 
     if archive.is_some() {
         files::write_shared(&root.path(&moves::adoption_marker(kind, from, id)), "")?;
-        files::rename(&root.path(&kind.file(from, id)), &root.path(&config::aside_of(kind, from, id)))?;
+        files::rename(
+            &root.path(&kind.file(from, id)),
+            &root.path(&config::aside_of(kind, from, id)),
+        )?;
     } else {
         moves::reassign(root, kind, id, from, &to)?;
     }
 
     member.say(&format!("guest {id} goes to {to}"));
-    let arrival = Arrival { id, kind, archive, starts };
-    match member.order(&peer, Order::Adopt(Adoption { from: from.to_owned(), arrival: arrival.clone() })) {
+    let arrival = Arrival {
+        id,
+        kind,
+        archive,
+        starts,
+    };
+    match member.order(
+        &peer,
+        Order::Adopt(Adoption {
+            from: from.to_owned(),
+            arrival: arrival.clone(),
+        }),
+    ) {
         // An earlier version can start any guest and restore a VM, whose archive was compared above.
-        Err(error) if is_older_version(&error) && (kind == Kind::Machine || arrival.archive.is_none()) => {
+        Err(error)
+            if is_older_version(&error) && (kind == Kind::Machine || arrival.archive.is_none()) =>
+        {
             member.order::<()>(&peer, Order::Receive(arrival.clone()))?;
             Ok(sentence(member, &to, &arrival, &[]))
         }
@@ -102,7 +133,9 @@ fn is_older_version(error: &anyhow::Error) -> bool {
 /// On the new node: restores and starts a guest as told, and returns a sentence about it.
 pub(super) fn receive(member: &Member, adoption: Adoption) -> Result<String> {
     let (me, Adoption { from, mut arrival }) = (&member.place.name, adoption);
-    let Arrival { id, kind, starts, .. } = arrival;
+    let Arrival {
+        id, kind, starts, ..
+    } = arrival;
 
     let mut notes = Vec::new();
     if let Some(planned) = &arrival.archive {
@@ -120,12 +153,19 @@ pub(super) fn receive(member: &Member, adoption: Adoption) -> Result<String> {
 
 /// Restores a VM for a Master of an earlier version, which does not name the dead node.
 pub(super) fn restore_for_older_master(member: &Member, id: u32, archive: &str) -> Result<()> {
-    let mut candidates: Vec<String> =
-        member.root.names("/etc/pve/nodes").iter().map(|node| config::aside(node, id)).collect();
+    let mut candidates: Vec<String> = member
+        .root
+        .names("/etc/pve/nodes")
+        .iter()
+        .map(|node| config::aside(node, id))
+        .collect();
     candidates.retain(|file| member.root.has(file));
     match &candidates[..] {
         [previous] => restore(member, previous, archive).map(drop),
-        _ => anyhow::bail!("found {} earlier configurations of guest {id}, wanted one", candidates.len()),
+        _ => anyhow::bail!(
+            "found {} earlier configurations of guest {id}, wanted one",
+            candidates.len()
+        ),
     }
 }
 
@@ -147,7 +187,11 @@ fn sentence(member: &Member, node: &str, arrival: &Arrival, notes: &[String]) ->
         .as_ref()
         .map(|path| format!(", RESTORED from {}", archive::with_age(member.root, path)));
     let state = if arrival.starts { "" } else { ", and is off" };
-    let mut parts = vec![format!("guest {} is on {node}{}{state}", arrival.id, restored.unwrap_or_default())];
+    let mut parts = vec![format!(
+        "guest {} is on {node}{}{state}",
+        arrival.id,
+        restored.unwrap_or_default()
+    )];
     parts.extend_from_slice(notes);
     parts.join("; ")
 }

@@ -21,13 +21,19 @@ pub fn run(member: &Member, is_required: bool, manner: Manner) -> Result<Outcome
                 dialect.version()
             )));
         }
-        None => return Err(refused("this node has no MooseFS: run the command on one that has")),
+        None => {
+            return Err(refused(
+                "this node has no MooseFS: run the command on one that has",
+            ));
+        }
     }
 
     // Turning it off must work while a node is down or has an earlier release: it may be the one that is locked out.
     let mut nodes = member.members()?;
     if is_required {
-        nodes.iter().try_for_each(|node| require_code(member, node))?;
+        nodes
+            .iter()
+            .try_for_each(|node| require_code(member, node))?;
     } else {
         nodes.retain(|node| member.hears(&node.name));
     }
@@ -60,7 +66,9 @@ fn require_code(member: &Member, node: &Peer) -> Result<()> {
     if is_ready {
         return Ok(());
     }
-    Err(refused(format!("the chunkserver of {name} does not have the code yet: run `cias run` there")))
+    Err(refused(format!(
+        "the chunkserver of {name} does not have the code yet: run `cias run` there"
+    )))
 }
 
 /// Would this node's chunkserver be accepted by a metadata server that asks for the code?
@@ -68,6 +76,7 @@ pub(super) fn can_authenticate(member: &Member) -> Result<bool> {
     if detect::dialect(member.root)?.is_none() {
         return Ok(true);
     }
-    let has_code = auth::configured_code(member.root, File::Chunkserver) == Some(auth::code(&member.site)?);
+    let has_code =
+        auth::configured_code(member.root, File::Chunkserver) == Some(auth::code(&member.site)?);
     Ok(has_code && Daemon::Chunkserver.missing(member.system)? != Some("reload"))
 }

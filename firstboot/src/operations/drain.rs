@@ -32,7 +32,10 @@ pub(super) fn servers(member: &Member, server: &Server) -> Result<(Option<Usage>
         .into_iter()
         .filter(|each| each.is_connected)
         .partition(|each| each.address == member.place.address);
-    Ok((own.first().copied(), others.into_iter().filter(|each| each.size > 0).collect()))
+    Ok((
+        own.first().copied(),
+        others.into_iter().filter(|each| each.size > 0).collect(),
+    ))
 }
 
 /// What the `others` have free, if that is too little for the chunks of this node's chunkserver.
@@ -70,10 +73,12 @@ pub fn plan(member: &Member) -> Result<Outcome> {
         "its chunks are copied to other nodes: up to {}, and five minutes more",
         estimate(own.held)
     )]);
-    plan.left.extend(
-        (others.len() < goal)
-            .then(|| format!("chunks keep {} of {goal} copies until you add a node", others.len())),
-    );
+    plan.left.extend((others.len() < goal).then(|| {
+        format!(
+            "chunks keep {} of {goal} copies until you add a node",
+            others.len()
+        )
+    }));
     Ok(plan)
 }
 
@@ -81,9 +86,14 @@ pub fn plan(member: &Member) -> Result<Outcome> {
 fn needed(member: &Member, server: &Server) -> Option<u64> {
     let (own, others) = servers(member, server).ok()?;
     // Chunks that were lost before do not come back by waiting, unless they are here.
-    let lost = if own.is_some() { server.matrix(true).ok()?.missing() } else { 0 };
+    let lost = if own.is_some() {
+        server.matrix(true).ok()?.missing()
+    } else {
+        0
+    };
     let short = server.matrix(false).ok()?.short(others.len().max(1));
-    own.is_none_or(|own| own.size == 0).then(|| short.saturating_sub(lost))
+    own.is_none_or(|own| own.size == 0)
+        .then(|| short.saturating_sub(lost))
 }
 
 /// Returns once each chunk has as many copies elsewhere as it can have.
@@ -129,9 +139,24 @@ mod tests {
         };
         for (what, own, others, wanted) in [
             ("it fits", server(60, 100), &[server(70, 100); 2][..], None),
-            ("it does not", server(61, 100), &[server(70, 100); 2], Some(60)),
-            ("the drain was begun", server(61, 0), &[server(70, 100); 2], None),
-            ("the last one has all", server(90, 100), &[server(90, 100)], None),
+            (
+                "it does not",
+                server(61, 100),
+                &[server(70, 100); 2],
+                Some(60),
+            ),
+            (
+                "the drain was begun",
+                server(61, 0),
+                &[server(70, 100); 2],
+                None,
+            ),
+            (
+                "the last one has all",
+                server(90, 100),
+                &[server(90, 100)],
+                None,
+            ),
             ("no other disk", server(1, 100), &[], Some(0)),
         ] {
             assert_eq!(lacking_room(own, others, 2), wanted, "{what}");

@@ -59,15 +59,22 @@ pub struct Evacuation {
 
 /// A size with the time that it takes.
 pub fn estimate(bytes: u64) -> String {
-    let size = if bytes < 1_000_000_000 { format!("{} MB", bytes.div_ceil(1_000_000)) } else { human(bytes) };
-    format!("{size}, about {}", humantime::format_duration(Duration::from_secs(bytes / RATE + 5)))
+    let size = if bytes < 1_000_000_000 {
+        format!("{} MB", bytes.div_ceil(1_000_000))
+    } else {
+        human(bytes)
+    };
+    format!(
+        "{size}, about {}",
+        humantime::format_duration(Duration::from_secs(bytes / RATE + 5))
+    )
 }
 
 /// The voter with the highest priority among the nodes that take guests.
 fn heir(view: &View, nodes: &Room) -> Result<String> {
-    let fit = view
-        .living()
-        .filter(|(id, card)| view.is_voter(*id) && card.priority > 0 && nodes.free.contains_key(&card.name));
+    let fit = view.living().filter(|(id, card)| {
+        view.is_voter(*id) && card.priority > 0 && nodes.free.contains_key(&card.name)
+    });
     let best = fit.max_by_key(|(_, card)| (card.priority, Reverse(card.address)));
     best.map(|(_, card)| card.name.clone()).ok_or_else(|| {
         refused("this node is the Master, and no other one is heard that has a vote and a priority above 0")
@@ -78,7 +85,9 @@ impl Evacuation {
     /// Finds a node for each guest that runs, the largest first, and for the others if it `takes_all`.
     pub fn plan(member: &Member, takes_all: bool) -> Result<Self> {
         let (root, me, view) = (member.root, &member.place.name, member.view()?);
-        if let Some(old) = peers::all(root).iter().find(|peer| peer.keys.is_none() && view.hears(&peer.name))
+        if let Some(old) = peers::all(root)
+            .iter()
+            .find(|peer| peer.keys.is_none() && view.hears(&peer.name))
         {
             return Err(refused(format!(
                 "{} has joined just now, or has an earlier version of cias-firstboot: install this one there with `dpkg -i`",
@@ -87,14 +96,17 @@ impl Evacuation {
         }
         let mut nodes = steward::room(root, &view, &[]);
         nodes.free.remove(me);
-        let heir = (nodes.master == *me).then(|| heir(&view, &nodes)).transpose()?;
+        let heir = (nodes.master == *me)
+            .then(|| heir(&view, &nodes))
+            .transpose()?;
         nodes.master = heir.clone().unwrap_or(nodes.master);
 
         let (mut trips, mut plan) = (Vec::new(), Outcome::default());
         let (guests, strays) = own_guests(member)?;
         for id in strays {
-            plan.left
-                .push(format!("guest {id} runs here but belongs to another node: `cias doctor` tells more"));
+            plan.left.push(format!(
+                "guest {id} runs here but belongs to another node: `cias doctor` tells more"
+            ));
         }
         for guest in guests.iter().filter(|guest| takes_all || guest.is_running) {
             let (id, migration) = (guest.id, guest.inspect(member)?);
@@ -111,11 +123,22 @@ impl Evacuation {
                         (true, false) => "and is SHUT DOWN meanwhile",
                         (false, _) => "and stays off",
                     };
-                    plan.steps.push(format!("guest {id} goes to {to} {way}: {}", estimate(migration.bytes)));
-                    trips.push(Trip { id, kind: guest.config.kind, to });
+                    plan.steps.push(format!(
+                        "guest {id} goes to {to} {way}: {}",
+                        estimate(migration.bytes)
+                    ));
+                    trips.push(Trip {
+                        id,
+                        kind: guest.config.kind,
+                        to,
+                    });
                 }
                 Err(reasons) => {
-                    plan.left.extend(reasons.iter().map(|why| format!("guest {id} cannot move: {why}")));
+                    plan.left.extend(
+                        reasons
+                            .iter()
+                            .map(|why| format!("guest {id} cannot move: {why}")),
+                    );
                 }
             }
         }
@@ -123,7 +146,8 @@ impl Evacuation {
         if !plan.left.is_empty() {
             return Err(refused(plan.left.join("; ")));
         }
-        plan.steps.extend(heir.iter().map(|heir| format!("{heir} becomes the Master")));
+        plan.steps
+            .extend(heir.iter().map(|heir| format!("{heir} becomes the Master")));
         Ok(Self { heir, trips, plan })
     }
 
@@ -136,7 +160,8 @@ impl Evacuation {
                 renew_archives(member, trip.id)?;
             }
             send(member, trip)?;
-            done.steps.push(format!("guest {} is on {}", trip.id, trip.to));
+            done.steps
+                .push(format!("guest {} is on {}", trip.id, trip.to));
         }
         if let Some(heir) = &self.heir {
             switch::switch(member.root, Some(heir), true)?;
@@ -159,16 +184,23 @@ struct OwnGuest {
 impl OwnGuest {
     /// What its migration involves, with all that speaks against it.
     fn inspect(&self, member: &Member) -> Result<Migration> {
-        let mut migration =
-            Migration::inspect(member.system, &member.place.name, self.id, &self.config, self.is_running)?;
+        let mut migration = Migration::inspect(
+            member.system,
+            &member.place.name,
+            self.id,
+            &self.config,
+            self.is_running,
+        )?;
         if conf::managed_guests(member.root).contains(&self.id) {
-            migration.obstacles.push("rgmanager decides where it runs: move it with `clusvcadm`".to_owned());
+            migration
+                .obstacles
+                .push("rgmanager decides where it runs: move it with `clusvcadm`".to_owned());
         }
         if !self.config.lock.is_empty() && !self.is_resumed {
             let lock = &self.config.lock;
-            migration
-                .obstacles
-                .push(format!("it is locked by a {lock}: wait for its end, or ask `cias doctor`"));
+            migration.obstacles.push(format!(
+                "it is locked by a {lock}: wait for its end, or ask `cias doctor`"
+            ));
         }
         Ok(migration)
     }
@@ -180,11 +212,24 @@ fn own_guests(member: &Member) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
     let resumed = root.json::<Trip>(UNDER_WAY).map(|trip| trip.id);
     let (mut guests, mut strays) = (Vec::new(), BTreeSet::new());
     for kind in Kind::ALL {
-        let (running, owned) = (own::running(member.system, kind)?, config::owned_of(root, me, kind)?);
-        strays.extend(running.difference(&owned).filter(|id| resumed != Some(**id)));
+        let (running, owned) = (
+            own::running(member.system, kind)?,
+            config::owned_of(root, me, kind)?,
+        );
+        strays.extend(
+            running
+                .difference(&owned)
+                .filter(|id| resumed != Some(**id)),
+        );
         for id in owned {
-            let (config, is_resumed) = (Config::read(root, &kind.file(me, id))?, resumed == Some(id));
-            guests.push(OwnGuest { id, config, is_running: running.contains(&id) || is_resumed, is_resumed });
+            let (config, is_resumed) =
+                (Config::read(root, &kind.file(me, id))?, resumed == Some(id));
+            guests.push(OwnGuest {
+                id,
+                config,
+                is_running: running.contains(&id) || is_resumed,
+                is_resumed,
+            });
         }
     }
 
@@ -200,7 +245,11 @@ fn choose_target(
     guest: &OwnGuest,
     migration: &Migration,
 ) -> Result<Result<String, Vec<String>>> {
-    let memory = if guest.is_running { guest.config.memory } else { 0 };
+    let memory = if guest.is_running {
+        guest.config.memory
+    } else {
+        0
+    };
     let (mut candidates, mut reasons) = (nodes.clone(), Vec::new());
     loop {
         let to = match candidates.choose(guest.id, memory) {
@@ -227,14 +276,22 @@ fn objection_to_target(
     to: &str,
 ) -> Result<Option<String>> {
     if let Some(storage) = migration.storage_missing_on(to) {
-        return Ok(Some(format!("its storage {storage} is not available on {to}")));
+        return Ok(Some(format!(
+            "its storage {storage} is not available on {to}"
+        )));
     }
     if !Members::read(member.root)?.is_some_and(|members| members.is_online(to)) {
         return Ok(Some(format!("{to} is offline in Proxmox VE")));
     }
 
     let target = peers::find(member.root, to)?;
-    match migration_target::check(member.system, guest.config.kind, guest.id, &member.place.name, &target) {
+    match migration_target::check(
+        member.system,
+        guest.config.kind,
+        guest.id,
+        &member.place.name,
+        &target,
+    ) {
         Err(error) if Class::of(&error) == Class::Refused => Ok(Some(format!("{error:#}"))),
         checked => checked.map(|()| None),
     }
@@ -243,22 +300,51 @@ fn objection_to_target(
 /// Backs the gateway up, and has each node that is heard take the archive onto its own disk.
 fn renew_archives(member: &Member, gateway: u32) -> Result<()> {
     member.say("the gateway is backed up, and each node takes the archive");
-    let options = ["-mode", "snapshot", "-compress", "0", "-storage", "mfs-backup"];
-    member.system.runner.run(&Command::new("vzdump").arg(gateway.to_string()).args(options).limit(COPY))?;
+    let options = [
+        "-mode",
+        "snapshot",
+        "-compress",
+        "0",
+        "-storage",
+        "mfs-backup",
+    ];
+    member.system.runner.run(
+        &Command::new("vzdump")
+            .arg(gateway.to_string())
+            .args(options)
+            .limit(COPY),
+    )?;
     let view = member.view()?;
-    let mut heard = peers::all(member.root).into_iter().filter(|peer| view.hears(&peer.name));
+    let mut heard = peers::all(member.root)
+        .into_iter()
+        .filter(|peer| view.hears(&peer.name));
     heard.try_for_each(|peer| member.order::<String>(&peer, Order::KeepGateway).map(drop))
 }
 
 /// Starts the guest of the last trip where it is now.
 fn resume(member: &Member) -> Result<()> {
     let root = member.root;
-    let Some(Trip { id, kind, .. }) = root.json(UNDER_WAY) else { return Ok(()) };
+    let Some(Trip { id, kind, .. }) = root.json(UNDER_WAY) else {
+        return Ok(());
+    };
     let number = id.to_string();
     let migrates = |words: &[&str]| words.windows(2).any(|pair| pair == ["migrate", &number]);
-    member.until("the last migration", COPY, || root.processes(migrates).is_empty().then_some(()))?;
-    if let Some(owner) = peers::all(root).iter().find(|peer| root.has(&kind.file(&peer.name, id))) {
-        member.order::<()>(owner, Order::Receive(Arrival { id, kind, archive: None, starts: true }))?;
+    member.until("the last migration", COPY, || {
+        root.processes(migrates).is_empty().then_some(())
+    })?;
+    if let Some(owner) = peers::all(root)
+        .iter()
+        .find(|peer| root.has(&kind.file(&peer.name, id)))
+    {
+        member.order::<()>(
+            owner,
+            Order::Receive(Arrival {
+                id,
+                kind,
+                archive: None,
+                starts: true,
+            }),
+        )?;
     }
     files::remove(&root.path(UNDER_WAY))
 }
@@ -266,7 +352,14 @@ fn resume(member: &Member) -> Result<()> {
 /// Shuts a guest down, and ends it if it has not done so after two minutes.
 pub fn shutdown(kind: Kind, id: u32) -> Command {
     kind.program()
-        .args(["shutdown", &id.to_string(), "-timeout", "120", "-forceStop", "1"])
+        .args([
+            "shutdown",
+            &id.to_string(),
+            "-timeout",
+            "120",
+            "-forceStop",
+            "1",
+        ])
         .limit(Duration::from_mins(4))
 }
 
@@ -281,16 +374,27 @@ pub fn send(member: &Member, trip: &Trip) -> Result<()> {
     // Hours may have passed since the plan, and the way back from a maintenance has none.
     let config = Config::read(root, &kind.file(&member.place.name, *id))?;
     let is_running = own::running(member.system, *kind)?.contains(id);
-    let guest = OwnGuest { id: *id, config, is_running, is_resumed: false };
+    let guest = OwnGuest {
+        id: *id,
+        config,
+        is_running,
+        is_resumed: false,
+    };
     let migration = guest.inspect(member)?;
     let mut obstacles = migration.obstacles.clone();
     obstacles.extend(objection_to_target(member, &guest, &migration, to)?);
     if !obstacles.is_empty() {
-        return Err(refused(format!("guest {id} cannot move: {}", obstacles.join("; "))));
+        return Err(refused(format!(
+            "guest {id} cannot move: {}",
+            obstacles.join("; ")
+        )));
     }
 
     member.say(&format!("guest {id} goes to {to}"));
-    let mut migrate = kind.program().args(["migrate", &id.to_string(), to]).limit(COPY);
+    let mut migrate = kind
+        .program()
+        .args(["migrate", &id.to_string(), to])
+        .limit(COPY);
     if is_running {
         files::write(&root.path(UNDER_WAY), serde_json::to_vec(trip)?, 0o600)?;
         if migration.is_live {
@@ -301,14 +405,29 @@ pub fn send(member: &Member, trip: &Trip) -> Result<()> {
     }
     let said = migrate.failure(&runner.output(&migrate)?);
     resume(member)?;
-    ensure!(root.has(&kind.file(to, *id)), "guest {id} has not gone to {to}, and is here as before: {said}");
+    ensure!(
+        root.has(&kind.file(to, *id)),
+        "guest {id} has not gone to {to}, and is here as before: {said}"
+    );
     disk::sync(root)
 }
 
 /// Restores or starts a guest on this node.
 pub fn receive(member: &Member, arrival: &Arrival) -> Result<()> {
-    let (system, me, Arrival { id, kind, archive, starts }) = (member.system, &member.place.name, arrival);
-    if let Some(archive) = archive.as_ref().filter(|_| config::owner(member.root, *id).is_none()) {
+    let (
+        system,
+        me,
+        Arrival {
+            id,
+            kind,
+            archive,
+            starts,
+        },
+    ) = (member.system, &member.place.name, arrival);
+    if let Some(archive) = archive
+        .as_ref()
+        .filter(|_| config::owner(member.root, *id).is_none())
+    {
         super::adopt::restore_for_older_master(member, *id, archive)?;
     }
     if !starts || own::running(system, *kind)?.contains(id) {
@@ -316,7 +435,10 @@ pub fn receive(member: &Member, arrival: &Arrival) -> Result<()> {
     }
     match kind {
         Kind::Machine => carry::start(system, me, *id),
-        Kind::Container => system.runner.run(&kind.program().args(["start", &id.to_string()])).map(drop),
+        Kind::Container => system
+            .runner
+            .run(&kind.program().args(["start", &id.to_string()]))
+            .map(drop),
     }
     .with_context(|| format!("starting guest {id}"))
 }

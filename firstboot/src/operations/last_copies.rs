@@ -35,12 +35,16 @@ impl Others {
     fn of(me: &str, peers: &[peers::Peer], servers: &[Usage]) -> Self {
         let (mut others, mut can_take_chunks) = (Self::default(), false);
         for peer in peers.iter().filter(|peer| peer.name != me) {
-            let Some(server) = servers.iter().find(|server| server.address == peer.address) else { continue };
+            let Some(server) = servers.iter().find(|server| server.address == peer.address) else {
+                continue;
+            };
             match (peer.in_maintenance, server.is_connected) {
                 // MooseFS 3 makes no copies while it waits for a chunkserver that was shut down cleanly.
                 (true, false) => {
-                    others.obstacle =
-                        Some(format!("{} is in maintenance and off: power it on first", peer.name));
+                    others.obstacle = Some(format!(
+                        "{} is in maintenance and off: power it on first",
+                        peer.name
+                    ));
                 }
                 (true, true) => others.unreliable += usize::from(server.size > 0),
                 (false, true) => can_take_chunks |= server.free > 0,
@@ -49,7 +53,8 @@ impl Others {
         }
 
         if !can_take_chunks && others.obstacle.is_none() {
-            others.obstacle = Some("no other node that stays on has a data disk with free space".to_owned());
+            others.obstacle =
+                Some("no other node that stays on has a data disk with free space".to_owned());
         }
         others
     }
@@ -65,16 +70,23 @@ pub fn ensure_copied(member: &Member) -> Result<bool> {
     }
 
     let server = Server::of(root, &member.site)?;
-    let unknown = "asking MooseFS whether this node has the only copy of a chunk (--force skips that)";
+    let unknown =
+        "asking MooseFS whether this node has the only copy of a chunk (--force skips that)";
     let usage = server.usage().context(unknown)?;
-    if !usage.iter().any(|each| each.address == member.place.address && each.is_connected && each.held > 0) {
+    if !usage
+        .iter()
+        .any(|each| each.address == member.place.address && each.is_connected && each.held > 0)
+    {
         return Ok(false);
     }
 
     let others = Others::of(&member.place.name, &peers::all(root), &usage);
     let chunks = server.matrix(true).context(unknown)?;
-    let is_another_draining = usage.iter().any(|each| each.is_connected && each.size == 0 && each.held > 0);
-    if chunks.with_at_most(others.unreliable + 1) == chunks.with_at_most(0) && !is_another_draining {
+    let is_another_draining = usage
+        .iter()
+        .any(|each| each.is_connected && each.size == 0 && each.held > 0);
+    if chunks.with_at_most(others.unreliable + 1) == chunks.with_at_most(0) && !is_another_draining
+    {
         return Ok(false);
     }
 
@@ -83,7 +95,9 @@ pub fn ensure_copied(member: &Member) -> Result<bool> {
         files::write(&root.path(DRAINING), FOR_MAINTENANCE, 0o644)?;
     }
     member.say("some chunks have few copies: finding out whether they depend on this node");
-    let has_copied = member.converge().and_then(|()| wait_for_copies(member, &server, &others));
+    let has_copied = member
+        .converge()
+        .and_then(|()| wait_for_copies(member, &server, &others));
     if !was_draining && !matches!(has_copied, Ok(true)) {
         end_drain(member)?;
     }
@@ -105,13 +119,20 @@ fn wait_for_copies(member: &Member, server: &Server, others: &Others) -> Result<
         let is_stalled = clock::since(changed) > STALLED;
         match (count, &others.obstacle) {
             (Some(0), _) if repeats >= SURE => return Ok(told.is_some()),
-            (Some(count @ 1..), Some(obstacle)) if repeats >= SURE => return Err(only_copy(count, obstacle)),
+            (Some(count @ 1..), Some(obstacle)) if repeats >= SURE => {
+                return Err(only_copy(count, obstacle));
+            }
             (Some(count @ 1..), None) if is_stalled => {
                 let minutes = STALLED.as_secs() / 60;
-                return Err(only_copy(count, &format!("MooseFS has copied none for {minutes} minutes")));
+                return Err(only_copy(
+                    count,
+                    &format!("MooseFS has copied none for {minutes} minutes"),
+                ));
             }
             (Some(count @ 1..), _) if told.is_none_or(|told| clock::since(told) >= TELL) => {
-                member.say(&format!("chunks whose only safe copy is on this node: {count}"));
+                member.say(&format!(
+                    "chunks whose only safe copy is on this node: {count}"
+                ));
                 told = Some(clock::monotonic());
             }
             (None, _) if is_stalled => {
@@ -138,7 +159,11 @@ fn dependent_chunks(member: &Member, server: &Server, unreliable: usize) -> Opti
     own.filter(|own| own.size == 0)?;
 
     let (regular, all) = (server.matrix(false).ok()?, server.matrix(true).ok()?);
-    let dependent = |copies| regular.with_at_most(copies).saturating_sub(all.with_at_most(copies));
+    let dependent = |copies| {
+        regular
+            .with_at_most(copies)
+            .saturating_sub(all.with_at_most(copies))
+    };
     (0..=unreliable).map(dependent).max()
 }
 
@@ -155,9 +180,16 @@ pub fn end_leftover_drain(member: &Member) -> Result<bool> {
         return Ok(false);
     }
     // `cias maintenance on` may be waiting for copies right now.
-    let Ok(_lock) = member.lock() else { return Ok(false) };
-    let Ok(members) = member.members() else { return Ok(false) };
-    if members.iter().any(|peer| peer.name == member.place.name && peer.in_maintenance) {
+    let Ok(_lock) = member.lock() else {
+        return Ok(false);
+    };
+    let Ok(members) = member.members() else {
+        return Ok(false);
+    };
+    if members
+        .iter()
+        .any(|peer| peer.name == member.place.name && peer.in_maintenance)
+    {
         return Ok(false);
     }
     end_drain(member).map(|()| true)
@@ -180,7 +212,13 @@ mod tests {
                 in_maintenance,
             });
             let size = if words.contains("draining") { 0 } else { 100 };
-            servers.push(Usage { address, is_connected: !words.contains("off"), held: 1, size, free: size });
+            servers.push(Usage {
+                address,
+                is_connected: !words.contains("off"),
+                held: 1,
+                size,
+                free: size,
+            });
         }
         Others::of("a", &peers, &servers)
     }
@@ -191,7 +229,11 @@ mod tests {
             (&["", "off"][..], 0, None),
             (&["", "maintenance"], 1, None),
             (&["", "maintenance draining"], 0, None),
-            (&["", "maintenance off"], 0, Some("c is in maintenance and off")),
+            (
+                &["", "maintenance off"],
+                0,
+                Some("c is in maintenance and off"),
+            ),
             (&["maintenance", "off"], 1, Some("no other node")),
             (&["draining"], 0, Some("no other node")),
         ] {
@@ -202,7 +244,10 @@ mod tests {
                 "{nodes:?}"
             );
             assert!(
-                found.obstacle.unwrap_or_default().starts_with(obstacle.unwrap_or_default()),
+                found
+                    .obstacle
+                    .unwrap_or_default()
+                    .starts_with(obstacle.unwrap_or_default()),
                 "{nodes:?}"
             );
         }

@@ -21,7 +21,11 @@ use crate::state::pause::LEFT;
 /// Leaves, and switches the machine off unless it `stays`.
 pub fn run(member: &Member, mail: Option<String>, stays: bool, manner: Manner) -> Result<Outcome> {
     let (root, name, _lock) = (member.root, &member.place.name, member.lock()?);
-    let end = if stays { "runs on alone" } else { "is switched off" };
+    let end = if stays {
+        "runs on alone"
+    } else {
+        "is switched off"
+    };
     let last = Outcome::of([format!("{name} leaves the cluster for good, and {end}")]);
     if !root.has(LEFT) {
         if member.members()?.len() < 2 {
@@ -49,14 +53,22 @@ pub fn run(member: &Member, mail: Option<String>, stays: bool, manner: Manner) -
         services::end(member.system, Occasion::Shutdown)?;
         files::write(
             &root.path(LEFT),
-            serde_json::to_vec(&Farewell { name: name.clone(), mail, done })?,
+            serde_json::to_vec(&Farewell {
+                name: name.clone(),
+                mail,
+                done,
+            })?,
             0o600,
         )?;
     } else if !member.may_begin(manner, &last, name)? {
         return Ok(last);
     }
-    let mut done = depart(member, &root.json(LEFT).with_context(|| format!("reading {LEFT}"))?)?;
-    done.steps.push(format!("{name} has left the cluster, and {end}"));
+    let mut done = depart(
+        member,
+        &root.json(LEFT).with_context(|| format!("reading {LEFT}"))?,
+    )?;
+    done.steps
+        .push(format!("{name} has left the cluster, and {end}"));
     if !stays {
         power::off(member)?;
     }
@@ -66,18 +78,30 @@ pub fn run(member: &Member, mail: Option<String>, stays: bool, manner: Manner) -
 /// Ends all that votes, has the Master forget this node, and gives it an empty database.
 fn depart(member: &Member, farewell: &Farewell) -> Result<Outcome> {
     let (root, system) = (member.root, member.system);
-    system.runner.run(&Command::new("update-rc.d").args([keepalived::service::SERVICE, "disable"]))?;
+    system
+        .runner
+        .run(&Command::new("update-rc.d").args([keepalived::service::SERVICE, "disable"]))?;
     keepalived::service::end(system)?;
     files::remove(&root.path(backup::step::CRON.path))?;
     // With `remove` the others lower their quorum.
-    for words in [&["rgmanager", "stop"][..], &["clvm", "stop"], &["cman", "stop", "remove"]] {
+    for words in [
+        &["rgmanager", "stop"][..],
+        &["clvm", "stop"],
+        &["cman", "stop", "remove"],
+    ] {
         daemons::service(system, words)?;
     }
-    let others: Vec<Peer> = peers::all(root).into_iter().filter(|peer| peer.name != farewell.name).collect();
+    let others: Vec<Peer> = peers::all(root)
+        .into_iter()
+        .filter(|peer| peer.name != farewell.name)
+        .collect();
     let mut done = farewell.done.clone();
     if members::has_cluster(root) {
         done = take_leave(member, &others, farewell)?;
-        done.steps.push(format!("its old database is in {}", database::renew(system, "left", None)?));
+        done.steps.push(format!(
+            "its old database is in {}",
+            database::renew(system, "left", None)?
+        ));
     }
     database::start(system)?;
     keys::restore(root)?;
@@ -99,7 +123,11 @@ fn take_leave(member: &Member, others: &[Peer], farewell: &Farewell) -> Result<O
         }
     }
     // Its key is the last thing that the Master forgets, so an earlier run has got through.
-    if errors.is_empty() || errors.iter().any(|error| error.contains("Permission denied")) {
+    if errors.is_empty()
+        || errors
+            .iter()
+            .any(|error| error.contains("Permission denied"))
+    {
         return Ok(farewell.done.clone());
     }
     Err(Class::TryLater.error(format!(

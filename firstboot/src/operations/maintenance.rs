@@ -17,7 +17,10 @@ pub(super) fn mark(member: &Member, name: &str, more: &[Trip]) -> Result<()> {
     let file = peers::maintenance(name);
     let mut trips: Vec<Trip> = member.root.json(&file).unwrap_or_default();
     trips.retain(|old| more.iter().all(|new| new.id != old.id));
-    files::write_shared(&member.root.path(&file), serde_json::to_vec(&[&trips, more].concat())?)?;
+    files::write_shared(
+        &member.root.path(&file),
+        serde_json::to_vec(&[&trips, more].concat())?,
+    )?;
     disk::sync(member.root)?;
     member.members().map(drop)
 }
@@ -29,7 +32,11 @@ fn unmark(member: &Member, name: &str) -> Result<()> {
 
 /// The nodes that were in maintenance when the members were last read.
 fn marked_nodes(member: &Member) -> Vec<String> {
-    peers::all(member.root).into_iter().filter(|peer| peer.in_maintenance).map(|peer| peer.name).collect()
+    peers::all(member.root)
+        .into_iter()
+        .filter(|peer| peer.in_maintenance)
+        .map(|peer| peer.name)
+        .collect()
 }
 
 /// Begins it for this node, whose guests go. Unless it `is_forced`, no chunk may depend on this node. Another `node`,
@@ -43,7 +50,9 @@ pub fn on(member: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcom
         let mut evacuation = Evacuation::plan(member, false)?;
         let marked_before = marked_nodes(member);
         if !is_forced && last_copies::ensure_copied(member)? {
-            done.steps.push(format!("the chunks that only {name} had were copied to other nodes"));
+            done.steps.push(format!(
+                "the chunks that only {name} had were copied to other nodes"
+            ));
             // That has taken minutes.
             evacuation = Evacuation::plan(member, false)?;
         }
@@ -62,15 +71,21 @@ pub fn on(member: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcom
         }
 
         done.add(evacuation.carry_out(member)?);
-        let warning = |silent| format!("leave {name} on until {silent} is back: the others have no majority");
+        let warning =
+            |silent| format!("leave {name} on until {silent} is back: the others have no majority");
         done.left.extend(member.missed().map(warning));
     } else {
         mark(member, &name, &[])?;
         done.left.extend(
-            member.view()?.hears(&name).then(|| format!("`cias maintenance on` on {name} moves its guests")),
+            member
+                .view()?
+                .hears(&name)
+                .then(|| format!("`cias maintenance on` on {name} moves its guests")),
         );
     }
-    done.steps.push(format!("{name} is in maintenance until `cias maintenance off`"));
+    done.steps.push(format!(
+        "{name} is in maintenance until `cias maintenance off`"
+    ));
     Ok(done)
 }
 
@@ -85,19 +100,37 @@ pub fn off(member: &Member, node: Option<&str>) -> Result<Outcome> {
     let is_heard = member.view()?.hears(&name);
     for Trip { id, kind, to } in root.json::<Vec<Trip>>(&file).unwrap_or_default() {
         // One that has moved on since stays where it is.
-        let host = members.iter().find(|peer| peer.name == to && root.has(&kind.file(&to, id)));
-        let Some(host) = host.filter(|_| Some(id) != member.site.gateway_vm()) else { continue };
+        let host = members
+            .iter()
+            .find(|peer| peer.name == to && root.has(&kind.file(&to, id)));
+        let Some(host) = host.filter(|_| Some(id) != member.site.gateway_vm()) else {
+            continue;
+        };
         if !is_heard {
-            done.left.push(format!("guest {id} stays on {to}, as {name} is silent"));
+            done.left
+                .push(format!("guest {id} stays on {to}, as {name} is silent"));
             continue;
         }
         member.say(&format!("guest {id} comes back from {to}"));
         let guest = Config::read(root, &kind.file(&to, id))?;
         let has_local_files = guest.volumes.iter().any(Volume::is_local);
-        let send = if has_local_files { Order::SendWithoutOverwriting } else { Order::Send };
-        match member.order(host, send(Trip { id, kind, to: name.clone() })) {
+        let send = if has_local_files {
+            Order::SendWithoutOverwriting
+        } else {
+            Order::Send
+        };
+        match member.order(
+            host,
+            send(Trip {
+                id,
+                kind,
+                to: name.clone(),
+            }),
+        ) {
             Ok(()) => done.steps.push(format!("guest {id} is on {name}")),
-            Err(error) => done.left.push(format!("guest {id} has not come back: {error:#}")),
+            Err(error) => done
+                .left
+                .push(format!("guest {id} has not come back: {error:#}")),
         }
     }
     unmark(member, &name)?;

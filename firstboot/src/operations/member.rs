@@ -52,7 +52,10 @@ pub struct Outcome {
 
 impl Outcome {
     pub(super) fn of(steps: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        Self { steps: steps.into_iter().map(Into::into).collect(), left: Vec::new() }
+        Self {
+            steps: steps.into_iter().map(Into::into).collect(),
+            left: Vec::new(),
+        }
     }
 
     pub(super) fn add(&mut self, more: Self) {
@@ -85,9 +88,18 @@ pub struct Member<'a> {
 
 impl Member<'_> {
     /// Does the `work` of the command that a person types so.
-    pub fn run<T>(root: &Sysroot, typed: &str, work: impl FnOnce(&Member) -> Result<T>) -> Result<T> {
+    pub fn run<T>(
+        root: &Sysroot,
+        typed: &str,
+        work: impl FnOnce(&Member) -> Result<T>,
+    ) -> Result<T> {
         command::logged(root, typed, LOG, |system| {
-            work(&Member { system, root, site: installed::load(root)?, place: journal::place(root)? })
+            work(&Member {
+                system,
+                root,
+                site: installed::load(root)?,
+                place: journal::place(root)?,
+            })
         })
     }
 
@@ -107,11 +119,15 @@ impl Member<'_> {
         if manner == Manner::DryRun {
             return Ok(false);
         }
-        plan.lines().iter().for_each(|line| self.say(&format!("plan: {line}")));
+        plan.lines()
+            .iter()
+            .for_each(|line| self.say(&format!("plan: {line}")));
         if manner == Manner::Asking {
             eprintln!("Type {word} to go on:");
             let mut typed = String::new();
-            std::io::stdin().read_line(&mut typed).context("reading the answer")?;
+            std::io::stdin()
+                .read_line(&mut typed)
+                .context("reading the answer")?;
             if !typed.trim().eq_ignore_ascii_case(word) {
                 return Err(refused(format!(
                     "found the answer {:?}, wanted {word}; --yes does not ask",
@@ -123,7 +139,12 @@ impl Member<'_> {
     }
 
     /// Waits until `look` finds something.
-    pub(super) fn until<T>(&self, what: &str, limit: Duration, look: impl FnMut() -> Option<T>) -> Result<T> {
+    pub(super) fn until<T>(
+        &self,
+        what: &str,
+        limit: Duration,
+        look: impl FnMut() -> Option<T>,
+    ) -> Result<T> {
         await_until(self.system.runner, limit, look)?.ok_or_else(|| {
             Class::TryLater.error(format!(
                 "waited {} s in vain for {what}: `cias doctor` may tell why, and the same command goes on",
@@ -135,26 +156,37 @@ impl Member<'_> {
     /// What the guard knows, once a Master serves.
     pub(super) fn view(&self) -> Result<View> {
         if let Some(why) = mismatch::explanation(self.root) {
-            return Err(refused(format!("this command needs a node that votes; {why}")));
+            return Err(refused(format!(
+                "this command needs a node that votes; {why}"
+            )));
         }
         if !is_voting(self.root) {
             return Err(refused(
                 "the nodes do not vote yet, so that nobody knows for sure which are alive: `cias status` tells why",
             ));
         }
-        let serves = |view: &View| view.leader().is_some_and(|(_, card)| card.phase == Phase::Master);
-        self.until("a Master", Duration::from_secs(30), || View::read(self.root).filter(serves))
+        let serves = |view: &View| {
+            view.leader()
+                .is_some_and(|(_, card)| card.phase == Phase::Master)
+        };
+        self.until("a Master", Duration::from_secs(30), || {
+            View::read(self.root).filter(serves)
+        })
     }
 
     /// Does this node live, by its guard or by Proxmox VE? One of an earlier version has no guard.
     pub(super) fn hears(&self, name: &str) -> bool {
         View::read(self.root).is_some_and(|view| view.hears(name))
-            || Members::read(self.root).is_ok_and(|members| members.is_some_and(|all| all.is_online(name)))
+            || Members::read(self.root)
+                .is_ok_and(|members| members.is_some_and(|all| all.is_online(name)))
     }
 
     /// The silent members, if they are at least half of the others: without this node there is no majority then.
     pub(super) fn missed(&self) -> Option<String> {
-        let mut others: Vec<String> = peers::all(self.root).into_iter().map(|peer| peer.name).collect();
+        let mut others: Vec<String> = peers::all(self.root)
+            .into_iter()
+            .map(|peer| peer.name)
+            .collect();
         others.retain(|name| *name != self.place.name);
         let count = others.len();
         others.retain(|name| !self.hears(name));
@@ -163,22 +195,26 @@ impl Member<'_> {
 
     /// The Master.
     pub(super) fn master(&self) -> Result<Peer> {
-        peers::find(self.root, &self.view()?.leader().context("there is no Master")?.1.name)
+        peers::find(
+            self.root,
+            &self.view()?.leader().context("there is no Master")?.1.name,
+        )
     }
 
     /// Who is online, if a new probe proves that `/etc/pve` takes writes.
     pub(super) fn quorum(&self) -> Option<Members> {
         liveness::prove(self.root, liveness::MEMBERSHIP_CHANGE).ok()?;
-        Members::read(self.root).ok()?.filter(|members| members.is_quorate_in(&self.site.site.cluster_name))
+        Members::read(self.root)
+            .ok()?
+            .filter(|members| members.is_quorate_in(&self.site.site.cluster_name))
     }
 
     /// All members of a cluster with quorum, the Master last.
     pub(super) fn members(&self) -> Result<Vec<Peer>> {
         pause::check(self.root)?;
         if self.quorum().is_none() || !peers::refresh(self.root, &self.place.name)? {
-            return Err(
-                Class::TryLater.error("this node is in no cluster with quorum: `cias doctor` tells why")
-            );
+            return Err(Class::TryLater
+                .error("this node is in no cluster with quorum: `cias doctor` tells why"));
         }
         let master = View::last(self.root)
             .and_then(|view| view.leader()?.1.address)
@@ -196,8 +232,12 @@ impl Member<'_> {
                 Ended::TryLater(_) if clock::since(begin) < SETTLE => {
                     self.system.runner.sleep(Duration::from_secs(2))?;
                 }
-                Ended::TryLater(why) => return Err(Class::TryLater.error(format!("`cias run` waits: {why}"))),
-                Ended::Failed(why) | Ended::Refused(why) => anyhow::bail!("`cias run` failed: {why}"),
+                Ended::TryLater(why) => {
+                    return Err(Class::TryLater.error(format!("`cias run` waits: {why}")));
+                }
+                Ended::Failed(why) | Ended::Refused(why) => {
+                    anyhow::bail!("`cias run` failed: {why}")
+                }
                 _ => return Ok(()),
             }
         }
@@ -212,20 +252,46 @@ impl Member<'_> {
         if !change()? || !is_voting(self.root) {
             return Ok(());
         }
-        let are_new = || residents().iter().filter(|process| !old.contains(process)).count() >= 2;
-        let since =
-            self.until("a new guard", Duration::from_secs(40), || are_new().then(clock::monotonic))?;
+        let are_new = || {
+            residents()
+                .iter()
+                .filter(|process| !old.contains(process))
+                .count()
+                >= 2
+        };
+        let since = self.until("a new guard", Duration::from_secs(40), || {
+            are_new().then(clock::monotonic)
+        })?;
         self.until("its first word", Duration::from_secs(20), || {
-            View::read(self.root).filter(|view| view.at > since).map(drop)
+            View::read(self.root)
+                .filter(|view| view.at > since)
+                .map(drop)
         })
     }
 
-    pub(super) fn event(&self, kind: Kind, subject: &str, way_out: &str, lines: &[String]) -> Event {
-        Event::report(kind, &self.site, &notify::here(self.root), subject, way_out, lines)
+    pub(super) fn event(
+        &self,
+        kind: Kind,
+        subject: &str,
+        way_out: &str,
+        lines: &[String],
+    ) -> Event {
+        Event::report(
+            kind,
+            &self.site,
+            &notify::here(self.root),
+            subject,
+            way_out,
+            lines,
+        )
     }
 
     /// Tells the administrator.
     pub(super) fn tell(&self, kind: Kind, subject: &str, way_out: &str, lines: &[String]) {
-        notify::tell(self.system, &self.site, self.event(kind, subject, way_out, lines));
+        notify::tell(
+            self.system,
+            &self.site,
+            self.event(kind, subject, way_out, lines),
+        );
     }
 }

@@ -36,15 +36,35 @@ pub struct Migration {
 
 impl Migration {
     /// Examines a guest of the node `me`.
-    pub fn inspect(system: &System, me: &str, id: u32, guest: &Config, is_running: bool) -> Result<Self> {
+    pub fn inspect(
+        system: &System,
+        me: &str,
+        id: u32,
+        guest: &Config,
+        is_running: bool,
+    ) -> Result<Self> {
         let mut storages = config::storages(&system.root)?;
         // Proxmox VE always has this storage, on every node.
         let local = [("path".to_owned(), LOCAL_STORAGE_PATH.to_owned())];
-        storages.insert("local".to_owned(), Storage { kind: "dir".to_owned(), values: local.into() });
+        storages.insert(
+            "local".to_owned(),
+            Storage {
+                kind: "dir".to_owned(),
+                values: local.into(),
+            },
+        );
 
         let is_live = is_running && guest.kind == Kind::Machine && guest.disks == Disks::Shared;
-        let mut inspection =
-            Inspection { system, me, id, storages, found: Self { is_live, ..Self::default() } };
+        let mut inspection = Inspection {
+            system,
+            me,
+            id,
+            storages,
+            found: Self {
+                is_live,
+                ..Self::default()
+            },
+        };
         match guest.kind {
             Kind::Machine => inspection.check_vm(guest),
             Kind::Container => inspection.check_container(guest),
@@ -55,7 +75,10 @@ impl Migration {
     /// A storage that the guest needs and that `node` does not have.
     pub fn storage_missing_on(&self, node: &str) -> Option<&str> {
         let lacks = |nodes: &[String]| nodes.iter().all(|each| each != node);
-        self.limited_storages.iter().find(|(_, nodes)| lacks(nodes)).map(|(name, _)| name.as_str())
+        self.limited_storages
+            .iter()
+            .find(|(_, nodes)| lacks(nodes))
+            .map(|(name, _)| name.as_str())
     }
 }
 
@@ -84,9 +107,14 @@ impl Inspection<'_> {
 
         // The volumes that are copied, by name, with their files.
         let mut copied = self.local_images();
-        let current = guest.volumes.iter().map(|volume| (volume, volume.key.clone()));
-        let in_snapshots =
-            guest.snapshot_volumes.iter().map(|volume| (volume, format!("{} of a snapshot", volume.key)));
+        let current = guest
+            .volumes
+            .iter()
+            .map(|volume| (volume, volume.key.clone()));
+        let in_snapshots = guest
+            .snapshot_volumes
+            .iter()
+            .map(|volume| (volume, format!("{} of a snapshot", volume.key)));
         for (volume, label) in current.chain(in_snapshots) {
             if let Some(file) = self.check_volume(volume, &label) {
                 copied.insert(volume.name.clone(), file);
@@ -107,8 +135,15 @@ impl Inspection<'_> {
             ));
         }
 
-        let disks = copied.values().map(|file| size_of(&self.system.root.path(file))).sum();
-        self.found.bytes = if self.found.is_live { guest.memory << 20 } else { disks };
+        let disks = copied
+            .values()
+            .map(|file| size_of(&self.system.root.path(file)))
+            .sum();
+        self.found.bytes = if self.found.is_live {
+            guest.memory << 20
+        } else {
+            disks
+        };
     }
 
     /// Checks a volume that the configuration names, and returns its file if that is copied.
@@ -138,8 +173,14 @@ impl Inspection<'_> {
             self.refuse(format!("{label} has the local ISO {name}: eject it"));
             return None;
         }
-        if volume.path.as_ref().is_some_and(|path| self.is_missing(path, is_local)) {
-            self.refuse(format!("{label} names {name}, which does not exist: remove it"));
+        if volume
+            .path
+            .as_ref()
+            .is_some_and(|path| self.is_missing(path, is_local))
+        {
+            self.refuse(format!(
+                "{label} names {name}, which does not exist: remove it"
+            ));
             return None;
         }
         if !is_local {
@@ -152,7 +193,9 @@ impl Inspection<'_> {
             _ if storage.kind != "dir" => self.refuse(unsupported_storage(name, &storage.kind)),
             [_, owner, _] if owner == self.id.to_string() => return volume.path.clone(),
             [_, _, _, _, _] => self.refuse(linked_clone(name)),
-            _ => self.refuse(format!("{label} is {name}, which belongs to another guest: detach it")),
+            _ => self.refuse(format!(
+                "{label} is {name}, which belongs to another guest: detach it"
+            )),
         }
         None
     }
@@ -163,14 +206,20 @@ impl Inspection<'_> {
         for (storage_name, storage) in &self.storages {
             let is_usable = !is_set(storage, "disable") && is_available_on(storage, self.me);
             let is_local = Location::of(storage) == Location::Local;
-            let Some(path) = storage.values.get("path").filter(|_| is_usable && is_local) else { continue };
+            let Some(path) = storage.values.get("path").filter(|_| is_usable && is_local) else {
+                continue;
+            };
 
             let directory = format!("{path}/images/{}", self.id);
             for file in self.system.root.names(&directory) {
-                if file.rsplit_once('.').is_some_and(|(_, format)| ["raw", "qcow2", "vmdk"].contains(&format))
+                if file
+                    .rsplit_once('.')
+                    .is_some_and(|(_, format)| ["raw", "qcow2", "vmdk"].contains(&format))
                 {
-                    images
-                        .insert(format!("{storage_name}:{}/{file}", self.id), format!("{directory}/{file}"));
+                    images.insert(
+                        format!("{storage_name}:{}/{file}", self.id),
+                        format!("{directory}/{file}"),
+                    );
                     holders.insert(storage_name.clone());
                 }
             }
@@ -186,14 +235,21 @@ impl Inspection<'_> {
         let default = format!("{LOCAL_STORAGE_PATH}/private/{}", self.id);
         let private = guest.files.first().unwrap_or(&default);
         let holds_it = |storage: &Storage| {
-            let containers = storage.values.get("path").map(|path| Path::new(path).join("private"));
+            let containers = storage
+                .values
+                .get("path")
+                .map(|path| Path::new(path).join("private"));
             containers.as_deref() == Path::new(private).parent()
         };
-        let Some(name) =
-            self.storages.iter().find(|(_, storage)| holds_it(storage)).map(|(name, _)| name.clone())
+        let Some(name) = self
+            .storages
+            .iter()
+            .find(|(_, storage)| holds_it(storage))
+            .map(|(name, _)| name.clone())
         else {
-            return self
-                .refuse(format!("its directory {private} is on no storage: move it to STORAGE/private"));
+            return self.refuse(format!(
+                "its directory {private} is on no storage: move it to STORAGE/private"
+            ));
         };
 
         let storage = self.require_storage(&name);
@@ -213,11 +269,15 @@ impl Inspection<'_> {
             Some(storage) if is_set(storage, "disable") => "is disabled",
             Some(storage) if !is_available_on(storage, self.me) => "is not available on this node",
             Some(usable) => {
-                self.found.limited_storages.extend(nodes_of(usable).map(|nodes| (name.to_owned(), nodes)));
+                self.found
+                    .limited_storages
+                    .extend(nodes_of(usable).map(|nodes| (name.to_owned(), nodes)));
                 return storage;
             }
         };
-        self.refuse(format!("its storage {name} {problem}: see /etc/pve/storage.cfg"));
+        self.refuse(format!(
+            "its storage {name} {problem}: see /etc/pve/storage.cfg"
+        ));
         None
     }
 
@@ -236,17 +296,27 @@ fn linked_clone(volume: &str) -> String {
 }
 
 fn unsupported_storage(volume: &str, kind: &str) -> String {
-    format!("{volume} is on a local storage of type {kind}, and only directories are copied: move the disk")
+    format!(
+        "{volume} is on a local storage of type {kind}, and only directories are copied: move the disk"
+    )
 }
 
 fn is_set(storage: &Storage, property: &str) -> bool {
-    storage.values.get(property).is_some_and(|value| value != "0")
+    storage
+        .values
+        .get(property)
+        .is_some_and(|value| value != "0")
 }
 
 /// The nodes to which a storage is limited, if it is.
 fn nodes_of(storage: &Storage) -> Option<Vec<String>> {
     let list = storage.values.get("nodes")?;
-    Some(list.split([',', ';', ' ']).filter(|node| !node.is_empty()).map(str::to_owned).collect())
+    Some(
+        list.split([',', ';', ' '])
+            .filter(|node| !node.is_empty())
+            .map(str::to_owned)
+            .collect(),
+    )
 }
 
 fn is_available_on(storage: &Storage, node: &str) -> bool {
@@ -256,7 +326,9 @@ fn is_available_on(storage: &Storage, node: &str) -> bool {
 /// Is this a qcow2 image that depends on another one? Its header then has the offset of that one's name.
 fn has_backing_file(image: &Path) -> bool {
     let mut header = [0; 16];
-    let is_read = std::fs::File::open(image).and_then(|mut file| file.read_exact(&mut header)).is_ok();
+    let is_read = std::fs::File::open(image)
+        .and_then(|mut file| file.read_exact(&mut header))
+        .is_ok();
     // A raw disk begins with whatever its guest has written there.
     let is_qcow2 =
         image.extension().is_some_and(|format| format == "qcow2") && header.starts_with(b"QFI\xfb");
@@ -267,9 +339,17 @@ fn has_backing_file(image: &Path) -> bool {
 fn size_of(path: &Path) -> u64 {
     let (mut pending, mut bytes) = (vec![path.to_owned()], 0);
     while let Some(path) = pending.pop() {
-        let Ok(metadata) = path.symlink_metadata() else { continue };
+        let Ok(metadata) = path.symlink_metadata() else {
+            continue;
+        };
         if metadata.is_dir() {
-            pending.extend(path.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()));
+            pending.extend(
+                path.read_dir()
+                    .into_iter()
+                    .flatten()
+                    .flatten()
+                    .map(|entry| entry.path()),
+            );
         } else {
             bytes += metadata.len();
         }

@@ -12,8 +12,8 @@ use super::evacuate::{self, Arrival, Trip};
 use super::member::{Manner, Member};
 use super::watch::{mounts, power};
 use super::{
-    adopt, apply, chunkserver_auth, forget, leave, rebuild, remove, revert, rotate, site_maintenance,
-    ticket_key, upgrade,
+    adopt, apply, chunkserver_auth, forget, leave, rebuild, remove, revert, rotate,
+    site_maintenance, ticket_key, upgrade,
 };
 use crate::cluster::peers::Peer;
 use crate::cluster::remote;
@@ -92,7 +92,9 @@ impl Order {
             .transpose()?;
         Ok(match self {
             Self::Receive(arrival) => to_value(evacuate::receive(member, &arrival)?),
-            Self::Send(trip) | Self::SendWithoutOverwriting(trip) => to_value(evacuate::send(member, &trip)?),
+            Self::Send(trip) | Self::SendWithoutOverwriting(trip) => {
+                to_value(evacuate::send(member, &trip)?)
+            }
             Self::IsInSiteMaintenance => to_value(guests::site_maintenance::is_on(member.root)),
             Self::SiteMaintenance(is_on) => to_value(site_maintenance::set(member, is_on)?),
             Self::KeepGateway => to_value(backup::run(member.root, Duration::from_hours(1))?),
@@ -100,7 +102,11 @@ impl Order {
                 member,
                 None,
                 false,
-                if is_dry_run { Manner::DryRun } else { Manner::Unasked },
+                if is_dry_run {
+                    Manner::DryRun
+                } else {
+                    Manner::Unasked
+                },
             )?),
             Self::Remove(name) => to_value(remove::dead(member, &name)?),
             Self::Forget(farewell) => to_value(forget::departed(member, farewell)?),

@@ -33,7 +33,9 @@ pub fn list(member: &Member) -> Result<Outcome> {
     if copies.is_empty() {
         return Ok(Outcome::of(["no copy of a guest is set aside"]));
     }
-    Ok(Outcome::of(copies.iter().map(|copy| copy.describe(member.root))))
+    Ok(Outcome::of(
+        copies.iter().map(|copy| copy.describe(member.root)),
+    ))
 }
 
 /// Makes the copy with this name the guest again.
@@ -48,7 +50,9 @@ pub fn run(member: &Member, name: &str, manner: Manner) -> Result<Outcome> {
     if let Some(owner) = &owner {
         plan.steps.insert(
             0,
-            format!("guest {id} is SHUT DOWN on {owner}, which keeps its local disks under new names"),
+            format!(
+                "guest {id} is SHUT DOWN on {owner}, which keeps its local disks under new names"
+            ),
         );
     }
     if !member.may_begin(manner, &plan, &id.to_string())? {
@@ -58,7 +62,10 @@ pub fn run(member: &Member, name: &str, manner: Manner) -> Result<Outcome> {
     // The question may have waited for a long time.
     let mut done = Outcome::default();
     if let Some(owner) = present_owner(member, &copy)? {
-        done = member.order(&peers::find(member.root, &owner)?, Order::Revert(Step::SetAside(id)))?;
+        done = member.order(
+            &peers::find(member.root, &owner)?,
+            Order::Revert(Step::SetAside(id)),
+        )?;
         done.steps.iter().for_each(|step| member.say(step));
     }
     done.add(member.order(&keeper, Order::Revert(Step::Reinstate(copy.name)))?);
@@ -68,10 +75,16 @@ pub fn run(member: &Member, name: &str, manner: Manner) -> Result<Outcome> {
 fn find(member: &Member, name: &str) -> Result<SetAsideCopy> {
     let copies = set_aside::all(member.root);
     let names: Vec<&str> = copies.iter().map(|copy| copy.name.as_str()).collect();
-    let known = if names.is_empty() { "there is none".to_owned() } else { names.join(", ") };
+    let known = if names.is_empty() {
+        "there is none".to_owned()
+    } else {
+        names.join(", ")
+    };
     let found = copies.into_iter().find(|copy| copy.name == name);
     found.ok_or_else(|| {
-        Class::BadInput.error(format!("found {name:?}, wanted a copy that was set aside: {known}"))
+        Class::BadInput.error(format!(
+            "found {name:?}, wanted a copy that was set aside: {known}"
+        ))
     })
 }
 
@@ -81,9 +94,14 @@ fn present_owner(member: &Member, copy: &SetAsideCopy) -> Result<Option<String>>
     if moves::open(root).iter().any(|each| each.id == id) {
         return Err(Class::TryLater.error(format!("guest {id} is being moved just now")));
     }
-    let Some((owner, kind)) = config::find(root, id) else { return Ok(None) };
+    let Some((owner, kind)) = config::find(root, id) else {
+        return Ok(None);
+    };
 
-    let (present, kept) = (Config::read(root, &kind.file(&owner, id))?, copy.guest(root)?);
+    let (present, kept) = (
+        Config::read(root, &kind.file(&owner, id))?,
+        copy.guest(root)?,
+    );
     if !archive::is_same_guest(&present, &kept) {
         return Err(refused(format!(
             "another guest has the number {id} now: found {}, wanted {}",
@@ -92,10 +110,15 @@ fn present_owner(member: &Member, copy: &SetAsideCopy) -> Result<Option<String>>
         )));
     }
     if !present.lock.is_empty() {
-        return Err(refused(format!("guest {id} is locked ({}): wait, or ask `cias doctor`", present.lock)));
+        return Err(refused(format!(
+            "guest {id} is locked ({}): wait, or ask `cias doctor`",
+            present.lock
+        )));
     }
     if conf::managed_guests(root).contains(&id) {
-        return Err(refused(format!("rgmanager decides where guest {id} runs: take it out of HA first")));
+        return Err(refused(format!(
+            "rgmanager decides where guest {id} runs: take it out of HA first"
+        )));
     }
     Ok(Some(owner))
 }
@@ -112,11 +135,15 @@ pub(super) fn carry_out(member: &Member, step: &Step) -> Result<Outcome> {
 
 fn check(member: &Member, copy: &SetAsideCopy) -> Result<Outcome> {
     copy.require_usable(member.root).map_err(refused)?;
-    let renames =
-        copy.files.iter().map(|file| format!("{} on {} becomes {}", file.kept, copy.node, file.original));
+    let renames = copy
+        .files
+        .iter()
+        .map(|file| format!("{} on {} becomes {}", file.kept, copy.node, file.original));
     let mut plan = Outcome::of(renames);
-    plan.steps
-        .push(format!("guest {} starts on {}, with the settings that it had there", copy.id, copy.node));
+    plan.steps.push(format!(
+        "guest {} starts on {}, with the settings that it had there",
+        copy.id, copy.node
+    ));
     Ok(plan)
 }
 
@@ -127,13 +154,18 @@ fn set_present_copy_aside(member: &Member, id: u32) -> Result<Outcome> {
     };
     let (file, aside) = (kind.file(me, id), config::aside_of(kind, me, id));
     if root.has(&aside) {
-        return Err(Class::TryLater.error(format!("an earlier copy is not set aside yet: {aside} exists")));
+        return Err(Class::TryLater.error(format!(
+            "an earlier copy is not set aside yet: {aside} exists"
+        )));
     }
 
     if carry::is_running(member.system, kind, id)? {
         member.system.runner.run(&evacuate::shutdown(kind, id))?;
     }
-    anyhow::ensure!(!carry::is_running(member.system, kind, id)?, "guest {id} still runs after its shutdown");
+    anyhow::ensure!(
+        !carry::is_running(member.system, kind, id)?,
+        "guest {id} still runs after its shutdown"
+    );
 
     let _lock = set_aside::lock(root)?;
     files::rename(&root.path(&file), &root.path(&aside))?;
@@ -149,8 +181,12 @@ fn reinstate(member: &Member, copy: &SetAsideCopy) -> Result<Outcome> {
 
     let mut done = Outcome::of(carry::eject_missing_media(root, &copy.kind.file(me, id))?);
     match carry::start(member.system, me, id) {
-        Ok(()) => done.steps.push(format!("guest {id} runs on {me}, with the disks that were set aside")),
-        Err(error) => done.left.push(format!("guest {id} is back on {me}, but did not start: {error:#}")),
+        Ok(()) => done.steps.push(format!(
+            "guest {id} runs on {me}, with the disks that were set aside"
+        )),
+        Err(error) => done.left.push(format!(
+            "guest {id} is back on {me}, but did not start: {error:#}"
+        )),
     }
     Ok(done)
 }

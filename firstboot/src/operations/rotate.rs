@@ -45,13 +45,22 @@ pub(super) struct Keys {
 impl Keys {
     /// The new site key.
     fn key(&self) -> &str {
-        self.values.iter().find(|(name, _)| name == "key").map_or("", |(_, key)| key)
+        self.values
+            .iter()
+            .find(|(name, _)| name == "key")
+            .map_or("", |(_, key)| key)
     }
 }
 
 /// The site keys that old media may have.
 pub fn former_keys(root: &Sysroot) -> Vec<String> {
-    root.attribute(FORMER).unwrap_or_default().lines().rev().take(ANSWERED).map(str::to_owned).collect()
+    root.attribute(FORMER)
+        .unwrap_or_default()
+        .lines()
+        .rev()
+        .take(ANSWERED)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Rotates, and writes the site file for new media to `out`.
@@ -61,7 +70,8 @@ pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
     let begun = root
         .json::<Keys>(UNDER_WAY)
         .filter(|keys| [&*keys.former, keys.key()].contains(&&*member.site.secrets.key));
-    let is_own = |keys: &Keys| std::fs::read_to_string(out).is_ok_and(|text| text.contains(keys.key()));
+    let is_own =
+        |keys: &Keys| std::fs::read_to_string(out).is_ok_and(|text| text.contains(keys.key()));
     if out.exists() && !begun.as_ref().is_some_and(is_own) {
         return Err(refused(format!(
             "{} is there already: move it away, or name another file with --out",
@@ -69,13 +79,16 @@ pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
         )));
     }
     // A node that kept the old key would be cut off.
-    members.iter().try_for_each(|peer| member.order::<IgnoredAny>(peer, Order::Version).map(drop))?;
+    members
+        .iter()
+        .try_for_each(|peer| member.order::<IgnoredAny>(peer, Order::Version).map(drop))?;
     let mut plan = Outcome::of([format!(
         "all {} nodes get a new site key, join key, enrolment key and VRRP password; writers may wait for some seconds",
         members.len()
     )]);
     plan.steps.push(
-        "Proxmox VE gets a new ticket key: everybody has to log in to its web interface again".to_owned(),
+        "Proxmox VE gets a new ticket key: everybody has to log in to its web interface again"
+            .to_owned(),
     );
     plan.steps.extend(member.site.gateway.as_ref().map(|gateway| match gateway.kind {
         Kind::Appliance => "the gateway VM is shut down, gets new keys and is started: the LAN is cut off from the WAN meanwhile".to_owned(),
@@ -85,13 +98,9 @@ pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
         "take {} off this node and build new media with it: it has the only copy of the join key",
         out.display()
     ));
-    plan.left.extend(
-        member
-            .site
-            .network
-            .witness
-            .map(|witness| format!("give the witness at {witness} its new key: `cias witness --print-key`")),
-    );
+    plan.left.extend(member.site.network.witness.map(|witness| {
+        format!("give the witness at {witness} its new key: `cias witness --print-key`")
+    }));
     if !member.may_begin(manner, &plan, "yes")? {
         return Ok(plan);
     }
@@ -104,7 +113,9 @@ pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
         .for_each(|(_, secret)| FORGOTTEN.clone_into(secret));
     returning::forget_all(root)?;
     // With two passwords on the wire two nodes would take the Master's addresses.
-    members.iter().try_for_each(|peer| member.order::<()>(peer, Order::RestKeepalived))?;
+    members
+        .iter()
+        .try_for_each(|peer| member.order::<()>(peer, Order::RestKeepalived))?;
     let former = root.text(FORMER).unwrap_or_default();
     if !former.contains(&keys.former) {
         files::write_shared(&root.path(FORMER), format!("{former}{}\n", keys.former))?;
@@ -130,14 +141,19 @@ pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
 
     files::remove(&root.path(UNDER_WAY))?;
     Ok(Outcome {
-        steps: vec![format!("all {} nodes have the new secrets, and old media are refused", members.len())],
+        steps: vec![format!(
+            "all {} nodes have the new secrets, and old media are refused",
+            members.len()
+        )],
         left: plan.left,
     })
 }
 
 /// Replaces the keys of the gateway VM, and returns what is left to the administrator.
 fn rotate_gateway_keys(member: &Member, master: &Peer) -> Result<Option<String>> {
-    let Some(gateway) = &member.site.gateway else { return Ok(None) };
+    let Some(gateway) = &member.site.gateway else {
+        return Ok(None);
+    };
     if gateway.kind == Kind::Zentyal3 {
         let public = gateway_keys::replace_login_key(member.system)?;
         return Ok(Some(format!(
@@ -147,7 +163,10 @@ fn rotate_gateway_keys(member: &Member, master: &Peer) -> Result<Option<String>>
     }
 
     gateway_keys::discard(member.root)?;
-    member.say(&format!("{} gives the gateway VM its new keys", master.name));
+    member.say(&format!(
+        "{} gives the gateway VM its new keys",
+        master.name
+    ));
     let reason = match member.order::<()>(master, Order::Converge) {
         Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
         Err(error) => format!("{error:#}"),
@@ -164,33 +183,52 @@ fn draw(member: &Member) -> Result<Keys> {
     std::fs::File::open("/dev/urandom")
         .and_then(|mut file| file.read_exact(&mut random))
         .context("reading /dev/urandom")?;
-    let [key, password] = [&random[..32], &random[32..]].map(|bytes| format!("{:x}", Sha256::digest(bytes)));
-    let mut values = vec![("key".to_owned(), key), ("vrrp_password".to_owned(), password[..8].to_owned())];
+    let [key, password] =
+        [&random[..32], &random[32..]].map(|bytes| format!("{:x}", Sha256::digest(bytes)));
+    let mut values = vec![
+        ("key".to_owned(), key),
+        ("vrrp_password".to_owned(), password[..8].to_owned()),
+    ];
     // Data disks that are moved, or outlive an installation, must not pass for another site's.
-    values.push(("disk_key".to_owned(), member.site.secrets.key_of_disks().to_owned()));
+    values.push((
+        "disk_key".to_owned(),
+        member.site.secrets.key_of_disks().to_owned(),
+    ));
     let folder = member.root.path("/run/cias/rotation");
     files::remove_folder(&folder)?;
     files::make_folder(&folder, 0o700)?;
     for name in ["join_key", "enrol_host_key"] {
-        let (file, options) =
-            (folder.join(name), ["-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", "", "-C", name, "-f"]);
-        member
-            .system
-            .runner
-            .run(&Command::new("ssh-keygen").args(options).arg(file.display().to_string()))?;
+        let (file, options) = (
+            folder.join(name),
+            [
+                "-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", "", "-C", name, "-f",
+            ],
+        );
+        member.system.runner.run(
+            &Command::new("ssh-keygen")
+                .args(options)
+                .arg(file.display().to_string()),
+        )?;
         values.push((name.to_owned(), std::fs::read_to_string(&file)?));
         values.push((
             format!("{name}_public"),
-            std::fs::read_to_string(file.with_extension("pub"))?.trim().to_owned(),
+            std::fs::read_to_string(file.with_extension("pub"))?
+                .trim()
+                .to_owned(),
         ));
     }
     files::remove_folder(&folder)?;
-    Ok(Keys { former: member.site.secrets.key.clone(), values })
+    Ok(Keys {
+        former: member.site.secrets.key.clone(),
+        values,
+    })
 }
 
 /// This node's site file with these secrets. The number of VRRP stays, although it followed from the old key.
 fn with_keys(member: &Member, keys: &Keys) -> Result<String> {
-    let mut document: DocumentMut = site::load_of_node(&member.root.path(installed::FILE))?.text.parse()?;
+    let mut document: DocumentMut = site::load_of_node(&member.root.path(installed::FILE))?
+        .text
+        .parse()?;
     for (key, secret) in &keys.values {
         document["site"]["secrets"][key] = value(secret);
     }

@@ -22,32 +22,41 @@ const PARALLEL: usize = 32;
 pub fn on(member: &Member) -> Result<Outcome> {
     let _lock = member.lock()?;
     let view = member.view()?;
-    let (reachable, unreachable): (Vec<Peer>, Vec<Peer>) =
-        peers::all(member.root).into_iter().partition(|peer| view.hears(&peer.name));
+    let (reachable, unreachable): (Vec<Peer>, Vec<Peer>) = peers::all(member.root)
+        .into_iter()
+        .partition(|peer| view.hears(&peer.name));
 
     // A node of an earlier version does not know this request. It refuses before any node has changed.
-    for answer in
-        crew::each(&reachable, PARALLEL, |peer| member.order::<bool>(peer, Order::IsInSiteMaintenance))
-    {
+    for answer in crew::each(&reachable, PARALLEL, |peer| {
+        member.order::<bool>(peer, Order::IsInSiteMaintenance)
+    }) {
         answer?;
     }
-    outcome::all(crew::each(&reachable, PARALLEL, |peer| member.order(peer, Order::SiteMaintenance(true))))?;
+    outcome::all(crew::each(&reachable, PARALLEL, |peer| {
+        member.order(peer, Order::SiteMaintenance(true))
+    }))?;
 
-    member.until("all nodes to confirm the maintenance", CONFIRMATION_TIMEOUT, || {
-        let view = View::read(member.root)?;
-        let has_confirmed = |peer: &Peer| {
-            view.hosts().any(|(card, heartbeat)| card.name == peer.name && heartbeat.is_suspended)
-        };
-        reachable.iter().all(has_confirmed).then_some(())
-    })?;
+    member.until(
+        "all nodes to confirm the maintenance",
+        CONFIRMATION_TIMEOUT,
+        || {
+            let view = View::read(member.root)?;
+            let has_confirmed = |peer: &Peer| {
+                view.hosts()
+                    .any(|(card, heartbeat)| card.name == peer.name && heartbeat.is_suspended)
+            };
+            reachable.iter().all(has_confirmed).then_some(())
+        },
+    )?;
 
     let mut done = Outcome::of([
         "the site is in maintenance until `cias maintenance off --site`",
         "no guest is frozen or taken over, no node is removed, and only a UPS can shut the site down",
     ]);
     for Peer { name, .. } in unreachable {
-        done.left
-            .push(format!("{name} is unreachable, and is not covered: repeat this command when it is back"));
+        done.left.push(format!(
+            "{name} is unreachable, and is not covered: repeat this command when it is back"
+        ));
     }
     Ok(done)
 }
@@ -56,12 +65,15 @@ pub fn on(member: &Member) -> Result<Outcome> {
 pub fn off(member: &Member) -> Result<Outcome> {
     let _lock = member.lock()?;
     let peers = peers::all(member.root);
-    let answers =
-        crew::each(&peers, PARALLEL, |peer| member.order::<()>(peer, Order::SiteMaintenance(false)));
+    let answers = crew::each(&peers, PARALLEL, |peer| {
+        member.order::<()>(peer, Order::SiteMaintenance(false))
+    });
 
     // A node of an earlier version refuses the request, and was never in such a maintenance.
-    let errors =
-        answers.into_iter().filter_map(Result::err).filter(|error| Class::of(error) != Class::Refused);
+    let errors = answers
+        .into_iter()
+        .filter_map(Result::err)
+        .filter(|error| Class::of(error) != Class::Refused);
     let errors: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
     if !errors.is_empty() {
         return Err(Class::TryLater.error(format!(
@@ -74,5 +86,9 @@ pub fn off(member: &Member) -> Result<Outcome> {
 
 /// Begins or ends it on this node.
 pub(super) fn set(member: &Member, is_on: bool) -> Result<()> {
-    if is_on { site_maintenance::begin(member.root) } else { site_maintenance::end(member.root) }
+    if is_on {
+        site_maintenance::begin(member.root)
+    } else {
+        site_maintenance::end(member.root)
+    }
 }

@@ -44,14 +44,26 @@ fn replace_keys(system: &System) -> Result<()> {
     files::remove_folder(&root.path(SCRATCH))?;
     files::make_folder(&root.path(SCRATCH), 0o700)?;
 
-    let scratch = |name: &str| root.path(&format!("{SCRATCH}/{name}")).display().to_string();
+    let scratch = |name: &str| {
+        root.path(&format!("{SCRATCH}/{name}"))
+            .display()
+            .to_string()
+    };
     let (private, public, csrf) = (scratch("private"), scratch("public"), scratch("csrf"));
     for key in [&private, &csrf] {
-        system.runner.run(&Command::new("openssl").args(["genrsa", "-out", key, "2048"]))?;
+        system
+            .runner
+            .run(&Command::new("openssl").args(["genrsa", "-out", key, "2048"]))?;
     }
-    system.runner.run(&Command::new("openssl").args(["rsa", "-in", &private, "-pubout", "-out", &public]))?;
+    system
+        .runner
+        .run(&Command::new("openssl").args(["rsa", "-in", &private, "-pubout", "-out", &public]))?;
 
-    for (from, to) in [(public, "authkey.pub"), (private, "priv/authkey.key"), (csrf, "pve-www.key")] {
+    for (from, to) in [
+        (public, "authkey.pub"),
+        (private, "priv/authkey.key"),
+        (csrf, "pve-www.key"),
+    ] {
         files::write_shared(&root.path(&format!("/etc/pve/{to}")), std::fs::read(from)?)?;
     }
     disk::sync(root)?;
@@ -63,7 +75,8 @@ pub(super) fn restart_web_services(system: &System) -> Result<()> {
     let mut complaints = Vec::new();
     for name in service::installed(&system.root).filter(|name| WEB_SERVICES.contains(name)) {
         complaints.extend(
-            service::invoke(system, name, "restart")?.map(|complaint| format!("{name}: {complaint}")),
+            service::invoke(system, name, "restart")?
+                .map(|complaint| format!("{name}: {complaint}")),
         );
     }
     if !complaints.is_empty() {
@@ -86,32 +99,57 @@ mod tests {
             "/etc/pve/local -> nodes/a\n/etc/pve/pve-www.key = old\n/etc/pve/ticket = PVE:root@pam\n",
         );
         let (host, log) = (Host::new(|_| ()), Log::silent());
-        let system = System { root: tree.root(), runner: &host, log: &log };
+        let system = System {
+            root: tree.root(),
+            runner: &host,
+            log: &log,
+        };
         let openssl_succeeds = |words: &str| {
-            let line =
-                format!("cd {} && openssl dgst {words} ticket", tree.root().path("/etc/pve").display());
-            Host::unchecked(|_| ()).run(&Command::new("sh").args(["-c", &line])).is_ok()
+            let line = format!(
+                "cd {} && openssl dgst {words} ticket",
+                tree.root().path("/etc/pve").display()
+            );
+            Host::unchecked(|_| ())
+                .run(&Command::new("sh").args(["-c", &line]))
+                .is_ok()
         };
         let verify = "-verify authkey.pub -signature signature";
 
         replace_keys(&system).unwrap();
-        assert!(openssl_succeeds("-sign priv/authkey.key -out signature") && openssl_succeeds(verify));
+        assert!(
+            openssl_succeeds("-sign priv/authkey.key -out signature") && openssl_succeeds(verify)
+        );
         replace_keys(&system).unwrap();
 
         assert!(!openssl_succeeds(verify));
-        assert!(tree.root().text("/etc/pve/pve-www.key").unwrap().contains("PRIVATE KEY"));
+        assert!(
+            tree.root()
+                .text("/etc/pve/pve-www.key")
+                .unwrap()
+                .contains("PRIVATE KEY")
+        );
         assert!(!tree.root().has(SCRATCH));
     }
 
     #[test]
     fn a_service_that_fails_is_named_and_the_others_are_still_restarted() {
-        let tree =
-            Tree::from_text("/etc/init.d/pvedaemon = x\n/etc/init.d/pveproxy = x\n/etc/init.d/cman = x\n");
+        let tree = Tree::from_text(
+            "/etc/init.d/pvedaemon = x\n/etc/init.d/pveproxy = x\n/etc/init.d/cman = x\n",
+        );
         let fake = Fake::default().fails("invoke-rc.d pvedaemon", 1, "port in use");
 
         let error = restart_web_services(&fake.on(tree.root())).unwrap_err();
 
-        assert!(error.to_string().contains("pvedaemon: port in use"), "{error}");
-        assert_eq!(fake.lines(), ["invoke-rc.d pvedaemon restart", "invoke-rc.d pveproxy restart"]);
+        assert!(
+            error.to_string().contains("pvedaemon: port in use"),
+            "{error}"
+        );
+        assert_eq!(
+            fake.lines(),
+            [
+                "invoke-rc.d pvedaemon restart",
+                "invoke-rc.d pveproxy restart"
+            ]
+        );
     }
 }

@@ -54,7 +54,10 @@ pub fn run(member: &Member, path: Option<&Path>, manner: Manner) -> Result<Outco
                 due.push(peer);
                 format!("{} goes from {installed} to {to}", peer.name)
             }
-            None => format!("{} keeps {installed}: it has no upgrade to take back", peer.name),
+            None => format!(
+                "{} keeps {installed}: it has no upgrade to take back",
+                peer.name
+            ),
         });
     }
     if due.is_empty() || !member.may_begin(manner, &plan, "yes")? {
@@ -64,17 +67,26 @@ pub fn run(member: &Member, path: Option<&Path>, manner: Manner) -> Result<Outco
         files::write_shared(&member.root.path(LAST), checksum(package))?;
         disk::sync(member.root)?;
     }
-    let (text, mut done) = (package.map(|package| STANDARD.encode(package)), Outcome::default());
+    let (text, mut done) = (
+        package.map(|package| STANDARD.encode(package)),
+        Outcome::default(),
+    );
     for peer in due {
         member.say(&format!("{} installs", peer.name));
-        let version = member.order::<String>(peer, Order::Upgrade(text.clone())).with_context(|| {
-            let back = if text.is_some() && !done.steps.is_empty() {
-                "; `cias upgrade --back` takes them back"
-            } else {
-                ""
-            };
-            format!("stopped after {} of {} nodes{back}", done.steps.len(), members.len())
-        })?;
+        let version = member
+            .order::<String>(peer, Order::Upgrade(text.clone()))
+            .with_context(|| {
+                let back = if text.is_some() && !done.steps.is_empty() {
+                    "; `cias upgrade --back` takes them back"
+                } else {
+                    ""
+                };
+                format!(
+                    "stopped after {} of {} nodes{back}",
+                    done.steps.len(),
+                    members.len()
+                )
+            })?;
         done.steps.push(format!("{} has {version}", peer.name));
     }
     Ok(done)
@@ -99,7 +111,10 @@ fn read(member: &Member, path: &Path) -> Result<(String, Vec<u8>)> {
             path.display()
         ))
     };
-    if !path.metadata().is_ok_and(|file| file.is_file() && file.len() <= LARGEST) {
+    if !path
+        .metadata()
+        .is_ok_and(|file| file.is_file() && file.len() <= LARGEST)
+    {
         return Err(bad(format!("no file of up to {} MiB", LARGEST >> 20)));
     }
     let field = |name| field(member, &path, name);
@@ -112,7 +127,10 @@ fn read(member: &Member, path: &Path) -> Result<(String, Vec<u8>)> {
 
 /// Our paragraph in dpkg's list.
 fn record(member: &Member) -> String {
-    let all = member.root.attribute("/var/lib/dpkg/status").unwrap_or_default();
+    let all = member
+        .root
+        .attribute("/var/lib/dpkg/status")
+        .unwrap_or_default();
     all.split("\n\n")
         .find(|record| record.starts_with(&format!("Package: {PACKAGE}\n")))
         .unwrap_or_default()
@@ -122,12 +140,18 @@ fn record(member: &Member) -> String {
 /// This node's versions.
 pub(super) fn version(member: &Member) -> Versions {
     let (root, last) = (member.root, member.root.attribute(LAST));
-    let is_last =
-        |file: &&str| std::fs::read(root.path(file)).is_ok_and(|package| Some(checksum(&package)) == last);
+    let is_last = |file: &&str| {
+        std::fs::read(root.path(file)).is_ok_and(|package| Some(checksum(&package)) == last)
+    };
     // What is left of an earlier upgrade would take a node further back than the others.
-    let before =
-        [NEXT, CURRENT].iter().any(is_last).then(|| field(member, &root.path(PREVIOUS), "Version").ok());
-    Versions { installed: installed(member), before: before.flatten() }
+    let before = [NEXT, CURRENT]
+        .iter()
+        .any(is_last)
+        .then(|| field(member, &root.path(PREVIOUS), "Version").ok());
+    Versions {
+        installed: installed(member),
+        before: before.flatten(),
+    }
 }
 
 fn installed(member: &Member) -> String {
@@ -144,9 +168,14 @@ pub(super) fn install(member: &Member, package: Option<&str>) -> Result<String> 
     let root = member.root;
     let back = || {
         dpkg(member, PREVIOUS)?;
-        [NEXT, CURRENT, PREVIOUS].iter().try_for_each(|file| files::remove(&root.path(file)))
+        [NEXT, CURRENT, PREVIOUS]
+            .iter()
+            .try_for_each(|file| files::remove(&root.path(file)))
     };
-    match package.map(|package| STANDARD.decode(package)).transpose()? {
+    match package
+        .map(|package| STANDARD.decode(package))
+        .transpose()?
+    {
         None if root.has(PREVIOUS) => back()?,
         None => {}
         Some(bytes) if has(member, &bytes) => {}
@@ -157,8 +186,9 @@ pub(super) fn install(member: &Member, package: Option<&str>) -> Result<String> 
             }
             files::write(&root.path(NEXT), bytes, 0o600)?;
             if let Err(error) = dpkg(member, NEXT) {
-                back()
-                    .with_context(|| format!("the new version failed ({error:#}), and so did {PREVIOUS}"))?;
+                back().with_context(|| {
+                    format!("the new version failed ({error:#}), and so did {PREVIOUS}")
+                })?;
                 anyhow::bail!("the new version failed, and the old one is back: {error:#}");
             }
             files::rename(&root.path(NEXT), &root.path(CURRENT))?;
@@ -178,11 +208,16 @@ fn has(member: &Member, package: &[u8]) -> bool {
 /// Installs a package, and waits until the node works with it.
 fn dpkg(member: &Member, file: &str) -> Result<()> {
     let runner = member.system.runner;
-    let dpkg =
-        Command::new("dpkg").args(["--force-confold", "-i", &member.root.path(file).display().to_string()]);
+    let dpkg = Command::new("dpkg").args([
+        "--force-confold",
+        "-i",
+        &member.root.path(file).display().to_string(),
+    ]);
     member.restarting(|| {
         runner.run(&dpkg.limit(Duration::from_mins(10)))?;
-        runner.run(&Command::new(PACKAGE).arg("status")).map(|_| true)
+        runner
+            .run(&Command::new(PACKAGE).arg("status"))
+            .map(|_| true)
     })?;
     if is_voting(member.root) {
         member.view()?;
@@ -196,7 +231,11 @@ fn repack(member: &Member) -> Result<()> {
     let tree = root.path("/var/lib/cias/repack");
     files::remove_folder(&tree)?;
     files::make_folder(&tree.join("DEBIAN"), 0o755)?;
-    for path in root.text(&format!("{info}.list"))?.lines().filter(|path| *path != "/.") {
+    for path in root
+        .text(&format!("{info}.list"))?
+        .lines()
+        .filter(|path| *path != "/.")
+    {
         let (from, to) = (root.path(path), tree.join(path.trim_start_matches('/')));
         files::make_folder(to.parent().unwrap_or(&tree), 0o755)?;
         match std::fs::read_link(&from) {
@@ -206,19 +245,33 @@ fn repack(member: &Member) -> Result<()> {
         }
     }
     // A package must have each of its files of configuration, of which a person may have removed one.
-    let listed = root.attribute(&format!("{info}.conffiles")).unwrap_or_default();
-    let kept: String = listed.lines().filter(|path| root.has(path)).flat_map(|path| [path, "\n"]).collect();
+    let listed = root
+        .attribute(&format!("{info}.conffiles"))
+        .unwrap_or_default();
+    let kept: String = listed
+        .lines()
+        .filter(|path| root.has(path))
+        .flat_map(|path| [path, "\n"])
+        .collect();
     files::write(&tree.join("DEBIAN/conffiles"), kept, 0o644)?;
     for name in ["postinst", "postrm", "prerm"] {
-        files::copy(&root.path(&format!("{info}.{name}")), &tree.join("DEBIAN").join(name))?;
+        files::copy(
+            &root.path(&format!("{info}.{name}")),
+            &tree.join("DEBIAN").join(name),
+        )?;
     }
     let record = record(member) + "\n";
     let is_control = |line: &&str| {
-        !["Status:", "Config-Version:", "Conffiles:", " /"].iter().any(|own| line.starts_with(own))
+        !["Status:", "Config-Version:", "Conffiles:", " /"]
+            .iter()
+            .any(|own| line.starts_with(own))
     };
     files::write(
         &tree.join("DEBIAN/control"),
-        record.split_inclusive('\n').filter(is_control).collect::<String>(),
+        record
+            .split_inclusive('\n')
+            .filter(is_control)
+            .collect::<String>(),
         0o644,
     )?;
     let made = tree.with_extension("deb");

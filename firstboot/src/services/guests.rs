@@ -45,7 +45,8 @@ const TRIES: u32 = 7;
 /// The name of the last step, which is repeated for some time if a guest does not start.
 pub const LAST: &str = "start the guests that do not run yet";
 
-const TODO: &str = "start this node's guests that are to start at boot and do not run, if there are any";
+const TODO: &str =
+    "start this node's guests that are to start at boot and do not run, if there are any";
 
 /// The result of a try.
 #[derive(Debug, Default)]
@@ -66,7 +67,9 @@ impl Starter {
     fn is_due(root: &Sysroot) -> Result<bool> {
         let memory = Memory::read(root);
         let guests = own::all(root)?;
-        Ok(guests.iter().any(|guest| memory.waits(guest) || guest.is_in_backup && !memory.is_unlocked))
+        Ok(guests
+            .iter()
+            .any(|guest| memory.waits(guest) || guest.is_in_backup && !memory.is_unlocked))
     }
 
     /// Proxmox VE does not start guests without quorum either.
@@ -77,7 +80,10 @@ impl Starter {
             // A frozen /etc/pve may list guests that run on another node by now.
             return Ok(liveness::prove(root, liveness::MEMBERSHIP_CHANGE)?);
         }
-        Err(Class::TryLater.error(format!("the cluster {cluster} has no quorum: {}", daemons::NO_QUORUM)))
+        Err(Class::TryLater.error(format!(
+            "the cluster {cluster} has no quorum: {}",
+            daemons::NO_QUORUM
+        )))
     }
 
     /// Starts all that can start now and were not seen running since the boot, in Proxmox VE's own order.
@@ -92,12 +98,18 @@ impl Starter {
                 "Proxmox VE is still starting this node's guests, one after the other: those that it leaves are started after that",
             ));
         }
-        let mut failed = if memory.is_unlocked { Vec::new() } else { unlock(system, &guests)? };
+        let mut failed = if memory.is_unlocked {
+            Vec::new()
+        } else {
+            unlock(system, &guests)?
+        };
         memory.is_unlocked = failed.is_empty();
         memory.look(system, &guests)?;
-        let has_moosefs = mounted(root) == Mounted::MooseFs || matches!(detect::dialect(root), Ok(None));
+        let has_moosefs =
+            mounted(root) == Mounted::MooseFs || matches!(detect::dialect(root), Ok(None));
         let waiting = guests.iter().filter(|guest| memory.waits(guest));
-        let (due, left): (Vec<_>, Vec<_>) = waiting.partition(|guest| has_moosefs || !guest.is_on_moosefs);
+        let (due, left): (Vec<_>, Vec<_>) =
+            waiting.partition(|guest| has_moosefs || !guest.is_on_moosefs);
         let mut said = Vec::new();
         let mut pause = Duration::ZERO;
         for guest in due {
@@ -105,7 +117,11 @@ impl Starter {
             self.require_quorum(root)?;
             system.log.note(&format!("guests: starts {}", guest.id));
             let complaint = start_one(system, guest)?;
-            pause = if complaint.is_empty() { guest.pause } else { Duration::ZERO };
+            pause = if complaint.is_empty() {
+                guest.pause
+            } else {
+                Duration::ZERO
+            };
             said.push((guest.id, complaint));
         }
         let needs_moosefs = !left.is_empty();
@@ -114,16 +130,27 @@ impl Starter {
         }
         let does_not_run = said.into_iter().filter(|(id, _)| !memory.ran.contains(id));
         failed.extend(does_not_run.map(|(id, said)| {
-            let said = if said.is_empty() { "it ended at once" } else { &said };
+            let said = if said.is_empty() {
+                "it ended at once"
+            } else {
+                &said
+            };
             format!("the guest {id} does not run ({said})")
         }));
-        Ok(Tried { failed, needs_moosefs })
+        Ok(Tried {
+            failed,
+            needs_moosefs,
+        })
     }
 }
 
 /// Has Proxmox VE start a guest, and returns its error message.
 fn start_one(system: &System, guest: &Guest) -> Result<String> {
-    let call = guest.kind.program().args(["start", &guest.id.to_string()]).limit(START);
+    let call = guest
+        .kind
+        .program()
+        .args(["start", &guest.id.to_string()])
+        .limit(START);
     match system.runner.output(&call) {
         Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
         Err(error) => Ok(format!("{error:#}")),
@@ -135,11 +162,17 @@ fn start_one(system: &System, guest: &Guest) -> Result<String> {
 /// again. No backup runs meanwhile, because this holds the lock that each of them needs. Returns a sentence
 /// for each guest that keeps its lock.
 fn unlock(system: &System, guests: &[Guest]) -> Result<Vec<String>> {
-    let locked: Vec<u32> = guests.iter().filter(|guest| guest.is_in_backup).map(|guest| guest.id).collect();
+    let locked: Vec<u32> = guests
+        .iter()
+        .filter(|guest| guest.is_in_backup)
+        .map(|guest| guest.id)
+        .collect();
     if locked.is_empty() {
         return Ok(Vec::new());
     }
-    let held = files::lock(&system.root.path(VZDUMP), || "another backup is at work on this node".to_owned());
+    let held = files::lock(&system.root.path(VZDUMP), || {
+        "another backup is at work on this node".to_owned()
+    });
     let mut failed = Vec::new();
     for id in locked {
         let call = Kind::Machine.program().args(["unlock", &id.to_string()]);
@@ -149,7 +182,9 @@ fn unlock(system: &System, guests: &[Guest]) -> Result<Vec<String>> {
         };
         match unlocked {
             Ok(()) => {
-                system.log.say(&format!("guest {id}: took off the lock of a backup that was cut short"));
+                system.log.say(&format!(
+                    "guest {id}: took off the lock of a backup that was cut short"
+                ));
             }
             Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
             Err(error) => {
@@ -172,7 +207,10 @@ pub struct Early {
 impl Early {
     /// For the cluster of the site.
     pub fn new(site: &Site) -> Self {
-        Self { starter: Starter { site: site.clone() }, has_tried: Cell::new(false) }
+        Self {
+            starter: Starter { site: site.clone() },
+            has_tried: Cell::new(false),
+        }
     }
 }
 
@@ -187,9 +225,14 @@ impl Step for Early {
         let may_be = may_be && members::is_mounted(root) && !own::are_being_started(root);
         // The try itself reports what cannot be read. It is also needed if no guest is due: that must be
         // noted before new ones appear.
-        let is_first = || Memory::read(root).due.is_none() && self.starter.require_quorum(root).is_ok();
+        let is_first =
+            || Memory::read(root).due.is_none() && self.starter.require_quorum(root).is_ok();
         let is_due = may_be && (Starter::is_due(root).unwrap_or(true) || is_first());
-        Ok(if is_due { Finding::todo(TODO) } else { Finding::done() })
+        Ok(if is_due {
+            Finding::todo(TODO)
+        } else {
+            Finding::done()
+        })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
@@ -197,9 +240,11 @@ impl Step for Early {
         match self.starter.start(system) {
             Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
             Err(error) => Ok(vec![format!("guests did not start at first: {error:#}")]),
-            Ok(tried) => {
-                Ok(tried.failed.iter().map(|sentence| format!("at the first try {sentence}")).collect())
-            }
+            Ok(tried) => Ok(tried
+                .failed
+                .iter()
+                .map(|sentence| format!("at the first try {sentence}"))
+                .collect()),
         }
     }
 }
@@ -222,12 +267,14 @@ impl Guests {
         if Memory::count_try(&system.root)? < TRIES {
             return Err(Class::TryLater.error(format!("{reason}: tried again by the agent")));
         }
-        let way_out =
-            "put right what the reasons name, and start them by hand: `qm start ID`, `pvectl start ID`";
+        let way_out = "put right what the reasons name, and start them by hand: `qm start ID`, `pvectl start ID`";
         let here = notify::here(&system.root);
         let event = Event::step_failed(&self.0.site, &here, self.name(), &reason);
-        let event =
-            Event { next_try: Some("at the next boot".to_owned()), way_out: way_out.to_owned(), ..event };
+        let event = Event {
+            next_try: Some("at the next boot".to_owned()),
+            way_out: way_out.to_owned(),
+            ..event
+        };
         notify::tell_once(system, &self.0.site, event);
         Ok(vec![format!("{reason}: {way_out}")])
     }
@@ -240,7 +287,11 @@ impl Step for Guests {
 
     fn check(&self, system: &System) -> Result<Finding> {
         let is_due = system.root.has(SCRIPT) && !system.root.has(memory::DONE);
-        Ok(if is_due { Finding::todo(TODO) } else { Finding::done() })
+        Ok(if is_due {
+            Finding::todo(TODO)
+        } else {
+            Finding::done()
+        })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {

@@ -32,10 +32,18 @@ enum Action {
 impl Action {
     fn sentence(&self) -> String {
         match self {
-            Self::Record(Some(_)) => "record how this node's packages differ from the cluster's".to_owned(),
-            Self::Record(None) => "lift this node's restrictions: its packages match now".to_owned(),
-            Self::Publish(Some(_)) => "tell the other nodes that this node's packages differ".to_owned(),
-            Self::Publish(None) => "tell the other nodes that this node's packages match".to_owned(),
+            Self::Record(Some(_)) => {
+                "record how this node's packages differ from the cluster's".to_owned()
+            }
+            Self::Record(None) => {
+                "lift this node's restrictions: its packages match now".to_owned()
+            }
+            Self::Publish(Some(_)) => {
+                "tell the other nodes that this node's packages differ".to_owned()
+            }
+            Self::Publish(None) => {
+                "tell the other nodes that this node's packages match".to_owned()
+            }
             Self::Disable(script) => format!("keep {script} from starting at boot"),
         }
     }
@@ -44,7 +52,9 @@ impl Action {
 impl ComparePackages {
     /// For the node at `place`.
     pub fn new(place: &NodeAddress) -> Self {
-        Self { node_name: place.name.clone() }
+        Self {
+            node_name: place.name.clone(),
+        }
     }
 
     /// What is to be done, and the warnings.
@@ -61,7 +71,9 @@ impl ComparePackages {
                     current = found;
                 }
                 Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
-                Err(error) => warnings.push(format!("the packages could not be compared again: {error:#}")),
+                Err(error) => warnings.push(format!(
+                    "the packages could not be compared again: {error:#}"
+                )),
             }
         }
 
@@ -71,8 +83,15 @@ impl ComparePackages {
 
         // The step that configures `MooseFS` would disable them, but it does nothing on this node.
         if mismatch::excludes_storage(root) {
-            let scripts = dialect::ALL.iter().flat_map(|dialect| dialect.scripts()).copied();
-            actions.extend(scripts.filter(|script| service::starts(root, script)).map(Action::Disable));
+            let scripts = dialect::ALL
+                .iter()
+                .flat_map(|dialect| dialect.scripts())
+                .copied();
+            actions.extend(
+                scripts
+                    .filter(|script| service::starts(root, script))
+                    .map(Action::Disable),
+            );
         }
         Ok((actions, warnings))
     }
@@ -89,9 +108,10 @@ impl ComparePackages {
                     None => files::remove(&path),
                 }
             }
-            Action::Disable(script) => {
-                system.runner.run(&Command::new("update-rc.d").args([*script, "disable"])).map(drop)
-            }
+            Action::Disable(script) => system
+                .runner
+                .run(&Command::new("update-rc.d").args([*script, "disable"]))
+                .map(drop),
         }
     }
 }
@@ -102,7 +122,8 @@ fn ask_master(system: &System, recorded: Option<&Mismatch>) -> Result<Option<Mis
     let online = || rows.iter().filter(|row| row.online);
 
     let current = online().find(|row| row.role == nodes::role(true));
-    let asked_last = || online().find(|row| recorded.is_some_and(|recorded| recorded.master == row.name));
+    let asked_last =
+        || online().find(|row| recorded.is_some_and(|recorded| recorded.master == row.name));
     let master = current.or_else(asked_last).context("no Master is online")?;
     mismatch::compare_with(system, &master.name, master.address)
 }
@@ -114,13 +135,17 @@ impl Step for ComparePackages {
 
     fn check(&self, system: &System) -> Result<Finding> {
         let (actions, warnings) = self.plan(system)?;
-        Ok(Finding { todo: actions.iter().map(Action::sentence).collect(), warnings })
+        Ok(Finding {
+            todo: actions.iter().map(Action::sentence).collect(),
+            warnings,
+        })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let (actions, _) = self.plan(system)?;
         for action in &actions {
-            self.carry_out(system, action).with_context(|| action.sentence())?;
+            self.carry_out(system, action)
+                .with_context(|| action.sentence())?;
         }
         Ok(Vec::new())
     }

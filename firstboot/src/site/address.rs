@@ -41,11 +41,16 @@ const COUNTED: usize = 6;
 
 /// Is this what firmware writes where nobody filled in a value?
 pub fn is_placeholder(text: &str) -> bool {
-    let text: String = text.to_lowercase().chars().filter(|c| c.is_alphanumeric()).collect();
+    let text: String = text
+        .to_lowercase()
+        .chars()
+        .filter(|c| c.is_alphanumeric())
+        .collect();
     let length = text.chars().count();
     let repeats = length >= REPEATED && text.chars().all(|c| text.starts_with(c));
     // Such digits begin with 0 or 1, and 0 follows 9.
-    let counts = length >= COUNTED && text.starts_with(['0', '1']) && "0123456789".repeat(8).contains(&text);
+    let counts =
+        length >= COUNTED && text.starts_with(['0', '1']) && "0123456789".repeat(8).contains(&text);
     text.is_empty()
         || text == "0"
         || repeats
@@ -85,14 +90,21 @@ impl Site {
     /// The entry of `[[nodes.machine]]` that matches, if any. Two matches are bad input.
     pub fn machine(&self, who: &HardwareId) -> Result<Option<&Machine>> {
         let matches = |machine: &&Machine| {
-            machine.mac.as_ref().is_some_and(|mac| who.macs.contains(mac))
+            machine
+                .mac
+                .as_ref()
+                .is_some_and(|mac| who.macs.contains(mac))
                 || who.has_serial(machine.serial.as_ref())
         };
         let mut found = self.nodes.machine.iter().filter(matches);
         let first = found.next();
         if let (Some(a), Some(b)) = (first, found.next()) {
             let name = |machine: &Machine| {
-                machine.mac.clone().or_else(|| machine.serial.clone()).unwrap_or_default()
+                machine
+                    .mac
+                    .clone()
+                    .or_else(|| machine.serial.clone())
+                    .unwrap_or_default()
             };
             return Err(Class::BadInput.error(format!(
                 "site.toml: nodes.machine: found two entries for this server ({} and {}), wanted one: remove the other",
@@ -105,14 +117,18 @@ impl Site {
 
     /// Is this server the one that `role.founder` pins?
     pub fn is_founder(&self, who: &HardwareId) -> bool {
-        self.role.founder_mac.as_ref().is_some_and(|mac| who.macs.contains(mac))
+        self.role
+            .founder_mac
+            .as_ref()
+            .is_some_and(|mac| who.macs.contains(mac))
             || who.has_serial(self.role.founder_serial.as_ref())
     }
 
     /// Every serial number by which a server is meant, with the path of its key.
     pub(super) fn serials(&self) -> impl Iterator<Item = (String, &str)> {
         let entries = self.nodes.machine.iter().enumerate();
-        let entries = entries.map(|(at, entry)| (format!("nodes.machine[{at}].serial"), &entry.serial));
+        let entries =
+            entries.map(|(at, entry)| (format!("nodes.machine[{at}].serial"), &entry.serial));
         std::iter::once(("role.founder.serial".to_owned(), &self.role.founder_serial))
             .chain(entries)
             .filter_map(|(path, serial)| Some((path, serial.as_deref()?)))
@@ -121,20 +137,33 @@ impl Site {
     /// Address and names of the founder, which keeps them for good.
     pub fn founder_place(&self, machine: Option<&Machine>) -> NodeAddress {
         let octets = self.network.founder.octets();
-        let position = machine.and_then(|machine| machine.position).unwrap_or((octets[2], octets[3]));
+        let position = machine
+            .and_then(|machine| machine.position)
+            .unwrap_or((octets[2], octets[3]));
         self.place(
             machine,
             position,
-            machine.and_then(|machine| machine.address).unwrap_or(self.network.founder),
+            machine
+                .and_then(|machine| machine.address)
+                .unwrap_or(self.network.founder),
         )
     }
 
     /// Address and names that an entry of `[[nodes.machine]]` fixes; nothing, if it leaves them to the pool.
     pub fn entry_place(&self, machine: &Machine) -> Option<NodeAddress> {
-        let [_, _, row, pos] = machine.address.map(|address| address.octets()).unwrap_or_default();
-        let beside = machine.address.filter(|address| *address == self.address_of((row, pos)));
+        let [_, _, row, pos] = machine
+            .address
+            .map(|address| address.octets())
+            .unwrap_or_default();
+        let beside = machine
+            .address
+            .filter(|address| *address == self.address_of((row, pos)));
         let position = machine.position.or(beside.map(|_| (row, pos)))?;
-        Some(self.place(Some(machine), position, machine.address.unwrap_or(self.address_of(position))))
+        Some(self.place(
+            Some(machine),
+            position,
+            machine.address.unwrap_or(self.address_of(position)),
+        ))
     }
 
     /// Address and names that the pool has for a row and position, on the server of this entry.
@@ -164,10 +193,18 @@ impl Site {
         (row, pos): (u8, u8),
         address: Ipv4Addr,
     ) -> NodeAddress {
-        let rack = machine.and_then(|machine| machine.rack.as_deref()).unwrap_or(&self.site.rack);
+        let rack = machine
+            .and_then(|machine| machine.rack.as_deref())
+            .unwrap_or(&self.site.rack);
         let name = self.nodes.name_pattern.replace("{rack}", rack);
-        let name = name.replace("{row}", &row.to_string()).replace("{pos}", &pos.to_string());
-        NodeAddress { address, fqdn: format!("{name}.{}", self.site.domain), name }
+        let name = name
+            .replace("{row}", &row.to_string())
+            .replace("{pos}", &pos.to_string());
+        NodeAddress {
+            address,
+            fqdn: format!("{name}.{}", self.site.domain),
+            name,
+        }
     }
 }
 
@@ -226,17 +263,31 @@ mod tests {
         let text = example()
             + "[role]\nfounder = { serial = \"0123456789\" }\n[[nodes.machine]]\nserial = \"............\"\nrack = \"b\"\n";
         let findings = from_text(&text).unwrap_err();
-        let keys: Vec<_> = findings.iter().map(|finding| finding.key.as_str()).collect();
+        let keys: Vec<_> = findings
+            .iter()
+            .map(|finding| finding.key.as_str())
+            .collect();
         assert_eq!(keys, ["role.founder.serial", "nodes.machine.serial"]);
-        assert!(findings.iter().all(|finding| finding.wanted.contains("MAC address")), "{findings:?}");
+        assert!(
+            findings
+                .iter()
+                .all(|finding| finding.wanted.contains("MAC address")),
+            "{findings:?}"
+        );
 
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("site.toml");
         crate::host::files::write(&path, text, 0o600).unwrap();
         let site = crate::site::load_of_node(&path).unwrap().site;
         for serial in ["0123456789", "............"] {
-            let who = HardwareId { macs: Vec::new(), serial: Some(serial.into()) };
-            assert!(!site.is_founder(&who) && site.machine(&who).unwrap().is_none(), "{serial}");
+            let who = HardwareId {
+                macs: Vec::new(),
+                serial: Some(serial.into()),
+            };
+            assert!(
+                !site.is_founder(&who) && site.machine(&who).unwrap().is_none(),
+                "{serial}"
+            );
         }
     }
 }

@@ -100,12 +100,20 @@ pub fn known_timezone(text: &str) -> Result<String, String> {
     if text == UTC || text.eq_ignore_ascii_case("UTC") {
         return Ok(UTC.to_owned());
     }
-    one_of(text, ZONES, "a time zone that Proxmox VE 3.2 knows, such as America/New_York or UTC")
+    one_of(
+        text,
+        ZONES,
+        "a time zone that Proxmox VE 3.2 knows, such as America/New_York or UTC",
+    )
 }
 
 /// Validates a keyboard layout against those of Proxmox VE 3.2.
 pub fn known_keyboard(text: &str) -> Result<String, String> {
-    one_of(text, KEYBOARDS, &format!("one of: {}", KEYBOARDS.replace(' ', ", ")))
+    one_of(
+        text,
+        KEYBOARDS,
+        &format!("one of: {}", KEYBOARDS.replace(' ', ", ")),
+    )
 }
 
 /// Accepts a word of `list`. The error is `wanted`, with the word that was probably meant.
@@ -125,6 +133,11 @@ impl Loaded {
     pub fn against_builtin(&self) -> Vec<Finding> {
         let [countries, keyboards, zones] =
             [COUNTRIES, KEYBOARDS, ZONES].map(|list| list.split_whitespace().collect());
-        self.compared_with(&Known { whose: "Proxmox VE 3.2", countries, keyboards, zones })
+        self.compared_with(&Known {
+            whose: "Proxmox VE 3.2",
+            countries,
+            keyboards,
+            zones,
+        })
     }
 }

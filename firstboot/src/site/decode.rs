@@ -22,7 +22,11 @@ pub fn decode(bytes: &[u8]) -> Decoded {
         text.truncate(at);
         broken = Some("a NUL byte".into());
     }
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text).replace("\r\n", "\n").replace('\r', "\n");
+    let text = text
+        .strip_prefix('\u{feff}')
+        .unwrap_or(&text)
+        .replace("\r\n", "\n")
+        .replace('\r', "\n");
     Decoded { text, broken }
 }
 
@@ -34,7 +38,11 @@ fn wide(bytes: &[u8]) -> Option<(String, Option<String>)> {
         _ => return None,
     };
     let (pairs, rest) = bytes.as_chunks::<2>();
-    let unit = if is_big { u16::from_be_bytes } else { u16::from_le_bytes };
+    let unit = if is_big {
+        u16::from_be_bytes
+    } else {
+        u16::from_le_bytes
+    };
     let mut text = String::new();
     let mut characters = char::decode_utf16(pairs.iter().copied().map(unit));
     let is_whole = characters.all(|c| c.map(|c| text.push(c)).is_ok());
@@ -43,10 +51,16 @@ fn wide(bytes: &[u8]) -> Option<(String, Option<String>)> {
 }
 
 fn narrow(bytes: &[u8]) -> (String, Option<String>) {
-    let Some(first) = bytes.utf8_chunks().next() else { return (String::new(), None) };
+    let Some(first) = bytes.utf8_chunks().next() else {
+        return (String::new(), None);
+    };
     let broken = first.invalid().first();
-    let broken =
-        broken.map(|byte| format!("the byte 0x{byte:02X}{}, which is no UTF-8", in_western_europe(*byte)));
+    let broken = broken.map(|byte| {
+        format!(
+            "the byte 0x{byte:02X}{}, which is no UTF-8",
+            in_western_europe(*byte)
+        )
+    });
     (first.valid().to_owned(), broken)
 }
 
@@ -77,30 +91,60 @@ mod tests {
         for (what, bytes) in [
             ("UTF-8", TEXT.as_bytes().to_vec()),
             ("UTF-8 with a mark", marked.as_bytes().to_vec()),
-            ("UTF-16, little end first", utf_16(&marked, u16::to_le_bytes)),
+            (
+                "UTF-16, little end first",
+                utf_16(&marked, u16::to_le_bytes),
+            ),
             ("UTF-16, big end first", utf_16(&marked, u16::to_be_bytes)),
             ("the same without a mark", utf_16(TEXT, u16::to_le_bytes)),
             ("big without a mark", utf_16(TEXT, u16::to_be_bytes)),
-            ("line ends of Windows", TEXT.replace('\n', "\r\n").into_bytes()),
+            (
+                "line ends of Windows",
+                TEXT.replace('\n', "\r\n").into_bytes(),
+            ),
             ("old line ends", TEXT.replace('\n', "\r").into_bytes()),
         ] {
-            assert_eq!(decode(&bytes), Decoded { text: TEXT.into(), broken: None }, "{what}");
+            assert_eq!(
+                decode(&bytes),
+                Decoded {
+                    text: TEXT.into(),
+                    broken: None
+                },
+                "{what}"
+            );
         }
-        assert_eq!(decode(b""), Decoded { text: String::new(), broken: None });
+        assert_eq!(
+            decode(b""),
+            Decoded {
+                text: String::new(),
+                broken: None
+            }
+        );
     }
 
     #[test]
     fn what_is_no_text_is_named_and_what_stands_before_it_is_kept() {
         for (bytes, text, found) in [
-            (&b"a\nK\xf6ln"[..], "a\nK", "the byte 0xF6 (\u{f6} in Latin-1), which is no UTF-8"),
-            (b"a = \x93b\x94", "a = ", "the byte 0x93 (a curly quote in Windows-1252), which is no UTF-8"),
+            (
+                &b"a\nK\xf6ln"[..],
+                "a\nK",
+                "the byte 0xF6 (\u{f6} in Latin-1), which is no UTF-8",
+            ),
+            (
+                b"a = \x93b\x94",
+                "a = ",
+                "the byte 0x93 (a curly quote in Windows-1252), which is no UTF-8",
+            ),
             (b"a\x81", "a", "the byte 0x81, which is no UTF-8"),
             (b"ab\0c", "ab", "a NUL byte"),
             (b"\xff\xfea\0b", "a", "half a character of UTF-16"),
             (b"\xff\xfea\0\0\xd8b\0", "a", "half a character of UTF-16"),
         ] {
             let decoded = decode(bytes);
-            assert_eq!((decoded.text.as_str(), decoded.broken.as_deref()), (text, Some(found)));
+            assert_eq!(
+                (decoded.text.as_str(), decoded.broken.as_deref()),
+                (text, Some(found))
+            );
         }
     }
 }

@@ -25,7 +25,11 @@ pub fn examine<T>(
         ))
     })?;
     let findings = Findings::new(&file, &source.text);
-    let document = if is_text(&source, &findings, way_out) { findings.parse() } else { None };
+    let document = if is_text(&source, &findings, way_out) {
+        findings.parse()
+    } else {
+        None
+    };
     let value = document.map(|document| {
         let root = Section::root(document.as_table(), &findings);
         let value = read(&root);
@@ -44,7 +48,10 @@ pub fn text(path: &Path, limit: usize, way_out: &str) -> anyhow::Result<String> 
     let file = path.display().to_string();
     let source = source::read_at_most(path, limit).map_err(|found| {
         let wanted = format!("a plain file of at most {limit} bytes");
-        Class::BadInput.error(format!("{}: found {found}, wanted {wanted}: {way_out}", visible(&file)))
+        Class::BadInput.error(format!(
+            "{}: found {found}, wanted {wanted}: {way_out}",
+            visible(&file)
+        ))
     })?;
     let findings = Findings::new(&file, &source.text);
     is_text(&source, &findings, way_out);

@@ -38,20 +38,49 @@ impl Finding {
     /// Escapes every character that a terminal would obey, wherever it came from.
     #[must_use]
     pub(super) fn escaped(self) -> Self {
-        let Self { file, line, column, key, found, wanted, nearest } = self;
+        let Self {
+            file,
+            line,
+            column,
+            key,
+            found,
+            wanted,
+            nearest,
+        } = self;
         let [file, key, found, wanted] = [file, key, found, wanted].map(|text| visible(&text));
-        Self { file, line, column, key, found, wanted, nearest }
+        Self {
+            file,
+            line,
+            column,
+            key,
+            found,
+            wanted,
+            nearest,
+        }
     }
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { file, line, column, key, found, wanted, nearest } = self;
+        let Self {
+            file,
+            line,
+            column,
+            key,
+            found,
+            wanted,
+            nearest,
+        } = self;
         if !file.is_empty() {
             write!(out, "{file}:")?;
         }
-        write!(out, "{line}:{column}: {key}: found {found}, wanted {wanted}")?;
-        nearest.iter().try_for_each(|name| write!(out, "; did you mean {name}?"))
+        write!(
+            out,
+            "{line}:{column}: {key}: found {found}, wanted {wanted}"
+        )?;
+        nearest
+            .iter()
+            .try_for_each(|name| write!(out, "; did you mean {name}?"))
     }
 }
 
@@ -85,7 +114,9 @@ pub fn shown(path: &str) -> String {
         _ => format!("[{part}"),
     };
     let (first, rest) = path.split_at(path.find('[').unwrap_or(path.len()));
-    std::iter::once(first.to_owned()).chain(rest.split('[').skip(1).map(part)).collect()
+    std::iter::once(first.to_owned())
+        .chain(rest.split('[').skip(1).map(part))
+        .collect()
 }
 
 /// The result of the checks of one file.
@@ -115,7 +146,9 @@ pub struct Findings {
 impl Findings {
     /// No findings yet in `text`, which came from `file` (empty: from no file).
     pub fn new(file: &str, text: &str) -> Self {
-        let line_starts = std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1)).collect();
+        let line_starts = std::iter::once(0)
+            .chain(text.match_indices('\n').map(|(at, _)| at + 1))
+            .collect();
         Self {
             file: file.to_owned(),
             line_starts,
@@ -131,7 +164,11 @@ impl Findings {
     /// Remembers that `path` stands at byte `offset`.
     pub(super) fn place(&self, path: &str, offset: usize) {
         let place = self.place_at(offset);
-        self.places.borrow_mut().0.entry(path.to_owned()).or_insert(place);
+        self.places
+            .borrow_mut()
+            .0
+            .entry(path.to_owned())
+            .or_insert(place);
     }
 
     /// Notes a finding about `path`, at its place.
@@ -156,8 +193,20 @@ impl Findings {
     }
 
     /// Notes an unknown key at byte `offset`.
-    pub(super) fn note_unknown(&self, offset: usize, path: &str, wanted: String, nearest: Option<String>) {
-        self.push(self.place_at(offset), path, "an unknown key".into(), wanted, nearest);
+    pub(super) fn note_unknown(
+        &self,
+        offset: usize,
+        path: &str,
+        wanted: String,
+        nearest: Option<String>,
+    ) {
+        self.push(
+            self.place_at(offset),
+            path,
+            "an unknown key".into(),
+            wanted,
+            nearest,
+        );
     }
 
     /// Notes a finding about a part of `path`, at byte `offset`.
@@ -168,9 +217,14 @@ impl Findings {
     /// Was anything noted about `path`, or about a table around it or a key below it?
     pub fn is_bad(&self, path: &str) -> bool {
         let below = |outer: &str, inner: &str| {
-            inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+            inner
+                .strip_prefix(outer)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
         };
-        self.bad.borrow().iter().any(|bad| below(bad, path) || below(path, bad))
+        self.bad
+            .borrow()
+            .iter()
+            .any(|bad| below(bad, path) || below(path, bad))
     }
 
     /// Does the file set `path`?
@@ -186,7 +240,11 @@ impl Findings {
     /// Warns about `path`, whose value is allowed; `sentence` says what it leads to.
     pub fn warn(&self, path: &str, sentence: &str) {
         let place = self.places.borrow().of(path);
-        let file = if self.file.is_empty() { String::new() } else { format!("{}:", self.file) };
+        let file = if self.file.is_empty() {
+            String::new()
+        } else {
+            format!("{}:", self.file)
+        };
         let line = format!("{file}{}:{}: {}: {sentence}", place.0, place.1, shown(path));
         self.warnings.borrow_mut().push((place, visible(&line)));
     }
@@ -197,7 +255,11 @@ impl Findings {
         findings.sort_by_key(|finding| (finding.line, finding.column));
         warnings.sort_by_key(|(place, _)| *place);
         let warnings = warnings.into_iter().map(|(_, line)| line).collect();
-        Judged { findings, warnings, places: self.places.into_inner() }
+        Judged {
+            findings,
+            warnings,
+            places: self.places.into_inner(),
+        }
     }
 
     /// Parses the text as TOML. Each line with a syntax error becomes a finding, is left out, and the rest is
@@ -212,20 +274,34 @@ impl Findings {
             let offset = error.span().map_or(0, |span| span.start).min(text.len());
             let said = error.message().trim().replace('\n', ", ");
             let cause = syntax::cause(&text, offset, &said);
-            self.push(self.place_at(cause.offset), "(syntax)", cause.found, cause.wanted, None);
+            self.push(
+                self.place_at(cause.offset),
+                "(syntax)",
+                cause.found,
+                cause.wanted,
+                None,
+            );
             self.broken.replace(true);
             let start = text[..offset].rfind('\n').map_or(0, |at| at + 1);
-            let end = text[offset..].find('\n').map_or(text.len(), |at| offset + at);
+            let end = text[offset..]
+                .find('\n')
+                .map_or(text.len(), |at| offset + at);
             let line = &text[start..end];
             if line.trim().is_empty() {
                 return None;
             }
             // Without their header the keys would belong to the table before it, so they are left out too.
             let next_header = || text[end..].find("\n[").map_or(text.len(), |at| end + at);
-            let end = if line.trim_start().starts_with('[') { next_header() } else { end };
+            let end = if line.trim_start().starts_with('[') {
+                next_header()
+            } else {
+                end
+            };
             // Blanks keep the places of all that follows.
-            let blank: String =
-                text[start..end].bytes().map(|b| if b == b'\n' { '\n' } else { ' ' }).collect();
+            let blank: String = text[start..end]
+                .bytes()
+                .map(|b| if b == b'\n' { '\n' } else { ' ' })
+                .collect();
             text.replace_range(start..end, &blank);
         }
         None
@@ -234,7 +310,13 @@ impl Findings {
     fn place_at(&self, offset: usize) -> Place {
         let line = self.line_starts.partition_point(|start| *start <= offset);
         let start = self.line_starts[line - 1];
-        let column = self.text.get(start..offset).unwrap_or_default().chars().count() + 1;
+        let column = self
+            .text
+            .get(start..offset)
+            .unwrap_or_default()
+            .chars()
+            .count()
+            + 1;
         (line, column)
     }
 
@@ -247,8 +329,15 @@ impl Findings {
         nearest: Option<String>,
     ) {
         self.bad.borrow_mut().insert(path.to_owned());
-        let finding =
-            Finding { file: self.file.clone(), line, column, key: shown(path), found, wanted, nearest };
+        let finding = Finding {
+            file: self.file.clone(),
+            line,
+            column,
+            key: shown(path),
+            found,
+            wanted,
+            nearest,
+        };
         self.list.borrow_mut().push(finding.escaped());
     }
 }
@@ -264,16 +353,23 @@ mod tests {
             findings.place(path, offset);
         }
         let places = findings.finish().places;
-        for (path, place) in
-            [("b.c", (3, 5)), ("b.x", (2, 1)), ("d[0].mac", (4, 1)), ("x.y", (1, 1)), ("", (1, 1))]
-        {
+        for (path, place) in [
+            ("b.c", (3, 5)),
+            ("b.x", (2, 1)),
+            ("d[0].mac", (4, 1)),
+            ("x.y", (1, 1)),
+            ("", (1, 1)),
+        ] {
             assert_eq!(places.of(path), place, "{path}");
         }
     }
 
     #[test]
     fn indexes_are_not_shown() {
-        assert_eq!(shown("nodes.machine[12].install.disk"), "nodes.machine.install.disk");
+        assert_eq!(
+            shown("nodes.machine[12].install.disk"),
+            "nodes.machine.install.disk"
+        );
         assert_eq!(shown("schema"), "schema");
         assert_eq!(shown("site.\"a[b]c[\""), "site.\"a[b]c[\"");
     }
@@ -282,7 +378,12 @@ mod tests {
     fn two_broken_lines_give_two_findings() {
         let findings = Findings::new("", "a = \nb = 1\nc = x\n");
         assert_eq!(findings.parse().unwrap().as_table().len(), 1);
-        let lines: Vec<usize> = findings.finish().findings.iter().map(|finding| finding.line).collect();
+        let lines: Vec<usize> = findings
+            .finish()
+            .findings
+            .iter()
+            .map(|finding| finding.line)
+            .collect();
         assert_eq!(lines, [1, 3]);
     }
 

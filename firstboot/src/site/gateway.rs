@@ -71,14 +71,20 @@ fn serialize_host<S: serde::Serializer>(url: &str, out: S) -> Result<S::Ok, S::E
 /// The one of [`ENDINGS`] that belongs to a file with these first bytes.
 pub fn ending(head: &[u8]) -> Option<&'static str> {
     let marks: [&[u8]; 3] = [b"VMA\0", b"\x1f\x8b", b"\x89LZO"];
-    marks.iter().zip(ENDINGS).find_map(|(mark, ending)| head.starts_with(mark).then_some(ending))
+    marks
+        .iter()
+        .zip(ENDINGS)
+        .find_map(|(mark, ending)| head.starts_with(mark).then_some(ending))
 }
 
 impl Gateway {
     /// The upstream network.
     pub fn outside(&self) -> Network {
         let base = self.proxmox_address & self.netmask;
-        Network { base, prefix: self.netmask.octets().map(ones).iter().sum() }
+        Network {
+            base,
+            prefix: self.netmask.octets().map(ones).iter().sum(),
+        }
     }
 
     /// The guests' outside addresses with their indexes.
@@ -94,14 +100,23 @@ fn ones(byte: u8) -> u8 {
 /// Reads the section. With the kind `none` its other keys may stay in the file.
 pub(super) fn read(section: &Section, net: &Net) -> Option<Gateway> {
     let kind = section.text("kind", judge::word(&["appliance", "zentyal3", "none"]));
-    let admin = section.text("admin", account).unwrap_or_else(|| "admin".to_owned());
+    let admin = section
+        .text("admin", account)
+        .unwrap_or_else(|| "admin".to_owned());
     let proxmox_address = section.text("proxmox_address", judge::address);
     let nas_address = section.text("nas_address", judge::address);
-    let vm_addresses = section.texts("vm_addresses", Show::Value, judge::address).unwrap_or_default();
-    let netmask = section.text("netmask", netmask).or(net.wan_address.map(|wan| wan.network.mask()));
+    let vm_addresses = section
+        .texts("vm_addresses", Show::Value, judge::address)
+        .unwrap_or_default();
+    let netmask = section
+        .text("netmask", netmask)
+        .or(net.wan_address.map(|wan| wan.network.mask()));
     let gateway = section.text("gateway", judge::address).or(net.wan_gateway);
     let isolated = section.flag("isolated").unwrap_or(false);
-    let (url, sha256) = (section.shown_text("url", Show::Nothing, judge::url), section.text("sha256", sum));
+    let (url, sha256) = (
+        section.shown_text("url", Show::Nothing, judge::url),
+        section.text("sha256", sum),
+    );
     section.finish();
     if vm_addresses.len() > INDEXES {
         section.note(
@@ -123,15 +138,27 @@ pub(super) fn read(section: &Section, net: &Net) -> Option<Gateway> {
         "zentyal3" => Kind::Zentyal3,
         _ => return None,
     };
-    need("proxmox_address", "the gateway VM's first address in the upstream network");
+    need(
+        "proxmox_address",
+        "the gateway VM's first address in the upstream network",
+    );
     if netmask.is_none() {
-        need("netmask", "the mask of the upstream network, or network.wan_address");
+        need(
+            "netmask",
+            "the mask of the upstream network, or network.wan_address",
+        );
     }
     if gateway.is_none() {
-        need("gateway", "the router of the upstream network, or network.wan_gateway");
+        need(
+            "gateway",
+            "the router of the upstream network, or network.wan_gateway",
+        );
     }
     if section.has("url") {
-        need("sha256", "the SHA-256 of the file at gateway.url, as `sha256sum` prints it");
+        need(
+            "sha256",
+            "the SHA-256 of the file at gateway.url, as `sha256sum` prints it",
+        );
     }
     Some(Gateway {
         kind,
@@ -142,13 +169,16 @@ pub(super) fn read(section: &Section, net: &Net) -> Option<Gateway> {
         netmask: netmask?,
         gateway: gateway?,
         isolated,
-        download: url.zip(sha256).map(|(url, sha256)| Download { url, sha256 }),
+        download: url
+            .zip(sha256)
+            .map(|(url, sha256)| Download { url, sha256 }),
     })
 }
 
 fn account(text: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
-    let is_good = text.len() <= 32 && text.starts_with(|c: char| c.is_ascii_lowercase()) && text != "root";
+    let is_good =
+        text.len() <= 32 && text.starts_with(|c: char| c.is_ascii_lowercase()) && text != "root";
     (is_good && text.chars().all(is_allowed)).then(|| text.to_owned()).ok_or_else(|| {
         "an account other than root: a small letter, and up to 31 more, digits, hyphens or underscores".into()
     })
@@ -159,10 +189,15 @@ fn netmask(text: &str) -> Result<Ipv4Addr, String> {
         let bits = mask.to_bits();
         (8..=30).contains(&bits.leading_ones()) && bits.leading_ones() == bits.count_ones()
     };
-    text.parse().ok().filter(is_mask).ok_or_else(|| "a mask of 8 to 30 bits, such as 255.255.255.0".into())
+    text.parse()
+        .ok()
+        .filter(is_mask)
+        .ok_or_else(|| "a mask of 8 to 30 bits, such as 255.255.255.0".into())
 }
 
 fn sum(text: &str) -> Result<String, String> {
     let is_good = text.len() == 64 && text.chars().all(|c| c.is_ascii_hexdigit());
-    is_good.then(|| text.to_ascii_lowercase()).ok_or_else(|| "64 hexadecimal digits".into())
+    is_good
+        .then(|| text.to_ascii_lowercase())
+        .ok_or_else(|| "64 hexadecimal digits".into())
 }

@@ -124,9 +124,15 @@ mod tests {
             ("", Some(30)),
             ("[watch]\nminutes = 90\n", Some(90)),
             ("[watch]\nminutes = 0\n", None),
-            ("[watch]\nminutes = 0\n[guests]\nrestore_minutes = 0\n", Some(0)),
+            (
+                "[watch]\nminutes = 0\n[guests]\nrestore_minutes = 0\n",
+                Some(0),
+            ),
             ("[guests]\nrestore_minutes = \"never\"\n", None),
-            ("[guests]\nrestore_minutes = 5\ntakeover = \"leave\"\n", None),
+            (
+                "[guests]\nrestore_minutes = 5\ntakeover = \"leave\"\n",
+                None,
+            ),
         ] {
             let delay = example_with(keys).local_restore_delay();
             assert_eq!(delay.map(|delay| delay.as_secs() / 60), wanted, "{keys}");

@@ -25,8 +25,9 @@ pub fn load(root: &Sysroot) -> Result<Site> {
             )));
         }
         Err(Errno::EACCES) => {
-            return Err(Class::Failed
-                .error(format!("{FILE} holds secrets and only root may read it: use su or sudo")));
+            return Err(Class::Failed.error(format!(
+                "{FILE} holds secrets and only root may read it: use su or sudo"
+            )));
         }
         _ => {}
     }

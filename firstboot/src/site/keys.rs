@@ -28,9 +28,15 @@ pub fn public(text: &str) -> Judged<String> {
         alone(key)?;
         return Err("the key on one line: a line end stands in the middle of it".into());
     }
-    let is_whole = || read(key).and_then(|key| key.parts()).is_some_and(|parts| parts.len() >= 3);
+    let is_whole = || {
+        read(key)
+            .and_then(|key| key.parts())
+            .is_some_and(|parts| parts.len() >= 3)
+    };
     if words.first().is_some_and(|kind| GOOD.contains(kind)) && !is_whole() {
-        return Err("the whole key, as it stands in its .pub file: a part of this one is missing".into());
+        return Err(
+            "the whole key, as it stands in its .pub file: a part of this one is missing".into(),
+        );
     }
     let is_good = !key.chars().any(char::is_control) && number_of(key).is_some();
     is_good.then(|| key.to_owned()).ok_or_else(|| {
@@ -42,13 +48,18 @@ pub fn public(text: &str) -> Judged<String> {
 pub fn alone(text: &str) -> Judged<&str> {
     match count(&text.split_whitespace().collect::<Vec<_>>()) {
         0 | 1 => Ok(text),
-        count => Err(format!("one key in each string, as in [\"KEY\", \"KEY\"]: {count} stand in this one")),
+        count => Err(format!(
+            "one key in each string, as in [\"KEY\", \"KEY\"]: {count} stand in this one"
+        )),
     }
 }
 
 /// Counts the keys. The name of a kind without key material behind it is part of a comment.
 fn count(words: &[&str]) -> usize {
-    words.windows(2).filter(|pair| KINDS.contains(&pair[0]) && pair[1].starts_with("AAAA")).count()
+    words
+        .windows(2)
+        .filter(|pair| KINDS.contains(&pair[0]) && pair[1].starts_with("AAAA"))
+        .count()
 }
 
 /// A private key without a pass phrase, in the PEM form that OpenSSH 6.0 reads.
@@ -69,21 +80,31 @@ pub const FORGOTTEN: &str = "removed from this node, which has joined";
 
 /// Judges the join key: a private key, or what a node has once it has joined.
 pub fn private_or_forgotten(text: &str) -> Judged<String> {
-    if text == FORGOTTEN { Ok(text.to_owned()) } else { private(text) }
+    if text == FORGOTTEN {
+        Ok(text.to_owned())
+    } else {
+        private(text)
+    }
 }
 
 /// Notes each public key that does not belong to its private one.
 pub(super) fn judge_pairs(secrets: &Secrets, findings: &Findings) {
     let pairs = [
         ("join_key", &secrets.join_key, &secrets.join_key_public),
-        ("enrol_host_key", &secrets.enrol_host_key, &secrets.enrol_host_key_public),
+        (
+            "enrol_host_key",
+            &secrets.enrol_host_key,
+            &secrets.enrol_host_key_public,
+        ),
     ];
     for (name, private, public) in pairs {
         let path = format!("site.secrets.{name}_public");
         if *private == FORGOTTEN {
             continue;
         }
-        let own = der(private).zip(number_of(public)).is_some_and(|((_, der), number)| holds(&der, &number));
+        let own = der(private)
+            .zip(number_of(public))
+            .is_some_and(|((_, der), number)| holds(&der, &number));
         if !own && !findings.is_bad(&format!("site.secrets.{name}")) && !findings.is_bad(&path) {
             findings.note(
                 &path,
@@ -102,13 +123,16 @@ fn read(text: &str) -> Option<Key<'_>> {
 /// The number of a key that is good enough, by which its private half is known.
 fn number_of(text: &str) -> Option<Vec<u8>> {
     let key = read(text).filter(|key| GOOD.contains(&key.kind))?;
-    key.number().filter(|number| key.kind != "ssh-rsa" || number.len() >= MODULUS)
+    key.number()
+        .filter(|number| key.kind != "ssh-rsa" || number.len() >= MODULUS)
 }
 
 /// Kind and content of a PEM file.
 fn der(text: &str) -> Option<(&'static str, Vec<u8>)> {
     ["EC", "RSA"].into_iter().find_map(|kind| {
-        let body = text.trim().strip_prefix(&format!("-----BEGIN {kind} PRIVATE KEY-----"))?;
+        let body = text
+            .trim()
+            .strip_prefix(&format!("-----BEGIN {kind} PRIVATE KEY-----"))?;
         let body = body.strip_suffix(&format!("-----END {kind} PRIVATE KEY-----"))?;
         // An encrypted key has headers here, which are no base64.
         let body: String = body.split_ascii_whitespace().collect();
@@ -132,11 +156,23 @@ mod tests {
         let middle = material.len() / 2;
         for (text, wanted) in [
             (format!("{key} anna\n{key} bob\n"), "one key in each string"),
-            (format!("{kind} {}\n{}", &material[..middle], &material[middle..]), "on one line"),
-            (format!("{kind} {}", &material[..middle]), "a part of this one is missing"),
-            (format!("{kind} {}", &material[..middle / 4 * 4]), "a part of this one is missing"),
+            (
+                format!("{kind} {}\n{}", &material[..middle], &material[middle..]),
+                "on one line",
+            ),
+            (
+                format!("{kind} {}", &material[..middle]),
+                "a part of this one is missing",
+            ),
+            (
+                format!("{kind} {}", &material[..middle / 4 * 4]),
+                "a part of this one is missing",
+            ),
             (kind.to_owned(), "a part of this one is missing"),
-            ("ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAA".to_owned(), "no ed25519"),
+            (
+                "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAA".to_owned(),
+                "no ed25519",
+            ),
             (String::new(), "no ed25519"),
         ] {
             let found = public(&text).unwrap_err();

@@ -36,7 +36,10 @@ impl fmt::Debug for Loaded {
     /// Without the text, which holds the secrets.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { site, file, .. } = self;
-        out.debug_struct("Loaded").field("file", file).field("site", site).finish_non_exhaustive()
+        out.debug_struct("Loaded")
+            .field("file", file)
+            .field("site", site)
+            .finish_non_exhaustive()
     }
 }
 
@@ -101,23 +104,31 @@ fn examine_file(
     let mut source = source::read(path).map_err(|found| {
         let way_out = "name a site file, or make one with `cias-builder init` on your workstation";
         let shown = visible(&file);
-        Class::BadInput.error(format!("{shown}: found {found}, wanted {}: {way_out}", plain_file()))
+        Class::BadInput.error(format!(
+            "{shown}: found {found}, wanted {}: {way_out}",
+            plain_file()
+        ))
     })?;
     source.text = complete(&source.text);
     let findings = Findings::new(&file, &source.text);
-    let document =
-        if is_text(&source, &findings, "a site: make one with `cias-builder init` on your workstation") {
-            findings.parse()
-        } else {
-            None
-        };
+    let document = if is_text(
+        &source,
+        &findings,
+        "a site: make one with `cias-builder init` on your workstation",
+    ) {
+        findings.parse()
+    } else {
+        None
+    };
     let Some(document) = document else {
         judge_mode(path, &source, &findings, "it may hold secrets");
         return Ok(Err(findings.finish().findings));
     };
     let root = Section::root(document.as_table(), &findings);
     let general = root.section("site");
-    let named = general.has("secrets_file").then(|| general.text("secrets_file", |name| beside(path, name)));
+    let named = general
+        .has("secrets_file")
+        .then(|| general.text("secrets_file", |name| beside(path, name)));
     let notify = document.get("notify").and_then(Item::as_table_like);
     if named.is_none() || general.has("secrets") || general.has("root_password_hash") {
         judge_mode(path, &source, &findings, "it holds secrets");
@@ -138,7 +149,11 @@ fn examine_file(
     let site = read::site(&root, second.as_ref());
     judge::judge(&site, &findings);
     judge::judge_for(purpose, &site, &findings);
-    let Judged { findings: first, warnings, places } = findings.finish();
+    let Judged {
+        findings: first,
+        warnings,
+        places,
+    } = findings.finish();
     list.splice(0..0, first);
     if !list.is_empty() {
         return Ok(Err(list));
@@ -147,7 +162,13 @@ fn examine_file(
         Some(secrets) => merge(purpose, &source.text, &secrets)?,
         None => source.text,
     };
-    Ok(Ok(Loaded { site, text, file, places, warnings }))
+    Ok(Ok(Loaded {
+        site,
+        text,
+        file,
+        places,
+        warnings,
+    }))
 }
 
 /// Judges the name of a second file: it lies beside the first one, at `path`, so that no site file makes its
@@ -161,20 +182,31 @@ pub fn beside(path: &Path, name: &str) -> Result<String, String> {
 
 /// Reads the second file `name`: what it says, its text, and its findings. One that can't be read is a
 /// finding of the first.
-fn second(first: &Path, name: &str, of: &Findings) -> (Option<Second>, Option<String>, Vec<Finding>) {
+fn second(
+    first: &Path,
+    name: &str,
+    of: &Findings,
+) -> (Option<Second>, Option<String>, Vec<Finding>) {
     let path = first.with_file_name(name);
     let source = match source::read(&path) {
         Ok(source) => source,
         Err(found) => {
             let found = format!("{}, which is {found}", Show::Value.text(name));
-            let wanted = format!("the file with the secrets, beside this one: {}", plain_file());
+            let wanted = format!(
+                "the file with the secrets, beside this one: {}",
+                plain_file()
+            );
             of.note("site.secrets_file", found, wanted);
             return (Some(Second::unread()), None, Vec::new());
         }
     };
     let findings = Findings::new(&path.display().to_string(), &source.text);
     judge_mode(&path, &source, &findings, "it holds secrets");
-    let document = if is_text(&source, &findings, "site.root_password_hash and [site.secrets]") {
+    let document = if is_text(
+        &source,
+        &findings,
+        "site.root_password_hash and [site.secrets]",
+    ) {
         findings.parse()
     } else {
         None
@@ -193,7 +225,12 @@ pub(super) fn plain_file() -> String {
 /// Is the file text at all, and not empty?
 pub(super) fn is_text(source: &Source, findings: &Findings, content: &str) -> bool {
     if let Some(broken) = &source.broken {
-        findings.note_at(source.text.len(), "(file)", broken, decode::WANTED.to_owned());
+        findings.note_at(
+            source.text.len(),
+            "(file)",
+            broken,
+            decode::WANTED.to_owned(),
+        );
     } else if source.is_empty() {
         findings.note_at(0, "(file)", "an empty file", content.to_owned());
     } else {
@@ -214,12 +251,20 @@ fn judge_mode(path: &Path, source: &Source, findings: &Findings, why: &str) {
 /// The site file with the secrets of the second one in it: one file again, as a node gets it.
 fn merge(purpose: Purpose, text: &str, secrets: &str) -> Result<String> {
     // The whole error would show the broken line, and so a secret.
-    let parse =
-        |text: &str| text.parse::<DocumentMut>().map_err(|error| anyhow::anyhow!("{}", error.message()));
+    let parse = |text: &str| {
+        text.parse::<DocumentMut>()
+            .map_err(|error| anyhow::anyhow!("{}", error.message()))
+    };
     let mut merged = parse(text).context("merging the secrets")?;
     let mut second = parse(secrets).context("merging the secrets")?;
-    let site = merged.get_mut("site").and_then(Item::as_table_like_mut).context("merging the secrets")?;
-    let given = second.get_mut("site").and_then(Item::as_table_like_mut).context("merging the secrets")?;
+    let site = merged
+        .get_mut("site")
+        .and_then(Item::as_table_like_mut)
+        .context("merging the secrets")?;
+    let given = second
+        .get_mut("site")
+        .and_then(Item::as_table_like_mut)
+        .context("merging the secrets")?;
     site.remove("secrets_file");
     for key in ["root_password_hash", "secrets"] {
         if let Some(item) = given.remove(key) {
@@ -229,11 +274,17 @@ fn merge(purpose: Purpose, text: &str, secrets: &str) -> Result<String> {
     let notify = second.get_mut("notify").and_then(Item::as_table_like_mut);
     if let Some(webhook) = notify.and_then(|notify| notify.remove("webhook")) {
         let notify = merged.entry("notify").or_insert_with(toml_edit::table);
-        notify.as_table_like_mut().context("merging the secrets")?.insert("webhook", webhook);
+        notify
+            .as_table_like_mut()
+            .context("merging the secrets")?
+            .insert("webhook", webhook);
     }
     let merged = merged.to_string();
     if let Err(findings) = from_text_for(purpose, &merged) {
-        let first = findings.first().map(ToString::to_string).unwrap_or_default();
+        let first = findings
+            .first()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         anyhow::bail!("merging the secrets: {first}");
     }
     Ok(merged)

@@ -10,18 +10,23 @@ fn name(c: char) -> Option<(&'static str, String)> {
             ("a quote of another kind", plain("\""))
         }
         '\u{a0}' | '\u{2007}' | '\u{202f}' => ("a no-break space", "a plain blank".into()),
-        '\u{2000}'..='\u{200a}' | '\u{205f}' | '\u{3000}' => ("a wide space", "a plain blank".into()),
+        '\u{2000}'..='\u{200a}' | '\u{205f}' | '\u{3000}' => {
+            ("a wide space", "a plain blank".into())
+        }
         '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a dash", plain("-")),
         '\u{2026}' => ("an ellipsis", "plain dots".into()),
-        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}' | '\u{2029}' | '\u{2060}' | '\u{feff}' => {
-            ("a character that nobody sees", "nothing in its place: delete it".into())
-        }
+        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}' | '\u{2029}' | '\u{2060}' | '\u{feff}' => (
+            "a character that nobody sees",
+            "nothing in its place: delete it".into(),
+        ),
         '\u{ff01}'..='\u{ff5e}' => {
             let narrow = char::from_u32(c as u32 - 0xfee0).filter(char::is_ascii_punctuation);
             // Letters and digits are not shown: they may be a password's.
             (
                 "a full-width character",
-                narrow.map_or("the plain letter or digit".into(), |c| plain(&c.to_string())),
+                narrow.map_or("the plain letter or digit".into(), |c| {
+                    plain(&c.to_string())
+                }),
             )
         }
         _ => return None,
@@ -31,7 +36,8 @@ fn name(c: char) -> Option<(&'static str, String)> {
 
 /// The first one in `text`: where it stands, what it is called, and what to type.
 pub(super) fn first(text: &str) -> Option<(usize, &'static str, String)> {
-    text.char_indices().find_map(|(at, c)| name(c).map(|(name, instead)| (at, name, instead)))
+    text.char_indices()
+        .find_map(|(at, c)| name(c).map(|(name, instead)| (at, name, instead)))
 }
 
 /// What is shown of a value that is wrong, with the first such character in it.
@@ -49,19 +55,40 @@ mod tests {
     #[test]
     fn what_looks_like_another_character_is_named() {
         for (text, wanted) in [
-            ("\u{201c}a\u{201d}", Some((0, "a curly quote", "a plain \""))),
-            ("\u{ab}a\u{bb}", Some((0, "a quote of another kind", "a plain \""))),
+            (
+                "\u{201c}a\u{201d}",
+                Some((0, "a curly quote", "a plain \"")),
+            ),
+            (
+                "\u{ab}a\u{bb}",
+                Some((0, "a quote of another kind", "a plain \"")),
+            ),
             ("a\u{a0}b", Some((1, "a no-break space", "a plain blank"))),
-            ("a \u{ff1d} 1", Some((2, "a full-width character", "a plain ="))),
-            ("\u{ff11}0.0.0.1", Some((0, "a full-width character", "the plain letter or digit"))),
+            (
+                "a \u{ff1d} 1",
+                Some((2, "a full-width character", "a plain =")),
+            ),
+            (
+                "\u{ff11}0.0.0.1",
+                Some((0, "a full-width character", "the plain letter or digit")),
+            ),
             ("1\u{2013}7", Some((1, "a dash", "a plain -"))),
-            ("a\u{200b}", Some((1, "a character that nobody sees", "nothing in its place: delete it"))),
+            (
+                "a\u{200b}",
+                Some((
+                    1,
+                    "a character that nobody sees",
+                    "nothing in its place: delete it",
+                )),
+            ),
             ("K\u{f6}ln \u{5317}\u{4eac}", None),
             ("\"plain\" - 'text'\t", None),
         ] {
             let found = first(text);
             assert_eq!(
-                found.as_ref().map(|(at, name, instead)| (*at, *name, instead.as_str())),
+                found
+                    .as_ref()
+                    .map(|(at, name, instead)| (*at, *name, instead.as_str())),
                 wanted,
                 "{text}"
             );

@@ -33,7 +33,9 @@ pub use builtin::{known_keyboard, known_timezone};
 pub use defaults::defaults;
 pub use findings::Finding;
 pub use guests::{Guests, MIN_TAKEOVER_SECONDS, RestoreTime};
-pub use load::{Loaded, beside, examine, examine_for_setup, from_text, load, load_of_node, refusal};
+pub use load::{
+    Loaded, beside, examine, examine_for_setup, from_text, load, load_of_node, refusal,
+};
 pub use nas::Nas;
 pub use ports::{PortMark, PortRules};
 pub use shown::{Show, shown_value, visible};

@@ -22,7 +22,10 @@ impl Nas {
     pub const CONTENT: &[&str] = &["backup", "iso", "vztmpl"];
 
     /// The network that the original plan has for them, if the LAN contains it.
-    pub const NETWORK: Network = Network { base: Ipv4Addr::new(10, 253, 0, 0), prefix: 16 };
+    pub const NETWORK: Network = Network {
+        base: Ipv4Addr::new(10, 253, 0, 0),
+        prefix: 16,
+    };
 
     /// The address that belongs to a row and position.
     pub(crate) fn address_of((row, pos): (u8, u8)) -> Ipv4Addr {

@@ -65,7 +65,9 @@ pub fn mark(text: &str) -> Result<PortMark, String> {
     }
     let is_driver = !text.is_empty()
         && text.len() <= 56
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-');
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-');
     is_driver.then(|| PortMark::Driver(text.to_owned())).ok_or_else(|| {
         "a driver such as igb, a MAC address such as 52:54:00:12:34:56 or a PCI path such as 0000:02:00.0"
             .into()
@@ -75,16 +77,25 @@ pub fn mark(text: &str) -> Result<PortMark, String> {
 /// A PCI path in full; `lspci` leaves the domain out where it is 0000.
 fn path(text: &str) -> Option<String> {
     let text = text.to_ascii_lowercase();
-    let full = if text.matches(':').count() == 1 { format!("0000:{text}") } else { text };
+    let full = if text.matches(':').count() == 1 {
+        format!("0000:{text}")
+    } else {
+        text
+    };
     is_pci_path(&full).then_some(full)
 }
 
 /// Is this `DOMAIN:BUS:DEVICE.FUNCTION`, as sysfs writes it?
 pub fn is_pci_path(text: &str) -> bool {
     let hex = |part: &str, length: usize| {
-        part.len() == length && part.chars().all(|c| c.is_ascii_digit() || ('a'..='f').contains(&c))
+        part.len() == length
+            && part
+                .chars()
+                .all(|c| c.is_ascii_digit() || ('a'..='f').contains(&c))
     };
-    let Some((rest, function)) = text.split_once('.') else { return false };
+    let Some((rest, function)) = text.split_once('.') else {
+        return false;
+    };
     let parts: Vec<&str> = rest.split(':').collect();
     matches!(parts[..], [domain, bus, device] if hex(domain, 4) && hex(bus, 2) && hex(device, 2))
         && function.len() == 1
@@ -101,7 +112,10 @@ mod tests {
             ("igb", Ok(PortMark::Driver("igb".into()))),
             ("bnx2", Ok(PortMark::Driver("bnx2".into()))),
             ("8139too", Ok(PortMark::Driver("8139too".into()))),
-            ("E4:11:5B:00:01:07", Ok(PortMark::Mac("e4:11:5b:00:01:07".into()))),
+            (
+                "E4:11:5B:00:01:07",
+                Ok(PortMark::Mac("e4:11:5b:00:01:07".into())),
+            ),
             ("0000:02:00.0", Ok(PortMark::Path("0000:02:00.0".into()))),
             ("0A:00.1", Ok(PortMark::Path("0000:0a:00.1".into()))),
             ("eth0", Err("another port's at the next boot")),

@@ -30,7 +30,13 @@ pub struct Section<'d, 'f> {
 impl<'d, 'f> Section<'d, 'f> {
     /// The whole document.
     pub fn root(table: &'d Table, findings: &'f Findings) -> Self {
-        Self { table: Some(table), path: String::new(), offset: 0, known: RefCell::default(), findings }
+        Self {
+            table: Some(table),
+            path: String::new(),
+            offset: 0,
+            known: RefCell::default(),
+            findings,
+        }
     }
 
     /// The sub-table `key`; one that is missing is empty, so that its defaults apply.
@@ -43,7 +49,13 @@ impl<'d, 'f> Section<'d, 'f> {
             self.note(key, kind(item), format!("a table: [{}]", shown(&path)));
         }
         let offset = item.map_or(self.offset, |_| self.offset_of(key));
-        Section { table, path, offset, known: RefCell::default(), findings: self.findings }
+        Section {
+            table,
+            path,
+            offset,
+            known: RefCell::default(),
+            findings: self.findings,
+        }
     }
 
     /// The tables of the array `key`, as `[[nodes.machine]]`.
@@ -61,24 +73,39 @@ impl<'d, 'f> Section<'d, 'f> {
             let offset = table.span().map_or(self.offset, |span| span.start);
             self.findings.place(&path, offset);
             let table = Some(table as &dyn TableLike);
-            Section { table, path, offset, known: RefCell::default(), findings: self.findings }
+            Section {
+                table,
+                path,
+                offset,
+                known: RefCell::default(),
+                findings: self.findings,
+            }
         };
         array.iter().enumerate().map(section).collect()
     }
 
     /// As [`Section::sections`], but the tables may also be written as a list: `key = [{ }, { }]`.
     pub fn rows(&self, key: &'static str) -> Vec<Section<'d, 'f>> {
-        let Some(array) = self.item(key).and_then(Item::as_array) else { return self.sections(key) };
+        let Some(array) = self.item(key).and_then(Item::as_array) else {
+            return self.sections(key);
+        };
         let row = |(index, value): (usize, &'d Value)| {
             let path = format!("{}[{index}]", self.path_of(key));
             let offset = value.span().map_or(self.offset, |span| span.start);
             self.findings.place(&path, offset);
             let Some(table) = value.as_inline_table() else {
-                self.findings.note(&path, Show::Value.value(value), "a table in { }");
+                self.findings
+                    .note(&path, Show::Value.value(value), "a table in { }");
                 return None;
             };
             let table = Some(table as &dyn TableLike);
-            Some(Section { table, path, offset, known: RefCell::default(), findings: self.findings })
+            Some(Section {
+                table,
+                path,
+                offset,
+                known: RefCell::default(),
+                findings: self.findings,
+            })
         };
         array.iter().enumerate().filter_map(row).collect()
     }
@@ -92,13 +119,28 @@ impl<'d, 'f> Section<'d, 'f> {
     ) -> Vec<(K, V)> {
         let pair = |(key, item): (&str, &Item)| {
             let name = shown::name(key);
-            self.findings.place(&self.path_of(&name), self.offset_of(key));
-            let found = || item.as_value().map_or_else(|| kind(item), |value| Show::Value.value(value));
+            self.findings
+                .place(&self.path_of(&name), self.offset_of(key));
+            let found = || {
+                item.as_value()
+                    .map_or_else(|| kind(item), |value| Show::Value.value(value))
+            };
             let key = accept_key(key).map_err(|wanted| self.note(&name, "an unknown key", wanted));
-            let value = item.as_str().ok_or_else(|| "a string in quotes".to_owned()).and_then(&accept);
-            key.ok().zip(value.map_err(|wanted| self.note(&name, found(), wanted)).ok())
+            let value = item
+                .as_str()
+                .ok_or_else(|| "a string in quotes".to_owned())
+                .and_then(&accept);
+            key.ok().zip(
+                value
+                    .map_err(|wanted| self.note(&name, found(), wanted))
+                    .ok(),
+            )
         };
-        self.table.iter().flat_map(|table| table.iter()).filter_map(pair).collect()
+        self.table
+            .iter()
+            .flat_map(|table| table.iter())
+            .filter_map(pair)
+            .collect()
     }
 
     /// The path of this table, as `nodes.machine[0]`.
@@ -118,7 +160,11 @@ impl<'d, 'f> Section<'d, 'f> {
 
     /// The key with its path.
     pub fn path_of(&self, key: &str) -> String {
-        if self.path.is_empty() { key.to_owned() } else { format!("{}.{key}", self.path) }
+        if self.path.is_empty() {
+            key.to_owned()
+        } else {
+            format!("{}.{key}", self.path)
+        }
     }
 
     /// Notes a finding about `key`.
@@ -132,7 +178,11 @@ impl<'d, 'f> Section<'d, 'f> {
     }
 
     /// A string that `accept` turns into a value; its error says what is wanted instead.
-    pub fn text<T>(&self, key: &'static str, accept: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+    pub fn text<T>(
+        &self,
+        key: &'static str,
+        accept: impl Fn(&str) -> Result<T, String>,
+    ) -> Option<T> {
         self.shown_text(key, Show::Value, accept)
     }
 
@@ -145,7 +195,9 @@ impl<'d, 'f> Section<'d, 'f> {
     ) -> Option<T> {
         let value = self.value(key)?;
         match value.as_str() {
-            Some(text) => accept(text).map_err(|wanted| self.note(key, show.text(text), wanted)).ok(),
+            Some(text) => accept(text)
+                .map_err(|wanted| self.note(key, show.text(text), wanted))
+                .ok(),
             None => self.wrong(key, show, value, "a string in quotes"),
         }
     }
@@ -207,11 +259,15 @@ impl<'d, 'f> Section<'d, 'f> {
         let mut all = Vec::new();
         for item in array {
             let offset = item.span().map_or(self.offset, |span| span.start);
-            let accepted = item.as_str().ok_or_else(|| "a string in quotes".to_owned()).and_then(&accept);
+            let accepted = item
+                .as_str()
+                .ok_or_else(|| "a string in quotes".to_owned())
+                .and_then(&accept);
             match accepted {
                 Ok(found) => all.push(found),
                 Err(wanted) => {
-                    self.findings.note_at(offset, &self.path_of(key), &show.value(item), wanted);
+                    self.findings
+                        .note_at(offset, &self.path_of(key), &show.value(item), wanted);
                 }
             }
         }
@@ -221,7 +277,10 @@ impl<'d, 'f> Section<'d, 'f> {
     /// The number of entries, good or bad, if the key is there as a list. `None` for an empty list beside a
     /// syntax error, which may have lost its entries.
     pub fn length(&self, key: &'static str) -> Option<usize> {
-        let length = self.item(key).and_then(Item::as_array).map(toml_edit::Array::len);
+        let length = self
+            .item(key)
+            .and_then(Item::as_array)
+            .map(toml_edit::Array::len);
         length.filter(|length| *length > 0 || !self.findings.is_broken())
     }
 
@@ -231,8 +290,15 @@ impl<'d, 'f> Section<'d, 'f> {
         match value.as_integer() {
             Some(number) if range.contains(&number) => Some(number),
             _ => {
-                let is_quoted = value.as_str().is_some_and(|text| text.trim().parse::<i64>().is_ok());
-                self.wrong(key, Show::Value, value, &without_quotes(whole_number(&range), is_quoted))
+                let is_quoted = value
+                    .as_str()
+                    .is_some_and(|text| text.trim().parse::<i64>().is_ok());
+                self.wrong(
+                    key,
+                    Show::Value,
+                    value,
+                    &without_quotes(whole_number(&range), is_quoted),
+                )
             }
         }
     }
@@ -242,11 +308,18 @@ impl<'d, 'f> Section<'d, 'f> {
         let value = self.value(key)?;
         let is_quoted = matches!(value.as_str(), Some("true" | "false"));
         let wanted = || without_quotes("true or false".to_owned(), is_quoted);
-        value.as_bool().or_else(|| self.wrong(key, Show::Value, value, &wanted()))
+        value
+            .as_bool()
+            .or_else(|| self.wrong(key, Show::Value, value, &wanted()))
     }
 
     /// A whole number inside `range`; `None` for the string `word`, which is also the default.
-    pub fn word_or_number(&self, key: &'static str, word: &str, range: RangeInclusive<i64>) -> Option<i64> {
+    pub fn word_or_number(
+        &self,
+        key: &'static str,
+        word: &str,
+        range: RangeInclusive<i64>,
+    ) -> Option<i64> {
         self.words_or_number(key, &[word], range)
     }
 
@@ -262,9 +335,12 @@ impl<'d, 'f> Section<'d, 'f> {
         match (value.as_str(), value.as_integer()) {
             (Some(text), _) if words.contains(&text) => None,
             (_, Some(number)) if range.contains(&number) => Some(number),
-            (Some(text), _) if text.trim().parse::<i64>().is_ok() => {
-                self.wrong(key, Show::Value, value, &without_quotes(whole_number(&range), true))
-            }
+            (Some(text), _) if text.trim().parse::<i64>().is_ok() => self.wrong(
+                key,
+                Show::Value,
+                value,
+                &without_quotes(whole_number(&range), true),
+            ),
             _ => self.wrong(
                 key,
                 Show::Value,
@@ -285,9 +361,14 @@ impl<'d, 'f> Section<'d, 'f> {
         let mut known = self.known.borrow().clone();
         known.dedup();
         for (key, _) in table.iter().filter(|(key, _)| !known.contains(key)) {
-            let elsewhere = ELSEWHERE.iter().find(|(path, _)| *path == self.path_of(key));
-            let nearest = known.iter().max_by(|a, b| likeness(key, a).total_cmp(&likeness(key, b)));
-            let nearest = nearest.filter(|name| elsewhere.is_none() && likeness(key, name) >= ALIKE);
+            let elsewhere = ELSEWHERE
+                .iter()
+                .find(|(path, _)| *path == self.path_of(key));
+            let nearest = known
+                .iter()
+                .max_by(|a, b| likeness(key, a).total_cmp(&likeness(key, b)));
+            let nearest =
+                nearest.filter(|name| elsewhere.is_none() && likeness(key, name) >= ALIKE);
             let nearest = nearest.map(|name| shown(&self.path_of(name)));
             let wanted = match (elsewhere, &nearest) {
                 (Some((_, wanted)), _) => (*wanted).to_owned(),
@@ -296,7 +377,8 @@ impl<'d, 'f> Section<'d, 'f> {
             };
             let name = table.get_key_value(key).and_then(|(name, _)| name.span());
             let offset = name.map_or_else(|| self.offset_of(key), |span| span.start);
-            self.findings.note_unknown(offset, &self.path_of(&shown::name(key)), wanted, nearest);
+            self.findings
+                .note_unknown(offset, &self.path_of(&shown::name(key)), wanted, nearest);
         }
     }
 
@@ -312,8 +394,14 @@ impl<'d, 'f> Section<'d, 'f> {
 
     /// Where the value of `key` stands; for a table, its header.
     fn offset_of(&self, key: &str) -> usize {
-        let value = self.table.and_then(|table| table.get(key)).and_then(Item::span);
-        let name = self.table.and_then(|table| table.get_key_value(key)).and_then(|(name, _)| name.span());
+        let value = self
+            .table
+            .and_then(|table| table.get(key))
+            .and_then(Item::span);
+        let name = self
+            .table
+            .and_then(|table| table.get_key_value(key))
+            .and_then(|(name, _)| name.span());
         value.or(name).map_or(self.offset, |span| span.start)
     }
 
@@ -337,12 +425,20 @@ fn whole_number(range: &RangeInclusive<i64>) -> String {
 
 /// Adds to `wanted` that the value must not be in quotes.
 fn without_quotes(wanted: String, is_quoted: bool) -> String {
-    if is_quoted { wanted + ", without quotes" } else { wanted }
+    if is_quoted {
+        wanted + ", without quotes"
+    } else {
+        wanted
+    }
 }
 
 fn kind(item: &Item) -> String {
     let name = item.type_name();
-    if name.starts_with(['a', 'i']) { format!("an {name}") } else { format!("a {name}") }
+    if name.starts_with(['a', 'i']) {
+        format!("an {name}")
+    } else {
+        format!("a {name}")
+    }
 }
 
 fn likeness(a: &str, b: &str) -> f64 {

@@ -45,9 +45,16 @@ pub struct Payload {
 impl fmt::Debug for Payload {
     /// Without the site file, which holds secrets.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { build_id, manifest_sha256, .. } = self;
+        let Self {
+            build_id,
+            manifest_sha256,
+            ..
+        } = self;
         let mut shown = out.debug_struct("Payload");
-        shown.field("build_id", build_id).field("manifest_sha256", manifest_sha256).finish_non_exhaustive()
+        shown
+            .field("build_id", build_id)
+            .field("manifest_sha256", manifest_sha256)
+            .finish_non_exhaustive()
     }
 }
 
@@ -56,9 +63,13 @@ impl Payload {
     /// schema.
     pub fn site(&self) -> Result<Site> {
         site::from_text(&self.site_toml).map_err(|findings| {
-            let first = findings.first().map(ToString::to_string).unwrap_or_default();
-            Class::BadInput
-                .error(format!("{PATH}: {first}: build the ISO again with this version of cias-builder"))
+            let first = findings
+                .first()
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            Class::BadInput.error(format!(
+                "{PATH}: {first}: build the ISO again with this version of cias-builder"
+            ))
         })
     }
 }
@@ -66,10 +77,15 @@ impl Payload {
 /// The HMAC-SHA256 of `message` under the site key `key` (64 hexadecimal digits) for one `purpose`.
 pub fn keyed_hash(key: &str, purpose: &str, message: &[u8]) -> Result<[u8; 32]> {
     let digits: Option<Vec<u32>> = key.chars().map(|digit| digit.to_digit(16)).collect();
-    let byte =
-        |pair: &[u32]| pair.iter().try_fold(0_u8, |sum, digit| Some(sum << 4 | u8::try_from(*digit).ok()?));
+    let byte = |pair: &[u32]| {
+        pair.iter().try_fold(0_u8, |sum, digit| {
+            Some(sum << 4 | u8::try_from(*digit).ok()?)
+        })
+    };
     let bytes: Option<Vec<u8>> = digits.and_then(|digits| digits.chunks(2).map(byte).collect());
-    let bytes = bytes.filter(|bytes| key.len() == 64 && bytes.len() == 32).context("reading the site key")?;
+    let bytes = bytes
+        .filter(|bytes| key.len() == 64 && bytes.len() == 32)
+        .context("reading the site key")?;
     let derived = mac(&bytes, purpose.as_bytes())?;
     mac(&derived, message)
 }
@@ -94,7 +110,10 @@ pub fn fits(site_toml: &str) -> Result<(), (String, String)> {
         return Ok(());
     }
     let wanted = format!("at most {ROOM}, for which the ISO has room: shorten comments and lists");
-    Err((format!("a site that takes {taken} bytes on the ISO"), wanted))
+    Err((
+        format!("a site that takes {taken} bytes on the ISO"),
+        wanted,
+    ))
 }
 
 /// The bytes of a region.
@@ -104,7 +123,11 @@ pub fn encode(payload: &Payload) -> Result<Vec<u8>> {
     })?;
     let json = serde_json::to_vec(payload).context("writing the site's region")?;
     let mut region = MAGIC.to_vec();
-    region.extend(u32::try_from(json.len()).context("measuring the site")?.to_le_bytes());
+    region.extend(
+        u32::try_from(json.len())
+            .context("measuring the site")?
+            .to_le_bytes(),
+    );
     region.extend(json);
     region.resize(COPY - SEAL, 0);
     let key = payload.site()?.secrets.key;
@@ -124,14 +147,20 @@ pub fn decode_at(region: &[u8]) -> Result<(usize, Payload)> {
         return Err(bad("found no site's region"));
     }
     let (first, second) = region.split_at(COPY);
-    decode_copy(first).map(|payload| (0, payload)).or_else(|error| {
-        let second = (!second.is_empty()).then(|| decode_copy(second).ok()).flatten();
-        second.map(|payload| (1, payload)).ok_or(error)
-    })
+    decode_copy(first)
+        .map(|payload| (0, payload))
+        .or_else(|error| {
+            let second = (!second.is_empty())
+                .then(|| decode_copy(second).ok())
+                .flatten();
+            second.map(|payload| (1, payload)).ok_or(error)
+        })
 }
 
 fn bad(what: &str) -> anyhow::Error {
-    Class::BadInput.error(format!("{PATH}: {what}: the medium is damaged or not ours, write it again"))
+    Class::BadInput.error(format!(
+        "{PATH}: {what}: the medium is damaged or not ours, write it again"
+    ))
 }
 
 fn decode_copy(copy: &[u8]) -> Result<Payload> {
@@ -139,10 +168,15 @@ fn decode_copy(copy: &[u8]) -> Result<Payload> {
         return Err(bad("found no site's region"));
     }
     let (body, seal) = copy.split_at(COPY - SEAL);
-    let length =
-        body[MAGIC.len()..HEAD].iter().rev().fold(0_usize, |sum, byte| sum << 8 | usize::from(*byte));
-    let json = body.get(HEAD..HEAD.saturating_add(length)).ok_or_else(|| bad("its length is wrong"))?;
-    let payload: Payload = serde_json::from_slice(json).map_err(|_| bad("its content is damaged"))?;
+    let length = body[MAGIC.len()..HEAD]
+        .iter()
+        .rev()
+        .fold(0_usize, |sum, byte| sum << 8 | usize::from(*byte));
+    let json = body
+        .get(HEAD..HEAD.saturating_add(length))
+        .ok_or_else(|| bad("its length is wrong"))?;
+    let payload: Payload =
+        serde_json::from_slice(json).map_err(|_| bad("its content is damaged"))?;
     let key = payload.site()?.secrets.key;
     // A plain comparison is enough: whoever can time this already has the medium.
     if keyed_hash(&key, "cias site region", body)? != seal {
@@ -174,7 +208,10 @@ mod tests {
     #[test]
     fn every_changed_byte_is_found_and_the_other_copy_counts() {
         let region = encode(&payload()).unwrap();
-        for at in (0..64).chain((64..COPY).step_by(4099)).chain(COPY - SEAL..COPY) {
+        for at in (0..64)
+            .chain((64..COPY).step_by(4099))
+            .chain(COPY - SEAL..COPY)
+        {
             let mut changed = region.clone();
             changed[at] ^= 1;
             assert!(decode(&changed[..COPY]).is_err(), "byte {at}");
@@ -196,9 +233,16 @@ mod tests {
     #[test]
     fn a_site_fits_to_the_last_byte_and_not_one_more() {
         let taken = serde_json::to_vec(&payload()).unwrap().len();
-        let with = |more: usize| Payload { site_toml: payload().site_toml + &"#".repeat(more), ..payload() };
+        let with = |more: usize| Payload {
+            site_toml: payload().site_toml + &"#".repeat(more),
+            ..payload()
+        };
         let full = with(ROOM - taken);
         assert_eq!(decode(&encode(&full).unwrap()).unwrap(), full);
-        assert_fails(encode(&with(ROOM - taken + 1)), Class::BadInput, &format!("takes {} bytes", ROOM + 1));
+        assert_fails(
+            encode(&with(ROOM - taken + 1)),
+            Class::BadInput,
+            &format!("takes {} bytes", ROOM + 1),
+        );
     }
 }

@@ -45,8 +45,12 @@ impl Show {
             Self::KeyKind if text.is_empty() => "nothing".into(),
             Self::KeyKind if text.contains("PRIVATE KEY") => "a private key (not shown)".into(),
             Self::KeyKind => {
-                let kind = KINDS.into_iter().find(|kind| text.split_whitespace().next() == Some(kind));
-                kind.map_or(NOT_SHOWN.into(), |kind| format!("a key of the kind {kind} (not shown)"))
+                let kind = KINDS
+                    .into_iter()
+                    .find(|kind| text.split_whitespace().next() == Some(kind));
+                kind.map_or(NOT_SHOWN.into(), |kind| {
+                    format!("a key of the kind {kind} (not shown)")
+                })
             }
             Self::Nothing => NOT_SHOWN.into(),
         };
@@ -72,9 +76,13 @@ pub fn shown_value(text: &str) -> String {
 
 /// What is shown of an unknown key: its name, unless a value got there by mistake.
 pub(super) fn name(key: &str) -> String {
-    let bare = key.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
+    let bare = key
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
     match key.chars().count() {
-        length if length > NAME || is_like_a_secret(key) => format!("(a key of {length} characters)"),
+        length if length > NAME || is_like_a_secret(key) => {
+            format!("(a key of {length} characters)")
+        }
         0 => "\"\"".into(),
         _ if bare => key.to_owned(),
         _ => format!("{key:?}"),
@@ -88,7 +96,9 @@ fn is_like_a_secret(text: &str) -> bool {
     let material = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
     text.contains("PRIVATE KEY")
         || text.matches('$').count() > 1
-        || text.split_once('@').is_some_and(|(user, _)| user.contains(':'))
+        || text
+            .split_once('@')
+            .is_some_and(|(user, _)| user.contains(':'))
         || text.split(|c| !material(c)).any(|word| word.len() >= WORD)
 }
 
@@ -125,9 +135,15 @@ mod tests {
 
     #[test]
     fn of_a_key_only_its_kind_is_shown() {
-        assert_eq!(Show::KeyKind.text("ssh-rsa AAAA"), "a key of the kind ssh-rsa (not shown)");
+        assert_eq!(
+            Show::KeyKind.text("ssh-rsa AAAA"),
+            "a key of the kind ssh-rsa (not shown)"
+        );
         assert_eq!(Show::KeyKind.text("MHcCAQEE AAAA"), NOT_SHOWN);
-        assert_eq!(Show::KeyKind.text("-----BEGIN RSA PRIVATE KEY-----"), "a private key (not shown)");
+        assert_eq!(
+            Show::KeyKind.text("-----BEGIN RSA PRIVATE KEY-----"),
+            "a private key (not shown)"
+        );
     }
 
     #[test]
@@ -145,6 +161,9 @@ mod tests {
             visible("a\u{1b}]0;x\u{7}\r\n\u{9b}\u{202e}\u{7f}"),
             "a\\u{1b}]0;x\\u{7}\\r\\n\\u{9b}\\u{202e}\\u{7f}"
         );
-        assert_eq!(visible("\"K\u{f6}ln\" it's C:\\x"), "\"K\u{f6}ln\" it's C:\\x");
+        assert_eq!(
+            visible("\"K\u{f6}ln\" it's C:\\x"),
+            "\"K\u{f6}ln\" it's C:\\x"
+        );
     }
 }

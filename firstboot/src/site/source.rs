@@ -48,12 +48,18 @@ pub(super) fn read_at_most(path: &Path, limit: usize) -> Result<Source, String> 
     // To open a device may already do something, and to open a pipe would wait for its writer.
     plain(&path.metadata().map_err(unreadable)?, limit)?;
     let flags = OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
-    let file = File::options().read(true).custom_flags(flags.bits()).open(path).map_err(unreadable)?;
+    let file = File::options()
+        .read(true)
+        .custom_flags(flags.bits())
+        .open(path)
+        .map_err(unreadable)?;
     let metadata = file.metadata().map_err(unreadable)?;
     plain(&metadata, limit)?;
     let mut bytes = Vec::new();
     // It may grow meanwhile, and some files of the kernel do not tell their length.
-    file.take(limit as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    file.take(limit as u64 + 1)
+        .read_to_end(&mut bytes)
+        .map_err(unreadable)?;
     if bytes.len() > limit {
         return Err(format!("a file of more than {limit} bytes"));
     }
@@ -69,7 +75,9 @@ fn plain(metadata: &Metadata, limit: usize) -> Result<(), String> {
         _ if kind.is_fifo() => "a pipe",
         _ if kind.is_socket() => "a socket",
         _ if !kind.is_file() => "a device",
-        _ if metadata.len() > limit as u64 => return Err(format!("a file of {} bytes", metadata.len())),
+        _ if metadata.len() > limit as u64 => {
+            return Err(format!("a file of {} bytes", metadata.len()));
+        }
         _ => return Ok(()),
     };
     Err(found.to_owned())

@@ -10,22 +10,42 @@ const COMMENTS: [&str; 5] = ["//", ";", "--", "/*", "<!--"];
 
 /// How messages of the parser begin, and what a finding then gives as found and as wanted.
 const SAID: [(&str, &str, &str); 11] = [
-    ("unexpected leading zero", "a number that begins with 0", "it without the 0"),
+    (
+        "unexpected leading zero",
+        "a number that begins with 0",
+        "it without the 0",
+    ),
     ("extra `=`", "a second =", "one alone"),
     (
         "missing comma between array elements",
         "two entries of a list without a comma between them",
         "one there",
     ),
-    ("unclosed array", "a list that nothing closes", "] at its end"),
-    ("missing escaped value", "a single backslash", "two of them, or the text in single quotes"),
+    (
+        "unclosed array",
+        "a list that nothing closes",
+        "] at its end",
+    ),
+    (
+        "missing escaped value",
+        "a single backslash",
+        "two of them, or the text in single quotes",
+    ),
     (
         "unexpected key or value",
         "more behind the value",
         "the line to end there: several values stand in [ ], a comment behind #",
     ),
-    ("invalid basic string", "a character that no text has", "the text without it"),
-    ("invalid literal string", "a character that no text has", "the text without it"),
+    (
+        "invalid basic string",
+        "a character that no text has",
+        "the text without it",
+    ),
+    (
+        "invalid literal string",
+        "a character that no text has",
+        "the text without it",
+    ),
     ("key with no value", "a line without =", LINE),
     ("invalid key-value pair", "no key", LINE),
     ("unquoted keys cannot be empty", "no key", LINE),
@@ -49,12 +69,21 @@ pub(super) struct Cause {
 pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
     let start = text[..offset].rfind('\n').map_or(0, |at| at + 1);
     let line = text[start..].lines().next().unwrap_or_default();
-    let cause =
-        |offset, found: &str, wanted: &str| Cause { offset, found: found.into(), wanted: wanted.into() };
-    if ["```", "~~~"].iter().any(|fence| line.trim_start().starts_with(fence)) {
+    let cause = |offset, found: &str, wanted: &str| Cause {
+        offset,
+        found: found.into(),
+        wanted: wanted.into(),
+    };
+    if ["```", "~~~"]
+        .iter()
+        .any(|fence| line.trim_start().starts_with(fence))
+    {
         return cause(start, "a fence of Markdown", "no such line: delete it");
     }
-    if COMMENTS.iter().any(|mark| line.trim_start().starts_with(mark)) {
+    if COMMENTS
+        .iter()
+        .any(|mark| line.trim_start().starts_with(mark))
+    {
         return cause(start, "a comment that does not begin with #", "# before it");
     }
     let (statement, open) = outside_quotes(line);
@@ -66,23 +95,40 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
         return cause(start + at, name, &instead);
     }
     if message.contains("duplicate key") {
-        return twice(text, start, line)
-            .unwrap_or_else(|| cause(offset, "a key or table that stands there already", "it once"));
+        return twice(text, start, line).unwrap_or_else(|| {
+            cause(
+                offset,
+                "a key or table that stands there already",
+                "it once",
+            )
+        });
     }
     if let Some(at) = open_text(text).filter(|_| text[offset..].trim().is_empty()) {
-        return cause(at, "three quotes that nothing closes", "three more at the end of the text");
+        return cause(
+            at,
+            "three quotes that nothing closes",
+            "three more at the end of the text",
+        );
     }
     let value = match statement.find('=') {
         Some(at) => at + 1,
         // In a list over several lines a line has no key.
-        None if ["invalid", "string values"].iter().any(|about| message.starts_with(about)) => 0,
+        None if ["invalid", "string values"]
+            .iter()
+            .any(|about| message.starts_with(about)) =>
+        {
+            0
+        }
         None if line.trim_start().starts_with('[') => {
             let wanted = "the name of a table in brackets, alone in its line: [network], or [[nas]] for one of several";
             return cause(start, "the header of a table that is not whole", wanted);
         }
         None => return said(offset, message),
     };
-    let value = statement.len() - line[value..].trim_start_matches([' ', '\t', '[', '{']).len();
+    let value = statement.len()
+        - line[value..]
+            .trim_start_matches([' ', '\t', '[', '{'])
+            .len();
     let (at, value) = (start + value, statement[value..].trim_end());
     if line[at - start..].is_empty() {
         cause(at, "no value", LINE)
@@ -91,9 +137,17 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
     } else if value.starts_with(|c: char| c.is_alphanumeric() || "./~$+-".contains(c))
         && !value.chars().all(|c| c.is_ascii_digit())
     {
-        cause(at, "a value without quotes that is no number", &quotes(&statement))
+        cause(
+            at,
+            "a value without quotes that is no number",
+            &quotes(&statement),
+        )
     } else if let Some(at) = open.filter(|_| !line.contains("\"\"\"")) {
-        cause(start + at, "a quote that nothing closes", "the same one at the end of the text")
+        cause(
+            start + at,
+            "a quote that nothing closes",
+            "the same one at the end of the text",
+        )
     } else {
         said(offset, message)
     }
@@ -103,14 +157,21 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
 fn said(offset: usize, message: &str) -> Cause {
     let known = SAID.iter().find(|(said, ..)| message.starts_with(said));
     let (found, wanted) = known.map_or((message, LINE), |(_, found, wanted)| (*found, *wanted));
-    Cause { offset, found: found.into(), wanted: wanted.into() }
+    Cause {
+        offset,
+        found: found.into(),
+        wanted: wanted.into(),
+    }
 }
 
 /// What is wanted for a value without quotes, with the key of its line.
 fn quotes(statement: &str) -> String {
     // Only a plain name is shown: a secret may stand there by mistake.
     let is_name = |key: &&str| key.split('.').all(|part| shown::name(part) == part);
-    let key = statement.split_once('=').map(|(key, _)| key.trim()).filter(is_name);
+    let key = statement
+        .split_once('=')
+        .map(|(key, _)| key.trim())
+        .filter(is_name);
     let key = key.map_or_else(String::new, |key| format!("{key} = "));
     format!("quotes around a text, as in {key}\"...\", and of a number its digits alone")
 }
@@ -152,19 +213,42 @@ fn twice(text: &str, start: usize, line: &str) -> Option<Cause> {
     let before: Vec<&str> = text[..start].lines().collect();
     let header = |line: &str| {
         let line = line.trim_start().strip_prefix('[')?;
-        Some(line.split(']').next()?.split_whitespace().collect::<String>())
+        Some(
+            line.split(']')
+                .next()?
+                .split_whitespace()
+                .collect::<String>(),
+        )
     };
     if let Some(name) = header(line) {
-        let first = before.iter().position(|line| header(line).as_ref() == Some(&name))? + 1;
+        let first = before
+            .iter()
+            .position(|line| header(line).as_ref() == Some(&name))?
+            + 1;
         let found = format!("the header of a table that line {first} begins already");
-        return Some(Cause { offset, found, wanted: "all keys of a table below one header".into() });
+        return Some(Cause {
+            offset,
+            found,
+            wanted: "all keys of a table below one header".into(),
+        });
     }
     let key = |line: &str| Some(line.split_once('=')?.0.trim().to_owned());
-    let table = before.iter().rposition(|line| header(line).is_some()).map_or(0, |at| at + 1);
+    let table = before
+        .iter()
+        .rposition(|line| header(line).is_some())
+        .map_or(0, |at| at + 1);
     let name = key(line)?;
-    let first = before[table..].iter().position(|line| key(line).as_ref() == Some(&name))? + table + 1;
+    let first = before[table..]
+        .iter()
+        .position(|line| key(line).as_ref() == Some(&name))?
+        + table
+        + 1;
     let found = format!("a key that line {first} sets already");
-    Some(Cause { offset, found, wanted: "it once: delete one of the two lines".into() })
+    Some(Cause {
+        offset,
+        found,
+        wanted: "it once: delete one of the two lines".into(),
+    })
 }
 
 #[cfg(test)]
@@ -187,13 +271,20 @@ mod tests {
     #[test]
     fn a_text_without_an_end_is_named_where_it_begins() {
         let text = "a = \"\"\"b\"\"\"\nc = [\"\"\"\nd\n]\n";
-        assert_eq!(cause(text, text.len(), "").offset, text.find('[').unwrap() + 1);
+        assert_eq!(
+            cause(text, text.len(), "").offset,
+            text.find('[').unwrap() + 1
+        );
         assert_eq!(cause("a = \"\"\"b\"\"\"\n", 12, "said").found, "said");
     }
 
     #[test]
     fn a_list_may_have_lines_of_its_own() {
-        let cause = cause("a = [\n  10.0.0.1,\n]\n", 12, "invalid float, expected nothing");
+        let cause = cause(
+            "a = [\n  10.0.0.1,\n]\n",
+            12,
+            "invalid float, expected nothing",
+        );
         let wanted = "quotes around a text, as in \"...\", and of a number its digits alone";
         assert_eq!((cause.offset, cause.wanted.as_str()), (8, wanted));
     }
@@ -203,7 +294,11 @@ mod tests {
         let said = "what the parser says";
         for (line, at, found) in [
             ("a = b.c", 4, "a value without quotes that is no number"),
-            ("a = [10.0.0.1, 10.0.0.2]", 5, "a value without quotes that is no number"),
+            (
+                "a = [10.0.0.1, 10.0.0.2]",
+                5,
+                "a value without quotes that is no number",
+            ),
             ("a = \u{201c}b\u{201d}", 4, "a curly quote"),
             ("a = \"b\u{201d}", 6, "a curly quote"),
             ("a =\u{a0}1", 3, "a no-break space"),
@@ -221,7 +316,11 @@ mod tests {
         ] {
             // The parser stops at the fourth character of the second line.
             let cause = cause(&format!("x = 1\n{line}\n"), 9, said);
-            assert_eq!((cause.offset - 6, cause.found.as_str()), (at, found), "{line}");
+            assert_eq!(
+                (cause.offset - 6, cause.found.as_str()),
+                (at, found),
+                "{line}"
+            );
         }
     }
 }

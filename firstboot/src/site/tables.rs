@@ -33,12 +33,14 @@ pub struct Tables {
 impl Tables {
     /// Name of the country with this code.
     pub fn country_name(&self, code: &str) -> Option<&str> {
-        self.countries().find_map(|(other, name)| (other == code).then_some(name))
+        self.countries()
+            .find_map(|(other, name)| (other == code).then_some(name))
     }
 
     /// Description of the keyboard with this id.
     pub fn keyboard(&self, id: &str) -> Option<&str> {
-        self.keyboards().find_map(|(other, description)| (other == id).then_some(description))
+        self.keyboards()
+            .find_map(|(other, description)| (other == id).then_some(description))
     }
 
     /// Does the installer's system know this time zone? Its page offers only those of the chosen country, and
@@ -48,17 +50,21 @@ impl Tables {
     }
 
     fn countries(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.country.lines().filter_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
-            [code, name, _, _, ""] => Some((code, name)),
-            _ => None,
-        })
+        self.country
+            .lines()
+            .filter_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
+                [code, name, _, _, ""] => Some((code, name)),
+                _ => None,
+            })
     }
 
     fn keyboards(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.country.lines().filter_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
-            ["map", id, description, _, _, _, _, ""] => Some((id, description)),
-            _ => None,
-        })
+        self.country
+            .lines()
+            .filter_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
+                ["map", id, description, _, _, _, _, ""] => Some((id, description)),
+                _ => None,
+            })
     }
 
     fn zones(&self) -> impl Iterator<Item = &str> {
@@ -116,10 +122,25 @@ impl Loaded {
             // The known names may come from an image that anybody has made.
             findings.push(finding.escaped());
         };
-        judge("site.country", &general.country, &known.countries, "de, gb or us");
-        judge("site.keyboard", &general.keyboard, &known.keyboards, "de, en-gb or en-us");
+        judge(
+            "site.country",
+            &general.country,
+            &known.countries,
+            "de, gb or us",
+        );
+        judge(
+            "site.keyboard",
+            &general.keyboard,
+            &known.keyboards,
+            "de, en-gb or en-us",
+        );
         if general.timezone != UTC {
-            judge("site.timezone", &general.timezone, &known.zones, "Europe/Berlin or Etc/UTC");
+            judge(
+                "site.timezone",
+                &general.timezone,
+                &known.zones,
+                "Europe/Berlin or Etc/UTC",
+            );
         }
         findings.sort_by_key(|finding| (finding.line, finding.column));
         findings
@@ -129,11 +150,18 @@ impl Loaded {
 /// The name that was probably meant: one with the same last part, as Europe/Berlin for Asia/Berlin and en-us
 /// for us, or else the most similar one.
 pub(super) fn nearest(found: &str, names: &BTreeSet<&str>) -> Option<String> {
-    let last = |name: &str| name.rsplit(['/', '-']).next().unwrap_or_default().to_lowercase();
+    let last = |name: &str| {
+        name.rsplit(['/', '-'])
+            .next()
+            .unwrap_or_default()
+            .to_lowercase()
+    };
     let mut same = names.iter().filter(|name| last(name) == last(found));
     let likeness = |name: &str| strsim::jaro_winkler(found, name);
     let similar = || {
-        let best = names.iter().max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
+        let best = names
+            .iter()
+            .max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
         best.filter(|name| likeness(name) >= ALIKE)
     };
     same.next().or_else(similar).map(|name| (*name).to_owned())

@@ -2,13 +2,18 @@ use super::*;
 
 /// A site file as `cias-builder init` writes it, in short.
 pub(crate) fn example() -> String {
-    let encode =
-        |parts: &[&[u8]]| base64::Engine::encode(&base64::engine::general_purpose::STANDARD, parts.concat());
+    let encode = |parts: &[&[u8]]| {
+        base64::Engine::encode(&base64::engine::general_purpose::STANDARD, parts.concat())
+    };
     // Not a real key, but it passes the checks: the curve's identifier, and the same point in both
     // halves.
-    let key = encode(&[b"\0\0\0\x13ecdsa-sha2-nistp256\0\0\0\x08nistp256\0\0\0A\x04", &[7; 64]]);
+    let key = encode(&[
+        b"\0\0\0\x13ecdsa-sha2-nistp256\0\0\0\x08nistp256\0\0\0A\x04",
+        &[7; 64],
+    ]);
     let body = encode(&[b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x04", &[7; 64]]);
-    let pem = format!("\"\"\"-----BEGIN EC PRIVATE KEY-----\n{body}\n-----END EC PRIVATE KEY-----\"\"\"");
+    let pem =
+        format!("\"\"\"-----BEGIN EC PRIVATE KEY-----\n{body}\n-----END EC PRIVATE KEY-----\"\"\"");
     format!(
         "schema = 1\n[site]\ndomain = \"example.com\"\nmail = \"admin@example.com\"\nroot_password_hash = \"$6$salt${}\"\n\
              [site.secrets]\nkey = \"{}\"\njoin_key = {pem}\njoin_key_public = \"ecdsa-sha2-nistp256 {key}\"\n\
@@ -39,13 +44,28 @@ fn the_example_is_a_site_with_the_plans_defaults() {
 
 #[test]
 fn two_entries_for_one_server_are_refused() {
-    let text =
-        example() + "[[nodes.machine]]\nserial = \"A\"\n[[nodes.machine]]\nmac = \"52:54:00:00:00:01\"\n";
+    let text = example()
+        + "[[nodes.machine]]\nserial = \"A\"\n[[nodes.machine]]\nmac = \"52:54:00:00:00:01\"\n";
     let site = from_text(&text).unwrap();
-    let who = HardwareId { macs: vec!["52:54:00:00:00:01".into()], serial: Some("A".into()) };
-    assert!(site.machine(&who).unwrap_err().to_string().contains("two entries"));
+    let who = HardwareId {
+        macs: vec!["52:54:00:00:00:01".into()],
+        serial: Some("A".into()),
+    };
+    assert!(
+        site.machine(&who)
+            .unwrap_err()
+            .to_string()
+            .contains("two entries")
+    );
     assert_eq!(
-        site.machine(&HardwareId { serial: None, ..who }).unwrap().unwrap().mac.as_deref(),
+        site.machine(&HardwareId {
+            serial: None,
+            ..who
+        })
+        .unwrap()
+        .unwrap()
+        .mac
+        .as_deref(),
         Some("52:54:00:00:00:01")
     );
 }

@@ -28,7 +28,10 @@ pub struct Network {
 
 impl Network {
     /// The segment of the plan, 10.0.0.0/8 (docs/facts.md 12).
-    pub const LAN: Self = Self { base: Ipv4Addr::new(10, 0, 0, 0), prefix: 8 };
+    pub const LAN: Self = Self {
+        base: Ipv4Addr::new(10, 0, 0, 0),
+        prefix: 8,
+    };
 
     /// Have both networks an address in common?
     pub fn overlaps(&self, other: &Self) -> bool {
@@ -76,18 +79,25 @@ impl Serialize for Interface {
 
 /// A number of digits alone: Rust's own parser takes a sign too.
 fn digits<T: std::str::FromStr>(text: &str) -> Option<T> {
-    text.parse().ok().filter(|_| text.chars().all(|c| c.is_ascii_digit()))
+    text.parse()
+        .ok()
+        .filter(|_| text.chars().all(|c| c.is_ascii_digit()))
 }
 
 /// Visible text on one line, without blanks at its ends, with which it would match nothing.
 pub fn line(text: &str) -> Judged<String> {
     let good = !text.is_empty() && text.trim() == text && visible(text) == text;
-    good.then(|| text.to_owned()).ok_or_else(|| "text on one line, without blanks at its ends".into())
+    good.then(|| text.to_owned())
+        .ok_or_else(|| "text on one line, without blanks at its ends".into())
 }
 
 /// The serial number of a server; [`own_serial`] refuses those that many servers share.
 pub fn serial(text: &str) -> Judged<String> {
-    if text.trim().is_empty() { own_serial(text).map(ToOwned::to_owned) } else { line(text) }
+    if text.trim().is_empty() {
+        own_serial(text).map(ToOwned::to_owned)
+    } else {
+        line(text)
+    }
 }
 
 /// A serial number of one server: not a placeholder that the firmware writes.
@@ -131,7 +141,9 @@ fn prefix(text: &str) -> Option<u8> {
         (u32::from(mask).count_ones() == length).then_some(length)
     };
     let length = digits(text).or_else(|| of_mask(text.parse().ok()?))?;
-    u8::try_from(length).ok().filter(|length| (8..=30).contains(length))
+    u8::try_from(length)
+        .ok()
+        .filter(|length| (8..=30).contains(length))
 }
 
 /// An IPv4 network whose host bits are zero.
@@ -142,10 +154,16 @@ pub fn network(text: &str) -> Judged<Network> {
     let prefix = prefix(length).ok_or_else(wanted)?;
     let network = Network { base, prefix };
     if !of_a_host(base) {
-        return Err("a network of hosts such as 10.0.0.0/8: not of 0/8, 127/8 or from 224/4 on".into());
+        return Err(
+            "a network of hosts such as 10.0.0.0/8: not of 0/8, 127/8 or from 224/4 on".into(),
+        );
     }
     let first = Ipv4Addr::from(u32::from(base) & u32::from(network.mask()));
-    if first == base { Ok(network) } else { Err(format!("the network's first address: {first}/{prefix}")) }
+    if first == base {
+        Ok(network)
+    } else {
+        Err(format!("the network's first address: {first}/{prefix}"))
+    }
 }
 
 /// A host's address with the length of its network's prefix.
@@ -158,12 +176,21 @@ pub fn interface(text: &str) -> Judged<Interface> {
     host.parse::<Ipv4Addr>().map_err(|_| wanted())?;
     let prefix = prefix(length).ok_or_else(wanted)?;
     let address = address(host)?;
-    let mask = Network { base: address, prefix }.mask();
-    let network = Network { base: Ipv4Addr::from(u32::from(address) & u32::from(mask)), prefix };
+    let mask = Network {
+        base: address,
+        prefix,
+    }
+    .mask();
+    let network = Network {
+        base: Ipv4Addr::from(u32::from(address) & u32::from(mask)),
+        prefix,
+    };
     network
         .holds(address)
         .then_some(Interface { address, network })
-        .ok_or_else(|| format!("the address of one host with its prefix: {address} means the whole network"))
+        .ok_or_else(|| {
+            format!("the address of one host with its prefix: {address} means the whole network")
+        })
 }
 
 /// The name of a file, without a folder.
@@ -173,7 +200,8 @@ pub fn file_name(text: &str) -> Judged<String> {
         && !text.chars().any(char::is_control)
         && text != "."
         && text != "..";
-    good.then(|| text.to_owned()).ok_or_else(|| "the name of a file, without a folder".into())
+    good.then(|| text.to_owned())
+        .ok_or_else(|| "the name of a file, without a folder".into())
 }
 
 /// A host by address or by name.
@@ -187,7 +215,8 @@ pub fn host(text: &str) -> Judged<String> {
 
 /// A user of a mail relay. It has no colon, because one ends the user in postfix's table of passwords.
 pub fn relay_user(text: &str) -> Judged<String> {
-    let good = (1..=128).contains(&text.len()) && text.chars().all(|c| c.is_ascii_graphic() && c != ':');
+    let good =
+        (1..=128).contains(&text.len()) && text.chars().all(|c| c.is_ascii_graphic() && c != ':');
     good.then(|| text.to_owned()).ok_or_else(|| {
         "a user such as cias@example.com: at most 128 ASCII characters without blanks and colons".into()
     })
@@ -203,11 +232,15 @@ pub fn relay_password(text: &str) -> Judged<String> {
 
 /// A URL that a POST can go to.
 pub fn url(text: &str) -> Judged<String> {
-    let rest = ["http://", "https://"].iter().find_map(|scheme| text.strip_prefix(scheme));
+    let rest = ["http://", "https://"]
+        .iter()
+        .find_map(|scheme| text.strip_prefix(scheme));
     let good = rest.is_some_and(|rest| {
-        rest.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.chars().all(|c| c.is_ascii_graphic())
+        rest.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && text.chars().all(|c| c.is_ascii_graphic())
     });
-    good.then(|| text.to_owned()).ok_or_else(|| "a URL such as https://alarm.example.com/cias".into())
+    good.then(|| text.to_owned())
+        .ok_or_else(|| "a URL such as https://alarm.example.com/cias".into())
 }
 
 /// Serialises a URL as [`host_of`] shows it.
@@ -222,27 +255,35 @@ pub(super) fn serialize_host<'u, S: Serializer>(
 pub fn host_of(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    format!("{scheme}://{}/...", host.rsplit('@').next().unwrap_or_default())
+    format!(
+        "{scheme}://{}/...",
+        host.rsplit('@').next().unwrap_or_default()
+    )
 }
 
 /// A time as `vzdump.cron` writes it: PVE 3.2 knows jobs of this form only (docs/facts.md 12).
 pub fn schedule(text: &str) -> Judged<String> {
     let number = |field: &str, last: u8| digits::<u8>(field).is_some_and(|number| number <= last);
-    let day = |field: &str| field.len() == 1 && digits::<u8>(field).is_some_and(|day| (1..=7).contains(&day));
+    let day = |field: &str| {
+        field.len() == 1 && digits::<u8>(field).is_some_and(|day| (1..=7).contains(&day))
+    };
     let good = match text.split(' ').collect::<Vec<_>>()[..] {
         [minute, hour, "*", "*", days] => {
             number(minute, 59) && number(hour, 23) && (days == "*" || days.split(',').all(day))
         }
         _ => false,
     };
-    good.then(|| text.to_owned())
-        .ok_or_else(|| "MINUTE HOUR * * DAYS, with days from 1 (Monday) to 7 or *, such as 0 2 * * 7".into())
+    good.then(|| text.to_owned()).ok_or_else(|| {
+        "MINUTE HOUR * * DAYS, with days from 1 (Monday) to 7 or *, such as 0 2 * * 7".into()
+    })
 }
 
 /// `FIRST..LAST` between `least` and 254.
 pub fn range(least: u8) -> impl Fn(&str) -> Judged<(u8, u8)> {
     move |text| {
-        let parsed = text.split_once("..").and_then(|(a, b)| Some((digits(a)?, digits(b)?)));
+        let parsed = text
+            .split_once("..")
+            .and_then(|(a, b)| Some((digits(a)?, digits(b)?)));
         parsed
             .filter(|(first, last)| (least..=254).contains(first) && (*first..=254).contains(last))
             .ok_or_else(|| format!("FIRST..LAST between {least} and 254, such as 1..5"))
@@ -251,17 +292,24 @@ pub fn range(least: u8) -> impl Fn(&str) -> Judged<(u8, u8)> {
 
 /// How names are made from rack, row and position.
 pub fn name_pattern(text: &str) -> Judged<String> {
-    let rendered = text.replace("{rack}", "a").replace("{row}", "1").replace("{pos}", "1");
+    let rendered = text
+        .replace("{rack}", "a")
+        .replace("{row}", "1")
+        .replace("{pos}", "1");
     let whole = text.contains("{row}") && text.contains("{pos}");
     (whole && label(&rendered).is_ok())
         .then(|| text.to_owned())
-        .ok_or_else(|| "letters, digits and hyphens with {row}, {pos} and, if wanted, {rack}".into())
+        .ok_or_else(|| {
+            "letters, digits and hyphens with {row}, {pos} and, if wanted, {rack}".into()
+        })
 }
 
 /// One label of a host name: letters, digits, inner hyphens, at most 63 (docs/facts.md 9).
 pub fn label(text: &str) -> Judged<String> {
     let good = (1..=63).contains(&text.len())
-        && text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
+        && text
+            .chars()
+            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
         && !text.starts_with('-')
         && !text.ends_with('-');
     good.then(|| text.to_owned())
@@ -273,7 +321,10 @@ pub fn label(text: &str) -> Judged<String> {
 /// is refused too (docs/facts.md 3.2).
 pub fn domain(text: &str) -> Judged<String> {
     let text = &text.to_ascii_lowercase();
-    let before_tld = text.strip_suffix("tld").map(str::as_bytes).and_then(<[u8]>::split_last);
+    let before_tld = text
+        .strip_suffix("tld")
+        .map(str::as_bytes)
+        .and_then(<[u8]>::split_last);
     if before_tld.is_some_and(|(_, rest)| rest.ends_with(b"domain")) {
         return Err(
             "a domain of your own: the vendor's installer refuses domain.tld and all that end like it".into(),
@@ -291,8 +342,11 @@ pub fn dotted(text: &str) -> Judged<String> {
         && text.rsplit_once('.').is_some_and(|(_, last)| !number(last));
     good.then(|| text.to_owned()).ok_or_else(|| {
         let has_others = text.chars().any(|c| c.is_alphabetic() && !c.is_ascii());
-        let others =
-            if has_others { ": give the form with xn-- of one with other letters than a to z" } else { "" };
+        let others = if has_others {
+            ": give the form with xn-- of one with other letters than a to z"
+        } else {
+            ""
+        };
         format!("a domain such as example.com{others}")
     })
 }
@@ -303,50 +357,67 @@ pub fn mail(text: &str) -> Judged<String> {
     let good = text.split_once('@').is_some_and(|(user, host)| {
         !user.is_empty() && user.chars().all(legal) && dotted(&host.to_ascii_lowercase()).is_ok()
     });
-    good.then(|| text.to_owned()).ok_or_else(|| "a mail address such as admin@example.com".into())
+    good.then(|| text.to_owned())
+        .ok_or_else(|| "a mail address such as admin@example.com".into())
 }
 
 /// A time zone as `Europe/Berlin`.
 pub fn timezone(text: &str) -> Judged<String> {
-    let word =
-        |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "_+-".contains(c));
+    let word = |part: &str| {
+        !part.is_empty()
+            && part
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "_+-".contains(c))
+    };
     let good = text.split('/').count() >= 2 && text.split('/').all(word);
-    good.then(|| text.to_owned()).ok_or_else(|| "a time zone such as Europe/Berlin or Etc/UTC".into())
+    good.then(|| text.to_owned())
+        .ok_or_else(|| "a time zone such as Europe/Berlin or Etc/UTC".into())
 }
 
 /// A country by its two-letter code, given back in lower case, as the image's country.dat has it.
 pub fn country(text: &str) -> Judged<String> {
     let good = text.len() == 2 && text.chars().all(|c| c.is_ascii_alphabetic());
-    good.then(|| text.to_ascii_lowercase()).ok_or_else(|| "a two-letter country code such as de".into())
+    good.then(|| text.to_ascii_lowercase())
+        .ok_or_else(|| "a two-letter country code such as de".into())
 }
 
 /// A keyboard by its id in the image's country.dat.
 pub fn keyboard(text: &str) -> Judged<String> {
-    let good =
-        !text.is_empty() && text.len() <= 8 && text.chars().all(|c| c.is_ascii_lowercase() || c == '-');
-    good.then(|| text.to_owned()).ok_or_else(|| "a keyboard id such as en-us or de".into())
+    let good = !text.is_empty()
+        && text.len() <= 8
+        && text.chars().all(|c| c.is_ascii_lowercase() || c == '-');
+    good.then(|| text.to_owned())
+        .ok_or_else(|| "a keyboard id such as en-us or de".into())
 }
 
 /// A MAC address of one station, with colons, dashes, dots or nothing between its digits: given back with
 /// colons, in lower case.
 pub fn mac(text: &str) -> Judged<String> {
     let groups: Vec<&str> = text.split([':', '-', '.']).collect();
-    let is_usual = [(6, 2), (3, 4), (1, 12)]
-        .iter()
-        .any(|(count, length)| groups.len() == *count && groups.iter().all(|group| group.len() == *length));
+    let is_usual = [(6, 2), (3, 4), (1, 12)].iter().any(|(count, length)| {
+        groups.len() == *count && groups.iter().all(|group| group.len() == *length)
+    });
     let digits = groups.concat().to_ascii_lowercase();
     // An odd first octet marks a group address.
     let good = is_usual
         && digits.chars().all(|c| c.is_ascii_hexdigit())
         && digits.chars().any(|c| c != '0')
         && "02468ace".contains(&digits[1..2]);
-    let octets = || (0..12).step_by(2).map(|at| &digits[at..at + 2]).collect::<Vec<_>>().join(":");
-    good.then(octets).ok_or_else(|| "a MAC address of one station, such as 52:54:00:12:34:56".into())
+    let octets = || {
+        (0..12)
+            .step_by(2)
+            .map(|at| &digits[at..at + 2])
+            .collect::<Vec<_>>()
+            .join(":")
+    };
+    good.then(octets)
+        .ok_or_else(|| "a MAC address of one station, such as 52:54:00:12:34:56".into())
 }
 
 /// 32 bytes as 64 hexadecimal digits.
 pub fn key(text: &str) -> Judged<String> {
-    let good = text.len() == 64 && text.chars().all(|c| c.is_ascii_hexdigit()) && text != "0".repeat(64);
+    let good =
+        text.len() == 64 && text.chars().all(|c| c.is_ascii_hexdigit()) && text != "0".repeat(64);
     good.then(|| text.to_owned())
         .ok_or_else(|| "64 hexadecimal digits, as `cias-builder init` makes them".into())
 }
@@ -354,7 +425,8 @@ pub fn key(text: &str) -> Judged<String> {
 /// A VRRP password: keepalived uses eight characters and drops the rest.
 pub fn vrrp_password(text: &str) -> Judged<String> {
     let good = text.len() == 8 && text.chars().all(|c| c.is_ascii_alphanumeric());
-    good.then(|| text.to_owned()).ok_or_else(|| "eight letters or digits".into())
+    good.then(|| text.to_owned())
+        .ok_or_else(|| "eight letters or digits".into())
 }
 
 /// The name of a cluster: at most 15 characters (cman).
@@ -369,7 +441,9 @@ pub fn cluster_name(text: &str) -> Judged<String> {
 
 /// `ROW-POS`, rows from 0 and positions from 1 to 254: where a node stands and which address it gets.
 pub fn position(text: &str) -> Judged<(u8, u8)> {
-    let parsed = text.split_once('-').and_then(|(row, pos)| Some((digits(row)?, digits(pos)?)));
+    let parsed = text
+        .split_once('-')
+        .and_then(|(row, pos)| Some((digits(row)?, digits(pos)?)));
     parsed
         .filter(|(row, pos)| *row < 255 && (1..255).contains(pos))
         .ok_or_else(|| "ROW-POSITION, such as 1-7".into())
@@ -378,7 +452,11 @@ pub fn position(text: &str) -> Judged<(u8, u8)> {
 /// One word out of `words`.
 pub fn word(words: &'static [&'static str]) -> impl Fn(&str) -> Judged<String> {
     move |text| {
-        if words.contains(&text) { Ok(text.to_owned()) } else { Err(format!("one of: {}", words.join(", "))) }
+        if words.contains(&text) {
+            Ok(text.to_owned())
+        } else {
+            Err(format!("one of: {}", words.join(", ")))
+        }
     }
 }
 

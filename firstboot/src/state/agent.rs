@@ -154,7 +154,8 @@ impl AgentState {
         if let Some(folder) = path.parent() {
             files::make_folder(folder, 0o755)?;
         }
-        let mut text = serde_json::to_vec_pretty(self).context("writing the agent's state as JSON")?;
+        let mut text =
+            serde_json::to_vec_pretty(self).context("writing the agent's state as JSON")?;
         text.push(b'\n');
         files::write(&path, text, 0o600)
     }
@@ -191,8 +192,19 @@ fn judge(bytes: &[u8], who: &HardwareId) -> Result<Found> {
         Err(error) => Found::Unusable(format!("{FILE} is damaged ({error})")),
         Ok(memory) if !memory.is_of(who) => Found::Unusable(format!(
             "{FILE} is another machine's: found {}, wanted one of {}",
-            memory.macs.iter().chain(&memory.serial).map(String::as_str).collect::<Vec<_>>().join(", "),
-            who.macs.iter().chain(&who.serial).map(String::as_str).collect::<Vec<_>>().join(", ")
+            memory
+                .macs
+                .iter()
+                .chain(&memory.serial)
+                .map(String::as_str)
+                .collect::<Vec<_>>()
+                .join(", "),
+            who.macs
+                .iter()
+                .chain(&who.serial)
+                .map(String::as_str)
+                .collect::<Vec<_>>()
+                .join(", ")
         )),
         Ok(memory) => Found::Mine(memory),
     })
@@ -200,11 +212,16 @@ fn judge(bytes: &[u8], who: &HardwareId) -> Result<Found> {
 
 /// Accepts another server's file, after a person confirmed that its system disk moved here for good.
 pub fn adopt(root: &Sysroot, who: &HardwareId) -> Result<()> {
-    let Ok(bytes) = std::fs::read(root.path(FILE)) else { return Ok(()) };
+    let Ok(bytes) = std::fs::read(root.path(FILE)) else {
+        return Ok(());
+    };
     match serde_json::from_slice::<AgentState>(&bytes) {
-        Ok(memory) if memory.schema == SCHEMA && !memory.is_of(who) => {
-            AgentState { macs: who.macs.clone(), serial: who.serial.clone(), ..memory }.write(root)
+        Ok(memory) if memory.schema == SCHEMA && !memory.is_of(who) => AgentState {
+            macs: who.macs.clone(),
+            serial: who.serial.clone(),
+            ..memory
         }
+        .write(root),
         _ => Ok(()),
     }
 }
@@ -218,7 +235,9 @@ pub fn open(root: &Sysroot, who: &HardwareId, say: impl Fn(&str)) -> Result<Agen
         Found::Unusable(reason) => {
             let aside = format!("{FILE}.damaged");
             files::rename(&root.path(FILE), &root.path(&aside))?;
-            say(&format!("{reason}: it was renamed to {aside}, and this machine listens as a new one"));
+            say(&format!(
+                "{reason}: it was renamed to {aside}, and this machine listens as a new one"
+            ));
         }
     }
     Ok(AgentState::of(who))
@@ -231,7 +250,10 @@ mod tests {
     use crate::tree::Tree;
 
     fn who(mac: &str, serial: &str) -> HardwareId {
-        HardwareId { macs: vec![mac.into()], serial: Some(serial.into()) }
+        HardwareId {
+            macs: vec![mac.into()],
+            serial: Some(serial.into()),
+        }
     }
 
     fn offered() -> AgentState {
@@ -241,7 +263,10 @@ mod tests {
             master: [10, 254, 0, 254].into(),
             host_key: "k".into(),
         };
-        AgentState { offer: Some(offer), ..AgentState::of(&who("a", "S")) }
+        AgentState {
+            offer: Some(offer),
+            ..AgentState::of(&who("a", "S"))
+        }
     }
 
     #[test]
@@ -250,10 +275,20 @@ mod tests {
         let tree = Tree::from_text("");
         let me = who("a", "S");
         assert_eq!(read(&tree.root(), &me).unwrap(), Found::Nothing);
-        let memory = AgentState { elected: true, progress: Progress::Settled, ..offered() };
+        let memory = AgentState {
+            elected: true,
+            progress: Progress::Settled,
+            ..offered()
+        };
         memory.write(&tree.root()).unwrap();
-        assert_eq!(open(&tree.root(), &me, |line| panic!("{line}")).unwrap(), memory);
-        let mode = std::fs::metadata(tree.root().path(FILE)).unwrap().permissions().mode();
+        assert_eq!(
+            open(&tree.root(), &me, |line| panic!("{line}")).unwrap(),
+            memory
+        );
+        let mode = std::fs::metadata(tree.root().path(FILE))
+            .unwrap()
+            .permissions()
+            .mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 
@@ -268,16 +303,25 @@ mod tests {
             ("zeroes", &[0; 512], false),
             ("no text", &[0xff, 0xfe, 0x80], false),
             ("another file's", b"{\"a\": 1}", false),
-            ("another machine's", whole.replace("\"S\"", "\"T\"").as_bytes(), false),
+            (
+                "another machine's",
+                whole.replace("\"S\"", "\"T\"").as_bytes(),
+                false,
+            ),
         ] {
             let tree = Tree::from_text("/var/lib/cias/agent.json = x\n");
             std::fs::write(tree.root().path(FILE), bytes).unwrap();
             let said = std::cell::RefCell::new(String::new());
             let memory = open(&tree.root(), &me, |line| said.borrow_mut().push_str(line)).unwrap();
             assert_eq!(memory.offer.is_some(), mine, "{what}");
-            assert_eq!(said.borrow().contains("was renamed to"), !mine, "{what}: {said:?}");
+            assert_eq!(
+                said.borrow().contains("was renamed to"),
+                !mine,
+                "{what}: {said:?}"
+            );
             if !mine {
-                let aside = std::fs::read(tree.root().path("/var/lib/cias/agent.json.damaged")).unwrap();
+                let aside =
+                    std::fs::read(tree.root().path("/var/lib/cias/agent.json.damaged")).unwrap();
                 assert_eq!(aside, bytes, "{what}");
             }
         }
@@ -288,7 +332,10 @@ mod tests {
         let tree = Tree::from_text("");
         offered().write(&tree.root()).unwrap();
         let me = who("b", "T");
-        assert!(matches!(read(&tree.root(), &me).unwrap(), Found::Unusable(_)));
+        assert!(matches!(
+            read(&tree.root(), &me).unwrap(),
+            Found::Unusable(_)
+        ));
         adopt(&tree.root(), &me).unwrap();
         let Found::Mine(memory) = read(&tree.root(), &me).unwrap() else {
             panic!("it is still another machine's")
@@ -305,18 +352,42 @@ mod tests {
     #[test]
     fn an_offer_counts_before_an_election() {
         assert_eq!(AgentState::of(&who("a", "S")).decision(None), None);
-        let elected = AgentState { elected: true, ..AgentState::of(&who("a", "S")) };
+        let elected = AgentState {
+            elected: true,
+            ..AgentState::of(&who("a", "S"))
+        };
         assert_eq!(elected.decision(None), Some(Decision::Elected));
-        let both = AgentState { elected: true, ..offered() };
-        assert!(matches!(both.decision(None), Some(Decision::Offered { .. })));
+        let both = AgentState {
+            elected: true,
+            ..offered()
+        };
+        assert!(matches!(
+            both.decision(None),
+            Some(Decision::Offered { .. })
+        ));
     }
 
     #[test]
     fn an_election_of_which_nothing_was_begun_counts_in_its_own_boot_only() {
-        let elected = AgentState { elected: true, boot: Some("1".into()), ..AgentState::of(&who("a", "S")) };
-        let begun = AgentState { progress: Progress::Settled, ..elected.clone() };
-        for (memory, boot, counts) in [(&elected, "1", true), (&elected, "2", false), (&begun, "2", true)] {
-            assert_eq!(memory.decision(Some(boot)).is_some(), counts, "{memory:?} in {boot}");
+        let elected = AgentState {
+            elected: true,
+            boot: Some("1".into()),
+            ..AgentState::of(&who("a", "S"))
+        };
+        let begun = AgentState {
+            progress: Progress::Settled,
+            ..elected.clone()
+        };
+        for (memory, boot, counts) in [
+            (&elected, "1", true),
+            (&elected, "2", false),
+            (&begun, "2", true),
+        ] {
+            assert_eq!(
+                memory.decision(Some(boot)).is_some(),
+                counts,
+                "{memory:?} in {boot}"
+            );
         }
     }
 }

@@ -20,7 +20,12 @@ pub fn boot(root: &Sysroot) -> Option<String> {
 /// Runs `steps` as the stage `stage`. Steps found done change nothing, so a second run changes nothing.
 ///
 /// A failed step ends the stage with its error; warnings do not.
-pub fn run(stage: &str, steps: &[Box<dyn Step + '_>], system: &System, journal: &mut Journal) -> Result<()> {
+pub fn run(
+    stage: &str,
+    steps: &[Box<dyn Step + '_>],
+    system: &System,
+    journal: &mut Journal,
+) -> Result<()> {
     let boot = boot(&system.root);
     let resumed = resumed(stage, steps, boot.as_deref(), journal.state());
     if let Some(resumed) = &resumed {
@@ -30,7 +35,10 @@ pub fn run(stage: &str, steps: &[Box<dyn Step + '_>], system: &System, journal: 
         state.boot = boot;
         let known = state.stage_mut(stage);
         known.resumed = resumed.or(known.resumed.take());
-        known.steps = steps.iter().map(|step| recorded(known, step.name())).collect();
+        known.steps = steps
+            .iter()
+            .map(|step| recorded(known, step.name()))
+            .collect();
     })?;
     for (index, step) in steps.iter().enumerate() {
         let place = format!("step {} of {}: {}", index + 1, steps.len(), step.name());
@@ -56,18 +64,30 @@ pub fn run(stage: &str, steps: &[Box<dyn Step + '_>], system: &System, journal: 
 
 /// Marks a stage as done after its last step.
 pub fn finish(stage: &mut journal::Stage) {
-    let warned = stage.steps.iter().any(|step| step.progress == Progress::Warning);
-    stage.progress = if warned { Progress::Warning } else { Progress::Done };
+    let warned = stage
+        .steps
+        .iter()
+        .any(|step| step.progress == Progress::Warning);
+    stage.progress = if warned {
+        Progress::Warning
+    } else {
+        Progress::Done
+    };
     stage.reason = None;
 }
 
 /// The step as the journal knows it, or a new one.
 fn recorded(stage: &journal::Stage, name: &str) -> journal::Step {
-    stage.steps.iter().find(|step| step.name == name).cloned().unwrap_or_else(|| journal::Step {
-        name: name.to_owned(),
-        progress: Progress::Pending,
-        warnings: Vec::new(),
-    })
+    stage
+        .steps
+        .iter()
+        .find(|step| step.name == name)
+        .cloned()
+        .unwrap_or_else(|| journal::Step {
+            name: name.to_owned(),
+            progress: Progress::Pending,
+            warnings: Vec::new(),
+        })
 }
 
 /// Where this run resumes an unfinished one, if there is one; `boot` is the current boot.
@@ -81,15 +101,27 @@ fn resumed(
     let known = journal
         .stage(stage)
         .filter(|known| !known.progress.is_done() && known.progress != Progress::Waiting)?;
-    let is_done = |name: &str| known.steps.iter().any(|step| step.name == name && step.progress.is_done());
-    known.steps.iter().find(|step| step.progress != Progress::Pending)?;
+    let is_done = |name: &str| {
+        known
+            .steps
+            .iter()
+            .any(|step| step.name == name && step.progress.is_done())
+    };
+    known
+        .steps
+        .iter()
+        .find(|step| step.progress != Progress::Pending)?;
     let next = steps.iter().position(|step| !is_done(step.name()))?;
     let cause = match (known.progress, boot, journal.boot.as_deref()) {
         (Progress::Failed, ..) => Cause::Failure,
         (_, Some(now), Some(then)) if now != then => Cause::PowerLoss,
         _ => Cause::Interruption,
     };
-    Some(Resumed { step: next + 1, of: steps.len(), cause })
+    Some(Resumed {
+        step: next + 1,
+        of: steps.len(),
+        cause,
+    })
 }
 
 fn run_step(
@@ -123,7 +155,11 @@ fn run_step(
     }
     journal.update(|state| {
         let known = &mut state.stage_mut(stage).steps[index];
-        known.progress = if finding.warnings.is_empty() { Progress::Done } else { Progress::Warning };
+        known.progress = if finding.warnings.is_empty() {
+            Progress::Done
+        } else {
+            Progress::Warning
+        };
         known.warnings = finding.warnings;
     })?;
     failpoint::hit(&format!("step {} after", step.name()));
@@ -185,11 +221,27 @@ mod tests {
 
     fn go(root: &Sysroot, names: &[&'static str]) -> (Result<()>, Vec<&'static str>) {
         let applied = RefCell::new(Vec::new());
-        let steps: Vec<Box<dyn Step + '_>> =
-            names.iter().map(|name| Box::new(Touch { name, applied: &applied }) as Box<dyn Step>).collect();
+        let steps: Vec<Box<dyn Step + '_>> = names
+            .iter()
+            .map(|name| {
+                Box::new(Touch {
+                    name,
+                    applied: &applied,
+                }) as Box<dyn Step>
+            })
+            .collect();
         let (log, runner) = (Log::to_file(&root.path("log")).unwrap(), Fake::default());
-        let system = System { root: root.clone(), runner: &runner, log: &log };
-        let result = run("identity", &steps, &system, &mut Journal::open(root).unwrap());
+        let system = System {
+            root: root.clone(),
+            runner: &runner,
+            log: &log,
+        };
+        let result = run(
+            "identity",
+            &steps,
+            &system,
+            &mut Journal::open(root).unwrap(),
+        );
         drop(steps);
         (result, applied.into_inner())
     }
@@ -199,33 +251,71 @@ mod tests {
         let tree = Tree::from_text("/broken = yes\n");
         let root = tree.root();
         let (result, applied) = go(&root, &["a", "b", "c", "d"]);
-        assert_eq!(format!("{:#}", result.unwrap_err()), "step 3 of 4: c: something is broken");
+        assert_eq!(
+            format!("{:#}", result.unwrap_err()),
+            "step 3 of 4: c: something is broken"
+        );
         assert_eq!(applied, ["a", "b", "c"]);
-        let stage = journal::read(&root).unwrap().unwrap().stage("identity").unwrap().clone();
-        assert_eq!(stage.reason.as_deref(), Some("step 3 of 4: c: something is broken"));
+        let stage = journal::read(&root)
+            .unwrap()
+            .unwrap()
+            .stage("identity")
+            .unwrap()
+            .clone();
+        assert_eq!(
+            stage.reason.as_deref(),
+            Some("step 3 of 4: c: something is broken")
+        );
         let progress: Vec<_> = stage.steps.iter().map(|step| step.progress).collect();
-        assert_eq!(progress, [Progress::Done, Progress::Warning, Progress::Failed, Progress::Pending]);
+        assert_eq!(
+            progress,
+            [
+                Progress::Done,
+                Progress::Warning,
+                Progress::Failed,
+                Progress::Pending
+            ]
+        );
 
         std::fs::remove_file(root.path("broken")).unwrap();
         let (result, applied) = go(&root, &["a", "b", "c", "d"]);
         result.unwrap();
         assert_eq!(applied, ["c", "d"]);
-        assert!(root.text("log").unwrap().contains("identity: resumed at step 3 of 4 after a failure"));
-        let stage = journal::read(&root).unwrap().unwrap().stage("identity").unwrap().clone();
+        assert!(
+            root.text("log")
+                .unwrap()
+                .contains("identity: resumed at step 3 of 4 after a failure")
+        );
+        let stage = journal::read(&root)
+            .unwrap()
+            .unwrap()
+            .stage("identity")
+            .unwrap()
+            .clone();
         assert_eq!((stage.progress, stage.reason), (Progress::Warning, None));
     }
 
     #[test]
     fn a_stage_that_only_waited_is_not_resumed() {
         let applied = RefCell::new(Vec::new());
-        let steps: Vec<Box<dyn Step + '_>> = vec![Box::new(Touch { name: "a", applied: &applied })];
+        let steps: Vec<Box<dyn Step + '_>> = vec![Box::new(Touch {
+            name: "a",
+            applied: &applied,
+        })];
         for (progress, is_resumed) in [(Progress::Failed, true), (Progress::Waiting, false)] {
             let mut journal = journal::State::default();
             let known = journal.stage_mut("identity");
             known.progress = progress;
-            known.steps =
-                vec![journal::Step { name: "a".into(), progress: Progress::Working, warnings: vec![] }];
-            assert_eq!(resumed("identity", &steps, None, &journal).is_some(), is_resumed, "{progress:?}");
+            known.steps = vec![journal::Step {
+                name: "a".into(),
+                progress: Progress::Working,
+                warnings: vec![],
+            }];
+            assert_eq!(
+                resumed("identity", &steps, None, &journal).is_some(),
+                is_resumed,
+                "{progress:?}"
+            );
         }
     }
 
@@ -248,6 +338,9 @@ mod tests {
     fn a_step_that_does_not_do_what_it_says_fails() {
         let tree = Tree::from_text("");
         let error = go(&tree.root(), &["lazy"]).0.unwrap_err();
-        assert!(format!("{error:#}").contains("still to be done: make lazy"), "{error:#}");
+        assert!(
+            format!("{error:#}").contains("still to be done: make lazy"),
+            "{error:#}"
+        );
     }
 }

@@ -90,7 +90,11 @@ impl std::fmt::Display for Resumed {
             Cause::Interruption => "an interruption",
             Cause::Failure => "a failure",
         };
-        write!(out, "resumed at step {} of {} after {cause}", self.step, self.of)
+        write!(
+            out,
+            "resumed at step {} of {} after {cause}",
+            self.step, self.of
+        )
     }
 }
 
@@ -189,7 +193,10 @@ impl State {
     /// Does this node have its name and address? A server that waits for a Master has none, whatever its
     /// steps did.
     pub fn is_settled(&self) -> bool {
-        self.place.is_some() && self.stage(IDENTITY).is_some_and(|stage| stage.progress.is_done())
+        self.place.is_some()
+            && self
+                .stage(IDENTITY)
+                .is_some_and(|stage| stage.progress.is_done())
     }
 
     /// Has it begun to take the founder's identity? The journal says so before anything on the machine is
@@ -200,13 +207,20 @@ impl State {
 
     /// The MAC addresses that it had when its identity was settled.
     pub fn macs(&self) -> Vec<String> {
-        self.machine.iter().filter_map(|mark| mark.strip_prefix(NIC)).map(ToOwned::to_owned).collect()
+        self.machine
+            .iter()
+            .filter_map(|mark| mark.strip_prefix(NIC))
+            .map(ToOwned::to_owned)
+            .collect()
     }
 
     /// The machine's id on the wire and in the ledger. A node with an address keeps its id even if its
     /// network ports change. `macs` are those that it has now.
     pub fn id(&self, macs: &[String]) -> Option<MachineId> {
-        let settled = self.place.as_ref().and_then(|_| MachineId::of(&self.macs()));
+        let settled = self
+            .place
+            .as_ref()
+            .and_then(|_| MachineId::of(&self.macs()));
         self.id.or(settled).or_else(|| MachineId::of(macs))
     }
 
@@ -224,23 +238,29 @@ impl State {
 
     /// The stage of that name, added if it is missing.
     pub fn stage_mut(&mut self, name: &str) -> &mut Stage {
-        let at = self.stages.iter().position(|stage| stage.name == name).unwrap_or_else(|| {
-            self.stages.push(Stage {
-                name: name.to_owned(),
-                progress: Progress::Pending,
-                reason: None,
-                steps: Vec::new(),
-                resumed: None,
+        let at = self
+            .stages
+            .iter()
+            .position(|stage| stage.name == name)
+            .unwrap_or_else(|| {
+                self.stages.push(Stage {
+                    name: name.to_owned(),
+                    progress: Progress::Pending,
+                    reason: None,
+                    steps: Vec::new(),
+                    resumed: None,
+                });
+                self.stages.len() - 1
             });
-            self.stages.len() - 1
-        });
         &mut self.stages[at]
     }
 }
 
 /// Explains a read-only file system, the one error here that a person can do something about.
 fn read_only(root: &Sysroot, error: anyhow::Error) -> anyhow::Error {
-    let is_read_only = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::raw_os_error)
+    let is_read_only = error
+        .downcast_ref::<std::io::Error>()
+        .and_then(std::io::Error::raw_os_error)
         == Some(nix::errno::Errno::EROFS as i32);
     if !is_read_only {
         return error;
@@ -310,7 +330,11 @@ impl Journal {
             }
             Err(error) => return Err(error),
         };
-        Ok(Self { root: root.clone(), state, _lock: lock })
+        Ok(Self {
+            root: root.clone(),
+            state,
+            _lock: lock,
+        })
     }
 
     /// The current content.
@@ -323,7 +347,8 @@ impl Journal {
         let mut next = self.state.clone();
         change(&mut next);
         if next != self.state {
-            let mut text = serde_json::to_vec_pretty(&next).context("writing the journal as JSON")?;
+            let mut text =
+                serde_json::to_vec_pretty(&next).context("writing the journal as JSON")?;
             text.push(b'\n');
             files::write(&self.root.path(FILE), text, 0o644)?;
             self.state = next;

@@ -19,9 +19,12 @@ pub fn check(root: &Sysroot) -> Result<()> {
     let reason = if root.has(LEFT) {
         "this server has left its cluster: install it anew to have it join again".to_owned()
     } else if let Some(node) = root.attribute(REBUILDING) {
-        format!("the cluster is being rebuilt: if that was cut short, `cias rebuild` on {node} goes on")
+        format!(
+            "the cluster is being rebuilt: if that was cut short, `cias rebuild` on {node} goes on"
+        )
     } else if root.has(ANEW) {
-        "this server was removed from its cluster, and joins as a new node after a reboot".to_owned()
+        "this server was removed from its cluster, and joins as a new node after a reboot"
+            .to_owned()
     } else {
         return Ok(());
     };

@@ -14,7 +14,10 @@ pub const LONGEST: Duration = Duration::from_secs(45);
 
 /// The time since the boot, by a clock that all processes share and nobody can set.
 pub fn now() -> Duration {
-    ClockId::CLOCK_MONOTONIC.now().map(Duration::from).unwrap_or_default()
+    ClockId::CLOCK_MONOTONIC
+        .now()
+        .map(Duration::from)
+        .unwrap_or_default()
 }
 
 /// The end of that time as the agent publishes it, in seconds since the boot; `None` without a link. A value
@@ -28,7 +31,10 @@ pub fn told(root: &Sysroot, before: Option<u64>, time_scale: u32) -> Option<u64>
 /// Until when the port may be closed, by the same clock. Only a running agent knows when the link came up;
 /// without one, assume that it was just now.
 pub fn until(root: &Sysroot) -> Duration {
-    let agent = runtime::read(root).ok().flatten().filter(|agent| agent.running);
+    let agent = runtime::read(root)
+        .ok()
+        .flatten()
+        .filter(|agent| agent.running);
     let known = agent.and_then(|agent| agent.published.deaf_until);
     known.map_or_else(|| now() + LONGEST, Duration::from_secs)
 }
@@ -43,11 +49,26 @@ mod tests {
     fn only_a_running_agent_knows_since_when_there_is_a_link() {
         let tree = Tree::from_text("/run/cias/\n");
         let root = tree.root();
-        let mine = RuntimeStatus { deaf_until: Some(7), ..RuntimeStatus::of_this_process() };
+        let mine = RuntimeStatus {
+            deaf_until: Some(7),
+            ..RuntimeStatus::of_this_process()
+        };
         for (published, is_known) in [
             (mine.clone(), true),
-            (RuntimeStatus { pid: 0, ..mine.clone() }, false),
-            (RuntimeStatus { deaf_until: None, ..mine }, false),
+            (
+                RuntimeStatus {
+                    pid: 0,
+                    ..mine.clone()
+                },
+                false,
+            ),
+            (
+                RuntimeStatus {
+                    deaf_until: None,
+                    ..mine
+                },
+                false,
+            ),
         ] {
             published.write(&root).unwrap();
             assert_eq!(until(&root) == Duration::from_secs(7), is_known);
@@ -57,9 +78,14 @@ mod tests {
 
     #[test]
     fn the_time_of_a_port_begins_with_its_link() {
-        let tree = |carrier: &str| Tree::from_text(&format!("/sys/class/net/bond0/carrier = {carrier}\n"));
+        let tree =
+            |carrier: &str| Tree::from_text(&format!("/sys/class/net/bond0/carrier = {carrier}\n"));
         assert_eq!(told(&tree("0").root(), Some(7), 1), None);
-        assert_eq!(told(&tree("1").root(), Some(7), 1), Some(7), "the link did not change");
+        assert_eq!(
+            told(&tree("1").root(), Some(7), 1),
+            Some(7),
+            "the link did not change"
+        );
         let opens = told(&tree("1").root(), None, 9).unwrap();
         assert!((5..=7).contains(&(opens - now().as_secs())), "{opens}");
     }

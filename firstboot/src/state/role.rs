@@ -40,10 +40,20 @@ impl Office {
     /// The office of the node whose journal has this `role`.
     pub fn of(root: &Sysroot, role: Option<Role>) -> Self {
         if !is_voting(root) {
-            return if role == Some(Role::Founder) { Self::Founder } else { Self::None };
+            return if role == Some(Role::Founder) {
+                Self::Founder
+            } else {
+                Self::None
+            };
         }
-        let said = root.json::<Said>(VIEW).filter(|said| clock::since(said.at) < FRESH);
-        if said.is_some_and(|said| said.is_master) { Self::Elected } else { Self::None }
+        let said = root
+            .json::<Said>(VIEW)
+            .filter(|said| clock::since(said.at) < FRESH);
+        if said.is_some_and(|said| said.is_master) {
+            Self::Elected
+        } else {
+            Self::None
+        }
     }
 
     /// Does it do the Master's work?
@@ -65,7 +75,10 @@ mod tests {
     #[test]
     fn once_the_nodes_vote_only_a_living_guard_makes_a_master() {
         let view = |at: Duration, is_master: bool| {
-            format!("{VOTES} = \n{VIEW} = {}\n", serde_json::json!({"at": at, "is_master": is_master}))
+            format!(
+                "{VOTES} = \n{VIEW} = {}\n",
+                serde_json::json!({"at": at, "is_master": is_master})
+            )
         };
         let now = clock::monotonic() + Duration::from_hours(1);
         for (files, role, wanted) in [
@@ -76,7 +89,11 @@ mod tests {
             (view(now, true), Role::Node, Office::Elected),
             (view(Duration::ZERO, true), Role::Node, Office::None),
         ] {
-            assert_eq!(Office::of(&Tree::from_text(&files).root(), Some(role)), wanted, "{files}");
+            assert_eq!(
+                Office::of(&Tree::from_text(&files).root(), Some(role)),
+                wanted,
+                "{files}"
+            );
         }
     }
 }

@@ -108,7 +108,13 @@ pub struct Dropped {
 
 impl Dropped {
     fn total(&self) -> u64 {
-        self.malformed + self.foreign + self.forged + self.version + self.stale + self.own + self.twins
+        self.malformed
+            + self.foreign
+            + self.forged
+            + self.version
+            + self.stale
+            + self.own
+            + self.twins
     }
 }
 
@@ -137,7 +143,8 @@ impl RuntimeStatus {
 
     /// Publishes it.
     pub fn write(&self, root: &Sysroot) -> Result<()> {
-        let mut text = serde_json::to_vec_pretty(self).context("writing the agent's state as JSON")?;
+        let mut text =
+            serde_json::to_vec_pretty(self).context("writing the agent's state as JSON")?;
         text.push(b'\n');
         files::write(&root.path(FILE), text, 0o644)
     }
@@ -181,7 +188,10 @@ impl fmt::Display for Agent {
             );
         }
         let port = it.port.as_ref().map_or(String::new(), |port| {
-            format!(" on {port}{}", if it.carrier { "" } else { " without a link" })
+            format!(
+                " on {port}{}",
+                if it.carrier { "" } else { " without a link" }
+            )
         });
         writeln!(
             out,
@@ -193,13 +203,31 @@ impl fmt::Display for Agent {
             it.dropped.total()
         )?;
         if let Some(leader) = &it.leader {
-            let Leader { id, priority, phase } = leader;
-            write_line(out, format_args!("agent: the {phase} is {id} (priority {priority})"))?;
+            let Leader {
+                id,
+                priority,
+                phase,
+            } = leader;
+            write_line(
+                out,
+                format_args!("agent: the {phase} is {id} (priority {priority})"),
+            )?;
         }
-        let hopeless = it.hopeless.iter().map(|why| format!("nobody here may found: {why}"));
-        let rivals = it.rivals.iter().map(|id| format!("another founder or Master is there: {id}"));
-        let refused = it.refused.iter().map(|reason| format!("a Master refused this server: {reason}"));
-        let twin = it.twin.then(|| "another machine says to be this one".to_owned());
+        let hopeless = it
+            .hopeless
+            .iter()
+            .map(|why| format!("nobody here may found: {why}"));
+        let rivals = it
+            .rivals
+            .iter()
+            .map(|id| format!("another founder or Master is there: {id}"));
+        let refused = it
+            .refused
+            .iter()
+            .map(|reason| format!("a Master refused this server: {reason}"));
+        let twin = it
+            .twin
+            .then(|| "another machine says to be this one".to_owned());
         let more = it
             .silent
             .iter()
@@ -229,16 +257,29 @@ mod tests {
     fn a_file_whose_process_is_gone_is_stale_also_if_its_number_is_used_again() {
         let tree = Tree::from_text("/run/cias/\n");
         assert!(read(&tree.root()).unwrap().is_none());
-        let mine = RuntimeStatus { phase: "candidate".into(), ..RuntimeStatus::of_this_process() };
+        let mine = RuntimeStatus {
+            phase: "candidate".into(),
+            ..RuntimeStatus::of_this_process()
+        };
         for (published, running) in [
             (mine.clone(), true),
-            (RuntimeStatus { started: "1".into(), ..mine.clone() }, false),
+            (
+                RuntimeStatus {
+                    started: "1".into(),
+                    ..mine.clone()
+                },
+                false,
+            ),
             (RuntimeStatus { pid: 0, ..mine }, false),
         ] {
             published.write(&tree.root()).unwrap();
             let agent = read(&tree.root()).unwrap().unwrap();
             assert_eq!(agent.running, running);
-            assert_eq!(agent.to_string().contains("not running; process"), !running, "{agent}");
+            assert_eq!(
+                agent.to_string().contains("not running; process"),
+                !running,
+                "{agent}"
+            );
         }
     }
 
@@ -250,16 +291,28 @@ mod tests {
             port: Some("bond0".into()),
             silent: Some("why silent".into()),
             vrrp: Some("has our number".into()),
-            leader: Some(Leader { id: "ab".into(), priority: 9, phase: "serving".into() }),
+            leader: Some(Leader {
+                id: "ab".into(),
+                priority: 9,
+                phase: "serving".into(),
+            }),
             refused: Some("full".into()),
             rivals: vec!["cd".into()],
             twin: true,
             hopeless: vec!["the memory is 4.2 GB".into()],
             run: Some("it ran".into()),
-            dropped: Dropped { forged: 2, twins: 1, ..Dropped::default() },
+            dropped: Dropped {
+                forged: 2,
+                twins: 1,
+                ..Dropped::default()
+            },
             ..RuntimeStatus::default()
         };
-        let text = Agent { running: true, published }.to_string();
+        let text = Agent {
+            running: true,
+            published,
+        }
+        .to_string();
         for part in [
             "candidate (waiting, priority 0) on bond0 without a link, hears 0",
             "dropped 3 frames",

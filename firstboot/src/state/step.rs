@@ -21,7 +21,10 @@ impl Finding {
 
     /// One thing to do.
     pub fn todo(sentence: impl Into<String>) -> Self {
-        Self { todo: vec![sentence.into()], warnings: Vec::new() }
+        Self {
+            todo: vec![sentence.into()],
+            warnings: Vec::new(),
+        }
     }
 }
 
@@ -52,7 +55,12 @@ pub(crate) mod tests {
         if !todo.is_empty() {
             step.apply(system)?;
             let left = step.check(system)?.todo;
-            assert_eq!(left, [""; 0], "{} was applied and is to be done", step.name());
+            assert_eq!(
+                left,
+                [""; 0],
+                "{} was applied and is to be done",
+                step.name()
+            );
         }
         Ok(todo)
     }

@@ -41,13 +41,22 @@ const WARNINGS: usize = 3;
 
 /// Writes the banner of `status`, and prints it on the console.
 pub fn show(system: &System, status: &Status) -> Result<()> {
-    let status = &Status { wan: wan::read(&system.root), ..status.clone() };
+    let status = &Status {
+        wan: wan::read(&system.root),
+        ..status.clone()
+    };
     let told = lines(status);
     {
         let _turn = files::lock_in_turn(&system.root.path(LOCK))?;
         // If the agent's status cannot be read, the banner goes without it.
         let agent = runtime::read(&system.root).unwrap_or_default();
-        write(&system.root, &Status { agent, ..status.clone() })?;
+        write(
+            &system.root,
+            &Status {
+                agent,
+                ..status.clone()
+            },
+        )?;
     }
     system.log.say(&status.headline());
     // In a terminal the state has just been read; a boot's output may be on one console only, or on none.
@@ -92,8 +101,9 @@ pub fn restore(root: &Sysroot) -> Result<()> {
         return Ok(());
     }
     let root = root.clone();
-    let work =
-        move || files::lock_in_turn(&root.path(LOCK)).and_then(|_turn| write(&root, &Status::read(&root)?));
+    let work = move || {
+        files::lock_in_turn(&root.path(LOCK)).and_then(|_turn| write(&root, &Status::read(&root)?))
+    };
     within(PATIENCE, work).unwrap_or_else(|| {
         Err(Class::Failed.error(format!(
             "{FILE}: found it not written after {} s, wanted the state of this node in it: `cias status` shows that",
@@ -105,7 +115,12 @@ pub fn restore(root: &Sysroot) -> Result<()> {
 fn write(root: &Sysroot, status: &Status) -> Result<()> {
     let mut lines = lines(status);
     lines.extend(status.agent.iter().flat_map(agent_lines));
-    lines.extend(Votes::read(root).iter().filter(|votes| votes.active).flat_map(Votes::lines));
+    lines.extend(
+        Votes::read(root)
+            .iter()
+            .filter(|votes| votes.active)
+            .flat_map(Votes::lines),
+    );
     files::write_if_changed(&root.path(FILE), text(status, &lines)?, 0o644).map(drop)
 }
 
@@ -126,18 +141,41 @@ fn lines(status: &Status) -> Vec<String> {
         lines.push(format!("web interface: https://{address}:8006/"));
         lines.extend(status.wan.iter().map(ToString::to_string));
     }
-    lines.extend(status.ports.iter().map(|ports| format!("network ports: {ports}")));
+    lines.extend(
+        status
+            .ports
+            .iter()
+            .map(|ports| format!("network ports: {ports}")),
+    );
     if let (Some(at), false) = (&status.step, status.state == Overall::Waiting) {
         lines.push(format!("step {} of {}: {}", at.number, at.of, at.name));
     }
     if let Some(error) = &status.error {
-        lines.extend(message(&format!("reason: {error}")).split('\n').map(ToOwned::to_owned));
+        lines.extend(
+            message(&format!("reason: {error}"))
+                .split('\n')
+                .map(ToOwned::to_owned),
+        );
     }
-    lines.extend(status.warnings.iter().take(WARNINGS).map(|warning| format!("warning: {warning}")));
+    lines.extend(
+        status
+            .warnings
+            .iter()
+            .take(WARNINGS)
+            .map(|warning| format!("warning: {warning}")),
+    );
     if status.warnings.len() > WARNINGS {
-        lines.push(format!("{} more warnings: `cias status`", status.warnings.len() - WARNINGS));
+        lines.push(format!(
+            "{} more warnings: `cias status`",
+            status.warnings.len() - WARNINGS
+        ));
     }
-    lines.extend(status.way_out.iter().map(|way_out| format!("way out: {way_out}")));
+    lines.extend(
+        status
+            .way_out
+            .iter()
+            .map(|way_out| format!("way out: {way_out}")),
+    );
     lines
 }
 
@@ -148,20 +186,46 @@ fn agent_lines(agent: &Agent) -> Vec<String> {
         return vec![format!("agent: not running; it last said {}", it.phase)];
     }
     let link = if it.carrier { "" } else { " without a link" };
-    let port = it.port.as_ref().map_or("no port yet".to_owned(), |port| format!("{port}{link}"));
-    let mut lines =
-        vec![format!("agent: {} on {port}, hears {} other servers of the site", it.phase, it.heard)];
+    let port = it
+        .port
+        .as_ref()
+        .map_or("no port yet".to_owned(), |port| format!("{port}{link}"));
+    let mut lines = vec![format!(
+        "agent: {} on {port}, hears {} other servers of the site",
+        it.phase, it.heard
+    )];
     lines.push(match &it.leader {
         _ if it.phase == "serving" => "Master: this server".to_owned(),
-        Some(leader) => format!("Master: {} ({}, priority {})", leader.id, leader.phase, leader.priority),
+        Some(leader) => format!(
+            "Master: {} ({}, priority {})",
+            leader.id, leader.phase, leader.priority
+        ),
         None => "Master: none is heard".to_owned(),
     });
-    let refused = it.refused.iter().map(|reason| format!("a Master refused this server: {reason}"));
-    let rivals = it.rivals.iter().map(|id| format!("another founder or Master is there: {id}"));
-    let hopeless = it.hopeless.iter().map(|why| format!("nobody here may found: {why}"));
-    let twin = it.twin.then(|| "another machine says to be this one".to_owned());
+    let refused = it
+        .refused
+        .iter()
+        .map(|reason| format!("a Master refused this server: {reason}"));
+    let rivals = it
+        .rivals
+        .iter()
+        .map(|id| format!("another founder or Master is there: {id}"));
+    let hopeless = it
+        .hopeless
+        .iter()
+        .map(|why| format!("nobody here may found: {why}"));
+    let twin = it
+        .twin
+        .then(|| "another machine says to be this one".to_owned());
     lines.extend(
-        it.silent.iter().chain(&it.cluster).cloned().chain(refused).chain(rivals).chain(hopeless).chain(twin),
+        it.silent
+            .iter()
+            .chain(&it.cluster)
+            .cloned()
+            .chain(refused)
+            .chain(rivals)
+            .chain(hopeless)
+            .chain(twin),
     );
     lines.extend(it.run.iter().cloned());
     lines
@@ -192,7 +256,9 @@ mod tests {
         stage.steps = vec![crate::state::journal::Step {
             name: "write /etc/hosts".into(),
             progress: Progress::Failed,
-            warnings: (1..=5).map(|number| format!("disk {number} was refused")).collect(),
+            warnings: (1..=5)
+                .map(|number| format!("disk {number} was refused"))
+                .collect(),
         }];
         let status = Status::of(&journal, false);
         let wanted = concat!("\nCIAS ", env!("CARGO_PKG_VERSION"), ": pve-a-0-1.example.com (founder, 10.254.0.1): failed at step 1 of 1 of identity
@@ -212,7 +278,10 @@ mod tests {
     fn what_proxmox_ve_writes_over_it_is_noticed_and_replaced() {
         let tree = Tree::from_text("/var/lib/cias/\n/etc/cias/site.toml = x\n/run/cias/\n");
         let root = tree.root();
-        for text in [None, Some("\nWelcome to the Proxmox Virtual Environment.\n\n")] {
+        for text in [
+            None,
+            Some("\nWelcome to the Proxmox Virtual Environment.\n\n"),
+        ] {
             if let Some(text) = text {
                 std::fs::write(root.path(FILE), text).unwrap();
             }
@@ -235,7 +304,11 @@ mod tests {
             port: Some("bond0".into()),
             carrier: true,
             heard: 2,
-            leader: Some(Leader { id: "ab12".into(), priority: 9, phase: "serving".into() }),
+            leader: Some(Leader {
+                id: "ab12".into(),
+                priority: 9,
+                phase: "serving".into(),
+            }),
             refused: Some("all places are given; tried again in 15 s".into()),
             hopeless: vec!["the memory is 4.2 GB".into()],
             ..RuntimeStatus::of_this_process()
@@ -262,8 +335,17 @@ mod tests {
         let inode = || std::os::unix::fs::MetadataExt::ino(&root.path(FILE).metadata().unwrap());
         let before = inode();
         shown(&published);
-        assert_eq!(inode(), before, "a counter of frames alone must not write to the disk");
-        published = RuntimeStatus { phase: "serving".into(), refused: None, hopeless: vec![], ..published };
+        assert_eq!(
+            inode(),
+            before,
+            "a counter of frames alone must not write to the disk"
+        );
+        published = RuntimeStatus {
+            phase: "serving".into(),
+            refused: None,
+            hopeless: vec![],
+            ..published
+        };
         let text = shown(&published);
         assert!(
             text.contains(
@@ -273,6 +355,9 @@ mod tests {
         );
         published.pid = 0;
         let text = shown(&published);
-        assert!(text.contains("  agent: not running; it last said serving\n"), "{text}");
+        assert!(
+            text.contains("  agent: not running; it last said serving\n"),
+            "{text}"
+        );
     }
 }

@@ -73,7 +73,10 @@ pub struct Status {
 
 /// How a machine that has stopped can go on.
 pub fn out_of_a_stop() -> String {
-    format!("whoever has looked and wants this server to go on as it is removes {} and reboots", agent::FILE)
+    format!(
+        "whoever has looked and wants this server to go on as it is removes {} and reboots",
+        agent::FILE
+    )
 }
 
 /// The Master's role address.
@@ -137,9 +140,15 @@ impl Status {
     /// The status of the node below `root`.
     pub fn read(root: &Sysroot) -> Result<Self> {
         let status = Self::of(&journal::read(root)?.unwrap_or_default(), at_work(root));
-        let meanwhile = root.attribute(runtime::MEANWHILE).filter(|_| status.state == Overall::Working);
+        let meanwhile = root
+            .attribute(runtime::MEANWHILE)
+            .filter(|_| status.state == Overall::Working);
         let agent = runtime::read(root)?;
-        let status = status.stopped(agent.as_ref().and_then(|agent| agent.published.stopped.as_deref()));
+        let status = status.stopped(
+            agent
+                .as_ref()
+                .and_then(|agent| agent.published.stopped.as_deref()),
+        );
         let (mut nodes, nodes_hidden) = match nodes::read(root) {
             Ok(nodes) => (nodes, None),
             Err(error) => (Vec::new(), Some(format!("{error:#}"))),
@@ -152,14 +161,24 @@ impl Status {
         }
         let is_founder = active.is_none() && status.role == journal::Role::Founder.word();
         // A user who may not read the verdict is told nothing about it.
-        let against = || verdict::read(root).ok().flatten().filter(|_| is_founder)?.against();
+        let against = || {
+            verdict::read(root)
+                .ok()
+                .flatten()
+                .filter(|_| is_founder)?
+                .against()
+        };
         let role_address = transitions::role_address(root).map(|(address, here)| RoleAddress {
             address,
             here,
             against: against(),
         });
-        let pages =
-            web_urls::read(root, &nodes, role_address.as_ref().map(|role| role.address), status.address);
+        let pages = web_urls::read(
+            root,
+            &nodes,
+            role_address.as_ref().map(|role| role.address),
+            status.address,
+        );
         Ok(Self {
             agent,
             votes,
@@ -178,7 +197,11 @@ impl Status {
     pub fn of(journal: &State, at_work: bool) -> Self {
         let open = [journal::IDENTITY, journal::PROVISION]
             .into_iter()
-            .find(|name| !journal.stage(name).is_some_and(|stage| stage.progress.is_done()));
+            .find(|name| {
+                !journal
+                    .stage(name)
+                    .is_some_and(|stage| stage.progress.is_done())
+            });
         let stage = open.and_then(|name| journal.stage(name));
         let overall = match (open, stage.map(|stage| stage.progress)) {
             (None, _) => Overall::Done,
@@ -231,9 +254,14 @@ impl Status {
     /// The first line of what a person reads.
     pub fn headline(&self) -> String {
         let name = self.fqdn.as_deref().unwrap_or("a node without a name");
-        let address = self.address.map_or(String::new(), |address| format!(", {address}"));
-        let step =
-            self.step.as_ref().filter(|_| self.state != Overall::Waiting).map_or(String::new(), |at| {
+        let address = self
+            .address
+            .map_or(String::new(), |address| format!(", {address}"));
+        let step = self
+            .step
+            .as_ref()
+            .filter(|_| self.state != Overall::Waiting)
+            .map_or(String::new(), |at| {
                 format!(
                     " at step {} of {} of {}",
                     at.number,
@@ -241,7 +269,12 @@ impl Status {
                     self.stage.as_deref().unwrap_or("a stage")
                 )
             });
-        format!("CIAS {}: {name} ({}{address}): {}{step}", self.version, self.role, self.state.word())
+        format!(
+            "CIAS {}: {name} ({}{address}): {}{step}",
+            self.version,
+            self.role,
+            self.state.word()
+        )
     }
 }
 
@@ -249,11 +282,22 @@ impl fmt::Display for Status {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_line(out, format_args!("{}", self.headline()))?;
         for stage in &self.stages {
-            let done = stage.steps.iter().filter(|step| step.progress.is_done()).count();
-            let resumed = stage.resumed.as_ref().map_or(String::new(), |resumed| format!(", {resumed}"));
+            let done = stage
+                .steps
+                .iter()
+                .filter(|step| step.progress.is_done())
+                .count();
+            let resumed = stage
+                .resumed
+                .as_ref()
+                .map_or(String::new(), |resumed| format!(", {resumed}"));
             write_line(
                 out,
-                format_args!("{}: {done} of {} steps done{resumed}", stage.name, stage.steps.len()),
+                format_args!(
+                    "{}: {done} of {} steps done{resumed}",
+                    stage.name,
+                    stage.steps.len()
+                ),
             )?;
         }
         for warning in &self.warnings {
@@ -268,10 +312,20 @@ impl fmt::Display for Status {
         if let Some(ports) = &self.ports {
             write_line(out, format_args!("network ports: {ports}"))?;
         }
-        if let Some(RoleAddress { address, here, against }) = &self.role_address {
+        if let Some(RoleAddress {
+            address,
+            here,
+            against,
+        }) = &self.role_address
+        {
             let here = if *here { "here" } else { "not here" };
-            let against = against.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
-            write_line(out, format_args!("the Master's address {address} is {here}{against}"))?;
+            let against = against
+                .as_ref()
+                .map_or(String::new(), |reason| format!(": {reason}"));
+            write_line(
+                out,
+                format_args!("the Master's address {address} is {here}{against}"),
+            )?;
         }
         for line in self.votes.iter().flat_map(Votes::lines) {
             write_line(out, format_args!("{line}"))?;
@@ -287,11 +341,16 @@ impl fmt::Display for Status {
         }
         if !self.nodes.is_empty() {
             write_line(out, format_args!("nodes of the cluster:"))?;
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
+            let now = SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .map_or(0, |time| time.as_secs());
             nodes::show(&self.nodes, now, out)?;
         }
         if let Some(why) = &self.nodes_hidden {
-            write_line(out, format_args!("nodes of the cluster: not to be seen: {why}"))?;
+            write_line(
+                out,
+                format_args!("nodes of the cluster: not to be seen: {why}"),
+            )?;
         }
         let is_in_lan = |page: &&String| self.wan.iter().all(|wan| wan.url != **page);
         for page in self.pages.iter().filter(is_in_lan) {
@@ -305,12 +364,24 @@ impl fmt::Display for Status {
 }
 
 fn at(stage: &Stage) -> Option<At> {
-    let index = stage.steps.iter().position(|step| !step.progress.is_done())?;
-    Some(At { number: index + 1, of: stage.steps.len(), name: stage.steps[index].name.clone() })
+    let index = stage
+        .steps
+        .iter()
+        .position(|step| !step.progress.is_done())?;
+    Some(At {
+        number: index + 1,
+        of: stage.steps.len(),
+        name: stage.steps[index].name.clone(),
+    })
 }
 
 fn warnings(state: &State) -> Vec<String> {
-    state.stages.iter().flat_map(|stage| &stage.steps).flat_map(|step| step.warnings.clone()).collect()
+    state
+        .stages
+        .iter()
+        .flat_map(|stage| &stage.steps)
+        .flat_map(|step| step.warnings.clone())
+        .collect()
 }
 
 fn way_out(overall: Overall) -> Option<String> {
@@ -319,7 +390,9 @@ fn way_out(overall: Overall) -> Option<String> {
         Overall::Failed => {
             "put right what the reason names, then `cias run` goes on there; all commands are in /var/log/cias/firstboot.log"
         }
-        Overall::Waiting => "the reason says what it waits for; `cias run` looks again, as every boot does",
+        Overall::Waiting => {
+            "the reason says what it waits for; `cias run` looks again, as every boot does"
+        }
         Overall::Interrupted => "`cias run` goes on where it was interrupted, as every boot does",
         Overall::Pending => "`cias run` begins, as every boot does",
         Overall::Stopped => return Some(out_of_a_stop()),
@@ -330,11 +403,18 @@ fn way_out(overall: Overall) -> Option<String> {
 /// Does a process hold the journal's lock? This reads `/proc/locks`, because trying to lock could make a run
 /// that begins just now find the lock taken.
 pub(crate) fn at_work(root: &Sysroot) -> bool {
-    let Ok(lock) = std::fs::metadata(root.path(journal::LOCK)) else { return false };
-    let (major, minor) = (nix::sys::stat::major(lock.dev()), nix::sys::stat::minor(lock.dev()));
+    let Ok(lock) = std::fs::metadata(root.path(journal::LOCK)) else {
+        return false;
+    };
+    let (major, minor) = (
+        nix::sys::stat::major(lock.dev()),
+        nix::sys::stat::minor(lock.dev()),
+    );
     let wanted = format!("{major:02x}:{minor:02x}:{}", lock.ino());
     let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
-    locks.lines().any(|line| line.contains("FLOCK") && line.split_whitespace().any(|word| word == wanted))
+    locks
+        .lines()
+        .any(|line| line.contains("FLOCK") && line.split_whitespace().any(|word| word == wanted))
 }
 
 #[cfg(test)]

@@ -10,12 +10,26 @@ use crate::site::{Site, installed, web_page};
 /// The pages of the nodes that are online, then those that cias-network.conf in the management folder names.
 /// If no node is known to be online, a person needs a page all the more: then those of the site file's
 /// addresses and of this node. `role` is the Master's role address as any user can read it.
-pub fn read(root: &Sysroot, nodes: &[Row], role: Option<Ipv4Addr>, own: Option<Ipv4Addr>) -> Vec<String> {
-    let online: Vec<Ipv4Addr> = nodes.iter().filter(|row| row.online).map(|row| row.address).collect();
-    let addresses =
-        if online.is_empty() { promised(installed::load(root).ok().as_ref(), role, own) } else { online };
+pub fn read(
+    root: &Sysroot,
+    nodes: &[Row],
+    role: Option<Ipv4Addr>,
+    own: Option<Ipv4Addr>,
+) -> Vec<String> {
+    let online: Vec<Ipv4Addr> = nodes
+        .iter()
+        .filter(|row| row.online)
+        .map(|row| row.address)
+        .collect();
+    let addresses = if online.is_empty() {
+        promised(installed::load(root).ok().as_ref(), role, own)
+    } else {
+        online
+    };
     let mut pages: Vec<String> = addresses.into_iter().map(web_page).collect();
-    let text = root.text(&format!("{}/{}", inventory::OWN, network::NAME)).unwrap_or_default();
+    let text = root
+        .text(&format!("{}/{}", inventory::OWN, network::NAME))
+        .unwrap_or_default();
     for page in network::named(&text) {
         if !pages.contains(&page) {
             pages.push(page);
@@ -28,7 +42,10 @@ pub fn read(root: &Sysroot, nodes: &[Row], role: Option<Ipv4Addr>, own: Option<I
 fn promised(site: Option<&Site>, role: Option<Ipv4Addr>, own: Option<Ipv4Addr>) -> Vec<Ipv4Addr> {
     let founder = site.map(|site| site.network.founder);
     let mut all = Vec::new();
-    for address in [founder, site.map(|site| site.network.vip).or(role), own].into_iter().flatten() {
+    for address in [founder, site.map(|site| site.network.vip).or(role), own]
+        .into_iter()
+        .flatten()
+    {
         if !all.contains(&address) {
             all.push(address);
         }
@@ -48,13 +65,20 @@ mod tests {
             "/data/cias/cias-network.conf = PAGE_MASTER=\"https://10.254.0.254:8006/\"\\nPAGE_GATEWAY=\"https://192.168.56.102/\"\n",
         );
         let found = read(&tree.root(), &[], Some([10, 254, 0, 254].into()), None);
-        assert_eq!(found, ["https://10.254.0.254:8006/", "https://192.168.56.102/"]);
+        assert_eq!(
+            found,
+            ["https://10.254.0.254:8006/", "https://192.168.56.102/"]
+        );
     }
 
     #[test]
     fn each_address_once_and_what_is_not_known_left_out() {
         let site = example_site();
-        let (founder, vip, own) = ([10, 254, 0, 1].into(), [10, 254, 0, 254].into(), [10, 254, 1, 1].into());
+        let (founder, vip, own) = (
+            [10, 254, 0, 1].into(),
+            [10, 254, 0, 254].into(),
+            [10, 254, 1, 1].into(),
+        );
         for (site, role, own, wanted) in [
             (Some(&site), None, None, vec![founder, vip]),
             (Some(&site), Some(vip), Some(founder), vec![founder, vip]),

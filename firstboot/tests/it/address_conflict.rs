@@ -46,7 +46,10 @@ fn an_elected_founder_does_not_take_an_address_that_is_answered() {
         "{run}"
     );
     let calls = server.node.read("calls");
-    assert!(!calls.contains("ifup") && !calls.contains("invoke-rc.d"), "{calls}");
+    assert!(
+        !calls.contains("ifup") && !calls.contains("invoke-rc.d"),
+        "{calls}"
+    );
 }
 
 #[test]
@@ -56,10 +59,22 @@ fn a_founder_whose_address_is_answered_takes_it_down_and_stops() {
     let mut server = pinned(&mut wire);
     assert_eq!(server.cias(&["run"]), 5);
     let said = server.node.read("stderr");
-    assert!(said.contains("answers for it") && said.contains("`ifup vmbr0` brings it up again"), "{said}");
+    assert!(
+        said.contains("answers for it") && said.contains("`ifup vmbr0` brings it up again"),
+        "{said}"
+    );
     let calls = server.node.read("calls");
-    assert!(calls.contains("ifdown vmbr0") && !calls.contains("mkfs"), "{calls}");
-    assert!(server.node.wants(0, &["status"]).0.contains("answers for it"));
+    assert!(
+        calls.contains("ifdown vmbr0") && !calls.contains("mkfs"),
+        "{calls}"
+    );
+    assert!(
+        server
+            .node
+            .wants(0, &["status"])
+            .0
+            .contains("answers for it")
+    );
     drop(other);
     assert_eq!(server.cias(&["run"]), 0, "{}", server.node.read("stderr"));
 }
@@ -82,7 +97,10 @@ fn an_address_does_not_count_as_free_while_the_switch_passes_nothing() {
     wire.closes(3, false);
     assert_eq!(server.space.reap(run), 5, "{}", server.node.read("stderr"));
     let said = server.node.read("stderr");
-    assert!(said.contains("answers for it") && said.contains("both have the serial number LAB-1"), "{said}");
+    assert!(
+        said.contains("answers for it") && said.contains("both have the serial number LAB-1"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -93,7 +111,13 @@ fn a_founder_that_was_done_is_only_warned() {
     assert_eq!(server.cias(&["run"]), 0, "{}", server.node.read("stderr"));
     let _other = holder(&mut wire);
     assert_eq!(server.cias(&["run"]), 0);
-    assert!(server.node.wants(0, &["status"]).0.contains("answers for it"));
+    assert!(
+        server
+            .node
+            .wants(0, &["status"])
+            .0
+            .contains("answers for it")
+    );
     assert!(!server.node.read("calls").contains("ifdown"));
 }
 
@@ -106,7 +130,11 @@ fn a_founder_whose_ports_are_all_other_ones_is_not_sure_of_its_address_any_more(
     // Its disk went into the next server of the chassis, and the first one was installed anew.
     for port in ["eth0", "eth1"] {
         let address = format!("52:54:00:00:09:0{}", &port[3..]);
-        std::fs::write(server.node.path(&format!("sys/class/net/{port}/address")), address).unwrap();
+        std::fs::write(
+            server.node.path(&format!("sys/class/net/{port}/address")),
+            address,
+        )
+        .unwrap();
     }
     let _other = holder(&mut wire);
     assert_eq!(server.cias(&["run"]), 5, "{}", server.node.read("stderr"));

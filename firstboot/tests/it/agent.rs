@@ -25,12 +25,20 @@ fn of_three_the_one_with_the_highest_priority_founds_and_is_settled() {
         (&founder["phase"], &founder["role"], &founder["heard"]),
         (&"serving".into(), &"founder".into(), &2.into())
     );
-    assert_eq!(founder["deaf_until"], 0, "who hears others need not wait for the switch");
+    assert_eq!(
+        founder["deaf_until"], 0,
+        "who hears others need not wait for the switch"
+    );
     for other in [&servers[0], &servers[2]] {
-        let found = other.waits_for("the leader", |published| published["leader"]["id"] == founder["id"]);
+        let found = other.waits_for("the leader", |published| {
+            published["leader"]["id"] == founder["id"]
+        });
         assert_eq!(found["leader"]["priority"], 60);
         // It may have been given a place meanwhile, and founds nothing.
-        assert!(found["role"] == "waiting" || found["role"] == "node", "{found}");
+        assert!(
+            found["role"] == "waiting" || found["role"] == "node",
+            "{found}"
+        );
         let decided = |file: &str| {
             let text = std::fs::read_to_string(other.node.path(file)).unwrap_or_default();
             serde_json::from_str::<Value>(&text).unwrap_or_default()
@@ -40,24 +48,61 @@ fn of_three_the_one_with_the_highest_priority_founds_and_is_settled() {
     }
     let node = &servers[1].node;
     let memory: Value = node.read_json("var/lib/cias/agent.json");
-    assert_eq!((&memory["elected"], &memory["progress"]), (&true.into(), &"founded".into()));
-    let mode = |path: &str| std::fs::metadata(node.path(path)).unwrap().permissions().mode() & 0o777;
-    assert_eq!((mode("var/lib/cias/agent.json"), mode("run/cias/agent.json")), (0o600, 0o644));
+    assert_eq!(
+        (&memory["elected"], &memory["progress"]),
+        (&true.into(), &"founded".into())
+    );
+    let mode = |path: &str| {
+        std::fs::metadata(node.path(path))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777
+    };
+    assert_eq!(
+        (mode("var/lib/cias/agent.json"), mode("run/cias/agent.json")),
+        (0o600, 0o644)
+    );
     assert_eq!(node.read("etc/hostname"), "pve-rack-a-0-1\n");
     let calls = node.read("calls");
-    let started: Vec<_> =
-        calls.lines().filter(|line| line.starts_with("if") || line.starts_with("invoke")).collect();
+    let started: Vec<_> = calls
+        .lines()
+        .filter(|line| line.starts_with("if") || line.starts_with("invoke"))
+        .collect();
     assert_eq!(
         started,
-        ["ifdown vmbr0", "ifup vmbr0", "invoke-rc.d pve-cluster start", "invoke-rc.d pveproxy start"]
+        [
+            "ifdown vmbr0",
+            "ifup vmbr0",
+            "invoke-rc.d pve-cluster start",
+            "invoke-rc.d pveproxy start"
+        ]
     );
     let status: Value = node.json(&["status"]);
-    assert_eq!((&status["state"], &status["agent"]["running"]), (&"done".into(), &true.into()));
-    assert!(node.wants(0, &["status"]).0.contains("agent: serving (founder, priority 60) on bond0, hears 2"));
-    assert!(node.wants(6, &["agent", "--hurry", "2"]).1.contains("runs already"), "one at a time");
+    assert_eq!(
+        (&status["state"], &status["agent"]["running"]),
+        (&"done".into(), &true.into())
+    );
+    assert!(
+        node.wants(0, &["status"])
+            .0
+            .contains("agent: serving (founder, priority 60) on bond0, hears 2")
+    );
+    assert!(
+        node.wants(6, &["agent", "--hurry", "2"])
+            .1
+            .contains("runs already"),
+        "one at a time"
+    );
     // As the vendor's last boot script does.
-    std::fs::write(node.path("etc/issue"), "Welcome to the Proxmox Virtual Environment.\n").unwrap();
-    until("the text above the login prompt", || node.read("etc/issue").contains("CIAS "));
+    std::fs::write(
+        node.path("etc/issue"),
+        "Welcome to the Proxmox Virtual Environment.\n",
+    )
+    .unwrap();
+    until("the text above the login prompt", || {
+        node.read("etc/issue").contains("CIAS ")
+    });
 }
 
 #[test]
@@ -81,7 +126,11 @@ fn a_pinned_founder_serves_and_nothing_else_is_done_there() {
     assert_eq!(waiting["leader"]["priority"], 101);
     let more = founder.node.read("calls").replace(&calls, "");
     let reads = ["ethtool -P ", "udevadm info "];
-    assert!(more.lines().all(|line| reads.iter().any(|start| line.starts_with(start))), "{more}");
+    assert!(
+        more.lines()
+            .all(|line| reads.iter().any(|start| line.starts_with(start))),
+        "{more}"
+    );
 }
 
 #[test]
@@ -91,7 +140,13 @@ fn a_killed_founder_goes_on_from_its_file() {
     server.waits_until_settled();
     let first = server.waits_for_phase("serving");
     server.kill(Signal::SIGKILL);
-    assert!(server.node.wants(0, &["status"]).0.contains("agent: not running; process"));
+    assert!(
+        server
+            .node
+            .wants(0, &["status"])
+            .0
+            .contains("agent: not running; process")
+    );
     let before = server.node.read("var/lib/cias/agent.json");
     server.start();
     let again = server.waits_for("a founder", |published| {
@@ -100,7 +155,12 @@ fn a_killed_founder_goes_on_from_its_file() {
     assert_eq!(again["id"], first["id"]);
     assert_eq!(server.node.read("var/lib/cias/agent.json"), before);
     assert_eq!(server.kill(Signal::SIGTERM), 0);
-    assert!(server.node.read("var/log/cias/agent.log").contains("agent: ends, because it was told to"));
+    assert!(
+        server
+            .node
+            .read("var/log/cias/agent.log")
+            .contains("agent: ends, because it was told to")
+    );
 }
 
 #[test]
@@ -130,18 +190,28 @@ fn nothing_is_begun_before_it_can_be_remembered() {
 fn what_fails_is_told_once_and_tried_again_until_it_is_done() {
     let Some(mut wire) = Wire::new() else { return };
     let server = Server::new(&mut wire, 1, "");
-    server.node.answers("sendmail", Some("/bin/cat >> $ROOT/mails"));
-    server.node.answers("ifup", Some("if [ -e $ROOT/repaired ]; then exit 0; fi; echo no bond >&2; exit 1"));
+    server
+        .node
+        .answers("sendmail", Some("/bin/cat >> $ROOT/mails"));
+    server.node.answers(
+        "ifup",
+        Some("if [ -e $ROOT/repaired ]; then exit 0; fi; echo no bond >&2; exit 1"),
+    );
     server.waits_for("the second failure", |published| {
         published["run"].as_str().is_some_and(|run| {
-            run.starts_with("`cias run` failed and is tried again in 60 s: ") && run.contains("no bond")
+            run.starts_with("`cias run` failed and is tried again in 60 s: ")
+                && run.contains("no bond")
         })
     });
     std::fs::write(server.node.path("repaired"), "").unwrap();
     server.waits_until_settled();
     let mails = server.node.read("mails");
     // That the cluster was founded may have been told as well by now.
-    assert_eq!(mails.matches(": bring the node up failed\n").count(), 1, "{mails}");
+    assert_eq!(
+        mails.matches(": bring the node up failed\n").count(),
+        1,
+        "{mails}"
+    );
     assert!(mails.contains("no bond"), "{mails}");
 }
 
@@ -151,14 +221,20 @@ fn two_sites_on_one_wire_count_and_ignore_each_other() {
     let ours = Server::new(&mut wire, 1, "");
     let mut theirs = Server::new(&mut wire, 2, "");
     theirs.kill(Signal::SIGKILL);
-    let site = theirs.node.read("etc/cias/site.toml").replace(KEY, &"a5".repeat(32));
+    let site = theirs
+        .node
+        .read("etc/cias/site.toml")
+        .replace(KEY, &"a5".repeat(32));
     std::fs::write(theirs.node.path("etc/cias/site.toml"), site).unwrap();
     theirs.start();
     for server in [&ours, &theirs] {
         let found = server.waits_for("its own founding and the other's frames", |published| {
             published["phase"] == "founder" && published["dropped"]["foreign"].as_u64() > Some(0)
         });
-        assert_eq!((&found["heard"], &found["rivals"]), (&0.into(), &Value::Array(vec![])));
+        assert_eq!(
+            (&found["heard"], &found["rivals"]),
+            (&0.into(), &Value::Array(vec![]))
+        );
     }
 }
 
@@ -176,8 +252,10 @@ fn an_attacker_changes_nothing_and_is_counted() {
     let tap = Tap::new(&mut wire);
     let server = Server::new(&mut wire, 1, "");
     let codec = Codec::new(KEY).unwrap();
-    let (recorded, frame) =
-        wait("a frame", || tap.hear().and_then(|bytes| Some((bytes.clone(), codec.decode(&bytes).ok()?))));
+    let (recorded, frame) = wait("a frame", || {
+        tap.hear()
+            .and_then(|bytes| Some((bytes.clone(), codec.decode(&bytes).ok()?)))
+    });
     let length = usize::from(u16::from_be_bytes([recorded[6], recorded[7]]));
     let recorded = &recorded[..length];
     let offer = Offer {
@@ -189,8 +267,15 @@ fn an_attacker_changes_nothing_and_is_counted() {
         host_key: "k".into(),
         time: 0,
     };
-    let offer = Frame { from: MachineId([9; 16]), nonce: Nonce(2), body: Body::Offer(offer) };
-    let foreign = Codec::new(&"a5".repeat(32)).unwrap().encode(&offer).unwrap();
+    let offer = Frame {
+        from: MachineId([9; 16]),
+        nonce: Nonce(2),
+        body: Body::Offer(offer),
+    };
+    let foreign = Codec::new(&"a5".repeat(32))
+        .unwrap()
+        .encode(&offer)
+        .unwrap();
     let mut forged = recorded.to_vec();
     forged[50] ^= 1;
     let attacks = [
@@ -209,13 +294,20 @@ fn an_attacker_changes_nothing_and_is_counted() {
             tap.send(attack);
         }
         while let Some(bytes) = tap.hear() {
-            answers += usize::from(codec.decode(&bytes).is_ok_and(|frame| frame.body == Body::Versions(1)));
+            answers += usize::from(
+                codec
+                    .decode(&bytes)
+                    .is_ok_and(|frame| frame.body == Body::Versions(1)),
+            );
         }
         let published = server.published();
         (published["phase"] == "founder").then_some(published)
     });
     for kind in ["malformed", "foreign", "forged", "version", "stale"] {
-        assert!(found["dropped"][kind].as_u64() > Some(0), "{kind}: {found:#}");
+        assert!(
+            found["dropped"][kind].as_u64() > Some(0),
+            "{kind}: {found:#}"
+        );
     }
     assert_eq!(found["heard"], 0, "{found:#}");
     assert_eq!(
@@ -223,7 +315,10 @@ fn an_attacker_changes_nothing_and_is_counted() {
         (&false.into(), &0.into()),
         "a recording is no twin"
     );
-    assert!((1..60).contains(&answers), "{answers} answers to frames of another version");
+    assert!(
+        (1..60).contains(&answers),
+        "{answers} answers to frames of another version"
+    );
     let settled = server.waits_until_settled();
     assert_eq!(settled["role"], "founder");
     assert_eq!(server.node.read("etc/hostname"), "pve-rack-a-0-1\n");
@@ -233,13 +328,23 @@ fn an_attacker_changes_nothing_and_is_counted() {
 fn a_port_that_goes_away_and_comes_back_is_opened_again() {
     let Some(mut wire) = Wire::new() else { return };
     let mut server = Server::new(&mut wire, 1, "");
-    server.waits_for("its port", |published| published["port"] == "bond0" && published["carrier"] == true);
+    server.waits_for("its port", |published| {
+        published["port"] == "bond0" && published["carrier"] == true
+    });
     server.space.run("ip link set bond0 down");
     let down = server.waits_for("the port is down", |published| published["port"].is_null());
-    assert!(down["silent"].as_str().unwrap().starts_with("bond0 is down"), "{down:#}");
+    assert!(
+        down["silent"]
+            .as_str()
+            .unwrap()
+            .starts_with("bond0 is down"),
+        "{down:#}"
+    );
     server.space.run("ip link del bond0");
     server.waits_for("no port", |published| {
-        published["silent"].as_str().is_some_and(|reason| reason.starts_with("there is no bond0 yet"))
+        published["silent"]
+            .as_str()
+            .is_some_and(|reason| reason.starts_with("there is no bond0 yet"))
     });
     server.plug(&mut wire);
     server.waits_for_phase("founder");
@@ -251,7 +356,9 @@ fn once_the_bridge_has_the_bond_it_is_spoken_on() {
     let mut server = Server::new(&mut wire, 1, "");
     server.waits_for("its port", |published| published["port"] == "bond0");
     server.space.run("ip link add vmbr0 type bridge forward_delay 0 && ip link set bond0 master vmbr0 && ip link set vmbr0 up");
-    server.waits_for("the bridge", |published| published["port"] == "vmbr0" && published["carrier"] == true);
+    server.waits_for("the bridge", |published| {
+        published["port"] == "vmbr0" && published["carrier"] == true
+    });
     let tap = Tap::new(&mut wire);
     let codec = Codec::new(KEY).unwrap();
     wait("a frame through the bridge, both ways", || {
@@ -268,12 +375,22 @@ fn where_nobody_may_found_each_miss_is_named() {
     server.kill(Signal::SIGKILL);
     std::fs::write(server.node.path("proc/meminfo"), "MemTotal: 2048000 kB\n").unwrap();
     server.start();
-    let found = server
-        .waits_for("hopelessness", |published| !published["hopeless"].as_array().is_none_or(Vec::is_empty));
-    assert_eq!((&found["phase"], &found["priority"]), (&"candidate".into(), &0.into()));
-    assert_eq!(found["hopeless"][0], "the memory is 1.9 GiB, wanted 7.5 GiB as the kernel counts 8 GB");
+    let found = server.waits_for("hopelessness", |published| {
+        !published["hopeless"].as_array().is_none_or(Vec::is_empty)
+    });
+    assert_eq!(
+        (&found["phase"], &found["priority"]),
+        (&"candidate".into(), &0.into())
+    );
+    assert_eq!(
+        found["hopeless"][0],
+        "the memory is 1.9 GiB, wanted 7.5 GiB as the kernel counts 8 GB"
+    );
     assert!(
-        server.node.read("stderr").contains("nobody here may found a cluster"),
+        server
+            .node
+            .read("stderr")
+            .contains("nobody here may found a cluster"),
         "{}",
         server.node.read("stderr")
     );
@@ -289,7 +406,9 @@ fn an_agent_ends_for_another_site_file_and_the_next_one_goes_by_that() {
     server.node.site(&priority(7));
     let log = server.node.path("var/log/cias/agent.log");
     let ends = "agent: ends, because /etc/cias/site.toml has changed";
-    until("its end", || std::fs::read_to_string(&log).unwrap().contains(ends));
+    until("its end", || {
+        std::fs::read_to_string(&log).unwrap().contains(ends)
+    });
     let agent = server.agent.take().unwrap();
     assert_eq!(server.space.reap(agent), 0);
     server.start();
@@ -300,7 +419,11 @@ fn an_agent_ends_for_another_site_file_and_the_next_one_goes_by_that() {
 fn without_a_site_file_it_does_not_begin() {
     let node = Node::new("fresh-node", "");
     std::fs::remove_file(node.path("etc/cias/site.toml")).unwrap();
-    assert!(node.wants(3, &["agent"]).1.contains("/etc/cias/site.toml is missing"));
+    assert!(
+        node.wants(3, &["agent"])
+            .1
+            .contains("/etc/cias/site.toml is missing")
+    );
     assert!(!node.path("run/cias/agent.json").exists());
     node.wants(2, &["agent", "--hurry", "0"]);
 }

@@ -33,29 +33,50 @@ fn node_with_mount(options: &str) -> Node {
         "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5-1+cias1\n",
     );
     node.put("proc/vz/version", "");
-    node.put("proc/mounts", format!("mfs#cias-pve-master:9421 /mnt/mfs fuse {options} 0 0\n"));
-    node.put("etc/pve/storage.cfg", "dir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n");
+    node.put(
+        "proc/mounts",
+        format!("mfs#cias-pve-master:9421 /mnt/mfs fuse {options} 0 0\n"),
+    );
+    node.put(
+        "etc/pve/storage.cfg",
+        "dir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n",
+    );
     node.put(&configuration(101), format!("{DEFAULT_DRIVE}{SNAPSHOT}"));
-    node.put(&configuration(102), format!("lock: migrate\n{DEFAULT_DRIVE}"));
+    node.put(
+        &configuration(102),
+        format!("lock: migrate\n{DEFAULT_DRIVE}"),
+    );
     node
 }
 
 /// The findings about cache modes among `findings`.
 fn about_cache_modes(findings: &Value) -> Vec<Value> {
     let all = findings.as_array().unwrap().iter();
-    all.filter(|finding| finding["found"].as_str().unwrap().contains("O_DIRECT")).cloned().collect()
+    all.filter(|finding| finding["found"].as_str().unwrap().contains("O_DIRECT"))
+        .cloned()
+        .collect()
 }
 
 /// Sends one request as another node's doctor does, and returns the answer.
 fn consult(node: &Node, request: &str) -> Value {
     let mut command = node.command(&["consult"], &[]);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    child.stdin.take().unwrap().write_all(request.as_bytes()).unwrap();
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(request.as_bytes())
+        .unwrap();
     serde_json::from_slice(&child.wait_with_output().unwrap().stdout).unwrap()
 }
 
 fn examine(node: &Node, more_fields: &str) -> Vec<Value> {
-    let request = format!(r#"{{"chart": {{"pace": "patient", "tries_multicast": false{more_fields}}}}}"#);
+    let request =
+        format!(r#"{{"chart": {{"pace": "patient", "tries_multicast": false{more_fields}}}}}"#);
     about_cache_modes(&consult(node, &request)["Ok"]["findings"])
 }
 
@@ -69,24 +90,44 @@ fn the_fix_changes_only_the_current_drives_of_vms_that_are_not_locked() {
 
     let lock = node.put("var/lock/qemu-server/lock-101.conf", "");
     let held_by_qm = files::lock(&lock, String::new).unwrap();
-    assert!(consult(&node, &fix).to_string().contains("is changing VM 101"));
+    assert!(
+        consult(&node, &fix)
+            .to_string()
+            .contains("is changing VM 101")
+    );
     drop(held_by_qm);
-    assert!(consult(&node, &fix.replace("101", "102")).to_string().contains("VM 102 is locked"));
+    assert!(
+        consult(&node, &fix.replace("101", "102"))
+            .to_string()
+            .contains("VM 102 is locked")
+    );
     assert_eq!(consult(&node, &fix).to_string(), r#"{"Ok":null}"#);
 
     let repaired = DEFAULT_DRIVE.replace("32G", "32G,cache=writethrough");
-    assert_eq!(node.read(&configuration(101)), format!("{repaired}{SNAPSHOT}"));
-    assert_eq!(node.read(&configuration(102)), format!("lock: migrate\n{DEFAULT_DRIVE}"));
+    assert_eq!(
+        node.read(&configuration(101)),
+        format!("{repaired}{SNAPSHOT}")
+    );
+    assert_eq!(
+        node.read(&configuration(102)),
+        format!("lock: migrate\n{DEFAULT_DRIVE}")
+    );
     assert_eq!(examine(&node, r#", "revision": 1"#), before[1..]);
 }
 
 #[test]
 fn a_mount_that_allows_direct_io_needs_no_fix() {
-    assert_eq!(examine(&node_with_mount("rw,direct_enable"), r#", "revision": 1"#), [Value::Null; 0]);
+    assert_eq!(
+        examine(&node_with_mount("rw,direct_enable"), r#", "revision": 1"#),
+        [Value::Null; 0]
+    );
 }
 
 #[test]
 fn a_doctor_of_an_earlier_release_gets_the_finding_without_a_fix_that_it_cannot_read() {
     let findings = examine(&node_with_mount("rw"), "");
-    assert_eq!((&findings[0]["fix"], &findings[0]["cure"]), (&Value::Null, &"cias doctor --fix".into()));
+    assert_eq!(
+        (&findings[0]["fix"], &findings[0]["cure"]),
+        (&Value::Null, &"cias doctor --fix".into())
+    );
 }

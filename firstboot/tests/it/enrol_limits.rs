@@ -12,20 +12,35 @@ const BEFORE: &str = "ssh-rsa AAAA admin\n";
 
 #[test]
 fn a_node_that_says_nothing_more_is_taken_back_and_the_next_has_its_turn() {
-    let Some(master) = Master::in_a_hurry("open", "", HURRY) else { return };
+    let Some(master) = Master::in_a_hurry("open", "", HURRY) else {
+        return;
+    };
     let silent = master.lets_in(1);
-    assert!(master.read("etc/pve/priv/authorized_keys").contains("pve-rack-a-1-1"));
-    until("the way back", || master.read("etc/pve/priv/authorized_keys") == BEFORE);
-    assert!(master.log().contains("12 minutes went by"), "{}", master.log());
+    assert!(
+        master
+            .read("etc/pve/priv/authorized_keys")
+            .contains("pve-rack-a-1-1")
+    );
+    until("the way back", || {
+        master.read("etc/pve/priv/authorized_keys") == BEFORE
+    });
+    assert!(
+        master.log().contains("12 minutes went by"),
+        "{}",
+        master.log()
+    );
     master.lets_in(2);
     drop(silent);
 }
 
 #[test]
 fn a_node_that_waits_for_its_turn_for_too_long_is_told_to_ask_again() {
-    let Some(master) = Master::in_a_hurry("open", "", HURRY) else { return };
+    let Some(master) = Master::in_a_hurry("open", "", HURRY) else {
+        return;
+    };
     // One that joins, for longer than any may: as a process that hangs.
-    let turn = cias_firstboot::host::files::lock(&master.path("run/cias/join.lock"), String::new).unwrap();
+    let turn =
+        cias_firstboot::host::files::lock(&master.path("run/cias/join.lock"), String::new).unwrap();
     let mut waiting = master.asks(master.ask(1));
     let last = loop {
         match waiting.hears() {
@@ -33,8 +48,13 @@ fn a_node_that_waits_for_its_turn_for_too_long_is_told_to_ask_again() {
             other => break other,
         }
     };
-    let FromMaster::Refused(refused) = last else { panic!("{last:?}") };
-    assert!(refused.reason.contains("for too long now: ask again") && !refused.is_final, "{refused:?}");
+    let FromMaster::Refused(refused) = last else {
+        panic!("{last:?}")
+    };
+    assert!(
+        refused.reason.contains("for too long now: ask again") && !refused.is_final,
+        "{refused:?}"
+    );
     assert_eq!(master.read("etc/pve/priv/authorized_keys"), BEFORE);
     drop(turn);
     master.lets_in(1);

@@ -7,26 +7,38 @@ use cias_firstboot::host::files;
 
 #[test]
 fn only_so_many_wait_and_one_more_is_told_at_once_to_ask_again() {
-    let Some(master) = Master::new("open", "") else { return };
+    let Some(master) = Master::new("open", "") else {
+        return;
+    };
     let _first = master.lets_in(1);
     let others = master.fill("enrol-waiting", 64);
     let mut last = master.asks(master.ask(2));
     assert!(matches!(last.hears(), FromMaster::Wait(_)));
     for _ in 0..2 {
         let (reason, is_final) = master.asks(master.ask(2)).is_refused();
-        assert!(reason.contains("64 other sessions are before this one") && !is_final, "{reason}");
+        assert!(
+            reason.contains("64 other sessions are before this one") && !is_final,
+            "{reason}"
+        );
     }
-    until("the mail", || master.subjects() == ["pve-rack-a-1-2 was refused (busy)"]);
+    until("the mail", || {
+        master.subjects() == ["pve-rack-a-1-2 was refused (busy)"]
+    });
     last.dies();
     until("its end", || master.log().contains("ended while it waited"));
     let mut next = master.asks(master.ask(2));
-    assert!(matches!(next.hears(), FromMaster::Wait(_)), "its slot is free");
+    assert!(
+        matches!(next.hears(), FromMaster::Wait(_)),
+        "its slot is free"
+    );
     drop(others);
 }
 
 #[test]
 fn only_so_many_may_be_silent() {
-    let Some(master) = Master::new("open", "") else { return };
+    let Some(master) = Master::new("open", "") else {
+        return;
+    };
     let others = master.fill("enrol-silent", 128);
     // Who has said what it wants is silent no more.
     master.lets_in(1);
@@ -39,6 +51,9 @@ fn only_so_many_may_be_silent() {
         last.is_some()
     });
     let (reason, is_final) = master.asks(master.ask(1)).is_refused();
-    assert!(reason.contains("128 other sessions are before this one") && !is_final, "{reason}");
+    assert!(
+        reason.contains("128 other sessions are before this one") && !is_final,
+        "{reason}"
+    );
     drop((others, last));
 }

@@ -14,15 +14,33 @@ fn the_founder_is_settled_and_a_second_boot_changes_nothing() {
     );
     assert_eq!(node.read("etc/hostname"), "pve-rack-a-0-1\n");
     assert_eq!(node.read("proc/sys/kernel/hostname"), "pve-rack-a-0-1\n");
-    assert!(node.read("etc/network/interfaces").contains("slaves eth0 eth1\n"));
-    assert!(node.read("etc/postfix/main.cf").starts_with("myhostname=pve-rack-a-0-1.example.com\n"));
+    assert!(
+        node.read("etc/network/interfaces")
+            .contains("slaves eth0 eth1\n")
+    );
+    assert!(
+        node.read("etc/postfix/main.cf")
+            .starts_with("myhostname=pve-rack-a-0-1.example.com\n")
+    );
     assert!(!node.path("etc/network/interfaces.new").exists());
     assert!(node.path("etc/rc2.d/S20pve-cluster").is_symlink());
     assert!(!node.path("var/lib/cias/held").exists());
-    assert!(node.read("etc/issue").contains("web interface: https://10.254.0.1:8006/"));
+    assert!(
+        node.read("etc/issue")
+            .contains("web interface: https://10.254.0.1:8006/")
+    );
     let calls = node.read("calls");
-    let released: Vec<_> = calls.lines().filter(|line| line.starts_with("update-rc.d")).collect();
-    assert_eq!(released, ["update-rc.d pve-cluster enable", "update-rc.d pveproxy enable"]);
+    let released: Vec<_> = calls
+        .lines()
+        .filter(|line| line.starts_with("update-rc.d"))
+        .collect();
+    assert_eq!(
+        released,
+        [
+            "update-rc.d pve-cluster enable",
+            "update-rc.d pveproxy enable"
+        ]
+    );
 
     let before = node.snapshot();
     node.wants(0, &["run"]);
@@ -42,7 +60,10 @@ fn what_a_person_wrote_stays_when_the_identity_is_settled_and_when_it_is_written
     add("etc/resolv.conf", "options timeout:1\n");
     add(interfaces, "auto eth9\n");
     node.wants(0, &["run"]);
-    assert!(node.read(&format!("{interfaces}.before")).ends_with("auto eth9\n"));
+    assert!(
+        node.read(&format!("{interfaces}.before"))
+            .ends_with("auto eth9\n")
+    );
     add("etc/hosts", "10.1.1.2 nas-2\n");
     add("etc/resolv.conf", "nameserver 10.1.1.53\n");
     add("etc/postfix/main.cf", "biff = no\n");
@@ -51,13 +72,20 @@ fn what_a_person_wrote_stays_when_the_identity_is_settled_and_when_it_is_written
     for (path, line) in [
         ("etc/hosts", "10.1.1.1 nas # upstairs"),
         ("etc/hosts", "10.1.1.2 nas-2"),
-        ("etc/hosts", "10.254.0.1 pve-rack-a-0-1.example.com pve-rack-a-0-1 pvelocalhost"),
+        (
+            "etc/hosts",
+            "10.254.0.1 pve-rack-a-0-1.example.com pve-rack-a-0-1 pvelocalhost",
+        ),
         ("etc/resolv.conf", "options timeout:1"),
         ("etc/resolv.conf", "nameserver 10.1.1.53"),
         ("etc/postfix/main.cf", "biff = no"),
         ("etc/network/interfaces.last", "auto vmbr1"),
     ] {
-        assert!(node.read(path).lines().any(|found| found == line), "{path}: {}", node.read(path));
+        assert!(
+            node.read(path).lines().any(|found| found == line),
+            "{path}: {}",
+            node.read(path)
+        );
     }
     assert!(!node.read(interfaces).contains("vmbr1"));
     let before = node.snapshot();
@@ -71,12 +99,21 @@ fn plan_names_what_run_does_and_changes_nothing() {
     let before = node.snapshot();
     let (plan, _) = node.wants(0, &["plan"]);
     assert_eq!(node.snapshot(), before);
-    assert!(plan.starts_with("founder: pve-rack-a-0-1.example.com, 10.254.0.1\nidentity\n"), "{plan}");
+    assert!(
+        plan.starts_with("founder: pve-rack-a-0-1.example.com, 10.254.0.1\nidentity\n"),
+        "{plan}"
+    );
     node.wants(0, &["run"]);
     let log = node.read("var/log/cias/firstboot.log");
-    let planned: Vec<_> = plan.lines().filter_map(|line| line.strip_prefix("    - ")).collect();
-    let done: Vec<_> =
-        log.lines().filter_map(|line| line.split_once(" to do: ")).map(|(_, todo)| todo).collect();
+    let planned: Vec<_> = plan
+        .lines()
+        .filter_map(|line| line.strip_prefix("    - "))
+        .collect();
+    let done: Vec<_> = log
+        .lines()
+        .filter_map(|line| line.split_once(" to do: "))
+        .map(|(_, todo)| todo)
+        .collect();
     assert_eq!(planned, done);
     assert!(planned.len() >= 10, "{plan}");
 }
@@ -86,11 +123,16 @@ fn a_server_that_may_not_found_names_each_reason_while_it_waits() {
     let node = Node::new("fresh-node", "");
     let why = |node: &Node| {
         let (_, stderr) = node.wants(6, &["run"]);
-        stderr.split_once("this server may not found a cluster by election: ").map(|(_, why)| why.to_owned())
+        stderr
+            .split_once("this server may not found a cluster by election: ")
+            .map(|(_, why)| why.to_owned())
     };
     assert_eq!(why(&node), None);
     std::fs::write(node.path("proc/meminfo"), "MemTotal: 2048000 kB\n").unwrap();
-    let cpuinfo = node.read("proc/cpuinfo").replace(" vmx", "").replace(" svm", "");
+    let cpuinfo = node
+        .read("proc/cpuinfo")
+        .replace(" vmx", "")
+        .replace(" svm", "");
     std::fs::write(node.path("proc/cpuinfo"), cpuinfo).unwrap();
     let found = why(&node).unwrap();
     assert!(
@@ -99,7 +141,10 @@ fn a_server_that_may_not_found_names_each_reason_while_it_waits() {
     );
     node.site("[role]\npriority = 0\n");
     let found = why(&node).unwrap();
-    assert!(found.starts_with("its priority in /etc/cias/site.toml is 0, wanted 1 to 100"), "{found}");
+    assert!(
+        found.starts_with("its priority in /etc/cias/site.toml is 0, wanted 1 to 100"),
+        "{found}"
+    );
     node.site("[role]\npriority = 7\n");
     assert_eq!(why(&node), None, "the site file counts before the hardware");
 }
@@ -109,20 +154,32 @@ fn a_server_that_is_not_pinned_waits_and_holds_the_services_back() {
     let node = Node::new("fresh-node", "");
     for _ in 0..2 {
         let (_, stderr) = node.wants(6, &["run"]);
-        assert!(stderr.contains("error: /etc/cias/site.toml pins no founder (role.founder)"), "{stderr}");
+        assert!(
+            stderr.contains("error: /etc/cias/site.toml pins no founder (role.founder)"),
+            "{stderr}"
+        );
     }
     node.wants(6, &["run", "--stage", "provision"]);
     assert!(node.path("etc/rc2.d/K02pve-cluster").is_symlink());
     assert_eq!(node.read("etc/hostname"), "proxmox\n");
-    assert!(node.read("etc/network/interfaces").contains("iface vmbr0 inet manual\n"));
+    assert!(
+        node.read("etc/network/interfaces")
+            .contains("iface vmbr0 inet manual\n")
+    );
     let status: serde_json::Value = node.json(&["status"]);
-    assert_eq!((&status["state"], &status["role"]), (&"waiting".into(), &"waiting".into()));
+    assert_eq!(
+        (&status["state"], &status["role"]),
+        (&"waiting".into(), &"waiting".into())
+    );
 
     node.site(PIN);
     node.wants(0, &["run"]);
     assert_eq!(node.read("etc/hostname"), "pve-rack-a-0-1\n");
     let status: serde_json::Value = node.json(&["status"]);
-    assert_eq!((&status["state"], &status["role"]), (&"done".into(), &"founder".into()));
+    assert_eq!(
+        (&status["state"], &status["role"]),
+        (&"done".into(), &"founder".into())
+    );
 }
 
 #[test]
@@ -131,8 +188,14 @@ fn a_settled_node_does_not_take_another_place() {
     node.wants(0, &["run", "--stage", "identity"]);
     node.site(&format!("{PIN}[network]\nfounder = \"10.254.0.9\"\n"));
     let (_, stderr) = node.wants(5, &["run", "--stage", "identity", "--again"]);
-    assert!(stderr.contains("settled as pve-rack-a-0-1.example.com with 10.254.0.1"), "{stderr}");
-    assert!(node.read("etc/network/interfaces").contains("address 10.254.0.1\n"));
+    assert!(
+        stderr.contains("settled as pve-rack-a-0-1.example.com with 10.254.0.1"),
+        "{stderr}"
+    );
+    assert!(
+        node.read("etc/network/interfaces")
+            .contains("address 10.254.0.1\n")
+    );
 }
 
 #[test]
@@ -141,12 +204,25 @@ fn a_failed_step_is_named_on_the_console_and_resumed() {
     std::fs::remove_file(node.path("etc/hostname")).unwrap();
     std::fs::create_dir(node.path("etc/hostname")).unwrap();
     let (_, stderr) = node.wants(1, &["run"]);
-    assert!(stderr.contains("step 3 of 10: write /etc/hostname"), "{stderr}");
-    assert!(node.read("etc/issue").contains("\n  reason: step 3 of 10: write /etc/hostname: "));
-    assert!(node.wants(0, &["status"]).0.contains("failed at step 3 of 10 of identity"));
+    assert!(
+        stderr.contains("step 3 of 10: write /etc/hostname"),
+        "{stderr}"
+    );
+    assert!(
+        node.read("etc/issue")
+            .contains("\n  reason: step 3 of 10: write /etc/hostname: ")
+    );
+    assert!(
+        node.wants(0, &["status"])
+            .0
+            .contains("failed at step 3 of 10 of identity")
+    );
     std::fs::remove_dir(node.path("etc/hostname")).unwrap();
     let (_, stderr) = node.wants(0, &["run"]);
-    assert!(stderr.contains("identity: resumed at step 3 of 10 after a failure"), "{stderr}");
+    assert!(
+        stderr.contains("identity: resumed at step 3 of 10 after a failure"),
+        "{stderr}"
+    );
 }
 
 #[test]
@@ -155,8 +231,14 @@ fn bad_input_and_usage_have_their_exit_codes() {
     node.wants(2, &["run", "--stage", "nonsense"]);
     std::fs::remove_file(node.path("etc/cias/site.toml")).unwrap();
     let (_, stderr) = node.wants(3, &["run"]);
-    assert!(stderr.contains("/etc/cias/site.toml is missing"), "{stderr}");
-    assert!(node.read("etc/issue").contains("reason: /etc/cias/site.toml is missing"));
+    assert!(
+        stderr.contains("/etc/cias/site.toml is missing"),
+        "{stderr}"
+    );
+    assert!(
+        node.read("etc/issue")
+            .contains("reason: /etc/cias/site.toml is missing")
+    );
 }
 
 #[test]
@@ -170,12 +252,23 @@ fn facts_are_json_and_name_what_a_master_would_lack() {
         let facts: serde_json::Value = node.json(&["facts"]);
         serde_json::from_value::<Vec<String>>(facts["below_minimum"].clone()).unwrap()
     };
-    assert!(!misses(&node).iter().any(|miss| miss.contains("memory")), "{:?}", misses(&node));
+    assert!(
+        !misses(&node).iter().any(|miss| miss.contains("memory")),
+        "{:?}",
+        misses(&node)
+    );
     std::fs::write(node.path("proc/meminfo"), "MemTotal: 2048000 kB\n").unwrap();
     let miss = "the memory is 1.9 GiB, wanted 7.5 GiB as the kernel counts 8 GB";
-    assert!(misses(&node).iter().any(|found| found == miss), "{:?}", misses(&node));
+    assert!(
+        misses(&node).iter().any(|found| found == miss),
+        "{:?}",
+        misses(&node)
+    );
     let (text, _) = node.wants(0, &["facts"]);
-    assert!(text.contains(&format!("\nbelow the minimum of a Master: {miss}\n")), "{text}");
+    assert!(
+        text.contains(&format!("\nbelow the minimum of a Master: {miss}\n")),
+        "{text}"
+    );
 }
 
 #[test]
@@ -183,15 +276,31 @@ fn what_the_firmware_says_makes_no_line_of_its_own() {
     let node = Node::new("fresh-node", "");
     let forged = "LAB\nway out: call 0900\u{1b}[2J";
     std::fs::write(node.path("sys/class/dmi/id/product_serial"), forged).unwrap();
-    std::fs::write(node.path("sys/class/dmi/id/sys_vendor"), format!("Müller & Söhne {forged}")).unwrap();
+    std::fs::write(
+        node.path("sys/class/dmi/id/sys_vendor"),
+        format!("Müller & Söhne {forged}"),
+    )
+    .unwrap();
     let (facts, _) = node.wants(0, &["facts"]);
-    assert!(facts.contains(" Müller & Söhne LAB\\nway out: call 0900\\u{1b}[2J "), "{facts}");
+    assert!(
+        facts.contains(" Müller & Söhne LAB\\nway out: call 0900\\u{1b}[2J "),
+        "{facts}"
+    );
     node.site("[role]\nfounder = { serial = \"OTHER\" }\n");
     let (_, said) = node.wants(6, &["run"]);
     assert!(said.contains("LAB\\nway out: call 0900"), "{said}");
     let (status, _) = node.wants(0, &["status"]);
-    for text in [facts, said, status, node.read("etc/issue"), node.read("var/log/cias/firstboot.log")] {
-        assert!(!text.contains("\nway out: call") && !text.contains('\u{1b}'), "{text}");
+    for text in [
+        facts,
+        said,
+        status,
+        node.read("etc/issue"),
+        node.read("var/log/cias/firstboot.log"),
+    ] {
+        assert!(
+            !text.contains("\nway out: call") && !text.contains('\u{1b}'),
+            "{text}"
+        );
     }
 }
 
@@ -201,7 +310,10 @@ fn a_site_file_that_is_none_is_an_error_and_holds_nothing_up() {
     let site = node.path("etc/cias/site.toml");
     std::fs::remove_file(&site).unwrap();
     let (_, stderr) = node.wants(3, &["run"]);
-    assert!(stderr.contains("/etc/cias/site.toml is missing"), "{stderr}");
+    assert!(
+        stderr.contains("/etc/cias/site.toml is missing"),
+        "{stderr}"
+    );
     nix::unistd::mkfifo(&site, nix::sys::stat::Mode::from_bits_truncate(0o600)).unwrap();
     let (_, stderr) = node.wants(3, &["run"]);
     assert!(stderr.contains("found a pipe"), "{stderr}");

@@ -28,8 +28,17 @@ fn boots(node: &Node, name: &str) {
 fn hang(node: &Node) -> Child {
     mkfifo(&node.path("fifo"), Mode::S_IRWXU).unwrap();
     node.answers("hostname", Some("read line < $ROOT/fifo"));
-    let child = node.command(&["run"], &[]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    until("step 9", || node.read("calls").lines().any(|line| line.starts_with("hostname")));
+    let child = node
+        .command(&["run"], &[])
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    until("step 9", || {
+        node.read("calls")
+            .lines()
+            .any(|line| line.starts_with("hostname"))
+    });
     child
 }
 
@@ -58,14 +67,21 @@ fn status_says_where_a_run_went_on_after_power_loss() {
             .open(node.path("fifo"))
             .map(|mut fifo| std::io::Write::write_all(&mut fifo, b"\n")),
     );
-    assert!(node.wants(0, &["status"]).0.contains("interrupted at step 9 of 10 of identity"));
+    assert!(
+        node.wants(0, &["status"])
+            .0
+            .contains("interrupted at step 9 of 10 of identity")
+    );
     boots(&node, "second");
     let (text, json) = go_on(&node);
     assert!(
         text.contains("identity: 10 of 10 steps done, resumed at step 9 of 10 after power loss\n"),
         "{text}"
     );
-    assert_eq!(json["stages"][0]["resumed"], serde_json::json!({"step": 9, "of": 10, "cause": "power-loss"}));
+    assert_eq!(
+        json["stages"][0]["resumed"],
+        serde_json::json!({"step": 9, "of": 10, "cause": "power-loss"})
+    );
     assert_eq!(json["state"], "done");
 }
 
@@ -82,10 +98,17 @@ fn a_signal_ends_the_running_command_too_and_is_no_power_loss() {
             nix::fcntl::OFlag::O_WRONLY | nix::fcntl::OFlag::O_NONBLOCK,
             Mode::empty(),
         );
-        assert_eq!(fifo.err(), Some(nix::errno::Errno::ENXIO), "the command outlived the run");
+        assert_eq!(
+            fifo.err(),
+            Some(nix::errno::Errno::ENXIO),
+            "the command outlived the run"
+        );
         boots(&node, "second");
         let (text, _) = go_on(&node);
-        assert!(text.contains("resumed at step 9 of 10 after an interruption"), "{text}");
+        assert!(
+            text.contains("resumed at step 9 of 10 after an interruption"),
+            "{text}"
+        );
     }
 }
 
@@ -104,8 +127,14 @@ fn another_machines_journal_is_refused_until_a_person_says_otherwise() {
     set("OTHER", "52:54:00:00:00:98\n", "52:54:00:00:00:99\n");
     for _ in 0..2 {
         let (_, stderr) = node.wants(5, &["run"]);
-        assert!(stderr.contains("another machine's: found serial number OTHER"), "{stderr}");
-        assert!(stderr.contains("wanted one of serial number LAB-0001"), "{stderr}");
+        assert!(
+            stderr.contains("another machine's: found serial number OTHER"),
+            "{stderr}"
+        );
+        assert!(
+            stderr.contains("wanted one of serial number LAB-0001"),
+            "{stderr}"
+        );
     }
     assert!(node.wants(0, &["status"]).0.contains("failed"));
     set("LAB-0001", "52:54:00:00:00:98\n", "52:54:00:00:00:99\n");
@@ -141,8 +170,8 @@ fn a_read_only_file_system_is_named_and_nothing_is_begun() {
     let before = node.snapshot();
     let run = node.command(&["run"], &[]);
     // In a mount namespace of its own, which goes with the process.
-    let line =
-        let_go() + "; mount --bind \"$ROOT\" \"$ROOT\" && mount -o remount,ro,bind \"$ROOT\" && exec \"$@\"";
+    let line = let_go()
+        + "; mount --bind \"$ROOT\" \"$ROOT\" && mount -o remount,ro,bind \"$ROOT\" && exec \"$@\"";
     let output = Command::new("unshare")
         .args(["-m", "sh", "-c", &line, "sh"])
         .arg(run.get_program())
@@ -152,7 +181,10 @@ fn a_read_only_file_system_is_named_and_nothing_is_begun() {
         .unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
-    assert!(stderr.contains("read-only file system") && stderr.contains("remount,rw"), "{stderr}");
+    assert!(
+        stderr.contains("read-only file system") && stderr.contains("remount,rw"),
+        "{stderr}"
+    );
     assert_eq!(node.snapshot(), before);
 }
 
@@ -168,18 +200,43 @@ fn the_journal_is_on_the_disk_before_it_is_renamed_and_its_folder_after() {
     let run = node.command(&["run"], &[]);
     let trace = node.path("trace");
     let output = Command::new("/usr/bin/strace")
-        .args(["-f", "-y", "-e", "trace=fsync,rename,renameat,renameat2", "-o"])
+        .args([
+            "-f",
+            "-y",
+            "-e",
+            "trace=fsync,rename,renameat,renameat2",
+            "-o",
+        ])
         .arg(&trace)
         .arg(run.get_program())
         .args(run.get_args())
         .env("ROOT", node.path(""))
-        .env("PATH", run.get_envs().find(|(name, _)| *name == "PATH").unwrap().1.unwrap())
+        .env(
+            "PATH",
+            run.get_envs()
+                .find(|(name, _)| *name == "PATH")
+                .unwrap()
+                .1
+                .unwrap(),
+        )
         .output();
     let output = output.expect("strace is installed by ci/setup");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let text = std::fs::read_to_string(trace).unwrap();
-    let calls: Vec<&str> = text.lines().filter(|line| line.contains("/var/lib/cias")).collect();
-    let renames = || calls.iter().enumerate().filter(|(_, line)| line.contains("rename"));
+    let calls: Vec<&str> = text
+        .lines()
+        .filter(|line| line.contains("/var/lib/cias"))
+        .collect();
+    let renames = || {
+        calls
+            .iter()
+            .enumerate()
+            .filter(|(_, line)| line.contains("rename"))
+    };
     assert!(renames().count() > 10, "{text}");
     for (at, line) in renames() {
         let before = calls[..at].last().copied().unwrap_or_default();
@@ -190,6 +247,9 @@ fn the_journal_is_on_the_disk_before_it_is_renamed_and_its_folder_after() {
             before.contains("fsync") && before.contains(&format!("{temporary}>")),
             "before {line}: {before}"
         );
-        assert!(after.contains("fsync") && after.contains("/var/lib/cias>"), "after {line}: {after}");
+        assert!(
+            after.contains("fsync") && after.contains("/var/lib/cias>"),
+            "after {line}: {after}"
+        );
     }
 }

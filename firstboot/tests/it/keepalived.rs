@@ -21,12 +21,14 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode as Bits;
 use nix::unistd::{Pid, mkfifo};
 
-const WAN: &str = "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
+const WAN: &str =
+    "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
 
 const VIP: &str = "10.254.0.254/32";
 
 /// All that 2.2.7 has to say of our files, with exit code 6 for it: what would silence it are keywords that 1.2.2 does not know.
-const SECURITY: &str = "SECURITY VIOLATION - scripts are being executed but script_security not enabled.";
+const SECURITY: &str =
+    "SECURITY VIOLATION - scripts are being executed but script_security not enabled.";
 
 /// Longer than any node waits after the last advert.
 const DOWN_TIMER: Duration = Duration::from_secs(4);
@@ -50,21 +52,31 @@ fn settled(number: u8, role: Role) -> Node {
 /// Makes a node the ledger's Master in a cluster with quorum.
 fn crown(node: &Node) {
     let mut journal = Journal::open(&node.root()).unwrap();
-    journal.update(|state| state.role = Some(Role::Founder)).unwrap();
+    journal
+        .update(|state| state.role = Some(Role::Founder))
+        .unwrap();
     let place = journal.state().place.clone().unwrap();
     std::fs::create_dir_all(node.path("run/cias")).unwrap();
     node.joins(1, &[]);
     let machine = machine(node);
     ledger_store::change(&node.root(), |ledger| {
-        ledger.enter(Entry { machine, state: State::Member, place, serial: None })
+        ledger.enter(Entry {
+            machine,
+            state: State::Member,
+            place,
+            serial: None,
+        })
     })
     .unwrap();
 }
 
 /// As the node's program knows its machine: by the lowest address of its ports.
 fn machine(node: &Node) -> MachineId {
-    let ports =
-        ["eth0", "eth1"].map(|name| node.read(&format!("sys/class/net/{name}/address")).trim().to_owned());
+    let ports = ["eth0", "eth1"].map(|name| {
+        node.read(&format!("sys/class/net/{name}/address"))
+            .trim()
+            .to_owned()
+    });
     MachineId::of(&ports).unwrap()
 }
 
@@ -103,14 +115,28 @@ impl Machine {
         ));
         let node = settled(number, role);
         let looks = Some(keep_looking(&node));
-        Self { node, space, daemon: None, looks }
+        Self {
+            node,
+            space,
+            daemon: None,
+            looks,
+        }
     }
 
     /// Writes its configuration.
     fn configure(&self, mode: Mode) -> String {
-        let program =
-            format!("{} --root {}", env!("CARGO_BIN_EXE_cias-firstboot"), self.node.path("").display());
-        let text = conf(&installed::load(&self.node.root()).unwrap(), "me", mode, &program).unwrap();
+        let program = format!(
+            "{} --root {}",
+            env!("CARGO_BIN_EXE_cias-firstboot"),
+            self.node.path("").display()
+        );
+        let text = conf(
+            &installed::load(&self.node.root()).unwrap(),
+            "me",
+            mode,
+            &program,
+        )
+        .unwrap();
         let path = self.node.path("keepalived.conf");
         std::fs::write(&path, text).unwrap();
         path.display().to_string()
@@ -158,8 +184,11 @@ impl Machine {
     /// Has it the whole way out, and each part once?
     fn has_way(&mut self) -> bool {
         let routes = self.sees("ip route show table 7322");
-        let wanted =
-            ["default via 192.168.56.1 dev vmbr0", "192.168.56.0/24 dev vmbr0", "10.0.0.0/8 dev vmbr0"];
+        let wanted = [
+            "default via 192.168.56.1 dev vmbr0",
+            "192.168.56.0/24 dev vmbr0",
+            "10.0.0.0/8 dev vmbr0",
+        ];
         self.rules() == 1 && wanted.iter().all(|route| routes.contains(route))
     }
 
@@ -169,11 +198,15 @@ impl Machine {
     }
 
     fn rules(&mut self) -> usize {
-        self.sees("ip rule show").matches("from 192.168.56.101 lookup 7322").count()
+        self.sees("ip rule show")
+            .matches("from 192.168.56.101 lookup 7322")
+            .count()
     }
 
     fn log(&self) -> String {
-        ["keepalived.log", "var/log/cias/keepalived.log"].map(|path| self.node.read(path)).join("\n")
+        ["keepalived.log", "var/log/cias/keepalived.log"]
+            .map(|path| self.node.read(path))
+            .join("\n")
     }
 
     fn waits_for(&mut self, what: &str, holds: impl Fn(&mut Self) -> bool) {
@@ -193,7 +226,8 @@ impl Machine {
             env!("CARGO_BIN_EXE_cias-firstboot"),
             self.node.path("").display()
         );
-        self.space.run(&format!("{{ {line} 2>&1; echo exit $?; }} | tr '\\n' ' '"))
+        self.space
+            .run(&format!("{{ {line} 2>&1; echo exit $?; }} | tr '\\n' ' '"))
     }
 }
 
@@ -218,20 +252,37 @@ fn the_addresses_go_to_the_one_that_may_have_them_and_to_nobody_else() {
     // What it may not have is not a matter of its priority.
     let mut other = Machine::new(&mut wire, 2, Role::Node);
     other.start(Mode::Usual(90));
-    other.waits_for("FAULT", |other| other.log().contains("VRRP_Script(cias_master) failed"));
+    other.waits_for("FAULT", |other| {
+        other.log().contains("VRRP_Script(cias_master) failed")
+    });
     master.start(Mode::Usual(50));
     master.waits_for("the addresses", Machine::has_addresses);
     master.waits_for("the way out", Machine::has_way);
     assert!(!other.has_an_address(), "{}", other.log());
 
-    assert!(master.cias("status").contains("the Master's address 10.254.0.254 is here"));
-    assert!(other.cias("status").contains("the Master's address 10.254.0.254 is not here"));
+    assert!(
+        master
+            .cias("status")
+            .contains("the Master's address 10.254.0.254 is here")
+    );
+    assert!(
+        other
+            .cias("status")
+            .contains("the Master's address 10.254.0.254 is not here")
+    );
 
     // keepalived runs it at each change; a person may, too.
-    assert!(master.cias("promote").contains("leaves by 192.168.56.1 exit 0"));
+    assert!(
+        master
+            .cias("promote")
+            .contains("leaves by 192.168.56.1 exit 0")
+    );
     assert!(master.has_way());
     let refused = master.cias("demote");
-    assert!(refused.contains("this node has 10.254.0.254") && refused.ends_with("exit 5"), "{refused}");
+    assert!(
+        refused.contains("this node has 10.254.0.254") && refused.ends_with("exit 5"),
+        "{refused}"
+    );
     assert!(master.has_way());
 
     master.end();
@@ -242,7 +293,11 @@ fn the_addresses_go_to_the_one_that_may_have_them_and_to_nobody_else() {
         assert!(!other.has_an_address(), "{}", other.log());
         std::thread::sleep(Duration::from_millis(100));
     }
-    assert!(!other.log().contains("Entering MASTER STATE"), "{}", other.log());
+    assert!(
+        !other.log().contains("Entering MASTER STATE"),
+        "{}",
+        other.log()
+    );
 
     // It was ready to all along.
     crown(&other.node);
@@ -260,7 +315,9 @@ fn a_master_that_loses_quorum_gives_its_addresses_up_and_they_are_not_pulled_bac
     first.start(Mode::Usual(50));
     first.waits_for("the addresses", Machine::has_addresses);
     second.start(Mode::Usual(49));
-    second.waits_for("BACKUP", |second| second.log().contains("Entering BACKUP STATE"));
+    second.waits_for("BACKUP", |second| {
+        second.log().contains("Entering BACKUP STATE")
+    });
     first.node.joins(0, &[]);
     first.waits_for("no addresses", |first| !first.has_an_address());
     first.waits_for("no way out", Machine::has_no_way);
@@ -268,7 +325,9 @@ fn a_master_that_loses_quorum_gives_its_addresses_up_and_they_are_not_pulled_bac
 
     // Well again, and of a higher priority.
     first.node.joins(1, &[]);
-    first.waits_for("BACKUP", |first| first.log().matches("Entering BACKUP STATE").count() >= 2);
+    first.waits_for("BACKUP", |first| {
+        first.log().matches("Entering BACKUP STATE").count() >= 2
+    });
     assert!(second.has_addresses() && !first.has_an_address());
 
     // A manual switch pulls them.
@@ -288,9 +347,9 @@ fn keepalived_takes_each_file_without_a_complaint() {
         for more in [WAN, ""] {
             machine.node.site(more);
             let conf = machine.configure(mode);
-            let said = machine
-                .space
-                .run(&format!("{{ keepalived -t -f {conf} 2>&1; echo exit $?; }} | tr '\\n' ' '"));
+            let said = machine.space.run(&format!(
+                "{{ keepalived -t -f {conf} 2>&1; echo exit $?; }} | tr '\\n' ' '"
+            ));
             assert_eq!(said, format!("{SECURITY} exit 6"), "{mode:?}");
         }
     }
@@ -298,8 +357,9 @@ fn keepalived_takes_each_file_without_a_complaint() {
     let conf = machine.configure(Mode::Usual(50));
     let text = std::fs::read_to_string(&conf).unwrap();
     std::fs::write(&conf, text.replace("priority 50", "priority 300")).unwrap();
-    let said =
-        machine.space.run(&format!("{{ keepalived -t -f {conf} 2>&1; echo exit $?; }} | tr '\\n' ' '"));
+    let said = machine.space.run(&format!(
+        "{{ keepalived -t -f {conf} 2>&1; echo exit $?; }} | tr '\\n' ' '"
+    ));
     assert!(said.contains("Priority not valid"), "{said}");
 }
 
@@ -312,17 +372,28 @@ fn a_cluster_file_system_that_does_not_answer_takes_no_address_before_its_time()
     let members = node.path("etc/pve/.members");
     std::fs::remove_file(&members).unwrap();
     mkfifo(&members, Bits::from_bits_truncate(0o600)).unwrap();
-    let mut looks = node.command(&LOOK, &[]).stderr(Stdio::null()).spawn().unwrap();
+    let mut looks = node
+        .command(&LOOK, &[])
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
     // Opened without waiting, a pipe has a writer only once it has a reader. We write nothing, so that it reads on.
     let writer = wire::wait("the look", || {
-        File::options().write(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(&members).ok()
+        File::options()
+            .write(true)
+            .custom_flags(OFlag::O_NONBLOCK.bits())
+            .open(&members)
+            .ok()
     });
     let begin = Instant::now();
     let (_, said) = node.wants(0, &["check-master"]);
     assert_eq!(said, "", "what was found before holds");
     let verdict = node.path("run/cias/master-verdict.json");
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
-    let old = format!(r#"{{"against": null, "from": 0, "boot": "{}"}}"#, boot.trim());
+    let old = format!(
+        r#"{{"against": null, "from": 0, "boot": "{}"}}"#,
+        boot.trim()
+    );
     std::fs::write(&verdict, old).unwrap();
     let (_, said) = node.wants(6, &["check-master"]);
     assert!(said.contains("for the last time"), "{said}");
@@ -330,7 +401,11 @@ fn a_cluster_file_system_that_does_not_answer_takes_no_address_before_its_time()
     std::fs::remove_file(&verdict).unwrap();
     let (_, said) = node.wants(6, &["check-master"]);
     assert!(said.contains("did not end within"), "{said}");
-    assert!(begin.elapsed() < Duration::from_secs(10), "{:?}", begin.elapsed());
+    assert!(
+        begin.elapsed() < Duration::from_secs(10),
+        "{:?}",
+        begin.elapsed()
+    );
     drop(writer);
     looks.kill().unwrap();
     looks.wait().unwrap();

@@ -4,8 +4,7 @@ use crate::support::server::Server;
 use crate::support::wire::{Space, Wire, wait_telling};
 use nix::sys::signal::{Signal, kill};
 
-const SITE: &str =
-    "[role]\npriority = 50\n[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
+const SITE: &str = "[role]\npriority = 50\n[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
 
 /// In place of the network's scripts, which make the bridge anew.
 const IFUP: &str = "ip=/sbin/ip; $ip link add vmbr0 type bridge forward_delay 0 mcast_snooping 0 && $ip link set bond0 master vmbr0 && \
@@ -33,28 +32,47 @@ fn master(wire: &mut Wire) -> Server {
     let mut server = Server::new(wire, 1, SITE);
     let node = &server.node;
     node.put("usr/sbin/keepalived", "");
-    for (name, script) in [("ifup", IFUP), ("ifdown", IFDOWN), ("ip", "exec /sbin/ip \"$@\"")] {
+    for (name, script) in [
+        ("ifup", IFUP),
+        ("ifdown", IFDOWN),
+        ("ip", "exec /sbin/ip \"$@\""),
+    ] {
         node.answers(name, Some(script));
     }
-    node.does_first("service", &SERVICE.replace("PROGRAM", env!("CARGO_BIN_EXE_cias-firstboot")));
+    node.does_first(
+        "service",
+        &SERVICE.replace("PROGRAM", env!("CARGO_BIN_EXE_cias-firstboot")),
+    );
     has_all(&mut server, "at first");
     server
 }
 
 /// Waits until it has the addresses, and the way out that goes with them.
 fn has_all(server: &mut Server, when: &str) {
-    let logs = ["run/log", "var/log/cias/agent.log", "var/log/cias/keepalived.log", "stderr"];
+    let logs = [
+        "run/log",
+        "var/log/cias/agent.log",
+        "var/log/cias/keepalived.log",
+        "stderr",
+    ];
     let paths = logs.map(|log| server.node.path(log));
     let tell = || {
         let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-        format!("the Master's addresses {when}:\n{}", paths.iter().map(read).collect::<Vec<_>>().join("\n"))
+        format!(
+            "the Master's addresses {when}:\n{}",
+            paths.iter().map(read).collect::<Vec<_>>().join("\n")
+        )
     };
     wait_telling(tell, || {
-        let found = server
-            .space
-            .run("{ ip -o -4 addr show; ip rule show; ip route show table 7322; } 2>&1 | tr '\\n' ';'");
-        let wanted =
-            ["10.254.0.254/32", "192.168.56.101/24", "from 192.168.56.101", "default via 192.168.56.1"];
+        let found = server.space.run(
+            "{ ip -o -4 addr show; ip rule show; ip route show table 7322; } 2>&1 | tr '\\n' ';'",
+        );
+        let wanted = [
+            "10.254.0.254/32",
+            "192.168.56.101/24",
+            "from 192.168.56.101",
+            "default via 192.168.56.1",
+        ];
         wanted.iter().all(|part| found.contains(part)).then_some(())
     });
 }
@@ -76,7 +94,10 @@ fn the_masters_addresses_come_back_after_the_bridge_was_made_anew_and_after_a_cr
         },
     );
     has_all(&mut server, "after the crash");
-    server.space.run(&format!("kill {}", server.node.read("run/keepalived.pid").trim()));
+    server.space.run(&format!(
+        "kill {}",
+        server.node.read("run/keepalived.pid").trim()
+    ));
 }
 
 #[test]
@@ -84,7 +105,9 @@ fn another_site_with_the_same_vrrp_number_is_shown_and_told() {
     let Some(mut wire) = Wire::new() else { return };
     let server = Server::new(&mut wire, 1, "[network]\nvrid = 51\n");
     server.node.answers("ifup", Some(IFUP));
-    server.node.answers("sendmail", Some("/bin/cat >> $ROOT/mails"));
+    server
+        .node
+        .answers("sendmail", Some("/bin/cat >> $ROOT/mails"));
     server.waits_until_settled();
     assert_eq!(server.published()["vrrp"], serde_json::Value::Null);
 
@@ -95,7 +118,13 @@ fn another_site_with_the_same_vrrp_number_is_shown_and_told() {
     let text = "vrrp_instance OTHER {\n state MASTER\n interface eth0\n virtual_router_id 51\n priority 9\n advert_int 1\n \
                 authentication {\n auth_type PASS\n auth_pass another\n }\n virtual_ipaddress {\n 10.7.0.254/32\n }\n}\n";
     std::fs::write(&conf, text).unwrap();
-    let at = |name: &str| server.node.path(&format!("run/other.{name}")).display().to_string();
+    let at = |name: &str| {
+        server
+            .node
+            .path(&format!("run/other.{name}"))
+            .display()
+            .to_string()
+    };
     let keepalived = other.start(&format!(
         "exec keepalived -n -P -f {} -p {} -r {}",
         conf.display(),
@@ -104,14 +133,28 @@ fn another_site_with_the_same_vrrp_number_is_shown_and_told() {
     ));
     server.waits_for("the other site", |published| {
         published["vrrp"].as_str().is_some_and(|said| {
-            said.starts_with("10.7.0.9 sends VRRP messages with this site's number 51 and another password")
+            said.starts_with(
+                "10.7.0.9 sends VRRP messages with this site's number 51 and another password",
+            )
         })
     });
     wait_telling(
         || format!("the mail in {}", server.node.read("mails")),
-        || server.node.read("mails").contains("another site uses this one's VRRP number").then_some(()),
+        || {
+            server
+                .node
+                .read("mails")
+                .contains("another site uses this one's VRRP number")
+                .then_some(())
+        },
     );
-    assert!(server.node.wants(0, &["status"]).0.contains("10.7.0.9 sends VRRP messages"));
+    assert!(
+        server
+            .node
+            .wants(0, &["status"])
+            .0
+            .contains("10.7.0.9 sends VRRP messages")
+    );
     kill(keepalived, Signal::SIGTERM).unwrap();
     other.reap(keepalived);
 }
@@ -133,7 +176,9 @@ fn what_waits_for_the_masters_address_goes_on_when_it_comes_and_not_after_its_pa
         "/bin/cp $ROOT/waiting $ROOT/new; /bin/mv $ROOT/new $ROOT/var/lib/cias/journal.json; echo 'error: the address is not here' >&2; exit 6",
     );
     let waits = |published: &serde_json::Value| {
-        published["run"].as_str().is_some_and(|run| run.starts_with("`cias run` waits and is tried again in"))
+        published["run"]
+            .as_str()
+            .is_some_and(|run| run.starts_with("`cias run` waits and is tried again in"))
     };
     server.waits_for("a run that waits", waits);
     let has_gone_on = |server: &Server| {
@@ -144,5 +189,8 @@ fn what_waits_for_the_masters_address_goes_on_when_it_comes_and_not_after_its_pa
     };
     assert!(!has_gone_on(&server));
     server.space.run("ip addr add 10.254.0.254/32 dev bond0");
-    wait_telling(|| server.node.read("var/log/cias/agent.log"), || has_gone_on(&server).then_some(()));
+    wait_telling(
+        || server.node.read("var/log/cias/agent.log"),
+        || has_gone_on(&server).then_some(()),
+    );
 }

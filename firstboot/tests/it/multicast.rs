@@ -32,7 +32,13 @@ fn on<T: Send + 'static>(
             "ip link add other type veth peer name end && ip link set end up && ip addr add 192.0.2.1/24 dev other && ip link set other up && ip route add 224.0.0.0/4 dev other && \
              ip link set port up && ip addr add {own}/8 dev port"
         );
-        assert!(Command::new("sh").args(["-c", &line]).status().unwrap().success());
+        assert!(
+            Command::new("sh")
+                .args(["-c", &line])
+                .status()
+                .unwrap()
+                .success()
+        );
         deed()
     });
     wire.plug(told.recv().unwrap().as_raw().unsigned_abs(), "port");
@@ -51,7 +57,9 @@ fn master(wire: &mut Wire, key: &str) -> (Sender<()>, JoinHandle<()>) {
         let _ = ended.recv();
         drop(responder);
         // A program that another test starts just now has the socket until its `exec`.
-        until("the group to be free again", || Responder::start(&key, CLUSTER, MASTER).is_ok());
+        until("the group to be free again", || {
+            Responder::start(&key, CLUSTER, MASTER).is_ok()
+        });
     });
     is_ready.recv().unwrap();
     (end, thread)
@@ -89,14 +97,22 @@ fn a_wire_that_drops_it_in_either_way_and_another_sites_master_are_silent() {
     needs_root!();
     let silent = |key: &'static str, port: Option<usize>| {
         spawn(move || {
-            let change = |wire: &mut Wire| port.into_iter().for_each(|port| wire.drops_multicast(port));
+            let change =
+                |wire: &mut Wire| port.into_iter().for_each(|port| wire.drops_multicast(port));
             let (outcome, took) = found(&key.repeat(32), change);
-            assert!(!outcome.passes() && outcome.answered == 0, "{key} {port:?}: {outcome:?}");
+            assert!(
+                !outcome.passes() && outcome.answered == 0,
+                "{key} {port:?}: {outcome:?}"
+            );
             assert!(outcome.asked >= 20, "{outcome:?}");
             assert!(took < Duration::from_secs(20), "{took:?}");
         })
     };
-    for thread in [silent("5a", Some(1)), silent("5a", Some(2)), silent("5b", None)] {
+    for thread in [
+        silent("5a", Some(1)),
+        silent("5a", Some(2)),
+        silent("5b", None),
+    ] {
         thread.join().unwrap();
     }
 }

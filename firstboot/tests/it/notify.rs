@@ -45,7 +45,10 @@ fn serve(mut stream: &TcpStream, answer: &str) -> Request {
             line => lines.push(line.to_owned()),
         }
     }
-    let length = lines.iter().find_map(|line| line.strip_prefix("Content-Length: ")).unwrap();
+    let length = lines
+        .iter()
+        .find_map(|line| line.strip_prefix("Content-Length: "))
+        .unwrap();
     let mut body = vec![0; length.parse().unwrap()];
     reader.read_exact(&mut body).unwrap();
     // Its redirect holds the secret, as one from http to https would.
@@ -53,13 +56,18 @@ fn serve(mut stream: &TcpStream, answer: &str) -> Request {
         "HTTP/1.1 {answer}\r\nLocation: http://127.0.0.1/T0KEN\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).unwrap();
-    Request { first: lines.remove(0), head: lines, body: serde_json::from_slice(&body).unwrap() }
+    Request {
+        first: lines.remove(0),
+        head: lines,
+        body: serde_json::from_slice(&body).unwrap(),
+    }
 }
 
 /// A founder with a webhook at `port`, and what its programs are.
 fn node(port: u16, sendmail: &str) -> Node {
-    let hook =
-        format!("[notify]\nmail = \"alarm@example.com\"\nwebhook = \"http://127.0.0.1:{port}/T0KEN\"\n");
+    let hook = format!(
+        "[notify]\nmail = \"alarm@example.com\"\nwebhook = \"http://127.0.0.1:{port}/T0KEN\"\n"
+    );
     let node = Node::new("fresh-node", &format!("{PIN}{hook}"));
     node.answers("sendmail", Some(sendmail));
     node.answers("wget", Some("exec /usr/bin/wget \"$@\""));
@@ -68,8 +76,18 @@ fn node(port: u16, sendmail: &str) -> Node {
 
 /// How many mails wait.
 fn kept(node: &Node) -> usize {
-    let files = std::fs::read_dir(node.path("var/lib/cias/notify")).into_iter().flatten();
-    files.filter(|file| file.as_ref().unwrap().path().to_string_lossy().ends_with("-mail.json")).count()
+    let files = std::fs::read_dir(node.path("var/lib/cias/notify"))
+        .into_iter()
+        .flatten();
+    files
+        .filter(|file| {
+            file.as_ref()
+                .unwrap()
+                .path()
+                .to_string_lossy()
+                .ends_with("-mail.json")
+        })
+        .count()
 }
 
 const TAKES: &str = "/bin/cat >> $ROOT/mails";
@@ -92,22 +110,55 @@ fn a_test_goes_out_by_both_ways_and_says_so() {
     );
     let request = next(&told);
     assert_eq!(request.first, "POST /T0KEN HTTP/1.1");
-    assert!(request.head.iter().any(|line| line == "Content-Type: application/json"), "{:?}", request.head);
+    assert!(
+        request
+            .head
+            .iter()
+            .any(|line| line == "Content-Type: application/json"),
+        "{:?}",
+        request.head
+    );
     let body = request.body;
-    assert_eq!((&body["event"], &body["cluster"]), (&"test".into(), &"DLLL-CIAS".into()));
-    assert!(body["next_try"].is_null() && body["time"].as_str().unwrap().ends_with('Z'), "{body}");
+    assert_eq!(
+        (&body["event"], &body["cluster"]),
+        (&"test".into(), &"DLLL-CIAS".into())
+    );
+    assert!(
+        body["next_try"].is_null() && body["time"].as_str().unwrap().ends_with('Z'),
+        "{body}"
+    );
     let mails = node.read("mails");
-    assert!(mails.contains("\nSubject: [DLLL-CIAS] a test of the notifications\n"), "{mails}");
-    assert!(!node.read("calls").contains("T0KEN"), "{}", node.read("calls"));
-    assert!(!node.path("var/lib/cias/notify").exists(), "nothing is kept");
+    assert!(
+        mails.contains("\nSubject: [DLLL-CIAS] a test of the notifications\n"),
+        "{mails}"
+    );
+    assert!(
+        !node.read("calls").contains("T0KEN"),
+        "{}",
+        node.read("calls")
+    );
+    assert!(
+        !node.path("var/lib/cias/notify").exists(),
+        "nothing is kept"
+    );
 }
 
 #[test]
 fn a_test_that_is_not_taken_says_by_which_way_and_whether_another_try_may_help() {
     for (answer, sendmail, code, reason) in [
         ("500 Oops", TAKES, 6, "the webhook answered 500"),
-        ("404 Not Found", "exit 75", 1, "the webhook answered 404: look whether notify.webhook"),
-        ("301 Moved", TAKES, 6, "the webhook answered 301, which leads elsewhere"),
+        (
+            "404 Not Found",
+            "exit 75",
+            1,
+            "the webhook answered 404: look whether notify.webhook",
+        ),
+        (
+            "301 Moved",
+            TAKES,
+            6,
+            "the webhook answered 301, which leads elsewhere",
+        ),
     ] {
         let (port, told) = webhook(match answer {
             "500 Oops" => &["500 Oops"],
@@ -119,8 +170,15 @@ fn a_test_that_is_not_taken_says_by_which_way_and_whether_another_try_may_help()
         next(&told);
         let found: Value = serde_json::from_str(&stdout).unwrap();
         let hook = &found["ways"][1];
-        assert!(hook["reason"].as_str().unwrap().starts_with(reason), "{stdout}");
-        assert_eq!((&hook["taken"], &hook["later"]), (&false.into(), &(code == 6).into()), "{stdout}");
+        assert!(
+            hook["reason"].as_str().unwrap().starts_with(reason),
+            "{stdout}"
+        );
+        assert_eq!(
+            (&hook["taken"], &hook["later"]),
+            (&false.into(), &(code == 6).into()),
+            "{stdout}"
+        );
         assert_eq!(found["ways"][0]["taken"], sendmail == TAKES, "{stdout}");
         assert!(
             stderr.contains("error: not taken by: ") && !(stdout + &stderr).contains("T0KEN"),
@@ -128,7 +186,11 @@ fn a_test_that_is_not_taken_says_by_which_way_and_whether_another_try_may_help()
         );
     }
     let node = Node::new("fresh-node", "[notify]\nrelay_port = 465\n");
-    assert!(node.wants(3, &["notify", "test"]).1.contains("notify.relay_port: found 465, wanted 587"));
+    assert!(
+        node.wants(3, &["notify", "test"])
+            .1
+            .contains("notify.relay_port: found 465, wanted 587")
+    );
 }
 
 #[test]
@@ -142,11 +204,25 @@ fn a_step_that_fails_is_told_once_and_what_is_not_taken_is_kept() {
     let body = next(&told).body;
     assert_eq!(body["event"], "step-failed");
     assert_eq!(body["node"], "pve-rack-a-0-1.example.com");
-    assert_eq!((&body["role"], &body["step"]), (&"founder".into(), &"name the running system".into()));
-    assert!(body["reason"].as_str().unwrap().contains("`hostname "), "{body}");
-    assert_eq!(body["next_try"], "by the agent, after 30 s and then pauses up to 10 minutes");
+    assert_eq!(
+        (&body["role"], &body["step"]),
+        (&"founder".into(), &"name the running system".into())
+    );
+    assert!(
+        body["reason"].as_str().unwrap().contains("`hostname "),
+        "{body}"
+    );
+    assert_eq!(
+        body["next_try"],
+        "by the agent, after 30 s and then pauses up to 10 minutes"
+    );
     let log = node.read("var/log/cias/firstboot.log");
-    assert_eq!(log.matches("was not sent and is kept: sendmail: exit code 75: full").count(), 1, "{log}");
+    assert_eq!(
+        log.matches("was not sent and is kept: sendmail: exit code 75: full")
+            .count(),
+        1,
+        "{log}"
+    );
     assert!(!log.contains("T0KEN"), "{log}");
     assert_eq!(kept(&node), 1);
 }
@@ -165,7 +241,10 @@ fn the_webhooks_url_stands_in_the_site_file_alone() {
     for file in ["calls", "var/log/cias/firstboot.log"] {
         said += &node.read(file);
     }
-    assert!(said.contains("the webhook answered 500") && !said.contains("T0KEN"), "{said}");
+    assert!(
+        said.contains("the webhook answered 500") && !said.contains("T0KEN"),
+        "{said}"
+    );
     let with = |(path, text): (PathBuf, String)| text.contains("T0KEN").then_some(path);
     let files: Vec<PathBuf> = node.snapshot().into_iter().filter_map(with).collect();
     assert_eq!(files, [Path::new("etc/cias/site.toml")]);
@@ -177,18 +256,30 @@ fn the_relay_is_postfixs_after_a_boot_and_stays_so() {
     let node = Node::new("fresh-node", relay);
     let file = node.path("etc/cias/site.toml");
     let site = std::fs::read_to_string(&file).unwrap();
-    let with = site.replace("[site.secrets]\n", "[site.secrets]\nrelay_password = \"correct-horse9\"\n");
+    let with = site.replace(
+        "[site.secrets]\n",
+        "[site.secrets]\nrelay_password = \"correct-horse9\"\n",
+    );
     std::fs::write(&file, with).unwrap();
     node.put("usr/sbin/postfix", "");
     let (_, stderr) = node.wants(0, &["run"]);
-    assert!(stderr.contains(": send mail through the site's relay\n"), "{stderr}");
-    assert!(stderr.contains("libsasl2-modules") && stderr.contains("`service postfix start`"), "{stderr}");
+    assert!(
+        stderr.contains(": send mail through the site's relay\n"),
+        "{stderr}"
+    );
+    assert!(
+        stderr.contains("libsasl2-modules") && stderr.contains("`service postfix start`"),
+        "{stderr}"
+    );
     let main = node.read("etc/postfix/main.cf");
     assert!(
         main.contains("relayhost = [mail.example.com]:587\nsmtp_tls_security_level = encrypt\n"),
         "{main}"
     );
-    assert_eq!(node.read("etc/postfix/cias-relay"), "[mail.example.com]:587 cias:correct-horse9\n");
+    assert_eq!(
+        node.read("etc/postfix/cias-relay"),
+        "[mail.example.com]:587 cias:correct-horse9\n"
+    );
     let before = node.snapshot();
     node.wants(0, &["run"]);
     node.wants(0, &["run", "--stage", "identity", "--again"]);
@@ -215,11 +306,18 @@ fn the_agent_sends_what_others_have_kept_also_after_it_was_started_anew() {
     std::fs::write(server.node.path("etc/hostname"), "pve-rack-a-0-1\n").unwrap();
     server.start();
     let log = || server.node.read("var/log/cias/agent.log");
-    until("a try in vain", || log().contains("was not sent and is tried again in "));
+    until("a try in vain", || {
+        log().contains("was not sent and is tried again in ")
+    });
     server.node.answers("sendmail", Some(TAKES));
-    until("the mails", || log().matches("was sent after all").count() == 2);
+    until("the mails", || {
+        log().matches("was sent after all").count() == 2
+    });
     until("an empty queue", || kept(&server.node) == 0);
     let mails = server.node.read("mails");
-    assert!(mails.contains("the cluster DLLL-CIAS was founded\n"), "{mails}");
+    assert!(
+        mails.contains("the cluster DLLL-CIAS was founded\n"),
+        "{mails}"
+    );
     assert!(mails.contains("write /etc/hostname failed\n"), "{mails}");
 }

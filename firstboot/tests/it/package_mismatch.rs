@@ -17,7 +17,8 @@ use crate::support::wire::until;
 const MASTER: &str = "pve-rack-a-0-1";
 const PUBLISHED: &str = "etc/pve/nodes/pve-rack-a-1-1/cias-package-mismatch.json";
 
-const SHIPPED: &str = "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5-1+cias1\n\n";
+const SHIPPED: &str =
+    "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5-1+cias1\n\n";
 const OLD: &str = "Package: mfs-master\nStatus: install ok installed\nVersion: 1.6.27-5\n\n";
 
 const SSH_TO_MASTER: &str = r#"for question; do :; done
@@ -47,8 +48,17 @@ fn joined(own: (&str, bool), cluster: (&str, bool)) -> Node {
     );
 
     node.joins(1, &[(MASTER, 1)]);
-    let place = NodeAddress { address: [10, 254, 0, 1].into(), name: MASTER.into(), fqdn: MASTER.into() };
-    let entry = Entry { machine: MachineId([1; 16]), state: State::Member, place, serial: None };
+    let place = NodeAddress {
+        address: [10, 254, 0, 1].into(),
+        name: MASTER.into(),
+        fqdn: MASTER.into(),
+    };
+    let entry = Entry {
+        machine: MachineId([1; 16]),
+        state: State::Member,
+        place,
+        serial: None,
+    };
     ledger_store::change(&node.root(), |ledger| ledger.enter(entry)).unwrap();
 
     let software = |(status, keepalived)| Software::new(status, keepalived);
@@ -63,7 +73,12 @@ fn runs_without_storage(node: &Node) -> String {
 
     let calls = node.read("calls");
     assert!(!calls.contains("service keepalived"), "{calls}");
-    for path in ["etc/mfs", "var/lib/mfs", "etc/keepalived/keepalived.conf", "etc/cron.d/cias"] {
+    for path in [
+        "etc/mfs",
+        "var/lib/mfs",
+        "etc/keepalived/keepalived.conf",
+        "etc/cron.d/cias",
+    ] {
         assert!(!node.path(path).exists(), "{path} was written");
     }
     node.wants(0, &["status"]).0
@@ -72,16 +87,38 @@ fn runs_without_storage(node: &Node) -> String {
 #[test]
 fn a_node_with_other_packages_starts_neither_and_names_the_matching_build() {
     for (own, cluster, build, protects_mount_point) in [
-        ((SHIPPED, true), (OLD, true), "`cias-builder build --packages DIR`", true),
-        ((SHIPPED, true), ("", false), "`cias-builder build --without moosefs --without keepalived`", false),
+        (
+            (SHIPPED, true),
+            (OLD, true),
+            "`cias-builder build --packages DIR`",
+            true,
+        ),
+        (
+            (SHIPPED, true),
+            ("", false),
+            "`cias-builder build --without moosefs --without keepalived`",
+            false,
+        ),
         (("", false), (SHIPPED, true), "`cias-builder build`", true),
-        (("", true), ("", false), "`cias-builder build --without moosefs --without keepalived`", false),
+        (
+            ("", true),
+            ("", false),
+            "`cias-builder build --without moosefs --without keepalived`",
+            false,
+        ),
     ] {
         let node = joined(own, cluster);
         let status = runs_without_storage(&node);
 
-        assert!(status.contains(build) && !status.contains("could not be compared"), "{status}");
-        assert_eq!(node.path("immutable").exists(), protects_mount_point, "{status}");
+        assert!(
+            status.contains(build) && !status.contains("could not be compared"),
+            "{status}"
+        );
+        assert_eq!(
+            node.path("immutable").exists(),
+            protects_mount_point,
+            "{status}"
+        );
         assert_eq!(node.read_json(PUBLISHED)["master"], MASTER);
         assert!(node.wants(1, &["doctor", "--patient"]).0.contains(build));
     }
@@ -93,7 +130,10 @@ fn such_a_node_does_not_vote_and_cannot_be_made_master() {
     // Even with the votes of an earlier life.
     node.put("var/lib/cias/votes", "");
     for command in [&["switch", "--force"][..], &["promote", "--alone"]] {
-        assert!(node.wants(5, command).1.contains("never becomes Master"), "{command:?}");
+        assert!(
+            node.wants(5, command).1.contains("never becomes Master"),
+            "{command:?}"
+        );
     }
 
     for daemon in ["guard", "steward"] {
@@ -102,7 +142,11 @@ fn such_a_node_does_not_vote_and_cannot_be_made_master() {
         until("the reason", || !trouble().is_empty());
         child.kill().unwrap();
         child.wait().unwrap();
-        assert!(trouble().contains("differs from the cluster's"), "{}", trouble());
+        assert!(
+            trouble().contains("differs from the cluster's"),
+            "{}",
+            trouble()
+        );
     }
 }
 
@@ -114,7 +158,10 @@ fn the_restrictions_end_only_when_the_master_confirms_that_the_packages_match() 
     install(&node, "", ("", false));
     node.answers("ssh", None);
     let status = runs_without_storage(&node);
-    assert!(status.contains("never becomes Master") && status.contains("Connection refused"), "{status}");
+    assert!(
+        status.contains("never becomes Master") && status.contains("Connection refused"),
+        "{status}"
+    );
 
     node.answers("ssh", Some(SSH_TO_MASTER));
     let status = runs_without_storage(&node);
@@ -130,5 +177,10 @@ fn a_node_that_joined_with_an_earlier_release_is_not_compared() {
     node.wants(0, &["run"]);
 
     assert!(!node.read("calls").contains("dpkg/status"));
-    assert!(!node.wants(0, &["status"]).0.contains("never becomes Master"));
+    assert!(
+        !node
+            .wants(0, &["status"])
+            .0
+            .contains("never becomes Master")
+    );
 }

@@ -32,7 +32,13 @@ fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
         Nonce(count)
     });
     let clock = Instant::now();
-    let mut master = ElectionState::new(me, Timing::default().hurried(HURRY), draw, 1, Duration::ZERO);
+    let mut master = ElectionState::new(
+        me,
+        Timing::default().hurried(HURRY),
+        draw,
+        1,
+        Duration::ZERO,
+    );
     master.set_carrier(true, Duration::ZERO);
     master.set_member(true, Duration::ZERO);
     wait("a node that takes its place", || {
@@ -69,7 +75,9 @@ fn a_server_takes_the_place_that_a_master_gives_and_keeps_it() {
     let Some(mut wire) = Wire::new() else { return };
     let tap = Tap::new(&mut wire);
     let mut server = Server::new(&mut wire, 1, "");
-    serve(&tap, [10, 254, 1, 7].into(), || server.published()["phase"] == "offered");
+    serve(&tap, [10, 254, 1, 7].into(), || {
+        server.published()["phase"] == "offered"
+    });
     // Its place is settled, and the Master of this test lets nobody into a cluster.
     server.waits_for("a try to join", |published| {
         published["run"].as_str().is_some_and(|run| {
@@ -79,14 +87,23 @@ fn a_server_takes_the_place_that_a_master_gives_and_keeps_it() {
         })
     });
     assert_eq!(server.node.read("etc/hostname"), "pve-rack-a-1-7\n");
-    assert!(server.node.read("etc/hosts").contains("10.254.0.254 cias-pve-master\n"));
+    assert!(
+        server
+            .node
+            .read("etc/hosts")
+            .contains("10.254.0.254 cias-pve-master\n")
+    );
     let (plan, _) = server.node.wants(0, &["plan"]);
-    assert!(plan.starts_with("node: pve-rack-a-1-7.example.com, 10.254.1.7\n"), "{plan}");
+    assert!(
+        plan.starts_with("node: pve-rack-a-1-7.example.com, 10.254.1.7\n"),
+        "{plan}"
+    );
     server.kill(Signal::SIGKILL);
     server.start();
     let pid = server.agent.unwrap().as_raw();
-    let again = server
-        .waits_for("the same place", |published| published["pid"] == pid && published["phase"] == "offered");
+    let again = server.waits_for("the same place", |published| {
+        published["pid"] == pid && published["phase"] == "offered"
+    });
     assert_eq!(again["role"], "node");
 }
 
@@ -106,12 +123,19 @@ fn a_founder_that_has_begun_nothing_yields_to_a_master() {
     let Some(mut wire) = Wire::new() else { return };
     let tap = Tap::new(&mut wire);
     // It does not come to the first step.
-    let server = founder(&mut wire, |server| server.node.finds_another("exec /bin/sleep 600"));
-    serve(&tap, [10, 254, 1, 7].into(), || server.published()["phase"] == "offered");
+    let server = founder(&mut wire, |server| {
+        server.node.finds_another("exec /bin/sleep 600")
+    });
+    serve(&tap, [10, 254, 1, 7].into(), || {
+        server.published()["phase"] == "offered"
+    });
     let said = server.node.read("var/log/cias/agent.log");
     assert!(said.contains("nothing was begun here"), "{said}");
     let memory = server.memory();
-    assert_eq!((&memory["elected"], &memory["progress"]), (&false.into(), &"nothing".into()));
+    assert_eq!(
+        (&memory["elected"], &memory["progress"]),
+        (&false.into(), &"nothing".into())
+    );
 }
 
 #[test]
@@ -119,11 +143,19 @@ fn a_founder_that_has_begun_stops_when_it_hears_a_master() {
     let Some(mut wire) = Wire::new() else { return };
     let tap = Tap::new(&mut wire);
     // It has its name and address, and no cluster.
-    let server = founder(&mut wire, |server| server.node.answers("pvecm", Some("exec /bin/sleep 600")));
+    let server = founder(&mut wire, |server| {
+        server.node.answers("pvecm", Some("exec /bin/sleep 600"))
+    });
     until("its place", || server.memory()["progress"] == "settled");
-    serve(&tap, [10, 254, 1, 7].into(), || server.published()["phase"] == "stopped");
+    serve(&tap, [10, 254, 1, 7].into(), || {
+        server.published()["phase"] == "stopped"
+    });
     // The phase is published before it is said and remembered, which a slow disk takes a while for.
     let stopped = "STOPPED: this machine has begun to found a cluster";
-    until("its end", || server.node.read("var/log/cias/agent.log").contains(stopped));
-    until("its word", || server.node.wants(0, &["status"]).0.contains("STOPPED"));
+    until("its end", || {
+        server.node.read("var/log/cias/agent.log").contains(stopped)
+    });
+    until("its word", || {
+        server.node.wants(0, &["status"]).0.contains("STOPPED")
+    });
 }

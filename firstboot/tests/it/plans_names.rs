@@ -11,7 +11,11 @@ fn run(folder: &Path, name: &str, words: &[&str]) -> Output {
     if !link.exists() {
         symlink(env!("CARGO_BIN_EXE_cias-firstboot"), &link).unwrap();
     }
-    Command::new(link).args(["--root", folder.to_str().unwrap()]).args(words).output().unwrap()
+    Command::new(link)
+        .args(["--root", folder.to_str().unwrap()])
+        .args(words)
+        .output()
+        .unwrap()
 }
 
 #[test]
@@ -21,7 +25,10 @@ fn each_name_is_a_link_that_works() {
         let folder = tempfile::tempdir().unwrap();
         let help = run(folder.path(), name, &["--help"]);
         let text = String::from_utf8(help.stdout).unwrap();
-        assert!(help.status.success() && text.contains(&format!("Usage: cias {command}")), "{name}: {text}");
+        assert!(
+            help.status.success() && text.contains(&format!("Usage: cias {command}")),
+            "{name}: {text}"
+        );
         // Without a site file none of them does anything, and each says so as its sub-command does.
         let did = run(folder.path(), name, &[]);
         let said = String::from_utf8(did.stderr).unwrap();

@@ -13,43 +13,69 @@ use serde_json::Value;
 const IDENTITY: [&str; 3] = ["run", "--stage", "identity"];
 
 /// The card that a management controller shows each server over USB, with one address in all of them.
-const CONTROLLER: (&str, &str, &str, &str) =
-    ("usb0", "02:00:00:00:00:01", "cdc_ether", "pci0000:00/0000:00:1d.7/usb1/1-5/1-5:2.0");
+const CONTROLLER: (&str, &str, &str, &str) = (
+    "usb0",
+    "02:00:00:00:00:01",
+    "cdc_ether",
+    "pci0000:00/0000:00:1d.7/usb1/1-5/1-5:2.0",
+);
 
 /// Puts in a port: its name, MAC address, driver and place.
 fn put(node: &Node, (name, mac, driver, place): (&str, &str, &str, &str)) {
     let device = node.path(&format!("sys/devices/{place}"));
     std::fs::create_dir_all(&device).unwrap();
-    symlink(format!("/sys/bus/pci/drivers/{driver}"), device.join("driver")).unwrap();
+    symlink(
+        format!("/sys/bus/pci/drivers/{driver}"),
+        device.join("driver"),
+    )
+    .unwrap();
     let port = format!("sys/class/net/{name}");
     node.put(&format!("{port}/type"), "1\n");
     node.put(&format!("{port}/address"), format!("{mac}\n"));
-    symlink(format!("../../../devices/{place}"), node.path(&format!("{port}/device"))).unwrap();
+    symlink(
+        format!("../../../devices/{place}"),
+        node.path(&format!("{port}/device")),
+    )
+    .unwrap();
 }
 
 /// Puts in two virtual functions, as SR-IOV makes them.
 fn put_functions(node: &Node) {
-    for (name, mac, place) in
-        [("eth2", "8a:5e:01:02:03:02", "0000:07:10.2"), ("eth3", "8a:5e:01:02:03:03", "0000:07:10.3")]
-    {
+    for (name, mac, place) in [
+        ("eth2", "8a:5e:01:02:03:02", "0000:07:10.2"),
+        ("eth3", "8a:5e:01:02:03:03", "0000:07:10.3"),
+    ] {
         let place = format!("pci0000:00/{place}");
         put(node, (name, mac, "igbvf", &place));
-        symlink("../0000:07:00.0", node.path(&format!("sys/devices/{place}/physfn"))).unwrap();
+        symlink(
+            "../0000:07:00.0",
+            node.path(&format!("sys/devices/{place}/physfn")),
+        )
+        .unwrap();
     }
 }
 
 fn bond(node: &Node) -> String {
     let text = node.read("etc/network/interfaces");
-    text.lines().find_map(|line| line.trim().strip_prefix("slaves ")).unwrap_or_default().to_owned()
+    text.lines()
+        .find_map(|line| line.trim().strip_prefix("slaves "))
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// What the rule that gives this name asks for, beside what all rules do.
 fn rule(node: &Node, name: &str) -> String {
     let text = node.read("etc/udev/rules.d/70-persistent-net.rules");
     let end = format!(", ATTR{{type}}==\"1\", NAME=\"{name}\"");
-    let matches: Vec<&str> = text.lines().filter_map(|line| line.strip_suffix(&end)).collect();
+    let matches: Vec<&str> = text
+        .lines()
+        .filter_map(|line| line.strip_suffix(&end))
+        .collect();
     assert_eq!(matches.len(), 1, "{name}: {text}");
-    matches[0].strip_prefix("SUBSYSTEM==\"net\", ACTION==\"add\", DRIVERS==\"?*\", ").unwrap().to_owned()
+    matches[0]
+        .strip_prefix("SUBSYSTEM==\"net\", ACTION==\"add\", DRIVERS==\"?*\", ")
+        .unwrap()
+        .to_owned()
 }
 
 #[test]
@@ -77,9 +103,21 @@ fn ports_that_lead_to_no_lan_are_in_no_bond_and_every_screen_says_why() {
         .iter()
         .map(|nic| (nic["name"].as_str().unwrap(), nic["unused"].is_string()))
         .collect();
-    assert_eq!(unused, [("eth0", false), ("eth1", false), ("eth2", true), ("eth3", true), ("usb0", true)]);
+    assert_eq!(
+        unused,
+        [
+            ("eth0", false),
+            ("eth1", false),
+            ("eth2", true),
+            ("eth3", true),
+            ("usb0", true)
+        ]
+    );
     let (facts, _) = node.wants(0, &["facts"]);
-    assert!(facts.contains("igbvf 0000:07:10.2 down; not used: a virtual function"), "{facts}");
+    assert!(
+        facts.contains("igbvf 0000:07:10.2 down; not used: a virtual function"),
+        "{facts}"
+    );
     // A port without a rule could take the name of one that is used; a virtual function has another address at each boot.
     assert_eq!(rule(&node, "eth0"), "ATTR{address}==\"52:54:00:00:00:01\"");
     assert_eq!(rule(&node, "usb0"), "ATTR{address}==\"02:00:00:00:00:01\"");
@@ -89,7 +127,10 @@ fn ports_that_lead_to_no_lan_are_in_no_bond_and_every_screen_says_why() {
 #[test]
 fn a_port_that_stopped_counting_is_not_replaced_by_one_that_was_added_for_something_else() {
     // As the release took it in, which did not write the disk down either.
-    let node = Node::new("fresh-node", &format!("[network.ports]\nalso = [\"cdc_ether\"]\n{PIN}"));
+    let node = Node::new(
+        "fresh-node",
+        &format!("[network.ports]\nalso = [\"cdc_ether\"]\n{PIN}"),
+    );
     put(&node, CONTROLLER);
     node.wants(0, &IDENTITY);
     let journal = node.path("var/lib/cias/journal.json");
@@ -97,9 +138,19 @@ fn a_port_that_stopped_counting_is_not_replaced_by_one_that_was_added_for_someth
     state.as_object_mut().unwrap().remove("disk").unwrap();
     std::fs::write(journal, state.to_string()).unwrap();
     node.site(PIN);
-    put(&node, ("eth2", "52:54:00:00:00:03", "igb", "pci0000:00/0000:00:07.0"));
-    for storage in ["", "\nauto eth2\niface eth2 inet static\n\taddress 10.99.0.1\n\tnetmask 255.255.255.0\n"]
-    {
+    put(
+        &node,
+        (
+            "eth2",
+            "52:54:00:00:00:03",
+            "igb",
+            "pci0000:00/0000:00:07.0",
+        ),
+    );
+    for storage in [
+        "",
+        "\nauto eth2\niface eth2 inet static\n\taddress 10.99.0.1\n\tnetmask 255.255.255.0\n",
+    ] {
         let network = node.read("etc/network/interfaces") + storage;
         std::fs::write(node.path("etc/network/interfaces"), &network).unwrap();
         for boot in 1..=3 {
@@ -113,7 +164,10 @@ fn a_port_that_stopped_counting_is_not_replaced_by_one_that_was_added_for_someth
 fn the_site_file_takes_ports_out_and_puts_them_in() {
     for (ports, wanted) in [
         ("also = [\"cdc_ether\"]", "eth0 eth1 usb0"),
-        ("also = [\"0000:07:10.2\"]\nexcept = [\"virtio_net\"]", "eth2"),
+        (
+            "also = [\"0000:07:10.2\"]\nexcept = [\"virtio_net\"]",
+            "eth2",
+        ),
         ("except = [\"52:54:00:00:00:01\"]", "eth1"),
         ("except = [\"00:04.0\"]", "eth0"),
     ] {
@@ -127,7 +181,10 @@ fn the_site_file_takes_ports_out_and_puts_them_in() {
 
 #[test]
 fn a_server_without_a_port_to_use_says_what_it_has() {
-    let node = Node::new("fresh-node", &format!("{PIN}[network.ports]\nexcept = [\"virtio_net\"]\n"));
+    let node = Node::new(
+        "fresh-node",
+        &format!("{PIN}[network.ports]\nexcept = [\"virtio_net\"]\n"),
+    );
     let (_, stderr) = node.wants(1, &IDENTITY);
     let wanted = "found no network port to use, wanted at least one: none; not used: eth0, eth1 (network.ports.except has virtio_net)";
     assert!(stderr.contains(wanted), "{stderr}");
@@ -137,7 +194,11 @@ fn a_server_without_a_port_to_use_says_what_it_has() {
 #[test]
 fn ports_with_one_address_are_told_apart_by_their_place() {
     let node = Node::new("fresh-node", PIN);
-    std::fs::write(node.path("sys/class/net/eth1/address"), "52:54:00:00:00:01\n").unwrap();
+    std::fs::write(
+        node.path("sys/class/net/eth1/address"),
+        "52:54:00:00:00:01\n",
+    )
+    .unwrap();
     node.wants(0, &IDENTITY);
     assert_eq!(bond(&node), "eth0 eth1");
     for (name, place) in [("eth0", "0000:00:03.0"), ("eth1", "0000:00:04.0")] {
@@ -150,27 +211,55 @@ fn ports_with_one_address_are_told_apart_by_their_place() {
 
 #[test]
 fn a_name_that_is_left_from_a_failed_rename_is_mended_before_the_port_is_used() {
-    let left_over = ("rename7", "52:54:00:00:00:07", "bnx2", "pci0000:00/0000:06:00.0");
+    let left_over = (
+        "rename7",
+        "52:54:00:00:00:07",
+        "bnx2",
+        "pci0000:00/0000:06:00.0",
+    );
     let node = Node::new("fresh-node", PIN);
     put(&node, left_over);
-    node.answers("ip", Some("/bin/mv $ROOT/sys/class/net/$4 $ROOT/sys/class/net/$6"));
+    node.answers(
+        "ip",
+        Some("/bin/mv $ROOT/sys/class/net/$4 $ROOT/sys/class/net/$6"),
+    );
     let (_, stderr) = node.wants(0, &IDENTITY);
-    assert!(stderr.contains("the network port rename7 is eth2 from now on"), "{stderr}");
-    assert!(node.read("calls").contains("ip link set dev rename7 name eth2\n"));
-    assert_eq!((bond(&node).as_str(), rule(&node, "eth2").contains(":07")), ("eth0 eth1 eth2", true));
+    assert!(
+        stderr.contains("the network port rename7 is eth2 from now on"),
+        "{stderr}"
+    );
+    assert!(
+        node.read("calls")
+            .contains("ip link set dev rename7 name eth2\n")
+    );
+    assert_eq!(
+        (bond(&node).as_str(), rule(&node, "eth2").contains(":07")),
+        ("eth0 eth1 eth2", true)
+    );
 
     let node = Node::new("fresh-node", PIN);
     put(&node, left_over);
-    node.answers("ip", Some("echo 'RTNETLINK answers: Device or resource busy' >&2; exit 2"));
+    node.answers(
+        "ip",
+        Some("echo 'RTNETLINK answers: Device or resource busy' >&2; exit 2"),
+    );
     let (_, stderr) = node.wants(0, &IDENTITY);
-    assert!(stderr.contains("which is eth2 from the next boot on") && stderr.contains("busy"), "{stderr}");
-    assert_eq!((bond(&node).as_str(), rule(&node, "eth2").contains(":07")), ("eth0 eth1", true));
+    assert!(
+        stderr.contains("which is eth2 from the next boot on") && stderr.contains("busy"),
+        "{stderr}"
+    );
+    assert_eq!(
+        (bond(&node).as_str(), rule(&node, "eth2").contains(":07")),
+        ("eth0 eth1", true)
+    );
 }
 
 #[test]
 fn a_node_keeps_the_id_under_which_it_got_its_place() {
     let id = |macs: &[&str]| {
-        MachineId::of(&macs.iter().map(|mac| (*mac).to_owned()).collect::<Vec<_>>()).unwrap().to_string()
+        MachineId::of(&macs.iter().map(|mac| (*mac).to_owned()).collect::<Vec<_>>())
+            .unwrap()
+            .to_string()
     };
     // Whatever ports it has now.
     let known = |node: &Node| {
@@ -180,23 +269,46 @@ fn a_node_keeps_the_id_under_which_it_got_its_place() {
     let node = Node::new("fresh-node", PIN);
     put(&node, CONTROLLER);
     node.wants(0, &IDENTITY);
-    assert_eq!(known(&node), id(&["52:54:00:00:00:01"]), "the controller's card makes no id");
-    put(&node, ("eth2", "00:1b:21:00:00:03", "e1000e", "pci0000:00/0000:04:00.0"));
+    assert_eq!(
+        known(&node),
+        id(&["52:54:00:00:00:01"]),
+        "the controller's card makes no id"
+    );
+    put(
+        &node,
+        (
+            "eth2",
+            "00:1b:21:00:00:03",
+            "e1000e",
+            "pci0000:00/0000:04:00.0",
+        ),
+    );
     node.wants(0, &["run", "--stage", "identity", "--again"]);
-    assert_eq!((bond(&node).as_str(), known(&node)), ("eth0 eth1 eth2", id(&["52:54:00:00:00:01"])));
+    assert_eq!(
+        (bond(&node).as_str(), known(&node)),
+        ("eth0 eth1 eth2", id(&["52:54:00:00:00:01"]))
+    );
 
     // Version 0.1.0 counted all ports, and wrote no id.
     let mut journal = node.read_json("var/lib/cias/journal.json");
     let old = journal.as_object_mut().unwrap();
     old.remove("id");
     old.remove("ports");
-    let marks = ["serial number LAB-0001", "NIC 52:54:00:00:00:01", "NIC 02:00:00:00:00:01"];
+    let marks = [
+        "serial number LAB-0001",
+        "NIC 52:54:00:00:00:01",
+        "NIC 02:00:00:00:00:01",
+    ];
     old.insert("machine".into(), marks.to_vec().into());
     std::fs::write(node.path("var/lib/cias/journal.json"), journal.to_string()).unwrap();
     node.wants(0, &["run", "--stage", "identity", "--again"]);
     assert_eq!(known(&node), id(&["02:00:00:00:00:01"]));
     node.wants(0, &["run", "--stage", "identity", "--again"]);
-    assert_eq!(known(&node), id(&["02:00:00:00:00:01"]), "also once its journal names the used ports alone");
+    assert_eq!(
+        known(&node),
+        id(&["02:00:00:00:00:01"]),
+        "also once its journal names the used ports alone"
+    );
 }
 
 #[test]
@@ -205,7 +317,11 @@ fn a_disk_that_does_not_answer_holds_up_no_identity() {
         let node = Node::new("fresh-node", site);
         // Whoever opens a pipe for reading waits until somebody writes to it.
         std::fs::remove_file(node.path("dev/vda")).ok();
-        nix::unistd::mkfifo(&node.path("dev/vda"), nix::sys::stat::Mode::from_bits_truncate(0o600)).unwrap();
+        nix::unistd::mkfifo(
+            &node.path("dev/vda"),
+            nix::sys::stat::Mode::from_bits_truncate(0o600),
+        )
+        .unwrap();
         let mut run = node.command(&IDENTITY, &[]).spawn().unwrap();
         let end = Instant::now() + Duration::from_mins(1);
         let status = loop {
@@ -224,17 +340,28 @@ fn a_disk_that_does_not_answer_holds_up_no_identity() {
 #[test]
 fn servers_whose_controllers_show_one_address_are_two_and_one_of_them_founds() {
     let Some(mut wire) = Wire::new() else { return };
-    let server = |wire: &mut Wire, number| Server::prepared(wire, number, "", |node| put(node, CONTROLLER));
+    let server =
+        |wire: &mut Wire, number| Server::prepared(wire, number, "", |node| put(node, CONTROLLER));
     let servers = [server(&mut wire, 1), server(&mut wire, 2)];
     let ids = servers.each_ref().map(|server| {
-        server.waits_for("the other", |published| published["heard"] == 1)["id"].as_str().unwrap().to_owned()
+        server.waits_for("the other", |published| published["heard"] == 1)["id"]
+            .as_str()
+            .unwrap()
+            .to_owned()
     });
     assert_ne!(ids[0], ids[1]);
     let phases = servers.each_ref().map(|server| {
-        let decided =
-            |it: &Value| it["leader"].is_object() || it["phase"] == "founder" || it["phase"] == "serving";
-        server.waits_for("a founder", decided)["phase"].as_str().unwrap().to_owned()
+        let decided = |it: &Value| {
+            it["leader"].is_object() || it["phase"] == "founder" || it["phase"] == "serving"
+        };
+        server.waits_for("a founder", decided)["phase"]
+            .as_str()
+            .unwrap()
+            .to_owned()
     });
-    let founders = phases.iter().filter(|phase| ["founder", "serving"].contains(&phase.as_str())).count();
+    let founders = phases
+        .iter()
+        .filter(|phase| ["founder", "serving"].contains(&phase.as_str()))
+        .count();
     assert_eq!(founders, 1, "{phases:?}");
 }

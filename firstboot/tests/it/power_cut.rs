@@ -13,7 +13,11 @@ fn power_may_go_at_any_point() {
     let whole = Node::new("fresh-node", PIN);
     let list = whole.path("calls");
     let output = whole.cias(&["run"], &[("CIAS_FAILPOINT_LIST", list.to_str().unwrap())]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let points = whole
         .read("calls")
         .lines()
@@ -24,14 +28,19 @@ fn power_may_go_at_any_point() {
     let calls = whole.read("calls");
     let lines: Vec<&str> = calls.lines().collect();
     let mut commands = 0;
-    for (at, line) in
-        lines.iter().enumerate().filter(|(_, line)| !line.ends_with("before") && !line.ends_with("after"))
+    for (at, line) in lines
+        .iter()
+        .enumerate()
+        .filter(|(_, line)| !line.ends_with("before") && !line.ends_with("after"))
     {
         let program = line.split(' ').next().unwrap();
         let around = (lines[at - 1].to_owned(), lines[at + 1].to_owned());
         assert_eq!(
             around,
-            (format!("command {program} before"), format!("command {program} after")),
+            (
+                format!("command {program} before"),
+                format!("command {program} after")
+            ),
             "{line}"
         );
         commands += 1;
@@ -40,9 +49,17 @@ fn power_may_go_at_any_point() {
     for point in 1..=points {
         let node = Node::new("fresh-node", PIN);
         let cut = node.cias(&["run"], &[("CIAS_FAILPOINT", &format!("#{point}"))]);
-        assert_eq!(cut.status.signal(), Some(KILLED), "the power did not go at point {point}");
+        assert_eq!(
+            cut.status.signal(),
+            Some(KILLED),
+            "the power did not go at point {point}"
+        );
         node.wants(0, &["run"]);
-        assert_eq!(node.snapshot(), whole.snapshot(), "after the power went at point {point}");
+        assert_eq!(
+            node.snapshot(),
+            whole.snapshot(),
+            "after the power went at point {point}"
+        );
     }
 }
 
@@ -53,7 +70,11 @@ fn power_may_go_at_any_point_of_a_setup_by_hand() {
     let whole = by_hand(PIN);
     let list = whole.path("points");
     let output = whole.cias(&setup, &[("CIAS_FAILPOINT_LIST", list.to_str().unwrap())]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     // `setup` has its children run the stages, which count from 1 anew; the points of a child are cut as its own.
     let points = whole.read("points").lines().count();
     std::fs::remove_file(list).unwrap();
@@ -70,7 +91,14 @@ fn power_may_go_at_any_point_of_a_setup_by_hand() {
             node.wants(0, &setup);
         }
         node.wants(0, &["run"]);
-        assert_eq!(node.snapshot(), whole.snapshot(), "after the power went at point {point}");
+        assert_eq!(
+            node.snapshot(),
+            whole.snapshot(),
+            "after the power went at point {point}"
+        );
     }
-    assert!(cut_in_the_middle > 60, "the power went {cut_in_the_middle} times after the beginning");
+    assert!(
+        cut_in_the_middle > 60,
+        "the power went {cut_in_the_middle} times after the beginning"
+    );
 }

@@ -29,10 +29,23 @@ const FSTAB: &str = "/dev/pve/root / ext3 errors=remount-ro 0 1\n";
 /// and gone when it ends; the child itself could not be killed from inside if it were the first.
 fn child(machine: &Machine, name: &str, point: Option<&str>) -> (Option<i32>, String) {
     let mut command = Command::new("unshare");
-    command.args(["--pid", "--fork", "--kill-child", "sh", "-c", "\"$@\"; exit $?", "sh"]);
+    command.args([
+        "--pid",
+        "--fork",
+        "--kill-child",
+        "sh",
+        "-c",
+        "\"$@\"; exit $?",
+        "sh",
+    ]);
     command.arg(std::env::current_exe().unwrap());
     command
-        .args(["--exact", &format!("power_cut_disks::{name}"), "--ignored", "--test-threads=1"])
+        .args([
+            "--exact",
+            &format!("power_cut_disks::{name}"),
+            "--ignored",
+            "--test-threads=1",
+        ])
         .env(ROOT, machine.root());
     match point {
         Some(point) => command.env("CIAS_FAILPOINT", point),
@@ -40,7 +53,10 @@ fn child(machine: &Machine, name: &str, point: Option<&str>) -> (Option<i32>, St
     };
     let output = command.output().unwrap();
     machine.unmount_all();
-    (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
+    (
+        output.status.code(),
+        String::from_utf8_lossy(&output.stdout).into_owned(),
+    )
 }
 
 /// Counts the points of `name` in an undisturbed run on a machine of `make`, then cuts at each of them, and at those that
@@ -64,14 +80,21 @@ fn cut_everywhere(
     let names: std::collections::BTreeSet<&str> = text.lines().collect();
     let points: Vec<String> = (1..=count)
         .map(|number| format!("#{number}"))
-        .chain(names.into_iter().chain(of_stand_in.iter().copied()).map(str::to_owned))
+        .chain(
+            names
+                .into_iter()
+                .chain(of_stand_in.iter().copied())
+                .map(str::to_owned),
+        )
         .collect();
     let folder = whole.root().to_str().unwrap();
     let [next, missed] = [0, 0].map(std::sync::atomic::AtomicUsize::new);
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
-                while let Some(point) = points.get(next.fetch_add(1, std::sync::atomic::Ordering::SeqCst)) {
+                while let Some(point) =
+                    points.get(next.fetch_add(1, std::sync::atomic::Ordering::SeqCst))
+                {
                     let machine = make();
                     let here = point.replace(folder, machine.root().to_str().unwrap());
                     let (cut, said) = child(&machine, name, Some(&here));
@@ -80,20 +103,37 @@ fn cut_everywhere(
                         missed.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
                         continue;
                     }
-                    assert_eq!(cut, Some(KILLED), "the power did not go at point {point}: {said}");
+                    assert_eq!(
+                        cut,
+                        Some(KILLED),
+                        "the power did not go at point {point}: {said}"
+                    );
                     let (next, said) = child(&machine, name, None);
-                    assert_eq!(next, Some(0), "the start after point {point} failed: {said}");
-                    assert_eq!(state(&machine), wanted, "after the power went at point {point}");
+                    assert_eq!(
+                        next,
+                        Some(0),
+                        "the start after point {point} failed: {said}"
+                    );
+                    assert_eq!(
+                        state(&machine),
+                        wanted,
+                        "after the power went at point {point}"
+                    );
                 }
             });
         }
     });
     let missed = missed.into_inner();
-    assert!(missed * 4 < count, "{missed} of {count} numbers were not reached");
+    assert!(
+        missed * 4 < count,
+        "{missed} of {count} numbers were not reached"
+    );
 }
 
 fn lent() -> Machine {
-    Machine::lent(Path::new(&std::env::var_os(ROOT).expect("this is started by another test")))
+    Machine::lent(Path::new(
+        &std::env::var_os(ROOT).expect("this is started by another test"),
+    ))
 }
 
 /// Two blank disks, and two whose data stays.
@@ -118,7 +158,11 @@ fn data_disks() {
         step.apply(&system).unwrap();
     }
     let after = step.check(&system).unwrap();
-    assert_eq!((after.todo.len(), after.warnings.len()), (0, 2), "{after:?}");
+    assert_eq!(
+        (after.todo.len(), after.warnings.len()),
+        (0, 2),
+        "{after:?}"
+    );
 }
 
 #[test]
@@ -127,15 +171,26 @@ fn data_disks_end_up_the_same_wherever_the_power_goes() {
         let mut told = Vec::new();
         for name in ["eda", "edc"] {
             let device = machine.device(name);
-            let check = Command::new("e2fsck").args(["-fn", device]).output().unwrap();
-            assert!(check.status.success(), "{name}: {}", String::from_utf8_lossy(&check.stdout));
+            let check = Command::new("e2fsck")
+                .args(["-fn", device])
+                .output()
+                .unwrap();
+            assert!(
+                check.status.success(),
+                "{name}: {}",
+                String::from_utf8_lossy(&check.stdout)
+            );
             let disks = machine.source().disks().unwrap();
             let found = disks.into_iter().find(|disk| disk.name == name).unwrap();
             let signatures = found.contents.signatures();
             assert_eq!(signatures.len(), 1, "{name}: {signatures:?}");
             let uuid = signatures[0].uuid.clone().unwrap();
             let fstab = fs::read_to_string(machine.root().join("etc/fstab")).unwrap();
-            let line = fstab.lines().find(|line| line.contains(&uuid)).unwrap().replace(&uuid, "");
+            let line = fstab
+                .lines()
+                .find(|line| line.contains(&uuid))
+                .unwrap()
+                .replace(&uuid, "");
             told.push(format!(
                 "{name} {} {line} {}",
                 signatures[0].label.clone().unwrap(),
@@ -143,7 +198,11 @@ fn data_disks_end_up_the_same_wherever_the_power_goes() {
             ));
         }
         let left = machine.root().join("var/lib/cias/formatting.json").exists();
-        format!("{told:?} {left} {} {}", machine.fingerprint("edb"), machine.fingerprint("edd"))
+        format!(
+            "{told:?} {left} {} {}",
+            machine.fingerprint("edb"),
+            machine.fingerprint("edd")
+        )
     });
 }
 
@@ -166,14 +225,25 @@ fn clear(machine: &Machine) -> Option<Turn> {
     let end = Instant::now() + Duration::from_secs(30);
     loop {
         let decision = match preinstall::decide(&system, &source, &facts().who(), &options) {
-            Err(error) if error.to_string().contains("the finished installation of this very build") => {
+            Err(error)
+                if error
+                    .to_string()
+                    .contains("the finished installation of this very build") =>
+            {
                 return None;
             }
             decision => decision.unwrap(),
         };
         assert!(decision.disk.path.ends_with("edb"));
         let mut console = Console::open(machine.root(), "");
-        match preinstall::apply(&system, &source, &facts(), &mut console, &decision, &options) {
+        match preinstall::apply(
+            &system,
+            &source,
+            &facts(),
+            &mut console,
+            &decision,
+            &options,
+        ) {
             Err(error) if error.to_string().contains("can't be had") && Instant::now() < end => {}
             applied => return Some(applied.unwrap()),
         }
@@ -198,16 +268,32 @@ fn the_system_disk_ends_up_the_same_wherever_the_power_goes() {
         let answers = fs::read_to_string(machine.root().join("work/answers.json")).unwrap();
         let mut answers: serde_json::Value = serde_json::from_str(&answers).unwrap();
         answers["password"] = "random".into();
-        format!("{answers} {} {}", machine.fingerprint("eda"), machine.fingerprint("edb"))
+        format!(
+            "{answers} {} {}",
+            machine.fingerprint("eda"),
+            machine.fingerprint("edb")
+        )
     });
 }
 
 /// What the stand-in of the vendor's installer does, each step with a point after it.
 const STEPS: [(&str, &str); 6] = [
-    ("table", "dd if=$ROOT/table of=$DISK conv=notrunc 2>&1; addpart $DISK 1 2048 1046528"),
-    ("file system", "mkfs.ext3 -q -F -U 01234567-89ab-cdef-0123-456789abcdef ${DISK}p1"),
-    ("mount", "mkdir -p $ROOT/target; mount ${DISK}p1 $ROOT/target; mkdir $ROOT/target/boot"),
-    ("system", "echo system >$ROOT/target/boot/vmlinuz; sync $ROOT/target/boot/vmlinuz"),
+    (
+        "table",
+        "dd if=$ROOT/table of=$DISK conv=notrunc 2>&1; addpart $DISK 1 2048 1046528",
+    ),
+    (
+        "file system",
+        "mkfs.ext3 -q -F -U 01234567-89ab-cdef-0123-456789abcdef ${DISK}p1",
+    ),
+    (
+        "mount",
+        "mkdir -p $ROOT/target; mount ${DISK}p1 $ROOT/target; mkdir $ROOT/target/boot",
+    ),
+    (
+        "system",
+        "echo system >$ROOT/target/boot/vmlinuz; sync $ROOT/target/boot/vmlinuz",
+    ),
     (
         "marker",
         // Not `sync -f`: the suite runs once more without syncfs, which the target's kernel lacks.
@@ -257,48 +343,73 @@ fn installation() {
     }
     let Some(turn) = clear(&machine) else { return };
     let console = Console::open(machine.root(), "");
-    unattended::run_installer(&console, &machine.root().join("proxinstall"), &options(&machine).answers)
-        .unwrap();
+    unattended::run_installer(
+        &console,
+        &machine.root().join("proxinstall"),
+        &options(&machine).answers,
+    )
+    .unwrap();
     drop(turn);
 }
 
 /// Until the marker is written a start begins afresh; after it the system is there, and the start leaves it alone.
 #[test]
 fn an_installation_ends_up_the_same_wherever_the_power_goes() {
-    let points: Vec<String> = STEPS.iter().map(|(name, _)| format!("proxinstall {name}")).collect();
+    let points: Vec<String> = STEPS
+        .iter()
+        .map(|(name, _)| format!("proxinstall {name}"))
+        .collect();
     let points: Vec<&str> = points.iter().map(String::as_str).collect();
-    cut_everywhere("installation", 20, &points, server_with_installer, |machine| {
-        assert!(!machine.root().join("work/answers.json").exists(), "the password is still there");
-        let folder = machine.root().join("installed");
-        fs::create_dir_all(&folder).unwrap();
-        let partition = format!("{}p1", machine.device("edb"));
-        loops::mount_read_only(&partition, &folder);
-        let mut told: Vec<(String, String)> = fs::read_dir(folder.join("boot"))
-            .unwrap()
-            .map(|entry| entry.unwrap().path())
-            .map(|path| {
-                (path.file_name().unwrap().to_str().unwrap().to_owned(), fs::read_to_string(path).unwrap())
-            })
-            .collect();
-        told.sort();
-        machine.unmount_all();
-        assert_eq!(told.len(), 2, "{told:?}");
-        format!("{told:?} {}", machine.fingerprint("eda"))
-    });
+    cut_everywhere(
+        "installation",
+        20,
+        &points,
+        server_with_installer,
+        |machine| {
+            assert!(
+                !machine.root().join("work/answers.json").exists(),
+                "the password is still there"
+            );
+            let folder = machine.root().join("installed");
+            fs::create_dir_all(&folder).unwrap();
+            let partition = format!("{}p1", machine.device("edb"));
+            loops::mount_read_only(&partition, &folder);
+            let mut told: Vec<(String, String)> = fs::read_dir(folder.join("boot"))
+                .unwrap()
+                .map(|entry| entry.unwrap().path())
+                .map(|path| {
+                    (
+                        path.file_name().unwrap().to_str().unwrap().to_owned(),
+                        fs::read_to_string(path).unwrap(),
+                    )
+                })
+                .collect();
+            told.sort();
+            machine.unmount_all();
+            assert_eq!(told.len(), 2, "{told:?}");
+            format!("{told:?} {}", machine.fingerprint("eda"))
+        },
+    );
 }
 
 #[test]
 fn the_answers_go_also_when_the_installer_fails_or_cannot_be_started() {
     let folder = tempfile::tempdir().unwrap();
-    let (program, answers) = (folder.path().join("proxinstall"), folder.path().join("answers.json"));
+    let (program, answers) = (
+        folder.path().join("proxinstall"),
+        folder.path().join("answers.json"),
+    );
     let console = Console::open(folder.path(), "");
     fs::write(&answers, "secret").unwrap();
     let error = unattended::run_installer(&console, &program, &answers).unwrap_err();
     assert!(format!("{error:#}").starts_with("starting "), "{error:#}");
     assert!(!answers.exists());
     fs::write(&answers, "secret").unwrap();
-    fs::write(&program, "#!/bin/sh\n# A stand-in.\necho 'cias: installation failed: no disk' >&2; exit 7\n")
-        .unwrap();
+    fs::write(
+        &program,
+        "#!/bin/sh\n# A stand-in.\necho 'cias: installation failed: no disk' >&2; exit 7\n",
+    )
+    .unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
     let error = unattended::run_installer(&console, &program, &answers).unwrap_err();
     assert_eq!(error.to_string(), "no disk (exit status: 7)");

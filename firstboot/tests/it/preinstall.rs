@@ -8,7 +8,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::support::installer::{
-    self, BUILD, GIB, MIB, PARTITION, installer, named, options, preinstall, put_boot_partition, refuses,
+    self, BUILD, GIB, MIB, PARTITION, installer, named, options, preinstall, put_boot_partition,
+    refuses,
 };
 use crate::support::loops::{put, put_signature, put_table};
 use crate::support::needs_root;
@@ -38,17 +39,39 @@ fn the_chosen_disk_is_cleared_at_its_ends_and_nothing_else_is_touched() {
     preinstall(&machine, machine.root()).unwrap();
     assert_eq!(machine.fingerprint("eda"), other);
     for at in [0, MIB, partition_end - MIB, 4 * GIB - MIB] {
-        assert!(machine.bytes("edb", at, 1 << 20).iter().all(|byte| *byte == 0), "at {at}");
+        assert!(
+            machine
+                .bytes("edb", at, 1 << 20)
+                .iter()
+                .all(|byte| *byte == 0),
+            "at {at}"
+        );
     }
     assert_eq!(machine.bytes("edb", 50 * MIB, 13), b"in its middle");
-    assert!(!Path::new(&partition).exists(), "the kernel knows the partition");
+    assert!(
+        !Path::new(&partition).exists(),
+        "the kernel knows the partition"
+    );
 
     let path = options(&machine).answers;
-    assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-    let answers: serde_json::Value = serde_json::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
-    assert_eq!((&answers["disk"], &answers["country"]), (&"/dev/edb".into(), &"Germany".into()));
+    assert_eq!(
+        fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
+    let answers: serde_json::Value =
+        serde_json::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
+    assert_eq!(
+        (&answers["disk"], &answers["country"]),
+        (&"/dev/edb".into(), &"Germany".into())
+    );
     assert_eq!(answers["password"].as_str().unwrap().len(), 16);
-    assert!(answers.as_object().unwrap().values().all(serde_json::Value::is_string));
+    assert!(
+        answers
+            .as_object()
+            .unwrap()
+            .values()
+            .all(serde_json::Value::is_string)
+    );
 }
 
 #[test]
@@ -57,9 +80,13 @@ fn a_decision_alone_writes_nothing() {
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |file| put_signature(file, "xfs"));
     let before = machine.fingerprints();
-    let decision =
-        preinstall::decide(&machine.system(), &machine.source(), &HardwareId::default(), &options(&machine))
-            .unwrap();
+    let decision = preinstall::decide(
+        &machine.system(),
+        &machine.source(),
+        &HardwareId::default(),
+        &options(&machine),
+    )
+    .unwrap();
     assert!(preinstall::show(&decision).contains("clear /dev/eda, 4.2 GB after 0 s"));
     assert_eq!(machine.fingerprints(), before);
     assert!(!options(&machine).answers.exists());
@@ -103,7 +130,10 @@ fn two_fit_disks_without_a_pick_are_refused() {
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |_| ());
     machine.add("edb", 5 * GIB, |_| ());
-    refuses(&machine, "2 disks are fit for the system and install.disk.pick does not say which");
+    refuses(
+        &machine,
+        "2 disks are fit for the system and install.disk.pick does not say which",
+    );
 }
 
 #[test]
@@ -135,7 +165,9 @@ fn a_group_of_the_vendors_name_elsewhere_stops_it() {
 
     let mut hidden = installer("");
     hidden.add("eda", 4 * GIB, |_| ());
-    hidden.answers.insert(0, ("vgs ".into(), 0, "  pve,/dev/md0\n".into()));
+    hidden
+        .answers
+        .insert(0, ("vgs ".into(), 0, "  pve,/dev/md0\n".into()));
     refuses(&hidden, "/dev/md0 belongs to a volume group \"pve\"");
 }
 
@@ -147,11 +179,18 @@ fn a_disk_with_an_operating_system_is_chosen_without_being_named_and_the_system_
     installer::prepare_boot_partition(&machine, "eda", |folder| {
         fs::create_dir(folder.join("bin")).unwrap();
         fs::create_dir(folder.join("etc")).unwrap();
-        fs::write(folder.join("etc/os-release"), "NAME=\"Debian GNU/Linux\"\nVERSION_ID=\"7\"\n").unwrap();
+        fs::write(
+            folder.join("etc/os-release"),
+            "NAME=\"Debian GNU/Linux\"\nVERSION_ID=\"7\"\n",
+        )
+        .unwrap();
     });
     machine.add("edb", 5 * GIB, |file| put_signature(file, "ntfs"));
     let decision = installer::decide(&machine).unwrap();
-    assert_eq!(decision.table[0], "  /dev/eda, 4.2 GB: chosen, it holds Debian 7 on ext3");
+    assert_eq!(
+        decision.table[0],
+        "  /dev/eda, 4.2 GB: chosen, it holds Debian 7 on ext3"
+    );
     assert_eq!(decision.content.describe(), Some("Debian 7 on ext3"));
     let other = machine.fingerprint("edb");
     installer::apply(&machine, machine.root(), &decision).unwrap();
@@ -167,7 +206,10 @@ fn a_server_without_a_network_port_is_refused_before_anything_is_written() {
     let before = machine.fingerprints();
     let (system, source, options) = (machine.system(), machine.source(), options(&machine));
     let mut console = cias_firstboot::host::console::Console::open(machine.root(), "");
-    let taken_out = Nic { unused: Some("network.ports.except has driver e1000".into()), ..Nic::default() };
+    let taken_out = Nic {
+        unused: Some("network.ports.except has driver e1000".into()),
+        ..Nic::default()
+    };
     for (nics, wanted) in [
         (vec![], "found no physical Ethernet port"),
         (
@@ -175,8 +217,12 @@ fn a_server_without_a_network_port_is_refused_before_anything_is_written() {
             "(network.ports.except has driver e1000); network.ports.also in site.toml takes one in",
         ),
     ] {
-        let facts = Facts { nics, ..Facts::default() };
-        let applied = preinstall::apply(&system, &source, &facts, &mut console, &decision, &options);
+        let facts = Facts {
+            nics,
+            ..Facts::default()
+        };
+        let applied =
+            preinstall::apply(&system, &source, &facts, &mut console, &decision, &options);
         let error = applied.expect_err(wanted);
         assert_eq!(Class::of(&error), Class::Refused, "{error:#}");
         assert!(error.to_string().contains(wanted), "{error:#}");
@@ -189,7 +235,10 @@ fn a_server_without_a_network_port_is_refused_before_anything_is_written() {
 fn a_finished_installation_needs_the_word_and_a_half_one_does_not() {
     needs_root!();
     for (marker, wanted) in [
-        (format!("cias-installed-{BUILD}"), "the finished installation of this very build"),
+        (
+            format!("cias-installed-{BUILD}"),
+            "the finished installation of this very build",
+        ),
         (
             "cias-installed-ffff".to_owned(),
             "the finished installation of the build ffff of the site \"elsewhere\"",
@@ -199,7 +248,11 @@ fn a_finished_installation_needs_the_word_and_a_half_one_does_not() {
         machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
         put_boot_partition(&machine, "eda", &marker);
         refuses(&machine, wanted);
-        fs::write(machine.root().join("proc/cmdline"), "cias.reinstall cias.countdown=0").unwrap();
+        fs::write(
+            machine.root().join("proc/cmdline"),
+            "cias.reinstall cias.countdown=0",
+        )
+        .unwrap();
         preinstall(&machine, machine.root()).unwrap();
     }
     let mut half = installer("");
@@ -211,16 +264,23 @@ fn a_finished_installation_needs_the_word_and_a_half_one_does_not() {
 #[test]
 fn an_installation_on_another_disk_is_named_and_this_builds_own_stops_it() {
     needs_root!();
-    for (marker, stops) in
-        [("cias-installed-ffff".to_owned(), false), (format!("cias-installed-{BUILD}"), true)]
-    {
+    for (marker, stops) in [
+        ("cias-installed-ffff".to_owned(), false),
+        (format!("cias-installed-{BUILD}"), true),
+    ] {
         let mut machine = installer("[install.disk]\npath = \"/dev/eda\"\n");
         machine.add("eda", 4 * GIB, |_| ());
         machine.add("edb", 4 * GIB, |file| put_table(file, PARTITION));
         put_boot_partition(&machine, "edb", &marker);
         if stops {
-            refuses(&machine, "/dev/edb carries the finished installation of this very build");
-            refuses(&machine, "; or name another disk as install.disk in the site file");
+            refuses(
+                &machine,
+                "/dev/edb carries the finished installation of this very build",
+            );
+            refuses(
+                &machine,
+                "; or name another disk as install.disk in the site file",
+            );
             refuses(
                 &machine,
                 "Seen:\n  /dev/eda, 4.2 GB: chosen\n  /dev/edb, 4.2 GB: refused, install.disk.path wants /dev/eda; carries the",
@@ -235,9 +295,15 @@ fn an_installation_on_another_disk_is_named_and_this_builds_own_stops_it() {
             &options(&machine),
         )
         .unwrap();
-        let line = decision.table.iter().find(|line| line.contains("/dev/edb")).unwrap();
+        let line = decision
+            .table
+            .iter()
+            .find(|line| line.contains("/dev/edb"))
+            .unwrap();
         assert!(
-            line.ends_with("carries the finished installation of the build ffff of the site \"elsewhere\""),
+            line.ends_with(
+                "carries the finished installation of the build ffff of the site \"elsewhere\""
+            ),
             "{line}"
         );
         preinstall(&machine, machine.root()).unwrap();
@@ -251,7 +317,11 @@ fn a_disk_that_something_has_claimed_is_refused_although_no_fact_shows_it() {
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |file| put(file, 0, b"data"));
     let exclusive = nix::fcntl::OFlag::O_EXCL.bits();
-    let claim = File::options().read(true).custom_flags(exclusive).open(machine.device("eda")).unwrap();
+    let claim = File::options()
+        .read(true)
+        .custom_flags(exclusive)
+        .open(machine.device("eda"))
+        .unwrap();
     refuses(&machine, "can't be had for this installation alone");
     drop(claim);
     preinstall(&machine, machine.root()).unwrap();
@@ -263,15 +333,24 @@ fn a_disk_that_another_process_writes_to_is_refused_and_one_that_it_reads_is_not
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
     let partition = machine.add_partition("eda", PARTITION);
-    for (how, device, writes) in
-        [("<>", machine.device("eda"), true), ("<>", &partition, true), ("<", machine.device("eda"), false)]
-    {
+    for (how, device, writes) in [
+        ("<>", machine.device("eda"), true),
+        ("<>", &partition, true),
+        ("<", machine.device("eda"), false),
+    ] {
         // Its own child is the one that counts: what we start ourselves does not.
         let script = format!("sh -c 'exec 3{how}{device}; echo $$; read line'; true");
         let (input, output) = (Stdio::piped(), Stdio::piped());
-        let mut other = Command::new("sh").args(["-c", &script]).stdin(input).stdout(output).spawn().unwrap();
+        let mut other = Command::new("sh")
+            .args(["-c", &script])
+            .stdin(input)
+            .stdout(output)
+            .spawn()
+            .unwrap();
         let mut pid = String::new();
-        BufReader::new(other.stdout.take().unwrap()).read_line(&mut pid).unwrap();
+        BufReader::new(other.stdout.take().unwrap())
+            .read_line(&mut pid)
+            .unwrap();
         let entry = machine.root().join("proc").join(pid.trim());
         std::os::unix::fs::symlink(Path::new("/proc").join(pid.trim()), &entry).unwrap();
         if writes {
@@ -306,7 +385,11 @@ fn a_key_during_the_countdown_stops_it() {
     needs_root!();
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |file| put(file, 0, b"data"));
-    fs::write(machine.root().join("proc/cmdline"), "cias.auto cias.countdown=60").unwrap();
+    fs::write(
+        machine.root().join("proc/cmdline"),
+        "cias.auto cias.countdown=60",
+    )
+    .unwrap();
     let pty = nix::pty::openpty(None, None).unwrap();
     let terminal = nix::unistd::ttyname(&pty.slave).unwrap();
     let folder = machine.root().join("terminals");
@@ -321,7 +404,10 @@ fn a_key_during_the_countdown_stops_it() {
             let count = nix::unistd::read(&pty.master, &mut bytes).unwrap();
             shown.push_str(&String::from_utf8_lossy(&bytes[..count]));
         }
-        assert!(shown.contains("ALL DATA ON /dev/eda, 4.2 GB IS LOST"), "{shown}");
+        assert!(
+            shown.contains("ALL DATA ON /dev/eda, 4.2 GB IS LOST"),
+            "{shown}"
+        );
         assert!(shown.contains("It holds unknown data, 4.2 GB."), "{shown}");
         nix::unistd::write(&pty.master, b" ").unwrap();
         running.join().unwrap()

@@ -5,15 +5,18 @@ use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 
 use crate::support::installer::{
-    BUILD, GIB, PARTITION, apply, decide, installer, named, preinstall, put_boot_partition, refuses,
-    refuses_after, tool,
+    BUILD, GIB, PARTITION, apply, decide, installer, named, preinstall, put_boot_partition,
+    refuses, refuses_after, tool,
 };
 use crate::support::loops::{Machine, put, put_signature, put_table};
 use crate::support::needs_root;
 use cias_firstboot::host::outcome::Class;
 
 fn written(machine: &Machine, disk: &str, write: impl FnOnce(&mut File)) {
-    let mut file = File::options().write(true).open(machine.device(disk)).unwrap();
+    let mut file = File::options()
+        .write(true)
+        .open(machine.device(disk))
+        .unwrap();
     write(&mut file);
     file.sync_all().unwrap();
 }
@@ -34,12 +37,20 @@ fn a_chosen_disk_whose_content_changes_is_not_cleared() {
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
     let partition = machine.add_partition("eda", PARTITION);
     let change = |_: &mut Machine| tool("mkfs.ext3", &["-q", "-F", &partition]);
-    refuses_after(&mut machine, change, "/dev/eda is no longer as it was when it was chosen");
+    refuses_after(
+        &mut machine,
+        change,
+        "/dev/eda is no longer as it was when it was chosen",
+    );
 
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
     let change = |machine: &mut Machine| drop(machine.add_partition("eda", PARTITION));
-    refuses_after(&mut machine, change, "/dev/eda is no longer as it was when it was chosen");
+    refuses_after(
+        &mut machine,
+        change,
+        "/dev/eda is no longer as it was when it was chosen",
+    );
 }
 
 #[test]
@@ -49,9 +60,20 @@ fn a_chosen_disk_that_comes_into_use_is_not_cleared() {
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
     let partition = put_boot_partition(&machine, "eda", "x");
     let change = |machine: &mut Machine| {
-        tool("mount", &["-r", &partition, machine.root().join("prepare").to_str().unwrap()]);
+        tool(
+            "mount",
+            &[
+                "-r",
+                &partition,
+                machine.root().join("prepare").to_str().unwrap(),
+            ],
+        );
     };
-    refuses_after(&mut machine, change, "/dev/eda, 4.2 GB: refused, it is mounted on /prepare");
+    refuses_after(
+        &mut machine,
+        change,
+        "/dev/eda, 4.2 GB: refused, it is mounted on /prepare",
+    );
 }
 
 #[test]
@@ -77,19 +99,31 @@ fn another_disk_that_changes_the_choice_or_trips_a_guard_stops_it() {
     );
 
     let mut machine = two("[install.disk]\npath = \"/dev/eda\"\n");
-    let change = |machine: &mut Machine| machine.add("edb", 4 * GIB, |file| put_signature(file, "lvm"));
-    refuses_after(&mut machine, change, "/dev/edb carries LVM physical volume of \"pve\"");
+    let change =
+        |machine: &mut Machine| machine.add("edb", 4 * GIB, |file| put_signature(file, "lvm"));
+    refuses_after(
+        &mut machine,
+        change,
+        "/dev/edb carries LVM physical volume of \"pve\"",
+    );
 
     let mut machine = two("[install.disk]\npath = \"/dev/eda\"\n");
     let change = |machine: &mut Machine| {
         machine.add("edb", 4 * GIB, |file| put_table(file, PARTITION));
         put_boot_partition(machine, "edb", &format!("cias-installed-{BUILD}"));
     };
-    refuses_after(&mut machine, change, "/dev/edb carries the finished installation of this very build");
+    refuses_after(
+        &mut machine,
+        change,
+        "/dev/edb carries the finished installation of this very build",
+    );
 
     let mut machine = two("");
-    let change =
-        |machine: &mut Machine| machine.answers.insert(0, ("vgs ".into(), 0, "  data,/dev/eda\n".into()));
+    let change = |machine: &mut Machine| {
+        machine
+            .answers
+            .insert(0, ("vgs ".into(), 0, "  data,/dev/eda\n".into()))
+    };
     refuses_after(
         &mut machine,
         change,
@@ -108,7 +142,10 @@ fn another_disk_that_changes_nothing_about_the_decision_stops_nothing() {
     machine.add("edc", 4 * GIB, |_| ());
     let before = [machine.fingerprint("edb"), machine.fingerprint("edc")];
     apply(&machine, machine.root(), &decision).unwrap();
-    assert_eq!([machine.fingerprint("edb"), machine.fingerprint("edc")], before);
+    assert_eq!(
+        [machine.fingerprint("edb"), machine.fingerprint("edc")],
+        before
+    );
     assert!(machine.bytes("eda", 0, 4096).iter().all(|byte| *byte == 0));
 }
 

@@ -8,8 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::installer::{
-    BUILD, GIB, PARTITION, decide, installer, named, options, preinstall, prepare_boot_partition, refuses,
-    tool,
+    BUILD, GIB, PARTITION, decide, installer, named, options, preinstall, prepare_boot_partition,
+    refuses, tool,
 };
 use crate::support::loops::{Machine, put, put_table};
 use crate::support::needs_root;
@@ -27,8 +27,12 @@ fn shown(machine: Machine, disk: &str) -> String {
     let (tell, hear) = mpsc::channel();
     let looking = thread::spawn(move || {
         let (system, source, options) = (machine.system(), machine.source(), options(&machine));
-        let decision =
-            cias_firstboot::install::preinstall::decide(&system, &source, &HardwareId::default(), &options);
+        let decision = cias_firstboot::install::preinstall::decide(
+            &system,
+            &source,
+            &HardwareId::default(),
+            &options,
+        );
         // The test may have given up.
         let _ = tell.send(decision.map(|decision| decision.table));
     });
@@ -51,19 +55,31 @@ fn a_marker_that_is_no_plain_small_file_still_names_its_build_and_nothing_is_rea
     needs_root!();
     let named = |machine| {
         let line = shown(machine, "/dev/edb");
-        assert!(line.ends_with("carries the finished installation of the build ffff"), "{line}");
+        assert!(
+            line.ends_with("carries the finished installation of the build ffff"),
+            "{line}"
+        );
     };
-    named(beside(|folder| tool("mkfifo", &[folder.join("cias-installed-ffff").to_str().unwrap()])));
+    named(beside(|folder| {
+        tool(
+            "mkfifo",
+            &[folder.join("cias-installed-ffff").to_str().unwrap()],
+        )
+    }));
     let outside = tempfile::NamedTempFile::new().unwrap();
     fs::write(outside.path(), "{\"site\": \"outside\"}").unwrap();
-    named(beside(|folder| symlink(outside.path(), folder.join("cias-installed-ffff")).unwrap()));
+    named(beside(|folder| {
+        symlink(outside.path(), folder.join("cias-installed-ffff")).unwrap()
+    }));
     named(beside(|folder| {
         let mut file = File::create(folder.join("cias-installed-ffff")).unwrap();
         // Blanks before JSON are JSON, so that only its size makes it a file that is not read.
         put(&mut file, 0, &vec![b' '; 1 << 20]);
         put(&mut file, 1 << 20, b"{\"site\": \"large\"}");
     }));
-    named(beside(|folder| fs::create_dir(folder.join("cias-installed-ffff")).unwrap()));
+    named(beside(|folder| {
+        fs::create_dir(folder.join("cias-installed-ffff")).unwrap()
+    }));
 }
 
 #[test]
@@ -82,18 +98,30 @@ fn the_folder_boot_of_a_disk_is_not_followed_out_of_it() {
 #[test]
 fn only_plain_and_short_words_of_a_marker_are_shown() {
     needs_root!();
-    for name in
-        ["cias-installed-\x1b[2J\x1b[31mred", "cias-installed-a\nb", "cias-installed-", "cias-installed-a;b"]
-    {
-        let line = shown(beside(|folder| fs::write(folder.join(name), "{}").unwrap()), "/dev/edb");
+    for name in [
+        "cias-installed-\x1b[2J\x1b[31mred",
+        "cias-installed-a\nb",
+        "cias-installed-",
+        "cias-installed-a;b",
+    ] {
+        let line = shown(
+            beside(|folder| fs::write(folder.join(name), "{}").unwrap()),
+            "/dev/edb",
+        );
         assert!(
             line.ends_with("carries the finished installation of a build without a plain name"),
             "{line:?}"
         );
     }
     let long = format!("cias-installed-{}", "f".repeat(200));
-    let line = shown(beside(|folder| fs::write(folder.join(&long), "{}").unwrap()), "/dev/edb");
-    assert!(line.ends_with("carries the finished installation of a build without a plain name"), "{line}");
+    let line = shown(
+        beside(|folder| fs::write(folder.join(&long), "{}").unwrap()),
+        "/dev/edb",
+    );
+    assert!(
+        line.ends_with("carries the finished installation of a build without a plain name"),
+        "{line}"
+    );
 }
 
 #[test]
@@ -102,9 +130,15 @@ fn a_disk_with_a_marker_of_any_name_needs_the_word() {
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
     prepare_boot_partition(&machine, "eda", |folder| {
-        tool("mkfifo", &[folder.join("cias-installed-\x1b[2J").to_str().unwrap()]);
+        tool(
+            "mkfifo",
+            &[folder.join("cias-installed-\x1b[2J").to_str().unwrap()],
+        );
     });
-    refuses(&machine, "/dev/eda carries the finished installation of a build without a plain name");
+    refuses(
+        &machine,
+        "/dev/eda carries the finished installation of a build without a plain name",
+    );
 }
 
 #[test]
@@ -120,7 +154,10 @@ fn many_entries_and_many_markers_make_neither_a_long_look_nor_a_long_line() {
         }
     });
     let line = shown(machine, "/dev/edb");
-    assert!(line.contains("carries the finished installation of the build 0") && line.len() < 1000, "{line}");
+    assert!(
+        line.contains("carries the finished installation of the build 0") && line.len() < 1000,
+        "{line}"
+    );
     // This very build is found among them, too.
     let machine = beside(|folder| {
         for number in 0..2_000 {
@@ -128,7 +165,10 @@ fn many_entries_and_many_markers_make_neither_a_long_look_nor_a_long_line() {
         }
         File::create(folder.join(format!("cias-installed-{BUILD}"))).unwrap();
     });
-    refuses(&machine, "/dev/edb carries the finished installation of this very build");
+    refuses(
+        &machine,
+        "/dev/edb carries the finished installation of this very build",
+    );
 }
 
 /// The kernel's drivers write to what they mount: the journal is replayed, and files without a name are deleted.
@@ -137,7 +177,10 @@ fn a_look_at_what_a_power_cut_left_changes_no_byte_and_asks_no_driver() {
     needs_root!();
     let machine = beside(|folder| fs::write(folder.join("cias-installed-ffff"), "{}").unwrap());
     // The superblock says that the journal must be replayed, and that inode 12 has no name.
-    let partition = File::options().write(true).open(format!("{}p1", machine.device("edb"))).unwrap();
+    let partition = File::options()
+        .write(true)
+        .open(format!("{}p1", machine.device("edb")))
+        .unwrap();
     for (at, bytes) in [(0x60, [6, 0, 0, 0]), (0xe8, [12, 0, 0, 0])] {
         partition.write_all_at(&bytes, 1024 + at).unwrap();
     }
@@ -145,10 +188,16 @@ fn a_look_at_what_a_power_cut_left_changes_no_byte_and_asks_no_driver() {
     drop(partition);
     let before = machine.fingerprints();
     let table = decide(&machine).unwrap().table;
-    assert!(table[1].ends_with("carries the finished installation of the build ffff"), "{table:?}");
+    assert!(
+        table[1].ends_with("carries the finished installation of the build ffff"),
+        "{table:?}"
+    );
     assert_eq!(machine.fingerprints(), before);
     let calls = machine.calls.lock().unwrap();
-    assert!(!calls.iter().any(|line| line.starts_with("mount ")), "{calls:?}");
+    assert!(
+        !calls.iter().any(|line| line.starts_with("mount ")),
+        "{calls:?}"
+    );
 }
 
 #[test]
@@ -162,18 +211,34 @@ fn a_file_system_that_cannot_be_looked_into_is_not_taken_for_one_without_an_inst
             fs::write(folder.join(format!("cias-installed-{BUILD}")), "{}").unwrap();
         });
         // The list of block groups follows the superblock, whatever the size of a block.
-        let partition = File::options().write(true).open(format!("{}p1", machine.device(disk))).unwrap();
+        let partition = File::options()
+            .write(true)
+            .open(format!("{}p1", machine.device(disk)))
+            .unwrap();
         partition.write_all_at(&[0; 7 << 10], 2048).unwrap();
         partition.sync_all().unwrap();
         machine
     };
     let doubt = "/dev/eda (it may carry a finished installation: ";
-    refuses(&damaged("[install.disk]\npick = \"largest\"\n", "eda"), doubt);
-    refuses(&damaged("[install.disk]\npath = \"/dev/eda\"\n", "eda"), doubt);
+    refuses(
+        &damaged("[install.disk]\npick = \"largest\"\n", "eda"),
+        doubt,
+    );
+    refuses(
+        &damaged("[install.disk]\npath = \"/dev/eda\"\n", "eda"),
+        doubt,
+    );
     // Whoever names the disk learns that it may carry one, and needs the word to go on.
     let mut machine = damaged(&named("eda"), "eda");
-    refuses(&machine, "/dev/eda carries perhaps a finished installation (");
-    fs::write(machine.root().join("proc/cmdline"), "cias.reinstall cias.countdown=0").unwrap();
+    refuses(
+        &machine,
+        "/dev/eda carries perhaps a finished installation (",
+    );
+    fs::write(
+        machine.root().join("proc/cmdline"),
+        "cias.reinstall cias.countdown=0",
+    )
+    .unwrap();
     preinstall(&machine, machine.root()).unwrap();
     // As a data disk it is left alone, too.
     machine = damaged("", "eda");
@@ -182,7 +247,10 @@ fn a_file_system_that_cannot_be_looked_into_is_not_taken_for_one_without_an_inst
     let before = machine.fingerprints();
     disks.apply(&machine.system()).unwrap();
     let warnings = disks.check(&machine.system()).unwrap().warnings;
-    assert!(warnings[0].contains("it carries perhaps a finished installation ("), "{warnings:?}");
+    assert!(
+        warnings[0].contains("it carries perhaps a finished installation ("),
+        "{warnings:?}"
+    );
     assert_eq!(machine.fingerprints(), before);
 }
 
@@ -198,7 +266,9 @@ fn a_look_that_is_interrupted_finds_no_disk_free() {
     machine.errors.push(("sleep".into(), Class::Interrupted));
     let before = machine.fingerprints();
     let disks = DataDisks::new(&site_with("[disks]\nwipe = \"all\"\n")).with(machine.names());
-    let as_data = disks.apply(&machine.system()).expect_err("the disk was formatted");
+    let as_data = disks
+        .apply(&machine.system())
+        .expect_err("the disk was formatted");
     let as_system = decide(&machine).expect_err("the disk was chosen");
     for error in [as_data, as_system] {
         assert_eq!(Class::of(&error), Class::Interrupted, "{error:#}");

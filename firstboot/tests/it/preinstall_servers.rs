@@ -36,14 +36,21 @@ struct Server {
 
 impl Runner for Server {
     fn sleep(&self, time: Duration) -> Result<()> {
-        self.rests.fetch_add(u32::from(time > Duration::ZERO), Ordering::SeqCst);
+        self.rests
+            .fetch_add(u32::from(time > Duration::ZERO), Ordering::SeqCst);
         Ok(())
     }
 
     fn output(&self, call: &Command) -> Result<Output> {
         let line = call.line();
-        let stdout = line.rsplit_once("/sys/block/").and_then(|(_, name)| self.udev.get(name)).cloned();
-        Ok(Output { stdout: stdout.unwrap_or_default(), ..Output::default() })
+        let stdout = line
+            .rsplit_once("/sys/block/")
+            .and_then(|(_, name)| self.udev.get(name))
+            .cloned();
+        Ok(Output {
+            stdout: stdout.unwrap_or_default(),
+            ..Output::default()
+        })
     }
 }
 
@@ -51,9 +58,21 @@ impl Server {
     fn new(site: &str) -> Self {
         let tree = Tree::of("racked");
         let site_toml = format!("{}{site}", include_str!("../support/site.toml"));
-        let payload = Payload { build_id: "00ff".into(), manifest_sha256: String::new(), site_toml };
-        fs::write(tree.path().join("site.bin"), region::encode(&payload).unwrap()).unwrap();
-        Self { tree, udev: BTreeMap::new(), rests: AtomicU32::new(0) }
+        let payload = Payload {
+            build_id: "00ff".into(),
+            manifest_sha256: String::new(),
+            site_toml,
+        };
+        fs::write(
+            tree.path().join("site.bin"),
+            region::encode(&payload).unwrap(),
+        )
+        .unwrap();
+        Self {
+            tree,
+            udev: BTreeMap::new(),
+            rests: AtomicU32::new(0),
+        }
     }
 
     /// Adds a disk: what it carries, one partition at most, and what udev says.
@@ -83,16 +102,25 @@ impl Server {
         let image = |name: &str, from: u64, size: u64| {
             let file = File::create(root.join("dev").join(name)).unwrap();
             file.set_len(size).unwrap();
-            for (at, bytes) in carries.iter().filter(|(at, _)| (from..from + size).contains(at)) {
+            for (at, bytes) in carries
+                .iter()
+                .filter(|(at, _)| (from..from + size).contains(at))
+            {
                 file.write_all_at(bytes, at - from).unwrap();
             }
         };
         image(name, 0, size);
         if let Some(size) = part {
             let part = format!("{name}1");
-            write(&folder.join(&part).join("dev"), format!("8:{}\n", number + 1));
+            write(
+                &folder.join(&part).join("dev"),
+                format!("8:{}\n", number + 1),
+            );
             write(&folder.join(&part).join("start"), "2048\n".into());
-            write(&folder.join(&part).join("size"), format!("{}\n", size / 512));
+            write(
+                &folder.join(&part).join("size"),
+                format!("{}\n", size / 512),
+            );
             image(&part, MIB, size);
         }
         self
@@ -100,16 +128,27 @@ impl Server {
 
     /// The RAID volume that is meant for the system.
     fn own(self, name: &str, unique: &str) -> Self {
-        let udev =
-            format!("ID_SCSI_SERIAL=PBOX0CTRL00001 ID_SERIAL_SHORT={unique} ID_WWN=0x0000000000000000");
+        let udev = format!(
+            "ID_SCSI_SERIAL=PBOX0CTRL00001 ID_SERIAL_SHORT={unique} ID_WWN=0x0000000000000000"
+        );
         self.disk(name, RAID, 146 * GB, &[], None, &udev)
     }
 
     /// The customer's disk.
     fn data(self, name: &str) -> Self {
-        let boot_sector = [(MIB + 3, b"NTFS    ".to_vec()), (MIB + 510, vec![0x55, 0xaa])];
+        let boot_sector = [
+            (MIB + 3, b"NTFS    ".to_vec()),
+            (MIB + 510, vec![0x55, 0xaa]),
+        ];
         let carries = [table(7).as_slice(), &boot_sector].concat();
-        self.disk(name, SATA, 1500 * GB, &carries, Some(1490 * GB), "ID_SERIAL_SHORT=DATA-1")
+        self.disk(
+            name,
+            SATA,
+            1500 * GB,
+            &carries,
+            Some(1490 * GB),
+            "ID_SERIAL_SHORT=DATA-1",
+        )
     }
 
     fn with(self, change: impl FnOnce(&Tree)) -> Self {
@@ -119,11 +158,24 @@ impl Server {
 
     fn decide(&self) -> Result<Decision> {
         let (root, log) = (Sysroot::new(self.tree.path()), Log::silent());
-        let system = System { root: root.clone(), runner: self, log: &log };
+        let system = System {
+            root: root.clone(),
+            runner: self,
+            log: &log,
+        };
         let at = |name: &str| self.tree.path().join(name);
-        let options =
-            Options { region: at("site.bin"), answers: at("answers"), look: at("work/look"), dry_run: true };
-        preinstall::decide(&system, &Source::machine(self).below(&root), &HardwareId::default(), &options)
+        let options = Options {
+            region: at("site.bin"),
+            answers: at("answers"),
+            look: at("work/look"),
+            dry_run: true,
+        };
+        preinstall::decide(
+            &system,
+            &Source::machine(self).below(&root),
+            &HardwareId::default(),
+            &options,
+        )
     }
 }
 
@@ -138,7 +190,9 @@ fn table(kind: u8) -> Vec<Bytes> {
 fn judge(cases: Vec<(&str, Server, Result<&str, &str>)>) {
     for (what, server, wanted) in cases {
         match (server.decide(), wanted) {
-            (Ok(decision), Ok(path)) => assert_eq!(decision.disk.path.to_str(), Some(path), "{what}"),
+            (Ok(decision), Ok(path)) => {
+                assert_eq!(decision.disk.path.to_str(), Some(path), "{what}")
+            }
             (Err(error), Err(text)) => {
                 assert_eq!(Class::of(&error), Class::Refused, "{what}: {error:#}");
                 assert!(format!("{error:#}").contains(text), "{what}: {error:#}");
@@ -161,7 +215,11 @@ const SPARED: &str = "it holds data and no operating system (NTFS, 1.49 TB)";
 fn a_data_disk_is_not_taken_because_it_is_the_last_one_left() {
     let smallest = "[install.disk]\npick = \"smallest\"\n";
     judge(vec![
-        ("both are there", Server::new("").own("sda", "1").data("sdb"), Ok("/dev/sda")),
+        (
+            "both are there",
+            Server::new("").own("sda", "1").data("sdb"),
+            Ok("/dev/sda"),
+        ),
         (
             "two volumes of one controller",
             Server::new("").own("sda", "1").own("sdb", "2").data("sdc"),
@@ -170,7 +228,12 @@ fn a_data_disk_is_not_taken_because_it_is_the_last_one_left() {
         (
             "the system's disk can't be read at its end",
             Server::new("").own("sda", "1").data("sdb").with(|tree| {
-                File::options().write(true).open(tree.path().join("dev/sda")).unwrap().set_len(GB).unwrap();
+                File::options()
+                    .write(true)
+                    .open(tree.path().join("dev/sda"))
+                    .unwrap()
+                    .set_len(GB)
+                    .unwrap();
             }),
             Err("/dev/sda (it cannot be read: "),
         ),
@@ -187,10 +250,16 @@ fn a_data_disk_is_not_taken_because_it_is_the_last_one_left() {
                 .with(|tree| fs::write(tree.path().join("sys/block/sda/size"), "0\n").unwrap()),
             Err("/dev/sda (it cannot be read: it shows no size"),
         ),
-        ("the smallest of those that are there", Server::new(smallest).data("sda"), Err(SPARED)),
+        (
+            "the smallest of those that are there",
+            Server::new(smallest).data("sda"),
+            Err(SPARED),
+        ),
         (
             "named by its serial number",
-            Server::new("[install.disk]\nserial = \"DATA-1\"\n").own("sda", "1").data("sdb"),
+            Server::new("[install.disk]\nserial = \"DATA-1\"\n")
+                .own("sda", "1")
+                .data("sdb"),
             Ok("/dev/sdb"),
         ),
     ]);
@@ -198,16 +267,26 @@ fn a_data_disk_is_not_taken_because_it_is_the_last_one_left() {
 
 #[test]
 fn a_datastore_beside_the_card_of_its_hypervisor_is_not_taken() {
-    let vmfs = [table(0xfb).as_slice(), &[(2 * MIB, vec![0x0d, 0xd0, 0x01, 0xc0])]].concat();
-    let server = Server::new("").disk("sda", USB, 8 * GB, &table(6), None, "").disk(
-        "sdb",
-        RAID,
-        900 * GB,
-        &vmfs,
-        Some(890 * GB),
-        "ID_SERIAL_SHORT=6005",
-    );
-    judge(vec![("ESXi", server, Err("no operating system (VMFS datastore, 890.0 GB)"))]);
+    let vmfs = [
+        table(0xfb).as_slice(),
+        &[(2 * MIB, vec![0x0d, 0xd0, 0x01, 0xc0])],
+    ]
+    .concat();
+    let server = Server::new("")
+        .disk("sda", USB, 8 * GB, &table(6), None, "")
+        .disk(
+            "sdb",
+            RAID,
+            900 * GB,
+            &vmfs,
+            Some(890 * GB),
+            "ID_SERIAL_SHORT=6005",
+        );
+    judge(vec![(
+        "ESXi",
+        server,
+        Err("no operating system (VMFS datastore, 890.0 GB)"),
+    )]);
 }
 
 #[test]
@@ -215,12 +294,22 @@ fn volumes_of_one_controller_are_told_apart_by_their_own_serial_numbers() {
     let site = |serial: &str| format!("[install.disk]\nserial = \"{serial}\"\n");
     let two = |site: &str| Server::new(site).own("sda", "6005-1").own("sdb", "6005-2");
     judge(vec![
-        ("picked", two("[install.disk]\npick = \"first\"\n"), Ok("/dev/sda")),
+        (
+            "picked",
+            two("[install.disk]\npick = \"first\"\n"),
+            Ok("/dev/sda"),
+        ),
         ("named", two(&site("6005-2")), Ok("/dev/sdb")),
-        ("named as the controller", two(&site("PBOX0CTRL00001")), Err("no disk is fit for the system")),
+        (
+            "named as the controller",
+            two(&site("PBOX0CTRL00001")),
+            Err("no disk is fit for the system"),
+        ),
         (
             "named as the controller, which has one volume",
-            Server::new(&site("PBOX0CTRL00001")).own("sda", "6005-1").data("sdb"),
+            Server::new(&site("PBOX0CTRL00001"))
+                .own("sda", "6005-1")
+                .data("sdb"),
             Ok("/dev/sda"),
         ),
     ]);
@@ -230,8 +319,16 @@ fn volumes_of_one_controller_are_told_apart_by_their_own_serial_numbers() {
 fn a_name_that_means_a_data_disk_at_this_boot_is_not_enough() {
     let site = "[install.disk]\npath = \"/dev/sda\"\n";
     judge(vec![
-        ("first boot", Server::new(site).own("sda", "1").data("sdb"), Ok("/dev/sda")),
-        ("second boot", Server::new(site).data("sda").own("sdb", "1"), Err(SPARED)),
+        (
+            "first boot",
+            Server::new(site).own("sda", "1").data("sdb"),
+            Ok("/dev/sda"),
+        ),
+        (
+            "second boot",
+            Server::new(site).data("sda").own("sdb", "1"),
+            Err(SPARED),
+        ),
     ]);
 }
 
@@ -239,10 +336,17 @@ fn a_name_that_means_a_data_disk_at_this_boot_is_not_enough() {
 #[test]
 fn a_late_disk_holds_nothing_up_where_the_site_names_one_that_is_there() {
     let named = "[install.disk]\nserial = \"1\"\n";
-    let lvm = [(512, b"LABELONE".to_vec()), (512 + 24, b"LVM2 001".to_vec())];
+    let lvm = [
+        (512, b"LABELONE".to_vec()),
+        (512 + 24, b"LVM2 001".to_vec()),
+    ];
     for (what, server, waits) in [
         ("named", Server::new(named).own("sda", "1"), false),
-        ("named, and not there", Server::new(named).own("sda", "2"), true),
+        (
+            "named, and not there",
+            Server::new(named).own("sda", "2"),
+            true,
+        ),
         (
             "named, and a member of something",
             Server::new(named).disk("sda", RAID, 146 * GB, &lvm, None, "ID_SERIAL_SHORT=1"),
@@ -252,6 +356,10 @@ fn a_late_disk_holds_nothing_up_where_the_site_names_one_that_is_there() {
     ] {
         let server = server.with(add_late);
         let decision = server.decide();
-        assert_eq!(server.rests.load(Ordering::SeqCst) > 0, waits, "{what}: {decision:?}");
+        assert_eq!(
+            server.rests.load(Ordering::SeqCst) > 0,
+            waits,
+            "{what}: {decision:?}"
+        );
     }
 }

@@ -47,12 +47,25 @@ fn looks_at_the_same_time_do_not_take_one_disk_for_another() {
 fn looks_of_a_node_at_the_same_time_do_not_either() {
     needs_root!();
     let mut machine = three();
-    fs::write(machine.root().join("etc/fstab"), "/dev/pve/root / ext3 errors=remount-ro 0 1\n").unwrap();
+    fs::write(
+        machine.root().join("etc/fstab"),
+        "/dev/pve/root / ext3 errors=remount-ro 0 1\n",
+    )
+    .unwrap();
     machine.add("ede", GIB, |_| ());
     let site = site_with("[disks]\nwipe = \"all\"\n");
-    let check = || DataDisks::new(&site).with(machine.names()).check(&machine.system()).unwrap();
+    let check = || {
+        DataDisks::new(&site)
+            .with(machine.names())
+            .check(&machine.system())
+            .unwrap()
+    };
     let wanted = check();
-    assert_eq!((wanted.todo.len(), wanted.warnings.len()), (2, 3), "{wanted:?}");
+    assert_eq!(
+        (wanted.todo.len(), wanted.warnings.len()),
+        (2, 3),
+        "{wanted:?}"
+    );
     thread::scope(|scope| {
         for _ in 0..6 {
             scope.spawn(|| assert_eq!(check(), wanted));
@@ -68,13 +81,28 @@ fn a_second_look_waits_for_the_first_and_gives_up_after_its_time() {
     let turn = Turn::take(&look, LIMIT).unwrap();
     let error = Turn::take(&look, Duration::from_millis(50)).unwrap_err();
     assert_eq!(Class::of(&error), Class::TryLater);
-    assert!(error.to_string().contains("another cias is at work on the disks"), "{error:#}");
+    assert!(
+        error
+            .to_string()
+            .contains("another cias is at work on the disks"),
+        "{error:#}"
+    );
     thread::scope(|scope| {
         let (tell, hear) = mpsc::channel();
         let machine = &machine;
         scope.spawn(move || tell.send(decide(machine).unwrap().table).unwrap());
-        assert!(hear.recv_timeout(Duration::from_millis(300)).is_err(), "it did not wait");
-        assert!(!machine.calls.lock().unwrap().iter().any(|line| line.starts_with("udevadm ")));
+        assert!(
+            hear.recv_timeout(Duration::from_millis(300)).is_err(),
+            "it did not wait"
+        );
+        assert!(
+            !machine
+                .calls
+                .lock()
+                .unwrap()
+                .iter()
+                .any(|line| line.starts_with("udevadm "))
+        );
         drop(turn);
         assert_eq!(hear.recv_timeout(LIMIT).unwrap().len(), 4);
     });

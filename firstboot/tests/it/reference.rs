@@ -58,7 +58,10 @@ fn defaults() -> BTreeMap<String, String> {
         let line = line.strip_prefix("@secrets@").unwrap_or(line);
         if let Some(name) = line.strip_prefix("[") {
             table = format!("{}.", name.trim_end_matches(']'));
-        } else if let Some((key, value)) = line.strip_prefix("# ").and_then(|rest| rest.split_once(" = ")) {
+        } else if let Some((key, value)) = line
+            .strip_prefix("# ")
+            .and_then(|rest| rest.split_once(" = "))
+        {
             defaults.insert(format!("{table}{key}"), value.to_owned());
         }
     }
@@ -66,33 +69,54 @@ fn defaults() -> BTreeMap<String, String> {
 }
 
 fn meanings() -> BTreeMap<&'static str, &'static str> {
-    include_str!("../support/meanings.txt").lines().map(|line| line.split_once(" | ").unwrap()).collect()
+    include_str!("../support/meanings.txt")
+        .lines()
+        .map(|line| line.split_once(" | ").unwrap())
+        .collect()
 }
 
 /// What the reader wants at `path`, when `value` stands there; `tables` are the headers in front of it.
 fn wanted(tables: &str, key: &str, path: &str, value: &str) -> Option<String> {
     let text = format!("schema = 1\n{tables}{key} = {value}\n");
     let findings = site::from_text(&text).unwrap_err();
-    findings.into_iter().find(|finding| finding.key == path).map(|finding| finding.wanted)
+    findings
+        .into_iter()
+        .find(|finding| finding.key == path)
+        .map(|finding| finding.wanted)
 }
 
 fn walk(headers: &str, path: &str, rows: &mut Vec<(String, Vec<(String, String)>)>) {
-    let inner = |key: &str| if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") };
+    let inner = |key: &str| {
+        if path.is_empty() {
+            key.to_owned()
+        } else {
+            format!("{path}.{key}")
+        }
+    };
     let all = wanted(headers, "qqqqqqqq", &inner("qqqqqqqq"), "1").unwrap();
     let keys: Vec<&str> = all.strip_prefix("one of: ").unwrap().split(", ").collect();
     let at = rows.len();
     rows.push((path.to_owned(), Vec::new()));
     for key in keys.into_iter().filter(|key| *key != "schema") {
         let path = inner(key);
-        let kind = wanted(headers, key, &path, "2026-11-23").unwrap_or_else(|| panic!("{path} takes a date"));
-        let table = kind.strip_prefix("a table: [").map(|rest| format!("[{rest}"));
-        let tables = kind.strip_prefix("tables: [[").map(|rest| format!("[[{rest}"));
+        let kind = wanted(headers, key, &path, "2026-11-23")
+            .unwrap_or_else(|| panic!("{path} takes a date"));
+        let table = kind
+            .strip_prefix("a table: [")
+            .map(|rest| format!("[{rest}"));
+        let tables = kind
+            .strip_prefix("tables: [[")
+            .map(|rest| format!("[[{rest}"));
         if let Some(header) = table.or(tables) {
             // Below an array of tables a header belongs to its last table.
             walk(&format!("{headers}{header}\n"), &path, rows);
             continue;
         }
-        let bad = if kind.contains("list") { "[\"\\u0001\"]" } else { "\"\\u0001\"" };
+        let bad = if kind.contains("list") {
+            "[\"\\u0001\"]"
+        } else {
+            "\"\\u0001\""
+        };
         let narrow = wanted(headers, key, &path, bad).filter(|text| !text.contains("merged into"));
         let text = narrow.filter(|text| text.len() > 3).unwrap_or(kind);
         rows[at].1.push((key.to_owned(), text));
@@ -105,13 +129,20 @@ fn the_reference_names_every_key_that_the_reader_knows() {
     walk("", "", &mut tables);
     let (defaults, mut meanings) = (defaults(), meanings());
     let mut text = HEAD.to_owned();
-    for (path, rows) in tables.iter().filter(|(path, rows)| !path.is_empty() && !rows.is_empty()) {
+    for (path, rows) in tables
+        .iter()
+        .filter(|(path, rows)| !path.is_empty() && !rows.is_empty())
+    {
         let header = if path == "nas" || path == "nodes.machine" {
             format!("[[{path}]]")
         } else {
             format!("[{path}]")
         };
-        write!(text, "\n## `{header}`\n\n| key | meaning | wanted | default |\n|---|---|---|---|\n").unwrap();
+        write!(
+            text,
+            "\n## `{header}`\n\n| key | meaning | wanted | default |\n|---|---|---|---|\n"
+        )
+        .unwrap();
         for (key, wanted) in rows {
             let path = format!("{path}.{key}");
             let meaning = meanings
@@ -122,16 +153,28 @@ fn the_reference_names_every_key_that_the_reader_knows() {
             } else {
                 wanted
             };
-            let default = defaults.get(&path).map_or(String::new(), |value| format!("`{value}`"));
-            writeln!(text, "| `{key}` | {meaning} | {} | {default} |", wanted.replace('*', "\\*")).unwrap();
+            let default = defaults
+                .get(&path)
+                .map_or(String::new(), |value| format!("`{value}`"));
+            writeln!(
+                text,
+                "| `{key}` | {meaning} | {} | {default} |",
+                wanted.replace('*', "\\*")
+            )
+            .unwrap();
         }
     }
-    assert!(meanings.is_empty(), "the reader does not know {:?}", meanings.keys());
+    assert!(
+        meanings.is_empty(),
+        "the reader does not know {:?}",
+        meanings.keys()
+    );
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/site.md");
     if std::env::var_os("CIAS_WRITE_DOCS").is_some() {
         std::fs::write(&file, &text).unwrap();
     }
     let found = std::fs::read_to_string(&file).unwrap_or_default();
-    let way_out = "docs/site.md is not what the reader says: CIAS_WRITE_DOCS=1 cargo test -p cias-firstboot";
+    let way_out =
+        "docs/site.md is not what the reader says: CIAS_WRITE_DOCS=1 cargo test -p cias-firstboot";
     assert!(found == text, "{way_out}");
 }

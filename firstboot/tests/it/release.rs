@@ -17,7 +17,11 @@ fn binary() -> PathBuf {
         return shipped.into();
     }
     let built = PathBuf::from(env!("CARGO_BIN_EXE_cias-firstboot"));
-    let target = built.ancestors().nth(2).map(Path::to_path_buf).unwrap_or_default();
+    let target = built
+        .ancestors()
+        .nth(2)
+        .map(Path::to_path_buf)
+        .unwrap_or_default();
     target.join("x86_64-unknown-linux-musl/release/cias-firstboot")
 }
 
@@ -25,14 +29,24 @@ fn binary() -> PathBuf {
 #[ignore = "needs the release binary"]
 fn it_is_small_and_needs_no_loader() {
     let bytes = std::fs::read(binary()).unwrap();
-    assert!(bytes.len() <= LIMIT, "{} bytes, wanted at most {LIMIT}", bytes.len());
+    assert!(
+        bytes.len() <= LIMIT,
+        "{} bytes, wanted at most {LIMIT}",
+        bytes.len()
+    );
     let number = |at: usize, width: usize| {
-        bytes[at..at + width].iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte))
+        bytes[at..at + width]
+            .iter()
+            .rev()
+            .fold(0, |sum, byte| sum << 8 | usize::from(*byte))
     };
     let (start, size, count) = (number(32, 8), number(54, 2), number(56, 2));
     for index in 0..count {
         let kind = u32::try_from(number(start + index * size, 4)).unwrap();
-        assert!(kind != DYNAMIC && kind != INTERPRETER, "program header {index} is of kind {kind}");
+        assert!(
+            kind != DYNAMIC && kind != INTERPRETER,
+            "program header {index} is of kind {kind}"
+        );
     }
 }
 
@@ -40,19 +54,31 @@ fn it_is_small_and_needs_no_loader() {
 #[ignore = "needs the release binary, and root to change the root folder"]
 fn without_proc_null_and_urandom_it_says_what_is_missing() {
     let folder = tempfile::tempdir().unwrap();
-    program::write(&folder.path().join("cias"), std::fs::read(binary()).unwrap());
+    program::write(
+        &folder.path().join("cias"),
+        std::fs::read(binary()).unwrap(),
+    );
     // Plain files are enough: the program only looks whether they are there.
-    for (missing, present) in
-        [("/proc/self", None), ("/dev/null", Some("proc/self")), ("/dev/urandom", Some("dev/null"))]
-    {
+    for (missing, present) in [
+        ("/proc/self", None),
+        ("/dev/null", Some("proc/self")),
+        ("/dev/urandom", Some("dev/null")),
+    ] {
         if let Some(present) = present {
             let path = folder.path().join(present);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, "").unwrap();
         }
-        let output = Command::new("chroot").arg(folder.path()).args(["/cias", "status"]).output().unwrap();
+        let output = Command::new("chroot")
+            .arg(folder.path())
+            .args(["/cias", "status"])
+            .output()
+            .unwrap();
         let error = String::from_utf8(output.stderr).unwrap();
-        assert!(error.starts_with(&format!("error: {missing} is missing")), "{error}");
+        assert!(
+            error.starts_with(&format!("error: {missing} is missing")),
+            "{error}"
+        );
         assert_eq!(error.lines().count(), 1, "{error}");
         assert_eq!(output.status.code(), Some(1));
     }

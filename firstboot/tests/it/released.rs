@@ -17,16 +17,23 @@ use cias_firstboot::site::HardwareId;
 use cias_firstboot::state::agent::{self, Found};
 
 /// The machines of the fixtures: their ids in the ledger, and the ports that these follow from.
-const FOUNDER: (&str, [&str; 2]) =
-    ("06d8330fb58db47ee7bd9a1951848f45", ["52:54:00:00:01:01", "52:54:00:00:01:65"]);
-const NODE: (&str, [&str; 2]) =
-    ("d7ae8fdceaff755f4b98e57d20d091ea", ["52:54:00:00:01:02", "52:54:00:00:01:66"]);
+const FOUNDER: (&str, [&str; 2]) = (
+    "06d8330fb58db47ee7bd9a1951848f45",
+    ["52:54:00:00:01:01", "52:54:00:00:01:65"],
+);
+const NODE: (&str, [&str; 2]) = (
+    "d7ae8fdceaff755f4b98e57d20d091ea",
+    ["52:54:00:00:01:02", "52:54:00:00:01:66"],
+);
 
 /// A machine as the release left it.
 pub fn left_by_the_release(name: &str) -> Node {
     let node = Node::new("fresh-node", "");
     let folder = released::folder();
-    for path in fs::read_to_string(folder.join(format!("{name}.removed"))).unwrap().lines() {
+    for path in fs::read_to_string(folder.join(format!("{name}.removed")))
+        .unwrap()
+        .lines()
+    {
         fs::remove_file(node.path(path)).unwrap();
     }
     lay_over(&folder.join(name), &node.path(""));
@@ -39,7 +46,10 @@ pub fn left_by_the_release(name: &str) -> Node {
     let mut vendor = Command::new("/bin/sh");
     vendor.args(["-ec", "service pve-cluster start; pvecm create DLLL-CIAS"]);
     let cias = node.command(&[], &[]);
-    vendor.env_clear().envs(cias.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    vendor.env_clear().envs(
+        cias.get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
     assert!(vendor.status().unwrap().success());
     node
 }
@@ -67,18 +77,26 @@ fn a_node_of_the_release_keeps_its_name_its_address_and_its_role() {
         let node = left_by_the_release(name);
         let is_itself = |when: &str| {
             let status = node.json(&["status"]);
-            let found = ["role", "name", "address", "state"].map(|key| status[key].as_str().unwrap());
+            let found =
+                ["role", "name", "address", "state"].map(|key| status[key].as_str().unwrap());
             assert_eq!(found, [role, host, address, "done"], "{when}");
         };
         is_itself("before today's program did anything");
         let plan = node.json(&["plan"]);
-        assert_eq!((&plan["role"], &plan["address"]), (&role.into(), &address.into()));
+        assert_eq!(
+            (&plan["role"], &plan["address"]),
+            (&role.into(), &address.into())
+        );
         assert_eq!(plan["stages"][0]["settled"], true, "{plan:#}");
         let network = node.read("etc/network/interfaces");
         node.wants(0, &["run"]);
         is_itself("after a run of today's program");
         assert_eq!(node.read("etc/hostname"), format!("{host}\n"));
-        assert_eq!(node.read("etc/network/interfaces"), network, "a settled node's network is left alone");
+        assert_eq!(
+            node.read("etc/network/interfaces"),
+            network,
+            "a settled node's network is left alone"
+        );
     }
 }
 
@@ -97,9 +115,16 @@ fn the_agent_of_a_node_of_the_release_remembers_what_was_decided() {
         ),
     ] {
         let node = left_by_the_release(name);
-        let who = HardwareId { macs: machine.1.map(str::to_owned).to_vec(), serial: None };
+        let who = HardwareId {
+            macs: machine.1.map(str::to_owned).to_vec(),
+            serial: None,
+        };
         match agent::read(&node.root(), &who).unwrap() {
-            Found::Mine(memory) => assert_eq!(memory.decision(Some("another boot")), Some(wanted), "{name}"),
+            Found::Mine(memory) => assert_eq!(
+                memory.decision(Some("another boot")),
+                Some(wanted),
+                "{name}"
+            ),
             other => panic!("{name}: {other:?}"),
         }
     }
@@ -114,7 +139,8 @@ fn the_ledger_of_the_release_gives_each_machine_its_place() {
         let places: Vec<_> = machines
             .iter()
             .map(|machine| {
-                ["id", "name", "address", "place", "serial"].map(|key| machine[key].as_str().unwrap())
+                ["id", "name", "address", "place", "serial"]
+                    .map(|key| machine[key].as_str().unwrap())
             })
             .collect();
         assert_eq!(
@@ -138,7 +164,10 @@ fn a_server_that_the_release_installed_is_not_installed_again() {
     prepare_boot_partition(&machine, "eda", |folder| {
         fs::copy(&marker, folder.join(marker.file_name().unwrap())).unwrap();
     });
-    refuses(&machine, "the finished installation of the build f207957991d5a642 of the site \"DLLL-CIAS\"");
+    refuses(
+        &machine,
+        "the finished installation of the build f207957991d5a642 of the site \"DLLL-CIAS\"",
+    );
 }
 
 #[test]
@@ -146,7 +175,10 @@ fn frames_of_the_release_are_understood_and_sent_as_they_were() {
     let codec = Codec::new(&"5a".repeat(32)).unwrap();
     let machine = |(_, macs): (&str, [&str; 2])| MachineId::of(&macs.map(str::to_owned)).unwrap();
     let (founder, node) = (machine(FOUNDER), machine(NODE));
-    assert_eq!([founder, node].map(|id| id.to_string()), [FOUNDER.0, NODE.0]);
+    assert_eq!(
+        [founder, node].map(|id| id.to_string()),
+        [FOUNDER.0, NODE.0]
+    );
     for (kind, from) in [
         ("hello", founder),
         ("request", node),
@@ -155,8 +187,14 @@ fn frames_of_the_release_are_understood_and_sent_as_they_were() {
         ("versions", founder),
     ] {
         let bytes = fs::read(released::folder().join("frames").join(kind)).unwrap();
-        let frame = codec.decode(&bytes).unwrap_or_else(|dropped| panic!("{kind}: {dropped:?}"));
-        assert_eq!(codec.encode(&frame).unwrap(), bytes, "{kind}: a node of the release would not read it");
+        let frame = codec
+            .decode(&bytes)
+            .unwrap_or_else(|dropped| panic!("{kind}: {dropped:?}"));
+        assert_eq!(
+            codec.encode(&frame).unwrap(),
+            bytes,
+            "{kind}: a node of the release would not read it"
+        );
         assert_eq!(frame.from, from, "{kind}");
         match (kind, frame.body) {
             ("hello", Body::Hello(hello)) => {
@@ -168,7 +206,10 @@ fn frames_of_the_release_are_understood_and_sent_as_they_were() {
             }
             ("request", Body::Request(request)) => {
                 assert_eq!(request.who.macs, NODE.1);
-                assert_eq!((request.who.serial.as_deref(), request.holds), (Some("LAB-2"), None));
+                assert_eq!(
+                    (request.who.serial.as_deref(), request.holds),
+                    (Some("LAB-2"), None)
+                );
             }
             ("offer", Body::Offer(offer)) => {
                 assert_eq!((offer.to, offer.name.as_str()), (node, "pve-rack-a-1-1"));
@@ -180,7 +221,11 @@ fn frames_of_the_release_are_understood_and_sent_as_they_were() {
             }
             ("refusal", Body::Refusal(refusal)) => {
                 assert_eq!((refusal.to, refusal.is_final), (node, false));
-                assert!(refusal.reason.contains("has no quorum"), "{}", refusal.reason);
+                assert!(
+                    refusal.reason.contains("has no quorum"),
+                    "{}",
+                    refusal.reason
+                );
             }
             ("versions", Body::Versions(highest)) => assert_eq!(highest, 1),
             (kind, body) => panic!("{kind} is read as {body:?}"),
@@ -197,9 +242,15 @@ fn each_json_field_that_the_release_printed_is_still_there() {
         ("facts", &["facts", "--json"]),
         ("notify-test", &["notify", "test", "--json"]),
         ("plan", &["plan", "--json"]),
-        ("simulate", &["simulate", "--runs", "1", "--small", "--json"]),
+        (
+            "simulate",
+            &["simulate", "--runs", "1", "--small", "--json"],
+        ),
         ("status", &["status", "--json"]),
-        ("support", &["support", "--json", "--out", bundle.to_str().unwrap()]),
+        (
+            "support",
+            &["support", "--json", "--out", bundle.to_str().unwrap()],
+        ),
     ] {
         released::has_all_fields(name, &founder.wants(0, args).0);
     }
@@ -207,7 +258,10 @@ fn each_json_field_that_the_release_printed_is_still_there() {
 
 #[test]
 fn every_name_that_the_release_made_in_the_management_folder_is_made() {
-    let node = Node::new("fresh-node", "[role]\nfounder = { mac = \"52:54:00:00:00:02\" }\n");
+    let node = Node::new(
+        "fresh-node",
+        "[role]\nfounder = { mac = \"52:54:00:00:00:02\" }\n",
+    );
     let program = "/usr/sbin/cias-firstboot";
     let leads = [
         ("dlll_cias-setup.sh", program),
@@ -226,6 +280,12 @@ fn every_name_that_the_release_made_in_the_management_folder_is_made() {
         let found = fs::read_link(node.path("data/cias").join(name)).unwrap_or_default();
         assert_eq!(found, Path::new(target), "/data/cias/{name}");
     }
-    assert!(node.read("data/cias/cias-network.conf").contains("\nFOUNDER=\"10.254.0.1\"\n"));
-    assert!(node.read("data/cias/pve_master_vmid.conf").starts_with("# The guests of the cluster"));
+    assert!(
+        node.read("data/cias/cias-network.conf")
+            .contains("\nFOUNDER=\"10.254.0.1\"\n")
+    );
+    assert!(
+        node.read("data/cias/pve_master_vmid.conf")
+            .starts_with("# The guests of the cluster")
+    );
 }

@@ -18,7 +18,9 @@ fn elsewhere(node: &Node) -> String {
 
 /// The line of the private key's body; each of the site's two private keys has it.
 fn key_lines(text: &str) -> usize {
-    text.lines().filter(|line| line.starts_with("BggqhkjOPQMBBw")).count()
+    text.lines()
+        .filter(|line| line.starts_with("BggqhkjOPQMBBw"))
+        .count()
 }
 
 fn assert_is_a_node(node: &Node) {
@@ -27,13 +29,22 @@ fn assert_is_a_node(node: &Node) {
         node.read("etc/hosts")
             .contains("10.254.0.1 pve-rack-a-0-1.example.com pve-rack-a-0-1 pvelocalhost\n")
     );
-    assert!(node.read("etc/network/interfaces").contains("slaves eth0\n"));
+    assert!(
+        node.read("etc/network/interfaces")
+            .contains("slaves eth0\n")
+    );
     assert_eq!(
         node.read("var/lib/pve-cluster/config.db"),
         "datacenter.cfg\nkeyboard: de\nuser.cfg\nuser:root@pam:1:0::::\n"
     );
-    assert_eq!(node.read("var/lib/pve-cluster/config.db.before-cias"), "the old database\n");
-    assert_eq!(node.read("root/.ssh/authorized_keys"), "ssh-rsa AAAAold root@byhand\n");
+    assert_eq!(
+        node.read("var/lib/pve-cluster/config.db.before-cias"),
+        "the old database\n"
+    );
+    assert_eq!(
+        node.read("root/.ssh/authorized_keys"),
+        "ssh-rsa AAAAold root@byhand\n"
+    );
     assert!(!node.path("root/.ssh/authorized_keys").is_symlink());
     assert!(node.path("etc/rc2.d/S20pve-cluster").is_symlink());
     assert!(!node.path("var/lib/cias/held").exists());
@@ -44,7 +55,10 @@ fn a_server_becomes_the_founder_in_the_order_that_its_database_needs() {
     let node = by_hand(PIN);
     let site = elsewhere(&node);
     let (plan, stderr) = node.wants(0, &["setup", "--site", &site, "--yes"]);
-    assert!(plan.starts_with("founder: pve-rack-a-0-1.example.com, 10.254.0.1\nsetup\n"), "{plan}");
+    assert!(
+        plan.starts_with("founder: pve-rack-a-0-1.example.com, 10.254.0.1\nsetup\n"),
+        "{plan}"
+    );
     for part in [
         "- keep /etc/pve/user.cfg\n",
         "- rename /var/lib/pve-cluster/config.db to",
@@ -55,12 +69,19 @@ fn a_server_becomes_the_founder_in_the_order_that_its_database_needs() {
     }
     assert_is_a_node(&node);
     let mode = std::os::unix::fs::PermissionsExt::mode(
-        &node.path("etc/cias/site.toml").metadata().unwrap().permissions(),
+        &node
+            .path("etc/cias/site.toml")
+            .metadata()
+            .unwrap()
+            .permissions(),
     );
     assert_eq!(mode & 0o777, 0o600);
     let calls = node.read("calls");
     let place = |line: &str| {
-        calls.lines().position(|call| call.starts_with(line)).unwrap_or_else(|| panic!("{line}: {calls}"))
+        calls
+            .lines()
+            .position(|call| call.starts_with(line))
+            .unwrap_or_else(|| panic!("{line}: {calls}"))
     };
     let order = [
         "update-rc.d pve-cluster disable",
@@ -75,10 +96,17 @@ fn a_server_becomes_the_founder_in_the_order_that_its_database_needs() {
     ];
     assert!(order.map(place).is_sorted(), "{calls}");
     let status: serde_json::Value = node.json(&["status"]);
-    assert_eq!((&status["state"], &status["role"]), (&"done".into(), &"founder".into()), "{stderr}");
+    assert_eq!(
+        (&status["state"], &status["role"]),
+        (&"done".into(), &"founder".into()),
+        "{stderr}"
+    );
     // It is one now, and a second call says so.
     let (_, stderr) = node.wants(5, &["setup", "--yes"]);
-    assert!(stderr.contains("already pve-rack-a-0-1.example.com"), "{stderr}");
+    assert!(
+        stderr.contains("already pve-rack-a-0-1.example.com"),
+        "{stderr}"
+    );
 }
 
 #[test]
@@ -106,13 +134,25 @@ fn the_given_file_loses_the_join_key_and_nothing_else_once_the_node_has_joined()
     let link = node.path("link.toml");
     std::os::unix::fs::symlink(&site, &link).unwrap();
     let (plan, stderr) = node.wants(0, &["setup", "--site", link.to_str().unwrap(), "--yes"]);
-    assert!(plan.contains(&format!("- remove the join key from {site} once this node has joined")), "{plan}");
-    assert!(stderr.contains(&format!("setup: the join key was removed from {site}")), "{stderr}");
+    assert!(
+        plan.contains(&format!(
+            "- remove the join key from {site} once this node has joined"
+        )),
+        "{plan}"
+    );
+    assert!(
+        stderr.contains(&format!("setup: the join key was removed from {site}")),
+        "{stderr}"
+    );
     let after = std::fs::read_to_string(&site).unwrap();
     assert_eq!((key_lines(&before), key_lines(&after)), (2, 1), "{after}");
-    assert!(after.starts_with("# A site for tests") && after.contains("enrol_host_key = "), "{after}");
+    assert!(
+        after.starts_with("# A site for tests") && after.contains("enrol_host_key = "),
+        "{after}"
+    );
     assert!(after.ends_with(PIN), "{after}");
-    let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&site).unwrap().permissions());
+    let mode =
+        std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&site).unwrap().permissions());
     assert_eq!(mode & 0o777, 0o600);
     assert_eq!(key_lines(&node.read("etc/cias/site.toml")), 1);
     assert!(!node.path("var/lib/cias/given-site.json").exists());
@@ -124,8 +164,14 @@ fn keep_file_leaves_it_and_says_so() {
     let site = elsewhere(&node);
     let before = std::fs::read_to_string(&site).unwrap();
     let (plan, stderr) = node.wants(0, &["setup", "--site", &site, "--yes", "--keep-file"]);
-    assert!(plan.contains(&format!("- {site} keeps the site's join key")), "{plan}");
-    assert!(stderr.contains(&format!("setup: {site} holds the site's join key")), "{stderr}");
+    assert!(
+        plan.contains(&format!("- {site} keeps the site's join key")),
+        "{plan}"
+    );
+    assert!(
+        stderr.contains(&format!("setup: {site} holds the site's join key")),
+        "{stderr}"
+    );
     assert_eq!(std::fs::read_to_string(&site).unwrap(), before);
 }
 
@@ -136,14 +182,28 @@ fn a_second_file_with_the_secrets_loses_the_key_also_when_another_run_ends_the_j
     let text = std::fs::read_to_string(&site).unwrap();
     let (head, rest) = text.split_once("root_password_hash").unwrap();
     let (secrets, tail) = rest.split_once("[install]").unwrap();
-    std::fs::write(&site, format!("{head}secrets_file = \"hidden.toml\"\n[install]{tail}")).unwrap();
+    std::fs::write(
+        &site,
+        format!("{head}secrets_file = \"hidden.toml\"\n[install]{tail}"),
+    )
+    .unwrap();
     let second = node.path("hidden.toml");
     std::fs::write(&second, format!("[site]\nroot_password_hash{secrets}")).unwrap();
     std::fs::set_permissions(&second, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     let (plan, stderr) = node.wants(6, &["setup", "--site", &site, "--yes"]);
-    assert!(plan.contains("/hidden.toml once this node has joined"), "{plan}");
-    assert_eq!(plan.matches("once this node has joined").count(), 1, "{plan}");
-    assert!(stderr.contains("/hidden.toml holds the site's join key until this node has joined"), "{stderr}");
+    assert!(
+        plan.contains("/hidden.toml once this node has joined"),
+        "{plan}"
+    );
+    assert_eq!(
+        plan.matches("once this node has joined").count(),
+        1,
+        "{plan}"
+    );
+    assert!(
+        stderr.contains("/hidden.toml holds the site's join key until this node has joined"),
+        "{stderr}"
+    );
     assert_eq!(key_lines(&node.read("hidden.toml")), 2);
     // What the agent does once it is decided.
     node.site(PIN);
@@ -168,7 +228,10 @@ fn a_file_on_another_file_system_is_left_alone() {
     let there = stick.path().join("site.toml");
     std::fs::copy(&site, &there).unwrap();
     let (plan, stderr) = node.wants(0, &["setup", "--site", there.to_str().unwrap(), "--yes"]);
-    assert!(plan.contains("is on another file system and keeps the site's join key"), "{plan}");
+    assert!(
+        plan.contains("is on another file system and keeps the site's join key"),
+        "{plan}"
+    );
     assert!(stderr.contains("so remove it from this node"), "{stderr}");
     assert_eq!(key_lines(&std::fs::read_to_string(there).unwrap()), 2);
 }
@@ -203,7 +266,10 @@ fn without_a_terminal_or_a_site_file_nothing_begins() {
     let node = by_hand(PIN);
     let before = node.snapshot();
     let (plan, stderr) = node.wants(5, &["setup"]);
-    assert!(plan.contains("step 1 of 5") && stderr.contains("give --yes"), "{plan}{stderr}");
+    assert!(
+        plan.contains("step 1 of 5") && stderr.contains("give --yes"),
+        "{plan}{stderr}"
+    );
     assert_eq!(node.snapshot(), before);
     std::fs::remove_file(node.path("etc/cias/site.toml")).unwrap();
     let (_, stderr) = node.wants(3, &["setup", "--yes"]);
@@ -216,10 +282,16 @@ fn a_server_that_nobody_pinned_waits_without_a_name_and_with_its_services_held_b
     let (_, stderr) = node.wants(6, &["setup", "--yes"]);
     assert!(stderr.contains("pins no founder"), "{stderr}");
     assert_eq!(node.read("etc/hostname"), "byhand\n");
-    assert!(node.read("etc/network/interfaces").contains("iface vmbr0 inet manual\n"));
+    assert!(
+        node.read("etc/network/interfaces")
+            .contains("iface vmbr0 inet manual\n")
+    );
     assert!(node.path("etc/rc2.d/K20pve-cluster").is_symlink());
     let calls = node.read("calls");
-    assert!(calls.contains("ifup bond0\nifup vmbr0\n") && !calls.contains("start"), "{calls}");
+    assert!(
+        calls.contains("ifup bond0\nifup vmbr0\n") && !calls.contains("start"),
+        "{calls}"
+    );
     // What the agent does once it is decided.
     node.site(PIN);
     node.wants(0, &["run"]);
@@ -230,7 +302,10 @@ fn a_server_that_nobody_pinned_waits_without_a_name_and_with_its_services_held_b
 fn nothing_renames_a_running_proxmox_unasked() {
     let node = by_hand(PIN);
     let (_, stderr) = node.wants(5, &["run"]);
-    assert!(stderr.contains("installed here by hand") && stderr.contains("`cias setup`"), "{stderr}");
+    assert!(
+        stderr.contains("installed here by hand") && stderr.contains("`cias setup`"),
+        "{stderr}"
+    );
     assert_eq!(node.read("etc/hostname"), "byhand\n");
 }
 
@@ -239,7 +314,10 @@ fn a_gateway_that_is_silent_is_a_warning() {
     let node = by_hand(PIN);
     node.answers("ping", Some("exit 1"));
     let (_, stderr) = node.wants(0, &["setup", "--yes"]);
-    assert!(stderr.contains("warning: the gateway 10.0.0.254 does not answer"), "{stderr}");
+    assert!(
+        stderr.contains("warning: the gateway 10.0.0.254 does not answer"),
+        "{stderr}"
+    );
 }
 
 #[test]
@@ -253,7 +331,10 @@ fn a_failure_in_the_middle_is_gone_on_with_by_the_next_boot_and_by_the_next_call
         assert_eq!(node.read("etc/hostname"), "byhand\n");
         node.answers("create_pmxcfs_db", Some(CREATE));
         let (_, stderr) = node.wants(0, next);
-        assert!(stderr.contains("setup: resumed at step 5 of 5 after a failure"), "{stderr}");
+        assert!(
+            stderr.contains("setup: resumed at step 5 of 5 after a failure"),
+            "{stderr}"
+        );
         assert_is_a_node(&node);
     }
 }
@@ -274,18 +355,40 @@ impl Session {
         // Ctrl-C reaches the foreground processes of the terminal that leads the session.
         let script = command.get_program().to_owned();
         let mut setsid = std::process::Command::new("/usr/bin/setsid");
-        setsid.arg("--ctty").arg("--wait").arg(script).args(command.get_args()).env_clear();
-        setsid.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        let child = setsid.stdin(end()).stdout(end()).stderr(end()).process_group(0).spawn().unwrap();
+        setsid
+            .arg("--ctty")
+            .arg("--wait")
+            .arg(script)
+            .args(command.get_args())
+            .env_clear();
+        setsid.envs(
+            command
+                .get_envs()
+                .filter_map(|(name, value)| Some((name, value?))),
+        );
+        let child = setsid
+            .stdin(end())
+            .stdout(end())
+            .stderr(end())
+            .process_group(0)
+            .spawn()
+            .unwrap();
         drop(setsid);
-        Self { keys: File::from(pty.master), child, shown: String::new() }
+        Self {
+            keys: File::from(pty.master),
+            child,
+            shown: String::new(),
+        }
     }
 
     /// Waits until `text` is shown, then types.
     fn answer(&mut self, text: &str, keys: &str) {
         while !self.shown.contains(text) {
             let mut bytes = [0; 4096];
-            let count = self.keys.read(&mut bytes).unwrap_or_else(|error| panic!("{error}: {}", self.shown));
+            let count = self
+                .keys
+                .read(&mut bytes)
+                .unwrap_or_else(|error| panic!("{error}: {}", self.shown));
             self.shown += &String::from_utf8_lossy(&bytes[..count]);
         }
         self.shown.clear();
@@ -311,7 +414,8 @@ fn at_a_terminal_what_is_missing_is_asked_for_and_enter_begins() {
     let text = std::fs::read_to_string(&site).unwrap();
     std::fs::write(
         &site,
-        text.replace("mail = \"admin@example.com\"\n", "").replace("accept_eula = true\n", ""),
+        text.replace("mail = \"admin@example.com\"\n", "")
+            .replace("accept_eula = true\n", ""),
     )
     .unwrap();
     let mut session = Session::begin(&node, &["setup", "--site", &site]);
@@ -321,7 +425,10 @@ fn at_a_terminal_what_is_missing_is_asked_for_and_enter_begins() {
     session.answer(ENTER, "\n");
     let (code, shown) = session.end();
     assert_eq!(code, Some(0), "{shown}");
-    assert!(node.read("etc/cias/site.toml").contains("mail = \"me@example.org\"\n"));
+    assert!(
+        node.read("etc/cias/site.toml")
+            .contains("mail = \"me@example.org\"\n")
+    );
     assert_is_a_node(&node);
 }
 

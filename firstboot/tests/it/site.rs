@@ -40,9 +40,18 @@ fn good() -> Vec<Case> {
         let (name, how) = fields(line);
         let own = fs::read(folder().join(format!("{name}.secrets.toml")));
         let second = own.unwrap_or_else(|_| read("secrets.toml").into_bytes());
-        Case { first: fs::read(folder().join(format!("{name}.toml"))).unwrap(), second, name, how }
+        Case {
+            first: fs::read(folder().join(format!("{name}.toml"))).unwrap(),
+            second,
+            name,
+            how,
+        }
     };
-    index.lines().filter(|line| line.starts_with("good/")).map(case).collect()
+    index
+        .lines()
+        .filter(|line| line.starts_with("good/"))
+        .map(case)
+        .collect()
 }
 
 /// Those that are refused, each with the place of its findings in `text`, which is that of `bad.txt`.
@@ -56,15 +65,32 @@ fn bad(text: &str) -> Vec<(Case, Range<usize>)> {
     let case = |(start, end): (usize, usize)| {
         let (title, rest) = text[start + 4..end].split_once('\n').unwrap();
         let (name, how) = fields(title);
-        let (body, findings) =
-            rest.split_once("--- findings\n").unwrap_or_else(|| panic!("{name}: no findings"));
-        let (first, own) =
-            body.split_once("--- secrets.toml\n").map_or((body, None), |(first, own)| (first, Some(own)));
-        let first = if how.contains("whole") { first.to_owned() } else { head.clone() + first };
-        let first = if how.contains("bytes") { bytes(&first) } else { first.into_bytes() };
-        let second = own.map_or_else(|| read("secrets.toml"), str::to_owned).into_bytes();
+        let (body, findings) = rest
+            .split_once("--- findings\n")
+            .unwrap_or_else(|| panic!("{name}: no findings"));
+        let (first, own) = body
+            .split_once("--- secrets.toml\n")
+            .map_or((body, None), |(first, own)| (first, Some(own)));
+        let first = if how.contains("whole") {
+            first.to_owned()
+        } else {
+            head.clone() + first
+        };
+        let first = if how.contains("bytes") {
+            bytes(&first)
+        } else {
+            first.into_bytes()
+        };
+        let second = own
+            .map_or_else(|| read("secrets.toml"), str::to_owned)
+            .into_bytes();
         (
-            Case { name, how, first, second },
+            Case {
+                name,
+                how,
+                first,
+                second,
+            },
             end - findings.len()..end - findings.len() + findings.trim_end().len(),
         )
     };
@@ -89,7 +115,11 @@ fn examine(case: &Case) -> Result<Loaded, Vec<Finding>> {
     let put = |bytes: &[u8], to: &str, open: bool| {
         let to = work.path().join(to);
         fs::write(&to, bytes).unwrap();
-        fs::set_permissions(&to, Permissions::from_mode(if open { 0o644 } else { 0o600 })).unwrap();
+        fs::set_permissions(
+            &to,
+            Permissions::from_mode(if open { 0o644 } else { 0o600 }),
+        )
+        .unwrap();
         to
     };
     let has = |word: &str| case.how.split(' ').any(|found| found == word);
@@ -101,8 +131,16 @@ fn examine(case: &Case) -> Result<Loaded, Vec<Finding>> {
         zones: fs::read_to_string(folder().join("zone.tab")).unwrap(),
     };
     let result = site::examine(&first).unwrap().and_then(|loaded| {
-        let findings = if has("tables") { loaded.against(&tables) } else { Vec::new() };
-        if findings.is_empty() { Ok(loaded) } else { Err(findings) }
+        let findings = if has("tables") {
+            loaded.against(&tables)
+        } else {
+            Vec::new()
+        };
+        if findings.is_empty() {
+            Ok(loaded)
+        } else {
+            Err(findings)
+        }
     });
     let strip = |text: String| text.replace(&format!("{}/", work.path().display()), "");
     let result = result.map(|mut loaded| {
@@ -138,8 +176,14 @@ fn every_bad_site_gives_exactly_its_findings() {
     let mut text = read("bad.txt");
     // From the last to the first, so that places stay right while findings are written anew.
     for (case, place) in bad(&text).into_iter().rev() {
-        let findings = examine(&case).err().unwrap_or_else(|| panic!("{} passes", case.name));
-        let found = findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+        let findings = examine(&case)
+            .err()
+            .unwrap_or_else(|| panic!("{} passes", case.name));
+        let found = findings
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join("\n");
         if writes() {
             text.replace_range(place, &found);
         } else {
@@ -154,7 +198,8 @@ fn every_bad_site_gives_exactly_its_findings() {
 #[test]
 fn every_good_site_is_read_as_it_is_meant() {
     for case in good() {
-        let loaded = examine(&case).unwrap_or_else(|findings| panic!("{}: {findings:#?}", case.name));
+        let loaded =
+            examine(&case).unwrap_or_else(|findings| panic!("{}: {findings:#?}", case.name));
         let json = serde_json::to_string_pretty(&loaded.site).unwrap() + "\n";
         compare(&folder().join(format!("{}.json", case.name)), &json);
         let warnings = folder().join(format!("{}.warnings", case.name));
@@ -175,26 +220,45 @@ fn merged_sites_need_no_second_file_and_say_the_same() {
             "{}",
             case.name
         );
-        assert_eq!(merged.secrets.join_key, loaded.site.secrets.join_key, "{}", case.name);
-        assert_eq!(merged.site.root_password_hash, loaded.site.site.root_password_hash, "{}", case.name);
+        assert_eq!(
+            merged.secrets.join_key, loaded.site.secrets.join_key,
+            "{}",
+            case.name
+        );
+        assert_eq!(
+            merged.site.root_password_hash, loaded.site.site.root_password_hash,
+            "{}",
+            case.name
+        );
     }
 }
 
 #[test]
 fn no_secret_is_ever_shown() {
     let secrets = read("secrets.toml");
-    let values = secrets.split(['"', '\n']).filter(|part| part.len() >= 8 && !part.contains([' ', '=', '[']));
-    let values: Vec<&str> = values.filter(|part| !part.contains("AAAAE2VjZHNh")).collect();
+    let values = secrets
+        .split(['"', '\n'])
+        .filter(|part| part.len() >= 8 && !part.contains([' ', '=', '[']));
+    let values: Vec<&str> = values
+        .filter(|part| !part.contains("AAAAE2VjZHNh"))
+        .collect();
     assert!(values.len() > 6, "{values:?}");
     let mut shown: Vec<(String, String)> = Vec::new();
     for file in fs::read_dir(folder().join("good")).unwrap() {
         let path = file.unwrap().path();
         if path.extension().is_none_or(|ending| ending != "toml") {
-            shown.push((path.display().to_string(), fs::read_to_string(&path).unwrap()));
+            shown.push((
+                path.display().to_string(),
+                fs::read_to_string(&path).unwrap(),
+            ));
         }
     }
     let text = read("bad.txt");
-    shown.extend(bad(&text).into_iter().map(|(case, place)| (case.name, text[place].to_owned())));
+    shown.extend(
+        bad(&text)
+            .into_iter()
+            .map(|(case, place)| (case.name, text[place].to_owned())),
+    );
     for (name, text) in shown {
         for value in values.iter().chain(&["hunter2", "$y$j9T"]) {
             assert!(!text.contains(value), "{value} in {name}");
@@ -208,21 +272,31 @@ fn every_site_is_listed_once_and_no_file_is_left_over() {
     let refused: Vec<String> = bad(&text).into_iter().map(|(case, _)| case.name).collect();
     let accepted: Vec<String> = good().into_iter().map(|case| case.name).collect();
     for listed in [&refused, &accepted] {
-        assert!(listed.is_sorted_by(|a, b| a < b), "in order, and each name once: {listed:?}");
+        assert!(
+            listed.is_sorted_by(|a, b| a < b),
+            "in order, and each name once: {listed:?}"
+        );
     }
     let there: BTreeSet<String> = fs::read_dir(folder().join("good"))
         .unwrap()
         .map(|file| format!("good/{}", file.unwrap().file_name().into_string().unwrap()))
         .collect();
-    let mut wanted: BTreeSet<String> =
-        accepted.iter().flat_map(|name| [format!("{name}.toml"), format!("{name}.json")]).collect();
+    let mut wanted: BTreeSet<String> = accepted
+        .iter()
+        .flat_map(|name| [format!("{name}.toml"), format!("{name}.json")])
+        .collect();
     // A second file of its own and warnings are optional, but they belong to a site.
     for ending in ["secrets.toml", "warnings"] {
         let names = accepted.iter().map(|name| format!("{name}.{ending}"));
         wanted.extend(names.filter(|name| there.contains(name)));
     }
     assert_eq!(there, wanted);
-    assert!(refused.len() >= 120 && accepted.len() >= 20, "{} bad, {} good", refused.len(), accepted.len());
+    assert!(
+        refused.len() >= 120 && accepted.len() >= 20,
+        "{} bad, {} good",
+        refused.len(),
+        accepted.len()
+    );
 }
 
 #[test]
@@ -248,7 +322,10 @@ fn damaged_text_gives_findings_and_never_a_panic() {
             for damaged in damaged.iter().map(String::as_str).chain([&text[..at]]) {
                 let lines = damaged.matches('\n').count() + 1;
                 for finding in site::from_text(damaged).err().unwrap_or_default() {
-                    assert!((1..=lines).contains(&finding.line), "{finding} in {lines} lines");
+                    assert!(
+                        (1..=lines).contains(&finding.line),
+                        "{finding} in {lines} lines"
+                    );
                 }
             }
         }

@@ -19,8 +19,14 @@ fn put(path: &Path, text: impl AsRef<[u8]>) {
 /// A folder with a second file, and a first one that names `name` in its place.
 fn with_second(name: &str) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
-    put(&folder.path().join("secrets.toml"), include_str!("../site/secrets.toml"));
-    put(&folder.path().join("site.toml"), format!("{HEAD}secrets_file = {name}\n{TAIL}"));
+    put(
+        &folder.path().join("secrets.toml"),
+        include_str!("../site/secrets.toml"),
+    );
+    put(
+        &folder.path().join("site.toml"),
+        format!("{HEAD}secrets_file = {name}\n{TAIL}"),
+    );
     folder
 }
 
@@ -31,7 +37,11 @@ fn said(folder: &Path, file: &str) -> String {
             assert_eq!(Class::of(&error), Class::BadInput, "{error:#}");
             format!("error: {error:#}")
         }
-        Ok(Err(findings)) => findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"),
+        Ok(Err(findings)) => findings
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join("\n"),
         Ok(Ok(_)) => "good".to_owned(),
     };
     text.replace(&format!("{}/", folder.display()), "")
@@ -48,7 +58,12 @@ fn strange(kind: &str, path: &Path) {
         "endless" => {
             // Sparse: nothing but its length is large.
             put(path, "");
-            fs::OpenOptions::new().write(true).open(path).unwrap().set_len(1 << 40).unwrap();
+            fs::OpenOptions::new()
+                .write(true)
+                .open(path)
+                .unwrap()
+                .set_len(1 << 40)
+                .unwrap();
         }
         _ => put(path, "# too much\n".repeat(30_000)),
     }
@@ -77,10 +92,10 @@ fn what_is_no_plain_small_file_is_refused_unread() {
 
         let folder = with_second("\"secrets.toml\"");
         strange(kind, &folder.path().join("secrets.toml"));
-        let wanted =
-            "wanted the file with the secrets, beside this one: a plain file of at most 262144 bytes";
-        let line =
-            format!("site.toml:5:16: site.secrets_file: found \"secrets.toml\", which is {found}, {wanted}");
+        let wanted = "wanted the file with the secrets, beside this one: a plain file of at most 262144 bytes";
+        let line = format!(
+            "site.toml:5:16: site.secrets_file: found \"secrets.toml\", which is {found}, {wanted}"
+        );
         assert_eq!(said(folder.path(), "site.toml"), line, "{kind}");
     }
 }
@@ -106,7 +121,11 @@ fn a_second_file_lies_in_the_same_folder() {
     }
     let folder = with_second("\"link.toml\"");
     fs::create_dir(folder.path().join("vault")).unwrap();
-    fs::rename(folder.path().join("secrets.toml"), folder.path().join("vault/secrets.toml")).unwrap();
+    fs::rename(
+        folder.path().join("secrets.toml"),
+        folder.path().join("vault/secrets.toml"),
+    )
+    .unwrap();
     symlink("vault/secrets.toml", folder.path().join("link.toml")).unwrap();
     assert_eq!(said(folder.path(), "site.toml"), "good");
 }
@@ -130,7 +149,10 @@ fn a_second_file_that_is_no_text_is_named_once() {
 fn marks_of_another_system_do_no_harm_in_a_second_file() {
     let folder = with_second("\"secrets.toml\"");
     let text = include_str!("../site/secrets.toml").replace('\n', "\r\n");
-    put(&folder.path().join("secrets.toml"), format!("\u{feff}{text}"));
+    put(
+        &folder.path().join("secrets.toml"),
+        format!("\u{feff}{text}"),
+    );
     assert_eq!(said(folder.path(), "site.toml"), "good");
 }
 
@@ -177,16 +199,28 @@ fn nothing_in_a_finding_drives_a_terminal() {
         let path = folder.path().join(name);
         for (at, text) in texts.iter().enumerate() {
             put(&path, text);
-            fs::set_permissions(&path, Permissions::from_mode(if at == 0 { 0o644 } else { 0o600 })).unwrap();
+            fs::set_permissions(
+                &path,
+                Permissions::from_mode(if at == 0 { 0o644 } else { 0o600 }),
+            )
+            .unwrap();
             let findings = site::examine(&path).unwrap().unwrap_err();
             let json = serde_json::to_string(&findings).unwrap();
-            let lines: Vec<String> = findings.iter().map(ToString::to_string).chain([json]).collect();
+            let lines: Vec<String> = findings
+                .iter()
+                .map(ToString::to_string)
+                .chain([json])
+                .collect();
             let found = lines.iter().find(|line| line.chars().any(|c| driving(&c)));
             assert_eq!(found, None, "{text:?}");
             // In the error each finding has a line of its own; in the first text there is something to escape.
             let error = format!("{:#}", site::load(&path).unwrap_err());
             assert_eq!(error.lines().count(), 1 + findings.len(), "{error}");
-            assert_eq!(error.replace('\n', "").chars().find(driving), None, "{error:?}");
+            assert_eq!(
+                error.replace('\n', "").chars().find(driving),
+                None,
+                "{error:?}"
+            );
             assert!(at > 0 || error.contains("\\u{1b}]0;x"), "{error}");
         }
         fs::remove_file(&path).unwrap();

@@ -89,9 +89,16 @@ const MAIN: [(&str, &str); 4] = [
 ];
 
 fn secrets() -> Vec<(String, String)> {
-    let text = include_str!("../site/secrets.toml").parse::<toml_edit::DocumentMut>().unwrap();
-    let mut lines =
-        vec![("site".to_owned(), format!("root_password_hash = {}", text["site"]["root_password_hash"]))];
+    let text = include_str!("../site/secrets.toml")
+        .parse::<toml_edit::DocumentMut>()
+        .unwrap();
+    let mut lines = vec![(
+        "site".to_owned(),
+        format!(
+            "root_password_hash = {}",
+            text["site"]["root_password_hash"]
+        ),
+    )];
     for (key, value) in text["site"]["secrets"].as_table().unwrap() {
         lines.push(("site.secrets".to_owned(), format!("{key} = {value}")));
     }
@@ -99,7 +106,9 @@ fn secrets() -> Vec<(String, String)> {
 }
 
 fn main_lines() -> Vec<(String, String)> {
-    MAIN.iter().map(|(table, line)| ((*table).to_owned(), (*line).to_owned())).collect()
+    MAIN.iter()
+        .map(|(table, line)| ((*table).to_owned(), (*line).to_owned()))
+        .collect()
 }
 
 /// The lines as a file, with `text` instead of the line of `key`.
@@ -143,7 +152,10 @@ fn said(path: &Path) -> (bool, String) {
         Ok(Err(findings)) => {
             let error = site::refusal(path, &findings);
             let json = serde_json::to_string(&findings).unwrap();
-            (false, format!("{error:#}\n{error:?}\n{findings:?}\n{findings:#?}\n{json}"))
+            (
+                false,
+                format!("{error:#}\n{error:?}\n{findings:?}\n{findings:#?}\n{json}"),
+            )
         }
         Ok(Ok(loaded)) => {
             let payload = Payload {
@@ -152,7 +164,10 @@ fn said(path: &Path) -> (bool, String) {
                 site_toml: loaded.text.clone(),
             };
             let json = serde_json::to_string(&loaded.site).unwrap();
-            (true, format!("{loaded:?}\n{loaded:#?}\n{payload:?}\n{json}"))
+            (
+                true,
+                format!("{loaded:?}\n{loaded:#?}\n{payload:?}\n{json}"),
+            )
         }
     }
 }
@@ -160,7 +175,10 @@ fn said(path: &Path) -> (bool, String) {
 #[test]
 fn a_secret_in_the_wrong_place_or_form_is_never_shown() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, beside) = (folder.path().join("site.toml"), folder.path().join("secrets.toml"));
+    let (path, beside) = (
+        folder.path().join("site.toml"),
+        folder.path().join("secrets.toml"),
+    );
     let one = [main_lines(), secrets()].concat();
     let mut two = main_lines();
     two.push(("site".into(), "secrets_file = \"secrets.toml\"".into()));
@@ -197,7 +215,12 @@ fn a_secret_in_the_wrong_place_or_form_is_never_shown() {
         }
     }
     assert!(tried > 2000, "{tried}");
-    assert!(shown.is_empty(), "{} of {tried} show it:\n{}", shown.len(), shown.join("\n"));
+    assert!(
+        shown.is_empty(),
+        "{} of {tried} show it:\n{}",
+        shown.len(),
+        shown.join("\n")
+    );
 }
 
 #[test]
@@ -215,7 +238,13 @@ fn a_good_site_shows_none_of_its_secrets() {
     );
     let (good, said) = said(&path);
     assert!(good, "{said}");
-    for secret in ["hunter2", "qFmFH.bQmmtX", "5a5a5a5a", "MHcCAQEE", "abcd1234"] {
+    for secret in [
+        "hunter2",
+        "qFmFH.bQmmtX",
+        "5a5a5a5a",
+        "MHcCAQEE",
+        "abcd1234",
+    ] {
         assert!(!said.contains(secret), "{secret} in {said}");
     }
     assert!(said.contains("https://h.example.com/..."), "{said}");

@@ -15,25 +15,77 @@ const SERVERS: usize = 300;
 type Variant = (&'static str, fn(&str) -> Vec<u8>, &'static str);
 
 const VARIANTS: [Variant; 21] = [
-    ("a byte order mark", |text| format!("\u{feff}{text}").into(), ""),
-    ("UTF-16 of Windows", |text| utf_16(&format!("\u{feff}{text}"), u16::to_le_bytes), ""),
-    ("UTF-16 of a network", |text| utf_16(&format!("\u{feff}{text}"), u16::to_be_bytes), ""),
-    ("UTF-16 without a mark", |text| utf_16(text, u16::to_le_bytes), ""),
-    ("line ends of Windows", |text| text.replace('\n', "\r\n").into(), ""),
-    ("line ends of old Macs", |text| text.replace('\n', "\r").into(), ""),
-    ("two kinds of line ends", |text| text.replacen('\n', "\r\n", 5).into(), ""),
+    (
+        "a byte order mark",
+        |text| format!("\u{feff}{text}").into(),
+        "",
+    ),
+    (
+        "UTF-16 of Windows",
+        |text| utf_16(&format!("\u{feff}{text}"), u16::to_le_bytes),
+        "",
+    ),
+    (
+        "UTF-16 of a network",
+        |text| utf_16(&format!("\u{feff}{text}"), u16::to_be_bytes),
+        "",
+    ),
+    (
+        "UTF-16 without a mark",
+        |text| utf_16(text, u16::to_le_bytes),
+        "",
+    ),
+    (
+        "line ends of Windows",
+        |text| text.replace('\n', "\r\n").into(),
+        "",
+    ),
+    (
+        "line ends of old Macs",
+        |text| text.replace('\n', "\r").into(),
+        "",
+    ),
+    (
+        "two kinds of line ends",
+        |text| text.replacen('\n', "\r\n", 5).into(),
+        "",
+    ),
     ("no line end at the end", |text| text.trim_end().into(), ""),
-    ("lines of blanks", |text| text.replacen('\n', "\n \t \n\n", 3).into(), ""),
-    ("blanks at the ends of lines", |text| text.replacen('\n', "  \n", 5).into(), ""),
-    ("tabs for blanks", |text| text.replace(" = ", "\t=\t").into(), ""),
-    ("Latin-1", |text| text.chars().map(|c| u8::try_from(u32::from(c)).unwrap()).collect(), "the byte 0xF6"),
+    (
+        "lines of blanks",
+        |text| text.replacen('\n', "\n \t \n\n", 3).into(),
+        "",
+    ),
+    (
+        "blanks at the ends of lines",
+        |text| text.replacen('\n', "  \n", 5).into(),
+        "",
+    ),
+    (
+        "tabs for blanks",
+        |text| text.replace(" = ", "\t=\t").into(),
+        "",
+    ),
+    (
+        "Latin-1",
+        |text| {
+            text.chars()
+                .map(|c| u8::try_from(u32::from(c)).unwrap())
+                .collect()
+        },
+        "the byte 0xF6",
+    ),
     (
         "half of UTF-16",
         |text| utf_16(&format!("\u{feff}{text}"), u16::to_le_bytes)[..31].into(),
         "half a character",
     ),
     ("an empty file", |_| Vec::new(), "an empty file"),
-    ("no-break spaces", |text| text.replacen(" = ", "\u{a0}=\u{a0}", 1).into(), "a no-break space"),
+    (
+        "no-break spaces",
+        |text| text.replacen(" = ", "\u{a0}=\u{a0}", 1).into(),
+        "a no-break space",
+    ),
     (
         "a no-break space before a line",
         |text| text.replacen("\n[", "\n\u{a0}[", 1).into(),
@@ -41,13 +93,33 @@ const VARIANTS: [Variant; 21] = [
     ),
     (
         "curly quotes",
-        |text| text.replacen('"', "\u{201c}", 1).replacen('"', "\u{201d}", 1).into(),
+        |text| {
+            text.replacen('"', "\u{201c}", 1)
+                .replacen('"', "\u{201d}", 1)
+                .into()
+        },
         "a curly quote",
     ),
-    ("one curly quote", |text| text.replacen("\"\n", "\u{201d}\n", 1).into(), "a curly quote"),
-    ("full-width signs", |text| text.replacen('=', "\u{ff1d}", 1).into(), "a full-width character"),
-    ("a fence of Markdown", |text| format!("```toml\n{text}```\n").into(), "a fence of Markdown"),
-    ("a second mark", |text| text.replacen('\n', "\n\u{feff}", 1).into(), "a character that nobody sees"),
+    (
+        "one curly quote",
+        |text| text.replacen("\"\n", "\u{201d}\n", 1).into(),
+        "a curly quote",
+    ),
+    (
+        "full-width signs",
+        |text| text.replacen('=', "\u{ff1d}", 1).into(),
+        "a full-width character",
+    ),
+    (
+        "a fence of Markdown",
+        |text| format!("```toml\n{text}```\n").into(),
+        "a fence of Markdown",
+    ),
+    (
+        "a second mark",
+        |text| text.replacen('\n', "\n\u{feff}", 1).into(),
+        "a character that nobody sees",
+    ),
 ];
 
 /// The same for the number of the first line, `schema = 1`, which a second file does not have.
@@ -81,35 +153,63 @@ fn examine(files: &[(&str, Vec<u8>)]) -> Result<Loaded, Vec<Finding>> {
 fn said(loaded: &Loaded) -> String {
     let secrets = &loaded.site.secrets;
     let general = &loaded.site.site;
-    let keys = [&secrets.key, &secrets.join_key, &secrets.enrol_host_key, &general.root_password_hash];
+    let keys = [
+        &secrets.key,
+        &secrets.join_key,
+        &secrets.enrol_host_key,
+        &general.root_password_hash,
+    ];
     format!("{} {keys:?}", serde_json::to_string(&loaded.site).unwrap())
 }
 
 fn fixture(name: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/site").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/site")
+        .join(name);
     COMMENT.to_owned() + &fs::read_to_string(path).unwrap()
 }
 
 #[test]
 fn a_site_is_the_same_however_it_was_saved_or_the_cause_is_named() {
     let least = fixture("good/least.toml");
-    let servers = (0..SERVERS).map(|number| format!("\n[[nodes.machine]]\nserial = \"LARGE{number}\"\n"));
-    let large =
-        fixture("good/everything.toml").replace("\n[role]", &(servers.collect::<String>() + "\n[role]"));
+    let servers =
+        (0..SERVERS).map(|number| format!("\n[[nodes.machine]]\nserial = \"LARGE{number}\"\n"));
+    let large = fixture("good/everything.toml")
+        .replace("\n[role]", &(servers.collect::<String>() + "\n[role]"));
     let (one, secrets) = (fixture("good/one-file-rsa.toml"), fixture("secrets.toml"));
     // Each file of a sample is saved in each way, the others stay as they are.
     for (sample, files) in [
         ("one file", vec![("site.toml", &one)]),
-        ("the least", vec![("site.toml", &least), ("secrets.toml", &secrets)]),
-        ("every key and many servers", vec![("site.toml", &large), ("secrets.toml", &secrets)]),
+        (
+            "the least",
+            vec![("site.toml", &least), ("secrets.toml", &secrets)],
+        ),
+        (
+            "every key and many servers",
+            vec![("site.toml", &large), ("secrets.toml", &secrets)],
+        ),
     ] {
-        let clean: Vec<_> = files.iter().map(|(name, text)| (*name, text.as_bytes().to_vec())).collect();
+        let clean: Vec<_> = files
+            .iter()
+            .map(|(name, text)| (*name, text.as_bytes().to_vec()))
+            .collect();
         let wanted = said(&examine(&clean).unwrap());
         for (at, (name, text)) in files.iter().enumerate() {
-            let numbers = NUMBERS.iter().filter(|_| *name == "site.toml").map(|(way, number, cause)| {
-                (*way, text.replacen("schema = 1", &format!("schema = {number}"), 1).into_bytes(), *cause)
-            });
-            let ways = VARIANTS.iter().map(|(way, save, cause)| (*way, save(text), *cause));
+            let numbers =
+                NUMBERS
+                    .iter()
+                    .filter(|_| *name == "site.toml")
+                    .map(|(way, number, cause)| {
+                        (
+                            *way,
+                            text.replacen("schema = 1", &format!("schema = {number}"), 1)
+                                .into_bytes(),
+                            *cause,
+                        )
+                    });
+            let ways = VARIANTS
+                .iter()
+                .map(|(way, save, cause)| (*way, save(text), *cause));
             for (way, bytes, cause) in ways.chain(numbers) {
                 let mut saved = clean.clone();
                 saved[at].1 = bytes;
@@ -117,11 +217,17 @@ fn a_site_is_the_same_however_it_was_saved_or_the_cause_is_named() {
                 let what = format!("{sample}, {name} with {way}");
                 match examine(&saved) {
                     Ok(loaded) => {
-                        assert_eq!((said(&loaded).as_str(), cause), (wanted.as_str(), ""), "{what}");
+                        assert_eq!(
+                            (said(&loaded).as_str(), cause),
+                            (wanted.as_str(), ""),
+                            "{what}"
+                        );
                     }
                     Err(findings) => {
                         let names = |finding: &Finding| {
-                            finding.found.contains(cause) && finding.file.ends_with(name) && !cause.is_empty()
+                            finding.found.contains(cause)
+                                && finding.file.ends_with(name)
+                                && !cause.is_empty()
                         };
                         assert!(findings.iter().any(names), "{what}: {findings:#?}");
                     }

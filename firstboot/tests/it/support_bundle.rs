@@ -14,9 +14,9 @@ use base64::engine::general_purpose::STANDARD;
 
 const MORE: &str = "[role]\nfounder = { mac = \"52:54:00:00:00:02\" }\n[notify]\nwebhook = \"https://hooks.example.com/services/T0KEN0/B1/xYzZy\"\n";
 const SITE_KEY: &str = "0f1e2d3c4b5a69788796a5b4c3d2e1f00f1e2d3c4b5a69788796a5b4c3d2e1f0";
-const HASH: &str =
-    "$6$Na1.y$Qb7kTz0WcV4e1RfUuXh3sD9mLpG6yJ2nA8oBvE5iKxHtZwCqYrSjMlP0dFgNhIaO7u3T6R9W2Q5E8Y1U4I7O0/";
-const CORO: &[u8] = b"\x00\x01binary\xffcorosync-authkey-of-the-cluster\xfe\n\x07tail-of-the-authkey";
+const HASH: &str = "$6$Na1.y$Qb7kTz0WcV4e1RfUuXh3sD9mLpG6yJ2nA8oBvE5iKxHtZwCqYrSjMlP0dFgNhIaO7u3T6R9W2Q5E8Y1U4I7O0/";
+const CORO: &[u8] =
+    b"\x00\x01binary\xffcorosync-authkey-of-the-cluster\xfe\n\x07tail-of-the-authkey";
 const TAKEN: [&str; 18] = [
     "var/lib/cias/journal.json",
     "run/cias/agent.json",
@@ -39,13 +39,16 @@ const TAKEN: [&str; 18] = [
 ];
 
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
+    bytes
+        .iter()
+        .fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
 }
 
 /// What must be in no bundle: the secrets, or telling parts of them, in the forms that they might take in a log.
 fn secrets(pem: &str) -> Vec<String> {
-    let site_key: Vec<u8> =
-        (0..32).map(|at| u8::from_str_radix(&SITE_KEY[at * 2..at * 2 + 2], 16).unwrap()).collect();
+    let site_key: Vec<u8> = (0..32)
+        .map(|at| u8::from_str_radix(&SITE_KEY[at * 2..at * 2 + 2], 16).unwrap())
+        .collect();
     let mut all = vec![
         SITE_KEY.to_owned(),
         SITE_KEY.to_ascii_uppercase(),
@@ -56,11 +59,19 @@ fn secrets(pem: &str) -> Vec<String> {
         "services/T0KEN0/B1/xYzZy".to_owned(),
         "\\/services\\/T0KEN0\\/B1".to_owned(),
     ];
-    all.extend(pem.lines().filter(|line| !line.starts_with("-----")).map(ToOwned::to_owned));
+    all.extend(
+        pem.lines()
+            .filter(|line| !line.starts_with("-----"))
+            .map(ToOwned::to_owned),
+    );
     for plain in [SITE_KEY, HASH, "pw4VRRPx", "/services/T0KEN0/B1/xYzZy"] {
         all.extend([STANDARD.encode(plain), hex(plain.as_bytes())]);
     }
-    all.extend([STANDARD.encode(CORO), hex(CORO), "corosync-authkey-of-the-cluster".to_owned()]);
+    all.extend([
+        STANDARD.encode(CORO),
+        hex(CORO),
+        "corosync-authkey-of-the-cluster".to_owned(),
+    ]);
     all
 }
 
@@ -70,20 +81,39 @@ const FOREIGN: &str = "-----BEGIN RSA PRIVATE KEY-----\nMIIEpAIBAAKCAQEAforeignf
 fn planted(pem: &str) -> String {
     let mut text = "the first line\n".to_owned();
     for secret in secrets(pem) {
-        writeln!(text, "12:00:01 node cias[1]: op(7) {secret}, and more\n{secret}\nx{secret}").unwrap();
+        writeln!(
+            text,
+            "12:00:01 node cias[1]: op(7) {secret}, and more\n{secret}\nx{secret}"
+        )
+        .unwrap();
     }
     let prefixed = FOREIGN.replace('\n', "\n12:00 node: ");
-    writeln!(text, "{FOREIGN}\n{prefixed}\nPEM in JSON: {:?}", FOREIGN.to_owned() + "\n").unwrap();
+    writeln!(
+        text,
+        "{FOREIGN}\n{prefixed}\nPEM in JSON: {:?}",
+        FOREIGN.to_owned() + "\n"
+    )
+    .unwrap();
     text + "auth_pass pw4VRRPx\n<fencedevice passwd=\"fenceme\"/>\nthe last line\n"
 }
 
 fn entries(bundle: &Path) -> BTreeMap<String, Vec<u8>> {
-    let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(std::fs::File::open(bundle).unwrap()));
+    let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(
+        std::fs::File::open(bundle).unwrap(),
+    ));
     let mut found = BTreeMap::new();
     for entry in archive.entries().unwrap() {
         let mut entry = entry.unwrap();
         assert_eq!(entry.header().mode().unwrap(), 0o600);
-        let path = entry.path().unwrap().to_str().unwrap().split_once('/').unwrap().1.to_owned();
+        let path = entry
+            .path()
+            .unwrap()
+            .to_str()
+            .unwrap()
+            .split_once('/')
+            .unwrap()
+            .1
+            .to_owned();
         let mut bytes = Vec::new();
         entry.read_to_end(&mut bytes).unwrap();
         found.insert(path, bytes);
@@ -97,8 +127,14 @@ fn with_secrets() -> (Node, String) {
     let site = node.path("etc/cias/site.toml");
     let text = std::fs::read_to_string(&site).unwrap();
     let pem = text.split("\"\"\"").nth(1).unwrap().to_owned();
-    let text = text.replace(&"5a".repeat(32), SITE_KEY).replace("abcd1234", "pw4VRRPx");
-    let hash = text.lines().find_map(|line| line.strip_prefix("root_password_hash = ")).unwrap().to_owned();
+    let text = text
+        .replace(&"5a".repeat(32), SITE_KEY)
+        .replace("abcd1234", "pw4VRRPx");
+    let hash = text
+        .lines()
+        .find_map(|line| line.strip_prefix("root_password_hash = "))
+        .unwrap()
+        .to_owned();
     std::fs::write(&site, text.replace(&hash, &format!("{HASH:?}"))).unwrap();
     std::fs::create_dir_all(node.path("root")).unwrap();
     node.put("var/lib/pve-cluster/corosync.authkey", CORO);
@@ -108,7 +144,11 @@ fn with_secrets() -> (Node, String) {
 fn assert_clean(bundle: &Path, pem: &str) {
     for (name, bytes) in entries(bundle) {
         let text = String::from_utf8_lossy(&bytes);
-        for secret in secrets(pem).iter().map(String::as_str).chain(["foreignforeign", "short==", "fenceme"])
+        for secret in
+            secrets(pem)
+                .iter()
+                .map(String::as_str)
+                .chain(["foreignforeign", "short==", "fenceme"])
         {
             assert!(!text.contains(secret), "{name} tells {secret}:\n{text}");
         }
@@ -125,32 +165,59 @@ fn no_secret_comes_out_wherever_it_was_planted() {
     packed.write_all(planted(&pem).as_bytes()).unwrap();
     node.put("var/log/cias/firstboot.log.2.gz", packed.finish().unwrap());
     // The cut lies in a private key.
-    let end = format!("\nthe end of the syslog{}\n", "\nx".repeat((1 << 20) / 2 - 60));
-    node.put("var/log/syslog", format!("{}{FOREIGN}{end}", planted(&pem).repeat(20)));
+    let end = format!(
+        "\nthe end of the syslog{}\n",
+        "\nx".repeat((1 << 20) / 2 - 60)
+    );
+    node.put(
+        "var/log/syslog",
+        format!("{}{FOREIGN}{end}", planted(&pem).repeat(20)),
+    );
 
     let (stdout, stderr) = node.wants(0, &["support", "--json"]);
     let written: serde_json::Value = serde_json::from_str(&stdout).unwrap();
-    assert_eq!(written["manifest"][0]["reason"], serde_json::Value::Null, "{stdout}");
+    assert_eq!(
+        written["manifest"][0]["reason"],
+        serde_json::Value::Null,
+        "{stdout}"
+    );
     let bundle = Path::new(written["path"].as_str().unwrap());
     let metadata = bundle.metadata().unwrap();
     assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
     assert_eq!(written["size"], metadata.len());
     let found = entries(bundle);
     for path in TAKEN.iter().take(16) {
-        let text = found.get(&format!("files/{path}")).unwrap_or_else(|| panic!("{path}: {stdout}"));
-        assert!(text.ends_with(b"the last line\n") || *path == "var/log/syslog", "{path}");
+        let text = found
+            .get(&format!("files/{path}"))
+            .unwrap_or_else(|| panic!("{path}: {stdout}"));
+        assert!(
+            text.ends_with(b"the last line\n") || *path == "var/log/syslog",
+            "{path}"
+        );
     }
     let unpacked = String::from_utf8(found["files/var/log/cias/firstboot.log.2"].clone()).unwrap();
-    assert!(unpacked.starts_with("the first line\n") && unpacked.contains("[redacted], and more\n"));
+    assert!(
+        unpacked.starts_with("the first line\n") && unpacked.contains("[redacted], and more\n")
+    );
     assert!(String::from_utf8_lossy(&found["site.json"]).contains("hooks.example.com"));
     let syslog = String::from_utf8(found["files/var/log/syslog"].clone()).unwrap();
     let (said, end) = syslog.split_once('\n').unwrap();
-    assert!(said.starts_with("[cias support: only its end: ") && end.len() <= 1 << 20, "{said}");
+    assert!(
+        said.starts_with("[cias support: only its end: ") && end.len() <= 1 << 20,
+        "{said}"
+    );
     assert_clean(bundle, &pem);
     for secret in secrets(&pem) {
-        assert!(!stdout.contains(&secret) && !stderr.contains(&secret), "{stdout}{stderr}");
+        assert!(
+            !stdout.contains(&secret) && !stderr.contains(&secret),
+            "{stdout}{stderr}"
+        );
     }
-    assert_eq!(node.path("root").read_dir().unwrap().count(), 1, "something was left beside the bundle");
+    assert_eq!(
+        node.path("root").read_dir().unwrap().count(),
+        1,
+        "something was left beside the bundle"
+    );
 }
 
 #[test]
@@ -170,11 +237,18 @@ fn where_a_log_has_no_room_its_newest_lines_stay_and_it_says_what_is_left_out() 
     let command = node.command(&["support", "--out", bundle.to_str().unwrap()], &[]);
     // No file gets longer than 2 MiB, as on a disk that is almost full.
     let limited = Command::new("/bin/sh")
-        .args(["-c", "trap '' XFSZ; ulimit -f 4096 || exit 77; exec \"$0\" \"$@\""])
+        .args([
+            "-c",
+            "trap '' XFSZ; ulimit -f 4096 || exit 77; exec \"$0\" \"$@\"",
+        ])
         .arg(command.get_program())
         .args(command.get_args())
         .env_clear()
-        .envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))))
+        .envs(
+            command
+                .get_envs()
+                .filter_map(|(name, value)| Some((name, value?))),
+        )
         .output()
         .unwrap();
     if limited.status.code() == Some(77) {
@@ -183,16 +257,35 @@ fn where_a_log_has_no_room_its_newest_lines_stay_and_it_says_what_is_left_out() 
         );
         return;
     }
-    assert!(limited.status.success(), "{}", String::from_utf8_lossy(&limited.stderr));
+    assert!(
+        limited.status.success(),
+        "{}",
+        String::from_utf8_lossy(&limited.stderr)
+    );
     let found = entries(&bundle);
     let manifest: serde_json::Value = serde_json::from_slice(&found["manifest.json"]).unwrap();
-    for name in ["files/var/log/cias/firstboot.log", "files/var/log/cias/firstboot.log.2"] {
+    for name in [
+        "files/var/log/cias/firstboot.log",
+        "files/var/log/cias/firstboot.log.2",
+    ] {
         let text = String::from_utf8(found[name].clone()).unwrap();
         let said = text.lines().next().unwrap();
         assert!(said.starts_with("[cias support: only its end: "), "{said}");
-        assert!(said.ends_with(&format!(" of {} bytes were left out]", log.len())), "{said}");
-        assert!(text.ends_with("the last line\n") && text.len() > 500_000, "{name}: {}", text.len());
-        let item = manifest.as_array().unwrap().iter().find(|item| item["name"] == name).unwrap();
+        assert!(
+            said.ends_with(&format!(" of {} bytes were left out]", log.len())),
+            "{said}"
+        );
+        assert!(
+            text.ends_with("the last line\n") && text.len() > 500_000,
+            "{name}: {}",
+            text.len()
+        );
+        let item = manifest
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|item| item["name"] == name)
+            .unwrap();
         assert!(said.contains(item["reason"].as_str().unwrap()), "{item}");
     }
     assert_clean(&bundle, &pem);
@@ -219,7 +312,11 @@ fn what_is_missing_is_listed_and_no_error() {
     let node = Node::new("fresh-node", MORE);
     std::fs::remove_file(node.path("etc/cias/site.toml")).unwrap();
     std::fs::create_dir_all(node.path("var/log/cias")).unwrap();
-    nix::unistd::mkfifo(&node.path("var/log/cias/pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+    nix::unistd::mkfifo(
+        &node.path("var/log/cias/pipe"),
+        nix::sys::stat::Mode::S_IRWXU,
+    )
+    .unwrap();
     let bundle = node.path("b.tar.gz");
     let out = ["support", "--out", bundle.to_str().unwrap()];
     let (_, stderr) = node.wants(0, &out);
@@ -227,7 +324,11 @@ fn what_is_missing_is_listed_and_no_error() {
     let found = entries(&bundle);
     let manifest: serde_json::Value = serde_json::from_slice(&found["manifest.json"]).unwrap();
     let reason = |name: &str| {
-        let item = manifest.as_array().unwrap().iter().find(|item| item["name"] == name);
+        let item = manifest
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|item| item["name"] == name);
         item.unwrap_or_else(|| panic!("{name}: {manifest:#}"))["reason"]
             .as_str()
             .unwrap_or_default()
@@ -243,17 +344,25 @@ fn what_is_missing_is_listed_and_no_error() {
 /// NTFS as most have it mounted keeps no modes.
 #[test]
 fn a_stick_that_keeps_no_modes_takes_a_bundle_and_a_warning_says_who_reads_it() {
-    let has_ntfs =
-        Command::new("sh").args(["-c", "command -v mkntfs ntfs-3g"]).output().unwrap().status.success();
+    let has_ntfs = Command::new("sh")
+        .args(["-c", "command -v mkntfs ntfs-3g"])
+        .output()
+        .unwrap()
+        .status
+        .success();
     if !nix::unistd::geteuid().is_root() || !has_ntfs {
         println!("skipped: there is no ntfs-3g");
         return;
     }
     let node = Node::new("fresh-node", MORE);
     let cias = node.command(&["support", "--out", "stick/b.tar.gz"], &[]);
-    let variables = cias
-        .get_envs()
-        .filter_map(|(name, value)| Some(format!("{}={}", name.to_str().unwrap(), value?.to_str().unwrap())));
+    let variables = cias.get_envs().filter_map(|(name, value)| {
+        Some(format!(
+            "{}={}",
+            name.to_str().unwrap(),
+            value?.to_str().unwrap()
+        ))
+    });
     let script = let_go()
         + "\nmkdir stick; truncate -s 20M stick.img; mkntfs -F -Q stick.img >report 2>&1; ntfs-3g stick.img stick
                   trap 'umount stick' EXIT; env -i \"$@\"; cp stick/b.tar.gz .; ls -A stick >left";
@@ -266,7 +375,10 @@ fn a_stick_that_keeps_no_modes_takes_a_bundle_and_a_warning_says_who_reads_it() 
         .output()
         .unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success() && said.contains("stick/b.tar.gz: others can read it there"), "{said}");
+    assert!(
+        output.status.success() && said.contains("stick/b.tar.gz: others can read it there"),
+        "{said}"
+    );
     assert_eq!(node.read("left"), "b.tar.gz\n");
     assert!(entries(&node.path("b.tar.gz")).contains_key("site.json"));
 }
@@ -275,9 +387,15 @@ fn a_stick_that_keeps_no_modes_takes_a_bundle_and_a_warning_says_who_reads_it() 
 fn a_name_with_a_line_end_passes_for_no_line() {
     let node = Node::new("fresh-node", MORE);
     node.put("var/log/cias/a\nerror: b\u{1b}[2J.log", "x\n");
-    let (_, stderr) = node.wants(0, &["support", "--out", node.path("b.tar.gz").to_str().unwrap()]);
+    let (_, stderr) = node.wants(
+        0,
+        &["support", "--out", node.path("b.tar.gz").to_str().unwrap()],
+    );
     let wanted = "cias: support: /var/log/cias/a\\nerror: b\\u{1b}[2J.log\n";
-    assert!(stderr.contains(wanted) && !stderr.contains('\u{1b}'), "{stderr}");
+    assert!(
+        stderr.contains(wanted) && !stderr.contains('\u{1b}'),
+        "{stderr}"
+    );
 }
 
 #[test]
@@ -285,9 +403,16 @@ fn a_cluster_file_system_that_hangs_is_left_out_and_listed() {
     let node = Node::new("fresh-node", MORE);
     std::fs::create_dir_all(node.path("etc/pve")).unwrap();
     // Whoever reads it waits for ever.
-    nix::unistd::mkfifo(&node.path("etc/pve/.members"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+    nix::unistd::mkfifo(
+        &node.path("etc/pve/.members"),
+        nix::sys::stat::Mode::S_IRWXU,
+    )
+    .unwrap();
     let bundle = node.path("b.tar.gz");
     node.wants(0, &["support", "--out", bundle.to_str().unwrap()]);
     let manifest = String::from_utf8(entries(&bundle)["manifest.json"].clone()).unwrap();
-    assert!(manifest.contains("/etc/pve does not answer and is left out"), "{manifest}");
+    assert!(
+        manifest.contains("/etc/pve does not answer and is left out"),
+        "{manifest}"
+    );
 }

@@ -9,7 +9,8 @@ use cias_firstboot::install::survey::foresee::foresee;
 use cias_firstboot::site;
 
 use crate::support::installer::{
-    self, GIB, PARTITION, decide, installer, named, prepare_boot_partition, put_boot_partition, tool,
+    self, GIB, PARTITION, decide, installer, named, prepare_boot_partition, put_boot_partition,
+    tool,
 };
 use crate::support::loops::{Machine, put, put_signature, put_table};
 use crate::support::needs_root;
@@ -24,18 +25,32 @@ fn survey(machine: &Machine) -> Survey {
 #[track_caller]
 fn compare(machine: &Machine, survey: &Survey, more: &str) -> String {
     let site = site::from_text(&format!("{}{more}", include_str!("../support/site.toml"))).unwrap();
-    let reinstall =
-        fs::read_to_string(machine.root().join("proc/cmdline")).unwrap().contains("cias.reinstall");
+    let reinstall = fs::read_to_string(machine.root().join("proc/cmdline"))
+        .unwrap()
+        .contains("cias.reinstall");
     let foreseen = foresee(survey, filter(&site, None), reinstall);
     match (decide(machine), foreseen.system) {
         (Ok(decided), Ok(chosen)) => {
-            assert_eq!((&foreseen.table, chosen.disk.path), (&decided.table, decided.disk.path));
-            assert_eq!((chosen.content, chosen.groups), (decided.content, decided.groups));
-            foreseen.table.into_iter().find(|line| line.contains(": chosen")).unwrap()
+            assert_eq!(
+                (&foreseen.table, chosen.disk.path),
+                (&decided.table, decided.disk.path)
+            );
+            assert_eq!(
+                (chosen.content, chosen.groups),
+                (decided.content, decided.groups)
+            );
+            foreseen
+                .table
+                .into_iter()
+                .find(|line| line.contains(": chosen"))
+                .unwrap()
         }
         (Err(decided), Err(refusal)) => {
             let (decided, refusal) = (decided.to_string(), refusal.to_string());
-            assert!(decided.starts_with(&refusal), "foreseen: {refusal}\ndecided: {decided}");
+            assert!(
+                decided.starts_with(&refusal),
+                "foreseen: {refusal}\ndecided: {decided}"
+            );
             assert!(
                 decided.ends_with(&foreseen.table.join("\n")),
                 "foreseen: {:?}\ndecided: {decided}",
@@ -55,15 +70,24 @@ fn the_decision_that_is_foreseen_is_the_one_that_is_made() {
     needs_root!();
     let debian = |machine: &mut Machine| {
         machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
-        prepare_boot_partition(machine, "eda", |folder| fs::write(folder.join("vmlinuz"), "").unwrap());
+        prepare_boot_partition(machine, "eda", |folder| {
+            fs::write(folder.join("vmlinuz"), "").unwrap()
+        });
         machine.add("edb", 5 * GIB, |file| put_signature(file, "ntfs"));
     };
     let group = |machine: &mut Machine| {
         machine.add("eda", 4 * GIB, |file| put_signature(file, "lvm"));
-        machine.answers.insert(0, ("vgs ".into(), 0, "  pve,/dev/eda\n".into()));
+        machine
+            .answers
+            .insert(0, ("vgs ".into(), 0, "  pve,/dev/eda\n".into()));
     };
     let cases: [(&str, String, Prepare, &str); 9] = [
-        ("one blank disk", String::new(), |it| it.add("eda", 4 * GIB, |_| ()), "/dev/eda, 4.2 GB: chosen"),
+        (
+            "one blank disk",
+            String::new(),
+            |it| it.add("eda", 4 * GIB, |_| ()),
+            "/dev/eda, 4.2 GB: chosen",
+        ),
         (
             "two",
             String::new(),
@@ -79,8 +103,18 @@ fn the_decision_that_is_foreseen_is_the_one_that_is_made() {
             debian,
             "/dev/eda, 4.2 GB: chosen, it holds Linux on ext3",
         ),
-        ("data that is named", named("edb"), debian, "/dev/edb, 5.3 GB: chosen, it holds NTFS"),
-        ("a group on the named disk", named("eda"), group, "/dev/eda, 4.2 GB: chosen, it holds LVM"),
+        (
+            "data that is named",
+            named("edb"),
+            debian,
+            "/dev/edb, 5.3 GB: chosen, it holds NTFS",
+        ),
+        (
+            "a group on the named disk",
+            named("eda"),
+            group,
+            "/dev/eda, 4.2 GB: chosen, it holds LVM",
+        ),
         (
             "a group that also lies elsewhere",
             named("eda"),
@@ -95,7 +129,8 @@ fn the_decision_that_is_foreseen_is_the_one_that_is_made() {
             String::new(),
             |it| {
                 it.add("eda", 4 * GIB, |_| ());
-                it.answers.insert(0, ("vgs ".into(), 0, "  pve,/dev/md0\n".into()));
+                it.answers
+                    .insert(0, ("vgs ".into(), 0, "  pve,/dev/md0\n".into()));
             },
             "/dev/md0 belongs to a volume group \"pve\"",
         ),
@@ -136,10 +171,20 @@ fn a_disk_that_was_in_use_is_foreseen_as_it_is_after_a_boot_from_the_medium() {
     assert_eq!(before.report.disks[0].mounts, ["/boot"]);
     machine.unmount_all();
     let refusal = compare(&machine, &before, "");
-    assert!(refusal.starts_with("/dev/eda carries the finished installation of the build ffff"), "{refusal}");
-    fs::write(machine.root().join("proc/cmdline"), "cias.reinstall cias.countdown=0").unwrap();
+    assert!(
+        refusal.starts_with("/dev/eda carries the finished installation of the build ffff"),
+        "{refusal}"
+    );
+    fs::write(
+        machine.root().join("proc/cmdline"),
+        "cias.reinstall cias.countdown=0",
+    )
+    .unwrap();
     let chosen = compare(&machine, &before, "");
-    assert!(chosen.contains("/dev/eda, 4.2 GB: chosen, it holds Proxmox VE"), "{chosen}");
+    assert!(
+        chosen.contains("/dev/eda, 4.2 GB: chosen, it holds Proxmox VE"),
+        "{chosen}"
+    );
 }
 
 #[test]
@@ -155,7 +200,9 @@ fn a_look_at_a_machine_changes_no_byte_of_it() {
     assert_eq!(machine.fingerprints(), before);
     let calls = machine.calls.lock().unwrap().split_off(calls);
     assert!(
-        calls.iter().all(|line| line.starts_with("udevadm info ") || line.starts_with("vgs ")),
+        calls
+            .iter()
+            .all(|line| line.starts_with("udevadm info ") || line.starts_with("vgs ")),
         "{calls:?}"
     );
     assert!(!installer::options(&machine).answers.exists());

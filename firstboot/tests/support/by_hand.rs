@@ -24,6 +24,9 @@ pub fn by_hand(more: &str) -> Node {
     );
     node.answers("create_pmxcfs_db", Some(CREATE));
     node.answers("ping", Some("true"));
-    node.answers("ifup", Some("test $1 != bond0 || /bin/mkdir -p $ROOT/sys/class/net/bond0"));
+    node.answers(
+        "ifup",
+        Some("test $1 != bond0 || /bin/mkdir -p $ROOT/sys/class/net/bond0"),
+    );
     node
 }

@@ -11,17 +11,27 @@ pub const NAME: &str = "DLLL-CIAS";
 /// 10.254.0.1, the others are from 10.254.1.1 on.
 pub fn members(own: &str, quorate: u8, nodes: &[(&str, u8)]) -> String {
     let shown = |(at, (name, online)): (usize, &(&str, u8))| {
-        let address = if at == 0 { "10.254.0.1".to_owned() } else { format!("10.254.1.{at}") };
+        let address = if at == 0 {
+            "10.254.0.1".to_owned()
+        } else {
+            format!("10.254.1.{at}")
+        };
         format!(r#""{name}": {{"online": {online}, "ip": "{address}"}}"#)
     };
     let nodes: Vec<String> = nodes.iter().enumerate().map(shown).collect();
     let cluster = format!(r#"{{"name": "{NAME}", "quorate": {quorate}}}"#);
-    format!(r#"{{"nodename": "{own}", "cluster": {cluster}, "nodelist": {{{}}}}}"#, nodes.join(", "))
+    format!(
+        r#"{{"nodename": "{own}", "cluster": {cluster}, "nodelist": {{{}}}}}"#,
+        nodes.join(", ")
+    )
 }
 
 /// The cluster's list of its nodes, each on a line of its own.
 pub fn conf(nodes: &[&str]) -> String {
-    let nodes: String = nodes.iter().flat_map(|name| ["<clusternode name=\"", name, "\"/>\n"]).collect();
+    let nodes: String = nodes
+        .iter()
+        .flat_map(|name| ["<clusternode name=\"", name, "\"/>\n"])
+        .collect();
     format!(
         "<cluster name=\"{NAME}\" config_version=\"1\">\n<clusternodes>\n{nodes}</clusternodes>\n</cluster>\n"
     )
@@ -33,7 +43,10 @@ pub fn join(root: &Path, own: &str, quorate: u8, nodes: &[(&str, u8)]) {
     for path in ["etc/pve/cluster.conf", "etc/cluster/cluster.conf"] {
         put(&root.join(path), &list);
     }
-    for path in ["var/lib/pve-cluster/config.db", "var/lib/pve-cluster/corosync.authkey"] {
+    for path in [
+        "var/lib/pve-cluster/config.db",
+        "var/lib/pve-cluster/corosync.authkey",
+    ] {
         if !root.join(path).exists() {
             put(&root.join(path), "");
         }

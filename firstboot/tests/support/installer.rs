@@ -31,9 +31,16 @@ pub fn installer(site: &str) -> Machine {
         "proxmox/country.dat",
         b"map:en-us:U.S. English:en-us:us.kmap:us::\nmap:de:German:de:de.kmap:de::\nde:Germany:de::\n",
     );
-    write("usr/share/zoneinfo/zone.tab", b"DE\t+5230+01322\tEurope/Berlin\n");
+    write(
+        "usr/share/zoneinfo/zone.tab",
+        b"DE\t+5230+01322\tEurope/Berlin\n",
+    );
     let site_toml = format!("{}{site}", include_str!("site.toml"));
-    let payload = Payload { build_id: BUILD.into(), manifest_sha256: String::new(), site_toml };
+    let payload = Payload {
+        build_id: BUILD.into(),
+        manifest_sha256: String::new(),
+        site_toml,
+    };
     write("site.bin", &region::encode(&payload).unwrap());
     // LVM would look at all disks of this machine; what it would say is told in its place.
     machine.answers.push(("vgs ".into(), 0, String::new()));
@@ -47,7 +54,13 @@ pub fn named(disk: &str) -> String {
 
 /// A server with a network port.
 pub fn facts() -> Facts {
-    Facts { nics: vec![Nic { mac: "52:54:00:00:00:01".into(), ..Nic::default() }], ..Facts::default() }
+    Facts {
+        nics: vec![Nic {
+            mac: "52:54:00:00:00:01".into(),
+            ..Nic::default()
+        }],
+        ..Facts::default()
+    }
 }
 
 pub fn options(machine: &Machine) -> Options {
@@ -65,7 +78,12 @@ pub fn preinstall(machine: &Machine, terminals: &Path) -> Result<()> {
 }
 
 pub fn decide(machine: &Machine) -> Result<Decision> {
-    preinstall::decide(&machine.system(), &machine.source(), &facts().who(), &options(machine))
+    preinstall::decide(
+        &machine.system(),
+        &machine.source(),
+        &facts().who(),
+        &options(machine),
+    )
 }
 
 pub fn apply(machine: &Machine, terminals: &Path, decision: &Decision) -> Result<()> {
@@ -77,7 +95,12 @@ pub fn apply(machine: &Machine, terminals: &Path, decision: &Decision) -> Result
 /// Wants a refusal with that in its text, and every disk as it was.
 pub fn refuses(machine: &Machine, wanted: &str) {
     let before = machine.fingerprints();
-    refused(machine, preinstall(machine, machine.root()), &before, wanted);
+    refused(
+        machine,
+        preinstall(machine, machine.root()),
+        &before,
+        wanted,
+    );
 }
 
 /// Wants a decision, then lets `change` happen, and wants a refusal with that in its text and no byte written.
@@ -85,7 +108,12 @@ pub fn refuses_after(machine: &mut Machine, change: impl FnOnce(&mut Machine), w
     let decision = decide(machine).unwrap();
     change(machine);
     let before = machine.fingerprints();
-    refused(machine, apply(machine, machine.root(), &decision), &before, wanted);
+    refused(
+        machine,
+        apply(machine, machine.root(), &decision),
+        &before,
+        wanted,
+    );
 }
 
 fn refused(machine: &Machine, result: Result<()>, before: &[String], wanted: &str) {
@@ -104,7 +132,11 @@ pub fn put_boot_partition(machine: &Machine, disk: &str, marker: &str) -> String
 }
 
 /// An ext3 partition with what `prepare` puts into it.
-pub fn prepare_boot_partition(machine: &Machine, disk: &str, prepare: impl FnOnce(&Path)) -> String {
+pub fn prepare_boot_partition(
+    machine: &Machine,
+    disk: &str,
+    prepare: impl FnOnce(&Path),
+) -> String {
     let partition = machine.add_partition(disk, PARTITION);
     let folder = machine.root().join("prepare");
     fs::create_dir_all(&folder).unwrap();
@@ -117,5 +149,8 @@ pub fn prepare_boot_partition(machine: &Machine, disk: &str, prepare: impl FnOnc
 
 /// Runs a program that must succeed.
 pub fn tool(program: &str, args: &[&str]) {
-    assert!(Command::new(program).args(args).status().unwrap().success(), "{program} {args:?}");
+    assert!(
+        Command::new(program).args(args).status().unwrap().success(),
+        "{program} {args:?}"
+    );
 }

@@ -23,8 +23,15 @@ use nix::unistd::{Whence, lseek};
 use sha2::{Digest, Sha256};
 
 fn run(program: &str, args: &[&str]) -> String {
-    let output = std::process::Command::new(program).args(args).output().unwrap();
-    assert!(output.status.success(), "{program} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = std::process::Command::new(program)
+        .args(args)
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{program} {args:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
@@ -33,7 +40,9 @@ pub type Event = Box<dyn FnOnce() + Send>;
 
 /// The world wide name that udev tells of a disk here.
 pub fn wwn(name: &str) -> String {
-    name.bytes().fold("0x5000c5".to_owned(), |text, byte| format!("{text}{byte:02x}"))
+    name.bytes().fold("0x5000c5".to_owned(), |text, byte| {
+        format!("{text}{byte:02x}")
+    })
 }
 
 /// One loop device with its file.
@@ -47,7 +56,9 @@ struct Loop {
 impl Drop for Loop {
     fn drop(&mut self) {
         if !self.lent {
-            let _ = std::process::Command::new("losetup").args(["-d", &self.device]).status();
+            let _ = std::process::Command::new("losetup")
+                .args(["-d", &self.device])
+                .status();
         }
     }
 }
@@ -91,10 +102,25 @@ impl Machine {
         let entries = fs::read_dir(root.join("images")).unwrap();
         let lent = |image: PathBuf| {
             let name = image.file_name().unwrap().to_str().unwrap().to_owned();
-            let device = fs::read_link(root.join("dev").join(&name)).unwrap().to_str().unwrap().to_owned();
-            (name, Loop { device, image, lent: true })
+            let device = fs::read_link(root.join("dev").join(&name))
+                .unwrap()
+                .to_str()
+                .unwrap()
+                .to_owned();
+            (
+                name,
+                Loop {
+                    device,
+                    image,
+                    lent: true,
+                },
+            )
         };
-        Self::at(root.to_owned(), entries.map(|entry| lent(entry.unwrap().path())).collect(), None)
+        Self::at(
+            root.to_owned(),
+            entries.map(|entry| lent(entry.unwrap().path())).collect(),
+            None,
+        )
     }
 
     fn at(root: PathBuf, loops: BTreeMap<String, Loop>, own: Option<tempfile::TempDir>) -> Self {
@@ -128,19 +154,42 @@ impl Machine {
 
     fn attach(&mut self, name: &str, size: u64, prepare: impl FnOnce(&mut File), options: &[&str]) {
         let image = self.root().join("images").join(name);
-        let mut file = File::options().read(true).write(true).create_new(true).open(&image).unwrap();
+        let mut file = File::options()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .open(&image)
+            .unwrap();
         file.set_len(size).unwrap();
         prepare(&mut file);
         drop(file);
-        let device = run("losetup", &[&["-f", "--show"], options, &[image.to_str().unwrap()]].concat());
+        let device = run(
+            "losetup",
+            &[&["-f", "--show"], options, &[image.to_str().unwrap()]].concat(),
+        );
         let kernel_name = device.strip_prefix("/dev/").unwrap();
-        symlink(Path::new("/sys/block").join(kernel_name), self.root().join("sys/block").join(name)).unwrap();
+        symlink(
+            Path::new("/sys/block").join(kernel_name),
+            self.root().join("sys/block").join(name),
+        )
+        .unwrap();
         symlink(&device, self.root().join("dev").join(name)).unwrap();
         for part in 1..=4 {
             let part = format!("{kernel_name}p{part}");
-            symlink(Path::new("/dev").join(&part), self.root().join("dev").join(&part)).unwrap();
+            symlink(
+                Path::new("/dev").join(&part),
+                self.root().join("dev").join(&part),
+            )
+            .unwrap();
         }
-        self.loops.insert(name.to_owned(), Loop { device, image, lent: false });
+        self.loops.insert(
+            name.to_owned(),
+            Loop {
+                device,
+                image,
+                lent: false,
+            },
+        );
     }
 
     /// Makes a disk look, to whoever asks sysfs, as if `device` with the attributes `files` were built on it and on
@@ -153,12 +202,18 @@ impl Machine {
             fs::write(path, text).unwrap();
         }
         for disk in disks {
-            let (entry, slave) = (block.join(disk), block.join(device).join("slaves").join(disk));
+            let (entry, slave) = (
+                block.join(disk),
+                block.join(device).join("slaves").join(disk),
+            );
             fs::create_dir_all(slave).unwrap();
             if let Ok(kernel) = fs::read_link(&entry) {
                 fs::remove_file(&entry).unwrap();
                 fs::create_dir(&entry).unwrap();
-                for found in fs::read_dir(&kernel).unwrap().map(|found| found.unwrap().file_name()) {
+                for found in fs::read_dir(&kernel)
+                    .unwrap()
+                    .map(|found| found.unwrap().file_name())
+                {
                     if found != "holders" {
                         symlink(kernel.join(&found), entry.join(&found)).unwrap();
                     }
@@ -175,7 +230,10 @@ impl Machine {
 
     /// Where its disks are looked for.
     pub fn source(&self) -> Source<'_> {
-        Source { also: self.names(), ..Source::machine(self).below(&Sysroot::new(self.root())) }
+        Source {
+            also: self.names(),
+            ..Source::machine(self).below(&Sysroot::new(self.root()))
+        }
     }
 
     /// Names of the disks.
@@ -185,14 +243,21 @@ impl Machine {
 
     /// What a step works on.
     pub fn system(&self) -> System<'_> {
-        System { root: Sysroot::new(self.root()), runner: self, log: &self.log }
+        System {
+            root: Sysroot::new(self.root()),
+            runner: self,
+            log: &self.log,
+        }
     }
 
     /// Makes the kernel know the first partition of a disk, sectors from [`put_table`]; some kernels read no tables.
     pub fn add_partition(&self, name: &str, sectors: u32) -> String {
         let partition = format!("{}p1", self.device(name));
         if !Path::new(&partition).exists() {
-            run("addpart", &[self.device(name), "1", "2048", &sectors.to_string()]);
+            run(
+                "addpart",
+                &[self.device(name), "1", "2048", &sectors.to_string()],
+            );
         }
         partition
     }
@@ -222,7 +287,10 @@ impl Machine {
 
     /// Fingerprints of all disks.
     pub fn fingerprints(&self) -> Vec<String> {
-        self.loops.keys().map(|name| self.fingerprint(name)).collect()
+        self.loops
+            .keys()
+            .map(|name| self.fingerprint(name))
+            .collect()
     }
 
     /// Bytes of a disk, as its device shows them.
@@ -238,9 +306,15 @@ impl Machine {
     fn mounts(&self) -> Vec<(String, String)> {
         let text = fs::read_to_string("/proc/mounts").unwrap();
         let mounts = text.lines().filter_map(|line| line.split_once(' '));
-        let mounts =
-            mounts.map(|(device, rest)| (device.to_owned(), rest.split(' ').next().unwrap().to_owned()));
-        mounts.filter(|(_, point)| Path::new(point).starts_with(self.root())).collect()
+        let mounts = mounts.map(|(device, rest)| {
+            (
+                device.to_owned(),
+                rest.split(' ').next().unwrap().to_owned(),
+            )
+        });
+        mounts
+            .filter(|(_, point)| Path::new(point).starts_with(self.root()))
+            .collect()
     }
 
     /// Unmounts everything, as a shutdown does.
@@ -264,10 +338,17 @@ impl Machine {
         self.mounts().iter().rev().all(|(device, point)| {
             let unmount = || {
                 let mut umount = std::process::Command::new("umount");
-                umount.arg(point).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
+                umount
+                    .arg(point)
+                    .stderr(Stdio::null())
+                    .status()
+                    .is_ok_and(|status| status.success())
             };
             let alone = || {
-                let opened = File::options().read(true).custom_flags(OFlag::O_EXCL.bits()).open(device);
+                let opened = File::options()
+                    .read(true)
+                    .custom_flags(OFlag::O_EXCL.bits())
+                    .open(device);
                 opened.err().and_then(|error| error.raw_os_error()) != Some(Errno::EBUSY as i32)
             };
             until(&unmount) && until(&alone)
@@ -280,13 +361,20 @@ impl Machine {
 pub fn mount_read_only(device: &str, folder: &Path) {
     let end = Instant::now() + Duration::from_secs(30);
     loop {
-        let output = std::process::Command::new("mount").args(["-r", device]).arg(folder).output().unwrap();
+        let output = std::process::Command::new("mount")
+            .args(["-r", device])
+            .arg(folder)
+            .output()
+            .unwrap();
         if output.status.success() {
             return;
         }
         let said = String::from_utf8_lossy(&output.stderr);
         let partitions = fs::read_to_string("/proc/partitions").unwrap_or_default();
-        assert!(Instant::now() < end, "{device}: {said}; the kernel has:\n{partitions}");
+        assert!(
+            Instant::now() < end,
+            "{device}: {said}; the kernel has:\n{partitions}"
+        );
         std::thread::yield_now();
     }
 }
@@ -305,15 +393,24 @@ impl Drop for Machine {
 impl Machine {
     /// What happens before a call whose line that is.
     fn happens(&self, line: &str) {
-        let event = self.meanwhile.lock().unwrap().take_if(|(start, _)| line.starts_with(start.as_str()));
+        let event = self
+            .meanwhile
+            .lock()
+            .unwrap()
+            .take_if(|(start, _)| line.starts_with(start.as_str()));
         if let Some((_, event)) = event {
             event();
         }
     }
 
     fn fails(&self, line: &str) -> Result<()> {
-        let error = self.errors.iter().find(|(start, _)| line.starts_with(start));
-        error.map_or(Ok(()), |(_, class)| Err(class.error("it did not come to its end")))
+        let error = self
+            .errors
+            .iter()
+            .find(|(start, _)| line.starts_with(start));
+        error.map_or(Ok(()), |(_, class)| {
+            Err(class.error("it did not come to its end"))
+        })
     }
 }
 
@@ -334,12 +431,24 @@ impl Runner for Machine {
             barrier.wait();
         }
         self.fails(&line)?;
-        if let Some((_, code, text)) = self.answers.iter().find(|(start, _, _)| line.starts_with(start)) {
-            return Ok(Output { code: *code, stdout: text.clone(), stderr: text.clone() });
+        if let Some((_, code, text)) = self
+            .answers
+            .iter()
+            .find(|(start, _, _)| line.starts_with(start))
+        {
+            return Ok(Output {
+                code: *code,
+                stdout: text.clone(),
+                stderr: text.clone(),
+            });
         }
         // This machine's udev knows no disk of such a name, and its kernel finds no other while a test runs.
-        if let Some((_, name)) = line.split_once("udevadm info --query=property --path=/sys/block/") {
-            return Ok(Output { stdout: format!("ID_WWN={}\n", wwn(name)), ..Output::default() });
+        if let Some((_, name)) = line.split_once("udevadm info --query=property --path=/sys/block/")
+        {
+            return Ok(Output {
+                stdout: format!("ID_WWN={}\n", wwn(name)),
+                ..Output::default()
+            });
         }
         if line.starts_with("modprobe ") {
             return Ok(Output::default());
@@ -348,7 +457,10 @@ impl Runner for Machine {
             Some(name) if self.loops.contains_key(name) => self.device(name).to_owned(),
             Some(name) => {
                 let own = |disk: &Loop| arg.starts_with(&format!("{}p", disk.device));
-                assert!(self.loops.values().any(own), "{name} is no disk of this machine: {line}");
+                assert!(
+                    self.loops.values().any(own),
+                    "{name} is no disk of this machine: {line}"
+                );
                 arg.clone()
             }
             None => arg.clone(),
@@ -366,11 +478,16 @@ pub fn put(file: &mut File, at: u64, bytes: &[u8]) {
 
 /// Writes what a real tool wrote: a listing of tests/fixtures/signatures.
 pub fn put_signature(file: &mut File, name: &str) {
-    let path = format!("{}/tests/fixtures/signatures/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+    let path = format!(
+        "{}/tests/fixtures/signatures/{name}.txt",
+        env!("CARGO_MANIFEST_DIR")
+    );
     for line in fs::read_to_string(path).unwrap().lines().skip(1) {
         let (offset, hex) = line.split_once(' ').unwrap();
-        let bytes: Vec<u8> =
-            (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
+        let bytes: Vec<u8> = (0..hex.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
+            .collect();
         put(file, offset.parse().unwrap(), &bytes);
     }
 }

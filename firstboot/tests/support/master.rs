@@ -73,14 +73,30 @@ impl Master {
         // sshd takes no keys from below a folder that others may write to, as /tmp is; and it locks itself in /run/sshd.
         fs::create_dir_all("/run/sshd").unwrap();
         let node = Node::with(Tree::within(Path::new("/run"), FILES));
-        let port = TcpListener::bind((LISTEN, 0)).unwrap().local_addr().unwrap().port();
+        let port = TcpListener::bind((LISTEN, 0))
+            .unwrap()
+            .local_addr()
+            .unwrap()
+            .port();
         let master = Self { node, port, hurry };
         for name in ["join", "host", "other", "node1", "node2"] {
-            let kind = ["-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", "", "-C", name, "-f"];
-            assert!(Command::new("ssh-keygen").args(kind).arg(master.key(name)).status().unwrap().success());
+            let kind = [
+                "-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", "", "-C", name, "-f",
+            ];
+            assert!(
+                Command::new("ssh-keygen")
+                    .args(kind)
+                    .arg(master.key(name))
+                    .status()
+                    .unwrap()
+                    .success()
+            );
         }
         master.write_site(mode, at_its_end);
-        master.put("etc/ssh/ssh_host_ecdsa_key.pub", master.read("keys/host.pub"));
+        master.put(
+            "etc/ssh/ssh_host_ecdsa_key.pub",
+            master.read("keys/host.pub"),
+        );
         master.answers("sendmail", Some("/bin/cat >> $ROOT/mails"));
         master.joins(1, &[]);
         let site = master.site();
@@ -103,10 +119,17 @@ impl Master {
         let read = |name: &str| self.read(&format!("keys/{name}"));
         let pair = |key: &str, name: &str| {
             let public = read(&format!("{name}.pub"));
-            format!("{key} = \"\"\"\n{}\"\"\"\n{key}_public = \"{}\"\n", read(name), public.trim())
+            format!(
+                "{key} = \"\"\"\n{}\"\"\"\n{key}_public = \"{}\"\n",
+                read(name),
+                public.trim()
+            )
         };
         let keys = pair("join_key", "join") + &pair("enrol_host_key", "host");
-        let enrol = format!("[enrol]\nmode = \"{mode}\"\nport = {}\n{at_its_end}", self.port);
+        let enrol = format!(
+            "[enrol]\nmode = \"{mode}\"\nport = {}\n{at_its_end}",
+            self.port
+        );
         self.put_site(&format!("{before}{keys}vrrp_password{after}{enrol}"));
     }
 
@@ -120,15 +143,21 @@ impl Master {
     pub fn keep_with_password(&self, field: &str) {
         self.as_system(|system| service::end(system).unwrap());
         let real = fs::read_to_string("/etc/shadow").unwrap();
-        let line = |line: &str| match line.strip_prefix("root:").and_then(|rest| rest.split_once(':')) {
+        let line = |line: &str| match line
+            .strip_prefix("root:")
+            .and_then(|rest| rest.split_once(':'))
+        {
             Some((_, rest)) => format!("root:{field}:{rest}\n"),
             None => format!("{line}\n"),
         };
         self.put("shadow", real.lines().map(line).collect::<String>());
-        let script = super::let_go() + "; mount --bind \"$0\" /etc/shadow && exec /usr/sbin/sshd -f \"$1\"";
+        let script =
+            super::let_go() + "; mount --bind \"$0\" /etc/shadow && exec /usr/sbin/sshd -f \"$1\"";
         let [shadow, config] = ["/shadow", service::CONFIG].map(|path| self.root().path(path));
-        let status =
-            Command::new("unshare").args(["-m", "/bin/sh", "-c", &script]).args([shadow, config]).status();
+        let status = Command::new("unshare")
+            .args(["-m", "/bin/sh", "-c", &script])
+            .args([shadow, config])
+            .status();
         assert!(status.unwrap().success());
         until("the service", || !self.pid().is_empty());
     }
@@ -136,7 +165,11 @@ impl Master {
     fn as_system(&self, what: impl FnOnce(&System)) {
         let log = Log::silent();
         let host = Host::new(|_| ());
-        what(&System { root: self.root(), runner: &host, log: &log });
+        what(&System {
+            root: self.root(),
+            runner: &host,
+            log: &log,
+        });
     }
 
     /// The site as the program reads it.
@@ -156,19 +189,27 @@ impl Master {
 
     /// What the cluster is: whether it has quorum, which nodes besides the Master it counts, and which of them are online.
     pub fn cluster(&self, quorate: bool, counted: &[&str], online: &[&str]) {
-        let others = counted.iter().map(|name| (*name, u8::from(online.contains(name))));
+        let others = counted
+            .iter()
+            .map(|name| (*name, u8::from(online.contains(name))));
         self.joins(u8::from(quorate), &others.collect::<Vec<_>>());
     }
 
     /// What became of the place of that machine.
     pub fn state(&self, number: u8) -> State {
-        ledger_store::read(&self.root()).unwrap().of(machine(number)).unwrap().state
+        ledger_store::read(&self.root())
+            .unwrap()
+            .of(machine(number))
+            .unwrap()
+            .state
     }
 
     /// The mails' subjects so far.
     pub fn subjects(&self) -> Vec<String> {
         let mails = self.read("mails");
-        let subjects = mails.lines().filter_map(|line| line.strip_prefix("Subject: [DLLL-CIAS] "));
+        let subjects = mails
+            .lines()
+            .filter_map(|line| line.strip_prefix("Subject: [DLLL-CIAS] "));
         subjects.map(ToOwned::to_owned).collect()
     }
 
@@ -181,7 +222,9 @@ impl Master {
     pub fn fill(&self, kind: &str, count: usize) -> Vec<Flock<fs::File>> {
         let folder = self.path("run/cias").join(kind);
         fs::create_dir_all(&folder).unwrap();
-        (1..count).map(|number| files::lock(&folder.join(number.to_string()), String::new).unwrap()).collect()
+        (1..count)
+            .map(|number| files::lock(&folder.join(number.to_string()), String::new).unwrap())
+            .collect()
     }
 
     /// Runs `cias` there and wants `code`; returns both streams.
@@ -193,15 +236,35 @@ impl Master {
     /// An ssh with that key and these options and words.
     pub fn ssh(&self, key: &str, options: &[&str], words: &[&str]) -> Command {
         let known = self.key("known_hosts");
-        fs::write(&known, format!("[{LISTEN}]:{} {}", self.port, self.read("keys/host.pub"))).unwrap();
+        fs::write(
+            &known,
+            format!("[{LISTEN}]:{} {}", self.port, self.read("keys/host.pub")),
+        )
+        .unwrap();
         let mut command = Command::new("ssh");
         let known = format!("UserKnownHostsFile={}", known.display());
-        let ours =
-            ["BatchMode=yes", "IdentitiesOnly=yes", "LogLevel=INFO", "StrictHostKeyChecking=yes", &known];
-        command.args(["-F", "none"]).args(ours.iter().flat_map(|option| ["-o", option]));
-        command.arg("-i").arg(self.key(key)).args(["-p", &self.port.to_string()]);
-        command.args(options).arg(format!("root@{LISTEN}")).args(words);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let ours = [
+            "BatchMode=yes",
+            "IdentitiesOnly=yes",
+            "LogLevel=INFO",
+            "StrictHostKeyChecking=yes",
+            &known,
+        ];
+        command
+            .args(["-F", "none"])
+            .args(ours.iter().flat_map(|option| ["-o", option]));
+        command
+            .arg("-i")
+            .arg(self.key(key))
+            .args(["-p", &self.port.to_string()]);
+        command
+            .args(options)
+            .arg(format!("root@{LISTEN}"))
+            .args(words);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         command
     }
 
@@ -245,9 +308,20 @@ impl Master {
 
     /// A session in which nothing was said yet.
     pub fn connects(&self) -> Session {
-        let mut child = self.ssh("join", &[], &[]).stdin(Stdio::piped()).spawn().unwrap();
-        let (input, output) = (child.stdin.take(), BufReader::new(child.stdout.take().unwrap()));
-        Session { child, input, output }
+        let mut child = self
+            .ssh("join", &[], &[])
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let (input, output) = (
+            child.stdin.take(),
+            BufReader::new(child.stdout.take().unwrap()),
+        );
+        Session {
+            child,
+            input,
+            output,
+        }
     }
 }
 
@@ -277,7 +351,10 @@ pub fn name(number: u8) -> String {
 }
 
 fn who(number: u8) -> HardwareId {
-    HardwareId { macs: vec![format!("52:54:00:00:00:{number:02x}")], serial: None }
+    HardwareId {
+        macs: vec![format!("52:54:00:00:00:{number:02x}")],
+        serial: None,
+    }
 }
 
 /// The id of machine `number`.
@@ -304,7 +381,12 @@ impl Session {
             return line;
         }
         let mut said = String::new();
-        self.child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
+        self.child
+            .stderr
+            .take()
+            .unwrap()
+            .read_to_string(&mut said)
+            .unwrap();
         panic!("the session ended: {said}");
     }
 

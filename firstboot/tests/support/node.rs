@@ -35,7 +35,10 @@ impl Node {
 
     /// A node with these files.
     pub fn with(tree: Tree) -> Self {
-        let node = Self { tree, commands: tempfile::tempdir().unwrap() };
+        let node = Self {
+            tree,
+            commands: tempfile::tempdir().unwrap(),
+        };
         super::standins::write(node.commands.path());
         node
     }
@@ -98,7 +101,10 @@ impl Node {
 
     /// Has a stand-in do `script`, and then what it usually does.
     pub fn does_first(&self, name: &str, script: &str) {
-        self.answers(name, Some(&format!("{script}\n{}", super::standins::usual(name))));
+        self.answers(
+            name,
+            Some(&format!("{script}\n{}", super::standins::usual(name))),
+        );
     }
 
     /// Has the node's program found by its name, as on a machine.
@@ -136,10 +142,15 @@ impl Node {
     /// The same as a line for a shell.
     pub fn line(&self, args: &[&str]) -> String {
         let command = self.command(args, &[]);
-        let variables = command.get_envs().filter_map(|(name, value)| Some([name, value?]));
+        let variables = command
+            .get_envs()
+            .filter_map(|(name, value)| Some([name, value?]));
         let variables = variables.map(|pair| pair.map(|part| part.to_str().unwrap()).join("="));
         let words = std::iter::once(command.get_program()).chain(command.get_args());
-        variables.chain(words.map(|word| word.to_str().unwrap().to_owned())).collect::<Vec<_>>().join(" ")
+        variables
+            .chain(words.map(|word| word.to_str().unwrap().to_owned()))
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     /// Runs `cias` with `--json`, which must succeed, and returns what it prints.
@@ -152,7 +163,11 @@ impl Node {
         let output = self.cias(args, &[]);
         let text = |bytes| String::from_utf8(bytes).unwrap();
         let (stdout, stderr) = (text(output.stdout), text(output.stderr));
-        assert_eq!(output.status.code(), Some(code), "cias {args:?}:\n{stdout}{stderr}");
+        assert_eq!(
+            output.status.code(),
+            Some(code),
+            "cias {args:?}:\n{stdout}{stderr}"
+        );
         (stdout, stderr)
     }
 
@@ -161,12 +176,17 @@ impl Node {
         let mut found = BTreeMap::new();
         collect(self.tree.path(), self.tree.path(), &mut found);
         let journal = Path::new("var/lib/cias/journal.json");
-        if let Some(mut state) = found.get(journal).and_then(|text| serde_json::from_str(text).ok()) {
+        if let Some(mut state) = found
+            .get(journal)
+            .and_then(|text| serde_json::from_str(text).ok())
+        {
             forget_cuts(&mut state);
             found.insert(journal.to_owned(), state.to_string());
         }
         found.retain(|path, _| {
-            !["calls", "var/log/cias/firstboot.log"].iter().any(|skip| path == Path::new(skip))
+            !["calls", "var/log/cias/firstboot.log"]
+                .iter()
+                .any(|skip| path == Path::new(skip))
         });
         found
     }
@@ -189,11 +209,17 @@ fn collect(root: &Path, folder: &Path, found: &mut BTreeMap<PathBuf, String>) {
         let path = entry.unwrap().path();
         let name = path.strip_prefix(root).unwrap().to_owned();
         if path.is_symlink() {
-            found.insert(name, std::fs::read_link(&path).unwrap().display().to_string());
+            found.insert(
+                name,
+                std::fs::read_link(&path).unwrap().display().to_string(),
+            );
         } else if path.is_dir() {
             collect(root, &path, found);
         } else {
-            found.insert(name, String::from_utf8_lossy(&std::fs::read(&path).unwrap()).into_owned());
+            found.insert(
+                name,
+                String::from_utf8_lossy(&std::fs::read(&path).unwrap()).into_owned(),
+            );
         }
     }
 }

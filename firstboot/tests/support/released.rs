@@ -15,7 +15,8 @@ pub fn folder() -> PathBuf {
 /// What a command of the release printed as JSON.
 pub fn said(name: &str) -> Value {
     let path = folder().join("said").join(format!("{name}.json"));
-    let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    let text =
+        fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     serde_json::from_str(&text).unwrap()
 }
 
@@ -23,7 +24,12 @@ pub fn said(name: &str) -> Value {
 #[track_caller]
 pub fn has_all_fields(name: &str, today: &str) {
     let mut lost = Vec::new();
-    compare(&said(name), &serde_json::from_str(today).unwrap(), "", &mut lost);
+    compare(
+        &said(name),
+        &serde_json::from_str(today).unwrap(),
+        "",
+        &mut lost,
+    );
     assert!(lost.is_empty(), "{name}: {lost:?} in {today}");
 }
 
@@ -53,16 +59,19 @@ fn compare(released: &Value, today: &Value, at: &str, lost: &mut Vec<String>) {
 
 /// One entry that has all that the entries of a list have.
 fn merged(entries: &[Value]) -> Option<Value> {
-    entries.iter().cloned().reduce(|one, other| match (one, other) {
-        (Value::Null, other) => other,
-        (Value::Array(one), Value::Array(other)) => [one, other].concat().into(),
-        (Value::Object(mut one), Value::Object(other)) => {
-            for (key, value) in other {
-                let before = one.remove(&key).unwrap_or_default();
-                one.insert(key, merged(&[before, value]).unwrap_or_default());
+    entries
+        .iter()
+        .cloned()
+        .reduce(|one, other| match (one, other) {
+            (Value::Null, other) => other,
+            (Value::Array(one), Value::Array(other)) => [one, other].concat().into(),
+            (Value::Object(mut one), Value::Object(other)) => {
+                for (key, value) in other {
+                    let before = one.remove(&key).unwrap_or_default();
+                    one.insert(key, merged(&[before, value]).unwrap_or_default());
+                }
+                Value::Object(Map::from_iter(one))
             }
-            Value::Object(Map::from_iter(one))
-        }
-        (one, _) => one,
-    })
+            (one, _) => one,
+        })
 }

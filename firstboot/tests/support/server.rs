@@ -29,14 +29,26 @@ impl Server {
         let node = Node::new("fresh-node", more);
         std::fs::write(node.path("sys/class/net/eth0/address"), mac(number)).unwrap();
         std::fs::write(node.path("sys/class/net/eth1/address"), mac(number + 100)).unwrap();
-        std::fs::write(node.path("sys/class/dmi/id/product_serial"), format!("LAB-{number}")).unwrap();
+        std::fs::write(
+            node.path("sys/class/dmi/id/product_serial"),
+            format!("LAB-{number}"),
+        )
+        .unwrap();
         for name in ["bond0", "vmbr0"] {
             // Of the namespace that the agent is in.
-            symlink(format!("/sys/class/net/{name}"), node.path(&format!("sys/class/net/{name}"))).unwrap();
+            symlink(
+                format!("/sys/class/net/{name}"),
+                node.path(&format!("sys/class/net/{name}")),
+            )
+            .unwrap();
         }
         node.finds_itself();
         prepare(&node);
-        let mut server = Self { node, space: Space::new(), agent: None };
+        let mut server = Self {
+            node,
+            space: Space::new(),
+            agent: None,
+        };
         server.plug(wire);
         server.start();
         server
@@ -62,7 +74,11 @@ impl Server {
     /// Starts `cias` in its network.
     pub fn begin(&mut self, args: &[&str]) -> Pid {
         let errors = self.node.path("stderr");
-        let line = format!("/usr/bin/env -i {} 2>{}", self.node.line(args), errors.display());
+        let line = format!(
+            "/usr/bin/env -i {} 2>{}",
+            self.node.line(args),
+            errors.display()
+        );
         self.space.start(&line)
     }
 
@@ -86,7 +102,9 @@ impl Server {
     /// Waits until what is published holds, and returns it.
     pub fn waits_for(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         let tell = || {
-            let logs = ["stderr", "var/log/cias/firstboot.log"].map(|path| self.node.read(path)).join("\n");
+            let logs = ["stderr", "var/log/cias/firstboot.log"]
+                .map(|path| self.node.read(path))
+                .join("\n");
             format!("{what}: {:#}\n{logs}", self.published())
         };
         wait_telling(tell, || Some(self.published()).filter(&holds))
@@ -100,7 +118,9 @@ impl Server {
     /// Waits until all that follows from a decision is done.
     pub fn waits_until_settled(&self) -> Value {
         self.waits_for("cias run", |published| {
-            published["run"].as_str().is_some_and(|run| run.starts_with("this node is"))
+            published["run"]
+                .as_str()
+                .is_some_and(|run| run.starts_with("this node is"))
         })
     }
 }
@@ -122,10 +142,17 @@ impl Drop for Server {
 fn processes_with(variable: &str) -> Vec<Pid> {
     let has_it = |pid: &Pid| {
         let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        environment.split(|byte| *byte == 0).any(|found| found == variable.as_bytes())
+        environment
+            .split(|byte| *byte == 0)
+            .any(|found| found == variable.as_bytes())
     };
-    let names = std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.file_name());
-    let pids = names.filter_map(|name| name.to_str()?.parse().ok()).map(Pid::from_raw);
+    let names = std::fs::read_dir("/proc")
+        .unwrap()
+        .flatten()
+        .map(|entry| entry.file_name());
+    let pids = names
+        .filter_map(|name| name.to_str()?.parse().ok())
+        .map(Pid::from_raw);
     pids.filter(has_it).collect()
 }
 

@@ -5,7 +5,10 @@ use std::path::Path;
 use super::tree::cluster::{conf, members};
 
 const COMMANDS: [(&str, &str); 10] = [
-    ("hostname", "read name < $ROOT/etc/hostname; echo $name > $ROOT/proc/sys/kernel/hostname"),
+    (
+        "hostname",
+        "read name < $ROOT/etc/hostname; echo $name > $ROOT/proc/sys/kernel/hostname",
+    ),
     (
         "update-rc.d",
         "for link in $ROOT/etc/rc2.d/K??$1; do test ! -L $link || /bin/mv $link $ROOT/etc/rc2.d/S20$1; done",
@@ -24,12 +27,18 @@ const COMMANDS: [(&str, &str); 10] = [
          echo '{\"version\": 1, \"ids\": {}}' > $ROOT/etc/pve/.vmlist\n\
          test -L $ROOT/etc/pve/local || /bin/ln -s nodes/alone $ROOT/etc/pve/local",
     ),
-    ("ssh", "echo 'ssh: connect to host: Connection refused' >&2; exit 255"),
+    (
+        "ssh",
+        "echo 'ssh: connect to host: Connection refused' >&2; exit 255",
+    ),
     (
         "ssh-keygen",
         "for last; do :; done; echo private > \"$last\"; echo 'ssh-rsa AAAA root' > \"$last.pub\"",
     ),
-    ("ethtool", "echo 'Cannot read permanent address: Operation not supported' >&2; exit 71"),
+    (
+        "ethtool",
+        "echo 'Cannot read permanent address: Operation not supported' >&2; exit 71",
+    ),
 ];
 
 /// `pvecm` on the only node of a cluster. `updatecerts` is the last part of `create`, and of `add`.
@@ -61,14 +70,20 @@ fn pvecm() -> String {
 
 /// What a command does unless a test says otherwise.
 pub fn usual(name: &str) -> String {
-    let known = COMMANDS.iter().find(|(known, _)| *known == name).map(|(_, script)| (*script).to_owned());
+    let known = COMMANDS
+        .iter()
+        .find(|(known, _)| *known == name)
+        .map(|(_, script)| (*script).to_owned());
     known.unwrap_or_else(pvecm)
 }
 
 /// Writes them into `folder`.
 pub fn write(folder: &Path) {
     let names = COMMANDS.iter().map(|(name, _)| *name).chain(["pvecm"]);
-    super::program::write_all(folder, names.map(|name| (name, recorded(name, &usual(name)))));
+    super::program::write_all(
+        folder,
+        names.map(|name| (name, recorded(name, &usual(name)))),
+    );
 }
 
 /// The text of one that does `script`. Each call is a line of `$ROOT/calls`.

@@ -1,7 +1,10 @@
 //! Builds a small tree of files from a fixture: lines of `PATH = CONTENT`, `PATH -> TARGET`, `PATH size BYTES` and `PATH/`;
 //! `\n` and `\t` in a content are what they are in Rust, and a line that begins with blanks goes on with the content
 //! above.
-#![allow(clippy::unwrap_used, reason = "a test that cannot set its machine up must stop")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "a test that cannot set its machine up must stop"
+)]
 
 use std::fmt::Write;
 use std::path::Path;
@@ -15,8 +18,13 @@ pub struct Tree(tempfile::TempDir);
 impl Tree {
     /// The machine that `firstboot/tests/fixtures/machines/NAME.txt` describes.
     pub fn of(name: &str) -> Self {
-        let path = format!("{}/tests/fixtures/machines/{name}.txt", env!("CARGO_MANIFEST_DIR"));
-        Self::from_text(&std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}")))
+        let path = format!(
+            "{}/tests/fixtures/machines/{name}.txt",
+            env!("CARGO_MANIFEST_DIR")
+        );
+        Self::from_text(
+            &std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}")),
+        )
     }
 
     /// The machine that `text` describes.
@@ -27,7 +35,10 @@ impl Tree {
     /// The same, in a folder below `parent`.
     pub fn within(parent: &Path, text: &str) -> Self {
         let mut joined = String::new();
-        for line in text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
+        for line in text
+            .lines()
+            .filter(|line| !line.starts_with('#') && !line.trim().is_empty())
+        {
             if line.starts_with(' ') {
                 write!(joined, "\\n{}", line.trim_start()).unwrap();
             } else {
@@ -59,11 +70,18 @@ fn entry(folder: &Path, line: &str) {
         path
     };
     if let Some((path, content)) = line.split_once(" = ") {
-        std::fs::write(place(path), content.replace("\\n", "\n").replace("\\t", "\t") + "\n").unwrap();
+        std::fs::write(
+            place(path),
+            content.replace("\\n", "\n").replace("\\t", "\t") + "\n",
+        )
+        .unwrap();
     } else if let Some((path, target)) = line.split_once(" -> ") {
         std::os::unix::fs::symlink(target.trim(), place(path)).unwrap();
     } else if let Some((path, size)) = line.split_once(" size ") {
-        std::fs::File::create(place(path)).unwrap().set_len(size.parse().unwrap()).unwrap();
+        std::fs::File::create(place(path))
+            .unwrap()
+            .set_len(size.parse().unwrap())
+            .unwrap();
     } else if let Some(path) = line.strip_suffix('/') {
         std::fs::create_dir_all(place(path)).unwrap();
     } else {

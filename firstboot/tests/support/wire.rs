@@ -58,7 +58,11 @@ impl Space {
             .spawn()
             .unwrap();
         let (input, output) = (shell.stdin.take().unwrap(), shell.stdout.take().unwrap());
-        let mut space = Self { shell, input, output: BufReader::new(output) };
+        let mut space = Self {
+            shell,
+            input,
+            output: BufReader::new(output),
+        };
         space.run(&super::let_go());
         space.run("mount -t sysfs sysfs /sys");
         space
@@ -71,7 +75,11 @@ impl Space {
 
     /// Runs a line, which must succeed, and returns its last word.
     pub fn run(&mut self, line: &str) -> String {
-        writeln!(self.input, "last=$({line}) && echo \"ok $last\" || echo failed").unwrap();
+        writeln!(
+            self.input,
+            "last=$({line}) && echo \"ok $last\" || echo failed"
+        )
+        .unwrap();
         self.answer(line)
     }
 
@@ -90,13 +98,20 @@ impl Space {
     fn answer(&mut self, line: &str) -> String {
         let mut answer = String::new();
         self.output.read_line(&mut answer).unwrap();
-        answer.strip_prefix("ok").unwrap_or_else(|| panic!("{line}: {answer}")).trim().to_owned()
+        answer
+            .strip_prefix("ok")
+            .unwrap_or_else(|| panic!("{line}: {answer}"))
+            .trim()
+            .to_owned()
     }
 }
 
 impl Drop for Space {
     fn drop(&mut self) {
-        let _ = kill(Pid::from_raw(i32::try_from(self.shell.id()).unwrap()), Signal::SIGKILL);
+        let _ = kill(
+            Pid::from_raw(i32::try_from(self.shell.id()).unwrap()),
+            Signal::SIGKILL,
+        );
         let _ = self.shell.wait();
     }
 }
@@ -118,13 +133,16 @@ impl Wire {
         }
         let mut hub = Space::new();
         // Forwards at once, as a switch without spanning tree does.
-        hub.run("ip link add wire type bridge forward_delay 0 mcast_snooping 0 && ip link set wire up");
+        hub.run(
+            "ip link add wire type bridge forward_delay 0 mcast_snooping 0 && ip link set wire up",
+        );
         Some(Self { hub, ports: 0 })
     }
 
     /// Has the port that was plugged in as the `number`-th (from 1) get no multicast, as a switch that snoops without a querier.
     pub fn drops_multicast(&mut self, number: usize) {
-        self.hub.run(&format!("bridge link set dev p{number} mcast_flood off"));
+        self.hub
+            .run(&format!("bridge link set dev p{number} mcast_flood off"));
     }
 
     /// Has the port that was plugged in as the `number`-th (from 1) pass nothing, as a switch does after its link came up, or all again.
@@ -136,7 +154,9 @@ impl Wire {
     /// Makes one wire of this and another one, as when an uplink comes back.
     pub fn meets(&mut self, other: &mut Self) {
         self.plug(other.hub.id(), "uplink");
-        other.hub.run("ip link set uplink master wire && ip link set uplink up");
+        other
+            .hub
+            .run("ip link set uplink master wire && ip link set uplink up");
     }
 
     /// Gives the namespace of the task `id` a port `name` on the wire, which is down there.
@@ -164,9 +184,16 @@ impl Tap {
         let (tell, told) = channel();
         let thread = std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
-            tell.send(u32::try_from(nix::unistd::gettid().as_raw()).unwrap()).unwrap();
+            tell.send(u32::try_from(nix::unistd::gettid().as_raw()).unwrap())
+                .unwrap();
             let link = wait("the tap's port", || Link::open("tap").unwrap());
-            assert!(Command::new("ip").args(["link", "set", "tap", "up"]).status().unwrap().success());
+            assert!(
+                Command::new("ip")
+                    .args(["link", "set", "tap", "up"])
+                    .status()
+                    .unwrap()
+                    .success()
+            );
             // What came of its being down.
             let _ = link.receive();
             loop {
@@ -182,7 +209,11 @@ impl Tap {
             }
         });
         wire.plug(told.recv_timeout(DEADLINE).unwrap(), "tap");
-        Self { to_send: Some(to_send), heard, thread: Some(thread) }
+        Self {
+            to_send: Some(to_send),
+            heard,
+            thread: Some(thread),
+        }
     }
 
     /// Sends a frame's bytes.

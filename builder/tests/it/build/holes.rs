@@ -45,7 +45,10 @@ fn enlarge(path: &Path) {
     let large = noise(200_000);
     add("./lib/large.so", &large);
     add("./lib/zeros", &vec![0; 100_000]);
-    add("./var/lib/dpkg/info/large.md5sums", sum("lib/large.so", &large).as_bytes());
+    add(
+        "./var/lib/dpkg/info/large.md5sums",
+        sum("lib/large.so", &large).as_bytes(),
+    );
     fs::write(path, archive.into_inner().unwrap()).unwrap();
 }
 
@@ -68,10 +71,20 @@ fn bench() -> Bench {
     let tree = bench.path().join("tree");
     let mut package = Package::new(
         0,
-        &[("Package", "large"), ("Version", "1"), ("Architecture", "all"), ("Maintainer", "a")],
+        &[
+            ("Package", "large"),
+            ("Version", "1"),
+            ("Architecture", "all"),
+            ("Maintainer", "a"),
+        ],
     );
     package.add("/usr/share/noise", 0o644, Content::Bytes(noise(400_000)));
-    common::put(&tree, "proxmox/packages/large_1_all.deb", 0o644, &package.write().unwrap());
+    common::put(
+        &tree,
+        "proxmox/packages/large_1_all.deb",
+        0o644,
+        &package.write().unwrap(),
+    );
     enlarge(&tree.join("proxmox/pve-base.tar"));
     common::put(&tree, "boot/isolinux/linux26", 0o644, &kernel());
     common::put(&tree, "usr/share/noise", 0o644, &noise(400_000));
@@ -114,7 +127,10 @@ fn a_hole_is_found_in_every_kind_of_file_and_zeros_that_belong_there_are_none() 
     ] {
         let at = u64::from(image.get(path).unwrap().extents[0].block) * BLOCK + from;
         fs::write(bench.path().join("in.iso"), &whole).unwrap();
-        let file = File::options().write(true).open(bench.path().join("in.iso")).unwrap();
+        let file = File::options()
+            .write(true)
+            .open(bench.path().join("in.iso"))
+            .unwrap();
         file.write_all_at(&vec![0; bytes], at).unwrap();
         let before = bench.names();
         let wanted = format!("{path} on the image ");
@@ -122,6 +138,9 @@ fn a_hole_is_found_in_every_kind_of_file_and_zeros_that_belong_there_are_none() 
         let inspected = bench.run(&["inspect", "in.iso"]);
         let text = String::from_utf8(inspected.stdout).unwrap();
         assert_eq!(inspected.status.code(), Some(3), "{path} at {from}: {text}");
-        assert!(text.contains(&wanted) && text.contains("get it again"), "{path} at {from}: {text}");
+        assert!(
+            text.contains(&wanted) && text.contains("get it again"),
+            "{path} at {from}: {text}"
+        );
     }
 }

@@ -17,7 +17,11 @@ fn the_new_image_carries_ours_and_keeps_the_vendors() {
     let before = Image::open(&bench.path().join("in.iso")).unwrap();
     let image = bench.built();
     assert_eq!(bench.bytes("in.iso"), source, "the source was written to");
-    let mode = fs::metadata(bench.path().join("out.iso")).unwrap().permissions().mode() & 0o777;
+    let mode = fs::metadata(bench.path().join("out.iso"))
+        .unwrap()
+        .permissions()
+        .mode()
+        & 0o777;
     assert_eq!(mode, 0o600);
     for path in [
         "/cias/cias-firstboot",
@@ -27,16 +31,37 @@ fn the_new_image_carries_ours_and_keeps_the_vendors() {
     ] {
         assert!(image.get(path).is_some(), "{path}");
     }
-    for path in ["/usr/bin/xinit", "/etc/network/interfaces", "/boot/isolinux/isolinux.cfg"] {
-        let (old, moved) = (before.get(path).unwrap(), image.get(&format!("{path}.vendor")).unwrap());
-        assert_eq!(old.extents, moved.extents, "{path}: the vendor's blocks were copied instead of kept");
+    for path in [
+        "/usr/bin/xinit",
+        "/etc/network/interfaces",
+        "/boot/isolinux/isolinux.cfg",
+    ] {
+        let (old, moved) = (
+            before.get(path).unwrap(),
+            image.get(&format!("{path}.vendor")).unwrap(),
+        );
+        assert_eq!(
+            old.extents, moved.extents,
+            "{path}: the vendor's blocks were copied instead of kept"
+        );
         assert_eq!(read(&before, path), read(&image, &format!("{path}.vendor")));
     }
-    for path in ["/usr/bin/proxinstall", "/sbin/unconfigured.sh", "/usr/share/large"] {
-        assert_eq!(before.get(path).unwrap().extents, image.get(path).unwrap().extents, "{path}");
+    for path in [
+        "/usr/bin/proxinstall",
+        "/sbin/unconfigured.sh",
+        "/usr/share/large",
+    ] {
+        assert_eq!(
+            before.get(path).unwrap().extents,
+            image.get(path).unwrap().extents,
+            "{path}"
+        );
     }
     let payload = region::decode(&read(&image, region::PATH)).unwrap();
-    assert_eq!(payload.site_toml, String::from_utf8(bench.bytes("site.toml")).unwrap());
+    assert_eq!(
+        payload.site_toml,
+        String::from_utf8(bench.bytes("site.toml")).unwrap()
+    );
     assert_eq!(image.get(region::PATH).unwrap().mode & 0o777, 0o600);
 }
 
@@ -48,11 +73,25 @@ fn the_menu_starts_the_installation_and_keeps_the_vendors_labels() {
     assert!(menu.contains("cias.auto"), "{menu}");
     let payload = region::decode(&read(&image, region::PATH)).unwrap();
     let guard = read(&image, "/boot/isolinux/cias.lnx");
-    assert_eq!(guard[0x202..0x206], *b"HdrS", "isolinux takes the guard for a kernel");
-    assert_eq!(read(&image, "/cias/build.cfg"), format!("set build={}\n", payload.build_id).as_bytes());
-    assert!(image.children("/cias").any(|entry| entry.name().starts_with("medium-")));
+    assert_eq!(
+        guard[0x202..0x206],
+        *b"HdrS",
+        "isolinux takes the guard for a kernel"
+    );
+    assert_eq!(
+        read(&image, "/cias/build.cfg"),
+        format!("set build={}\n", payload.build_id).as_bytes()
+    );
+    assert!(
+        image
+            .children("/cias")
+            .any(|entry| entry.name().starts_with("medium-"))
+    );
     let vendor = common::ISOLINUX_CFG.split_once("label linux").unwrap().1;
-    assert!(menu.contains(vendor), "the vendor's labels were changed: {menu}");
+    assert!(
+        menu.contains(vendor),
+        "the vendor's labels were changed: {menu}"
+    );
 }
 
 #[test]
@@ -61,13 +100,23 @@ fn all_bytes_but_the_kept_sectors_stay_where_they_were() {
     let source = bench.bytes("in.iso");
     let image = bench.built();
     let made = bench.bytes("out.iso");
-    let manifest: serde_json::Value = serde_json::from_slice(&read(&image, "/cias/manifest.json")).unwrap();
+    let manifest: serde_json::Value =
+        serde_json::from_slice(&read(&image, "/cias/manifest.json")).unwrap();
     assert!(!manifest.to_string().contains("$6$"));
     let kept = read(&image, "/cias/vendor-sectors.bin");
     let head = usize::try_from(32 * BLOCK).unwrap();
-    assert_eq!(kept[..head], source[..head], "the sectors for a reset are not the source's");
+    assert_eq!(
+        kept[..head],
+        source[..head],
+        "the sectors for a reset are not the source's"
+    );
     let end = usize::try_from(
-        u64::from(Image::open(&bench.path().join("in.iso")).unwrap().volume().blocks) * BLOCK,
+        u64::from(
+            Image::open(&bench.path().join("in.iso"))
+                .unwrap()
+                .volume()
+                .blocks,
+        ) * BLOCK,
     )
     .unwrap();
     assert!(
@@ -77,7 +126,10 @@ fn all_bytes_but_the_kept_sectors_stay_where_they_were() {
     let mut reset = made[..source.len()].to_vec();
     reset[..head].copy_from_slice(&kept[..head]);
     reset[end..].copy_from_slice(&kept[head..]);
-    assert!(reset == source, "the source cannot be had back from the image");
+    assert!(
+        reset == source,
+        "the source cannot be had back from the image"
+    );
 }
 
 #[test]
@@ -87,23 +139,41 @@ fn the_hybrid_boot_record_covers_the_whole_new_volume() {
     let (made, source) = (bench.bytes("out.iso"), bench.bytes("in.iso"));
     assert_eq!(made[510..512], [0x55, 0xaa]);
     let end = |image: &[u8]| {
-        let number = |at: usize| u64::from(u32::from_le_bytes(image[at..at + 4].try_into().unwrap()));
+        let number =
+            |at: usize| u64::from(u32::from_le_bytes(image[at..at + 4].try_into().unwrap()));
         (number(446 + 8) + number(446 + 12)) * 512
     };
     // Behind the volume there is only padding.
-    assert!(end(&made) >= volume, "the partition ends at {}, the volume at {volume}", end(&made));
-    assert!(end(&made) > end(&source), "the partition did not grow with the image");
+    assert!(
+        end(&made) >= volume,
+        "the partition ends at {}, the volume at {volume}",
+        end(&made)
+    );
+    assert!(
+        end(&made) > end(&source),
+        "the partition did not grow with the image"
+    );
 }
 
 #[test]
 fn inspect_prints_every_probe_and_its_json() {
     let bench = Bench::new();
     let output = bench.run(&["inspect", "--json", "in.iso"]);
-    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(
+        output.status.code(),
+        Some(0),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["usable"], true);
     let text = String::from_utf8(bench.run(&["inspect", "in.iso"]).stdout).unwrap();
-    for probe in ["  1 layout", "  2 compression", "  7 kernel", " 17 identity"] {
+    for probe in [
+        "  1 layout",
+        "  2 compression",
+        "  7 kernel",
+        " 17 identity",
+    ] {
         assert!(text.contains(probe), "{probe} in {text}");
     }
 }
@@ -119,14 +189,36 @@ fn an_image_without_a_hybrid_boot_record_gets_one_and_keeps_the_vendors_sectors(
     let image = bench.built();
     let made = bench.bytes("out.iso");
     assert!(hybrid::is_hybrid(&image).unwrap());
-    assert_eq!((made[446], &made[510..512]), (0x80, &[0x55, 0xaa][..]), "no partition to start from");
+    assert_eq!(
+        (made[446], &made[510..512]),
+        (0x80, &[0x55, 0xaa][..]),
+        "no partition to start from"
+    );
     let loader = image.get("/boot/isolinux/isolinux.bin").unwrap().extents[0].block;
-    assert_eq!(image.volume().boot.as_ref().unwrap().images[0].block, loader);
+    assert_eq!(
+        image.volume().boot.as_ref().unwrap().images[0].block,
+        loader
+    );
     assert_eq!(read(&image, "/cias/vendor-sectors.bin")[..512], [0; 512]);
     // What is built from the result is the same again, and each part of it is looked at.
-    let again = bench.run(&[&["build", "--iso", "out.iso"], &ARGS[3..], &["--out", "again.iso"]].concat());
-    assert_eq!(again.status.code(), Some(0), "{}", String::from_utf8_lossy(&again.stderr));
-    assert!(made == bench.bytes("again.iso"), "a second build gave other bytes");
+    let again = bench.run(
+        &[
+            &["build", "--iso", "out.iso"],
+            &ARGS[3..],
+            &["--out", "again.iso"],
+        ]
+        .concat(),
+    );
+    assert_eq!(
+        again.status.code(),
+        Some(0),
+        "{}",
+        String::from_utf8_lossy(&again.stderr)
+    );
+    assert!(
+        made == bench.bytes("again.iso"),
+        "a second build gave other bytes"
+    );
     let verify = |bytes: &[u8]| {
         fs::write(bench.path().join("out.iso"), bytes).unwrap();
         bench.run(&["inspect", "--verify", "out.iso"]).status.code()
@@ -135,7 +227,11 @@ fn an_image_without_a_hybrid_boot_record_gets_one_and_keeps_the_vendors_sectors(
     for at in [100, 432] {
         let mut changed = made.clone();
         changed[at] ^= 1;
-        assert_eq!(verify(&changed), Some(3), "a change of byte {at} was not seen");
+        assert_eq!(
+            verify(&changed),
+            Some(3),
+            "a change of byte {at} was not seen"
+        );
     }
 }
 
@@ -145,7 +241,8 @@ fn an_isolinux_that_no_stick_can_start_is_told() {
     let mut source = bench.bytes("in.iso");
     let loader = Image::open(&bench.path().join("in.iso")).unwrap();
     let at =
-        usize::try_from(u64::from(loader.volume().boot.as_ref().unwrap().images[0].block) * BLOCK).unwrap();
+        usize::try_from(u64::from(loader.volume().boot.as_ref().unwrap().images[0].block) * BLOCK)
+            .unwrap();
     source[..512].fill(0);
     // The mark of an isolinux that can be started so. The sum of the loader's words must stay the same.
     let (mark, next) = source[at + 64..at + 72].split_at_mut(4);
@@ -161,12 +258,27 @@ fn an_isolinux_that_no_stick_can_start_is_told() {
 #[test]
 fn secrets_of_a_second_file_are_on_the_image_in_one_file() {
     let bench = Bench::new();
-    let args = ["init", "--force", "--secrets", "keys.toml", "--mail", "a@example.com", "--accept-eula"];
+    let args = [
+        "init",
+        "--force",
+        "--secrets",
+        "keys.toml",
+        "--mail",
+        "a@example.com",
+        "--accept-eula",
+    ];
     let output = bench.run(&[&args[..], &["--password-hash", HASH]].concat());
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let payload = region::decode(&read(&bench.built(), region::PATH)).unwrap();
     let site = payload.site().unwrap();
     assert_eq!(site.site.root_password_hash, HASH);
-    let names_a_file = payload.site_toml.lines().any(|line| line.starts_with("secrets_file"));
+    let names_a_file = payload
+        .site_toml
+        .lines()
+        .any(|line| line.starts_with("secrets_file"));
     assert!(!names_a_file, "{}", payload.site_toml);
 }

@@ -16,18 +16,46 @@ use crate::bench::{ARGS, Bench, refused};
 fn a_sum_is_taken_as_sha256sum_prints_it_and_anything_else_is_refused_at_once() {
     let bench = Bench::new();
     let sum = cias_builder::copy::hash_bytes(&bench.bytes("in.iso"));
-    for given in [format!("{sum}  in.iso"), sum.to_uppercase(), format!("SHA256 (in.iso) = {sum}\n")] {
+    for given in [
+        format!("{sum}  in.iso"),
+        sum.to_uppercase(),
+        format!("SHA256 (in.iso) = {sum}\n"),
+    ] {
         let output = bench.build("out.iso", &["--force", "--sha256", &given]);
-        assert!(output.status.success(), "{given}: {}", String::from_utf8_lossy(&output.stderr));
-        assert_eq!(bench.run(&["inspect", "--sha256", &given, "in.iso"]).status.code(), Some(0), "{given}");
+        assert!(
+            output.status.success(),
+            "{given}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        assert_eq!(
+            bench
+                .run(&["inspect", "--sha256", &given, "in.iso"])
+                .status
+                .code(),
+            Some(0),
+            "{given}"
+        );
     }
     fs::remove_file(bench.path().join("out.iso")).unwrap();
     let before = bench.names();
-    for (given, wanted) in
-        [("", "found nothing, as of a variable that is not set"), (&sum[..32], "as of an MD5")]
-    {
-        refused(&bench, &bench.build("out.iso", &["--sha256", given]), 2, wanted, &before);
-        refused(&bench, &bench.run(&["inspect", "--sha256", given, "in.iso"]), 2, wanted, &before);
+    for (given, wanted) in [
+        ("", "found nothing, as of a variable that is not set"),
+        (&sum[..32], "as of an MD5"),
+    ] {
+        refused(
+            &bench,
+            &bench.build("out.iso", &["--sha256", given]),
+            2,
+            wanted,
+            &before,
+        );
+        refused(
+            &bench,
+            &bench.run(&["inspect", "--sha256", given, "in.iso"]),
+            2,
+            wanted,
+            &before,
+        );
     }
 }
 
@@ -37,18 +65,37 @@ fn a_pipe_or_a_folder_as_input_ends_with_a_sentence() {
     for name in ["in.iso", "cias-firstboot"] {
         let bytes = bench.bytes(name);
         fs::remove_file(bench.path().join(name)).unwrap();
-        assert!(Command::new("mkfifo").arg(bench.path().join(name)).status().unwrap().success());
+        assert!(
+            Command::new("mkfifo")
+                .arg(bench.path().join(name))
+                .status()
+                .unwrap()
+                .success()
+        );
         let before = bench.names();
-        refused(&bench, &bench.build("out.iso", &[]), 3, &format!("{name} is "), &before);
+        refused(
+            &bench,
+            &bench.build("out.iso", &[]),
+            3,
+            &format!("{name} is "),
+            &before,
+        );
         fs::remove_file(bench.path().join(name)).unwrap();
         fs::write(bench.path().join(name), bytes).unwrap();
     }
-    for (input, wanted) in
-        [("tree", "tree is a folder, wanted an ISO image"), ("/dev/null", "neither a file nor a drive")]
-    {
+    for (input, wanted) in [
+        ("tree", "tree is a folder, wanted an ISO image"),
+        ("/dev/null", "neither a file nor a drive"),
+    ] {
         let before = bench.names();
         refused(&bench, &bench.run(&["inspect", input]), 3, wanted, &before);
-        refused(&bench, &bench.run(&["inspect", "--verify", input]), 3, wanted, &before);
+        refused(
+            &bench,
+            &bench.run(&["inspect", "--verify", input]),
+            3,
+            wanted,
+            &before,
+        );
     }
 }
 
@@ -83,12 +130,23 @@ fn names_on_an_image_neither_end_a_line_nor_command_a_terminal() {
     let menu = crate::common::ISOLINUX_CFG.replace("label debug", "label \u{1b}[2Jdebug");
     crate::common::put(&tree, "boot/isolinux/isolinux.cfg", 0o644, menu.as_bytes());
     let named = |folder: &str| {
-        crate::common::put(&bench.path().join(folder), "a\nerror: b\u{1b}[2J", 0o644, b"x");
+        crate::common::put(
+            &bench.path().join(folder),
+            "a\nerror: b\u{1b}[2J",
+            0o644,
+            b"x",
+        );
         fs::remove_file(bench.path().join("in.iso")).unwrap();
         crate::common::master(bench.path(), &bench.path().join(folder));
         let inspected = bench.run(&["inspect", "in.iso"]);
         let built = bench.build("out.iso", &[]);
-        let text = [inspected.stdout, inspected.stderr, built.stdout, built.stderr].concat();
+        let text = [
+            inspected.stdout,
+            inspected.stderr,
+            built.stdout,
+            built.stderr,
+        ]
+        .concat();
         let text = String::from_utf8(text).unwrap();
         assert!(
             !text.contains(|c: char| c.is_control() && c != '\n') && !text.contains("\nerror: b"),
@@ -114,15 +172,27 @@ fn names_that_are_no_utf_8_are_told_apart() {
     crate::common::master(bench.path(), &tree);
     let before = fs::read(bench.path().join("in.iso")).unwrap();
     bench.built();
-    assert_eq!(bench.run(&["inspect", "--verify", "out.iso"]).status.code(), Some(0));
+    assert_eq!(
+        bench.run(&["inspect", "--verify", "out.iso"]).status.code(),
+        Some(0)
+    );
     for name in names {
         let content = name.repeat(1000);
-        let at = before.windows(content.len()).position(|window| window == content).unwrap();
-        let file = fs::File::options().write(true).open(bench.path().join("out.iso")).unwrap();
+        let at = before
+            .windows(content.len())
+            .position(|window| window == content)
+            .unwrap();
+        let file = fs::File::options()
+            .write(true)
+            .open(bench.path().join("out.iso"))
+            .unwrap();
         file.write_all_at(b"x", at as u64).unwrap();
         let found = bench.run(&["inspect", "--verify", "out.iso"]);
         let text = String::from_utf8(found.stderr).unwrap();
-        assert!(found.status.code() == Some(3) && text.matches("was changed after").count() == 1, "{text}");
+        assert!(
+            found.status.code() == Some(3) && text.matches("was changed after").count() == 1,
+            "{text}"
+        );
         file.write_all_at(&content[..1], at as u64).unwrap();
     }
 }
@@ -130,8 +200,12 @@ fn names_that_are_no_utf_8_are_told_apart() {
 /// NTFS as most have it mounted keeps no modes, and an open file that is removed stays in its folder under another name.
 #[test]
 fn a_stick_that_keeps_no_modes_takes_an_image_and_nothing_else() {
-    let has_ntfs =
-        Command::new("sh").args(["-c", "command -v mkntfs ntfs-3g"]).output().unwrap().status.success();
+    let has_ntfs = Command::new("sh")
+        .args(["-c", "command -v mkntfs ntfs-3g"])
+        .output()
+        .unwrap()
+        .status
+        .success();
     if !is_root() || !has_ntfs {
         println!("skipped: there is no ntfs-3g");
         return;
@@ -144,7 +218,10 @@ fn a_stick_that_keeps_no_modes_takes_an_image_and_nothing_else() {
          ! builder --out stick/other.iso --sha256 $(printf %064d 0) 2>&1\nls -A stick\n",
     );
     let wanted = "note: stick/out.iso: it holds secrets, and others could read it: FUSE (as NTFS by ntfs-3g) keeps no modes";
-    assert!(text.contains(wanted) && text.contains("\nout.iso\ncopy: "), "{text}");
+    assert!(
+        text.contains(wanted) && text.contains("\nout.iso\ncopy: "),
+        "{text}"
+    );
     assert!(text.ends_with("get the image again\nout.iso\n"), "{text}");
 }
 
@@ -153,30 +230,52 @@ fn errors_are_json_where_json_was_asked_for() {
     let bench = Bench::new();
     for (args, class, code) in [
         (
-            &["build", "--json", "--iso", "none.iso", "--site", "site.toml", "--out", "out.iso"][..],
+            &[
+                "build",
+                "--json",
+                "--iso",
+                "none.iso",
+                "--site",
+                "site.toml",
+                "--out",
+                "out.iso",
+            ][..],
             "bad-input",
             3,
         ),
         (&["build", "--json", "--iso", "in.iso"], "usage", 2),
         (&["inspect", "--json", "none.iso"], "bad-input", 3),
-        (&[&ARGS[..], &["--out", "site.toml", "--json"]].concat(), "refused", 5),
+        (
+            &[&ARGS[..], &["--out", "site.toml", "--json"]].concat(),
+            "refused",
+            5,
+        ),
     ] {
         let output = bench.run(args);
         assert_eq!(output.status.code(), Some(code), "{args:?}");
-        let told: Value =
-            serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{args:?}: {error}"));
+        let told: Value = serde_json::from_slice(&output.stdout)
+            .unwrap_or_else(|error| panic!("{args:?}: {error}"));
         assert_eq!(
             (&told["error"]["class"], &told["error"]["code"]),
             (&class.into(), &code.into()),
             "{told}"
         );
         let message = told["error"]["message"].as_str().unwrap();
-        assert!(message.len() > 10 && !message.contains("error: "), "{message}");
+        assert!(
+            message.len() > 10 && !message.contains("error: "),
+            "{message}"
+        );
     }
     // A control code is shown in words on a terminal; JSON has escapes of its own.
     let output = bench.run(&["inspect", "--json", "no\u{7}ne.iso"]);
     let told: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert!(told["error"]["message"].as_str().unwrap().contains("no\u{7}ne.iso"), "{told}");
+    assert!(
+        told["error"]["message"]
+            .as_str()
+            .unwrap()
+            .contains("no\u{7}ne.iso"),
+        "{told}"
+    );
     assert!(String::from_utf8_lossy(&output.stderr).contains("no\\u{7}ne.iso"));
     // A report says all by itself, also when it is followed by an error.
     fs::write(bench.path().join("tree/usr/bin/proxinstall"), "").unwrap();
@@ -184,7 +283,10 @@ fn errors_are_json_where_json_was_asked_for() {
     crate::common::master(bench.path(), &bench.path().join("tree"));
     let output = bench.run(&["inspect", "--json", "in.iso"]);
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!((output.status.code(), &report["usable"]), (Some(3), &false.into()));
+    assert_eq!(
+        (output.status.code(), &report["usable"]),
+        (Some(3), &false.into())
+    );
 }
 
 #[test]
@@ -192,7 +294,13 @@ fn an_intact_image_names_the_number_of_the_vendors_files() {
     let bench = Bench::new();
     bench.built();
     let source = Image::open(&bench.path().join("in.iso")).unwrap();
-    let files = source.entries().filter(|entry| entry.kind == Kind::File).count();
+    let files = source
+        .entries()
+        .filter(|entry| entry.kind == Kind::File)
+        .count();
     let text = String::from_utf8(bench.run(&["inspect", "--verify", "out.iso"]).stdout).unwrap();
-    assert!(text.contains(&format!(" added to {files} of the vendor's\n")), "{text}");
+    assert!(
+        text.contains(&format!(" added to {files} of the vendor's\n")),
+        "{text}"
+    );
 }

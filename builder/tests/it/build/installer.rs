@@ -19,12 +19,19 @@ fn whatever_the_installer_starts_or_installs_is_compared_before_a_disk_is_touche
     for entry in image.entries().filter(|entry| entry.kind == Kind::File) {
         let path = root.path(&entry.path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        copy(&mut image.reader(entry).unwrap(), &mut fs::File::create(path).unwrap()).unwrap();
+        copy(
+            &mut image.reader(entry).unwrap(),
+            &mut fs::File::create(path).unwrap(),
+        )
+        .unwrap();
     }
     let payload = region::decode(&read(&image, region::PATH)).unwrap();
     let mut told = Vec::new();
     let count = compare(&root, &payload, |percent| told.push(percent)).unwrap();
-    assert!(count > 20 && told.last() == Some(&100), "{count} files, {told:?}");
+    assert!(
+        count > 20 && told.last() == Some(&100),
+        "{count} files, {told:?}"
+    );
     for path in [
         "/cias/cias-firstboot",
         "/cias/perl/Gtk3.pm",
@@ -42,7 +49,12 @@ fn whatever_the_installer_starts_or_installs_is_compared_before_a_disk_is_touche
         fs::write(root.path(path), changed).unwrap();
         let error = compare(&root, &payload, |_| ()).expect_err(path);
         assert_eq!(Class::of(&error), Class::Refused);
-        assert!(error.to_string().starts_with(&format!("{path} on the medium ")), "{error}");
+        assert!(
+            error
+                .to_string()
+                .starts_with(&format!("{path} on the medium ")),
+            "{error}"
+        );
         fs::write(root.path(path), bytes).unwrap();
     }
 }

@@ -11,9 +11,16 @@ use crate::shop::succeeded;
 fn arguments(bench: &Bench, name: &str) -> (String, Value) {
     let image = Image::open(&bench.path().join(name)).unwrap();
     let menu = String::from_utf8(read(&image, "/boot/isolinux/isolinux.cfg")).unwrap();
-    assert!(menu.ends_with(ISOLINUX_CFG.split_once("label linux").unwrap().1), "the vendor's labels: {menu}");
+    assert!(
+        menu.ends_with(ISOLINUX_CFG.split_once("label linux").unwrap().1),
+        "the vendor's labels: {menu}"
+    );
     let (_, label) = menu.split_once("label cias-direct\n").unwrap();
-    let line = label.lines().find_map(|line| line.strip_prefix("append ")).unwrap().to_owned();
+    let line = label
+        .lines()
+        .find_map(|line| line.strip_prefix("append "))
+        .unwrap()
+        .to_owned();
     let manifest: Value = serde_json::from_slice(&read(&image, "/cias/manifest.json")).unwrap();
     (line, manifest["kernel_args"].clone())
 }
@@ -21,9 +28,20 @@ fn arguments(bench: &Bench, name: &str) -> (String, Value) {
 #[test]
 fn they_are_in_our_labels_and_stay_there_when_the_image_is_built_again() {
     let bench = Bench::new();
-    succeeded(&bench.build("out.iso", &["--kernel-arg", "console=ttyS1,9600", "--kernel-arg", "nomodeset"]));
+    succeeded(&bench.build(
+        "out.iso",
+        &[
+            "--kernel-arg",
+            "console=ttyS1,9600",
+            "--kernel-arg",
+            "nomodeset",
+        ],
+    ));
     let (line, noted) = arguments(&bench, "out.iso");
-    assert!(line.ends_with("console=ttyS0 console=ttyS1,9600 nomodeset cias.auto"), "{line}");
+    assert!(
+        line.ends_with("console=ttyS0 console=ttyS1,9600 nomodeset cias.auto"),
+        "{line}"
+    );
     assert_eq!(noted, json!(["console=ttyS1,9600", "nomodeset"]));
     let again = [
         "build",
@@ -49,11 +67,21 @@ fn those_that_would_stop_the_installation_are_refused() {
     let bench = Bench::new();
     let before = bench.names();
     for (arg, code, wanted) in [
-        ("root=/dev/sda1", 2, "the installer would look for its own files there"),
+        (
+            "root=/dev/sda1",
+            2,
+            "the installer would look for its own files there",
+        ),
         ("a b", 2, "give each argument an option of its own"),
         ("cias.reinstall", 2, "a word of the installer's own"),
         (&"a".repeat(2000), 3, "the kernel line has 2"),
     ] {
-        refused(&bench, &bench.build("out.iso", &["--kernel-arg", arg]), code, wanted, &before);
+        refused(
+            &bench,
+            &bench.build("out.iso", &["--kernel-arg", arg]),
+            code,
+            wanted,
+            &before,
+        );
     }
 }

@@ -28,9 +28,22 @@ impl Tools {
         );
         common::put(folder.path(), "xorriso", 0o755, script.as_bytes());
         let ready = folder.path().join("ready");
-        assert!(Command::new("mkfifo").arg(&ready).status().unwrap().success());
-        let ready = fs::File::options().read(true).write(true).open(ready).unwrap();
-        Self { folder, ready: RefCell::new(BufReader::new(ready)) }
+        assert!(
+            Command::new("mkfifo")
+                .arg(&ready)
+                .status()
+                .unwrap()
+                .success()
+        );
+        let ready = fs::File::options()
+            .read(true)
+            .write(true)
+            .open(ready)
+            .unwrap();
+        Self {
+            folder,
+            ready: RefCell::new(BufReader::new(ready)),
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -38,7 +51,11 @@ impl Tools {
     }
 
     fn start(&self, bench: &Bench, out: &str) -> Child {
-        let path = format!("{}:{}", self.folder.path().display(), std::env::var("PATH").unwrap());
+        let path = format!(
+            "{}:{}",
+            self.folder.path().display(),
+            std::env::var("PATH").unwrap()
+        );
         // Whoever started the tests may have had a lost terminal ignored, as nohup does; children inherit that.
         Command::new("env")
             .args(["--default-signal=HUP", env!("CARGO_BIN_EXE_cias-builder")])
@@ -73,7 +90,13 @@ fn signal(process: u32, signals: &[&str]) {
         .chain(&["CONT"])
         .map(|signal| format!("kill -{signal} {process}"))
         .collect();
-    assert!(Command::new("sh").args(["-c", &lines.join(" && ")]).status().unwrap().success());
+    assert!(
+        Command::new("sh")
+            .args(["-c", &lines.join(" && ")])
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 /// Gone, or dead and not yet taken note of by its parent.
@@ -83,7 +106,13 @@ fn is_dead(process: u32) -> bool {
 
 #[test]
 fn a_signal_while_xorriso_runs_kills_it_and_leaves_nothing_also_when_a_second_one_follows() {
-    for signals in [&["INT"][..], &["TERM"], &["HUP"], &["INT", "TERM"], &["INT", "HUP", "TERM"]] {
+    for signals in [
+        &["INT"][..],
+        &["TERM"],
+        &["HUP"],
+        &["INT", "TERM"],
+        &["INT", "HUP", "TERM"],
+    ] {
         for (before, after) in [("meet", ""), ("", "meet")] {
             let (bench, tools) = (Bench::new(), Tools::new(before, after));
             let before = bench.names();
@@ -91,7 +120,13 @@ fn a_signal_while_xorriso_runs_kills_it_and_leaves_nothing_also_when_a_second_on
             let xorriso = tools.met();
             signal(child.id(), signals);
             // Nobody lets xorriso go on.
-            refused(&bench, &child.wait_with_output().unwrap(), 130, "interrupted", &before);
+            refused(
+                &bench,
+                &child.wait_with_output().unwrap(),
+                130,
+                "interrupted",
+                &before,
+            );
             assert!(is_dead(xorriso), "xorriso goes on after {signals:?}");
         }
     }
@@ -100,7 +135,11 @@ fn a_signal_while_xorriso_runs_kills_it_and_leaves_nothing_also_when_a_second_on
 #[test]
 fn a_lost_terminal_is_no_reason_to_stop_under_nohup() {
     let (bench, tools) = (Bench::new(), Tools::new("meet", ""));
-    let path = format!("{}:{}", tools.folder.path().display(), std::env::var("PATH").unwrap());
+    let path = format!(
+        "{}:{}",
+        tools.folder.path().display(),
+        std::env::var("PATH").unwrap()
+    );
     let mut child = Command::new("nohup")
         .arg(env!("CARGO_BIN_EXE_cias-builder"))
         .args(ARGS)
@@ -145,7 +184,10 @@ fn a_killed_or_failing_xorriso_is_an_error_and_leaves_nothing() {
 #[test]
 fn builds_into_one_folder_do_not_clash() {
     let (bench, tools) = (Bench::new(), Tools::new("meet", ""));
-    let mut children = [tools.start(&bench, "one.iso"), tools.start(&bench, "two.iso")];
+    let mut children = [
+        tools.start(&bench, "one.iso"),
+        tools.start(&bench, "two.iso"),
+    ];
     // Both wait here.
     let met = [tools.met(), tools.met()];
     assert_ne!(met[0], met[1]);
@@ -155,14 +197,24 @@ fn builds_into_one_folder_do_not_clash() {
         assert!(child.wait().unwrap().success());
     }
     assert!(bench.bytes("one.iso") == bench.bytes("two.iso"));
-    assert_eq!(bench.run(&["inspect", "--verify", "one.iso"]).status.code(), Some(0));
-    assert!(!bench.names().iter().any(|name| name.starts_with('.')), "{:?}", bench.names());
+    assert_eq!(
+        bench.run(&["inspect", "--verify", "one.iso"]).status.code(),
+        Some(0)
+    );
+    assert!(
+        !bench.names().iter().any(|name| name.starts_with('.')),
+        "{:?}",
+        bench.names()
+    );
 }
 
 #[test]
 fn of_two_builds_of_one_file_one_wins_and_the_other_is_refused() {
     let (bench, tools) = (Bench::new(), Tools::new("meet", ""));
-    let children = [tools.start(&bench, "out.iso"), tools.start(&bench, "out.iso")];
+    let children = [
+        tools.start(&bench, "out.iso"),
+        tools.start(&bench, "out.iso"),
+    ];
     let met = [tools.met(), tools.met()];
     assert_ne!(met[0], met[1]);
     tools.go(met[0]);
@@ -171,14 +223,24 @@ fn of_two_builds_of_one_file_one_wins_and_the_other_is_refused() {
         .map(|child| {
             let output = child.wait_with_output().unwrap();
             let text = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success() || text.contains("out.iso exists already"), "{text}");
+            assert!(
+                output.status.success() || text.contains("out.iso exists already"),
+                "{text}"
+            );
             output.status.code().unwrap()
         })
         .into();
     codes.sort_unstable();
     assert_eq!(codes, [0, 5]);
-    assert_eq!(bench.run(&["inspect", "--verify", "out.iso"]).status.code(), Some(0));
-    assert!(!bench.names().iter().any(|name| name.starts_with('.')), "{:?}", bench.names());
+    assert_eq!(
+        bench.run(&["inspect", "--verify", "out.iso"]).status.code(),
+        Some(0)
+    );
+    assert!(
+        !bench.names().iter().any(|name| name.starts_with('.')),
+        "{:?}",
+        bench.names()
+    );
 }
 
 #[test]
@@ -207,11 +269,20 @@ fn what_is_staged_is_for_us_alone() {
                 stat -c %a \"$file\" \"$at/stage\" \"$at\" \"$at/image.iso\" \"$at/shadow.iso\"; done;; esac; done >\"$TOOLS/modes\"";
     let (bench, tools) = (Bench::new(), Tools::new(list, ""));
     let output = tools.start(&bench, "out.iso").wait_with_output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let modes = fs::read_to_string(tools.path("modes")).unwrap();
     let lines: Vec<&str> = modes.lines().collect();
     assert!(lines.len() > 40, "{lines:?}");
-    assert!(lines.chunks(5).all(|five| five == ["600", "700", "700", "600", "600"]), "{lines:?}");
+    assert!(
+        lines
+            .chunks(5)
+            .all(|five| five == ["600", "700", "700", "600", "600"]),
+        "{lines:?}"
+    );
 }
 
 /// Whether this test may mount; says so if not.
@@ -226,7 +297,10 @@ pub fn is_root() -> bool {
 /// Runs lines of shell in a mount namespace of their own, so that no mount outlives them, with `builder` as a function.
 pub fn in_namespace(bench: &Bench, lines: &str) -> String {
     let builder = env!("CARGO_BIN_EXE_cias-builder");
-    let script = format!("set -eu\nbuilder() {{ {builder} {} \"$@\"; }}\n{lines}", ARGS.join(" "));
+    let script = format!(
+        "set -eu\nbuilder() {{ {builder} {} \"$@\"; }}\n{lines}",
+        ARGS.join(" ")
+    );
     let mut child = Command::new("unshare")
         .args(["--mount", "sh"])
         .current_dir(bench.path())
@@ -235,7 +309,12 @@ pub fn in_namespace(bench: &Bench, lines: &str) -> String {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
+    child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(script.as_bytes())
+        .unwrap();
     let output = child.wait_with_output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{errors}");
@@ -278,14 +357,32 @@ fn a_full_disk_is_named_and_nothing_is_left_on_it() {
                 break;
             }
             let wanted = "disk: the disk is full; make room there or choose another --out";
-            assert!(code == 1 && rest.contains(wanted), "{name} of {kib} KiB: {code}, {rest}");
-            assert!(rest.starts_with("error: "), "{name} of {kib} KiB: left behind: {rest}");
-            phases.insert(rest.split_whitespace().take(4).collect::<Vec<_>>().join(" "));
+            assert!(
+                code == 1 && rest.contains(wanted),
+                "{name} of {kib} KiB: {code}, {rest}"
+            );
+            assert!(
+                rest.starts_with("error: "),
+                "{name} of {kib} KiB: left behind: {rest}"
+            );
+            phases.insert(
+                rest.split_whitespace()
+                    .take(4)
+                    .collect::<Vec<_>>()
+                    .join(" "),
+            );
         }
-        for phase in ["error: writing the copy", "error: writing the files", "error: adding the files"] {
+        for phase in [
+            "error: writing the copy",
+            "error: writing the files",
+            "error: adding the files",
+        ] {
             assert!(phases.contains(phase), "{name}: no {phase} in {phases:?}");
         }
-        assert!(codes.len() > 5 && codes.last() == Some(&0), "{name}: {codes:?}");
+        assert!(
+            codes.len() > 5 && codes.last() == Some(&0),
+            "{name}: {codes:?}"
+        );
     }
 }
 
@@ -305,7 +402,13 @@ fn the_source_is_never_opened_for_writing() {
     );
     assert!(text.contains("made.iso: "), "{text}");
     let after = fs::metadata(&source).unwrap();
-    assert_eq!((after.mtime(), after.mtime_nsec()), (before.mtime(), before.mtime_nsec()));
-    assert_eq!((after.ctime(), after.ctime_nsec()), (before.ctime(), before.ctime_nsec()));
+    assert_eq!(
+        (after.mtime(), after.mtime_nsec()),
+        (before.mtime(), before.mtime_nsec())
+    );
+    assert_eq!(
+        (after.ctime(), after.ctime_nsec()),
+        (before.ctime(), before.ctime_nsec())
+    );
     assert!(bench.bytes("in.iso") == bytes);
 }

@@ -10,14 +10,21 @@ fn a_shared_copy_gives_the_same_image_and_a_wrong_sum_leaves_nothing() {
     if !is_root() {
         return;
     }
-    if !fs::read_to_string("/proc/filesystems").unwrap().contains("\tbtrfs\n") {
+    if !fs::read_to_string("/proc/filesystems")
+        .unwrap()
+        .contains("\tbtrfs\n")
+    {
         eprintln!("skipped: this kernel has no btrfs");
         return;
     }
     let bench = Bench::new();
     bench.built();
     let right = cias_builder::copy::hash_bytes(&bench.bytes("in.iso"));
-    let wrong = format!("{}{}", if right.starts_with('0') { "1" } else { "0" }, &right[1..]);
+    let wrong = format!(
+        "{}{}",
+        if right.starts_with('0') { "1" } else { "0" },
+        &right[1..]
+    );
     let text = in_namespace(
         &bench,
         &format!(
@@ -31,6 +38,10 @@ fn a_shared_copy_gives_the_same_image_and_a_wrong_sum_leaves_nothing() {
             right.to_uppercase()
         ),
     );
-    let refusal = format!("error: in.iso has the SHA-256 {right}, wanted {wrong}; get the image again");
-    assert_eq!(text, format!("3\n{refusal}\ncias-firstboot\nin.iso\nsite.toml\nshared\nshared\n"));
+    let refusal =
+        format!("error: in.iso has the SHA-256 {right}, wanted {wrong}; get the image again");
+    assert_eq!(
+        text,
+        format!("3\n{refusal}\ncias-firstboot\nin.iso\nsite.toml\nshared\nshared\n")
+    );
 }

@@ -21,8 +21,12 @@ fn an_existing_image_and_a_wrong_sum_are_refused_and_nothing_is_left() {
 #[test]
 fn a_package_that_could_not_be_configured_is_refused_with_what_it_lacks() {
     let bench = Bench::new();
-    let fields =
-        [("Package", "needy"), ("Version", "1"), ("Architecture", "all"), ("Depends", "libmissing (>= 2)")];
+    let fields = [
+        ("Package", "needy"),
+        ("Version", "1"),
+        ("Architecture", "all"),
+        ("Depends", "libmissing (>= 2)"),
+    ];
     let deb = cias_builder::deb::Package::new(0, &fields).write().unwrap();
     fs::create_dir(bench.path().join("debs")).unwrap();
     fs::write(bench.path().join("debs/needy_1_all.deb"), deb).unwrap();
@@ -52,7 +56,10 @@ fn other_families_are_named_and_refused() {
     for (files, wanted) in [
         (&["pve-installer.squashfs", "pve-base.squashfs"][..], "4.3"),
         (&["auto-installer-capable", "pve-base.squashfs"], "8.2"),
-        (&["README", "dists/stable/Release"], "has README, dists at its root"),
+        (
+            &["README", "dists/stable/Release"],
+            "has README, dists at its root",
+        ),
     ] {
         let bench = Bench::new();
         other(&bench, files);
@@ -84,7 +91,13 @@ fn a_site_that_the_installer_could_not_carry_out_is_refused_by_check_and_build()
     let before = bench.names();
     let wanted = "site.keyboard: found \"fr\", wanted one that the image knows: de, en-us";
     refused(&bench, &bench.build("out.iso", &[]), 3, wanted, &before);
-    refused(&bench, &bench.run(&["check", "site.toml", "--iso", "in.iso"]), 3, wanted, &before);
+    refused(
+        &bench,
+        &bench.run(&["check", "site.toml", "--iso", "in.iso"]),
+        3,
+        wanted,
+        &before,
+    );
     assert_eq!(bench.run(&["check", "site.toml"]).status.code(), Some(0));
 }
 
@@ -101,11 +114,31 @@ fn changed(change: impl Fn(&Path)) -> Bench {
 #[test]
 fn what_would_fail_in_the_installation_is_refused_with_its_probe() {
     let cases: [(&str, &str, &[u8]); 5] = [
-        ("probe 7 (kernel and package)", "boot/isolinux/linux26", &common::kernel("2.6.32-99-pve")),
-        ("Gtk3::Notebook->new", "usr/bin/proxinstall", b"use Gtk3;\nGtk3::Notebook->new;\n"),
-        ("probe 5 (initrd format)", "boot/isolinux/initrd.img", b"\x28\xB5\x2F\xFDzstd"),
-        ("no default label", "boot/isolinux/isolinux.cfg", b"label other\nkernel linux26\n"),
-        ("has /boot/isolinux/cias.txt already", "boot/isolinux/cias.txt", b"the vendor's"),
+        (
+            "probe 7 (kernel and package)",
+            "boot/isolinux/linux26",
+            &common::kernel("2.6.32-99-pve"),
+        ),
+        (
+            "Gtk3::Notebook->new",
+            "usr/bin/proxinstall",
+            b"use Gtk3;\nGtk3::Notebook->new;\n",
+        ),
+        (
+            "probe 5 (initrd format)",
+            "boot/isolinux/initrd.img",
+            b"\x28\xB5\x2F\xFDzstd",
+        ),
+        (
+            "no default label",
+            "boot/isolinux/isolinux.cfg",
+            b"label other\nkernel linux26\n",
+        ),
+        (
+            "has /boot/isolinux/cias.txt already",
+            "boot/isolinux/cias.txt",
+            b"the vendor's",
+        ),
     ];
     for (wanted, path, bytes) in cases {
         let bench = changed(|tree| common::put(tree, path, 0o644, bytes));
@@ -117,7 +150,11 @@ fn what_would_fail_in_the_installation_is_refused_with_its_probe() {
 #[test]
 fn a_dynamic_program_is_refused() {
     let bench = Bench::new();
-    fs::copy(env!("CARGO_BIN_EXE_cias-builder"), bench.path().join("cias-firstboot")).unwrap();
+    fs::copy(
+        env!("CARGO_BIN_EXE_cias-builder"),
+        bench.path().join("cias-firstboot"),
+    )
+    .unwrap();
     let before = bench.names();
     refused(&bench, &bench.build("out.iso", &[]), 3, "wanted", &before);
 }

@@ -57,7 +57,11 @@ const AROUND: [Around; 3] = [
     Around {
         name: "three",
         umask: "000",
-        variables: &[("TZ", "America/New_York"), ("USER", "nobody"), ("LOGNAME", "nobody")],
+        variables: &[
+            ("TZ", "America/New_York"),
+            ("USER", "nobody"),
+            ("LOGNAME", "nobody"),
+        ],
         backwards: true,
         written: 1,
         nobody: true,
@@ -73,21 +77,35 @@ fn set_date(path: &Path, seconds: u64) {
 /// Copies the bench's inputs into a folder of their own, with packages, and builds there.
 fn build(bench: &Bench, around: &Around) -> Vec<u8> {
     let folder = bench.path().join(around.name);
-    let mut packages: Vec<(&str, String)> =
-        ["b", "c", "a"].iter().zip(["x", "y", "x"]).map(|(name, dir)| (dir, (*name).to_owned())).collect();
+    let mut packages: Vec<(&str, String)> = ["b", "c", "a"]
+        .iter()
+        .zip(["x", "y", "x"])
+        .map(|(name, dir)| (dir, (*name).to_owned()))
+        .collect();
     if around.backwards {
         packages.reverse();
     }
     for (dir, name) in &packages {
-        common::put(&folder, &format!("{dir}/{name}_1_amd64.deb"), 0o644, &common::deb(name, "1"));
+        common::put(
+            &folder,
+            &format!("{dir}/{name}_1_amd64.deb"),
+            0o644,
+            &common::deb(name, "1"),
+        );
     }
-    for (name, mode) in [("in.iso", 0o444), ("site.toml", 0o600), ("cias-firstboot", 0o644)] {
+    for (name, mode) in [
+        ("in.iso", 0o444),
+        ("site.toml", 0o600),
+        ("cias-firstboot", 0o644),
+    ] {
         common::put(&folder, name, mode, &bench.bytes(name));
     }
     // A target folder may lie where nobody else gets to.
     // Another test's new process would inherit a file that this one writes, and the kernel would not start it.
-    let copied =
-        Command::new("cp").arg(env!("CARGO_BIN_EXE_cias-builder")).arg(folder.join("builder")).status();
+    let copied = Command::new("cp")
+        .arg(env!("CARGO_BIN_EXE_cias-builder"))
+        .arg(folder.join("builder"))
+        .status();
     assert!(copied.unwrap().success());
     for entry in walkdir::WalkDir::new(&folder).contents_first(true) {
         let path = entry.unwrap().into_path();
@@ -96,21 +114,38 @@ fn build(bench: &Bench, around: &Around) -> Vec<u8> {
         }
         set_date(&path, around.written);
     }
-    let folders = if around.backwards { ["y", "x"] } else { ["x", "y"] };
+    let folders = if around.backwards {
+        ["y", "x"]
+    } else {
+        ["x", "y"]
+    };
     let line = format!(
         "umask {}; exec ./builder build --iso in.iso --site site.toml --firstboot cias-firstboot \
          --packages {} --packages {} --without keepalived --out out.iso",
         around.umask, folders[0], folders[1]
     );
     let mut command = Command::new("sh");
-    command.args(["-c", &line]).current_dir(&folder).envs(around.variables.iter().copied());
+    command
+        .args(["-c", &line])
+        .current_dir(&folder)
+        .envs(around.variables.iter().copied());
     if around.nobody {
         command.uid(NOBODY).gid(NOBODY);
     }
     let output = command.output().unwrap();
-    assert!(output.status.success(), "{}: {}", around.name, String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}: {}",
+        around.name,
+        String::from_utf8_lossy(&output.stderr)
+    );
     let made = folder.join("out.iso");
-    assert_eq!(fs::metadata(&made).unwrap().mode() & 0o777, 0o600, "{}", around.name);
+    assert_eq!(
+        fs::metadata(&made).unwrap().mode() & 0o777,
+        0o600,
+        "{}",
+        around.name
+    );
     fs::read(made).unwrap()
 }
 
@@ -126,8 +161,16 @@ fn builds_on_other_days_by_other_users_in_other_folders_give_the_same_bytes() {
             continue;
         }
         // In another second, so that a date of the clock would show.
-        let start = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
-        while SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() == start {
+        let start = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap()
+            .as_secs();
+        while SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap()
+            .as_secs()
+            == start
+        {
             std::thread::yield_now();
         }
         let made = build(&bench, around);
@@ -140,10 +183,14 @@ fn builds_on_other_days_by_other_users_in_other_folders_give_the_same_bytes() {
 
 /// Today as on an image: eight digits, and the three bytes of a directory record (ECMA-119, 8.4.26.1 and 9.1.5).
 fn today() -> (String, [u8; 3]) {
-    let output = Command::new("date").args(["-u", "+%Y%m%d"]).output().unwrap();
+    let output = Command::new("date")
+        .args(["-u", "+%Y%m%d"])
+        .output()
+        .unwrap();
     let text = String::from_utf8(output.stdout).unwrap().trim().to_owned();
     let number = |from: usize, to: usize| text[from..to].parse::<u16>().unwrap();
-    let bytes = [number(0, 4) - 1900, number(4, 6), number(6, 8)].map(|part| u8::try_from(part).unwrap());
+    let bytes =
+        [number(0, 4) - 1900, number(4, 6), number(6, 8)].map(|part| u8::try_from(part).unwrap());
     (text, bytes)
 }
 
@@ -164,11 +211,16 @@ fn no_date_on_the_image_is_of_the_day_of_the_build() {
         }
     }
     for (text, short) in [day, today()] {
-        let found = bytes.windows(8).position(|window| window == text.as_bytes());
+        let found = bytes
+            .windows(8)
+            .position(|window| window == text.as_bytes());
         assert_eq!(found, None, "{text} in a descriptor");
         let found = bytes.windows(3).position(|window| window == short);
         assert_eq!(found, None, "{short:?} in a directory");
     }
     let release = [114, 3, 10];
-    assert!(bytes.windows(3).filter(|window| *window == release).count() > 100, "no dates at all");
+    assert!(
+        bytes.windows(3).filter(|window| *window == release).count() > 100,
+        "no dates at all"
+    );
 }

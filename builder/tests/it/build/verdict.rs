@@ -13,11 +13,21 @@ use crate::common;
 /// The place of a file's first stored byte.
 fn place(bench: &Bench, path: &str) -> u64 {
     let image = Image::open(&bench.path().join("in.iso")).unwrap();
-    u64::from(image.get(path).unwrap_or_else(|| panic!("no {path}")).extents[0].block) * BLOCK
+    u64::from(
+        image
+            .get(path)
+            .unwrap_or_else(|| panic!("no {path}"))
+            .extents[0]
+            .block,
+    ) * BLOCK
 }
 
 fn image(bench: &Bench) -> File {
-    File::options().read(true).write(true).open(bench.path().join("in.iso")).unwrap()
+    File::options()
+        .read(true)
+        .write(true)
+        .open(bench.path().join("in.iso"))
+        .unwrap()
 }
 
 /// The image once more, with something in its tree changed.
@@ -47,36 +57,64 @@ fn an_image_that_would_end_in_a_failure_is_refused_by_every_command_for_the_same
         ("cias-firstboot needs pve-manager", |bench| {
             without(bench, "proxmox/packages/pve-manager_3.2-1_amd64.deb");
         }),
-        ("/boot/isolinux/isolinux.bin does not know its own place", |bench| {
-            let loader = place(bench, "/boot/isolinux/isolinux.bin");
-            image(bench).write_all_at(&[0; 56], loader + 8).unwrap();
+        (
+            "/boot/isolinux/isolinux.bin does not know its own place",
+            |bench| {
+                let loader = place(bench, "/boot/isolinux/isolinux.bin");
+                image(bench).write_all_at(&[0; 56], loader + 8).unwrap();
+            },
+        ),
+        ("found no /proxmox/country.dat", |bench| {
+            without(bench, "proxmox/country.dat")
         }),
-        ("found no /proxmox/country.dat", |bench| without(bench, "proxmox/country.dat")),
-        ("/usr/bin/proxinstall is empty", |bench| replaced(bench, "usr/bin/proxinstall", b"")),
-        ("/sbin/unconfigured.sh is empty", |bench| replaced(bench, "sbin/unconfigured.sh", b"")),
-        ("/usr/bin/perl is not on the image, or it is empty", |bench| replaced(bench, "usr/bin/perl", b"")),
-        ("is no installer of the vendor's", |bench| replaced(bench, "usr/bin/proxinstall", b"#!/bin/sh\n")),
-        ("a copy of a whole stick or disk; cut the image out with `dd if=in.iso ", |bench| {
-            // What the stick held before follows the image.
-            let mut file = image(bench);
-            file.seek(SeekFrom::End(70 << 20)).unwrap();
-            file.write_all(b"x").unwrap();
+        ("/usr/bin/proxinstall is empty", |bench| {
+            replaced(bench, "usr/bin/proxinstall", b"")
         }),
-        ("a copy of a whole stick or disk, and no partition of it holds an ISO image", |bench| {
-            let mut table = vec![0; 1 << 20];
-            (table[450], table[455], table[459]) = (0x83, 8, 8);
-            table[510..512].copy_from_slice(&[0x55, 0xaa]);
-            fs::write(bench.path().join("in.iso"), table).unwrap();
+        ("/sbin/unconfigured.sh is empty", |bench| {
+            replaced(bench, "sbin/unconfigured.sh", b"")
         }),
+        (
+            "/usr/bin/perl is not on the image, or it is empty",
+            |bench| replaced(bench, "usr/bin/perl", b""),
+        ),
+        ("is no installer of the vendor's", |bench| {
+            replaced(bench, "usr/bin/proxinstall", b"#!/bin/sh\n")
+        }),
+        (
+            "a copy of a whole stick or disk; cut the image out with `dd if=in.iso ",
+            |bench| {
+                // What the stick held before follows the image.
+                let mut file = image(bench);
+                file.seek(SeekFrom::End(70 << 20)).unwrap();
+                file.write_all(b"x").unwrap();
+            },
+        ),
+        (
+            "a copy of a whole stick or disk, and no partition of it holds an ISO image",
+            |bench| {
+                let mut table = vec![0; 1 << 20];
+                (table[450], table[455], table[459]) = (0x83, 8, 8);
+                table[510..512].copy_from_slice(&[0x55, 0xaa]);
+                fs::write(bench.path().join("in.iso"), table).unwrap();
+            },
+        ),
     ];
     for (wanted, spoil) in cases {
         let bench = Bench::new();
         spoil(&bench);
         let before = bench.names();
         refused(&bench, &bench.build("out.iso", &[]), 3, wanted, &before);
-        refused(&bench, &bench.run(&["check", "site.toml", "--iso", "in.iso"]), 3, wanted, &before);
+        refused(
+            &bench,
+            &bench.run(&["check", "site.toml", "--iso", "in.iso"]),
+            3,
+            wanted,
+            &before,
+        );
         let inspected = bench.run(&["inspect", "in.iso"]);
-        let text = [inspected.stdout, inspected.stderr].map(|text| String::from_utf8(text).unwrap()).concat();
+        let text = [inspected.stdout, inspected.stderr]
+            .map(|text| String::from_utf8(text).unwrap())
+            .concat();
         assert_eq!(inspected.status.code(), Some(3), "{text}");
         assert!(text.contains(wanted), "wanted {wanted:?} in {text}");
     }
@@ -86,16 +124,33 @@ fn an_image_that_would_end_in_a_failure_is_refused_by_every_command_for_the_same
 fn what_cuts_an_image_out_of_a_copy_of_a_stick_can_be_pasted() {
     let bench = Bench::new();
     let source = bench.bytes("in.iso");
-    fs::write(bench.path().join("it's a stick.img"), [&source[..], &vec![7; 66 << 20]].concat()).unwrap();
+    fs::write(
+        bench.path().join("it's a stick.img"),
+        [&source[..], &vec![7; 66 << 20]].concat(),
+    )
+    .unwrap();
     let output = bench.run(&["inspect", "it's a stick.img"]);
     let error = String::from_utf8(output.stderr).unwrap();
-    let command = error.split('`').nth(1).unwrap_or_else(|| panic!("no command in {error}"));
-    let cut =
-        std::process::Command::new("sh").args(["-c", command]).current_dir(bench.path()).output().unwrap();
-    assert!(cut.status.success(), "{command}: {}", String::from_utf8_lossy(&cut.stderr));
+    let command = error
+        .split('`')
+        .nth(1)
+        .unwrap_or_else(|| panic!("no command in {error}"));
+    let cut = std::process::Command::new("sh")
+        .args(["-c", command])
+        .current_dir(bench.path())
+        .output()
+        .unwrap();
+    assert!(
+        cut.status.success(),
+        "{command}: {}",
+        String::from_utf8_lossy(&cut.stderr)
+    );
     // But for padding that no table has.
     assert!(source.starts_with(&bench.bytes("proxmox.iso")), "{command}");
-    assert_eq!(bench.run(&["inspect", "proxmox.iso"]).status.code(), Some(0));
+    assert_eq!(
+        bench.run(&["inspect", "proxmox.iso"]).status.code(),
+        Some(0)
+    );
 }
 
 #[test]
@@ -105,14 +160,29 @@ fn an_image_of_our_own_is_as_good_as_the_vendors_in_it() {
     let made = bench.bytes("out.iso");
     fs::rename(bench.path().join("out.iso"), bench.path().join("in.iso")).unwrap();
     assert_eq!(bench.run(&["inspect", "in.iso"]).status.code(), Some(0));
-    assert_eq!(bench.run(&["check", "site.toml", "--iso", "in.iso"]).status.code(), Some(0));
+    assert_eq!(
+        bench
+            .run(&["check", "site.toml", "--iso", "in.iso"])
+            .status
+            .code(),
+        Some(0)
+    );
     bench.built();
-    assert!(bench.bytes("out.iso") == made, "another image than from the vendor's");
+    assert!(
+        bench.bytes("out.iso") == made,
+        "another image than from the vendor's"
+    );
     // One byte of the vendor's changed: the result would not be the vendor's any more.
     let at = place(&bench, "/usr/share/large") + 200;
     let byte = made[usize::try_from(at).unwrap()];
     image(&bench).write_all_at(&[byte ^ 1], at).unwrap();
     fs::remove_file(bench.path().join("out.iso")).unwrap();
     let before = bench.names();
-    refused(&bench, &bench.build("out.iso", &[]), 3, "in.iso was changed after it was built", &before);
+    refused(
+        &bench,
+        &bench.build("out.iso", &[]),
+        3,
+        "in.iso was changed after it was built",
+        &before,
+    );
 }

@@ -43,8 +43,8 @@ fn found(bytes: Vec<u8>, wanted: &str) {
 }
 
 fn says(output: &Output, code: i32, wanted: &str) {
-    let text =
-        String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+    let text = String::from_utf8_lossy(&output.stdout).into_owned()
+        + &String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{text}");
     assert!(text.contains(wanted), "wanted {wanted:?} in: {text}");
 }
@@ -64,16 +64,27 @@ fn one_flipped_bit_in_any_added_file_is_found_and_the_file_is_named() {
     // The list of what was added is not taken from the builder alone.
     let source = Image::open(&bench.path().join("in.iso")).unwrap();
     let moved = |path: &str| path.ends_with(".vendor");
-    for entry in image.entries().filter(|entry| entry.kind == Kind::File && !moved(&entry.path)) {
-        let new = source.get(&entry.path).is_none_or(|old| old.extents != entry.extents);
-        let rewritten = entry.path.starts_with("/boot/isolinux/") && source.get(&entry.path).is_some();
-        assert!(!new || rewritten || paths.contains(&entry.path), "{} is not in the manifest", entry.path);
+    for entry in image
+        .entries()
+        .filter(|entry| entry.kind == Kind::File && !moved(&entry.path))
+    {
+        let new = source
+            .get(&entry.path)
+            .is_none_or(|old| old.extents != entry.extents);
+        let rewritten =
+            entry.path.starts_with("/boot/isolinux/") && source.get(&entry.path).is_some();
+        assert!(
+            !new || rewritten || paths.contains(&entry.path),
+            "{} is not in the manifest",
+            entry.path
+        );
     }
     for path in &paths {
         let entry = image.get(path).unwrap();
         // A file without bytes can't change: it is missing or it is there.
-        for at in
-            [0, entry.size() / 2, entry.size().saturating_sub(1)].iter().filter(|at| **at < entry.size())
+        for at in [0, entry.size() / 2, entry.size().saturating_sub(1)]
+            .iter()
+            .filter(|at| **at < entry.size())
         {
             found(flipped(&bytes, entry, *at), path);
         }
@@ -85,15 +96,25 @@ fn one_flipped_bit_in_any_of_the_vendors_files_is_found_and_the_file_is_named() 
     let (bench, bytes, image) = built();
     let source = Image::open(&bench.path().join("in.iso")).unwrap();
     let mut count = 0;
-    for old in source.entries().filter(|entry| entry.kind == Kind::File && entry.size() > 0) {
+    for old in source
+        .entries()
+        .filter(|entry| entry.kind == Kind::File && entry.size() > 0)
+    {
         // The loader and its catalog are rewritten, with places in them, so that the source's hash does not help.
         let vendor = format!("{}.vendor", old.path);
         let new = image.get(&vendor).or_else(|| image.get(&old.path)).unwrap();
-        let step =
-            if old.path.contains("/isolinux.bin") || old.path.contains("/boot.cat") { 1 } else { 4096 };
+        let step = if old.path.contains("/isolinux.bin") || old.path.contains("/boot.cat") {
+            1
+        } else {
+            4096
+        };
         for at in (0..64).step_by(step).chain([new.stored_size() - 1]) {
             // A catalog that is none is found by the reader already, which does not know its name.
-            let wanted = if old.path.ends_with("/boot.cat") && at < 33 { "boot" } else { &new.path };
+            let wanted = if old.path.ends_with("/boot.cat") && at < 33 {
+                "boot"
+            } else {
+                &new.path
+            };
             found(flipped(&bytes, new, at.min(new.stored_size() - 1)), wanted);
         }
         count += 1;
@@ -106,7 +127,10 @@ fn every_flipped_bit_of_the_sites_region_is_found() {
     let (_bench, bytes, image) = built();
     let entry = image.get(region::PATH).unwrap();
     let size = region::SIZE as u64;
-    for at in (0..40).chain((40..size).step_by(5003)).chain(size - 32..size) {
+    for at in (0..40)
+        .chain((40..size).step_by(5003))
+        .chain(size - 32..size)
+    {
         found(flipped(&bytes, entry, at), region::PATH);
     }
 }
@@ -119,17 +143,27 @@ fn a_changed_boot_record_mode_or_name_is_found() {
     changed[432] ^= 1;
     found(changed, "MBR");
     let mut changed = bytes.clone();
-    let catalog = usize::try_from(u64::from(image.volume().boot.as_ref().unwrap().block) * BLOCK).unwrap();
+    let catalog =
+        usize::try_from(u64::from(image.volume().boot.as_ref().unwrap().block) * BLOCK).unwrap();
     assert_eq!(changed[catalog + 40..catalog + 44], loader.to_le_bytes());
     changed[catalog + 40] ^= 1;
     found(changed, "");
     // Its name and its mode in the directory: Rock Ridge's NM and PX entries.
     let name = b"NM\x14\x01\0unconfigured.sh";
-    let end = bytes.windows(name.len()).rposition(|window| window == name).unwrap() + 5;
+    let end = bytes
+        .windows(name.len())
+        .rposition(|window| window == name)
+        .unwrap()
+        + 5;
     let mut changed = bytes.clone();
     changed[end] ^= 1;
-    found(changed, "/sbin/tnconfigured.sh is on the new image but not on the old one");
-    let px = bytes[..end].windows(4).rposition(|window| window == b"PX\x24\x01" || window == b"PX\x2c\x01");
+    found(
+        changed,
+        "/sbin/tnconfigured.sh is on the new image but not on the old one",
+    );
+    let px = bytes[..end]
+        .windows(4)
+        .rposition(|window| window == b"PX\x24\x01" || window == b"PX\x2c\x01");
     let mut changed = bytes;
     changed[px.unwrap() + 4] ^= 0o22;
     found(changed, "unconfigured.sh");
@@ -143,16 +177,48 @@ fn an_intact_image_passes_with_its_site_and_no_other() {
     let json = bench.run(&["inspect", "--verify", "--json", "out.iso"]);
     let report: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
     assert_eq!(report["build_id"].as_str().unwrap().len(), 16);
-    let args = ["init", "--force", "--mail", "a@example.com", "--accept-eula", "--password-hash", HASH];
+    let args = [
+        "init",
+        "--force",
+        "--mail",
+        "a@example.com",
+        "--accept-eula",
+        "--password-hash",
+        HASH,
+    ];
     assert!(bench.run(&args).status.success());
-    says(&bench.run(&["inspect", "--verify", "out.iso", "--site", "site.toml"]), 3, "another site");
-    says(&bench.run(&["inspect", "--verify", "in.iso"]), 3, "wanted one that cias-builder has built");
-    says(&bench.run(&["inspect", "in.iso", "--site", "site.toml"]), 2, "--verify");
-    says(&bench.run(&["inspect", "--verify", "none.iso"]), 3, "none.iso can't be opened");
+    says(
+        &bench.run(&["inspect", "--verify", "out.iso", "--site", "site.toml"]),
+        3,
+        "another site",
+    );
+    says(
+        &bench.run(&["inspect", "--verify", "in.iso"]),
+        3,
+        "wanted one that cias-builder has built",
+    );
+    says(
+        &bench.run(&["inspect", "in.iso", "--site", "site.toml"]),
+        2,
+        "--verify",
+    );
+    says(
+        &bench.run(&["inspect", "--verify", "none.iso"]),
+        3,
+        "none.iso can't be opened",
+    );
     fs::write(bench.path().join("out.iso"), &bytes[..bytes.len() * 3 / 4]).unwrap();
-    says(&bench.run(&["inspect", "--verify", "out.iso"]), 3, "out.iso");
+    says(
+        &bench.run(&["inspect", "--verify", "out.iso"]),
+        3,
+        "out.iso",
+    );
     fs::write(bench.path().join("out.iso"), flipped_middle(&bytes)).unwrap();
-    says(&bench.run(&["inspect", "--verify", "out.iso"]), 3, "/usr/share/large was changed after the build");
+    says(
+        &bench.run(&["inspect", "--verify", "out.iso"]),
+        3,
+        "/usr/share/large was changed after the build",
+    );
 }
 
 /// A bit in the middle of the vendor's largest file.
@@ -182,12 +248,19 @@ impl Source for Counted {
 fn the_image_is_read_once() {
     let (_bench, bytes, image) = built();
     let (size, read) = (bytes.len(), Rc::new(Cell::new(0)));
-    let source = Rc::new(Counted { bytes, read: Rc::clone(&read) });
+    let source = Rc::new(Counted {
+        bytes,
+        read: Rc::clone(&read),
+    });
     audit::audit_source(source, None, Progress::new(), &Interrupt::default()).unwrap();
     // Read twice: both directory trees, the boot loader, and what is kept of the vendor's head and tail.
     let kept = image.get("/cias/vendor-sectors.bin").unwrap().size() + (512 << 10);
     let most = size + usize::try_from(kept).unwrap();
-    assert!(read.get() <= most, "{} bytes were read of {size}", read.get());
+    assert!(
+        read.get() <= most,
+        "{} bytes were read of {size}",
+        read.get()
+    );
 }
 
 /// The seal, made and found by other programs: xorriso says where the region lies, openssl what its seal is.
@@ -207,7 +280,9 @@ fn the_region_is_sealed_where_its_readers_look() {
         .flat_map(|line| line.split([':', ',']).skip(2).take(3))
         .map(|number| number.trim().parse().unwrap())
         .collect();
-    let [start, blocks, size] = numbers[..] else { panic!("{report}") };
+    let [start, blocks, size] = numbers[..] else {
+        panic!("{report}")
+    };
     assert_eq!((blocks, size), (256, 512 << 10));
     let (region, copy) = bytes[start * 2048..start * 2048 + size].split_at(256 << 10);
     assert!(region == copy);
@@ -217,11 +292,25 @@ fn the_region_is_sealed_where_its_readers_look() {
     let hmac = |key: &str, message: &[u8]| {
         fs::write(bench.path().join("message"), message).unwrap();
         let output = Command::new("openssl")
-            .args(["dgst", "-sha256", "-r", "-mac", "HMAC", "-macopt", &format!("hexkey:{key}"), "message"])
+            .args([
+                "dgst",
+                "-sha256",
+                "-r",
+                "-mac",
+                "HMAC",
+                "-macopt",
+                &format!("hexkey:{key}"),
+                "message",
+            ])
             .current_dir(bench.path())
             .output()
             .unwrap();
-        String::from_utf8(output.stdout).unwrap().split(' ').next().unwrap().to_owned()
+        String::from_utf8(output.stdout)
+            .unwrap()
+            .split(' ')
+            .next()
+            .unwrap()
+            .to_owned()
     };
     let derived = hmac(&key, b"cias site region");
     assert_eq!(
@@ -229,5 +318,8 @@ fn the_region_is_sealed_where_its_readers_look() {
         cias_builder::copy::hex(&region[region.len() - 32..])
     );
     let manifest = crate::bench::read(&image, "/cias/manifest.json");
-    assert_eq!(payload.manifest_sha256, cias_builder::copy::hash_bytes(&manifest));
+    assert_eq!(
+        payload.manifest_sha256,
+        cias_builder::copy::hash_bytes(&manifest)
+    );
 }

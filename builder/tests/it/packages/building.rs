@@ -24,9 +24,17 @@ impl Stall {
     /// Runs `script` in the bench's folder with `$1` and so on.
     fn sh(&self, script: &str, words: &[&str]) -> String {
         let mut sh = Command::new("sh");
-        let output = sh.args(["-euc", script, "sh"]).args(words).current_dir(self.bench.path()).output();
+        let output = sh
+            .args(["-euc", script, "sh"])
+            .args(words)
+            .current_dir(self.bench.path())
+            .output();
         let output = output.unwrap();
-        assert!(output.status.success(), "{script} {words:?}: {}", text(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{script} {words:?}: {}",
+            text(&output.stderr)
+        );
         text(&output.stdout)
     }
 
@@ -47,14 +55,20 @@ impl Stall {
     /// Makes the package `NAME_VERSION_all.deb` with one file, as somebody does on Debian 12.
     fn deb(&self, name: &str, version: &str, file: &str, more: &str, options: &str) {
         self.lay_out(name, version, &[file], more);
-        let script = "chmod -R go=u-w made; dpkg-deb --root-owner-group $3 -b made debs/$1_$2_all.deb";
+        let script =
+            "chmod -R go=u-w made; dpkg-deb --root-owner-group $3 -b made debs/$1_$2_all.deb";
         self.sh(script, &[name, version, options]);
     }
 
     /// Makes the package by hand, as packaging scripts do: tar's headers in `format`, the members in `order`.
     fn by_hand(&self, name: &str, format: &str, order: &str) {
         let long = format!("usr/share/{name}/{}/K\u{f6}ln", "long".repeat(30));
-        self.lay_out(name, "1.0", &[&format!("usr/share/{name}/short"), &long], "");
+        self.lay_out(
+            name,
+            "1.0",
+            &[&format!("usr/share/{name}/short"), &long],
+            "",
+        );
         let script = "echo 2.0 >debian-binary; cd made/usr/share/$1; ln -s $(printf %0120d 1) link; ln short hard; cd ../../../..
             tar --format=$2 --owner=0 --group=0 -czf control.tar.gz -C made/DEBIAN ./control; rm -r made/DEBIAN
             tar --format=$2 --owner=0 --group=0 -czf data.tar.gz -C made .; rm -f debs/$1.deb; ar rc debs/$1.deb $3";
@@ -83,18 +97,29 @@ impl Stall {
 fn assert_old(folder: &Path, deb: &[u8]) {
     fs::write(folder.join("old.deb"), deb).unwrap();
     let run = |program: &str, args: &[&str]| {
-        let output = Command::new(program).args(args).current_dir(folder).output().unwrap();
+        let output = Command::new(program)
+            .args(args)
+            .current_dir(folder)
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{}", text(&output.stderr));
         output.stdout
     };
     let members = text(&run("ar", &["t", "old.deb"]));
     let members: Vec<&str> = members.lines().collect();
     assert_eq!(members[..2], ["debian-binary", "control.tar.gz"]);
-    assert!(["data.tar", "data.tar.gz", "data.tar.xz"].contains(&members[2]), "{members:?}");
+    assert!(
+        ["data.tar", "data.tar.gz", "data.tar.xz"].contains(&members[2]),
+        "{members:?}"
+    );
     let tar = run("dpkg-deb", &["--fsys-tarfile", "old.deb"]);
     for entry in tar::Archive::new(&tar[..]).entries().unwrap().raw(true) {
         let kind = entry.unwrap().header().entry_type().as_byte();
-        assert!(b"0123456LK".contains(&kind), "an entry of the kind {}", char::from(kind));
+        assert!(
+            b"0123456LK".contains(&kind),
+            "an entry of the kind {}",
+            char::from(kind)
+        );
     }
 }
 
@@ -123,7 +148,11 @@ fn packages_that_the_installer_cannot_read_are_packed_anew_with_the_same_files()
         stall.by_hand(kind, format, order);
     }
     let output = stall.build();
-    assert!(succeeded(&output).contains(", packages added: 8, build "), "{}", text(&output.stdout));
+    assert!(
+        succeeded(&output).contains(", packages added: 8, build "),
+        "{}",
+        text(&output.stdout)
+    );
     let image = stall.image();
     let entries: Vec<_> = image.children("/proxmox/packages").collect();
     for kind in [
@@ -137,18 +166,30 @@ fn packages_that_the_installer_cannot_read_are_packed_anew_with_the_same_files()
         "zst_1.0_all",
     ] {
         let name = format!("{kind}.deb");
-        let entry = entries.iter().find(|entry| entry.name() == name).unwrap_or_else(|| panic!("no {name}"));
+        let entry = entries
+            .iter()
+            .find(|entry| entry.name() == name)
+            .unwrap_or_else(|| panic!("no {name}"));
         let deb = image.read(entry, 1 << 24).unwrap();
         assert_old(stall.bench.path(), &deb);
         let is_same = deb == fs::read(stall.bench.path().join("debs").join(&name)).unwrap();
         let was_readable = ["gz-xz_1.0_all", "ustar"].contains(&kind);
         assert_eq!(is_same, was_readable, "{kind}");
-        assert_eq!(text(&output.stderr).contains(&name), !was_readable, "{kind}: {}", text(&output.stderr));
+        assert_eq!(
+            text(&output.stderr).contains(&name),
+            !was_readable,
+            "{kind}: {}",
+            text(&output.stderr)
+        );
         stall.sh(
             "ar p debs/$1 $(ar t debs/$1 | grep ^data) >before; dpkg-deb --fsys-tarfile old.deb >after",
             &[&name],
         );
-        assert_eq!(stall.sh(LISTING, &["after"]), stall.sh(LISTING, &["before"]), "{kind}");
+        assert_eq!(
+            stall.sh(LISTING, &["after"]),
+            stall.sh(LISTING, &["before"]),
+            "{kind}"
+        );
     }
 }
 
@@ -163,18 +204,29 @@ fn damaged_packages_are_refused_by_their_path() {
     let mut flipped = good.clone();
     let at = flipped.len() - 40;
     flipped[at] ^= 0xff;
-    for bytes in [&flipped[..], &good[..good.len() - 60], b"<html>not found</html>"] {
+    for bytes in [
+        &flipped[..],
+        &good[..good.len() - 60],
+        b"<html>not found</html>",
+    ] {
         fs::write(&path, bytes).unwrap();
-        stall.refuses(&["debs/DEMO (1).DEB: ", "wanted a whole Debian package: get it again"]);
+        stall.refuses(&[
+            "debs/DEMO (1).DEB: ",
+            "wanted a whole Debian package: get it again",
+        ]);
     }
 }
 
 #[test]
 fn triggers_that_the_installers_dpkg_does_not_know_are_refused() {
     let stall = Stall::new();
-    let pack = "chmod -R go=u-w made; dpkg-deb --root-owner-group -Zgzip -b made debs/demo_1.0_all.deb";
+    let pack =
+        "chmod -R go=u-w made; dpkg-deb --root-owner-group -Zgzip -b made debs/demo_1.0_all.deb";
     for (triggers, wanted) in [
-        ("# of ours\n\ninterest-noawait /usr/share/demo\nactivate ldconfig\n", None),
+        (
+            "# of ours\n\ninterest-noawait /usr/share/demo\nactivate ldconfig\n",
+            None,
+        ),
         (
             "interest-await /usr/share/demo\n",
             Some("debs/demo_1.0_all.deb: found the trigger `interest-await`"),
@@ -194,7 +246,11 @@ fn triggers_that_the_installers_dpkg_does_not_know_are_refused() {
 #[test]
 fn what_is_no_file_is_refused_at_once() {
     let stall = Stall::new();
-    for script in ["mkfifo debs/a.deb", "mkdir debs/a.deb", "ln -s /dev/zero debs/a.deb"] {
+    for script in [
+        "mkfifo debs/a.deb",
+        "mkdir debs/a.deb",
+        "ln -s /dev/zero debs/a.deb",
+    ] {
         stall.sh(script, &[]);
         stall.refuses(&["debs/a.deb is no plain file, wanted a package; remove it"]);
         stall.sh("rm -r debs/a.deb", &[]);
@@ -209,9 +265,10 @@ fn two_files_that_would_have_one_name_are_both_named() {
     stall.deb("demo", "1.0", "usr/share/demo/file", "", "-Zgzip");
     stall.sh("mkdir more; cp debs/demo_1.0_all.deb more", &[]);
     let before = stall.bench.names();
-    let output = stall.bench.build("out.iso", &["--packages", "debs", "--packages", "more"]);
-    let wanted =
-        "debs/demo_1.0_all.deb and more/demo_1.0_all.deb would both be demo_1.0_all.deb on the image";
+    let output = stall
+        .bench
+        .build("out.iso", &["--packages", "debs", "--packages", "more"]);
+    let wanted = "debs/demo_1.0_all.deb and more/demo_1.0_all.deb would both be demo_1.0_all.deb on the image";
     bench::refused(&stall.bench, &output, 3, wanted, &before);
 }
 
@@ -221,9 +278,21 @@ fn two_packages_with_one_file_are_refused_unless_one_says_what_becomes_of_it() {
     stall.deb("tool-a", "1", "usr/bin/tool", "", "-Zgzip");
     stall.deb("tool-b", "1", "usr/bin/tool", "", "-Zgzip");
     stall.refuses(&["tool-a and tool-b both bring /usr/bin/tool; ", "`Replaces`"]);
-    stall.deb("tool-b", "1", "usr/bin/tool", "Replaces: tool-a (<< 1)\n", "-Zgzip");
+    stall.deb(
+        "tool-b",
+        "1",
+        "usr/bin/tool",
+        "Replaces: tool-a (<< 1)\n",
+        "-Zgzip",
+    );
     stall.refuses(&["tool-a and tool-b both bring /usr/bin/tool; "]);
-    stall.deb("tool-b", "1", "usr/bin/tool", "Replaces: tool-a (<< 2)\n", "-Zgzip");
+    stall.deb(
+        "tool-b",
+        "1",
+        "usr/bin/tool",
+        "Replaces: tool-a (<< 2)\n",
+        "-Zgzip",
+    );
     succeeded(&stall.build());
     fs::remove_file(stall.bench.path().join("out.iso")).unwrap();
     // The program is ours, and every server needs it.
@@ -239,7 +308,11 @@ fn a_newer_package_takes_the_place_of_the_images_own() {
     // This one is in the base system.
     stall.deb("bridge-utils", "1.5-5", "usr/share/bridge", "", "-Zgzip");
     let output = stall.build();
-    assert!(succeeded(&output).contains(", packages added: 1, build "), "{}", text(&output.stdout));
+    assert!(
+        succeeded(&output).contains(", packages added: 1, build "),
+        "{}",
+        text(&output.stdout)
+    );
     let told = text(&output.stderr);
     assert!(
         told.contains(
@@ -252,7 +325,10 @@ fn a_newer_package_takes_the_place_of_the_images_own() {
         "{told}"
     );
     let image = stall.image();
-    let names: Vec<&str> = image.children("/proxmox/packages").map(Entry::name).collect();
+    let names: Vec<&str> = image
+        .children("/proxmox/packages")
+        .map(Entry::name)
+        .collect();
     for (name, is_there) in [
         ("pve-manager_3.2-2_all.deb", true),
         ("pve-manager_3.2-1_amd64.deb", false),
@@ -273,19 +349,31 @@ fn what_an_image_lacks_may_come_from_a_folder_in_every_command_and_stays_on_what
     crate::common::master(folder, &tree);
     stall.deb("pve-manager", "3.2-1", "usr/share/pve", "", "-Zgzip");
     let build = [&bench::ARGS[..], &["--out", "out.iso"]].concat();
-    let commands = [&["inspect", "in.iso"][..], &["check", "site.toml", "--iso", "in.iso"], &build];
+    let commands = [
+        &["inspect", "in.iso"][..],
+        &["check", "site.toml", "--iso", "in.iso"],
+        &build,
+    ];
     for args in commands {
         let output = stall.bench.run(args);
         let told = text(&output.stdout) + &text(&output.stderr);
         assert_eq!(output.status.code(), Some(3), "{args:?}: {told}");
-        assert!(told.contains("cias-firstboot needs pve-manager"), "{args:?}: {told}");
+        assert!(
+            told.contains("cias-firstboot needs pve-manager"),
+            "{args:?}: {told}"
+        );
         succeeded(&stall.bench.run(&[args, &["--packages", "debs"]].concat()));
     }
     fs::rename(folder.join("out.iso"), folder.join("in.iso")).unwrap();
     for args in commands {
         succeeded(&stall.bench.run(args));
     }
-    assert!(stall.image().get("/proxmox/packages/pve-manager_3.2-1_all.deb").is_some());
+    assert!(
+        stall
+            .image()
+            .get("/proxmox/packages/pve-manager_3.2-1_all.deb")
+            .is_some()
+    );
 }
 
 #[test]
@@ -296,11 +384,16 @@ fn packages_count_whatever_wrote_their_names() {
     }
     let script = "cd debs; mv demo_1.0_all.deb DEMO.DEB; mv epoch_1.0_all.deb epoch_1%3a1.0_all.deb; echo x >._plain_1.0_all.deb";
     stall.sh(script, &[]);
-    let output = stall.bench.build("out.iso", &["--json", "--packages", "debs"]);
+    let output = stall
+        .bench
+        .build("out.iso", &["--json", "--packages", "debs"]);
     let json: serde_json::Value = serde_json::from_str(&succeeded(&output)).unwrap();
     assert_eq!(json["packages"], 3);
     let image = stall.image();
     for name in ["DEMO.deb", "epoch_1.0_all.deb", "plain_1.0_all.deb"] {
-        assert!(image.get(&format!("/proxmox/packages/{name}")).is_some(), "{name}");
+        assert!(
+            image.get(&format!("/proxmox/packages/{name}")).is_some(),
+            "{name}"
+        );
     }
 }

@@ -6,8 +6,11 @@ use std::process::{Command, Stdio};
 use crate::server::Server;
 use crate::shop::{Shop, refused, succeeded, text};
 
-const FILES: [&str; 3] =
-    ["0-zz-early_1_amd64.deb", "keepalived_1.2.13-1_amd64.deb", "libnl1_1.1-7_amd64.deb"];
+const FILES: [&str; 3] = [
+    "0-zz-early_1_amd64.deb",
+    "keepalived_1.2.13-1_amd64.deb",
+    "libnl1_1.1-7_amd64.deb",
+];
 
 fn resolved() -> Shop {
     let shop = Shop::new();
@@ -22,13 +25,20 @@ fn what_was_fetched_is_built_in_and_a_second_run_needs_no_network() {
     shop.ask_at(&server.uri, r#"packages = ["keepalived"]"#, "");
     succeeded(&shop.resolve());
     let told = succeeded(&shop.fetch(&[]));
-    assert!(told.starts_with("packages: 3 packages, ") && told.ends_with(", 3 downloaded now\n"), "{told}");
+    assert!(
+        told.starts_with("packages: 3 packages, ") && told.ends_with(", 3 downloaded now\n"),
+        "{told}"
+    );
     assert_eq!(shop.names("packages"), FILES);
     drop(server);
     fs::rename(&shop.mirror.root, shop.bench.path().join("elsewhere")).unwrap();
     fs::remove_dir_all(shop.bench.path().join("packages")).unwrap();
-    let json: serde_json::Value = serde_json::from_str(&succeeded(&shop.fetch(&["--json"]))).unwrap();
-    assert_eq!((json["packages"].as_u64(), json["downloaded"].as_u64()), (Some(3), Some(0)));
+    let json: serde_json::Value =
+        serde_json::from_str(&succeeded(&shop.fetch(&["--json"]))).unwrap();
+    assert_eq!(
+        (json["packages"].as_u64(), json["downloaded"].as_u64()),
+        (Some(3), Some(0))
+    );
     assert_eq!(shop.names("packages"), FILES);
     let output = shop.bench.build("out.iso", &["--packages", "packages"]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
@@ -59,7 +69,12 @@ fn a_file_that_vanished_or_changed_is_refused_and_nothing_lies_under_its_name() 
     let mut bytes = fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&path, &bytes).unwrap();
-    let wanted = ["libnl1 1.1-7: found ", "with the SHA-256 ", "wanted ", "the file was changed"];
+    let wanted = [
+        "libnl1 1.1-7: found ",
+        "with the SHA-256 ",
+        "wanted ",
+        "the file was changed",
+    ];
     refused(&shop.fetch(&[]), 3, &wanted);
     bytes.push(0);
     fs::write(&path, &bytes).unwrap();
@@ -68,7 +83,10 @@ fn a_file_that_vanished_or_changed_is_refused_and_nothing_lies_under_its_name() 
     refused(
         &shop.fetch(&[]),
         1,
-        &["libnl1 1.1-7: found no file:///", "run `cias-builder packages resolve` again"],
+        &[
+            "libnl1 1.1-7: found no file:///",
+            "run `cias-builder packages resolve` again",
+        ],
     );
     // What came before it in the lock, and nothing of it.
     assert_eq!(shop.names("packages"), FILES[1..2]);
@@ -82,11 +100,19 @@ fn an_interruption_leaves_nothing_half_made() {
     shop.ask_at(&server.uri, r#"packages = ["keepalived"]"#, "");
     succeeded(&shop.resolve());
     let mut fetch = shop.command(&["fetch", "--cache", "cache", "packages.toml"]);
-    let fetch = fetch.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let fetch = fetch
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     server.halves.recv().unwrap();
     // The shell's own kill: a small Debian has no other.
     assert!(
-        Command::new("sh").args(["-c", &format!("kill -INT {}", fetch.id())]).status().unwrap().success()
+        Command::new("sh")
+            .args(["-c", &format!("kill -INT {}", fetch.id())])
+            .status()
+            .unwrap()
+            .success()
     );
     let output = fetch.wait_with_output().unwrap();
     refused(&output, 130, &["interrupted"]);
@@ -97,15 +123,38 @@ fn an_interruption_leaves_nothing_half_made() {
 #[test]
 fn a_lock_of_another_file_is_refused() {
     let shop = Shop::new();
-    refused(&shop.fetch(&[]), 3, &["packages.lock: found no file", "cias-builder packages resolve"]);
+    refused(
+        &shop.fetch(&[]),
+        3,
+        &[
+            "packages.lock: found no file",
+            "cias-builder packages resolve",
+        ],
+    );
     succeeded(&shop.resolve());
     shop.ask(r#"packages = ["libnl1"]"#, "");
-    refused(&shop.fetch(&[]), 3, &["packages.lock: found the packages of an earlier packages.toml"]);
-    shop.ask("# Comments change nothing.\npackages = [\"keepalived\"]", "allow_expired = false");
+    refused(
+        &shop.fetch(&[]),
+        3,
+        &["packages.lock: found the packages of an earlier packages.toml"],
+    );
+    shop.ask(
+        "# Comments change nothing.\npackages = [\"keepalived\"]",
+        "allow_expired = false",
+    );
     succeeded(&shop.fetch(&[]));
-    let lock = shop.lock().replace("file = \"keepalived", "file = \"../keepalived");
+    let lock = shop
+        .lock()
+        .replace("file = \"keepalived", "file = \"../keepalived");
     fs::write(shop.bench.path().join("packages.lock"), lock).unwrap();
-    refused(&shop.fetch(&[]), 3, &["packages.lock was changed", "package.file: found \"../keepalived"]);
+    refused(
+        &shop.fetch(&[]),
+        3,
+        &[
+            "packages.lock was changed",
+            "package.file: found \"../keepalived",
+        ],
+    );
 }
 
 #[test]

@@ -15,13 +15,22 @@ fn what_is_needed_is_locked_and_what_the_image_has_is_not() {
         text(&output.stderr)
     );
     let lock = shop.lock();
-    let names: Vec<&str> = lock.lines().filter_map(|line| line.strip_prefix("name = ")).collect();
+    let names: Vec<&str> = lock
+        .lines()
+        .filter_map(|line| line.strip_prefix("name = "))
+        .collect();
     assert_eq!(names, ["\"keepalived\"", "\"libnl1\"", "\"zz-early\""]);
     assert!(lock.contains("file = \"0-zz-early_1_amd64.deb\""), "{lock}");
-    assert!(lock.contains("file = \"keepalived_1.2.13-1_amd64.deb\""), "{lock}");
+    assert!(
+        lock.contains("file = \"keepalived_1.2.13-1_amd64.deb\""),
+        "{lock}"
+    );
     succeeded(&shop.resolve());
     assert_eq!(shop.lock(), lock, "the same packages gave another lock");
-    let json = shop.command(&["resolve", "--json", "--iso", "in.iso", "packages.toml"]).output().unwrap();
+    let json = shop
+        .command(&["resolve", "--json", "--iso", "in.iso", "packages.toml"])
+        .output()
+        .unwrap();
     let json: serde_json::Value = serde_json::from_str(&succeeded(&json)).unwrap();
     assert_eq!(json["packages"].as_array().unwrap().len(), 3);
 }
@@ -34,7 +43,11 @@ fn what_an_earlier_build_added_is_still_needed() {
     succeeded(&shop.fetch(&[]));
     succeeded(&shop.bench.build("made.iso", &["--packages", "packages"]));
     // A build takes the vendor's image out of one of ours, without what was added to it.
-    std::fs::rename(shop.bench.path().join("made.iso"), shop.bench.path().join("in.iso")).unwrap();
+    std::fs::rename(
+        shop.bench.path().join("made.iso"),
+        shop.bench.path().join("in.iso"),
+    )
+    .unwrap();
     succeeded(&shop.resolve());
     assert_eq!(shop.lock(), lock);
 }
@@ -46,10 +59,21 @@ fn a_profile_takes_the_version_that_is_configured_and_refuses_others() {
     refused(
         &shop.resolve(),
         3,
-        &["packages.toml: packages: found mfs-cgi, mfs-cgiserv, ", ", which no source has"],
+        &[
+            "packages.toml: packages: found mfs-cgi, mfs-cgiserv, ",
+            ", which no source has",
+        ],
     );
     let mut shop = Shop::new();
-    for name in ["master", "metalogger", "chunkserver", "client", "cgi", "cgiserv", "common"] {
+    for name in [
+        "master",
+        "metalogger",
+        "chunkserver",
+        "client",
+        "cgi",
+        "cgiserv",
+        "common",
+    ] {
         shop.mirror.add(&format!("mfs-{name}"), "1.6.27-1", &[]);
         shop.mirror.add(&format!("mfs-{name}"), "3.0.1-1", &[]);
     }
@@ -58,19 +82,33 @@ fn a_profile_takes_the_version_that_is_configured_and_refuses_others() {
     shop.ask(r#"profile = "pve-3.2""#, "");
     succeeded(&shop.resolve());
     assert!(
-        shop.lock().contains("version = \"1:1.2.2-3\"") && shop.lock().contains("version = \"1.6.27-1\"")
+        shop.lock().contains("version = \"1:1.2.2-3\"")
+            && shop.lock().contains("version = \"1.6.27-1\"")
     );
-    assert!(!shop.lock().contains("1.2.13") && !shop.lock().contains("3.0.1"), "{}", shop.lock());
-    shop.ask("profile = \"pve-3.2\"\npackages = [\"mfs-cgi=3.0.1-1\"]", "");
+    assert!(
+        !shop.lock().contains("1.2.13") && !shop.lock().contains("3.0.1"),
+        "{}",
+        shop.lock()
+    );
+    shop.ask(
+        "profile = \"pve-3.2\"\npackages = [\"mfs-cgi=3.0.1-1\"]",
+        "",
+    );
     succeeded(&shop.resolve());
-    assert!(shop.lock().contains("file = \"mfs-cgi_3.0.1-1_amd64.deb\""), "{}", shop.lock());
+    assert!(
+        shop.lock().contains("file = \"mfs-cgi_3.0.1-1_amd64.deb\""),
+        "{}",
+        shop.lock()
+    );
 }
 
 #[test]
 fn a_profile_whose_version_no_source_has_is_refused() {
     let shop = Shop::new();
     let mut mirror = crate::mirror::Mirror::new(&shop.mirror.root);
-    mirror.add("keepalived", "1:1.2.13-1", &[]).add("keepalived", "1:1.2.20-1", &[]);
+    mirror
+        .add("keepalived", "1:1.2.13-1", &[])
+        .add("keepalived", "1:1.2.20-1", &[]);
     mirror.release("");
     mirror.sign(&shop.signer, "SHA256");
     shop.ask(r#"profile = "pve-3.2""#, "");
@@ -87,16 +125,32 @@ fn what_cannot_be_installed_is_refused_with_what_lacks() {
     for (wanted, parts) in [
         (
             "needy",
-            &["found no way to install needy on this image", "libmissing (>= 2)", "add a [[source]]"][..],
+            &[
+                "found no way to install needy on this image",
+                "libmissing (>= 2)",
+                "add a [[source]]",
+            ][..],
         ),
-        ("keepalivd", &["packages: found keepalivd, which no source has", "mend the names"]),
+        (
+            "keepalivd",
+            &[
+                "packages: found keepalivd, which no source has",
+                "mend the names",
+            ],
+        ),
         ("keepalived=9", &["found no way to install keepalived=9"]),
-        ("rival", &["rival can't be installed without removing e2fsprogs"]),
+        (
+            "rival",
+            &["rival can't be installed without removing e2fsprogs"],
+        ),
     ] {
         shop.ask(&format!("packages = [\"{wanted}\"]"), "");
         refused(&shop.resolve(), 3, parts);
     }
-    assert!(!shop.bench.path().join("packages.lock").exists(), "a refusal wrote a lock");
+    assert!(
+        !shop.bench.path().join("packages.lock").exists(),
+        "a refusal wrote a lock"
+    );
 }
 
 #[test]
@@ -107,9 +161,10 @@ fn what_replaces_a_package_of_the_image_is_told_and_built() {
     succeeded(&output);
     let told = text(&output.stderr);
     // One is in the base system, one among the image's own packages.
-    for wanted in
-        ["bridge-utils 1.6-1 replaces 1.5-6 of the image", "pve-manager 9.9-1 replaces 3.2-1 of the image"]
-    {
+    for wanted in [
+        "bridge-utils 1.6-1 replaces 1.5-6 of the image",
+        "pve-manager 9.9-1 replaces 3.2-1 of the image",
+    ] {
         assert!(told.contains(wanted), "{told}");
     }
     succeeded(&shop.fetch(&[]));
@@ -123,16 +178,27 @@ fn what_has_the_same_source_as_a_package_of_the_base_brings_no_other_build_of_th
     for (wanted, other) in [("same-source", "e2fsprogs"), ("newer-source", "dpkg")] {
         shop.ask(&format!("packages = [\"{wanted}\"]"), "");
         succeeded(&shop.resolve());
-        let names: Vec<String> =
-            shop.lock().lines().filter(|line| line.starts_with("name = ")).map(str::to_owned).collect();
-        assert_eq!(names, [format!("name = \"{wanted}\"")], "{other} came with it");
+        let names: Vec<String> = shop
+            .lock()
+            .lines()
+            .filter(|line| line.starts_with("name = "))
+            .map(str::to_owned)
+            .collect();
+        assert_eq!(
+            names,
+            [format!("name = \"{wanted}\"")],
+            "{other} came with it"
+        );
     }
 }
 
 #[test]
 fn every_finding_in_the_file_comes_with_its_place() {
     let shop = Shop::new();
-    shop.ask("packages = [\"Bad Name\"]\nprofil = \"lab\"", "allow_expird = true\nuri2 = 1");
+    shop.ask(
+        "packages = [\"Bad Name\"]\nprofil = \"lab\"",
+        "allow_expird = true\nuri2 = 1",
+    );
     let wanted = [
         "packages.toml:2:13: packages: found \"Bad Name\"",
         "packages.toml:3:1: profil: found an unknown key, wanted a known key; did you mean profile?",
@@ -140,21 +206,38 @@ fn every_finding_in_the_file_comes_with_its_place() {
     ];
     refused(&shop.resolve(), 3, &wanted);
     refused(&shop.fetch(&[]), 3, &wanted);
-    shop.ask_at("http://me:hunter2@mirror.example.com/debian", "packages = [\"a\"]", "");
+    shop.ask_at(
+        "http://me:hunter2@mirror.example.com/debian",
+        "packages = [\"a\"]",
+        "",
+    );
     let output = shop.resolve();
-    refused(&output, 3, &["source.uri: found", "without user and password"]);
+    refused(
+        &output,
+        3,
+        &["source.uri: found", "without user and password"],
+    );
     assert!(!text(&output.stderr).contains("hunter2"));
 }
 
 #[test]
 fn a_file_is_made_for_each_profile_and_never_replaced() {
     let shop = Shop::new();
-    let init =
-        |more: &[&str]| shop.command(&[&["init", "--out", "new.toml"], more].concat()).output().unwrap();
+    let init = |more: &[&str]| {
+        shop.command(&[&["init", "--out", "new.toml"], more].concat())
+            .output()
+            .unwrap()
+    };
     succeeded(&init(&[]));
-    refused(&init(&["--profile", "lab"]), 5, &["new.toml exists already"]);
+    refused(
+        &init(&["--profile", "lab"]),
+        5,
+        &["new.toml exists already"],
+    );
     succeeded(&init(&["--profile", "lab", "--force"]));
     assert!(
-        std::fs::read_to_string(shop.bench.path().join("new.toml")).unwrap().contains("profile = \"lab\"")
+        std::fs::read_to_string(shop.bench.path().join("new.toml"))
+            .unwrap()
+            .contains("profile = \"lab\"")
     );
 }

@@ -23,15 +23,39 @@ allow_expired = true
 type Variant = (&'static str, fn(&str) -> Vec<u8>, &'static str);
 
 const VARIANTS: [Variant; 14] = [
-    ("a byte order mark", |text| format!("\u{feff}{text}").into(), ""),
-    ("UTF-16 of Windows", |text| utf_16(&format!("\u{feff}{text}")), ""),
-    ("line ends of Windows", |text| text.replace('\n', "\r\n").into(), ""),
-    ("line ends of old Macs", |text| text.replace('\n', "\r").into(), ""),
-    ("blanks at the ends of lines", |text| text.replace('\n', " \t\n").into(), ""),
+    (
+        "a byte order mark",
+        |text| format!("\u{feff}{text}").into(),
+        "",
+    ),
+    (
+        "UTF-16 of Windows",
+        |text| utf_16(&format!("\u{feff}{text}")),
+        "",
+    ),
+    (
+        "line ends of Windows",
+        |text| text.replace('\n', "\r\n").into(),
+        "",
+    ),
+    (
+        "line ends of old Macs",
+        |text| text.replace('\n', "\r").into(),
+        "",
+    ),
+    (
+        "blanks at the ends of lines",
+        |text| text.replace('\n', " \t\n").into(),
+        "",
+    ),
     ("no line end at the end", |text| text.trim_end().into(), ""),
     (
         "Latin-1",
-        |text| text.chars().map(|c| u8::try_from(u32::from(c)).unwrap()).collect(),
+        |text| {
+            text.chars()
+                .map(|c| u8::try_from(u32::from(c)).unwrap())
+                .collect()
+        },
         "packages.toml:1:4: (file): found the byte 0xF6",
     ),
     (
@@ -44,7 +68,11 @@ const VARIANTS: [Variant; 14] = [
         |text| text.replacen(" = ", "\u{a0}= ", 1).into(),
         "packages.toml:2:7: (syntax): found a no-break space",
     ),
-    ("a fence of Markdown", |text| format!("```\n{text}```\n").into(), "found a fence of Markdown"),
+    (
+        "a fence of Markdown",
+        |text| format!("```\n{text}```\n").into(),
+        "found a fence of Markdown",
+    ),
     (
         "full-width letters",
         |text| text.replacen("\"wheezy", "\"\u{ff57}heezy", 1).into(),
@@ -55,7 +83,11 @@ const VARIANTS: [Variant; 14] = [
         |text| text.replacen('1', "\"1\"", 1).into(),
         "schema: found \"1\", wanted a whole number",
     ),
-    ("words as text", |text| text.replace("true", "\"true\"").into(), "wanted true or false, without quotes"),
+    (
+        "words as text",
+        |text| text.replace("true", "\"true\"").into(),
+        "wanted true or false, without quotes",
+    ),
     (
         "an empty file",
         |_| Vec::new(),
@@ -71,18 +103,30 @@ fn utf_16(text: &str) -> Vec<u8> {
 fn asked(folder: &Path, text: &[u8]) -> Result<String, String> {
     let path = folder.join("packages.toml");
     fs::write(&path, text).unwrap();
-    request::load(&path, "again").and_then(|request| request.id()).map_err(|error| error.to_string())
+    request::load(&path, "again")
+        .and_then(|request| request.id())
+        .map_err(|error| error.to_string())
 }
 
 #[test]
 fn the_same_is_asked_for_however_the_file_was_saved_or_the_cause_is_named() {
     let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("mirror.asc"), "-----BEGIN PGP PUBLIC KEY BLOCK-----\n").unwrap();
+    fs::write(
+        folder.path().join("mirror.asc"),
+        "-----BEGIN PGP PUBLIC KEY BLOCK-----\n",
+    )
+    .unwrap();
     let wanted = asked(folder.path(), SAMPLE.as_bytes()).unwrap();
     for (name, save, cause) in VARIANTS {
         match asked(folder.path(), &save(SAMPLE)) {
-            Ok(id) => assert!(cause.is_empty() && id == wanted, "{name} asks for something else"),
-            Err(error) => assert!(!cause.is_empty() && error.contains(cause), "{name}: {error}"),
+            Ok(id) => assert!(
+                cause.is_empty() && id == wanted,
+                "{name} asks for something else"
+            ),
+            Err(error) => assert!(
+                !cause.is_empty() && error.contains(cause),
+                "{name}: {error}"
+            ),
         }
     }
 }
@@ -101,8 +145,15 @@ fn a_lock_that_git_checked_out_on_windows_is_the_same() {
         uri: "http://mirror.example.com/a.deb".into(),
         file: "a_1_all.deb".into(),
     };
-    let lock = Lock { request: "1".repeat(64), packages: vec![package] };
+    let lock = Lock {
+        request: "1".repeat(64),
+        packages: vec![package],
+    };
     lock.write(&path).unwrap();
-    fs::write(&path, fs::read_to_string(&path).unwrap().replace('\n', "\r\n")).unwrap();
+    fs::write(
+        &path,
+        fs::read_to_string(&path).unwrap().replace('\n', "\r\n"),
+    )
+    .unwrap();
     assert_eq!(Lock::load(&path).unwrap(), lock);
 }

@@ -10,9 +10,17 @@ const UNSIGNED: &str = "source mirror: found an archive that apt refuses (";
 #[test]
 fn only_the_keys_of_the_file_count() {
     let shop = Shop::new();
-    fs::write(shop.bench.path().join("mirror.asc"), Signer::new().public(true)).unwrap();
+    fs::write(
+        shop.bench.path().join("mirror.asc"),
+        Signer::new().public(true),
+    )
+    .unwrap();
     refused(&shop.resolve(), 3, &[UNSIGNED, "NO_PUBKEY"]);
-    fs::write(shop.bench.path().join("mirror.asc"), shop.signer.public(false)).unwrap();
+    fs::write(
+        shop.bench.path().join("mirror.asc"),
+        shop.signer.public(false),
+    )
+    .unwrap();
     succeeded(&shop.resolve());
     fs::remove_file(shop.bench.path().join("mirror.asc")).unwrap();
     refused(
@@ -33,7 +41,13 @@ fn an_unsigned_or_changed_archive_is_refused() {
     refused(&shop.resolve(), 3, &[UNSIGNED]);
     fs::write(&release, signed).unwrap();
     let list = shop.mirror.dist().join("main/binary-amd64/Packages");
-    fs::write(&list, fs::read_to_string(&list).unwrap().replace("1:1.2.2-3", "1:1.2.2-4")).unwrap();
+    fs::write(
+        &list,
+        fs::read_to_string(&list)
+            .unwrap()
+            .replace("1:1.2.2-3", "1:1.2.2-4"),
+    )
+    .unwrap();
     refused(&shop.resolve(), 3, &[UNSIGNED]);
 }
 
@@ -44,7 +58,11 @@ fn a_signature_beside_the_release_file_is_as_good() {
     shop.mirror.sign_apart(&shop.signer);
     succeeded(&shop.resolve());
     let release = shop.mirror.dist().join("Release");
-    fs::write(&release, fs::read_to_string(&release).unwrap() + "Origin: else\n").unwrap();
+    fs::write(
+        &release,
+        fs::read_to_string(&release).unwrap() + "Origin: else\n",
+    )
+    .unwrap();
     refused(&shop.resolve(), 3, &[UNSIGNED, "BADSIG"]);
 }
 
@@ -65,7 +83,14 @@ fn an_archive_in_one_folder_is_taken() {
     fs::rename(shop.mirror.dist().join("InRelease"), root.join("InRelease")).unwrap();
     let path = shop.bench.path().join("packages.toml");
     let asked = fs::read_to_string(&path).unwrap();
-    fs::write(&path, asked.replace("suite = \"test\"\ncomponents = [\"main\"]", "suite = \"./\"")).unwrap();
+    fs::write(
+        &path,
+        asked.replace(
+            "suite = \"test\"\ncomponents = [\"main\"]",
+            "suite = \"./\"",
+        ),
+    )
+    .unwrap();
     succeeded(&shop.resolve());
     succeeded(&shop.fetch(&[]));
 }
@@ -74,7 +99,9 @@ fn an_archive_in_one_folder_is_taken() {
 fn a_component_that_the_archive_lacks_is_refused() {
     let shop = Shop::new();
     let path = shop.bench.path().join("packages.toml");
-    let text = fs::read_to_string(&path).unwrap().replace("[\"main\"]", "[\"main\", \"mian\"]");
+    let text = fs::read_to_string(&path)
+        .unwrap()
+        .replace("[\"main\"]", "[\"main\", \"mian\"]");
     fs::write(&path, text).unwrap();
     refused(
         &shop.resolve(),
@@ -86,8 +113,14 @@ fn a_component_that_the_archive_lacks_is_refused() {
     fs::write(lists.join("Packages"), "").unwrap();
     let sum = cias_builder::copy::hash_bytes(b"");
     let release = shop.mirror.dist().join("Release");
-    let text = fs::read_to_string(&release).unwrap().replace("Components: main", "Components: main mian");
-    fs::write(&release, format!("{text} {sum} 0 mian/binary-amd64/Packages\n")).unwrap();
+    let text = fs::read_to_string(&release)
+        .unwrap()
+        .replace("Components: main", "Components: main mian");
+    fs::write(
+        &release,
+        format!("{text} {sum} 0 mian/binary-amd64/Packages\n"),
+    )
+    .unwrap();
     shop.mirror.sign(&shop.signer, "SHA256");
     succeeded(&shop.resolve());
 }
@@ -96,7 +129,11 @@ fn a_component_that_the_archive_lacks_is_refused() {
 fn an_archive_that_is_out_of_date_is_taken_only_if_its_source_says_so() {
     let old = "Valid-Until: Mon, 17 Mar 2014 12:00:00 UTC\n";
     let shop = Shop::signed_by(Signer::new(), "SHA256", old);
-    refused(&shop.resolve(), 3, &["source mirror: ", "`allow_expired = true`"]);
+    refused(
+        &shop.resolve(),
+        3,
+        &["source mirror: ", "`allow_expired = true`"],
+    );
     shop.ask(r#"packages = ["keepalived"]"#, "allow_expired = true");
     succeeded(&shop.resolve());
 }
@@ -104,7 +141,11 @@ fn an_archive_that_is_out_of_date_is_taken_only_if_its_source_says_so() {
 #[test]
 fn a_key_that_has_expired_since_is_taken_only_if_its_source_says_so() {
     let shop = Shop::signed_by(Signer::expired(), "SHA256", "");
-    refused(&shop.resolve(), 3, &["source mirror: ", "`allow_expired = true`", "EXPKEYSIG"]);
+    refused(
+        &shop.resolve(),
+        3,
+        &["source mirror: ", "`allow_expired = true`", "EXPKEYSIG"],
+    );
     shop.ask(r#"packages = ["keepalived"]"#, "allow_expired = true");
     succeeded(&shop.resolve());
     let release = shop.mirror.dist().join("InRelease");
@@ -112,14 +153,22 @@ fn a_key_that_has_expired_since_is_taken_only_if_its_source_says_so() {
     fs::write(&release, signed.replace("Suite: test", "Suite: tess")).unwrap();
     refused(&shop.resolve(), 3, &[UNSIGNED, "BADSIG"]);
     fs::write(&release, signed).unwrap();
-    fs::write(shop.bench.path().join("mirror.asc"), Signer::new().public(true)).unwrap();
+    fs::write(
+        shop.bench.path().join("mirror.asc"),
+        Signer::new().public(true),
+    )
+    .unwrap();
     refused(&shop.resolve(), 3, &[UNSIGNED, "NO_PUBKEY"]);
 }
 
 #[test]
 fn a_signature_over_sha_1_is_taken_only_if_its_source_says_so() {
     let shop = Shop::signed_by(Signer::rsa(), "SHA1", "");
-    refused(&shop.resolve(), 3, &["source mirror: ", "say `allow_sha1 = true` in"]);
+    refused(
+        &shop.resolve(),
+        3,
+        &["source mirror: ", "say `allow_sha1 = true` in"],
+    );
     shop.ask(r#"packages = ["keepalived"]"#, "allow_expired = true");
     refused(&shop.resolve(), 3, &["say `allow_sha1 = true` in"]);
     shop.ask(r#"packages = ["keepalived"]"#, "allow_sha1 = true");
@@ -130,5 +179,12 @@ fn a_signature_over_sha_1_is_taken_only_if_its_source_says_so() {
 fn a_mirror_that_is_not_there_is_no_question_of_trust() {
     let shop = Shop::new();
     fs::rename(&shop.mirror.root, shop.bench.path().join("elsewhere")).unwrap();
-    refused(&shop.resolve(), 1, &["source mirror: found no archive at file:///", "with the suite test"]);
+    refused(
+        &shop.resolve(),
+        1,
+        &[
+            "source mirror: found no archive at file:///",
+            "with the suite test",
+        ],
+    );
 }

@@ -27,7 +27,14 @@ impl Wire {
             format!("-n {client} address add 10.9.0.2/24 dev eth0"),
             format!("-n {client} link set eth0 address {MAC} up"),
         ] {
-            assert!(Command::new("ip").args(line.split(' ')).status().unwrap().success(), "ip {line}");
+            assert!(
+                Command::new("ip")
+                    .args(line.split(' '))
+                    .status()
+                    .unwrap()
+                    .success(),
+                "ip {line}"
+            );
         }
         wire
     }
@@ -46,7 +53,14 @@ impl Wire {
     fn serve(&self, bench: &Bench, folder: &str, more: &[&str]) -> (Child, BufReader<ChildStderr>) {
         let mut child = self
             .inside("s")
-            .args([env!("CARGO_BIN_EXE_cias-builder"), "pxe", "serve", folder, "--interface", "lan"])
+            .args([
+                env!("CARGO_BIN_EXE_cias-builder"),
+                "pxe",
+                "serve",
+                folder,
+                "--interface",
+                "lan",
+            ])
             .args(more)
             .current_dir(bench.path())
             .stdout(Stdio::piped())
@@ -60,19 +74,28 @@ impl Wire {
     /// What the client gets; fails as wget does.
     fn get(&self, path: &str) -> Output {
         let url = format!("http://{SERVER}/{path}");
-        self.inside("c").args(["wget", "-q", "-t", "1", "-T", "20", "-O", "-", &url]).output().unwrap()
+        self.inside("c")
+            .args(["wget", "-q", "-t", "1", "-T", "20", "-O", "-", &url])
+            .output()
+            .unwrap()
     }
 
     /// Ids of the processes in the server's network.
     fn processes(&self) -> Vec<u8> {
-        Command::new("ip").args(["netns", "pids", &self.name("s")]).output().unwrap().stdout
+        Command::new("ip")
+            .args(["netns", "pids", &self.name("s")])
+            .output()
+            .unwrap()
+            .stdout
     }
 }
 
 impl Drop for Wire {
     fn drop(&mut self) {
         for end in ["s", "c"] {
-            let _ = Command::new("ip").args(["netns", "delete", &self.name(end)]).status();
+            let _ = Command::new("ip")
+                .args(["netns", "delete", &self.name(end)])
+                .status();
         }
     }
 }
@@ -89,7 +112,10 @@ fn a_listed_server_gets_menu_image_and_site_and_the_end_is_clean() {
     let (mut child, mut said) = wire.serve(&bench, "net", &["--allow", MAC]);
     assert!(line(&mut said).contains("on the list: 1,"));
     let menu = String::from_utf8(wire.get("boot.ipxe?memory=").stdout).unwrap();
-    assert!(menu.contains(&format!("initrd http://{SERVER}/image.cpio")), "{menu}");
+    assert!(
+        menu.contains(&format!("initrd http://{SERVER}/image.cpio")),
+        "{menu}"
+    );
     assert!(wire.get("image.cpio").stdout == bench.bytes("net/served/image.cpio"));
     let site = wire.get("site.cpio").stdout;
     let private = bench.bytes("net/private/site.bin");
@@ -98,7 +124,16 @@ fn a_listed_server_gets_menu_image_and_site_and_the_end_is_clean() {
     // The guard tells so by a file that it fetches.
     let fetched = wire
         .inside("c")
-        .args(["busybox", "tftp", "-g", "-l", "/dev/null", "-r", "installed", SERVER])
+        .args([
+            "busybox",
+            "tftp",
+            "-g",
+            "-l",
+            "/dev/null",
+            "-r",
+            "installed",
+            SERVER,
+        ])
         .status();
     assert!(fetched.unwrap().success());
     let mut events = String::new();
@@ -106,12 +141,21 @@ fn a_listed_server_gets_menu_image_and_site_and_the_end_is_clean() {
     while !events.contains("starts its installed system") {
         assert!(out.read_line(&mut events).unwrap() > 0, "{events}");
     }
-    assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
+    assert!(
+        Command::new("kill")
+            .args(["-INT", &child.id().to_string()])
+            .status()
+            .unwrap()
+            .success()
+    );
     let status = child.wait().unwrap();
     assert!(status.success(), "{status}");
     assert!(wire.processes().is_empty(), "dnsmasq runs on");
     let is_step = |what: &&str| what.starts_with("has ") && !what.contains("100%");
-    let told = events.lines().filter_map(|line| line.split_once(" 10.9.0.2 ")).map(|(_, what)| what);
+    let told = events
+        .lines()
+        .filter_map(|line| line.split_once(" 10.9.0.2 "))
+        .map(|(_, what)| what);
     let told: Vec<&str> = told.filter(|what| !is_step(what)).collect();
     let wanted = [
         "installs",
@@ -140,16 +184,24 @@ fn dnsmasq_does_not_outlive_a_program_that_was_killed() {
 #[test]
 fn a_second_one_and_a_port_that_is_taken_are_told() {
     let (bench, wire) = (super::made(), Wire::new("port"));
-    let copied = Command::new("cp").args(["-a", "net", "other"]).current_dir(bench.path()).status().unwrap();
+    let copied = Command::new("cp")
+        .args(["-a", "net", "other"])
+        .current_dir(bench.path())
+        .status()
+        .unwrap();
     assert!(copied.success());
     let (mut first, mut said) = wire.serve(&bench, "net", &[]);
     assert!(line(&mut said).contains("serving build"));
-    for (folder, code, wanted) in
-        [("net", 6, "another `pxe serve` works with net"), ("other", 1, "can't have port 80 of 10.9.0.1")]
-    {
+    for (folder, code, wanted) in [
+        ("net", 6, "another `pxe serve` works with net"),
+        ("other", 1, "can't have port 80 of 10.9.0.1"),
+    ] {
         let (mut second, said) = wire.serve(&bench, folder, &[]);
         let said: String = said.lines().map(|line| line.unwrap() + "\n").collect();
-        assert!(second.wait().unwrap().code() == Some(code) && said.contains(wanted), "{said}");
+        assert!(
+            second.wait().unwrap().code() == Some(code) && said.contains(wanted),
+            "{said}"
+        );
     }
     first.kill().unwrap();
     first.wait().unwrap();
@@ -159,13 +211,39 @@ fn a_second_one_and_a_port_that_is_taken_are_told() {
 fn addresses_are_given_only_where_that_was_asked_for() {
     let (bench, wire) = (super::made(), Wire::new("dhcp"));
     // dnsmasq asks for three seconds whether an address is taken.
-    for (more, tries, given) in [(&[][..], "2", false), (&["--dhcp", "10.9.0.10-10.9.0.20"], "10", true)] {
+    for (more, tries, given) in [
+        (&[][..], "2", false),
+        (&["--dhcp", "10.9.0.10-10.9.0.20"], "10", true),
+    ] {
         let (mut child, mut said) = wire.serve(&bench, "net", more);
         assert!(line(&mut said).contains("serving build"));
         // Two seconds for each question, and no change of the address.
-        let words = ["udhcpc", "-i", "eth0", "-n", "-q", "-f", "-t", tries, "-T", "2", "-s", "/bin/true"];
-        let asked = wire.inside("c").arg("busybox").args(words).output().unwrap();
-        assert_eq!(asked.status.success(), given, "{}", String::from_utf8_lossy(&asked.stderr));
+        let words = [
+            "udhcpc",
+            "-i",
+            "eth0",
+            "-n",
+            "-q",
+            "-f",
+            "-t",
+            tries,
+            "-T",
+            "2",
+            "-s",
+            "/bin/true",
+        ];
+        let asked = wire
+            .inside("c")
+            .arg("busybox")
+            .args(words)
+            .output()
+            .unwrap();
+        assert_eq!(
+            asked.status.success(),
+            given,
+            "{}",
+            String::from_utf8_lossy(&asked.stderr)
+        );
         child.kill().unwrap();
         child.wait().unwrap();
     }

@@ -25,7 +25,9 @@ fn program(name: &str) -> Command {
 fn find(words: &str) -> Option<Command> {
     let mut words = words.split(' ');
     let program = program(words.next()?);
-    words.try_fold(program, |command, word| command.find_subcommand(word).cloned())
+    words.try_fold(program, |command, word| {
+        command.find_subcommand(word).cloned()
+    })
 }
 
 /// The option of that name, also where it is an older one that is not shown.
@@ -39,10 +41,18 @@ fn option<'c>(command: &'c Command, name: &str) -> Option<&'c Arg> {
 /// What became of `--option VALUE` or `<ARGUMENT>`; nothing if it is taken as it was.
 fn lost(command: &Command, usage: &str, allowed: &str) -> Option<String> {
     let Some(long) = usage.strip_prefix("--") else {
-        return command.get_positionals().next().is_none().then(|| format!("{usage} is gone"));
+        return command
+            .get_positionals()
+            .next()
+            .is_none()
+            .then(|| format!("{usage} is gone"));
     };
-    let (long, value) = long.split_once(' ').map_or((long, None), |(long, value)| (long, Some(value)));
-    let Some(argument) = option(command, long) else { return Some(format!("--{long} is gone")) };
+    let (long, value) = long
+        .split_once(' ')
+        .map_or((long, None), |(long, value)| (long, Some(value)));
+    let Some(argument) = option(command, long) else {
+        return Some(format!("--{long} is gone"));
+    };
     if argument.get_action().takes_values() != value.is_some() {
         return Some(format!("--{long} takes a value, or takes none any more"));
     }
@@ -54,10 +64,17 @@ fn lost(command: &Command, usage: &str, allowed: &str) -> Option<String> {
 
 /// The exit codes that a help names.
 fn exit_codes(command: &Command) -> BTreeSet<u8> {
-    let help = command.get_after_long_help().or(command.get_after_help()).unwrap().to_string();
+    let help = command
+        .get_after_long_help()
+        .or(command.get_after_help())
+        .unwrap()
+        .to_string();
     let (_, codes) = help.split_once("Exit codes: ").unwrap();
     let codes = codes.split("\n\n").next().unwrap();
-    codes.split([';', ',']).filter_map(|piece| piece.split_whitespace().next()?.parse().ok()).collect()
+    codes
+        .split([';', ','])
+        .filter_map(|piece| piece.split_whitespace().next()?.parse().ok())
+        .collect()
 }
 
 /// Is this command line, typed in full, one that is understood?
@@ -90,9 +107,12 @@ fn every_documented_command_option_and_exit_code_is_as_it_was() {
             ["for example", line] => is_taken(line).err(),
             ["ends with", codes] => {
                 let today = exit_codes(&command);
-                let codes = codes.split(' ').filter(|code| !today.contains(&code.parse().unwrap()));
+                let codes = codes
+                    .split(' ')
+                    .filter(|code| !today.contains(&code.parse().unwrap()));
                 let gone: Vec<&str> = codes.collect();
-                (!gone.is_empty()).then(|| format!("the exit codes {gone:?} are not documented any more"))
+                (!gone.is_empty())
+                    .then(|| format!("the exit codes {gone:?} are not documented any more"))
             }
             _ => panic!("commands.txt: {line}"),
         };
@@ -114,7 +134,12 @@ fn exit_codes_mean_what_they_meant() {
         (Class::Interrupted, 130, "interrupted"),
     ] {
         assert_eq!(class as u8, code, "{class:?}");
-        assert!(EXIT_CODES.replace('\n', " ").contains(&format!("{code} {word}")), "{EXIT_CODES}");
+        assert!(
+            EXIT_CODES
+                .replace('\n', " ")
+                .contains(&format!("{code} {word}")),
+            "{EXIT_CODES}"
+        );
     }
 }
 
@@ -122,8 +147,14 @@ fn exit_codes_mean_what_they_meant() {
 fn the_program_is_called_by_each_name_that_it_had() {
     for (typed, wanted) in [
         ("/data/cias/dlll_cias-setup.sh", "Setup(Setup { site: None,"),
-        ("dlll_cias-setup.sh site.toml", "Setup(Setup { site: Some(\"site.toml\"),"),
-        ("dlll_cias-setup.sh --yes --keep-file", "yes: true, keep_file: true"),
+        (
+            "dlll_cias-setup.sh site.toml",
+            "Setup(Setup { site: Some(\"site.toml\"),",
+        ),
+        (
+            "dlll_cias-setup.sh --yes --keep-file",
+            "yes: true, keep_file: true",
+        ),
         ("dlll_cias-switch_to_master.sh", "Switch"),
         ("dlll_cias-swtich_to_master.sh", "Switch"),
         ("keepalived_to_master.sh", "Promote"),
@@ -136,7 +167,10 @@ fn the_program_is_called_by_each_name_that_it_had() {
         ("cias-firstboot backup-gateway", "BackupGateway("),
         ("cias-firstboot install", "Install"),
         ("cias-firstboot preinstall --dry-run", "Preinstall("),
-        ("cias-firstboot postinstall --target /target", "Postinstall("),
+        (
+            "cias-firstboot postinstall --target /target",
+            "Postinstall(",
+        ),
     ] {
         let words = cias_firstboot::cli::arguments(typed.split(' ').map(OsString::from));
         let cli = cias_firstboot::cli::Cli::try_parse_from(words)

@@ -15,13 +15,20 @@ use crate::release;
 use crate::shop::{Shop, succeeded};
 
 fn builder(folder: &Path, args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_cias-builder")).args(args).current_dir(folder).output().unwrap()
+    Command::new(env!("CARGO_BIN_EXE_cias-builder"))
+        .args(args)
+        .current_dir(folder)
+        .output()
+        .unwrap()
 }
 
 /// The site files of the release in a folder of their own, for their owner only.
 fn sites() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
-    for file in fs::read_dir(release::folder().join("site")).unwrap().map(Result::unwrap) {
+    for file in fs::read_dir(release::folder().join("site"))
+        .unwrap()
+        .map(Result::unwrap)
+    {
         let copy = folder.path().join(file.file_name());
         fs::copy(file.path(), &copy).unwrap();
         fs::set_permissions(copy, Permissions::from_mode(0o600)).unwrap();
@@ -34,11 +41,19 @@ fn changed(released: &Value, today: &Value, at: &str) -> Vec<String> {
     match (released, today) {
         (Value::Object(old), Value::Object(new)) => old
             .iter()
-            .flat_map(|(key, old)| changed(old, new.get(key).unwrap_or_default(), &format!("{at}/{key}")))
+            .flat_map(|(key, old)| {
+                changed(
+                    old,
+                    new.get(key).unwrap_or_default(),
+                    &format!("{at}/{key}"),
+                )
+            })
             .collect(),
-        (Value::Array(old), Value::Array(new)) if old.len() == new.len() => {
-            old.iter().zip(new).flat_map(|(old, new)| changed(old, new, &format!("{at}/*"))).collect()
-        }
+        (Value::Array(old), Value::Array(new)) if old.len() == new.len() => old
+            .iter()
+            .zip(new)
+            .flat_map(|(old, new)| changed(old, new, &format!("{at}/*")))
+            .collect(),
         _ if released == today => Vec::new(),
         _ => vec![format!("{at} was {released} and is {today}")],
     }
@@ -48,9 +63,17 @@ fn changed(released: &Value, today: &Value, at: &str) -> Vec<String> {
 fn site_files_of_the_release_mean_what_they_meant() {
     let folder = sites();
     for name in ["site", "every-key", "founder-by-mac"] {
-        let json = succeeded(&builder(folder.path(), &["check", "--json", &format!("{name}.toml")]));
-        let (said, today) = (release::said(&format!("check-{name}")), serde_json::from_str(&json).unwrap());
-        assert!(said["site"]["network"]["vip"].is_string() && said["plan"]["pool"]["nodes"].is_u64());
+        let json = succeeded(&builder(
+            folder.path(),
+            &["check", "--json", &format!("{name}.toml")],
+        ));
+        let (said, today) = (
+            release::said(&format!("check-{name}")),
+            serde_json::from_str(&json).unwrap(),
+        );
+        assert!(
+            said["site"]["network"]["vip"].is_string() && said["plan"]["pool"]["nodes"].is_u64()
+        );
         assert_eq!(changed(&said, &today, ""), [""; 0], "{name}");
     }
 }
@@ -64,16 +87,45 @@ fn the_lock_of_the_release_still_belongs_to_its_packages_file_and_is_fetched() {
     }
     fs::create_dir(folder.path().join("cache")).unwrap();
     for file in fs::read_dir(own.join("cache")).unwrap().map(Result::unwrap) {
-        fs::copy(file.path(), folder.path().join("cache").join(file.file_name())).unwrap();
+        fs::copy(
+            file.path(),
+            folder.path().join("cache").join(file.file_name()),
+        )
+        .unwrap();
     }
     // All of it lies in the cache, so that its mirror, which is gone, is not asked.
-    let args = ["packages", "fetch", "--json", "--cache", "cache", "packages.toml"];
+    let args = [
+        "packages",
+        "fetch",
+        "--json",
+        "--cache",
+        "cache",
+        "packages.toml",
+    ];
     let told: Value = serde_json::from_str(&succeeded(&builder(folder.path(), &args))).unwrap();
     let numbers = ["packages", "downloaded", "bytes"].map(|key| told[key].as_u64().unwrap());
-    assert_eq!(numbers, [10, 0, release::said("packages-fetch")["bytes"].as_u64().unwrap()]);
-    for package in release::said("packages-resolve")["packages"].as_array().unwrap() {
-        let file = folder.path().join("packages").join(package["file"].as_str().unwrap());
-        assert_eq!(file.metadata().unwrap().len(), package["size"].as_u64().unwrap(), "{}", file.display());
+    assert_eq!(
+        numbers,
+        [
+            10,
+            0,
+            release::said("packages-fetch")["bytes"].as_u64().unwrap()
+        ]
+    );
+    for package in release::said("packages-resolve")["packages"]
+        .as_array()
+        .unwrap()
+    {
+        let file = folder
+            .path()
+            .join("packages")
+            .join(package["file"].as_str().unwrap());
+        assert_eq!(
+            file.metadata().unwrap().len(),
+            package["size"].as_u64().unwrap(),
+            "{}",
+            file.display()
+        );
     }
 }
 
@@ -82,13 +134,29 @@ fn an_image_of_the_release_is_found_whole_and_its_site_is_read() {
     let folder = sites();
     let path = folder.path().join("cluster.iso");
     let packed = File::open(release::folder().join("cluster.iso.gz")).unwrap();
-    std::io::copy(&mut GzDecoder::new(packed), &mut File::create(&path).unwrap()).unwrap();
-    let verify = ["inspect", "--verify", "--json", "--site", "site.toml", "cluster.iso"];
+    std::io::copy(
+        &mut GzDecoder::new(packed),
+        &mut File::create(&path).unwrap(),
+    )
+    .unwrap();
+    let verify = [
+        "inspect",
+        "--verify",
+        "--json",
+        "--site",
+        "site.toml",
+        "cluster.iso",
+    ];
     let told: Value = serde_json::from_str(&succeeded(&builder(folder.path(), &verify))).unwrap();
-    assert_eq!(changed(&release::said("inspect-verify"), &told, ""), [""; 0]);
+    assert_eq!(
+        changed(&release::said("inspect-verify"), &told, ""),
+        [""; 0]
+    );
     let output = builder(folder.path(), &["inspect", "--json", "cluster.iso"]);
-    let (said, told): (_, Value) =
-        (release::said("inspect"), serde_json::from_slice(&output.stdout).unwrap());
+    let (said, told): (_, Value) = (
+        release::said("inspect"),
+        serde_json::from_slice(&output.stdout).unwrap(),
+    );
     for key in ["family", "sha256"] {
         assert_eq!(told[key], said[key], "{key}");
     }
@@ -96,16 +164,28 @@ fn an_image_of_the_release_is_found_whole_and_its_site_is_read() {
     let probes = told["probes"].as_array().unwrap().iter();
     let fatal: Vec<_> = probes.filter(|probe| probe["level"] == "fatal").collect();
     assert!(
-        fatal.len() == 1 && fatal[0]["found"].to_string().contains("cias-firstboot needs vzctl;"),
+        fatal.len() == 1
+            && fatal[0]["found"]
+                .to_string()
+                .contains("cias-firstboot needs vzctl;"),
         "{fatal:?}"
     );
 
     let image = Image::open(&path).unwrap();
     let payload = region::decode(&read(&image, region::PATH)).unwrap();
-    assert_eq!(payload.build_id, release::said("build")["build_id"].as_str().unwrap());
-    assert_eq!(payload.site_toml, fs::read_to_string(folder.path().join("site.toml")).unwrap());
+    assert_eq!(
+        payload.build_id,
+        release::said("build")["build_id"].as_str().unwrap()
+    );
+    assert_eq!(
+        payload.site_toml,
+        fs::read_to_string(folder.path().join("site.toml")).unwrap()
+    );
     let site = payload.site().unwrap();
-    assert_eq!((site.site.domain.as_str(), site.site.mail.as_str()), ("example.com", "a@example.com"));
+    assert_eq!(
+        (site.site.domain.as_str(), site.site.mail.as_str()),
+        ("example.com", "a@example.com")
+    );
 
     // With a bit of it turned it is not: the look is a real one.
     let mut bytes = fs::read(&path).unwrap();
@@ -120,13 +200,26 @@ fn each_json_field_that_the_release_printed_is_still_there() {
     let shop = Shop::new();
     let resolve = ["resolve", "--json", "--iso", "in.iso", "packages.toml"];
     let has = release::has_all_fields;
-    has("packages-resolve", &succeeded(&shop.command(&resolve).output().unwrap()));
+    has(
+        "packages-resolve",
+        &succeeded(&shop.command(&resolve).output().unwrap()),
+    );
     has("packages-fetch", &succeeded(&shop.fetch(&["--json"])));
-    has("build", &succeeded(&shop.bench.build("out.iso", &["--json", "--packages", "packages"])));
+    has(
+        "build",
+        &succeeded(
+            &shop
+                .bench
+                .build("out.iso", &["--json", "--packages", "packages"]),
+        ),
+    );
     for (name, args) in [
         ("check-site", &["check", "--json", "site.toml"][..]),
         ("inspect", &["inspect", "--json", "out.iso"]),
-        ("inspect-verify", &["inspect", "--verify", "--json", "out.iso"]),
+        (
+            "inspect-verify",
+            &["inspect", "--verify", "--json", "out.iso"],
+        ),
     ] {
         has(name, &succeeded(&shop.bench.run(args)));
     }

@@ -40,20 +40,35 @@ pub struct Daemons {
 impl Daemons {
     /// Starts the build that is unpacked in `programs`, and returns once a file can be written.
     pub fn start(programs: &Path) -> Result<Self> {
-        ensure!(std::process::id() == 1, "a round needs namespaces of its own: use `bench --only storage`");
+        ensure!(
+            std::process::id() == 1,
+            "a round needs namespaces of its own: use `bench --only storage`"
+        );
         run("ip", &["link", "set", "lo", "up"])?;
         run("ip", &["address", "add", ADDRESS, "dev", "lo"])?;
         run("mount", &["-t", "tmpfs", "-o", "size=2G", "bench", BASE])?;
         configure()?;
 
-        let mut daemons = Self { programs: programs.to_owned(), children: Vec::new() };
-        daemons.spawn("usr/sbin/mfsmaster", &["-f", "-c", &format!("{BASE}/master.cfg")])?;
-        daemons.wait_for("the metadata server", || TcpStream::connect((ADDRESS, 9421)).is_ok())?;
-        daemons.spawn("usr/sbin/mfschunkserver", &["-f", "-c", &format!("{BASE}/chunkserver.cfg")])?;
+        let mut daemons = Self {
+            programs: programs.to_owned(),
+            children: Vec::new(),
+        };
+        daemons.spawn(
+            "usr/sbin/mfsmaster",
+            &["-f", "-c", &format!("{BASE}/master.cfg")],
+        )?;
+        daemons.wait_for("the metadata server", || {
+            TcpStream::connect((ADDRESS, 9421)).is_ok()
+        })?;
+        daemons.spawn(
+            "usr/sbin/mfschunkserver",
+            &["-f", "-c", &format!("{BASE}/chunkserver.cfg")],
+        )?;
 
         for point in [MOUNT, COLD_MOUNT] {
             daemons.spawn("usr/bin/mfsmount", &[point, "-f", "-H", ADDRESS])?;
-            let is_mounted = || fs::read_to_string("/proc/mounts").is_ok_and(|all| all.contains(point));
+            let is_mounted =
+                || fs::read_to_string("/proc/mounts").is_ok_and(|all| all.contains(point));
             daemons.wait_for(point, is_mounted)?;
         }
 
@@ -69,7 +84,9 @@ impl Daemons {
             // User and system time are the 12th and 13th field after the name: proc(5).
             let after_name = stat.rsplit(')').next().unwrap_or_default();
             for field in after_name.split_whitespace().skip(11).take(2) {
-                ticks += field.parse::<f64>().with_context(|| format!("reading {stat:?}"))?;
+                ticks += field
+                    .parse::<f64>()
+                    .with_context(|| format!("reading {stat:?}"))?;
             }
         }
         Ok(ticks / TICKS_PER_SECOND)
@@ -80,24 +97,45 @@ impl Daemons {
         let loader = libraries.join("ld-linux-x86-64.so.2");
         let mut command = if loader.exists() {
             let mut through_loader = Command::new(loader);
-            through_loader.arg("--library-path").arg(libraries).arg(&path);
+            through_loader
+                .arg("--library-path")
+                .arg(libraries)
+                .arg(&path);
             through_loader
         } else {
             Command::new(&path)
         };
 
-        let log = File::options().create(true).append(true).open(format!("{BASE}/log"))?;
-        command.args(args).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        self.children.push(command.spawn().with_context(|| format!("starting {}", path.display()))?);
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(format!("{BASE}/log"))?;
+        command
+            .args(args)
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
+        self.children.push(
+            command
+                .spawn()
+                .with_context(|| format!("starting {}", path.display()))?,
+        );
         Ok(())
     }
 
     fn wait_for(&mut self, what: &str, is_ready: impl Fn() -> bool) -> Result<()> {
         let deadline = Instant::now() + START_TIMEOUT;
         while !is_ready() {
-            let all_run = self.children.iter_mut().all(|child| matches!(child.try_wait(), Ok(None)));
+            let all_run = self
+                .children
+                .iter_mut()
+                .all(|child| matches!(child.try_wait(), Ok(None)));
             let log = || fs::read_to_string(format!("{BASE}/log")).unwrap_or_default();
-            ensure!(all_run && Instant::now() < deadline, "{what} did not come up:\n{}", log());
+            ensure!(
+                all_run && Instant::now() < deadline,
+                "{what} did not come up:\n{}",
+                log()
+            );
             std::thread::sleep(Duration::from_millis(100));
         }
         Ok(())
@@ -112,8 +150,9 @@ fn configure() -> Result<()> {
 
     // The daemons keep their priority, so that they do not starve the workload on a small machine.
     let common = "WORKING_USER = root\nWORKING_GROUP = root\nNICE_LEVEL = 0\n";
-    let master =
-        format!("{common}DATA_PATH = {BASE}/master\nEXPORTS_FILENAME = {BASE}/exports.cfg\nATIME_MODE = 4\n");
+    let master = format!(
+        "{common}DATA_PATH = {BASE}/master\nEXPORTS_FILENAME = {BASE}/exports.cfg\nATIME_MODE = 4\n"
+    );
     let chunkserver = format!(
         "{common}DATA_PATH = {BASE}/chunkserver\nHDD_CONF_FILENAME = {BASE}/disks.cfg\nMASTER_HOST = {ADDRESS}\n\
          HDD_FSYNC_BEFORE_CLOSE = 1\n"

@@ -30,7 +30,8 @@ pub fn lines(work: &Path, other_build: Option<&Path>, rounds: usize) -> Result<V
         None => unpack_shipped(work)?,
     };
     let debian = unpack_debian(work)?;
-    let version = std::fs::read_to_string(debian.join("version")).context("reading Debian's version")?;
+    let version =
+        std::fs::read_to_string(debian.join("version")).context("reading Debian's version")?;
 
     let (mut ours, mut theirs) = (Rounds::new(), Rounds::new());
     for number in 0..rounds {
@@ -49,7 +50,11 @@ fn unpack_shipped(work: &Path) -> Result<PathBuf> {
     let tree = work.join("moosefs-shipped");
     files::remove_folder(&tree)?;
 
-    for (_, package) in obtain(&ShippedPackage::ALL, &MirrorArgs::default(), &Interrupt::default())? {
+    for (_, package) in obtain(
+        &ShippedPackage::ALL,
+        &MirrorArgs::default(),
+        &Interrupt::default(),
+    )? {
         let extract = Command::new("dpkg-deb").args(["--extract", "-", &tree.to_string_lossy()]);
         Host::unchecked(|_| ()).run(&extract.stdin(package))?;
     }
@@ -60,8 +65,16 @@ fn unpack_shipped(work: &Path) -> Result<PathBuf> {
 fn unpack_debian(work: &Path) -> Result<PathBuf> {
     let tree = work.join("moosefs-debian-13");
     if !tree.exists() {
-        run("sh", &["-c", include_str!("debian.sh"), "sh", &tree.to_string_lossy()])
-            .context("downloading Debian 13's MooseFS")?;
+        run(
+            "sh",
+            &[
+                "-c",
+                include_str!("debian.sh"),
+                "sh",
+                &tree.to_string_lossy(),
+            ],
+        )
+        .context("downloading Debian 13's MooseFS")?;
     }
     Ok(tree)
 }
@@ -69,25 +82,38 @@ fn unpack_debian(work: &Path) -> Result<PathBuf> {
 /// Runs one round in new namespaces. The daemons, mounts and data end with them.
 fn measure_round(programs: &Path) -> Result<Vec<Sample>> {
     let own = std::env::current_exe().context("finding this program")?;
-    let programs = programs.canonicalize().with_context(|| format!("finding {}", programs.display()))?;
+    let programs = programs
+        .canonicalize()
+        .with_context(|| format!("finding {}", programs.display()))?;
 
     let namespaces = ["--net", "--mount", "--pid", "--kill-child", "--mount-proc"];
-    let command = [&*own.to_string_lossy(), "storage-round", &*programs.to_string_lossy()];
+    let command = [
+        &*own.to_string_lossy(),
+        "storage-round",
+        &*programs.to_string_lossy(),
+    ];
     let samples = run("unshare", &[&namespaces[..], &command].concat())?;
-    serde_json::from_str(&samples).with_context(|| format!("reading the figures of {}", programs.display()))
+    serde_json::from_str(&samples)
+        .with_context(|| format!("reading the figures of {}", programs.display()))
 }
 
 /// Two lines for each workload: by the clock, and by the daemons' processor time.
 fn compare(ours: &Rounds, theirs: &Rounds, debian_version: &str) -> Vec<Line> {
     type Figure = fn(&Sample) -> f64;
-    let figures: [(&str, Figure); 2] =
-        [("wall time", |sample| sample.seconds), ("processor time", |sample| sample.daemon_cpu)];
+    let figures: [(&str, Figure); 2] = [
+        ("wall time", |sample| sample.seconds),
+        ("processor time", |sample| sample.daemon_cpu),
+    ];
 
     let mut lines = Vec::new();
     for (index, workload) in WORKLOADS.iter().enumerate() {
         for (name, figure) in figures {
-            let column =
-                |rounds: &Rounds| rounds.iter().map(|round| figure(&round[index])).collect::<Vec<_>>();
+            let column = |rounds: &Rounds| {
+                rounds
+                    .iter()
+                    .map(|round| figure(&round[index]))
+                    .collect::<Vec<_>>()
+            };
             let (shipped, debian) = (column(ours), column(theirs));
             let (Some(median), Some(base)) = (line::median(&shipped), line::median(&debian)) else {
                 continue;
@@ -99,8 +125,12 @@ fn compare(ours: &Rounds, theirs: &Rounds, debian_version: &str) -> Vec<Line> {
                 line::range(&debian, Unit::Seconds)
             );
             let what = format!("MooseFS, {}: {name}", workload.name);
-            lines
-                .push(Line::new(PART, what, median, Unit::Seconds).speed_against(base).goal(GOAL).note(note));
+            lines.push(
+                Line::new(PART, what, median, Unit::Seconds)
+                    .speed_against(base)
+                    .goal(GOAL)
+                    .note(note),
+            );
         }
     }
     lines
@@ -112,7 +142,15 @@ mod tests {
 
     #[test]
     fn programs_that_take_longer_than_debians_have_a_ratio_below_one() {
-        let rounds = |seconds, daemon_cpu| vec![vec![Sample { seconds, daemon_cpu }; WORKLOADS.len()]];
+        let rounds = |seconds, daemon_cpu| {
+            vec![vec![
+                Sample {
+                    seconds,
+                    daemon_cpu
+                };
+                WORKLOADS.len()
+            ]]
+        };
         let lines = compare(&rounds(1.0, 2.0), &rounds(0.9, 1.0), "4");
 
         assert_eq!(lines.len(), 2 * WORKLOADS.len());

@@ -27,10 +27,22 @@ pub struct Workload {
 
 /// All workloads, in the order in which they run: the read needs the file of the write.
 pub const WORKLOADS: [Workload; 4] = [
-    Workload { name: "sequential write", run: write_sequentially },
-    Workload { name: "sequential read", run: read_sequentially },
-    Workload { name: "4 KiB writes with fsync", run: write_small_blocks },
-    Workload { name: "metadata", run: change_metadata },
+    Workload {
+        name: "sequential write",
+        run: write_sequentially,
+    },
+    Workload {
+        name: "sequential read",
+        run: read_sequentially,
+    },
+    Workload {
+        name: "4 KiB writes with fsync",
+        run: write_small_blocks,
+    },
+    Workload {
+        name: "metadata",
+        run: change_metadata,
+    },
 ];
 
 /// What one workload took.
@@ -45,15 +57,19 @@ pub struct Sample {
 /// Measures the build that is unpacked in `programs`, and prints the samples as JSON.
 pub fn print(programs: &Path) -> Result<()> {
     let daemons = Daemons::start(programs)?;
-    let data: Vec<u8> =
-        (0..MIB / 4).flat_map(|index| index.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
+    let data: Vec<u8> = (0..MIB / 4)
+        .flat_map(|index| index.wrapping_mul(2_654_435_761).to_le_bytes())
+        .collect();
 
     let mut samples = Vec::new();
     for workload in &WORKLOADS {
         let (cpu_before, start) = (daemons.cpu_seconds()?, Instant::now());
         (workload.run)(&data).context(workload.name)?;
         let seconds = start.elapsed().as_secs_f64();
-        samples.push(Sample { seconds, daemon_cpu: daemons.cpu_seconds()? - cpu_before });
+        samples.push(Sample {
+            seconds,
+            daemon_cpu: daemons.cpu_seconds()? - cpu_before,
+        });
     }
 
     println!("{}", serde_json::to_string(&samples)?);
@@ -73,7 +89,10 @@ fn read_sequentially(expected: &[u8]) -> Result<()> {
     let mut found = vec![0; expected.len()];
     for number in 0..LARGE_FILE_MIB {
         file.read_exact(&mut found)?;
-        ensure!(found == expected, "MiB {number} differs from what was written");
+        ensure!(
+            found == expected,
+            "MiB {number} differs from what was written"
+        );
     }
     Ok(())
 }
@@ -95,7 +114,10 @@ fn write_small_blocks(data: &[u8]) -> Result<()> {
 
 fn change_metadata(_data: &[u8]) -> Result<()> {
     for number in 0..EMPTY_FILES {
-        let (first, second) = (format!("{MOUNT}/new-{number}"), format!("{MOUNT}/renamed-{number}"));
+        let (first, second) = (
+            format!("{MOUNT}/new-{number}"),
+            format!("{MOUNT}/renamed-{number}"),
+        );
         File::create(&first)?;
         fs::rename(&first, &second)?;
         fs::metadata(&second)?;

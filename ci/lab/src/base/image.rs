@@ -11,15 +11,36 @@ use crate::cache::remove;
 
 /// Stand-ins by the path that they get in the installer's root.
 pub const STANDINS: &[(&str, &str)] = &[
-    ("/sbin/unconfigured.sh", include_str!("../../standins/unconfigured.sh")),
-    ("/usr/bin/proxinstall", include_str!("../../standins/proxinstall")),
-    ("/var/lib/pve-installer/install-steps.pl", include_str!("../../standins/install-steps.pl")),
-    ("/var/lib/pve-installer/policy-disable-rc.d", include_str!("../../standins/policy-disable-rc.d")),
-    ("/var/lib/pve-installer/fake-start-stop-daemon", include_str!("../../standins/fake-start-stop-daemon")),
+    (
+        "/sbin/unconfigured.sh",
+        include_str!("../../standins/unconfigured.sh"),
+    ),
+    (
+        "/usr/bin/proxinstall",
+        include_str!("../../standins/proxinstall"),
+    ),
+    (
+        "/var/lib/pve-installer/install-steps.pl",
+        include_str!("../../standins/install-steps.pl"),
+    ),
+    (
+        "/var/lib/pve-installer/policy-disable-rc.d",
+        include_str!("../../standins/policy-disable-rc.d"),
+    ),
+    (
+        "/var/lib/pve-installer/fake-start-stop-daemon",
+        include_str!("../../standins/fake-start-stop-daemon"),
+    ),
     ("/.xinitrc", include_str!("../../standins/xinitrc")),
-    ("/etc/network/interfaces", include_str!("../../standins/interfaces")),
+    (
+        "/etc/network/interfaces",
+        include_str!("../../standins/interfaces"),
+    ),
     ("/usr/bin/xinit", include_str!("../../standins/xinit")),
-    ("/proxmox/country.dat", include_str!("../../standins/country.dat")),
+    (
+        "/proxmox/country.dat",
+        include_str!("../../standins/country.dat"),
+    ),
     ("/init", include_str!("../../standins/init")),
 ];
 
@@ -27,8 +48,16 @@ pub const STANDINS: &[(&str, &str)] = &[
 const VENDOR: &[(&str, &str, u32)] = &[
     ("unconfigured.sh", "/sbin/unconfigured.sh", 0o755),
     ("proxinstall", "/usr/bin/proxinstall", 0o755),
-    ("policy-disable-rc.d", "/var/lib/pve-installer/policy-disable-rc.d", 0o755),
-    ("fake-start-stop-daemon", "/var/lib/pve-installer/fake-start-stop-daemon", 0o755),
+    (
+        "policy-disable-rc.d",
+        "/var/lib/pve-installer/policy-disable-rc.d",
+        0o755,
+    ),
+    (
+        "fake-start-stop-daemon",
+        "/var/lib/pve-installer/fake-start-stop-daemon",
+        0o755,
+    ),
     ("xinitrc", "/.xinitrc", 0o644),
     ("interfaces", "/etc/network/interfaces", 0o644),
     ("proxlogo.xpm", "/var/lib/pve-installer/proxlogo.xpm", 0o644),
@@ -71,7 +100,8 @@ pub struct Parts<'a> {
 pub fn build(shop: &Shop, parts: &Parts, iso: &Path) -> Result<()> {
     make(iso, |part| {
         let tree = part.with_extension("tree");
-        let result = fill(shop, parts, &tree).and_then(|()| write(shop, &tree, parts.variant, part));
+        let result =
+            fill(shop, parts, &tree).and_then(|()| write(shop, &tree, parts.variant, part));
         remove(&tree)?;
         result
     })
@@ -81,15 +111,20 @@ fn fill(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
     remove(tree)?;
     std::fs::create_dir_all(tree).context("making the tree")?;
     let shown = tree.display();
-    shop.shell(&format!("tar --numeric-owner -xpf {} -C {shown}", parts.installer.display()))?;
+    shop.shell(&format!(
+        "tar --numeric-owner -xpf {} -C {shown}",
+        parts.installer.display()
+    ))?;
     let release = &parts.kernel.release;
-    shop.shell(&format!("cp -a {}/lib/modules {shown}/usr/lib/", parts.kernel.folder.display()))?;
+    shop.shell(&format!(
+        "cp -a {}/lib/modules {shown}/usr/lib/",
+        parts.kernel.folder.display()
+    ))?;
     // The vendor's entry script mounts a tmpfs on /var/run, today's Debian uses /run: here they are one.
     shop.shell(&format!("cd {shown} && rm -rf var/run run dev/* var/cache/apt/*.bin var/lib/apt/lists/* && mkdir -p var/run var/lib/xkb var/log target && ln -s var/run run"))?;
     // Wheezy's lvcreate zeroes the first 4 KiB and asks nothing; today's would ask about an older system's
     // swap (docs/facts.md 14).
-    let lvm =
-        "backup { backup = 0\n archive = 0 }\nallocation { wipe_signatures_when_zeroing_new_lvs = 0 }\n";
+    let lvm = "backup { backup = 0\n archive = 0 }\nallocation { wipe_signatures_when_zeroing_new_lvs = 0 }\n";
     put(tree, "/etc/lvm/lvmlocal.conf", 0o644, lvm)?;
     shop.shell(&format!(
         "cd {shown} && ln -sf /proc/mounts etc/mtab && ln -sf /tmp/resolv.conf etc/resolv.conf"
@@ -110,9 +145,19 @@ fn fill(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
     if let Some(folder) = parts.replace {
         replace(folder, tree)?;
     }
-    put(tree, "/EULA", 0o644, "A stand-in: the lab has no licence of the vendor's to accept.\n")?;
+    put(
+        tree,
+        "/EULA",
+        0o644,
+        "A stand-in: the lab has no licence of the vendor's to accept.\n",
+    )?;
     put(tree, "/.pve-cd-id.txt", 0o644, MEDIUM_ID)?;
-    put(tree, "/.cd-info", 0o644, "PRODUCT='pve'\nRELEASE='3.2'\nISORELEASE='lab'\n")?;
+    put(
+        tree,
+        "/.cd-info",
+        0o644,
+        "PRODUCT='pve'\nRELEASE='3.2'\nISORELEASE='lab'\n",
+    )?;
     for (name, bytes) in packages::vendor(&parts.kernel, parts.standins)? {
         put(tree, &format!("/proxmox/packages/{name}"), 0o644, bytes)?;
     }
@@ -121,14 +166,20 @@ fn fill(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
 }
 
 fn replace(folder: &Path, tree: &Path) -> Result<()> {
-    let read = |path: &Path| std::fs::read(path).with_context(|| format!("reading {}", path.display()));
+    let read =
+        |path: &Path| std::fs::read(path).with_context(|| format!("reading {}", path.display()));
     for (name, path, mode) in VENDOR {
         put(tree, path, *mode, read(&folder.join(name))?)?;
     }
     for page in std::fs::read_dir(folder.join("html")).context("listing the vendor's pages")? {
         let page = page.context("listing the vendor's pages")?;
         let name = page.file_name().to_string_lossy().into_owned();
-        put(tree, &format!("/var/lib/pve-installer/html/{name}"), 0o644, read(&page.path())?)?;
+        put(
+            tree,
+            &format!("/var/lib/pve-installer/html/{name}"),
+            0o644,
+            read(&page.path())?,
+        )?;
     }
     Ok(())
 }
@@ -152,8 +203,18 @@ fn base(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
 
 fn boot(shop: &Shop, kernel: &Kernel, tree: &Path) -> Result<()> {
     let folder = "/boot/isolinux";
-    put(tree, &format!("{folder}/linux26"), 0o644, std::fs::read(kernel.folder.join("vmlinuz"))?)?;
-    put(tree, &format!("{folder}/isolinux.bin"), 0o644, std::fs::read("/usr/lib/ISOLINUX/isolinux.bin")?)?;
+    put(
+        tree,
+        &format!("{folder}/linux26"),
+        0o644,
+        std::fs::read(kernel.folder.join("vmlinuz"))?,
+    )?;
+    put(
+        tree,
+        &format!("{folder}/isolinux.bin"),
+        0o644,
+        std::fs::read("/usr/lib/ISOLINUX/isolinux.bin")?,
+    )?;
     put(
         tree,
         &format!("{folder}/ldlinux.c32"),
@@ -173,19 +234,39 @@ fn boot(shop: &Shop, kernel: &Kernel, tree: &Path) -> Result<()> {
     );
     put(tree, &format!("{folder}/isolinux.cfg"), 0o644, menu)?;
 
-    let init = STANDINS.iter().find(|(path, _)| *path == "/init").map_or("", |(_, text)| text);
-    initrd(shop, kernel, INITRD, init, &tree.join("boot/isolinux/initrd.img"))
+    let init = STANDINS
+        .iter()
+        .find(|(path, _)| *path == "/init")
+        .map_or("", |(_, text)| text);
+    initrd(
+        shop,
+        kernel,
+        INITRD,
+        init,
+        &tree.join("boot/isolinux/initrd.img"),
+    )
 }
 
 /// Writes an initrd to `file` in which busybox runs the script `init`, with these modules of the kernel.
-pub(super) fn initrd(shop: &Shop, kernel: &Kernel, names: &[&str], init: &str, file: &Path) -> Result<()> {
+pub(super) fn initrd(
+    shop: &Shop,
+    kernel: &Kernel,
+    names: &[&str],
+    init: &str,
+    file: &Path,
+) -> Result<()> {
     let root = file.with_file_name(".initrd");
     remove(&root)?;
     let modules = kernel.folder.join("lib/modules").join(&kernel.release);
     let mut list = Vec::new();
     for path in with_needs(&modules, names)? {
         let name = path.rsplit('/').next().unwrap_or(&path).to_owned();
-        put(&root, &format!("/modules/{name}"), 0o644, std::fs::read(modules.join(&path))?)?;
+        put(
+            &root,
+            &format!("/modules/{name}"),
+            0o644,
+            std::fs::read(modules.join(&path))?,
+        )?;
         list.push(name);
     }
     put(&root, "/modules.list", 0o644, list.join("\n") + "\n")?;
@@ -202,8 +283,14 @@ pub(super) fn initrd(shop: &Shop, kernel: &Kernel, names: &[&str], init: &str, f
 
 fn write(shop: &Shop, tree: &Path, variant: Variant, iso: &Path) -> Result<()> {
     let shown = tree.display();
-    let hybrid = if variant.is_hybrid() { "-isohybrid-mbr /usr/lib/ISOLINUX/isohdpfx.bin" } else { "" };
-    shop.shell(&format!("find {shown} -newermt @{EPOCH} -exec touch -h -d @{EPOCH} {{}} +"))?;
+    let hybrid = if variant.is_hybrid() {
+        "-isohybrid-mbr /usr/lib/ISOLINUX/isohdpfx.bin"
+    } else {
+        ""
+    };
+    shop.shell(&format!(
+        "find {shown} -newermt @{EPOCH} -exec touch -h -d @{EPOCH} {{}} +"
+    ))?;
     shop.shell(&format!(
         "xorriso -as mkisofs -quiet -R -J -joliet-long -V PVE {hybrid} \
          -b boot/isolinux/isolinux.bin -c boot/isolinux/boot.cat -no-emul-boot -boot-load-size 4 -boot-info-table -o {} {shown}",

@@ -69,27 +69,51 @@ pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
         "apt-cache depends {package} | sed -n 's/.*Depends: linux-image-\\([0-9].*-amd64\\).*/\\1/p' | head -n 1"
     ))?;
     let release = release.trim().to_owned();
-    anyhow::ensure!(!release.is_empty(), "apt knows no {package}: run `apt-get update`");
+    anyhow::ensure!(
+        !release.is_empty(),
+        "apt knows no {package}: run `apt-get update`"
+    );
     let versions = key::versions(shop, &[&format!("linux-image-{release}")])?;
     let (recipe, more_key) = (include_bytes!("kernel.rs"), more.join(" "));
-    let folder = shop
-        .cache
-        .join(format!("kernel-{}", cache::key(&[versions.as_bytes(), recipe, more_key.as_bytes()])));
+    let folder = shop.cache.join(format!(
+        "kernel-{}",
+        cache::key(&[versions.as_bytes(), recipe, more_key.as_bytes()])
+    ));
     make(&folder, |part| {
         let (raw, shown) = (part.join("raw"), part.display());
         std::fs::create_dir_all(&raw).context("making a folder")?;
         shop.shell(&format!("cd {shown} && apt-get -q download linux-image-{release} >&2 && dpkg-deb -x *.deb raw && rm -f *.deb"))?;
-        std::fs::copy(raw.join(format!("boot/vmlinuz-{release}")), part.join("vmlinuz"))
-            .context("copying vmlinuz")?;
-        std::fs::copy(raw.join(format!("boot/config-{release}")), part.join("config"))
-            .context("copying the configuration")?;
+        std::fs::copy(
+            raw.join(format!("boot/vmlinuz-{release}")),
+            part.join("vmlinuz"),
+        )
+        .context("copying vmlinuz")?;
+        std::fs::copy(
+            raw.join(format!("boot/config-{release}")),
+            part.join("config"),
+        )
+        .context("copying the configuration")?;
         let modules = format!("lib/modules/{release}");
         shop.shell(&format!("depmod -b {shown}/raw {release}"))?;
         for path in with_needs(&raw.join(&modules), &[INITRD, NODE, more].concat())? {
-            put(part, &format!("{modules}/{path}"), 0o644, std::fs::read(raw.join(&modules).join(&path))?)?;
+            put(
+                part,
+                &format!("{modules}/{path}"),
+                0o644,
+                std::fs::read(raw.join(&modules).join(&path))?,
+            )?;
         }
-        for name in ["modules.builtin", "modules.builtin.modinfo", "modules.order"] {
-            put(part, &format!("{modules}/{name}"), 0o644, std::fs::read(raw.join(&modules).join(name))?)?;
+        for name in [
+            "modules.builtin",
+            "modules.builtin.modinfo",
+            "modules.order",
+        ] {
+            put(
+                part,
+                &format!("{modules}/{name}"),
+                0o644,
+                std::fs::read(raw.join(&modules).join(name))?,
+            )?;
         }
         shop.shell(&format!("depmod -b {shown} {release}"))?;
         crate::cache::remove(&raw)
@@ -100,13 +124,18 @@ pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
 /// The files of `names` below `modules`, each after its dependencies. A name without a file is built in.
 pub fn with_needs(modules: &Path, names: &[&str]) -> Result<Vec<String>> {
     let table = modules.join("modules.dep");
-    let table = std::fs::read_to_string(&table).with_context(|| format!("reading {}", table.display()))?;
+    let table =
+        std::fs::read_to_string(&table).with_context(|| format!("reading {}", table.display()))?;
     let (mut seen, mut ordered) = (BTreeSet::new(), Vec::new());
     for name in names {
         let file = |path: &str| {
-            path.rsplit('/').next().is_some_and(|file| file.replace('-', "_") == format!("{name}.ko"))
+            path.rsplit('/')
+                .next()
+                .is_some_and(|file| file.replace('-', "_") == format!("{name}.ko"))
         };
-        let line = table.lines().find_map(|line| line.split_once(':').filter(|(path, _)| file(path)));
+        let line = table
+            .lines()
+            .find_map(|line| line.split_once(':').filter(|(path, _)| file(path)));
         let Some((path, needs)) = line else { continue };
         // depmod lists the nearest dependency first; they are loaded in the reverse order.
         for each in needs.split_whitespace().rev().chain([path]) {

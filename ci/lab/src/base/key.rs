@@ -30,25 +30,44 @@ pub(super) fn of_image(shop: &Shop, options: &Options) -> Result<String> {
             .map(|text| text.as_bytes().to_vec()),
     );
     parts.push(std::fs::read(standins).with_context(|| format!("reading {}", standins.display()))?);
-    let packages = [roots::INSTALLER, roots::NODE, more, &[options.variant.kernel()]].concat();
+    let packages = [
+        roots::INSTALLER,
+        roots::NODE,
+        more,
+        &[options.variant.kernel()],
+    ]
+    .concat();
     parts.push(versions(shop, &packages)?.into_bytes());
     if let Some(folder) = &options.installer {
-        let mut files: Vec<_> = walkdir::WalkDir::new(folder).into_iter().filter_map(Result::ok).collect();
+        let mut files: Vec<_> = walkdir::WalkDir::new(folder)
+            .into_iter()
+            .filter_map(Result::ok)
+            .collect();
         files.sort_by(|a, b| a.path().cmp(b.path()));
         for file in files.iter().filter(|file| file.file_type().is_file()) {
             parts.push(
-                std::fs::read(file.path()).with_context(|| format!("reading {}", file.path().display()))?,
+                std::fs::read(file.path())
+                    .with_context(|| format!("reading {}", file.path().display()))?,
             );
         }
     }
-    Ok(cache::key(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>()))
+    Ok(cache::key(
+        &parts.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+    ))
 }
 
 /// The versions that apt would install, one line a package.
 pub(super) fn versions(shop: &Shop, packages: &[&str]) -> Result<String> {
-    let output =
-        shop.host.run(&Command::new("apt-cache").arg("policy").args(packages.iter().copied()))?.stdout;
-    let wanted = |line: &&str| !line.starts_with(' ') || line.trim_start().starts_with("Candidate:");
+    let output = shop
+        .host
+        .run(
+            &Command::new("apt-cache")
+                .arg("policy")
+                .args(packages.iter().copied()),
+        )?
+        .stdout;
+    let wanted =
+        |line: &&str| !line.starts_with(' ') || line.trim_start().starts_with("Candidate:");
     let lines: Vec<&str> = output.lines().filter(wanted).collect();
     anyhow::ensure!(
         lines.len() >= 2 * packages.len(),

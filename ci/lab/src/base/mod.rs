@@ -73,9 +73,13 @@ pub fn ensure(options: &Options) -> Result<Base> {
             options.standins.display()
         )));
     }
-    let cache = std::path::absolute(options.work.join("cache")).context("finding the work folder")?;
+    let cache =
+        std::path::absolute(options.work.join("cache")).context("finding the work folder")?;
     std::fs::create_dir_all(&cache).with_context(|| format!("making {}", cache.display()))?;
-    let shop = Shop { cache, host: Host::unchecked(|_| ()) };
+    let shop = Shop {
+        cache,
+        host: Host::unchecked(|_| ()),
+    };
     let variant = options.variant;
     let key = key::of_image(&shop, options)?;
     let iso = shop.cache.join(format!("base-{key}.iso"));
@@ -97,7 +101,11 @@ pub fn ensure(options: &Options) -> Result<Base> {
         )?;
     }
     let added = packages::added(&shop, &iso, variant)?;
-    Ok(Base { iso, added, variant })
+    Ok(Base {
+        iso,
+        added,
+        variant,
+    })
 }
 
 /// A tar of minimal Debian with apt, made once for each version; it lies beside the image.
@@ -108,12 +116,27 @@ pub fn debian(base: &Base) -> Result<PathBuf> {
 /// A folder with `vmlinuz` and `initrd.img` of a node's guest ([`crate::sibling`]); it lies beside the image.
 pub fn sibling(base: &Base) -> Result<PathBuf> {
     let (shop, init) = (Shop::of(base)?, include_str!("../../standins/sibling"));
-    let kernel = kernel::ensure(&shop, Variant::Services.kernel(), Variant::Services.modules())?;
+    let kernel = kernel::ensure(
+        &shop,
+        Variant::Services.kernel(),
+        Variant::Services.modules(),
+    )?;
     let key = cache::key(&[base.iso.as_os_str().as_encoded_bytes(), init.as_bytes()]);
     let folder = shop.cache.join(format!("sibling-{key}"));
     make(&folder, |part| {
-        put(part, "vmlinuz", 0o644, std::fs::read(kernel.folder.join("vmlinuz"))?)?;
-        image::initrd(&shop, &kernel, &["virtio_pci", "virtio_blk"], init, &part.join("initrd.img"))
+        put(
+            part,
+            "vmlinuz",
+            0o644,
+            std::fs::read(kernel.folder.join("vmlinuz"))?,
+        )?;
+        image::initrd(
+            &shop,
+            &kernel,
+            &["virtio_pci", "virtio_blk"],
+            init,
+            &part.join("initrd.img"),
+        )
     })?;
     Ok(folder)
 }
@@ -128,7 +151,10 @@ impl Shop {
     /// The one that made this image.
     fn of(base: &Base) -> Result<Self> {
         let cache = base.iso.parent().context("finding the cache")?.to_owned();
-        Ok(Self { cache, host: Host::unchecked(|_| ()) })
+        Ok(Self {
+            cache,
+            host: Host::unchecked(|_| ()),
+        })
     }
 
     /// Runs a shell line with pipes in it; it ends at the first failing part.
@@ -136,7 +162,10 @@ impl Shop {
         let call = Command::new("bash")
             .args(["-euo", "pipefail", "-c", line])
             .limit(crate::wait::here(std::time::Duration::from_mins(15)));
-        Ok(self.host.run(&call.env("SOURCE_DATE_EPOCH", EPOCH.to_string()))?.stdout)
+        Ok(self
+            .host
+            .run(&call.env("SOURCE_DATE_EPOCH", EPOCH.to_string()))?
+            .stdout)
     }
 }
 
@@ -147,7 +176,11 @@ fn make(wanted: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     if wanted.exists() {
         return Ok(());
     }
-    let name = wanted.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let name = wanted
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned();
     eprintln!("lab: making {name}");
     let start = std::time::Instant::now();
     let part = wanted.with_file_name(format!(".{name}.part"));

@@ -36,8 +36,18 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
         0o644,
         "virtio_pci\nvirtio_blk\nvirtio_scsi\nata_piix\nsd_mod\ndm_mod\next4\n",
     )?;
-    put(root, "/etc/initramfs-tools/conf.d/resume", 0o644, "RESUME=none\n")?;
-    put(root, "/etc/acpi/events/powerbtn", 0o644, "event=button/power.*\naction=/sbin/poweroff\n")?;
+    put(
+        root,
+        "/etc/initramfs-tools/conf.d/resume",
+        0o644,
+        "RESUME=none\n",
+    )?;
+    put(
+        root,
+        "/etc/acpi/events/powerbtn",
+        0o644,
+        "event=button/power.*\naction=/sbin/poweroff\n",
+    )?;
     if !variant.has_postfix() {
         put(root, "/usr/sbin/postfix", 0o755, POSTFIX)?;
         put(root, "/usr/sbin/postsuper", 0o755, POSTFIX)?;
@@ -54,7 +64,11 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
     // One getty on the screen and one on the serial console are enough, and each costs memory.
     let kept: Vec<&str> = text
         .lines()
-        .filter(|line| !["2:23", "3:23", "4:23", "5:23", "6:23"].iter().any(|tty| line.starts_with(tty)))
+        .filter(|line| {
+            !["2:23", "3:23", "4:23", "5:23", "6:23"]
+                .iter()
+                .any(|tty| line.starts_with(tty))
+        })
         .collect();
     put(
         root,
@@ -65,9 +79,14 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
     // The vendor's cman starts corosync itself.
     for level in 0..=6 {
         let folder = root.join(format!("etc/rc{level}.d"));
-        for entry in std::fs::read_dir(&folder).with_context(|| format!("listing {}", folder.display()))? {
+        for entry in
+            std::fs::read_dir(&folder).with_context(|| format!("listing {}", folder.display()))?
+        {
             let path = entry.context("listing run levels")?.path();
-            if path.file_name().is_some_and(|name| name.to_string_lossy().ends_with("corosync")) {
+            if path
+                .file_name()
+                .is_some_and(|name| name.to_string_lossy().ends_with("corosync"))
+            {
                 crate::cache::remove(&path)?;
             }
         }
@@ -75,13 +94,19 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
     // Each node needs host keys of its own; the real packages make them when they are installed.
     for entry in std::fs::read_dir(root.join("etc/ssh")).context("listing /etc/ssh")? {
         let path = entry.context("listing /etc/ssh")?.path();
-        if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("ssh_host_")) {
+        if path
+            .file_name()
+            .is_some_and(|name| name.to_string_lossy().starts_with("ssh_host_"))
+        {
             crate::cache::remove(&path)?;
         }
     }
     put(root, "/etc/init.d/lab-ssh-keys", 0o755, SSH_KEYS)?;
-    std::os::unix::fs::symlink("../init.d/lab-ssh-keys", root.join("etc/rcS.d/S19lab-ssh-keys"))
-        .context("linking lab-ssh-keys")?;
+    std::os::unix::fs::symlink(
+        "../init.d/lab-ssh-keys",
+        root.join("etc/rcS.d/S19lab-ssh-keys"),
+    )
+    .context("linking lab-ssh-keys")?;
     Ok(())
 }
 
@@ -89,7 +114,11 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
 fn coarsen_timers(root: &Path) -> Result<()> {
     let mut diversions = std::fs::read_to_string(root.join("var/lib/dpkg/diversions"))
         .with_context(|| format!("reading var/lib/dpkg/diversions in {}", root.display()))?;
-    for (folder, name) in [("sbin", "mfschunkserver"), ("sbin", "mfsmetalogger"), ("bin", "mfsmount")] {
+    for (folder, name) in [
+        ("sbin", "mfschunkserver"),
+        ("sbin", "mfsmetalogger"),
+        ("bin", "mfsmount"),
+    ] {
         let path = format!("/usr/{folder}/{name}");
         put(root, &path, 0o755, COARSE_TIMERS)?;
         diversions.extend([&path, "\n/usr/libexec/", name, "\n:\n"]);

@@ -14,7 +14,13 @@ use crate::cache;
 use cias_firstboot::host::interrupt::Interrupt;
 
 /// Stand-ins inside the packages; the image's cache key covers them.
-pub const STANDINS: &[&str] = &[CLUSTER_INIT, MANAGER_INIT, BANNER_INIT, CMAN_INIT, IDLE_INIT];
+pub const STANDINS: &[&str] = &[
+    CLUSTER_INIT,
+    MANAGER_INIT,
+    BANNER_INIT,
+    CMAN_INIT,
+    IDLE_INIT,
+];
 
 const CLUSTER_INIT: &str = include_str!("../../standins/pve-cluster.init");
 const MANAGER_INIT: &str = include_str!("../../standins/pve-manager.init");
@@ -45,9 +51,15 @@ fn package(name: &str, version: &str, depends: &str) -> Package {
         ("Architecture", "amd64"),
         ("Maintainer", "CIAS lab <lab@example.com>"),
         ("Depends", depends),
-        ("Description", "stand-in of the vendor's package for the lab"),
+        (
+            "Description",
+            "stand-in of the vendor's package for the lab",
+        ),
     ];
-    let fields: Vec<_> = fields.into_iter().filter(|(_, value)| !value.is_empty()).collect();
+    let fields: Vec<_> = fields
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty())
+        .collect();
     Package::new(EPOCH, &fields)
 }
 
@@ -68,9 +80,16 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
     );
     for file in walkdir::WalkDir::new(kernel.folder.join("lib")).sort_by_file_name() {
         let file = file.context("listing modules")?;
-        let inside = file.path().strip_prefix(&kernel.folder).context("listing modules")?;
+        let inside = file
+            .path()
+            .strip_prefix(&kernel.folder)
+            .context("listing modules")?;
         if file.file_type().is_file() {
-            image.add(&format!("/{}", inside.display()), 0o644, Content::File(file.path().to_owned()));
+            image.add(
+                &format!("/{}", inside.display()),
+                0o644,
+                Content::File(file.path().to_owned()),
+            );
         }
     }
     image.script(
@@ -84,10 +103,22 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
         )
     };
     let mut cluster = package("pve-cluster", "3.0-12", "cron");
-    cluster.add("/etc/init.d/pve-cluster", 0o755, Content::Bytes(CLUSTER_INIT.into()));
-    cluster.add("/usr/bin/pve-standins", 0o755, Content::File(standins.to_owned()));
+    cluster.add(
+        "/etc/init.d/pve-cluster",
+        0o755,
+        Content::Bytes(CLUSTER_INIT.into()),
+    );
+    cluster.add(
+        "/usr/bin/pve-standins",
+        0o755,
+        Content::File(standins.to_owned()),
+    );
     for name in ["pmxcfs", "pvecm", "create_pmxcfs_db"] {
-        cluster.add(&format!("/usr/bin/{name}"), 0o777, Content::Link("pve-standins".to_owned()));
+        cluster.add(
+            &format!("/usr/bin/{name}"),
+            0o777,
+            Content::Link("pve-standins".to_owned()),
+        );
     }
     cluster.add("/var/lib/pve-cluster", 0o700, Content::Folder);
     cluster.add("/etc/pve", 0o755, Content::Folder);
@@ -95,33 +126,70 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
 
     let mut cman = package("redhat-cluster-pve", "3.2.0-2", "pve-cluster, corosync");
     cman.add("/etc/init.d/cman", 0o755, Content::Bytes(CMAN_INIT.into()));
-    cman.add("/usr/sbin/cman_tool", 0o777, Content::Link("../bin/pve-standins".to_owned()));
+    cman.add(
+        "/usr/sbin/cman_tool",
+        0o777,
+        Content::Link("../bin/pve-standins".to_owned()),
+    );
     cman.script("postinst", start("cman"));
 
-    let mut manager = package("pve-manager", "3.2-1", "pve-cluster (>= 3.0-8), bridge-utils, lvm2");
-    manager.add("/etc/init.d/pve-manager", 0o755, Content::Bytes(MANAGER_INIT.into()));
+    let mut manager = package(
+        "pve-manager",
+        "3.2-1",
+        "pve-cluster (>= 3.0-8), bridge-utils, lvm2",
+    );
+    manager.add(
+        "/etc/init.d/pve-manager",
+        0o755,
+        Content::Bytes(MANAGER_INIT.into()),
+    );
     let version = "#!/bin/sh\n# A stand-in of the vendor's program.\necho 'pve-manager/3.2-1/lab (running kernel: '\"$(uname -r)\"')'\n";
     manager.add("/usr/bin/pveversion", 0o755, Content::Bytes(version.into()));
-    manager.add("/etc/init.d/pvebanner", 0o755, Content::Bytes(BANNER_INIT.into()));
+    manager.add(
+        "/etc/init.d/pvebanner",
+        0o755,
+        Content::Bytes(BANNER_INIT.into()),
+    );
     // The vendor has most of these in libpve-storage-perl, qemu-server and pve-qemu-kvm, on which pve-manager
     // depends.
     for name in ["pvesm", "qm", "qmrestore"] {
-        manager.add(&format!("/usr/sbin/{name}"), 0o777, Content::Link("../bin/pve-standins".to_owned()));
+        manager.add(
+            &format!("/usr/sbin/{name}"),
+            0o777,
+            Content::Link("../bin/pve-standins".to_owned()),
+        );
     }
     for name in ["pvectl", "vma", "vzdump", "vzrestore"] {
-        manager.add(&format!("/usr/bin/{name}"), 0o777, Content::Link("pve-standins".to_owned()));
+        manager.add(
+            &format!("/usr/bin/{name}"),
+            0o777,
+            Content::Link("pve-standins".to_owned()),
+        );
     }
     let mut enable = "set -e\nupdate-rc.d pvebanner defaults >/dev/null\n".to_owned();
     for (service, needs) in IDLE_SERVICES {
-        let script = IDLE_INIT.replace("@NAME@", service).replace("@NEEDS@", needs);
-        manager.add(&format!("/etc/init.d/{service}"), 0o755, Content::Bytes(script.into()));
+        let script = IDLE_INIT
+            .replace("@NAME@", service)
+            .replace("@NEEDS@", needs);
+        manager.add(
+            &format!("/etc/init.d/{service}"),
+            0o755,
+            Content::Bytes(script.into()),
+        );
         enable.extend(["update-rc.d ", service, " defaults >/dev/null\n"]);
     }
-    manager.script("postinst", start("pve-manager").replacen("set -e\n", &enable, 1));
+    manager.script(
+        "postinst",
+        start("pve-manager").replacen("set -e\n", &enable, 1),
+    );
 
     // The vendor's image has vzctl, though its pve-manager does not depend on it.
     let containers = package("vzctl", "4.0-1pve4", "");
-    let meta = package("proxmox-ve-2.6.32", "3.2-121", &format!("pve-manager, {name}"));
+    let meta = package(
+        "proxmox-ve-2.6.32",
+        "3.2-121",
+        &format!("pve-manager, {name}"),
+    );
     [image, cluster, cman, manager, containers, meta]
         .iter()
         .map(|package| Ok((package.file_name(), package.write()?)))
@@ -135,19 +203,31 @@ pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<Option<PathBuf
         return Ok(None);
     }
 
-    let list = shop.shell(SOURCES).context("looking for this machine's package sources")?;
+    let list = shop
+        .shell(SOURCES)
+        .context("looking for this machine's package sources")?;
     let keys = shop.shell("ls /usr/share/keyrings/debian-archive-keyring.gpg /etc/apt/trusted.gpg.d/*.{asc,gpg} 2>/dev/null || true")?;
     let keys: Vec<String> = keys.lines().map(str::to_owned).collect();
     let dates = shop.shell("apt-config dump Acquire::Check-Valid-Until")?;
     let wanted = (variant.profile(), variant.added_packages());
-    let request = sources::request(&sources::parse(&list), &keys, wanted, dates.contains("\"false\""))?;
+    let request = sources::request(
+        &sources::parse(&list),
+        &keys,
+        wanted,
+        dates.contains("\"false\""),
+    )?;
     let profile = variant.profile().map_or(&[][..], profile::packages);
-    let names: Vec<&str> =
-        profile.iter().map(|wanted| wanted.name).chain(variant.added_packages().to_vec()).collect();
+    let names: Vec<&str> = profile
+        .iter()
+        .map(|wanted| wanted.name)
+        .chain(variant.added_packages().to_vec())
+        .collect();
     let versions = key::versions(shop, &names)?;
     let image = iso.file_name().unwrap_or_default().as_encoded_bytes();
-    let folder =
-        shop.cache.join(format!("added-{}", cache::key(&[request.as_bytes(), versions.as_bytes(), image])));
+    let folder = shop.cache.join(format!(
+        "added-{}",
+        cache::key(&[request.as_bytes(), versions.as_bytes(), image])
+    ));
     make(&folder, |part| {
         put(part, "packages.toml", 0o644, &request)?;
         let (file, interrupt) = (part.join("packages.toml"), Interrupt::default());
@@ -160,8 +240,12 @@ pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<Option<PathBuf
         let debs = shop.cache.join("debs");
         // Two images may be made at once, and `fetch` does not wait for another one.
         let _turn = cache::lock(&debs)?;
-        let order =
-            fetch::Order { packages: file, out: Some(part.to_owned()), cache: Some(debs), force: false };
+        let order = fetch::Order {
+            packages: file,
+            out: Some(part.to_owned()),
+            cache: Some(debs),
+            force: false,
+        };
         fetch::fetch(&order, Progress::new(), &interrupt).map(drop)
     })?;
     Ok(Some(folder))

@@ -66,14 +66,22 @@ pub const NODE: &[&str] = &[
 /// A tar of minimal Debian with `packages`; made once for each set of versions.
 pub fn ensure(shop: &Shop, name: &str, packages: &[&str]) -> Result<PathBuf> {
     let versions = key::versions(shop, packages)?;
-    let tar = shop
-        .cache
-        .join(format!("{name}-{}.tar", cache::key(&[versions.as_bytes(), include_bytes!("roots.rs")])));
+    let tar = shop.cache.join(format!(
+        "{name}-{}.tar",
+        cache::key(&[versions.as_bytes(), include_bytes!("roots.rs")])
+    ));
     make(&tar, |part| {
         let suite = shop.shell(". /etc/os-release && echo -n \"$VERSION_CODENAME\"")?;
-        let excludes = ["doc/*", "man/*", "locale/*", "info/*", "lintian/*", "bash-completion/*"]
-            .map(|path| format!(" --dpkgopt='path-exclude=/usr/share/{path}'"))
-            .concat();
+        let excludes = [
+            "doc/*",
+            "man/*",
+            "locale/*",
+            "info/*",
+            "lintian/*",
+            "bash-completion/*",
+        ]
+        .map(|path| format!(" --dpkgopt='path-exclude=/usr/share/{path}'"))
+        .concat();
         // The machine's own package sources, whatever they are.
         let line = format!(
             "sources=$({{ grep -slE '^(deb |URIs:)' /etc/apt/sources.list.d/*.sources /etc/apt/sources.list || true; }} | head -n 1); \

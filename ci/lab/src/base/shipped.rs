@@ -11,13 +11,19 @@ use crate::cache;
 
 /// A directory below `work` with the files of all shipped packages, such as `usr/sbin/mfsmaster`.
 pub fn tree(work: &Path) -> Result<PathBuf> {
-    let tree = std::path::absolute(work.join("cache/shipped")).context("finding the work directory")?;
+    let tree =
+        std::path::absolute(work.join("cache/shipped")).context("finding the work directory")?;
     let recipes = ShippedPackage::ALL.map(|package| package.recipe_id().into_bytes());
 
     cache::ensure(&tree, &recipes, || {
-        let packages = storage::obtain(&ShippedPackage::ALL, &MirrorArgs::default(), &Interrupt::default())?;
+        let packages = storage::obtain(
+            &ShippedPackage::ALL,
+            &MirrorArgs::default(),
+            &Interrupt::default(),
+        )?;
         for (_, bytes) in packages {
-            let extract = Command::new("dpkg-deb").args(["--extract", "-", &tree.display().to_string()]);
+            let extract =
+                Command::new("dpkg-deb").args(["--extract", "-", &tree.display().to_string()]);
             Host::unchecked(|_| ()).run(&extract.stdin(bytes))?;
         }
         Ok(())

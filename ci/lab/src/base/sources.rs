@@ -17,7 +17,10 @@ pub struct Source {
 
 /// Reads a source list of apt: deb822 stanzas, or one source a line. Sources without components are left out.
 pub fn parse(text: &str) -> Vec<Source> {
-    let plain: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with('#')).collect();
+    let plain: Vec<&str> = text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'))
+        .collect();
     if plain.iter().any(|line| line.starts_with("URIs:")) {
         return plain.join("\n").split("\n\n").flat_map(stanza).collect();
     }
@@ -34,7 +37,10 @@ fn stanza(text: &str) -> Vec<Source> {
     if !words("Types").contains(&"deb") || words("Enabled") == ["no"] {
         return Vec::new();
     }
-    let key = words("Signed-By").first().filter(|key| key.starts_with('/')).map(|key| (*key).to_owned());
+    let key = words("Signed-By")
+        .first()
+        .filter(|key| key.starts_with('/'))
+        .map(|key| (*key).to_owned());
     let components: Vec<String> = words("Components").into_iter().map(str::to_owned).collect();
     let source = |uri: &str, suite: &str| Source {
         uri: uri.to_owned(),
@@ -43,7 +49,9 @@ fn stanza(text: &str) -> Vec<Source> {
         key: key.clone(),
     };
     let uris = words("URIs");
-    let all = uris.iter().flat_map(|uri| words("Suites").into_iter().map(|suite| source(uri, suite)));
+    let all = uris
+        .iter()
+        .flat_map(|uri| words("Suites").into_iter().map(|suite| source(uri, suite)));
     all.filter(|source| !source.components.is_empty()).collect()
 }
 
@@ -54,12 +62,19 @@ fn line(text: &str) -> Option<Source> {
         Some(rest) => rest.split_once(']')?,
         None => ("", rest),
     };
-    let key = options.split_whitespace().find_map(|option| option.strip_prefix("signed-by="));
+    let key = options
+        .split_whitespace()
+        .find_map(|option| option.strip_prefix("signed-by="));
     let mut words = rest.split_whitespace().map(str::to_owned);
     let (uri, suite) = (words.next()?, words.next()?);
     let components: Vec<String> = words.collect();
     let key = key.map(str::to_owned);
-    (!components.is_empty()).then_some(Source { uri, suite, components, key })
+    (!components.is_empty()).then_some(Source {
+        uri,
+        suite,
+        components,
+        key,
+    })
 }
 
 /// A `packages.toml` for a profile and `more` packages. `keys` are for sources that name none themselves.
@@ -77,7 +92,16 @@ pub fn request(
     }
     document["packages"] = value(more.iter().copied().collect::<Array>());
     let mut array = ArrayOfTables::new();
-    for (number, Source { uri, suite, components, key }) in sources.iter().enumerate() {
+    for (
+        number,
+        Source {
+            uri,
+            suite,
+            components,
+            key,
+        },
+    ) in sources.iter().enumerate()
+    {
         let mut table = Table::new();
         table["name"] = value(format!("debian-{}", number + 1));
         table["uri"] = value(uri);
@@ -88,9 +112,9 @@ pub fn request(
         table["allow_expired"] = value(expired);
         array.push(table);
     }
-    array
-        .get(0)
-        .context("finding package sources of this machine, wanted a list below /etc/apt with Debian's")?;
+    array.get(0).context(
+        "finding package sources of this machine, wanted a list below /etc/apt with Debian's",
+    )?;
     document["source"] = Item::ArrayOfTables(array);
     Ok(document.to_string())
 }
@@ -101,7 +125,12 @@ mod tests {
 
     fn source(uri: &str, suite: &str, components: &[&str], key: Option<&str>) -> Source {
         let components = components.iter().map(|&name| name.to_owned()).collect();
-        Source { uri: uri.into(), suite: suite.into(), components, key: key.map(str::to_owned) }
+        Source {
+            uri: uri.into(),
+            suite: suite.into(),
+            components,
+            key: key.map(str::to_owned),
+        }
     }
 
     #[test]
@@ -112,13 +141,18 @@ mod tests {
                        Types: deb\nEnabled: no\nURIs: http://other.example.com\nSuites: a\nComponents: b\n";
         let key = Some("/usr/share/keyrings/debian.gpg");
         let uri = "http://mirror.example.com/debian";
-        let wanted =
-            [source(uri, "bookworm", &["main"], key), source(uri, "bookworm-updates", &["main"], key)];
+        let wanted = [
+            source(uri, "bookworm", &["main"], key),
+            source(uri, "bookworm-updates", &["main"], key),
+        ];
         assert_eq!(parse(stanzas), wanted);
         let lines = "# deb http://mirror.example.com/debian bookworm main\n\
                      deb [arch=amd64 signed-by=/usr/share/keyrings/debian.gpg] http://mirror.example.com/debian bookworm main contrib\n\
                      deb-src http://mirror.example.com/debian bookworm main\ndeb file:///srv ./\n";
-        assert_eq!(parse(lines), [source(uri, "bookworm", &["main", "contrib"], key)]);
+        assert_eq!(
+            parse(lines),
+            [source(uri, "bookworm", &["main", "contrib"], key)]
+        );
     }
 
     #[test]
@@ -128,8 +162,18 @@ mod tests {
         std::fs::write(&key, "-----BEGIN PGP PUBLIC KEY BLOCK-----\n").unwrap();
         let keys = [key.display().to_string()];
         let sources = [
-            source("http://mirror.example.com/debian", "bookworm", &["main"], Some(&keys[0])),
-            source("http://mirror.example.com/debian-security", "bookworm-security", &["main"], None),
+            source(
+                "http://mirror.example.com/debian",
+                "bookworm",
+                &["main"],
+                Some(&keys[0]),
+            ),
+            source(
+                "http://mirror.example.com/debian-security",
+                "bookworm-security",
+                &["main"],
+                None,
+            ),
         ];
         let path = folder.path().join("packages.toml");
         for profile in [None, Some("lab")] {
@@ -138,7 +182,12 @@ mod tests {
             let found = cias_builder::packages::request::load(&path, "x").unwrap();
             assert_eq!((found.sources.len(), found.packages.len()), (2, 1));
             assert_eq!(found.profile.as_deref(), profile);
-            assert!(found.sources.iter().all(|source| source.allow_expired && source.keys == [key.clone()]));
+            assert!(
+                found
+                    .sources
+                    .iter()
+                    .all(|source| source.allow_expired && source.keys == [key.clone()])
+            );
         }
         assert!(request(&[], &keys, (None, &["ethtool"]), false).is_err());
     }

@@ -10,10 +10,16 @@ use super::put;
 const MOUNT: (&str, &str) = ("/bin/mount", include_str!("../../standins/mount"));
 
 /// Wrapped programs of the installer's root: path and wrapper.
-pub const INSTALLER: &[(&str, &str)] = &[MOUNT, ("/sbin/parted", include_str!("../../standins/parted"))];
+pub const INSTALLER: &[(&str, &str)] = &[
+    MOUNT,
+    ("/sbin/parted", include_str!("../../standins/parted")),
+];
 
 /// The same for the node's root.
-pub const NODE: &[(&str, &str)] = &[MOUNT, ("/usr/sbin/service", include_str!("../../standins/service"))];
+pub const NODE: &[(&str, &str)] = &[
+    MOUNT,
+    ("/usr/sbin/service", include_str!("../../standins/service")),
+];
 
 /// Moves each program in the tree at `root` to `NAME.real`, and puts its wrapper in its place.
 pub fn place(root: &Path, standins: &[(&str, &str)]) -> Result<()> {
@@ -39,8 +45,12 @@ mod tests {
             }
             place(root.path(), standins).unwrap();
             for (path, text) in standins {
-                let read = |path: &str| std::fs::read_to_string(root.path().join(&path[1..])).unwrap();
-                assert_eq!((read(path).as_str(), read(&format!("{path}.real")).as_str()), (*text, "today's"));
+                let read =
+                    |path: &str| std::fs::read_to_string(root.path().join(&path[1..])).unwrap();
+                assert_eq!(
+                    (read(path).as_str(), read(&format!("{path}.real")).as_str()),
+                    (*text, "today's")
+                );
                 assert!(
                     text.contains(".real") && text.lines().nth(1).unwrap().contains("A stand-in "),
                     "{path}"

@@ -33,9 +33,16 @@ impl Variant {
     pub(super) fn packages(self) -> &'static [&'static str] {
         match self {
             Self::Plain | Self::Media => &[],
-            Self::Services | Self::OwnStorage => {
-                &["nfs-common", "rpcbind", "postfix", "wget", "iptables", "python3", "ifenslave", "ethtool"]
-            }
+            Self::Services | Self::OwnStorage => &[
+                "nfs-common",
+                "rpcbind",
+                "postfix",
+                "wget",
+                "iptables",
+                "python3",
+                "ifenslave",
+                "ethtool",
+            ],
         }
     }
 
@@ -43,9 +50,16 @@ impl Variant {
     pub(super) fn modules(self) -> &'static [&'static str] {
         match self {
             Self::Plain | Self::Media => &[],
-            Self::Services | Self::OwnStorage => {
-                &["nfs", "nfsv3", "nfsv4", "nft_compat", "xt_recent", "xt_tcpudp", "ipt_REJECT", "softdog"]
-            }
+            Self::Services | Self::OwnStorage => &[
+                "nfs",
+                "nfsv3",
+                "nfsv4",
+                "nft_compat",
+                "xt_recent",
+                "xt_tcpudp",
+                "ipt_REJECT",
+                "softdog",
+            ],
         }
     }
 
@@ -59,7 +73,11 @@ impl Variant {
 
     /// The other packages that the site adds: bond0 needs them, and the small base system lacks them.
     pub(super) fn added_packages(self) -> &'static [&'static str] {
-        if self.has_services() { &[] } else { &["ifenslave", "ethtool"] }
+        if self.has_services() {
+            &[]
+        } else {
+            &["ifenslave", "ethtool"]
+        }
     }
 
     /// Do its nodes run keepalived and `MooseFS`?

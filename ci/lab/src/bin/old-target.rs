@@ -39,7 +39,12 @@ const FILTER: [sock_filter; 6] = [
 
 /// One instruction; `then` and `otherwise` are how many instructions are skipped.
 const fn step(code: u16, then: u8, otherwise: u8, value: u32) -> sock_filter {
-    sock_filter { code, jt: then, jf: otherwise, k: value }
+    sock_filter {
+        code,
+        jt: then,
+        jf: otherwise,
+        k: value,
+    }
 }
 
 fn main() -> ExitCode {
@@ -48,7 +53,9 @@ fn main() -> ExitCode {
 
 fn run() -> Result<()> {
     let mut words = std::env::args_os().skip(1);
-    let program = words.next().ok_or_else(|| Class::Usage.error("usage: old-target PROGRAM [ARGS]"))?;
+    let program = words
+        .next()
+        .ok_or_else(|| Class::Usage.error("usage: old-target PROGRAM [ARGS]"))?;
     apply_filter(&FILTER).context("installing the filter of system calls")?;
     let error = Command::new(&program).args(words).exec();
     Err(error).with_context(|| format!("starting {}", program.display()))

@@ -25,7 +25,10 @@ pub fn ensure(folder: &Path, parts: &[Vec<u8>], make: impl FnOnce() -> Result<()
         std::fs::create_dir_all(above).with_context(|| format!("making {}", above.display()))?;
     }
     let _locked = lock(folder)?;
-    let (file, wanted) = (folder.join(KEY), key(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>()));
+    let (file, wanted) = (
+        folder.join(KEY),
+        key(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>()),
+    );
     if std::fs::read_to_string(&file).is_ok_and(|found| found == wanted) {
         return Ok(());
     }
@@ -48,7 +51,11 @@ pub fn lock(path: &Path) -> Result<Flock<File>> {
 
 /// Removes what is there; a cached folder is made afresh the next time.
 pub fn remove(path: &Path) -> Result<()> {
-    let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
+    let removed = if path.is_dir() {
+        std::fs::remove_dir_all(path)
+    } else {
+        std::fs::remove_file(path)
+    };
     match removed {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(error).with_context(|| format!("removing {}", path.display()))
@@ -65,7 +72,10 @@ pub fn key(parts: &[&[u8]]) -> String {
         hash.update(part.len().to_le_bytes());
         hash.update(part);
     }
-    hash.finalize().iter().take(8).fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
+    hash.finalize()
+        .iter()
+        .take(8)
+        .fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
 }
 
 #[cfg(test)]
@@ -100,7 +110,10 @@ mod tests {
             let parts: Vec<Vec<u8>> = parts.iter().map(|part| part.as_bytes().to_vec()).collect();
             let mut made = false;
             let result = ensure(&folder, &parts, || {
-                assert!(std::fs::read_dir(&folder).unwrap().next().is_none(), "leftovers");
+                assert!(
+                    std::fs::read_dir(&folder).unwrap().next().is_none(),
+                    "leftovers"
+                );
                 std::fs::write(folder.join("content"), "x").unwrap();
                 made = true;
                 anyhow::ensure!(ok, "failed");

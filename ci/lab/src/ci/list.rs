@@ -25,19 +25,36 @@ pub struct Job {
 }
 
 const fn scenario(name: &'static str, seconds: u32) -> Job {
-    Job { name, work: Work::Scenario, seconds, alone: false, after: None }
+    Job {
+        name,
+        work: Work::Scenario,
+        seconds,
+        alone: false,
+        after: None,
+    }
 }
 
 /// It forms and saves a cluster of three servers with all services, which need the whole machine.
-const THREE: Job = Job { alone: true, ..scenario("three-nodes", 520) };
+const THREE: Job = Job {
+    alone: true,
+    ..scenario("three-nodes", 520)
+};
 
 /// A scenario that goes on with that cluster.
 const fn of_three(name: &'static str, seconds: u32) -> Job {
-    Job { name, seconds, after: Some(THREE.name), ..THREE }
+    Job {
+        name,
+        seconds,
+        after: Some(THREE.name),
+        ..THREE
+    }
 }
 
 const fn command(name: &'static str, seconds: u32, words: &'static [&'static str]) -> Job {
-    Job { work: Work::Command(words), ..scenario(name, seconds) }
+    Job {
+        work: Work::Command(words),
+        ..scenario(name, seconds)
+    }
 }
 
 /// The node's program as it is released.
@@ -46,10 +63,17 @@ const NODE: &str = "target/x86_64-unknown-linux-musl/release/cias-firstboot";
 /// All jobs but the scenario `one-node`, which `ci/test` runs itself.
 /// If there is too little time for one, those after it may still be short enough.
 pub const LIST: &[Job] = &[
-    command("simulated guards", 20, &[NODE, "simulate", "guard", "--runs", "1000"]),
+    command(
+        "simulated guards",
+        20,
+        &[NODE, "simulate", "guard", "--runs", "1000"],
+    ),
     command("model of the guard", 30, &["ci/model/check"]),
     // Its tests take both processors.
-    Job { alone: true, ..command("old target", 300, &["ci/old-target"]) },
+    Job {
+        alone: true,
+        ..command("old target", 300, &["ci/old-target"])
+    },
     THREE,
     of_three("master-killed", 360),
     of_three("master-isolated", 360),
@@ -90,9 +114,21 @@ pub const LIST: &[Job] = &[
     command(
         "failovers in namespaces",
         230,
-        &["target/debug/lab", "soak", "by-hand", "hung", "programs-hang", "witness", "last-node"],
+        &[
+            "target/debug/lab",
+            "soak",
+            "by-hand",
+            "hung",
+            "programs-hang",
+            "witness",
+            "last-node",
+        ],
     ),
-    command("failover with MooseFS 3.0", 50, &["target/debug/lab", "soak", "hung", "--host-moosefs"]),
+    command(
+        "failover with MooseFS 3.0",
+        50,
+        &["target/debug/lab", "soak", "hung", "--host-moosefs"],
+    ),
     command(
         "faults that last, in namespaces",
         400,
@@ -111,7 +147,11 @@ pub const LIST: &[Job] = &[
     scenario("medium-left-in", 240),
     scenario("power-cut-disks", 380),
     scenario("join-interrupted", 600),
-    command("simulated sites", 150, &[NODE, "simulate", "--runs", "2000"]),
+    command(
+        "simulated sites",
+        150,
+        &[NODE, "simulate", "--runs", "2000"],
+    ),
     scenario("power-cut-install", 474),
     scenario("attacker", 168),
     scenario("power-cut-identity", 357),
@@ -128,7 +168,11 @@ mod tests {
     #[test]
     fn every_scenario_of_the_list_is_there() {
         for job in LIST.iter().filter(|job| job.work == Work::Scenario) {
-            assert!(scenario::all().any(|each| each.name == job.name), "{}", job.name);
+            assert!(
+                scenario::all().any(|each| each.name == job.name),
+                "{}",
+                job.name
+            );
         }
     }
 }

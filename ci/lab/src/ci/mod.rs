@@ -60,8 +60,13 @@ pub fn run(budget: Duration) -> Result<()> {
     let (mut ended, mut failures) = (Vec::new(), Vec::new());
     loop {
         let left = budget.saturating_sub(start.elapsed());
-        let beside: Vec<Running> =
-            running.iter().map(|(job, since)| Running { job: *job, since: since.elapsed() }).collect();
+        let beside: Vec<Running> = running
+            .iter()
+            .map(|(job, since)| Running {
+                job: *job,
+                since: since.elapsed(),
+            })
+            .collect();
         if let Some(index) = order::next(&waiting, &beside, left, slower) {
             let job = waiting.remove(index);
             let mut command = command(&lab, &job, slower, left + GRACE);
@@ -83,7 +88,10 @@ pub fn run(budget: Duration) -> Result<()> {
             running.retain(|(other, _)| *other != job);
             let end = End::of(status.code(), took, order::expected(&job, slower));
             if end == End::Failed {
-                failures.push(format!("lab: the last lines of {}, which failed:\n{last_lines}", job.name));
+                failures.push(format!(
+                    "lab: the last lines of {}, which failed:\n{last_lines}",
+                    job.name
+                ));
             }
             ended.push((job, end));
         }
@@ -99,17 +107,30 @@ pub fn run(budget: Duration) -> Result<()> {
 /// Makes both images and installations, which shows how many times slower than a quick one this machine is.
 fn prepare(lab: &Path) -> Result<f64> {
     let begin = |words: &[&str]| {
-        Command::new(lab).arg("prepare").args(words).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()
+        Command::new(lab)
+            .arg("prepare")
+            .args(words)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()
     };
     let both = [begin(&["--services"]), begin(&[])];
     let mut longest = INSTALLATION;
     for child in both {
-        let output =
-            child.and_then(std::process::Child::wait_with_output).context("running `lab prepare`")?;
-        ensure!(output.status.success(), "`lab prepare` failed: what it said stands above");
-        let said = String::from_utf8(output.stdout).context("reading what `lab prepare` printed")?;
+        let output = child
+            .and_then(std::process::Child::wait_with_output)
+            .context("running `lab prepare`")?;
+        ensure!(
+            output.status.success(),
+            "`lab prepare` failed: what it said stands above"
+        );
+        let said =
+            String::from_utf8(output.stdout).context("reading what `lab prepare` printed")?;
         // The folder comes last: after a new installation the table of its phases stands before it.
-        let folder = said.lines().last().context("`lab prepare` printed no folder")?;
+        let folder = said
+            .lines()
+            .last()
+            .context("`lab prepare` printed no folder")?;
         longest = longest.max(Phases::length(&Path::new(folder).join(PHASES))?);
     }
     Ok(longest.as_secs_f64() / INSTALLATION.as_secs_f64())
@@ -120,7 +141,14 @@ fn command(lab: &Path, job: &Job, slower: f64, limit: Duration) -> Command {
     let mut command = match job.work {
         Work::Scenario => {
             let mut command = Command::new(lab);
-            command.args(["test", job.name, "--slower", &format!("{slower:.2}"), "--seconds", &seconds]);
+            command.args([
+                "test",
+                job.name,
+                "--slower",
+                &format!("{slower:.2}"),
+                "--seconds",
+                &seconds,
+            ]);
             // A scenario that misses a deadline runs once more.
             command.env("CI", "1");
             command
@@ -138,17 +166,28 @@ fn command(lab: &Path, job: &Job, slower: f64, limit: Duration) -> Command {
 /// Prints how the jobs ended, and fails if one of them failed.
 fn conclude(ended: &[(Job, End)], waiting: &[Job]) -> Result<()> {
     let names = |end: End| -> Vec<&str> {
-        ended.iter().filter(|(_, found)| *found == end).map(|(job, _)| job.name).collect()
+        ended
+            .iter()
+            .filter(|(_, found)| *found == end)
+            .map(|(job, _)| job.name)
+            .collect()
     };
     let (failed, cut) = (names(End::Failed), names(End::Cut));
     let not_begun: Vec<&str> = waiting.iter().map(|job| job.name).collect();
-    for (what, jobs) in [("not run", &not_begun), ("begun, and not run to the end", &cut)] {
+    for (what, jobs) in [
+        ("not run", &not_begun),
+        ("begun, and not run to the end", &cut),
+    ] {
         if !jobs.is_empty() {
             println!("lab: {what} for lack of time: {}", jobs.join(", "));
         }
     }
     let skipped = not_begun.len() + cut.len();
-    println!("{} passed, {} failed, {skipped} skipped", names(End::Passed).len(), failed.len());
+    println!(
+        "{} passed, {} failed, {skipped} skipped",
+        names(End::Passed).len(),
+        failed.len()
+    );
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     Ok(())
 }
@@ -168,16 +207,26 @@ mod tests {
             (Some(124), 50, End::Failed),
             (None, 5, End::Failed),
         ] {
-            assert_eq!(End::of(code, minutes(took), minutes(10)), wanted, "{code:?}");
+            assert_eq!(
+                End::of(code, minutes(took), minutes(10)),
+                wanted,
+                "{code:?}"
+            );
         }
     }
 
     #[test]
     fn one_failure_fails_all_and_lack_of_time_does_not() {
-        let jobs =
-            |ends: &[End]| -> Vec<(Job, End)> { LIST.iter().copied().zip(ends.iter().copied()).collect() };
+        let jobs = |ends: &[End]| -> Vec<(Job, End)> {
+            LIST.iter().copied().zip(ends.iter().copied()).collect()
+        };
         assert!(conclude(&jobs(&[End::Passed, End::Cut]), &LIST[2..]).is_ok());
-        let error = conclude(&jobs(&[End::Passed, End::Failed]), &[]).unwrap_err().to_string();
-        assert!(error.contains(LIST[1].name) && !error.contains(LIST[0].name), "{error}");
+        let error = conclude(&jobs(&[End::Passed, End::Failed]), &[])
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains(LIST[1].name) && !error.contains(LIST[0].name),
+            "{error}"
+        );
     }
 }

@@ -31,9 +31,13 @@ pub fn next(waiting: &[Job], running: &[Running], left: Duration, slower: f64) -
     let is_ready = |job: &Job| waiting.iter().all(|other| Some(other.name) != job.after);
     let fits = |job: &Job| is_ready(job) && expected(job, slower) <= left;
     let first = waiting.iter().position(fits)?;
-    let Some(other) = running.first().filter(|_| waiting[first].alone) else { return Some(first) };
+    let Some(other) = running.first().filter(|_| waiting[first].alone) else {
+        return Some(first);
+    };
     let meanwhile = expected(&other.job, slower).saturating_sub(other.since);
-    waiting.iter().position(|job| !job.alone && fits(job) && expected(job, slower) <= meanwhile)
+    waiting
+        .iter()
+        .position(|job| !job.alone && fits(job) && expected(job, slower) <= meanwhile)
 }
 
 #[cfg(test)]
@@ -42,12 +46,22 @@ mod tests {
     use super::*;
 
     fn job(name: &'static str, seconds: u32, alone: bool) -> Job {
-        Job { name, work: Work::Scenario, seconds, alone, after: None }
+        Job {
+            name,
+            work: Work::Scenario,
+            seconds,
+            alone,
+            after: None,
+        }
     }
 
     #[test]
     fn the_first_that_has_time_enough_comes_next() {
-        let waiting = [job("long", 100, false), job("whole", 50, true), job("short", 10, false)];
+        let waiting = [
+            job("long", 100, false),
+            job("whole", 50, true),
+            job("short", 10, false),
+        ];
         let beside = |seconds, since, alone| Running {
             job: job("other", seconds, alone),
             since: Duration::from_secs(since),
@@ -57,36 +71,87 @@ mod tests {
             ("on a slower machine", vec![], 100, 2.0, Some(1)),
             ("time for the last", vec![], 20, 2.0, Some(2)),
             ("no time", vec![], 9, 1.0, None),
-            ("beside another one", vec![beside(20, 0, false)], 100, 1.0, Some(0)),
-            ("all lanes are taken", vec![beside(20, 0, false); 2], 100, 1.0, None),
-            ("beside one that needs the machine", vec![beside(20, 0, true)], 100, 1.0, None),
-            ("while the machine is awaited", vec![beside(20, 5, false)], 60, 1.0, Some(2)),
-            ("while it is awaited for a moment", vec![beside(20, 15, false)], 60, 1.0, None),
+            (
+                "beside another one",
+                vec![beside(20, 0, false)],
+                100,
+                1.0,
+                Some(0),
+            ),
+            (
+                "all lanes are taken",
+                vec![beside(20, 0, false); 2],
+                100,
+                1.0,
+                None,
+            ),
+            (
+                "beside one that needs the machine",
+                vec![beside(20, 0, true)],
+                100,
+                1.0,
+                None,
+            ),
+            (
+                "while the machine is awaited",
+                vec![beside(20, 5, false)],
+                60,
+                1.0,
+                Some(2),
+            ),
+            (
+                "while it is awaited for a moment",
+                vec![beside(20, 15, false)],
+                60,
+                1.0,
+                None,
+            ),
         ] {
-            assert_eq!(next(&waiting, &running, Duration::from_secs(left), slower), wanted, "{what}");
+            assert_eq!(
+                next(&waiting, &running, Duration::from_secs(left), slower),
+                wanted,
+                "{what}"
+            );
         }
     }
 
     #[test]
     fn a_job_is_not_begun_before_the_one_that_it_goes_on_from() {
-        let both = [job("forms", 100, true), Job { after: Some("forms"), ..job("goes on", 10, true) }];
+        let both = [
+            job("forms", 100, true),
+            Job {
+                after: Some("forms"),
+                ..job("goes on", 10, true)
+            },
+        ];
         for (waiting, wanted) in [(&both[..], None), (&both[1..], Some(0))] {
-            assert_eq!(next(waiting, &[], Duration::from_secs(50), 1.0), wanted, "{waiting:?}");
+            assert_eq!(
+                next(waiting, &[], Duration::from_secs(50), 1.0),
+                wanted,
+                "{waiting:?}"
+            );
         }
     }
 
     /// Simulates CI's own list with the expected times: which jobs run, and when the last one ends.
     fn run(slower: f64, seconds: u64) -> (Vec<&'static str>, Duration) {
         let (budget, mut now) = (Duration::from_secs(seconds), Duration::ZERO);
-        let (mut waiting, mut running, mut ran) = (LIST.to_vec(), Vec::<Running>::new(), Vec::new());
+        let (mut waiting, mut running, mut ran) =
+            (LIST.to_vec(), Vec::<Running>::new(), Vec::new());
         loop {
             while let Some(index) = next(&waiting, &running, budget.saturating_sub(now), slower) {
                 let job = waiting.remove(index);
                 ran.push(job.name);
-                running.push(Running { job, since: Duration::ZERO });
+                running.push(Running {
+                    job,
+                    since: Duration::ZERO,
+                });
             }
-            let rest = |running: &Running| expected(&running.job, slower).saturating_sub(running.since);
-            let Some(step) = running.iter().map(rest).min() else { return (ran, now) };
+            let rest =
+                |running: &Running| expected(&running.job, slower).saturating_sub(running.since);
+            let Some(step) = running.iter().map(rest).min() else {
+                return (ran, now);
+            };
             now += step;
             for running in &mut running {
                 running.since += step;

@@ -15,7 +15,10 @@ const DRAIN: Duration = Duration::from_secs(2);
 /// Runs `command` and passes its error output on. Returns how it ended, and the last lines of that output.
 pub fn run(command: &mut Command) -> io::Result<(ExitStatus, String)> {
     let mut child = command.stderr(Stdio::piped()).spawn()?;
-    let errors = child.stderr.take().ok_or_else(|| io::Error::other("it has no error output"))?;
+    let errors = child
+        .stderr
+        .take()
+        .ok_or_else(|| io::Error::other("it has no error output"))?;
     let last = Arc::new(Mutex::new(VecDeque::new()));
 
     let (kept, (reading, end_of_output)) = (last.clone(), mpsc::channel::<()>());
@@ -46,6 +49,9 @@ mod tests {
     fn the_end_of_the_error_output_is_kept_with_the_exit_code() {
         let (status, last) = run(Command::new("sh").args(["-c", "seq 200 >&2; exit 3"])).unwrap();
         assert_eq!(status.code(), Some(3));
-        assert!(last.starts_with("51\n") && last.ends_with("\n200"), "{last}");
+        assert!(
+            last.starts_with("51\n") && last.ends_with("\n200"),
+            "{last}"
+        );
     }
 }

@@ -71,14 +71,24 @@ struct Plan {
 }
 
 /// The run of CI.
-const SHORT: Plan = Plan { seed: 10, nodes: 3, minutes: 4, from_round: 1 };
+const SHORT: Plan = Plan {
+    seed: 10,
+    nodes: 3,
+    minutes: 4,
+    from_round: 1,
+};
 
 impl Options {
     fn plans(&self) -> impl Iterator<Item = Plan> {
         (0..self.runs).map(|run| {
             let seed = self.seed.wrapping_add(run);
             let nodes = self.nodes.map_or(3 + pick(seed, 3), usize::from);
-            Plan { seed, nodes, minutes: self.minutes, from_round: self.from_round }
+            Plan {
+                seed,
+                nodes,
+                minutes: self.minutes,
+                from_round: self.from_round,
+            }
         })
     }
 
@@ -128,8 +138,9 @@ impl Plan {
 
     fn describe(self) -> String {
         let Self { seed, nodes, .. } = self;
-        let mut text =
-            format!("seed {seed} with {nodes} nodes; node 0 is the Master at the start of each round\n");
+        let mut text = format!(
+            "seed {seed} with {nodes} nodes; node 0 is the Master at the start of each round\n"
+        );
         if self.restores_early() {
             text += "  guests.restore_minutes = 1\n";
         }
@@ -140,7 +151,12 @@ impl Plan {
     }
 
     fn run(self, lab: &Lab, lab_options: &str) -> Result<()> {
-        let Self { seed, nodes, minutes, from_round } = self;
+        let Self {
+            seed,
+            nodes,
+            minutes,
+            from_round,
+        } = self;
         let name = format!("nemesis-{seed}-{nodes}");
         let directory = lab.folder.join(&name);
 
@@ -159,7 +175,11 @@ impl Plan {
 
     fn run_rounds(self, lab: &Lab, name: &str, directory: &Path) -> Result<()> {
         let rounds = self.rounds();
-        ensure!(!rounds.is_empty(), "the schedule ends before round {}: raise --minutes", self.from_round);
+        ensure!(
+            !rounds.is_empty(),
+            "the schedule ends before round {}: raise --minutes",
+            self.from_round
+        );
 
         let net = Net::new()?;
         let mut rack = Rack::new(lab, &net, name)?;
@@ -215,8 +235,10 @@ fn save_state(rack: &Rack, directory: &Path) -> Result<()> {
 
     let mut children = Vec::new();
     for (node, server) in rack.servers.iter().enumerate() {
-        children
-            .extend(server.spawn(STATE, std::fs::File::create(directory.join(format!("{node}/state")))?)?);
+        children.extend(server.spawn(
+            STATE,
+            std::fs::File::create(directory.join(format!("{node}/state")))?,
+        )?);
     }
     // One that hangs ends with its node.
     crate::wait::until(Duration::from_mins(1), || {

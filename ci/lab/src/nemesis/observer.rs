@@ -56,7 +56,9 @@ pub struct Outcome {
 
 /// Milliseconds since 1970, as in the traces.
 pub fn now() -> u64 {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let elapsed = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     elapsed.as_secs() * 1000 + u64::from(elapsed.subsec_millis())
 }
 
@@ -77,8 +79,17 @@ impl<'r> Observer<'r> {
     /// Adds a line to the timeline, with the time of day in UTC, by which it can be found in the nodes' logs.
     pub fn log(&self, text: &str) {
         let seconds = now() / 1000;
-        let time = format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
-        if let Err(error) = writeln!(&self.timeline, "{time} {}", text.trim_end().replace('\n', "\n    ")) {
+        let time = format!(
+            "{:02}:{:02}:{:02}",
+            seconds / 3600 % 24,
+            seconds / 60 % 60,
+            seconds % 60
+        );
+        if let Err(error) = writeln!(
+            &self.timeline,
+            "{time} {}",
+            text.trim_end().replace('\n', "\n    ")
+        ) {
             eprintln!("lab: writing the timeline: {error}");
         }
     }
@@ -125,29 +136,63 @@ impl<'r> Observer<'r> {
 
     /// The new records of a node. A copy stays with its logs.
     fn read_trace(&mut self, node: usize) -> Result<Vec<Record>> {
-        let Some(trace) = &mut self.traces[node] else { return Ok(Vec::new()) };
+        let Some(trace) = &mut self.traces[node] else {
+            return Ok(Vec::new());
+        };
         trace.file.read_to_string(&mut trace.unfinished)?;
-        let Some(last) = trace.unfinished.rfind('\n') else { return Ok(Vec::new()) };
+        let Some(last) = trace.unfinished.rfind('\n') else {
+            return Ok(Vec::new());
+        };
         let lines: String = trace.unfinished.drain(..=last).collect();
 
         let copy = self.directory.join(format!("{node}/guest-trace"));
-        File::options().create(true).append(true).open(copy)?.write_all(lines.as_bytes())?;
-        lines.lines().map(|line| Record::parse(node, line)).collect()
+        File::options()
+            .create(true)
+            .append(true)
+            .open(copy)?
+            .write_all(lines.as_bytes())?;
+        lines
+            .lines()
+            .map(|line| Record::parse(node, line))
+            .collect()
     }
 
     /// Notices that a node has gone down or come up. `boot` is its present one, if it is on.
     fn follow_boot(&mut self, node: usize, boot: Option<u32>) -> Result<()> {
-        if self.traces[node].take_if(|trace| Some(trace.boot) != boot).is_some() {
+        if self.traces[node]
+            .take_if(|trace| Some(trace.boot) != boot)
+            .is_some()
+        {
             let is_planned = self.rules.excuses.going_down.contains(&node);
-            ensure!(is_planned || boot.is_some(), "rule 3: server {node} has powered itself off");
-            self.log(&format!("server {node} {}", if is_planned { "has gone down" } else { "WAS RESET" }));
+            ensure!(
+                is_planned || boot.is_some(),
+                "rule 3: server {node} has powered itself off"
+            );
+            self.log(&format!(
+                "server {node} {}",
+                if is_planned {
+                    "has gone down"
+                } else {
+                    "WAS RESET"
+                }
+            ));
             self.rules.node_went_down(node);
         }
 
         if let (None, Some(boot)) = (&self.traces[node], boot) {
-            let path = self.rack.servers[node].path(GUEST_TRACE).context("a node that is on has no init")?;
-            let file = File::options().create(true).append(true).read(true).open(path)?;
-            self.traces[node] = Some(NodeTrace { boot, file, unfinished: String::new() });
+            let path = self.rack.servers[node]
+                .path(GUEST_TRACE)
+                .context("a node that is on has no init")?;
+            let file = File::options()
+                .create(true)
+                .append(true)
+                .read(true)
+                .open(path)?;
+            self.traces[node] = Some(NodeTrace {
+                boot,
+                file,
+                unfinished: String::new(),
+            });
         }
         Ok(())
     }
@@ -156,13 +201,23 @@ impl<'r> Observer<'r> {
     pub fn start(&self, node: usize, line: &str) -> Result<Option<Job>> {
         let output = tempfile::tempfile()?;
         let child = self.rack.servers[node].spawn(line, output.try_clone()?)?;
-        Ok(child.map(|child| Job { node, line: line.to_owned(), child, output }))
+        Ok(child.map(|child| Job {
+            node,
+            line: line.to_owned(),
+            child,
+            output,
+        }))
     }
 
     /// Runs a command that only reads. A node that is off or does not answer gives an outcome without a code.
     pub fn query(&mut self, node: usize, line: &str) -> Result<Outcome> {
-        let unanswered = |why: &str| Outcome { code: None, text: format!("server {node} {why}") };
-        let Some(mut job) = self.start(node, line)? else { return Ok(unanswered("is off")) };
+        let unanswered = |why: &str| Outcome {
+            code: None,
+            text: format!("server {node} {why}"),
+        };
+        let Some(mut job) = self.start(node, line)? else {
+            return Ok(unanswered("is off"));
+        };
         let outcome = self.until(QUERY_LIMIT, |_| job.outcome())?;
         Ok(outcome.unwrap_or_else(|| unanswered(&format!("does not finish `{line}`"))))
     }
@@ -171,11 +226,16 @@ impl<'r> Observer<'r> {
 impl Job {
     /// How it has ended; nothing while it runs.
     pub fn outcome(&mut self) -> Result<Option<Outcome>> {
-        let Some(status) = self.child.try_wait()? else { return Ok(None) };
+        let Some(status) = self.child.try_wait()? else {
+            return Ok(None);
+        };
         let mut bytes = Vec::new();
         self.output.rewind()?;
         self.output.read_to_end(&mut bytes)?;
-        Ok(Some(Outcome { code: status.code(), text: String::from_utf8_lossy(&bytes).into_owned() }))
+        Ok(Some(Outcome {
+            code: status.code(),
+            text: String::from_utf8_lossy(&bytes).into_owned(),
+        }))
     }
 }
 

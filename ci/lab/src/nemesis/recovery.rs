@@ -22,7 +22,8 @@ const UNLOCK_GUESTS: &str = "cd /etc/pve/local/qemu-server && for id in $(grep -
     do echo unlocking guest $id; qm unlock $id && { qm resume $id || qm start $id; }; done";
 
 /// Prints `process of guest ID` for each guest's process, frozen or not.
-const GUEST_PROCESSES: &str = r"ps -eo args | sed -n 's|^guest-\([0-9]*\)/kvm .*|process of guest \1|p'";
+const GUEST_PROCESSES: &str =
+    r"ps -eo args | sed -n 's|^guest-\([0-9]*\)/kvm .*|process of guest \1|p'";
 
 /// The site has not recovered yet, for this reason.
 struct Pending(anyhow::Error);
@@ -41,7 +42,9 @@ pub fn wait_for_recovery(observer: &mut Observer, may_unlock: bool) -> Result<us
         let state = check_site(observer)?;
         next_check = Instant::now() + CHECK_PAUSE;
 
-        let Err(Pending(error)) = state else { return Ok(state.ok()) };
+        let Err(Pending(error)) = state else {
+            return Ok(state.ok());
+        };
         let new_reason = format!("{error:#}");
         if new_reason != reason {
             observer.log(&format!("waiting: {new_reason}"));
@@ -77,15 +80,24 @@ fn check_site(observer: &mut Observer) -> Result<Result<usize, Pending>> {
 
     let mut statuses = Vec::new();
     for node in 0..observer.rack.servers.len() {
-        statuses.push(observer.query(node, &format!("cias status; {GUEST_PROCESSES}"))?.text);
+        statuses.push(
+            observer
+                .query(node, &format!("cias status; {GUEST_PROCESSES}"))?
+                .text,
+        );
     }
     let master = match check_processes(&statuses, &guests).and_then(|()| agreed_master(&statuses)) {
         Ok(master) => master,
         Err(error) => return Ok(Err(Pending(error))),
     };
 
-    let report = observer.query(master, "cias doctor --patient --json 2>/dev/null")?.text;
-    let is_still_so = observer.rules.working_guests(now()).is_ok_and(|later| later == guests);
+    let report = observer
+        .query(master, "cias doctor --patient --json 2>/dev/null")?
+        .text;
+    let is_still_so = observer
+        .rules
+        .working_guests(now())
+        .is_ok_and(|later| later == guests);
     let checked = check_doctor(&report).and_then(|()| {
         ensure!(is_still_so, "guests have stopped or moved during the check");
         Ok(master)
@@ -101,7 +113,10 @@ fn check_processes(statuses: &[String], guests: &BTreeMap<u32, usize>) -> Result
         for (at, status) in statuses.iter().enumerate() {
             found.extend(status.lines().filter(|each| *each == line).map(|_| at));
         }
-        ensure!(found == [*node], "guest {id} has processes on the servers {found:?}, wanted one on {node}");
+        ensure!(
+            found == [*node],
+            "guest {id} has processes on the servers {found:?}, wanted one on {node}"
+        );
     }
     Ok(())
 }
@@ -115,13 +130,20 @@ fn agreed_master(statuses: &[String]) -> Result<usize> {
             .lines()
             .find(|line| line.starts_with("votes:") && line.contains(" voter"))
             .unwrap_or(status);
-        let master = NAMES.iter().position(|name| votes.contains(&format!("{name} is the Master")));
+        let master = NAMES
+            .iter()
+            .position(|name| votes.contains(&format!("{name} is the Master")));
         match master {
-            Some(master) if votes.contains(&format!("; {count} of {count} voters")) => masters.push(master),
+            Some(master) if votes.contains(&format!("; {count} of {count} voters")) => {
+                masters.push(master)
+            }
             _ => bail!("server {node} lacks a Master or a voter: {votes}"),
         }
     }
-    ensure!(masters.iter().all(|master| *master == masters[0]), "the servers name the Masters {masters:?}");
+    ensure!(
+        masters.iter().all(|master| *master == masters[0]),
+        "the servers name the Masters {masters:?}"
+    );
     Ok(masters[0])
 }
 
@@ -143,7 +165,11 @@ fn check_doctor(json: &str) -> Result<()> {
         serde_json::from_str(json).with_context(|| format!("the doctor says {json:?}"))?;
     let is_harmless =
         |found: &str| found.contains(" 0 of them none: MooseFS") || found.contains("cias revert");
-    match report.findings.iter().find(|finding| !is_harmless(&finding.found)) {
+    match report
+        .findings
+        .iter()
+        .find(|finding| !is_harmless(&finding.found))
+    {
         Some(Finding { node, found }) => bail!("the doctor finds on {node}: {found}"),
         None => Ok(()),
     }
@@ -151,15 +177,32 @@ fn check_doctor(json: &str) -> Result<()> {
 
 /// The blocks in all files on the guests' storages, as each node reads them. Archives do not count.
 fn read_disks(observer: &mut Observer) -> Result<Found> {
-    let line = format!("grep -raoE --exclude-dir=dump '{}' /var/lib/vz /mnt/mfs/a/images", Block::PATTERN);
+    let line = format!(
+        "grep -raoE --exclude-dir=dump '{}' /var/lib/vz /mnt/mfs/a/images",
+        Block::PATTERN
+    );
     let mut found = Found::new();
     for node in 0..observer.rack.servers.len() {
         let outcome = observer.query(node, &line)?;
-        let complaint = outcome.text.lines().find(|line| !line.starts_with('/')).unwrap_or_default();
-        ensure!(outcome.code == Some(0), "server {node} cannot read the guests' disks: {complaint}");
+        let complaint = outcome
+            .text
+            .lines()
+            .find(|line| !line.starts_with('/'))
+            .unwrap_or_default();
+        ensure!(
+            outcome.code == Some(0),
+            "server {node} cannot read the guests' disks: {complaint}"
+        );
 
-        for (path, block) in outcome.text.lines().filter_map(|line| line.rsplit_once(':')) {
-            found.entry((node, path.to_owned())).or_default().insert(Block::parse(block)?);
+        for (path, block) in outcome
+            .text
+            .lines()
+            .filter_map(|line| line.rsplit_once(':'))
+        {
+            found
+                .entry((node, path.to_owned()))
+                .or_default()
+                .insert(Block::parse(block)?);
         }
     }
     Ok(found)
@@ -170,7 +213,10 @@ mod tests {
     use super::*;
 
     fn status(master: usize, voters: &str) -> String {
-        format!("state: done\nvotes: {} is the Master in reign 2; {voters} voters are heard\n", NAMES[master])
+        format!(
+            "state: done\nvotes: {} is the Master in reign 2; {voters} voters are heard\n",
+            NAMES[master]
+        )
     }
 
     #[test]
@@ -178,17 +224,21 @@ mod tests {
         let with_third =
             |third: String| agreed_master(&[status(1, "3 of 3"), status(1, "3 of 3"), third]).ok();
         assert_eq!(with_third(status(1, "3 of 3")), Some(1));
-        for third in
-            [status(2, "3 of 3"), status(1, "2 of 3"), status(1, "2 of 2"), "server 2 is off".to_owned()]
-        {
+        for third in [
+            status(2, "3 of 3"),
+            status(1, "2 of 3"),
+            status(1, "2 of 2"),
+            "server 2 is off".to_owned(),
+        ] {
             assert_eq!(with_third(third.clone()), None, "{third}");
         }
     }
 
     #[test]
     fn a_guest_must_have_one_process() {
-        let check =
-            |statuses: [&str; 2]| check_processes(&statuses.map(str::to_owned), &[(101, 1)].into()).is_ok();
+        let check = |statuses: [&str; 2]| {
+            check_processes(&statuses.map(str::to_owned), &[(101, 1)].into()).is_ok()
+        };
         assert!(check(["process of guest 1010", "process of guest 101"]));
         assert!(!check(["process of guest 101", "process of guest 101"]));
         assert!(!check(["", ""]));
@@ -196,8 +246,11 @@ mod tests {
 
     #[test]
     fn the_doctor_may_only_find_chunks_that_are_being_copied() {
-        let check =
-            |found: &str| check_doctor(&format!(r#"{{"findings": [{{"node": "a", "found": "{found}"}}]}}"#));
+        let check = |found: &str| {
+            check_doctor(&format!(
+                r#"{{"findings": [{{"node": "a", "found": "{found}"}}]}}"#
+            ))
+        };
         check_doctor(r#"{"findings": []}"#).unwrap();
         check("3 chunks have too few copies, 0 of them none: MooseFS makes them").unwrap();
         check("30 chunks have too few copies, 10 of them none: MooseFS makes them").unwrap_err();

@@ -45,7 +45,11 @@ pub struct Excuses {
 impl Excuses {
     /// Whether a guest that last ran on this node may lose the newest blocks of a local disk to a restore.
     fn allow_restore(&self, node: usize, restores_early: bool) -> bool {
-        let given_up = if restores_early { &self.faulty } else { &self.declared_dead };
+        let given_up = if restores_early {
+            &self.faulty
+        } else {
+            &self.declared_dead
+        };
         // A guest that the operator was moving may have had its disk on another node than its last run.
         given_up.contains(&node) || self.stopping_guests.contains(&node) && !given_up.is_empty()
     }
@@ -129,17 +133,34 @@ impl Rules {
     pub fn record(&mut self, record: &Record) -> Result<()> {
         let guest = self.guests.entry(record.guest).or_default();
         // Until a run has opened its disks, it counts as being of its predecessor's kind.
-        let is_local = guest.runs.values().next_back().is_some_and(|run| run.is_local);
-        let run =
-            guest.runs.entry(record.run).or_insert(Run { node: record.node, is_local, ..Run::default() });
+        let is_local = guest
+            .runs
+            .values()
+            .next_back()
+            .is_some_and(|run| run.is_local);
+        let run = guest.runs.entry(record.run).or_insert(Run {
+            node: record.node,
+            is_local,
+            ..Run::default()
+        });
         run.last_alive = run.last_alive.max(record.time);
         run.silent_for = Duration::ZERO;
 
         match &record.event {
             Event::Alive => {}
             Event::Failed(reason) => run.failure = Some(reason.clone()),
-            Event::Opened { disk, path, writers } => {
-                run.disks.insert(*disk, Disk { path: path.clone(), last_write: 0 });
+            Event::Opened {
+                disk,
+                path,
+                writers,
+            } => {
+                run.disks.insert(
+                    *disk,
+                    Disk {
+                        path: path.clone(),
+                        last_write: 0,
+                    },
+                );
                 run.is_local = !run.disks.values().any(|disk| is_shared(&disk.path));
                 guest.check_opened_disk(record, *disk, writers, |node| {
                     self.excuses.allow_restore(node, self.restores_early)
@@ -149,9 +170,19 @@ impl Rules {
                 if let Some(disk) = run.disks.get_mut(disk) {
                     disk.last_write = record.time;
                 }
-                let block = Block { guest: record.guest, disk: *disk, number: *number, run: record.run };
+                let block = Block {
+                    guest: record.guest,
+                    disk: *disk,
+                    number: *number,
+                    run: record.run,
+                };
                 let is_newest = guest.runs.keys().next_back() == Some(&record.run);
-                if is_newest { &mut guest.current } else { &mut guest.left_behind }.insert(block);
+                if is_newest {
+                    &mut guest.current
+                } else {
+                    &mut guest.left_behind
+                }
+                .insert(block);
             }
         }
         guest.check_runs_once(record)
@@ -167,7 +198,10 @@ impl Rules {
                     continue;
                 }
                 run.has_node_gone_down = true;
-                if runs.peek().is_none_or(|(successor, _)| **successor > self.round_start) {
+                if runs
+                    .peek()
+                    .is_none_or(|(successor, _)| **successor > self.round_start)
+                {
                     ended.push((*id, *run_id));
                 }
             }
@@ -183,7 +217,9 @@ impl Rules {
     pub fn advance(&mut self, elapsed: Duration) -> Result<()> {
         let has_healthy_majority = self.excuses.faulty.len() * 2 < self.nodes;
         for (id, guest) in &mut self.guests {
-            let Some(run) = guest.runs.values_mut().next_back() else { continue };
+            let Some(run) = guest.runs.values_mut().next_back() else {
+                continue;
+            };
             if run.has_node_gone_down || self.excuses.going_down.contains(&run.node) {
                 continue;
             }
@@ -215,11 +251,19 @@ impl Rules {
     pub fn working_guests(&self, now: u64) -> Result<BTreeMap<u32, usize>> {
         let mut nodes = BTreeMap::new();
         for (id, guest) in &self.guests {
-            let Some(run) = guest.runs.values().next_back() else { continue };
+            let Some(run) = guest.runs.values().next_back() else {
+                continue;
+            };
             let is_recent = |time: u64| time + RECENT_WRITE > now;
             let node = run.node;
-            ensure!(!run.has_node_gone_down, "guest {id} has not been started since server {node} went down");
-            ensure!(is_recent(run.last_alive), "guest {id} is frozen or has ended on server {node}");
+            ensure!(
+                !run.has_node_gone_down,
+                "guest {id} has not been started since server {node} went down"
+            );
+            ensure!(
+                is_recent(run.last_alive),
+                "guest {id} is frozen or has ended on server {node}"
+            );
             ensure!(
                 !run.disks.is_empty() && run.disks.values().all(|disk| is_recent(disk.last_write)),
                 "guest {id} waits for a disk on server {node}"
@@ -233,9 +277,16 @@ impl Rules {
     pub fn expected_blocks(&self) -> Expected {
         let mut expected = Vec::new();
         for guest in self.guests.values() {
-            let Some(run) = guest.runs.values().next_back() else { continue };
+            let Some(run) = guest.runs.values().next_back() else {
+                continue;
+            };
             for (index, disk) in &run.disks {
-                let blocks = guest.current.iter().filter(|block| block.disk == *index).copied().collect();
+                let blocks = guest
+                    .current
+                    .iter()
+                    .filter(|block| block.disk == *index)
+                    .copied()
+                    .collect();
                 expected.push((Some((run.node, disk.path.clone())), blocks));
             }
             expected.push((None, guest.left_behind.clone()));
@@ -248,7 +299,11 @@ impl Rules {
         for Reset { node, ended } in std::mem::take(&mut self.resets) {
             let has_moved_with_shared_disk = |(id, run): &(u32, RunId)| {
                 let runs = &self.guests[id].runs;
-                !runs[run].is_local && runs.range(run + 1..).next().is_some_and(|(_, next)| next.node != node)
+                !runs[run].is_local
+                    && runs
+                        .range(run + 1..)
+                        .next()
+                        .is_some_and(|(_, next)| next.node != node)
             };
             let guests: Vec<u32> = ended.iter().map(|(id, _)| *id).collect();
             ensure!(
@@ -260,8 +315,8 @@ impl Rules {
         for (id, guest) in &self.guests {
             for (before, start) in guest.runs.values().zip(guest.runs.keys().skip(1)) {
                 let node = before.node;
-                let is_excused =
-                    self.excuses.faulty.contains(&node) || self.excuses.stopping_guests.contains(&node);
+                let is_excused = self.excuses.faulty.contains(&node)
+                    || self.excuses.stopping_guests.contains(&node);
                 ensure!(
                     *start <= self.round_start || is_excused,
                     "rule 3: guest {id} was ended on server {node} and started again, although that server had no fault"
@@ -312,13 +367,17 @@ impl Guest {
         writers: &[RunId],
         may_restore_from: impl Fn(usize) -> bool,
     ) -> Result<()> {
-        let is_missing = |block: &Block| block.disk == disk && writers.get(block.number) != Some(&block.run);
+        let is_missing =
+            |block: &Block| block.disk == disk && writers.get(block.number) != Some(&block.run);
         let missing: Vec<Block> = self.current.extract_if(.., is_missing).collect();
-        let Some(first) = missing.first() else { return Ok(()) };
+        let Some(first) = missing.first() else {
+            return Ok(());
+        };
 
         let mut earlier = self.runs.range(..record.run).rev();
         let before = earlier.find_map(|(_, run)| Some((run.node, run.disks.get(&disk)?)));
-        let is_given_up = before.is_some_and(|(node, disk)| !is_shared(&disk.path) && may_restore_from(node));
+        let is_given_up =
+            before.is_some_and(|(node, disk)| !is_shared(&disk.path) && may_restore_from(node));
         ensure!(
             is_given_up,
             "rule 1: guest {} has started on server {} without {} acknowledged blocks of its disk {disk}, from number {} on",
@@ -340,7 +399,9 @@ pub fn check_disks(expected: &Expected, found: &Found) -> Result<()> {
             None => found.values().any(|blocks| blocks.contains(block)),
         };
         let missing: Vec<&Block> = blocks.iter().filter(|block| !is_there(block)).collect();
-        let Some(first) = missing.first() else { continue };
+        let Some(first) = missing.first() else {
+            continue;
+        };
 
         let place = match file {
             Some((node, path)) => format!("{path} on server {node}"),

@@ -15,7 +15,8 @@ const START_SPREAD: u32 = 50;
 
 /// The lengths of steps in seconds. They end before an election, before guests move, after that, and after MooseFS
 /// would give a write up by default.
-const LENGTHS: [(RangeInclusive<u32>, u32); 4] = [(1..=12, 3), (13..=49, 4), (50..=110, 6), (200..=220, 1)];
+const LENGTHS: [(RangeInclusive<u32>, u32); 4] =
+    [(1..=12, 3), (13..=49, 4), (50..=110, 6), (200..=220, 1)];
 
 /// A daemon of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +95,10 @@ pub fn generate(seed: u64, nodes: usize, minutes: u32) -> Vec<Round> {
         if planned >= minutes * 60 {
             break;
         }
-        let round = Round { number, steps: draw_steps(&mut rng, nodes) };
+        let round = Round {
+            number,
+            steps: draw_steps(&mut rng, nodes),
+        };
         planned += round.seconds() + PLANNED_RECOVERY;
         rounds.push(round);
     }
@@ -109,9 +113,17 @@ fn draw_steps(rng: &mut Rng, nodes: usize) -> Vec<Step> {
         if steps.iter().any(|step| step.action.conflicts_with(action)) {
             continue;
         }
-        let start = if steps.is_empty() { 0 } else { rng.u32(0..=START_SPREAD) };
+        let start = if steps.is_empty() {
+            0
+        } else {
+            rng.u32(0..=START_SPREAD)
+        };
         let length = weighted(rng, &LENGTHS);
-        let end = if action.lasts() { start + rng.u32(length) } else { start };
+        let end = if action.lasts() {
+            start + rng.u32(length)
+        } else {
+            start
+        };
         steps.push(Step { start, end, action });
     }
     steps.sort_by_key(|step| step.start);
@@ -120,11 +132,21 @@ fn draw_steps(rng: &mut Rng, nodes: usize) -> Vec<Step> {
 
 fn draw_action(rng: &mut Rng, nodes: usize) -> Action {
     // Most can go wrong on the Master, so it is hit more often than its share.
-    let node = if rng.u32(0..4) == 0 { 0 } else { rng.usize(0..nodes) };
+    let node = if rng.u32(0..4) == 0 {
+        0
+    } else {
+        rng.usize(0..nodes)
+    };
     let other = (node + rng.usize(1..nodes)) % nodes;
     let killed = RESTARTED[rng.usize(..RESTARTED.len())];
     let hung = weighted(rng, &[(killed, 7), (Daemon::Pmxcfs, 1), (Daemon::Mount, 1)]);
-    let host_of = |daemon| if daemon == Daemon::MetadataServer { 0 } else { node };
+    let host_of = |daemon| {
+        if daemon == Daemon::MetadataServer {
+            0
+        } else {
+            node
+        }
+    };
 
     let choices = [
         (Action::PowerCut(node), 4),
@@ -167,7 +189,11 @@ fn weighted<T: Clone>(rng: &mut Rng, choices: &[(T, u32)]) -> T {
 impl Round {
     /// When its last step ends.
     pub fn seconds(&self) -> u32 {
-        self.steps.iter().map(|step| step.end).max().unwrap_or_default()
+        self.steps
+            .iter()
+            .map(|step| step.end)
+            .max()
+            .unwrap_or_default()
     }
 }
 
@@ -183,7 +209,9 @@ impl Action {
             Self::Drop(Traffic::Port(node)) => Self::Drop(Traffic::Port(to(node))),
             Self::Drop(Traffic::To(node)) => Self::Drop(Traffic::To(to(node))),
             Self::Drop(Traffic::From(node)) => Self::Drop(Traffic::From(to(node))),
-            Self::Drop(Traffic::Between(one, other)) => Self::Drop(Traffic::Between(to(one), to(other))),
+            Self::Drop(Traffic::Between(one, other)) => {
+                Self::Drop(Traffic::Between(to(one), to(other)))
+            }
             Self::Drop(Traffic::CorosyncOf(node)) => Self::Drop(Traffic::CorosyncOf(to(node))),
             Self::StopPmxcfs(node) => Self::StopPmxcfs(to(node)),
             Self::Kill(node, daemon) => Self::Kill(to(node), daemon),
@@ -203,15 +231,20 @@ impl Action {
     fn lasts(self) -> bool {
         !matches!(
             self,
-            Self::Reboot(_) | Self::Kill(..) | Self::Backup(_) | Self::Migrate(..) | Self::DoctorFix(_)
+            Self::Reboot(_)
+                | Self::Kill(..)
+                | Self::Backup(_)
+                | Self::Migrate(..)
+                | Self::DoctorFix(_)
         )
     }
 
     fn switches_off(self) -> Option<usize> {
         match self {
-            Self::PowerCut(node) | Self::DeclareDead(node) | Self::Reboot(node) | Self::Shutdown(node) => {
-                Some(node)
-            }
+            Self::PowerCut(node)
+            | Self::DeclareDead(node)
+            | Self::Reboot(node)
+            | Self::Shutdown(node) => Some(node),
             _ => None,
         }
     }
@@ -219,14 +252,16 @@ impl Action {
     /// Whether the end of one would undo the other. Above all, a node that is declared dead must stay off.
     fn conflicts_with(self, other: Self) -> bool {
         match (self, other) {
-            (Self::Switch(_), Self::Switch(_)) | (Self::SiteMaintenance(_), Self::SiteMaintenance(_)) => true,
+            (Self::Switch(_), Self::Switch(_))
+            | (Self::SiteMaintenance(_), Self::SiteMaintenance(_)) => true,
             (Self::SitePowerCut, action) | (action, Self::SitePowerCut)
                 if action.switches_off().is_some() =>
             {
                 true
             }
             _ => {
-                self == other || self.switches_off().is_some() && self.switches_off() == other.switches_off()
+                self == other
+                    || self.switches_off().is_some() && self.switches_off() == other.switches_off()
             }
         }
     }
@@ -234,8 +269,16 @@ impl Action {
 
 impl fmt::Display for Round {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let steps = self.steps.iter().map(|step| format!("{}-{} s {:?}", step.start, step.end, step.action));
-        write!(out, "round {}: {}", self.number, steps.collect::<Vec<_>>().join("; "))
+        let steps = self
+            .steps
+            .iter()
+            .map(|step| format!("{}-{} s {:?}", step.start, step.end, step.action));
+        write!(
+            out,
+            "round {}: {}",
+            self.number,
+            steps.collect::<Vec<_>>().join("; ")
+        )
     }
 }
 
@@ -247,7 +290,9 @@ mod tests {
     use super::*;
 
     fn many_rounds(nodes: usize) -> Vec<Round> {
-        (0..20).flat_map(|seed| generate(seed, nodes, 120)).collect()
+        (0..20)
+            .flat_map(|seed| generate(seed, nodes, 120))
+            .collect()
     }
 
     #[test]
@@ -261,16 +306,21 @@ mod tests {
         let (short, long) = (generate(3, 5, 10), generate(3, 5, 60));
         assert!(long.starts_with(&short));
 
-        let planned =
-            |rounds: &[Round]| rounds.iter().map(|round| round.seconds() + PLANNED_RECOVERY).sum::<u32>();
+        let planned = |rounds: &[Round]| {
+            rounds
+                .iter()
+                .map(|round| round.seconds() + PLANNED_RECOVERY)
+                .sum::<u32>()
+        };
         assert!(planned(&long) >= 3600 && planned(&long[..long.len() - 1]) < 3600);
     }
 
     #[test]
     fn every_kind_of_action_is_drawn() {
         let steps = many_rounds(3).into_iter().flat_map(|round| round.steps);
-        let kinds: BTreeSet<String> =
-            steps.map(|step| format!("{:?}", step.action.map_nodes(|_| 0))).collect();
+        let kinds: BTreeSet<String> = steps
+            .map(|step| format!("{:?}", step.action.map_nodes(|_| 0)))
+            .collect();
         // Without the daemons there are 21 kinds. Two daemons are only hung, never killed.
         assert_eq!(kinds.len(), 21 + 2 * RESTARTED.len() + 2, "{kinds:#?}");
     }
@@ -293,9 +343,12 @@ mod tests {
     fn nothing_powers_on_a_node_that_is_declared_dead() {
         for round in many_rounds(3) {
             for step in &round.steps {
-                let Action::DeclareDead(dead) = step.action else { continue };
+                let Action::DeclareDead(dead) = step.action else {
+                    continue;
+                };
                 let powers_on = |other: &&Step| {
-                    other.action == Action::SitePowerCut || other.action.switches_off() == Some(dead)
+                    other.action == Action::SitePowerCut
+                        || other.action.switches_off() == Some(dead)
                 };
                 assert_eq!(round.steps.iter().filter(powers_on).count(), 1, "{round}");
             }

@@ -20,8 +20,7 @@ const FILL_DISK: &str = "fallocate -l $(($(stat -f -c '%f * %S' /) - 20000000)) 
     for size in 1M 4K; do dd if=/dev/zero bs=$size status=none >>/filler; done; df /";
 
 /// pmxcfs ends when it cannot write its database, and the operator who frees the disk starts it again.
-const FREE_DISK: &str =
-    "rm -f /filler && [ -e /run/sshd.pid ] && { [ -e /etc/pve/local ] || service pve-cluster restart; }";
+const FREE_DISK: &str = "rm -f /filler && [ -e /run/sshd.pid ] && { [ -e /etc/pve/local ] || service pve-cluster restart; }";
 
 /// Prints the number of a guest of this node that has no local disk.
 const SHARED_GUEST: &str =
@@ -54,7 +53,12 @@ pub fn run(observer: &mut Observer, round: &Round, master: usize) -> Result<bool
     for step in &round.steps {
         let action = step.action.map_nodes(|node| (master + node) % nodes);
         let step = Step { action, ..*step };
-        steps.push(RunningStep { step, phase: Phase::Waiting, ending_boot: None, has_failed: false });
+        steps.push(RunningStep {
+            step,
+            phase: Phase::Waiting,
+            ending_boot: None,
+            has_failed: false,
+        });
     }
 
     let start = Instant::now();
@@ -63,22 +67,36 @@ pub fn run(observer: &mut Observer, round: &Round, master: usize) -> Result<bool
         for step in &mut steps {
             step.advance(observer, start.elapsed().as_secs())?;
         }
-        Ok(steps.iter().all(|step| matches!(step.phase, Phase::Done)).then_some(()))
+        Ok(steps
+            .iter()
+            .all(|step| matches!(step.phase, Phase::Done))
+            .then_some(()))
     })?;
 
     if let Some(stuck) = steps.iter().find(|step| !matches!(step.phase, Phase::Done)) {
-        bail!("no recovery: {:?} does not end; the timeline has its commands", stuck.step.action);
+        bail!(
+            "no recovery: {:?} does not end; the timeline has its commands",
+            stuck.step.action
+        );
     }
-    let locks_guests =
-        |action| matches!(action, Action::Backup(_) | Action::Migrate(..) | Action::Maintenance(_));
-    Ok(steps.iter().any(|step| step.has_failed && locks_guests(step.step.action)))
+    let locks_guests = |action| {
+        matches!(
+            action,
+            Action::Backup(_) | Action::Migrate(..) | Action::Maintenance(_)
+        )
+    };
+    Ok(steps
+        .iter()
+        .any(|step| step.has_failed && locks_guests(step.step.action)))
 }
 
 impl RunningStep {
     fn advance(&mut self, observer: &mut Observer, seconds: u64) -> Result<()> {
         let is_over = seconds >= u64::from(self.step.end) && !self.is_going_down(observer)?;
         match &mut self.phase {
-            Phase::Waiting if seconds >= u64::from(self.step.start) => self.phase = self.begin(observer)?,
+            Phase::Waiting if seconds >= u64::from(self.step.start) => {
+                self.phase = self.begin(observer)?
+            }
             Phase::Beginning(job) => {
                 if let Some(has_succeeded) = finish(observer, job)? {
                     self.has_failed |= !has_succeeded;
@@ -105,7 +123,9 @@ impl RunningStep {
 
     /// Whether its node has accepted a reboot or a shutdown, and is still at it.
     fn is_going_down(&self, observer: &Observer) -> Result<bool> {
-        let (Action::Reboot(node) | Action::Shutdown(node)) = self.step.action else { return Ok(false) };
+        let (Action::Reboot(node) | Action::Shutdown(node)) = self.step.action else {
+            return Ok(false);
+        };
         let server = &observer.rack.servers[node];
         Ok(!self.has_failed && server.is_on()? && self.ending_boot == Some(server.boots()))
     }
@@ -117,7 +137,10 @@ impl RunningStep {
 
         match action {
             Action::PowerCut(node) | Action::DeclareDead(node) => rack.servers[node].power_off()?,
-            Action::SitePowerCut => rack.servers.iter().try_for_each(crate::rack::Server::power_off)?,
+            Action::SitePowerCut => rack
+                .servers
+                .iter()
+                .try_for_each(crate::rack::Server::power_off)?,
             Action::Reboot(node) | Action::Shutdown(node) => {
                 self.ending_boot = Some(rack.servers[node].boots());
             }
@@ -126,32 +149,54 @@ impl RunningStep {
             _ => {}
         }
 
-        let Some((node, line)) = begin_command(action, rack.servers.len()) else { return Ok(Phase::InForce) };
-        Ok(observer.start(node, &line)?.map_or(Phase::InForce, Phase::Beginning))
+        let Some((node, line)) = begin_command(action, rack.servers.len()) else {
+            return Ok(Phase::InForce);
+        };
+        Ok(observer
+            .start(node, &line)?
+            .map_or(Phase::InForce, Phase::Beginning))
     }
 
     fn end(&self, observer: &mut Observer) -> Result<Phase> {
         let (rack, action) = (observer.rack, self.step.action);
-        let power_on =
-            |node: usize| if rack.servers[node].is_on()? { Ok(()) } else { rack.servers[node].power_on() };
+        let power_on = |node: usize| {
+            if rack.servers[node].is_on()? {
+                Ok(())
+            } else {
+                rack.servers[node].power_on()
+            }
+        };
         match action {
-            Action::PowerCut(node) | Action::DeclareDead(node) | Action::Shutdown(node) => power_on(node)?,
+            Action::PowerCut(node) | Action::DeclareDead(node) | Action::Shutdown(node) => {
+                power_on(node)?
+            }
             Action::SitePowerCut => (0..rack.servers.len()).try_for_each(power_on)?,
             Action::PullCable(node) => rack.servers[node].plug_cable()?,
             Action::Drop(traffic) => rack.pass_traffic(traffic)?,
             _ => {}
         }
 
-        let Some((node, line)) = end_command(action) else { return Ok(Phase::Done) };
-        Ok(observer.start(node, &line)?.map_or(Phase::Retrying(Instant::now() + RETRY_PAUSE), Phase::Ending))
+        let Some((node, line)) = end_command(action) else {
+            return Ok(Phase::Done);
+        };
+        Ok(observer
+            .start(node, &line)?
+            .map_or(Phase::Retrying(Instant::now() + RETRY_PAUSE), Phase::Ending))
     }
 }
 
 /// Logs a command that has ended, and returns whether it has succeeded.
 fn finish(observer: &Observer, job: &mut Job) -> Result<Option<bool>> {
-    let Some(outcome) = job.outcome()? else { return Ok(None) };
-    let end = outcome.code.map_or("was killed".to_owned(), |code| format!("ended with {code}"));
-    observer.log(&format!("server {}: `{}` {end}\n{}", job.node, job.line, outcome.text));
+    let Some(outcome) = job.outcome()? else {
+        return Ok(None);
+    };
+    let end = outcome
+        .code
+        .map_or("was killed".to_owned(), |code| format!("ended with {code}"));
+    observer.log(&format!(
+        "server {}: `{}` {end}\n{}",
+        job.node, job.line, outcome.text
+    ));
     Ok(Some(outcome.code == Some(0)))
 }
 
@@ -163,26 +208,38 @@ fn begin_command(action: Action, nodes: usize) -> Option<(usize, String)> {
             let name = NAMES[node];
             (
                 (node + 1) % nodes,
-                format!("for try in 1 2 3 4 5; do sleep 8; echo {name} | cias dead {name} && break; done"),
+                format!(
+                    "for try in 1 2 3 4 5; do sleep 8; echo {name} | cias dead {name} && break; done"
+                ),
             )
         }
         Action::Reboot(node) => (node, "reboot".to_owned()),
         Action::Shutdown(node) => (node, "poweroff".to_owned()),
-        Action::StopPmxcfs(node) => (node, "touch /run/pmxcfs-stopped; service pve-cluster stop".to_owned()),
+        Action::StopPmxcfs(node) => (
+            node,
+            "touch /run/pmxcfs-stopped; service pve-cluster stop".to_owned(),
+        ),
         Action::Kill(node, daemon) => (node, format!("kill -KILL $({})", process_ids(daemon))),
-        Action::Hang(node, daemon) => {
-            (node, format!("kill -STOP $({} | tee /run/hung-{daemon:?})", process_ids(daemon)))
-        }
+        Action::Hang(node, daemon) => (
+            node,
+            format!(
+                "kill -STOP $({} | tee /run/hung-{daemon:?})",
+                process_ids(daemon)
+            ),
+        ),
         Action::FillDisk(node) => (node, FILL_DISK.to_owned()),
         Action::Switch(node) => (node, "cias switch".to_owned()),
         Action::Maintenance(node) => (node, "cias maintenance on".to_owned()),
         Action::SiteMaintenance(node) => (node, "cias maintenance on --site".to_owned()),
         Action::Backup(node) => (node, "vzdump -all -storage a_mfs -quiet".to_owned()),
-        Action::Migrate(source, target) => {
-            (source, format!("qm migrate $({SHARED_GUEST}) {} -online 1", NAMES[target]))
-        }
+        Action::Migrate(source, target) => (
+            source,
+            format!("qm migrate $({SHARED_GUEST}) {} -online 1", NAMES[target]),
+        ),
         Action::DoctorFix(node) => (node, "cias doctor --fix".to_owned()),
-        Action::PowerCut(_) | Action::SitePowerCut | Action::PullCable(_) | Action::Drop(_) => return None,
+        Action::PowerCut(_) | Action::SitePowerCut | Action::PullCable(_) | Action::Drop(_) => {
+            return None;
+        }
     })
 }
 
@@ -191,11 +248,13 @@ fn end_command(action: Action) -> Option<(usize, String)> {
     Some(match action {
         Action::StopPmxcfs(node) => (
             node,
-            "! rm /run/pmxcfs-stopped || [ -e /etc/pve/local ] || service pve-cluster start".to_owned(),
+            "! rm /run/pmxcfs-stopped || [ -e /etc/pve/local ] || service pve-cluster start"
+                .to_owned(),
         ),
-        Action::Hang(node, daemon) => {
-            (node, format!("kill -CONT $(cat /run/hung-{daemon:?}); rm -f /run/hung-{daemon:?}"))
-        }
+        Action::Hang(node, daemon) => (
+            node,
+            format!("kill -CONT $(cat /run/hung-{daemon:?}); rm -f /run/hung-{daemon:?}"),
+        ),
         Action::FillDisk(node) => (node, FREE_DISK.to_owned()),
         Action::Switch(node) => (node, "cias release".to_owned()),
         Action::Maintenance(node) => (node, "cias maintenance off".to_owned()),
@@ -237,7 +296,9 @@ fn excuse(excuses: &mut Excuses, action: Action, nodes: usize) {
         | Action::Kill(node, _)
         | Action::Hang(node, _)
         | Action::FillDisk(node) => excuses.faulty.extend([node]),
-        Action::Drop(Traffic::Between(sender, receiver)) => excuses.faulty.extend([sender, receiver]),
+        Action::Drop(Traffic::Between(sender, receiver)) => {
+            excuses.faulty.extend([sender, receiver])
+        }
         Action::Drop(Traffic::All) => excuses.faulty.extend(0..nodes),
         // The guests come back from any node.
         Action::Maintenance(_) => excuses.stopping_guests.extend(0..nodes),

@@ -55,7 +55,10 @@ impl Record {
         let (time, guest, run) = (next(words)?, next(words)?, next(words)?);
         let event = match words.next() {
             Some("alive") => Event::Alive,
-            Some("wrote") => Event::Wrote { disk: next(words)?, number: next(words)? },
+            Some("wrote") => Event::Wrote {
+                disk: next(words)?,
+                number: next(words)?,
+            },
             Some("failed") => Event::Failed(words.collect::<Vec<_>>().join(" ")),
             Some("opened") => {
                 let (disk, path) = (next(words)?, next(words)?);
@@ -65,11 +68,21 @@ impl Record {
                     let (writer, count): (RunId, usize) = (next(&mut parts)?, next(&mut parts)?);
                     writers.extend(std::iter::repeat_n(writer, count));
                 }
-                Event::Opened { disk, path, writers }
+                Event::Opened {
+                    disk,
+                    path,
+                    writers,
+                }
             }
             other => bail!("found the event {other:?}"),
         };
-        Ok(Self { time, node, guest, run, event })
+        Ok(Self {
+            time,
+            node,
+            guest,
+            run,
+            event,
+        })
     }
 }
 
@@ -79,13 +92,20 @@ impl Block {
 
     pub fn parse(text: &str) -> Result<Self> {
         let words = &mut text.split(' ').skip(1);
-        Ok(Self { guest: next(words)?, disk: next(words)?, number: next(words)?, run: next(words)? })
+        Ok(Self {
+            guest: next(words)?,
+            disk: next(words)?,
+            number: next(words)?,
+            run: next(words)?,
+        })
     }
 }
 
 fn next<'a, T: FromStr>(words: &mut impl Iterator<Item = &'a str>) -> Result<T> {
     let word = words.next().context("a word is missing")?;
-    word.parse().ok().with_context(|| format!("found {word:?}, wanted a number"))
+    word.parse()
+        .ok()
+        .with_context(|| format!("found {word:?}, wanted a number"))
 }
 
 #[cfg(test)]
@@ -94,14 +114,33 @@ mod tests {
 
     #[test]
     fn a_disk_is_listed_by_stretches_of_blocks() {
-        let event = Event::Opened { disk: 1, path: "/mnt/d.raw".to_owned(), writers: vec![5, 5, 0, 7] };
+        let event = Event::Opened {
+            disk: 1,
+            path: "/mnt/d.raw".to_owned(),
+            writers: vec![5, 5, 0, 7],
+        };
         let record = Record::parse(2, "20 101 9 opened 1 /mnt/d.raw 5:2 0:1 7:1").unwrap();
-        assert_eq!(record, Record { time: 20, node: 2, guest: 101, run: 9, event });
+        assert_eq!(
+            record,
+            Record {
+                time: 20,
+                node: 2,
+                guest: 101,
+                run: 9,
+                event
+            }
+        );
     }
 
     #[test]
     fn a_line_that_is_not_understood_is_an_error() {
-        for line in ["", "20 101 9", "20 101 9 sleeps", "20 101 9 wrote 0", "20 101 9 opened 0 /d 5"] {
+        for line in [
+            "",
+            "20 101 9",
+            "20 101 9 sleeps",
+            "20 101 9 wrote 0",
+            "20 101 9 opened 0 /d 5",
+        ] {
             assert!(Record::parse(0, line).is_err(), "{line}");
         }
     }

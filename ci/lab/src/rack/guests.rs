@@ -54,7 +54,10 @@ impl Rack<'_> {
         }
 
         let config = config.join("\n");
-        self.holds(at, &format!("echo '{config}' >/etc/pve/local/qemu-server/{id}.conf"))?;
+        self.holds(
+            at,
+            &format!("echo '{config}' >/etc/pve/local/qemu-server/{id}.conf"),
+        )?;
         self.servers[at].run(&format!("qm start {id}"))?;
         self.guest_writes(at, id)?;
         self.all_know_that_it_runs(id)
@@ -69,7 +72,8 @@ impl Rack<'_> {
 
     /// How many blocks a guest of [`Self::create_guest`] has written on this server since the server's boot.
     pub fn blocks_written(&self, at: usize, id: u32) -> Result<usize> {
-        let line = format!("cat {GUEST_TRACE} 2>/dev/null | grep -E '^[0-9]+ {id} [0-9]+ wrote ' | wc -l");
+        let line =
+            format!("cat {GUEST_TRACE} 2>/dev/null | grep -E '^[0-9]+ {id} [0-9]+ wrote ' | wc -l");
         Ok(self.servers[at].run(&line)?.parse()?)
     }
 
@@ -78,7 +82,10 @@ impl Rack<'_> {
         let before = self.until(|| self.blocks_written(at, id))?;
         self.until(|| {
             // A round has a block for each disk, so three blocks show that all disks work.
-            ensure!(self.blocks_written(at, id)? >= before + 3, "guest {id} does not write on server {at}");
+            ensure!(
+                self.blocks_written(at, id)? >= before + 3,
+                "guest {id} does not write on server {at}"
+            );
             Ok(())
         })
     }

@@ -16,11 +16,19 @@ const WATCHDOG: &str = include_str!("../soak/watchdog.sh");
 
 /// The folder with the disk `system`, a blank disk `data`, the site file and our package `cias.deb`.
 pub fn ensure(lab: &Lab) -> Result<PathBuf> {
-    let (folder, mut parts) = (lab.folder.join("container"), install_run::of_installation(lab)?);
+    let (folder, mut parts) = (
+        lab.folder.join("container"),
+        install_run::of_installation(lab)?,
+    );
     parts.extend([INSTALL, WATCHDOG, include_str!("image.rs")].map(Vec::from));
     cache::ensure(&folder, &parts, || {
         let iso = folder.join("cluster.iso");
-        site::remaster(&lab.programs, &lab.base, &site::make(&lab.programs, &folder, |_| ())?, &iso)?;
+        site::remaster(
+            &lab.programs,
+            &lab.base,
+            &site::make(&lab.programs, &folder, |_| ())?,
+            &iso,
+        )?;
         install(&iso, &folder)?;
         cache::remove(&iso)
     })?;
@@ -32,8 +40,9 @@ pub fn install(iso: &Path, folder: &Path) -> Result<()> {
     let root = folder.join("root");
     package::unpack(&Image::open(iso)?, &root)?;
     put(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG)?;
-    let run =
-        |command: Command| Host::unchecked(|_| ()).run(&command.limit(wait::here(Duration::from_mins(10))));
+    let run = |command: Command| {
+        Host::unchecked(|_| ()).run(&command.limit(wait::here(Duration::from_mins(10))))
+    };
     let shown = |path: &Path| path.display().to_string();
     run(Command::new("unshare").args([
         "--net",
@@ -49,7 +58,13 @@ pub fn install(iso: &Path, folder: &Path) -> Result<()> {
         INSTALL,
     ]))?;
     std::fs::copy(root.join("root/cias.deb"), folder.join("cias.deb"))?;
-    run(Command::new("mkfs.ext4").args(["-q", "-d", &shown(&root), &shown(&folder.join("system")), "4G"]))?;
+    run(Command::new("mkfs.ext4").args([
+        "-q",
+        "-d",
+        &shown(&root),
+        &shown(&folder.join("system")),
+        "4G",
+    ]))?;
     std::fs::File::create(folder.join("data"))?.set_len(8 << 30)?;
     cache::remove(&root)
 }

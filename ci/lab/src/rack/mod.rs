@@ -37,8 +37,13 @@ pub const UPSTREAM: &str = "192.168.56.1";
 pub const INTERNET: &str = "192.0.2.1";
 
 /// The names that the first nodes get, by the plan.
-pub const NAMES: [&str; 5] =
-    ["pve-rack-a-0-1", "pve-rack-a-1-1", "pve-rack-a-1-2", "pve-rack-a-1-3", "pve-rack-a-1-4"];
+pub const NAMES: [&str; 5] = [
+    "pve-rack-a-0-1",
+    "pve-rack-a-1-1",
+    "pve-rack-a-1-2",
+    "pve-rack-a-1-3",
+    "pve-rack-a-1-4",
+];
 
 /// Servers on one segment.
 pub struct Rack<'n> {
@@ -99,7 +104,13 @@ impl<'n> Rack<'n> {
     /// Has the lab `add` or `delete` an address of its own.
     pub fn address(&self, word: &str, address: &str) -> Result<()> {
         self.net
-            .run(&Command::new("ip").args(["address", word, &format!("{address}/24"), "dev", "lan"]))
+            .run(&Command::new("ip").args([
+                "address",
+                word,
+                &format!("{address}/24"),
+                "dev",
+                "lan",
+            ]))
             .map(drop)
     }
 
@@ -107,7 +118,9 @@ impl<'n> Rack<'n> {
     pub fn add(&mut self) -> Result<&Server<'n>> {
         let (disks, site) = (self.image.clone(), self.site.to_string());
         let server = self.add_with(&disks)?;
-        server.put("/etc/cias/site.toml", 0o600, site).map(|()| server)
+        server
+            .put("/etc/cias/site.toml", 0o600, site)
+            .map(|()| server)
     }
 
     /// One more server with copies of the disks in this folder. It gets the program of `--unpacked`, and the stand-ins
@@ -117,8 +130,9 @@ impl<'n> Rack<'n> {
         let folder = self.lab.folder.join(format!("{}/{number}", self.name));
         let server = Server::new(self.net, number, folder, disks)?;
         if let Some(program) = &self.lab.unpacked {
-            let read =
-                |path: &Path| std::fs::read(path).with_context(|| format!("reading {}", path.display()));
+            let read = |path: &Path| {
+                std::fs::read(path).with_context(|| format!("reading {}", path.display()))
+            };
             server.put("/usr/sbin/cias-firstboot", 0o755, read(program)?)?;
             if let Ok(standins) = read(&program.with_file_name("pve-standins")) {
                 server.put("/usr/bin/pve-standins", 0o755, standins)?;
@@ -134,7 +148,14 @@ impl<'n> Rack<'n> {
         for at in self.servers.len()..count {
             self.add()?.power_on()?;
             // A join that finds no sshd on the founder pauses for half a minute.
-            self.holds(at, if at == 0 { "[ -e /run/sshd.pid ]" } else { "hostname | grep ^pve-" })?;
+            self.holds(
+                at,
+                if at == 0 {
+                    "[ -e /run/sshd.pid ]"
+                } else {
+                    "hostname | grep ^pve-"
+                },
+            )?;
         }
         self.are_done()
     }
@@ -145,8 +166,13 @@ impl<'n> Rack<'n> {
 
     /// Waits until a line succeeds on each server that is on.
     pub fn on_each(&self, line: &str) -> Result<()> {
-        (0..self.servers.len())
-            .try_for_each(|at| if self.servers[at].is_on()? { self.holds(at, line) } else { Ok(()) })
+        (0..self.servers.len()).try_for_each(|at| {
+            if self.servers[at].is_on()? {
+                self.holds(at, line)
+            } else {
+                Ok(())
+            }
+        })
     }
 
     /// Runs a line that edits the site file on all servers, and waits until their election daemons have started again.
@@ -162,7 +188,9 @@ impl<'n> Rack<'n> {
         }
 
         let count = self.servers.len();
-        self.on_each(&format!(r#"[ $(grep -o '"is_guarded":true' /run/cias/guard.json | wc -l) = {count} ]"#))
+        self.on_each(&format!(
+            r#"[ $(grep -o '"is_guarded":true' /run/cias/guard.json | wc -l) = {count} ]"#
+        ))
     }
 
     /// Waits until the servers that are on are a cluster of so many, in which all vote and know each other's keys.
@@ -175,7 +203,10 @@ impl<'n> Rack<'n> {
     /// The same, and until the doctor finds nothing.
     pub fn whole(&self, count: usize) -> Result<()> {
         self.are_joined(count)?;
-        let on = self.servers.iter().position(|server| server.is_on().is_ok_and(|is_on| is_on));
+        let on = self
+            .servers
+            .iter()
+            .position(|server| server.is_on().is_ok_and(|is_on| is_on));
         let on = on.context("all servers are off")?;
         self.until(|| {
             let said = self.servers[on].run("cias doctor --patient 2>/dev/null; true")?;
@@ -191,7 +222,8 @@ impl<'n> Rack<'n> {
     fn is_expected(&self, line: &str) -> bool {
         // MooseFS takes up to five minutes to make the copies of a node that is gone.
         let is_copying = line.contains(" 0 of them none: MooseFS");
-        let is_set_aside = line.contains("cias revert") && self.count(&["has set the disks of guest"]) > 0;
+        let is_set_aside =
+            line.contains("cias revert") && self.count(&["has set the disks of guest"]) > 0;
         let is_old_mount = line.contains("mounted by an earlier release") && self.has_old_mounts;
         line.starts_with("nothing is wrong") || is_copying || is_set_aside || is_old_mount
     }
@@ -199,9 +231,13 @@ impl<'n> Rack<'n> {
     /// Waits until `look` succeeds. In the end its last error counts.
     pub fn until<T>(&self, mut look: impl FnMut() -> Result<T>) -> Result<T> {
         let found = wait::until(LIMIT, || {
-            self.servers.iter().try_for_each(|server| server.is_on().map(drop))?;
+            self.servers
+                .iter()
+                .try_for_each(|server| server.is_on().map(drop))?;
             // Each look starts programs, which the servers need the processors for.
-            Ok(look().inspect_err(|_| std::thread::sleep(Duration::from_millis(500))).ok())
+            Ok(look()
+                .inspect_err(|_| std::thread::sleep(Duration::from_millis(500)))
+                .ok())
         })?;
         found.map_or_else(look, Ok)
     }
@@ -213,17 +249,31 @@ impl<'n> Rack<'n> {
 
     /// Waits until a server has switched itself off.
     pub fn goes_off(&self, at: usize) -> Result<()> {
-        self.until(|| if self.servers[at].is_on()? { bail!("server {at} is still on") } else { Ok(()) })
+        self.until(|| {
+            if self.servers[at].is_on()? {
+                bail!("server {at} is still on")
+            } else {
+                Ok(())
+            }
+        })
     }
 
     /// All mails so far.
     pub fn mail_texts(&self) -> Vec<String> {
-        self.mails.received().iter().map(|mail| mail.text.clone()).collect()
+        self.mails
+            .received()
+            .iter()
+            .map(|mail| mail.text.clone())
+            .collect()
     }
 
     /// How many mails have each of `parts`.
     pub fn count(&self, parts: &[&str]) -> usize {
-        self.mails.received().iter().filter(|mail| parts.iter().all(|part| mail.text.contains(part))).count()
+        self.mails
+            .received()
+            .iter()
+            .filter(|mail| parts.iter().all(|part| mail.text.contains(part)))
+            .count()
     }
 
     /// Waits for such a mail.
@@ -232,7 +282,10 @@ impl<'n> Rack<'n> {
             if self.count(parts) > 0 {
                 Ok(())
             } else {
-                bail!("found no mail with {parts:?} in {:#?}", self.mails.received())
+                bail!(
+                    "found no mail with {parts:?} in {:#?}",
+                    self.mails.received()
+                )
             }
         })
     }
@@ -250,6 +303,10 @@ impl<'n> Rack<'n> {
 
     /// Prints how far the scenario is.
     pub fn note(&self, what: &str) {
-        eprintln!("lab: {}: at {} s: {what}", self.name, self.begin.elapsed().as_secs());
+        eprintln!(
+            "lab: {}: at {} s: {what}",
+            self.name,
+            self.begin.elapsed().as_secs()
+        );
     }
 }

@@ -35,17 +35,27 @@ impl Rack<'_> {
             Traffic::Port(at) => vec![from(at), to(at)],
             Traffic::To(at) => vec![to(at)],
             Traffic::From(at) => vec![from(at)],
-            Traffic::Between(sender, receiver) => vec![format!("{} {}", from(sender), to(receiver))],
+            Traffic::Between(sender, receiver) => {
+                vec![format!("{} {}", from(sender), to(receiver))]
+            }
             Traffic::Corosync => vec![COROSYNC.to_owned()],
-            Traffic::CorosyncOf(at) => [from(at), to(at)].map(|port| format!("{port} {COROSYNC}")).into(),
+            Traffic::CorosyncOf(at) => [from(at), to(at)]
+                .map(|port| format!("{port} {COROSYNC}"))
+                .into(),
             Traffic::All => vec![String::new()],
         };
 
         let mut lines = vec![format!("table bridge {} {{", table(traffic))];
         // The hooks `input` and `output` see the lab's own traffic, such as mail.
         for hook in ["input", "forward", "output"] {
-            lines.push(format!("chain on_{hook} {{ type filter hook {hook} priority 0;"));
-            lines.extend(conditions.iter().map(|condition| format!("{condition} drop")));
+            lines.push(format!(
+                "chain on_{hook} {{ type filter hook {hook} priority 0;"
+            ));
+            lines.extend(
+                conditions
+                    .iter()
+                    .map(|condition| format!("{condition} drop")),
+            );
             lines.push("}".to_owned());
         }
         lines.push("}".to_owned());
@@ -55,11 +65,19 @@ impl Rack<'_> {
     /// Ends a fault of [`Self::drop_traffic`], if it is there. Other faults stay.
     pub fn pass_traffic(&self, traffic: Traffic) -> Result<()> {
         let table = table(traffic);
-        self.nft(&format!("add table bridge {table}\ndelete table bridge {table}"))
+        self.nft(&format!(
+            "add table bridge {table}\ndelete table bridge {table}"
+        ))
     }
 
     fn nft(&self, script: &str) -> Result<()> {
-        self.net.run(&Command::new("nft").args(["-f", "-"]).stdin(format!("{script}\n"))).map(drop)
+        self.net
+            .run(
+                &Command::new("nft")
+                    .args(["-f", "-"])
+                    .stdin(format!("{script}\n")),
+            )
+            .map(drop)
     }
 }
 

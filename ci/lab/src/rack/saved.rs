@@ -10,8 +10,10 @@ impl Rack<'_> {
     ///
     /// The disks are kept beside the image, for each site file. A new program of `--unpacked` does not form them anew.
     pub fn form(&mut self, count: usize) -> Result<()> {
-        let folder =
-            self.image.join(format!("formed-{count}-{}", cache::key(&[self.site.to_string().as_bytes()])));
+        let folder = self.image.join(format!(
+            "formed-{count}-{}",
+            cache::key(&[self.site.to_string().as_bytes()])
+        ));
         let recipe = [include_str!("boot.sh"), include_str!("saved.rs")].map(Vec::from);
         cache::ensure(&folder, &recipe, || {
             self.fill(count)?;
@@ -20,19 +22,28 @@ impl Rack<'_> {
             let anew = "for file in $(find /mnt/mfs -type f); do cp $file /run/file && dd if=/run/file of=$file conv=fsync";
             self.holds(
                 0,
-                &format!("{anew} && mfsfileinfo $file | grep 'copy {}:' || exit; done", count.min(2)),
+                &format!(
+                    "{anew} && mfsfileinfo $file | grep 'copy {}:' || exit; done",
+                    count.min(2)
+                ),
             )?;
             self.note("formed");
             // In an orderly shutdown the Master would hand its role over.
             self.servers.iter().rev().try_for_each(Server::power_off)?;
-            self.servers.iter().zip(NAMES).try_for_each(|(server, name)| server.save(&folder.join(name)))
+            self.servers
+                .iter()
+                .zip(NAMES)
+                .try_for_each(|(server, name)| server.save(&folder.join(name)))
         })?;
         for name in &NAMES[self.servers.len()..count] {
             self.add_with(&folder.join(name))?;
         }
         self.servers.iter().try_for_each(Server::power_on)?;
         self.are_joined(count)?;
-        self.holds(0, &format!("cias status | grep '{} is the Master'", NAMES[0]))?;
+        self.holds(
+            0,
+            &format!("cias status | grep '{} is the Master'", NAMES[0]),
+        )?;
         self.note(&format!("a cluster of {count}"));
         Ok(())
     }

@@ -44,8 +44,12 @@ pub struct Server<'n> {
 impl<'n> Server<'n> {
     /// One with copies of the `disks` in that folder.
     pub(super) fn new(net: &'n Net, number: usize, folder: PathBuf, disks: &Path) -> Result<Self> {
-        ["root", "changes"].iter().try_for_each(|name| fs::create_dir_all(folder.join(name)))?;
-        DISKS.iter().try_for_each(|disk| install_run::copy(&disks.join(disk), &folder.join(disk)))?;
+        ["root", "changes"]
+            .iter()
+            .try_for_each(|name| fs::create_dir_all(folder.join(name)))?;
+        DISKS
+            .iter()
+            .try_for_each(|disk| install_run::copy(&disks.join(disk), &folder.join(disk)))?;
         Ok(Self {
             net,
             number,
@@ -60,17 +64,25 @@ impl<'n> Server<'n> {
     pub(super) fn save(&self, to: &Path) -> Result<()> {
         self.await_disks()?;
         fs::create_dir_all(to)?;
-        DISKS.iter().try_for_each(|disk| install_run::copy(&self.folder.join(disk), &to.join(disk)))
+        DISKS
+            .iter()
+            .try_for_each(|disk| install_run::copy(&self.folder.join(disk), &to.join(disk)))
     }
 
     /// Waits until the kernel has let go of its disks.
     fn await_disks(&self) -> Result<()> {
         let is_free = |disk| {
-            let call = Command::new("losetup").arg("-j").arg(self.folder.join(disk).display().to_string());
-            Host::unchecked(|_| ()).run(&call).is_ok_and(|output| output.stdout.is_empty())
+            let call = Command::new("losetup")
+                .arg("-j")
+                .arg(self.folder.join(disk).display().to_string());
+            Host::unchecked(|_| ())
+                .run(&call)
+                .is_ok_and(|output| output.stdout.is_empty())
         };
-        wait::until(Duration::from_mins(1), || Ok(DISKS.into_iter().all(is_free).then_some(())))?
-            .with_context(|| format!("the disks of server {} stay in use", self.number))
+        wait::until(Duration::from_mins(1), || {
+            Ok(DISKS.into_iter().all(is_free).then_some(()))
+        })?
+        .with_context(|| format!("the disks of server {} stay in use", self.number))
     }
 
     /// Its port of the switch.
@@ -80,8 +92,9 @@ impl<'n> Server<'n> {
 
     /// Writes a file of it: at once, or when it is switched on.
     pub fn put(&self, path: &str, mode: u32, content: impl AsRef<[u8]>) -> Result<()> {
-        let root =
-            self.init().map_or(self.folder.join("changes"), |init| format!("/proc/{init}/root").into());
+        let root = self.init().map_or(self.folder.join("changes"), |init| {
+            format!("/proc/{init}/root").into()
+        });
         base::put(&root, path, mode, content)
     }
 
@@ -90,7 +103,10 @@ impl<'n> Server<'n> {
         self.await_disks()?;
         // The kernel may have removed it already.
         let _ = self.net.untap(&self.port());
-        let console = File::options().create(true).append(true).open(self.folder.join("console"))?;
+        let console = File::options()
+            .create(true)
+            .append(true)
+            .open(self.folder.join("console"))?;
         let child = process::Command::new("setpriv")
             .args([
                 "--pdeathsig",
@@ -118,7 +134,11 @@ impl<'n> Server<'n> {
         self.boots.set(self.boots.get() + 1);
         wait::until(Duration::from_mins(1), || Ok(self.init()))?
             .with_context(|| format!("it does not boot: {}", self.console()))?;
-        if self.is_cable_pulled.get() { self.pull_cable() } else { Ok(()) }
+        if self.is_cable_pulled.get() {
+            self.pull_cable()
+        } else {
+            Ok(())
+        }
     }
 
     /// How often it has booted. A reset is only noticed by [`Self::is_on`].
@@ -141,7 +161,11 @@ impl<'n> Server<'n> {
     fn update_link(&self) -> Result<()> {
         let result = self.net.link(&self.port(), !self.is_cable_pulled.get());
         // A server that is off has no port.
-        if self.init().is_some() { result } else { Ok(()) }
+        if self.init().is_some() {
+            result
+        } else {
+            Ok(())
+        }
     }
 
     fn first(&self) -> Option<Pid> {
@@ -167,13 +191,22 @@ impl<'n> Server<'n> {
             let _ = self.net.untap(&self.port());
             kill(first, Signal::SIGKILL)?;
         }
-        self.running.take().map(|mut child| child.wait()).transpose()?;
+        self.running
+            .take()
+            .map(|mut child| child.wait())
+            .transpose()?;
         Ok(())
     }
 
     /// Is it on? One that has asked for a reboot, which the kernel tells by SIGHUP, is started again.
     pub fn is_on(&self) -> Result<bool> {
-        let ended = self.running.borrow_mut().as_mut().map(Child::try_wait).transpose()?.flatten();
+        let ended = self
+            .running
+            .borrow_mut()
+            .as_mut()
+            .map(Child::try_wait)
+            .transpose()?
+            .flatten();
         if let Some(status) = ended {
             self.running.take();
             if status.signal() == Some(Signal::SIGHUP as i32) {
@@ -185,31 +218,44 @@ impl<'n> Server<'n> {
 
     /// All that its console has shown.
     pub fn console(&self) -> String {
-        String::from_utf8_lossy(&fs::read(self.folder.join("console")).unwrap_or_default()).into_owned()
+        String::from_utf8_lossy(&fs::read(self.folder.join("console")).unwrap_or_default())
+            .into_owned()
     }
 
     /// Where the lab finds a file of it, while it is on.
     pub fn path(&self, path: &str) -> Option<PathBuf> {
-        self.init().map(|init| format!("/proc/{init}/root{path}").into())
+        self.init()
+            .map(|init| format!("/proc/{init}/root{path}").into())
     }
 
     /// Runs a line in root's shell, whatever its exit code.
     pub fn output(&self, line: &str) -> Result<Output> {
-        Host::unchecked(|_| ()).output(&self.shell(line)?.limit(wait::here(Duration::from_mins(12))))
+        Host::unchecked(|_| ())
+            .output(&self.shell(line)?.limit(wait::here(Duration::from_mins(12))))
     }
 
     /// Starts a line in root's shell, unless the server is off. All that it prints goes to `output`.
     pub fn spawn(&self, line: &str, output: File) -> Result<Option<Child>> {
-        let Ok(shell) = self.shell(line) else { return Ok(None) };
+        let Ok(shell) = self.shell(line) else {
+            return Ok(None);
+        };
         let mut command = process::Command::new(shell.program());
-        command.args(shell.arguments()).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        command
+            .args(shell.arguments())
+            .stdin(Stdio::null())
+            .stdout(output.try_clone()?)
+            .stderr(output);
         Ok(Some(command.spawn()?))
     }
 
     fn shell(&self, line: &str) -> Result<Command> {
-        let init = self.init().with_context(|| format!("server {} is off", self.number))?.to_string();
-        let enter = Command::new("nsenter")
-            .args(["--target", &init, "--net", "--mount", "--pid", "--uts", "--ipc", "--root", "--wd"]);
+        let init = self
+            .init()
+            .with_context(|| format!("server {} is off", self.number))?
+            .to_string();
+        let enter = Command::new("nsenter").args([
+            "--target", &init, "--net", "--mount", "--pid", "--uts", "--ipc", "--root", "--wd",
+        ]);
         Ok(enter.args(CONFINED).args(["bash", "-c", line]))
     }
 
@@ -239,10 +285,14 @@ impl Drop for Server<'_> {
         let copy = Command::new("debugfs")
             .args(["-c", "-R", &logs])
             .arg(self.folder.join("system").display().to_string());
-        let ended = self.power_off().and_then(|()| Host::unchecked(|_| ()).run(&copy));
-        if let Err(error) =
-            ended.and_then(|_| DISKS.iter().try_for_each(|disk| cache::remove(&self.folder.join(disk))))
-        {
+        let ended = self
+            .power_off()
+            .and_then(|()| Host::unchecked(|_| ()).run(&copy));
+        if let Err(error) = ended.and_then(|_| {
+            DISKS
+                .iter()
+                .try_for_each(|disk| cache::remove(&self.folder.join(disk)))
+        }) {
             eprintln!("lab: {error:#}");
         }
     }

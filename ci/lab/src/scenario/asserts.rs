@@ -52,7 +52,9 @@ impl Node<'_> {
 
     /// Does it answer, and say that all is done?
     pub fn is_done(&self) -> Result<bool> {
-        let output = self.net.ssh(self.address, self.key, "cias status --json", "")?;
+        let output = self
+            .net
+            .ssh(self.address, self.key, "cias status --json", "")?;
         let json: serde_json::Value = serde_json::from_str(&output.stdout).unwrap_or_default();
         Ok(json["state"] == "done")
     }
@@ -60,7 +62,11 @@ impl Node<'_> {
     /// A command's output must be exactly `wanted`.
     pub fn equals(&self, command: &str, wanted: &str) -> Result<()> {
         let found = self.ask(command)?;
-        ensure!(found == wanted, "{}: `{command}`: found {found:?}, wanted {wanted:?}", self.address);
+        ensure!(
+            found == wanted,
+            "{}: `{command}`: found {found:?}, wanted {wanted:?}",
+            self.address
+        );
         Ok(())
     }
 
@@ -78,7 +84,9 @@ impl Node<'_> {
 
 /// Waits until the first boot has done its work: the node answers and says that it is done.
 pub fn settled(run: &InstallRun, guest: &mut Guest) -> Result<()> {
-    guest.wait("status done over ssh", BOOT, |_| Ok(run.node().is_done()?.then_some(())))
+    guest.wait("status done over ssh", BOOT, |_| {
+        Ok(run.node().is_done()?.then_some(()))
+    })
 }
 
 /// Logs in as a person would, on the serial console, with the site's password.
@@ -105,7 +113,9 @@ pub fn fingerprint(path: &Path) -> Result<String> {
             let start = data - data % i64::try_from(PIECE)?;
             file.seek(SeekFrom::Start(u64::try_from(start)?))?;
             let mut length = 0;
-            while let Some(count) = Some(file.read(&mut piece[length..])?).filter(|count| *count > 0) {
+            while let Some(count) =
+                Some(file.read(&mut piece[length..])?).filter(|count| *count > 0)
+            {
                 length += count;
             }
             if piece[..length].iter().any(|byte| *byte != 0) {
@@ -115,7 +125,10 @@ pub fn fingerprint(path: &Path) -> Result<String> {
             at = start + i64::try_from(PIECE)?;
         }
         hash.update(size.to_le_bytes());
-        Ok(hash.finalize().iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}")))
+        Ok(hash
+            .finalize()
+            .iter()
+            .fold(String::new(), |text, byte| format!("{text}{byte:02x}")))
     };
     read().with_context(|| format!("reading {}", path.display()))
 }
@@ -141,7 +154,11 @@ mod tests {
             fingerprint(&path).unwrap()
         };
         let one = with(&[(5 << 20, b"x")]);
-        assert_eq!(one, with(&[(0, &[0; 4096]), (5 << 20, b"x")]), "written zeroes are zeroes");
+        assert_eq!(
+            one,
+            with(&[(0, &[0; 4096]), (5 << 20, b"x")]),
+            "written zeroes are zeroes"
+        );
         for other in [
             &[(5 << 20, &b"y"[..])][..],
             &[(6 << 20, b"x")],

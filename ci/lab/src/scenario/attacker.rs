@@ -38,13 +38,18 @@ pub fn attacker(lab: &Lab) -> Result<()> {
     let mut fleet = snapshots::founder(lab, "attacker")?;
     fleet.add(&Template::unpinned(lab)?)?;
     let keys = Keys::make(lab, &fleet.folder)?;
-    let link = fleet.net.enter(|| Link::open("lan"))?.context("opening the lab's port")?;
+    let link = fleet
+        .net
+        .enter(|| Link::open("lan"))?
+        .context("opening the lab's port")?;
     let stop = AtomicBool::new(false);
     let sent = std::thread::scope(|scope| {
         let attack = scope.spawn(|| attack(&link, &stop));
         let result = settle(&fleet, &keys);
         stop.store(true, Ordering::Relaxed);
-        let sent = attack.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let sent = attack
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         result.and(sent)
     })?;
     eprintln!("lab: attacker: {sent} frames were sent");
@@ -61,13 +66,17 @@ fn settle(fleet: &Fleet, keys: &Keys) -> Result<()> {
     intruder::is_kept_out(fleet, keys, NODES[0])?;
     for (address, wanted) in NODES.iter().zip(["serving", "member"]) {
         let text = fleet.node(address).ask("cat /run/cias/agent.json")?;
-        let said: RuntimeStatus = serde_json::from_str(&text).context("reading what the agent says")?;
+        let said: RuntimeStatus =
+            serde_json::from_str(&text).context("reading what the agent says")?;
         let it = said.dropped;
         ensure!(
             it.malformed > 0 && it.forged > 0 && it.foreign > 0,
             "{address}: found {it:?}, wanted some of each that the stranger sent"
         );
-        ensure!(said.phase == wanted && said.rivals.is_empty(), "{address}: found {said:?}, wanted {wanted}");
+        ensure!(
+            said.phase == wanted && said.rivals.is_empty(),
+            "{address}: found {said:?}, wanted {wanted}"
+        );
         ensure!(
             said.heard == 1 && !said.twin,
             "{address}: found {said:?}, wanted the other node alone to be heard"
@@ -87,7 +96,9 @@ fn attack(link: &Link, stop: &AtomicBool) -> Result<u64> {
                 recorded.push(frame);
             }
         }
-        let some = recorded.get(usize::try_from(count).unwrap_or_default() % recorded.len().max(1)).cloned();
+        let some = recorded
+            .get(usize::try_from(count).unwrap_or_default() % recorded.len().max(1))
+            .cloned();
         let burst = burst(&codec, some, count)?;
         for frame in &burst {
             link.send(frame)?;
@@ -110,10 +121,17 @@ fn burst(codec: &Codec, recorded: Option<Vec<u8>>, number: u64) -> Result<Vec<Ve
         priority: 101,
         id: STRANGER,
     };
-    let hello = Body::Hello(Hello { rank, echoes: Vec::new(), asks: Vec::new() });
+    let hello = Body::Hello(Hello {
+        rank,
+        echoes: Vec::new(),
+        asks: Vec::new(),
+    });
     // The offer goes to the sender of the recorded frame and repeats its number, as a real answer would.
-    let heard = |range: std::ops::Range<usize>| recorded.as_ref().and_then(|recorded| recorded.get(range));
-    let to = heard(SENDER).and_then(|bytes| bytes.try_into().ok()).map_or(STRANGER, MachineId);
+    let heard =
+        |range: std::ops::Range<usize>| recorded.as_ref().and_then(|recorded| recorded.get(range));
+    let to = heard(SENDER)
+        .and_then(|bytes| bytes.try_into().ok())
+        .map_or(STRANGER, MachineId);
     let echo = heard(NUMBER)
         .and_then(|bytes| bytes.try_into().ok())
         .map_or(nonce, |bytes| Nonce(u64::from_be_bytes(bytes)));
@@ -126,9 +144,17 @@ fn burst(codec: &Codec, recorded: Option<Vec<u8>>, number: u64) -> Result<Vec<Ve
         host_key: "ecdsa-sha2-nistp256 AAAA".into(),
         time: 1,
     });
-    let mut frames = vec![b"CIAS".to_vec(), b"CIAS\x01\x01\xff\xff".to_vec(), vec![0; 64]];
+    let mut frames = vec![
+        b"CIAS".to_vec(),
+        b"CIAS\x01\x01\xff\xff".to_vec(),
+        vec![0; 64],
+    ];
     for body in [hello, offer] {
-        let frame = codec.encode(&Frame { from: STRANGER, nonce, body })?;
+        let frame = codec.encode(&Frame {
+            from: STRANGER,
+            nonce,
+            body,
+        })?;
         if let Some(tag) = heard(TAG) {
             let mut forged = frame.clone();
             forged[TAG].copy_from_slice(tag);
@@ -153,16 +179,32 @@ mod tests {
 
     #[test]
     fn a_burst_has_every_kind_that_is_dropped_and_the_recorded_frame() {
-        let (site, wrong) = (Codec::new(&"11".repeat(32)).unwrap(), Codec::new(&"5a".repeat(32)).unwrap());
+        let (site, wrong) = (
+            Codec::new(&"11".repeat(32)).unwrap(),
+            Codec::new(&"5a".repeat(32)).unwrap(),
+        );
         let body = Body::Versions(1);
-        let frame = Frame { from: MachineId([1; 16]), nonce: Nonce(7), body };
+        let frame = Frame {
+            from: MachineId([1; 16]),
+            nonce: Nonce(7),
+            body,
+        };
         let bytes = site.encode(&frame).unwrap();
-        let found: Vec<_> =
-            burst(&wrong, Some(bytes.clone()), 3).unwrap().iter().map(|bytes| site.decode(bytes)).collect();
+        let found: Vec<_> = burst(&wrong, Some(bytes.clone()), 3)
+            .unwrap()
+            .iter()
+            .map(|bytes| site.decode(bytes))
+            .collect();
         for wanted in [Dropped::Malformed, Dropped::Foreign, Dropped::Forged] {
             assert!(found.contains(&Err(wanted)), "{wanted:?}: {found:?}");
         }
-        assert_eq!(found.iter().filter(|one| one.as_ref() == Ok(&frame)).count(), 1);
+        assert_eq!(
+            found
+                .iter()
+                .filter(|one| one.as_ref() == Ok(&frame))
+                .count(),
+            1
+        );
         let offers: Vec<_> = burst(&wrong, Some(bytes), 3)
             .unwrap()
             .iter()
@@ -176,6 +218,11 @@ mod tests {
             [(frame.from, frame.nonce)],
             "the false offer is for the sender of what was heard"
         );
-        assert!(burst(&wrong, None, 0).unwrap().iter().all(|bytes| site.decode(bytes).is_err()));
+        assert!(
+            burst(&wrong, None, 0)
+                .unwrap()
+                .iter()
+                .all(|bytes| site.decode(bytes).is_err())
+        );
     }
 }

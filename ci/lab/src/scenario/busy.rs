@@ -13,8 +13,18 @@ const DISKS: [(&str, &str, Fault, &str); 8] = [
     ("MD1", "/dev/vde", Fault::None, "it is in use by md7"),
     ("MD2", "/dev/vdf", Fault::None, "it is in use by md7"),
     ("LVM", "/dev/vdg", Fault::None, "it is in use by dm-"),
-    ("MOUNTED", "/dev/vdh", Fault::None, "it is mounted at /mnt/busy"),
-    ("SWAP", "/dev/vdi", Fault::None, "it is in use as swap space"),
+    (
+        "MOUNTED",
+        "/dev/vdh",
+        Fault::None,
+        "it is mounted at /mnt/busy",
+    ),
+    (
+        "SWAP",
+        "/dev/vdi",
+        Fault::None,
+        "it is in use as swap space",
+    ),
     ("HELD", "/dev/vdj", Fault::None, "it is in use by dm-"),
     ("READ-ONLY", "/dev/vdk", Fault::ReadOnly, "it is read-only"),
     ("BROKEN", "/dev/vdl", Fault::Unreadable, "it can't be read"),
@@ -34,7 +44,9 @@ pub fn busy_disks(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::installed(lab, "busy-disks")?;
     for (serial, _, fault, _) in DISKS {
         let disk = install_run::disk(&run.folder, serial, 2, false)?;
-        run.machine.disks.push(crate::machine::Disk { fault, ..disk });
+        run.machine
+            .disks
+            .push(crate::machine::Disk { fault, ..disk });
         // Foreign data, so that the first boot leaves the disk alone.
         run.scribble(serial, 0, &[0xa5; 4096])?;
     }
@@ -52,10 +64,19 @@ pub fn busy_disks(lab: &Lab) -> Result<()> {
     node.ask("cias run --stage provision --again")?;
     let status = node.ask("cias status")?;
     for (_, device, _, reason) in DISKS {
-        let line = status.lines().find(|line| line.contains(device)).unwrap_or_default();
-        ensure!(line.contains(reason), "{device}: found {line:?}, wanted {reason:?} in:\n{status}");
+        let line = status
+            .lines()
+            .find(|line| line.contains(device))
+            .unwrap_or_default();
+        ensure!(
+            line.contains(reason),
+            "{device}: found {line:?}, wanted {reason:?} in:\n{status}"
+        );
     }
-    for ((serial, ..), (old, new)) in DISKS.iter().zip(before.iter().zip(fingerprints(&run, &guest)?)) {
+    for ((serial, ..), (old, new)) in DISKS
+        .iter()
+        .zip(before.iter().zip(fingerprints(&run, &guest)?))
+    {
         ensure!(*old == new, "{serial} was written to");
     }
     // The policy works: the disk with foreign data was formatted, and the others are once they are free.
@@ -68,7 +89,12 @@ pub fn busy_disks(lab: &Lab) -> Result<()> {
 /// Fingerprints of all [`DISKS`], taken while the server is paused.
 fn fingerprints(run: &InstallRun, guest: &Guest) -> Result<Vec<String>> {
     guest.qmp("stop", &json!({}))?;
-    let prints = || DISKS.iter().map(|(serial, ..)| asserts::fingerprint(run.disk(serial)?)).collect();
+    let prints = || {
+        DISKS
+            .iter()
+            .map(|(serial, ..)| asserts::fingerprint(run.disk(serial)?))
+            .collect()
+    };
     let found: Result<Vec<String>> = prints();
     guest.qmp("cont", &json!({}))?;
     found.context("reading the disks")

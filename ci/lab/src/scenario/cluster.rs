@@ -15,7 +15,10 @@ pub fn of_one(lab: &Lab) -> Result<()> {
     node.ask("pvecm create DLLL-CIAS </dev/null")?;
     guest.wait("quorum of a cluster of one", BOOT, |_| {
         let node = run.node();
-        Ok(node.ask("cat /etc/pve/.members")?.contains("\"quorate\": 1").then_some(()))
+        Ok(node
+            .ask("cat /etc/pve/.members")?
+            .contains("\"quorate\": 1")
+            .then_some(()))
     })?;
     let node = run.node();
     node.contains("cman_tool status", "Quorum: 1")?;

@@ -42,15 +42,36 @@ pub fn demo(lab: &Lab) -> Result<()> {
         "cias status | grep -q '3 of 3 voter'",
         "vote of all nodes",
     )?;
-    snapshots::holds(&fleet, &mut guests, master, WRITE_FILE, "file with two copies")?;
+    snapshots::holds(
+        &fleet,
+        &mut guests,
+        master,
+        WRITE_FILE,
+        "file with two copies",
+    )?;
     for address in others {
-        snapshots::holds(&fleet, &mut guests, address, "cias check-master", "node that could take over")?;
+        snapshots::holds(
+            &fleet,
+            &mut guests,
+            address,
+            "cias check-master",
+            "node that could take over",
+        )?;
     }
-    println!("{}\n\nThe Master loses power.\n", fleet.node(master).ask(STATUS)?);
+    println!(
+        "{}\n\nThe Master loses power.\n",
+        fleet.node(master).ask(STATUS)?
+    );
     drop(guests.remove(fleet.at(master)?));
 
     for address in others {
-        snapshots::holds(&fleet, &mut guests, address, READ_AND_WRITE, "node that reads and writes again")?;
+        snapshots::holds(
+            &fleet,
+            &mut guests,
+            address,
+            READ_AND_WRITE,
+            "node that reads and writes again",
+        )?;
     }
     println!("{}", fleet.node(others[0]).ask(STATUS)?);
     println!("\nAnother node answers at {VIP}, and the file on /mnt/mfs is whole.");
@@ -78,16 +99,28 @@ fn open_iso_to_lab(lab: &Lab, built: &Built) -> Result<()> {
 /// Installs one server that has two blank disks. To save time, all three nodes boot copies of its system disk.
 fn install(lab: &Lab, built: Built) -> Result<Template> {
     let folder = lab.folder.join(NAME);
-    let disks = vec![disk(&folder, "LARGE", 40, false)?, disk(&folder, SYSTEM, 8, true)?];
+    let disks = vec![
+        disk(&folder, "LARGE", 40, false)?,
+        disk(&folder, SYSTEM, 8, true)?,
+    ];
     let mut run = InstallRun::of_iso(lab, NAME, built.site, built.iso, disks)?;
     run.machine.uses_kvm = has_kvm();
     eprintln!(
         "lab: the servers run {}",
-        if run.machine.uses_kvm { "with KVM" } else { "under emulation: there is no KVM" }
+        if run.machine.uses_kvm {
+            "with KVM"
+        } else {
+            "under emulation: there is no KVM"
+        }
     );
     run.install()?;
 
     let system_disk = run.disk(SYSTEM)?;
-    let template = Template::of_disk(lab, system_disk.to_owned(), run.site.key.clone()).with_memory(MEMORY);
-    Ok(if run.machine.uses_kvm { template.with_kvm() } else { template.in_slow_motion() })
+    let template =
+        Template::of_disk(lab, system_disk.to_owned(), run.site.key.clone()).with_memory(MEMORY);
+    Ok(if run.machine.uses_kvm {
+        template.with_kvm()
+    } else {
+        template.in_slow_motion()
+    })
 }

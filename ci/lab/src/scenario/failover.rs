@@ -73,17 +73,28 @@ fn last_decisions(fleet: &Fleet) -> String {
     const LINES: &str = "grep -E 'Z (guard|takeover|guests|health):' /var/log/cias/master.log | tail -n 20; \
         grep -E 'Keepalived.*(timed_out|FAULT)' /var/log/syslog | tail -n 3";
     let of_node = |address| {
-        let lines = fleet.net.answers(address).ok()?.then(|| fleet.node(address).ask(LINES))?.ok()?;
+        let lines = fleet
+            .net
+            .answers(address)
+            .ok()?
+            .then(|| fleet.node(address).ask(LINES))?
+            .ok()?;
         Some(format!("last decisions of {address}:\n{lines}"))
     };
-    NODES.into_iter().filter_map(of_node).collect::<Vec<_>>().join("\n")
+    NODES
+        .into_iter()
+        .filter_map(of_node)
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 /// Copies the logs of the nodes that answer into the scenario's folder: their disks go with the saved state.
 fn keep_logs(fleet: &Fleet) {
-    const LOGS: &str =
-        "cd /var/log && tail -n 400 cias/{master,agent,firstboot}.log && grep -hi 'keepalived\\|mfs' syslog";
-    for address in NODES.into_iter().filter(|address| fleet.net.answers(address).unwrap_or(false)) {
+    const LOGS: &str = "cd /var/log && tail -n 400 cias/{master,agent,firstboot}.log && grep -hi 'keepalived\\|mfs' syslog";
+    for address in NODES
+        .into_iter()
+        .filter(|address| fleet.net.answers(address).unwrap_or(false))
+    {
         let logs = fleet.net.ssh(address, &fleet.key, LOGS, "");
         let file = fleet.folder.join(format!("{address}.log"));
         if let Err(error) = logs.and_then(|logs| Ok(std::fs::write(&file, logs.stdout)?)) {
@@ -103,34 +114,72 @@ fn fail_over<'f>(
     fault: Fault,
 ) -> Result<()> {
     // The firewall lets only the nodes' network reach the metadata server, so the probe needs an address in it.
-    fleet.net.run(&Command::new("ip").args(["address", "replace", "10.254.255.254/16", "dev", "lan"]))?;
-    let probe =
-        Probe::start(&fleet.net, NODES.iter().map(|address| address.parse()).collect::<Result<_, _>>()?)?;
+    fleet.net.run(&Command::new("ip").args([
+        "address",
+        "replace",
+        "10.254.255.254/16",
+        "dev",
+        "lan",
+    ]))?;
+    let probe = Probe::start(
+        &fleet.net,
+        NODES
+            .iter()
+            .map(|address| address.parse())
+            .collect::<Result<_, _>>()?,
+    )?;
     start_writers(fleet)?;
     let founder = fleet.node(NODES[0]).ask("hostname")?;
     let create = |id: u16, storage| {
         let sibling = Sibling::new(&fleet.net, &lab.base, id, &fleet.folder)?;
-        fleet.node(NODES[0]).ask(&creation(id.into(), storage, &sibling.options())).map(|_| sibling)
+        fleet
+            .node(NODES[0])
+            .ask(&creation(id.into(), storage, &sibling.options()))
+            .map(|_| sibling)
     };
     // The site has no gateway, so VM 100 is an ordinary guest.
     let (local, shared) = (create(100, "local")?, create(101, "a_mfs")?);
     for address in &NODES[1..] {
-        snapshots::holds(fleet, guests, address, "cias check-master", "node that could take over")?;
+        snapshots::holds(
+            fleet,
+            guests,
+            address,
+            "cias check-master",
+            "node that could take over",
+        )?;
     }
     writers_go_on(fleet, guests)?;
-    [&local, &shared].iter().try_for_each(|sibling| writes_on(guests, sibling, &founder))?;
+    [&local, &shared]
+        .iter()
+        .try_for_each(|sibling| writes_on(guests, sibling, &founder))?;
     let knows_local = r#"grep -q '"in_force":{"guests":{"100":"local"' /run/cias/guard.json"#;
-    snapshots::holds(fleet, guests, NODES[0], knows_local, "node that knows its local guest")?;
+    snapshots::holds(
+        fleet,
+        guests,
+        NODES[0],
+        knows_local,
+        "node that knows its local guest",
+    )?;
     if fault == Fault::Isolated {
-        fleet.node(NODES[0]).told("cat >/root/note-frozen", NOTE_FROZEN)?;
-        fleet.node(NODES[0]).ask("setsid -f bash /root/note-frozen >/dev/null 2>&1 </dev/null")?;
+        fleet
+            .node(NODES[0])
+            .told("cat >/root/note-frozen", NOTE_FROZEN)?;
+        fleet
+            .node(NODES[0])
+            .ask("setsid -f bash /root/note-frozen >/dev/null 2>&1 </dev/null")?;
     }
 
     let index = fleet.at(NODES[0])?;
-    let (old, begin) = (Some(guests.remove(index)).filter(|_| fault != Fault::Killed), Instant::now());
+    let (old, begin) = (
+        Some(guests.remove(index)).filter(|_| fault != Fault::Killed),
+        Instant::now(),
+    );
     let lasts = |lasts: bool| match &old {
         Some(old) if fault == Fault::Hung => old.hang(lasts),
-        _ => old.iter().flat_map(Guest::ports).try_for_each(|port| fleet.net.connect(port, !lasts)),
+        _ => old
+            .iter()
+            .flat_map(Guest::ports)
+            .try_for_each(|port| fleet.net.connect(port, !lasts)),
     };
     lasts(true)?;
     let moved = guest::all(guests, "post of the new Master", BOOT, |_| {
@@ -147,18 +196,33 @@ fn fail_over<'f>(
         SlowMotion::here().inside(begin.elapsed()).as_secs(),
         moved["machine"].as_str().unwrap_or_default()
     );
-    let first = if moved["node"] == fleet.node(NODES[1]).ask("hostname -f")? { 1 } else { 2 };
+    let first = if moved["node"] == fleet.node(NODES[1]).ask("hostname -f")? {
+        1
+    } else {
+        2
+    };
     let order = [NODES[first], NODES[3 - first], NODES[0]];
     writers_go_on(fleet, guests)?;
-    let serves = "grep -q '\"phase\": \"serving\"' /run/cias/agent.json && [ -e /run/cias/enrol-sshd.pid ]";
-    snapshots::holds(fleet, guests, order[0], serves, "new Master that lets servers join")?;
+    let serves =
+        "grep -q '\"phase\": \"serving\"' /run/cias/agent.json && [ -e /run/cias/enrol-sshd.pid ]";
+    snapshots::holds(
+        fleet,
+        guests,
+        order[0],
+        serves,
+        "new Master that lets servers join",
+    )?;
     for address in &NODES[1..] {
         fleet.node(address).ask("touch /root/enough")?;
     }
 
     let name = fleet.node(order[1]).ask("hostname")?;
     writes_on(guests, &shared, &name)?;
-    ensure!(shared.nodes() == [&*founder, &name], "found the guest 101 started on {:?}", shared.nodes());
+    ensure!(
+        shared.nodes() == [&*founder, &name],
+        "found the guest 101 started on {:?}",
+        shared.nodes()
+    );
     fleet.node(order[1]).ask("qm stop 101")?;
 
     lasts(false)?;
@@ -167,22 +231,45 @@ fn fail_over<'f>(
     old.wait_for("GNU GRUB", BOOT)?;
     guests.push(old);
     // A Master that gets no processor for 3 s rightly loses the role, so this is a deadline like others.
-    let takeovers = fleet.node(order[0]).ask("ls -d /var/lib/mfs/before-reign-*")?;
-    ensure!(takeovers.lines().count() == 1, Late(format!("the role has moved more than once:\n{takeovers}")));
+    let takeovers = fleet
+        .node(order[0])
+        .ask("ls -d /var/lib/mfs/before-reign-*")?;
+    ensure!(
+        takeovers.lines().count() == 1,
+        Late(format!("the role has moved more than once:\n{takeovers}"))
+    );
     is_back(fleet, guests, &order)?;
-    fleet.node(NODES[0]).equals("ls /etc/pve/local/qemu-server", "100.conf")?;
-    ensure!(local.nodes().iter().all(|node| *node == founder), "found the guest 100 on {:?}", local.nodes());
+    fleet
+        .node(NODES[0])
+        .equals("ls /etc/pve/local/qemu-server", "100.conf")?;
+    ensure!(
+        local.nodes().iter().all(|node| *node == founder),
+        "found the guest 100 on {:?}",
+        local.nodes()
+    );
     shared.judge(&fleet.node(NODES[0]).ask(BLOCKS)?)?;
-    let has_run =
-        "grep -q 'run the metadata server' /var/lib/cias/journal.json && cias status | grep -q '): done'";
-    snapshots::holds(fleet, guests, order[0], has_run, "new Master that has done a Master's steps")?;
+    let has_run = "grep -q 'run the metadata server' /var/lib/cias/journal.json && cias status | grep -q '): done'";
+    snapshots::holds(
+        fleet,
+        guests,
+        order[0],
+        has_run,
+        "new Master that has done a Master's steps",
+    )?;
     for event in ["rival", "stopped", "takeover-failed"] {
         let posts = environment.posts.received();
-        ensure!(!posts.iter().any(|post| is_posted(post, event)), "found the event {event} in {posts:?}");
+        ensure!(
+            !posts.iter().any(|post| is_posted(post, event)),
+            "found the event {event} in {posts:?}"
+        );
     }
     if fault == Fault::Isolated {
-        fleet.node(NODES[0]).contains("cat /var/log/cias/master.log", "this machine restarts")?;
-        fleet.node(NODES[0]).equals("cat /root/frozen", r#""frozen":[101]"#)?;
+        fleet
+            .node(NODES[0])
+            .contains("cat /var/log/cias/master.log", "this machine restarts")?;
+        fleet
+            .node(NODES[0])
+            .equals("cat /root/frozen", r#""frozen":[101]"#)?;
     }
     if fault == Fault::Killed {
         twice_is_noticed(fleet, guests, &shared, &order)?;
@@ -192,25 +279,49 @@ fn fail_over<'f>(
 
 /// Waits until a guest has written two blocks on the node with this name.
 fn writes_on(guests: &mut [Guest], sibling: &Sibling, node: &str) -> Result<()> {
-    guest::all(guests, &format!("guest on {node}"), BOOT, |_| Ok((sibling.blocks_on(node) > 1).then_some(())))
+    guest::all(guests, &format!("guest on {node}"), BOOT, |_| {
+        Ok((sibling.blocks_on(node) > 1).then_some(()))
+    })
 }
 
 /// The check of the guest's disk can fail: two nodes run it at once, behind the back of Proxmox VE.
-fn twice_is_noticed(fleet: &Fleet, guests: &mut [Guest], sibling: &Sibling, order: &[&str; 3]) -> Result<()> {
-    let start = format!("exec -a kvm qm -pidfile /run/twice {} -drive {DISK}", sibling.options());
+fn twice_is_noticed(
+    fleet: &Fleet,
+    guests: &mut [Guest],
+    sibling: &Sibling,
+    order: &[&str; 3],
+) -> Result<()> {
+    let start = format!(
+        "exec -a kvm qm -pidfile /run/twice {} -drive {DISK}",
+        sibling.options()
+    );
     for address in &order[1..] {
-        fleet.node(address).ask(&format!("setsid -f bash -c '{start}' >/dev/null 2>&1 </dev/null"))?;
+        fleet.node(address).ask(&format!(
+            "setsid -f bash -c '{start}' >/dev/null 2>&1 </dev/null"
+        ))?;
     }
     let is_refused = |blocks: String| sibling.judge(&blocks).is_err().then_some(());
-    guest::all(guests, "spoilt disk of a guest that runs twice", BOOT, |_| {
-        Ok(sibling.has_spoilt().then(|| fleet.node(order[0]).ask(BLOCKS)).transpose()?.and_then(is_refused))
-    })
+    guest::all(
+        guests,
+        "spoilt disk of a guest that runs twice",
+        BOOT,
+        |_| {
+            Ok(sibling
+                .has_spoilt()
+                .then(|| fleet.node(order[0]).ask(BLOCKS))
+                .transpose()?
+                .and_then(is_refused))
+        },
+    )
 }
 
 /// Starts a writer on each node but the founder.
 fn start_writers(fleet: &Fleet) -> Result<()> {
-    let line = format!("touch /root/written; setsid bash -c '{WRITER}' >/dev/null 2>&1 </dev/null &");
-    NODES[1..].iter().try_for_each(|address| fleet.node(address).ask(&line).map(drop))
+    let line =
+        format!("touch /root/written; setsid bash -c '{WRITER}' >/dev/null 2>&1 </dev/null &");
+    NODES[1..]
+        .iter()
+        .try_for_each(|address| fleet.node(address).ask(&line).map(drop))
 }
 
 /// Waits until each of them has written two more files.
@@ -235,15 +346,26 @@ fn is_back(fleet: &Fleet, guests: &mut [Guest], order: &[&str; 3]) -> Result<()>
     })?;
     let is_node = "grep -q ' /mnt/mfs fuse' /proc/mounts && grep -q '\"phase\": \"member\"' /run/cias/agent.json \
         && ls /var/lib/mfs/before-reign-*/metadata.mfs* && grep -q '3 of 3 voters are heard' /etc/issue";
-    snapshots::holds(fleet, guests, NODES[0], is_node, "former Master that is a node")?;
-    guest::all(guests, "former Master that is done", BOOT, |_| Ok(old.is_done()?.then_some(())))?;
+    snapshots::holds(
+        fleet,
+        guests,
+        NODES[0],
+        is_node,
+        "former Master that is a node",
+    )?;
+    guest::all(guests, "former Master that is done", BOOT, |_| {
+        Ok(old.is_done()?.then_some(()))
+    })?;
     services_checks::addresses(fleet, order)?;
     old.equals("ss -Hltn 'sport = :9421' | wc -l", "0")?;
     for address in &NODES[1..] {
         let written = fleet.node(address).ask("cat /root/written")?;
         let whole: usize = old.told("md5sum -c | grep -c ': OK$'", &written)?.parse()?;
         // A writer has one file at most within the Master's last second.
-        ensure!(whole + 1 >= written.lines().count(), "found {whole} of these files whole:\n{written}");
+        ensure!(
+            whole + 1 >= written.lines().count(),
+            "found {whole} of these files whole:\n{written}"
+        );
     }
     Ok(())
 }

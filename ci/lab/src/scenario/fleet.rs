@@ -28,7 +28,11 @@ const DATA: (&str, u32) = ("DATA1", 1);
 const MEMORY: u32 = 768;
 
 /// What the servers of a fleet and their saved states are made from, besides the installation.
-const RECIPE: [&str; 3] = [include_str!("fleet.rs"), snapshots::RECIPE, services_snapshots::RECIPE];
+const RECIPE: [&str; 3] = [
+    include_str!("fleet.rs"),
+    snapshots::RECIPE,
+    services_snapshots::RECIPE,
+];
 
 /// An installed system disk, from which servers are made.
 #[derive(Clone, Debug)]
@@ -76,12 +80,22 @@ impl Template {
 
     /// The installed disk `image`, on which root accepts `key`.
     pub fn of_disk(lab: &Lab, image: PathBuf, key: PathBuf) -> Self {
-        Self { image, key, memory: MEMORY, processor: lab.processor, slow_motion: None, uses_kvm: false }
+        Self {
+            image,
+            key,
+            memory: MEMORY,
+            processor: lab.processor,
+            slow_motion: None,
+            uses_kvm: false,
+        }
     }
 
     /// For servers that run with KVM.
     pub fn with_kvm(self) -> Self {
-        Self { uses_kvm: true, ..self }
+        Self {
+            uses_kvm: true,
+            ..self
+        }
     }
 
     /// For servers with so many MiB of memory.
@@ -91,7 +105,10 @@ impl Template {
 
     /// For servers whose clocks run as slowly as this machine needs it.
     pub fn in_slow_motion(self) -> Self {
-        Self { slow_motion: Some(SlowMotion::here()), ..self }
+        Self {
+            slow_motion: Some(SlowMotion::here()),
+            ..self
+        }
     }
 }
 
@@ -128,7 +145,12 @@ impl Fleet {
     pub fn new(lab: &Lab, name: &str, template: &Template, count: usize) -> Result<Self> {
         let folder = lab.folder.join(name);
         std::fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
-        let mut fleet = Self { folder, key: template.key.clone(), servers: Vec::new(), net: Net::new()? };
+        let mut fleet = Self {
+            folder,
+            key: template.key.clone(),
+            servers: Vec::new(),
+            net: Net::new()?,
+        };
         for _ in 0..count {
             fleet.add(template)?;
         }
@@ -145,7 +167,9 @@ impl Fleet {
             disks: [(SYSTEM, true), (DATA.0, false)]
                 .map(|(serial, boot)| self.disk(&name, serial, boot))
                 .into(),
-            nics: (1..=2).map(|nic| format!("52:54:00:cb:{number:02x}:{nic:02x}")).collect(),
+            nics: (1..=2)
+                .map(|nic| format!("52:54:00:cb:{number:02x}:{nic:02x}"))
+                .collect(),
             name,
             video: false,
             link: true,
@@ -154,7 +178,10 @@ impl Fleet {
             slow_motion: template.slow_motion,
             uses_kvm: template.uses_kvm,
         };
-        self.servers.push(Server { machine, state: None });
+        self.servers.push(Server {
+            machine,
+            state: None,
+        });
         self.renew(number - 1, template)
     }
 
@@ -171,7 +198,12 @@ impl Fleet {
 
     fn disk(&self, name: &str, serial: &str, boot: bool) -> Disk {
         let image = self.folder.join(format!("{name}-{serial}.{OVERLAY}"));
-        Disk { image, serial: serial.to_owned(), boot, fault: Fault::None }
+        Disk {
+            image,
+            serial: serial.to_owned(),
+            boot,
+            fault: Fault::None,
+        }
     }
 
     /// Switches servers on together; saved ones resume where they were.
@@ -182,7 +214,12 @@ impl Fleet {
             Guest::start(&self.net, &server.machine, how, &self.folder.join("boot"))
         };
         let mut guests = servers.iter().map(start).collect::<Result<Vec<_>>>()?;
-        let saved = || servers.iter().enumerate().filter(|(_, server)| server.state.is_some());
+        let saved = || {
+            servers
+                .iter()
+                .enumerate()
+                .filter(|(_, server)| server.state.is_some())
+        };
         for (index, _) in saved() {
             guests[index].loaded()?;
         }
@@ -195,13 +232,23 @@ impl Fleet {
 
     /// Switches one server on, from its disks.
     pub fn boot(&self, index: usize) -> Result<Guest<'_>> {
-        Guest::start(&self.net, &self.servers[index].machine, Start::On, &self.folder.join("boot"))
+        Guest::start(
+            &self.net,
+            &self.servers[index].machine,
+            Start::On,
+            &self.folder.join("boot"),
+        )
     }
 
     /// Which server has an address.
     pub fn at(&self, address: &str) -> Result<usize> {
-        let serial = self.node(address).ask("cat /sys/class/dmi/id/product_serial")?;
-        let found = self.servers.iter().position(|server| server.machine.serial == serial);
+        let serial = self
+            .node(address)
+            .ask("cat /sys/class/dmi/id/product_serial")?;
+        let found = self
+            .servers
+            .iter()
+            .position(|server| server.machine.serial == serial);
         found.with_context(|| {
             format!("{address}: found the serial number {serial:?}, wanted one of the fleet's")
         })
@@ -209,7 +256,11 @@ impl Fleet {
 
     /// The node at an address, over ssh.
     pub fn node<'a>(&'a self, address: &'a str) -> Node<'a> {
-        Node { net: &self.net, key: &self.key, address }
+        Node {
+            net: &self.net,
+            key: &self.key,
+            address,
+        }
     }
 
     /// Servers in the state that `form` brings them to. The state is saved and reused while the programs are
@@ -255,7 +306,9 @@ fn state_file(folder: &Path, name: &str) -> PathBuf {
 
 /// The inputs of a saved state. QEMU's version is one: another version may not be able to load the state.
 fn of_saved(lab: &Lab, template: &Template, count: usize) -> Result<Vec<Vec<u8>>> {
-    let qemu = Host::unchecked(|_| ()).run(&Command::new("qemu-system-x86_64").arg("--version"))?.stdout;
+    let qemu = Host::unchecked(|_| ())
+        .run(&Command::new("qemu-system-x86_64").arg("--version"))?
+        .stdout;
     let mut parts = install_run::of_installation(lab)?;
     // Every installation has a site with new keys.
     let site = LabSite::in_folder(&install_run::installation(lab)?).file;
@@ -269,17 +322,30 @@ fn of_saved(lab: &Lab, template: &Template, count: usize) -> Result<Vec<Vec<u8>>
 
 /// Makes an empty overlay over an image that does not change any more.
 fn layer(over: &Path, format: &str, image: &Path) -> Result<()> {
-    create(image, &["-F", format, "-b", &over.display().to_string()], "")
+    create(
+        image,
+        &["-F", format, "-b", &over.display().to_string()],
+        "",
+    )
 }
 
 fn create(image: &Path, options: &[&str], size: &str) -> Result<()> {
-    let call = Command::new("qemu-img").args(["create", "-q", "-f", OVERLAY]).args(options.iter().copied());
-    let call = call.arg(image.display().to_string()).args(Some(size).filter(|size| !size.is_empty()));
+    let call = Command::new("qemu-img")
+        .args(["create", "-q", "-f", OVERLAY])
+        .args(options.iter().copied());
+    let call = call
+        .arg(image.display().to_string())
+        .args(Some(size).filter(|size| !size.is_empty()));
     Host::unchecked(|_| ()).run(&call).map(drop)
 }
 
 /// `a`, `b`, `c`: short, because the names of tap devices begin with it.
 fn server_name(number: usize) -> String {
-    let letter = u8::try_from(number).ok().and_then(|number| b'a'.checked_add(number - 1));
-    letter.map_or_else(|| number.to_string(), |letter| char::from(letter).to_string())
+    let letter = u8::try_from(number)
+        .ok()
+        .and_then(|number| b'a'.checked_add(number - 1));
+    letter.map_or_else(
+        || number.to_string(),
+        |letter| char::from(letter).to_string(),
+    )
 }

@@ -18,7 +18,10 @@ pub fn medium_left_in(lab: &Lab) -> Result<()> {
     let (cd, stick) = (Medium::Cd(&run.iso), Medium::Stick(&run.iso));
     let first = settle(&run, cd)?;
     drop(boots(&run, stick)?);
-    ensure!(settle(&run, stick)? == first, "the stick started another system");
+    ensure!(
+        settle(&run, stick)? == first,
+        "the stick started another system"
+    );
     // `cias-direct` skips the guard; then the installer's own look at the disks stops it.
     let mut guest = choose(&run, "cias-direct")?;
     guest.wait_for("carries the finished installation of this very build", BOOT)?;
@@ -33,7 +36,10 @@ fn boots<'r>(run: &'r InstallRun, medium: Medium) -> Result<Guest<'r>> {
     guest.wait_for(FOUND, BOOT)?;
     guest.wait_for_login(BOOT)?;
     let console = guest.console();
-    ensure!(!console.contains("unattended installation"), "the installer started:\n{console}");
+    ensure!(
+        !console.contains("unattended installation"),
+        "the installer started:\n{console}"
+    );
     Ok(guest)
 }
 

@@ -42,8 +42,15 @@ const DISKS: [(&str, u64); 4] = [("DATA1", 2), (SYSTEM, 8), ("DATA2", 3), ("FORE
 pub fn disk(folder: &Path, serial: &str, gib: u64, boot: bool) -> Result<Disk> {
     let image = folder.join(format!("{serial}.raw"));
     crate::cache::remove(&image)?;
-    File::create(&image).and_then(|file| file.set_len(gib * GIB)).context("making a disk")?;
-    Ok(Disk { image, serial: serial.to_owned(), boot, fault: Fault::None })
+    File::create(&image)
+        .and_then(|file| file.set_len(gib * GIB))
+        .context("making a disk")?;
+    Ok(Disk {
+        image,
+        serial: serial.to_owned(),
+        boot,
+        fault: Fault::None,
+    })
 }
 
 /// What the disks of an installed server are made from, besides the programs and the image.
@@ -70,11 +77,17 @@ pub fn installation(lab: &Lab) -> Result<PathBuf> {
 
 /// What an installation is made from.
 pub fn of_installation(lab: &Lab) -> Result<Vec<Vec<u8>>> {
-    let read = |path: &Path| std::fs::read(path).with_context(|| format!("reading {}", path.display()));
+    let read =
+        |path: &Path| std::fs::read(path).with_context(|| format!("reading {}", path.display()));
     let mut parts = vec![read(&lab.programs.builder)?, read(&lab.programs.firstboot)?];
     // The names of these two contain the keys of their inputs.
     parts.push(lab.base.iso.display().to_string().into_bytes());
-    parts.extend(lab.base.package_options().into_iter().map(String::into_bytes));
+    parts.extend(
+        lab.base
+            .package_options()
+            .into_iter()
+            .map(String::into_bytes),
+    );
     parts.extend(RECIPE.map(|text| text.as_bytes().to_vec()));
     Ok(parts)
 }
@@ -83,7 +96,9 @@ pub fn of_installation(lab: &Lab) -> Result<Vec<Vec<u8>>> {
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     let call = Command::new("cp").args(["--sparse=always", "--reflink=auto", "--"]);
     let call = call.args([from, to].map(|path| path.display().to_string()));
-    Host::unchecked(|_| ()).run(&call.limit(crate::wait::here(INSTALL))).map(drop)
+    Host::unchecked(|_| ())
+        .run(&call.limit(crate::wait::here(INSTALL)))
+        .map(drop)
 }
 
 /// A server with two NICs.
@@ -127,7 +142,12 @@ impl<'l> InstallRun<'l> {
         serial: &str,
         change: impl FnOnce(&mut DocumentMut),
     ) -> Result<Self> {
-        Self::of_site(lab, name, serial, site::make(&lab.programs, &lab.folder.join(name), change)?)
+        Self::of_site(
+            lab,
+            name,
+            serial,
+            site::make(&lab.programs, &lab.folder.join(name), change)?,
+        )
     }
 
     /// The same for a site that is there already.
@@ -136,16 +156,32 @@ impl<'l> InstallRun<'l> {
         let start = Instant::now();
         let iso = folder.join(ISO);
         site::remaster(&lab.programs, &lab.base, &site, &iso)?;
-        eprintln!("lab: {name}: image made in {:.1} s", start.elapsed().as_secs_f32());
+        eprintln!(
+            "lab: {name}: image made in {:.1} s",
+            start.elapsed().as_secs_f32()
+        );
         let disks = DISKS
             .map(|(serial, gib)| disk(&folder, serial, gib, serial == SYSTEM))
             .into_iter()
             .collect::<Result<Vec<_>>>()?;
-        Ok(Self { lab, folder, site, iso, machine: machine(serial, disks), net: Net::new()? })
+        Ok(Self {
+            lab,
+            folder,
+            site,
+            iso,
+            machine: machine(serial, disks),
+            net: Net::new()?,
+        })
     }
 
     /// A server with these `disks`, for an image that was built elsewhere from `site`.
-    pub fn of_iso(lab: &'l Lab, name: &str, site: LabSite, iso: PathBuf, disks: Vec<Disk>) -> Result<Self> {
+    pub fn of_iso(
+        lab: &'l Lab,
+        name: &str,
+        site: LabSite,
+        iso: PathBuf,
+        disks: Vec<Disk>,
+    ) -> Result<Self> {
         Ok(Self {
             lab,
             folder: lab.folder.join(name),
@@ -166,29 +202,50 @@ impl<'l> InstallRun<'l> {
         for (serial, _) in DISKS {
             let image = folder.join(format!("{serial}.raw"));
             copy(&shared.join(format!("{serial}.raw")), &image)?;
-            disks.push(Disk { image, serial: serial.to_owned(), boot: serial == SYSTEM, fault: Fault::None });
+            disks.push(Disk {
+                image,
+                serial: serial.to_owned(),
+                boot: serial == SYSTEM,
+                fault: Fault::None,
+            });
         }
         let (site, iso) = (LabSite::in_folder(&shared), shared.join(ISO));
-        Ok(Self { lab, folder, site, iso, machine: machine(FOUNDER, disks), net: Net::new()? })
+        Ok(Self {
+            lab,
+            folder,
+            site,
+            iso,
+            machine: machine(FOUNDER, disks),
+            net: Net::new()?,
+        })
     }
 
     /// The founder, over ssh.
     pub fn node(&self) -> Node<'_> {
-        Node { net: &self.net, key: &self.site.key, address: ADDRESS }
+        Node {
+            net: &self.net,
+            key: &self.site.key,
+            address: ADDRESS,
+        }
     }
 
     /// The image of the disk with this serial number.
     pub fn disk(&self, serial: &str) -> Result<&Path> {
         let found = self.machine.disks.iter().find(|disk| disk.serial == serial);
-        found.map(|disk| disk.image.as_path()).with_context(|| format!("finding the disk {serial}"))
+        found
+            .map(|disk| disk.image.as_path())
+            .with_context(|| format!("finding the disk {serial}"))
     }
 
     /// Writes bytes into a disk at an offset.
     pub fn scribble(&self, serial: &str, offset: u64, bytes: &[u8]) -> Result<()> {
         let path = self.disk(serial)?;
-        let file =
-            File::options().write(true).open(path).with_context(|| format!("opening {}", path.display()))?;
-        file.write_all_at(bytes, offset).with_context(|| format!("writing to {}", path.display()))
+        let file = File::options()
+            .write(true)
+            .open(path)
+            .with_context(|| format!("opening {}", path.display()))?;
+        file.write_all_at(bytes, offset)
+            .with_context(|| format!("writing to {}", path.display()))
     }
 
     /// Somebody's data, in the middle of a disk without any table or file system.
@@ -209,7 +266,12 @@ impl<'l> InstallRun<'l> {
 
     /// Switches the server on; it starts from its disk.
     pub fn start(&self) -> Result<Guest<'_>> {
-        Guest::start(&self.net, &self.machine, Start::On, &self.folder.join("boot"))
+        Guest::start(
+            &self.net,
+            &self.machine,
+            Start::On,
+            &self.folder.join("boot"),
+        )
     }
 
     /// Boots the server from its disk up to the login prompt.
@@ -228,7 +290,12 @@ impl<'l> InstallRun<'l> {
 
     /// Boots a medium that comes before the disks, and leaves the rest to the scenario.
     pub fn boot_medium(&self, medium: Medium<'_>) -> Result<Guest<'_>> {
-        Guest::start(&self.net, &self.machine, Start::From(medium), &self.folder.join("install"))
+        Guest::start(
+            &self.net,
+            &self.machine,
+            Start::From(medium),
+            &self.folder.join("install"),
+        )
     }
 
     /// The lab that this installation runs in.

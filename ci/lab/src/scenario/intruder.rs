@@ -30,14 +30,17 @@ pub struct Keys {
 impl Keys {
     /// Takes the join key from the lab's site, and makes another.
     pub fn make(lab: &Lab, folder: &Path) -> Result<Self> {
-        let keys = Self { join: folder.join("join-key"), wrong: folder.join("wrong-key") };
+        let keys = Self {
+            join: folder.join("join-key"),
+            wrong: folder.join("wrong-key"),
+        };
         files::write(&keys.join, join_key(lab)?, 0o600)?;
         for old in [keys.wrong.clone(), folder.join("wrong-key.pub")] {
             files::remove(&old)?;
         }
         let wrong = keys.wrong.display().to_string();
-        let call =
-            Command::new("ssh-keygen").args(["-q", "-t", "ecdsa", "-b", "256", "-N", "", "-f", &wrong]);
+        let call = Command::new("ssh-keygen")
+            .args(["-q", "-t", "ecdsa", "-b", "256", "-N", "", "-f", &wrong]);
         Host::unchecked(|_| ()).run(&call)?;
         Ok(keys)
     }
@@ -46,10 +49,12 @@ impl Keys {
 /// The private key that nodes of the lab's site join with, in PEM form.
 pub fn join_key(lab: &Lab) -> Result<String> {
     let file = LabSite::in_folder(&install_run::installation(lab)?).file;
-    let text = std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
+    let text =
+        std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
     let document: DocumentMut = text.parse().context("parsing the lab's site")?;
-    let key =
-        document["site"]["secrets"]["join_key"].as_str().context("looking for site.secrets.join_key")?;
+    let key = document["site"]["secrets"]["join_key"]
+        .as_str()
+        .context("looking for site.secrets.join_key")?;
     Ok(key.to_owned())
 }
 
@@ -64,19 +69,51 @@ pub fn is_kept_out(fleet: &Fleet, keys: &Keys, address: &str) -> Result<()> {
     );
     // Root's key at the usual port must give a shell, which shows that a shell would be noticed.
     let shell = attempt(fleet, &fleet.key, "22", &[], address, &[], SHELL)?;
-    ensure!(shell.stdout.contains(MARK), "found {shell:?}, wanted {MARK} from a shell");
+    ensure!(
+        shell.stdout.contains(MARK),
+        "found {shell:?}, wanted {MARK} from a shell"
+    );
     for (what, key, port, options, words, stdin) in [
         ("a wrong key", wrong, PORT, &[][..], &["true"][..], ""),
-        ("the join key at the usual port", join, "22", &[], &["true"], ""),
-        ("a command", join, PORT, &[], &["sh", "-c", "'echo LAB-$((6*7))'"], ""),
+        (
+            "the join key at the usual port",
+            join,
+            "22",
+            &[],
+            &["true"],
+            "",
+        ),
+        (
+            "a command",
+            join,
+            PORT,
+            &[],
+            &["sh", "-c", "'echo LAB-$((6*7))'"],
+            "",
+        ),
         ("a shell", join, PORT, &[], &[], SHELL),
         ("a terminal", join, PORT, &["-tt"], &[], SHELL),
-        ("forwarding to the usual port", join, PORT, &["-W", "127.0.0.1:22"], &[], ""),
-        ("files", join, PORT, &["-s"], &["sftp"], "\0\0\0\x05\x01\0\0\0\x03"),
+        (
+            "forwarding to the usual port",
+            join,
+            PORT,
+            &["-W", "127.0.0.1:22"],
+            &[],
+            "",
+        ),
+        (
+            "files",
+            join,
+            PORT,
+            &["-s"],
+            &["sftp"],
+            "\0\0\0\x05\x01\0\0\0\x03",
+        ),
     ] {
         let found = attempt(fleet, key, port, options, address, words, stdin)?;
-        let inside =
-            found.stdout.contains(MARK) || found.stdout.contains("SSH-2.0") || found.stdout.starts_with('\0');
+        let inside = found.stdout.contains(MARK)
+            || found.stdout.contains("SSH-2.0")
+            || found.stdout.starts_with('\0');
         // The join key always runs the enrolment, whatever is asked for; without input it ends quietly.
         ensure!(!inside, "{what}: found {found:?}, wanted a refusal");
         let is_key = what.contains("key");
@@ -113,6 +150,13 @@ fn attempt(
     ] {
         call = call.args(["-o", option]);
     }
-    let call = call.args(options.iter().copied()).arg(format!("root@{address}")).args(words.iter().copied());
-    fleet.net.output(&call.stdin(stdin).limit(crate::wait::here(Duration::from_mins(2))))
+    let call = call
+        .args(options.iter().copied())
+        .arg(format!("root@{address}"))
+        .args(words.iter().copied());
+    fleet.net.output(
+        &call
+            .stdin(stdin)
+            .limit(crate::wait::here(Duration::from_mins(2))),
+    )
 }

@@ -81,11 +81,18 @@ fn begun(fleet: &Fleet, guests: &mut [Guest], name: &str) -> Result<()> {
 fn once(fleet: &Fleet) -> Result<()> {
     let node = fleet.node(NODES[0]);
     let keys = node.ask("awk '{ print $2 }' /etc/pve/priv/authorized_keys | sort | uniq -d")?;
-    ensure!(keys.is_empty(), "found keys twice in authorized_keys:\n{keys}");
+    ensure!(
+        keys.is_empty(),
+        "found keys twice in authorized_keys:\n{keys}"
+    );
     for address in NODES {
-        let known = format!("ssh-keygen -F {address} -f /etc/pve/priv/known_hosts | grep -vc '^#' || true");
+        let known =
+            format!("ssh-keygen -F {address} -f /etc/pve/priv/known_hosts | grep -vc '^#' || true");
         let count = node.ask(&known)?;
-        ensure!(matches!(count.as_str(), "0" | "1"), "found {count} host keys of {address}, wanted one");
+        ensure!(
+            matches!(count.as_str(), "0" | "1"),
+            "found {count} host keys of {address}, wanted one"
+        );
     }
     Ok(())
 }
@@ -105,17 +112,27 @@ pub fn late_joiner(lab: &Lab) -> Result<()> {
         guests.push(fleet.boot(count)?);
         snapshots::joined(&fleet, &mut guests, &NODES[..=count], &mut phases)?;
         let clock = |address: &str| -> Result<i64> {
-            fleet.node(address).ask("date +%s")?.parse().context("reading a clock")
+            fleet
+                .node(address)
+                .ask("date +%s")?
+                .parse()
+                .context("reading a clock")
         };
         let (theirs, mine) = (clock(NODES[0])?, clock(NODES[count])?);
-        ensure!((theirs - mine).abs() < APART, "found the clocks {theirs} and {mine}, wanted the Master's");
+        ensure!(
+            (theirs - mine).abs() < APART,
+            "found the clocks {theirs} and {mine}, wanted the Master's"
+        );
         // The hardware clock must be set too, or the next boot starts years back again.
         let hardware: i64 = fleet
             .node(NODES[count])
             .ask("cat /sys/class/rtc/rtc0/since_epoch")?
             .parse()
             .context("reading the hardware's clock")?;
-        ensure!((theirs - hardware).abs() < APART, "found the hardware's clock {hardware}, wanted {theirs}");
+        ensure!(
+            (theirs - hardware).abs() < APART,
+            "found the hardware's clock {hardware}, wanted {theirs}"
+        );
     }
     snapshots::whole(&fleet, &NODES)?;
     phases.end(&fleet.folder.join(PHASES))
@@ -169,7 +186,13 @@ pub fn rejoin(lab: &Lab) -> Result<()> {
     phases.note("removed, and installed again");
     let addresses = [NODES[0], NODES[1], "10.254.1.3"];
     snapshots::joined(&fleet, &mut guests, &addresses, &mut phases)?;
-    fleet.node(addresses[2]).equals("hostname", "pve-rack-a-1-3")?;
-    ensure!(!fleet.net.answers(NODES[2])?, "somebody answers at the old address {}", NODES[2]);
+    fleet
+        .node(addresses[2])
+        .equals("hostname", "pve-rack-a-1-3")?;
+    ensure!(
+        !fleet.net.answers(NODES[2])?,
+        "somebody answers at the old address {}",
+        NODES[2]
+    );
     phases.end(&fleet.folder.join(PHASES))
 }

@@ -20,7 +20,10 @@ pub fn vendor_label(lab: &Lab) -> Result<()> {
     on_screen(&mut guest, "INSTALLS ITSELF WITHOUT A QUESTION")?;
     guest.send("linux\r")?;
     guest.wait_for(AT_X, BOOT)?;
-    ensure!(!guest.console().contains("cias: "), "the unattended installation started too");
+    ensure!(
+        !guest.console().contains("cias: "),
+        "the unattended installation started too"
+    );
     Ok(())
 }
 
@@ -38,7 +41,10 @@ pub fn refused(lab: &Lab) -> Result<()> {
     guest.send("\necho LAB-$((6 * 7))\n")?;
     guest.wait_for("LAB-42", BOOT)?;
     drop(guest);
-    ensure!(fingerprints(&run)? == before, "a disk was changed although the installation was refused");
+    ensure!(
+        fingerprints(&run)? == before,
+        "a disk was changed although the installation was refused"
+    );
     Ok(())
 }
 
@@ -50,5 +56,9 @@ fn on_screen(guest: &mut Guest, text: &str) -> Result<()> {
 }
 
 fn fingerprints(run: &InstallRun) -> Result<Vec<String>> {
-    run.machine.disks.iter().map(|disk| asserts::fingerprint(&disk.image)).collect()
+    run.machine
+        .disks
+        .iter()
+        .map(|disk| asserts::fingerprint(&disk.image))
+        .collect()
 }

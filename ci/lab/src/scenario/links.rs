@@ -28,12 +28,16 @@ pub fn nic_loss(lab: &Lab) -> Result<()> {
     for nic in [0, 1] {
         guest.link(nic, true)?;
     }
-    guest.wait("answer after all links were off", BOOT, |_| Ok(run.net.answers(ADDRESS)?.then_some(())))?;
+    guest.wait("answer after all links were off", BOOT, |_| {
+        Ok(run.net.answers(ADDRESS)?.then_some(()))
+    })?;
     asserts::settled(&run, &mut guest)
 }
 
 fn carried_by(run: &InstallRun, guest: &mut Guest, nic: &str) -> Result<()> {
-    guest.wait(&format!("answer over {nic}"), BOOT, |_| Ok(run.net.answers(ADDRESS)?.then_some(())))?;
+    guest.wait(&format!("answer over {nic}"), BOOT, |_| {
+        Ok(run.net.answers(ADDRESS)?.then_some(()))
+    })?;
     let node = run.node();
     node.equals("cat /sys/class/net/bond0/bonding/active_slave", nic)
 }
@@ -42,6 +46,9 @@ fn active(run: &InstallRun, guest: &mut Guest, nic: &str, wanted: &str) -> Resul
     let state = format!("grep -A1 '^Slave Interface: {nic}$' /proc/net/bonding/bond0");
     guest.wait(&format!("link of {nic} {wanted}"), BOOT, |_| {
         let node = run.node();
-        Ok(node.ask(&state)?.contains(&format!("MII Status: {wanted}")).then_some(()))
+        Ok(node
+            .ask(&state)?
+            .contains(&format!("MII Status: {wanted}"))
+            .then_some(()))
     })
 }

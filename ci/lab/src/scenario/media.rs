@@ -18,12 +18,20 @@ pub fn media(lab: &Lab) -> Result<()> {
     let run = InstallRun::prepare(lab, "media", FOUNDER, |site| {
         site["install"]["countdown"] = toml_edit::value(COUNTDOWN);
     })?;
-    for medium in [Medium::Stick(&run.iso), Medium::Disk(&run.iso), Medium::Cd(&run.iso)] {
+    for medium in [
+        Medium::Stick(&run.iso),
+        Medium::Disk(&run.iso),
+        Medium::Cd(&run.iso),
+    ] {
         let mut guest = run.boot_medium(medium)?;
-        guest.wait_for(CHOSEN, BOOT).with_context(|| format!("starting from {medium:?}"))?;
+        guest
+            .wait_for(CHOSEN, BOOT)
+            .with_context(|| format!("starting from {medium:?}"))?;
         // A stick and a hard disk are among the disks that the installer sees, and none that it may take.
         let console = guest.console();
-        let is_refused = console.lines().any(|line| line.contains("/dev/sda, ") && line.contains("refused"));
+        let is_refused = console
+            .lines()
+            .any(|line| line.contains("/dev/sda, ") && line.contains("refused"));
         let is_disk = !matches!(medium, Medium::Cd(_));
         ensure!(is_refused == is_disk, "{medium:?}:\n{console}");
         eprintln!("lab: media: installer started from {medium:?}");

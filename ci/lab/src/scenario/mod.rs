@@ -307,7 +307,11 @@ impl Scenario {
         let start = Instant::now();
         eprintln!("lab: {}: {}", self.name, self.shows);
         (self.run)(lab).with_context(|| format!("scenario {}", self.name))?;
-        eprintln!("lab: {}: passed in {} s", self.name, start.elapsed().as_secs());
+        eprintln!(
+            "lab: {}: passed in {} s",
+            self.name,
+            start.elapsed().as_secs()
+        );
         Ok(())
     }
 }

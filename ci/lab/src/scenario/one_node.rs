@@ -25,7 +25,10 @@ pub fn one_node(lab: &Lab) -> Result<()> {
     let name = "pve-rack-a-0-1";
     node.equals("hostname", name)?;
     node.equals("hostname -f", &format!("{name}.example.com"))?;
-    node.contains("cat /etc/hosts", &format!("10.254.0.1 {name}.example.com {name} pvelocalhost"))?;
+    node.contains(
+        "cat /etc/hosts",
+        &format!("10.254.0.1 {name}.example.com {name} pvelocalhost"),
+    )?;
     node.contains("cat /etc/hosts", "cias-pve-master")?;
     node.equals("cat /sys/class/net/bond0/bonding/mode", "active-backup 1")?;
     node.equals("cat /sys/class/net/bond0/bonding/slaves", "eth0 eth1")?;
@@ -40,7 +43,10 @@ pub fn one_node(lab: &Lab) -> Result<()> {
     node.equals("ls /etc/pve/nodes", name)?;
     // What the site says of the system disk reaches the vendor's installer.
     node.equals("df --output=fstype / | tail -n 1", "ext4")?;
-    node.equals("lvs --noheadings --units g -o lv_size pve/data | tr -d ' '", "1.00g")?;
+    node.equals(
+        "lvs --noheadings --units g -o lv_size pve/data | tr -d ' '",
+        "1.00g",
+    )?;
     // Both blank disks, mounted by UUID; the third was refused with its reason.
     node.equals("mount | grep -c ' on /data/.* type ext3 '", "2")?;
     node.equals("grep -c '^UUID=[^ ]* /data/[^ ]* ext3 ' /etc/fstab", "2")?;
@@ -53,7 +59,10 @@ pub fn one_node(lab: &Lab) -> Result<()> {
     node.equals("stat -c %a /etc/cias/site.toml", "600")?;
     node.contains("cat /var/log/cias/install.log", "grub-install")?;
     // insserv changes the boot order when scripts depend on each other, and only logs it.
-    node.equals("grep -ci 'there is a loop' /var/log/cias/install.log || true", "0")?;
+    node.equals(
+        "grep -ci 'there is a loop' /var/log/cias/install.log || true",
+        "0",
+    )?;
     // The vendor's last boot script writes to /etc/issue too, so this waits until ours is back.
     node.ask("until [ -z \"$(pidof -x rc)\" ] && grep -q '^CIAS ' /etc/issue; do sleep 0.2; done")?;
     // A second run changes nothing.
@@ -63,7 +72,10 @@ pub fn one_node(lab: &Lab) -> Result<()> {
     node.equals(state, &before)?;
     asserts::password_login(&mut guest)?;
     drop(guest);
-    ensure!(asserts::fingerprint(run.disk("FOREIGN")?)? == foreign, "the disk with foreign data was changed");
+    ensure!(
+        asserts::fingerprint(run.disk("FOREIGN")?)? == foreign,
+        "the disk with foreign data was changed"
+    );
     Ok(())
 }
 
@@ -75,7 +87,11 @@ fn leave(run: &InstallRun) -> Result<()> {
     run.scribble(SYSTEM, end - 512, b"EFI PART\0\0\x01\0\x5c\0\0\0")?;
     run.scribble(SYSTEM, (1 << 20) + 512, b"LABELONE\x01\0\0\0\0\0\0\0")?;
     run.scribble(SYSTEM, 4096, &[0xfc, 0x4e, 0x2b, 0xa9, 1, 0, 0, 0])?;
-    run.scribble(SYSTEM, (end - 8192) & !4095, &[0xfc, 0x4e, 0x2b, 0xa9, 1, 0, 0, 0])?;
+    run.scribble(
+        SYSTEM,
+        (end - 8192) & !4095,
+        &[0xfc, 0x4e, 0x2b, 0xa9, 1, 0, 0, 0],
+    )?;
     run.scribble(SYSTEM, 4086, b"SWAPSPACE2")
 }
 
@@ -97,14 +113,20 @@ pub fn not_founder(lab: &Lab) -> Result<()> {
     asserts::password_login(&mut guest)?;
     for (question, answer) in [
         ("cias run; echo \"code-$?\"", "code-6"),
-        ("[ -e /var/lib/pve-cluster/started-as ] || echo \"held-$((40 + 2))\"", "held-42"),
+        (
+            "[ -e /var/lib/pve-cluster/started-as ] || echo \"held-$((40 + 2))\"",
+            "held-42",
+        ),
         ("cias status; echo \"status-$((40 + 2))\"", "status-42"),
     ] {
         guest.send(&format!("{question}\n"))?;
         guest.wait_for(answer, BOOT)?;
     }
     let console = guest.console();
-    ensure!(console.contains("role.founder"), "the console does not say what to change:\n{console}");
+    ensure!(
+        console.contains("role.founder"),
+        "the console does not say what to change:\n{console}"
+    );
     Ok(())
 }
 
@@ -116,7 +138,9 @@ pub fn elected(lab: &Lab) -> Result<()> {
             role.remove("founder");
         }
     })?;
-    run.machine.disks.retain(|disk| disk.boot || disk.serial == "DATA1");
+    run.machine
+        .disks
+        .retain(|disk| disk.boot || disk.serial == "DATA1");
     run.install()?;
     let mut guest = run.boot()?;
     asserts::settled(&run, &mut guest)?;
@@ -132,5 +156,7 @@ pub fn elected(lab: &Lab) -> Result<()> {
     drop(guest);
     let mut guest = run.boot()?;
     asserts::settled(&run, &mut guest)?;
-    guest.wait("the founder's phase", BOOT, |_| Ok(founded().is_ok().then_some(())))
+    guest.wait("the founder's phase", BOOT, |_| {
+        Ok(founded().is_ok().then_some(()))
+    })
 }

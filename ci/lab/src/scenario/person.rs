@@ -34,15 +34,22 @@ pub struct ByHand {
 impl ByHand {
     /// The server of the installation.
     pub fn first(run: &InstallRun, name: &'static str, address: &'static str) -> Self {
-        Self { machine: run.machine.clone(), address, name, folder: run.folder.clone() }
+        Self {
+            machine: run.machine.clone(),
+            address,
+            name,
+            folder: run.folder.clone(),
+        }
     }
 
     /// Another server on the same wire, with an empty disk for the system and one for data.
     pub fn second(run: &InstallRun, name: &'static str, address: &'static str) -> Result<Self> {
         let folder = run.folder.join("second");
         std::fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
-        let disks =
-            [install_run::disk(&folder, "DATA3", 2, false)?, install_run::disk(&folder, SYSTEM, 8, true)?];
+        let disks = [
+            install_run::disk(&folder, "DATA3", 2, false)?,
+            install_run::disk(&folder, SYSTEM, 8, true)?,
+        ];
         let machine = Machine {
             name: "second".into(),
             serial: "LAB-SECOND".into(),
@@ -50,7 +57,12 @@ impl ByHand {
             nics: vec!["52:54:00:ca:00:03".into(), "52:54:00:ca:00:04".into()],
             ..run.machine.clone()
         };
-        Ok(Self { machine, address, name, folder })
+        Ok(Self {
+            machine,
+            address,
+            name,
+            folder,
+        })
     }
 
     /// Boots the image, and types the vendor's label.
@@ -83,7 +95,12 @@ impl ByHand {
 
     /// Boots the installed system.
     pub fn starts<'n>(&self, run: &'n InstallRun) -> Result<Guest<'n>> {
-        Guest::start(&run.net, &self.machine, Start::On, &self.folder.join("boot"))
+        Guest::start(
+            &run.net,
+            &self.machine,
+            Start::On,
+            &self.folder.join("boot"),
+        )
     }
 
     /// Boots the installed system; the person logs in at the console, and lets the lab's key in.
@@ -91,8 +108,8 @@ impl ByHand {
         let mut guest = self.starts(run)?;
         guest.wait_for_login(BOOT)?;
         asserts::password_login(&mut guest)?;
-        let public =
-            std::fs::read_to_string(run.site.key.with_extension("pub")).context("reading the lab's key")?;
+        let public = std::fs::read_to_string(run.site.key.with_extension("pub"))
+            .context("reading the lab's key")?;
         guest.send(&format!(
             "mkdir -p -m 700 .ssh && echo '{}' >>.ssh/authorized_keys && echo KEY-$((6 * 7))\n",
             public.trim()

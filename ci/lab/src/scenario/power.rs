@@ -83,13 +83,25 @@ const PROVISION: Stage = Stage {
 /// Cuts the power while names and network are settled.
 pub fn identity(lab: &Lab) -> Result<()> {
     let usual = Usual::find(lab)?;
-    cut(lab, "power-cut-identity", &IDENTITY, &usual.state, usual.identity)
+    cut(
+        lab,
+        "power-cut-identity",
+        &IDENTITY,
+        &usual.state,
+        usual.identity,
+    )
 }
 
 /// Cuts the power while data disks are formatted.
 pub fn disks(lab: &Lab) -> Result<()> {
     let usual = Usual::find(lab)?;
-    cut(lab, "power-cut-disks", &PROVISION, &usual.state, usual.provision)
+    cut(
+        lab,
+        "power-cut-disks",
+        &PROVISION,
+        &usual.state,
+        usual.provision,
+    )
 }
 
 /// When a cut came, as the next boot shows it.
@@ -116,17 +128,30 @@ fn cut(lab: &Lab, name: &str, stage: &Stage, wanted: &str, window: f64) -> Resul
         let moment = Duration::from_secs_f64(window * share);
         eprintln!("lab: {name}: seed {seed}: power cut after {moment:.1?} of {window:.1} s");
         let fell = cut_once(lab, name, stage, wanted, moment)?;
-        eprintln!("lab: {name}: that was {} the stage", format!("{fell:?}").to_lowercase());
+        eprintln!(
+            "lab: {name}: that was {} the stage",
+            format!("{fell:?}").to_lowercase()
+        );
         cuts.push((share, fell));
     }
-    ensure!(was_noticed(&cuts), "found the cuts {cuts:.2?}, wanted one that the node tells of");
+    ensure!(
+        was_noticed(&cuts),
+        "found the cuts {cuts:.2?}, wanted one that the node tells of"
+    );
     Ok(())
 }
 
 /// The share of the window in the middle between the cuts that were too early and those that were too late.
 fn aim(cuts: &[(f64, Fell)]) -> f64 {
-    let shares = |of| cuts.iter().filter(move |(_, fell)| *fell == of).map(|(share, _)| *share);
-    f64::midpoint(shares(Fell::Before).fold(0.0, f64::max), shares(Fell::After).fold(1.0, f64::min))
+    let shares = |of| {
+        cuts.iter()
+            .filter(move |(_, fell)| *fell == of)
+            .map(|(share, _)| *share)
+    };
+    f64::midpoint(
+        shares(Fell::Before).fold(0.0, f64::max),
+        shares(Fell::After).fold(1.0, f64::min),
+    )
 }
 
 fn cut_once(lab: &Lab, name: &str, stage: &Stage, wanted: &str, moment: Duration) -> Result<Fell> {
@@ -143,10 +168,16 @@ fn cut_once(lab: &Lab, name: &str, stage: &Stage, wanted: &str, moment: Duration
     asserts::settled(&run, &mut guest)?;
     let node = run.node();
     let found = node.ask(STATE)?;
-    ensure!(found == wanted, "after the cut found:\n{found}\nwanted:\n{wanted}");
+    ensure!(
+        found == wanted,
+        "after the cut found:\n{found}\nwanted:\n{wanted}"
+    );
     let (console, status) = (guest.console(), node.ask("cias status")?);
     drop(guest);
-    ensure!(asserts::fingerprint(run.disk("FOREIGN")?)? == foreign, "the disk with foreign data was changed");
+    ensure!(
+        asserts::fingerprint(run.disk("FOREIGN")?)? == foreign,
+        "the disk with foreign data was changed"
+    );
 
     let is_resumed = console.contains(&format!("{}: resumed", stage.name));
     // The console may lag behind, so the stage may have ended without its last line.
@@ -154,7 +185,8 @@ fn cut_once(lab: &Lab, name: &str, stage: &Stage, wanted: &str, moment: Duration
         Ok(Fell::After)
     } else if status.contains("after power loss") && console.contains("after power loss") {
         Ok(Fell::Inside)
-    } else if matches!(stage.begun, Begun::After(_)) && console.contains(FIRST_STEP) && !is_resumed {
+    } else if matches!(stage.begun, Begun::After(_)) && console.contains(FIRST_STEP) && !is_resumed
+    {
         Ok(Fell::Before)
     } else {
         bail!("`cias status` does not say that power was lost:\n{status}\n{console}")
@@ -198,7 +230,11 @@ impl Usual {
         };
         let (identity, provision) = (window(&IDENTITY)?, window(&PROVISION)?);
         asserts::settled(&run, &mut guest)?;
-        Ok(Self { state: run.node().ask(STATE)?, identity, provision })
+        Ok(Self {
+            state: run.node().ask(STATE)?,
+            identity,
+            provision,
+        })
     }
 }
 
@@ -211,7 +247,10 @@ fn reach(run: &InstallRun, guest: &mut Guest, stage: &Stage) -> Result<()> {
         Begun::Written(serial) => {
             let image = run.disk(serial)?.to_owned();
             guest.wait(&format!("byte on {serial}"), BOOT, |_| {
-                let written = std::fs::metadata(&image).context("looking at a disk")?.blocks() > 0;
+                let written = std::fs::metadata(&image)
+                    .context("looking at a disk")?
+                    .blocks()
+                    > 0;
                 Ok(written.then_some(()))
             })
         }
@@ -237,7 +276,8 @@ pub fn install(lab: &Lab) -> Result<()> {
         let mut guest = run.boot_image()?;
         let is_found = guest.wait("installer or installed system", BOOT, |guest| {
             let console = guest.console();
-            Ok((console.contains(FOUND) || console.contains("Erasing")).then(|| console.contains(FOUND)))
+            Ok((console.contains(FOUND) || console.contains("Erasing"))
+                .then(|| console.contains(FOUND)))
         })?;
         if is_found {
             ensure!(
@@ -267,14 +307,19 @@ fn complete(run: &InstallRun, guest: &mut Guest) -> Result<()> {
     asserts::settled(run, guest)?;
     let node = run.node();
     node.equals("grep -c ' /data/' /proc/mounts", "2")?;
-    node.equals("dpkg-query -W -f '${Status}\n' | sort -u", "install ok installed")?;
+    node.equals(
+        "dpkg-query -W -f '${Status}\n' | sort -u",
+        "install ok installed",
+    )?;
     node.equals("stat -c %a /etc/cias/site.toml", "600")?;
     node.contains("cat /var/log/cias/install.log", "grub-install")
 }
 
 fn seed() -> Result<u64> {
     match std::env::var(SEED) {
-        Ok(text) => text.parse().with_context(|| format!("reading {SEED}: found {text:?}, wanted a number")),
+        Ok(text) => text
+            .parse()
+            .with_context(|| format!("reading {SEED}: found {text:?}, wanted a number")),
         Err(_) => Ok(1),
     }
 }
@@ -305,7 +350,11 @@ mod tests {
         let one = fraction(1, "a", 0);
         assert!((0.0..=1.0).contains(&one));
         assert!((one - fraction(1, "a", 0)).abs() < f64::EPSILON);
-        for other in [fraction(2, "a", 0), fraction(1, "b", 0), fraction(1, "a", 1)] {
+        for other in [
+            fraction(2, "a", 0),
+            fraction(1, "b", 0),
+            fraction(1, "a", 1),
+        ] {
             assert!((one - other).abs() > f64::EPSILON);
         }
     }

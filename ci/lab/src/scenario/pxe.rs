@@ -31,9 +31,14 @@ pub fn pxe(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::prepare(lab, "pxe", FOUNDER, |_| ())?;
     let folder = run.folder.join("net");
     crate::cache::remove(&folder)?;
-    let made = builder(lab, &["pxe", &shown(&run.iso), "--out", &shown(&folder), "--json"])?;
+    let made = builder(
+        lab,
+        &["pxe", &shown(&run.iso), "--out", &shown(&folder), "--json"],
+    )?;
     // As much as the program says, and no more.
-    let memory = made["memory_mib"].as_u64().and_then(|memory| u32::try_from(memory).ok());
+    let memory = made["memory_mib"]
+        .as_u64()
+        .and_then(|memory| u32::try_from(memory).ok());
     run.machine.memory = memory.context("reading the memory that is needed")?;
     run.machine.disks.retain(|disk| disk.boot);
     run.machine.name = "plain".into();
@@ -50,12 +55,27 @@ pub fn pxe(lab: &Lab) -> Result<()> {
     let start = Instant::now();
     let mut guests = Vec::new();
     for machine in [&run.machine, &other] {
-        guests.push(Guest::start(&run.net, machine, Start::Network, &run.folder.join("boot"))?);
+        guests.push(Guest::start(
+            &run.net,
+            machine,
+            Start::Network,
+            &run.folder.join("boot"),
+        )?);
     }
     let said = |text: &'static str| {
-        move |guests: &[Guest]| Ok(guests.iter().all(|guest| guest.console().contains(text)).then_some(()))
+        move |guests: &[Guest]| {
+            Ok(guests
+                .iter()
+                .all(|guest| guest.console().contains(text))
+                .then_some(()))
+        }
     };
-    guest::all(&mut guests, "end of both installations", 2 * INSTALL, said("cias: installation done"))?;
+    guest::all(
+        &mut guests,
+        "end of both installations",
+        2 * INSTALL,
+        said("cias: installation done"),
+    )?;
     eprintln!("lab: both installed in {} s", start.elapsed().as_secs());
     guest::all(&mut guests, "start of both systems", BOOT, said(FOUND))?;
     guest::all(&mut guests, "login prompts", BOOT, said("login: "))?;
@@ -64,7 +84,10 @@ pub fn pxe(lab: &Lab) -> Result<()> {
     let events = serve.end()?;
     for mac in &macs {
         let count = |kind: &str| {
-            events.iter().filter(|event| event["mac"] == **mac && event["event"] == kind).count()
+            events
+                .iter()
+                .filter(|event| event["mac"] == **mac && event["event"] == kind)
+                .count()
         };
         ensure!(
             (count("site"), count("installed"), count("refused")) == (1, 1, 0),
@@ -110,7 +133,13 @@ impl Dhcp {
         let [first, rest @ ..] = net.inside();
         let child = std::process::Command::new(first)
             .args(rest)
-            .args(["dnsmasq", "--conf-file=/dev/null", "--port=0", "--keep-in-foreground", "--pid-file="])
+            .args([
+                "dnsmasq",
+                "--conf-file=/dev/null",
+                "--port=0",
+                "--keep-in-foreground",
+                "--pid-file=",
+            ])
             .args([
                 "--log-facility=-",
                 "--user=root",
@@ -126,7 +155,10 @@ impl Dhcp {
             .arg(format!("--dhcp-leasefile={}", leases.display()))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(File::create(folder.join("dhcp.log")).context("making the log of the DHCP server")?)
+            .stderr(
+                File::create(folder.join("dhcp.log"))
+                    .context("making the log of the DHCP server")?,
+            )
             .spawn()
             .context("starting the DHCP server")?;
         Ok(Self(child))
@@ -149,14 +181,32 @@ struct Serve {
 
 impl Serve {
     fn start(lab: &Lab, run: &InstallRun, folder: &Path, macs: &[String; 2]) -> Result<Self> {
-        let (events, errors) = (run.folder.join("serve.events"), run.folder.join("serve.errors"));
-        let create = |path: &Path| File::create(path).with_context(|| format!("making {}", path.display()));
+        let (events, errors) = (
+            run.folder.join("serve.events"),
+            run.folder.join("serve.errors"),
+        );
+        let create =
+            |path: &Path| File::create(path).with_context(|| format!("making {}", path.display()));
         let [first, rest @ ..] = run.net.inside();
         let child = std::process::Command::new(first)
             .args(rest)
             .arg(&lab.programs.builder)
-            .args(["pxe", "serve", &shown(folder), "--interface", "lan", "--json"])
-            .args(["--allow", &macs[0], "--allow", &macs[1], "--without-ipxe", &macs[0]])
+            .args([
+                "pxe",
+                "serve",
+                &shown(folder),
+                "--interface",
+                "lan",
+                "--json",
+            ])
+            .args([
+                "--allow",
+                &macs[0],
+                "--allow",
+                &macs[1],
+                "--without-ipxe",
+                &macs[0],
+            ])
             .stdin(Stdio::null())
             .stdout(create(&events)?)
             .stderr(create(&errors)?)
@@ -165,10 +215,17 @@ impl Serve {
         let mut serve = Self { child, events };
         let begun = wait::until(SOON, || {
             let said = std::fs::read_to_string(&errors).unwrap_or_default();
-            ensure!(serve.child.try_wait()?.is_none(), "`pxe serve` ended: {said}");
+            ensure!(
+                serve.child.try_wait()?.is_none(),
+                "`pxe serve` ended: {said}"
+            );
             Ok(said.contains("serving build").then_some(()))
         })?;
-        ensure!(begun.is_some(), "`pxe serve` did not begin: {} tells why", errors.display());
+        ensure!(
+            begun.is_some(),
+            "`pxe serve` did not begin: {} tells why",
+            errors.display()
+        );
         Ok(serve)
     }
 
@@ -181,7 +238,9 @@ impl Serve {
             "`pxe serve` ended after Ctrl-C with {ended:?}"
         );
         let text = std::fs::read_to_string(&self.events).context("reading the events")?;
-        text.lines().map(|line| serde_json::from_str(line).context("reading an event")).collect()
+        text.lines()
+            .map(|line| serde_json::from_str(line).context("reading an event"))
+            .collect()
     }
 }
 

@@ -43,8 +43,8 @@ pub struct Built {
 /// Installs the .deb on a fresh Debian, and has its user type the README's commands. The results are moved to `folder`.
 pub fn follow_readme(lab: &Lab, folder: &Path) -> Result<Built> {
     let readme = std::fs::read_to_string("README.md").context("reading README.md")?;
-    let commands =
-        commands_for_an_iso(&readme).context("found no block of README.md that runs `cias-builder init`")?;
+    let commands = commands_for_an_iso(&readme)
+        .context("found no block of README.md that runs `cias-builder init`")?;
 
     cache::remove(folder)?;
     script("ci/package", &[])?;
@@ -53,9 +53,16 @@ pub fn follow_readme(lab: &Lab, folder: &Path) -> Result<Built> {
     workstation.install_package()?;
 
     let screen = workstation.user_at_terminal(commands, answer)?;
-    ensure!(!screen.contains("compiling"), "the package lacks the storage, which was compiled:\n{screen}");
+    ensure!(
+        !screen.contains("compiling"),
+        "the package lacks the storage, which was compiled:\n{screen}"
+    );
 
-    let built = Built { iso: folder.join("cluster.iso"), site: LabSite::in_folder(folder), screen };
+    let built = Built {
+        iso: folder.join("cluster.iso"),
+        site: LabSite::in_folder(folder),
+        screen,
+    };
     for (name, target) in [("cluster.iso", &built.iso), ("site.toml", &built.site.file)] {
         std::fs::rename(workstation.home().join(name), target)
             .with_context(|| format!("taking the user's {name}"))?;
@@ -66,7 +73,10 @@ pub fn follow_readme(lab: &Lab, folder: &Path) -> Result<Built> {
 
 /// The block of the README that makes an ISO.
 fn commands_for_an_iso(readme: &str) -> Option<&str> {
-    let mut blocks = readme.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let mut blocks = readme
+        .split("```sh\n")
+        .skip(1)
+        .filter_map(|rest| rest.split("```").next());
     blocks.find(|block| block.contains("cias-builder init"))
 }
 
@@ -79,7 +89,10 @@ fn answer(screen: &str) -> Option<String> {
         ("(yes/no) ", "yes"),
         ("]: ", ""),
     ];
-    answers.iter().find(|(question, _)| screen.ends_with(question)).map(|(_, typed)| (*typed).to_owned())
+    answers
+        .iter()
+        .find(|(question, _)| screen.ends_with(question))
+        .map(|(_, typed)| (*typed).to_owned())
 }
 
 fn run(lab: &Lab) -> Result<()> {
@@ -106,7 +119,9 @@ fn run(lab: &Lab) -> Result<()> {
 
     let successor = holder_of_vip(&rack)?;
     rack.on_each(READ_AND_WRITE)?;
-    rack.note(&format!("server {successor} has taken over from server {master}, and the file is whole"));
+    rack.note(&format!(
+        "server {successor} has taken over from server {master}, and the file is whole"
+    ));
 
     drop(rack);
     cache::remove(&folder)
@@ -115,8 +130,11 @@ fn run(lab: &Lab) -> Result<()> {
 /// Waits until exactly one running server has the virtual IP address, and returns it.
 fn holder_of_vip(rack: &Rack) -> Result<usize> {
     rack.until(|| {
-        let has_vip =
-            |index: &usize| rack.servers[*index].run(&format!("ip address | grep -F ' {VIP}/'")).is_ok();
+        let has_vip = |index: &usize| {
+            rack.servers[*index]
+                .run(&format!("ip address | grep -F ' {VIP}/'"))
+                .is_ok()
+        };
         match (0..rack.servers.len()).filter(has_vip).collect::<Vec<_>>()[..] {
             [index] => Ok(index),
             ref found => anyhow::bail!("found {VIP} on the servers {found:?}, wanted it on one"),

@@ -23,7 +23,9 @@ pub fn services(lab: &Lab) -> Result<()> {
     let environment = Environment::start(&fleet)?;
     let mut phases = Phases::begin();
     let mut guests = fleet.start(0..3)?;
-    guest::all(&mut guests, "answer of the Master", BOOT, |_| Ok(fleet.net.answers(VIP)?.then_some(())))?;
+    guest::all(&mut guests, "answer of the Master", BOOT, |_| {
+        Ok(fleet.net.answers(VIP)?.then_some(()))
+    })?;
     snapshots::whole(&fleet, &NODES)?;
     phases.note("the cluster goes on");
     serves(&fleet, &mut guests, &environment, (&NODES, 2), &mut phases)?;
@@ -40,7 +42,12 @@ pub fn services(lab: &Lab) -> Result<()> {
 
 /// A founder alone keeps one copy of all files, and has all services.
 pub fn one_node(lab: &Lab) -> Result<()> {
-    let fleet = Fleet::new(lab, "services-one-node", &services_snapshots::template(lab)?, 1)?;
+    let fleet = Fleet::new(
+        lab,
+        "services-one-node",
+        &services_snapshots::template(lab)?,
+        1,
+    )?;
     let mut environment = Environment::start(&fleet)?;
     environment.nas.off()?;
     let mut guests = fleet.start(0..1)?;
@@ -53,7 +60,13 @@ pub fn one_node(lab: &Lab) -> Result<()> {
     // insserv changes the boot order when scripts depend on each other, and only logs it.
     let loops = "grep -ci 'there is a loop' /var/log/cias/install.log || true";
     fleet.node(NODES[0]).equals(loops, "0")?;
-    serves(&fleet, &mut guests, &environment, (&NODES[..1], 1), &mut phases)?;
+    serves(
+        &fleet,
+        &mut guests,
+        &environment,
+        (&NODES[..1], 1),
+        &mut phases,
+    )?;
     shown::what_was_killed_comes_back(&fleet, &mut guests, NODES[0])?;
     phases.note("what was killed is back");
     phases.end(&fleet.folder.join(PHASES))?;
@@ -86,9 +99,17 @@ fn serves(
 /// Every node's cron runs the cluster's jobs, and our line that fetches the gateway's archive on Mondays at four.
 /// The lab's site has no gateway, so only this test writes that line.
 fn cron(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
-    fleet.node(NODES[0]).ask("echo '* * * * * root touch /root/cron-was-here' >>/etc/pve/vzdump.cron")?;
+    fleet
+        .node(NODES[0])
+        .ask("echo '* * * * * root touch /root/cron-was-here' >>/etc/pve/vzdump.cron")?;
     for address in NODES {
-        snapshots::holds(fleet, guests, address, "[ -e /root/cron-was-here ]", "job of the cluster's table")?;
+        snapshots::holds(
+            fleet,
+            guests,
+            address,
+            "[ -e /root/cron-was-here ]",
+            "job of the cluster's table",
+        )?;
     }
     let node = fleet.node(NODES[2]);
     let archive = format!("/mnt/mfs/backup/dump/{ARCHIVE}");
@@ -102,13 +123,19 @@ fn cron(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
         &format!("cmp -s {KEPT} {archive}"),
         "kept archive of the gateway",
     )?;
-    node.contains("cias backup-gateway", &format!("{ARCHIVE}, the newest one, already"))?;
+    node.contains(
+        "cias backup-gateway",
+        &format!("{ARCHIVE}, the newest one, already"),
+    )?;
     // Without a gateway, `cias run` does not copy the archive of VM 100.
-    fleet
-        .node(NODES[1])
-        .ask(&format!("cias run && [ ! -e /run/cias/backup-gateway.pid ] && [ ! -e {KEPT} ]"))?;
+    fleet.node(NODES[1]).ask(&format!(
+        "cias run && [ ! -e /run/cias/backup-gateway.pid ] && [ ! -e {KEPT} ]"
+    ))?;
     // A broken or unfinished archive does not replace the kept one.
-    node.ask(&format!("echo rubbish >{}", archive.replace("2026", "2027")))?;
+    node.ask(&format!(
+        "echo rubbish >{}",
+        archive.replace("2026", "2027")
+    ))?;
     node.contains("cias backup-gateway 2>&1; echo code-$?", "code-1")?;
     node.equals(&format!("cmp {KEPT} {archive} && echo same"), "same")
 }

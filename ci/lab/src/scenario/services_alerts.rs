@@ -15,21 +15,41 @@ use cias_firstboot::cluster::enrol::protocol::FromNode;
 const TABLE: &str = "/etc/cron.d/cias";
 
 /// A test, a connection that is refused and a step that fails: each arrives by mail and by the webhook.
-pub fn arrives(lab: &Lab, fleet: &Fleet, guests: &mut [Guest], environment: &Environment) -> Result<()> {
+pub fn arrives(
+    lab: &Lab,
+    fleet: &Fleet,
+    guests: &mut [Guest],
+    environment: &Environment,
+) -> Result<()> {
     let (master, node) = (fleet.node(NODES[0]), fleet.node(NODES[1]));
     node.ask("cias notify test")?;
-    told(guests, environment, "test", "a test of the notifications", &["Next try  none"])?;
+    told(
+        guests,
+        environment,
+        "test",
+        "a test of the notifications",
+        &["Next try  none"],
+    )?;
 
     let keys = Keys::make(lab, &fleet.folder)?;
     let early = serde_json::to_string(&FromNode::Joined).context("writing what a node says")?;
     let said = intruder::says(fleet, &keys, NODES[0], &format!("{early}\n"))?;
-    ensure!(said.contains("before it had asked for one"), "found {said:?}, wanted a refusal");
+    ensure!(
+        said.contains("before it had asked for one"),
+        "found {said:?}, wanted a refusal"
+    );
     let lines = [
         "Node      a connection (newcomer)",
         "Next try  the server asks again",
         "Way out   `cias enrol list`",
     ];
-    told(guests, environment, "refused", "a connection was refused (early)", &lines)?;
+    told(
+        guests,
+        environment,
+        "refused",
+        "a connection was refused (early)",
+        &lines,
+    )?;
     master.contains("cat /var/log/cias/enrol.log", "refused (early)")?;
 
     node.ask(&format!("rm -f {TABLE} && mkdir {TABLE}"))?;
@@ -59,9 +79,17 @@ fn told(
         Ok(mails.find(|mail| mail.head("Subject").as_ref() == Some(&subject)))
     })?;
     for line in lines {
-        ensure!(mail.text.contains(&format!("\n{line}")), "found {mail:?}, wanted a line {line:?}");
+        ensure!(
+            mail.text.contains(&format!("\n{line}")),
+            "found {mail:?}, wanted a line {line:?}"
+        );
     }
     guest::all(guests, &format!("post of the event {event}"), BOOT, |_| {
-        Ok(environment.posts.received().iter().any(|post| is_posted(post, event)).then_some(()))
+        Ok(environment
+            .posts
+            .received()
+            .iter()
+            .any(|post| is_posted(post, event))
+            .then_some(()))
     })
 }

@@ -26,9 +26,24 @@ struct Order {
 
 /// The Master is the first node.
 const ORDERS: [Order; 3] = [
-    Order { what: "all at once", is_told: true, first: &[], has_nas: true },
-    Order { what: "Master first", is_told: false, first: &[0], has_nas: true },
-    Order { what: "Master last", is_told: false, first: &[1, 2], has_nas: false },
+    Order {
+        what: "all at once",
+        is_told: true,
+        first: &[],
+        has_nas: true,
+    },
+    Order {
+        what: "Master first",
+        is_told: false,
+        first: &[0],
+        has_nas: true,
+    },
+    Order {
+        what: "Master last",
+        is_told: false,
+        first: &[1, 2],
+        has_nas: false,
+    },
 ];
 
 /// Prints names, sums and chunks of all files, and when the file system was founded. Files below `cias` are
@@ -43,12 +58,20 @@ pub fn cold_boot(lab: &Lab) -> Result<()> {
         let fleet = services_snapshots::three(lab, "services-cold-boot")?;
         let mut environment = Environment::start(&fleet)?;
         let mut guests = fleet.start(0..3)?;
-        guest::all(&mut guests, "answer of the Master", BOOT, |_| Ok(fleet.net.answers(VIP)?.then_some(())))?;
+        guest::all(&mut guests, "answer of the Master", BOOT, |_| {
+            Ok(fleet.net.answers(VIP)?.then_some(()))
+        })?;
         shown::files(&fleet, &mut guests, &NODES, 2)?;
         let before = fleet.node(NODES[1]).ask(FILES)?;
-        ensure!(before.contains("./a/probe-2"), "found no probes in:\n{before}");
+        ensure!(
+            before.contains("./a/probe-2"),
+            "found no probes in:\n{before}"
+        );
         // The servers by address: which of them became the Master varies.
-        let servers = NODES.iter().map(|address| fleet.at(address)).collect::<Result<Vec<_>>>()?;
+        let servers = NODES
+            .iter()
+            .map(|address| fleet.at(address))
+            .collect::<Result<Vec<_>>>()?;
         off(&fleet, guests, order.is_told)?;
         if !order.has_nas {
             environment.nas.off()?;
@@ -68,12 +91,21 @@ pub fn cold_boot(lab: &Lab) -> Result<()> {
         snapshots::whole(&fleet, &NODES)?;
         // The role moves if the Master shuts down before the others, or comes late.
         let (master, mut master_first) = (fleet.at(VIP)?, NODES);
-        master_first.rotate_left(servers.iter().position(|server| *server == master).unwrap_or(0));
+        master_first.rotate_left(
+            servers
+                .iter()
+                .position(|server| *server == master)
+                .unwrap_or(0),
+        );
         shown::addresses(&fleet, &master_first)?;
         shown::moosefs(&fleet, &mut guests, &master_first, 2)?;
         for address in NODES {
             let after = fleet.node(address).ask(FILES)?;
-            ensure!(after == before, "{}: {address}: found:\n{after}\nwanted:\n{before}", order.what);
+            ensure!(
+                after == before,
+                "{}: {address}: found:\n{after}\nwanted:\n{before}",
+                order.what
+            );
         }
         shown::files(&fleet, &mut guests, &NODES, 2)?;
         shown::schedules(&fleet, &NODES)?;
@@ -94,7 +126,9 @@ fn off(fleet: &Fleet, mut guests: Vec<Guest>, is_told: bool) -> Result<()> {
     for guest in &guests {
         guest.qmp("system_powerdown", &json!({}))?;
     }
-    guests.iter_mut().try_for_each(|guest| guest.wait_for_end(BOOT + Duration::from_mins(4)))
+    guests
+        .iter_mut()
+        .try_for_each(|guest| guest.wait_for_end(BOOT + Duration::from_mins(4)))
 }
 
 /// Waits until those that were switched on first have done what they can without the others.
@@ -106,13 +140,23 @@ fn first_are_up(fleet: &Fleet, guests: &mut [Guest], order: &Order) -> Result<()
         })?;
         // A majority has quorum. A single node also has its cluster file system, but nobody may write there.
         let is_majority = order.first.len() * 2 > NODES.len();
-        guest::all(guests, &format!("cluster's file system on {address}"), BOOT, |_| {
-            let members = snapshots::members(fleet, address)?;
-            Ok(members.filter(|members| members.is_quorate_in(CLUSTER) == is_majority).map(drop))
-        })?;
+        guest::all(
+            guests,
+            &format!("cluster's file system on {address}"),
+            BOOT,
+            |_| {
+                let members = snapshots::members(fleet, address)?;
+                Ok(members
+                    .filter(|members| members.is_quorate_in(CLUSTER) == is_majority)
+                    .map(drop))
+            },
+        )?;
     }
     if order.first.len() == 1 {
-        ensure!(!fleet.net.answers(VIP)?, "somebody has the role address before a majority is there");
+        ensure!(
+            !fleet.net.answers(VIP)?,
+            "somebody has the role address before a majority is there"
+        );
     }
     Ok(())
 }

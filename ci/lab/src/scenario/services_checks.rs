@@ -40,7 +40,10 @@ pub fn addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
         let shown = fleet.node(address).ask("ip -4 -o addr show")?;
         for wanted in [VIP, OUTSIDE.0] {
             let count = shown.matches(&format!(" {wanted}/")).count();
-            ensure!(count == usize::from(place == 0), "{address}: found {wanted} {count} times in:\n{shown}");
+            ensure!(
+                count == usize::from(place == 0),
+                "{address}: found {wanted} {count} times in:\n{shown}"
+            );
         }
     }
     for address in [VIP, OUTSIDE.0] {
@@ -56,18 +59,28 @@ pub fn addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
         addresses[0]
     );
     for address in &addresses[1..] {
-        fleet.node(address).equals("ip rule | grep -c 7322 || true", "0")?;
+        fleet
+            .node(address)
+            .equals("ip rule | grep -c 7322 || true", "0")?;
     }
     Ok(())
 }
 
 /// The metadata server runs on the Master alone and knows a metalogger and a chunkserver on every node; new
 /// files get so many `copies`.
-pub fn moosefs(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], copies: usize) -> Result<()> {
+pub fn moosefs(
+    fleet: &Fleet,
+    guests: &mut [Guest],
+    addresses: &[&str],
+    copies: usize,
+) -> Result<()> {
     let master = fleet.node(addresses[0]);
     for (place, address) in addresses.iter().enumerate() {
         let node = fleet.node(address);
-        node.equals("ss -Hltn 'sport = :9421' | wc -l", if place == 0 { "1" } else { "0" })?;
+        node.equals(
+            "ss -Hltn 'sport = :9421' | wc -l",
+            if place == 0 { "1" } else { "0" },
+        )?;
         node.equals(
             "pidof mfsmaster >/dev/null && echo runs || echo none",
             if place == 0 { "runs" } else { "none" },
@@ -78,17 +91,27 @@ pub fn moosefs(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], copies: 
     for (what, section) in [("chunkservers", "-SCS"), ("metaloggers", "-SMB")] {
         guest::all(guests, &format!("connection of all {what}"), BOOT, |_| {
             let shown = master.ask(&format!("mfscli -H {VIP} -n -p {section}"))?;
-            Ok(addresses.iter().all(|address| is_connected(&shown, address)).then_some(()))
+            Ok(addresses
+                .iter()
+                .all(|address| is_connected(&shown, address))
+                .then_some(()))
         })?;
     }
     for (place, address) in addresses.iter().enumerate() {
         let listens = format!("ss -Hltn 'sport = :{WEB}' | wc -l");
-        fleet.node(address).equals(&listens, if place == 0 { "1" } else { "0" })?;
+        fleet
+            .node(address)
+            .equals(&listens, if place == 0 { "1" } else { "0" })?;
     }
     // The page finds the metadata server without being told its name.
-    let page = master.ask(&format!("wget -qO- 'http://127.0.0.1:{WEB}/mfs.cgi?sections=CS'"))?;
+    let page = master.ask(&format!(
+        "wget -qO- 'http://127.0.0.1:{WEB}/mfs.cgi?sections=CS'"
+    ))?;
     for address in addresses {
-        ensure!(page.contains(address), "the web view does not list the chunkserver {address}:\n{page}");
+        ensure!(
+            page.contains(address),
+            "the web view does not list the chunkserver {address}:\n{page}"
+        );
     }
     master.equals("mfsgetsclass /mnt/mfs", &format!("/mnt/mfs: {copies}CP"))?;
     // What `init` writes: an hour.
@@ -98,7 +121,8 @@ pub fn moosefs(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], copies: 
 /// Does a table of the metadata server list the one at `address` as connected?
 fn is_connected(shown: &str, address: &str) -> bool {
     shown.lines().any(|line| {
-        line.split(|c: char| !c.is_ascii_digit() && c != '.').any(|word| word == address)
+        line.split(|c: char| !c.is_ascii_digit() && c != '.')
+            .any(|word| word == address)
             && !line.contains("isconnected")
     })
 }
@@ -121,21 +145,29 @@ pub fn folders(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
         }
         node.equals(sums, &wanted)?;
     }
-    fleet.node(addresses[0]).equals(&sums.replace("/data/", "/mnt/mfs/"), &wanted)
+    fleet
+        .node(addresses[0])
+        .equals(&sums.replace("/data/", "/mnt/mfs/"), &wanted)
 }
 
 /// A file that one node writes is read by every other one, and has its copies.
 pub fn files(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], copies: usize) -> Result<()> {
     for (number, address) in addresses.iter().enumerate() {
         let (path, node) = (format!("/mnt/mfs/a/probe-{number}"), fleet.node(address));
-        let sum =
-            node.ask(&format!("head -c 300000 /dev/urandom >{path} && sync {path} && sha256sum <{path}"))?;
+        let sum = node.ask(&format!(
+            "head -c 300000 /dev/urandom >{path} && sync {path} && sha256sum <{path}"
+        ))?;
         for other in addresses {
-            fleet.node(other).equals(&format!("sha256sum <{path}"), &sum)?;
+            fleet
+                .node(other)
+                .equals(&format!("sha256sum <{path}"), &sum)?;
         }
         let wanted = format!("{copies} full cop");
         guest::all(guests, &format!("{copies} copies of {path}"), BOOT, |_| {
-            Ok(node.ask(&format!("mfscheckfile {path}"))?.contains(&wanted).then_some(()))
+            Ok(node
+                .ask(&format!("mfscheckfile {path}"))?
+                .contains(&wanted)
+                .then_some(()))
         })?;
     }
     Ok(())
@@ -143,17 +175,33 @@ pub fn files(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], copies: us
 
 /// All storages are defined and active on each node, the NAS only if it is on. This is polled: Proxmox VE
 /// takes a NAS for off that needs more than two seconds to answer, as this one may on a busy machine.
-pub fn defined(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], has_nas: bool) -> Result<()> {
+pub fn defined(
+    fleet: &Fleet,
+    guests: &mut [Guest],
+    addresses: &[&str],
+    has_nas: bool,
+) -> Result<()> {
     let nas = format!("{} nfs {}", NAS.0, u8::from(has_nas));
     let wanted = ["a_mfs dir 1", "local dir 1", "mfs-backup dir 1", &nas];
     for address in addresses {
         let mut shown = String::new();
-        let seen = guest::all(guests, &format!("storages {wanted:?} on {address}"), BOOT, |_| {
-            shown = fleet.node(address).ask("pvesm status")?;
-            let found =
-                shown.lines().map(|line| line.split_whitespace().take(3).collect::<Vec<_>>().join(" "));
-            Ok(found.eq(wanted.iter().map(ToString::to_string)).then_some(()))
-        });
+        let seen = guest::all(
+            guests,
+            &format!("storages {wanted:?} on {address}"),
+            BOOT,
+            |_| {
+                shown = fleet.node(address).ask("pvesm status")?;
+                let found = shown.lines().map(|line| {
+                    line.split_whitespace()
+                        .take(3)
+                        .collect::<Vec<_>>()
+                        .join(" ")
+                });
+                Ok(found
+                    .eq(wanted.iter().map(ToString::to_string))
+                    .then_some(()))
+            },
+        );
         seen.with_context(|| format!("{address}: found the storages:\n{shown}"))?;
     }
     Ok(())
@@ -171,12 +219,20 @@ pub fn storages(fleet: &Fleet, guests: &mut [Guest], nas: &Nas, addresses: &[&st
             &format!("{}:/{} /mnt/pve/{} nfs", NAS.1, NAS.0, NAS.0),
         )?;
         node.equals("readlink /mnt/mfs/dump", "backup/dump")?;
-        node.ask(&format!("echo {address} >/mnt/pve/{}/dump/{address}", NAS.0))?;
+        node.ask(&format!(
+            "echo {address} >/mnt/pve/{}/dump/{address}",
+            NAS.0
+        ))?;
     }
     for address in addresses {
         let kept = nas.export.join("dump").join(address);
-        let text = std::fs::read_to_string(&kept).with_context(|| format!("reading {}", kept.display()))?;
-        ensure!(text.trim() == *address, "{}: found {text:?}", kept.display());
+        let text = std::fs::read_to_string(&kept)
+            .with_context(|| format!("reading {}", kept.display()))?;
+        ensure!(
+            text.trim() == *address,
+            "{}: found {text:?}",
+            kept.display()
+        );
     }
     Ok(())
 }
@@ -204,9 +260,10 @@ pub fn strangers_are_refused(fleet: &Fleet, address: &str) -> Result<()> {
             "mkdir -p /root/probe && mfsmount /root/probe -o mfsmaster={VIP},mfsport=9421,mfsbind={from} 2>&1"
         )
     };
-    for (address, wanted) in
-        [(address, "can't connect to mfsmaster"), (snapshots::NODES[0], "ermission denied")]
-    {
+    for (address, wanted) in [
+        (address, "can't connect to mfsmaster"),
+        (snapshots::NODES[0], "ermission denied"),
+    ] {
         let node = fleet.node(address);
         node.ask(&format!(
             "ip address add {STRANGER}/8 dev vmbr0 && {} && umount /root/probe",
@@ -219,20 +276,32 @@ pub fn strangers_are_refused(fleet: &Fleet, address: &str) -> Result<()> {
             "a stranger at {STRANGER} on {address}: found {said:?}, wanted {wanted:?}"
         );
 
-        node.ask(&format!("ip address del {STRANGER}/8 dev vmbr0 && ! grep ' /root/probe ' /proc/mounts"))?;
+        node.ask(&format!(
+            "ip address del {STRANGER}/8 dev vmbr0 && ! grep ' /root/probe ' /proc/mounts"
+        ))?;
     }
     Ok(())
 }
 
 /// A killed mfsmount comes back by itself with its files, and so do the other daemons of a node.
-pub fn what_was_killed_comes_back(fleet: &Fleet, guests: &mut [Guest], address: &str) -> Result<()> {
+pub fn what_was_killed_comes_back(
+    fleet: &Fleet,
+    guests: &mut [Guest],
+    address: &str,
+) -> Result<()> {
     let node = fleet.node(address);
     let before = node.ask("ls /mnt/mfs/a; kill -KILL $(pidof mfsmount)")?;
     node.ask("! ls /mnt/mfs/a 2>/dev/null")?;
     // Nobody may write to the bare mount point, which another mount of the same disk shows.
     node.ask("mkdir -p /root/bare && mount --bind / /root/bare && ! touch /root/bare/mnt/mfs/lost && umount /root/bare")?;
     // Between the unmount and the new mount the bare point can be listed.
-    snapshots::holds(fleet, guests, address, "ls /mnt/mfs/a >/dev/null 2>&1", "return of a killed mount")?;
+    snapshots::holds(
+        fleet,
+        guests,
+        address,
+        "ls /mnt/mfs/a >/dev/null 2>&1",
+        "return of a killed mount",
+    )?;
     node.equals("ls /mnt/mfs/a", &before)?;
     node.equals("grep -c ' /mnt/mfs ' /proc/mounts", "1")?;
     node.ask("kill -KILL $(pidof mfschunkserver mfsmetalogger)")?;
@@ -246,9 +315,12 @@ mod tests {
 
     #[test]
     fn one_that_is_away_or_has_a_longer_address_is_not_connected() {
-        let shown =
-            "chunk servers: 10.254.1.1  9422  1  3.0.117\nchunk servers: 10.254.1.2  9422  2  disconnected\n";
-        for (address, wanted) in [("10.254.1.1", true), ("10.254.1.2", false), ("10.254.1", false)] {
+        let shown = "chunk servers: 10.254.1.1  9422  1  3.0.117\nchunk servers: 10.254.1.2  9422  2  disconnected\n";
+        for (address, wanted) in [
+            ("10.254.1.1", true),
+            ("10.254.1.2", false),
+            ("10.254.1", false),
+        ] {
             assert_eq!(is_connected(shown, address), wanted, "{address}");
         }
     }

@@ -72,9 +72,18 @@ impl<'n> Environment<'n> {
     /// Switches all of it on.
     pub fn start(fleet: &'n Fleet) -> Result<Self> {
         let net: &Net = &fleet.net;
-        net.run(&Command::new("ip").args(["address", "add", &format!("{}/24", OUTSIDE.1), "dev", "lan"]))?;
+        net.run(&Command::new("ip").args([
+            "address",
+            "add",
+            &format!("{}/24", OUTSIDE.1),
+            "dev",
+            "lan",
+        ]))?;
         // All scenarios share one NAS folder, because the saved cluster that they start from has mounted it.
-        let folder = fleet.folder.parent().context("finding the folder of the scenarios")?;
+        let folder = fleet
+            .folder
+            .parent()
+            .context("finding the folder of the scenarios")?;
         Ok(Self {
             nas: Nas::start(net, folder, NAS.0, NAS.1)?,
             mails: smtp::listen(net)?,
@@ -85,22 +94,38 @@ impl<'n> Environment<'n> {
     /// Waits until mail and webhook have told the administrator that the cluster was founded and which nodes
     /// have joined.
     pub fn has_told(&self, fleet: &Fleet, guests: &mut [Guest], addresses: &[&str]) -> Result<()> {
-        let mut wanted = vec![("founded", format!("[{CLUSTER}] the cluster {CLUSTER} was founded"))];
+        let mut wanted = vec![(
+            "founded",
+            format!("[{CLUSTER}] the cluster {CLUSTER} was founded"),
+        )];
         for address in &addresses[1..] {
             let name = fleet.node(address).ask("hostname")?;
             wanted.push(("joined", format!("[{CLUSTER}] {name}")));
         }
         for (event, subject) in wanted {
             guest::all(guests, &format!("mail {subject:?}"), BOOT, |_| {
-                Ok(self.mails.received().iter().any(|mail| is_told(mail, &subject)).then_some(()))
+                Ok(self
+                    .mails
+                    .received()
+                    .iter()
+                    .any(|mail| is_told(mail, &subject))
+                    .then_some(()))
             })?;
             guest::all(guests, &format!("post of the event {event}"), BOOT, |_| {
-                Ok(self.posts.received().iter().any(|post| is_posted(post, event)).then_some(()))
+                Ok(self
+                    .posts
+                    .received()
+                    .iter()
+                    .any(|post| is_posted(post, event))
+                    .then_some(()))
             })?;
         }
         for mail in self.mails.received() {
             for line in ["\nNode      pve-rack-a-", "\nNext try  ", "\nWay out   "] {
-                ensure!(mail.text.contains(line), "found {mail:?}, wanted a line {line:?}");
+                ensure!(
+                    mail.text.contains(line),
+                    "found {mail:?}, wanted a line {line:?}"
+                );
             }
             let sender = mail.from.starts_with("root@pve-") && mail.from.ends_with(".example.com");
             ensure!(
@@ -115,7 +140,13 @@ impl<'n> Environment<'n> {
                 ensure!(said, "found {post:?}, wanted text for {key}");
             }
         }
-        let count = |event: &str| self.posts.received().iter().filter(|post| is_posted(post, event)).count();
+        let count = |event: &str| {
+            self.posts
+                .received()
+                .iter()
+                .filter(|post| is_posted(post, event))
+                .count()
+        };
         ensure!(
             (count("founded"), count("joined")) == (1, addresses.len() - 1),
             "found the posts {:?}, wanted one that the cluster was founded, and one for each other node",
@@ -143,36 +174,51 @@ pub fn is_posted(post: &Post, event: &str) -> bool {
 
 /// Three servers that were switched on together and have all services; the administrator was told of it.
 pub fn three(lab: &Lab, name: &str) -> Result<Fleet> {
-    Fleet::saved(lab, &template(lab)?.in_slow_motion(), name, (THREE, 3), |fleet, guests| {
-        // The servers are copies of that installation and were just switched on: the phases go on from it.
-        let mut phases = Phases::after(&install_run::installation(lab)?.join(PHASES))?;
-        let environment = Environment::start(fleet)?;
-        up(fleet, guests, &NODES, &mut phases)?;
-        phases.end(&fleet.folder.join(PHASES))?;
-        snapshots::whole(fleet, &NODES)?;
-        snapshots::holds(
-            fleet,
-            guests,
-            NODES[0],
-            "grep -q '3 of 3 voters are heard' /etc/issue",
-            "vote of all nodes",
-        )?;
-        environment.has_told(fleet, guests, &NODES)
-    })
+    Fleet::saved(
+        lab,
+        &template(lab)?.in_slow_motion(),
+        name,
+        (THREE, 3),
+        |fleet, guests| {
+            // The servers are copies of that installation and were just switched on: the phases go on from it.
+            let mut phases = Phases::after(&install_run::installation(lab)?.join(PHASES))?;
+            let environment = Environment::start(fleet)?;
+            up(fleet, guests, &NODES, &mut phases)?;
+            phases.end(&fleet.folder.join(PHASES))?;
+            snapshots::whole(fleet, &NODES)?;
+            snapshots::holds(
+                fleet,
+                guests,
+                NODES[0],
+                "grep -q '3 of 3 voters are heard' /etc/issue",
+                "vote of all nodes",
+            )?;
+            environment.has_told(fleet, guests, &NODES)
+        },
+    )
 }
 
 /// Waits until the nodes at `addresses` have all services and all is done, and notes when each got there.
-pub fn up(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], phases: &mut Phases) -> Result<()> {
+pub fn up(
+    fleet: &Fleet,
+    guests: &mut [Guest],
+    addresses: &[&str],
+    phases: &mut Phases,
+) -> Result<()> {
     guest::all(guests, "services on all nodes", BOOT * 5, |_| {
         for address in addresses {
-            let [settled, mounted, done] =
-                ["identity settled", "storage mounted", "all done"].map(|what| format!("{what}: {address}"));
+            let [settled, mounted, done] = ["identity settled", "storage mounted", "all done"]
+                .map(|what| format!("{what}: {address}"));
             if !phases.has(&settled) && fleet.net.answers(address)? {
                 phases.note(&settled);
             }
             let node = fleet.node(address);
             let is_next = phases.has(&settled) && !phases.has(&mounted);
-            if is_next && node.try_ask("grep -q ' /mnt/mfs fuse' /proc/mounts")?.is_some() {
+            if is_next
+                && node
+                    .try_ask("grep -q ' /mnt/mfs fuse' /proc/mounts")?
+                    .is_some()
+            {
                 phases.note(&mounted);
             }
             if phases.has(&mounted) && !phases.has(&done) && node.is_done()? {
@@ -182,9 +228,15 @@ pub fn up(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], phases: &mut 
         if !phases.has("role address answers") && fleet.net.answers(VIP)? {
             phases.note("role address answers");
         }
-        Ok(addresses.iter().all(|address| phases.has(&format!("all done: {address}"))).then_some(()))
+        Ok(addresses
+            .iter()
+            .all(|address| phases.has(&format!("all done: {address}")))
+            .then_some(()))
     })?;
-    ensure!(phases.has("role address answers"), "all nodes are done, and nobody answers at {VIP}");
+    ensure!(
+        phases.has("role address answers"),
+        "all nodes are done, and nobody answers at {VIP}"
+    );
     Ok(())
 }
 
@@ -194,11 +246,20 @@ mod tests {
 
     #[test]
     fn a_mail_and_a_post_are_told_from_others() {
-        let mail = |subject: &str| Mail { text: format!("Subject: {subject}\n\nbody\n"), ..Mail::default() };
+        let mail = |subject: &str| Mail {
+            text: format!("Subject: {subject}\n\nbody\n"),
+            ..Mail::default()
+        };
         let joined = "[DLLL-CIAS] pve-a-1-1";
-        assert!(is_told(&mail("[DLLL-CIAS] pve-a-1-1.example.com has joined"), joined));
+        assert!(is_told(
+            &mail("[DLLL-CIAS] pve-a-1-1.example.com has joined"),
+            joined
+        ));
         assert!(is_told(&mail("[DLLL-CIAS] pve-a-1-1 has joined"), joined));
-        assert!(!is_told(&mail("[DLLL-CIAS] pve-a-1-1 has not joined"), joined));
+        assert!(!is_told(
+            &mail("[DLLL-CIAS] pve-a-1-1 has not joined"),
+            joined
+        ));
         assert!(!is_told(&mail("[DLLL-CIAS] pve-a-1-2 has joined"), joined));
         let post = |path: &str, event: &str| Post {
             path: path.into(),
@@ -206,16 +267,27 @@ mod tests {
             body: format!("{{\"event\":\"{event}\",\"cluster\":\"{CLUSTER}\"}}"),
         };
         assert!(is_posted(&post(HOOK, "joined"), "joined"));
-        assert!(!is_posted(&post("/", "joined"), "joined") && !is_posted(&post(HOOK, "refused"), "joined"));
+        assert!(
+            !is_posted(&post("/", "joined"), "joined")
+                && !is_posted(&post(HOOK, "refused"), "joined")
+        );
     }
 
     #[test]
     fn the_site_has_what_the_scenarios_need() {
         let mut document: DocumentMut =
-            "[role]\nfounder = { serial = \"x\" }\n[network]\n[notify]\n".parse().unwrap();
+            "[role]\nfounder = { serial = \"x\" }\n[network]\n[notify]\n"
+                .parse()
+                .unwrap();
         site(&mut document);
         let text = document.to_string();
-        assert!(text.contains("[[nas]]\nname = \"nas-1\"\naddress = \"10.253.1.1\"\n"), "{text}");
-        assert!(!text.contains("founder") && text.contains("relay = \"10.0.0.254\""), "{text}");
+        assert!(
+            text.contains("[[nas]]\nname = \"nas-1\"\naddress = \"10.253.1.1\"\n"),
+            "{text}"
+        );
+        assert!(
+            !text.contains("founder") && text.contains("relay = \"10.0.0.254\""),
+            "{text}"
+        );
     }
 }

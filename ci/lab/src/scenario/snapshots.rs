@@ -24,48 +24,78 @@ const THREE: &str = "saved-three";
 
 /// Two servers without a pinned founder, of which one was elected and has settled.
 pub fn elected(lab: &Lab, name: &str) -> Result<Fleet> {
-    Fleet::saved(lab, &Template::unpinned(lab)?, name, ("saved-elected", 2), |fleet, guests| {
-        answered(fleet, guests)?;
-        guest::all(guests, "founder that is done", BOOT, |_| Ok(fleet.node(ADDRESS).is_done()?.then_some(())))
-    })
+    Fleet::saved(
+        lab,
+        &Template::unpinned(lab)?,
+        name,
+        ("saved-elected", 2),
+        |fleet, guests| {
+            answered(fleet, guests)?;
+            guest::all(guests, "founder that is done", BOOT, |_| {
+                Ok(fleet.node(ADDRESS).is_done()?.then_some(()))
+            })
+        },
+    )
 }
 
 /// One server that was elected, has founded its cluster and serves.
 pub fn founder(lab: &Lab, name: &str) -> Result<Fleet> {
-    Fleet::saved(lab, &Template::unpinned(lab)?, name, ("saved-founder", 1), |fleet, guests| {
-        answered(fleet, guests)?;
-        serves(fleet, guests)
-    })
+    Fleet::saved(
+        lab,
+        &Template::unpinned(lab)?,
+        name,
+        ("saved-founder", 1),
+        |fleet, guests| {
+            answered(fleet, guests)?;
+            serves(fleet, guests)
+        },
+    )
 }
 
 /// Three servers that were switched on together and are one cluster.
 pub fn three(lab: &Lab, name: &str) -> Result<Fleet> {
-    Fleet::saved(lab, &Template::unpinned(lab)?, name, (THREE, 3), |fleet, guests| {
-        // The servers are copies of that installation, so the phases continue from it.
-        let mut phases = Phases::after(&install_run::installation(lab)?.join(PHASES))?;
-        joined(fleet, guests, &NODES, &mut phases)?;
-        phases.end(&fleet.folder.join(PHASES))
-    })
+    Fleet::saved(
+        lab,
+        &Template::unpinned(lab)?,
+        name,
+        (THREE, 3),
+        |fleet, guests| {
+            // The servers are copies of that installation, so the phases continue from it.
+            let mut phases = Phases::after(&install_run::installation(lab)?.join(PHASES))?;
+            joined(fleet, guests, &NODES, &mut phases)?;
+            phases.end(&fleet.folder.join(PHASES))
+        },
+    )
 }
 
 /// Waits until the founder's address answers.
 fn answered(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
-    guest::all(guests, "answer of a founder", BOOT, |_| Ok(fleet.net.answers(ADDRESS)?.then_some(())))
+    guest::all(guests, "answer of a founder", BOOT, |_| {
+        Ok(fleet.net.answers(ADDRESS)?.then_some(()))
+    })
 }
 
 /// Waits until the founder hands out places.
 pub fn serves(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
     let node = fleet.node(ADDRESS);
     guest::all(guests, "founder that serves", BOOT, |_| {
-        let quorate = members(fleet, ADDRESS)?.is_some_and(|members| members.is_quorate_in(CLUSTER));
-        let said = node.try_ask("cat /run/cias/agent.json")?.unwrap_or_default();
+        let quorate =
+            members(fleet, ADDRESS)?.is_some_and(|members| members.is_quorate_in(CLUSTER));
+        let said = node
+            .try_ask("cat /run/cias/agent.json")?
+            .unwrap_or_default();
         Ok((quorate && said.contains("\"phase\": \"serving\"")).then_some(()))
     })
 }
 
 /// Waits until the nodes at `addresses` are one cluster, each with its place and all done, and notes when
 /// each got there.
-pub fn joined(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], phases: &mut Phases) -> Result<()> {
+pub fn joined(
+    fleet: &Fleet,
+    guests: &mut [Guest],
+    addresses: &[&str],
+    phases: &mut Phases,
+) -> Result<()> {
     guest::all(guests, "cluster of all", BOOT * 3, |_| {
         for address in addresses {
             let name = format!("identity settled: {address}");
@@ -76,7 +106,9 @@ pub fn joined(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], phases: &
         if !phases.has(&format!("identity settled: {}", addresses[0])) {
             return Ok(None);
         }
-        let Some(members) = members(fleet, addresses[0])? else { return Ok(None) };
+        let Some(members) = members(fleet, addresses[0])? else {
+            return Ok(None);
+        };
         if !members.is_quorate_in(CLUSTER) {
             return Ok(None);
         }
@@ -95,7 +127,9 @@ pub fn joined(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], phases: &
     })?;
     for address in addresses {
         let node = fleet.node(address);
-        guest::all(guests, &format!("done at {address}"), BOOT, |_| Ok(node.is_done()?.then_some(())))?;
+        guest::all(guests, &format!("done at {address}"), BOOT, |_| {
+            Ok(node.is_done()?.then_some(()))
+        })?;
         phases.note(&format!("all done: {address}"));
     }
     Ok(())
@@ -103,7 +137,13 @@ pub fn joined(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], phases: &
 
 /// Waits until a shell condition holds on the node at `address`. The node itself polls it, because a short
 /// moment would be over before ssh gets there.
-pub fn holds(fleet: &Fleet, guests: &mut [Guest], address: &str, condition: &str, what: &str) -> Result<()> {
+pub fn holds(
+    fleet: &Fleet,
+    guests: &mut [Guest],
+    address: &str,
+    condition: &str,
+    what: &str,
+) -> Result<()> {
     // Each look starts programs, which takes much of an emulated processor.
     holds_within(fleet, guests, address, condition, what, 2.0)
 }
@@ -120,19 +160,26 @@ pub fn holds_within(
     let look = format!(
         "while [ $SECONDS -lt 60 ]; do if {condition}; then exit 0; fi; sleep {seconds}; done; exit 1"
     );
-    guest::all(guests, what, BOOT, |_| Ok(fleet.node(address).try_ask(&look)?.map(drop)))
+    guest::all(guests, what, BOOT, |_| {
+        Ok(fleet.node(address).try_ask(&look)?.map(drop))
+    })
 }
 
 /// The cluster's members as the node at `address` sees them; `None` while the node or its cluster file system
 /// does not answer.
 pub fn members(fleet: &Fleet, address: &str) -> Result<Option<Members>> {
-    let text = fleet.node(address).try_ask("test -L /etc/pve/local && cat /etc/pve/.members")?;
-    text.map(|text| serde_json::from_str(&text).with_context(|| format!("reading {text:?}"))).transpose()
+    let text = fleet
+        .node(address)
+        .try_ask("test -L /etc/pve/local && cat /etc/pve/.members")?;
+    text.map(|text| serde_json::from_str(&text).with_context(|| format!("reading {text:?}")))
+        .transpose()
 }
 
 /// The ledger as the node at an address sees it.
 pub fn ledger(fleet: &Fleet, address: &str) -> Result<Ledger> {
-    let text = fleet.node(address).ask("cat /etc/pve/priv/cias/ledger/[0-9]*")?;
+    let text = fleet
+        .node(address)
+        .ask("cat /etc/pve/priv/cias/ledger/[0-9]*")?;
     let mut ledger = Ledger::default();
     ledger.read("the ledger", &text)?;
     Ok(ledger)
@@ -142,10 +189,17 @@ pub fn ledger(fleet: &Fleet, address: &str) -> Result<Ledger> {
 /// as a member.
 pub fn whole(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     for address in addresses {
-        let found = members(fleet, address)?.with_context(|| format!("{address}: found no cluster"))?;
-        let online = found.nodes.keys().filter(|name| found.is_online(name)).count();
+        let found =
+            members(fleet, address)?.with_context(|| format!("{address}: found no cluster"))?;
+        let online = found
+            .nodes
+            .keys()
+            .filter(|name| found.is_online(name))
+            .count();
         ensure!(
-            found.is_quorate_in(CLUSTER) && online == addresses.len() && found.nodes.len() == online,
+            found.is_quorate_in(CLUSTER)
+                && online == addresses.len()
+                && found.nodes.len() == online,
             "{address}: found {found:?}, wanted {CLUSTER} with {} nodes, quorate, all online",
             addresses.len()
         );
@@ -159,7 +213,10 @@ pub fn whole(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
                 .iter()
                 .find(of)
                 .with_context(|| format!("{address}: {wanted} is not in the ledger"))?;
-            ensure!(entry.state.name() == "member", "{address}: found {entry:?}, wanted a member");
+            ensure!(
+                entry.state.name() == "member",
+                "{address}: found {entry:?}, wanted a member"
+            );
             fleet.node(wanted).equals("hostname", &entry.place.name)?;
         }
         ensure!(

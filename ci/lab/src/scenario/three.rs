@@ -15,15 +15,23 @@ pub fn three_nodes(lab: &Lab) -> Result<()> {
     let _guests = fleet.start(0..3)?;
     let serials: Vec<String> = NODES
         .iter()
-        .map(|address| fleet.node(address).ask("cat /sys/class/dmi/id/product_serial"))
+        .map(|address| {
+            fleet
+                .node(address)
+                .ask("cat /sys/class/dmi/id/product_serial")
+        })
         .collect::<Result<_>>()?;
     ensure!(
-        serials.iter().all(|serial| serials.iter().filter(|other| *other == serial).count() == 1),
+        serials
+            .iter()
+            .all(|serial| serials.iter().filter(|other| *other == serial).count() == 1),
         "found the serial numbers {serials:?}, wanted three servers"
     );
     snapshots::whole(&fleet, &NODES)?;
     let elected = |address: &&str| {
-        fleet.node(address).ask("grep -c '\"elected\": true' /var/lib/cias/agent.json || true")
+        fleet
+            .node(address)
+            .ask("grep -c '\"elected\": true' /var/lib/cias/agent.json || true")
     };
     let elected: Vec<String> = NODES.iter().map(elected).collect::<Result<_>>()?;
     ensure!(
@@ -33,13 +41,18 @@ pub fn three_nodes(lab: &Lab) -> Result<()> {
     );
     for (address, phase) in NODES.iter().zip(["serving", "member", "member"]) {
         let node = fleet.node(address);
-        node.contains("cat /run/cias/agent.json", &format!("\"phase\": \"{phase}\""))?;
+        node.contains(
+            "cat /run/cias/agent.json",
+            &format!("\"phase\": \"{phase}\""),
+        )?;
         no_join_key(lab, &fleet, address)?;
         // All nodes can read what one writes.
         node.ask(&format!("echo {address} >/etc/pve/{address}"))?;
     }
     for address in NODES {
-        fleet.node(address).equals("cat /etc/pve/10.254.*", &NODES.join("\n"))?;
+        fleet
+            .node(address)
+            .equals("cat /etc/pve/10.254.*", &NODES.join("\n"))?;
     }
     intruder::is_kept_out(&fleet, &Keys::make(lab, &fleet.folder)?, NODES[0])
 }
@@ -47,9 +60,17 @@ pub fn three_nodes(lab: &Lab) -> Result<()> {
 /// A stolen disk of a node must not contain the join key.
 fn no_join_key(lab: &Lab, fleet: &super::fleet::Fleet, address: &str) -> Result<()> {
     let key = intruder::join_key(lab)?;
-    let line = key.lines().find(|line| !line.starts_with('-')).context("reading the join key")?;
+    let line = key
+        .lines()
+        .find(|line| !line.starts_with('-'))
+        .context("reading the join key")?;
     // The key goes over standard input, because command lines are visible to others.
-    let found = fleet.node(address).told("grep -rlF -f - /etc /root /var/lib/cias || true", line)?;
-    ensure!(found.is_empty(), "{address}: found the join key in {found}, wanted it gone");
+    let found = fleet
+        .node(address)
+        .told("grep -rlF -f - /etc /root /var/lib/cias || true", line)?;
+    ensure!(
+        found.is_empty(),
+        "{address}: found the join key in {found}, wanted it gone"
+    );
     Ok(())
 }

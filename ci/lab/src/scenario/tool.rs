@@ -36,15 +36,20 @@ pub fn tool(lab: &Lab) -> Result<()> {
     cache::remove(&folder)?;
     pack_twice()?;
     let workstation = Workstation::new(lab, &folder.join("root"))?;
-    script("openssl passwd -6 secret >\"$1/hash\"", &[&shown(&workstation.home())])?;
+    script(
+        "openssl passwd -6 secret >\"$1/hash\"",
+        &[&shown(&workstation.home())],
+    )?;
 
     workstation.install_package()?;
     builds(&workstation, "/usr/bin")?;
-    workstation
-        .root("source /usr/share/bash-completion/completions/cias-builder; complete -p cias-builder")?;
+    workstation.root(
+        "source /usr/share/bash-completion/completions/cias-builder; complete -p cias-builder",
+    )?;
     workstation.root("apt-get -q remove -y cias-builder")?;
-    let left = workstation
-        .root("find / -xdev -name '*cias-builder*' -not -path '/home/*' -not -path '/var/lib/dpkg/*'")?;
+    let left = workstation.root(
+        "find / -xdev -name '*cias-builder*' -not -path '/home/*' -not -path '/var/lib/dpkg/*'",
+    )?;
     ensure!(left.is_empty(), "a removal left: {left}");
 
     workstation.user("tar -xzf cias-builder-*.tar.gz && mv cias-builder-*/ unpacked")?;
@@ -55,14 +60,22 @@ pub fn tool(lab: &Lab) -> Result<()> {
     script(CLONE, &[&shown(&clone)])?;
     // Kept from run to run: it holds the libraries of others.
     let built = shown(&lab.folder.join("cargo"));
-    let (repository, path) = (format!("file://{}", shown(&clone)), shown(&clone.join("builder")));
+    let (repository, path) = (
+        format!("file://{}", shown(&clone)),
+        shown(&clone.join("builder")),
+    );
     let (git, path) = (["--git", &repository, "cias-builder"], ["--path", &path]);
     // The first one has to build the program of the nodes, the second is given it.
-    let ways = [("git", git.as_slice(), None), ("path", path.as_slice(), Some(&lab.programs.firstboot))];
+    let ways = [
+        ("git", git.as_slice(), None),
+        ("path", path.as_slice(), Some(&lab.programs.firstboot)),
+    ];
     for (name, from, node) in ways {
         let root = shown(&workstation.home().join(name));
         let call = bash(INSTALL, &[&[&built, "--root", &root], from].concat());
-        run(node.into_iter().fold(call, |call, node| call.env("CIAS_NODE_BINARY", node)))?;
+        run(node
+            .into_iter()
+            .fold(call, |call, node| call.env("CIAS_NODE_BINARY", node)))?;
         if name == "git" {
             compiles_the_storage_once(&workstation, "/home/anna/git/bin")?;
         }
@@ -88,18 +101,36 @@ fn pack_twice() -> Result<()> {
     };
     let packages = pack()?;
     let names: Vec<_> = packages.iter().map(|(path, _)| path.clone()).collect();
-    ensure!(names.len() == 2, "found {names:?}, wanted a .deb and a .tar.gz");
+    ensure!(
+        names.len() == 2,
+        "found {names:?}, wanted a .deb and a .tar.gz"
+    );
     ensure!(pack()? == packages, "packed twice, {names:?} differ");
-    script("lintian --no-cfg --allow-root --fail-on error,warning target/package/*.deb", &[]).map(drop)
+    script(
+        "lintian --no-cfg --allow-root --fail-on error,warning target/package/*.deb",
+        &[],
+    )
+    .map(drop)
 }
 
 /// The program in the directory `bin` makes an intact image with the storage.
 fn builds(workstation: &Workstation, bin: &str) -> Result<()> {
-    let found = workstation.user(&format!("PATH={bin}:/usr/bin:/bin\ncommand -v cias-builder\n{BUILD}"))?;
+    let found = workstation.user(&format!(
+        "PATH={bin}:/usr/bin:/bin\ncommand -v cias-builder\n{BUILD}"
+    ))?;
     let program = format!("{bin}/cias-builder\n");
-    ensure!(found.starts_with(&program), "found {found:?}, wanted {program:?} to be run");
-    ensure!(found.contains("cluster.iso: intact"), "found no intact image: {found}");
-    ensure!(found.contains("with cias-keepalived + cias-moosefs"), "found no storage on the image: {found}");
+    ensure!(
+        found.starts_with(&program),
+        "found {found:?}, wanted {program:?} to be run"
+    );
+    ensure!(
+        found.contains("cluster.iso: intact"),
+        "found no intact image: {found}"
+    );
+    ensure!(
+        found.contains("with cias-keepalived + cias-moosefs"),
+        "found no storage on the image: {found}"
+    );
     Ok(())
 }
 
@@ -107,18 +138,29 @@ fn builds(workstation: &Workstation, bin: &str) -> Result<()> {
 /// bytes that this machine got for the .tar.gz, in another directory and as another user.
 fn compiles_the_storage_once(workstation: &Workstation, bin: &str) -> Result<()> {
     let build = format!("PATH={bin}:/usr/bin:/bin\n{BUILD}");
-    let refusal =
-        workstation.user(&format!("{bin}/cias-builder packages storage 2>&1 || echo \"exit code $?\""))?;
-    let command = refusal.split("`sudo ").nth(1).and_then(|rest| rest.split('`').next());
+    let refusal = workstation.user(&format!(
+        "{bin}/cias-builder packages storage 2>&1 || echo \"exit code $?\""
+    ))?;
+    let command = refusal
+        .split("`sudo ")
+        .nth(1)
+        .and_then(|rest| rest.split('`').next());
     let command = command.filter(|_| refusal.ends_with("exit code 4\n"));
-    let command = command
-        .with_context(|| format!("found {refusal:?}, wanted exit code 4 and the packages to install"))?;
+    let command = command.with_context(|| {
+        format!("found {refusal:?}, wanted exit code 4 and the packages to install")
+    })?;
     workstation.root(&format!("{command} -q -y --no-install-recommends"))?;
 
     let first = workstation.user(&format!("exec 2>&1\n{build}"))?;
-    ensure!(first.contains("cias-moosefs: compiling moosefs (3 of 3)"), "found no progress: {first}");
+    ensure!(
+        first.contains("cias-moosefs: compiling moosefs (3 of 3)"),
+        "found no progress: {first}"
+    );
     let second = workstation.user(&format!("exec 2>&1\n{build}"))?;
-    ensure!(!second.contains("compiling"), "the second build has compiled again: {second}");
+    ensure!(
+        !second.contains("compiling"),
+        "the second build has compiled again: {second}"
+    );
 
     // Only the same compiler gives the same bytes, and this machine's may be older than the one that was just installed.
     let versions = "dpkg-query --show gcc-12 libgcc-12-dev binutils musl-dev linux-libc-dev";

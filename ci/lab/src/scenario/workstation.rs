@@ -44,13 +44,21 @@ impl Workstation {
 
     /// Copies what `ci/package` has made into the user's home, and installs the .deb.
     pub fn install_package(&self) -> Result<()> {
-        script("cp target/package/* \"$1\" && chmod -R a+rX \"$1\"", &[&shown(&self.home())])?;
-        self.root("apt-get -q update && apt-get -q install -y /home/anna/cias-builder_*.deb").map(drop)
+        script(
+            "cp target/package/* \"$1\" && chmod -R a+rX \"$1\"",
+            &[&shown(&self.home())],
+        )?;
+        self.root("apt-get -q update && apt-get -q install -y /home/anna/cias-builder_*.deb")
+            .map(drop)
     }
 
     /// Runs lines of shell as the user at a terminal. `answer` is given all that was shown since the last answer, and says what
     /// the user types then.
-    pub fn user_at_terminal(&self, lines: &str, answer: impl Fn(&str) -> Option<String>) -> Result<String> {
+    pub fn user_at_terminal(
+        &self,
+        lines: &str,
+        answer: impl Fn(&str) -> Option<String>,
+    ) -> Result<String> {
         base::put(&self.home(), "typed.sh", 0o644, lines)?;
         let session = format!(
             "unshare {} {} su --login anna --command 'bash -e typed.sh'",
@@ -59,16 +67,32 @@ impl Workstation {
         );
         let mut command = std::process::Command::new("timeout");
         command.arg(crate::wait::here(LIMIT).as_secs().to_string());
-        command.args(["script", "--quiet", "--return", "--command", &session, "/dev/null"]);
+        command.args([
+            "script",
+            "--quiet",
+            "--return",
+            "--command",
+            &session,
+            "/dev/null",
+        ]);
 
         let (succeeded, screen) = terminal::converse(&mut command, answer)?;
-        ensure!(succeeded, "these commands failed:\n{lines}\nThe terminal showed:\n{screen}");
+        ensure!(
+            succeeded,
+            "these commands failed:\n{lines}\nThe terminal showed:\n{screen}"
+        );
         Ok(screen)
     }
 
     /// Runs a line of shell as the user.
     pub fn user(&self, line: &str) -> Result<String> {
-        self.run(&["su", "--login", "anna", "--command", &format!("set -eu; {line}")])
+        self.run(&[
+            "su",
+            "--login",
+            "anna",
+            "--command",
+            &format!("set -eu; {line}"),
+        ])
     }
 
     /// Runs a line of shell as root.
@@ -77,14 +101,19 @@ impl Workstation {
     }
 
     fn run(&self, words: &[&str]) -> Result<String> {
-        let call = Command::new("unshare").args(ENTER).arg(shown(&self.0)).args(words.iter().copied());
+        let call = Command::new("unshare")
+            .args(ENTER)
+            .arg(shown(&self.0))
+            .args(words.iter().copied());
         run(call.env("DEBIAN_FRONTEND", "noninteractive"))
     }
 }
 
 /// A call of lines of shell with these arguments.
 pub fn bash(lines: &str, args: &[&str]) -> Command {
-    Command::new("bash").args(["-euo", "pipefail", "-c", lines, "lab"]).args(args.iter().copied())
+    Command::new("bash")
+        .args(["-euo", "pipefail", "-c", lines, "lab"])
+        .args(args.iter().copied())
 }
 
 /// Runs lines of shell on this machine, from the repository's folder.

@@ -62,19 +62,37 @@ fn read(from: &mut impl BufRead) -> std::io::Result<Option<Post>> {
         }
         head.push(line.to_owned());
     }
-    let first: Vec<&str> = head.first().map(|line| line.split(' ').collect()).unwrap_or_default();
-    let ["POST", path, version] = first.as_slice() else { return Ok(None) };
+    let first: Vec<&str> = head
+        .first()
+        .map(|line| line.split(' ').collect())
+        .unwrap_or_default();
+    let ["POST", path, version] = first.as_slice() else {
+        return Ok(None);
+    };
     let field = |name: &str| {
         let found = head.iter().filter_map(|line| line.split_once(':'));
-        found.filter(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim()).next()
+        found
+            .filter(|(found, _)| found.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.trim())
+            .next()
     };
-    let length = field("Content-Length").and_then(|text| text.parse().ok()).filter(|length| *length <= MOST);
-    let (Some(length), true) = (length, version.starts_with("HTTP/1.")) else { return Ok(None) };
+    let length = field("Content-Length")
+        .and_then(|text| text.parse().ok())
+        .filter(|length| *length <= MOST);
+    let (Some(length), true) = (length, version.starts_with("HTTP/1.")) else {
+        return Ok(None);
+    };
     let mut body = vec![0; length];
     from.read_exact(&mut body)?;
-    let Ok(body) = String::from_utf8(body) else { return Ok(None) };
+    let Ok(body) = String::from_utf8(body) else {
+        return Ok(None);
+    };
     let kind = field("Content-Type").unwrap_or_default().to_owned();
-    Ok(Some(Post { path: (*path).to_owned(), kind, body }))
+    Ok(Some(Post {
+        path: (*path).to_owned(),
+        kind,
+        body,
+    }))
 }
 
 #[cfg(test)]
@@ -86,8 +104,14 @@ mod tests {
         let of = |text: &str| read(&mut text.as_bytes()).unwrap();
         let head = "POST /T0KEN HTTP/1.1\r\nUser-Agent: Wget/1.13.4 (linux-gnu)\r\nContent-Type: application/json\r\ncontent-length: 17\r\n\r\n";
         let post = of(&format!("{head}{{\"event\":\"test\"}}\nmore")).unwrap();
-        assert_eq!((post.path.as_str(), post.kind.as_str()), ("/T0KEN", "application/json"));
-        assert_eq!((post.json()["event"].as_str(), post.body.len()), (Some("test"), 17));
+        assert_eq!(
+            (post.path.as_str(), post.kind.as_str()),
+            ("/T0KEN", "application/json")
+        );
+        assert_eq!(
+            (post.json()["event"].as_str(), post.body.len()),
+            (Some("test"), 17)
+        );
         for other in [
             "",
             "GET / HTTP/1.1\r\n\r\n",
@@ -98,9 +122,14 @@ mod tests {
         ] {
             assert_eq!(of(other), None, "{other:?}");
         }
-        assert!(read(&mut "POST / HTTP/1.1\r\nContent-Length: 5\r\n\r\nabc".as_bytes()).is_err(), "cut off");
+        assert!(
+            read(&mut "POST / HTTP/1.1\r\nContent-Length: 5\r\n\r\nabc".as_bytes()).is_err(),
+            "cut off"
+        );
         assert_eq!(
-            of("POST / HTTP/1.0\r\nContent-Length: 0\r\n\r\n").unwrap().json(),
+            of("POST / HTTP/1.0\r\nContent-Length: 0\r\n\r\n")
+                .unwrap()
+                .json(),
             serde_json::Value::Null
         );
     }

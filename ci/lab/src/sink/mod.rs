@@ -29,8 +29,10 @@ impl<T: Clone + Send + 'static> Sink<T> {
     /// Listens at a port of the lab's own address on the segment.
     fn on_segment(net: &Net, port: u16, talk: Talk<T>) -> Result<Self> {
         // A socket stays in the namespace where it was made, whichever thread uses it.
-        let bind =
-            || TcpListener::bind((GATEWAY, port)).with_context(|| format!("listening at {GATEWAY}:{port}"));
+        let bind = || {
+            TcpListener::bind((GATEWAY, port))
+                .with_context(|| format!("listening at {GATEWAY}:{port}"))
+        };
         Ok(Self::of(net.enter(bind)?, talk))
     }
 
@@ -42,8 +44,14 @@ impl<T: Clone + Send + 'static> Sink<T> {
             while let Ok((client, from)) = source.accept() {
                 let kept = Arc::clone(&kept);
                 std::thread::spawn(move || {
-                    let mut keep = |one| kept.lock().unwrap_or_else(PoisonError::into_inner).push(one);
-                    let done = client.set_read_timeout(Some(SILENCE)).and_then(|()| talk(&client, &mut keep));
+                    let mut keep = |one| {
+                        kept.lock()
+                            .unwrap_or_else(PoisonError::into_inner)
+                            .push(one)
+                    };
+                    let done = client
+                        .set_read_timeout(Some(SILENCE))
+                        .and_then(|()| talk(&client, &mut keep));
                     if let Err(error) = done {
                         eprintln!("lab: what {from} sent was not understood: {error}");
                     }
@@ -55,7 +63,10 @@ impl<T: Clone + Send + 'static> Sink<T> {
 
     /// What has come so far, in its order.
     pub fn received(&self) -> Vec<T> {
-        self.received.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.received
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 }
 

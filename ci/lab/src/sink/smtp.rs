@@ -29,7 +29,9 @@ impl Mail {
         let plain = head.replace("\n ", " ").replace("\n\t", " ");
         plain.lines().find_map(|line| {
             let (found, value) = line.split_once(':')?;
-            found.eq_ignore_ascii_case(name).then(|| value.trim().to_owned())
+            found
+                .eq_ignore_ascii_case(name)
+                .then(|| value.trim().to_owned())
         })
     }
 }
@@ -78,7 +80,10 @@ impl Session {
         if self.is_text {
             return self.text(line);
         }
-        let say = |text: &str| Answer { text: format!("{text}\r\n"), ..Answer::default() };
+        let say = |text: &str| Answer {
+            text: format!("{text}\r\n"),
+            ..Answer::default()
+        };
         let upper = line.to_ascii_uppercase();
         if upper.starts_with("EHLO") {
             self.mail = None;
@@ -89,7 +94,10 @@ impl Session {
             return say("250 lab");
         }
         if let Some(from) = path(line, &upper, "MAIL FROM:") {
-            self.mail = Some(Mail { from, ..Mail::default() });
+            self.mail = Some(Mail {
+                from,
+                ..Mail::default()
+            });
             return say("250 sender taken");
         }
         match (&mut self.mail, path(line, &upper, "RCPT TO:")) {
@@ -107,7 +115,10 @@ impl Session {
             }
             "DATA" => say("503 MAIL and RCPT come first"),
             "NOOP" => say("250 nothing"),
-            "QUIT" => Answer { ends: true, ..say("221 bye") },
+            "QUIT" => Answer {
+                ends: true,
+                ..say("221 bye")
+            },
             _ => say("502 not known here"),
         }
     }
@@ -115,7 +126,11 @@ impl Session {
     fn text(&mut self, line: &str) -> Answer {
         if line == "." {
             self.is_text = false;
-            return Answer { text: "250 mail taken\r\n".into(), mail: self.mail.take(), ends: false };
+            return Answer {
+                text: "250 mail taken\r\n".into(),
+                mail: self.mail.take(),
+                ends: false,
+            };
         }
         if let Some(mail) = &mut self.mail {
             // The client doubles a dot at the start of a line (RFC 5321, 4.5.2).
@@ -152,13 +167,26 @@ mod tests {
             mails.extend(answer.mail);
             assert_eq!(answer.ends, line == "QUIT");
         }
-        assert_eq!(codes, ["250", "250", "250", "250", "354", "250", "250", "250", "221"]);
-        let [mail] = mails.as_slice() else { panic!("{mails:?}") };
+        assert_eq!(
+            codes,
+            [
+                "250", "250", "250", "250", "354", "250", "250", "250", "221"
+            ]
+        );
+        let [mail] = mails.as_slice() else {
+            panic!("{mails:?}")
+        };
         assert_eq!(mail.from, "root@n.example.com");
         assert_eq!(mail.to, ["admin@example.com", "b@example.com"]);
-        assert_eq!(mail.text, "Subject: [X] a\n  long one\nFrom: CIAS\nEmpty:\n\n.dot\nü\n");
+        assert_eq!(
+            mail.text,
+            "Subject: [X] a\n  long one\nFrom: CIAS\nEmpty:\n\n.dot\nü\n"
+        );
         assert_eq!(mail.head("subject").as_deref(), Some("[X] a  long one"));
-        assert_eq!((mail.head("from").as_deref(), mail.head("dot")), (Some("CIAS"), None));
+        assert_eq!(
+            (mail.head("from").as_deref(), mail.head("dot")),
+            (Some("CIAS"), None)
+        );
     }
 
     #[test]

@@ -29,7 +29,10 @@ fn add_keys(round: &Round, at: usize, keys: &str) -> Result<()> {
     let daemons = node.run(&format!("echo {GUARD} {STEWARD}"))?;
     node.run(&format!("printf '%s' '{keys}' >>/etc/cias/site.toml"))?;
 
-    let have_ended = format!("for old in {}; do ! kill -0 $old || exit 1; done", daemons.trim());
+    let have_ended = format!(
+        "for old in {}; do ! kill -0 $old || exit 1; done",
+        daemons.trim()
+    );
     round.until("the new site file", |_| node.run(&have_ended).is_ok())?;
     let ended = node.view().map(|view| view.at);
     round.until("the new guard", |_| node.view().map(|view| view.at) > ended)
@@ -52,7 +55,9 @@ fn list_members(round: &Round, at: usize) -> Result<()> {
         in_maintenance: false,
     });
     let list = serde_json::to_string(&members.collect::<Vec<_>>())?;
-    round.nodes[at].run(&format!("echo '{list}' >/var/lib/cias/peers.json")).map(drop)
+    round.nodes[at]
+        .run(&format!("echo '{list}' >/var/lib/cias/peers.json"))
+        .map(drop)
 }
 
 /// Makes an archive of a guest on `MooseFS`.
@@ -73,13 +78,22 @@ fn is_classified(round: &Round, at: usize, id: u32, wanted: Handling) -> Result<
 }
 
 fn is_frozen(round: &Round, at: usize, id: u32) -> bool {
-    round.nodes[at].view().is_some_and(|view| view.guests.frozen.contains(&id))
+    round.nodes[at]
+        .view()
+        .is_some_and(|view| view.guests.frozen.contains(&id))
 }
 
 /// A line for a node's shell that makes and starts a guest with its disk on `local` or `a_mfs`, and these
 /// `options` of `kvm`.
 pub fn creation(id: u32, storage: &str, options: &str) -> String {
-    let folder = format!("{}/images/{id}", if storage == "local" { "/var/lib/vz" } else { "/mnt/mfs/a" });
+    let folder = format!(
+        "{}/images/{id}",
+        if storage == "local" {
+            "/var/lib/vz"
+        } else {
+            "/mnt/mfs/a"
+        }
+    );
     format!(
         "mkdir -p {folder} && : >{folder}/disk.raw && printf '%s\\n' 'memory: 32' 'onboot: 1' 'args: {options}' \
          'virtio0: {storage}:{id}/disk.raw' >/etc/pve/local/qemu-server/{id}.conf && qm start {id}"
@@ -88,7 +102,11 @@ pub fn creation(id: u32, storage: &str, options: &str) -> String {
 
 /// Starts a guest on a node, and waits until all nodes know it.
 fn create(round: &Round, at: usize, id: u32, storage: &str) -> Result<()> {
-    round.nodes[at].run(&creation(id, storage, &format!("-journal /mnt/all/guest-{id}")))?;
+    round.nodes[at].run(&creation(
+        id,
+        storage,
+        &format!("-journal /mnt/all/guest-{id}"),
+    ))?;
     writes_on(round, at, id)
 }
 
@@ -108,14 +126,17 @@ fn writes_on(round: &Round, at: usize, id: u32) -> Result<()> {
             .filter_map(super::node::Node::view);
         journal(round, id).matches(name).count() > before + 1
             && views.all(|view| {
-                view.hosts().any(|(card, pulse)| card.name == *name && pulse.guests.contains(&id))
+                view.hosts()
+                    .any(|(card, pulse)| card.name == *name && pulse.guests.contains(&id))
             })
     })
 }
 
 /// The same for a guest of a dead node. If that died within a write, the chunk stays locked for two minutes.
 fn moves_to(round: &Round, at: usize, id: u32) -> Result<()> {
-    round.until("the guest's start", |round| journal(round, id).contains(&round.nodes[at].place.name))?;
+    round.until("the guest's start", |round| {
+        journal(round, id).contains(&round.nodes[at].place.name)
+    })?;
     writes_on(round, at, id)
 }
 
@@ -127,14 +148,18 @@ fn ran_on(round: &Round, id: u32, nodes: &[usize], keeps: bool) -> Result<()> {
     let mut found: Vec<&str> = journal.lines().map(|line| line[9..].trim()).collect();
     found.dedup();
     ensure!(
-        found.iter().eq(nodes.iter().map(|at| &round.nodes[*at].place.name)),
+        found
+            .iter()
+            .eq(nodes.iter().map(|at| &round.nodes[*at].place.name)),
         "found the guest {id} on {found:?}, wanted the nodes {nodes:?}"
     );
     if keeps {
         last.mount("/mnt/guests")?;
         let disk = last.run(&format!("cat /var/lib/vz/images/{id}/disk.raw || cat /mnt/guests/a/images/{id}/disk.raw; umount /mnt/guests"))?;
-        let mut blocks: BTreeMap<&str, &str> =
-            journal.split_inclusive('\n').map(|line| (&line[..8], line)).collect();
+        let mut blocks: BTreeMap<&str, &str> = journal
+            .split_inclusive('\n')
+            .map(|line| (&line[..8], line))
+            .collect();
         // It may have been stopped before its last one.
         blocks.pop_last();
         ensure!(
@@ -154,11 +179,20 @@ fn resets(round: &mut Round, at: usize) -> Result<()> {
 /// The Master loses power, with a guest of each kind, in a site that restores local guests at once.
 pub fn killed(round: &mut Round) -> Result<()> {
     configure(round, &format!("{GATEWAY}[guests]\nrestore_minutes = 0\n"))?;
-    for (id, storage) in [(104, "a_mfs"), (100, "local"), (101, "a_mfs"), (102, "local"), (103, "local")] {
+    for (id, storage) in [
+        (104, "a_mfs"),
+        (100, "local"),
+        (101, "a_mfs"),
+        (102, "local"),
+        (103, "local"),
+    ] {
         create(round, 0, id, storage)?;
         round.nodes[0].run("qm stop 104")?;
     }
-    round.nodes.iter().try_for_each(|node| node.run(KEEP_GATEWAY).map(drop))?;
+    round
+        .nodes
+        .iter()
+        .try_for_each(|node| node.run(KEEP_GATEWAY).map(drop))?;
     round.nodes[0].run("echo 'lock: backup' >>/etc/pve/local/qemu-server/101.conf")?;
     back_up(round, 0, 102)?;
     writes_on(round, 0, 101)?;
@@ -167,7 +201,12 @@ pub fn killed(round: &mut Round) -> Result<()> {
     let new = round.successor(0)?;
     let wanted = [(100, new), (101, 3 - new), (102, 3 - new)];
     round.until("the guests", |round| {
-        wanted.iter().all(|(id, at)| journal(round, *id).matches(&round.nodes[*at].place.name).count() > 1)
+        wanted.iter().all(|(id, at)| {
+            journal(round, *id)
+                .matches(&round.nodes[*at].place.name)
+                .count()
+                > 1
+        })
     })?;
     round.guests = Some(begin.elapsed());
     for text in [
@@ -178,13 +217,18 @@ pub fn killed(round: &mut Round) -> Result<()> {
     ] {
         round.mails(new, text)?;
     }
-    ensure!(round.nodes[new].mails().matches("Subject:").count() == 1, "found more than one mail");
+    ensure!(
+        round.nodes[new].mails().matches("Subject:").count() == 1,
+        "found more than one mail"
+    );
     round.boot(0)?;
     round.whole(3)?;
     round.mails(0, "has set the disks of guest 102 aside")?;
     round.nodes[0].run("ls /etc/pve/local/qemu-server/104.conf && qm start 103")?;
     writes_on(round, 0, 103)?;
-    wanted.iter().try_for_each(|(id, at)| ran_on(round, *id, &[0, *at], *id == 101))
+    wanted
+        .iter()
+        .try_for_each(|(id, at)| ran_on(round, *id, &[0, *at], *id == 101))
 }
 
 /// A node is cut off and comes back, with a write of its guest still in its mount. Its local guest runs until the
@@ -203,7 +247,9 @@ pub fn isolated(round: &mut Round) -> Result<()> {
     round.guests = Some(begin.elapsed());
     round.nodes[2].run("cias status | grep 'FROZEN: no Master is heard'")?;
     writes_on(round, 2, 102)?;
-    round.until("the gateway", |round| journal(round, 100).contains(&round.nodes[0].place.name))?;
+    round.until("the gateway", |round| {
+        journal(round, 100).contains(&round.nodes[0].place.name)
+    })?;
     round.mails(0, "guest 100 of pve-rack-a-1-2 runs on")?;
     ran_on(round, 100, &[2, 0], false)?;
 
@@ -223,7 +269,10 @@ pub fn isolated(round: &mut Round) -> Result<()> {
     round.mails(2, "guest 102 of pve-rack-a-1-2 was started again")?;
     writes_on(round, 2, 102)?;
     ran_on(round, 102, &[2], true)?;
-    ensure!(journal(round, 100) == gateway_writes, "the old copy of the gateway has run again");
+    ensure!(
+        journal(round, 100) == gateway_writes,
+        "the old copy of the gateway has run again"
+    );
     ran_on(round, 101, &[2, 1], true)
 }
 
@@ -232,9 +281,16 @@ pub fn guard_hangs(round: &mut Round) -> Result<()> {
     create(round, 2, 101, "a_mfs")?;
     round.nodes[2].run(&format!("touch /etc/no-guard && kill {GUARD}"))?;
     round.pass(Duration::from_secs(15))?;
-    ensure!(!round.nodes[2].wants_reset(), "the watchdog stays armed after its guard was ended");
+    ensure!(
+        !round.nodes[2].wants_reset(),
+        "the watchdog stays armed after its guard was ended"
+    );
     round.nodes[2].run("rm /etc/no-guard")?;
-    round.until("the watchdog", |round| round.nodes[2].run("cias status | grep 'watchdog armed'").is_ok())?;
+    round.until("the watchdog", |round| {
+        round.nodes[2]
+            .run("cias status | grep 'watchdog armed'")
+            .is_ok()
+    })?;
     writes_on(round, 2, 101)?;
     let begin = Instant::now();
     round.nodes[2].run(&format!("kill -STOP {GUARD}"))?;
@@ -268,15 +324,24 @@ pub fn switch_off(round: &mut Round) -> Result<()> {
     is_classified(round, 0, 102, Handling::Local)?;
     round.strike(|round| round.nodes.iter().try_for_each(|node| node.connect(false)))?;
     round.pass(Duration::from_mins(1))?;
-    ensure!(round.master().is_none(), "there is a Master without a majority");
-    ensure!(is_frozen(round, 2, 101), "a shared guest runs without a Master");
+    ensure!(
+        round.master().is_none(),
+        "there is a Master without a majority"
+    );
+    ensure!(
+        is_frozen(round, 2, 101),
+        "a shared guest runs without a Master"
+    );
     writes_on(round, 0, 102)?;
     round.nodes.iter().try_for_each(|node| node.connect(true))?;
     round.whole(3)?;
     for (id, at) in [(102, 0), (101, 2)] {
         writes_on(round, at, id)?;
         ran_on(round, id, &[at], true)?;
-        ensure!(!round.nodes[at].wants_reset(), "a machine restarts without need");
+        ensure!(
+            !round.nodes[at].wants_reset(),
+            "a machine restarts without need"
+        );
     }
     Ok(())
 }
@@ -285,14 +350,19 @@ pub fn switch_off(round: &mut Round) -> Result<()> {
 pub fn left(round: &mut Round) -> Result<()> {
     for node in &round.nodes {
         node.run("printf '[guests]\\ntakeover = \"leave\"\\n[master]\\nwatchdog = \"off\"\\n' >>/etc/cias/site.toml")?;
-        round.until("the new site", |_| node.run("cias status | grep 'watchdog off'").is_ok())?;
+        round.until("the new site", |_| {
+            node.run("cias status | grep 'watchdog off'").is_ok()
+        })?;
     }
     round.whole(2)?;
     create(round, 1, 101, "a_mfs")?;
     create(round, 1, 102, "local")?;
     let dead = |round: &Round, name: &str, typed: &str, wanted| {
         let said = round.nodes[0].output(&format!("echo {typed} | cias dead {name}"))?;
-        ensure!(said.code == wanted, "found {said:?}, wanted the exit code {wanted}");
+        ensure!(
+            said.code == wanted,
+            "found {said:?}, wanted the exit code {wanted}"
+        );
         Ok(())
     };
     dead(round, "nobody", "nobody", 3)?;

@@ -16,13 +16,20 @@ const SMALL_DISK: &str = "mfschunkserver stop && mfsmetalogger stop && mkdir /ru
 fn role_stays(round: &Round, seconds: u64) -> Result<()> {
     let before = (round.master(), round.reign()?);
     round.pass(Duration::from_secs(seconds))?;
-    ensure!((round.master(), round.reign()?) == before, "the role has moved without need");
+    ensure!(
+        (round.master(), round.reign()?) == before,
+        "the role has moved without need"
+    );
     Ok(())
 }
 
 /// The metadata server hangs on a healthy node.
 pub fn server_hangs(round: &mut Round) -> Result<()> {
-    round.strike(|round| round.nodes[0].run(&format!("kill -STOP {}", process("mfsmaster"))).map(drop))?;
+    round.strike(|round| {
+        round.nodes[0]
+            .run(&format!("kill -STOP {}", process("mfsmaster")))
+            .map(drop)
+    })?;
     role_stays(round, 50)?;
     let new = round.successor(0)?;
     round.mails(new, "pve-rack-a-0-1: its metadata server has hung")?;
@@ -31,8 +38,11 @@ pub fn server_hangs(round: &mut Round) -> Result<()> {
 
 /// All nodes lose `/etc/pve`, which moves nothing. Then all but the Master get it back.
 pub fn etc_pve_lost(round: &mut Round) -> Result<()> {
-    let give_back =
-        |round: &Round, at: usize| round.nodes[at].run("mv /etc/pve/gone /etc/pve/local").map(drop);
+    let give_back = |round: &Round, at: usize| {
+        round.nodes[at]
+            .run("mv /etc/pve/gone /etc/pve/local")
+            .map(drop)
+    };
     for node in &round.nodes {
         node.run("mv /etc/pve/local /etc/pve/gone")?;
     }
@@ -53,20 +63,32 @@ pub fn disk_full(round: &mut Round) -> Result<()> {
     round.nodes[1].run("cias switch --force")?;
     round.whole(3)?;
 
-    round.strike(|round| round.nodes[1].run("! cat /dev/zero >/var/lib/mfs/ballast").map(drop))?;
+    round.strike(|round| {
+        round.nodes[1]
+            .run("! cat /dev/zero >/var/lib/mfs/ballast")
+            .map(drop)
+    })?;
     let second = round.successor(1)?;
     round.mails(second, "pve-rack-a-1-1: its system disk is full")?;
     round.nodes[second].run("cias release")?;
     round.writers_go_on()?;
     let third = 2 - second;
     round.until("a node that could succeed it", |round| {
-        round.nodes[third].view().is_some_and(|view| view.against.is_none())
+        round.nodes[third]
+            .view()
+            .is_some_and(|view| view.against.is_none())
     })?;
 
     let term = round.reign()?;
     round.strike(|round| round.power_off(second))?;
-    ensure!(round.successor(second)? == third, "the node with the full disk is the Master");
-    ensure!(round.reign()? == term + 1, "a takeover has failed before this one");
+    ensure!(
+        round.successor(second)? == third,
+        "the node with the full disk is the Master"
+    );
+    ensure!(
+        round.reign()? == term + 1,
+        "a takeover has failed before this one"
+    );
     round.writers_go_on()?;
 
     round.nodes[1].run("rm /var/lib/mfs/ballast")?;
@@ -76,8 +98,9 @@ pub fn disk_full(round: &mut Round) -> Result<()> {
 
 /// The Master can no longer store a vote.
 pub fn disk_read_only(round: &mut Round) -> Result<()> {
-    round.nodes[0]
-        .run("mount --bind /var/lib/cias /var/lib/cias && mount -o remount,bind,ro /var/lib/cias")?;
+    round.nodes[0].run(
+        "mount --bind /var/lib/cias /var/lib/cias && mount -o remount,bind,ro /var/lib/cias",
+    )?;
     let new = round.successor(0)?;
     round.mails(new, "pve-rack-a-0-1: its system disk is read-only")?;
     round.nodes[0].run("umount /var/lib/cias")?;
@@ -101,8 +124,13 @@ pub fn master_away(round: &mut Round) -> Result<()> {
 
     round.boot(0)?;
     round.boot(2)?;
-    round.until("the end of the write", |round| round.nodes[1].run("[ -s /run/result ]").is_ok())?;
+    round.until("the end of the write", |round| {
+        round.nodes[1].run("[ -s /run/result ]").is_ok()
+    })?;
     let found = round.nodes[1].run("cat /run/result /mnt/mfs/disk")?;
-    ensure!(found == "0\nafter.\n", "found the exit code and the content {found:?}");
+    ensure!(
+        found == "0\nafter.\n",
+        "found the exit code and the content {found:?}"
+    );
     round.whole(3)
 }

@@ -15,11 +15,18 @@ const CHUNKSERVER_RUNS: &str = "mfschunkserver test 2>&1 | grep pid:";
 /// The founder of two is only cut off when the other node goes on alone, and both write to one chunk.
 pub fn rival_history(round: &mut Round) -> Result<()> {
     let write = |text: &str| format!("echo {text} | dd of=/mnt/mfs/disk conv=fsync,notrunc");
-    round.nodes[0].run(&format!("{} && mfsfileinfo /mnt/mfs/disk | grep 'copy 2'", write("before")))?;
+    round.nodes[0].run(&format!(
+        "{} && mfsfileinfo /mnt/mfs/disk | grep 'copy 2'",
+        write("before")
+    ))?;
     round.strike(|round| round.nodes[0].connect(false))?;
     // Two Masters are this fault's premise, so the probe must not find the founder when it is back.
-    round.nodes[0].run(&format!("iptables -t raw -I PREROUTING -s {GATEWAY} -p tcp --dport 9421 -j DROP"))?;
-    round.until("a node that has given up", |round| round.nodes[1].run("! cias check-master").is_ok())?;
+    round.nodes[0].run(&format!(
+        "iptables -t raw -I PREROUTING -s {GATEWAY} -p tcp --dport 9421 -j DROP"
+    ))?;
+    round.until("a node that has given up", |round| {
+        round.nodes[1].run("! cias check-master").is_ok()
+    })?;
     round.nodes[1].run("echo DLLL-CIAS | cias promote --alone")?;
     round.nodes[1].run(&write("winner"))?;
     round.pass(Duration::from_secs(10))?;
@@ -32,19 +39,29 @@ pub fn rival_history(round: &mut Round) -> Result<()> {
     // It stays out after a boot, too.
     round.power_off(0)?;
     round.boot(0)?;
-    round.until("the chunkserver's end", |round| round.nodes[0].run(CHUNKSERVER_RUNS).is_err())?;
+    round.until("the chunkserver's end", |round| {
+        round.nodes[0].run(CHUNKSERVER_RUNS).is_err()
+    })?;
     round.whole(2)?;
 
     round.nodes[0].run("cias rival-chunks | grep 'no copy of 0 chunks'")?;
     ensure!(
-        round.nodes[0].output("echo yes | cias rival-chunks admit")?.code == 5,
+        round.nodes[0]
+            .output("echo yes | cias rival-chunks admit")?
+            .code
+            == 5,
         "the chunks get in unasked"
     );
-    round.nodes[0].run(&format!("cias rival-chunks set-aside && {CHUNKSERVER_RUNS}"))?;
-    round.nodes[0].run("grep -r -l losers /mnt/disk/rival-* && ls /var/lib/mfs/rival-*/metadata.mfs*")?;
+    round.nodes[0].run(&format!(
+        "cias rival-chunks set-aside && {CHUNKSERVER_RUNS}"
+    ))?;
+    round.nodes[0]
+        .run("grep -r -l losers /mnt/disk/rival-* && ls /var/lib/mfs/rival-*/metadata.mfs*")?;
     round.nodes[0].run("! grep -r -l losers /mnt/disk/??")?;
     round.until("the chunkserver", |round| {
-        round.nodes[0].run("ss -Htn state established '( dport = :9420 )' | grep .").is_ok()
+        round.nodes[0]
+            .run("ss -Htn state established '( dport = :9420 )' | grep .")
+            .is_ok()
     })?;
     round.nodes[0].mount("/mnt/mfs")?;
     round.nodes[0].run("grep winner /mnt/mfs/disk").map(drop)
@@ -54,18 +71,25 @@ pub fn rival_history(round: &mut Round) -> Result<()> {
 pub fn final_metadata(round: &mut Round) -> Result<()> {
     halt::announce_site_shutdown(&round.nodes[0].root()?)?;
     round.until("the announcement", |round| {
-        round.nodes.iter().all(|node| node.view().is_some_and(|view| view.is_site_shutdown()))
+        round
+            .nodes
+            .iter()
+            .all(|node| node.view().is_some_and(|view| view.is_site_shutdown()))
     })?;
     for node in &round.nodes[1..] {
         node.run("(cias end-services; : >/run/ended) >/dev/null 2>&1 &")?;
     }
     round.until("the end of the other metaloggers", |round| {
-        round.nodes[1..].iter().all(|node| node.run("mfsmetalogger test 2>&1 | grep pid:").is_err())
+        round.nodes[1..]
+            .iter()
+            .all(|node| node.run("mfsmetalogger test 2>&1 | grep pid:").is_err())
     })?;
     round.nodes[0].run("mkdir /mnt/mfs/last-change && cias end-services")?;
     round.power_off(0)?;
     for at in 1..3 {
-        round.until("the end of the services", |round| round.nodes[at].run("[ -e /run/ended ]").is_ok())?;
+        round.until("the end of the services", |round| {
+            round.nodes[at].run("[ -e /run/ended ]").is_ok()
+        })?;
         round.power_off(at)?;
     }
 
@@ -89,7 +113,10 @@ pub fn log_skipped(round: &mut Round) -> Result<()> {
 
     round.strike(|round| round.power_off(0))?;
     let new = round.successor(0)?;
-    round.mails(new, "restored before it is loaded: the metadata server has loaded version")?;
+    round.mails(
+        new,
+        "restored before it is loaded: the metadata server has loaded version",
+    )?;
     round.boot(0)?;
     round.whole(3)
 }
@@ -100,16 +127,22 @@ const PEAK_MEMORY: &str = "for process in $(pgrep -ox mfsmaster) $(pgrep -x cias
 
 /// The Master of a million files loses power. Prints how long each phase of the takeover has taken.
 pub fn million_files(round: &mut Round) -> Result<()> {
+    round.nodes[0].run(
+        "mkdir -p /mnt/mfs/many/0/0 && cd /mnt/mfs/many/0/0 && seq -f file-%g 1000 | xargs touch",
+    )?;
     round.nodes[0]
-        .run("mkdir -p /mnt/mfs/many/0/0 && cd /mnt/mfs/many/0/0 && seq -f file-%g 1000 | xargs touch")?;
-    round.nodes[0].run("cd /mnt/mfs/many/0 && for copy in $(seq 9); do mfsmakesnapshot 0 $copy; done")?;
-    round.nodes[0].run("cd /mnt/mfs/many && for copy in $(seq 99); do mfsmakesnapshot 0 $copy; done")?;
+        .run("cd /mnt/mfs/many/0 && for copy in $(seq 9); do mfsmakesnapshot 0 $copy; done")?;
+    round.nodes[0]
+        .run("cd /mnt/mfs/many && for copy in $(seq 99); do mfsmakesnapshot 0 $copy; done")?;
     // A switch saves the metadata, as the server does every hour.
     round.nodes[1].run("cias switch && cias release")?;
     round.whole(3)?;
     for node in &round.nodes {
         let size = history::base_size(&node.root()?);
-        ensure!(size > 60 << 20, "found {size} bytes of metadata, wanted those of a million files");
+        ensure!(
+            size > 60 << 20,
+            "found {size} bytes of metadata, wanted those of a million files"
+        );
         round.until("the metalogger's download", |_| {
             node.run("ls /var/lib/mfs/changelog_ml_back.1.mfs").is_ok()
         })?;
@@ -123,8 +156,14 @@ pub fn million_files(round: &mut Round) -> Result<()> {
     round.mails(new, "clients write again")?;
     let log = round.nodes[new].run("cat /var/log/cias/master.log")?;
     print_phases(&log, died)?;
-    ensure!(!log.contains("is restored before it is loaded"), "the metadata was loaded twice");
-    eprintln!("lab: soak: the new Master's peak memory:\n{}", round.nodes[new].run(PEAK_MEMORY)?);
+    ensure!(
+        !log.contains("is restored before it is loaded"),
+        "the metadata was loaded twice"
+    );
+    eprintln!(
+        "lab: soak: the new Master's peak memory:\n{}",
+        round.nodes[new].run(PEAK_MEMORY)?
+    );
     Ok(())
 }
 
@@ -132,11 +171,25 @@ pub fn million_files(round: &mut Round) -> Result<()> {
 fn print_phases(log: &str, died: SystemTime) -> Result<()> {
     eprintln!("lab: soak: since the fault | this phase | ended by");
     let mut last = died;
-    for line in log.lines().filter_map(|line| Some(line.split_once(" takeover: ")?.1)) {
-        let (time, event) = line.split_once(' ').context("a line of the timeline has no time")?;
-        let Some(time) = humantime::parse_rfc3339(time).ok().filter(|time| *time >= last) else { continue };
+    for line in log
+        .lines()
+        .filter_map(|line| Some(line.split_once(" takeover: ")?.1))
+    {
+        let (time, event) = line
+            .split_once(' ')
+            .context("a line of the timeline has no time")?;
+        let Some(time) = humantime::parse_rfc3339(time)
+            .ok()
+            .filter(|time| *time >= last)
+        else {
+            continue;
+        };
         let (total, phase) = (time.duration_since(died)?, time.duration_since(last)?);
-        eprintln!("lab: soak: {:13.1} s | {:8.1} s | {event}", total.as_secs_f64(), phase.as_secs_f64());
+        eprintln!(
+            "lab: soak: {:13.1} s | {:8.1} s | {event}",
+            total.as_secs_f64(),
+            phase.as_secs_f64()
+        );
         last = time;
     }
     Ok(())

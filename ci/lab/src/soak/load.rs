@@ -58,12 +58,21 @@ impl Writer {
             let _ = tell.send(unshare(CloneFlags::CLONE_FILES));
             for number in 0..u32::MAX {
                 let (name, begun) = (format!("{prefix}-{number}"), Instant::now());
-                let write =
-                    |mut file: File| file.write_all(content(&name).as_bytes()).and_then(|()| file.sync_all());
+                let write = |mut file: File| {
+                    file.write_all(content(&name).as_bytes())
+                        .and_then(|()| file.sync_all())
+                };
                 let is_written = File::create(point.join(&name)).and_then(write).is_ok();
                 let Some(noted) = noted.upgrade() else { return };
-                let written = is_written.then(|| Written { name, begun, acknowledged: Instant::now() });
-                noted.lock().unwrap_or_else(PoisonError::into_inner).extend(written);
+                let written = is_written.then(|| Written {
+                    name,
+                    begun,
+                    acknowledged: Instant::now(),
+                });
+                noted
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .extend(written);
                 thread::sleep(PACE);
             }
         });
@@ -73,7 +82,10 @@ impl Writer {
 
     /// What it has written so far.
     pub fn written(&self) -> Vec<Written> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 }
 
@@ -89,14 +101,21 @@ impl Probe {
         let is_over = Arc::new(AtomicBool::new(false));
         let flag = Arc::downgrade(&is_over);
         let watch = move || {
-            let answers =
-                |address: &&Ipv4Addr| TcpStream::connect_timeout(&(**address, PORT).into(), PROBE).is_ok();
+            let answers = |address: &&Ipv4Addr| {
+                TcpStream::connect_timeout(&(**address, PORT).into(), PROBE).is_ok()
+            };
             let mut was_answered = false;
-            while flag.upgrade().is_some_and(|is_over| !is_over.load(Ordering::Relaxed)) {
+            while flag
+                .upgrade()
+                .is_some_and(|is_over| !is_over.load(Ordering::Relaxed))
+            {
                 let begin = Instant::now();
                 let open: Vec<_> = addresses.iter().filter(answers).collect();
                 // The first one is tried again, because the role may have moved between two tries.
-                ensure!(open.len() < 2 || !answers(&open[0]), "found two Masters: {open:?} answer at once");
+                ensure!(
+                    open.len() < 2 || !answers(&open[0]),
+                    "found two Masters: {open:?} answer at once"
+                );
                 was_answered |= !open.is_empty();
                 thread::sleep(PROBE.saturating_sub(begin.elapsed()));
             }
@@ -104,12 +123,17 @@ impl Probe {
             Ok(())
         };
         // A thread is born in the network of its parent.
-        Ok(Self { is_over, thread: net.enter(|| Ok(thread::spawn(watch)))? })
+        Ok(Self {
+            is_over,
+            thread: net.enter(|| Ok(thread::spawn(watch)))?,
+        })
     }
 
     /// Fails if two nodes ever answered at once.
     pub fn end(self) -> Result<()> {
         self.is_over.store(true, Ordering::Relaxed);
-        self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        self.thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 }

@@ -16,16 +16,24 @@ pub fn write_unfinished(round: &mut Round) -> Result<()> {
     const WRITE: &str = "echo line | timeout -s KILL 60 dd of=/mnt/mfs/locked conv=fsync,notrunc";
     let chunkservers = |round: &Round, signal: &str| {
         let mut on = round.nodes.iter().filter(|node| node.is_reached());
-        on.try_for_each(|node| node.run(&format!("kill -{signal} {}", process("mfschunkserver"))).map(drop))
+        on.try_for_each(|node| {
+            node.run(&format!("kill -{signal} {}", process("mfschunkserver")))
+                .map(drop)
+        })
     };
     round.nodes[0].run(WRITE)?;
     round.strike(|round| {
         chunkservers(round, "STOP")?;
-        let number =
-            round.nodes[0].run(&format!("stat -c %i /mnt/mfs/locked; ({WRITE}) >/dev/null 2>&1 &"))?;
-        let is_logged =
-            format!("[ $(grep -c '|WRITE({},' /var/lib/mfs/changelog_ml.0.mfs) -ge 2 ]", number.trim());
-        round.until("the write's beginning", |round| round.nodes[1].run(&is_logged).is_ok())?;
+        let number = round.nodes[0].run(&format!(
+            "stat -c %i /mnt/mfs/locked; ({WRITE}) >/dev/null 2>&1 &"
+        ))?;
+        let is_logged = format!(
+            "[ $(grep -c '|WRITE({},' /var/lib/mfs/changelog_ml.0.mfs) -ge 2 ]",
+            number.trim()
+        );
+        round.until("the write's beginning", |round| {
+            round.nodes[1].run(&is_logged).is_ok()
+        })?;
         round.power_off(0)?;
         chunkservers(round, "CONT")
     })?;
@@ -37,7 +45,8 @@ pub fn write_unfinished(round: &mut Round) -> Result<()> {
 
 /// The role is moved by hand while the Master waits for one of the two chunkservers of new chunks.
 pub fn switch_unanswered(round: &mut Round) -> Result<()> {
-    round.nodes[0].run("iptables -t raw -I PREROUTING -s 10.254.1.2 -p tcp --dport 9420 -j DROP")?;
+    round.nodes[0]
+        .run("iptables -t raw -I PREROUTING -s 10.254.1.2 -p tcp --dport 9420 -j DROP")?;
     round.pass(Duration::from_secs(1))?;
     round.nodes[1].run("cias switch")?;
     round.mails(1, "no change is missing")?;
@@ -58,7 +67,9 @@ pub fn file_unlogged(round: &mut Round) -> Result<()> {
     round.successor(0)?;
     round.writers_go_on()?;
     round.nodes[1].run(": >/run/go")?;
-    round.until("the late writes", |round| round.nodes[1].run("[ -e /run/written ]").is_ok())
+    round.until("the late writes", |round| {
+        round.nodes[1].run("[ -e /run/written ]").is_ok()
+    })
 }
 
 /// The only living chunkserver that has the chunks of the Master's last moment comes late.
@@ -79,7 +90,9 @@ pub fn chunkserver_late(round: &mut Round) -> Result<()> {
     round.nodes[2].run(&format!("iptables -D {LATE}"))?;
     round.successor(0)?;
     round.until("the chunkserver", |round| {
-        round.nodes[2].run("ss -Htn state established '( dport = :9420 )' | grep .").is_ok()
+        round.nodes[2]
+            .run("ss -Htn state established '( dport = :9420 )' | grep .")
+            .is_ok()
     })
 }
 
@@ -106,33 +119,52 @@ pub fn takeover_cut(round: &mut Round) -> Result<()> {
     // The next steward begins with these variables. Then the end of the metadata server has it take over.
     let takeover = |round: &mut Round, variables: &str| {
         let reign = round.reign()?;
-        std::fs::write(round.nodes[0].root()?.path("/run/steward-variables"), variables)?;
+        std::fs::write(
+            round.nodes[0].root()?.path("/run/steward-variables"),
+            variables,
+        )?;
         let old = round.nodes[0].run(&format!("echo {STEWARD}; kill -KILL {STEWARD}"))?;
         let is_another = |round: &Round, old: &str| {
-            round.nodes[0].run(&format!("[ {STEWARD} != {} ]", old.trim())).is_ok()
+            round.nodes[0]
+                .run(&format!("[ {STEWARD} != {} ]", old.trim()))
+                .is_ok()
         };
         round.until("a new steward", |round| is_another(round, &old))?;
         let new = round.nodes[0].run(&format!("echo {STEWARD}"))?;
-        round
-            .strike(|round| round.nodes[0].run(&format!("kill -KILL {}", process("mfsmaster"))).map(drop))?;
-        round.until("a new reign", |round| round.reign().is_ok_and(|new| new > reign))?;
+        round.strike(|round| {
+            round.nodes[0]
+                .run(&format!("kill -KILL {}", process("mfsmaster")))
+                .map(drop)
+        })?;
+        round.until("a new reign", |round| {
+            round.reign().is_ok_and(|new| new > reign)
+        })?;
         round.whole(2)?;
         round.writers_go_on().map(|()| is_another(round, &new))
     };
     // The first takeover finds other files than all later ones.
     takeover(round, "")?;
     takeover(round, "CIAS_FAILPOINT_LIST=/run/points")?;
-    let list =
-        round.nodes[0].run("cat /run/points").context("the program has no failpoints: see `--firstboot`")?;
+    let list = round.nodes[0]
+        .run("cat /run/points")
+        .context("the program has no failpoints: see `--firstboot`")?;
     let listed = format!("reign-{}", round.reign()?);
-    let points: BTreeSet<&str> =
-        list.lines().filter(|point| point.contains("mfs") && point.ends_with(" after")).collect();
+    let points: BTreeSet<&str> = list
+        .lines()
+        .filter(|point| point.contains("mfs") && point.ends_with(" after"))
+        .collect();
     let mut cuts = 0;
     for point in &points {
         let point = point.replace(&listed, &format!("reign-{}", round.reign()? + 1));
         cuts += usize::from(takeover(round, &format!("CIAS_FAILPOINT={point}")).context(point)?);
     }
-    eprintln!("lab: soak: the steward was killed at {cuts} of {} points", points.len());
-    ensure!(cuts * 4 > points.len() * 3, "too few points were reached again");
+    eprintln!(
+        "lab: soak: the steward was killed at {cuts} of {} points",
+        points.len()
+    );
+    ensure!(
+        cuts * 4 > points.len() * 3,
+        "too few points were reached again"
+    );
     Ok(())
 }

@@ -56,7 +56,10 @@ pub struct Options {
     #[arg(long, requires = "firstboot", conflicts_with = "results", value_parser = ["lease", "unlock", "gate", "skip", "reign", "freeze", "hold", "check-quorum", "pre-vote", "wait-after-boot", "keep-voters", "handover", "quarantine", "final-copy"])]
     without: Option<String>,
     /// The cias-firstboot to test; --without and takeover-cut need one with the cargo feature `failpoints`
-    #[arg(long, default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot")]
+    #[arg(
+        long,
+        default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot"
+    )]
     firstboot: PathBuf,
 }
 
@@ -72,7 +75,8 @@ struct Passed {
 /// Runs the rounds below `work`, up to the first that fails, and prints a table of all results.
 pub fn run(options: &Options, work: &Path) -> Result<()> {
     let is_chosen = |fault: &&Fault| {
-        options.faults.is_empty() && fault.name != CUT || options.faults.iter().any(|name| name == fault.name)
+        options.faults.is_empty() && fault.name != CUT
+            || options.faults.iter().any(|name| name == fault.name)
     };
     let chosen: Vec<&Fault> = ALL.iter().filter(is_chosen).collect();
     let storage = match &options.old_moosefs {
@@ -80,21 +84,46 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
         None if options.host_moosefs => Storage::Host,
         None => Storage::Shipped(crate::base::shipped::tree(work)?),
     };
-    let earlier = options.results.as_ref().and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
-    let mut all: Vec<Passed> = earlier.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-    for (seed, fault) in
-        (options.seed..).zip(chosen.iter().cycle()).take(options.rounds.unwrap_or(chosen.len()))
+    let earlier = options
+        .results
+        .as_ref()
+        .and_then(|file| fs::read_to_string(file).ok())
+        .unwrap_or_default();
+    let mut all: Vec<Passed> = earlier
+        .lines()
+        .filter_map(|line| serde_json::from_str(line).ok())
+        .collect();
+    for (seed, fault) in (options.seed..)
+        .zip(chosen.iter().cycle())
+        .take(options.rounds.unwrap_or(chosen.len()))
     {
-        if all.iter().any(|passed| (&*passed.fault, passed.seed) == (fault.name, seed)) {
+        if all
+            .iter()
+            .any(|passed| (&*passed.fault, passed.seed) == (fault.name, seed))
+        {
             continue;
         }
-        let (folder, begin) =
-            (std::path::absolute(work.join(format!("soak/{}-{seed}", fault.name)))?, Instant::now());
+        let (folder, begin) = (
+            std::path::absolute(work.join(format!("soak/{}-{seed}", fault.name)))?,
+            Instant::now(),
+        );
         let figures = one(fault, seed, &folder, &storage, options).with_context(|| {
-            format!("`lab soak {} --seed {seed}`, whose nodes are below {}", fault.name, folder.display())
+            format!(
+                "`lab soak {} --seed {seed}`, whose nodes are below {}",
+                fault.name,
+                folder.display()
+            )
         })?;
-        eprintln!("lab: soak: {} with seed {seed} passed in {} s", fault.name, begin.elapsed().as_secs());
-        let passed = Passed { fault: fault.name.to_owned(), seed, figures };
+        eprintln!(
+            "lab: soak: {} with seed {seed} passed in {} s",
+            fault.name,
+            begin.elapsed().as_secs()
+        );
+        let passed = Passed {
+            fault: fault.name.to_owned(),
+            seed,
+            figures,
+        };
         if let Some(file) = &options.results {
             let line = serde_json::to_string(&passed)? + "\n";
             let opened = File::options().create(true).append(true).open(file);
@@ -108,13 +137,20 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
     Ok(())
 }
 
-fn one(fault: &Fault, seed: u64, folder: &Path, storage: &Storage, options: &Options) -> Result<Figures> {
+fn one(
+    fault: &Fault,
+    seed: u64,
+    folder: &Path,
+    storage: &Storage,
+    options: &Options,
+) -> Result<Figures> {
     fastrand::seed(seed);
     cache::remove(folder)?;
     let net = Net::new()?;
     let site = include_str!("../../../../firstboot/tests/support/site.toml");
-    let site =
-        format!("{site}[role]\npriority = 50\n[network]\ngateway = \"10.0.0.1\"\nwitness = \"{GATEWAY}\"\n");
+    let site = format!(
+        "{site}[role]\npriority = 50\n[network]\ngateway = \"10.0.0.1\"\nwitness = \"{GATEWAY}\"\n"
+    );
     let firstboot = &std::path::absolute(&options.firstboot)?;
     let mut round = Round::form(
         &net,
@@ -127,7 +163,10 @@ fn one(fault: &Fault, seed: u64, folder: &Path, storage: &Storage, options: &Opt
             count: fault.nodes,
         },
     )?;
-    let probe = Probe::start(&net, round.nodes.iter().map(|node| node.place.address).collect())?;
+    let probe = Probe::start(
+        &net,
+        round.nodes.iter().map(|node| node.place.address).collect(),
+    )?;
     std::thread::sleep(Duration::from_millis(fastrand::u64(BEFORE)));
     let begin = Instant::now();
     let figures = (fault.run)(&mut round).and_then(|()| round.judge(begin));
@@ -146,15 +185,26 @@ fn print_table(all: &[Passed]) {
         "| fault | rounds | quickest writer, median | slowest writer, most | files | lost | guests, most |\n|---|--:|--:|--:|--:|--:|--:|"
     );
     for Fault { name, .. } in ALL {
-        let mut rounds: Vec<Figures> =
-            all.iter().filter(|it| it.fault == *name).map(|it| it.figures).collect();
+        let mut rounds: Vec<Figures> = all
+            .iter()
+            .filter(|it| it.fault == *name)
+            .map(|it| it.figures)
+            .collect();
         rounds.sort_by(|one, other| one.quickest.total_cmp(&other.quickest));
-        let Some(median) = rounds.get(rounds.len() / 2) else { continue };
+        let Some(median) = rounds.get(rounds.len() / 2) else {
+            continue;
+        };
         let slowest = rounds.iter().map(|round| round.slowest).fold(0.0, f64::max);
-        let guests = rounds.iter().filter_map(|round| round.guests).reduce(f64::max);
-        let guests = guests.map(|seconds| format!("{seconds:.0} s")).unwrap_or_default();
-        let (files, lost) =
-            rounds.iter().fold((0, 0), |(files, lost), round| (files + round.files, lost + round.lost));
+        let guests = rounds
+            .iter()
+            .filter_map(|round| round.guests)
+            .reduce(f64::max);
+        let guests = guests
+            .map(|seconds| format!("{seconds:.0} s"))
+            .unwrap_or_default();
+        let (files, lost) = rounds.iter().fold((0, 0), |(files, lost), round| {
+            (files + round.files, lost + round.lost)
+        });
         println!(
             "| {name} | {} | {:.1} s | {slowest:.1} s | {files} | {lost} | {guests} |",
             rounds.len(),

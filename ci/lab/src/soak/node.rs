@@ -69,7 +69,11 @@ pub struct Node<'n> {
 fn place(number: u8) -> NodeAddress {
     let (row, position) = if number == 0 { (0, 1) } else { (1, number) };
     let name = format!("pve-rack-a-{row}-{position}");
-    NodeAddress { address: Ipv4Addr::new(10, 254, row, position), fqdn: format!("{name}.example.com"), name }
+    NodeAddress {
+        address: Ipv4Addr::new(10, 254, row, position),
+        fqdn: format!("{name}.example.com"),
+        name,
+    }
 }
 
 impl<'n> Node<'n> {
@@ -84,19 +88,39 @@ impl<'n> Node<'n> {
         let site = site::installed::load(&root)?;
         pve::install(&folder, &own.name, &own.address.to_string())?;
         put("/etc/hostname", 0o644, &own.name)?;
-        put("/etc/hosts", 0o644, &format!("127.0.0.1 localhost\n{} cias-pve-master\n", site.network.vip))?;
+        put(
+            "/etc/hosts",
+            0o644,
+            &format!(
+                "127.0.0.1 localhost\n{} cias-pve-master\n",
+                site.network.vip
+            ),
+        )?;
         put(
             keepalived::FILE,
             0o600,
-            &keepalived::conf(&site, &own.name, Mode::Usual(50 - number), keepalived::PROGRAM)?,
+            &keepalived::conf(
+                &site,
+                &own.name,
+                Mode::Usual(50 - number),
+                keepalived::PROGRAM,
+            )?,
         )?;
         recipe.storage.install(&folder)?;
-        let dialect = detect::dialect(&root)?.context("found no MooseFS on this machine: run ci/setup")?;
-        let disks =
-            [moosefs::DataDisk { point: "/mnt/disk".to_owned(), size: 0, state: moosefs::State::Good }];
+        let dialect =
+            detect::dialect(&root)?.context("found no MooseFS on this machine: run ci/setup")?;
+        let disks = [moosefs::DataDisk {
+            point: "/mnt/disk".to_owned(),
+            size: 0,
+            state: moosefs::State::Good,
+        }];
         for file in moosefs::File::ALL {
             let requires_auth = true;
-            put(&file.path(), 0o644, &moosefs::conf(dialect, file, &site, &own, &disks, requires_auth)?)?;
+            put(
+                &file.path(),
+                0o644,
+                &moosefs::conf(dialect, file, &site, &own, &disks, requires_auth)?,
+            )?;
         }
         let (mut ledger, mut nodes) = (Ledger::default(), Vec::new());
         for other in 0..recipe.count {
@@ -114,7 +138,11 @@ impl<'n> Node<'n> {
         }
         Journal::open(&root)?.update(|state| {
             (state.id, state.place) = (Some(MachineId([number; 16])), Some(own.clone()));
-            state.role = Some(if number == 0 { Role::Founder } else { Role::Node });
+            state.role = Some(if number == 0 {
+                Role::Founder
+            } else {
+                Role::Node
+            });
             let name = journal::PROVISION.to_owned();
             state.stages = vec![Stage {
                 name,
@@ -142,7 +170,10 @@ impl<'n> Node<'n> {
 
     /// Switches it on. Of its daemons only guard and steward start.
     pub fn power_on(&mut self) -> Result<()> {
-        let console = File::options().create(true).append(true).open(self.folder.join("console"))?;
+        let console = File::options()
+            .create(true)
+            .append(true)
+            .open(self.folder.join("console"))?;
         let mut child = process::Command::new("setpriv")
             .args([
                 "--pdeathsig",
@@ -165,9 +196,13 @@ impl<'n> Node<'n> {
             .stderr(console)
             .spawn()
             .context("starting unshare")?;
-        let (children, cable) = (format!("/proc/{0}/task/{0}/children", child.id()), child.stdin.take());
-        let first =
-            wait::until(Duration::from_secs(30), || Ok(fs::read_to_string(&children)?.trim().parse().ok()))?;
+        let (children, cable) = (
+            format!("/proc/{0}/task/{0}/children", child.id()),
+            child.stdin.take(),
+        );
+        let first = wait::until(Duration::from_secs(30), || {
+            Ok(fs::read_to_string(&children)?.trim().parse().ok())
+        })?;
         let first = Pid::from_raw(first.context("the node has no first process")?);
         self.running = Some((child, first));
         let (port, number) = (self.port(), self.number);
@@ -178,14 +213,22 @@ impl<'n> Node<'n> {
         self.net.link(&port, true)?;
         self.connect(true)?;
         writeln!(cable.context("finding the node's input")?)?;
-        let booted =
-            wait::until(Duration::from_secs(30), || Ok(self.root()?.has("/run/booted").then_some(())))?;
-        booted.with_context(|| format!("the node did not boot: see {}/console", self.folder.display()))
+        let booted = wait::until(Duration::from_secs(30), || {
+            Ok(self.root()?.has("/run/booted").then_some(()))
+        })?;
+        booted.with_context(|| {
+            format!(
+                "the node did not boot: see {}/console",
+                self.folder.display()
+            )
+        })
     }
 
     /// Cuts its power. The others hear nothing of that; what its programs wrote stays, unlike on a real disk.
     pub fn power_off(&mut self) -> Result<()> {
-        let Some((mut child, first)) = self.running.take() else { return Ok(()) };
+        let Some((mut child, first)) = self.running.take() else {
+            return Ok(());
+        };
         let unplugged = self.net.untap(&self.port());
         kill(first, Signal::SIGKILL)?;
         child.wait()?;
@@ -209,7 +252,10 @@ impl<'n> Node<'n> {
     }
 
     fn first(&self) -> Result<Pid> {
-        self.running.as_ref().map(|(_, first)| *first).with_context(|| format!("{} is off", self.place.name))
+        self.running
+            .as_ref()
+            .map(|(_, first)| *first)
+            .with_context(|| format!("{} is off", self.place.name))
     }
 
     /// Its files as its own programs see them.
@@ -223,9 +269,21 @@ impl<'n> Node<'n> {
     }
 
     fn inside(&self, line: &str) -> Result<Command> {
-        let words =
-            ["--target", &self.first()?.to_string(), "--net", "--mount", "--pid", "--uts", "sh", "-c", line];
-        Ok(Command::new("nsenter").args(words).env("PATH", PATH).limit(wait::here(Duration::from_mins(2))))
+        let words = [
+            "--target",
+            &self.first()?.to_string(),
+            "--net",
+            "--mount",
+            "--pid",
+            "--uts",
+            "sh",
+            "-c",
+            line,
+        ];
+        Ok(Command::new("nsenter")
+            .args(words)
+            .env("PATH", PATH)
+            .limit(wait::here(Duration::from_mins(2))))
     }
 
     /// The output of a line that must succeed there.
@@ -241,10 +299,12 @@ impl<'n> Node<'n> {
     /// Mounts `MooseFS` at `point`, which options may follow, as soon as the metadata server lets it.
     pub fn mount(&self, point: &str) -> Result<()> {
         let address = self.place.address;
-        let line =
-            format!("mfsmount -o {RETRY_FOREVER} {point} -o mfsmaster=cias-pve-master,mfsbind={address}");
-        let mounted =
-            wait::until(Duration::from_mins(1), || Ok((self.output(&line)?.code == 0).then_some(())))?;
+        let line = format!(
+            "mfsmount -o {RETRY_FOREVER} {point} -o mfsmaster=cias-pve-master,mfsbind={address}"
+        );
+        let mounted = wait::until(Duration::from_mins(1), || {
+            Ok((self.output(&line)?.code == 0).then_some(()))
+        })?;
         mounted.map_or_else(|| self.run(&line).map(drop), Ok)
     }
 

@@ -29,13 +29,22 @@ const SCRIPTS: [(&str, &str); 6] = [
         "while [ $# -gt 2 ]; do shift; done; other=/mnt/all/${1#root@}\n\
          sed \"s,^,$other,\" | sh -c \"$2\" | sed \"s,$other,,\"",
     ),
-    ("rsync", "to=${3#root@}; cp --parents \"$2\" \"/mnt/all/${to%:/}\""),
+    (
+        "rsync",
+        "to=${3#root@}; cp --parents \"$2\" \"/mnt/all/${to%:/}\"",
+    ),
 ];
 
 /// Puts all that into the `folder` of the node with this name and address. Its parent is `/mnt/all` there.
 pub fn install(folder: &Path, name: &str, address: &str) -> Result<()> {
     let own = format!("../pve/nodes/{name}/qemu-server");
-    for path in [&own, "etc/pve/nodes", "etc/pve/priv", "mnt/all", "var/lib/vz/dump"] {
+    for path in [
+        &own,
+        "etc/pve/nodes",
+        "etc/pve/priv",
+        "mnt/all",
+        "var/lib/vz/dump",
+    ] {
         fs::create_dir_all(folder.join(path))?;
     }
     symlink(format!("nodes/{name}"), folder.join("etc/pve/local"))?;
@@ -43,15 +52,28 @@ pub fn install(folder: &Path, name: &str, address: &str) -> Result<()> {
     put(folder, "/etc/pve/storage.cfg", 0o644, STORAGES)?;
     put(folder, "/var/lib/pve-cluster/config.db", 0o600, "")?;
     // The file that is there may be a link to a program of this machine.
-    let fresh =
-        |name: &str| files::remove(&folder.join("usr/sbin").join(name)).map(|()| format!("usr/sbin/{name}"));
-    put(folder, &fresh("watchdog")?, 0o755, include_str!("watchdog.sh"))?;
+    let fresh = |name: &str| {
+        files::remove(&folder.join("usr/sbin").join(name)).map(|()| format!("usr/sbin/{name}"))
+    };
+    put(
+        folder,
+        &fresh("watchdog")?,
+        0o755,
+        include_str!("watchdog.sh"),
+    )?;
     for (name, line) in SCRIPTS {
-        put(folder, &fresh(name)?, 0o755, format!("#!/bin/sh\n# A stand-in for {name}.\n{line}\n"))?;
+        put(
+            folder,
+            &fresh(name)?,
+            0o755,
+            format!("#!/bin/sh\n# A stand-in for {name}.\n{line}\n"),
+        )?;
     }
-    let standins =
-        fs::canonicalize(STANDINS).with_context(|| format!("finding {STANDINS}: run `ci/build standins`"))?;
-    ["qm", "qmrestore", "vma"].iter().try_for_each(|name| Ok(symlink(&standins, folder.join(fresh(name)?))?))
+    let standins = fs::canonicalize(STANDINS)
+        .with_context(|| format!("finding {STANDINS}: run `ci/build standins`"))?;
+    ["qm", "qmrestore", "vma"]
+        .iter()
+        .try_for_each(|name| Ok(symlink(&standins, folder.join(fresh(name)?))?))
 }
 
 /// Writes `.members` of each node that is on.
@@ -62,12 +84,19 @@ pub fn tell_members(nodes: &[Node]) -> Result<()> {
             other.place == node.place
                 || node.is_reached() && other.is_reached() && !root.has("/run/no-corosync")
         };
-        let is_quorate = nodes.iter().filter(sees).count() * 2 > nodes.len() || root.has("/run/expects-one");
+        let is_quorate =
+            nodes.iter().filter(sees).count() * 2 > nodes.len() || root.has("/run/expects-one");
         let entry = |other| json!({"online": u8::from(sees(&other)), "ip": other.place.address});
-        let list: serde_json::Map<_, _> =
-            nodes.iter().map(|other| (other.place.name.clone(), entry(other))).collect();
+        let list: serde_json::Map<_, _> = nodes
+            .iter()
+            .map(|other| (other.place.name.clone(), entry(other)))
+            .collect();
         let members = json!({"nodename": node.place.name, "cluster": {"name": "DLLL-CIAS", "quorate": u8::from(is_quorate)}, "nodelist": list});
-        files::write_if_changed(&node.folder.join("etc/pve/.members"), members.to_string(), 0o644)?;
+        files::write_if_changed(
+            &node.folder.join("etc/pve/.members"),
+            members.to_string(),
+            0o644,
+        )?;
     }
     Ok(())
 }

@@ -69,8 +69,9 @@ impl<'n> Round<'n> {
     /// Forms a cluster without guards, as earlier versions did, with writers on all nodes but the founder. Then
     /// the nodes get their guards one by one.
     pub fn form(net: &'n Net, recipe: &Recipe) -> Result<Self> {
-        let mut nodes: Vec<_> =
-            (0..recipe.count).map(|number| Node::install(net, recipe, number)).collect::<Result<_>>()?;
+        let mut nodes: Vec<_> = (0..recipe.count)
+            .map(|number| Node::install(net, recipe, number))
+            .collect::<Result<_>>()?;
         nodes.iter_mut().try_for_each(Node::power_on)?;
         let mut round = Self {
             net,
@@ -86,14 +87,18 @@ impl<'n> Round<'n> {
         founder.run("mkdir -p /run/cias")?;
         round.until("the founder's verdict", |_| true)?;
         founder.run("service keepalived start")?;
-        round.until("the founder's address", |_| founder.run("ip address | grep vmbr0:m").is_ok())?;
+        round.until("the founder's address", |_| {
+            founder.run("ip address | grep vmbr0:m").is_ok()
+        })?;
         founder.run(
             "printf 'MFSM NEW' >/var/lib/mfs/metadata.mfs && chown mfs /var/lib/mfs/* && mfsmaster start",
         )?;
         founder.mount("/mnt/mfs")?;
         founder.run(&set_copies(2, "/mnt/mfs"))?;
         // A metadata file without changes is no base for a restore.
-        founder.run("mkdir /mnt/mfs/backup && mkdir /mnt/mfs/a && mfsmaster stop && mfsmaster start")?;
+        founder.run(
+            "mkdir /mnt/mfs/backup && mkdir /mnt/mfs/a && mfsmaster stop && mfsmaster start",
+        )?;
         for node in &round.nodes {
             node.run(DAEMONS)?;
         }
@@ -123,7 +128,10 @@ impl<'n> Round<'n> {
             round.until("a guard", |_| node.view().is_some())?;
         }
         round.whole(round.nodes.len())?;
-        ensure!(round.reign()? == 1, "the Master changed when the nodes began to vote");
+        ensure!(
+            round.reign()? == 1,
+            "the Master changed when the nodes began to vote"
+        );
         Ok(round)
     }
 
@@ -134,7 +142,9 @@ impl<'n> Round<'n> {
         let server = Server::of(&root, &installed::load(&root)?)?;
 
         let usage = self.net.enter(|| server.usage())?;
-        let has_space = usage.iter().all(|each| each.is_connected && each.free > 0 && each.free <= each.size);
+        let has_space = usage
+            .iter()
+            .all(|each| each.is_connected && each.free > 0 && each.free <= each.size);
         ensure!(
             usage.len() == count && has_space,
             "found the chunkservers {usage:?}, wanted {count} with space"
@@ -149,7 +159,10 @@ impl<'n> Round<'n> {
     }
 
     fn views(&self) -> impl Iterator<Item = (usize, View)> {
-        self.nodes.iter().enumerate().filter_map(|(at, node)| Some((at, node.view()?)))
+        self.nodes
+            .iter()
+            .enumerate()
+            .filter_map(|(at, node)| Some((at, node.view()?)))
     }
 
     /// Waits for a condition. Until the nodes vote it keeps the founder's verdict fresh, as its agent would.
@@ -172,7 +185,9 @@ impl<'n> Round<'n> {
 
     /// The node that says that it is the Master.
     pub fn master(&self) -> Option<usize> {
-        self.views().find(|(_, view)| view.is_master).map(|(at, _)| at)
+        self.views()
+            .find(|(_, view)| view.is_master)
+            .map(|(at, _)| at)
     }
 
     /// The Master's reign.
@@ -185,7 +200,9 @@ impl<'n> Round<'n> {
 
     /// Waits until another node than `old` is the Master, and returns it.
     pub fn successor(&self, old: usize) -> Result<usize> {
-        self.until("another Master", |round| round.master().is_some_and(|new| new != old))?;
+        self.until("another Master", |round| {
+            round.master().is_some_and(|new| new != old)
+        })?;
         self.master().context("the new Master is gone")
     }
 
@@ -193,9 +210,15 @@ impl<'n> Round<'n> {
     pub fn whole(&self, voters: usize) -> Result<()> {
         self.until(&format!("a whole cluster of {voters} voters"), |round| {
             let is_ready = |view: View| {
-                let follows = view.leader().is_some_and(|(_, card)| card.history == view.card.history);
+                let follows = view
+                    .leader()
+                    .is_some_and(|(_, card)| card.history == view.card.history);
                 let is_fit = view.against.is_none() || voters == 2;
-                follows && is_fit && view.roster.is_some_and(|roster| roster.voters.count() == voters)
+                follows
+                    && is_fit
+                    && view
+                        .roster
+                        .is_some_and(|roster| roster.voters.count() == voters)
             };
             let mut on = round.nodes.iter().filter(|node| node.root().is_ok());
             round.master().is_some() && on.all(|node| node.view().is_some_and(is_ready))
@@ -207,7 +230,10 @@ impl<'n> Round<'n> {
         self.nodes[at].mount("/mnt/mfs")?;
         for number in 0..2 {
             let prefix = format!("{at}-{number}-{}", self.written.len());
-            self.writers.push((at, Writer::start(self.nodes[at].root()?.path("/mnt/mfs/a"), prefix)?));
+            self.writers.push((
+                at,
+                Writer::start(self.nodes[at].root()?.path("/mnt/mfs/a"), prefix)?,
+            ));
         }
         Ok(())
     }
@@ -215,8 +241,17 @@ impl<'n> Round<'n> {
     /// Waits until each writer has written some more files.
     pub fn writers_go_on(&self) -> Result<()> {
         let now = Instant::now();
-        let goes_on = |writer: &Writer| writer.written().iter().filter(|file| file.begun > now).count() >= 10;
-        self.until("all writers", |round| round.writers.iter().all(|(_, writer)| goes_on(writer)))
+        let goes_on = |writer: &Writer| {
+            writer
+                .written()
+                .iter()
+                .filter(|file| file.begun > now)
+                .count()
+                >= 10
+        };
+        self.until("all writers", |round| {
+            round.writers.iter().all(|(_, writer)| goes_on(writer))
+        })
     }
 
     /// Makes a `fault` by which the Master's last changes may be lost.
@@ -236,7 +271,8 @@ impl<'n> Round<'n> {
     pub fn power_off(&mut self, at: usize) -> Result<()> {
         self.nodes[at].power_off()?;
         let gone = self.writers.extract_if(.., |(node, _)| *node == at);
-        self.written.extend(gone.flat_map(|(_, writer)| writer.written()));
+        self.written
+            .extend(gone.flat_map(|(_, writer)| writer.written()));
         Ok(())
     }
 
@@ -248,7 +284,9 @@ impl<'n> Round<'n> {
 
     /// Waits until a node has mailed this text.
     pub fn mails(&self, at: usize, text: &str) -> Result<()> {
-        self.until(&format!("a mail with {text:?}"), |round| round.nodes[at].mails().contains(text))
+        self.until(&format!("a mail with {text:?}"), |round| {
+            round.nodes[at].mails().contains(text)
+        })
     }
 
     /// Reads all acknowledged files through a new mount. Pauses count from `begin` on.
@@ -258,27 +296,45 @@ impl<'n> Round<'n> {
         let mut pauses = Vec::new();
         for (_, writer) in std::mem::take(&mut self.writers) {
             let written = writer.written();
-            let times: Vec<_> =
-                [begin].into_iter().chain(written.iter().map(|file| file.acknowledged.max(begin))).collect();
+            let times: Vec<_> = [begin]
+                .into_iter()
+                .chain(written.iter().map(|file| file.acknowledged.max(begin)))
+                .collect();
             pauses.extend(times.windows(2).map(|pair| pair[1] - pair[0]).max());
             self.written.extend(written);
         }
         // A mount prefers its own node's chunkserver, and the last node's is the one that faults keep away.
-        let node = self.nodes.iter().rfind(|node| node.is_reached()).context("all nodes are off")?;
+        let node = self
+            .nodes
+            .iter()
+            .rfind(|node| node.is_reached())
+            .context("all nodes are off")?;
         // A read of a chunk that is lost would be repeated for minutes.
         node.mount("/mnt/new -o mfsioretries=8")?;
         let point = node.root()?.path("/mnt/new/a");
         let is_excused = |file: &Written| {
-            self.faults.iter().any(|(from, to)| file.acknowledged + LAST_SECOND > *from && file.begun < *to)
+            self.faults
+                .iter()
+                .any(|(from, to)| file.acknowledged + LAST_SECOND > *from && file.begun < *to)
         };
         let mut lost = 0;
         for file in self.written.iter().filter(|file| !file.is_in(&point)) {
-            ensure!(is_excused(file), "the file {} is lost or damaged", file.name);
+            ensure!(
+                is_excused(file),
+                "the file {} is lost or damaged",
+                file.name
+            );
             lost += 1;
         }
-        ensure!(lost <= MOST_LOST || self.is_unlogged, "{lost} files of the last second are lost");
-        let seconds =
-            |pause: Option<&Duration>| pause.map(Duration::as_secs_f64).context("no writer is left");
+        ensure!(
+            lost <= MOST_LOST || self.is_unlogged,
+            "{lost} files of the last second are lost"
+        );
+        let seconds = |pause: Option<&Duration>| {
+            pause
+                .map(Duration::as_secs_f64)
+                .context("no writer is left")
+        };
         let (quickest, slowest) = (seconds(pauses.iter().min())?, seconds(pauses.iter().max())?);
         Ok(Figures {
             quickest,

@@ -44,7 +44,11 @@ impl Storage {
 fn copy_contents(from: &Path, to: &Path) -> Result<()> {
     let paths = [&from.join("."), to].map(|path| path.display().to_string());
     Host::unchecked(|_| ())
-        .run(&Command::new("cp").args(["-a", "--remove-destination"]).args(paths))
+        .run(
+            &Command::new("cp")
+                .args(["-a", "--remove-destination"])
+                .args(paths),
+        )
         .map(drop)
 }
 
@@ -57,7 +61,8 @@ fn use_host_python(script: &Path) -> Result<()> {
 
 /// Replaces the node's package database by one that lists only this `MooseFS`.
 fn list_packages(node: &Path, dialect: &dyn Dialect, version: &str) -> Result<()> {
-    let paragraph = |name| format!("Package: {name}\nStatus: install ok installed\nVersion: {version}\n\n");
+    let paragraph =
+        |name| format!("Package: {name}\nStatus: install ok installed\nVersion: {version}\n\n");
     let paragraphs: Vec<String> = dialect.packages().iter().map(paragraph).collect();
     put(node, "/var/lib/dpkg/status", 0o644, paragraphs.concat())
 }
@@ -65,7 +70,9 @@ fn list_packages(node: &Path, dialect: &dyn Dialect, version: &str) -> Result<()
 /// A shell command that gives `target`, which may begin with `-r`, so many `copies` with any version of `MooseFS`.
 /// Version 4 refuses a plain number, and needs a storage class that may already exist.
 pub fn set_copies(copies: usize, target: &str) -> String {
-    let (option, path) = target.strip_prefix("-r ").map_or(("", target), |path| ("-r", path));
+    let (option, path) = target
+        .strip_prefix("-r ")
+        .map_or(("", target), |path| ("-r", path));
     format!(
         "{{ mfssetgoal {option} {copies} {path} >/dev/null 2>&1 || {{ \
          mfscreatesclass -M /mnt/mfs -K '{copies}*' {copies}CP >/dev/null 2>&1; mfssetsclass {option} {copies}CP {path}; }}; }}"

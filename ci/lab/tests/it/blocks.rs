@@ -42,10 +42,17 @@ pub fn of(path: &str, text: &str) -> Vec<Block> {
         match (line.trim_start().strip_prefix("```"), fence) {
             (Some(_), Some(_)) => fence = None,
             (Some(name), None) => {
-                assert!(!["bash", "shell", "console"].contains(&name), "{place}: fence it as sh or text");
+                assert!(
+                    !["bash", "shell", "console"].contains(&name),
+                    "{place}: fence it as sh or text"
+                );
                 fence = Some(name == "sh");
                 if name == "sh" {
-                    blocks.push(Block { place, text: String::new(), not_run: marker.take() });
+                    blocks.push(Block {
+                        place,
+                        text: String::new(),
+                        not_run: marker.take(),
+                    });
                 }
             }
             (None, Some(true)) => {
@@ -55,8 +62,13 @@ pub fn of(path: &str, text: &str) -> Vec<Block> {
             }
             (None, Some(false)) => {}
             (None, None) => {
-                assert!(marker.is_none(), "{place}: the marker above stands before no block fenced as sh");
-                let reason = line.strip_prefix(MARKER).and_then(|rest| rest.strip_suffix(" -->"));
+                assert!(
+                    marker.is_none(),
+                    "{place}: the marker above stands before no block fenced as sh"
+                );
+                let reason = line
+                    .strip_prefix(MARKER)
+                    .and_then(|rest| rest.strip_suffix(" -->"));
                 assert!(reason != Some(""), "{place}: the marker says no reason");
                 marker = reason.map(ToOwned::to_owned);
             }

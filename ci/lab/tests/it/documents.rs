@@ -59,7 +59,10 @@ fn commands(text: &str) -> usize {
 #[test]
 fn every_block_is_one_that_can_be_run_or_says_why_not() {
     let mut run = 0;
-    for block in blocks::of_all_documents().into_iter().flat_map(|(_, blocks)| blocks) {
+    for block in blocks::of_all_documents()
+        .into_iter()
+        .flat_map(|(_, blocks)| blocks)
+    {
         for words in shell::calls_of(&block.text) {
             let program = words[0].as_str();
             let place = &block.place;
@@ -77,18 +80,36 @@ fn every_block_is_one_that_can_be_run_or_says_why_not() {
             }
         }
     }
-    assert!(run > 10, "only {run} commands were seen: the search is broken");
+    assert!(
+        run > 10,
+        "only {run} commands were seen: the search is broken"
+    );
 }
 
 #[test]
 fn blocks_and_markers_are_seen() {
     let text = "# A\n\n<!-- not run: formats a disk -->\n```sh\nmkfs /dev/x\n```\n```sh\nls\ncat a\n```\n```text\nls\n```\n";
     let found = blocks::of("a.md", text);
-    let seen: Vec<_> =
-        found.iter().map(|block| (&*block.place, &*block.text, block.not_run.as_deref())).collect();
-    assert_eq!(seen, [("a.md:4", "mkfs /dev/x\n", Some("formats a disk")), ("a.md:7", "ls\ncat a\n", None)]);
-    for wrong in ["```bash\nls\n```\n", "<!-- not run: a -->\n\n```sh\nls\n```\n", "```sh\n"] {
-        assert!(std::panic::catch_unwind(|| blocks::of("a.md", wrong)).is_err(), "{wrong}");
+    let seen: Vec<_> = found
+        .iter()
+        .map(|block| (&*block.place, &*block.text, block.not_run.as_deref()))
+        .collect();
+    assert_eq!(
+        seen,
+        [
+            ("a.md:4", "mkfs /dev/x\n", Some("formats a disk")),
+            ("a.md:7", "ls\ncat a\n", None)
+        ]
+    );
+    for wrong in [
+        "```bash\nls\n```\n",
+        "<!-- not run: a -->\n\n```sh\nls\n```\n",
+        "```sh\n",
+    ] {
+        assert!(
+            std::panic::catch_unwind(|| blocks::of("a.md", wrong)).is_err(),
+            "{wrong}"
+        );
     }
 }
 
@@ -110,7 +131,10 @@ fn the_documented_commands_do_what_they_are_documented_for() {
             }
         }
     }
-    println!("{run} documented commands were run; marked as not run: {}", marked.len());
+    println!(
+        "{run} documented commands were run; marked as not run: {}",
+        marked.len()
+    );
     for line in marked {
         println!("  {line}");
     }
@@ -127,18 +151,37 @@ impl Place {
         let machine = drift::root().join("firstboot/tests/fixtures/machines/fresh-node.txt");
         let node = Tree::from_text(&fs::read_to_string(machine).unwrap());
         let site = include_str!("../../../../firstboot/tests/support/site.toml");
-        look_alike::put(node.path(), "etc/cias/site.toml", 0o600, [site, PIN].concat().as_bytes());
+        look_alike::put(
+            node.path(),
+            "etc/cias/site.toml",
+            0o600,
+            [site, PIN].concat().as_bytes(),
+        );
         fs::create_dir_all(node.path().join("root")).unwrap();
-        let place = Self { folder: tempfile::tempdir().unwrap(), node };
+        let place = Self {
+            folder: tempfile::tempdir().unwrap(),
+            node,
+        };
         let (here, bin) = (place.folder.path(), place.folder.path().join("bin"));
         fs::create_dir_all(bin.join("node")).unwrap();
         standins::write(&bin.join("node"));
         fs::copy(iso, here.join("proxmox-ve_3.2.iso")).unwrap();
         symlink(built(), here.join("target")).unwrap();
-        symlink(built().join("release/cias-builder"), bin.join("cias-builder")).unwrap();
+        symlink(
+            built().join("release/cias-builder"),
+            bin.join("cias-builder"),
+        )
+        .unwrap();
         let shown = |path: &Path| path.canonicalize().unwrap().display().to_string();
         // The project is built where it is.
-        place.script("cargo", &format!("cd {} && exec {} \"$@\"", shown(&drift::root()), env!("CARGO")));
+        place.script(
+            "cargo",
+            &format!(
+                "cd {} && exec {} \"$@\"",
+                shown(&drift::root()),
+                env!("CARGO")
+            ),
+        );
         let program = built().join("x86_64-unknown-linux-musl/release/cias-firstboot");
         place.script(
             "cias",
@@ -163,7 +206,11 @@ impl Place {
         let here = self.folder.path();
         let path = here.join("block.sh");
         fs::write(&path, &block.text).unwrap();
-        let search = format!("{}:{}", here.join("bin").display(), std::env::var("PATH").unwrap_or_default());
+        let search = format!(
+            "{}:{}",
+            here.join("bin").display(),
+            std::env::var("PATH").unwrap_or_default()
+        );
         let mut command = Command::new("timeout");
         command
             .args([LIMIT, "script", "--quiet", "--return", "--command"])
@@ -178,11 +225,17 @@ impl Place {
 
 /// What the person types when the screen ends with a question.
 fn answer(screen: &str) -> Option<String> {
-    let (_, typed) = ANSWERS.iter().find(|(question, _)| screen.ends_with(question))?;
+    let (_, typed) = ANSWERS
+        .iter()
+        .find(|(question, _)| screen.ends_with(question))?;
     Some((*typed).to_owned())
 }
 
 /// Where cargo builds.
 fn built() -> PathBuf {
-    Path::new(env!("CARGO_BIN_EXE_old-target")).ancestors().nth(2).unwrap().to_path_buf()
+    Path::new(env!("CARGO_BIN_EXE_old-target"))
+        .ancestors()
+        .nth(2)
+        .unwrap()
+        .to_path_buf()
 }

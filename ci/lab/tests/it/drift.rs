@@ -27,7 +27,12 @@ pub fn hold(path: &str, wanted: &str) {
 /// The same for the part of a file after `<!-- generated: NAME -->` and before `<!-- end -->`.
 pub fn hold_part(path: &str, name: &str, wanted: &str) {
     let found = std::fs::read_to_string(root().join(path)).unwrap();
-    let (before, rest) = found.split_once(&format!("<!-- generated: {name} -->\n")).unwrap();
+    let (before, rest) = found
+        .split_once(&format!("<!-- generated: {name} -->\n"))
+        .unwrap();
     let (_, after) = rest.split_once("<!-- end -->\n").unwrap();
-    hold(path, &format!("{before}<!-- generated: {name} -->\n{wanted}<!-- end -->\n{after}"));
+    hold(
+        path,
+        &format!("{before}<!-- generated: {name} -->\n{wanted}<!-- end -->\n{after}"),
+    );
 }

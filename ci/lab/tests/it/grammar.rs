@@ -48,7 +48,10 @@ fn fault(text: &str) -> Option<String> {
         ("shfmt", &["-ln", "posix", "--to-json"]),
         ("dash", &["-n"]),
         ("bash", &["--posix", "-n"]),
-        ("shellcheck", &["--shell=dash", "--severity=style", "--exclude=SC2317", "-"]),
+        (
+            "shellcheck",
+            &["--shell=dash", "--severity=style", "--exclude=SC2317", "-"],
+        ),
     ];
     for (program, args) in checks {
         let output = read_by(program, args, text);
@@ -57,7 +60,9 @@ fn fault(text: &str) -> Option<String> {
             return Some(format!("{program}: {}", String::from_utf8_lossy(&said)));
         }
     }
-    let code = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let code = text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'));
     code.flat_map(|line| LATER.iter().map(move |later| (line, later)))
         .find(|(line, (piece, _))| line.contains(piece))
         .map(|(line, (piece, since))| format!("{piece:?} came with {since}: {line}"))
@@ -96,8 +101,14 @@ fn what_the_target_does_not_read_is_seen() {
         ("wait -f 1", "shellcheck"),
     ] {
         let fault = fault(&format!("#!/bin/sh\n{line}\n")).unwrap_or_default();
-        assert!(fault.starts_with(by), "{line}: wanted {by}, found {fault:?}");
+        assert!(
+            fault.starts_with(by),
+            "{line}: wanted {by}, found {fault:?}"
+        );
     }
     assert!(fault("#!/bin/bash\ntrue\n").is_some());
-    assert_eq!(fault("#!/bin/sh\nset -eu\n# wait -f is newer\ntrue\n"), None);
+    assert_eq!(
+        fault("#!/bin/sh\nset -eu\n# wait -f is newer\ntrue\n"),
+        None
+    );
 }

@@ -7,7 +7,11 @@ use std::process::{Command, Output};
 const ENOSYS: i32 = 38;
 
 fn under_the_filter(program: &str, args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_old-target")).arg(program).args(args).output().unwrap()
+    Command::new(env!("CARGO_BIN_EXE_old-target"))
+        .arg(program)
+        .args(args)
+        .output()
+        .unwrap()
 }
 
 /// Makes a call by its number, all arguments 0, and prints its errno.
@@ -15,7 +19,11 @@ const CALL: &str = "$! = 0; syscall($ARGV[0], (0) x 5) == -1 or $! = 0; print $!
 
 fn errno(number: u32, output: fn(&str, &[&str]) -> Output) -> i32 {
     let output = output("perl", &["-e", CALL, &number.to_string()]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).unwrap().parse().unwrap()
 }
 
@@ -48,7 +56,9 @@ fn calls_of_x32_are_refused() {
 fn by_int_0x80() -> Vec<u8> {
     const BASE: u64 = 0x40_0000;
     const HEADERS: u64 = 64 + 56;
-    let code = [0xB8, 199, 0, 0, 0, 0xCD, 0x80, 0xF7, 0xD8, 0x89, 0xC7, 0xB8, 60, 0, 0, 0, 0x0F, 0x05];
+    let code = [
+        0xB8, 199, 0, 0, 0, 0xCD, 0x80, 0xF7, 0xD8, 0x89, 0xC7, 0xB8, 60, 0, 0, 0, 0x0F, 0x05,
+    ];
     let mut elf = b"\x7FELF\x02\x01\x01".to_vec();
     elf.resize(16, 0);
     // Type EXEC, machine x86-64, version 1; entry, program headers at 64, no section headers.
@@ -79,7 +89,11 @@ fn calls_of_32_bit_programs_are_refused() {
         println!("skipped: this kernel runs no 32-bit calls at all ({outcome})");
         return;
     }
-    assert_ne!(outcome.code(), Some(ENOSYS), "the call is there without the filter");
+    assert_ne!(
+        outcome.code(),
+        Some(ENOSYS),
+        "the call is there without the filter"
+    );
     assert_eq!(under_the_filter(program, &[]).status.code(), Some(ENOSYS));
 }
 
@@ -87,14 +101,26 @@ fn calls_of_32_bit_programs_are_refused() {
 fn children_are_under_the_filter_too_and_the_exit_code_is_the_programs() {
     let nested = format!("perl -e '{CALL}' 332; exit 7");
     let output = under_the_filter("sh", &["-c", &nested]);
-    assert_eq!((String::from_utf8(output.stdout).unwrap().as_str(), output.status.code()), ("38", Some(7)));
+    assert_eq!(
+        (
+            String::from_utf8(output.stdout).unwrap().as_str(),
+            output.status.code()
+        ),
+        ("38", Some(7))
+    );
 }
 
 #[test]
 fn a_program_that_is_missing_is_named() {
     let output = under_the_filter("/nowhere/at-all", &[]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8(output.stderr).unwrap().starts_with("error: starting /nowhere/at-all: "));
-    let output = Command::new(env!("CARGO_BIN_EXE_old-target")).output().unwrap();
+    assert!(
+        String::from_utf8(output.stderr)
+            .unwrap()
+            .starts_with("error: starting /nowhere/at-all: ")
+    );
+    let output = Command::new(env!("CARGO_BIN_EXE_old-target"))
+        .output()
+        .unwrap();
     assert_eq!(output.status.code(), Some(2));
 }

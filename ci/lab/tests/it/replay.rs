@@ -12,9 +12,13 @@ type Target = fn(&[u8]);
 const LIMIT: Duration = Duration::from_mins(1);
 
 fn corpus(target: &str) -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz-targets/corpus").join(target);
-    let mut files: Vec<PathBuf> =
-        std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../fuzz-targets/corpus")
+        .join(target);
+    let mut files: Vec<PathBuf> = std::fs::read_dir(&folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     files.sort();
     assert!(!files.is_empty(), "{} is empty", folder.display());
     files
@@ -38,7 +42,11 @@ fn every_input_of_the_corpora_is_met_without_a_panic() {
     ];
     for (name, target) in targets {
         for file in corpus(name) {
-            feed(&file.display().to_string(), &std::fs::read(&file).unwrap(), target);
+            feed(
+                &file.display().to_string(),
+                &std::fs::read(&file).unwrap(),
+                target,
+            );
         }
     }
 }
@@ -60,7 +68,11 @@ fn damage(whole: &[u8], dense: std::ops::Range<usize>, target: Target) {
     for round in 0..400 {
         let mut bytes = whole.to_vec();
         for _ in 0..=roll(&mut dice) % 4 {
-            let range = if roll(&mut dice).is_multiple_of(4) { 0..bytes.len() } else { dense.clone() };
+            let range = if roll(&mut dice).is_multiple_of(4) {
+                0..bytes.len()
+            } else {
+                dense.clone()
+            };
             let at = range.start + usize::try_from(roll(&mut dice)).unwrap() % range.len();
             bytes[at] ^= 1 << (roll(&mut dice) % 8);
         }
@@ -92,7 +104,11 @@ fn a_damaged_image_is_met_without_a_panic() {
         .args(["/", "-set_filter_r", "--zisofs", "/usr", "--"])
         .output()
         .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let whole = std::fs::read(&image).unwrap();
     // Descriptors begin at 32 KiB; path tables, directories and System Use entries follow.
     damage(&whole, (32 << 10)..whole.len(), inputs::iso);
@@ -121,5 +137,8 @@ fn a_damaged_frame_is_met_without_a_panic() {
         whole += usize::from(codec.decode(&inputs::sign(&key, &bytes).unwrap()).is_ok());
         damage(&bytes, 0..bytes.len(), inputs::hello);
     }
-    assert!(whole >= 5, "only {whole} frames of the corpus are whole, wanted one of each kind");
+    assert!(
+        whole >= 5,
+        "only {whole} frames of the corpus are whole, wanted one of each kind"
+    );
 }

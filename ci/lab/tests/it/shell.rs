@@ -23,9 +23,15 @@ pub fn of_the_target() -> Vec<String> {
     let names = String::from_utf8(output.stdout).unwrap();
     let is_script = |name: &&str| {
         let text = std::fs::read_to_string(root().join(name)).unwrap_or_default();
-        text.lines().next().is_some_and(|line| line.starts_with("#!") && line.ends_with("sh"))
+        text.lines()
+            .next()
+            .is_some_and(|line| line.starts_with("#!") && line.ends_with("sh"))
     };
-    let found: Vec<String> = names.lines().filter(is_script).map(ToOwned::to_owned).collect();
+    let found: Vec<String> = names
+        .lines()
+        .filter(is_script)
+        .map(ToOwned::to_owned)
+        .collect();
     assert!(found.len() >= 6, "only {found:?}: the search is broken");
     found
 }
@@ -47,7 +53,11 @@ pub fn calls_of(text: &str) -> Vec<Vec<String>> {
 /// The syntax tree, by the grammar of POSIX.
 fn tree(text: &str) -> Value {
     let output = read_by("shfmt", &["-ln", "posix", "--to-json"], text);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
@@ -65,8 +75,13 @@ fn collect(node: &Value, found: &mut Vec<Vec<String>>) {
         Value::Array(items) => items.iter().for_each(|item| collect(item, found)),
         Value::Object(fields) => {
             if fields.get("Type").is_some_and(|kind| kind == "CallExpr") {
-                let words = fields.get("Args").and_then(Value::as_array).into_iter().flatten();
-                let words: Vec<String> = words.map(plain).skip_while(|word| word == "exec").collect();
+                let words = fields
+                    .get("Args")
+                    .and_then(Value::as_array)
+                    .into_iter()
+                    .flatten();
+                let words: Vec<String> =
+                    words.map(plain).skip_while(|word| word == "exec").collect();
                 if !words.is_empty() {
                     found.push(words);
                 }
@@ -80,5 +95,7 @@ fn collect(node: &Value, found: &mut Vec<Vec<String>>) {
 /// A word's text, if it has no expansion.
 fn plain(word: &Value) -> String {
     let parts = word["Parts"].as_array().into_iter().flatten();
-    parts.map(|part| part["Value"].as_str().unwrap_or("?")).collect()
+    parts
+        .map(|part| part["Value"].as_str().unwrap_or("?"))
+        .collect()
 }

@@ -22,7 +22,15 @@ fn run(lines: &str) {
     let directory = tempfile::tempdir().unwrap();
 
     let output = Command::new("unshare")
-        .args(["--net", "--mount", "--pid", "--kill-child", "--mount-proc", "bash", "-euxc"])
+        .args([
+            "--net",
+            "--mount",
+            "--pid",
+            "--kill-child",
+            "--mount-proc",
+            "bash",
+            "-euxc",
+        ])
         .args([&format!("{PRELUDE}{lines}"), "test"])
         .arg(tree)
         .arg(env!("CARGO_BIN_EXE_old-target"))
@@ -30,7 +38,11 @@ fn run(lines: &str) {
         .output()
         .unwrap();
     let said = [output.stdout, output.stderr].concat();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&said));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&said)
+    );
 }
 
 #[test]

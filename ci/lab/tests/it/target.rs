@@ -13,11 +13,19 @@ fn table(title: &str, rows: &[Row]) -> String {
     for row in rows {
         let option = |name: &&str| {
             let values = row.values.iter().find(|(option, _)| option == name);
-            let values = values.map_or(String::new(), |(_, values)| format!(" {}", values.join(",")));
+            let values = values.map_or(String::new(), |(_, values)| {
+                format!(" {}", values.join(","))
+            });
             format!("`{name}{values}`")
         };
         let options: Vec<String> = row.options.iter().map(option).collect();
-        let cells = [row.program, row.package, row.version, &options.join(" "), row.source];
+        let cells = [
+            row.program,
+            row.package,
+            row.version,
+            &options.join(" "),
+            row.source,
+        ];
         text = [text, "| ".to_owned(), cells.join(" | "), " |\n".to_owned()].concat();
     }
     text
@@ -26,8 +34,18 @@ fn table(title: &str, rows: &[Row]) -> String {
 #[test]
 fn the_document_has_every_program_and_option_with_version_and_source() {
     for row in TABLE.iter().chain(SCRIPTED) {
-        assert!(!row.version.is_empty() && !row.source.is_empty(), "{}", row.program);
-        assert!(row.values.iter().all(|(option, _)| row.options.contains(option)), "{}", row.program);
+        assert!(
+            !row.version.is_empty() && !row.source.is_empty(),
+            "{}",
+            row.program
+        );
+        assert!(
+            row.values
+                .iter()
+                .all(|(option, _)| row.options.contains(option)),
+            "{}",
+            row.program
+        );
     }
     let text = table("Started by the binary", TABLE)
         + &table("Started by scripts, and the shell for a person", SCRIPTED)

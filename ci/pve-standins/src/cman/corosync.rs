@@ -50,10 +50,19 @@ impl Engine for Corosync {
         std::fs::create_dir_all("/etc/corosync").context("making /etc/corosync")?;
         std::fs::create_dir_all("/var/log/cluster").context("making /var/log/cluster")?;
         store::replace(Path::new(CONF), text(conf)?.as_bytes(), 0o644)?;
-        let words: &[&str] = if running { &["corosync-cfgtool", "-R"] } else { &["corosync"] };
+        let words: &[&str] = if running {
+            &["corosync-cfgtool", "-R"]
+        } else {
+            &["corosync"]
+        };
         let mut command = Command::new(words[0]);
-        command.args(&words[1..]).stdin(Stdio::null()).stdout(Stdio::null());
-        let status = command.status().with_context(|| format!("running {}", words[0]))?;
+        command
+            .args(&words[1..])
+            .stdin(Stdio::null())
+            .stdout(Stdio::null());
+        let status = command
+            .status()
+            .with_context(|| format!("running {}", words[0]))?;
         anyhow::ensure!(status.success(), "{}: {status}", words.join(" "));
         let address = |node: &Node| Some((node.id, node.address.as_ref()?.parse().ok()?));
         self.addresses = conf.nodes.iter().filter_map(address).collect();
@@ -61,15 +70,24 @@ impl Engine for Corosync {
     }
 
     fn members(&mut self) -> Option<BTreeMap<u32, Reach>> {
-        let output = Command::new("corosync-cmapctl").arg("runtime.members.").output().ok()?;
-        output.status.success().then(|| members(&String::from_utf8_lossy(&output.stdout), &self.addresses))
+        let output = Command::new("corosync-cmapctl")
+            .arg("runtime.members.")
+            .output()
+            .ok()?;
+        output
+            .status
+            .success()
+            .then(|| members(&String::from_utf8_lossy(&output.stdout), &self.addresses))
     }
 
     fn stop(&mut self) {
         let pid = std::fs::read_to_string(PID).unwrap_or_default();
         let process = Path::new("/proc").join(pid.trim());
         // It is asked to leave; if it does not run there is nothing to do.
-        let asked = Command::new("corosync-cfgtool").arg("-H").stdout(Stdio::null()).status();
+        let asked = Command::new("corosync-cfgtool")
+            .arg("-H")
+            .stdout(Stdio::null())
+            .status();
         let deadline = Instant::now() + END;
         // corosync answers at once, but runs on for a moment in which no other one can start.
         while asked.is_ok() && !pid.is_empty() && process.exists() && Instant::now() < deadline {
@@ -82,16 +100,31 @@ impl Engine for Corosync {
 fn members(text: &str, addresses: &BTreeMap<u32, IpAddr>) -> BTreeMap<u32, Reach> {
     let value = |id: u32, key: &str| {
         let start = format!("runtime.members.{id}.{key} (str) = ");
-        text.lines().find_map(|line| line.strip_prefix(&start)).map(str::trim)
+        text.lines()
+            .find_map(|line| line.strip_prefix(&start))
+            .map(str::trim)
     };
-    let id = |line: &str| line.strip_prefix("runtime.members.")?.split('.').next()?.parse::<u32>().ok();
+    let id = |line: &str| {
+        line.strip_prefix("runtime.members.")?
+            .split('.')
+            .next()?
+            .parse::<u32>()
+            .ok()
+    };
     let mut found = BTreeMap::new();
     for id in text.lines().filter_map(id) {
-        let Some("joined") = value(id, "status") else { continue };
-        let printed =
-            || value(id, "ip").and_then(|text| text.split("ip(").nth(1)?.split(')').next()?.parse().ok());
+        let Some("joined") = value(id, "status") else {
+            continue;
+        };
+        let printed = || {
+            value(id, "ip")
+                .and_then(|text| text.split("ip(").nth(1)?.split(')').next()?.parse().ok())
+        };
         if let Some(ip) = addresses.get(&id).copied().or_else(printed) {
-            let (cman, pmxcfs) = (SocketAddr::new(ip, PORT), SocketAddr::new(ip, crate::wire::PORT));
+            let (cman, pmxcfs) = (
+                SocketAddr::new(ip, PORT),
+                SocketAddr::new(ip, crate::wire::PORT),
+            );
             found.insert(id, Reach { cman, pmxcfs });
         }
     }
@@ -108,7 +141,10 @@ fn text(conf: &ClusterConf) -> Result<String> {
     );
     for node in &conf.nodes {
         let Some(address) = &node.address else {
-            anyhow::bail!("cluster.conf: found no standin_address at {}, which knet needs", node.name);
+            anyhow::bail!(
+                "cluster.conf: found no standin_address at {}, which knet needs",
+                node.name
+            );
         };
         let (name, id, votes) = (&node.name, node.id, node.votes);
         let _ = write!(
@@ -117,8 +153,12 @@ fn text(conf: &ClusterConf) -> Result<String> {
              ring0_addr: {address}\n    }}\n"
         );
     }
-    text.push_str("}\nquorum {\n    provider: corosync_votequorum\n}\nlogging {\n    to_syslog: yes\n    ");
-    text.push_str("to_logfile: yes\n    logfile: /var/log/cluster/corosync.log\n    timestamp: on\n}\n");
+    text.push_str(
+        "}\nquorum {\n    provider: corosync_votequorum\n}\nlogging {\n    to_syslog: yes\n    ",
+    );
+    text.push_str(
+        "to_logfile: yes\n    logfile: /var/log/cluster/corosync.log\n    timestamp: on\n}\n",
+    );
     Ok(text)
 }
 
@@ -155,7 +195,10 @@ runtime.members.3.ip (str) = r(0) ip(10.77.0.3) \nruntime.members.3.status (str)
         let found = members(PRINTED, &BTreeMap::new());
         assert_eq!(found.keys().copied().collect::<Vec<_>>(), [1, 12]);
         assert_eq!(found[&12].cman.to_string(), format!("10.77.0.2:{PORT}"));
-        let none = members("Failed to initialize the cmap API.\nruntime.members.x", &BTreeMap::new());
+        let none = members(
+            "Failed to initialize the cmap API.\nruntime.members.x",
+            &BTreeMap::new(),
+        );
         assert!(none.is_empty());
     }
 
@@ -174,15 +217,22 @@ runtime.members.3.ip (str) = r(0) ip(10.77.0.3) \nruntime.members.3.status (str)
             id,
             address: address.map(str::to_owned),
         };
-        let mut conf =
-            ClusterConf::parse(&crate::clusterconf::first_version("DLLL-CIAS", &node(1, Some("10.0.0.1"))))
-                .unwrap();
+        let mut conf = ClusterConf::parse(&crate::clusterconf::first_version(
+            "DLLL-CIAS",
+            &node(1, Some("10.0.0.1")),
+        ))
+        .unwrap();
         let written = text(&conf).unwrap();
         assert!(
             written.contains("ring0_addr: 10.0.0.1\n") && written.contains("token: 10000\n"),
             "{written}"
         );
-        assert!(written.lines().all(|line| !line.contains('{') || line.ends_with('{')), "{written}");
+        assert!(
+            written
+                .lines()
+                .all(|line| !line.contains('{') || line.ends_with('{')),
+            "{written}"
+        );
         conf.nodes.push(node(2, None));
         assert!(text(&conf).unwrap_err().to_string().contains("pve2"));
     }

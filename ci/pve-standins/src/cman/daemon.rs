@@ -28,20 +28,35 @@ pub fn run(mut args: Args) -> Result<u8> {
     if !args.flag("-f") {
         return daemon::background(&args, "-f");
     }
-    let path =
-        |value: Option<String>, default: &str| PathBuf::from(value.unwrap_or_else(|| default.to_owned()));
-    let (conf, key) = (path(args.value("--conf"), CONF), path(args.value("--key"), KEY));
+    let path = |value: Option<String>, default: &str| {
+        PathBuf::from(value.unwrap_or_else(|| default.to_owned()))
+    };
+    let (conf, key) = (
+        path(args.value("--conf"), CONF),
+        path(args.value("--key"), KEY),
+    );
     let socket = path(args.value("--socket"), SOCKET);
     let name = args.value("--name").unwrap_or_else(crate::node_name);
-    let listen =
-        args.value("--listen").map_or(Ok(SocketAddr::from(([0, 0, 0, 0], PORT))), |text| text.parse());
+    let listen = args
+        .value("--listen")
+        .map_or(Ok(SocketAddr::from(([0, 0, 0, 0], PORT))), |text| {
+            text.parse()
+        });
     let listen = listen.context("--listen")?;
     let (engine, pause): (Box<dyn Engine>, _) = match args.value("--fake") {
         Some(file) => (Box::new(FakeEngine(file.into())), 20),
         None => (Box::new(Corosync::default()), 500),
     };
     args.end()?;
-    let done = serve(conf, &key, &socket, &name, listen, engine, Duration::from_millis(pause));
+    let done = serve(
+        conf,
+        &key,
+        &socket,
+        &name,
+        listen,
+        engine,
+        Duration::from_millis(pause),
+    );
     let _ = std::fs::remove_file(&socket);
     match done {
         Ok(()) => Ok(0),
@@ -61,12 +76,15 @@ fn serve(
     mut engine: Box<dyn Engine>,
     pause: Duration,
 ) -> Result<()> {
-    let text = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
+    let text =
+        std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
     let conf = ClusterConf::parse(&text)?;
     if let Some(refusal) = conf.refusal() {
         anyhow::bail!("{refusal}");
     }
-    let node = conf.node(name).with_context(|| format!("Unable to find node name {name} in cluster.conf"))?;
+    let node = conf
+        .node(name)
+        .with_context(|| format!("Unable to find node name {name} in cluster.conf"))?;
     let node = node.clone();
     let key = std::fs::read(key).with_context(|| format!("reading {}", key.display()))?;
     let listener = TcpListener::bind(listen).with_context(|| format!("listening at {listen}"))?;
@@ -76,10 +94,16 @@ fn serve(
     engine.configure(&conf, false)?;
     let deadline = Instant::now() + START;
     let members = loop {
-        if let Some(members) = engine.members().filter(|members| members.contains_key(&node.id)) {
+        if let Some(members) = engine
+            .members()
+            .filter(|members| members.contains_key(&node.id))
+        {
             break members;
         }
-        anyhow::ensure!(Instant::now() < deadline, "corosync did not answer within {START:?}");
+        anyhow::ensure!(
+            Instant::now() < deadline,
+            "corosync did not answer within {START:?}"
+        );
         std::thread::sleep(pause);
     };
     let cman = Arc::new(Cman::new(conf, path, node, Secret::new(key, "cman")));

@@ -27,7 +27,14 @@ pub fn run(mut args: Args) -> u8 {
         }
         "status" => {
             let runs = running(&host);
-            println!("{}", if runs { "cluster is running." } else { "cluster is not running." });
+            println!(
+                "{}",
+                if runs {
+                    "cluster is running."
+                } else {
+                    "cluster is not running."
+                }
+            );
             u8::from(!runs)
         }
         _ => {
@@ -56,8 +63,12 @@ fn start(host: &Host) -> u8 {
     println!("Starting cluster: ");
     let default = |name: &str, seconds: u64| {
         let text = std::fs::read_to_string(host.path(DEFAULTS)).unwrap_or_default();
-        let value = text.lines().find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
-        value.and_then(|value| value.trim_matches('"').parse().ok()).unwrap_or(seconds)
+        let value = text
+            .lines()
+            .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
+        value
+            .and_then(|value| value.trim_matches('"').parse().ok())
+            .unwrap_or(seconds)
     };
     let quorum = default("CMAN_QUORUM_TIMEOUT", 45);
     let disabled = || {
@@ -69,7 +80,10 @@ fn start(host: &Host) -> u8 {
     };
     let manager = || {
         let there = host.path("/usr/sbin/NetworkManager").exists();
-        anyhow::ensure!(!there, "Network Manager is installed and would disturb the cluster");
+        anyhow::ensure!(
+            !there,
+            "Network Manager is installed and would disturb the cluster"
+        );
         Ok(())
     };
     // The steps that are `fine` do nothing here: the lab's kernel has no DLM, and nobody fences.
@@ -92,8 +106,12 @@ fn join(host: &Host) -> Result<()> {
     if running(host) {
         return Ok(());
     }
-    let output =
-        host.command("cman_tool").arg("join").stdin(Stdio::null()).output().context("running cman_tool")?;
+    let output = host
+        .command("cman_tool")
+        .arg("join")
+        .stdin(Stdio::null())
+        .output()
+        .context("running cman_tool")?;
     let said = String::from_utf8_lossy(&output.stderr);
     anyhow::ensure!(output.status.success(), "{}", said.trim());
     Ok(())
@@ -101,10 +119,16 @@ fn join(host: &Host) -> Result<()> {
 
 fn wait(host: &Host, seconds: u64) -> Result<()> {
     let mut command: Command = host.command("cman_tool");
-    let output =
-        command.args(["wait", "-q", "-t", &seconds.to_string()]).output().context("running cman_tool")?;
+    let output = command
+        .args(["wait", "-q", "-t", &seconds.to_string()])
+        .output()
+        .context("running cman_tool")?;
     // cman stays up, so that quorum may come later (Proxmox's patch).
-    anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+    anyhow::ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
     Ok(())
 }
 
@@ -126,7 +150,9 @@ fn stop(host: &Host, remove: bool) -> u8 {
         anyhow::bail!("Timed-out waiting for cman to stop")
     };
     let fine = || Ok(());
-    if !(step("Stopping dlm_controld", fine) && step("Stopping fenced", fine) && step("Stopping cman", leave))
+    if !(step("Stopping dlm_controld", fine)
+        && step("Stopping fenced", fine)
+        && step("Stopping cman", leave))
     {
         return 1;
     }

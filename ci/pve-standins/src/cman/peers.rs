@@ -56,7 +56,9 @@ pub struct Cman {
 }
 
 fn now() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs())
+    SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .map_or(0, |time| time.as_secs())
 }
 
 impl Cman {
@@ -71,7 +73,13 @@ impl Cman {
             generation: 1,
             leaving: false,
         };
-        Self { path, node, secret, state: Mutex::new(state), changed: Condvar::new() }
+        Self {
+            path,
+            node,
+            secret,
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -80,7 +88,9 @@ impl Cman {
 
     pub fn listen(self: &Arc<Self>, listener: TcpListener) {
         let cman = Arc::clone(self);
-        wire::serve(listener, self.secret.clone(), move |_, word: Word| cman.hear(&word));
+        wire::serve(listener, self.secret.clone(), move |_, word: Word| {
+            cman.hear(&word)
+        });
     }
 
     fn hear(&self, word: &Word) -> Hello {
@@ -94,7 +104,11 @@ impl Cman {
             }
         }
         let Ballot { votes, expected } = state.quorum.own();
-        let hello = Hello { votes, expected, version: state.conf.version };
+        let hello = Hello {
+            votes,
+            expected,
+            version: state.conf.version,
+        };
         drop(state);
         self.changed.notify_all();
         hello
@@ -103,9 +117,15 @@ impl Cman {
     fn tell(&self, word: &Word) {
         let (reach, members) = {
             let state = self.lock();
-            (state.reach.clone(), state.quorum.members().collect::<Vec<_>>())
+            (
+                state.reach.clone(),
+                state.quorum.members().collect::<Vec<_>>(),
+            )
         };
-        for (_, reach) in reach.iter().filter(|(id, _)| **id != self.node.id && members.contains(id)) {
+        for (_, reach) in reach
+            .iter()
+            .filter(|(id, _)| **id != self.node.id && members.contains(id))
+        {
             // A member that can't be reached is about to leave the membership.
             let _ = wire::call::<Hello>(reach.cman, &self.secret, word, PATIENCE);
         }
@@ -138,7 +158,9 @@ impl Cman {
     /// this one also looks by itself.
     pub fn reread(&self) {
         let text = std::fs::read_to_string(&self.path).unwrap_or_default();
-        let Ok(conf) = ClusterConf::parse(&text) else { return };
+        let Ok(conf) = ClusterConf::parse(&text) else {
+            return;
+        };
         let mut state = self.lock();
         if conf.version <= state.conf.version || conf.refusal().is_some() {
             return;
@@ -154,7 +176,9 @@ impl Cman {
     pub fn follow(&self, engine: &mut dyn Engine, pause: Duration) -> Result<()> {
         let (mut old_since, mut told) = (None, self.lock().conf.version);
         while !self.lock().leaving {
-            let Some(members) = engine.members() else { anyhow::bail!("corosync has ended") };
+            let Some(members) = engine.members() else {
+                anyhow::bail!("corosync has ended")
+            };
             self.count(&members);
             self.reread();
             let (conf, newest) = {
@@ -182,18 +206,28 @@ impl Cman {
             state.reach.clone_from(members);
             state.removed.retain(|id| members.contains_key(id));
             let known: BTreeSet<u32> = state.quorum.members().collect();
-            for gone in known.iter().filter(|id| !members.contains_key(id) && **id != self.node.id) {
+            for gone in known
+                .iter()
+                .filter(|id| !members.contains_key(id) && **id != self.node.id)
+            {
                 state.quorum.die(*gone);
                 state.generation += 1;
             }
             known.union(&state.removed).copied().collect()
         };
         for (id, reach) in members.iter().filter(|(id, _)| !known.contains(id)) {
-            let Ok(hello) = wire::call::<Hello>(reach.cman, &self.secret, &Word::Hello, PATIENCE) else {
+            let Ok(hello) = wire::call::<Hello>(reach.cman, &self.secret, &Word::Hello, PATIENCE)
+            else {
                 continue;
             };
             let mut state = self.lock();
-            state.quorum.join(*id, Ballot { votes: hello.votes, expected: hello.expected });
+            state.quorum.join(
+                *id,
+                Ballot {
+                    votes: hello.votes,
+                    expected: hello.expected,
+                },
+            );
             state.newest = state.newest.max(hello.version);
             state.generation += 1;
             let generation = state.generation;
@@ -218,7 +252,9 @@ impl Cman {
         View {
             me: self.node.id,
             quorate: state.quorum.quorate(),
-            members: members.filter_map(|id| Some((id, state.reach.get(&id)?.pmxcfs))).collect(),
+            members: members
+                .filter_map(|id| Some((id, state.reach.get(&id)?.pmxcfs)))
+                .collect(),
         }
     }
 
@@ -238,9 +274,17 @@ impl Cman {
         };
         let mut nodes: Vec<NodeStatus> = state.conf.nodes.iter().map(node).collect();
         // A deleted node that came back has a vote, but no name in cluster.conf.
-        for id in members.iter().filter(|id| state.conf.nodes.iter().all(|node| node.id != **id)) {
+        for id in members
+            .iter()
+            .filter(|id| state.conf.nodes.iter().all(|node| node.id != **id))
+        {
             let name = format!("Node{id}");
-            nodes.push(node(&Node { name, votes: 1, id: *id, address: None }));
+            nodes.push(node(&Node {
+                name,
+                votes: 1,
+                id: *id,
+                address: None,
+            }));
         }
         nodes.sort_by_key(|node| node.id);
         Status {

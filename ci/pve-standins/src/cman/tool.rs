@@ -15,8 +15,12 @@ const VERSION: &str = "6.2.0";
 /// Runs one command.
 pub fn run(mut args: Args) -> Result<u8> {
     // For tests.
-    let socket = args.value("--socket").map_or_else(|| PathBuf::from(SOCKET), PathBuf::from);
-    let Some(command) = args.next() else { return Ok(usage()) };
+    let socket = args
+        .value("--socket")
+        .map_or_else(|| PathBuf::from(SOCKET), PathBuf::from);
+    let Some(command) = args.next() else {
+        return Ok(usage());
+    };
     let question = |question: &Question| -> Result<Option<Answer>> {
         let answer = ask(&socket, question);
         if answer.is_err() {
@@ -35,14 +39,19 @@ pub fn run(mut args: Args) -> Result<u8> {
         "nodes" => Ok(shown(status()?.map(|status| nodes_text(&status)))),
         "wait" => {
             let quorum = args.flag("-q");
-            let limit = args.value("-t").and_then(|text| text.parse().ok()).map(Duration::from_secs);
+            let limit = args
+                .value("-t")
+                .and_then(|text| text.parse().ok())
+                .map(Duration::from_secs);
             wait(quorum, limit, || match ask(&socket, &Question::Status) {
                 Ok(Answer::Status(status)) => Some(status.quorate),
                 _ => None,
             })
         }
         "expected" => {
-            let Some(votes) = args.value("-e").and_then(|text| text.parse().ok()) else { return Ok(usage()) };
+            let Some(votes) = args.value("-e").and_then(|text| text.parse().ok()) else {
+                return Ok(usage());
+            };
             Ok(match question(&Question::Expected(votes))? {
                 Some(Answer::Fine) => 0,
                 Some(_) => {
@@ -67,7 +76,10 @@ pub fn run(mut args: Args) -> Result<u8> {
             }
             Ok(shown(text()?))
         }
-        "join" => daemon::run(Args { program: "cmand".to_owned(), words: args.words }),
+        "join" => daemon::run(Args {
+            program: "cmand".to_owned(),
+            words: args.words,
+        }),
         _ => Ok(usage()),
     }
 }
@@ -101,7 +113,11 @@ fn wait(quorum: bool, limit: Option<Duration>, quorate: impl Fn() -> Option<bool
 }
 
 fn status_text(status: &Status) -> String {
-    let activity = if status.quorate { " " } else { "Activity blocked" };
+    let activity = if status.quorate {
+        " "
+    } else {
+        "Activity blocked"
+    };
     let two_node = if status.two_node { "2node " } else { "" };
     let error = if status.config_error { "Error " } else { "" };
     // fenced is only started once there is quorum.
@@ -139,9 +155,16 @@ fn nodes_text(status: &Status) -> String {
     let mut text = "Node  Sts   Inc   Joined               Name\n".to_owned();
     for node in &status.nodes {
         let state = if node.member { 'M' } else { 'X' };
-        let joined = if node.member { date(node.joined) } else { String::new() };
-        let _ =
-            writeln!(text, "{:4}   {state}  {:5}   {joined:19}  {}", node.id, node.incarnation, node.name);
+        let joined = if node.member {
+            date(node.joined)
+        } else {
+            String::new()
+        };
+        let _ = writeln!(
+            text,
+            "{:4}   {state}  {:5}   {joined:19}  {}",
+            node.id, node.incarnation, node.name
+        );
     }
     text
 }
@@ -149,5 +172,8 @@ fn nodes_text(status: &Status) -> String {
 /// Seconds since 1970 as a date of the universal time; the vendor's shows local time.
 fn date(seconds: u64) -> String {
     let time = std::time::SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-    humantime::format_rfc3339_seconds(time).to_string().replace('T', " ").replace('Z', "")
+    humantime::format_rfc3339_seconds(time)
+        .to_string()
+        .replace('T', " ")
+        .replace('Z', "")
 }

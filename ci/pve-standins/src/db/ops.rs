@@ -52,7 +52,9 @@ impl Tree {
                 let end = offset.checked_add(data.len()).ok_or(Errno::EFBIG)?;
                 self.change(path, stamp, |bytes| {
                     let length = bytes.len().max(end);
-                    (length, move |bytes: &mut Vec<u8>| bytes[offset..end].copy_from_slice(data))
+                    (length, move |bytes: &mut Vec<u8>| {
+                        bytes[offset..end].copy_from_slice(data)
+                    })
                 })?;
             }
             Op::Truncate(path, size) => {
@@ -73,7 +75,11 @@ impl Tree {
     fn parent(&self, path: &str) -> Result<u64, Errno> {
         let folder = self.folder_of(path).ok_or(Errno::ENOENT)?;
         let is_folder = folder == ROOT || self.entry(folder).is_some_and(Entry::is_folder);
-        if is_folder { Ok(folder) } else { Err(Errno::ENOTDIR) }
+        if is_folder {
+            Ok(folder)
+        } else {
+            Err(Errno::ENOTDIR)
+        }
     }
 
     fn create(&mut self, path: &str, content: Content, stamp: Stamp) -> Result<(), Errno> {
@@ -121,7 +127,9 @@ impl Tree {
         let (inode, total) = (self.find(path).ok_or(Errno::ENOENT)?, self.bytes);
         let version = self.version + 1;
         let entry = self.entries.get_mut(&inode).ok_or(Errno::EISDIR)?;
-        let Content::File(bytes) = &mut entry.content else { return Err(Errno::EISDIR) };
+        let Content::File(bytes) = &mut entry.content else {
+            return Err(Errno::EISDIR);
+        };
         let (length, edit) = plan(bytes);
         if length > MAX_FILE {
             return Err(Errno::EFBIG);
@@ -177,7 +185,11 @@ impl Tree {
 
     /// Removes a folder, which must be that of a lock.
     fn unlock(&mut self, path: &str) -> Result<(), Errno> {
-        if split(path).0 == LOCKS { self.rmdir(path) } else { Err(Errno::EACCES) }
+        if split(path).0 == LOCKS {
+            self.rmdir(path)
+        } else {
+            Err(Errno::EACCES)
+        }
     }
 
     fn remove(&mut self, inode: u64) {

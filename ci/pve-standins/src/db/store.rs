@@ -30,10 +30,15 @@ pub fn load(path: &Path) -> Result<Option<Tree>> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => read.with_context(|| format!("reading {}", path.display()))?,
     };
-    let body = text
-        .strip_prefix(TITLE)
-        .with_context(|| format!("{}: found no line {:?} at its beginning", path.display(), TITLE.trim()))?;
-    let tree: Tree = serde_json::from_str(body).with_context(|| format!("parsing {}", path.display()))?;
+    let body = text.strip_prefix(TITLE).with_context(|| {
+        format!(
+            "{}: found no line {:?} at its beginning",
+            path.display(),
+            TITLE.trim()
+        )
+    })?;
+    let tree: Tree =
+        serde_json::from_str(body).with_context(|| format!("parsing {}", path.display()))?;
     Ok(Some(recover(path)?.unwrap_or(tree)))
 }
 
@@ -47,12 +52,18 @@ fn recover(path: &Path) -> Result<Option<Tree>> {
         read => read.with_context(|| format!("reading {shown}"))?,
     };
     let (mut last, mut whole) = (None, 0);
-    for line in bytes.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n")) {
-        let Ok(tree) = serde_json::from_slice::<Tree>(line) else { break };
+    for line in bytes
+        .split_inclusive(|byte| *byte == b'\n')
+        .filter(|line| line.ends_with(b"\n"))
+    {
+        let Ok(tree) = serde_json::from_slice::<Tree>(line) else {
+            break;
+        };
         (last, whole) = (Some(tree), whole + line.len() as u64);
     }
     let file = std::fs::OpenOptions::new().write(true).open(&journal);
-    file.and_then(|file| file.set_len(whole)).with_context(|| format!("cutting {shown}"))?;
+    file.and_then(|file| file.set_len(whole))
+        .with_context(|| format!("cutting {shown}"))?;
     Ok(last)
 }
 
@@ -62,12 +73,20 @@ pub fn keep(path: &Path, tree: &Tree) -> Result<()> {
     let mut entry = serde_json::to_vec(tree).context("writing the database as JSON")?;
     entry.push(b'\n');
     let write = || -> std::io::Result<u64> {
-        let mut file = std::fs::OpenOptions::new().create(true).append(true).mode(0o600).open(&journal)?;
+        let mut file = std::fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .mode(0o600)
+            .open(&journal)?;
         file.write_all(&entry)?;
         Ok(file.metadata()?.len())
     };
     let length = write().with_context(|| format!("writing {}", journal.display()))?;
-    if length > LONG { save(path, tree) } else { Ok(()) }
+    if length > LONG {
+        save(path, tree)
+    } else {
+        Ok(())
+    }
 }
 
 /// Replaces the database, synced to the disk, and removes its journal.
@@ -89,7 +108,11 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
     let aside = path.with_file_name(format!(".{name}.{}", std::process::id()));
     let write = || -> std::io::Result<()> {
         let _ = std::fs::remove_file(&aside);
-        let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&aside)?;
+        let mut file = std::fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&aside)?;
         file.write_all(bytes)?;
         file.sync_all()?;
         std::fs::rename(&aside, path)?;
@@ -107,7 +130,14 @@ mod tests {
     fn grown(count: u64) -> Tree {
         let mut tree = Tree::default();
         for number in 0..count {
-            tree.apply(&Op::Mkdir(number.to_string()), Stamp { writer: 1, time: number }).unwrap();
+            tree.apply(
+                &Op::Mkdir(number.to_string()),
+                Stamp {
+                    writer: 1,
+                    time: number,
+                },
+            )
+            .unwrap();
         }
         tree
     }
@@ -146,15 +176,22 @@ mod tests {
         let path = folder.path().join("config.db");
         let mut tree = grown(1);
         save(&path, &tree).unwrap();
-        tree.apply(&Op::Create("big".into()), Stamp { writer: 1, time: 1 }).unwrap();
-        tree.apply(&Op::Write("big".into(), 0, vec![b'x'; 128 * 1024]), Stamp { writer: 1, time: 1 })
+        tree.apply(&Op::Create("big".into()), Stamp { writer: 1, time: 1 })
             .unwrap();
+        tree.apply(
+            &Op::Write("big".into(), 0, vec![b'x'; 128 * 1024]),
+            Stamp { writer: 1, time: 1 },
+        )
+        .unwrap();
         let lengths = (0..60).map(|_| {
             keep(&path, &tree).unwrap();
             journal(&path).metadata().map_or(0, |file| file.len())
         });
         let lengths: Vec<u64> = lengths.collect();
-        assert!(lengths.contains(&0) && lengths.iter().all(|length| *length <= LONG), "{lengths:?}");
+        assert!(
+            lengths.contains(&0) && lengths.iter().all(|length| *length <= LONG),
+            "{lengths:?}"
+        );
     }
 
     #[test]
@@ -168,13 +205,17 @@ mod tests {
         }
         let file = "nodes/a/qemu-server/100.conf";
         tree.apply(&Op::Create(file.into()), stamp).unwrap();
-        tree.apply(&Op::Write(file.into(), 0, vec![0, 255, b'x']), stamp).unwrap();
+        tree.apply(&Op::Write(file.into(), 0, vec![0, 255, b'x']), stamp)
+            .unwrap();
         save(&path, &tree).unwrap();
         let again = load(&path).unwrap().unwrap();
         assert_eq!(again.mark(), tree.mark());
         assert_eq!(again.read(file).unwrap(), [0, 255, b'x']);
         assert_eq!(again.vms.ids[&100].node, "a");
         std::fs::write(&path, "something else").unwrap();
-        assert!(load(&path).is_err(), "another file is not taken for an empty database");
+        assert!(
+            load(&path).is_err(),
+            "another file is not taken for an empty database"
+        );
     }
 }

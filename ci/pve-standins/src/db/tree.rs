@@ -33,8 +33,13 @@ impl Serialize for Content {
 
 impl<'de> Deserialize<'de> for Content {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Some(text) = Option::<String>::deserialize(deserializer)? else { return Ok(Self::Folder) };
-        STANDARD.decode(text).map(|bytes| Self::File(Arc::new(bytes))).map_err(de::Error::custom)
+        let Some(text) = Option::<String>::deserialize(deserializer)? else {
+            return Ok(Self::Folder);
+        };
+        STANDARD
+            .decode(text)
+            .map(|bytes| Self::File(Arc::new(bytes)))
+            .map_err(de::Error::custom)
     }
 }
 
@@ -85,18 +90,48 @@ struct Stored {
 
 impl From<Tree> for Stored {
     fn from(tree: Tree) -> Self {
-        let Tree { version, writer, mtime, digest, entries, .. } = tree;
-        Self { version, writer, mtime, digest, entries }
+        let Tree {
+            version,
+            writer,
+            mtime,
+            digest,
+            entries,
+            ..
+        } = tree;
+        Self {
+            version,
+            writer,
+            mtime,
+            digest,
+            entries,
+        }
     }
 }
 
 impl From<Stored> for Tree {
     fn from(stored: Stored) -> Self {
-        let Stored { version, writer, mtime, digest, entries } = stored;
-        let names = entries.iter().map(|(inode, entry)| ((entry.parent, entry.name.clone()), *inode));
+        let Stored {
+            version,
+            writer,
+            mtime,
+            digest,
+            entries,
+        } = stored;
+        let names = entries
+            .iter()
+            .map(|(inode, entry)| ((entry.parent, entry.name.clone()), *inode));
         let names = names.collect();
         let bytes = entries.values().map(Entry::size).sum();
-        let mut tree = Self { version, writer, mtime, digest, vms: VmList::default(), entries, names, bytes };
+        let mut tree = Self {
+            version,
+            writer,
+            mtime,
+            digest,
+            vms: VmList::default(),
+            entries,
+            names,
+            bytes,
+        };
         for path in tree.paths() {
             if let Some((id, node, kind)) = vm::of_path(&path) {
                 tree.vms.note(id, node, kind);
@@ -109,7 +144,14 @@ impl From<Stored> for Tree {
 impl Default for Tree {
     fn default() -> Self {
         let (entries, digest) = (BTreeMap::new(), String::new());
-        Stored { version: 0, writer: 0, mtime: 0, digest, entries }.into()
+        Stored {
+            version: 0,
+            writer: 0,
+            mtime: 0,
+            digest,
+            entries,
+        }
+        .into()
     }
 }
 
@@ -137,7 +179,9 @@ impl Tree {
     /// The inode at `path`; the root has an inode, but no entry.
     pub fn find(&self, path: &str) -> Option<u64> {
         let parts = path.split('/').filter(|part| !part.is_empty());
-        parts.into_iter().try_fold(ROOT, |inode, part| self.child(inode, part))
+        parts
+            .into_iter()
+            .try_fold(ROOT, |inode, part| self.child(inode, part))
     }
 
     /// The inode of `name` in the folder `parent`.
@@ -152,13 +196,18 @@ impl Tree {
 
     /// The bytes of the file at `path`.
     pub fn read(&self, path: &str) -> Option<&[u8]> {
-        self.entry(self.find(path)?)?.bytes().map(|bytes| bytes.as_slice())
+        self.entry(self.find(path)?)?
+            .bytes()
+            .map(|bytes| bytes.as_slice())
     }
 
     /// What is in a folder, by name.
     pub fn list(&self, parent: u64) -> impl Iterator<Item = (&str, u64)> {
         let from = (parent, String::new());
-        let inside = self.names.range(from..).take_while(move |((found, _), _)| *found == parent);
+        let inside = self
+            .names
+            .range(from..)
+            .take_while(move |((found, _), _)| *found == parent);
         inside.map(|((_, name), inode)| (name.as_str(), *inode))
     }
 
@@ -169,24 +218,38 @@ impl Tree {
         }
         let entry = self.entry(inode)?;
         let parent = self.path(entry.parent)?;
-        Some(if parent.is_empty() { entry.name.clone() } else { format!("{parent}/{}", entry.name) })
+        Some(if parent.is_empty() {
+            entry.name.clone()
+        } else {
+            format!("{parent}/{}", entry.name)
+        })
     }
 
     /// All paths.
     pub fn paths(&self) -> Vec<String> {
-        self.entries.keys().filter_map(|inode| self.path(*inode)).collect()
+        self.entries
+            .keys()
+            .filter_map(|inode| self.path(*inode))
+            .collect()
     }
 
     /// The number of a guest that two files claim; a daemon must not start with such a database.
     pub fn duplicate(&self) -> Option<u32> {
         let mut seen = std::collections::BTreeSet::new();
-        let ids = self.paths().into_iter().filter_map(|path| vm::of_path(&path).map(|(id, ..)| id));
+        let ids = self
+            .paths()
+            .into_iter()
+            .filter_map(|path| vm::of_path(&path).map(|(id, ..)| id));
         ids.into_iter().find(|id| !seen.insert(*id))
     }
 
     /// Which history this is, to compare two databases.
     pub fn mark(&self) -> Mark {
-        Mark { version: self.version, mtime: self.mtime, digest: self.digest.clone() }
+        Mark {
+            version: self.version,
+            mtime: self.mtime,
+            digest: self.digest.clone(),
+        }
     }
 
     /// Bytes in all files.
@@ -201,8 +264,14 @@ impl Tree {
 
     pub(super) fn advance(&mut self, what: &[u8]) {
         self.version += 1;
-        let hash = Sha256::new().chain_update(&self.digest).chain_update(what).finalize();
-        self.digest = hash.iter().take(16).fold(String::new(), |text, byte| text + &format!("{byte:02x}"));
+        let hash = Sha256::new()
+            .chain_update(&self.digest)
+            .chain_update(what)
+            .finalize();
+        self.digest = hash
+            .iter()
+            .take(16)
+            .fold(String::new(), |text, byte| text + &format!("{byte:02x}"));
     }
 
     pub(super) fn folder_of(&self, path: &str) -> Option<u64> {

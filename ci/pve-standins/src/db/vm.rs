@@ -38,16 +38,29 @@ pub struct VmList {
 impl VmList {
     /// Whether the number belongs to another guest than this.
     pub fn taken_by_another(&self, id: u32, node: &str, kind: Kind) -> bool {
-        self.ids.get(&id).is_some_and(|vm| vm.node != node || vm.kind != kind)
+        self.ids
+            .get(&id)
+            .is_some_and(|vm| vm.node != node || vm.kind != kind)
     }
 
     /// Notes a guest.
     pub fn note(&mut self, id: u32, node: &str, kind: Kind) {
-        if self.ids.get(&id).is_some_and(|vm| vm.node == node && vm.kind == kind) {
+        if self
+            .ids
+            .get(&id)
+            .is_some_and(|vm| vm.node == node && vm.kind == kind)
+        {
             return;
         }
         self.version += 1;
-        self.ids.insert(id, Vm { node: node.to_owned(), kind, version: self.version });
+        self.ids.insert(
+            id,
+            Vm {
+                node: node.to_owned(),
+                kind,
+                version: self.version,
+            },
+        );
     }
 
     /// Drops a number.
@@ -68,7 +81,9 @@ pub fn number(name: &str) -> Option<u32> {
 /// Number, node and sort of the guest whose file `path` is.
 pub fn of_path(path: &str) -> Option<(u32, &str, Kind)> {
     let parts: Vec<&str> = path.split('/').collect();
-    let ["nodes", node, folder, name] = parts[..] else { return None };
+    let ["nodes", node, folder, name] = parts[..] else {
+        return None;
+    };
     let kind = match folder {
         "qemu-server" => Kind::Qemu,
         "openvz" => Kind::OpenVz,
@@ -95,8 +110,16 @@ mod tests {
         ] {
             assert_eq!(number(name), wanted, "{name}");
         }
-        assert_eq!(of_path("nodes/a/openvz/101.conf"), Some((101, "a", Kind::OpenVz)));
-        for path in ["nodes/a/101.conf", "101.conf", "nodes/a/priv/101.conf", "nodes/a/openvz/x/101.conf"] {
+        assert_eq!(
+            of_path("nodes/a/openvz/101.conf"),
+            Some((101, "a", Kind::OpenVz))
+        );
+        for path in [
+            "nodes/a/101.conf",
+            "101.conf",
+            "nodes/a/priv/101.conf",
+            "nodes/a/openvz/x/101.conf",
+        ] {
             assert_eq!(of_path(path), None, "{path}");
         }
     }

@@ -47,7 +47,10 @@ fn inode(number: INodeNo) -> Result<Inode, Errno> {
         None => Ok(Inode::Database(number.0 - 1)),
         Some(index) => {
             let index = usize::try_from(index).map_err(|_| Errno::ENOENT)?;
-            synthetic::ALL.get(index).map(|(_, found)| Inode::Synthetic(*found)).ok_or(Errno::ENOENT)
+            synthetic::ALL
+                .get(index)
+                .map(|(_, found)| Inode::Synthetic(*found))
+                .ok_or(Errno::ENOENT)
         }
     }
 }
@@ -83,7 +86,11 @@ impl Fs {
             return Err(Errno::EACCES);
         }
         let folder = self.state().tree.path(folder).ok_or(Errno::ENOENT)?;
-        Ok(if folder.is_empty() { name.to_owned() } else { format!("{folder}/{name}") })
+        Ok(if folder.is_empty() {
+            name.to_owned()
+        } else {
+            format!("{folder}/{name}")
+        })
     }
 
     /// The path of something that may be changed.
@@ -97,14 +104,23 @@ impl Fs {
     /// The attributes of what was just made. If it is missing, another member's database has replaced ours
     /// meanwhile and the change is lost; the error is then the same as without quorum.
     fn made(&self, parent: INodeNo, name: &OsStr) -> Result<FileAttr, Errno> {
-        self.lookup(parent, name).map_err(|error| if error == Errno::ENOENT { Errno::EACCES } else { error })
+        self.lookup(parent, name).map_err(|error| {
+            if error == Errno::ENOENT {
+                Errno::EACCES
+            } else {
+                error
+            }
+        })
     }
 
     fn lookup(&self, parent: INodeNo, name: &OsStr) -> Result<FileAttr, Errno> {
         let (Inode::Database(folder), name) = (inode(parent)?, text(name)?) else {
             return Err(Errno::ENOTDIR);
         };
-        let index = synthetic::ALL.iter().position(|(found, _)| *found == name).filter(|_| folder == ROOT);
+        let index = synthetic::ALL
+            .iter()
+            .position(|(found, _)| *found == name)
+            .filter(|_| folder == ROOT);
         let number = match index {
             Some(index) => SYNTHETIC + index as u64,
             None => self.state().tree.child(folder, name).ok_or(Errno::ENOENT)? + 1,
@@ -127,8 +143,17 @@ impl Fs {
                     (false, false) => 0o640,
                     (false, true) => 0o600,
                 };
-                let kind = if folder { FileType::Directory } else { FileType::RegularFile };
-                (kind, mode, entry.map_or(0, Entry::size), entry.map_or(state.tree.mtime, |e| e.mtime))
+                let kind = if folder {
+                    FileType::Directory
+                } else {
+                    FileType::RegularFile
+                };
+                (
+                    kind,
+                    mode,
+                    entry.map_or(0, Entry::size),
+                    entry.map_or(state.tree.mtime, |e| e.mtime),
+                )
             }
             Inode::Synthetic(found) => {
                 let started = self.started();
@@ -136,7 +161,11 @@ impl Fs {
                     (FileType::Symlink, 0o750, target.len(), started)
                 } else {
                     let size = found.text(&self.0.group, &state, &self.0.me, started).len();
-                    let mode = if found == Synthetic::Debug { 0o640 } else { 0o440 };
+                    let mode = if found == Synthetic::Debug {
+                        0o640
+                    } else {
+                        0o440
+                    };
                     (FileType::RegularFile, mode, size, started)
                 }
             }
@@ -167,12 +196,17 @@ impl Fs {
     }
 
     fn started(&self) -> u64 {
-        self.0.started.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs())
+        self.0
+            .started
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .map_or(0, |time| time.as_secs())
     }
 
     /// What is in a folder: inode, type and name.
     fn list(&self, number: INodeNo) -> Result<Vec<(u64, FileType, String)>, Errno> {
-        let Inode::Database(folder) = inode(number)? else { return Err(Errno::ENOTDIR) };
+        let Inode::Database(folder) = inode(number)? else {
+            return Err(Errno::ENOTDIR);
+        };
         let state = self.state();
         let parent = state.tree.entry(folder).map_or(ROOT, |entry| entry.parent);
         let mut all = vec![
@@ -181,11 +215,19 @@ impl Fs {
         ];
         for (name, inode) in state.tree.list(folder) {
             let is_folder = state.tree.entry(inode).is_some_and(Entry::is_folder);
-            let kind = if is_folder { FileType::Directory } else { FileType::RegularFile };
+            let kind = if is_folder {
+                FileType::Directory
+            } else {
+                FileType::RegularFile
+            };
             all.push((inode + 1, kind, name.to_owned()));
         }
         for (index, (name, found)) in synthetic::ALL.iter().enumerate().filter(|_| folder == ROOT) {
-            let kind = if found.target("").is_some() { FileType::Symlink } else { FileType::RegularFile };
+            let kind = if found.target("").is_some() {
+                FileType::Symlink
+            } else {
+                FileType::RegularFile
+            };
             all.push((SYNTHETIC + index as u64, kind, (*name).to_owned()));
         }
         Ok(all)
@@ -209,9 +251,17 @@ impl Fs {
         self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn bytes(&self, number: INodeNo, handle: u64, offset: u64, size: u32) -> Result<Vec<u8>, Errno> {
+    fn bytes(
+        &self,
+        number: INodeNo,
+        handle: u64,
+        offset: u64,
+        size: u32,
+    ) -> Result<Vec<u8>, Errno> {
         let part = |bytes: &[u8]| {
-            let from = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
+            let from = usize::try_from(offset)
+                .unwrap_or(usize::MAX)
+                .min(bytes.len());
             bytes[from..bytes.len().min(from + size as usize)].to_vec()
         };
         match inode(number)? {
@@ -220,12 +270,20 @@ impl Fs {
                 let entry = state.tree.entry(inode).ok_or(Errno::ENOENT)?;
                 entry.bytes().map(|bytes| part(bytes)).ok_or(Errno::EISDIR)
             }
-            Inode::Synthetic(_) => self.handles().get(&handle).map(|bytes| part(bytes)).ok_or(Errno::EBADF),
+            Inode::Synthetic(_) => self
+                .handles()
+                .get(&handle)
+                .map(|bytes| part(bytes))
+                .ok_or(Errno::EBADF),
         }
     }
 
     /// Makes a change, then answers.
-    fn change(&self, op: Result<Op, Errno>, answer: impl FnOnce(&Self, Result<(), Errno>) + Send + 'static) {
+    fn change(
+        &self,
+        op: Result<Op, Errno>,
+        answer: impl FnOnce(&Self, Result<(), Errno>) + Send + 'static,
+    ) {
         match op {
             Err(errno) => answer(self, Err(errno)),
             Ok(op) => {

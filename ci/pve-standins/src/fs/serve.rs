@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use fuser::{
-    BsdFileFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenAccMode, OpenFlags,
-    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
-    ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    BsdFileFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenAccMode,
+    OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
+    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
@@ -26,7 +26,8 @@ fn seconds(time: TimeOrNow) -> u64 {
         TimeOrNow::SpecificTime(time) => time,
         TimeOrNow::Now => SystemTime::now(),
     };
-    time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs())
+    time.duration_since(SystemTime::UNIX_EPOCH)
+        .map_or(0, |time| time.as_secs())
 }
 
 fn answer_entry(reply: ReplyEntry, attributes: Result<fuser::FileAttr, Errno>) {
@@ -89,17 +90,26 @@ impl Filesystem for Fs {
         if mode.is_some() || uid.is_some() || gid.is_some() {
             return reply.error(fuser::Errno::ENOSYS);
         }
-        let op = self.own_path(ino).map(|path| match (size, mtime.map(seconds)) {
-            (Some(size), _) => Op::Truncate(path, size),
-            (None, Some(0)) if split(&path).0 == LOCKS => Op::Unlock(path),
-            (None, time) => Op::Touch(path, time.unwrap_or_else(|| seconds(TimeOrNow::Now))),
-        });
+        let op = self
+            .own_path(ino)
+            .map(|path| match (size, mtime.map(seconds)) {
+                (Some(size), _) => Op::Truncate(path, size),
+                (None, Some(0)) if split(&path).0 == LOCKS => Op::Unlock(path),
+                (None, time) => Op::Touch(path, time.unwrap_or_else(|| seconds(TimeOrNow::Now))),
+            });
         let old = self.attributes(ino);
         // If a lock was just removed, the answer has its old attributes.
         let unlock = matches!(op, Ok(Op::Unlock(_)));
         self.change(op, move |fs, done| {
             let now = done.and_then(|()| fs.attributes(ino));
-            answer_attributes(reply, if unlock && now == Err(Errno::ENOENT) { old } else { now });
+            answer_attributes(
+                reply,
+                if unlock && now == Err(Errno::ENOENT) {
+                    old
+                } else {
+                    now
+                },
+            );
         });
     }
 
@@ -122,11 +132,15 @@ impl Filesystem for Fs {
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.change(self.path(parent, name).map(Op::Unlink), |_, done| answer_empty(reply, done));
+        self.change(self.path(parent, name).map(Op::Unlink), |_, done| {
+            answer_empty(reply, done)
+        });
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.change(self.path(parent, name).map(Op::Rmdir), |_, done| answer_empty(reply, done));
+        self.change(self.path(parent, name).map(Op::Rmdir), |_, done| {
+            answer_empty(reply, done)
+        });
     }
 
     fn symlink(&self, _: &Request, _: INodeNo, _: &OsStr, _: &Path, reply: ReplyEntry) {
@@ -146,8 +160,12 @@ impl Filesystem for Fs {
         if !flags.is_empty() {
             return reply.error(fuser::Errno::EINVAL);
         }
-        let paths = self.path(parent, name).and_then(|from| Ok((from, self.path(newparent, newname)?)));
-        self.change(paths.map(|(from, to)| Op::Rename(from, to)), |_, done| answer_empty(reply, done));
+        let paths = self
+            .path(parent, name)
+            .and_then(|from| Ok((from, self.path(newparent, newname)?)));
+        self.change(paths.map(|(from, to)| Op::Rename(from, to)), |_, done| {
+            answer_empty(reply, done)
+        });
     }
 
     fn link(&self, _: &Request, _: INodeNo, _: INodeNo, _: &OsStr, reply: ReplyEntry) {
@@ -192,7 +210,9 @@ impl Filesystem for Fs {
         reply: ReplyWrite,
     ) {
         let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
-        let op = self.own_path(ino).map(|path| Op::Write(path, offset, data.to_vec()));
+        let op = self
+            .own_path(ino)
+            .map(|path| Op::Write(path, offset, data.to_vec()));
         self.change(op, move |_, done| match done {
             Ok(()) => reply.written(length),
             Err(errno) => reply.error(number(errno)),
@@ -225,7 +245,14 @@ impl Filesystem for Fs {
         reply.ok();
     }
 
-    fn readdir(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+    fn readdir(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
         let all = match self.list(ino) {
             Ok(all) => all,
             Err(errno) => return reply.error(number(errno)),
@@ -243,20 +270,36 @@ impl Filesystem for Fs {
             let state = self.state();
             (state.tree.used() as u64, state.tree.count() as u64)
         };
-        let (blocks, free) = (MAX_BYTES as u64 / 4096, (MAX_BYTES as u64).saturating_sub(used) / 4096);
-        let (files, left) = (MAX_INODES as u64, (MAX_INODES as u64).saturating_sub(inodes));
+        let (blocks, free) = (
+            MAX_BYTES as u64 / 4096,
+            (MAX_BYTES as u64).saturating_sub(used) / 4096,
+        );
+        let (files, left) = (
+            MAX_INODES as u64,
+            (MAX_INODES as u64).saturating_sub(inodes),
+        );
         reply.statfs(blocks, free, free, files, left, 4096, 255, 4096);
     }
 
-    fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, _: i32, reply: ReplyCreate) {
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: u32,
+        _: u32,
+        _: i32,
+        reply: ReplyCreate,
+    ) {
         let name = name.to_owned();
-        self.change(self.path(parent, &name).map(Op::Create), move |fs, done| {
-            match done.and_then(|()| Self::made(fs, parent, &name)) {
+        self.change(
+            self.path(parent, &name).map(Op::Create),
+            move |fs, done| match done.and_then(|()| Self::made(fs, parent, &name)) {
                 Ok(attributes) => {
                     reply.created(&TTL, &attributes, FIRST, FileHandle(0), FopenFlags::empty());
                 }
                 Err(errno) => reply.error(number(errno)),
-            }
-        });
+            },
+        );
     }
 }

@@ -72,17 +72,29 @@ fn pretty(value: &Value) -> String {
 
 fn members(group: &Group, state: &State, me: &str) -> String {
     // Until cman has run once, nothing is known of the cluster.
-    let Some(conf) = state.cluster_conf().filter(|_| group.clustered() && state.view.me != 0) else {
+    let Some(conf) = state
+        .cluster_conf()
+        .filter(|_| group.clustered() && state.view.me != 0)
+    else {
         return format!("{{\n\"nodename\": \"{me}\",\n\"version\": 0\n}}\n");
     };
 
     let mut nodes = Vec::new();
     for node in &conf.nodes {
         let online = u8::from(node.id == state.view.me || state.online.contains(&node.id));
-        let current = state.view.members.get(&node.id).map(std::net::SocketAddr::ip);
+        let current = state
+            .view
+            .members
+            .get(&node.id)
+            .map(std::net::SocketAddr::ip);
         let address = current.or_else(|| state.addresses.get(&node.name).copied());
-        let ip = address.map(|address| format!(", \"ip\": \"{address}\"")).unwrap_or_default();
-        nodes.push(format!("  \"{}\": {{ \"id\": {}, \"online\": {online}{ip}}}", node.name, node.id));
+        let ip = address
+            .map(|address| format!(", \"ip\": \"{address}\""))
+            .unwrap_or_default();
+        nodes.push(format!(
+            "  \"{}\": {{ \"id\": {}, \"online\": {online}{ip}}}",
+            node.name, node.id
+        ));
     }
 
     let cluster = format!(
@@ -109,10 +121,14 @@ fn vmlist(state: &State) -> String {
     let mut guests = Vec::new();
     for (id, guest) in &list.ids {
         let (node, kind, version) = (&guest.node, json!(guest.kind), guest.version);
-        guests
-            .push(format!("\"{id}\": {{ \"node\": \"{node}\", \"type\": {kind}, \"version\": {version} }}"));
+        guests.push(format!(
+            "\"{id}\": {{ \"node\": \"{node}\", \"type\": {kind}, \"version\": {version} }}"
+        ));
     }
-    format!("{{\n\"version\": {version},\n\"ids\": {{\n{}}}\n\n}}\n", guests.join(",\n"))
+    format!(
+        "{{\n\"version\": {version},\n\"ids\": {{\n{}}}\n\n}}\n",
+        guests.join(",\n")
+    )
 }
 
 fn version(state: &State, started: u64) -> String {

@@ -22,8 +22,16 @@ enum Sent {
 }
 
 impl Group {
-    pub(super) fn ask(&self, to: SocketAddr, body: Request, patience: Duration) -> io::Result<Reply> {
-        let secret = self.secret.as_ref().ok_or_else(|| io::Error::other("standalone"))?;
+    pub(super) fn ask(
+        &self,
+        to: SocketAddr,
+        body: Request,
+        patience: Duration,
+    ) -> io::Result<Reply> {
+        let secret = self
+            .secret
+            .as_ref()
+            .ok_or_else(|| io::Error::other("standalone"))?;
         let from = self.lock().view.me;
         wire::call(to, secret, &Letter { from, body }, patience)
     }
@@ -31,7 +39,13 @@ impl Group {
     /// Makes a change as the leader: its error number, 0 if it was made, or `None` if it must be tried again.
     pub(super) fn lead(&self, id: Id, op: &Op, writer: u32) -> Option<i32> {
         let _one = self.leading.lock().unwrap_or_else(PoisonError::into_inner);
-        let (deadline, stamp) = (Instant::now() + REACH, Stamp { writer, time: now() });
+        let (deadline, stamp) = (
+            Instant::now() + REACH,
+            Stamp {
+                writer,
+                time: now(),
+            },
+        );
         while Instant::now() < deadline {
             let (view, online, whole, op) = {
                 let state = self.lock();
@@ -41,14 +55,22 @@ impl Group {
                 if state.recent.contains(&id) {
                     return Some(0);
                 }
-                let Some(op) = self.due(&state, op) else { return Some(0) };
+                let Some(op) = self.due(&state, op) else {
+                    return Some(0);
+                };
                 (state.view.clone(), state.online.clone(), state.whole(), op)
             };
             let mut trial = whole.tree.clone();
             if let Err(errno) = trial.apply(&op, stamp) {
                 return Some(errno as i32);
             }
-            let change = Change { id, op, stamp, base: whole.tree.mark(), after: trial.mark() };
+            let change = Change {
+                id,
+                op,
+                stamp,
+                base: whole.tree.mark(),
+                after: trial.mark(),
+            };
             let mut sure = true;
             for member in online.iter().filter(|member| **member != view.me) {
                 match self.pass_on(view.members[member], &change, &whole) {
@@ -73,7 +95,9 @@ impl Group {
         let apply = || self.ask(to, Request::Apply(Box::new(change.clone())), PATIENCE);
         let mut reply = apply();
         if matches!(reply, Ok(Reply::Behind)) {
-            reply = self.ask(to, Request::Replace(Box::new(base.clone())), PATIENCE).and_then(|_| apply());
+            reply = self
+                .ask(to, Request::Replace(Box::new(base.clone())), PATIENCE)
+                .and_then(|_| apply());
         }
         judged(&reply)
     }
@@ -126,7 +150,8 @@ impl Group {
         }
         let (winner, best) = marks.iter().max_by_key(|(_, mark)| *mark)?;
         if *best != marks[&view.me] {
-            let Ok(Reply::Whole(whole)) = self.ask(view.members[winner], Request::Fetch, PATIENCE) else {
+            let Ok(Reply::Whole(whole)) = self.ask(view.members[winner], Request::Fetch, PATIENCE)
+            else {
                 return None;
             };
             let mut state = self.lock();
@@ -162,7 +187,10 @@ impl Group {
 
 impl super::State {
     pub(super) fn whole(&self) -> Whole {
-        Whole { tree: self.tree.clone(), recent: self.recent.clone() }
+        Whole {
+            tree: self.tree.clone(),
+            recent: self.recent.clone(),
+        }
     }
 
     pub(super) fn remember(&mut self, id: Id) {

@@ -22,7 +22,8 @@ impl Locks {
             .flat_map(|folder| tree.list(folder))
             .filter_map(|(name, inode)| Some((name.to_owned(), inode, tree.entry(inode)?.mtime)))
             .collect();
-        self.0.retain(|name, _| standing.iter().any(|(found, ..)| found == name));
+        self.0
+            .retain(|name, _| standing.iter().any(|(found, ..)| found == name));
         for (name, inode, mtime) in standing {
             let known = self.0.entry(name).or_insert((inode, mtime, now));
             if (known.0, known.1) != (inode, mtime) {
@@ -33,7 +34,9 @@ impl Locks {
 
     /// Whether a lock is older than `lifetime`.
     pub fn expired(&self, name: &str, lifetime: Duration, now: Instant) -> bool {
-        self.0.get(name).is_some_and(|(.., since)| now.duration_since(*since) > lifetime)
+        self.0
+            .get(name)
+            .is_some_and(|(.., since)| now.duration_since(*since) > lifetime)
     }
 }
 
@@ -46,15 +49,32 @@ mod tests {
     fn a_lock_expires_when_nobody_renews_it() {
         let (mut tree, mut locks, start) = (Tree::default(), Locks::default(), Instant::now());
         let after = |seconds| start + Duration::from_secs(seconds);
-        for (time, op) in ["priv", LOCKS, "priv/lock/x"].map(|path| Op::Mkdir(path.into())).iter().enumerate()
+        for (time, op) in ["priv", LOCKS, "priv/lock/x"]
+            .map(|path| Op::Mkdir(path.into()))
+            .iter()
+            .enumerate()
         {
-            tree.apply(op, Stamp { writer: 1, time: time as u64 }).unwrap();
+            tree.apply(
+                op,
+                Stamp {
+                    writer: 1,
+                    time: time as u64,
+                },
+            )
+            .unwrap();
         }
         locks.look(&tree, start);
         assert!(!locks.expired("x", LIFETIME, after(120)));
         assert!(locks.expired("x", LIFETIME, after(121)));
         assert!(!locks.expired("y", LIFETIME, after(999)), "no such lock");
-        tree.apply(&Op::Touch("priv/lock/x".into(), 77), Stamp { writer: 1, time: 77 }).unwrap();
+        tree.apply(
+            &Op::Touch("priv/lock/x".into(), 77),
+            Stamp {
+                writer: 1,
+                time: 77,
+            },
+        )
+        .unwrap();
         locks.look(&tree, after(100));
         assert!(!locks.expired("x", LIFETIME, after(200)), "renewed");
         assert!(locks.expired("x", LIFETIME, after(221)));

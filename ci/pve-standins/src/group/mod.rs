@@ -69,7 +69,11 @@ impl State {
     }
 
     fn remember_addresses(&mut self) {
-        for node in self.cluster_conf().map(|conf| conf.nodes).unwrap_or_default() {
+        for node in self
+            .cluster_conf()
+            .map(|conf| conf.nodes)
+            .unwrap_or_default()
+        {
             if let Some(address) = self.view.members.get(&node.id) {
                 self.addresses.insert(node.name, address.ip());
             }
@@ -126,7 +130,11 @@ impl Group {
     }
 
     /// Starts to follow `members`, to listen, and to settle.
-    pub fn join(self: &Arc<Self>, listener: std::net::TcpListener, mut members: impl Membership + 'static) {
+    pub fn join(
+        self: &Arc<Self>,
+        listener: std::net::TcpListener,
+        mut members: impl Membership + 'static,
+    ) {
         self.listen(listener);
         let group = Arc::clone(self);
         std::thread::spawn(move || {
@@ -164,7 +172,10 @@ impl Group {
             return Err(Errno::EACCES);
         }
 
-        let id = Id { run: self.run, count: self.count.fetch_add(1, Ordering::Relaxed) };
+        let id = Id {
+            run: self.run,
+            count: self.count.fetch_add(1, Ordering::Relaxed),
+        };
         let deadline = Instant::now() + PATIENCE;
         loop {
             let (view, settled, frozen) = {
@@ -192,9 +203,17 @@ impl Group {
 
     fn submit_alone(&self, op: &Op) -> Result<(), Errno> {
         let mut state = self.lock();
-        let Some(op) = self.due(&state, op) else { return Ok(()) };
+        let Some(op) = self.due(&state, op) else {
+            return Ok(());
+        };
         let mut trial = state.tree.clone();
-        trial.apply(&op, Stamp { writer: 0, time: now() })?;
+        trial.apply(
+            &op,
+            Stamp {
+                writer: 0,
+                time: now(),
+            },
+        )?;
         self.commit(&mut state, trial)
     }
 
@@ -203,7 +222,10 @@ impl Group {
         match op {
             Op::Unlock(path) => {
                 let name = crate::db::split(path).1;
-                state.locks.expired(name, self.config.lifetime, Instant::now()).then(|| op.clone())
+                state
+                    .locks
+                    .expired(name, self.config.lifetime, Instant::now())
+                    .then(|| op.clone())
             }
             _ => Some(op.clone()),
         }
@@ -277,14 +299,19 @@ impl Group {
 
     /// Copies cluster.conf for cman, unless the copy is newer.
     fn publish(&self, state: &State) {
-        let Some(text) = state.tree.read("cluster.conf").filter(|_| self.clustered()) else { return };
+        let Some(text) = state.tree.read("cluster.conf").filter(|_| self.clustered()) else {
+            return;
+        };
         let path = &self.config.cluster_conf;
         let copy = std::fs::read(path).unwrap_or_default();
         if copy == text {
             return;
         }
-        let version =
-            |bytes: &[u8]| ClusterConf::parse(&String::from_utf8_lossy(bytes)).ok().map(|conf| conf.version);
+        let version = |bytes: &[u8]| {
+            ClusterConf::parse(&String::from_utf8_lossy(bytes))
+                .ok()
+                .map(|conf| conf.version)
+        };
         let Some(new) = version(text) else { return };
         if version(&copy).is_some_and(|old| old > new) {
             return crate::log("local cluster.conf is newer");
@@ -300,5 +327,7 @@ impl Group {
 
 /// Seconds since 1970.
 fn now() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs())
+    SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .map_or(0, |time| time.as_secs())
 }

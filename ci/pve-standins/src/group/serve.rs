@@ -10,9 +10,13 @@ use crate::wire;
 
 impl Group {
     pub(super) fn listen(self: &Arc<Self>, listener: TcpListener) {
-        let Some(secret) = self.secret.clone() else { return };
+        let Some(secret) = self.secret.clone() else {
+            return;
+        };
         let group = Arc::clone(self);
-        wire::serve(listener, secret, move |_, letter: Letter| group.answer(letter));
+        wire::serve(listener, secret, move |_, letter: Letter| {
+            group.answer(letter)
+        });
     }
 
     fn answer(&self, letter: Letter) -> Reply {
@@ -35,9 +39,9 @@ impl Group {
             }
             Request::State if from_leader => Reply::State(state.tree.mark()),
             Request::Fetch if from_leader => Reply::Whole(Box::new(state.whole())),
-            Request::Replace(whole) if from_leader => {
-                self.replace(&mut state, *whole).map_or(Reply::Retry, |()| Reply::Fine)
-            }
+            Request::Replace(whole) if from_leader => self
+                .replace(&mut state, *whole)
+                .map_or(Reply::Retry, |()| Reply::Fine),
             Request::Apply(change) if from_leader => self.follow(&mut state, &change),
             Request::Settled(online) if from_leader => {
                 (state.settled, state.online) = (true, online);

@@ -47,7 +47,10 @@ pub struct Cman {
 impl Cman {
     /// Views from cman's socket.
     pub const fn new(socket: PathBuf) -> Self {
-        Self { socket, connection: None }
+        Self {
+            socket,
+            connection: None,
+        }
     }
 
     fn line(&mut self) -> Option<View> {

@@ -27,12 +27,17 @@ impl VmConfig {
     /// Reads the text of a file.
     pub fn parse(text: &str) -> Self {
         let (current, snapshots) = text.find("\n[").map_or((text, ""), |at| text.split_at(at));
-        let mut config = Self { snapshots: snapshots.to_owned(), ..Self::default() };
+        let mut config = Self {
+            snapshots: snapshots.to_owned(),
+            ..Self::default()
+        };
         for line in current.lines() {
             if let Some(comment) = line.strip_prefix('#') {
                 config.comments.push(comment.to_owned());
             } else if let Some((key, value)) = line.split_once(':') {
-                config.values.insert(key.to_owned(), value.trim().to_owned());
+                config
+                    .values
+                    .insert(key.to_owned(), value.trim().to_owned());
             }
         }
         config
@@ -40,23 +45,34 @@ impl VmConfig {
 
     /// Its disks and CD drives, sorted by key.
     pub fn drives(&self) -> impl Iterator<Item = Drive<'_>> {
-        self.numbered(&["ide", "sata", "scsi", "virtio"]).map(|(key, value)| {
-            let (volume, options) = value.split_once(',').unwrap_or((value, ""));
-            Drive { key, volume: volume.trim_start_matches("file="), options }
-        })
+        self.numbered(&["ide", "sata", "scsi", "virtio"])
+            .map(|(key, value)| {
+                let (volume, options) = value.split_once(',').unwrap_or((value, ""));
+                Drive {
+                    key,
+                    volume: volume.trim_start_matches("file="),
+                    options,
+                }
+            })
     }
 
     /// The settings whose key is one of `names` followed by a number.
     pub fn numbered<'a>(&'a self, names: &'a [&str]) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.values.iter().map(|(key, value)| (key.as_str(), value.as_str())).filter(|(key, _)| {
-            let name = key.trim_end_matches(|c: char| c.is_ascii_digit());
-            name != *key && names.contains(&name)
-        })
+        self.values
+            .iter()
+            .map(|(key, value)| (key.as_str(), value.as_str()))
+            .filter(|(key, _)| {
+                let name = key.trim_end_matches(|c: char| c.is_ascii_digit());
+                name != *key && names.contains(&name)
+            })
     }
 
     /// The same without its snapshots, as an archive keeps it.
     pub fn without_snapshots(self) -> Self {
-        Self { snapshots: String::new(), ..self }
+        Self {
+            snapshots: String::new(),
+            ..self
+        }
     }
 
     /// Turns a setting into a comment.
@@ -68,7 +84,9 @@ impl VmConfig {
 
     /// Drops the comments that `vzdump` adds for `qmrestore`, and returns them.
     pub fn take_backup_notes(&mut self) -> Vec<String> {
-        self.comments.extract_if(.., |comment| comment.starts_with("qmdump#")).collect()
+        self.comments
+            .extract_if(.., |comment| comment.starts_with("qmdump#"))
+            .collect()
     }
 }
 
@@ -86,7 +104,9 @@ impl fmt::Display for VmConfig {
 
 impl Drive<'_> {
     fn option(&self, name: &str) -> Option<&str> {
-        self.options.split(',').find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
+        self.options
+            .split(',')
+            .find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
     }
 
     /// Whether it is a CD drive.
@@ -108,8 +128,9 @@ impl Drive<'_> {
     pub fn gibibytes(&self) -> Option<f64> {
         let size = self.option("size")?;
         let units = [("G", 0), ("M", 1), ("K", 2), ("", 3)];
-        let (number, power) =
-            units.iter().find_map(|(unit, power)| Some((size.strip_suffix(unit)?, *power)))?;
+        let (number, power) = units
+            .iter()
+            .find_map(|(unit, power)| Some((size.strip_suffix(unit)?, *power)))?;
         Some(number.parse::<f64>().ok()? / 1024_f64.powi(power))
     }
 
@@ -123,7 +144,10 @@ impl Drive<'_> {
         }
 
         let units = [(1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K"), (1, "")];
-        if let Some((bytes, unit)) = units.iter().find(|(bytes, _)| size > 0 && size.is_multiple_of(*bytes)) {
+        if let Some((bytes, unit)) = units
+            .iter()
+            .find(|(bytes, _)| size > 0 && size.is_multiple_of(*bytes))
+        {
             let _ = write!(value, ",size={}{unit}", size / bytes);
         }
         value

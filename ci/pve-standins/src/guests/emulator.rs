@@ -44,16 +44,29 @@ impl Guest {
             disk.display()
         );
         for (card, slot) in [("net0", "0x12"), ("net1", "0x13")] {
-            let mac = self.value(&format!("{card}:")).split(['=', ',']).nth(1).context("finding a card")?;
-            write!(line, " -netdev tap,id={card},script={FOLDER}/plug,downscript=no")?;
+            let mac = self
+                .value(&format!("{card}:"))
+                .split(['=', ','])
+                .nth(1)
+                .context("finding a card")?;
+            write!(
+                line,
+                " -netdev tap,id={card},script={FOLDER}/plug,downscript=no"
+            )?;
             write!(
                 line,
                 " -device virtio-net-pci,netdev={card},mac={mac},disable-modern=on,romfile=,addr={slot}"
             )?;
         }
         let mut command = Command::new(format!("{FOLDER}/qemu"));
-        command.arg0(self.process()).args(line.split(' ')).env("LD_LIBRARY_PATH", FOLDER);
-        ensure!(command.stdin(Stdio::null()).status()?.success(), "start failed");
+        command
+            .arg0(self.process())
+            .args(line.split(' '))
+            .env("LD_LIBRARY_PATH", FOLDER);
+        ensure!(
+            command.stdin(Stdio::null()).status()?.success(),
+            "start failed"
+        );
         Ok(())
     }
 
@@ -65,7 +78,10 @@ impl Guest {
         let (mut monitor, begin) = (UnixStream::connect(self.monitor(host))?, Instant::now());
         monitor.write_all(b"system_powerdown\n")?;
         while self.pid(host).is_some() {
-            ensure!(begin.elapsed() < limit, "VM quit/powerdown failed - got timeout");
+            ensure!(
+                begin.elapsed() < limit,
+                "VM quit/powerdown failed - got timeout"
+            );
             std::thread::sleep(Duration::from_millis(200));
         }
         Ok(())
@@ -73,7 +89,10 @@ impl Guest {
 
     /// Does `work` while the guest stands still, so that its disk is that of one moment.
     pub(super) fn paused(&self, host: &Host, work: impl FnOnce() -> Result<()>) -> Result<()> {
-        let send = |signal| self.pid(host).map_or(Ok(()), |pid| kill(Pid::from_raw(pid), signal));
+        let send = |signal| {
+            self.pid(host)
+                .map_or(Ok(()), |pid| kill(Pid::from_raw(pid), signal))
+        };
         send(Signal::SIGSTOP)?;
         let done = work();
         send(Signal::SIGCONT)?;

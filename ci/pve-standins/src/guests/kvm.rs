@@ -34,7 +34,8 @@ const PACE: Duration = Duration::from_millis(500);
 pub fn run(mut args: Args) -> Result<u8> {
     let pid_file = PathBuf::from(args.value("-pidfile").context("-pidfile is missing")?);
     let mut file = File::create(&pid_file)?;
-    fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).context("Could not acquire pid file")?;
+    fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive)
+        .context("Could not acquire pid file")?;
     writeln!(file, "{}", std::process::id())?;
     let resume = SigSet::from(RESUME);
     resume.thread_block()?;
@@ -46,7 +47,10 @@ pub fn run(mut args: Args) -> Result<u8> {
 
     let node = crate::host::Host::new().name();
     if let Some(trace) = args.value("-trace") {
-        let guest = pid_file.file_stem().context("-pidfile has no name")?.to_string_lossy();
+        let guest = pid_file
+            .file_stem()
+            .context("-pidfile has no name")?
+            .to_string_lossy();
         let disks: Vec<String> = std::iter::from_fn(|| args.value("-drive")).collect();
         return traced::run(&trace, &guest, &node, &disks).map(|()| 0);
     }
@@ -62,8 +66,10 @@ pub fn run(mut args: Args) -> Result<u8> {
             std::thread::park();
         }
     };
-    let (mut journal, disk) =
-        (File::options().create(true).append(true).open(journal)?, File::options().write(true).open(disk)?);
+    let (mut journal, disk) = (
+        File::options().create(true).append(true).open(journal)?,
+        File::options().write(true).open(disk)?,
+    );
     for number in disk.metadata()?.len() / BLOCK..u64::MAX {
         let block = format!("{number:08} {node:22.22}\n");
         journal.write_all(block.as_bytes())?;

@@ -38,22 +38,39 @@ pub fn run(host: &Host, kind: Kind, id: &str, target: &str, is_online: bool) -> 
     guest.require_unlocked()?;
     let is_live = guest.pid(host).is_some();
     if is_live && !is_online {
-        let noun = if kind == Kind::Qemu { "VM" } else { "container" };
-        return Err(die(25, format!("cant migrate running {noun} without --online")));
+        let noun = if kind == Kind::Qemu {
+            "VM"
+        } else {
+            "container"
+        };
+        return Err(die(
+            25,
+            format!("cant migrate running {noun} without --online"),
+        ));
     }
 
     let begun = Instant::now();
-    let migration = Migration { host, guest, target, address, is_live };
+    let migration = Migration {
+        host,
+        guest,
+        target,
+        address,
+        is_live,
+    };
     let result = match kind {
         Kind::Qemu => migration.move_vm(),
         Kind::OpenVz => migration.move_container(),
     };
     let duration = clock::duration(begun.elapsed());
     if let Err(error) = result {
-        log(&format!("ERROR: migration aborted (duration {duration}): {error:#}"));
+        log(&format!(
+            "ERROR: migration aborted (duration {duration}): {error:#}"
+        ));
         bail!("migration aborted");
     }
-    log(&format!("migration finished successfuly (duration {duration})"));
+    log(&format!(
+        "migration finished successfuly (duration {duration})"
+    ));
     Ok(())
 }
 
@@ -68,7 +85,11 @@ fn storage_of(volume: &str) -> &str {
 /// The image that a qcow2 image depends on. Its header has the offset and the length of that name.
 fn backing_file(image: &Path) -> Option<String> {
     let mut header = Vec::new();
-    fs::File::open(image).ok()?.take(4096).read_to_end(&mut header).ok()?;
+    fs::File::open(image)
+        .ok()?
+        .take(4096)
+        .read_to_end(&mut header)
+        .ok()?;
     let fields = header.strip_prefix(b"QFI\xfb")?;
     let offset = usize::try_from(u64::from_be_bytes(fields.get(4..12)?.try_into().ok()?)).ok()?;
     let length = usize::try_from(u32::from_be_bytes(fields.get(12..16)?.try_into().ok()?)).ok()?;
@@ -77,14 +98,17 @@ fn backing_file(image: &Path) -> Option<String> {
 }
 
 fn address_of(host: &Host, target: &str) -> Result<String> {
-    let members: serde_json::Value = serde_json::from_slice(&fs::read(host.path("/etc/pve/.members"))?)?;
+    let members: serde_json::Value =
+        serde_json::from_slice(&fs::read(host.path("/etc/pve/.members"))?)?;
     let node = &members["nodelist"][target];
     if node.is_null() {
         return Err(die(2, format!("no such cluster node '{target}'")));
     }
     match node["ip"].as_str() {
         Some(address) => Ok(address.to_owned()),
-        None => host.address(target).map_err(|error| die(11, error.to_string())),
+        None => host
+            .address(target)
+            .map_err(|error| die(11, error.to_string())),
     }
 }
 
@@ -92,19 +116,30 @@ impl Migration<'_> {
     fn move_vm(&self) -> Result<()> {
         let (id, config) = (self.guest.id, self.guest.config());
         let mut devices = config.numbered(&["usb", "hostpci", "serial", "parallel"]);
-        ensure!(devices.all(|(_, value)| value == "spice"), "can't migrate VM which uses local devices");
+        ensure!(
+            devices.all(|(_, value)| value == "spice"),
+            "can't migrate VM which uses local devices"
+        );
         for volume in self.volumes().keys().filter(|volume| volume.contains(':')) {
             pvesm::require_on_both(self.host, storage_of(volume), &self.host.name())?;
-            ensure!(pvesm::file_of(self.host, volume)?.exists(), "volume '{volume}' does not exist");
+            ensure!(
+                pvesm::file_of(self.host, volume)?.exists(),
+                "volume '{volume}' does not exist"
+            );
         }
 
-        log(&format!("starting migration of VM {id} to node '{}' ({})", self.target, self.address));
+        log(&format!(
+            "starting migration of VM {id} to node '{}' ({})",
+            self.target, self.address
+        ));
         self.guest.set_lock(Some("migrate"))?;
         log("copying disk images");
-        let copied =
-            self.copy_disks().map_err(|error| self.abort(1, anyhow!("Failed to sync data - {error:#}")))?;
+        let copied = self
+            .copy_disks()
+            .map_err(|error| self.abort(1, anyhow!("Failed to sync data - {error:#}")))?;
         if self.is_live {
-            self.start_on_target().map_err(|error| self.abort(2, error))?;
+            self.start_on_target()
+                .map_err(|error| self.abort(2, error))?;
         }
 
         copied.iter().try_for_each(fs::remove_file)?;
@@ -130,8 +165,17 @@ impl Migration<'_> {
     fn volumes(&self) -> BTreeMap<String, bool> {
         let mut volumes = BTreeMap::new();
         for section in self.guest.text.split("\n[").map(VmConfig::parse) {
-            volumes.extend(section.drives().map(|drive| (drive.volume.to_owned(), drive.is_cdrom())));
-            volumes.extend(section.values.get("vmstate").map(|volume| (volume.clone(), false)));
+            volumes.extend(
+                section
+                    .drives()
+                    .map(|drive| (drive.volume.to_owned(), drive.is_cdrom())),
+            );
+            volumes.extend(
+                section
+                    .values
+                    .get("vmstate")
+                    .map(|volume| (volume.clone(), false)),
+            );
         }
         volumes.remove("none");
         volumes
@@ -146,7 +190,10 @@ impl Migration<'_> {
         }
 
         for (volume, is_cdrom) in self.volumes() {
-            ensure!(!volume.starts_with('/'), "cant migrate local file/device '{volume}'");
+            ensure!(
+                !volume.starts_with('/'),
+                "cant migrate local file/device '{volume}'"
+            );
             ensure!(volume != "cdrom", "cant migrate local cdrom drive");
             pvesm::require_on_both(self.host, storage_of(&volume), self.target)?;
             if pvesm::is_shared(self.host, &volume)? {
@@ -161,7 +208,10 @@ impl Migration<'_> {
             );
             local.insert(volume);
         }
-        ensure!(!self.is_live || local.is_empty(), "can't do online migration - VM uses local disks");
+        ensure!(
+            !self.is_live || local.is_empty(),
+            "can't do online migration - VM uses local disks"
+        );
 
         for volume in &local {
             if let Some(parent) = backing_file(&pvesm::file_of(self.host, volume)?) {
@@ -173,7 +223,10 @@ impl Migration<'_> {
         for volume in &local {
             let file = pvesm::file_of(self.host, volume)?;
             println!("{}", file.file_name().unwrap_or_default().display());
-            self.host.run("rsync", &["--relative", &file.to_string_lossy(), &self.target_root()])?;
+            self.host.run(
+                "rsync",
+                &["--relative", &file.to_string_lossy(), &self.target_root()],
+            )?;
             files.push(file);
         }
         Ok(files)
@@ -182,8 +235,18 @@ impl Migration<'_> {
     /// The target runs a paused process of the guest before it owns the guest.
     fn start_on_target(&self) -> Result<()> {
         let id = self.guest.id.to_string();
-        log(&format!("starting VM {id} on remote node '{}'", self.target));
-        self.on_target(&["qm", "start", &id, "--skiplock", "--migratedfrom", &self.host.name()])?;
+        log(&format!(
+            "starting VM {id} on remote node '{}'",
+            self.target
+        ));
+        self.on_target(&[
+            "qm",
+            "start",
+            &id,
+            "--skiplock",
+            "--migratedfrom",
+            &self.host.name(),
+        ])?;
 
         log("starting ssh migration tunnel");
         log("starting online/live migration on localhost:60000");
@@ -195,7 +258,10 @@ impl Migration<'_> {
     }
 
     fn move_container(&self) -> Result<()> {
-        ensure!(!self.is_live, "the stand-in of pvectl does not migrate a running container");
+        ensure!(
+            !self.is_live,
+            "the stand-in of pvectl does not migrate a running container"
+        );
         let id = self.guest.id;
         let private = match self.guest.value("VE_PRIVATE=") {
             "" => format!("/var/lib/vz/private/{id}"),
@@ -204,7 +270,10 @@ impl Migration<'_> {
         let (storage, is_shared) = pvesm::storage_of_container(self.host, Path::new(&private))
             .context("can't determine assigned storage")?;
         pvesm::require_on_both(self.host, &storage, self.target)?;
-        log(&format!("starting migration of CT {id} to node '{}' ({})", self.target, self.address));
+        log(&format!(
+            "starting migration of CT {id} to node '{}' ({})",
+            self.target, self.address
+        ));
 
         let mut copied = None;
         if is_shared {
@@ -214,12 +283,18 @@ impl Migration<'_> {
             // As in the real program, whatever the target has in that directory is lost.
             let directory = self.host.path(&private);
             let source = directory.to_string_lossy();
-            self.host.run("rsync", &["-a", "--delete", "--relative", &source, &self.target_root()])?;
+            self.host.run(
+                "rsync",
+                &["-a", "--delete", "--relative", &source, &self.target_root()],
+            )?;
             copied = Some(directory);
         }
 
         log("dump 2nd level quota");
-        log(&format!("initialize container on remote node '{}'", self.target));
+        log(&format!(
+            "initialize container on remote node '{}'",
+            self.target
+        ));
         self.move_config()?;
         log("initializing remote quota");
         log("turn on remote quota");
@@ -232,11 +307,23 @@ impl Migration<'_> {
     /// Makes the target the guest's owner, and returns the guest as it is there.
     fn move_config(&self) -> Result<Guest> {
         let directory = super::directory(self.host, self.target, self.guest.kind);
-        let file = directory.join(self.guest.file.file_name().context("a configuration has a name")?);
+        let file = directory.join(
+            self.guest
+                .file
+                .file_name()
+                .context("a configuration has a name")?,
+        );
         fs::rename(&self.guest.file, &file).map_err(|error| {
-            anyhow!("Failed to move config to node '{}' - rename failed: {}", self.target, strerror(&error))
+            anyhow!(
+                "Failed to move config to node '{}' - rename failed: {}",
+                self.target,
+                strerror(&error)
+            )
         })?;
-        Ok(Guest { file, ..self.guest.clone() })
+        Ok(Guest {
+            file,
+            ..self.guest.clone()
+        })
     }
 
     fn target_root(&self) -> String {
@@ -244,6 +331,9 @@ impl Migration<'_> {
     }
 
     fn on_target(&self, words: &[&str]) -> Result<()> {
-        self.host.run("ssh", &[&[self.address.as_str(), "-o", "BatchMode=yes"], words].concat())
+        self.host.run(
+            "ssh",
+            &[&[self.address.as_str(), "-o", "BatchMode=yes"], words].concat(),
+        )
     }
 }

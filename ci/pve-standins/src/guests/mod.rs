@@ -51,12 +51,20 @@ pub fn all(host: &Host, kind: Kind) -> Vec<Guest> {
 }
 
 fn all_on(host: &Host, node: &str, kind: Kind) -> Vec<Guest> {
-    let entries = std::fs::read_dir(directory(host, node, kind)).into_iter().flatten().flatten();
+    let entries = std::fs::read_dir(directory(host, node, kind))
+        .into_iter()
+        .flatten()
+        .flatten();
     let guest = |entry: std::fs::DirEntry| {
         let id = vm::number(&entry.file_name().to_string_lossy())?;
         let file = entry.path();
         let text = std::fs::read_to_string(&file).ok()?;
-        Some(Guest { id, kind, file, text })
+        Some(Guest {
+            id,
+            kind,
+            file,
+            text,
+        })
     };
     let mut found: Vec<Guest> = entries.filter_map(guest).collect();
     found.sort_by_key(|guest| guest.id);
@@ -69,7 +77,9 @@ pub fn find(host: &Host, kind: Kind, id: &str) -> Result<Guest> {
 }
 
 fn find_on(host: &Host, node: &str, kind: Kind, id: &str) -> Result<Guest> {
-    let found = all_on(host, node, kind).into_iter().find(|guest| guest.id.to_string() == id);
+    let found = all_on(host, node, kind)
+        .into_iter()
+        .find(|guest| guest.id.to_string() == id);
     found.with_context(|| format!("no such VM ('{id}')"))
 }
 
@@ -77,11 +87,19 @@ impl Guest {
     /// The value of a key in the configuration, without its snapshots.
     pub fn value(&self, key: &str) -> &str {
         let mut lines = self.text.lines().take_while(|line| !line.starts_with('['));
-        lines.find_map(|line| line.strip_prefix(key)).unwrap_or_default().trim().trim_matches('"')
+        lines
+            .find_map(|line| line.strip_prefix(key))
+            .unwrap_or_default()
+            .trim()
+            .trim_matches('"')
     }
 
     fn pid_file(&self, host: &Host) -> PathBuf {
-        let folder = if self.kind == Kind::Qemu { "qemu-server" } else { "openvz" };
+        let folder = if self.kind == Kind::Qemu {
+            "qemu-server"
+        } else {
+            "openvz"
+        };
         host.path(&format!("/var/run/{folder}/{}.pid", self.id))
     }
 
@@ -92,7 +110,11 @@ impl Guest {
 
     /// The id of its process, if it runs.
     pub fn pid(&self, host: &Host) -> Option<i32> {
-        let pid: i32 = std::fs::read_to_string(self.pid_file(host)).ok()?.trim().parse().ok()?;
+        let pid: i32 = std::fs::read_to_string(self.pid_file(host))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()?;
         // Another process may have the id by now.
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         (line.split(|byte| *byte == 0).next() == Some(self.process().as_bytes())).then_some(pid)
@@ -106,7 +128,8 @@ impl Guest {
     /// Starts it, if its disks are there; quorum is not needed.
     pub fn start(&self, host: &Host) -> Result<()> {
         // In a task the exit code is 255, whatever the cause.
-        self.require_unlocked().map_err(|error| die(255, error.to_string()))?;
+        self.require_unlocked()
+            .map_err(|error| die(255, error.to_string()))?;
         self.launch(host, false)
     }
 
@@ -123,21 +146,34 @@ impl Guest {
             if let Some((storage, _)) = drive.volume.split_once(':') {
                 pvesm::make_path(host, storage)?;
             }
-            ensure!(pvesm::file_of(host, drive.volume)?.exists(), "volume '{}' does not exist", drive.volume);
+            ensure!(
+                pvesm::file_of(host, drive.volume)?.exists(),
+                "volume '{}' does not exist",
+                drive.volume
+            );
         }
 
         let file = self.pid_file(host);
         std::fs::create_dir_all(file.with_file_name("")).context("making its folder")?;
         if let Some(disk) = self.real_disk(host) {
-            ensure!(!is_paused, "the stand-in of qm does not migrate a guest that QEMU runs");
+            ensure!(
+                !is_paused,
+                "the stand-in of qm does not migrate a guest that QEMU runs"
+            );
             return self.emulate(host, &disk);
         }
 
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg0(self.process()).arg("-pidfile").arg(file).args(self.value("args:").split_whitespace());
+        command
+            .arg0(self.process())
+            .arg("-pidfile")
+            .arg(file)
+            .args(self.value("args:").split_whitespace());
         command.args(is_paused.then_some("-S"));
         for drive in config.drives().filter(|drive| !drive.is_cdrom()) {
-            command.arg("-drive").arg(pvesm::file_of(host, drive.volume)?);
+            command
+                .arg("-drive")
+                .arg(pvesm::file_of(host, drive.volume)?);
         }
         command
             .process_group(0)
@@ -145,12 +181,19 @@ impl Guest {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
-        command.spawn()?.stdout.context("finding its output")?.read_exact(&mut [0]).context("start failed")
+        command
+            .spawn()?
+            .stdout
+            .context("finding its output")?
+            .read_exact(&mut [0])
+            .context("start failed")
     }
 
     /// Lets a process that was started paused go on.
     fn resume(&self, host: &Host) -> Result<()> {
-        let pid = self.pid(host).with_context(|| format!("VM {} not running", self.id))?;
+        let pid = self
+            .pid(host)
+            .with_context(|| format!("VM {} not running", self.id))?;
         kill(Pid::from_raw(pid), kvm::RESUME).context("resuming it")
     }
 

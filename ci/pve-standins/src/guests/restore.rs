@@ -44,7 +44,10 @@ struct NewDisk {
 pub fn run(mut args: Args) -> Result<u8> {
     let (host, storage) = (Host::new(), args.value("-storage"));
     let [is_forced, is_unique] = ["-force", "-unique"].map(|option| args.value(option).is_some());
-    let (archive, id) = args.next().zip(args.next()).context("400 not enough arguments")?;
+    let (archive, id) = args
+        .next()
+        .zip(args.next())
+        .context("400 not enough arguments")?;
     args.end()?;
 
     etc_pve::require_quorum(&host)?;
@@ -55,9 +58,15 @@ pub fn run(mut args: Args) -> Result<u8> {
     let replaced = find(&host, Kind::Qemu, &id).ok();
     if let Some(guest) = &replaced {
         if !is_forced {
-            return Err(die(25, format!("unable to restore vm {id}: config file already exists")));
+            return Err(die(
+                25,
+                format!("unable to restore vm {id}: config file already exists"),
+            ));
         }
-        ensure!(guest.pid(&host).is_none(), "unable to restore vm {id}: vm is running");
+        ensure!(
+            guest.pid(&host).is_none(),
+            "unable to restore vm {id}: vm is running"
+        );
     }
 
     let is_compressed = path.extension().is_some_and(|ending| ending == "gz");
@@ -69,7 +78,13 @@ pub fn run(mut args: Args) -> Result<u8> {
     };
     println!("restore vma archive: {unpacker}");
 
-    let restore = Restore { host, id: id.parse()?, storage, replaced, unpacker };
+    let restore = Restore {
+        host,
+        id: id.parse()?,
+        storage,
+        replaced,
+        unpacker,
+    };
     let mut config = restore.unpack(&path, is_compressed)?;
     if is_unique {
         renew_mac_addresses(&mut config)?;
@@ -80,9 +95,17 @@ pub fn run(mut args: Args) -> Result<u8> {
 impl Restore {
     /// Writes the disks, and returns the configuration that names them.
     fn unpack(&self, archive: &Path, is_compressed: bool) -> Result<VmConfig> {
-        let mut reader = self.host.command(if is_compressed { "zcat" } else { "cat" });
-        let mut reader = reader.stdin(File::open(archive)?).stdout(Stdio::piped()).spawn()?;
-        let mut input = reader.stdout.take().context("finding the archive's stream")?;
+        let mut reader = self
+            .host
+            .command(if is_compressed { "zcat" } else { "cat" });
+        let mut reader = reader
+            .stdin(File::open(archive)?)
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let mut input = reader
+            .stdout
+            .take()
+            .context("finding the archive's stream")?;
 
         let mut disks = BTreeMap::new();
         let result = self.extract(&mut input, &mut disks);
@@ -99,19 +122,33 @@ impl Restore {
     }
 
     /// Adds each disk that it makes to `disks`, by the name of its device.
-    fn extract(&self, input: &mut impl Read, disks: &mut BTreeMap<String, NewDisk>) -> Result<VmConfig> {
+    fn extract(
+        &self,
+        input: &mut impl Read,
+        disks: &mut BTreeMap<String, NewDisk>,
+    ) -> Result<VmConfig> {
         let header = Header::read(input).map_err(|error| self.unpacker_died(&error))?;
         let text = header.config(GUEST_CONFIG)?;
         println!("CFG: size: {} name: {GUEST_CONFIG}", text.len());
         for device in &header.devices {
-            println!("DEV: dev_id={} size: {} devname: {}", device.id, device.size, device.name);
+            println!(
+                "DEV: dev_id={} size: {} devname: {}",
+                device.id, device.size, device.name
+            );
         }
         println!("CTIME: {}", clock::ctime(header.created));
 
-        let config = self.allocate(&header, VmConfig::parse(&String::from_utf8_lossy(text)), disks)?;
+        let config = self.allocate(
+            &header,
+            VmConfig::parse(&String::from_utf8_lossy(text)),
+            disks,
+        )?;
 
-        let files: BTreeMap<u8, &File> =
-            header.devices.iter().map(|device| (device.id, &disks[&device.name].file)).collect();
+        let files: BTreeMap<u8, &File> = header
+            .devices
+            .iter()
+            .map(|device| (device.id, &disks[&device.name].file))
+            .collect();
         let mut written = 0;
         let extracted = extents::read(input, &header, |id, offset, block| {
             written += block.len() as u64;
@@ -126,7 +163,11 @@ impl Restore {
         let total: u64 = disks.values().map(|disk| disk.size).sum();
         let sparse = total.saturating_sub(written);
         let permille = (sparse * 1000).checked_div(total).unwrap_or_default();
-        println!("total bytes read {total}, sparse bytes {sparse} ({}.{}%)", permille / 10, permille % 10);
+        println!(
+            "total bytes read {total}, sparse bytes {sparse} ({}.{}%)",
+            permille / 10,
+            permille % 10
+        );
         Ok(config)
     }
 
@@ -144,14 +185,20 @@ impl Restore {
     ) -> Result<VmConfig> {
         let notes = archived.take_backup_notes();
         for device in &header.devices {
-            let is_mapped = notes.iter().any(|note| note.contains(&format!(":{}:", device.name)));
-            ensure!(is_mapped, "found no device mapping information for device '{}'", device.name);
+            let is_mapped = notes
+                .iter()
+                .any(|note| note.contains(&format!(":{}:", device.name)));
+            ensure!(
+                is_mapped,
+                "found no device mapping information for device '{}'",
+                device.name
+            );
         }
 
         let mut config = archived.clone();
-        config
-            .values
-            .retain(|key, _| !["lock", "parent", "template"].contains(&&**key) && !key.starts_with("unused"));
+        config.values.retain(|key, _| {
+            !["lock", "parent", "template"].contains(&&**key) && !key.starts_with("unused")
+        });
         for drive in archived.drives().filter(|drive| !drive.is_cdrom()) {
             if drive.is_excluded_from_backup() {
                 config.comment_out(drive.key);
@@ -160,25 +207,50 @@ impl Restore {
 
             self.free_replaced_disk(drive.key)?;
             let name = format!("drive-{}", drive.key);
-            let size =
-                header.devices.iter().find(|device| device.name == name).map_or(0, |device| device.size);
-            let archived_storage = drive.volume.split_once(':').map_or("local", |(storage, _)| storage);
+            let size = header
+                .devices
+                .iter()
+                .find(|device| device.name == name)
+                .map_or(0, |device| device.size);
+            let archived_storage = drive
+                .volume
+                .split_once(':')
+                .map_or("local", |(storage, _)| storage);
             let disk = self.new_disk(self.storage.as_deref().unwrap_or(archived_storage), size)?;
             println!("new volume ID is '{}'", disk.volume);
-            println!("map '{name}' to '{}' (write zeros = 0)", disk.path.display());
-            config.values.insert(drive.key.to_owned(), drive.restored(&disk.volume, size));
+            println!(
+                "map '{name}' to '{}' (write zeros = 0)",
+                disk.path.display()
+            );
+            config
+                .values
+                .insert(drive.key.to_owned(), drive.restored(&disk.volume, size));
             disks.insert(name, disk);
         }
 
-        if let Some(device) = header.devices.iter().find(|device| !disks.contains_key(&device.name)) {
-            bail!("the archived configuration has no drive for the device '{}'", device.name);
+        if let Some(device) = header
+            .devices
+            .iter()
+            .find(|device| !disks.contains_key(&device.name))
+        {
+            bail!(
+                "the archived configuration has no drive for the device '{}'",
+                device.name
+            );
         }
         Ok(config)
     }
 
     fn free_replaced_disk(&self, key: &str) -> Result<()> {
-        let config = self.replaced.as_ref().map(Guest::config).unwrap_or_default();
-        if let Some(drive) = config.drives().find(|drive| drive.key == key && !drive.is_cdrom()) {
+        let config = self
+            .replaced
+            .as_ref()
+            .map(Guest::config)
+            .unwrap_or_default();
+        if let Some(drive) = config
+            .drives()
+            .find(|drive| drive.key == key && !drive.is_cdrom())
+        {
             fs::remove_file(pvesm::file_of(&self.host, drive.volume)?)?;
         }
         Ok(())
@@ -191,7 +263,12 @@ impl Restore {
             let path = pvesm::file_of(&self.host, &volume)?;
             if !path.exists() {
                 fs::create_dir_all(path.with_file_name(""))?;
-                return Ok(NewDisk { file: File::create(&path)?, volume, path, size });
+                return Ok(NewDisk {
+                    file: File::create(&path)?,
+                    volume,
+                    path,
+                    size,
+                });
             }
         }
         bail!("unable to allocate an image name for VM {id} in storage '{storage}'")
@@ -206,8 +283,8 @@ impl Restore {
             config.values.insert(format!("unused{number}"), volume);
         }
 
-        let file =
-            super::directory(&self.host, &self.host.name(), Kind::Qemu).join(format!("{}.conf", self.id));
+        let file = super::directory(&self.host, &self.host.name(), Kind::Qemu)
+            .join(format!("{}.conf", self.id));
         let temporary = file.with_extension(format!("conf.{}.tmp", std::process::id()));
         fs::write(&temporary, config.to_string())
             .map_err(|_| anyhow!("unable to write config for VM {}", self.id))?;
@@ -220,9 +297,16 @@ impl Restore {
 fn renew_mac_addresses(config: &mut VmConfig) -> Result<()> {
     let mut renewed = Vec::new();
     for (key, value) in config.numbered(&["net"]) {
-        let Some(old) = value.split(['=', ',']).find(|word| word.matches(':').count() == 5) else { continue };
+        let Some(old) = value
+            .split(['=', ','])
+            .find(|word| word.matches(':').count() == 5)
+        else {
+            continue;
+        };
         let mut bytes = [0; 6];
-        getrandom::fill(&mut bytes).ok().context("no random numbers")?;
+        getrandom::fill(&mut bytes)
+            .ok()
+            .context("no random numbers")?;
         // Unicast, and locally administered.
         bytes[0] = bytes[0] & 0xfe | 0x02;
         let new = bytes.map(|byte| format!("{byte:02X}")).join(":");

@@ -30,18 +30,35 @@ pub fn run(args: &Args) -> Result<u8> {
         std::thread::sleep(Duration::from_millis(200));
     }
     let mut due = Vec::new();
-    for guest in all(&host, Kind::Qemu).into_iter().filter(|guest| guest.value("onboot:") == "1") {
+    for guest in all(&host, Kind::Qemu)
+        .into_iter()
+        .filter(|guest| guest.value("onboot:") == "1")
+    {
         let number = |key: &str| -> Option<u64> {
-            guest.value("startup:").split(',').find_map(|word| word.strip_prefix(key)?.parse().ok())
+            guest
+                .value("startup:")
+                .split(',')
+                .find_map(|word| word.strip_prefix(key)?.parse().ok())
         };
         let order = number("order=").or_else(|| number("")).unwrap_or(u64::MAX);
         due.push((order, guest.id, number("up=").unwrap_or(PAUSE), guest));
     }
-    for guest in all(&host, Kind::OpenVz).into_iter().filter(|guest| guest.value("ONBOOT=") == "yes") {
-        due.push((guest.value("BOOTORDER=").parse().unwrap_or(u64::MAX), guest.id, 0, guest));
+    for guest in all(&host, Kind::OpenVz)
+        .into_iter()
+        .filter(|guest| guest.value("ONBOOT=") == "yes")
+    {
+        due.push((
+            guest.value("BOOTORDER=").parse().unwrap_or(u64::MAX),
+            guest.id,
+            0,
+            guest,
+        ));
     }
     due.sort_by_key(|(order, id, ..)| (*order, *id));
-    for (_, id, pause, guest) in due.into_iter().filter(|(.., guest)| guest.pid(&host).is_none()) {
+    for (_, id, pause, guest) in due
+        .into_iter()
+        .filter(|(.., guest)| guest.pid(&host).is_none())
+    {
         eprintln!("Starting {id}");
         match guest.start(&host) {
             Ok(()) => std::thread::sleep(Duration::from_secs(pause)),

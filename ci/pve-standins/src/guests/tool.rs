@@ -23,13 +23,24 @@ pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
         list(&host, kind);
         return Ok(0);
     }
-    let Some(id) = args.next() else { bail!("400 not enough arguments") };
-    let target = if command == "migrate" { args.next().unwrap_or_default() } else { String::new() };
-    let [timeout, force] = ["-timeout", "-forceStop"]
-        .map(|option| (command == "shutdown").then(|| args.value(option)).flatten());
+    let Some(id) = args.next() else {
+        bail!("400 not enough arguments")
+    };
+    let target = if command == "migrate" {
+        args.next().unwrap_or_default()
+    } else {
+        String::new()
+    };
+    let [timeout, force] = ["-timeout", "-forceStop"].map(|option| {
+        (command == "shutdown")
+            .then(|| args.value(option))
+            .flatten()
+    });
     let onboot = (command == "set").then(|| args.value("-onboot")).flatten();
     let is_online = command == "migrate" && args.value("-online").is_some();
-    let source = (command == "start").then(|| args.value("--migratedfrom")).flatten();
+    let source = (command == "start")
+        .then(|| args.value("--migratedfrom"))
+        .flatten();
     if source.is_some() || command == "resume" {
         args.flag("--skiplock");
     }
@@ -68,7 +79,11 @@ pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
 }
 
 fn status(host: &Host, guest: &Guest) -> &'static str {
-    if guest.pid(host).is_some() { "running" } else { "stopped" }
+    if guest.pid(host).is_some() {
+        "running"
+    } else {
+        "stopped"
+    }
 }
 
 /// Prints the guests; without any, not even the head of the table.
@@ -83,7 +98,10 @@ fn list(host: &Host, kind: Kind) {
             "VMID", "NAME", "STATUS", "MEM(MB)", "BOOTDISK(GB)", "PID"
         ),
         Kind::OpenVz => {
-            println!("{:>10} {:<20} {:<10} {:<10} {:<12}", "VMID", "NAME", "STATUS", "MEM(MB)", "DISK(GB)");
+            println!(
+                "{:>10} {:<20} {:<10} {:<10} {:<12}",
+                "VMID", "NAME", "STATUS", "MEM(MB)", "DISK(GB)"
+            );
         }
     }
     for guest in guests {
@@ -96,12 +114,21 @@ fn list(host: &Host, kind: Kind) {
                 };
                 let (memory, pid) = (guest.value("memory:"), guest.pid(host).unwrap_or_default());
                 let config = guest.config();
-                let boot_disk = config.drives().find(|drive| drive.key == guest.value("bootdisk:"));
-                let size = boot_disk.and_then(|drive| drive.gibibytes()).unwrap_or_default();
+                let boot_disk = config
+                    .drives()
+                    .find(|drive| drive.key == guest.value("bootdisk:"));
+                let size = boot_disk
+                    .and_then(|drive| drive.gibibytes())
+                    .unwrap_or_default();
                 println!("{id:>10} {name:<20} {status:<10} {memory:<10} {size:>12.2} {pid:<10}");
             }
             Kind::OpenVz => {
-                println!("{id:>10} {:<20} {status:<10} {:<10} {:<12}", guest.value("HOSTNAME="), 512, "4.00");
+                println!(
+                    "{id:>10} {:<20} {status:<10} {:<10} {:<12}",
+                    guest.value("HOSTNAME="),
+                    512,
+                    "4.00"
+                );
             }
         }
     }

@@ -70,7 +70,11 @@ pub fn run(args: &Args) -> Result<u8> {
     let named = ids.clone();
     let is_on = |name: &str| options.get(name).is_some_and(|value| value == "1");
     if is_on("all") {
-        let excluded: Vec<&str> = options.get("exclude").map_or("", String::as_str).split(',').collect();
+        let excluded: Vec<&str> = options
+            .get("exclude")
+            .map_or("", String::as_str)
+            .split(',')
+            .collect();
         ids = [all(&host, Kind::Qemu), all(&host, Kind::OpenVz)]
             .iter()
             .flatten()
@@ -85,12 +89,14 @@ pub fn run(args: &Args) -> Result<u8> {
         }
     }
 
-    let option = |name: &str, default: &'static str| options.get(name).map_or(default, String::as_str);
-    let storage =
-        pvesm::make_path(&host, option("storage", "local")).map_err(|error| die(1, error.to_string()))?;
+    let option =
+        |name: &str, default: &'static str| options.get(name).map_or(default, String::as_str);
+    let storage = pvesm::make_path(&host, option("storage", "local"))
+        .map_err(|error| die(1, error.to_string()))?;
     let directory = storage.join("dump");
     fs::create_dir_all(&directory).with_context(|| format!("mkdir {}", directory.display()))?;
-    let file = File::create(host.path(LOCK)).with_context(|| format!("can't open lock on file '{LOCK}'"))?;
+    let file = File::create(host.path(LOCK))
+        .with_context(|| format!("can't open lock on file '{LOCK}'"))?;
     let _lock = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
 
     let mut job = Job {
@@ -101,9 +107,18 @@ pub fn run(args: &Args) -> Result<u8> {
         is_quiet: is_on("quiet"),
         guest_log: String::new(),
     };
-    let words: Vec<String> =
-        named.into_iter().chain(options.iter().map(|(name, value)| format!("--{name} {value}"))).collect();
-    job.print(&format!("INFO: starting new backup job: vzdump {}", words.join(" ")));
+    let words: Vec<String> = named
+        .into_iter()
+        .chain(
+            options
+                .iter()
+                .map(|(name, value)| format!("--{name} {value}")),
+        )
+        .collect();
+    job.print(&format!(
+        "INFO: starting new backup job: vzdump {}",
+        words.join(" ")
+    ));
     let (mut report, mut is_good) = (String::new(), true);
     for id in ids {
         is_good &= job.back_up(&id)?;
@@ -136,7 +151,9 @@ fn words(words: &[String]) -> Result<(Vec<String>, BTreeMap<String, String>)> {
         if !OPTIONS.contains(&name) {
             bail!("Unknown option: {name}\n400 unable to parse option");
         }
-        let value = words.next_if(|next| !next.starts_with('-')).map_or("1", String::as_str);
+        let value = words
+            .next_if(|next| !next.starts_with('-'))
+            .map_or("1", String::as_str);
         options.insert(name.to_owned(), value.to_owned());
     }
     Ok((ids, options))
@@ -146,7 +163,9 @@ fn words(words: &[String]) -> Result<(Vec<String>, BTreeMap<String, String>)> {
 fn is_elsewhere(host: &Host, id: &str) -> bool {
     let text = std::fs::read_to_string(host.path("/etc/pve/.vmlist")).unwrap_or_default();
     let list: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
-    list["ids"][id]["node"].as_str().is_some_and(|node| node != host.name())
+    list["ids"][id]["node"]
+        .as_str()
+        .is_some_and(|node| node != host.name())
 }
 
 impl Job<'_> {
@@ -163,39 +182,69 @@ impl Job<'_> {
 
     /// Writes the archive of one guest and its log, and returns whether the backup succeeded.
     fn back_up(&mut self, id: &str) -> Result<bool> {
-        let Ok(guest) = find(self.host, Kind::Qemu, id).or_else(|_| find(self.host, Kind::OpenVz, id)) else {
-            self.log(&format!("ERROR: Backup of VM {id} failed - unable to find VM '{id}'"));
+        let Ok(guest) =
+            find(self.host, Kind::Qemu, id).or_else(|_| find(self.host, Kind::OpenVz, id))
+        else {
+            self.log(&format!(
+                "ERROR: Backup of VM {id} failed - unable to find VM '{id}'"
+            ));
             return Ok(false);
         };
 
-        let kind = if guest.kind == Kind::Qemu { "qemu" } else { "openvz" };
-        let (begun, name) = (Instant::now(), format!("vzdump-{kind}-{id}-{}", clock::file_stamp()));
+        let kind = if guest.kind == Kind::Qemu {
+            "qemu"
+        } else {
+            "openvz"
+        };
+        let (begun, name) = (
+            Instant::now(),
+            format!("vzdump-{kind}-{id}-{}", clock::file_stamp()),
+        );
         let result = match guest.kind {
             Kind::Qemu => self.back_up_locked(&guest, &name),
             Kind::OpenVz => self.back_up_container(&guest, &name),
         };
         self.log(&match &result {
-            Ok(()) => format!("INFO: Finished Backup of VM {id} ({})", clock::duration(begun.elapsed())),
+            Ok(()) => format!(
+                "INFO: Finished Backup of VM {id} ({})",
+                clock::duration(begun.elapsed())
+            ),
             Err(error) => format!("ERROR: Backup of VM {id} failed - {error:#}"),
         });
-        fs::write(self.directory.join(format!("{name}.log")), &self.guest_log).context("writing the log")?;
+        fs::write(self.directory.join(format!("{name}.log")), &self.guest_log)
+            .context("writing the log")?;
         Ok(result.is_ok())
     }
 
     fn back_up_locked(&mut self, guest: &Guest, name: &str) -> Result<()> {
         let (id, is_running) = (guest.id, guest.pid(self.host).is_some());
         self.log(&format!("INFO: Starting Backup of VM {id} (qemu)"));
-        self.log(if is_running { "INFO: status = running" } else { "INFO: status = stopped" });
-        if let Err(error) = guest.require_unlocked().and_then(|()| guest.set_lock(Some("backup"))) {
+        self.log(if is_running {
+            "INFO: status = running"
+        } else {
+            "INFO: status = stopped"
+        });
+        if let Err(error) = guest
+            .require_unlocked()
+            .and_then(|()| guest.set_lock(Some("backup")))
+        {
             self.log(&format!("INFO: {error:#}"));
-            bail!("command 'qm set {id} --lock backup' failed: exit code {}", exit_code(&error));
+            bail!(
+                "command 'qm set {id} --lock backup' failed: exit code {}",
+                exit_code(&error)
+            );
         }
         self.log(&format!("INFO: update VM {id}: -lock backup"));
-        self.log(&format!("INFO: backup mode: {}", if is_running { self.mode } else { "stop" }));
+        self.log(&format!(
+            "INFO: backup mode: {}",
+            if is_running { self.mode } else { "stop" }
+        ));
         self.log("INFO: ionice priority: 7");
 
-        let archive =
-            self.directory.join(format!("{name}.vma{}", if self.is_compressed { ".gz" } else { "" }));
+        let archive = self.directory.join(format!(
+            "{name}.vma{}",
+            if self.is_compressed { ".gz" } else { "" }
+        ));
         self.log(&format!("INFO: creating archive '{}'", archive.display()));
         if !is_running {
             self.log("INFO: starting kvm to execute backup task");
@@ -207,7 +256,10 @@ impl Job<'_> {
         find(self.host, Kind::Qemu, &id.to_string())?.set_lock(None)?;
 
         written.with_context(|| format!("writing {}", archive.display()))?;
-        self.log(&format!("INFO: archive file size: {}KB", archive.metadata()?.len() / 1024));
+        self.log(&format!(
+            "INFO: archive file size: {}KB",
+            archive.metadata()?.len() / 1024
+        ));
         Ok(())
     }
 
@@ -223,13 +275,24 @@ impl Job<'_> {
         fs::create_dir_all(private.join("etc/vzdump"))?;
         fs::write(private.join(SAVED_CONFIG), &guest.text)?;
 
-        let (ending, action) = if self.is_compressed { ("tar.gz", "czpf") } else { ("tar", "cpf") };
+        let (ending, action) = if self.is_compressed {
+            ("tar.gz", "czpf")
+        } else {
+            ("tar", "cpf")
+        };
         let archive = self.directory.join(format!("{name}.{ending}"));
         let partial = archive.with_extension("dat");
         self.log(&format!("INFO: creating archive '{}'", archive.display()));
-        let packed = self
-            .host
-            .run("tar", &[action, &partial.to_string_lossy(), "-C", &private.to_string_lossy(), "."]);
+        let packed = self.host.run(
+            "tar",
+            &[
+                action,
+                &partial.to_string_lossy(),
+                "-C",
+                &private.to_string_lossy(),
+                ".",
+            ],
+        );
         fs::remove_dir_all(private.join("etc/vzdump"))?;
         packed?;
         Ok(fs::rename(&partial, &archive)?)
@@ -256,18 +319,31 @@ fn pack(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
     let config = guest.config().without_snapshots();
     let mut text = config.to_string();
     let (mut devices, mut disks) = (Vec::new(), Vec::new());
-    for drive in config.drives().filter(|drive| !drive.is_cdrom() && !drive.is_excluded_from_backup()) {
+    for drive in config
+        .drives()
+        .filter(|drive| !drive.is_cdrom() && !drive.is_excluded_from_backup())
+    {
         let disk = File::open(pvesm::file_of(host, drive.volume)?)
             .with_context(|| format!("no such volume '{}'", drive.volume))?;
         let name = format!("drive-{}", drive.key);
-        let storage = drive.volume.split_once(':').map_or("", |(storage, _)| storage);
+        let storage = drive
+            .volume
+            .split_once(':')
+            .map_or("", |(storage, _)| storage);
         writeln!(text, "#qmdump#map:{}:{name}:{storage}:raw:", drive.key)?;
-        devices.push(Device { id: u8::try_from(devices.len() + 1)?, name, size: disk.metadata()?.len() });
+        devices.push(Device {
+            id: u8::try_from(devices.len() + 1)?,
+            name,
+            size: disk.metadata()?.len(),
+        });
         disks.push(disk);
     }
 
     let mut output = BufWriter::new(File::create(path)?);
-    output.write_all(&header::encode(&[(GUEST_CONFIG, text.as_bytes())], &devices)?)?;
+    output.write_all(&header::encode(
+        &[(GUEST_CONFIG, text.as_bytes())],
+        &devices,
+    )?)?;
     for (device, disk) in devices.iter().zip(&disks) {
         extents::write(&mut output, device, disk)?;
     }
@@ -276,11 +352,22 @@ fn pack(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
 
 fn mail(host: &Host, address: &str, is_good: bool, report: &str) -> Result<()> {
     let mut command = host.command("sendmail");
-    let mut child = command.args(["-B", "8BITMIME", address]).stdin(Stdio::piped()).spawn();
-    let child = child.as_mut().map_err(|error| anyhow::anyhow!("unable to open 'sendmail' - {error}"))?;
-    let state = if is_good { "backup successful" } else { "backup failed" };
-    let text =
-        format!("TO: {address}\nSUBJECT: vzdump backup status ({}) : {state}\n\n{report}", host.name());
+    let mut child = command
+        .args(["-B", "8BITMIME", address])
+        .stdin(Stdio::piped())
+        .spawn();
+    let child = child
+        .as_mut()
+        .map_err(|error| anyhow::anyhow!("unable to open 'sendmail' - {error}"))?;
+    let state = if is_good {
+        "backup successful"
+    } else {
+        "backup failed"
+    };
+    let text = format!(
+        "TO: {address}\nSUBJECT: vzdump backup status ({}) : {state}\n\n{report}",
+        host.name()
+    );
     if let Some(mut input) = child.stdin.take() {
         input.write_all(text.as_bytes()).context("writing a mail")?;
     }

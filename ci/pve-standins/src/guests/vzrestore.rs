@@ -19,7 +19,10 @@ pub(super) const SAVED_CONFIG: &str = "etc/vzdump/vps.conf";
 pub fn run(mut args: Args) -> Result<u8> {
     let host = Host::new();
     let storage = args.value("-storage").unwrap_or_else(|| "local".to_owned());
-    let (archive, id) = args.next().zip(args.next()).context("400 not enough arguments")?;
+    let (archive, id) = args
+        .next()
+        .zip(args.next())
+        .context("400 not enough arguments")?;
     args.end()?;
 
     let directory = pvesm::container_directory(&host, &storage)?;
@@ -30,7 +33,10 @@ pub fn run(mut args: Args) -> Result<u8> {
     ensure!(!file.exists(), "CT {id} already exists");
     etc_pve::require_quorum(&host)?;
 
-    let (private, root) = (format!("{directory}/{id}"), format!("/var/lib/vz/root/{id}"));
+    let (private, root) = (
+        format!("{directory}/{id}"),
+        format!("/var/lib/vz/root/{id}"),
+    );
     for directory in [&private, &root] {
         ensure!(
             !host.path(directory).is_dir(),
@@ -54,7 +60,13 @@ fn extract(host: &Host, archive: &str, private: &str, root: &str, file: &Path) -
     println!("extracting archive '{archive}'");
     host.run(
         "tar",
-        &["xpf", &host.path(archive).to_string_lossy(), "--sparse", "-C", &target.to_string_lossy()],
+        &[
+            "xpf",
+            &host.path(archive).to_string_lossy(),
+            "--sparse",
+            "-C",
+            &target.to_string_lossy(),
+        ],
     )?;
 
     println!("restore configuration to '{}'", file.display());

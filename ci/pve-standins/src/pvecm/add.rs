@@ -74,17 +74,37 @@ impl Run {
 
     /// Steps 2 and 3. Only ssh-copy-id may ask something at the terminal.
     fn reach(&self) -> Result<()> {
-        let (target, identity) = (format!("root@{}", self.given.word), self.host.path("/root/.ssh/id_rsa"));
-        let copied = self.host.quietly("ssh-copy-id", &["-i", &identity.to_string_lossy(), &target]);
+        let (target, identity) = (
+            format!("root@{}", self.given.word),
+            self.host.path("/root/.ssh/id_rsa"),
+        );
+        let copied = self
+            .host
+            .quietly("ssh-copy-id", &["-i", &identity.to_string_lossy(), &target]);
         if copied.is_err() {
             return Err(die(2, "unable to copy ssh ID"));
         }
-        let mut words: Vec<String> =
-            [&self.given.word, "-o", "BatchMode=yes", "pvecm", "addnode", &self.me, "--force", "1"]
-                .map(String::from)
-                .into();
-        for (name, value) in [("--nodeid", self.given.nodeid), ("--votes", self.given.votes)] {
-            words.extend(value.into_iter().flat_map(|value| [name.to_owned(), value.to_string()]));
+        let mut words: Vec<String> = [
+            &self.given.word,
+            "-o",
+            "BatchMode=yes",
+            "pvecm",
+            "addnode",
+            &self.me,
+            "--force",
+            "1",
+        ]
+        .map(String::from)
+        .into();
+        for (name, value) in [
+            ("--nodeid", self.given.nodeid),
+            ("--votes", self.given.votes),
+        ] {
+            words.extend(
+                value
+                    .into_iter()
+                    .flat_map(|value| [name.to_owned(), value.to_string()]),
+            );
         }
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         self.host
@@ -94,14 +114,24 @@ impl Run {
 
     /// Fetches the cluster's key and cluster.conf from the member.
     fn fetch(&self) -> Result<(Vec<u8>, Vec<u8>)> {
-        let folder = self.host.path(&format!("/tmp/pvecm-{}", std::process::id()));
+        let folder = self
+            .host
+            .path(&format!("/tmp/pvecm-{}", std::process::id()));
         std::fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
         std::fs::set_permissions(&folder, std::fs::Permissions::from_mode(0o700))?;
         let (host, shown) = (&self.given.word, folder.to_string_lossy().into_owned());
         // The real one names both files in one word, which today's rsync no longer splits.
         let (key, conf) = (format!("{host}:{KEY}"), format!(":{CONF}"));
-        let copied =
-            self.host.run("rsync", &["--rsh=ssh -l root -o BatchMode=yes", "-lpgoq", &key, &conf, &shown]);
+        let copied = self.host.run(
+            "rsync",
+            &[
+                "--rsh=ssh -l root -o BatchMode=yes",
+                "-lpgoq",
+                &key,
+                &conf,
+                &shown,
+            ],
+        );
         let read = |name: &str| std::fs::read(folder.join(name));
         let files = copied.and_then(|()| Ok((read("corosync.authkey")?, read("cluster.conf")?)));
         // The key must not be left behind, even after an error.
@@ -114,7 +144,8 @@ impl Run {
     fn folder_of(&self, path: &str) -> Result<std::path::PathBuf> {
         let path = self.host.path(path);
         if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+            std::fs::create_dir_all(folder)
+                .with_context(|| format!("making {}", folder.display()))?;
         }
         Ok(path)
     }
@@ -124,27 +155,35 @@ impl Run {
         println!("stopping pve-cluster service");
         // Every program with an open file there gets ENOTCONN. The real one ignores the result, too.
         let _ = umount2(&self.host.path("/etc/pve"), MntFlags::MNT_FORCE);
-        self.service("pve-cluster", "stop").context("can't stop pve-cluster service")?;
+        self.service("pve-cluster", "stop")
+            .context("can't stop pve-cluster service")?;
         println!("backup old database");
         let database = self.host.path(DATABASE);
         if database.exists() {
             let folder = self.host.path(BACKUP);
-            std::fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
-            let now =
-                SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs());
+            std::fs::create_dir_all(&folder)
+                .with_context(|| format!("making {}", folder.display()))?;
+            let now = SystemTime::now()
+                .duration_since(SystemTime::UNIX_EPOCH)
+                .map_or(0, |time| time.as_secs());
             // The vendor's is a dump of SQL; this one is the stand-in's database as it is.
             let copy = folder.join(format!("config-{now}.sql"));
             store::replace(&copy, &std::fs::read(&database)?, 0o600)?;
-            self.host.quietly("gzip", &["-f", &copy.to_string_lossy()])?;
-            let mut all: Vec<_> =
-                std::fs::read_dir(&folder)?.filter_map(Result::ok).map(|entry| entry.path()).collect();
+            self.host
+                .quietly("gzip", &["-f", &copy.to_string_lossy()])?;
+            let mut all: Vec<_> = std::fs::read_dir(&folder)?
+                .filter_map(Result::ok)
+                .map(|entry| entry.path())
+                .collect();
             all.sort();
             for old in all.iter().rev().skip(KEPT) {
                 std::fs::remove_file(old).with_context(|| format!("removing {}", old.display()))?;
             }
-            std::fs::remove_file(&database).with_context(|| format!("removing {}", database.display()))?;
+            std::fs::remove_file(&database)
+                .with_context(|| format!("removing {}", database.display()))?;
         }
-        self.service("pve-cluster", "start").context("starting pve-cluster failed")?;
+        self.service("pve-cluster", "start")
+            .context("starting pve-cluster failed")?;
         self.service_if_there("cman", "start");
         Ok(())
     }

@@ -46,7 +46,10 @@ impl Run {
     /// cron gets its link only once the schedule exists, so a first start that is cut short leaves none.
     fn link_schedule(&self) -> Result<()> {
         let link = self.host.path("/etc/cron.d/vzdump");
-        if self.host.path(CRON).exists() && !link.is_symlink() && link.parent().is_some_and(Path::exists) {
+        if self.host.path(CRON).exists()
+            && !link.is_symlink()
+            && link.parent().is_some_and(Path::exists)
+        {
             relink(Path::new(CRON), &link)?;
         }
         Ok(())
@@ -59,16 +62,33 @@ impl Run {
     }
 
     fn prepare_client(&self) -> Result<()> {
-        let (folder, key) = (self.host.path("/root/.ssh"), self.host.path("/root/.ssh/id_rsa"));
+        let (folder, key) = (
+            self.host.path("/root/.ssh"),
+            self.host.path("/root/.ssh/id_rsa"),
+        );
         std::fs::create_dir_all(&folder).context("making /root/.ssh")?;
         if !key.exists() {
-            let words = ["-q", "-t", "rsa", "-b", "2048", "-N", "", "-f", &key.to_string_lossy()];
+            let words = [
+                "-q",
+                "-t",
+                "rsa",
+                "-b",
+                "2048",
+                "-N",
+                "",
+                "-f",
+                &key.to_string_lossy(),
+            ];
             self.host.run("ssh-keygen", &words)?;
         }
         let config = folder.join("config");
         if !config.exists() {
             // Today's ssh does not know the vendor's list of 2014 any more.
-            store::replace(&config, b"Ciphers aes128-ctr,aes192-ctr,aes256-ctr\n", 0o600)?;
+            store::replace(
+                &config,
+                b"Ciphers aes128-ctr,aes192-ctr,aes256-ctr\n",
+                0o600,
+            )?;
         }
         Ok(())
     }
@@ -103,19 +123,26 @@ impl Run {
     fn add_lines(&self, path: &str, more: &str) -> Result<()> {
         let old = std::fs::read_to_string(self.host.path(path)).unwrap_or_default();
         let mut lines: Vec<&str> = Vec::new();
-        for line in old.lines().chain(more.lines()).filter(|line| !line.trim().is_empty()) {
+        for line in old
+            .lines()
+            .chain(more.lines())
+            .filter(|line| !line.trim().is_empty())
+        {
             if !lines.contains(&line) {
                 lines.push(line);
             }
         }
-        let new = lines.iter().fold(String::new(), |text, line| text + line + "\n");
+        let new = lines
+            .iter()
+            .fold(String::new(), |text, line| text + line + "\n");
         self.write(path, new.as_bytes())
     }
 
     /// Adds this node's key to the shared list.
     pub(super) fn merge_keys(&self) -> Result<()> {
         self.make_folder("priv")?;
-        let own = std::fs::read_to_string(self.host.path("/root/.ssh/id_rsa.pub")).unwrap_or_default();
+        let own =
+            std::fs::read_to_string(self.host.path("/root/.ssh/id_rsa.pub")).unwrap_or_default();
         self.add_lines(KEYS, &own)
     }
 
@@ -123,21 +150,26 @@ impl Run {
     /// that list through the link that create and add make.
     pub(super) fn known_hosts(&self) -> Result<()> {
         let key = ["rsa", "ecdsa", "ed25519"].iter().find_map(|kind| {
-            std::fs::read_to_string(self.host.path(&format!("/etc/ssh/ssh_host_{kind}_key.pub"))).ok()
+            std::fs::read_to_string(self.host.path(&format!("/etc/ssh/ssh_host_{kind}_key.pub")))
+                .ok()
         });
         let key = key.context("found no host key in /etc/ssh")?;
         let plain: Vec<&str> = key.split_whitespace().take(2).collect();
         let address = self.host.address(&self.me)?;
-        let aside = self.host.path(&format!("/tmp/known_hosts.{}", std::process::id()));
+        let aside = self
+            .host
+            .path(&format!("/tmp/known_hosts.{}", std::process::id()));
         let file = aside.to_string_lossy().into_owned();
         let hashed = || -> Result<Vec<u8>> {
             let old = std::fs::read(self.host.path(HOSTS)).unwrap_or_default();
             store::replace(&aside, &old, 0o600)?;
             // Stale entries of this node go first: a hashed one can only be found by ssh-keygen.
             for name in [&self.me, &address] {
-                self.host.quietly("ssh-keygen", &["-f", &file, "-R", name])?;
+                self.host
+                    .quietly("ssh-keygen", &["-f", &file, "-R", name])?;
             }
-            let mut lines = std::fs::read_to_string(&aside).context("reading the kept host keys")?;
+            let mut lines =
+                std::fs::read_to_string(&aside).context("reading the kept host keys")?;
             for name in [&address, &self.me] {
                 let _ = writeln!(lines, "{name} {}", plain.join(" "));
             }
@@ -154,7 +186,10 @@ impl Run {
 
     /// The last step of create, and the last of add before it restarts services.
     pub(super) fn link_known_hosts(&self) -> Result<()> {
-        relink(Path::new(HOSTS), &self.host.path("/etc/ssh/ssh_known_hosts"))
+        relink(
+            Path::new(HOSTS),
+            &self.host.path("/etc/ssh/ssh_known_hosts"),
+        )
     }
 
     /// Makes the cluster's certificate authority and this node's certificate, where they are missing.
@@ -170,14 +205,19 @@ impl Run {
             (own("pve-ssl.key"), "node"),
         ] {
             if !at(&path).exists() {
-                let key =
-                    self.openssl(&["genrsa", "2048"]).with_context(|| format!("making the key of {name}"))?;
+                let key = self
+                    .openssl(&["genrsa", "2048"])
+                    .with_context(|| format!("making the key of {name}"))?;
                 self.write(&format!("/etc/pve/{path}"), &key)?;
             }
         }
         if has_new_ticket_key || !at("authkey.pub").exists() {
-            let public =
-                self.openssl(&["rsa", "-pubout", "-in", &at("priv/authkey.key").to_string_lossy()])?;
+            let public = self.openssl(&[
+                "rsa",
+                "-pubout",
+                "-in",
+                &at("priv/authkey.key").to_string_lossy(),
+            ])?;
             self.write("/etc/pve/authkey.pub", &public)?;
         }
         let (ca_key, ca) = (at("priv/pve-root-ca.key"), at("pve-root-ca.pem"));
@@ -186,7 +226,8 @@ impl Run {
             std::thread::sleep(KEY_MAKING);
             let subject = "/CN=Proxmox Virtual Environment/O=PVE Cluster Manager CA (stand-in)";
             let made = self.openssl(&[
-                "req", "-batch", "-new", "-x509", "-days", "3650", "-key", &ca_key, "-subj", subject,
+                "req", "-batch", "-new", "-x509", "-days", "3650", "-key", &ca_key, "-subj",
+                subject,
             ])?;
             self.write("/etc/pve/pve-root-ca.pem", &made)?;
             self.write("/etc/pve/priv/pve-root-ca.srl", b"01\n")?;
@@ -194,8 +235,14 @@ impl Run {
         let pem = own("pve-ssl.pem");
         if force || !at(&pem).exists() {
             let address = self.host.address(&self.me)?;
-            let names = format!("subjectAltName=IP:127.0.0.1,DNS:localhost,IP:{address},DNS:{}", self.me);
-            let (key, subject) = (at(&own("pve-ssl.key")), format!("/O=PVE Cluster Node/CN={}", self.me));
+            let names = format!(
+                "subjectAltName=IP:127.0.0.1,DNS:localhost,IP:{address},DNS:{}",
+                self.me
+            );
+            let (key, subject) = (
+                at(&own("pve-ssl.key")),
+                format!("/O=PVE Cluster Node/CN={}", self.me),
+            );
             let made = self.openssl(&[
                 "req",
                 "-batch",
@@ -220,9 +267,19 @@ impl Run {
     }
 
     fn openssl(&self, words: &[&str]) -> Result<Vec<u8>> {
-        let output = self.host.command("openssl").args(words).output().context("running openssl")?;
+        let output = self
+            .host
+            .command("openssl")
+            .args(words)
+            .output()
+            .context("running openssl")?;
         let said = String::from_utf8_lossy(&output.stderr);
-        anyhow::ensure!(output.status.success(), "openssl {}: {}", words[0], said.trim());
+        anyhow::ensure!(
+            output.status.success(),
+            "openssl {}: {}",
+            words[0],
+            said.trim()
+        );
         Ok(output.stdout)
     }
 }

@@ -24,8 +24,16 @@ impl Run {
         if !self.key_exists() {
             Self::keygen(&self.host.path(KEY))?;
         }
-        let (id, votes) = (self.given.nodeid.unwrap_or(1), self.given.votes.unwrap_or(1));
-        let node = Node { name: self.me.clone(), votes, id, address: Some(address) };
+        let (id, votes) = (
+            self.given.nodeid.unwrap_or(1),
+            self.given.votes.unwrap_or(1),
+        );
+        let node = Node {
+            name: self.me.clone(),
+            votes,
+            id,
+            address: Some(address),
+        };
         self.write(CONF, clusterconf::first_version(name, &node).as_bytes())?;
         self.folders(&self.me)?;
         self.merge_keys()?;

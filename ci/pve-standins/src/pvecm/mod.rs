@@ -36,7 +36,10 @@ pub fn run(mut args: Args) -> Result<u8> {
     let Some(form) = options::form(&command).filter(|form| form.name != "help") else {
         let help = "help".starts_with(&command) && !command.is_empty();
         let lines: Vec<String> = options::FORMS.iter().map(options::usage).collect();
-        let text = format!("USAGE: pvecm <COMMAND> [ARGS] [OPTIONS]\n       {}", lines.join("\n       "));
+        let text = format!(
+            "USAGE: pvecm <COMMAND> [ARGS] [OPTIONS]\n       {}",
+            lines.join("\n       ")
+        );
         if help {
             println!("{text}");
             return Ok(0);
@@ -45,7 +48,11 @@ pub fn run(mut args: Args) -> Result<u8> {
     };
     let given = options::read(form, &args.words)?;
     let host = Host::new();
-    let run = Run { me: host.name(), host, given };
+    let run = Run {
+        me: host.name(),
+        host,
+        given,
+    };
     if form.name == "keygen" {
         return Run::keygen(Path::new(&run.given.word)).map(|()| 0);
     }
@@ -72,14 +79,24 @@ pub fn run(mut args: Args) -> Result<u8> {
 
 impl Run {
     fn cman_tool(&self, words: &[&str]) -> Result<u8> {
-        let status = self.host.command("cman_tool").args(words).status().context("running cman_tool")?;
-        Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(255))
+        let status = self
+            .host
+            .command("cman_tool")
+            .args(words)
+            .status()
+            .context("running cman_tool")?;
+        Ok(status
+            .code()
+            .and_then(|code| u8::try_from(code).ok())
+            .unwrap_or(255))
     }
 
     /// 128 random bytes.
     fn keygen(path: &Path) -> Result<()> {
         let mut key = [0; 128];
-        getrandom::fill(&mut key).ok().context("no random numbers")?;
+        getrandom::fill(&mut key)
+            .ok()
+            .context("no random numbers")?;
         store::replace(path, &key, 0o400)
     }
 

@@ -25,12 +25,28 @@ impl Run {
             }
             // The stand-in's own: a node that comes back with another address must be found.
             if address.is_some() && found.address != address {
-                self.edit(Some(name), Some(&Node { address, ..found.clone() }))?;
+                self.edit(
+                    Some(name),
+                    Some(&Node {
+                        address,
+                        ..found.clone()
+                    }),
+                )?;
             }
         } else {
-            let (id, votes) =
-                (self.given.nodeid.unwrap_or_else(|| conf.free_id()), self.given.votes.unwrap_or(1));
-            self.edit(None, Some(&Node { name: name.clone(), votes, id, address }))?;
+            let (id, votes) = (
+                self.given.nodeid.unwrap_or_else(|| conf.free_id()),
+                self.given.votes.unwrap_or(1),
+            );
+            self.edit(
+                None,
+                Some(&Node {
+                    name: name.clone(),
+                    votes,
+                    id,
+                    address,
+                }),
+            )?;
         }
         self.folders(name)?;
         self.merge_keys()?;

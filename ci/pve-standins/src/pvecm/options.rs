@@ -17,16 +17,66 @@ pub struct Form {
 
 /// All commands.
 pub const FORMS: [Form; 10] = [
-    Form { name: "create", plain: &["clustername"], numbers: &["nodeid", "votes"], booleans: &[] },
-    Form { name: "add", plain: &["hostname"], numbers: &["nodeid", "votes"], booleans: &["force"] },
-    Form { name: "addnode", plain: &["node"], numbers: &["nodeid", "votes"], booleans: &["force"] },
-    Form { name: "delnode", plain: &["node"], numbers: &[], booleans: &[] },
-    Form { name: "expected", plain: &["expected"], numbers: &[], booleans: &[] },
-    Form { name: "status", plain: &[], numbers: &[], booleans: &[] },
-    Form { name: "nodes", plain: &[], numbers: &[], booleans: &[] },
-    Form { name: "updatecerts", plain: &[], numbers: &[], booleans: &["force", "silent"] },
-    Form { name: "keygen", plain: &["filename"], numbers: &[], booleans: &[] },
-    Form { name: "help", plain: &[], numbers: &[], booleans: &[] },
+    Form {
+        name: "create",
+        plain: &["clustername"],
+        numbers: &["nodeid", "votes"],
+        booleans: &[],
+    },
+    Form {
+        name: "add",
+        plain: &["hostname"],
+        numbers: &["nodeid", "votes"],
+        booleans: &["force"],
+    },
+    Form {
+        name: "addnode",
+        plain: &["node"],
+        numbers: &["nodeid", "votes"],
+        booleans: &["force"],
+    },
+    Form {
+        name: "delnode",
+        plain: &["node"],
+        numbers: &[],
+        booleans: &[],
+    },
+    Form {
+        name: "expected",
+        plain: &["expected"],
+        numbers: &[],
+        booleans: &[],
+    },
+    Form {
+        name: "status",
+        plain: &[],
+        numbers: &[],
+        booleans: &[],
+    },
+    Form {
+        name: "nodes",
+        plain: &[],
+        numbers: &[],
+        booleans: &[],
+    },
+    Form {
+        name: "updatecerts",
+        plain: &[],
+        numbers: &[],
+        booleans: &["force", "silent"],
+    },
+    Form {
+        name: "keygen",
+        plain: &["filename"],
+        numbers: &[],
+        booleans: &[],
+    },
+    Form {
+        name: "help",
+        plain: &[],
+        numbers: &[],
+        booleans: &[],
+    },
 ];
 
 /// What was given.
@@ -49,7 +99,9 @@ pub fn form(word: &str) -> Option<&'static Form> {
     if let Some(form) = FORMS.iter().find(|form| form.name == word) {
         return Some(form);
     }
-    let mut fitting = FORMS.iter().filter(|form| !word.is_empty() && form.name.starts_with(word));
+    let mut fitting = FORMS
+        .iter()
+        .filter(|form| !word.is_empty() && form.name.starts_with(word));
     fitting.next().filter(|_| fitting.next().is_none())
 }
 
@@ -58,14 +110,17 @@ pub fn read(form: &Form, words: &[String]) -> Result<Given> {
     let (mut given, mut plain) = (Given::default(), Vec::new());
     let mut words = words.iter().peekable();
     while let Some(word) = words.next() {
-        let Some(option) =
-            word.strip_prefix("--").or_else(|| word.strip_prefix('-')).filter(|o| !o.is_empty())
+        let Some(option) = word
+            .strip_prefix("--")
+            .or_else(|| word.strip_prefix('-'))
+            .filter(|o| !o.is_empty())
         else {
             plain.push(word.clone());
             continue;
         };
-        let (name, inline) =
-            option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
+        let (name, inline) = option
+            .split_once('=')
+            .map_or((option, None), |(name, value)| (name, Some(value)));
         let known = form.numbers.contains(&name) || form.booleans.contains(&name);
         anyhow::ensure!(known, "Unknown option: {name}\n400 unable to parse option");
         // Numbers and booleans both take the next word; only a boolean may do without one.
@@ -73,10 +128,15 @@ pub fn read(form: &Form, words: &[String]) -> Result<Given> {
         let value = inline.map(str::to_owned).or_else(next);
         if form.booleans.contains(&name) {
             let value = boolean(value.as_deref().unwrap_or("1"))?;
-            if name == "force" { given.force = value } else { given.silent = value }
+            if name == "force" {
+                given.force = value
+            } else {
+                given.silent = value
+            }
         } else {
-            let value = value
-                .with_context(|| format!("Option {name} requires an argument\n400 unable to parse option"))?;
+            let value = value.with_context(|| {
+                format!("Option {name} requires an argument\n400 unable to parse option")
+            })?;
             let number = value.parse().ok();
             let number = number.with_context(|| {
                 format!("400 Parameter verification failed.\n{name}: type check ('integer') failed - got '{value}'")
@@ -113,7 +173,11 @@ fn boolean(text: &str) -> Result<bool> {
 /// One command's line of the usage.
 pub fn usage(form: &Form) -> String {
     let plain = form.plain.iter().map(|word| format!(" <{word}>"));
-    let more = if form.numbers.is_empty() && form.booleans.is_empty() { "" } else { " [OPTIONS]" };
+    let more = if form.numbers.is_empty() && form.booleans.is_empty() {
+        ""
+    } else {
+        " [OPTIONS]"
+    };
     format!("pvecm {}{}{more}", form.name, plain.collect::<String>())
 }
 
@@ -122,7 +186,13 @@ mod tests {
     use super::*;
 
     fn add(words: &[&str]) -> Result<Given> {
-        read(form("add").unwrap(), &words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>())
+        read(
+            form("add").unwrap(),
+            &words
+                .iter()
+                .map(|word| (*word).to_owned())
+                .collect::<Vec<_>>(),
+        )
     }
 
     #[test]
@@ -136,17 +206,34 @@ mod tests {
             &["-force", "1", "10.0.0.1"],
         ] {
             let given = add(words).unwrap();
-            assert_eq!((given.word.as_str(), given.force), ("10.0.0.1", true), "{words:?}");
+            assert_eq!(
+                (given.word.as_str(), given.force),
+                ("10.0.0.1", true),
+                "{words:?}"
+            );
         }
         assert!(!add(&["10.0.0.1", "-force", "0"]).unwrap().force);
     }
 
     #[test]
     fn parameter_errors_begin_with_400() {
-        for words in [&[][..], &["a", "b"], &["a", "-nodeid", "x"], &["a", "-nodeid", "0"]] {
-            assert!(add(words).unwrap_err().to_string().starts_with("400 "), "{words:?}");
+        for words in [
+            &[][..],
+            &["a", "b"],
+            &["a", "-nodeid", "x"],
+            &["a", "-nodeid", "0"],
+        ] {
+            assert!(
+                add(words).unwrap_err().to_string().starts_with("400 "),
+                "{words:?}"
+            );
         }
-        assert!(add(&["a", "-what", "1"]).unwrap_err().to_string().contains("400 unable to parse option"));
+        assert!(
+            add(&["a", "-what", "1"])
+                .unwrap_err()
+                .to_string()
+                .contains("400 unable to parse option")
+        );
     }
 
     #[test]
@@ -154,7 +241,12 @@ mod tests {
         assert_eq!(add(&["a", "-votes", "0"]).unwrap().votes, None);
         assert_eq!(
             add(&["a", "-votes", "2", "-nodeid", "5"]).unwrap(),
-            Given { word: "a".into(), nodeid: Some(5), votes: Some(2), ..Given::default() }
+            Given {
+                word: "a".into(),
+                nodeid: Some(5),
+                votes: Some(2),
+                ..Given::default()
+            }
         );
     }
 

@@ -72,8 +72,8 @@ pub fn space(host: &Host, storage: &Storage) -> Result<Option<[u64; 3]>> {
         return Ok(None);
     }
     let path = host.path(storage.value("path"));
-    let found =
-        nix::sys::statvfs::statvfs(&path).with_context(|| format!("looking at {}", path.display()))?;
+    let found = nix::sys::statvfs::statvfs(&path)
+        .with_context(|| format!("looking at {}", path.display()))?;
     let bytes = |blocks: u64| blocks * found.fragment_size();
     let total = bytes(found.blocks());
     let used = bytes(found.blocks() - found.blocks_free());
@@ -91,8 +91,11 @@ pub fn folder(path: &Path) -> Result<()> {
 /// Does the server's portmapper answer in time? Nothing else of it is looked at.
 fn answers(host: &Host, server: &str) -> Result<bool> {
     let mut command = host.command("/usr/bin/rpcinfo");
-    let command =
-        command.args(["-p", server]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let command = command
+        .args(["-p", server])
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
     let mut child = command.spawn().context("running rpcinfo")?;
     let start = Instant::now();
     while start.elapsed() < LIMIT {
@@ -111,9 +114,14 @@ fn is_mounted(host: &Host, storage: &Storage) -> bool {
     let mounts = std::fs::read_to_string(host.path("/proc/mounts")).unwrap_or_default();
     mounts.lines().any(|line| {
         let mut words = line.split(' ');
-        let (from, to) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let (from, to) = (
+            words.next().unwrap_or_default(),
+            words.next().unwrap_or_default(),
+        );
         let kind = words.next().unwrap_or_default();
-        from.trim_end_matches('/') == source && to == storage.value("path") && kind.starts_with("nfs")
+        from.trim_end_matches('/') == source
+            && to == storage.value("path")
+            && kind.starts_with("nfs")
     })
 }
 
@@ -124,9 +132,17 @@ fn mount(host: &Host, storage: &Storage) -> Result<()> {
     if storage.has("options") {
         command.args(["-o", storage.value("options")]);
     }
-    let mut child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().context("running mount")?;
+    let mut child = command
+        .stdin(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .context("running mount")?;
     let mut said = String::new();
-    child.stderr.take().context("mount's messages")?.read_to_string(&mut said)?;
+    child
+        .stderr
+        .take()
+        .context("mount's messages")?
+        .read_to_string(&mut said)?;
     if !child.wait()?.success() {
         bail!("mount error: {}", said.trim());
     }

@@ -43,11 +43,19 @@ impl Storage {
     /// A new storage with `values`, which were checked before.
     pub fn new(id: &str, kind: &Kind, mut values: BTreeMap<String, String>) -> Result<Self> {
         if kind.name == "nfs" {
-            values.entry("path".into()).or_insert_with(|| format!("/mnt/pve/{id}"));
+            values
+                .entry("path".into())
+                .or_insert_with(|| format!("/mnt/pve/{id}"));
         }
-        let mut storage = Self { id: id.to_owned(), kind: kind.name.to_owned(), values: BTreeMap::new() };
+        let mut storage = Self {
+            id: id.to_owned(),
+            kind: kind.name.to_owned(),
+            values: BTreeMap::new(),
+        };
         for (name, value) in &values {
-            storage.values.insert(name.clone(), kind.decoded(name, value)?);
+            storage
+                .values
+                .insert(name.clone(), kind.decoded(name, value)?);
         }
         if let Some(name) = kind.fixed.iter().find(|name| !values.contains_key(**name)) {
             bail!("missing value for required option '{name}'");
@@ -65,7 +73,10 @@ impl Config {
     /// Reads the file, and returns the warnings with it.
     pub fn parse(text: &str) -> (Self, Vec<String>) {
         let (mut config, mut warnings) = (Self::default(), Vec::new());
-        let mut lines = text.lines().zip(1..).filter(|(line, _)| !line.starts_with('#'));
+        let mut lines = text
+            .lines()
+            .zip(1..)
+            .filter(|(line, _)| !line.starts_with('#'));
         while let Some((line, number)) = lines.next() {
             if line.trim().is_empty() {
                 continue;
@@ -75,10 +86,15 @@ impl Config {
                 warnings.push(format!("{at} - ignore config line: {line}"));
                 continue;
             };
-            let section: Vec<_> = lines.by_ref().take_while(|(line, _)| !line.trim().is_empty()).collect();
+            let section: Vec<_> = lines
+                .by_ref()
+                .take_while(|(line, _)| !line.trim().is_empty())
+                .collect();
             let skipped = |why: &str| format!("{at} (skip section '{id}'): {why}");
             if !schema::is_id(id) {
-                warnings.push(skipped(&format!("storage ID '{id}' contains illegal characters")));
+                warnings.push(skipped(&format!(
+                    "storage ID '{id}' contains illegal characters"
+                )));
                 continue;
             }
             let Some(kind) = schema::kind(&kind) else {
@@ -113,11 +129,20 @@ impl Config {
         let path = "/var/lib/vz";
         let found = self.0.iter().position(|storage| storage.id == "local");
         let found = found.map(|at| self.0.remove(at));
-        let mut local =
-            found.filter(|local| local.kind == "dir" && local.value("path") == path).unwrap_or_else(|| {
-                let values = [("path", path), ("maxfiles", "0"), ("content", "vztmpl,rootdir,iso,images")];
+        let mut local = found
+            .filter(|local| local.kind == "dir" && local.value("path") == path)
+            .unwrap_or_else(|| {
+                let values = [
+                    ("path", path),
+                    ("maxfiles", "0"),
+                    ("content", "vztmpl,rootdir,iso,images"),
+                ];
                 let values = values.map(|(name, value)| (name.to_owned(), value.to_owned()));
-                Storage { id: "local".into(), kind: "dir".into(), values: values.into() }
+                Storage {
+                    id: "local".into(),
+                    kind: "dir".into(),
+                    values: values.into(),
+                }
             });
         let mut content = schema::words(local.value("content"));
         for needed in ["rootdir", "vztmpl"] {
@@ -126,7 +151,9 @@ impl Config {
             }
         }
         local.values.insert("content".into(), content.join(","));
-        local.values.retain(|name, _| name != "disable" && name != "nodes");
+        local
+            .values
+            .retain(|name, _| name != "disable" && name != "nodes");
         self.0.insert(0, local);
     }
 
@@ -134,12 +161,18 @@ impl Config {
     pub fn text(&self) -> String {
         let mut out = String::new();
         for storage in &self.0 {
-            let Some(kind) = schema::kind(&storage.kind) else { continue };
+            let Some(kind) = schema::kind(&storage.kind) else {
+                continue;
+            };
             let _ = writeln!(out, "{}: {}", storage.kind, storage.id);
             if storage.has("disable") {
                 out.push_str("\tdisable\n");
             }
-            let optional = kind.optional.iter().rev().filter(|name| **name != "disable");
+            let optional = kind
+                .optional
+                .iter()
+                .rev()
+                .filter(|name| **name != "disable");
             for name in kind.fixed.iter().rev().chain(optional) {
                 match storage.values.get(*name).map(String::as_str) {
                     None | Some("") => {}
@@ -169,7 +202,9 @@ fn property(
     before: &BTreeMap<String, String>,
 ) -> Option<(String, Result<String, String>)> {
     let inside = line.strip_prefix([' ', '\t'])?.trim();
-    let (name, value) = inside.split_once(char::is_whitespace).unwrap_or((inside, ""));
+    let (name, value) = inside
+        .split_once(char::is_whitespace)
+        .unwrap_or((inside, ""));
     let value = value.trim();
     let judged = if before.contains_key(name) {
         Err("duplicate attribute".to_owned())
@@ -201,7 +236,10 @@ mod tests {
         let ids: Vec<&str> = config.0.iter().map(|storage| storage.id.as_str()).collect();
         assert_eq!(ids, ["local", "a_mfs", "n1"]);
         let a = config.get("a_mfs").unwrap();
-        assert!(a.has("shared") && a.value("content") == "iso,images" && !a.has("server"), "{a:?}");
+        assert!(
+            a.has("shared") && a.value("content") == "iso,images" && !a.has("server"),
+            "{a:?}"
+        );
         assert_eq!(config.get("n1").unwrap().value("path"), "/mnt/pve/n1");
         let wanted = [
             "file storage.cfg line 6 (section 'a_mfs') - unable to parse value of 'shared': duplicate attribute",
@@ -230,12 +268,18 @@ mod tests {
 
     #[test]
     fn local_is_always_there_and_in_use() {
-        for text in
-            ["", "dir: local\n\tpath /elsewhere\n", "dir: local\n\tpath /var/lib/vz\n\tdisable\n\tnodes a\n"]
-        {
+        for text in [
+            "",
+            "dir: local\n\tpath /elsewhere\n",
+            "dir: local\n\tpath /var/lib/vz\n\tdisable\n\tnodes a\n",
+        ] {
             let (config, _) = Config::parse(text);
             let local = config.get("local").unwrap();
-            assert!(!local.has("disable") && !local.has("nodes") && local.value("path") == "/var/lib/vz");
+            assert!(
+                !local.has("disable")
+                    && !local.has("nodes")
+                    && local.value("path") == "/var/lib/vz"
+            );
             assert!(local.value("content").contains("rootdir"), "{local:?}");
         }
     }

@@ -23,7 +23,9 @@ pub fn held(host: &Host, job: impl FnOnce() -> Result<()>) -> Result<Result<()>>
     // Fails if the folder exists, as it does after the first lock.
     let _ = std::fs::create_dir(&folder);
     if !folder.is_dir() {
-        return Ok(Err(anyhow!("{message}: pve cluster filesystem not online.")));
+        return Ok(Err(anyhow!(
+            "{message}: pve cluster filesystem not online."
+        )));
     }
     let start = Instant::now();
     let mut is_waiting = false;
@@ -41,7 +43,8 @@ pub fn held(host: &Host, job: impl FnOnce() -> Result<()>) -> Result<Result<()>>
             return Ok(Err(anyhow!("got lock request timeout")));
         }
         // Setting the time to 0 asks the cluster to remove a lock that nobody renews.
-        let _ = std::fs::File::open(&lock).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH));
+        let _ =
+            std::fs::File::open(&lock).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH));
         std::thread::sleep(Duration::from_secs(1));
     }
     let done = job();

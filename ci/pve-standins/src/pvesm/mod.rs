@@ -41,7 +41,9 @@ pub fn run(mut args: Args) -> Result<u8> {
         return Ok(0);
     }
     // A new storage is checked before anybody has to wait for the lock.
-    let added = (form.name == "add").then(|| new(&id, values.clone())).transpose()?;
+    let added = (form.name == "add")
+        .then(|| new(&id, values.clone()))
+        .transpose()?;
     let edited = lock::held(&host, || {
         let mut config = read(&host);
         match added {
@@ -64,13 +66,17 @@ pub fn run(mut args: Args) -> Result<u8> {
 /// A new storage of what was given.
 fn new(id: &str, mut values: BTreeMap<String, String>) -> Result<Storage> {
     let name = values.remove("type").unwrap_or_default();
-    let kind = schema::kind(&name).with_context(|| format!("the stand-in of pvesm has no type {name}"))?;
+    let kind =
+        schema::kind(&name).with_context(|| format!("the stand-in of pvesm has no type {name}"))?;
     Storage::new(id, kind, values)
 }
 
 fn add(host: &Host, config: &mut Config, storage: Storage) -> Result<()> {
     if config.get(&storage.id).is_some() {
-        return Err(die(17, format!("storage ID '{}' already defined", storage.id)));
+        return Err(die(
+            17,
+            format!("storage ID '{}' already defined", storage.id),
+        ));
     }
     // Activated at once, to find problems sooner.
     if activate::is_enabled(host, &storage) {
@@ -97,12 +103,21 @@ fn set(config: &mut Config, id: &str, values: BTreeMap<String, String>) -> Resul
 /// One line for each storage that this node uses, in the order of their ids; each is activated first.
 fn status(host: &Host) {
     let config = read(host);
-    let mut used: Vec<&Storage> =
-        config.0.iter().filter(|storage| activate::is_enabled(host, storage)).collect();
+    let mut used: Vec<&Storage> = config
+        .0
+        .iter()
+        .filter(|storage| activate::is_enabled(host, storage))
+        .collect();
     used.sort_by_key(|storage| &storage.id);
-    let width = used.iter().map(|storage| storage.id.len()).max().unwrap_or_default() + 1;
+    let width = used
+        .iter()
+        .map(|storage| storage.id.len())
+        .max()
+        .unwrap_or_default()
+        + 1;
     for storage in used {
-        let looked = activate::activate(host, storage).and_then(|()| activate::space(host, storage));
+        let looked =
+            activate::activate(host, storage).and_then(|()| activate::space(host, storage));
         let space = looked.unwrap_or_else(|error| {
             eprintln!("{error}");
             None
@@ -112,10 +127,17 @@ fn status(host: &Host) {
 }
 
 /// A line of the status, with total, used and available bytes if the storage is active.
-#[expect(clippy::cast_precision_loss, reason = "a percentage, computed as the vendor does")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a percentage, computed as the vendor does"
+)]
 fn line(storage: &Storage, space: Option<[u64; 3]>, width: usize) -> String {
     let [total, used, free] = space.unwrap_or_default();
-    let percent = if used + free == 0 { 100.0 } else { 0.5 + (used as f64 * 100.0) / (used + free) as f64 };
+    let percent = if used + free == 0 {
+        100.0
+    } else {
+        0.5 + (used as f64 * 100.0) / (used + free) as f64
+    };
     format!(
         "{:<width$} {:>5} {:1} {:15} {:15} {:15} {percent:.2}%",
         storage.id,
@@ -130,7 +152,9 @@ fn line(storage: &Storage, space: Option<[u64; 3]>, width: usize) -> String {
 /// Where a storage is.
 fn path_of(host: &Host, id: &str) -> Result<PathBuf> {
     let config = read(host);
-    let storage = config.get(id).with_context(|| format!("storage '{id}' does not exists"))?;
+    let storage = config
+        .get(id)
+        .with_context(|| format!("storage '{id}' does not exists"))?;
     Ok(host.path(storage.value("path")))
 }
 
@@ -143,9 +167,14 @@ pub fn make_path(host: &Host, id: &str) -> Result<PathBuf> {
 /// The directory in which a storage keeps the private directories of containers.
 pub fn container_directory(host: &Host, id: &str) -> Result<String> {
     let config = read(host);
-    let storage = config.get(id).with_context(|| format!("storage '{id}' does not exists"))?;
+    let storage = config
+        .get(id)
+        .with_context(|| format!("storage '{id}' does not exists"))?;
     anyhow::ensure!(
-        storage.value("content").split(',').any(|content| content == "rootdir"),
+        storage
+            .value("content")
+            .split(',')
+            .any(|content| content == "rootdir"),
         "400 Parameter verification failed.\nstorage: storage '{id}' does not support openvz root directories"
     );
     Ok(format!("{}/private", storage.value("path")))
@@ -153,21 +182,33 @@ pub fn container_directory(host: &Host, id: &str) -> Result<String> {
 
 /// Whether all nodes reach the storage of this volume.
 pub fn is_shared(host: &Host, volume: &str) -> Result<bool> {
-    let (id, _) = volume.split_once(':').with_context(|| format!("unable to parse volume ID '{volume}'"))?;
-    Ok(read(host).get(id).with_context(|| format!("storage '{id}' does not exists"))?.is_shared())
+    let (id, _) = volume
+        .split_once(':')
+        .with_context(|| format!("unable to parse volume ID '{volume}'"))?;
+    Ok(read(host)
+        .get(id)
+        .with_context(|| format!("storage '{id}' does not exists"))?
+        .is_shared())
 }
 
 /// The id of the storage that has a container's directory, and whether it is shared.
 pub fn storage_of_container(host: &Host, directory: &Path) -> Option<(String, bool)> {
-    let holds_it =
-        |storage: &Storage| directory.parent() == Some(&Path::new(storage.value("path")).join("private"));
-    read(host).0.into_iter().find(holds_it).map(|storage| (storage.id.clone(), storage.is_shared()))
+    let holds_it = |storage: &Storage| {
+        directory.parent() == Some(&Path::new(storage.value("path")).join("private"))
+    };
+    read(host)
+        .0
+        .into_iter()
+        .find(holds_it)
+        .map(|storage| (storage.id.clone(), storage.is_shared()))
 }
 
 /// Fails unless this node can use the storage, and `target` has it too.
 pub fn require_on_both(host: &Host, id: &str, target: &str) -> Result<()> {
     let config = read(host);
-    let storage = config.get(id).with_context(|| format!("storage '{id}' does not exists"))?;
+    let storage = config
+        .get(id)
+        .with_context(|| format!("storage '{id}' does not exists"))?;
     if storage.has("disable") {
         bail!("storage '{id}' is disabled");
     }
@@ -193,14 +234,25 @@ pub fn local_volumes_of(host: &Host, guest: u32) -> Vec<String> {
 
 fn volumes_on(host: &Host, guest: u32, is_wanted: fn(&Storage) -> bool) -> Vec<String> {
     let mut volumes = Vec::new();
-    for storage in
-        read(host).0.iter().filter(|storage| activate::is_enabled(host, storage) && is_wanted(storage))
+    for storage in read(host)
+        .0
+        .iter()
+        .filter(|storage| activate::is_enabled(host, storage) && is_wanted(storage))
     {
-        let directory = host.path(storage.value("path")).join(format!("images/{guest}"));
+        let directory = host
+            .path(storage.value("path"))
+            .join(format!("images/{guest}"));
         for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
             let format = entry.path().extension().unwrap_or_default().to_owned();
-            if ["raw", "qcow2", "vmdk"].iter().any(|known| format == *known) {
-                volumes.push(format!("{}:{guest}/{}", storage.id, entry.file_name().display()));
+            if ["raw", "qcow2", "vmdk"]
+                .iter()
+                .any(|known| format == *known)
+            {
+                volumes.push(format!(
+                    "{}:{guest}/{}",
+                    storage.id,
+                    entry.file_name().display()
+                ));
             }
         }
     }
@@ -210,14 +262,21 @@ fn volumes_on(host: &Host, guest: u32, is_wanted: fn(&Storage) -> bool) -> Vec<S
 
 /// The file of a volume, as `a_mfs:100/vm-100-disk-1.raw`, or of a path.
 pub fn file_of(host: &Host, volume: &str) -> Result<PathBuf> {
-    let Some((id, name)) = volume.split_once(':') else { return Ok(host.path(volume)) };
-    let folder = if name.starts_with("iso/") { "template" } else { "images" };
+    let Some((id, name)) = volume.split_once(':') else {
+        return Ok(host.path(volume));
+    };
+    let folder = if name.starts_with("iso/") {
+        "template"
+    } else {
+        "images"
+    };
     Ok(path_of(host, id)?.join(folder).join(name))
 }
 
 /// Reads the file; a missing one counts as empty. Warnings go to standard error.
 fn read(host: &Host) -> Config {
-    let (config, warnings) = Config::parse(&std::fs::read_to_string(host.path(CONFIG)).unwrap_or_default());
+    let (config, warnings) =
+        Config::parse(&std::fs::read_to_string(host.path(CONFIG)).unwrap_or_default());
     for warning in warnings {
         eprintln!("{warning}");
     }
@@ -230,9 +289,13 @@ mod tests {
 
     #[test]
     fn a_line_of_the_status() {
-        let storage =
-            new("a_mfs", [("type", "dir"), ("path", "/a")].map(|(n, v)| (n.into(), v.into())).into())
-                .unwrap();
+        let storage = new(
+            "a_mfs",
+            [("type", "dir"), ("path", "/a")]
+                .map(|(n, v)| (n.into(), v.into()))
+                .into(),
+        )
+        .unwrap();
         let space = Some([4_096_000, 1_024_000, 3_072_000]);
         assert_eq!(
             line(&storage, space, 7),

@@ -22,28 +22,44 @@ const KINDS: [Kind; 2] = [
     Kind {
         name: "dir",
         fixed: &["path"],
-        optional: &["nodes", "shared", "disable", "maxfiles", "content", "format"],
+        optional: &[
+            "nodes", "shared", "disable", "maxfiles", "content", "format",
+        ],
         contents: &["images", "rootdir", "vztmpl", "iso", "backup", "none"],
         content: &["images", "rootdir"],
     },
     Kind {
         name: "nfs",
         fixed: &["path", "server", "export"],
-        optional: &["nodes", "disable", "maxfiles", "options", "content", "format"],
+        optional: &[
+            "nodes", "disable", "maxfiles", "options", "content", "format",
+        ],
         contents: &["images", "rootdir", "vztmpl", "iso", "backup"],
         content: &["images"],
     },
 ];
 
 /// The vendor's types that the stand-in lacks.
-const OTHERS: [&str; 7] = ["lvm", "iscsi", "iscsidirect", "rbd", "sheepdog", "glusterfs", "zfs"];
+const OTHERS: [&str; 7] = [
+    "lvm",
+    "iscsi",
+    "iscsidirect",
+    "rbd",
+    "sheepdog",
+    "glusterfs",
+    "zfs",
+];
 
 /// What `add` takes.
-pub const ADD: [&str; 10] =
-    ["type", "path", "server", "export", "options", "nodes", "content", "disable", "maxfiles", "format"];
+pub const ADD: [&str; 10] = [
+    "type", "path", "server", "export", "options", "nodes", "content", "disable", "maxfiles",
+    "format",
+];
 
 /// What `set` takes: whatever can be changed in any of the vendor's types; `server` can be in glusterfs.
-pub const SET: [&str; 7] = ["server", "options", "nodes", "content", "disable", "maxfiles", "format"];
+pub const SET: [&str; 7] = [
+    "server", "options", "nodes", "content", "disable", "maxfiles", "format",
+];
 
 /// What both take.
 pub const BOTH: [&str; 1] = ["shared"];
@@ -74,23 +90,31 @@ pub fn against(name: &str, value: &str) -> Option<String> {
     match name {
         "type" if kind(value).is_none() && !OTHERS.contains(&value) => {
             let known: Vec<&str> = KINDS.iter().map(|kind| kind.name).chain(OTHERS).collect();
-            Some(format!("value '{value}' does not have a value in the enumeration '{}'", known.join(", ")))
+            Some(format!(
+                "value '{value}' does not have a value in the enumeration '{}'",
+                known.join(", ")
+            ))
         }
-        "storage" if !is_id(value) => {
-            Some(format!("invalid format - storage ID '{value}' contains illegal characters"))
-        }
+        "storage" if !is_id(value) => Some(format!(
+            "invalid format - storage ID '{value}' contains illegal characters"
+        )),
         "path" | "export"
-            if !value.starts_with('/') || value.chars().nth(1).is_none_or(|c| ";()".contains(c)) =>
+            if !value.starts_with('/')
+                || value.chars().nth(1).is_none_or(|c| ";()".contains(c)) =>
         {
             Some("invalid format - value does not look like a valid absolute path".into())
         }
-        "server" if value.is_empty() || !value.chars().all(word) => {
-            Some("invalid format - value does not look like a valid server name or IP address".into())
-        }
+        "server" if value.is_empty() || !value.chars().all(word) => Some(
+            "invalid format - value does not look like a valid server name or IP address".into(),
+        ),
         "options" if value.is_empty() || value.contains(char::is_whitespace) => {
             Some(format!("invalid format - invalid options '{value}'"))
         }
-        "format" if !["raw", "qcow2", "vmdk"].iter().any(|format| value.contains(format)) => {
+        "format"
+            if !["raw", "qcow2", "vmdk"]
+                .iter()
+                .any(|format| value.contains(format)) =>
+        {
             Some(format!("invalid format - invalid format '{value}'"))
         }
         "maxfiles" => match value.parse::<i64>() {
@@ -100,7 +124,9 @@ pub fn against(name: &str, value: &str) -> Option<String> {
         },
         "content" => {
             let dir = &KINDS[0];
-            let wrong = words(value).into_iter().find(|word| !dir.contents.contains(&word.as_str()))?;
+            let wrong = words(value)
+                .into_iter()
+                .find(|word| !dir.contents.contains(&word.as_str()))?;
             Some(format!("invalid format - invalid content type '{wrong}'"))
         }
         _ => None,
@@ -109,7 +135,10 @@ pub fn against(name: &str, value: &str) -> Option<String> {
 
 /// A list's words.
 pub fn words(text: &str) -> Vec<String> {
-    text.split([',', ';', ' ']).filter(|word| !word.is_empty()).map(str::to_owned).collect()
+    text.split([',', ';', ' '])
+        .filter(|word| !word.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 impl Kind {
@@ -122,7 +151,10 @@ impl Kind {
             return Ok(value.to_owned());
         }
         let mut words = words(value);
-        if let Some(wrong) = words.iter().find(|word| !self.contents.contains(&word.as_str())) {
+        if let Some(wrong) = words
+            .iter()
+            .find(|word| !self.contents.contains(&word.as_str()))
+        {
             bail!("storage does not support content type '{wrong}'");
         }
         if words.len() > 1 && words.iter().any(|word| word == "none") {

@@ -20,10 +20,26 @@ pub struct Form {
 
 /// The commands that the stand-in has.
 const FORMS: [Form; 4] = [
-    Form { name: "add", has_id: true, options: &ADD },
-    Form { name: "set", has_id: true, options: &SET },
-    Form { name: "remove", has_id: true, options: &[] },
-    Form { name: "status", has_id: false, options: &["storage", "content", "enabled", "target"] },
+    Form {
+        name: "add",
+        has_id: true,
+        options: &ADD,
+    },
+    Form {
+        name: "set",
+        has_id: true,
+        options: &SET,
+    },
+    Form {
+        name: "remove",
+        has_id: true,
+        options: &[],
+    },
+    Form {
+        name: "status",
+        has_id: false,
+        options: &["storage", "content", "enabled", "target"],
+    },
 ];
 
 /// What was given: the id, and the options.
@@ -31,7 +47,9 @@ pub type Given = (String, BTreeMap<String, String>);
 
 /// The command that a word means: its name, or the only one that begins so.
 pub fn form(word: &str) -> Option<&'static Form> {
-    let mut fitting = FORMS.iter().filter(|form| !word.is_empty() && form.name.starts_with(word));
+    let mut fitting = FORMS
+        .iter()
+        .filter(|form| !word.is_empty() && form.name.starts_with(word));
     fitting.next().filter(|_| fitting.next().is_none())
 }
 
@@ -45,9 +63,11 @@ pub fn read(form: &Form, words: &[String]) -> Result<Given> {
             plain.push(word.clone());
             continue;
         };
-        let (name, inline) = option.split_once('=').map_or((option, None), |(n, v)| (n, Some(v.to_owned())));
-        let is_known =
-            form.options.contains(&name) || (!form.options.is_empty() && form.has_id && BOTH.contains(&name));
+        let (name, inline) = option
+            .split_once('=')
+            .map_or((option, None), |(n, v)| (n, Some(v.to_owned())));
+        let is_known = form.options.contains(&name)
+            || (!form.options.is_empty() && form.has_id && BOTH.contains(&name));
         if !is_known {
             bail!("Unknown option: {name}\n400 unable to parse option");
         }
@@ -62,7 +82,11 @@ pub fn read(form: &Form, words: &[String]) -> Result<Given> {
         values
             .entry(name.to_owned())
             .and_modify(|old| {
-                *old = if LISTS.contains(&name) { format!("{old},{value}") } else { value.clone() }
+                *old = if LISTS.contains(&name) {
+                    format!("{old},{value}")
+                } else {
+                    value.clone()
+                }
             })
             .or_insert(value);
     }
@@ -80,7 +104,11 @@ pub fn read(form: &Form, words: &[String]) -> Result<Given> {
         wrong.push("type: property is missing and it is not optional".into());
     }
     if !wrong.is_empty() {
-        let message = format!("400 Parameter verification failed.\n{}\n\n{}", wrong.join("\n"), usage(form));
+        let message = format!(
+            "400 Parameter verification failed.\n{}\n\n{}",
+            wrong.join("\n"),
+            usage(form)
+        );
         return Err(die(2, message));
     }
     Ok((id, values))
@@ -97,15 +125,26 @@ fn boolean(text: &str) -> Result<&'static str> {
 /// One command's line of the usage.
 fn usage(form: &Form) -> String {
     let id = if form.has_id { " <storage>" } else { "" };
-    let kind = if form.name == "add" { " -type <string>" } else { "" };
-    let more = if form.options.is_empty() { "" } else { " [OPTIONS]" };
+    let kind = if form.name == "add" {
+        " -type <string>"
+    } else {
+        ""
+    };
+    let more = if form.options.is_empty() {
+        ""
+    } else {
+        " [OPTIONS]"
+    };
     format!("pvesm {}{id}{kind}{more}", form.name)
 }
 
 /// The usage of all commands.
 pub fn help() -> String {
     let lines: Vec<String> = FORMS.iter().map(usage).collect();
-    format!("USAGE: pvesm <COMMAND> [ARGS] [OPTIONS]\n       {}", lines.join("\n       "))
+    format!(
+        "USAGE: pvesm <COMMAND> [ARGS] [OPTIONS]\n       {}",
+        lines.join("\n       ")
+    )
 }
 
 #[cfg(test)]
@@ -120,9 +159,14 @@ mod tests {
     #[test]
     fn the_type_is_an_option_in_3_2() {
         let (id, values) =
-            given("add a_mfs -type dir --path /mnt/mfs/a -content images -content=iso -shared 1").unwrap();
+            given("add a_mfs -type dir --path /mnt/mfs/a -content images -content=iso -shared 1")
+                .unwrap();
         assert_eq!(
-            (id.as_str(), values["type"].as_str(), values["content"].as_str()),
+            (
+                id.as_str(),
+                values["type"].as_str(),
+                values["content"].as_str()
+            ),
             ("a_mfs", "dir", "images,iso")
         );
         for (line, wanted) in [
@@ -130,21 +174,39 @@ mod tests {
                 "add dir a_mfs -path /a",
                 "400 wrong number of arguments\npvesm add <storage> -type <string> [OPTIONS]",
             ),
-            ("add a_mfs -path /a", "type: property is missing and it is not optional"),
+            (
+                "add a_mfs -path /a",
+                "type: property is missing and it is not optional",
+            ),
             (
                 "add a_mfs -type tape",
                 "type: value 'tape' does not have a value in the enumeration 'dir, nfs, lvm, ",
             ),
-            ("add a -type dir", "storage: invalid format - storage ID 'a' contains illegal characters"),
+            (
+                "add a -type dir",
+                "storage: invalid format - storage ID 'a' contains illegal characters",
+            ),
             ("add mfs- -type dir", "storage ID 'mfs-' contains"),
-            ("add ab -type dir -mkdir 1", "Unknown option: mkdir\n400 unable to parse option"),
+            (
+                "add ab -type dir -mkdir 1",
+                "Unknown option: mkdir\n400 unable to parse option",
+            ),
             (
                 "add ab -type dir -path a",
                 "path: invalid format - value does not look like a valid absolute path",
             ),
-            ("add ab -type dir -content tapes", "content: invalid format - invalid content type 'tapes'"),
-            ("add ab -type dir -maxfiles many", "maxfiles: type check ('integer') failed - got 'many'"),
-            ("add ab -disable perhaps", "400 unable to parse boolean option"),
+            (
+                "add ab -type dir -content tapes",
+                "content: invalid format - invalid content type 'tapes'",
+            ),
+            (
+                "add ab -type dir -maxfiles many",
+                "maxfiles: type check ('integer') failed - got 'many'",
+            ),
+            (
+                "add ab -disable perhaps",
+                "400 unable to parse boolean option",
+            ),
             ("add ab -type", "Option type requires an argument"),
             ("set ab -path /x", "Unknown option: path"),
             ("set ab -export /x", "Unknown option: export"),
@@ -159,9 +221,13 @@ mod tests {
 
     #[test]
     fn a_command_may_be_abbreviated_when_unique() {
-        for (word, wanted) in
-            [("add", Some("add")), ("r", Some("remove")), ("s", None), ("st", Some("status")), ("", None)]
-        {
+        for (word, wanted) in [
+            ("add", Some("add")),
+            ("r", Some("remove")),
+            ("s", None),
+            ("st", Some("status")),
+            ("", None),
+        ] {
             assert_eq!(form(word).map(|form| form.name), wanted, "{word}");
         }
         assert_eq!(given("set x1 -shared").unwrap().1["shared"], "1");

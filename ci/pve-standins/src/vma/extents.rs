@@ -27,20 +27,29 @@ pub fn read(
 ) -> Result<()> {
     let mut seen = BTreeMap::new();
     for device in &header.devices {
-        seen.insert(device.id, vec![false; usize::try_from(device.size.div_ceil(CLUSTER))?]);
+        seen.insert(
+            device.id,
+            vec![false; usize::try_from(device.size.div_ceil(CLUSTER))?],
+        );
     }
 
     while let Some((head, data)) = next_extent(input, header)? {
         let mut blocks = data.chunks(BLOCK);
         for entry in head[40..].chunks(8).filter(|entry| entry[3] != 0) {
             let (mask, id, cluster) = (big_endian(&entry[..2]), entry[3], big_endian(&entry[4..]));
-            let clusters = seen.get_mut(&id).with_context(|| format!("got wrong dev id {id}"))?;
-            let is_seen = clusters.get_mut(usize::try_from(cluster)?).context("write beyond end")?;
+            let clusters = seen
+                .get_mut(&id)
+                .with_context(|| format!("got wrong dev id {id}"))?;
+            let is_seen = clusters
+                .get_mut(usize::try_from(cluster)?)
+                .context("write beyond end")?;
             ensure!(!*is_seen, "found duplicated cluster {cluster}");
             *is_seen = true;
 
             for bit in (0..16).filter(|bit| mask >> bit & 1 == 1) {
-                let block = blocks.next().context("short vma extent - too many blocks")?;
+                let block = blocks
+                    .next()
+                    .context("short vma extent - too many blocks")?;
                 store(id, cluster * CLUSTER + bit * BLOCK as u64, block)?;
             }
         }
@@ -49,7 +58,10 @@ pub fn read(
 
     for device in &header.devices {
         if let Some(cluster) = seen[&device.id].iter().position(|is_seen| !is_seen) {
-            bail!("detected missing cluster {cluster} for stream {}", device.name);
+            bail!(
+                "detected missing cluster {cluster} for stream {}",
+                device.name
+            );
         }
     }
     Ok(())
@@ -61,22 +73,40 @@ fn next_extent(input: &mut impl Read, header: &Header) -> Result<Option<(Vec<u8>
     if head.is_empty() {
         return Ok(None);
     }
-    ensure!(head.len() == HEAD, "read short extent ({} bytes)", head.len());
+    ensure!(
+        head.len() == HEAD,
+        "read short extent ({} bytes)",
+        head.len()
+    );
 
     let checksum = head[24..40].to_vec();
     head[24..40].fill(0);
-    ensure!(checksum == Md5::digest(&head)[..], "wrong vma extent header chechsum");
-    ensure!(head.starts_with(b"VMAE\0\0") && head[8..24] == header.uuid, "wrong vma extent header");
+    ensure!(
+        checksum == Md5::digest(&head)[..],
+        "wrong vma extent header chechsum"
+    );
+    ensure!(
+        head.starts_with(b"VMAE\0\0") && head[8..24] == header.uuid,
+        "wrong vma extent header"
+    );
 
     let size = usize::try_from(big_endian(&head[6..8]))? * BLOCK;
     let data = read_at_most(input, size)?;
-    ensure!(data.len() == size, "short vma extent ({} < {})", HEAD + data.len(), HEAD + size);
+    ensure!(
+        data.len() == size,
+        "short vma extent ({} < {})",
+        HEAD + data.len(),
+        HEAD + size
+    );
     Ok(Some((head, data)))
 }
 
 fn read_at_most(input: &mut impl Read, size: usize) -> Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(size);
-    input.take(size as u64).read_to_end(&mut bytes).context("read failed")?;
+    input
+        .take(size as u64)
+        .read_to_end(&mut bytes)
+        .context("read failed")?;
     Ok(bytes)
 }
 
@@ -112,7 +142,11 @@ fn append_blocks(data: &mut Vec<u8>, disk: &File, offset: u64, disk_size: u64) -
     disk.read_exact_at(&mut cluster[..length], offset)?;
 
     let mut mask = 0;
-    for (bit, block) in cluster.chunks(BLOCK).enumerate().filter(|(_, block)| *block != [0; BLOCK]) {
+    for (bit, block) in cluster
+        .chunks(BLOCK)
+        .enumerate()
+        .filter(|(_, block)| *block != [0; BLOCK])
+    {
         mask |= 1 << bit;
         data.extend_from_slice(block);
     }
@@ -128,8 +162,13 @@ mod tests {
     fn archive(content: &[u8]) -> Vec<u8> {
         let disk = tempfile::tempfile().unwrap();
         disk.write_all_at(content, 0).unwrap();
-        let device = Device { id: 1, name: "drive-virtio0".to_owned(), size: content.len() as u64 };
-        let mut bytes = encode(&[("qemu-server.conf", b"")], std::slice::from_ref(&device)).unwrap();
+        let device = Device {
+            id: 1,
+            name: "drive-virtio0".to_owned(),
+            size: content.len() as u64,
+        };
+        let mut bytes =
+            encode(&[("qemu-server.conf", b"")], std::slice::from_ref(&device)).unwrap();
         write(&mut bytes, &device, &disk).unwrap();
         bytes
     }
@@ -148,7 +187,11 @@ mod tests {
 
     #[test]
     fn a_disk_of_any_size_comes_back_unchanged() {
-        for content in [vec![], vec![7; 33], [vec![0; 70_000], vec![7; 5000], vec![0; 9000]].concat()] {
+        for content in [
+            vec![],
+            vec![7; 33],
+            [vec![0; 70_000], vec![7; 5000], vec![0; 9000]].concat(),
+        ] {
             assert_eq!(unpack(&archive(&content)).unwrap(), content);
         }
     }
@@ -157,7 +200,10 @@ mod tests {
     fn a_truncated_archive_is_refused_wherever_it_ends() {
         let whole = archive(&[7; 5000]);
         for (length, wanted) in [
-            (12_800, "detected missing cluster 0 for stream drive-virtio0"),
+            (
+                12_800,
+                "detected missing cluster 0 for stream drive-virtio0",
+            ),
             (13_000, "read short extent (200 bytes)"),
             (whole.len() - 1, "short vma extent (8703 < 8704)"),
         ] {

@@ -57,15 +57,24 @@ impl Header {
     /// Reads the header of an archive, and nothing beyond it.
     pub fn read(input: &mut impl Read) -> Result<Self> {
         let mut bytes = vec![0; HEADER];
-        input.read_exact(&mut bytes).ok().context("can't read vma header data - got EOF")?;
+        input
+            .read_exact(&mut bytes)
+            .ok()
+            .context("can't read vma header data - got EOF")?;
         if !bytes.starts_with(b"VMA\0") {
             bail!("not a vma file - wrong magic number");
         }
 
         let size = number(&bytes, SIZE)?;
-        ensure!(size > HEADER && size.is_multiple_of(STEP), "wrong vma header size {size}");
+        ensure!(
+            size > HEADER && size.is_multiple_of(STEP),
+            "wrong vma header size {size}"
+        );
         bytes.resize(size, 0);
-        input.read_exact(&mut bytes[HEADER..]).ok().context("can't read vma header data - got EOF")?;
+        input
+            .read_exact(&mut bytes[HEADER..])
+            .ok()
+            .context("can't read vma header data - got EOF")?;
 
         let blobs = checked_blobs(&bytes)?;
         Ok(Self {
@@ -79,31 +88,48 @@ impl Header {
     /// The content of the configuration with this name.
     pub fn config(&self, name: &str) -> Result<&[u8]> {
         let found = self.configs.iter().find(|(found, _)| found == name);
-        Ok(&found.with_context(|| format!("unable to find configuration data '{name}'"))?.1)
+        Ok(&found
+            .with_context(|| format!("unable to find configuration data '{name}'"))?
+            .1)
     }
 }
 
 /// A number of up to eight bytes.
 pub fn big_endian(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    bytes
+        .iter()
+        .fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
 /// Validates a header, and returns the part that holds all names and texts.
 fn checked_blobs(header: &[u8]) -> Result<&[u8]> {
     let mut plain = header.to_vec();
     plain[SUM].fill(0);
-    ensure!(header[SUM] == Md5::digest(&plain)[..], "wrong vma header chechsum");
-    ensure!(number(header, 4)? == 1, "wrong vma version {}", number(header, 4)?);
+    ensure!(
+        header[SUM] == Md5::digest(&plain)[..],
+        "wrong vma header chechsum"
+    );
+    ensure!(
+        number(header, 4)? == 1,
+        "wrong vma version {}",
+        number(header, 4)?
+    );
     let (at, size) = (number(header, BLOBS_AT)?, number(header, BLOBS_SIZE)?);
     ensure!(at >= HEADER, "wrong vma blob buffer offset {at}");
-    ensure!(at + size <= header.len(), "wrong vma blob buffer size {at}/{size}");
+    ensure!(
+        at + size <= header.len(),
+        "wrong vma blob buffer size {at}/{size}"
+    );
     Ok(&header[at..at + size])
 }
 
 fn configs(header: &[u8], blobs: &[u8]) -> Result<Vec<(String, Vec<u8>)>> {
     let mut found = Vec::new();
     for index in 0..MOST {
-        let (name, data) = (number(header, NAMES + 4 * index)?, number(header, DATA + 4 * index)?);
+        let (name, data) = (
+            number(header, NAMES + 4 * index)?,
+            number(header, DATA + 4 * index)?,
+        );
         if name == 0 || data == 0 {
             continue;
         }
@@ -141,7 +167,10 @@ fn blob(blobs: &[u8], at: usize) -> Option<&[u8]> {
 }
 
 fn number(bytes: &[u8], at: usize) -> Result<usize> {
-    let four = bytes.get(at..at + 4).and_then(|four| four.try_into().ok()).context("a short vma header")?;
+    let four = bytes
+        .get(at..at + 4)
+        .and_then(|four| four.try_into().ok())
+        .context("a short vma header")?;
     Ok(usize::try_from(u32::from_be_bytes(four))?)
 }
 
@@ -152,7 +181,11 @@ pub fn encode(configs: &[(&str, &[u8])], devices: &[Device]) -> Result<Vec<u8>> 
     let mut header = vec![0; HEADER];
     let mut add = |bytes: &[u8]| -> Result<[u8; 4]> {
         let at = u32::try_from(blobs.len())?;
-        blobs.extend(u16::try_from(bytes.len()).context("a configuration of 64 KiB or more")?.to_le_bytes());
+        blobs.extend(
+            u16::try_from(bytes.len())
+                .context("a configuration of 64 KiB or more")?
+                .to_le_bytes(),
+        );
         blobs.extend(bytes);
         Ok(at.to_be_bytes())
     };
@@ -169,7 +202,12 @@ pub fn encode(configs: &[(&str, &[u8])], devices: &[Device]) -> Result<Vec<u8>> 
     blobs.resize(blobs.len().next_multiple_of(STEP), 0);
     header[..4].copy_from_slice(b"VMA\0");
     header[8..24].copy_from_slice(&UUID);
-    for (at, value) in [(4, 1), (BLOBS_AT, HEADER), (BLOBS_SIZE, blobs.len()), (SIZE, HEADER + blobs.len())] {
+    for (at, value) in [
+        (4, 1),
+        (BLOBS_AT, HEADER),
+        (BLOBS_SIZE, blobs.len()),
+        (SIZE, HEADER + blobs.len()),
+    ] {
         header[at..at + 4].copy_from_slice(&u32::try_from(value)?.to_be_bytes());
     }
     header.extend(blobs);
@@ -185,21 +223,42 @@ mod tests {
     #[test]
     fn an_archive_shows_its_configurations() {
         let long = vec![b'x'; 5000];
-        let disks = [Device { id: 1, name: "drive-virtio0".to_owned(), size: 5 << 30 }];
-        let bytes = encode(&[("qemu-server.conf", b"memory: 512\n"), ("other", &long)], &disks).unwrap();
+        let disks = [Device {
+            id: 1,
+            name: "drive-virtio0".to_owned(),
+            size: 5 << 30,
+        }];
+        let bytes = encode(
+            &[("qemu-server.conf", b"memory: 512\n"), ("other", &long)],
+            &disks,
+        )
+        .unwrap();
         // The specification wants big-endian numbers, whole sectors, and the checksum's own bytes as zeroes.
-        assert_eq!((&bytes[..8], bytes.len() % STEP), (&b"VMA\0\0\0\0\x01"[..], 0));
+        assert_eq!(
+            (&bytes[..8], bytes.len() % STEP),
+            (&b"VMA\0\0\0\0\x01"[..], 0)
+        );
         assert_eq!(bytes[HEADER..HEADER + 4], [0, 17, 0, b'q']);
         let found = Header::read(&mut [bytes.as_slice(), b"VMAE"].concat().as_slice()).unwrap();
-        let wanted = [("qemu-server.conf".to_owned(), b"memory: 512\n".to_vec()), ("other".to_owned(), long)];
-        assert_eq!((found.configs, found.devices), (wanted.to_vec(), disks.to_vec()));
+        let wanted = [
+            ("qemu-server.conf".to_owned(), b"memory: 512\n".to_vec()),
+            ("other".to_owned(), long),
+        ];
+        assert_eq!(
+            (found.configs, found.devices),
+            (wanted.to_vec(), disks.to_vec())
+        );
     }
 
     #[test]
     fn a_damaged_or_short_one_is_refused() {
         let good = encode(&[("qemu-server.conf", b"memory: 512\n")], &[]).unwrap();
         let refused = |mut bytes: &[u8]| format!("{:#}", Header::read(&mut bytes).unwrap_err());
-        for (at, wanted) in [(HEADER + 5, "chechsum"), (0, "wrong magic number"), (2043 + 4, "chechsum")] {
+        for (at, wanted) in [
+            (HEADER + 5, "chechsum"),
+            (0, "wrong magic number"),
+            (2043 + 4, "chechsum"),
+        ] {
             let mut bad = good.clone();
             bad[at] ^= 1;
             assert!(refused(&bad).contains(wanted), "{at}: {}", refused(&bad));

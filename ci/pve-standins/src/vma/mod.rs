@@ -18,7 +18,9 @@ use header::{GUEST_CONFIG, Header};
 pub fn run(mut args: Args) -> Result<u8> {
     let command = args.next().unwrap_or_default();
     let config = args.value("-c");
-    let (Some(file), true) = (args.next(), args.words.is_empty()) else { return Ok(help()) };
+    let (Some(file), true) = (args.next(), args.words.is_empty()) else {
+        return Ok(help());
+    };
     match command.as_str() {
         "config" => show(&file, config.as_deref().unwrap_or(GUEST_CONFIG)),
         "verify" => verify(&file).map_or_else(|error| abort(&error), |()| Ok(0)),
@@ -37,7 +39,11 @@ fn help() -> u8 {
 
 /// An error as `GLib` prints it before it ends the real `vma`.
 pub fn fatal_message(error: &anyhow::Error) -> String {
-    format!("\n** (process:{}): ERROR **: {}: {error:#}", std::process::id(), clock::time_of_day())
+    format!(
+        "\n** (process:{}): ERROR **: {}: {error:#}",
+        std::process::id(),
+        clock::time_of_day()
+    )
 }
 
 /// Ends the process by a signal, as the real `vma` does on bad input.
@@ -51,7 +57,9 @@ fn open(file: &str) -> Result<Box<dyn Read>> {
     if file == "-" {
         return Ok(Box::new(std::io::stdin()));
     }
-    Ok(Box::new(std::fs::File::open(file).with_context(|| format!("can't open file {file}"))?))
+    Ok(Box::new(
+        std::fs::File::open(file).with_context(|| format!("can't open file {file}"))?,
+    ))
 }
 
 /// Reads only the header, so it does not notice that an archive is truncated.
@@ -60,23 +68,34 @@ fn show(file: &str, name: &str) -> Result<u8> {
         Ok(header) => header,
         Err(error) => return abort(&error),
     };
-    std::io::stdout().write_all(header.config(name)?).context("writing the configuration")?;
+    std::io::stdout()
+        .write_all(header.config(name)?)
+        .context("writing the configuration")?;
     Ok(0)
 }
 
 fn verify(file: &str) -> Result<()> {
     let mut input = open(file)?;
     let header = Header::read(&mut input)?;
-    extents::read(&mut input, &header, |_, _, _| Ok(())).map_err(|error| anyhow!("verify failed - {error:#}"))
+    extents::read(&mut input, &header, |_, _, _| Ok(()))
+        .map_err(|error| anyhow!("verify failed - {error:#}"))
 }
 
 fn create(file: &str, config: Option<&str>) -> Result<u8> {
-    let path =
-        Path::new(config.context("the stand-in of vma makes archives of a configuration: name one with -c")?);
-    let name = path.file_name().context("a configuration has a name")?.to_string_lossy();
+    let path = Path::new(
+        config
+            .context("the stand-in of vma makes archives of a configuration: name one with -c")?,
+    );
+    let name = path
+        .file_name()
+        .context("a configuration has a name")?
+        .to_string_lossy();
     let data = std::fs::read(path).with_context(|| format!("can't read {}", path.display()))?;
     let bytes = header::encode(&[(&name, &data)], &[])?;
-    ensure!(!Path::new(file).exists(), "can't open file {file} - File exists");
+    ensure!(
+        !Path::new(file).exists(),
+        "can't open file {file} - File exists"
+    );
     std::fs::write(file, bytes).with_context(|| format!("can't open file {file}"))?;
     Ok(0)
 }

@@ -33,16 +33,24 @@ fn the_number_of_a_guest_has_one_owner() {
         return;
     }
     let node = standalone();
-    let (dead, mine) =
-        (node.pve("nodes/dead/qemu-server/100.conf"), node.pve("nodes/pve1/qemu-server/100.conf"));
+    let (dead, mine) = (
+        node.pve("nodes/dead/qemu-server/100.conf"),
+        node.pve("nodes/pve1/qemu-server/100.conf"),
+    );
     fs::write(&dead, "memory: 512\n").unwrap();
     assert_eq!(errno(fs::write(&mine, "x")), Some(EEXIST));
-    assert_eq!(errno(fs::write(node.pve("nodes/pve1/openvz/100.conf"), "x")), Some(EEXIST));
+    assert_eq!(
+        errno(fs::write(node.pve("nodes/pve1/openvz/100.conf"), "x")),
+        Some(EEXIST)
+    );
     let aside = node.pve("nodes/pve1/qemu-server/100.conf.tmp.77");
     fs::write(&aside, "x").unwrap();
     assert_eq!(errno(fs::rename(&aside, &mine)), Some(EEXIST));
     assert!(aside.exists(), "the temporary file stays");
-    assert_eq!(errno(fs::rename(node.pve("nodes/dead"), node.pve("nodes/x"))), Some(ENOTEMPTY));
+    assert_eq!(
+        errno(fs::rename(node.pve("nodes/dead"), node.pve("nodes/x"))),
+        Some(ENOTEMPTY)
+    );
     assert_eq!(owner(&node), "dead");
     fs::rename(&dead, &mine).unwrap();
     assert_eq!(owner(&node), "pve1");
@@ -63,8 +71,17 @@ fn what_is_not_posix() {
     let node = standalone();
     let file = node.pve("storage.cfg");
     fs::write(&file, "dir: local\n").unwrap();
-    assert_eq!(errno(fs::set_permissions(&file, fs::Permissions::from_mode(0o600))), Some(ENOSYS));
-    assert_eq!(errno(std::os::unix::fs::chown(&file, Some(0), Some(0))), Some(ENOSYS));
+    assert_eq!(
+        errno(fs::set_permissions(
+            &file,
+            fs::Permissions::from_mode(0o600)
+        )),
+        Some(ENOSYS)
+    );
+    assert_eq!(
+        errno(std::os::unix::fs::chown(&file, Some(0), Some(0))),
+        Some(ENOSYS)
+    );
     assert_eq!(errno(fs::hard_link(&file, node.pve("link"))), Some(EPERM));
     assert_eq!(errno(symlink("x", node.pve("link"))), Some(ENOSYS));
     let fifo = nix::unistd::mkfifo(&node.pve("pipe"), nix::sys::stat::Mode::S_IRUSR);
@@ -73,7 +90,13 @@ fn what_is_not_posix() {
     let big = vec![b'x'; 128 * 1024];
     fs::write(node.pve("big"), &big).unwrap();
     assert_eq!(fs::read(node.pve("big")).unwrap(), big);
-    assert_eq!(errno(fs::write(node.pve("bigger"), [big.as_slice(), b"x"].concat())), Some(EFBIG));
+    assert_eq!(
+        errno(fs::write(
+            node.pve("bigger"),
+            [big.as_slice(), b"x"].concat()
+        )),
+        Some(EFBIG)
+    );
     // The safe way to write, as PVE does it.
     fs::write(node.pve("storage.cfg.tmp.1"), "dir: other\n").unwrap();
     fs::rename(node.pve("storage.cfg.tmp.1"), &file).unwrap();
@@ -83,13 +106,35 @@ fn what_is_not_posix() {
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
     names.sort();
-    let synthetic = [".clusterlog", ".debug", ".members", ".rrd", ".version", ".vmlist"];
-    let mut wanted =
-        [&synthetic[..], &["big", "bigger", "local", "nodes", "openvz", "priv", "qemu-server"]].concat();
+    let synthetic = [
+        ".clusterlog",
+        ".debug",
+        ".members",
+        ".rrd",
+        ".version",
+        ".vmlist",
+    ];
+    let mut wanted = [
+        &synthetic[..],
+        &[
+            "big",
+            "bigger",
+            "local",
+            "nodes",
+            "openvz",
+            "priv",
+            "qemu-server",
+        ],
+    ]
+    .concat();
     wanted.push("storage.cfg");
     assert_eq!(names, wanted);
     for name in synthetic {
-        assert_eq!(errno(fs::write(node.pve(name), "x")), Some(EACCES), "{name}");
+        assert_eq!(
+            errno(fs::write(node.pve(name), "x")),
+            Some(EACCES),
+            "{name}"
+        );
     }
     assert_eq!(errno(fs::remove_file(node.pve("local"))), Some(EACCES));
     assert_eq!(errno(fs::read_link(node.pve("storage.cfg"))), Some(EINVAL));
@@ -103,10 +148,21 @@ fn a_standalone_node_knows_no_cluster() {
     let node = standalone();
     let members = node.json(".members");
     assert_eq!(members["nodename"], "pve1");
-    assert!(members["version"].is_u64() && members.as_object().unwrap().len() == 2, "{members}");
-    assert_eq!(fs::read_link(node.pve("local")).unwrap().to_str(), Some("nodes/pve1"));
-    assert_eq!(fs::read_link(node.pve("openvz")).unwrap().to_str(), Some("nodes/pve1/openvz"));
-    assert!(node.json(".version")["vmlist"].is_u64() && node.json(".clusterlog")["data"].is_array());
+    assert!(
+        members["version"].is_u64() && members.as_object().unwrap().len() == 2,
+        "{members}"
+    );
+    assert_eq!(
+        fs::read_link(node.pve("local")).unwrap().to_str(),
+        Some("nodes/pve1")
+    );
+    assert_eq!(
+        fs::read_link(node.pve("openvz")).unwrap().to_str(),
+        Some("nodes/pve1/openvz")
+    );
+    assert!(
+        node.json(".version")["vmlist"].is_u64() && node.json(".clusterlog")["data"].is_array()
+    );
 }
 
 #[test]
@@ -116,13 +172,19 @@ fn a_lock_is_taken_over_once_it_is_old() {
     }
     let node = standalone();
     let lock = node.pve("priv/lock/file-storage_cfg");
-    let unlock = || fs::File::open(&lock).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH));
+    let unlock =
+        || fs::File::open(&lock).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH));
     fs::create_dir(&lock).unwrap();
     let start = Instant::now();
     assert_eq!(errno(fs::create_dir(&lock)), Some(EEXIST));
     unlock().unwrap();
-    assert!(lock.exists() || start.elapsed() > Duration::from_secs(1), "a young lock stays");
-    wait("the lock to expire", || unlock().is_err() || fs::create_dir(&lock).is_ok());
+    assert!(
+        lock.exists() || start.elapsed() > Duration::from_secs(1),
+        "a young lock stays"
+    );
+    wait("the lock to expire", || {
+        unlock().is_err() || fs::create_dir(&lock).is_ok()
+    });
     assert!(start.elapsed() > Duration::from_secs(1));
 }
 
@@ -133,15 +195,19 @@ fn without_quorum_all_writes_fail_and_reads_work() {
     }
     let mut node = Node::new(1, Some(&conf(1)));
     node.start(&[]);
-    assert!(node.json(".members").get("cluster").is_none(), "cman does not run yet");
+    assert!(
+        node.json(".members").get("cluster").is_none(),
+        "cman does not run yet"
+    );
     assert_eq!(errno(fs::create_dir(node.pve("nodes"))), Some(EACCES));
     node.sees(&[&node], true);
     wait("quorum", || node.mode("local") == 0o750);
     folders(&node);
     fs::write(node.pve("user.cfg"), "user").unwrap();
     fs::write(node.pve("priv/shadow.cfg"), "secret").unwrap();
-    let modes =
-        |node: &Node| ["user.cfg", "priv/shadow.cfg", "nodes", "priv", "local"].map(|path| node.mode(path));
+    let modes = |node: &Node| {
+        ["user.cfg", "priv/shadow.cfg", "nodes", "priv", "local"].map(|path| node.mode(path))
+    };
     assert_eq!(modes(&node), [0o640, 0o600, 0o750, 0o700, 0o750]);
     node.sees(&[&node], false);
     wait("the loss of quorum", || node.mode("local") == 0o550);
@@ -154,13 +220,21 @@ fn without_quorum_all_writes_fail_and_reads_work() {
         ("rename", fs::rename(&user, node.pve("other"))),
         ("mkdir", fs::create_dir(node.pve("folder"))),
         ("rmdir", fs::remove_dir(node.pve("priv/lock"))),
-        ("utime", fs::File::open(&user).unwrap().set_modified(SystemTime::now())),
+        (
+            "utime",
+            fs::File::open(&user)
+                .unwrap()
+                .set_modified(SystemTime::now()),
+        ),
     ] {
         assert_eq!(errno(done), Some(EACCES), "{what}");
     }
     assert_eq!(node.read("user.cfg"), "user");
     let members = node.json(".members");
-    assert_eq!((&members["cluster"]["quorate"], &members["cluster"]["nodes"]), (&0.into(), &1.into()));
+    assert_eq!(
+        (&members["cluster"]["quorate"], &members["cluster"]["nodes"]),
+        (&0.into(), &1.into())
+    );
 }
 
 #[test]
@@ -171,14 +245,24 @@ fn the_state_freezes_when_cman_ends_until_it_is_back() {
     let mut node = Node::new(1, Some(&conf(1)));
     node.start(&[]);
     node.sees(&[&node], true);
-    wait("quorum", || fs::create_dir_all(node.pve("full/inner")).is_ok());
+    wait("quorum", || {
+        fs::create_dir_all(node.pve("full/inner")).is_ok()
+    });
     let members = node.read(".members");
-    assert_eq!(errno(fs::remove_dir(node.pve("full"))), Some(nix::libc::ENOTEMPTY));
+    assert_eq!(
+        errno(fs::remove_dir(node.pve("full"))),
+        Some(nix::libc::ENOTEMPTY)
+    );
 
     fs::remove_file(node.at("view")).unwrap();
-    wait("EBUSY", || errno(fs::remove_dir(node.pve("full"))) == Some(nix::libc::EBUSY));
+    wait("EBUSY", || {
+        errno(fs::remove_dir(node.pve("full"))) == Some(nix::libc::EBUSY)
+    });
     assert_eq!(errno(fs::write(node.pve("x"), "x")), Some(nix::libc::EBUSY));
-    assert_eq!((node.read(".members"), node.mode("local")), (members, 0o750));
+    assert_eq!(
+        (node.read(".members"), node.mode("local")),
+        (members, 0o750)
+    );
 
     node.sees(&[&node], true);
     wait("a write", || fs::write(node.pve("x"), "x").is_ok());
@@ -192,7 +276,11 @@ fn the_database_outlives_the_daemon_and_its_death() {
     let mut node = standalone();
     fs::write(node.pve("nodes/pve1/qemu-server/100.conf"), "memory: 1\n").unwrap();
     node.stop();
-    assert_eq!(fs::read_dir(node.pve("")).unwrap().count(), 0, "not mounted: an empty folder");
+    assert_eq!(
+        fs::read_dir(node.pve("")).unwrap().count(),
+        0,
+        "not mounted: an empty folder"
+    );
     node.start(&[]);
     assert_eq!(owner(&node), "pve1");
     fs::write(node.pve("nodes/pve1/qemu-server/101.conf"), "memory: 2\n").unwrap();
@@ -212,14 +300,23 @@ fn options_and_fatal_errors() {
     assert!(!node.pve("cluster.conf").exists(), "-l imports nothing");
     let second = node.command(&[]).output().unwrap();
     assert_eq!(second.status.code(), Some(255));
-    assert!(String::from_utf8_lossy(&second.stderr).contains("unable to aquire pmxcfs lock"), "{second:?}");
+    assert!(
+        String::from_utf8_lossy(&second.stderr).contains("unable to aquire pmxcfs lock"),
+        "{second:?}"
+    );
     node.stop();
     fs::remove_file(node.at("lib/config.db")).unwrap();
     node.start(&[]);
-    assert_eq!(node.read("cluster.conf"), conf(2), "a missing database begins with cluster.conf");
+    assert_eq!(
+        node.read("cluster.conf"),
+        conf(2),
+        "a missing database begins with cluster.conf"
+    );
     node.stop();
     let mut nowhere = std::process::Command::new(crate::support::PROGRAM);
-    nowhere.args(["pmxcfs", "-f", "--name", "localhost", "--folder"]).arg(node.at("lib"));
+    nowhere
+        .args(["pmxcfs", "-f", "--name", "localhost", "--folder"])
+        .arg(node.at("lib"));
     let nowhere = nowhere.output().unwrap();
     assert_eq!(nowhere.status.code(), Some(255));
     assert!(
@@ -231,21 +328,39 @@ fn options_and_fatal_errors() {
 #[test]
 fn the_installers_database() {
     let folder = tempfile::tempdir().unwrap();
-    let (files, database) = (folder.path().join("files"), folder.path().join("lib/config.db"));
+    let (files, database) = (
+        folder.path().join("files"),
+        folder.path().join("lib/config.db"),
+    );
     fs::create_dir_all(files.join("folder")).unwrap();
     fs::write(files.join("datacenter.cfg"), "keyboard: de\n").unwrap();
-    fs::write(files.join("user.cfg"), "user:root@pam:1:0:::a@example.org::\n").unwrap();
+    fs::write(
+        files.join("user.cfg"),
+        "user:root@pam:1:0:::a@example.org::\n",
+    )
+    .unwrap();
     let run = |args: &[&std::path::Path]| {
-        let output =
-            std::process::Command::new(crate::support::PROGRAM).arg("create_pmxcfs_db").args(args).output();
+        let output = std::process::Command::new(crate::support::PROGRAM)
+            .arg("create_pmxcfs_db")
+            .args(args)
+            .output();
         let output = output.unwrap();
-        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+        (
+            output.status.code(),
+            String::from_utf8_lossy(&output.stderr).into_owned(),
+        )
     };
     assert_eq!(run(&[&files, &database]), (Some(0), String::new()));
-    assert_eq!(fs::metadata(&database).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        fs::metadata(&database).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
     let (code, said) = run(&[&files, &database]);
     assert_eq!(code, Some(255));
-    assert!(said.contains("memdb_create 'datacenter.cfg' failed"), "{said}");
+    assert!(
+        said.contains("memdb_create 'datacenter.cfg' failed"),
+        "{said}"
+    );
     assert_eq!(run(&[&files]).0, Some(255));
     if !may_mount() {
         return;

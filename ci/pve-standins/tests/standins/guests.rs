@@ -27,7 +27,10 @@ impl Root {
         symlink("nodes/pve1", root.at("etc/pve/local")).unwrap();
         for (path, text) in [
             ("etc/hostname", "pve1\n"),
-            ("etc/pve/.vmlist", "{\"ids\": {\"100\": {\"node\": \"pve1\"}, \"109\": {\"node\": \"pve2\"}}}"),
+            (
+                "etc/pve/.vmlist",
+                "{\"ids\": {\"100\": {\"node\": \"pve1\"}, \"109\": {\"node\": \"pve2\"}}}",
+            ),
             (
                 "etc/pve/local/qemu-server/100.conf",
                 "ide2: none,media=cdrom\nmemory: 512\nname: gateway\nonboot: 1\nstartup: up=0\n",
@@ -36,7 +39,10 @@ impl Root {
                 "etc/pve/local/qemu-server/101.conf",
                 "onboot: 1\nvirtio0: local:101/vm-101-disk-1.raw,size=1G\n\n[old]\nlock: x\n",
             ),
-            ("etc/pve/local/openvz/102.conf", "ONBOOT=\"yes\"\nHOSTNAME=\"web\"\n"),
+            (
+                "etc/pve/local/openvz/102.conf",
+                "ONBOOT=\"yes\"\nHOSTNAME=\"web\"\n",
+            ),
         ] {
             fs::write(root.at(path), text).unwrap();
         }
@@ -54,32 +60,46 @@ impl Root {
     fn run(&self, line: &str) -> Output {
         let path = format!("{}:/usr/bin:/bin", self.at("bin").display());
         let mut command = Command::new(PROGRAM);
-        command.args(line.split(' ')).env("PVE_STANDINS_ROOT", self.0.path()).env("PATH", path);
+        command
+            .args(line.split(' '))
+            .env("PVE_STANDINS_ROOT", self.0.path())
+            .env("PATH", path);
         command.output().unwrap()
     }
 
     fn says(&self, line: &str) -> String {
         let output = self.run(line);
-        assert!(output.status.success() && output.stderr.is_empty(), "{line}: {output:?}");
+        assert!(
+            output.status.success() && output.stderr.is_empty(),
+            "{line}: {output:?}"
+        );
         String::from_utf8(output.stdout).unwrap()
     }
 
     fn refuses(&self, line: &str, wanted: &str) {
         let output = self.run(line);
         let said = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.code() == Some(255) && said.contains(wanted), "{line}: {said}");
+        assert!(
+            output.status.code() == Some(255) && said.contains(wanted),
+            "{line}: {said}"
+        );
     }
 
     /// Numbers and states, by both lists.
     fn states(&self) -> Vec<String> {
         let lists = self.says("qm list") + &self.says("pvectl list");
-        let lines = lines_of(&lists).into_iter().filter(|words| words[0] != "VMID");
+        let lines = lines_of(&lists)
+            .into_iter()
+            .filter(|words| words[0] != "VMID");
         lines
             .map(|words| {
                 format!(
                     "{} {}",
                     words[0],
-                    words.iter().find(|word| ["running", "stopped"].contains(&word.as_str())).unwrap()
+                    words
+                        .iter()
+                        .find(|word| ["running", "stopped"].contains(&word.as_str()))
+                        .unwrap()
                 )
             })
             .collect()
@@ -91,7 +111,9 @@ impl Root {
 }
 
 fn lines_of(text: &str) -> Vec<Vec<String>> {
-    text.lines().map(|line| line.split_whitespace().map(str::to_owned).collect()).collect()
+    text.lines()
+        .map(|line| line.split_whitespace().map(str::to_owned).collect())
+        .collect()
 }
 
 impl Drop for Root {
@@ -108,7 +130,10 @@ fn a_boot_starts_what_can_start_and_nothing_at_all_without_quorum() {
     fs::remove_file(root.at("etc/pve/local")).unwrap();
     let begun = Instant::now();
     root.refuses("startall", "cluster not ready - no quorum?");
-    assert!(begun.elapsed() >= Duration::from_secs(10), "quorum is waited for");
+    assert!(
+        begun.elapsed() >= Duration::from_secs(10),
+        "quorum is waited for"
+    );
     symlink("nodes/pve1", root.at("etc/pve/local")).unwrap();
     assert_eq!(root.states(), ["100 stopped", "101 stopped", "102 stopped"]);
     let output = root.run("startall");
@@ -130,7 +155,10 @@ fn a_locked_guest_neither_starts_nor_is_backed_up_until_it_is_unlocked() {
     root.refuses("qm start 100", "VM is locked (backup)");
     root.refuses("vzdump 100 --storage local", "job errors");
     let reason = String::from_utf8(root.run("vzdump 100 --storage local").stdout).unwrap();
-    assert!(reason.contains("INFO: VM is locked (backup)\nERROR: Backup of VM 100 failed"), "{reason}");
+    assert!(
+        reason.contains("INFO: VM is locked (backup)\nERROR: Backup of VM 100 failed"),
+        "{reason}"
+    );
     assert_eq!(root.says("qm unlock 100"), "");
     assert_eq!(fs::read_to_string(&path).unwrap(), whole);
     assert_eq!(root.says("qm start 100"), "");
@@ -144,43 +172,83 @@ fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
     let root = Root::new();
     let archives = || {
         let files = fs::read_dir(root.at("var/lib/vz/dump")).unwrap();
-        files.filter(|file| file.as_ref().unwrap().path().extension().unwrap() == "vma").count()
+        files
+            .filter(|file| file.as_ref().unwrap().path().extension().unwrap() == "vma")
+            .count()
     };
-    assert_eq!(root.says("vzdump 109 --quiet 1 --storage local --mailto me@example.com"), "");
-    assert_eq!((archives(), root.mails().as_str()), (0, ""), "it is another node's");
-    assert_eq!(root.says("vzdump 100 --quiet 1 --mode snapshot --compress 0 --storage local"), "");
+    assert_eq!(
+        root.says("vzdump 109 --quiet 1 --storage local --mailto me@example.com"),
+        ""
+    );
+    assert_eq!(
+        (archives(), root.mails().as_str()),
+        (0, ""),
+        "it is another node's"
+    );
+    assert_eq!(
+        root.says("vzdump 100 --quiet 1 --mode snapshot --compress 0 --storage local"),
+        ""
+    );
     assert_eq!((archives(), root.mails().as_str()), (1, ""));
     // One that nobody has.
     let output = root.run("vzdump 108 --quiet 1 --storage local --mailto me@example.com");
     assert_eq!((output.status.code(), output.stderr.len()), (Some(255), 0));
     let mails = root.mails();
-    assert!(mails.contains("me@example.com\n") && mails.contains(": backup failed\n"), "{mails}");
+    assert!(
+        mails.contains("me@example.com\n") && mails.contains(": backup failed\n"),
+        "{mails}"
+    );
     assert!(mails.contains("unable to find VM '108'"), "{mails}");
     fs::create_dir_all(root.at("var/lib/vz/images/101")).unwrap();
     fs::write(root.at("var/lib/vz/images/101/vm-101-disk-1.raw"), "data").unwrap();
     root.says("vzdump --all 1 --exclude 100 --quiet 1 --storage local --mailto me@example.com");
-    assert!(root.mails().contains(": backup successful\n"), "also where all went well");
-    root.refuses("vzdump 100 --mailnotification failure", "Unknown option: mailnotification");
+    assert!(
+        root.mails().contains(": backup successful\n"),
+        "also where all went well"
+    );
+    root.refuses(
+        "vzdump 100 --mailnotification failure",
+        "Unknown option: mailnotification",
+    );
 }
 
 #[test]
 fn a_container_comes_back_from_its_archive_but_never_into_an_existing_directory() {
     let root = Root::new();
-    let (config, private) = (root.at("etc/pve/local/openvz/102.conf"), root.at("var/lib/vz/private/102"));
-    fs::write(&config, "HOSTNAME=\"web\"\nVE_PRIVATE=\"/var/lib/vz/private/$VEID\"\n").unwrap();
+    let (config, private) = (
+        root.at("etc/pve/local/openvz/102.conf"),
+        root.at("var/lib/vz/private/102"),
+    );
+    fs::write(
+        &config,
+        "HOSTNAME=\"web\"\nVE_PRIVATE=\"/var/lib/vz/private/$VEID\"\n",
+    )
+    .unwrap();
     fs::create_dir_all(&private).unwrap();
     fs::write(private.join("state"), "data").unwrap();
     root.says("vzdump 102 --compress gzip --storage local");
-    let names = fs::read_dir(root.at("var/lib/vz/dump")).unwrap().map(|entry| entry.unwrap().file_name());
-    let name = names.map(|name| name.into_string().unwrap()).find(|name| name.contains(".tar.")).unwrap();
+    let names = fs::read_dir(root.at("var/lib/vz/dump"))
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name());
+    let name = names
+        .map(|name| name.into_string().unwrap())
+        .find(|name| name.contains(".tar."))
+        .unwrap();
     let restore = format!("vzrestore /var/lib/vz/dump/{name} 102");
 
     root.refuses(&restore, "CT 102 already exists");
     fs::remove_file(&config).unwrap();
-    root.refuses(&restore, "directory '/var/lib/vz/private/102' already exists");
+    root.refuses(
+        &restore,
+        "directory '/var/lib/vz/private/102' already exists",
+    );
     fs::remove_dir_all(&private).unwrap();
     root.says(&restore);
     assert_eq!(fs::read_to_string(private.join("state")).unwrap(), "data");
-    assert!(fs::read_to_string(&config).unwrap().ends_with("VE_PRIVATE=\"/var/lib/vz/private/102\"\n"));
+    assert!(
+        fs::read_to_string(&config)
+            .unwrap()
+            .ends_with("VE_PRIVATE=\"/var/lib/vz/private/102\"\n")
+    );
     assert!(!private.join("etc/vzdump").exists());
 }

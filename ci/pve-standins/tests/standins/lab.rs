@@ -10,7 +10,16 @@ use crate::program;
 use crate::support::{PROGRAM, place};
 
 /// The programs that need no options to run on a test's node.
-const PLAIN: [&str; 8] = ["create_pmxcfs_db", "pvecm", "pvectl", "pvesm", "qm", "qmrestore", "vma", "vzdump"];
+const PLAIN: [&str; 8] = [
+    "create_pmxcfs_db",
+    "pvecm",
+    "pvectl",
+    "pvesm",
+    "qm",
+    "qmrestore",
+    "vma",
+    "vzdump",
+];
 
 const SSH: &str = r#"host=$1; [ "$2 $3" = '-o BatchMode=yes' ] || exit 99; shift 3
 root=$(realpath -e "$PVE_STANDINS_ROOT/../$host") && [ ! -e "$root/down" ] || exit 255
@@ -46,8 +55,15 @@ impl Lab {
     /// Nodes with these names and addresses, installed and never started. They share /mnt/mfs.
     pub fn new(nodes: &[(&'static str, &'static str)]) -> Self {
         let loopback = || place().split(':').next().unwrap().to_owned();
-        let nodes = nodes.iter().map(|&(name, address)| LabNode { name, address, loopback: loopback() });
-        let lab = Self { directory: tempfile::tempdir().unwrap(), nodes: nodes.collect() };
+        let nodes = nodes.iter().map(|&(name, address)| LabNode {
+            name,
+            address,
+            loopback: loopback(),
+        });
+        let lab = Self {
+            directory: tempfile::tempdir().unwrap(),
+            nodes: nodes.collect(),
+        };
         fs::create_dir(lab.directory.path().join("mfs")).unwrap();
 
         let names: Vec<&str> = lab.nodes.iter().map(|node| node.name).collect();
@@ -61,9 +77,16 @@ impl Lab {
 
     fn install_files(&self, node: &LabNode) {
         let name = node.name;
-        for path in
-            ["etc/pve", "etc/cron.d", "etc/ssh", "var/lib/pve-cluster", "var/run", "mnt", "root", "tmp"]
-        {
+        for path in [
+            "etc/pve",
+            "etc/cron.d",
+            "etc/ssh",
+            "var/lib/pve-cluster",
+            "var/run",
+            "mnt",
+            "root",
+            "tmp",
+        ] {
             fs::create_dir_all(self.at(name, path)).unwrap();
         }
         symlink("../../mfs", self.at(name, "mnt/mfs")).unwrap();
@@ -76,10 +99,20 @@ impl Lab {
         for other in &self.nodes {
             self.put(name, &format!("test-address/{}", other.name), other.address);
         }
-        self.must(name, "ssh-keygen -q -t ed25519 -N '' -f etc/ssh/ssh_host_ed25519_key");
+        self.must(
+            name,
+            "ssh-keygen -q -t ed25519 -N '' -f etc/ssh/ssh_host_ed25519_key",
+        );
     }
 
-    fn install_programs(&self, LabNode { name, address, loopback }: &LabNode) {
+    fn install_programs(
+        &self,
+        LabNode {
+            name,
+            address,
+            loopback,
+        }: &LabNode,
+    ) {
         let root = self.root(name).display().to_string();
         let socket = format!("{root}/var/run/cman_standin.sock");
         let conf = format!("{root}/etc/cluster/cluster.conf");
@@ -96,13 +129,19 @@ impl Lab {
         for (path, text) in [
             ("bin/pmxcfs", pmxcfs.as_str()),
             ("bin/cman_tool", &cman_tool),
-            ("bin/service", "name=$1; shift; exec \"$PVE_STANDINS_ROOT/etc/init.d/$name\" \"$@\""),
+            (
+                "bin/service",
+                "name=$1; shift; exec \"$PVE_STANDINS_ROOT/etc/init.d/$name\" \"$@\"",
+            ),
             ("bin/ssh", SSH),
             ("bin/rsync", RSYNC),
             ("bin/ssh-copy-id", SSH_COPY_ID),
             ("bin/sendmail", "cat >/dev/null"),
             ("usr/bin/rpcinfo", "exit 1"),
-            ("etc/init.d/cman", &format!("exec {PROGRAM} cman-init \"$@\"")),
+            (
+                "etc/init.d/cman",
+                &format!("exec {PROGRAM} cman-init \"$@\""),
+            ),
         ] {
             self.fake(name, path, text);
         }
@@ -143,11 +182,21 @@ impl Lab {
     /// Sets the members that the fake corosync of a node reports.
     pub fn sees(&self, node: &str, members: &[&str]) {
         let mut list = serde_json::Map::new();
-        for (id, member) in (1..).zip(&self.nodes).filter(|(_, member)| members.contains(&member.name)) {
+        for (id, member) in (1..)
+            .zip(&self.nodes)
+            .filter(|(_, member)| members.contains(&member.name))
+        {
             let [pmxcfs, cman] = [5407, 5408].map(|port| format!("{}:{port}", member.loopback));
-            list.insert(u32::to_string(&id), serde_json::json!({ "cman": cman, "pmxcfs": pmxcfs }));
+            list.insert(
+                u32::to_string(&id),
+                serde_json::json!({ "cman": cman, "pmxcfs": pmxcfs }),
+            );
         }
-        self.put(node, "corosync.new", &serde_json::Value::Object(list).to_string());
+        self.put(
+            node,
+            "corosync.new",
+            &serde_json::Value::Object(list).to_string(),
+        );
         fs::rename(self.at(node, "corosync.new"), self.at(node, "corosync")).unwrap();
     }
 
@@ -155,14 +204,22 @@ impl Lab {
     pub fn program(&self, node: &str, program: &str) -> Command {
         let root = self.root(node);
         let mut command = Command::new(program);
-        command.env("PATH", format!("{}/bin:/usr/bin:/bin", root.display())).env("LC_ALL", "C");
-        command.env("PVE_STANDINS_ROOT", &root).current_dir(&root).stdin(Stdio::null());
+        command
+            .env("PATH", format!("{}/bin:/usr/bin:/bin", root.display()))
+            .env("LC_ALL", "C");
+        command
+            .env("PVE_STANDINS_ROOT", &root)
+            .current_dir(&root)
+            .stdin(Stdio::null());
         command
     }
 
     /// Runs a line of shell on a node. Only the stand-ins take absolute paths for the node's own.
     pub fn shell(&self, node: &str, line: &str) -> Output {
-        self.program(node, "timeout").args(["120", "bash", "-c", line]).output().unwrap()
+        self.program(node, "timeout")
+            .args(["120", "bash", "-c", line])
+            .output()
+            .unwrap()
     }
 
     /// The same for a line that must succeed.
@@ -184,7 +241,8 @@ impl Drop for Lab {
         for LabNode { name, .. } in &self.nodes {
             // None of them may have been started.
             self.shell(name, STOP);
-            let _ = nix::mount::umount2(&self.at(name, "etc/pve"), nix::mount::MntFlags::MNT_DETACH);
+            let _ =
+                nix::mount::umount2(&self.at(name, "etc/pve"), nix::mount::MntFlags::MNT_DETACH);
         }
     }
 }

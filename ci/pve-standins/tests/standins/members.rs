@@ -10,7 +10,9 @@ use nix::libc::{EACCES, EEXIST, EPERM};
 
 /// Nodes that all see each other and have settled on one database.
 fn cluster(count: u32) -> Vec<Node> {
-    let mut nodes: Vec<Node> = (1..=count).map(|id| Node::new(id, Some(&conf(count)))).collect();
+    let mut nodes: Vec<Node> = (1..=count)
+        .map(|id| Node::new(id, Some(&conf(count))))
+        .collect();
     for node in &mut nodes {
         node.start(&[]);
     }
@@ -24,13 +26,17 @@ fn meet(nodes: &[&Node]) {
         node.sees(nodes, true);
     }
     for node in nodes {
-        wait(&format!("{} to settle", node.name), || online(node) == nodes.len());
+        wait(&format!("{} to settle", node.name), || {
+            online(node) == nodes.len()
+        });
     }
 }
 
 fn online(node: &Node) -> usize {
     let members = node.json(".members");
-    let Some(list) = members.get("nodelist").and_then(|list| list.as_object()) else { return 0 };
+    let Some(list) = members.get("nodelist").and_then(|list| list.as_object()) else {
+        return 0;
+    };
     list.values().filter(|entry| entry["online"] == 1).count()
 }
 
@@ -44,21 +50,43 @@ fn what_one_writes_all_read_at_once() {
         let name = format!("file{round}");
         fs::write(writer.pve(&name), format!("by {}", writer.name)).unwrap();
         for reader in &nodes {
-            assert_eq!(reader.read(&name), format!("by {}", writer.name), "{} reads {name}", reader.name);
+            assert_eq!(
+                reader.read(&name),
+                format!("by {}", writer.name),
+                "{} reads {name}",
+                reader.name
+            );
         }
     }
     fs::create_dir_all(nodes[2].pve("nodes/pve3/qemu-server")).unwrap();
     fs::create_dir_all(nodes[1].pve("nodes/pve2/qemu-server")).unwrap();
     fs::write(nodes[2].pve("qemu-server/100.conf"), "memory: 1\n").unwrap();
-    assert_eq!(errno(fs::write(nodes[1].pve("qemu-server/100.conf"), "x")), Some(EEXIST));
-    fs::rename(nodes[1].pve("nodes/pve3/qemu-server/100.conf"), nodes[1].pve("qemu-server/100.conf"))
-        .unwrap();
+    assert_eq!(
+        errno(fs::write(nodes[1].pve("qemu-server/100.conf"), "x")),
+        Some(EEXIST)
+    );
+    fs::rename(
+        nodes[1].pve("nodes/pve3/qemu-server/100.conf"),
+        nodes[1].pve("qemu-server/100.conf"),
+    )
+    .unwrap();
     for node in &nodes {
-        assert_eq!(node.json(".vmlist")["ids"]["100"]["node"], "pve2", "{}", node.name);
+        assert_eq!(
+            node.json(".vmlist")["ids"]["100"]["node"],
+            "pve2",
+            "{}",
+            node.name
+        );
     }
     let members = nodes[2].json(".members");
     assert_eq!(members["cluster"]["name"], "DLLL-CIAS");
-    assert_eq!((&members["nodelist"]["pve1"]["id"], &members["cluster"]["nodes"]), (&1.into(), &3.into()));
+    assert_eq!(
+        (
+            &members["nodelist"]["pve1"]["id"],
+            &members["cluster"]["nodes"]
+        ),
+        (&1.into(), &3.into())
+    );
 }
 
 #[test]
@@ -75,11 +103,28 @@ fn exactly_one_gets_the_lock() {
             errno(fs::create_dir(node.pve(&name)))
         };
         let results: Vec<Option<i32>> = std::thread::scope(|scope| {
-            let threads: Vec<_> = nodes.iter().map(|node| scope.spawn(|| race(node))).collect();
-            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+            let threads: Vec<_> = nodes
+                .iter()
+                .map(|node| scope.spawn(|| race(node)))
+                .collect();
+            threads
+                .into_iter()
+                .map(|thread| thread.join().unwrap())
+                .collect()
         });
-        assert_eq!(results.iter().filter(|result| result.is_none()).count(), 1, "{results:?}");
-        assert_eq!(results.iter().filter(|result| **result == Some(EEXIST)).count(), 2, "{results:?}");
+        assert_eq!(
+            results.iter().filter(|result| result.is_none()).count(),
+            1,
+            "{results:?}"
+        );
+        assert_eq!(
+            results
+                .iter()
+                .filter(|result| **result == Some(EEXIST))
+                .count(),
+            2,
+            "{results:?}"
+        );
     }
 }
 
@@ -89,7 +134,9 @@ fn a_minority_only_reads_and_takes_over_what_the_others_wrote() {
         return;
     }
     let nodes = cluster(3);
-    let [one, two, three] = &nodes[..] else { panic!("three nodes") };
+    let [one, two, three] = &nodes[..] else {
+        panic!("three nodes")
+    };
     fs::write(one.pve("before"), "all").unwrap();
     // The node that led is cut off.
     one.sees(&[one], false);
@@ -98,8 +145,14 @@ fn a_minority_only_reads_and_takes_over_what_the_others_wrote() {
     wait("the loss of quorum", || one.mode("local") == 0o550);
     assert_eq!(errno(fs::write(one.pve("lost"), "x")), Some(EACCES));
     fs::write(three.pve("after"), "majority").unwrap();
-    assert_eq!((two.read("after").as_str(), one.read("after").as_str()), ("majority", ""));
-    assert_eq!((one.read("before").as_str(), online(one), online(two)), ("all", 1, 2));
+    assert_eq!(
+        (two.read("after").as_str(), one.read("after").as_str()),
+        ("majority", "")
+    );
+    assert_eq!(
+        (one.read("before").as_str(), online(one), online(two)),
+        ("all", 1, 2)
+    );
     meet(&[one, two, three]);
     assert_eq!(one.read("after"), "majority");
     fs::write(one.pve("again"), "together").unwrap();
@@ -113,7 +166,9 @@ fn the_highest_version_wins_whole() {
         return;
     }
     let nodes = cluster(2);
-    let [one, two] = &nodes[..] else { panic!("two nodes") };
+    let [one, two] = &nodes[..] else {
+        panic!("two nodes")
+    };
     one.sees(&[one], true);
     two.sees(&[two], true);
     wait("the split", || online(one) == 1 && online(two) == 1);
@@ -123,8 +178,15 @@ fn the_highest_version_wins_whole() {
     }
     meet(&[one, two]);
     for node in &nodes {
-        assert!(!node.pve("one").exists(), "{}: the loser's file is gone", node.name);
-        assert_eq!((node.read("two").as_str(), node.read("more").as_str()), ("x", "x"));
+        assert!(
+            !node.pve("one").exists(),
+            "{}: the loser's file is gone",
+            node.name
+        );
+        assert_eq!(
+            (node.read("two").as_str(), node.read("more").as_str()),
+            ("x", "x")
+        );
     }
 }
 
@@ -139,7 +201,9 @@ fn a_joining_node_gets_everything() {
         one
     };
     one.sees(&[&one], true);
-    wait("one node", || online(&one) == 1 && one.mode("local") == 0o750);
+    wait("one node", || {
+        online(&one) == 1 && one.mode("local") == 0o750
+    });
     fs::create_dir_all(one.pve("nodes/pve2/qemu-server")).unwrap();
     fs::write(one.pve("nodes/pve2/qemu-server/100.conf"), "memory: 1\n").unwrap();
     let mut two = Node::new(2, Some(&conf(2)));
@@ -151,7 +215,10 @@ fn a_joining_node_gets_everything() {
     two.start(&[]);
     wait("both", || online(&one) == 2 && online(&two) == 2);
     assert_eq!(
-        (two.read("qemu-server/100.conf").as_str(), two.read("meanwhile").as_str()),
+        (
+            two.read("qemu-server/100.conf").as_str(),
+            two.read("meanwhile").as_str()
+        ),
         ("memory: 1\n", "x")
     );
     two.kill();
@@ -169,7 +236,9 @@ fn a_dead_member_holds_writes_up_until_it_is_noticed() {
         return;
     }
     let nodes = cluster(3);
-    let [one, two, three] = &nodes[..] else { panic!("three nodes") };
+    let [one, two, three] = &nodes[..] else {
+        panic!("three nodes")
+    };
     // It refuses those that it does not see.
     three.sees(&[three], false);
     wait("its view", || online(three) == 1);
@@ -186,7 +255,10 @@ fn a_dead_member_holds_writes_up_until_it_is_noticed() {
         write.join().unwrap().unwrap();
     });
     assert!(start.elapsed() >= Duration::from_secs(1));
-    assert_eq!((one.read("late").as_str(), three.read("late").as_str()), ("x", ""));
+    assert_eq!(
+        (one.read("late").as_str(), three.read("late").as_str()),
+        ("x", "")
+    );
 }
 
 /// The real pmxcfs does the same on a node whose cable was just pulled.
@@ -196,13 +268,18 @@ fn a_write_that_waits_when_quorum_is_lost_fails_with_eperm() {
         return;
     }
     let nodes = cluster(2);
-    let [one, two] = &nodes[..] else { panic!("two nodes") };
+    let [one, two] = &nodes[..] else {
+        panic!("two nodes")
+    };
     one.sees(&[one], false);
     wait("its view", || online(one) == 1);
     std::thread::scope(|scope| {
         let write = scope.spawn(|| fs::write(two.pve("late"), "x"));
         std::thread::sleep(Duration::from_secs(1));
-        assert!(!write.is_finished(), "found an answer, wanted it to wait until cman notices");
+        assert!(
+            !write.is_finished(),
+            "found an answer, wanted it to wait until cman notices"
+        );
         two.sees(&[two], false);
         assert_eq!(errno(write.join().unwrap()), Some(EPERM));
     });
@@ -239,16 +316,30 @@ fn cluster_conf_is_copied_unless_the_copy_is_newer() {
     let nodes = cluster(2);
     let write = |text: &str| {
         fs::write(nodes[1].pve("cluster.conf.new"), text).unwrap();
-        fs::rename(nodes[1].pve("cluster.conf.new"), nodes[1].pve("cluster.conf")).unwrap();
+        fs::rename(
+            nodes[1].pve("cluster.conf.new"),
+            nodes[1].pve("cluster.conf"),
+        )
+        .unwrap();
     };
     write(&conf(5));
     for node in &nodes {
-        assert_eq!(fs::read_to_string(node.at("cluster.conf")).unwrap(), conf(5), "{}", node.name);
+        assert_eq!(
+            fs::read_to_string(node.at("cluster.conf")).unwrap(),
+            conf(5),
+            "{}",
+            node.name
+        );
         assert_eq!(node.json(".members")["cluster"]["version"], 5);
     }
     write(&conf(4));
     for node in &nodes {
-        assert_eq!(fs::read_to_string(node.at("cluster.conf")).unwrap(), conf(5), "{}", node.name);
+        assert_eq!(
+            fs::read_to_string(node.at("cluster.conf")).unwrap(),
+            conf(5),
+            "{}",
+            node.name
+        );
         let log = fs::read_to_string(node.at("log")).unwrap();
         assert!(log.contains("local cluster.conf is newer"), "{log}");
     }
@@ -273,14 +364,20 @@ fn nothing_that_was_answered_is_lost() {
                 Ok(()) => written.push(name),
                 // Cut off. Anything else would be a wrong answer.
                 Err(error) => {
-                    assert!(matches!(error.raw_os_error(), Some(EACCES | EPERM)), "{name}: {error}");
+                    assert!(
+                        matches!(error.raw_os_error(), Some(EACCES | EPERM)),
+                        "{name}: {error}"
+                    );
                 }
             }
         }
         written
     };
     let written: Vec<String> = std::thread::scope(|scope| {
-        let writers: Vec<_> = nodes.iter().map(|node| scope.spawn(|| write(node))).collect();
+        let writers: Vec<_> = nodes
+            .iter()
+            .map(|node| scope.spawn(|| write(node)))
+            .collect();
         for round in 0..6 {
             let (cut, rest): (Vec<&Node>, Vec<&Node>) =
                 nodes.iter().partition(|node| node.id == round % 3 + 1);
@@ -292,10 +389,25 @@ fn nothing_that_was_answered_is_lost() {
             meet(&nodes.iter().collect::<Vec<_>>());
         }
         done.store(true, Ordering::Relaxed);
-        writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
+        writers
+            .into_iter()
+            .flat_map(|writer| writer.join().unwrap())
+            .collect()
     });
-    assert!(written.len() > 20, "found {} writes, wanted enough to prove something", written.len());
-    for (node, name) in nodes.iter().flat_map(|node| written.iter().map(move |name| (node, name))) {
-        assert!(node.pve(name).is_dir(), "{} lost {name} of {} writes", node.name, written.len());
+    assert!(
+        written.len() > 20,
+        "found {} writes, wanted enough to prove something",
+        written.len()
+    );
+    for (node, name) in nodes
+        .iter()
+        .flat_map(|node| written.iter().map(move |name| (node, name)))
+    {
+        assert!(
+            node.pve(name).is_dir(),
+            "{} lost {name} of {} writes",
+            node.name,
+            written.len()
+        );
     }
 }

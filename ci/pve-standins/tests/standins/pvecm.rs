@@ -26,12 +26,20 @@ impl Lab {
 
     /// One that waits for ever ends with code 124.
     fn run(&self, node: &str, words: &[&str]) -> Output {
-        self.program(node, "timeout").args(["120", PROGRAM, "pvecm"]).args(words).output().unwrap()
+        self.program(node, "timeout")
+            .args(["120", PROGRAM, "pvecm"])
+            .args(words)
+            .output()
+            .unwrap()
     }
 
     /// Exit code, output and errors.
     fn said(&self, node: &str, words: &[&str]) -> (Option<i32>, String, String) {
-        let Output { status, stdout, stderr } = self.run(node, words);
+        let Output {
+            status,
+            stdout,
+            stderr,
+        } = self.run(node, words);
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
         (status.code(), text(stdout), text(stderr))
     }
@@ -50,15 +58,26 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
     fs::write(lab.at("pve1", "root/.ssh/other"), "x").unwrap();
     let created = lab.run("pve1", &["create", "DLLL-CIAS"]);
     assert!(created.status.success(), "{created:?}");
-    wait("the first node", || lab.members("pve1")["cluster"]["quorate"] == 1);
+    wait("the first node", || {
+        lab.members("pve1")["cluster"]["quorate"] == 1
+    });
     assert_eq!(lab.members("pve1")["cluster"]["name"], "DLLL-CIAS");
-    assert_eq!(fs::metadata(lab.at("pve1", "var/lib/pve-cluster/corosync.authkey")).unwrap().len(), 128);
+    assert_eq!(
+        fs::metadata(lab.at("pve1", "var/lib/pve-cluster/corosync.authkey"))
+            .unwrap()
+            .len(),
+        128
+    );
     let exists = failed(2, "cluster config '/etc/pve/cluster.conf' already exists");
     assert_eq!(lab.said("pve1", &["create", "OTHER"]), exists);
 
     let mut open_file = fs::File::open(lab.at("pve2", "etc/pve/.members")).unwrap();
     let (code, output, errors) = lab.said("pve2", &["add", "pve1"]);
-    assert_eq!(errno(open_file.read(&mut [0])), Some(nix::libc::ENOTCONN), "the old mount is gone");
+    assert_eq!(
+        errno(open_file.read(&mut [0])),
+        Some(nix::libc::ENOTCONN),
+        "the old mount is gone"
+    );
     assert_eq!(code, Some(0), "{output}{errors}");
     let spoken = [
         "copy corosync auth key",
@@ -73,7 +92,9 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
     ];
     let mut rest = output.as_str();
     for line in spoken {
-        let at = rest.find(line).unwrap_or_else(|| panic!("found no {line:?} in its place: {output}"));
+        let at = rest
+            .find(line)
+            .unwrap_or_else(|| panic!("found no {line:?} in its place: {output}"));
         rest = &rest[at + line.len()..];
     }
     assert_eq!(rest, "\n");
@@ -82,15 +103,31 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
             let list = &lab.members(node)["nodelist"];
             list["pve1"]["online"] == 1 && list["pve2"]["online"] == 1
         });
-        assert!(lab.read(node, "etc/cluster/cluster.conf").contains("config_version=\"2\""), "{node}");
+        assert!(
+            lab.read(node, "etc/cluster/cluster.conf")
+                .contains("config_version=\"2\""),
+            "{node}"
+        );
     }
     let keys = lab.read("pve2", "etc/pve/priv/authorized_keys");
     assert_eq!(keys.lines().count(), 2, "each node's key once: {keys}");
     let hosts = lab.read("pve1", "etc/pve/priv/known_hosts");
-    assert_eq!(hosts.lines().filter(|line| line.starts_with("|1|")).count(), 4, "{hosts}");
+    assert_eq!(
+        hosts.lines().filter(|line| line.starts_with("|1|")).count(),
+        4,
+        "{hosts}"
+    );
     assert!(lab.at("pve1", "etc/pve/nodes/pve2/pve-ssl.pem").exists());
-    assert!(fs::read_dir(lab.at("pve2", "var/lib/pve-cluster/backup")).unwrap().count() == 1);
-    assert_eq!(lab.said("pve2", &["add", "pve1"]), failed(17, "authentication key already exists"));
+    assert!(
+        fs::read_dir(lab.at("pve2", "var/lib/pve-cluster/backup"))
+            .unwrap()
+            .count()
+            == 1
+    );
+    assert_eq!(
+        lab.said("pve2", &["add", "pve1"]),
+        failed(17, "authentication key already exists")
+    );
 
     // The other is stopped: the first loses quorum, and gets it back by `expected 1`, silently.
     lab.must("pve2", "service cman stop");
@@ -99,19 +136,49 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
     // The fake corosync does not notice by itself.
     lab.sees("pve1", &["pve1"]);
     wait("the loss of quorum", || !writable());
-    assert_eq!(lab.said("pve1", &["delnode", "pve2"]), failed(2, "cluster not ready - no quorum?"));
-    assert_eq!(lab.said("pve1", &["updatecerts"]), failed(2, "no quorum - unable to update files"));
-    assert_eq!(lab.said("pve1", &["updatecerts", "-silent"]), (Some(0), String::new(), String::new()));
+    assert_eq!(
+        lab.said("pve1", &["delnode", "pve2"]),
+        failed(2, "cluster not ready - no quorum?")
+    );
+    assert_eq!(
+        lab.said("pve1", &["updatecerts"]),
+        failed(2, "no quorum - unable to update files")
+    );
+    assert_eq!(
+        lab.said("pve1", &["updatecerts", "-silent"]),
+        (Some(0), String::new(), String::new())
+    );
     let refused = "cman_tool: can't set expected votes: Invalid argument\n".to_owned();
-    assert_eq!(lab.said("pve1", &["expected", "2"]), (Some(1), String::new(), refused));
-    assert_eq!(lab.said("pve1", &["expected", "1"]), (Some(0), String::new(), String::new()));
+    assert_eq!(
+        lab.said("pve1", &["expected", "2"]),
+        (Some(1), String::new(), refused)
+    );
+    assert_eq!(
+        lab.said("pve1", &["expected", "1"]),
+        (Some(0), String::new(), String::new())
+    );
     wait("quorum", writable);
     let unknown = "node nobody does not exist in /etc/pve/cluster.conf\n".to_owned();
-    assert_eq!(lab.said("pve1", &["delnode", "nobody"]), (Some(1), String::new(), unknown));
-    assert_eq!(lab.said("pve1", &["delnode", "pve2"]), (Some(0), String::new(), String::new()));
-    assert!(lab.read("pve1", "etc/pve/cluster.conf").contains("config_version=\"3\""));
-    assert!(lab.read("pve1", "etc/pve/cluster.conf.old").contains("config_version=\"2\""));
-    assert!(lab.at("pve1", "etc/pve/nodes/pve2").exists(), "delnode leaves the folder");
+    assert_eq!(
+        lab.said("pve1", &["delnode", "nobody"]),
+        (Some(1), String::new(), unknown)
+    );
+    assert_eq!(
+        lab.said("pve1", &["delnode", "pve2"]),
+        (Some(0), String::new(), String::new())
+    );
+    assert!(
+        lab.read("pve1", "etc/pve/cluster.conf")
+            .contains("config_version=\"3\"")
+    );
+    assert!(
+        lab.read("pve1", "etc/pve/cluster.conf.old")
+            .contains("config_version=\"2\"")
+    );
+    assert!(
+        lab.at("pve1", "etc/pve/nodes/pve2").exists(),
+        "delnode leaves the folder"
+    );
     // Permanent: a restart keeps quorum.
     lab.must("pve1", "service cman restart");
     wait("quorum after a restart", writable);
@@ -124,20 +191,40 @@ fn add_waits_without_end_for_quorum() {
     }
     let lab = two_nodes();
     assert!(lab.run("pve1", &["create", "DLLL-CIAS"]).status.success());
-    wait("the first node", || lab.members("pve1")["cluster"]["quorate"] == 1);
+    wait("the first node", || {
+        lab.members("pve1")["cluster"]["quorate"] == 1
+    });
     // As when multicast is cut off: the second node sees nobody but itself.
     lab.sees("pve2", &["pve2"]);
-    lab.put("pve2", "etc/default/redhat-cluster-pve", "CMAN_QUORUM_TIMEOUT=1\n");
+    lab.put(
+        "pve2",
+        "etc/default/redhat-cluster-pve",
+        "CMAN_QUORUM_TIMEOUT=1\n",
+    );
     let output = fs::File::create(lab.at("pve2", "output")).unwrap();
-    let mut add = lab.command("pve2", &["add", "pve1"]).stdout(output).spawn().unwrap();
+    let mut add = lab
+        .command("pve2", &["add", "pve1"])
+        .stdout(output)
+        .spawn()
+        .unwrap();
     let said = || fs::read_to_string(lab.at("pve2", "output")).unwrap();
     wait("the wait", || said().ends_with("waiting for quorum..."));
-    assert!(said().contains("Waiting for quorum... ") && said().contains("[FAILED]"), "{}", said());
+    assert!(
+        said().contains("Waiting for quorum... ") && said().contains("[FAILED]"),
+        "{}",
+        said()
+    );
     std::thread::sleep(std::time::Duration::from_secs(2));
-    assert!(add.try_wait().unwrap().is_none(), "found an end, wanted an endless wait");
+    assert!(
+        add.try_wait().unwrap().is_none(),
+        "found an end, wanted an endless wait"
+    );
     add.kill().unwrap();
     add.wait().unwrap();
-    assert!(lab.run("pve2", &["status"]).status.success(), "cman stays up without quorum");
+    assert!(
+        lab.run("pve2", &["status"]).status.success(),
+        "cman stays up without quorum"
+    );
     assert!(
         lab.read("pve1", "etc/pve/cluster.conf").contains("pve2"),
         "a half-joined node stays in the file"
@@ -151,10 +238,16 @@ fn what_add_did_not_come_to_is_made_by_updatecerts_but_for_the_link() {
     }
     let lab = two_nodes();
     assert!(lab.run("pve1", &["create", "DLLL-CIAS"]).status.success());
-    wait("the first node", || lab.members("pve1")["cluster"]["quorate"] == 1);
+    wait("the first node", || {
+        lab.members("pve1")["cluster"]["quorate"] == 1
+    });
     // It is cut off while it makes the certificate.
     lab.fake("pve2", "bin/openssl", "echo $$ >$0.pid; exec sleep 300");
-    let mut add = lab.command("pve2", &["add", "pve1"]).stdout(Stdio::null()).spawn().unwrap();
+    let mut add = lab
+        .command("pve2", &["add", "pve1"])
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
     let openssl = || lab.read("pve2", "bin/openssl.pid");
     wait("the certificate", || openssl().ends_with('\n'));
     add.kill().unwrap();
@@ -163,11 +256,18 @@ fn what_add_did_not_come_to_is_made_by_updatecerts_but_for_the_link() {
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
     fs::remove_file(lab.at("pve2", "bin/openssl")).unwrap();
 
-    assert_eq!(lab.members("pve2")["cluster"]["quorate"], 1, "it is a member");
+    assert_eq!(
+        lab.members("pve2")["cluster"]["quorate"],
+        1,
+        "it is a member"
+    );
     let pem = lab.at("pve2", "etc/pve/nodes/pve2/pve-ssl.pem");
     let hosts = || lab.read("pve2", "etc/pve/priv/known_hosts").lines().count();
     let link = lab.at("pve2", "etc/ssh/ssh_known_hosts");
-    assert_eq!((pem.exists(), hosts(), link.is_symlink()), (false, 2, false));
+    assert_eq!(
+        (pem.exists(), hosts(), link.is_symlink()),
+        (false, 2, false)
+    );
     assert!(lab.run("pve2", &["updatecerts"]).status.success());
     assert_eq!((pem.exists(), hosts(), link.is_symlink()), (true, 4, false));
 }
@@ -183,7 +283,10 @@ fn a_first_start_that_is_cut_short_leaves_cron_without_the_schedule() {
     lab.must("pve1", "service pve-cluster start");
     fs::remove_file(lab.at("pve1", "bin/openssl")).unwrap();
     lab.must("pve1", "service pve-cluster start");
-    assert!(!link.is_symlink(), "a start repairs nothing while pmxcfs runs");
+    assert!(
+        !link.is_symlink(),
+        "a start repairs nothing while pmxcfs runs"
+    );
 
     lab.must("pve1", "pvecm updatecerts");
     assert!(link.is_symlink());
@@ -196,33 +299,65 @@ fn refusals_before_anything_happens() {
     }
     let lab = two_nodes();
     for (words, text) in [
-        (&["add", "-force", "10.0.0.1"][..], "unable to parse boolean option"),
-        (&["expected", "1"], "cman_tool: Cannot open connection to cman, is it running ?"),
+        (
+            &["add", "-force", "10.0.0.1"][..],
+            "unable to parse boolean option",
+        ),
+        (
+            &["expected", "1"],
+            "cman_tool: Cannot open connection to cman, is it running ?",
+        ),
     ] {
         let (code, output, errors) = lab.said("pve2", words);
         assert!(code != Some(0) && output.is_empty(), "{words:?}");
         assert_eq!(errors, format!("{text}\n"), "{words:?}");
     }
-    for words in
-        [&["create", "no_name"][..], &["create"], &["add"], &["expected", "x"], &["delnode", "a", "b"]]
-    {
+    for words in [
+        &["create", "no_name"][..],
+        &["create"],
+        &["add"],
+        &["expected", "x"],
+        &["delnode", "a", "b"],
+    ] {
         let (code, _, errors) = lab.said("pve2", words);
-        assert!(code != Some(0) && errors.starts_with("400 "), "{words:?}: {errors}");
+        assert!(
+            code != Some(0) && errors.starts_with("400 "),
+            "{words:?}: {errors}"
+        );
     }
     fs::create_dir_all(lab.at("pve2", "etc/pve/nodes/pve2/qemu-server")).unwrap();
-    fs::write(lab.at("pve2", "etc/pve/qemu-server/100.conf"), "memory: 1\n").unwrap();
-    let guests = failed(255, "this host already contains virtual machines - please remove the first");
+    fs::write(
+        lab.at("pve2", "etc/pve/qemu-server/100.conf"),
+        "memory: 1\n",
+    )
+    .unwrap();
+    let guests = failed(
+        255,
+        "this host already contains virtual machines - please remove the first",
+    );
     assert_eq!(lab.said("pve2", &["add", "pve1"]), guests);
     fs::remove_file(lab.at("pve2", "etc/pve/qemu-server/100.conf")).unwrap();
     lab.put("pve1", "down", "");
-    assert_eq!(lab.said("pve2", &["add", "pve1"]), failed(2, "unable to copy ssh ID"));
-    assert!(!lab.at("pve2", "var/lib/pve-cluster/corosync.authkey").exists());
+    assert_eq!(
+        lab.said("pve2", &["add", "pve1"]),
+        failed(2, "unable to copy ssh ID")
+    );
+    assert!(
+        !lab.at("pve2", "var/lib/pve-cluster/corosync.authkey")
+            .exists()
+    );
     // It succeeds without cluster.conf.
     lab.must("pve2", "service cman start");
     // exit 0 of create although cman does not start
     lab.fake("pve1", "bin/cman_tool", "exit 1");
-    assert_eq!(lab.run("pve1", &["create", "DLLL-CIAS"]).status.code(), Some(0));
+    assert_eq!(
+        lab.run("pve1", &["create", "DLLL-CIAS"]).status.code(),
+        Some(0)
+    );
     assert!(lab.members("pve1").get("cluster").is_none());
     lab.must("pve2", "service pve-cluster stop");
-    assert_eq!(lab.said("pve2", &["add", "pve1"]), failed(2, "pve configuration filesystem not mounted"));
+    assert_eq!(
+        lab.said("pve2", &["add", "pve1"]),
+        failed(2, "pve configuration filesystem not mounted")
+    );
 }

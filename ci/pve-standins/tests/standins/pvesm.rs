@@ -36,7 +36,10 @@ impl Root {
     }
 
     fn script(&self, path: &str, text: &str) {
-        program::write(&self.at(path), format!("#!/bin/sh\n# A fake of a test.\n{text}\n"));
+        program::write(
+            &self.at(path),
+            format!("#!/bin/sh\n# A fake of a test.\n{text}\n"),
+        );
     }
 
     /// What a question to the portmapper of a server does.
@@ -50,14 +53,20 @@ impl Root {
 
     fn run(&self, line: &str) -> Output {
         let mut command = Command::new(PROGRAM);
-        command.arg("pvesm").args(line.split(' ')).env("PVE_STANDINS_ROOT", self.0.path());
+        command
+            .arg("pvesm")
+            .args(line.split(' '))
+            .env("PVE_STANDINS_ROOT", self.0.path());
         command.output().unwrap()
     }
 
     /// It must work, and say nothing.
     fn does(&self, line: &str) {
         let output = self.run(line);
-        assert!(output.status.success() && output.stderr.is_empty(), "{line}: {output:?}");
+        assert!(
+            output.status.success() && output.stderr.is_empty(),
+            "{line}: {output:?}"
+        );
     }
 
     /// It must fail, say `wanted`, and leave the file as it is.
@@ -65,9 +74,15 @@ impl Root {
         let before = self.config();
         let output = self.run(line);
         let said = String::from_utf8(output.stderr).unwrap();
-        assert!(!output.status.success() && said.contains(wanted), "{line}: {said}");
+        assert!(
+            !output.status.success() && said.contains(wanted),
+            "{line}: {said}"
+        );
         assert_eq!(self.config(), before, "{line}");
-        assert!(!self.at("etc/pve/priv/lock/file-storage_cfg").exists(), "the lock is left");
+        assert!(
+            !self.at("etc/pve/priv/lock/file-storage_cfg").exists(),
+            "the lock is left"
+        );
     }
 }
 
@@ -87,19 +102,29 @@ fn storages_are_defined_changed_shown_and_removed() {
     root.does("set a_mfs -maxfiles 3");
     root.does("set a_mfs -shared 0");
     assert!(
-        root.config().ends_with("\tcontent vztmpl,iso,images,backup\n\tmaxfiles 3\n\n"),
+        root.config()
+            .ends_with("\tcontent vztmpl,iso,images,backup\n\tmaxfiles 3\n\n"),
         "{}",
         root.config()
     );
-    root.refuses("set other -maxfiles 3", "update storage failed: storage 'other' does not exists\n");
-    root.refuses("set a_mfs -server x", "update storage failed: unexpected property 'server'\n");
+    root.refuses(
+        "set other -maxfiles 3",
+        "update storage failed: storage 'other' does not exists\n",
+    );
+    root.refuses(
+        "set a_mfs -server x",
+        "update storage failed: unexpected property 'server'\n",
+    );
     root.refuses(
         "add a_mfs -type dir -path /x",
         "create storage failed: storage ID 'a_mfs' already defined\n",
     );
     assert!(!root.at("x").exists());
     let status = String::from_utf8(root.run("status").stdout).unwrap();
-    let words: Vec<Vec<&str>> = status.lines().map(|line| line.split_whitespace().collect()).collect();
+    let words: Vec<Vec<&str>> = status
+        .lines()
+        .map(|line| line.split_whitespace().collect())
+        .collect();
     assert_eq!(words.len(), 2);
     assert_eq!(
         (words[0][..3].join(" "), words[1][..3].join(" ")),
@@ -119,9 +144,18 @@ fn what_the_vendors_refuses() {
             "add ab -type tape -path /a",
             "400 Parameter verification failed.\ntype: value 'tape' does not have a value",
         ),
-        ("add ab -type dir", "missing value for required option 'path'\n"),
-        ("add ab -type nfs -server 10.1.1.1", "missing value for required option 'export'\n"),
-        ("add ab -type dir -path /a -server x", "unexpected property 'server'\n"),
+        (
+            "add ab -type dir",
+            "missing value for required option 'path'\n",
+        ),
+        (
+            "add ab -type nfs -server 10.1.1.1",
+            "missing value for required option 'export'\n",
+        ),
+        (
+            "add ab -type dir -path /a -server x",
+            "unexpected property 'server'\n",
+        ),
         (
             "add ab -type nfs -server x -export /a -content none",
             "storage does not support content type 'none'\n",
@@ -130,7 +164,10 @@ fn what_the_vendors_refuses() {
             "add ab -type dir -path /a -content none,iso",
             "unable to combine 'none' with other content types\n",
         ),
-        ("add 1b -type dir -path /a", "storage ID '1b' contains illegal characters\n"),
+        (
+            "add 1b -type dir -path /a",
+            "storage ID '1b' contains illegal characters\n",
+        ),
         ("alloc ab 100 x 1G", "ERROR: unknown command 'alloc'\n"),
     ] {
         root.refuses(line, wanted);
@@ -142,21 +179,48 @@ fn what_the_vendors_refuses() {
 fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
     let root = Root::new();
     root.server("exit 1");
-    root.refuses(&format!("add {NAS}"), "create storage failed: storage 'nas-1' is not online\n");
+    root.refuses(
+        &format!("add {NAS}"),
+        "create storage failed: storage 'nas-1' is not online\n",
+    );
     root.server("sleep 60");
     let start = Instant::now();
-    root.refuses(&format!("add {NAS}"), "create storage failed: storage 'nas-1' is not online\n");
-    assert!(start.elapsed() < Duration::from_secs(20), "it waits for two seconds");
+    root.refuses(
+        &format!("add {NAS}"),
+        "create storage failed: storage 'nas-1' is not online\n",
+    );
+    assert!(
+        start.elapsed() < Duration::from_secs(20),
+        "it waits for two seconds"
+    );
     root.does(&format!("add {NAS} -disable 1"));
-    assert!(root.config().contains("nfs: nas-1\n\tdisable\n"), "{}", root.config());
-    assert!(!String::from_utf8(root.run("status").stdout).unwrap().contains("nas-1"), "it is not in use");
-    root.refuses("set nas-1 -server 10.2.2.2", "can't change value of fixed parameter 'server'\n");
+    assert!(
+        root.config().contains("nfs: nas-1\n\tdisable\n"),
+        "{}",
+        root.config()
+    );
+    assert!(
+        !String::from_utf8(root.run("status").stdout)
+            .unwrap()
+            .contains("nas-1"),
+        "it is not in use"
+    );
+    root.refuses(
+        "set nas-1 -server 10.2.2.2",
+        "can't change value of fixed parameter 'server'\n",
+    );
     root.does("set nas-1 -disable 0");
     let status = |wanted: &str| {
         let output = root.run("status");
-        let (said, told) =
-            (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
-        let line = said.lines().find(|line| line.starts_with("nas-1 ")).unwrap().to_owned();
+        let (said, told) = (
+            String::from_utf8(output.stdout).unwrap(),
+            String::from_utf8(output.stderr).unwrap(),
+        );
+        let line = said
+            .lines()
+            .find(|line| line.starts_with("nas-1 "))
+            .unwrap()
+            .to_owned();
         let words: Vec<&str> = line.split_whitespace().collect();
         assert_eq!(words[..3].join(" "), wanted, "{told}");
         told
@@ -167,12 +231,17 @@ fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
     assert_eq!(status("nas-1 nfs 1"), "");
     let mounts = || fs::read_to_string(root.at("proc/mounts")).unwrap();
     assert_eq!(mounts(), "10.1.1.1:/nas-1 /mnt/pve/nas-1 nfs4 rw 0 0\n");
-    assert!(root.at("mnt/pve/nas-1/template/iso").is_dir() && !root.at("mnt/pve/nas-1/images").exists());
+    assert!(
+        root.at("mnt/pve/nas-1/template/iso").is_dir() && !root.at("mnt/pve/nas-1/images").exists()
+    );
     status("nas-1 nfs 1");
     assert_eq!(mounts().lines().count(), 1, "it is mounted once");
     root.script("bin/mount", "echo 'access denied by server' >&2; exit 32");
     fs::write(root.at("proc/mounts"), "").unwrap();
-    assert_eq!(status("nas-1 nfs 0"), "mount error: access denied by server\n");
+    assert_eq!(
+        status("nas-1 nfs 0"),
+        "mount error: access denied by server\n"
+    );
 }
 
 #[test]
@@ -197,7 +266,10 @@ fn without_quorum_or_the_clusters_file_system_nothing_is_written() {
         "set a_mfs -maxfiles 2",
         "trying to aquire cfs lock 'file-storage_cfg' ...cluster not ready - no quorum?\n",
     );
-    assert!(start.elapsed() >= Duration::from_secs(10), "the lock is waited for");
+    assert!(
+        start.elapsed() >= Duration::from_secs(10),
+        "the lock is waited for"
+    );
     // Who reads needs none.
     assert!(root.run("status").status.success());
     node.stop();
@@ -216,7 +288,10 @@ fn a_lock_that_somebody_has_is_waited_for() {
     command
         .args(["pvesm", "add", "ab", "-type", "dir", "-path", "/a"])
         .env("PVE_STANDINS_ROOT", root.0.path());
-    let child = command.stderr(std::process::Stdio::piped()).spawn().unwrap();
+    let child = command
+        .stderr(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
     // It asks for the lock by its time.
     wait("a request", || {
         fs::metadata(&lock).unwrap().modified().unwrap() == std::time::SystemTime::UNIX_EPOCH
@@ -234,21 +309,43 @@ fn a_lock_that_somebody_has_is_waited_for() {
 }
 
 fn vma(words: &[&str], folder: &Path) -> Output {
-    Command::new(PROGRAM).arg("vma").args(words).current_dir(folder).output().unwrap()
+    Command::new(PROGRAM)
+        .arg("vma")
+        .args(words)
+        .current_dir(folder)
+        .output()
+        .unwrap()
 }
 
 #[test]
 fn vma_shows_a_guests_configuration() {
     let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("qemu-server.conf"), "bootdisk: virtio0\nmemory: 512\n").unwrap();
-    let made = vma(&["create", "x.vma", "-c", "qemu-server.conf"], folder.path());
+    fs::write(
+        folder.path().join("qemu-server.conf"),
+        "bootdisk: virtio0\nmemory: 512\n",
+    )
+    .unwrap();
+    let made = vma(
+        &["create", "x.vma", "-c", "qemu-server.conf"],
+        folder.path(),
+    );
     assert!(made.status.success(), "{made:?}");
     let shown = vma(&["config", "x.vma"], folder.path());
-    assert!(shown.status.success() && shown.stdout == b"bootdisk: virtio0\nmemory: 512\n", "{shown:?}");
+    assert!(
+        shown.status.success() && shown.stdout == b"bootdisk: virtio0\nmemory: 512\n",
+        "{shown:?}"
+    );
     let other = vma(&["config", "x.vma", "-c", "other"], folder.path());
     assert_eq!(other.status.code(), Some(255));
     assert_eq!(other.stderr, b"unable to find configuration data 'other'\n");
-    assert!(!vma(&["create", "x.vma", "-c", "qemu-server.conf"], folder.path()).status.success());
+    assert!(
+        !vma(
+            &["create", "x.vma", "-c", "qemu-server.conf"],
+            folder.path()
+        )
+        .status
+        .success()
+    );
     // What is no archive ends it by a signal, as g_error does.
     fs::write(folder.path().join("y.vma"), "no archive").unwrap();
     for name in ["y.vma", "z.vma"] {

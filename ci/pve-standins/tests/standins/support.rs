@@ -53,7 +53,13 @@ impl Node {
     /// A node that was never started; with `conf`, its cluster's file is already there.
     pub fn new(id: u32, conf: Option<&str>) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let node = Self { id, name: format!("pve{id}"), folder, place: place(), child: None };
+        let node = Self {
+            id,
+            name: format!("pve{id}"),
+            folder,
+            place: place(),
+            child: None,
+        };
         for name in ["mnt", "lib"] {
             std::fs::create_dir(node.at(name)).unwrap();
         }
@@ -85,7 +91,14 @@ impl Node {
     pub fn command(&self, more: &[&str]) -> Command {
         let mut command = Command::new(PROGRAM);
         command
-            .args(["pmxcfs", "-f", "--address", "10.0.0.1", "--name", &self.name])
+            .args([
+                "pmxcfs",
+                "-f",
+                "--address",
+                "10.0.0.1",
+                "--name",
+                &self.name,
+            ])
             .arg("--mount")
             .arg(self.at("mnt"))
             .arg("--folder")
@@ -102,8 +115,17 @@ impl Node {
     }
 
     pub fn start(&mut self, more: &[&str]) {
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.at("log")).unwrap();
-        let child = self.command(more).stdout(Stdio::null()).stderr(log).spawn().unwrap();
+        let log = std::fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.at("log"))
+            .unwrap();
+        let child = self
+            .command(more)
+            .stdout(Stdio::null())
+            .stderr(log)
+            .spawn()
+            .unwrap();
         self.child = Some(child);
         let mounted = || self.pve("local").symlink_metadata().is_ok();
         wait(&format!("{} to mount", self.name), mounted);
@@ -128,8 +150,10 @@ impl Node {
 
     /// What this node's cman sees from now on.
     pub fn sees(&self, members: &[&Self], quorate: bool) {
-        let members: serde_json::Map<String, serde_json::Value> =
-            members.iter().map(|node| (node.id.to_string(), node.place.clone().into())).collect();
+        let members: serde_json::Map<String, serde_json::Value> = members
+            .iter()
+            .map(|node| (node.id.to_string(), node.place.clone().into()))
+            .collect();
         let view = serde_json::json!({ "me": self.id, "quorate": quorate, "members": members });
         std::fs::write(self.at("view.new"), view.to_string()).unwrap();
         std::fs::rename(self.at("view.new"), self.at("view")).unwrap();
@@ -137,7 +161,12 @@ impl Node {
 
     /// The mode of something below the mount point.
     pub fn mode(&self, path: &str) -> u32 {
-        self.pve(path).symlink_metadata().unwrap().permissions().mode() & 0o7777
+        self.pve(path)
+            .symlink_metadata()
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o7777
     }
 }
 
@@ -146,7 +175,11 @@ impl Drop for Node {
         self.kill();
         let _ = nix::mount::umount2(&self.at("mnt"), nix::mount::MntFlags::MNT_DETACH);
         if std::thread::panicking() {
-            eprintln!("{}: {}", self.name, std::fs::read_to_string(self.at("log")).unwrap_or_default());
+            eprintln!(
+                "{}: {}",
+                self.name,
+                std::fs::read_to_string(self.at("log")).unwrap_or_default()
+            );
         }
     }
 }

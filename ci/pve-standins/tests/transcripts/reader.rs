@@ -19,9 +19,16 @@ pub struct Record {
 /// All records of all files, in their order.
 pub fn all() -> Vec<Record> {
     let manifest = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-    let directory =
-        manifest.ancestors().map(|above| above.join(DIRECTORY)).find(|path| path.is_dir()).unwrap();
-    let mut paths: Vec<_> = directory.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
+    let directory = manifest
+        .ancestors()
+        .map(|above| above.join(DIRECTORY))
+        .find(|path| path.is_dir())
+        .unwrap();
+    let mut paths: Vec<_> = directory
+        .read_dir()
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     paths.retain(|path| path.extension().is_some_and(|ending| ending == "txt"));
     paths.sort();
 
@@ -29,7 +36,11 @@ pub fn all() -> Vec<Record> {
     for path in paths {
         let file = path.file_stem().unwrap().to_str().unwrap();
         let mut line = 1;
-        for text in std::fs::read_to_string(&path).unwrap().split("=== state: ").skip(1) {
+        for text in std::fs::read_to_string(&path)
+            .unwrap()
+            .split("=== state: ")
+            .skip(1)
+        {
             records.push(parse(file, line, text));
             line += text.lines().count();
         }

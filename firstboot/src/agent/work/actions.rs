@@ -27,7 +27,9 @@ const AFTER_BOOT: Duration = Duration::from_mins(2);
 
 /// The reason as `cias run` gave it, without the exit code.
 fn without_code(reason: &str) -> &str {
-    let rest = reason.strip_prefix("exit code ").and_then(|rest| rest.split_once(": "));
+    let rest = reason
+        .strip_prefix("exit code ")
+        .and_then(|rest| rest.split_once(": "));
     rest.map_or(reason, |(_, rest)| rest)
 }
 
@@ -38,7 +40,10 @@ impl Agent<'_> {
                 Output::Send(frame) => self.send(&frame)?,
                 Output::Phase(phase) => {
                     self.reporter.say(&format!("is now {}", phase.name()));
-                    if matches!(phase, Phase::Founder | Phase::Offered | Phase::Member | Phase::Serving) {
+                    if matches!(
+                        phase,
+                        Phase::Founder | Phase::Offered | Phase::Member | Phase::Serving
+                    ) {
                         self.shown.refused = None;
                         // A change of the Master is no boot, and a planned run would hold repairs back.
                         if !role::is_voting(self.root) {
@@ -58,18 +63,25 @@ impl Agent<'_> {
                 }
                 Output::Stopped(other) => self.stop_for(other)?,
                 Output::Retired(_) if self.root.has(pause::LEFT) => {}
-                Output::Retired(reason) if reason.ends_with(INVITATION) && !self.root.has(pause::ANEW) => {
+                Output::Retired(reason)
+                    if reason.ends_with(INVITATION) && !self.root.has(pause::ANEW) =>
+                {
                     self.reporter.say(&crate::site::visible(&reason));
                     self.start_errand(Task::BeginAnew)?;
                 }
                 Output::Retired(reason) => {
-                    self.stop(Stopped { reason: crate::site::visible(&reason), is_retired: true })?;
+                    self.stop(Stopped {
+                        reason: crate::site::visible(&reason),
+                        is_retired: true,
+                    })?;
                     self.step_back(true)?;
                 }
                 // The Master before or after this one is heard for some seconds longer than it has the role.
-                Output::Rival(other) if View::last(self.root).is_some_and(|view| view.knows(other)) => {}
+                Output::Rival(other)
+                    if View::last(self.root).is_some_and(|view| view.knows(other)) => {}
                 Output::Rival(other) => {
-                    self.reporter.say(&format!("another founder or Master is there: {other}"));
+                    self.reporter
+                        .say(&format!("another founder or Master is there: {other}"));
                     self.tell(News::Rival(other));
                     self.shown.rivals.push(other.to_string());
                 }
@@ -86,15 +98,21 @@ impl Agent<'_> {
                     self.remember()?;
                 }
                 Output::Refused(reason, pause) => {
-                    let refused =
-                        format!("{reason}; tried again in {} s", (pause * self.time_scale).as_secs());
-                    self.reporter.say(&format!("a Master refused this server: {refused}"));
+                    let refused = format!(
+                        "{reason}; tried again in {} s",
+                        (pause * self.time_scale).as_secs()
+                    );
+                    self.reporter
+                        .say(&format!("a Master refused this server: {refused}"));
                     self.shown.refused = Some(crate::site::visible(&refused));
                 }
                 Output::Confirmed => self.shown.refused = None,
                 Output::MasterMoved(master) => {
                     self.reporter.say(&format!("the Master is at {master} now"));
-                    self.memory.offer.iter_mut().for_each(|offer| offer.master = master);
+                    self.memory
+                        .offer
+                        .iter_mut()
+                        .for_each(|offer| offer.master = master);
                     self.remember()?;
                 }
                 Output::Twin => {
@@ -109,7 +127,10 @@ impl Agent<'_> {
     }
 
     fn stop_for(&mut self, other: MachineId) -> Result<()> {
-        let leader = self.machine.leader(self.clock.elapsed()).filter(|leader| leader.id == other);
+        let leader = self
+            .machine
+            .leader(self.clock.elapsed())
+            .filter(|leader| leader.id == other);
         let way_out = if self.is_pinned && leader.is_some_and(|leader| leader.priority == PINNED) {
             "role.founder pins both, as it does where servers of one chassis share a serial number: pin the one by a MAC address in the site file \
              that the image is built from, and install the other anew from that image"
@@ -119,7 +140,10 @@ impl Agent<'_> {
         let reason = format!(
             "this machine has begun to found a cluster and {other} leads one already; which of them is to go on must be decided by a person: {way_out}"
         );
-        self.stop(Stopped { reason, is_retired: false })?;
+        self.stop(Stopped {
+            reason,
+            is_retired: false,
+        })?;
         self.step_back(false)
     }
 
@@ -150,8 +174,10 @@ impl Agent<'_> {
             Ok(None) => {}
             Ok(Some(off)) => {
                 let way = if off > 0 { "behind" } else { "ahead of" };
-                self.reporter
-                    .say(&format!("the clock was {} s {way} the Master's and was set", off.unsigned_abs()));
+                self.reporter.say(&format!(
+                    "the clock was {} s {way} the Master's and was set",
+                    off.unsigned_abs()
+                ));
                 self.memory.stepped = true;
             }
             Err(error) => self.reporter.say(&format!("warning: {error:#}")),
@@ -161,7 +187,11 @@ impl Agent<'_> {
     /// A node that was removed ends the services of its cluster; a founder that stopped for another one gives
     /// up the address and services that both would have.
     pub(super) fn step_back(&mut self, is_retired: bool) -> Result<()> {
-        self.start_errand(if is_retired { Task::Leave } else { Task::Withdraw })
+        self.start_errand(if is_retired {
+            Task::Leave
+        } else {
+            Task::Withdraw
+        })
     }
 
     fn start_errand(&mut self, task: Task) -> Result<()> {
@@ -199,9 +229,15 @@ impl Agent<'_> {
         let rank = self.machine.rank();
         let founds = rank.is_founder() && (self.is_pinned || self.memory.elected);
         let is_decided = founds || self.memory.offer.is_some() || role::is_voting(self.root);
-        if is_decided && !self.is_stopped() && self.job.is_none() && self.state()?.state != Overall::Done {
+        if is_decided
+            && !self.is_stopped()
+            && self.job.is_none()
+            && self.state()?.state != Overall::Done
+        {
             self.reporter.say("runs `cias run`");
-            self.start_errand(Task::Arrive { stepped: self.memory.stepped })?;
+            self.start_errand(Task::Arrive {
+                stepped: self.memory.stepped,
+            })?;
         }
         Ok(())
     }
@@ -220,11 +256,13 @@ impl Agent<'_> {
             return Ok(());
         }
         let for_guests = || -> Result<bool> {
-            Ok(journal::read(self.root)?.is_some_and(|journal| waits_for_guests_alone(self.root, &journal)))
+            Ok(journal::read(self.root)?
+                .is_some_and(|journal| waits_for_guests_alone(self.root, &journal)))
         };
         if self.again.is_none() || for_guests()? {
             self.again = None;
-            self.reporter.say(&format!("{lost} is to be done again: runs `cias run`"));
+            self.reporter
+                .say(&format!("{lost} is to be done again: runs `cias run`"));
             self.start_errand(Task::Mend)?;
         }
         Ok(())
@@ -243,12 +281,21 @@ impl Agent<'_> {
             self.master.follow.look(is_here);
         }
         self.master.resume(self.root, &self.log);
-        if !self.master.follow.may_run() || self.is_stopped() || self.job.is_some() || at_work(self.root) {
+        if !self.master.follow.may_run()
+            || self.is_stopped()
+            || self.job.is_some()
+            || at_work(self.root)
+        {
             return Ok(());
         }
         let journal = journal::read(self.root)?.unwrap_or_default();
-        if self.master.follow.runs(&journal, engine::boot(self.root).as_deref()) {
-            self.reporter.say("the Master's address has come, so that what waits goes on");
+        if self
+            .master
+            .follow
+            .runs(&journal, engine::boot(self.root).as_deref())
+        {
+            self.reporter
+                .say("the Master's address has come, so that what waits goes on");
             self.begin()?;
         }
         Ok(())
@@ -259,7 +306,8 @@ impl Agent<'_> {
     fn hear_foreign(&mut self, now: Duration) {
         let foreign = self.master.ear.foreign();
         if let Some(sentence) = foreign.as_ref().filter(|_| foreign != self.shown.vrrp) {
-            self.reporter.say(&format!("{sentence}: {OTHER_VRRP_WAY_OUT}"));
+            self.reporter
+                .say(&format!("{sentence}: {OTHER_VRRP_WAY_OUT}"));
         }
         if let Some(sentence) = &foreign
             && self.machine.rank().is_founder()
@@ -276,7 +324,10 @@ impl Agent<'_> {
     }
 
     pub(super) fn state(&self) -> Result<Status> {
-        Ok(Status::of(&journal::read(self.root)?.unwrap_or_default(), false))
+        Ok(Status::of(
+            &journal::read(self.root)?.unwrap_or_default(),
+            false,
+        ))
     }
 
     /// The hardware clock has been set by now, if that was possible.
@@ -296,7 +347,9 @@ impl Agent<'_> {
     }
 
     pub(super) fn end_errand(&mut self) -> Result<()> {
-        let Some(ended) = self.job.as_ref().and_then(Job::ended) else { return Ok(()) };
+        let Some(ended) = self.job.as_ref().and_then(Job::ended) else {
+            return Ok(());
+        };
         self.note_begun()?;
         self.job = None;
         if self.doubt.is_some() {
@@ -355,7 +408,10 @@ mod tests {
 
     #[test]
     fn the_reason_of_cias_run_is_the_one_that_it_has_told() {
-        assert_eq!(without_code("exit code 5: step 1 of 4: a: no: b"), "step 1 of 4: a: no: b");
+        assert_eq!(
+            without_code("exit code 5: step 1 of 4: a: no: b"),
+            "step 1 of 4: a: no: b"
+        );
         assert_eq!(without_code("vmbr0: down"), "vmbr0: down");
     }
 }

@@ -9,7 +9,8 @@ use crate::state::journal::{self, Journal};
 impl Agent<'_> {
     /// Once `cias run` has begun to take the founder's identity, this machine does not yield any more.
     pub(super) fn note_begun(&mut self) -> Result<()> {
-        let may_begin = self.memory.progress == Progress::Nothing && (self.memory.elected || self.is_pinned);
+        let may_begin =
+            self.memory.progress == Progress::Nothing && (self.memory.elected || self.is_pinned);
         if may_begin && journal::read(self.root)?.is_some_and(|state| state.is_founders()) {
             self.memory.progress = Progress::Settled;
             self.remember()?;
@@ -38,7 +39,8 @@ impl Agent<'_> {
         let journal = match Journal::open(self.root) {
             Ok(journal) => journal,
             Err(error) => {
-                let sentence = format!("it cannot tell yet whether anything was begun here: {error:#}");
+                let sentence =
+                    format!("it cannot tell yet whether anything was begun here: {error:#}");
                 if self.shown.run.as_ref() != Some(&sentence) {
                     self.reporter.say(&sentence);
                 }
@@ -48,7 +50,11 @@ impl Agent<'_> {
         };
         let is_begun = journal.state().is_founders();
         // With `Progress::Settled` this machine stops if the other one is still there.
-        self.memory.progress = if is_begun { Progress::Settled } else { Progress::Nothing };
+        self.memory.progress = if is_begun {
+            Progress::Settled
+        } else {
+            Progress::Nothing
+        };
         if !is_begun {
             (self.memory.elected, self.memory.boot) = (false, None);
         }

@@ -31,18 +31,26 @@ impl Agent<'_> {
                 }
                 Answer::Unknown(reason) => {
                     if self.shown.cluster.as_ref() != Some(&reason) {
-                        self.reporter.say(&format!("cannot tell how it stands to the cluster: {reason}"));
+                        self.reporter.say(&format!(
+                            "cannot tell how it stands to the cluster: {reason}"
+                        ));
                     }
                     self.shown.cluster = Some(reason);
                 }
                 Answer::Offer(offer) => {
-                    self.log.note(&format!("gives {} as {} to {}", offer.address, offer.name, offer.to));
+                    self.log.note(&format!(
+                        "gives {} as {} to {}",
+                        offer.address, offer.name, offer.to
+                    ));
                     let frame = self.machine.offer(offer, now);
                     self.send(&frame)?;
                 }
                 Answer::Refusal(refusal, who) => {
                     self.tell_refusal(&refusal, who, now);
-                    self.log.note(&format!("gives {} no place: {}", refusal.to, refusal.reason));
+                    self.log.note(&format!(
+                        "gives {} no place: {}",
+                        refusal.to, refusal.reason
+                    ));
                     let reason = longest_text(&refusal.reason);
                     let frame = self.machine.refuse(Refusal { reason, ..refusal }, now);
                     self.send(&frame)?;
@@ -55,7 +63,10 @@ impl Agent<'_> {
     /// Tells the administrator, at most once an hour for each machine and reason.
     fn tell_refusal(&mut self, refusal: &Refusal, who: HardwareId, now: Duration) {
         let Refusal { to, reason, .. } = refusal;
-        if self.mailed.is_new(&format!("{to} {}", longest_text(&notify::gist(reason))), now.as_secs()) {
+        if self.mailed.is_new(
+            &format!("{to} {}", longest_text(&notify::gist(reason))),
+            now.as_secs(),
+        ) {
             self.tell(News::NoPlace(refusal.clone(), who));
         }
     }

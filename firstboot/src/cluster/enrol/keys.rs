@@ -10,7 +10,12 @@ use crate::host::ssh_keys::Key;
 pub const FILE: &str = "/etc/pve/priv/authorized_keys";
 
 /// The kinds that OpenSSH 6.0 and the vendor's `ssh-keygen` make (docs/facts.md 11).
-const KINDS: [&str; 4] = ["ssh-rsa", "ecdsa-sha2-nistp256", "ecdsa-sha2-nistp384", "ecdsa-sha2-nistp521"];
+const KINDS: [&str; 4] = [
+    "ssh-rsa",
+    "ecdsa-sha2-nistp256",
+    "ecdsa-sha2-nistp384",
+    "ecdsa-sha2-nistp521",
+];
 
 /// The longest line: RSA with 16384 bits.
 const LONGEST: usize = 4096;
@@ -40,13 +45,23 @@ impl PublicKey {
         let kind = KINDS
             .into_iter()
             .find(|kind| *kind == first)
-            .ok_or_else(|| format!("a line that begins with {}", crate::site::shown_value(first)))?;
-        let is_whole =
-            |key: &Key| key.number().is_some_and(|number| kind != "ssh-rsa" || number.len() >= MODULUS);
-        let key = Key::read(line)
-            .filter(is_whole)
-            .ok_or_else(|| format!("a key that is no whole {kind} key of at least the usual length"))?;
-        Ok(Self { kind, blob: key.material.to_owned() })
+            .ok_or_else(|| {
+                format!(
+                    "a line that begins with {}",
+                    crate::site::shown_value(first)
+                )
+            })?;
+        let is_whole = |key: &Key| {
+            key.number()
+                .is_some_and(|number| kind != "ssh-rsa" || number.len() >= MODULUS)
+        };
+        let key = Key::read(line).filter(is_whole).ok_or_else(|| {
+            format!("a key that is no whole {kind} key of at least the usual length")
+        })?;
+        Ok(Self {
+            kind,
+            blob: key.material.to_owned(),
+        })
     }
 
     /// The line for the node of that name.
@@ -61,14 +76,16 @@ impl PublicKey {
 
     /// A line of the file that has this key and is not the line for the node `name`.
     pub fn taken_in<'t>(&self, text: &'t str, name: &str) -> Option<&'t str> {
-        text.lines().find(|line| self.is_on(line) && *line != self.line(name))
+        text.lines()
+            .find(|line| self.is_on(line) && *line != self.line(name))
     }
 
     /// The text of the file with this key for the node `name`, and without other keys of that node.
     pub fn added_to(&self, text: &str, name: &str) -> String {
         let (line, comment) = (self.line(name), format!("root@{name}"));
         let is_it = |other: &str| other.trim_end() == line;
-        let stays = |other: &&str| is_it(other) || !(self.is_on(other) || has_comment(other, &comment));
+        let stays =
+            |other: &&str| is_it(other) || !(self.is_on(other) || has_comment(other, &comment));
         let kept: Vec<&str> = text.split_inclusive('\n').filter(stays).collect();
         let mut text = kept.concat();
         files::end_line(&mut text);
@@ -80,7 +97,9 @@ impl PublicKey {
 
     /// The text of the file without this key.
     pub fn removed_from(&self, text: &str) -> String {
-        text.split_inclusive('\n').filter(|line| !self.is_on(line)).collect()
+        text.split_inclusive('\n')
+            .filter(|line| !self.is_on(line))
+            .collect()
     }
 
     /// Is the key on this line, with whatever options and comment?
@@ -91,7 +110,8 @@ impl PublicKey {
 
 /// Is there a key on the line whose comment ends with that word?
 fn has_comment(line: &str, word: &str) -> bool {
-    Key::read(line).is_some_and(|key| key.comment.split_ascii_whitespace().next_back() == Some(word))
+    Key::read(line)
+        .is_some_and(|key| key.comment.split_ascii_whitespace().next_back() == Some(word))
 }
 
 #[cfg(test)]
@@ -124,7 +144,10 @@ mod tests {
         for (line, passes) in [
             (format!("ssh-rsa {good}"), true),
             (format!("ssh-rsa {good} root@pve\n"), true),
-            (format!("ecdsa-sha2-nistp256 {ecdsa} a comment of words"), true),
+            (
+                format!("ecdsa-sha2-nistp256 {ecdsa} a comment of words"),
+                true,
+            ),
             (format!("ecdsa-sha2-nistp384 {ecdsa}"), false),
             (format!("ssh-rsa {ecdsa}"), false),
             (format!("ssh-dss {good}"), false),
@@ -142,7 +165,12 @@ mod tests {
             ("ssh-rsa".to_owned(), false),
             (String::new(), false),
         ] {
-            assert_eq!(PublicKey::read(&line).is_ok(), passes, "{line:?} {:?}", PublicKey::read(&line));
+            assert_eq!(
+                PublicKey::read(&line).is_ok(),
+                passes,
+                "{line:?} {:?}",
+                PublicKey::read(&line)
+            );
         }
     }
 
@@ -158,12 +186,21 @@ mod tests {
         let added = key.added_to(&text, "pve-a-1-1");
         assert_eq!(added, format!("{kept}ssh-rsa {new} root@pve-a-1-1\n"));
         assert_eq!(key.added_to(&added, "pve-a-1-1"), added, "it is there once");
-        assert_eq!(key.taken_in(&text, "pve-a-1-1").unwrap().split(' ').next_back(), Some("root@proxmox"));
+        assert_eq!(
+            key.taken_in(&text, "pve-a-1-1")
+                .unwrap()
+                .split(' ')
+                .next_back(),
+            Some("root@proxmox")
+        );
         assert_eq!(key.taken_in(&added, "pve-a-1-1"), None);
         assert!(key.taken_in(&added, "pve-a-1-2").is_some());
         assert_eq!(key.removed_from(&added), kept);
         assert_eq!(key.removed_from(&kept), kept);
         assert_eq!(key.added_to("", "a"), format!("ssh-rsa {new} root@a\n"));
-        assert_eq!(key.added_to("ssh-rsa AAAA x", "a"), format!("ssh-rsa AAAA x\nssh-rsa {new} root@a\n"));
+        assert_eq!(
+            key.added_to("ssh-rsa AAAA x", "a"),
+            format!("ssh-rsa AAAA x\nssh-rsa {new} root@a\n")
+        );
     }
 }

@@ -48,11 +48,25 @@ pub fn decide(root: &Sysroot, who: &str, standing: Standing) -> Result<String> {
     let site = installed::load(root)?;
     let (ledger, admissions) = (ledger_store::read(root)?, store::read(root)?);
     let machine = find(&machines(&ledger, &admissions), who)?.clone();
-    let Machine { id, name, address, macs, serial, .. } = machine;
+    let Machine {
+        id,
+        name,
+        address,
+        macs,
+        serial,
+        ..
+    } = machine;
     let who = HardwareId { macs, serial };
     store::set(
         root,
-        &Application { machine: id, standing, name: name.clone(), address, who, since: store::now() },
+        &Application {
+            machine: id,
+            standing,
+            name: name.clone(),
+            address,
+            who,
+            since: store::now(),
+        },
     )?;
     let is_member = machine.place == State::Member.name();
     Ok(match standing {
@@ -60,7 +74,9 @@ pub fn decide(root: &Sysroot, who: &str, standing: Standing) -> Result<String> {
             "{name} is denied, and has joined already: it stays in the cluster, and may not join it anew"
         ),
         Standing::Denied => format!("{name} is denied, until `cias enrol approve {name}`"),
-        _ if site.enrol.mode == "approve" => format!("{name} is approved: it joins when it asks next"),
+        _ if site.enrol.mode == "approve" => {
+            format!("{name} is approved: it joins when it asks next")
+        }
         _ => format!(
             "{name} is approved; who may join is enrol.mode = {:?} in {}",
             site.enrol.mode,
@@ -105,9 +121,13 @@ pub struct Machine {
 pub fn list(root: &Sysroot) -> Result<List> {
     let site = installed::load(root)?;
     let (ledger, admissions) = (ledger_store::read(root)?, store::read(root)?);
-    let open_until =
-        (site.enrol.mode == "window" && admissions.is_open(store::now())).then_some(admissions.until);
-    Ok(List { mode: site.enrol.mode, open_until, machines: machines(&ledger, &admissions) })
+    let open_until = (site.enrol.mode == "window" && admissions.is_open(store::now()))
+        .then_some(admissions.until);
+    Ok(List {
+        mode: site.enrol.mode,
+        open_until,
+        machines: machines(&ledger, &admissions),
+    })
 }
 
 impl fmt::Display for List {
@@ -120,10 +140,24 @@ impl fmt::Display for List {
         }
         for machine in &self.machines {
             let standing = machine.standing.map_or("-", Standing::name);
-            let marks: Vec<&str> = machine.macs.iter().chain(&machine.serial).map(String::as_str).collect();
-            let Machine { id, name, address, place, .. } = machine;
+            let marks: Vec<&str> = machine
+                .macs
+                .iter()
+                .chain(&machine.serial)
+                .map(String::as_str)
+                .collect();
+            let Machine {
+                id,
+                name,
+                address,
+                place,
+                ..
+            } = machine;
             let (address, marks) = (address.to_string(), marks.join(" "));
-            write_line(out, format_args!("{address:<15} {name:<24} {place:<8} {standing:<8} {id} {marks}"))?;
+            write_line(
+                out,
+                format_args!("{address:<15} {name:<24} {place:<8} {standing:<8} {id} {marks}"),
+            )?;
         }
         Ok(())
     }
@@ -138,13 +172,20 @@ fn machines(ledger: &Ledger, admissions: &Admissions) -> Vec<Machine> {
             name: entry.place.name.clone(),
             address: entry.place.address,
             macs: said.map(|said| said.who.macs.clone()).unwrap_or_default(),
-            serial: entry.serial.clone().or_else(|| said.and_then(|said| said.who.serial.clone())),
+            serial: entry
+                .serial
+                .clone()
+                .or_else(|| said.and_then(|said| said.who.serial.clone())),
             place: entry.state.name(),
             standing: said.map(|said| said.standing),
             since: said.map(|said| said.since),
         }
     };
-    ledger.entries().filter(|entry| entry.state != State::Retired).map(machine).collect()
+    ledger
+        .entries()
+        .filter(|entry| entry.state != State::Retired)
+        .map(machine)
+        .collect()
 }
 
 /// The one machine that `who` means.
@@ -168,9 +209,18 @@ fn find<'a>(machines: &'a [Machine], who: &str) -> Result<&'a Machine> {
     };
     let listed: Vec<String> = candidates
         .iter()
-        .map(|machine| format!("{} ({}, machine {})", machine.name, machine.address, machine.id))
+        .map(|machine| {
+            format!(
+                "{} ({}, machine {})",
+                machine.name, machine.address, machine.id
+            )
+        })
         .collect();
-    let listed = if listed.is_empty() { "no server has a place yet".to_owned() } else { listed.join("; ") };
+    let listed = if listed.is_empty() {
+        "no server has a place yet".to_owned()
+    } else {
+        listed.join("; ")
+    };
     Err(Class::BadInput.error(format!(
         "found {what} by {}, wanted the name, address, MAC address, serial number or machine id of one of: {listed}",
         crate::site::shown_value(who)
@@ -219,12 +269,26 @@ mod tests {
             ("", None),
         ] {
             let found = find(&all, who);
-            assert_eq!(found.as_ref().ok().map(|machine| machine.name.as_str()), wanted, "{who}");
+            assert_eq!(
+                found.as_ref().ok().map(|machine| machine.name.as_str()),
+                wanted,
+                "{who}"
+            );
             if let Err(error) = found {
                 assert_eq!(Class::of(&error), Class::BadInput);
-                assert!(error.to_string().contains("pve-a-1-2 (10.254.1.2, machine "), "{error}");
+                assert!(
+                    error
+                        .to_string()
+                        .contains("pve-a-1-2 (10.254.1.2, machine "),
+                    "{error}"
+                );
             }
         }
-        assert!(find(&[], "x").unwrap_err().to_string().contains("no server has a place yet"));
+        assert!(
+            find(&[], "x")
+                .unwrap_err()
+                .to_string()
+                .contains("no server has a place yet")
+        );
     }
 }

@@ -64,14 +64,28 @@ mod tests {
             forget_join_key(&fake.on(root.clone())).unwrap();
             let text = std::fs::read_to_string(&path).unwrap();
             let body = key.lines().nth(1).unwrap();
-            assert_eq!(before.matches(body).count(), text.matches(body).count() + 1, "{text}");
-            assert!(text.starts_with("# of the administrator\nschema = 1\n"), "{text}");
-            assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+            assert_eq!(
+                before.matches(body).count(),
+                text.matches(body).count() + 1,
+                "{text}"
+            );
+            assert!(
+                text.starts_with("# of the administrator\nschema = 1\n"),
+                "{text}"
+            );
+            assert_eq!(
+                std::fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+                0o600
+            );
             let site = installed::load(&root).unwrap();
             assert_eq!(site.secrets.join_key, keys_of_site::FORGOTTEN);
             let findings = from_text(&text).unwrap_err();
             assert_eq!(findings.len(), 1, "{findings:?}");
-            assert!(findings[0].to_string().contains("take the site file that the image was built from"));
+            assert!(
+                findings[0]
+                    .to_string()
+                    .contains("take the site file that the image was built from")
+            );
         }
         assert!(!root.has("/run/cias/join/key"));
     }
@@ -80,11 +94,17 @@ mod tests {
     fn the_join_key_goes_from_a_site_file_however_it_was_saved() {
         let text = format!("# K\u{f6}ln\n{}", example());
         let wanted = site_copy::without_key(&text).unwrap();
-        let wide = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let wide = format!("\u{feff}{text}")
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect();
         for (what, bytes) in [
             ("UTF-16", wide),
             ("old line ends", text.replace('\n', "\r").into_bytes()),
-            ("line ends of Windows", text.replace('\n', "\r\n").into_bytes()),
+            (
+                "line ends of Windows",
+                text.replace('\n', "\r\n").into_bytes(),
+            ),
         ] {
             let tree = Tree::from_text("/etc/cias/\n/var/lib/cias/\n/root/\n");
             let root = tree.root();
@@ -109,7 +129,10 @@ mod tests {
         let bytes = [b"# K\xf6ln\n", example().as_bytes()].concat();
         std::fs::write(&path, &bytes).unwrap();
         let error = format!("{:#}", site_copy::forget_in(&path).unwrap_err());
-        assert!(error.contains("site.toml: found the byte 0xF6") && error.contains("wanted text"), "{error}");
+        assert!(
+            error.contains("site.toml: found the byte 0xF6") && error.contains("wanted text"),
+            "{error}"
+        );
         assert_eq!(std::fs::read(&path).unwrap(), bytes);
     }
 

@@ -89,7 +89,10 @@ pub fn judge(
     name: &str,
     now: u64,
 ) -> Result<Verdict> {
-    let standing = admissions.applications.get(&machine).map(|application| application.standing);
+    let standing = admissions
+        .applications
+        .get(&machine)
+        .map(|application| application.standing);
     if standing == Some(Standing::Denied) {
         return Ok(Verdict::Refused(
             "denied",
@@ -142,17 +145,32 @@ mod tests {
             who: HardwareId::default(),
             since: 1,
         });
-        Admissions { until, applications: application.into_iter().map(|found| (ID, found)).collect() }
+        Admissions {
+            until,
+            applications: application.into_iter().map(|found| (ID, found)).collect(),
+        }
     }
 
     #[test]
     fn each_mode_and_each_word_of_an_administrator() {
         let day = u64::from(LONGEST) * 60;
-        let listed = HardwareId { macs: vec!["52:54:00:00:00:01".into()], serial: None };
-        let by_serial = HardwareId { macs: vec!["52:54:00:00:00:09".into()], serial: Some("S1".into()) };
-        let other = HardwareId { macs: vec!["52:54:00:00:00:02".into()], serial: None };
-        let (approved, denied, pending) =
-            (Some(Standing::Approved), Some(Standing::Denied), Some(Standing::Pending));
+        let listed = HardwareId {
+            macs: vec!["52:54:00:00:00:01".into()],
+            serial: None,
+        };
+        let by_serial = HardwareId {
+            macs: vec!["52:54:00:00:00:09".into()],
+            serial: Some("S1".into()),
+        };
+        let other = HardwareId {
+            macs: vec!["52:54:00:00:00:02".into()],
+            serial: None,
+        };
+        let (approved, denied, pending) = (
+            Some(Standing::Approved),
+            Some(Standing::Denied),
+            Some(Standing::Pending),
+        );
         for (mode, until, standing, who, wanted) in [
             ("open", 0, None, &other, "passes"),
             ("open", 0, denied, &other, "denied"),
@@ -175,10 +193,20 @@ mod tests {
             ("approve", 0, denied, &other, "denied"),
         ] {
             let text = example()
-                + &format!("[enrol]\nmode = \"{mode}\"\n[[nodes.machine]]\nmac = \"52:54:00:00:00:01\"\n")
+                + &format!(
+                    "[enrol]\nmode = \"{mode}\"\n[[nodes.machine]]\nmac = \"52:54:00:00:00:01\"\n"
+                )
                 + "[[nodes.machine]]\nserial = \"S1\"\n";
             let site = from_text(&text).unwrap();
-            let verdict = judge(&site, &admissions(until, standing), ID, who, "pve-a-1-1", NOW).unwrap();
+            let verdict = judge(
+                &site,
+                &admissions(until, standing),
+                ID,
+                who,
+                "pve-a-1-1",
+                NOW,
+            )
+            .unwrap();
             let found = match &verdict {
                 Verdict::Passes => "passes",
                 Verdict::Refused(kind, _) => kind,

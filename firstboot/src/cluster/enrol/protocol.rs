@@ -97,7 +97,9 @@ pub struct Welcome {
 pub fn tell(out: &mut impl Write, what: &impl Serialize) -> Result<()> {
     let mut line = serde_json::to_vec(what).context("writing a line of the enrolment as JSON")?;
     line.push(b'\n');
-    out.write_all(&line).and_then(|()| out.flush()).context("writing to the other side of the enrolment")
+    out.write_all(&line)
+        .and_then(|()| out.flush())
+        .context("writing to the other side of the enrolment")
 }
 
 /// Reads one line; `None` when the other side has ended. A line that is too long or unknown is
@@ -122,9 +124,13 @@ pub fn hear<T: DeserializeOwned>(input: &mut impl BufRead) -> Result<Option<T>> 
         ))
     };
     if !whole {
-        return Err(refuse(format!("more than {MOST} bytes without an end of line")));
+        return Err(refuse(format!(
+            "more than {MOST} bytes without an end of line"
+        )));
     }
-    serde_json::from_slice(&line).map(Some).map_err(|error| refuse(format!("something else ({error})")))
+    serde_json::from_slice(&line)
+        .map(Some)
+        .map_err(|error| refuse(format!("something else ({error})")))
 }
 
 #[cfg(test)]
@@ -133,7 +139,10 @@ mod tests {
 
     #[test]
     fn what_is_told_is_heard() {
-        let refused = FromMaster::Refused(Refused { reason: "no \n quorum".into(), is_final: false });
+        let refused = FromMaster::Refused(Refused {
+            reason: "no \n quorum".into(),
+            is_final: false,
+        });
         let mut bytes = Vec::new();
         tell(&mut bytes, &refused).unwrap();
         tell(&mut bytes, &FromMaster::Confirmed).unwrap();

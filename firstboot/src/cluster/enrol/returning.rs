@@ -30,8 +30,14 @@ pub fn is_allowed(root: &Sysroot, machine: MachineId) -> bool {
 /// A machine has joined with this key. With a new main board it is another one than was removed.
 pub fn forget(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
     let bare = |line: &str| PublicKey::read(line).ok().map(|key| key.bare());
-    let files = root.names(FOLDER).into_iter().map(|name| format!("{FOLDER}/{name}"));
-    let is_used = |path: &String| root.attribute(path).is_some_and(|line| bare(&line) == bare(key));
+    let files = root
+        .names(FOLDER)
+        .into_iter()
+        .map(|name| format!("{FOLDER}/{name}"));
+    let is_used = |path: &String| {
+        root.attribute(path)
+            .is_some_and(|line| bare(&line) == bare(key))
+    };
     files
         .filter(|path| *path == file(machine) || is_used(path))
         .try_for_each(|path| files::remove(&root.path(&path)))
@@ -45,6 +51,11 @@ pub fn forget_all(root: &Sysroot) -> Result<()> {
 /// The keys of all that may.
 pub fn keys(root: &Sysroot) -> Vec<String> {
     let names = root.names(FOLDER);
-    let lines = names.iter().filter_map(|name| root.attribute(&format!("{FOLDER}/{name}")));
-    lines.filter_map(|line| PublicKey::read(&line).ok()).map(|key| key.bare()).collect()
+    let lines = names
+        .iter()
+        .filter_map(|name| root.attribute(&format!("{FOLDER}/{name}")));
+    lines
+        .filter_map(|line| PublicKey::read(&line).ok())
+        .map(|key| key.bare())
+        .collect()
 }

@@ -55,7 +55,9 @@ pub fn keep(system: &System, site: &Site, listen: Ipv4Addr) -> Result<()> {
 pub fn keep_for(system: &System, site: &Site, listen: Ipv4Addr, command: &str) -> Result<()> {
     let root = &system.root;
     let items = items(root, site, listen, command)?;
-    let changed = items.iter().any(|item| !files::is(&root.path(&item.path), &item.text, item.mode));
+    let changed = items
+        .iter()
+        .any(|item| !files::is(&root.path(&item.path), &item.text, item.mode));
     if !changed && runs(root) {
         return Ok(());
     }
@@ -69,11 +71,24 @@ pub fn keep_for(system: &System, site: &Site, listen: Ipv4Addr, command: &str) -
     files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
     files::make_folder(&root.path(PRIVILEGE_SEPARATION), 0o755)?;
     let config = root.path(CONFIG).display().to_string();
-    system.runner.run(&Command::new("/usr/sbin/sshd").args(["-t", "-f", &config]))?;
+    system
+        .runner
+        .run(&Command::new("/usr/sbin/sshd").args(["-t", "-f", &config]))?;
     let pid_file = root.path(PID_FILE).display().to_string();
-    let start =
-        ["--start", "--oknodo", "--pidfile", &pid_file, "--exec", "/usr/sbin/sshd", "--", "-f", &config];
-    system.runner.run(&Command::new("start-stop-daemon").args(start))?;
+    let start = [
+        "--start",
+        "--oknodo",
+        "--pidfile",
+        &pid_file,
+        "--exec",
+        "/usr/sbin/sshd",
+        "--",
+        "-f",
+        &config,
+    ];
+    system
+        .runner
+        .run(&Command::new("start-stop-daemon").args(start))?;
     // sshd goes to the background before it listens, so its exit code says nothing.
     if await_until(system.runner, START, || runs(root).then_some(()))?.is_none() {
         return Err(Class::Failed.error(format!(
@@ -83,7 +98,10 @@ pub fn keep_for(system: &System, site: &Site, listen: Ipv4Addr, command: &str) -
             START.as_secs()
         )));
     }
-    system.log.note(&format!("enrol: listens on {listen} port {}", site.enrol.port));
+    system.log.note(&format!(
+        "enrol: listens on {listen} port {}",
+        site.enrol.port
+    ));
     Ok(())
 }
 
@@ -93,8 +111,20 @@ pub fn end(system: &System) -> Result<()> {
         return Ok(());
     }
     let pid_file = system.root.path(PID_FILE).display().to_string();
-    let stop = ["--stop", "--oknodo", "--retry", "10", "--pidfile", &pid_file, "--exec", "/usr/sbin/sshd"];
-    system.runner.run(&Command::new("start-stop-daemon").args(stop)).map(drop)
+    let stop = [
+        "--stop",
+        "--oknodo",
+        "--retry",
+        "10",
+        "--pidfile",
+        &pid_file,
+        "--exec",
+        "/usr/sbin/sshd",
+    ];
+    system
+        .runner
+        .run(&Command::new("start-stop-daemon").args(stop))
+        .map(drop)
 }
 
 fn runs(root: &Sysroot) -> bool {
@@ -107,15 +137,22 @@ fn items(root: &Sysroot, site: &Site, listen: Ipv4Addr, command: &str) -> Result
         "port": site.enrol.port, "listen": listen, "folder": shown(FOLDER), "pid_file": shown(PID_FILE), "command": command,
         "keys": ([vec![site.secrets.join_key_public.clone()], super::returning::keys(root)].concat()),
     });
-    let config =
-        render("sshd_config", include_str!("../../../../overlay/templates/enrol-sshd_config.j2"), &values)?;
+    let config = render(
+        "sshd_config",
+        include_str!("../../../../overlay/templates/enrol-sshd_config.j2"),
+        &values,
+    )?;
     let keys = render(
         "authorized_keys",
         include_str!("../../../../overlay/templates/enrol-authorized_keys.j2"),
         &values,
     )?;
     let host_key = format!("{}\n", site.secrets.enrol_host_key.trim());
-    let item = |name: &str, text, mode| Item { path: format!("{FOLDER}/{name}"), text, mode };
+    let item = |name: &str, text, mode| Item {
+        path: format!("{FOLDER}/{name}"),
+        text,
+        mode,
+    };
     Ok(vec![
         item("host_key", host_key, 0o600),
         item("authorized_keys", keys, 0o600),
@@ -150,13 +187,25 @@ mod tests {
             .map(|line| line.split(' ').next().unwrap())
             .collect();
         for word in &used {
-            assert!(keywords::TABLE.iter().any(|row| row.keyword == *word), "{word}");
+            assert!(
+                keywords::TABLE.iter().any(|row| row.keyword == *word),
+                "{word}"
+            );
         }
         for row in keywords::TABLE {
-            assert!(used.contains(&row.keyword), "{} is in the table and not used", row.keyword);
+            assert!(
+                used.contains(&row.keyword),
+                "{} is in the table and not used",
+                row.keyword
+            );
         }
-        assert!(config.contains("\nListenAddress 10.254.0.254\n") && config.contains("\nPort 7322\n"));
-        assert!(config.contains("\nHostKey /etc/cias/enrol/host_key\n"), "{config}");
+        assert!(
+            config.contains("\nListenAddress 10.254.0.254\n") && config.contains("\nPort 7322\n")
+        );
+        assert!(
+            config.contains("\nHostKey /etc/cias/enrol/host_key\n"),
+            "{config}"
+        );
     }
 
     #[test]
@@ -164,7 +213,10 @@ mod tests {
         let items = items(&Sysroot::default(), &site(), LISTEN, COMMAND).unwrap();
         let line = items[1].text.trim_end();
         let options = "command=\"/usr/sbin/cias-firstboot enrol serve\",no-port-forwarding,no-X11-forwarding,no-agent-forwarding,no-pty,no-user-rc";
-        assert_eq!(line, format!("{options} {}", site().secrets.join_key_public));
+        assert_eq!(
+            line,
+            format!("{options} {}", site().secrets.join_key_public)
+        );
     }
 
     #[test]
@@ -174,18 +226,37 @@ mod tests {
         let system = fake.on(tree.root());
         let site = site();
         keep(&system, &site, LISTEN).unwrap();
-        let first: Vec<String> =
-            fake.lines().iter().map(|line| line.split(" --pidfile").next().unwrap().into()).collect();
-        let config = tree.path().join("etc/cias/enrol/sshd_config").display().to_string();
+        let first: Vec<String> = fake
+            .lines()
+            .iter()
+            .map(|line| line.split(" --pidfile").next().unwrap().into())
+            .collect();
+        let config = tree
+            .path()
+            .join("etc/cias/enrol/sshd_config")
+            .display()
+            .to_string();
         let test = format!("/usr/sbin/sshd -t -f {config}");
         // The test starts with an sshd that runs with other files.
         assert_eq!(
             first,
-            ["start-stop-daemon --stop --oknodo --retry 10", &test, "start-stop-daemon --start --oknodo"]
+            [
+                "start-stop-daemon --stop --oknodo --retry 10",
+                &test,
+                "start-stop-daemon --start --oknodo"
+            ]
         );
-        let mode =
-            |path: &str| std::fs::metadata(tree.path().join(path)).unwrap().permissions().mode() & 0o777;
-        assert_eq!((mode("etc/cias/enrol"), mode("etc/cias/enrol/host_key")), (0o700, 0o600));
+        let mode = |path: &str| {
+            std::fs::metadata(tree.path().join(path))
+                .unwrap()
+                .permissions()
+                .mode()
+                & 0o777
+        };
+        assert_eq!(
+            (mode("etc/cias/enrol"), mode("etc/cias/enrol/host_key")),
+            (0o700, 0o600)
+        );
     }
 
     #[test]

@@ -33,13 +33,17 @@ impl Given {
     /// site file is left out.
     pub fn look(root: &Sysroot, path: &Path) -> Self {
         let installed = root.path(installed::FILE).canonicalize().ok();
-        let own = std::fs::metadata(root.path("/")).map(|root| root.dev()).ok();
+        let own = std::fs::metadata(root.path("/"))
+            .map(|root| root.dev())
+            .ok();
         let second = read(path).ok().and_then(|site| {
             let name = site.get("site")?.get("secrets_file")?.as_str()?;
             Some(path.with_file_name(name))
         });
         let all = std::iter::once(path.to_owned()).chain(second);
-        let holders = all.filter(|path| holds_key(path)).filter_map(|path| path.canonicalize().ok());
+        let holders = all
+            .filter(|path| holds_key(path))
+            .filter_map(|path| path.canonicalize().ok());
         let (here, elsewhere) = holders
             .filter(|path| Some(path) != installed.as_ref())
             .partition(|path| std::fs::metadata(path).ok().map(|file| file.dev()) == own);
@@ -52,22 +56,36 @@ impl Given {
         if self.here.is_empty() {
             return files::remove(&root.path(NOTE));
         }
-        let text = serde_json::to_string(&self.here).context("writing the given site files as JSON")?;
+        let text =
+            serde_json::to_string(&self.here).context("writing the given site files as JSON")?;
         files::write(&root.path(NOTE), text, 0o600)
     }
 
     /// What [`Given::note`] noted.
     pub fn noted(root: &Sysroot) -> Self {
-        let list = root.attribute(NOTE).and_then(|text| serde_json::from_str(&text).ok());
-        Self { here: list.unwrap_or_default(), elsewhere: Vec::new() }
+        let list = root
+            .attribute(NOTE)
+            .and_then(|text| serde_json::from_str(&text).ok());
+        Self {
+            here: list.unwrap_or_default(),
+            elsewhere: Vec::new(),
+        }
     }
 }
 
 /// Removes the key from the noted files. A failure is reported, and does not stop the join.
 pub(super) fn forget(system: &System) -> Result<()> {
-    for path in Given::noted(&system.root).here.into_iter().filter(|path| path.exists()) {
+    for path in Given::noted(&system.root)
+        .here
+        .into_iter()
+        .filter(|path| path.exists())
+    {
         let is_plain = std::fs::symlink_metadata(&path).is_ok_and(|file| file.is_file());
-        let done = if is_plain { forget_in(&path) } else { Err(anyhow::anyhow!("found no plain file")) };
+        let done = if is_plain {
+            forget_in(&path)
+        } else {
+            Err(anyhow::anyhow!("found no plain file"))
+        };
         if let Err(error) = done {
             system.log.say(&format!(
                 "warning: the join key was not removed from {}, which `cias setup` was given: {error:#}: remove the file from this node",
@@ -106,13 +124,19 @@ fn read(path: &Path) -> Result<DocumentMut> {
             anyhow::bail!("found {found}, wanted {WANTED}");
         }
         // Only the message, since the whole error would show the line, which may be a secret.
-        text.parse::<DocumentMut>().map_err(|error| anyhow::anyhow!("{}", error.message()))
+        text.parse::<DocumentMut>()
+            .map_err(|error| anyhow::anyhow!("{}", error.message()))
     };
     parsed().with_context(|| format!("reading {}", path.display()))
 }
 
 fn key(document: &mut DocumentMut) -> Option<&mut Item> {
-    let key = document.get_mut("site")?.get_mut("secrets")?.get_mut("join_key")?;
+    let key = document
+        .get_mut("site")?
+        .get_mut("secrets")?
+        .get_mut("join_key")?;
     // A missing key can be an item without a value.
-    key.as_str().is_some_and(|text| text != FORGOTTEN).then_some(key)
+    key.as_str()
+        .is_some_and(|text| text != FORGOTTEN)
+        .then_some(key)
 }

@@ -33,7 +33,9 @@ fn keys() -> String {
 
 /// Now, in seconds since 1970.
 pub fn now() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .map_or(0, |since| since.as_secs())
 }
 
 /// Reads everything; [`Class::TryLater`] without the cluster's file system.
@@ -43,13 +45,26 @@ pub fn read(root: &Sysroot) -> Result<Admissions> {
             "the cluster's file system is not mounted at /etc/pve, so nobody knows who may join: `service pve-cluster status` tells why",
         ));
     }
-    let until = if root.has(&window()) { parse::<Window>(root, &window())?.until } else { 0 };
-    let mut admissions = Admissions { until, ..Admissions::default() };
+    let until = if root.has(&window()) {
+        parse::<Window>(root, &window())?.until
+    } else {
+        0
+    };
+    let mut admissions = Admissions {
+        until,
+        ..Admissions::default()
+    };
     let folder = machines();
     // A name with a dot is a file that is still being written.
-    for name in root.names(&folder).into_iter().filter(|name| !name.contains('.')) {
+    for name in root
+        .names(&folder)
+        .into_iter()
+        .filter(|name| !name.contains('.'))
+    {
         let application: Application = parse(root, &format!("{folder}/{name}"))?;
-        admissions.applications.insert(application.machine, application);
+        admissions
+            .applications
+            .insert(application.machine, application);
     }
     Ok(admissions)
 }
@@ -69,13 +84,21 @@ pub fn set_window(root: &Sysroot, until: u64) -> Result<()> {
 
 /// Writes what is known of a machine.
 pub fn set(root: &Sysroot, application: &Application) -> Result<()> {
-    put(root, &format!("{}/{}", machines(), application.machine), application)
+    put(
+        root,
+        &format!("{}/{}", machines(), application.machine),
+        application,
+    )
 }
 
 /// The public key that a machine was let in with.
 pub fn key_of(root: &Sysroot, machine: MachineId) -> Result<Option<String>> {
     let file = format!("{}/{machine}", keys());
-    if root.has(&file) { parse(root, &file).map(Some) } else { Ok(None) }
+    if root.has(&file) {
+        parse(root, &file).map(Some)
+    } else {
+        Ok(None)
+    }
 }
 
 /// Stores the public key that a machine is let in with.
@@ -112,15 +135,28 @@ mod tests {
             standing: Standing::Pending,
             name: "a".into(),
             address: [10, 254, 1, 1].into(),
-            who: HardwareId { macs: vec!["52:54:00:00:00:01".into()], serial: None },
+            who: HardwareId {
+                macs: vec!["52:54:00:00:00:01".into()],
+                serial: None,
+            },
             since: 5,
         };
         set(&root, &application).unwrap();
-        set(&root, &Application { standing: Standing::Denied, ..application.clone() }).unwrap();
+        set(
+            &root,
+            &Application {
+                standing: Standing::Denied,
+                ..application.clone()
+            },
+        )
+        .unwrap();
         set_window(&root, 99).unwrap();
         let admissions = read(&root).unwrap();
         assert_eq!((admissions.until, admissions.applications.len()), (99, 1));
-        assert_eq!(admissions.applications[&application.machine].standing, Standing::Denied);
+        assert_eq!(
+            admissions.applications[&application.machine].standing,
+            Standing::Denied
+        );
         std::fs::write(root.path("/etc/pve/priv/cias/enrol/window"), "x").unwrap();
         assert_eq!(Class::of(&read(&root).unwrap_err()), Class::BadInput);
     }
@@ -129,7 +165,10 @@ mod tests {
     fn without_the_clusters_file_system_nothing_is_known_and_nothing_kept() {
         let tree = Tree::from_text("/etc/pve/\n");
         assert_eq!(Class::of(&read(&tree.root()).unwrap_err()), Class::TryLater);
-        assert_eq!(Class::of(&set_window(&tree.root(), 1).unwrap_err()), Class::TryLater);
+        assert_eq!(
+            Class::of(&set_window(&tree.root(), 1).unwrap_err()),
+            Class::TryLater
+        );
         assert!(tree.root().names("/etc/pve").is_empty());
     }
 }

@@ -47,7 +47,12 @@ pub struct Join {
 impl Join {
     /// For the node at `place`.
     pub fn new(site: &Site, place: &NodeAddress, prepare: Prepare) -> Self {
-        Self { site: site.clone(), place: place.clone(), probe: probe::probe, prepare }
+        Self {
+            site: site.clone(),
+            place: place.clone(),
+            probe: probe::probe,
+            prepare,
+        }
     }
 
     fn cluster(&self) -> &str {
@@ -60,7 +65,9 @@ impl Join {
         let facts = Facts::gather(&system.root, system.runner);
         let who = facts.who();
         let state = journal::read(&system.root)?.unwrap_or_default();
-        let machine = state.id(&who.macs).context("found no physical Ethernet port")?;
+        let machine = state
+            .id(&who.macs)
+            .context("found no physical Ethernet port")?;
         let master = match agent::read(&system.root, &who)? {
             Found::Mine(memory) => memory.offer.map(|offer| offer.master),
             Found::Nothing | Found::Unusable(_) => None,
@@ -85,9 +92,13 @@ impl Join {
         let asked = session.ask(ask, wait);
         files::remove(&meanwhile)?;
         let (mut session, welcome) = asked?;
-        system.log.say(&format!("the Master {} lets this node in", welcome.master));
+        system
+            .log
+            .say(&format!("the Master {} lets this node in", welcome.master));
         if let Some(warning) = &welcome.warning {
-            system.log.say(&format!("warning: {}", crate::site::visible(warning)));
+            system
+                .log
+                .say(&format!("warning: {}", crate::site::visible(warning)));
         }
         if let Err(error) = self.enter(system, &welcome, session.gone()) {
             if Class::of(&error) != Class::Interrupted {
@@ -97,7 +108,9 @@ impl Join {
             return Err(error);
         }
         if !session.confirmed() {
-            system.log.say("the Master did not confirm the join; what /etc/pve/.members shows counts");
+            system
+                .log
+                .say("the Master did not confirm the join; what /etc/pve/.members shows counts");
         }
         Ok(())
     }
@@ -132,15 +145,26 @@ impl Join {
         }
         // Without the Master, `pvecm add` would hang while it copies; and a Master that is back has already
         // undone this join.
-        let limit = |call: Command| call.limit(ADD).until(gone, "the session with the Master ended");
+        let limit = |call: Command| {
+            call.limit(ADD)
+                .until(gone, "the session with the Master ended")
+        };
         let complaint = pvecm(system.runner, &["add", &welcome.address.to_string()], limit)?;
         let others = [welcome.master.as_str()];
         // If `pvecm add` has configured nothing, there is nothing to wait for, and other nodes wait to join.
-        let limit = if rollback::is_needed(&system.root) { daemons::SEEN } else { Duration::ZERO };
+        let limit = if rollback::is_needed(&system.root) {
+            daemons::SEEN
+        } else {
+            Duration::ZERO
+        };
         if daemons::await_members(system, self.cluster(), &others, limit)? {
             return Ok(());
         }
-        let said = if complaint.is_empty() { "no error".to_owned() } else { complaint };
+        let said = if complaint.is_empty() {
+            "no error".to_owned()
+        } else {
+            complaint
+        };
         let mut reason = format!(
             "`pvecm add {}` did not make this node a member that sees {}, and was rolled back; it said: {said}; /var/log/cluster/corosync.log tells more",
             welcome.address, welcome.master,
@@ -159,7 +183,10 @@ impl Join {
     /// Without multicast the join would wait for ever, and after it each node would be alone.
     fn require_multicast(&self, system: &System, welcome: &Welcome) -> Result<()> {
         let outcome = (self.probe)(&self.site.secrets.key, self.cluster(), self.place.address)?;
-        system.log.note(&format!("multicast probe: {} asked, {} answered", outcome.asked, outcome.answered));
+        system.log.note(&format!(
+            "multicast probe: {} asked, {} answered",
+            outcome.asked, outcome.answered
+        ));
         if outcome.passes() {
             return Ok(());
         }
@@ -195,7 +222,10 @@ impl Step for Join {
         match found {
             Stand::Done => Ok(Finding::done()),
             Stand::Foreign(_) | Stand::Left(_) => Err(daemons::refuse(&found, self.cluster())),
-            _ => Ok(Finding::todo(format!("join the cluster {}", self.cluster()))),
+            _ => Ok(Finding::todo(format!(
+                "join the cluster {}",
+                self.cluster()
+            ))),
         }
     }
 
@@ -214,7 +244,11 @@ impl Step for Join {
 /// Makes a failure one that is retried: what went wrong between two machines may work the next time, and
 /// nobody is there to start it again.
 fn later(error: anyhow::Error) -> anyhow::Error {
-    if Class::of(&error) == Class::Failed { Class::TryLater.error(format!("{error:#}")) } else { error }
+    if Class::of(&error) == Class::Failed {
+        Class::TryLater.error(format!("{error:#}"))
+    } else {
+        error
+    }
 }
 
 #[cfg(test)]

@@ -22,7 +22,9 @@ pub fn is_needed(root: &Sysroot) -> bool {
 /// beginning: the configuration is removed after the database, and until then the node counts as half-joined.
 pub fn roll_back(system: &System) -> Result<()> {
     let root = &system.root;
-    system.log.say("the join is rolled back: this node stands alone again");
+    system
+        .log
+        .say("the join is rolled back: this node stands alone again");
     // With `remove` the other nodes lower their quorum. It complains if cman does not run, which does not
     // matter.
     daemons::service(system, &["cman", "stop", "remove"])?;

@@ -50,9 +50,17 @@ impl Session {
         files::make_folder(&system.root.path(FOLDER), 0o700)?;
         // A node that was removed has no join key any more, and the Master knows its own.
         let has_none = site.secrets.join_key == FORGOTTEN;
-        let secret = if has_none { system.root.text(trust::KEY)? } else { site.secrets.join_key.clone() };
+        let secret = if has_none {
+            system.root.text(trust::KEY)?
+        } else {
+            site.secrets.join_key.clone()
+        };
         files::write(&key, format!("{}\n", secret.trim()), 0o600)?;
-        files::write(&known, format!("{ALIAS} {}\n", site.secrets.enrol_host_key_public.trim()), 0o600)?;
+        files::write(
+            &known,
+            format!("{ALIAS} {}\n", site.secrets.enrol_host_key_public.trim()),
+            0o600,
+        )?;
         let mut call = Command::new("ssh").args(["-T", "-p", &site.enrol.port.to_string(), "-i"]);
         call = call.arg(key.display().to_string());
         for option in [
@@ -68,8 +76,16 @@ impl Session {
         ] {
             call = call.args(["-o", option]);
         }
-        let call = call.arg(format!("root@{master}")).env("HOME", "/root").inside("/").limit(LIMIT);
-        Ok(Self { conversation: system.runner.converse(&call)?, master, _key: KeyFile(key) })
+        let call = call
+            .arg(format!("root@{master}"))
+            .env("HOME", "/root")
+            .inside("/")
+            .limit(LIMIT);
+        Ok(Self {
+            conversation: system.runner.converse(&call)?,
+            master,
+            _key: KeyFile(key),
+        })
     }
 
     /// Asks, and waits until the Master lets this node in. What the Master says meanwhile goes to `wait`.
@@ -81,11 +97,16 @@ impl Session {
                 Some(FromMaster::Wait(reason)) => wait(&crate::site::visible(&reason))?,
                 Some(FromMaster::Welcome(welcome)) => return Ok((self, welcome)),
                 Some(FromMaster::Refused(refused)) => {
-                    let class = if refused.is_final { Class::Refused } else { Class::TryLater };
+                    let class = if refused.is_final {
+                        Class::Refused
+                    } else {
+                        Class::TryLater
+                    };
                     let reason = crate::site::visible(&refused.reason);
-                    return Err(
-                        class.error(format!("the Master at {} refused this node: {reason}", self.master))
-                    );
+                    return Err(class.error(format!(
+                        "the Master at {} refused this node: {reason}",
+                        self.master
+                    )));
                 }
                 Some(FromMaster::Confirmed) => {
                     return Err(Class::BadInput.error(format!(
@@ -111,7 +132,8 @@ impl Session {
     /// Tells the Master that this node has joined, and waits until the Master sees it, too. If the session
     /// has ended, that does not matter: `.members` counts.
     pub fn confirmed(mut self) -> bool {
-        self.tell(&FromNode::Joined).is_ok() && matches!(self.hear(), Ok(Some(FromMaster::Confirmed)))
+        self.tell(&FromNode::Joined).is_ok()
+            && matches!(self.hear(), Ok(Some(FromMaster::Confirmed)))
     }
 
     fn hear(&mut self) -> Result<Option<FromMaster>> {

@@ -11,16 +11,27 @@ use crate::host::runner::fake::Fake;
 
 const PASSES: Probe = |_, _, own| {
     assert_eq!(own, Ipv4Addr::new(10, 254, 1, 1));
-    Ok(Outcome { asked: 3, answered: 3 })
+    Ok(Outcome {
+        asked: 3,
+        answered: 3,
+    })
 };
 
-const SILENCE: Probe = |_, _, _| Ok(Outcome { asked: 50, answered: 0 });
+const SILENCE: Probe = |_, _, _| {
+    Ok(Outcome {
+        asked: 50,
+        answered: 0,
+    })
+};
 
 /// How the command begins that asks the Master for its packages.
 const ASK_PACKAGES: &str = "ssh -o BatchMode=yes -o ConnectTimeout=30 root@10.254.0.1";
 
 fn step(node: &Node) -> Box<dyn Step> {
-    Box::new(Join { probe: PASSES, ..Join::new(&node.site, &node.place, |_| Ok(())) })
+    Box::new(Join {
+        probe: PASSES,
+        ..Join::new(&node.site, &node.place, |_| Ok(()))
+    })
 }
 
 /// What the Master heard from the node.
@@ -29,20 +40,26 @@ type Heard = Arc<Mutex<Vec<FromNode>>>;
 fn master(commands: Fake, answers: Vec<FromMaster>) -> (Fake, Heard) {
     let heard = Heard::default();
     let record = heard.clone();
-    let commands = commands.prints(ASK_PACKAGES, "keepalived: no\n").speaks(move |mut stream: UnixStream| {
-        let mut input = BufReader::new(stream.try_clone().unwrap());
-        while let Ok(Some(said)) = hear::<FromNode>(&mut input) {
-            record.lock().unwrap().push(said.clone());
-            match said {
-                FromNode::Ask(_) => answers.iter().for_each(|answer| tell(&mut stream, answer).unwrap()),
-                FromNode::Joined => tell(&mut stream, &FromMaster::Confirmed).unwrap(),
-                FromNode::Failed(_) => {}
-            }
-            if answers.is_empty() || matches!(answers.last(), Some(FromMaster::Refused(_))) {
-                return drop(stream.shutdown(std::net::Shutdown::Both));
-            }
-        }
-    });
+    let commands =
+        commands
+            .prints(ASK_PACKAGES, "keepalived: no\n")
+            .speaks(move |mut stream: UnixStream| {
+                let mut input = BufReader::new(stream.try_clone().unwrap());
+                while let Ok(Some(said)) = hear::<FromNode>(&mut input) {
+                    record.lock().unwrap().push(said.clone());
+                    match said {
+                        FromNode::Ask(_) => answers
+                            .iter()
+                            .for_each(|answer| tell(&mut stream, answer).unwrap()),
+                        FromNode::Joined => tell(&mut stream, &FromMaster::Confirmed).unwrap(),
+                        FromNode::Failed(_) => {}
+                    }
+                    if answers.is_empty() || matches!(answers.last(), Some(FromMaster::Refused(_)))
+                    {
+                        return drop(stream.shutdown(std::net::Shutdown::Both));
+                    }
+                }
+            });
     (commands, heard)
 }
 
@@ -57,7 +74,14 @@ fn welcome(cluster: &str) -> FromMaster {
 }
 
 fn kind(node: &Node) -> Fake {
-    master(node.commands(), vec![FromMaster::Wait("another joins".into()), welcome("DLLL-CIAS")]).0
+    master(
+        node.commands(),
+        vec![
+            FromMaster::Wait("another joins".into()),
+            welcome("DLLL-CIAS"),
+        ],
+    )
+    .0
 }
 
 /// Joins a cluster in which all is well.
@@ -78,33 +102,62 @@ fn the_master_hears_who_asks_and_the_joined_node_leaves_no_key_behind() {
     node.run(step(&node).as_ref(), &commands).unwrap();
     node.is_member("joined");
     let heard = heard.lock().unwrap();
-    let FromNode::Ask(ask) = &heard[0] else { panic!("{heard:?}") };
-    assert_eq!((ask.name.as_str(), ask.key.as_str()), ("me", "ssh-rsa OWN me"));
+    let FromNode::Ask(ask) = &heard[0] else {
+        panic!("{heard:?}")
+    };
+    assert_eq!(
+        (ask.name.as_str(), ask.key.as_str()),
+        ("me", "ssh-rsa OWN me")
+    );
     assert_eq!(ask.site, enrol::tag(&node.site.secrets.key).unwrap());
     assert_eq!(heard[1..], [FromNode::Joined]);
     assert!(!node.root().has("/run/cias/join/key"));
-    assert_eq!(node.root().text("/root/.ssh/known_hosts").unwrap(), "10.254.0.1,m ssh-rsa MASTER\n");
+    assert_eq!(
+        node.root().text("/root/.ssh/known_hosts").unwrap(),
+        "10.254.0.1,m ssh-rsa MASTER\n"
+    );
     let lines = commands.lines();
-    let session = lines.iter().find(|line| line.starts_with("ssh -T")).unwrap();
+    let session = lines
+        .iter()
+        .find(|line| line.starts_with("ssh -T"))
+        .unwrap();
     assert!(
         session.ends_with("root@10.254.0.254") && session.contains("StrictHostKeyChecking=yes"),
         "{session}"
     );
     let known = node.root().text("/run/cias/join/known_hosts").unwrap();
-    assert!(known.starts_with("cias-enrol ecdsa-sha2-nistp256 "), "{known}");
+    assert!(
+        known.starts_with("cias-enrol ecdsa-sha2-nistp256 "),
+        "{known}"
+    );
 }
 
 #[test]
 fn a_refusal_has_its_class_and_changes_nothing() {
     for (is_final, wanted) in [(true, Class::Refused), (false, Class::TryLater)] {
         let node = Node::new();
-        let refused = FromMaster::Refused(Refused { reason: "not on the list".into(), is_final });
+        let refused = FromMaster::Refused(Refused {
+            reason: "not on the list".into(),
+            is_final,
+        });
         let (commands, _) = master(node.commands(), vec![refused]);
-        assert_fails(node.run(step(&node).as_ref(), &commands), wanted, "not on the list");
-        assert!(!commands.lines().iter().any(|line| line.starts_with("pvecm")));
+        assert_fails(
+            node.run(step(&node).as_ref(), &commands),
+            wanted,
+            "not on the list",
+        );
+        assert!(
+            !commands
+                .lines()
+                .iter()
+                .any(|line| line.starts_with("pvecm"))
+        );
     }
     let node = Node::new();
-    let (commands, _) = master(node.commands().fails("ssh -T", 255, "Connection refused"), Vec::new());
+    let (commands, _) = master(
+        node.commands().fails("ssh -T", 255, "Connection refused"),
+        Vec::new(),
+    );
     assert_fails(
         node.run(step(&node).as_ref(), &commands),
         Class::TryLater,
@@ -116,11 +169,22 @@ fn a_refusal_has_its_class_and_changes_nothing() {
 fn without_multicast_nothing_is_begun_and_the_master_is_told() {
     let node = Node::new();
     let (commands, heard) = master(node.commands(), vec![welcome("DLLL-CIAS")]);
-    let step = Join { probe: SILENCE, ..Join::new(&node.site, &node.place, |_| Ok(())) };
+    let step = Join {
+        probe: SILENCE,
+        ..Join::new(&node.site, &node.place, |_| Ok(()))
+    };
     let error = node.run(&step, &commands).unwrap_err();
     assert_eq!(Class::of(&error), Class::TryLater);
-    assert!(error.to_string().contains("IGMP querier") && error.to_string().contains("0 of 50"), "{error:#}");
-    assert!(!commands.lines().iter().any(|line| line.starts_with("pvecm")));
+    assert!(
+        error.to_string().contains("IGMP querier") && error.to_string().contains("0 of 50"),
+        "{error:#}"
+    );
+    assert!(
+        !commands
+            .lines()
+            .iter()
+            .any(|line| line.starts_with("pvecm"))
+    );
     assert!(
         matches!(&heard.lock().unwrap()[1], FromNode::Failed(reason) if reason.contains("239.192.141.238"))
     );
@@ -130,21 +194,45 @@ fn without_multicast_nothing_is_begun_and_the_master_is_told() {
 fn another_sites_master_is_refused() {
     let node = Node::new();
     let (commands, _) = master(node.commands(), vec![welcome("OTHER")]);
-    assert_eq!(Class::of(&node.run(step(&node).as_ref(), &commands).unwrap_err()), Class::Refused);
+    assert_eq!(
+        Class::of(&node.run(step(&node).as_ref(), &commands).unwrap_err()),
+        Class::Refused
+    );
 }
 
 #[test]
 fn what_does_not_become_a_member_is_rolled_back_and_joins_the_next_time() {
     let node = Node::new();
     node.world.has_others(false);
-    let (commands, heard) =
-        master(node.commands().fails("pvecm add", 1, "no luck"), vec![welcome("DLLL-CIAS")]);
-    assert_fails(node.run(step(&node).as_ref(), &commands), Class::TryLater, "no luck");
+    let (commands, heard) = master(
+        node.commands().fails("pvecm add", 1, "no luck"),
+        vec![welcome("DLLL-CIAS")],
+    );
+    assert_fails(
+        node.run(step(&node).as_ref(), &commands),
+        Class::TryLater,
+        "no luck",
+    );
     let seen = Seen::look(&node.root());
-    assert_eq!(membership::stand(&seen, "DLLL-CIAS"), Stand::Alone, "{seen:?}");
-    assert!(node.root().text("/etc/pve/priv/authorized_keys").unwrap().contains("ADMIN"));
-    assert!(node.root().has("/var/lib/pve-cluster/cias-before-config.db"));
-    assert!(matches!(heard.lock().unwrap().last(), Some(FromNode::Failed(_))));
+    assert_eq!(
+        membership::stand(&seen, "DLLL-CIAS"),
+        Stand::Alone,
+        "{seen:?}"
+    );
+    assert!(
+        node.root()
+            .text("/etc/pve/priv/authorized_keys")
+            .unwrap()
+            .contains("ADMIN")
+    );
+    assert!(
+        node.root()
+            .has("/var/lib/pve-cluster/cias-before-config.db")
+    );
+    assert!(matches!(
+        heard.lock().unwrap().last(),
+        Some(FromNode::Failed(_))
+    ));
     node.world.has_others(true);
     joins(&node, "the next time");
 }
@@ -161,11 +249,17 @@ fn a_join_ends_with_its_session_and_is_tried_again() {
     };
     let commands = node.commands().prints(ASK_PACKAGES, "keepalived: no\n");
     assert_fails(
-        node.run(step(&node).as_ref(), &commands.speaks(dying).hangs("pvecm add")),
+        node.run(
+            step(&node).as_ref(),
+            &commands.speaks(dying).hangs("pvecm add"),
+        ),
         Class::TryLater,
         "killed, because the session with the Master ended",
     );
-    assert_eq!(membership::stand(&Seen::look(&node.root()), "DLLL-CIAS"), Stand::Alone);
+    assert_eq!(
+        membership::stand(&Seen::look(&node.root()), "DLLL-CIAS"),
+        Stand::Alone
+    );
     node.world.has_others(true);
     joins(&node, "the next time");
 }
@@ -174,8 +268,15 @@ fn a_join_ends_with_its_session_and_is_tried_again() {
 fn a_master_that_is_too_slow_to_let_root_in_is_asked_again() {
     let node = Node::new();
     let slow = "Connection timed out during banner exchange";
-    let (commands, _) = master(node.commands().fails(ASK_PACKAGES, 255, slow), vec![welcome("DLLL-CIAS")]);
-    assert_fails(node.run(step(&node).as_ref(), &commands), Class::TryLater, slow);
+    let (commands, _) = master(
+        node.commands().fails(ASK_PACKAGES, 255, slow),
+        vec![welcome("DLLL-CIAS")],
+    );
+    assert_fails(
+        node.run(step(&node).as_ref(), &commands),
+        Class::TryLater,
+        slow,
+    );
     joins(&node, "the next time");
 }
 
@@ -184,7 +285,8 @@ fn a_half_joined_node_goes_back_only_when_the_master_lets_it_in_anew() {
     let node = Node::new();
     let half = || membership::stand(&Seen::look(&node.root()), "DLLL-CIAS");
     node.world.has_others(false);
-    node.run(step(&node).as_ref(), &kind(&node).cut_after("pvecm add")).unwrap_err();
+    node.run(step(&node).as_ref(), &kind(&node).cut_after("pvecm add"))
+        .unwrap_err();
     node.world.boot();
     assert_eq!(half(), Stand::Half);
     // The Master is not there.
@@ -202,12 +304,17 @@ fn a_half_joined_node_goes_back_only_when_the_master_lets_it_in_anew() {
 fn a_way_back_that_was_cut_off_leaves_no_person_locked_out() {
     let node = Node::new();
     node.world.has_others(false);
-    node.run(step(&node).as_ref(), &kind(&node).cut_after("service pve-cluster start")).unwrap_err();
+    node.run(
+        step(&node).as_ref(),
+        &kind(&node).cut_after("service pve-cluster start"),
+    )
+    .unwrap_err();
     node.world.boot();
     let shared = || node.root().text("/etc/pve/priv/authorized_keys").unwrap();
     assert!(!shared().contains("ADMIN"));
     // The Master is not there, so that the join does not come further.
-    node.run(step(&node).as_ref(), &master(node.commands(), Vec::new()).0).unwrap_err();
+    node.run(step(&node).as_ref(), &master(node.commands(), Vec::new()).0)
+        .unwrap_err();
     assert!(shared().contains("ADMIN"));
 }
 
@@ -219,7 +326,11 @@ fn a_member_never_goes_back() {
     node.world.boot();
     for _ in 0..3 {
         let commands = kind(&node);
-        assert_fails(node.run(step(&node).as_ref(), &commands), Class::TryLater, "");
+        assert_fails(
+            node.run(step(&node).as_ref(), &commands),
+            Class::TryLater,
+            "",
+        );
         assert_eq!(commands.lines(), ["service cman start"]);
     }
     node.world.has_others(true);
@@ -230,7 +341,8 @@ fn a_member_never_goes_back() {
 fn a_join_that_was_cut_off_after_quorum_gets_its_certificate_and_host_keys_at_the_next_run() {
     let node = Node::new();
     node.world.ends_early();
-    node.run(step(&node).as_ref(), &kind(&node).cut_after("pvecm add")).unwrap_err();
+    node.run(step(&node).as_ref(), &kind(&node).cut_after("pvecm add"))
+        .unwrap_err();
     node.world.boot();
     let lacking = credentials::missing(&node.root()).unwrap();
     assert_eq!(lacking.len(), 4, "{lacking:?}");
@@ -254,20 +366,39 @@ fn a_package_mismatch_is_recorded_and_prepared_for_before_the_node_joins() {
         files::write(&system.root.path("/prepared"), "", 0o644)
     };
 
-    let step = Join { probe: PASSES, ..Join::new(&node.site, &node.place, prepare) };
-    node.run(&step, &master(commands, vec![welcome("DLLL-CIAS")]).0).unwrap();
+    let step = Join {
+        probe: PASSES,
+        ..Join::new(&node.site, &node.place, prepare)
+    };
+    node.run(&step, &master(commands, vec![welcome("DLLL-CIAS")]).0)
+        .unwrap();
 
     node.is_member("joined without storage");
     let explanation = mismatch::explanation(&node.root()).unwrap();
-    assert!(explanation.contains("the cluster has MooseFS 1.6 and keepalived (on m)"), "{explanation}");
+    assert!(
+        explanation.contains("the cluster has MooseFS 1.6 and keepalived (on m)"),
+        "{explanation}"
+    );
 }
 
 #[test]
 fn a_node_that_cannot_learn_the_masters_packages_waits_and_one_that_matches_drops_an_old_record() {
     let node = Node::new();
-    let (commands, _) = master(node.commands().prints(ASK_PACKAGES, ""), vec![welcome("DLLL-CIAS")]);
-    assert_fails(node.run(step(&node).as_ref(), &commands), Class::TryLater, "for its packages");
-    assert!(!commands.lines().iter().any(|line| line.starts_with("pvecm")));
+    let (commands, _) = master(
+        node.commands().prints(ASK_PACKAGES, ""),
+        vec![welcome("DLLL-CIAS")],
+    );
+    assert_fails(
+        node.run(step(&node).as_ref(), &commands),
+        Class::TryLater,
+        "for its packages",
+    );
+    assert!(
+        !commands
+            .lines()
+            .iter()
+            .any(|line| line.starts_with("pvecm"))
+    );
 
     crate::tree::cluster::put(&node.root().path(mismatch::FILE), "{}");
     joins(&node, "the next time");

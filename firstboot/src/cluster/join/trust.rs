@@ -31,17 +31,24 @@ pub fn own_key(system: &System) -> Result<String> {
         let half_public = format!("{HALF}.pub");
         files::remove(&root.path(HALF))?;
         files::remove(&root.path(&half_public))?;
-        let make = Command::new("ssh-keygen").args(["-q", "-t", "rsa", "-b", "2048", "-N", "", "-f"]);
+        let make =
+            Command::new("ssh-keygen").args(["-q", "-t", "rsa", "-b", "2048", "-N", "", "-f"]);
         system.runner.run(&make.arg(shown(HALF)))?;
         // The private key last: once it is there, the pair counts as complete.
         files::rename(&root.path(&half_public), &root.path(PUBLIC))?;
         files::rename(&root.path(HALF), &root.path(KEY))?;
     }
-    let found = root.attribute(PUBLIC).filter(|key| Key::read(key).is_some() && !key.contains('\n'));
+    let found = root
+        .attribute(PUBLIC)
+        .filter(|key| Key::read(key).is_some() && !key.contains('\n'));
     if let Some(key) = found {
         return Ok(key);
     }
-    let told = system.runner.run(&Command::new("ssh-keygen").args(["-y", "-f"]).arg(shown(KEY)))?;
+    let told = system.runner.run(
+        &Command::new("ssh-keygen")
+            .args(["-y", "-f"])
+            .arg(shown(KEY)),
+    )?;
     let key = told.stdout.trim().to_owned();
     files::write(&root.path(PUBLIC), format!("{key}\n"), 0o644)?;
     Ok(key)
@@ -61,7 +68,9 @@ pub(super) fn write_host_keys(system: &System, welcome: &Welcome) -> Result<()> 
     if known.exists() {
         for name in [welcome.address.to_string(), welcome.master.clone()] {
             // It fails if the file does not have this host, which is no error.
-            let call = Command::new("ssh-keygen").args(["-R", &name, "-f"]).arg(known.display().to_string());
+            let call = Command::new("ssh-keygen")
+                .args(["-R", &name, "-f"])
+                .arg(known.display().to_string());
             system.runner.output(&call)?;
         }
     }
@@ -79,7 +88,9 @@ fn try_ssh(system: &System, address: Ipv4Addr) -> Result<()> {
         .env("HOME", "/root")
         .limit(Duration::from_mins(2));
     system.runner.run(&call).with_context(|| {
-        format!("the Master at {address} does not let root of this node in, although it took its key")
+        format!(
+            "the Master at {address} does not let root of this node in, although it took its key"
+        )
     })?;
     Ok(())
 }
@@ -91,10 +102,21 @@ fn lines(welcome: &Welcome) -> Result<String> {
         .map_err(|wanted| bad(format!("found the name {:?}, {wanted}", welcome.master)))?;
     let mut text = String::new();
     for key in &welcome.host_keys {
-        if key.chars().any(char::is_control) || Key::read(key).is_none_or(|key| !key.before.is_empty()) {
-            return Err(bad("found a host key that is none, wanted `TYPE BASE64`".to_owned()));
+        if key.chars().any(char::is_control)
+            || Key::read(key).is_none_or(|key| !key.before.is_empty())
+        {
+            return Err(bad(
+                "found a host key that is none, wanted `TYPE BASE64`".to_owned()
+            ));
         }
-        text.extend([&welcome.address.to_string(), ",", &welcome.master, " ", key, "\n"]);
+        text.extend([
+            &welcome.address.to_string(),
+            ",",
+            &welcome.master,
+            " ",
+            key,
+            "\n",
+        ]);
     }
     if text.is_empty() {
         return Err(bad("found no host key, wanted at least one".to_owned()));
@@ -116,7 +138,10 @@ mod tests {
             warning: None,
         };
         let text = lines(&welcome("m", &["ssh-rsa AAAA", "ssh-dss BBBB c"])).unwrap();
-        assert_eq!(text, "10.254.0.1,m ssh-rsa AAAA\n10.254.0.1,m ssh-dss BBBB c\n");
+        assert_eq!(
+            text,
+            "10.254.0.1,m ssh-rsa AAAA\n10.254.0.1,m ssh-dss BBBB c\n"
+        );
         for (master, keys) in [
             ("m", &[][..]),
             ("m", &["ssh-rsa AAAA\nevil ssh-rsa BBBB"]),
@@ -125,7 +150,11 @@ mod tests {
             ("m", &["other-host ssh-rsa AAAA"]),
             ("m,evil", &["ssh-rsa AAAA"]),
         ] {
-            assert_eq!(Class::of(&lines(&welcome(master, keys)).unwrap_err()), Class::BadInput, "{keys:?}");
+            assert_eq!(
+                Class::of(&lines(&welcome(master, keys)).unwrap_err()),
+                Class::BadInput,
+                "{keys:?}"
+            );
         }
     }
 }

@@ -84,10 +84,15 @@ pub fn poll(root: &Sysroot) -> Result<(), NotLive> {
 /// As [`prove`], for a command that must end in time. A process cannot end while one of its threads hangs in
 /// pmxcfs, so another process tries first.
 pub fn prove_without_hanging(system: &System, limit: Duration) -> Result<(), NotLive> {
-    let Some(prober) = prober(&system.root)? else { return Ok(()) };
+    let Some(prober) = prober(&system.root)? else {
+        return Ok(());
+    };
 
     let rmdir = Command::new("rmdir").arg(system.root.path(PROBE).display().to_string());
-    match system.runner.output(&rmdir.limit(limit).grace(Duration::from_millis(100))) {
+    match system
+        .runner
+        .output(&rmdir.limit(limit).grace(Duration::from_millis(100)))
+    {
         Ok(_) => prober.prove(limit),
         Err(_) => Err(NotLive::Hangs),
     }
@@ -114,7 +119,9 @@ fn prober(root: &Sysroot) -> Result<Option<Arc<Prober>>, NotLive> {
 
     let root = root.clone();
     let mut probers = PROBERS.lock().unwrap_or_else(PoisonError::into_inner);
-    let prober = probers.entry(root.path(PROBE)).or_insert_with(|| Prober::new(TIMING, move || probe(&root)));
+    let prober = probers
+        .entry(root.path(PROBE))
+        .or_insert_with(|| Prober::new(TIMING, move || probe(&root)));
     Ok(Some(prober.clone()))
 }
 
@@ -123,7 +130,10 @@ fn probe(root: &Sysroot) -> Result<(), NotLive> {
 
     let mut answer = files::probe_shared(directory);
     // A change of membership overtook the probe. The next one gets the answer of the new membership.
-    if answer.as_ref().is_err_and(|error| error.raw_os_error() == Some(Errno::EPERM as i32)) {
+    if answer
+        .as_ref()
+        .is_err_and(|error| error.raw_os_error() == Some(Errno::EPERM as i32))
+    {
         answer = files::probe_shared(directory);
     }
 
@@ -146,7 +156,10 @@ pub(crate) mod tests {
         files::remove_folder(&root.path(PROBE)).unwrap();
         cluster::put(&root.path(PROBE), "");
         // The process may still trust an earlier proof.
-        assert!(matches!(prove(root, MEMBERSHIP_CHANGE), Err(NotLive::Frozen(_))));
+        assert!(matches!(
+            prove(root, MEMBERSHIP_CHANGE),
+            Err(NotLive::Frozen(_))
+        ));
     }
 
     /// A member of a cluster of two with quorum.
@@ -165,7 +178,10 @@ pub(crate) mod tests {
 
         freeze(&root);
         assert!(members::claims_writable(&root) && !members::is_writable(&root));
-        assert_eq!(Class::of(&refuse_false_quorum(&root).unwrap_err()), Class::TryLater);
+        assert_eq!(
+            Class::of(&refuse_false_quorum(&root).unwrap_err()),
+            Class::TryLater
+        );
     }
 
     #[test]
@@ -175,7 +191,10 @@ pub(crate) mod tests {
         assert_eq!(alone.root().names("/etc/pve"), ["local"]);
 
         let unmounted = Tree::from_text("/etc/pve/\n/etc/cluster/cluster.conf = x\n");
-        assert_eq!(prove(&unmounted.root(), MEMBERSHIP_CHANGE), Err(NotLive::ReadOnly));
+        assert_eq!(
+            prove(&unmounted.root(), MEMBERSHIP_CHANGE),
+            Err(NotLive::ReadOnly)
+        );
         refuse_false_quorum(&unmounted.root()).unwrap();
         assert_eq!(unmounted.root().names("/etc/pve"), [""; 0]);
     }
@@ -191,6 +210,9 @@ pub(crate) mod tests {
         assert!(!tree.root().has(PROBE));
 
         let ends = Fake::default().fails("rmdir", 1, "Directory not empty");
-        assert_eq!(prove_without_hanging(&ends.on(tree.root()), MEMBERSHIP_CHANGE), Ok(()));
+        assert_eq!(
+            prove_without_hanging(&ends.on(tree.root()), MEMBERSHIP_CHANGE),
+            Ok(())
+        );
     }
 }

@@ -38,7 +38,10 @@ struct Finished {
 }
 
 impl Prober {
-    pub fn new(timing: Timing, probe: impl Fn() -> Result<(), NotLive> + Send + Sync + 'static) -> Arc<Self> {
+    pub fn new(
+        timing: Timing,
+        probe: impl Fn() -> Result<(), NotLive> + Send + Sync + 'static,
+    ) -> Arc<Self> {
         Arc::new(Self {
             probe: Box::new(probe),
             timing,
@@ -61,14 +64,22 @@ impl Prober {
             if left.is_zero() {
                 return Err(NotLive::Hangs);
             }
-            state = self.probe_ended.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            state = self
+                .probe_ended
+                .wait_timeout(state, left)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
     }
 
     /// The last result if it is recent, else that of a new probe.
     pub fn poll(self: &Arc<Self>) -> Result<(), NotLive> {
         let mut state = self.lock();
-        match state.last.as_ref().map(|last| (last.result.clone(), last.ended.elapsed())) {
+        match state
+            .last
+            .as_ref()
+            .map(|last| (last.result.clone(), last.ended.elapsed()))
+        {
             Some((Ok(()), age)) if age < self.timing.trust_for => {
                 if age >= self.timing.renew_after {
                     self.start_unless_running(&mut state);
@@ -80,7 +91,9 @@ impl Prober {
         }
 
         // Nobody waits again for a probe that is known to hang.
-        let waited = state.running_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let waited = state
+            .running_since
+            .map_or(Duration::ZERO, |since| since.elapsed());
         drop(state);
         self.prove(self.timing.trust_for.saturating_sub(waited))
     }
@@ -95,8 +108,15 @@ impl Prober {
         let prober = self.clone();
         std::thread::spawn(move || {
             let result = (prober.probe)();
-            let last = Finished { began, ended: Instant::now(), result };
-            *prober.lock() = State { running_since: None, last: Some(last) };
+            let last = Finished {
+                began,
+                ended: Instant::now(),
+                result,
+            };
+            *prober.lock() = State {
+                running_since: None,
+                last: Some(last),
+            };
             prober.probe_ended.notify_all();
         });
     }
@@ -130,8 +150,11 @@ mod tests {
 
     #[test]
     fn polling_costs_one_probe_and_a_proof_always_costs_a_new_one() {
-        let (prober, answer, starts) =
-            scripted(Timing { renew_after: LONG, trust_for: LONG, retry_after: LONG });
+        let (prober, answer, starts) = scripted(Timing {
+            renew_after: LONG,
+            trust_for: LONG,
+            retry_after: LONG,
+        });
         answer.send(Ok(())).unwrap();
         answer.send(BUSY).unwrap();
 
@@ -143,8 +166,11 @@ mod tests {
 
     #[test]
     fn probes_that_hang_do_not_pile_up_and_their_late_answer_proves_nothing() {
-        let (prober, answer, starts) =
-            scripted(Timing { renew_after: SHORT, trust_for: SHORT, retry_after: SHORT });
+        let (prober, answer, starts) = scripted(Timing {
+            renew_after: SHORT,
+            trust_for: SHORT,
+            retry_after: SHORT,
+        });
         for _ in 0..3 {
             assert_eq!(prober.prove(SHORT), Err(NotLive::Hangs));
             assert_eq!(prober.poll(), Err(NotLive::Hangs));
@@ -158,7 +184,11 @@ mod tests {
 
     #[test]
     fn a_poll_does_not_wait_for_the_renewal_of_a_recent_proof() {
-        let timing = Timing { renew_after: Duration::ZERO, trust_for: LONG, retry_after: LONG };
+        let timing = Timing {
+            renew_after: Duration::ZERO,
+            trust_for: LONG,
+            retry_after: LONG,
+        };
         let (prober, answer, starts) = scripted(timing);
         answer.send(Ok(())).unwrap();
         assert_eq!(prober.poll(), Ok(()));
@@ -168,7 +198,11 @@ mod tests {
         starts.recv_timeout(LONG).unwrap();
 
         answer.send(BUSY).unwrap();
-        drop(prober.probe_ended.wait_while(prober.lock(), |state| state.running_since.is_some()));
+        drop(
+            prober
+                .probe_ended
+                .wait_while(prober.lock(), |state| state.running_since.is_some()),
+        );
         assert_eq!(prober.poll(), BUSY);
     }
 }

@@ -23,22 +23,34 @@ impl Software {
     /// Reads the `MooseFS` series from `dpkg_status`, which is dpkg's status file or a part of it.
     pub fn new(dpkg_status: &str, keepalived: bool) -> Self {
         // A package that is on hold, or is being upgraded just now, is present too.
-        let is_absent = |state: &str| state.ends_with(" not-installed") || state.ends_with(" config-files");
+        let is_absent =
+            |state: &str| state.ends_with(" not-installed") || state.ends_with(" config-files");
         let all_series: Vec<String> = packages(dpkg_status)
             .filter(|package| MOOSEFS_PACKAGES.contains(&package.name) && !is_absent(package.state))
             .map(|package| series(package.version))
             .collect();
 
         let moosefs = (!all_series.is_empty()).then(|| all_series.join(" and "));
-        Self { moosefs, keepalived }
+        Self {
+            moosefs,
+            keepalived,
+        }
     }
 
     fn moosefs_in_words(&self) -> String {
-        self.moosefs.as_ref().map_or("no MooseFS".to_owned(), |series| format!("MooseFS {series}"))
+        self.moosefs
+            .as_ref()
+            .map_or("no MooseFS".to_owned(), |series| {
+                format!("MooseFS {series}")
+            })
     }
 
     fn keepalived_in_words(&self) -> &'static str {
-        if self.keepalived { "keepalived" } else { "no keepalived" }
+        if self.keepalived {
+            "keepalived"
+        } else {
+            "no keepalived"
+        }
     }
 
     /// How to build install media that have this software.
@@ -46,16 +58,25 @@ impl Software {
         let (moosefs, remark) = match self.moosefs.as_deref() {
             None => (" --without moosefs", ""),
             Some(SHIPPED_SERIES) => ("", ""),
-            Some(_) => (" --packages DIR", " (DIR holds the cluster's own MooseFS packages)"),
+            Some(_) => (
+                " --packages DIR",
+                " (DIR holds the cluster's own MooseFS packages)",
+            ),
         };
-        let keepalived = if self.keepalived { "" } else { " --without keepalived" };
+        let keepalived = if self.keepalived {
+            ""
+        } else {
+            " --without keepalived"
+        };
         format!("`cias-builder build{moosefs}{keepalived}` on your workstation{remark}")
     }
 }
 
 /// The release series of a Debian version. Nodes of one series work together.
 fn series(version: &str) -> String {
-    let upstream = version.split_once(':').map_or(version, |(_epoch, rest)| rest);
+    let upstream = version
+        .split_once(':')
+        .map_or(version, |(_epoch, rest)| rest);
     let mut numbers = upstream.split(['.', '-']);
 
     match (numbers.next(), numbers.next()) {
@@ -79,7 +100,11 @@ pub struct Mismatch {
 impl Mismatch {
     /// The difference between `node` and the `cluster` whose Master is `master`; `None` if they match.
     pub fn between(node: Software, cluster: Software, master: &str) -> Option<Self> {
-        (node != cluster).then(|| Self { master: master.to_owned(), cluster, node })
+        (node != cluster).then(|| Self {
+            master: master.to_owned(),
+            cluster,
+            node,
+        })
     }
 
     /// Must the node stay away from `MooseFS`? If only keepalived differs, it stores chunks like any other.
@@ -89,7 +114,11 @@ impl Mismatch {
 
     /// What the node lacks, in a few words for the list of nodes.
     pub fn summary(&self) -> &'static str {
-        if self.excludes_storage() { "without storage and failover" } else { "without failover" }
+        if self.excludes_storage() {
+            "without storage and failover"
+        } else {
+            "without failover"
+        }
     }
 
     /// What differs, what follows from it, and the remedy.
@@ -104,7 +133,11 @@ impl Mismatch {
             there.push(self.cluster.keepalived_in_words().to_owned());
         }
 
-        let storage = if self.excludes_storage() { "runs without shared storage, " } else { "" };
+        let storage = if self.excludes_storage() {
+            "runs without shared storage, "
+        } else {
+            ""
+        };
         format!(
             "this node has {}, but the cluster has {} (on {}). So this node {storage}never holds the VIP and \
              never becomes Master. Build matching install media with {}, or use dpkg to give this node the \
@@ -126,7 +159,9 @@ mod tests {
     const SHIPPED: &str = "cias-moosefs 4.57.5-1+cias1";
 
     fn paragraph(package: &str, state: &str) -> String {
-        let Some((name, version)) = package.split_once(' ') else { return String::new() };
+        let Some((name, version)) = package.split_once(' ') else {
+            return String::new();
+        };
         format!("Package: {name}\nStatus: {state}\nVersion: {version}\n\n")
     }
 
@@ -149,8 +184,13 @@ mod tests {
             assert_eq!(found.moosefs.as_deref(), wanted, "{package}, {state}");
         }
 
-        let both = [OLD, SHIPPED].map(|package| paragraph(package, "install ok installed")).concat();
-        assert_eq!(Software::new(&both, false).moosefs.as_deref(), Some("1.6 and 4"));
+        let both = [OLD, SHIPPED]
+            .map(|package| paragraph(package, "install ok installed"))
+            .concat();
+        assert_eq!(
+            Software::new(&both, false).moosefs.as_deref(),
+            Some("1.6 and 4")
+        );
     }
 
     #[test]
@@ -162,7 +202,11 @@ mod tests {
             ((DEBIAN, true), ("moosefs-master 3.0.115-1", true)),
             ((SHIPPED, true), ("cias-moosefs 4.58.0-1+cias1", true)),
         ] {
-            assert_eq!(Mismatch::between(software(node), software(cluster), "m"), None, "{node:?}");
+            assert_eq!(
+                Mismatch::between(software(node), software(cluster), "m"),
+                None,
+                "{node:?}"
+            );
         }
     }
 
@@ -174,31 +218,59 @@ mod tests {
             ((SHIPPED, true), (DEBIAN, true), true, " --packages DIR"),
             ((DEBIAN, true), (OLD, true), true, " --packages DIR"),
             ((SHIPPED, true), ("", true), true, " --without moosefs"),
-            ((SHIPPED, true), ("", false), true, " --without moosefs --without keepalived"),
+            (
+                (SHIPPED, true),
+                ("", false),
+                true,
+                " --without moosefs --without keepalived",
+            ),
             ((OLD, true), (SHIPPED, true), true, ""),
             (("", false), (SHIPPED, true), true, ""),
-            (("", false), (OLD, false), true, " --packages DIR --without keepalived"),
+            (
+                ("", false),
+                (OLD, false),
+                true,
+                " --packages DIR --without keepalived",
+            ),
             ((SHIPPED, false), (SHIPPED, true), false, ""),
-            (("", true), ("", false), false, " --without moosefs --without keepalived"),
+            (
+                ("", true),
+                ("", false),
+                false,
+                " --without moosefs --without keepalived",
+            ),
         ] {
             let mismatch = Mismatch::between(software(node), software(cluster), "m").unwrap();
             let text = mismatch.explanation();
 
             assert_eq!(mismatch.excludes_storage(), excludes_storage, "{text}");
-            assert_eq!(text.contains("without shared storage"), excludes_storage, "{text}");
-            assert!(text.contains(&format!("`cias-builder build{options}`")), "{text}");
+            assert_eq!(
+                text.contains("without shared storage"),
+                excludes_storage,
+                "{text}"
+            );
+            assert!(
+                text.contains(&format!("`cias-builder build{options}`")),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn the_explanation_names_only_what_differs() {
         let text = |cluster| {
-            Mismatch::between(software((SHIPPED, true)), software(cluster), "m").unwrap().explanation()
+            Mismatch::between(software((SHIPPED, true)), software(cluster), "m")
+                .unwrap()
+                .explanation()
         };
 
         let version = text((OLD, true));
-        assert!(version.starts_with("this node has MooseFS 4, but the cluster has MooseFS 1.6 (on m)."));
+        assert!(
+            version.starts_with("this node has MooseFS 4, but the cluster has MooseFS 1.6 (on m).")
+        );
         let both = text(("", false));
-        assert!(both.contains("MooseFS 4 and keepalived, but the cluster has no MooseFS and no keepalived"));
+        assert!(both.contains(
+            "MooseFS 4 and keepalived, but the cluster has no MooseFS and no keepalived"
+        ));
     }
 }

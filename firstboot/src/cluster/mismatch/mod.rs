@@ -70,7 +70,9 @@ pub fn explanation(root: &Sysroot) -> Option<String> {
 /// Records the result of a comparison. `None` lifts the restrictions.
 pub fn record(root: &Sysroot, mismatch: Option<&Mismatch>) -> Result<()> {
     let path = root.path(FILE);
-    let Some(mismatch) = mismatch else { return files::remove(&path) };
+    let Some(mismatch) = mismatch else {
+        return files::remove(&path);
+    };
 
     if let Some(directory) = path.parent() {
         files::make_folder(directory, 0o755)?;
@@ -106,7 +108,11 @@ pub fn compare_with(system: &System, name: &str, address: Ipv4Addr) -> Result<Op
         .with_context(|| format!("asking the Master {name} at {address} for its packages"))?;
 
     let root = &system.root;
-    let own_status = if root.has(packages::FILE) { root.text(packages::FILE)? } else { String::new() };
+    let own_status = if root.has(packages::FILE) {
+        root.text(packages::FILE)?
+    } else {
+        String::new()
+    };
     let node = Software::new(&own_status, root.has(KEEPALIVED));
     Ok(Mismatch::between(node, cluster, name))
 }
@@ -129,7 +135,9 @@ fn parse_answer(answer: &str) -> Result<Software> {
     match answer.lines().last().unwrap_or_default() {
         HAS_KEEPALIVED => Ok(Software::new(answer, true)),
         LACKS_KEEPALIVED => Ok(Software::new(answer, false)),
-        other => bail!("found an answer that ends with {other:?}, wanted a last line about keepalived"),
+        other => {
+            bail!("found an answer that ends with {other:?}, wanted a last line about keepalived")
+        }
     }
 }
 
@@ -143,34 +151,61 @@ mod tests {
         let inside = |path: &str| master.root().path(path).display().to_string();
         let line = question().replace(packages::FILE, &inside(packages::FILE));
         let line = line.replace(KEEPALIVED, &inside(KEEPALIVED));
-        let output = std::process::Command::new("sh").args(["-c", &format!("echo Hello; {line}")]).output();
+        let output = std::process::Command::new("sh")
+            .args(["-c", &format!("echo Hello; {line}")])
+            .output();
         parse_answer(&String::from_utf8(output.unwrap().stdout).unwrap())
     }
 
     #[test]
     fn a_shell_answers_the_question_and_an_incomplete_answer_is_an_error() {
         let master = Tree::from_text("/usr/sbin/\n/var/lib/dpkg/\n");
-        assert!(answer_of(&master).is_err(), "a Master without dpkg's status must not count as empty");
+        assert!(
+            answer_of(&master).is_err(),
+            "a Master without dpkg's status must not count as empty"
+        );
 
-        let installed =
-            |name, version| format!("Package: {name}\nStatus: install ok installed\nVersion: {version}\n\n");
+        let installed = |name, version| {
+            format!("Package: {name}\nStatus: install ok installed\nVersion: {version}\n\n")
+        };
         let status = master.root().path(packages::FILE);
         std::fs::write(&status, installed("bash", "4.2")).unwrap();
-        assert_eq!(answer_of(&master).unwrap(), Software { moosefs: None, keepalived: false });
+        assert_eq!(
+            answer_of(&master).unwrap(),
+            Software {
+                moosefs: None,
+                keepalived: false
+            }
+        );
 
-        let all = installed("bash", "4.2") + &installed("mfs-master", "1.6.27-5") + &installed("zsh", "4.3");
+        let all = installed("bash", "4.2")
+            + &installed("mfs-master", "1.6.27-5")
+            + &installed("zsh", "4.3");
         std::fs::write(&status, all).unwrap();
         std::fs::write(master.root().path(KEEPALIVED), "").unwrap();
-        assert_eq!(answer_of(&master).unwrap(), Software { moosefs: Some("1.6".into()), keepalived: true });
+        assert_eq!(
+            answer_of(&master).unwrap(),
+            Software {
+                moosefs: Some("1.6".into()),
+                keepalived: true
+            }
+        );
     }
 
     #[test]
     fn a_damaged_record_restricts_everything_and_no_record_nothing() {
-        for (files, wanted) in [(format!("{FILE} = {{\n"), true), ("/var/lib/cias/\n".to_owned(), false)] {
+        for (files, wanted) in [
+            (format!("{FILE} = {{\n"), true),
+            ("/var/lib/cias/\n".to_owned(), false),
+        ] {
             let tree = Tree::from_text(&files);
             let root = tree.root();
 
-            let found = [excludes_storage(&root), excludes_failover(&root), misses_cluster_storage(&root)];
+            let found = [
+                excludes_storage(&root),
+                excludes_failover(&root),
+                misses_cluster_storage(&root),
+            ];
             assert_eq!(found, [wanted; 3], "{files}");
             assert_eq!(explanation(&root).is_some(), wanted, "{files}");
         }

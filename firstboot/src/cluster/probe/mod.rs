@@ -53,7 +53,9 @@ impl Outcome {
 /// The group that cman uses for the cluster `name`, if its configuration names none: `generate_cluster_id`
 /// and the default address in cman/daemon/cman-preconfig.c (docs/facts.md 16).
 pub fn group(name: &str) -> Ipv4Addr {
-    let id = name.bytes().fold(0_u16, |id, byte| id.wrapping_shl(1).wrapping_add(u16::from(byte)));
+    let id = name.bytes().fold(0_u16, |id, byte| {
+        id.wrapping_shl(1).wrapping_add(u16::from(byte))
+    });
     let [high, _] = id.to_be_bytes();
     // cman's code has 255 here, not 256.
     let low = u8::try_from(id % 0xFF).unwrap_or_default();
@@ -74,14 +76,20 @@ impl Ends {
         let failed = || format!("opening the multicast group {group} on the interface with {own}");
         // Bound to the group, it hears nothing else.
         let hears = UdpSocket::bind(group).with_context(failed)?;
-        hears.join_multicast_v4(group.ip(), &own).with_context(failed)?;
+        hears
+            .join_multicast_v4(group.ip(), &own)
+            .with_context(failed)?;
         hears.set_read_timeout(Some(wait)).with_context(failed)?;
         // Linux sends multicast by the interface of the address that the socket is bound to
         // (ip_route_output_key in net/ipv4/route.c).
         let speaks = UdpSocket::bind(SocketAddrV4::new(own, 0)).with_context(failed)?;
         speaks.set_multicast_ttl_v4(1).with_context(failed)?;
         speaks.set_multicast_loop_v4(false).with_context(failed)?;
-        Ok(Self { hears, speaks, group })
+        Ok(Self {
+            hears,
+            speaks,
+            group,
+        })
     }
 
     /// A frame, if one came in the time given to [`Ends::open`].
@@ -102,7 +110,10 @@ impl Ends {
     }
 
     fn say(&self, frame: Frame, key: &str) -> Result<()> {
-        self.speaks.send_to(&frame::encode(frame, key)?, self.group).context("sending multicast").map(drop)
+        self.speaks
+            .send_to(&frame::encode(frame, key)?, self.group)
+            .context("sending multicast")
+            .map(drop)
     }
 }
 
@@ -131,7 +142,10 @@ pub fn probe_within(key: &str, cluster: &str, own: Ipv4Addr, limit: Duration) ->
             answered.insert(nonce);
         }
     }
-    Ok(Outcome { asked: sent, answered: answered.len() })
+    Ok(Outcome {
+        asked: sent,
+        answered: answered.len(),
+    })
 }
 
 /// The Master's side: answers until it is dropped.
@@ -157,7 +171,10 @@ impl Responder {
                 }
             }
         });
-        Ok(Self { stop, thread: Some(thread) })
+        Ok(Self {
+            stop,
+            thread: Some(thread),
+        })
     }
 }
 

@@ -15,7 +15,11 @@ use crate::site::{self, Finding, Loaded, document, values};
 const ASKED: [(&str, &str, &str); 3] = [
     ("site", "domain", "The DNS domain of the nodes"),
     ("site", "mail", "The administrator's mail address"),
-    ("install", "accept_eula", "Have you read and accepted the licence of Proxmox VE? (yes)"),
+    (
+        "install",
+        "accept_eula",
+        "Have you read and accepted the licence of Proxmox VE? (yes)",
+    ),
 ];
 
 /// Is there a terminal, so that somebody can be asked?
@@ -35,7 +39,10 @@ pub fn load(path: &Path) -> Result<Loaded> {
     let ctrl_c = CtrlC::ends()?;
     let mut answers = Vec::new();
     for (table, key, question) in ASKED {
-        if findings.iter().any(|finding| finding.key == format!("{table}.{key}")) {
+        if findings
+            .iter()
+            .any(|finding| finding.key == format!("{table}.{key}"))
+        {
             answers.push((table, key, ask(key, question)?));
         }
     }
@@ -61,7 +68,9 @@ pub fn confirm() -> Result<()> {
 
 /// Is the value missing or empty, and one that can be asked for?
 fn is_asked(finding: &Finding) -> bool {
-    ASKED.iter().any(|(table, key, _)| finding.key == format!("{table}.{key}"))
+    ASKED
+        .iter()
+        .any(|(table, key, _)| finding.key == format!("{table}.{key}"))
         && ["nothing", "\"\"", "false"].contains(&finding.found.as_str())
 }
 
@@ -91,16 +100,25 @@ fn ask(key: &str, question: &str) -> Result<String> {
 fn line(question: &str) -> Result<Option<String>> {
     eprint!("{question}");
     let mut line = String::new();
-    stdin().lock().read_line(&mut line).context("reading the answer")?;
+    stdin()
+        .lock()
+        .read_line(&mut line)
+        .context("reading the answer")?;
     Ok(line.strip_suffix('\n').map(ToOwned::to_owned))
 }
 
 /// Returns `text` with the answers in it and everything else unchanged. Text that is not TOML is returned as
 /// it is, and its reader refuses it.
 fn complete(text: &str, answers: &[(&str, &str, String)]) -> String {
-    let Ok(mut document) = text.parse::<DocumentMut>() else { return text.to_owned() };
+    let Ok(mut document) = text.parse::<DocumentMut>() else {
+        return text.to_owned();
+    };
     for (table, key, answer) in answers {
-        document[table][key] = if *key == "accept_eula" { value(true) } else { value(answer) };
+        document[table][key] = if *key == "accept_eula" {
+            value(true)
+        } else {
+            value(answer)
+        };
     }
     document.to_string()
 }
@@ -111,7 +129,11 @@ struct CtrlC(signal_hook::SigId);
 impl CtrlC {
     fn ends() -> Result<Self> {
         let always = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(true));
-        let id = signal_hook::flag::register_conditional_shutdown(SIGINT, Class::Interrupted as i32, always);
+        let id = signal_hook::flag::register_conditional_shutdown(
+            SIGINT,
+            Class::Interrupted as i32,
+            always,
+        );
         Ok(Self(id.context("installing a signal handler")?))
     }
 }
@@ -135,7 +157,10 @@ mod tests {
             .replace("admin@example.com", "")
             .replace("accept_eula = true\n", "");
         let findings = from_text(&lacking).unwrap_err();
-        assert!(findings.len() == 3 && findings.iter().all(is_asked), "{findings:?}");
+        assert!(
+            findings.len() == 3 && findings.iter().all(is_asked),
+            "{findings:?}"
+        );
         let answers = [
             ("site", "domain", "example.org".to_owned()),
             ("site", "mail", "me@example.org".to_owned()),
@@ -143,15 +168,20 @@ mod tests {
         ];
         let text = complete(&lacking, &answers);
         let site = from_text(&text).unwrap();
-        assert_eq!((site.site.domain.as_str(), site.site.mail.as_str()), ("example.org", "me@example.org"));
+        assert_eq!(
+            (site.site.domain.as_str(), site.site.mail.as_str()),
+            ("example.org", "me@example.org")
+        );
         assert!(text.contains("# the domain\n") && site.install.accept_eula);
     }
 
     #[test]
     fn secrets_and_wrong_values_are_not_asked_for() {
-        let findings = from_text(&site::tests::example().replace("key = \"5a", "kay = \"5a")).unwrap_err();
+        let findings =
+            from_text(&site::tests::example().replace("key = \"5a", "kay = \"5a")).unwrap_err();
         assert!(!findings.iter().any(is_asked), "{findings:?}");
-        let findings = from_text(&site::tests::example().replace("admin@example.com", "admin")).unwrap_err();
+        let findings =
+            from_text(&site::tests::example().replace("admin@example.com", "admin")).unwrap_err();
         assert!(!findings.iter().any(is_asked), "{findings:?}");
         assert!(judge("mail", "x").is_err() && judge("accept_eula", "y").is_err());
     }

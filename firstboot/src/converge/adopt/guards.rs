@@ -16,8 +16,11 @@ use crate::state::journal::{self, State};
 const RELEASE: &str = "3.2";
 
 /// Files that a cluster may have left on a node (docs/facts.md 16).
-const OF_A_CLUSTER: [&str; 3] =
-    ["/etc/pve/cluster.conf", "/etc/cluster/cluster.conf", "/var/lib/pve-cluster/corosync.authkey"];
+const OF_A_CLUSTER: [&str; 3] = [
+    "/etc/pve/cluster.conf",
+    "/etc/cluster/cluster.conf",
+    "/var/lib/pve-cluster/corosync.authkey",
+];
 
 /// What was found on the server.
 #[derive(Clone, Debug, Default)]
@@ -44,8 +47,13 @@ impl Seen {
         Ok(Self {
             pve: facts.hardware.pve_version.clone(),
             mounted: root.has(MOUNTED),
-            of_a_cluster: OF_A_CLUSTER.into_iter().filter(|path| root.has(path)).collect(),
-            guests: guests::read(root).ok().map(|list| list.ids.keys().map(ToString::to_string).collect()),
+            of_a_cluster: OF_A_CLUSTER
+                .into_iter()
+                .filter(|path| root.has(path))
+                .collect(),
+            guests: guests::read(root)
+                .ok()
+                .map(|list| list.ids.keys().map(ToString::to_string).collect()),
             journal: journal::read(root)?.unwrap_or_default(),
             nics: facts.ports().cloned().collect(),
             addresses: addresses(&root.text("/etc/network/interfaces").unwrap_or_default()),
@@ -98,15 +106,21 @@ impl Seen {
     /// What a person should know before the setup begins.
     pub fn warnings(&self) -> Vec<String> {
         let without = self.nics.iter().filter(|nic| nic.carrier != Some(true));
-        without.map(|nic| format!("{} has no link", nic.name)).collect()
+        without
+            .map(|nic| format!("{} has no link", nic.name))
+            .collect()
     }
 }
 
 /// The addresses in an interfaces file, without those of the loopback.
 fn addresses(text: &str) -> Vec<Ipv4Addr> {
-    let words = text.lines().filter_map(|line| line.trim().strip_prefix("address"));
+    let words = text
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("address"));
     let parsed = words.filter_map(|rest| rest.trim().split('/').next()?.parse().ok());
-    parsed.filter(|address: &Ipv4Addr| !address.is_loopback()).collect()
+    parsed
+        .filter(|address: &Ipv4Addr| !address.is_loopback())
+        .collect()
 }
 
 /// The sentence for a server that is a node already.
@@ -146,36 +160,98 @@ mod tests {
         let site = example_site();
         assert!(good().refusals(&site).is_empty());
         assert_eq!(good().warnings(), ["eth1 has no link"]);
-        let place =
-            NodeAddress { address: [10, 254, 0, 1].into(), name: "n".into(), fqdn: "n.example.com".into() };
+        let place = NodeAddress {
+            address: [10, 254, 0, 1].into(),
+            name: "n".into(),
+            fqdn: "n.example.com".into(),
+        };
         let table: [(Seen, &str); 10] = [
-            (Seen { pve: None, ..good() }, "no installed pve-manager"),
-            (Seen { pve: Some("3.20-1".into()), ..good() }, "found 3.20-1, wanted 3.2"),
             (
-                Seen { journal: State { place: Some(place), ..State::default() }, ..good() },
+                Seen {
+                    pve: None,
+                    ..good()
+                },
+                "no installed pve-manager",
+            ),
+            (
+                Seen {
+                    pve: Some("3.20-1".into()),
+                    ..good()
+                },
+                "found 3.20-1, wanted 3.2",
+            ),
+            (
+                Seen {
+                    journal: State {
+                        place: Some(place),
+                        ..State::default()
+                    },
+                    ..good()
+                },
                 "already n.example.com",
             ),
-            (Seen { of_a_cluster: vec![OF_A_CLUSTER[2]], ..good() }, "corosync.authkey: found it"),
-            (Seen { mounted: false, ..good() }, "is not mounted"),
-            (Seen { guests: None, ..good() }, "can't be read"),
             (
-                Seen { guests: Some(vec!["100".into(), "101".into()]), ..good() },
+                Seen {
+                    of_a_cluster: vec![OF_A_CLUSTER[2]],
+                    ..good()
+                },
+                "corosync.authkey: found it",
+            ),
+            (
+                Seen {
+                    mounted: false,
+                    ..good()
+                },
+                "is not mounted",
+            ),
+            (
+                Seen {
+                    guests: None,
+                    ..good()
+                },
+                "can't be read",
+            ),
+            (
+                Seen {
+                    guests: Some(vec!["100".into(), "101".into()]),
+                    ..good()
+                },
                 "found 100, 101, wanted none",
             ),
-            (Seen { nics: Vec::new(), ..good() }, "no physical"),
-            (Seen { nics: good().nics[1..].to_vec(), ..good() }, "no link on eth1"),
-            (Seen { addresses: vec![[192, 168, 1, 5].into()], ..good() }, "found 192.168.1.5"),
+            (
+                Seen {
+                    nics: Vec::new(),
+                    ..good()
+                },
+                "no physical",
+            ),
+            (
+                Seen {
+                    nics: good().nics[1..].to_vec(),
+                    ..good()
+                },
+                "no link on eth1",
+            ),
+            (
+                Seen {
+                    addresses: vec![[192, 168, 1, 5].into()],
+                    ..good()
+                },
+                "found 192.168.1.5",
+            ),
         ];
         for (seen, wanted) in table {
             let refusals = seen.refusals(&site);
-            assert!(refusals.len() == 1 && refusals[0].contains(wanted), "{wanted}: {refusals:?}");
+            assert!(
+                refusals.len() == 1 && refusals[0].contains(wanted),
+                "{wanted}: {refusals:?}"
+            );
         }
     }
 
     #[test]
     fn addresses_are_read() {
-        let text =
-            "iface lo inet loopback\n\taddress 127.0.0.1\nauto vmbr0\n  address  10.0.0.5\n address x\n";
+        let text = "iface lo inet loopback\n\taddress 127.0.0.1\nauto vmbr0\n  address  10.0.0.5\n address x\n";
         assert_eq!(addresses(text), [Ipv4Addr::new(10, 0, 0, 5)]);
     }
 }

@@ -49,7 +49,11 @@ pub fn setup(request: &Request) -> Result<()> {
     let log = Log::stderr();
     let quiet = Log::silent();
     let host = Host::new(|line| quiet.note(line));
-    let system = System { root: root.clone(), runner: &host, log: &log };
+    let system = System {
+        root: root.clone(),
+        runner: &host,
+        log: &log,
+    };
     let state = journal::read(root)?.unwrap_or_default();
     let given;
     if is_begun(&state) {
@@ -69,7 +73,9 @@ pub fn setup(request: &Request) -> Result<()> {
         given = Given::look(root, &path);
         let mut plan = plan::show(&plan::with_setup(root, &loaded.site)?);
         plan.push_str(&secrets::planned(&given, request.keep_file));
-        std::io::stdout().write_all(plan.as_bytes()).context("writing to standard output")?;
+        std::io::stdout()
+            .write_all(plan.as_bytes())
+            .context("writing to standard output")?;
         if !request.yes {
             if !ask::can_ask() {
                 return Err(Class::Refused.error(
@@ -78,7 +84,11 @@ pub fn setup(request: &Request) -> Result<()> {
             }
             ask::confirm()?;
         }
-        let forgets = if request.keep_file { Given::default() } else { given.clone() };
+        let forgets = if request.keep_file {
+            Given::default()
+        } else {
+            given.clone()
+        };
         begin(root, &loaded, &forgets)?;
     }
     let result = go_on(&system);
@@ -91,8 +101,14 @@ pub fn setup(request: &Request) -> Result<()> {
 /// Does what was begun, as far as possible.
 fn go_on(system: &System) -> Result<()> {
     let root = &system.root;
-    let identity = run::run(&run::Request { root: root.clone(), stage: Some(Stage::Identity), again: false });
-    let waits = identity.as_ref().is_err_and(|error| Class::of(error) == Class::TryLater);
+    let identity = run::run(&run::Request {
+        root: root.clone(),
+        stage: Some(Stage::Identity),
+        again: false,
+    });
+    let waits = identity
+        .as_ref()
+        .is_err_and(|error| Class::of(error) == Class::TryLater);
     if (identity.is_ok() || waits) && !is_begun(&journal::read(root)?.unwrap_or_default()) {
         bring_up(system)?;
     }
@@ -130,7 +146,9 @@ pub fn obstacle(root: &Sysroot, journal: &State) -> Option<String> {
 
 /// Is the stage `setup` in the journal and unfinished?
 fn is_begun(journal: &State) -> bool {
-    journal.stage(rename::STAGE).is_some_and(|stage| !stage.progress.is_done())
+    journal
+        .stage(rename::STAGE)
+        .is_some_and(|stage| !stage.progress.is_done())
 }
 
 fn file(request: &Request) -> Result<PathBuf> {
@@ -163,7 +181,9 @@ fn look(system: &System, site: &Site) -> Result<()> {
     let gateway = site.network.gateway.to_string();
     let ping = Command::new("ping").args(["-n", "-c", "1", "-w", "3", &gateway]);
     if let Err(error) = system.runner.run(&ping) {
-        system.log.say(&format!("warning: the gateway {gateway} does not answer: {error:#}"));
+        system.log.say(&format!(
+            "warning: the gateway {gateway} does not answer: {error:#}"
+        ));
     }
     Ok(())
 }

@@ -24,7 +24,13 @@ use crate::state::step::{Finding, Step};
 pub const STAGE: &str = "setup";
 
 /// Files of the old database that are copied into the new one, if they exist; none of them names the node.
-const KEPT: [&str; 5] = ["user.cfg", "domains.cfg", "datacenter.cfg", "storage.cfg", "vzdump.cron"];
+const KEPT: [&str; 5] = [
+    "user.cfg",
+    "domains.cfg",
+    "datacenter.cfg",
+    "storage.cfg",
+    "vzdump.cron",
+];
 const KEYS: &str = "priv/authorized_keys";
 /// Everything that is kept, in one file, so that it is there as a whole or not at all.
 const KEEP: &str = "/var/lib/cias/kept.json";
@@ -76,9 +82,15 @@ impl Step for Keep {
                 "{MOUNT} is not mounted, and users and settings are still to be kept from it: `service pve-cluster start`, then `cias run`"
             )));
         }
-        let there = KEPT.into_iter().chain([KEYS]).filter(|name| system.root.has(&format!("{MOUNT}/{name}")));
+        let there = KEPT
+            .into_iter()
+            .chain([KEYS])
+            .filter(|name| system.root.has(&format!("{MOUNT}/{name}")));
         Ok(Finding {
-            todo: there.map(|name| format!("keep {MOUNT}/{name}")).chain([format!("write {KEEP}")]).collect(),
+            todo: there
+                .map(|name| format!("keep {MOUNT}/{name}"))
+                .chain([format!("write {KEEP}")])
+                .collect(),
             warnings: Vec::new(),
         })
     }
@@ -86,11 +98,19 @@ impl Step for Keep {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let read = |name: &str| {
             let path = format!("{MOUNT}/{name}");
-            system.root.has(&path).then(|| system.root.text(&path)).transpose()
+            system
+                .root
+                .has(&path)
+                .then(|| system.root.text(&path))
+                .transpose()
         };
-        let mut kept = Kept { keys: read(KEYS)?.unwrap_or_default(), ..Kept::default() };
+        let mut kept = Kept {
+            keys: read(KEYS)?.unwrap_or_default(),
+            ..Kept::default()
+        };
         for name in KEPT {
-            kept.files.extend(read(name)?.map(|text| (name.to_owned(), text)));
+            kept.files
+                .extend(read(name)?.map(|text| (name.to_owned(), text)));
         }
         let text = serde_json::to_string_pretty(&kept).context("writing JSON")? + "\n";
         files::write(&system.root.path(KEEP), text, 0o600)?;
@@ -112,9 +132,13 @@ impl Step for Hold {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let started = service::installed(&system.root).rev().filter(|service| starts(&system.root, service));
+        let started = service::installed(&system.root)
+            .rev()
+            .filter(|service| starts(&system.root, service));
         Ok(Finding {
-            todo: started.map(|service| format!("keep {service} from starting in its runlevels")).collect(),
+            todo: started
+                .map(|service| format!("keep {service} from starting in its runlevels"))
+                .collect(),
             warnings: Vec::new(),
         })
     }
@@ -125,7 +149,9 @@ impl Step for Hold {
         files::write(&root.path(HELD_LIST), there.join("\n") + "\n", 0o644)?;
         // Dependent services first: insserv does not disable one that an enabled script requires.
         for service in there.into_iter().filter(|service| starts(root, service)) {
-            system.runner.run(&Command::new("update-rc.d").args([service, "disable"]))?;
+            system
+                .runner
+                .run(&Command::new("update-rc.d").args([service, "disable"]))?;
         }
         Ok(Vec::new())
     }
@@ -166,10 +192,20 @@ struct Keys(Vec<String>);
 
 impl Keys {
     fn wanted(&self, root: &Sysroot) -> Result<Vec<u8>> {
-        let there = if is_link(root) { None } else { files::edited(&root.path(ROOT_KEYS))? };
+        let there = if is_link(root) {
+            None
+        } else {
+            files::edited(&root.path(ROOT_KEYS))?
+        };
         let kept = kept(root)?.keys;
-        let more = self.0.iter().fold(kept, |keys, key| ssh_keys::with_lines_of(&keys, key));
-        Ok(files::encoded(&ssh_keys::with_lines_of(&there.unwrap_or_default(), &more)))
+        let more = self
+            .0
+            .iter()
+            .fold(kept, |keys, key| ssh_keys::with_lines_of(&keys, key));
+        Ok(files::encoded(&ssh_keys::with_lines_of(
+            &there.unwrap_or_default(),
+            &more,
+        )))
     }
 }
 
@@ -185,12 +221,15 @@ impl Step for Keys {
     fn check(&self, system: &System) -> Result<Finding> {
         let root = &system.root;
         // Before anything is kept, as in `cias plan`, the keys are still where they were.
-        let done =
-            root.has(KEEP) && !is_link(root) && files::is(&root.path(ROOT_KEYS), self.wanted(root)?, 0o600);
+        let done = root.has(KEEP)
+            && !is_link(root)
+            && files::is(&root.path(ROOT_KEYS), self.wanted(root)?, 0o600);
         Ok(if done {
             Finding::done()
         } else {
-            Finding::todo(format!("write {ROOT_KEYS} with the keys that open this node now, and the site's"))
+            Finding::todo(format!(
+                "write {ROOT_KEYS} with the keys that open this node now, and the site's"
+            ))
         })
     }
 
@@ -213,10 +252,15 @@ impl Step for Renew {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let sentences =
-            [format!("rename {DATABASE} to {BEFORE}"), format!("make {DATABASE} with what was kept")];
+        let sentences = [
+            format!("rename {DATABASE} to {BEFORE}"),
+            format!("make {DATABASE} with what was kept"),
+        ];
         let done = system.root.has(RENEWED);
-        Ok(Finding { todo: if done { Vec::new() } else { sentences.into() }, warnings: Vec::new() })
+        Ok(Finding {
+            todo: if done { Vec::new() } else { sentences.into() },
+            warnings: Vec::new(),
+        })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
@@ -227,8 +271,9 @@ impl Step for Renew {
             files::write(&laid.join(name), files::encoded(&text), 0o600)?;
         }
         files::remove(&fresh)?;
-        let call =
-            Command::new("create_pmxcfs_db").arg(laid.display().to_string()).arg(fresh.display().to_string());
+        let call = Command::new("create_pmxcfs_db")
+            .arg(laid.display().to_string())
+            .arg(fresh.display().to_string());
         system.runner.run(&call)?;
         // SQLite's own files belong to the database beside them, and must be renamed first.
         if !root.has(BEFORE) {

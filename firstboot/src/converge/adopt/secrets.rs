@@ -14,7 +14,9 @@ pub fn planned(given: &Given, keep: bool) -> String {
                 "{shown} keeps the site's join key and other secrets, as --keep-file says: remove it from this node yourself"
             )
         } else {
-            format!("remove the join key from {shown} once this node has joined (--keep-file leaves it)")
+            format!(
+                "remove the join key from {shown} once this node has joined (--keep-file leaves it)"
+            )
         };
         line(&mut text, &what);
     }
@@ -27,13 +29,21 @@ pub fn planned(given: &Given, keep: bool) -> String {
             ),
         );
     }
-    if text.is_empty() { text } else { format!("site file\n{text}") }
+    if text.is_empty() {
+        text
+    } else {
+        format!("site file\n{text}")
+    }
 }
 
 /// Where the join key still is at the end.
 pub fn left(root: &Sysroot, given: &Given) -> Vec<String> {
     let is_noted = !Given::noted(root).here.is_empty();
-    let all = given.here.iter().chain(&given.elsewhere).filter(|path| path.exists());
+    let all = given
+        .here
+        .iter()
+        .chain(&given.elsewhere)
+        .filter(|path| path.exists());
     all.map(|path| {
         let shown = path.display();
         if !holds_key(path) {

@@ -16,7 +16,10 @@ impl Entry {
     fn parse(line: &str) -> Option<Self> {
         let mut words = line.split('#').next()?.split_whitespace();
         let address = words.next()?.parse().ok()?;
-        Some(Self { address, names: words.map(ToOwned::to_owned).collect() })
+        Some(Self {
+            address,
+            names: words.map(ToOwned::to_owned).collect(),
+        })
     }
 
     fn has(&self, name: &str) -> bool {
@@ -26,12 +29,17 @@ impl Entry {
     /// Was it the node's name when its own line was written?
     fn is_old_name(&self, name: &str) -> bool {
         let short = |name: &str| name.split('.').next().map(ToOwned::to_owned);
-        self.has(OWN) && self.names.first().is_some_and(|first| short(first) == short(name))
+        self.has(OWN)
+            && self
+                .names
+                .first()
+                .is_some_and(|first| short(first) == short(name))
     }
 
     /// Does `other` give an address for a name of this entry? `localhost` may be both `127.0.0.1` and `::1`.
     fn is_met_by(&self, other: &Self) -> bool {
-        let may_differ = self.address.is_loopback() && self.address.is_ipv4() != other.address.is_ipv4();
+        let may_differ =
+            self.address.is_loopback() && self.address.is_ipv4() != other.address.is_ipv4();
         !may_differ && self.names.iter().any(|name| other.has(name))
     }
 
@@ -44,14 +52,25 @@ impl Entry {
 /// Returns `/etc/hosts` with the lines of `wanted`; missing ones come first. If another line has one of their
 /// names, the name is removed there, so that it has a single address.
 pub(super) fn hosts(found: &str, wanted: &str) -> String {
-    let wanted: Vec<(&str, Entry)> =
-        wanted.lines().filter_map(|line| Some((line, Entry::parse(line)?))).collect();
-    let lines: Vec<(&str, Option<Entry>)> =
-        found.split_inclusive('\n').map(|line| (line, Entry::parse(line))).collect();
-    let met = |entry: &Entry| wanted.iter().filter(|(_, ours)| ours.is_met_by(entry)).count();
+    let wanted: Vec<(&str, Entry)> = wanted
+        .lines()
+        .filter_map(|line| Some((line, Entry::parse(line)?)))
+        .collect();
+    let lines: Vec<(&str, Option<Entry>)> = found
+        .split_inclusive('\n')
+        .map(|line| (line, Entry::parse(line)))
+        .collect();
+    let met = |entry: &Entry| {
+        wanted
+            .iter()
+            .filter(|(_, ours)| ours.is_met_by(entry))
+            .count()
+    };
     let says = |ours: &Entry| {
         lines.iter().position(|(_, entry)| {
-            entry.as_ref().is_some_and(|entry| ours.is_said_by(entry) && met(entry) == 1)
+            entry
+                .as_ref()
+                .is_some_and(|entry| ours.is_said_by(entry) && met(entry) == 1)
         })
     };
     let said: Vec<Option<usize>> = wanted.iter().map(|(_, ours)| says(ours)).collect();
@@ -60,14 +79,21 @@ pub(super) fn hosts(found: &str, wanted: &str) -> String {
         text.extend([line, "\n"]);
     }
     for (at, (line, entry)) in lines.iter().enumerate() {
-        match entry.as_ref().filter(|entry| met(entry) > 0 && !said.contains(&Some(at))) {
+        match entry
+            .as_ref()
+            .filter(|entry| met(entry) > 0 && !said.contains(&Some(at)))
+        {
             None => text.push_str(line),
             Some(entry) => {
-                let is_ours =
-                    |name: &str| wanted.iter().any(|(_, ours)| ours.is_met_by(entry) && ours.has(name));
+                let is_ours = |name: &str| {
+                    wanted
+                        .iter()
+                        .any(|(_, ours)| ours.is_met_by(entry) && ours.has(name))
+                };
                 let names = entry.names.iter().map(String::as_str);
-                let theirs: Vec<&str> =
-                    names.filter(|name| !is_ours(name) && !entry.is_old_name(name)).collect();
+                let theirs: Vec<&str> = names
+                    .filter(|name| !is_ours(name) && !entry.is_old_name(name))
+                    .collect();
                 let comment = comment(line, &['#']);
                 if !theirs.is_empty() {
                     let end = if comment.is_empty() { "\n" } else { " " };
@@ -164,39 +190,72 @@ mod tests {
 
     #[test]
     fn lines_of_others_stay_in_hosts() {
-        let others = "# mine\n10.1.1.1 nas nas.example.com # the old one\n\n10.1.1.1\trubbish\nrubbish\n";
-        assert_eq!(merged(&format!("{HOSTS}{others}")), format!("{HOSTS}{others}"));
-        let (local, own) =
-            ("127.0.0.1 localhost.localdomain localhost\n", "10.254.0.1 n.example.com n pvelocalhost\n");
+        let others =
+            "# mine\n10.1.1.1 nas nas.example.com # the old one\n\n10.1.1.1\trubbish\nrubbish\n";
+        assert_eq!(
+            merged(&format!("{HOSTS}{others}")),
+            format!("{HOSTS}{others}")
+        );
+        let (local, own) = (
+            "127.0.0.1 localhost.localdomain localhost\n",
+            "10.254.0.1 n.example.com n pvelocalhost\n",
+        );
         let rest = "10.254.0.254 cias-pve-master\n::1 ip6-localhost ip6-loopback\n";
         // As the vendor's installer writes it.
         let vendors = "127.0.0.1 localhost.localdomain localhost\n10.254.0.1 proxmox.example.com proxmox pvelocalhost\n";
-        assert_eq!(merged(&format!("{vendors}{others}")), format!("{own}{rest}{local}{others}"));
+        assert_eq!(
+            merged(&format!("{vendors}{others}")),
+            format!("{own}{rest}{local}{others}")
+        );
     }
 
     #[test]
     fn our_names_lead_to_one_place_and_names_beside_them_stay() {
         for (found, kept, gone) in [
             ("127.0.1.1 n\n", "", "127.0.1.1"),
-            ("127.0.1.1 n.example.com n wiki\n", "127.0.1.1 wiki\n", "127.0.1.1 n"),
+            (
+                "127.0.1.1 n.example.com n wiki\n",
+                "127.0.1.1 wiki\n",
+                "127.0.1.1 n",
+            ),
             ("10.254.0.9 cias-pve-master\n", "", "10.254.0.9"),
-            ("10.9.9.9 old.example.com old pvelocalhost wiki\n", "10.9.9.9 wiki\n", "old"),
-            ("127.0.0.1 localhost n shop.local\n", "127.0.0.1 shop.local\n", "localhost n"),
+            (
+                "10.9.9.9 old.example.com old pvelocalhost wiki\n",
+                "10.9.9.9 wiki\n",
+                "old",
+            ),
+            (
+                "127.0.0.1 localhost n shop.local\n",
+                "127.0.0.1 shop.local\n",
+                "localhost n",
+            ),
             (
                 "::1 localhost ip6-localhost ip6-loopback\n",
                 "::1 localhost ip6-localhost ip6-loopback\n",
                 "\n::1 ip6",
             ),
             ("fd00::1 n\n", "", "fd00"),
-            ("10.254.0.1 n.example.com n pvelocalhost wiki\n", "n pvelocalhost wiki\n", "pvelocalhost\n"),
+            (
+                "10.254.0.1 n.example.com n pvelocalhost wiki\n",
+                "n pvelocalhost wiki\n",
+                "pvelocalhost\n",
+            ),
             (
                 "10.9.9.9 old.example.com old wiki pvelocalhost git # mine\n",
                 "10.9.9.9 wiki git # mine\n",
                 "old",
             ),
-            ("127.0.0.1 localhost # of the vendor\n", "\n# of the vendor\n", "localhost #"),
+            (
+                "127.0.0.1 localhost # of the vendor\n",
+                "\n# of the vendor\n",
+                "localhost #",
+            ),
         ] {
-            for found in [found.to_owned(), format!("{found}{HOSTS}"), format!("{HOSTS}{found}")] {
+            for found in [
+                found.to_owned(),
+                format!("{found}{HOSTS}"),
+                format!("{HOSTS}{found}"),
+            ] {
                 let text = merged(&found);
                 let of = |name: &str| {
                     text.lines()
@@ -208,9 +267,15 @@ mod tests {
                     [1; 4],
                     "{found}: {text}"
                 );
-                assert!(text.contains("10.254.0.1 n.example.com n pvelocalhost"), "{found}: {text}");
+                assert!(
+                    text.contains("10.254.0.1 n.example.com n pvelocalhost"),
+                    "{found}: {text}"
+                );
                 if !found.contains("# ours") {
-                    assert!(text.contains(kept) && !text.contains(gone), "{found}: {text}");
+                    assert!(
+                        text.contains(kept) && !text.contains(gone),
+                        "{found}: {text}"
+                    );
                 }
             }
         }

@@ -22,7 +22,9 @@ struct Rule<'f> {
 
 /// The udev rules. Unused ports have rules, too: without one they could take the name of a port that is used.
 pub(super) fn rules(nics: &[Nic]) -> Result<String> {
-    let rules: Vec<Rule> = proper(nics).map(|(nic, name)| rule(nics, nic, name)).collect();
+    let rules: Vec<Rule> = proper(nics)
+        .map(|(nic, name)| rule(nics, nic, name))
+        .collect();
     render(
         "70-persistent-net.rules",
         include_str!("../../../../overlay/templates/70-persistent-net.rules.j2"),
@@ -38,15 +40,28 @@ fn rule<'f>(nics: &'f [Nic], nic: &'f Nic, name: String) -> Rule<'f> {
     let mac = Some(nic.mac.as_str()).filter(|_| lasts || nic.path.is_none());
     let path = nic.path.as_deref().filter(|_| !lasts || is_shared);
     let driver = nic.driver.as_deref().unwrap_or("unknown");
-    Rule { name, driver, mac, path }
+    Rule {
+        name,
+        driver,
+        mac,
+        path,
+    }
 }
 
 /// Each Ethernet port with its name, or with a free one if its name is left from a failed rename.
 fn proper(nics: &[Nic]) -> impl Iterator<Item = (&Nic, String)> {
-    let mut free = (0..).map(|n| format!("eth{n}")).filter(|name| nics.iter().all(|nic| nic.name != *name));
-    let ports = nics.iter().filter(|nic| matches!(nic.kind, Kind::Ethernet | Kind::VirtualFunction));
+    let mut free = (0..)
+        .map(|n| format!("eth{n}"))
+        .filter(|name| nics.iter().all(|nic| nic.name != *name));
+    let ports = nics
+        .iter()
+        .filter(|nic| matches!(nic.kind, Kind::Ethernet | Kind::VirtualFunction));
     ports.map(move |nic| {
-        let name = if is_left_over(&nic.name) { free.next() } else { None };
+        let name = if is_left_over(&nic.name) {
+            free.next()
+        } else {
+            None
+        };
         (nic, name.unwrap_or_else(|| nic.name.clone()))
     })
 }

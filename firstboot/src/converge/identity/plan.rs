@@ -49,8 +49,14 @@ impl Plan {
             Settled::Waiting(reason) => (Role::Waiting, None, Some(reason)),
         };
         let mut files = vec![
-            ("/etc/udev/rules.d/70-persistent-net.rules", names::rules(&facts.nics)?.into()),
-            ("/etc/network/interfaces", interfaces(site, facts, place.as_ref())?.into()),
+            (
+                "/etc/udev/rules.d/70-persistent-net.rules",
+                names::rules(&facts.nics)?.into(),
+            ),
+            (
+                "/etc/network/interfaces",
+                interfaces(site, facts, place.as_ref())?.into(),
+            ),
         ];
         if let Some(place) = &place {
             files.extend(named(site, place, present)?);
@@ -59,7 +65,13 @@ impl Plan {
                 files.push(("/etc/postfix/main.cf", files::encoded(&text)));
             }
         }
-        Ok(Self { role, place, reason, ports: ports::sentence(&facts.nics), files })
+        Ok(Self {
+            role,
+            place,
+            reason,
+            ports: ports::sentence(&facts.nics),
+            files,
+        })
     }
 
     /// What the plan writes to the file at `path`, if anything.
@@ -100,7 +112,11 @@ fn interfaces(site: &Site, facts: &Facts, place: Option<&NodeAddress>) -> Result
 }
 
 /// The files that hold the node's name. They know the Master by its role address, which moves with the role.
-fn named(site: &Site, place: &NodeAddress, present: &Present) -> Result<[(&'static str, Vec<u8>); 4]> {
+fn named(
+    site: &Site,
+    place: &NodeAddress,
+    present: &Present,
+) -> Result<[(&'static str, Vec<u8>); 4]> {
     let hosts = render(
         "hosts",
         include_str!("../../../../overlay/templates/hosts.j2"),
@@ -112,12 +128,18 @@ fn named(site: &Site, place: &NodeAddress, present: &Present) -> Result<[(&'stat
         context! { domain => site.site.domain, dns => site.network.dns },
     )?;
     let merged = |found: &Option<String>, merge: fn(&str, &str) -> String, wanted: String| {
-        found.as_ref().map_or_else(|| wanted.clone().into(), |found| files::encoded(&merge(found, &wanted)))
+        found.as_ref().map_or_else(
+            || wanted.clone().into(),
+            |found| files::encoded(&merge(found, &wanted)),
+        )
     };
     Ok([
         ("/etc/hostname", format!("{}\n", place.name).into()),
         ("/etc/hosts", merged(&present.hosts, merge::hosts, hosts)),
-        ("/etc/resolv.conf", merged(&present.resolvers, merge::resolvers, resolvers)),
+        (
+            "/etc/resolv.conf",
+            merged(&present.resolvers, merge::resolvers, resolvers),
+        ),
         ("/etc/mailname", format!("{}\n", place.fqdn).into()),
     ])
 }
@@ -138,13 +160,26 @@ mod tests {
         let site = example_with(more);
         let facts = facts(macs, Some("LAB-1"));
         let settled = settle(&site, &facts, decision, Vec::new).unwrap();
-        let postfix = "myhostname=old.example.com\nmydestination = $myhostname\nmyhostname = x\n".to_owned();
-        Plan::new(&site, &facts, settled, &Present { postfix: Some(postfix), ..Present::default() }).unwrap()
+        let postfix =
+            "myhostname=old.example.com\nmydestination = $myhostname\nmyhostname = x\n".to_owned();
+        Plan::new(
+            &site,
+            &facts,
+            settled,
+            &Present {
+                postfix: Some(postfix),
+                ..Present::default()
+            },
+        )
+        .unwrap()
     }
 
     /// Compares all files of a plan, in one text, with a fixture; `CIAS_BLESS=1` writes the fixture.
     fn assert_renders(plan: &Plan, fixture: &str) {
-        let path = format!("{}/tests/fixtures/rendered/{fixture}", env!("CARGO_MANIFEST_DIR"));
+        let path = format!(
+            "{}/tests/fixtures/rendered/{fixture}",
+            env!("CARGO_MANIFEST_DIR")
+        );
         let parts: Vec<String> = plan
             .files
             .iter()
@@ -169,7 +204,10 @@ mod tests {
     #[test]
     fn the_founders_files_with_one_port_and_another_bond() {
         let more = "[network]\nbond_mode = \"802.3ad\"\nbond_miimon = 50\n[[nodes.machine]]\nserial = \"LAB-1\"\nrack = \"b7\"\n";
-        assert_renders(&plan(&format!("{more}{PIN}"), &MACS[..1]), "founder-one-port-802.3ad.txt");
+        assert_renders(
+            &plan(&format!("{more}{PIN}"), &MACS[..1]),
+            "founder-one-port-802.3ad.txt",
+        );
     }
 
     #[test]
@@ -190,12 +228,19 @@ mod tests {
         let facts = facts(&MACS, Some("LAB-1"));
         let theirs = b"# M\xfcller\r\n";
         let found = || Some(files::decoded(theirs));
-        let present = Present { postfix: found(), hosts: found(), resolvers: found() };
+        let present = Present {
+            postfix: found(),
+            hosts: found(),
+            resolvers: found(),
+        };
         let settled = settle(&site, &facts, None, Vec::new).unwrap();
         let plan = Plan::new(&site, &facts, settled, &present).unwrap();
         for path in ["/etc/postfix/main.cf", "/etc/hosts", "/etc/resolv.conf"] {
             let (_, content) = plan.files.iter().find(|(name, _)| *name == path).unwrap();
-            assert!(content.windows(theirs.len()).any(|part| part == theirs), "{path}: {content:?}");
+            assert!(
+                content.windows(theirs.len()).any(|part| part == theirs),
+                "{path}: {content:?}"
+            );
         }
     }
 
@@ -204,6 +249,11 @@ mod tests {
         let plan = plan("", &MACS);
         assert_renders(&plan, "waiting-two-ports.txt");
         assert_eq!((plan.role, &plan.place), (Role::Waiting, &None));
-        assert!(!plan.steps().iter().any(|step| step.name().contains("services")));
+        assert!(
+            !plan
+                .steps()
+                .iter()
+                .any(|step| step.name().contains("services"))
+        );
     }
 }

@@ -20,19 +20,41 @@ pub fn replaced(text: &str, fresh: &str, unused: &[&str], all: bool) -> String {
     let is_use = |line: &str, name: &str| names(line, name) && !(all && is_single(line, name));
     let Some((at, old)) = bond(text) else {
         // Without a bond there is nothing to replace, and a person's own configuration may well work.
-        let is_left = !all || new.iter().any(|name| text.lines().any(|line| is_use(line, name)));
+        let is_left = !all
+            || new
+                .iter()
+                .any(|name| text.lines().any(|line| is_use(line, name)));
         return if is_left { text } else { fresh }.to_owned();
     };
-    let is_free = |name: &&str| text.lines().enumerate().all(|(n, line)| n == at || !is_use(line, name));
-    let come: Vec<&str> = new.iter().copied().filter(|name| !old.contains(name)).filter(is_free).collect();
+    let is_free = |name: &&str| {
+        text.lines()
+            .enumerate()
+            .all(|(n, line)| n == at || !is_use(line, name))
+    };
+    let come: Vec<&str> = new
+        .iter()
+        .copied()
+        .filter(|name| !old.contains(name))
+        .filter(is_free)
+        .collect();
     let is_gone = |name: &&str| !new.contains(name) && (all || !unused.contains(name));
     let mut next = come.into_iter();
-    let places: BTreeMap<&str, Option<&str>> =
-        old.iter().copied().filter(is_gone).map(|name| (name, next.next())).collect();
+    let places: BTreeMap<&str, Option<&str>> = old
+        .iter()
+        .copied()
+        .filter(is_gone)
+        .map(|name| (name, next.next()))
+        .collect();
     let more: Vec<&str> = next.filter(|_| all).collect();
     let ports: Vec<&str> = old
         .iter()
-        .filter_map(|name| places.get(name).copied().unwrap_or(Some(name)).or((!all).then_some(name)))
+        .filter_map(|name| {
+            places
+                .get(name)
+                .copied()
+                .unwrap_or(Some(name))
+                .or((!all).then_some(name))
+        })
         .chain(more.iter().copied())
         .collect();
     if ports.is_empty() {
@@ -41,7 +63,11 @@ pub fn replaced(text: &str, fresh: &str, unused: &[&str], all: bool) -> String {
     let renamed = |word: &str| {
         // The word still has the blank after it.
         let name = word.trim_end();
-        places.get(name).copied().flatten().map_or(word.to_owned(), |new| word.replacen(name, new, 1))
+        places
+            .get(name)
+            .copied()
+            .flatten()
+            .map_or(word.to_owned(), |new| word.replacen(name, new, 1))
     };
     let has_single = |name: &str| text.lines().any(|line| is_single(line, name));
     let mut found: Vec<String> = Vec::new();
@@ -52,13 +78,20 @@ pub fn replaced(text: &str, fresh: &str, unused: &[&str], all: bool) -> String {
             found.extend([indent, first, " ", &ports.join(" "), "\n"].map(ToOwned::to_owned));
             continue;
         }
-        if places.iter().any(|(old, new)| is_single(line, old) && new.is_some_and(has_single)) {
+        if places
+            .iter()
+            .any(|(old, new)| is_single(line, old) && new.is_some_and(has_single))
+        {
             // The new port already has such a line, and there must not be two.
             found.push(line.to_owned());
             continue;
         }
         if line.split_whitespace().eq(["auto", "bond0"]) {
-            found.extend(more.iter().filter(|name| !has_single(name)).map(|name| single(name)));
+            found.extend(
+                more.iter()
+                    .filter(|name| !has_single(name))
+                    .map(|name| single(name)),
+            );
         }
         if is_comment(line) {
             found.push(line.to_owned());
@@ -71,7 +104,10 @@ pub fn replaced(text: &str, fresh: &str, unused: &[&str], all: bool) -> String {
 
 /// Does the line name the port, or a VLAN or a second address on it?
 fn names(line: &str, port: &str) -> bool {
-    !is_comment(line) && line.split_whitespace().any(|word| word.split(['.', ':']).next() == Some(port))
+    !is_comment(line)
+        && line
+            .split_whitespace()
+            .any(|word| word.split(['.', ':']).next() == Some(port))
 }
 
 fn is_comment(line: &str) -> bool {
@@ -85,7 +121,8 @@ fn single(name: &str) -> String {
 
 /// Is it the line of [`single`]?
 fn is_single(line: &str, name: &str) -> bool {
-    line.split_whitespace().eq(["iface", name, "inet", "manual"])
+    line.split_whitespace()
+        .eq(["iface", name, "inet", "manual"])
 }
 
 /// The ports of the bond.
@@ -117,7 +154,11 @@ mod tests {
     use super::*;
 
     fn file(ports: &[&str], more: &str) -> String {
-        let single = ports.iter().map(|name| single(name)).collect::<Vec<_>>().concat();
+        let single = ports
+            .iter()
+            .map(|name| single(name))
+            .collect::<Vec<_>>()
+            .concat();
         format!(
             "auto lo\n\n{single}auto bond0\niface bond0 inet manual\n\tslaves {}\n\tbond_mode 1\n{more}",
             ports.join(" ")
@@ -129,22 +170,72 @@ mod tests {
         let own = "\tup ethtool -s eth0 wol g # not eth01\n\niface eth9 inet manual\n";
         let theirs = own.replace("eth0 ", "eth2 ");
         for (old, new, all, more, wanted, kept) in [
-            (&["eth0", "eth1"][..], &["eth2", "eth3"][..], true, "", &["eth2", "eth3"][..], ""),
-            (&["eth0", "eth1"], &["eth1", "eth2"], true, "", &["eth2", "eth1"], ""),
-            (&["eth0"], &["eth2", "eth3"], true, own, &["eth2", "eth3"], &theirs),
-            (&["eth0", "eth1"], &["eth0", "eth2"], false, own, &["eth0", "eth2"], own),
+            (
+                &["eth0", "eth1"][..],
+                &["eth2", "eth3"][..],
+                true,
+                "",
+                &["eth2", "eth3"][..],
+                "",
+            ),
+            (
+                &["eth0", "eth1"],
+                &["eth1", "eth2"],
+                true,
+                "",
+                &["eth2", "eth1"],
+                "",
+            ),
+            (
+                &["eth0"],
+                &["eth2", "eth3"],
+                true,
+                own,
+                &["eth2", "eth3"],
+                &theirs,
+            ),
+            (
+                &["eth0", "eth1"],
+                &["eth0", "eth2"],
+                false,
+                own,
+                &["eth0", "eth2"],
+                own,
+            ),
             // Somebody has taken the other port out of the bond.
             (&["eth0"], &["eth0", "eth2"], false, "", &["eth0"], ""),
             // Comments name ports and use none.
-            (&["eth0"], &["eth2"], true, "# eth0, eth2: left\n", &["eth2"], "# eth0, eth2: left\n"),
+            (
+                &["eth0"],
+                &["eth2"],
+                true,
+                "# eth0, eth2: left\n",
+                &["eth2"],
+                "# eth0, eth2: left\n",
+            ),
             // A port that exists but is not used is not missing.
-            (&["usb0", "eth1"], &["eth2", "eth3"], false, "", &["usb0", "eth2"], ""),
+            (
+                &["usb0", "eth1"],
+                &["eth2", "eth3"],
+                false,
+                "",
+                &["usb0", "eth2"],
+                "",
+            ),
         ] {
             let found = replaced(&file(old, more), &file(new, ""), &["usb0"], all);
             assert_eq!(found, file(wanted, kept), "{old:?} {new:?}");
         }
-        let fewer = replaced(&file(&["eth0", "eth1"], ""), &file(&["eth2"], ""), &[], true);
-        assert!(fewer.contains("\tslaves eth2\n") && !fewer.contains("eth0"), "{fewer}");
+        let fewer = replaced(
+            &file(&["eth0", "eth1"], ""),
+            &file(&["eth2"], ""),
+            &[],
+            true,
+        );
+        assert!(
+            fewer.contains("\tslaves eth2\n") && !fewer.contains("eth0"),
+            "{fewer}"
+        );
         assert_eq!(
             replaced("auto eth0\n", &file(&["eth2"], ""), &[], true),
             file(&["eth2"], ""),
@@ -154,10 +245,12 @@ mod tests {
 
     #[test]
     fn a_port_with_another_use_is_not_taken() {
-        let bond =
-            |name: &str, ports: &str| format!("auto {name}\niface {name} inet manual\n\tslaves {ports}\n\n");
+        let bond = |name: &str, ports: &str| {
+            format!("auto {name}\niface {name} inet manual\n\tslaves {ports}\n\n")
+        };
         let one = |ports: &str| format!("{}{}", single("eth0"), bond("bond0", ports));
-        let two = |ports: &str, more: &str| format!("{}{}{more}", single(ports), bond("bond0", ports));
+        let two =
+            |ports: &str, more: &str| format!("{}{}{more}", single(ports), bond("bond0", ports));
         let vlan = "iface eth2.7 inet manual\n";
         for (what, text, new, all, wanted) in [
             (
@@ -181,9 +274,27 @@ mod tests {
                 false,
                 bond("a", "eth1") + &one("eth0"),
             ),
-            ("one with a VLAN", two("eth0", vlan), "eth2", false, two("eth0", vlan)),
-            ("one with a VLAN, and no other", two("eth0", vlan), "eth2", true, two("eth0", vlan)),
-            ("named and not used", two("eth0", &single("eth2")), "eth2", false, two("eth0", &single("eth2"))),
+            (
+                "one with a VLAN",
+                two("eth0", vlan),
+                "eth2",
+                false,
+                two("eth0", vlan),
+            ),
+            (
+                "one with a VLAN, and no other",
+                two("eth0", vlan),
+                "eth2",
+                true,
+                two("eth0", vlan),
+            ),
+            (
+                "named and not used",
+                two("eth0", &single("eth2")),
+                "eth2",
+                false,
+                two("eth0", &single("eth2")),
+            ),
             (
                 "named and not used, where all are other ones",
                 two("eth0", &single("eth2")),
@@ -197,7 +308,13 @@ mod tests {
                     single("eth2")
                 ),
             ),
-            ("no bond", "bridge_ports eth0\n".into(), "eth1", false, "bridge_ports eth0\n".into()),
+            (
+                "no bond",
+                "bridge_ports eth0\n".into(),
+                "eth1",
+                false,
+                "bridge_ports eth0\n".into(),
+            ),
             (
                 "a list in two lines",
                 "iface bond0 inet manual\n\tslaves eth0 \\\n\teth1\n".into(),
@@ -213,7 +330,11 @@ mod tests {
                 "bridge_ports eth0\n".into(),
             ),
         ] {
-            assert_eq!(replaced(&text, &bond("bond0", new), &[], all), wanted, "{what}");
+            assert_eq!(
+                replaced(&text, &bond("bond0", new), &[], all),
+                wanted,
+                "{what}"
+            );
         }
     }
 }

@@ -52,14 +52,20 @@ impl Marks {
         let unused = unused.map(|nic| format!("{NIC}{}", nic.mac)).collect();
         let serial = who.serial.iter().map(|serial| format!("{SERIAL}{serial}"));
         let macs = who.macs.iter().map(|mac| format!("{NIC}{mac}"));
-        let disk =
-            Source::machine(system.runner).below(&system.root).system_marks().unwrap_or_else(|error| {
-                system
-                    .log
-                    .note(&format!("warning: it cannot be told which disk the system is on: {error:#}"));
+        let disk = Source::machine(system.runner)
+            .below(&system.root)
+            .system_marks()
+            .unwrap_or_else(|error| {
+                system.log.note(&format!(
+                    "warning: it cannot be told which disk the system is on: {error:#}"
+                ));
                 Vec::new()
             });
-        Self { machine: serial.chain(macs).collect(), unused, disk }
+        Self {
+            machine: serial.chain(macs).collect(),
+            unused,
+            disk,
+        }
     }
 }
 
@@ -67,23 +73,36 @@ impl Marks {
 /// that waits for a place never has the step that releases the services.
 pub fn has_run(state: &State) -> bool {
     let released = |stage: &journal::Stage| {
-        stage.steps.iter().any(|step| step.name == RELEASE && step.progress.is_done())
+        stage
+            .steps
+            .iter()
+            .any(|step| step.name == RELEASE && step.progress.is_done())
     };
     state.is_settled()
-        || state.place.is_some() && state.stage(crate::state::journal::IDENTITY).is_some_and(released)
+        || state.place.is_some()
+            && state
+                .stage(crate::state::journal::IDENTITY)
+                .is_some_and(released)
 }
 
 /// Is its identity complete? It is on a node that was refused later, but not after an interrupted `--again`.
 pub fn is_left_alone(state: &State) -> bool {
     let is_whole = |stage: &journal::Stage| stage.steps.iter().all(|step| step.progress.is_done());
-    has_run(state) && state.stage(crate::state::journal::IDENTITY).is_some_and(is_whole)
+    has_run(state)
+        && state
+            .stage(crate::state::journal::IDENTITY)
+            .is_some_and(is_whole)
 }
 
 /// Compares this server with the one in the journal. After a repair the same server may have another serial
 /// number or some other ports.
 pub fn compare(known: &State, marks: &Marks) -> Server {
     let of = |machine: &[String], kind: &str| -> BTreeSet<String> {
-        machine.iter().filter(|mark| mark.starts_with(kind)).cloned().collect()
+        machine
+            .iter()
+            .filter(|mark| mark.starts_with(kind))
+            .cloned()
+            .collect()
     };
     let (before, now) = (of(&known.machine, NIC), of(&marks.machine, NIC));
     if known.place.is_none() || known.machine.is_empty() || marks.machine.is_empty() {
@@ -92,10 +111,16 @@ pub fn compare(known: &State, marks: &Marks) -> Server {
     let has_serial = !of(&known.machine, SERIAL).is_disjoint(&of(&marks.machine, SERIAL));
     let is_proved = has_serial && own::is_same(&known.disk, &marks.disk);
     // A port that still exists but is not used any more is not gone.
-    let is_gone = before.iter().any(|mac| !now.contains(mac) && !marks.unused.contains(mac));
+    let is_gone = before
+        .iter()
+        .any(|mac| !now.contains(mac) && !marks.unused.contains(mac));
     if !before.is_disjoint(&now) {
         let is_replaced = is_gone && !now.is_subset(&before);
-        return if is_replaced && is_proved { Server::SomePorts } else { Server::Same };
+        return if is_replaced && is_proved {
+            Server::SomePorts
+        } else {
+            Server::Same
+        };
     }
     match (has_serial, is_proved) {
         // Without any port there is none to switch to.
@@ -108,10 +133,18 @@ pub fn compare(known: &State, marks: &Marks) -> Server {
 
 /// Refuses a system disk that was copied or moved here: the first server may still use its name and address.
 pub fn refuse_another(marks: &Marks, known: &State) -> Result<()> {
-    let Some(place) = known.place.as_ref().filter(|_| compare(known, marks) == Server::Other) else {
+    let Some(place) = known
+        .place
+        .as_ref()
+        .filter(|_| compare(known, marks) == Server::Other)
+    else {
         return Ok(());
     };
-    let both = if marks.machine.iter().any(|mark| mark.starts_with(SERIAL) && known.machine.contains(mark)) {
+    let both = if marks
+        .machine
+        .iter()
+        .any(|mark| mark.starts_with(SERIAL) && known.machine.contains(mark))
+    {
         "; servers of one chassis may share their serial number, and the system disk is not known to be the same"
     } else {
         ""
@@ -149,14 +182,27 @@ pub fn take_ports(system: &System, journal: &mut Journal, marks: Marks) -> Resul
     let plan = node::plan_identity(&site, system)?;
     let facts = Facts::gather(&system.root, system.runner);
     let shown = |names: &[&str]| {
-        let nics = facts.nics.iter().filter(|nic| names.contains(&nic.name.as_str()));
-        format!("{} ({})", names.join(", "), nics.map(|nic| nic.mac.as_str()).collect::<Vec<_>>().join(", "))
+        let nics = facts
+            .nics
+            .iter()
+            .filter(|nic| names.contains(&nic.name.as_str()));
+        format!(
+            "{} ({})",
+            names.join(", "),
+            nics.map(|nic| nic.mac.as_str())
+                .collect::<Vec<_>>()
+                .join(", ")
+        )
     };
     let state = journal.state();
     let fresh = plan.content(INTERFACES).unwrap_or_default();
     let there = ports::bonded(fresh).unwrap_or_default();
     let (before, now) = (state.macs().join(", "), shown(&there));
-    let Some(place) = state.place.clone().filter(|place| plan.place.as_ref() == Some(place)) else {
+    let Some(place) = state
+        .place
+        .clone()
+        .filter(|place| plan.place.as_ref() == Some(place))
+    else {
         if !all {
             return Err(Class::Refused.error(format!(
                 "found {now}, before {before}; with these {} does not give this server the place that it has: put one of the new addresses where the \
@@ -175,29 +221,44 @@ pub fn take_ports(system: &System, journal: &mut Journal, marks: Marks) -> Resul
     let unused = facts.nics.iter().filter(|nic| nic.unused.is_some());
     let unused: Vec<&str> = unused.map(|nic| nic.name.as_str()).collect();
     let present = files::edited(&system.root.path(INTERFACES))?;
-    let text = present.map_or(fresh.to_owned(), |present| ports::replaced(&present, fresh, &unused, all));
-    replace(&system.root, RULES, plan.content(RULES).unwrap_or_default().as_bytes())?;
+    let text = present.map_or(fresh.to_owned(), |present| {
+        ports::replaced(&present, fresh, &unused, all)
+    });
+    replace(
+        &system.root,
+        RULES,
+        plan.content(RULES).unwrap_or_default().as_bytes(),
+    )?;
     replace(&system.root, INTERFACES, &files::encoded(&text))?;
     // Last, so that all of this is repeated after a power cut.
     journal.update(|state| {
         state.recognise(marks.machine, marks.disk);
         state.ports = Some(plan.ports.clone());
         // The address may now belong to the server that this disk came from, so that is checked again.
-        let steps = state.stages.iter_mut().filter(|stage| stage.name == journal::PROVISION);
-        for step in
-            steps.flat_map(|stage| &mut stage.steps).filter(|step| all && step.name == address_conflict::STEP)
+        let steps = state
+            .stages
+            .iter_mut()
+            .filter(|stage| stage.name == journal::PROVISION);
+        for step in steps
+            .flat_map(|stage| &mut stage.steps)
+            .filter(|step| all && step.name == address_conflict::STEP)
         {
             step.progress = Progress::Pending;
         }
     })?;
     let has = "has other network ports, with the serial number and the system disk that it had";
     let taken = match ports::bonded(&text) {
-        Some(names) if names.iter().any(|name| there.contains(name)) => format!("takes {}", shown(&names)),
+        Some(names) if names.iter().any(|name| there.contains(name)) => {
+            format!("takes {}", shown(&names))
+        }
         _ => format!(
             "found {now}, and {INTERFACES} has them for something else than a bond: see to it that vmbr0 has one"
         ),
     };
-    system.log.say(&format!("identity: {} {has}: {taken}, before {before}", place.fqdn));
+    system.log.say(&format!(
+        "identity: {} {has}: {taken}, before {before}",
+        place.fqdn
+    ));
     Ok(())
 }
 
@@ -209,19 +270,42 @@ mod tests {
     #[test]
     fn a_node_that_has_run_is_told_by_its_steps_whatever_came_later() {
         use Progress::{Done, Pending, Warning, Working};
-        let place =
-            Some(NodeAddress { address: [10, 254, 1, 1].into(), name: "n".into(), fqdn: "n.x".into() });
+        let place = Some(NodeAddress {
+            address: [10, 254, 1, 1].into(),
+            name: "n".into(),
+            fqdn: "n.x".into(),
+        });
         for (what, place, steps, wanted) in [
             ("refused later", &place, &[Done, Warning][..], [true; 2]),
-            ("cut short under --again", &place, &[Working, Done], [true, false]),
-            ("cut short the first time", &place, &[Done, Pending], [false; 2]),
-            ("waited, and has just got its place", &place, &[Done], [false; 2]),
+            (
+                "cut short under --again",
+                &place,
+                &[Working, Done],
+                [true, false],
+            ),
+            (
+                "cut short the first time",
+                &place,
+                &[Done, Pending],
+                [false; 2],
+            ),
+            (
+                "waited, and has just got its place",
+                &place,
+                &[Done],
+                [false; 2],
+            ),
             ("waits", &None, &[Done], [false; 2]),
         ] {
-            let mut state = State { place: place.clone(), ..State::default() };
+            let mut state = State {
+                place: place.clone(),
+                ..State::default()
+            };
             let identity = state.stage_mut(crate::state::journal::IDENTITY);
             identity.progress = Progress::Failed;
-            let named = ["write /etc/network/interfaces", RELEASE].into_iter().zip(steps);
+            let named = ["write /etc/network/interfaces", RELEASE]
+                .into_iter()
+                .zip(steps);
             let step = |(name, progress): (&str, &Progress)| journal::Step {
                 name: name.into(),
                 progress: *progress,
@@ -241,7 +325,11 @@ mod tests {
             _ => format!("NIC {word}"),
         };
         let marks = |text: &str| text.split_whitespace().map(mark).collect();
-        let place = NodeAddress { address: [10, 254, 1, 1].into(), name: "n".into(), fqdn: "n.x".into() };
+        let place = NodeAddress {
+            address: [10, 254, 1, 1].into(),
+            name: "n".into(),
+            fqdn: "n.x".into(),
+        };
         let known = |machine: &str| State {
             place: Some(place.clone()),
             machine: marks(machine),
@@ -266,10 +354,25 @@ mod tests {
             ("S a", "S", "E", Server::Same),
             ("", "S a", "D", Server::Same),
         ] {
-            let found = Marks { machine: marks(now), unused: marks("u"), disk: marks(disk) };
-            assert_eq!(compare(&known(then), &found), wanted, "{then}, then {now} with {disk}");
-            let unsettled = State { place: None, ..known(then) };
-            assert_eq!(compare(&unsettled, &found), Server::Same, "nothing is settled");
+            let found = Marks {
+                machine: marks(now),
+                unused: marks("u"),
+                disk: marks(disk),
+            };
+            assert_eq!(
+                compare(&known(then), &found),
+                wanted,
+                "{then}, then {now} with {disk}"
+            );
+            let unsettled = State {
+                place: None,
+                ..known(then)
+            };
+            assert_eq!(
+                compare(&unsettled, &found),
+                Server::Same,
+                "nothing is settled"
+            );
         }
     }
 }

@@ -88,7 +88,11 @@ fn offered(site: &Site, address: Ipv4Addr, name: &str) -> Result<NodeAddress> {
         ));
     }
     values::label(name).map_err(|wanted| refuse(format!("the name {name:?}"), wanted))?;
-    Ok(NodeAddress { address, fqdn: format!("{name}.{}", site.site.domain), name: name.to_owned() })
+    Ok(NodeAddress {
+        address,
+        fqdn: format!("{name}.{}", site.site.domain),
+        name: name.to_owned(),
+    })
 }
 
 #[cfg(test)]
@@ -105,7 +109,10 @@ pub(in crate::converge::identity) mod tests {
             ..Nic::default()
         };
         Facts {
-            hardware: Hardware { serial: serial.map(Into::into), ..Hardware::default() },
+            hardware: Hardware {
+                serial: serial.map(Into::into),
+                ..Hardware::default()
+            },
             nics: macs.iter().enumerate().map(nic).collect(),
         }
     }
@@ -125,14 +132,21 @@ pub(in crate::converge::identity) mod tests {
             (&unpinned, vec![mac], Some("LAB-1"), false),
         ] {
             let settled = settle(site, &facts(&macs, serial), None, Vec::new).unwrap();
-            assert_eq!(matches!(settled, Settled::Founder(_)), founder, "{settled:?}");
+            assert_eq!(
+                matches!(settled, Settled::Founder(_)),
+                founder,
+                "{settled:?}"
+            );
         }
         let Settled::Waiting(reason) =
             settle(&by_serial, &facts(&[mac], Some("LAB-2")), None, Vec::new).unwrap()
         else {
             panic!("the wrong serial number made a founder");
         };
-        assert!(reason.contains("by LAB-1, and this server has 52:54:00:00:00:01, LAB-2"), "{reason}");
+        assert!(
+            reason.contains("by LAB-1, and this server has 52:54:00:00:00:01, LAB-2"),
+            "{reason}"
+        );
     }
 
     #[test]
@@ -144,7 +158,9 @@ pub(in crate::converge::identity) mod tests {
     #[test]
     fn a_decision_settles_a_server_unless_the_pin_says_otherwise() {
         let unpinned = example_site();
-        let pinned = |serial: &str| example_with(&format!("[role]\nfounder = {{ serial = \"{serial}\" }}\n"));
+        let pinned = |serial: &str| {
+            example_with(&format!("[role]\nfounder = {{ serial = \"{serial}\" }}\n"))
+        };
         let offer = |address: [u8; 4], name: &str| Decision::Offered {
             address: address.into(),
             name: name.into(),
@@ -152,17 +168,41 @@ pub(in crate::converge::identity) mod tests {
         };
         let good = offer([10, 254, 1, 7], "pve-a-1-7");
         let table: [(&Site, Option<&Decision>, &str); 10] = [
-            (&unpinned, None, "waits: /etc/cias/site.toml pins no founder"),
-            (&unpinned, Some(&Decision::Elected), "founder 10.254.0.1 pve-rack-a-0-1.example.com"),
-            (&unpinned, Some(&good), "node 10.254.1.7 pve-a-1-7.example.com of 10.254.0.254"),
-            (&pinned("ME"), Some(&Decision::Elected), "founder 10.254.0.1 pve-rack-a-0-1.example.com"),
-            (&pinned("ME"), Some(&good), "founder 10.254.0.1 pve-rack-a-0-1.example.com"),
+            (
+                &unpinned,
+                None,
+                "waits: /etc/cias/site.toml pins no founder",
+            ),
+            (
+                &unpinned,
+                Some(&Decision::Elected),
+                "founder 10.254.0.1 pve-rack-a-0-1.example.com",
+            ),
+            (
+                &unpinned,
+                Some(&good),
+                "node 10.254.1.7 pve-a-1-7.example.com of 10.254.0.254",
+            ),
+            (
+                &pinned("ME"),
+                Some(&Decision::Elected),
+                "founder 10.254.0.1 pve-rack-a-0-1.example.com",
+            ),
+            (
+                &pinned("ME"),
+                Some(&good),
+                "founder 10.254.0.1 pve-rack-a-0-1.example.com",
+            ),
             (
                 &pinned("OTHER"),
                 Some(&Decision::Elected),
                 "waits: /etc/cias/site.toml pins the founder by OTHER",
             ),
-            (&pinned("OTHER"), Some(&good), "node 10.254.1.7 pve-a-1-7.example.com of 10.254.0.254"),
+            (
+                &pinned("OTHER"),
+                Some(&good),
+                "node 10.254.1.7 pve-a-1-7.example.com of 10.254.0.254",
+            ),
             (
                 &unpinned,
                 Some(&offer([192, 0, 2, 1], "n")),

@@ -20,7 +20,11 @@ pub(super) struct WriteFile {
 
 impl WriteFile {
     pub(super) fn new(path: &'static str, content: Vec<u8>) -> Self {
-        Self { name: format!("write {path}"), path, content }
+        Self {
+            name: format!("write {path}"),
+            path,
+            content,
+        }
     }
 }
 
@@ -31,7 +35,11 @@ const CLOSED: [&str; 2] = [INTERFACES, "/etc/postfix/main.cf"];
 
 /// The mode that a file is to have.
 fn mode(root: &Sysroot, path: &str) -> u32 {
-    let found = || std::fs::metadata(root.path(path)).ok().map(|found| found.mode() & 0o7777);
+    let found = || {
+        std::fs::metadata(root.path(path))
+            .ok()
+            .map(|found| found.mode() & 0o7777)
+    };
     CLOSED.contains(&path).then(found).flatten().unwrap_or(MODE)
 }
 
@@ -46,7 +54,11 @@ impl Step for WriteFile {
     fn check(&self, system: &System) -> Result<Finding> {
         let mode = mode(&system.root, self.path);
         let same = files::is(&system.root.path(self.path), &self.content, mode);
-        Ok(if same { Finding::done() } else { Finding::todo(format!("write {}", self.path)) })
+        Ok(if same {
+            Finding::done()
+        } else {
+            Finding::todo(format!("write {}", self.path))
+        })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
@@ -83,7 +95,10 @@ pub(super) struct Remove {
 
 impl Remove {
     pub(super) fn new(path: &'static str) -> Self {
-        Self { name: format!("remove a stray {path}"), path }
+        Self {
+            name: format!("remove a stray {path}"),
+            path,
+        }
     }
 }
 
@@ -95,11 +110,18 @@ impl Step for Remove {
     fn check(&self, system: &System) -> Result<Finding> {
         let there = system.root.has(self.path);
         let sentence = format!("rename {0} to {0}.before", self.path);
-        Ok(if there { Finding::todo(sentence) } else { Finding::done() })
+        Ok(if there {
+            Finding::todo(sentence)
+        } else {
+            Finding::done()
+        })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        files::rename(&system.root.path(self.path), &system.root.path(&format!("{}.before", self.path)))?;
+        files::rename(
+            &system.root.path(self.path),
+            &system.root.path(&format!("{}.before", self.path)),
+        )?;
         Ok(Vec::new())
     }
 }
@@ -113,13 +135,22 @@ impl Step for HostName {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let found = system.root.attribute("/proc/sys/kernel/hostname").unwrap_or_default();
+        let found = system
+            .root
+            .attribute("/proc/sys/kernel/hostname")
+            .unwrap_or_default();
         let sentence = format!("set the host name to {} (now {found})", self.0);
-        Ok(if found == self.0 { Finding::done() } else { Finding::todo(sentence) })
+        Ok(if found == self.0 {
+            Finding::done()
+        } else {
+            Finding::todo(sentence)
+        })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        system.runner.run(&Command::new("hostname").args(["-F", "/etc/hostname"]))?;
+        system
+            .runner
+            .run(&Command::new("hostname").args(["-F", "/etc/hostname"]))?;
         Ok(Vec::new())
     }
 }
@@ -136,14 +167,23 @@ impl Step for Release {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let held = held(&system.root).map(|service| format!("let {service} start in its runlevels"));
-        let list = system.root.has(HELD_LIST).then(|| format!("remove {HELD_LIST}"));
-        Ok(Finding { todo: held.chain(list).collect(), warnings: Vec::new() })
+        let held =
+            held(&system.root).map(|service| format!("let {service} start in its runlevels"));
+        let list = system
+            .root
+            .has(HELD_LIST)
+            .then(|| format!("remove {HELD_LIST}"));
+        Ok(Finding {
+            todo: held.chain(list).collect(),
+            warnings: Vec::new(),
+        })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         for service in held(&system.root) {
-            system.runner.run(&Command::new("update-rc.d").args([service, "enable"]))?;
+            system
+                .runner
+                .run(&Command::new("update-rc.d").args([service, "enable"]))?;
         }
         files::remove(&system.root.path(HELD_LIST))?;
         Ok(Vec::new())
@@ -167,7 +207,13 @@ mod tests {
         let system = fake.on(tree.root());
         assert_eq!(Release.check(&system).unwrap().todo.len(), 2);
         Release.apply(&system).unwrap();
-        assert_eq!(fake.lines(), ["update-rc.d pve-cluster enable", "update-rc.d pveproxy enable"]);
+        assert_eq!(
+            fake.lines(),
+            [
+                "update-rc.d pve-cluster enable",
+                "update-rc.d pveproxy enable"
+            ]
+        );
     }
 
     #[test]
@@ -197,8 +243,9 @@ mod tests {
 
     #[test]
     fn what_a_file_of_ours_replaces_stays_beside_it() {
-        let tree =
-            Tree::from_text("/etc/network/interfaces = auto eth7\n/etc/udev/rules.d/\n/etc/hosts = x\n");
+        let tree = Tree::from_text(
+            "/etc/network/interfaces = auto eth7\n/etc/udev/rules.d/\n/etc/hosts = x\n",
+        );
         let root = tree.root();
         let write = |path: &str, text: &str| replace(&root, path, text.as_bytes()).unwrap();
         let read = |ending: &str| root.text(&format!("{INTERFACES}{ending}")).ok();
@@ -206,12 +253,19 @@ mod tests {
         files::write(&root.path(INTERFACES), "auto eth7\n", 0o600).unwrap();
         write(INTERFACES, &ours("one"));
         assert_eq!((read(""), read(".last")), (Some(ours("one")), None));
-        assert!(files::is(&root.path(&format!("{INTERFACES}.before")), "auto eth7\n", 0o600));
+        assert!(files::is(
+            &root.path(&format!("{INTERFACES}.before")),
+            "auto eth7\n",
+            0o600
+        ));
         files::write(&root.path(INTERFACES), ours("changed"), 0o644).unwrap();
         for _ in 0..2 {
             write(INTERFACES, &ours("two"));
         }
-        assert_eq!([read(""), read(".last")], [Some(ours("two")), Some(ours("changed"))]);
+        assert_eq!(
+            [read(""), read(".last")],
+            [Some(ours("two")), Some(ours("changed"))]
+        );
         assert_eq!(read(".before").as_deref(), Some("auto eth7\n"));
         write("/etc/hosts", "y");
         write(RULES, "z");
@@ -227,9 +281,15 @@ mod tests {
         let tree = Tree::of("node-bonded-virtio");
         let fake = Fake::default();
         let system = fake.on(tree.root());
-        assert_eq!(HostName("proxmox".into()).check(&system).unwrap(), Finding::done());
+        assert_eq!(
+            HostName("proxmox".into()).check(&system).unwrap(),
+            Finding::done()
+        );
         let step = HostName("pve-a-0-1".into());
-        assert_eq!(step.check(&system).unwrap().todo, ["set the host name to pve-a-0-1 (now proxmox)"]);
+        assert_eq!(
+            step.check(&system).unwrap().todo,
+            ["set the host name to pve-a-0-1 (now proxmox)"]
+        );
         step.apply(&system).unwrap();
         assert_eq!(fake.lines(), ["hostname -F /etc/hostname"]);
     }

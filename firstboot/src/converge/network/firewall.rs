@@ -31,7 +31,9 @@ pub(super) fn is_due(system: &System, site: &Site) -> Result<bool> {
     );
 
     let found = iptables::rules(system.runner)?;
-    let in_chain = found.iter().filter(|rule| rule.starts_with(&format!("-A {CHAIN} ")));
+    let in_chain = found
+        .iter()
+        .filter(|rule| rule.starts_with(&format!("-A {CHAIN} ")));
     Ok(!has_jump(&found) || !in_chain.eq(&rules(site, &member_addresses(system))))
 }
 
@@ -44,7 +46,10 @@ pub(super) fn apply(system: &System, site: &Site) -> Result<()> {
     }
     iptables::restore(system.runner, &lines)?;
 
-    ensure!(!is_due(system, site)?, "iptables-save does not show the chain {CHAIN} as it was written");
+    ensure!(
+        !is_due(system, site)?,
+        "iptables-save does not show the chain {CHAIN} as it was written"
+    );
     Ok(())
 }
 
@@ -53,14 +58,21 @@ fn has_jump(rules: &[String]) -> bool {
 }
 
 fn member_addresses(system: &System) -> Vec<Ipv4Addr> {
-    peers::all(&system.root).iter().map(|peer| peer.address).collect()
+    peers::all(&system.root)
+        .iter()
+        .map(|peer| peer.address)
+        .collect()
 }
 
 /// The rules of the chain.
 fn rules(site: &Site, members: &[Ipv4Addr]) -> Vec<String> {
     let networks = &site.moosefs.networks;
     let mut allowed = vec!["-i lo".to_owned()];
-    allowed.extend(networks.iter().map(|network| format!("-s {}/{}", network.base, network.prefix)));
+    allowed.extend(
+        networks
+            .iter()
+            .map(|network| format!("-s {}/{}", network.base, network.prefix)),
+    );
 
     // A member may have an address that was given by hand, or by an earlier site file.
     for address in members.iter().chain([&site.network.vip]) {
@@ -73,11 +85,18 @@ fn rules(site: &Site, members: &[Ipv4Addr]) -> Vec<String> {
     if site.moosefs.wan_web_view {
         allowed.push(WEB_VIEW.to_owned());
     } else {
-        allowed.push(format!("-d {}/{} {WEB_VIEW}", site.network.lan.base, site.network.lan.prefix));
+        allowed.push(format!(
+            "-d {}/{} {WEB_VIEW}",
+            site.network.lan.base, site.network.lan.prefix
+        ));
     }
 
-    let mut rules: Vec<String> =
-        allowed.iter().map(|matches| format!("-A {CHAIN} {matches} -j RETURN")).collect();
-    rules.push(format!("-A {CHAIN} -p tcp -j REJECT --reject-with tcp-reset"));
+    let mut rules: Vec<String> = allowed
+        .iter()
+        .map(|matches| format!("-A {CHAIN} {matches} -j RETURN"))
+        .collect();
+    rules.push(format!(
+        "-A {CHAIN} -p tcp -j REJECT --reject-with tcp-reset"
+    ));
     rules
 }

@@ -32,12 +32,19 @@ const OUTSIDER: &str = "192.0.2.50";
 
 /// The ports of [`PORTS`] that a client at `from` cannot reach at `to`.
 fn closed_ports(from: &str, to: &str) -> Vec<u16> {
-    let address = |host: &str, port| SockaddrIn::from(SocketAddrV4::new(host.parse().unwrap(), port));
+    let address =
+        |host: &str, port| SockaddrIn::from(SocketAddrV4::new(host.parse().unwrap(), port));
     let is_closed = |port: &u16| {
-        let client =
-            socket::socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
+        let client = socket::socket(
+            AddressFamily::Inet,
+            SockType::Stream,
+            SockFlag::SOCK_CLOEXEC,
+            None,
+        )
+        .unwrap();
         socket::bind(client.as_raw_fd(), &address(from, 0)).unwrap();
-        match socket::connect(client.as_raw_fd(), &address(to, *port)).map_err(std::io::Error::from) {
+        match socket::connect(client.as_raw_fd(), &address(to, *port)).map_err(std::io::Error::from)
+        {
             Ok(()) => false,
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => true,
             Err(error) => panic!("{from} to {to}:{port}: {error}"),
@@ -49,16 +56,23 @@ fn closed_ports(from: &str, to: &str) -> Vec<u16> {
 /// Runs `test` on a Master that listens on all [`PORTS`].
 fn on_master(test: impl FnOnce(&System) + Send) {
     in_new_network(|| {
-        let tree = Tree::from_text("/usr/sbin/mfsmaster = x\n/sbin/iptables-restore = x\n/var/lib/cias/\n");
+        let tree = Tree::from_text(
+            "/usr/sbin/mfsmaster = x\n/sbin/iptables-restore = x\n/var/lib/cias/\n",
+        );
         let host = Host::new(|_| ());
         let log = Log::silent();
         shell(&format!(
             "ip link add vmbr0 up type bridge forward_delay 0
              for address in {OWN}/8 {VIP}/32 {WAN}/24; do ip address add $address dev vmbr0; done"
         ));
-        let _listeners: Vec<_> =
-            PORTS.map(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap()).collect();
-        test(&System { root: tree.root(), runner: &host, log: &log });
+        let _listeners: Vec<_> = PORTS
+            .map(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap())
+            .collect();
+        test(&System {
+            root: tree.root(),
+            runner: &host,
+            log: &log,
+        });
     });
 }
 
@@ -81,7 +95,12 @@ fn only_nodes_reach_the_storage_and_the_wan_address_offers_nothing() {
     on_master(|system| {
         let site = example_with("");
         let address = NODE_BY_HAND.parse().unwrap();
-        let member = Peer { name: "by-hand".to_owned(), address, keys: None, in_maintenance: false };
+        let member = Peer {
+            name: "by-hand".to_owned(),
+            address,
+            keys: None,
+            in_maintenance: false,
+        };
         peers::keep(&system.root, &[member]).unwrap();
         on_client(|| assert_eq!(closed_ports(GUEST, VIP), [0; 0], "without the firewall"));
 
@@ -94,7 +113,11 @@ fn only_nodes_reach_the_storage_and_the_wan_address_offers_nothing() {
                 assert_eq!(closed_ports(GUEST, to), ALL_BUT_WEB_VIEW);
             }
             assert_eq!(closed_ports(OUTSIDER, WAN), ALL);
-            assert_eq!(closed_ports(OUTSIDER, VIP), ALL_BUT_WEB_VIEW, "as forwarded by the gateway VM");
+            assert_eq!(
+                closed_ports(OUTSIDER, VIP),
+                ALL_BUT_WEB_VIEW,
+                "as forwarded by the gateway VM"
+            );
         });
         for own in ["127.0.0.1", WAN] {
             TcpStream::connect((own, 9421)).unwrap();
@@ -108,8 +131,9 @@ fn the_rules_follow_the_site_file_and_come_back_after_a_flush() {
         let foreign = "-A INPUT -p udp -m udp --dport 7 -j DROP";
         shell(&format!("iptables {foreign}"));
         firewall::apply(system, &example_with("")).unwrap();
-        let site =
-            example_with("[moosefs]\nnetworks = [\"10.254.0.0/16\", \"10.0.1.0/24\"]\nwan_web_view = true\n");
+        let site = example_with(
+            "[moosefs]\nnetworks = [\"10.254.0.0/16\", \"10.0.1.0/24\"]\nwan_web_view = true\n",
+        );
 
         for change in ["true", "iptables -F cias-access", "iptables -D INPUT 1"] {
             shell(change);
@@ -117,11 +141,18 @@ fn the_rules_follow_the_site_file_and_come_back_after_a_flush() {
             firewall::apply(system, &site).unwrap();
 
             let rules = shell("iptables -S INPUT");
-            assert!(rules.contains(foreign) && rules.matches("-j cias-access").count() == 1, "{rules}");
+            assert!(
+                rules.contains(foreign) && rules.matches("-j cias-access").count() == 1,
+                "{rules}"
+            );
         }
         on_client(|| {
             assert_eq!(closed_ports(GUEST, VIP), [0; 0]);
-            assert_eq!(closed_ports(NODE_BY_HAND, VIP), ALL_BUT_WEB_VIEW, "it is no member here");
+            assert_eq!(
+                closed_ports(NODE_BY_HAND, VIP),
+                ALL_BUT_WEB_VIEW,
+                "it is no member here"
+            );
             assert_eq!(closed_ports(OUTSIDER, WAN), ALL_BUT_WEB_VIEW);
         });
     });

@@ -45,7 +45,11 @@ const SETTINGS: [Setting; 4] = [
         is_due: firewall::is_due,
         apply: firewall::apply,
     },
-    Setting { action: "set `UseDNS no` in /etc/ssh/sshd_config", is_due: sshd::is_due, apply: sshd::apply },
+    Setting {
+        action: "set `UseDNS no` in /etc/ssh/sshd_config",
+        is_due: sshd::is_due,
+        apply: sshd::apply,
+    },
     Setting {
         action: "add the upstream router to /etc/resolv.conf",
         is_due: resolver::is_due,
@@ -68,14 +72,22 @@ pub struct NetworkSettings {
 impl NetworkSettings {
     /// For a node of this site.
     pub fn new(site: &Site) -> Self {
-        Self { site: site.clone(), failures: RefCell::default() }
+        Self {
+            site: site.clone(),
+            failures: RefCell::default(),
+        }
     }
 
     /// The settings that have to be applied, except those that have failed.
     fn due(&self, system: &System) -> Result<Vec<&'static Setting>> {
         let mut due = Vec::new();
         for setting in &SETTINGS {
-            if self.failures.borrow().iter().any(|(action, _)| *action == setting.action) {
+            if self
+                .failures
+                .borrow()
+                .iter()
+                .any(|(action, _)| *action == setting.action)
+            {
                 continue;
             }
             match (setting.is_due)(system, &self.site) {
@@ -91,12 +103,19 @@ impl NetworkSettings {
         if Class::of(&error) == Class::Interrupted {
             return Err(error);
         }
-        self.failures.borrow_mut().push((setting.action, format!("could not {}: {error:#}", setting.action)));
+        self.failures.borrow_mut().push((
+            setting.action,
+            format!("could not {}: {error:#}", setting.action),
+        ));
         Ok(())
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.failures.borrow().iter().map(|(_, warning)| warning.clone()).collect()
+        self.failures
+            .borrow()
+            .iter()
+            .map(|(_, warning)| warning.clone())
+            .collect()
     }
 }
 
@@ -106,8 +125,15 @@ impl Step for NetworkSettings {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let todo = self.due(system)?.iter().map(|setting| setting.action.to_owned()).collect();
-        Ok(Finding { todo, warnings: self.warnings() })
+        let todo = self
+            .due(system)?
+            .iter()
+            .map(|setting| setting.action.to_owned())
+            .collect();
+        Ok(Finding {
+            todo,
+            warnings: self.warnings(),
+        })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
@@ -125,10 +151,17 @@ impl Step for NetworkSettings {
 
 /// Configures sshd before its first start, which spares it a reload. After a failure [`NetworkSettings`] tries again.
 pub fn prepare_sshd(system: &System, site: &Site) {
-    let configured =
-        sshd::is_due(system, site).and_then(|is_due| if is_due { sshd::apply(system, site) } else { Ok(()) });
+    let configured = sshd::is_due(system, site).and_then(|is_due| {
+        if is_due {
+            sshd::apply(system, site)
+        } else {
+            Ok(())
+        }
+    });
     if let Err(error) = configured {
-        system.log.note(&format!("warning: could not configure sshd yet: {error:#}"));
+        system
+            .log
+            .note(&format!("warning: could not configure sshd yet: {error:#}"));
     }
 }
 
@@ -136,7 +169,11 @@ pub fn prepare_sshd(system: &System, site: &Site) {
 pub fn maintain(root: &Sysroot) -> Result<()> {
     let host = Host::new(|_| ());
     let log = Log::silent();
-    let system = System { root: root.clone(), runner: &host, log: &log };
+    let system = System {
+        root: root.clone(),
+        runner: &host,
+        log: &log,
+    };
     let step = NetworkSettings::new(&installed::load(root)?);
 
     if !step.due(&system)?.is_empty() {
@@ -159,9 +196,10 @@ mod tests {
 
     #[test]
     fn a_firewall_that_cannot_be_set_up_is_a_warning_and_stops_no_other_setting() {
-        for (iptables, wanted) in
-            [("", "install the package iptables"), ("/sbin/iptables-restore = x\n", "no such match")]
-        {
+        for (iptables, wanted) in [
+            ("", "install the package iptables"),
+            ("/sbin/iptables-restore = x\n", "no such match"),
+        ] {
             let tree = Tree::from_text(&format!(
                 "/usr/sbin/mfsmaster = x\n/etc/ssh/sshd_config = Port 22\n{iptables}"
             ));
@@ -172,8 +210,16 @@ mod tests {
             run(&step, &system).unwrap();
 
             let warnings = step.check(&system).unwrap().warnings;
-            assert!(warnings.len() == 1 && warnings[0].contains(wanted), "{warnings:?}");
-            assert!(tree.root().text("/etc/ssh/sshd_config").unwrap().contains("UseDNS no"));
+            assert!(
+                warnings.len() == 1 && warnings[0].contains(wanted),
+                "{warnings:?}"
+            );
+            assert!(
+                tree.root()
+                    .text("/etc/ssh/sshd_config")
+                    .unwrap()
+                    .contains("UseDNS no")
+            );
         }
     }
 
@@ -182,7 +228,9 @@ mod tests {
         let tree = Tree::from_text("/etc/\n");
         let fake = Fake::default();
         assert_eq!(
-            NetworkSettings::new(&example_site()).check(&fake.on(tree.root())).unwrap(),
+            NetworkSettings::new(&example_site())
+                .check(&fake.on(tree.root()))
+                .unwrap(),
             Finding::done()
         );
         assert_eq!(fake.lines(), [""; 0]);

@@ -24,10 +24,16 @@ pub(super) fn apply(system: &System, site: &Site) -> Result<()> {
 
 /// The file with the second name server; `None` if it needs none.
 fn new_text(system: &System, site: &Site) -> Result<Option<String>> {
-    let (Some(_), Some(router)) = (&site.gateway, site.network.wan_gateway) else { return Ok(None) };
-    let Some(mut text) = files::edited(&system.root.path(FILE))? else { return Ok(None) };
+    let (Some(_), Some(router)) = (&site.gateway, site.network.wan_gateway) else {
+        return Ok(None);
+    };
+    let Some(mut text) = files::edited(&system.root.path(FILE))? else {
+        return Ok(None);
+    };
 
-    let servers = text.lines().filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
+    let servers = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
     if !servers.eq([site.network.gateway.to_string()]) {
         return Ok(None);
     }
@@ -48,7 +54,11 @@ mod tests {
         let only_gateway = "search example.com\nnameserver 10.0.0.254\n";
         for (site, found, added) in [
             (site_with_gateway(), only_gateway, "nameserver 192.0.2.1\n"),
-            (site_with_gateway(), "nameserver 10.0.0.254\nnameserver 10.1.1.53\n", ""),
+            (
+                site_with_gateway(),
+                "nameserver 10.0.0.254\nnameserver 10.1.1.53\n",
+                "",
+            ),
             (example_with(WAN), only_gateway, ""),
         ] {
             let tree = Tree::from_text("/etc/\n");
@@ -56,7 +66,11 @@ mod tests {
             let fake = Fake::default();
             let system = fake.on(tree.root());
 
-            assert_eq!(is_due(&system, &site).unwrap(), !added.is_empty(), "{found}");
+            assert_eq!(
+                is_due(&system, &site).unwrap(),
+                !added.is_empty(),
+                "{found}"
+            );
             apply(&system, &site).unwrap();
 
             assert_eq!(tree.root().text(FILE).unwrap(), format!("{found}{added}"));

@@ -15,7 +15,8 @@ const CONFIG: &str = "/etc/ssh/sshd_config";
 /// This file exists while the running sshd may not have read the new line. After a boot it has.
 const RELOAD_PENDING: &str = "/run/cias/sshd-reload-pending";
 
-const LINES: &str = "# Added by cias: logins must not wait for a name server that is down.\nUseDNS no\n";
+const LINES: &str =
+    "# Added by cias: logins must not wait for a name server that is down.\nUseDNS no\n";
 
 /// Is the keyword missing, or has sshd not read it yet?
 pub(super) fn is_due(system: &System, _site: &Site) -> Result<bool> {
@@ -32,7 +33,10 @@ pub(super) fn apply(system: &System, _site: &Site) -> Result<()> {
     let text = root.text(CONFIG)?;
     if !sets_use_dns(&text) {
         // At the top, because the keyword is not allowed below a `Match` line.
-        files::rewrite(&root.path(CONFIG), files::encoded(&format!("{LINES}{text}")))?;
+        files::rewrite(
+            &root.path(CONFIG),
+            files::encoded(&format!("{LINES}{text}")),
+        )?;
     }
 
     if root.runs("/var/run/sshd.pid", "sshd")
@@ -45,7 +49,9 @@ pub(super) fn apply(system: &System, _site: &Site) -> Result<()> {
 
 /// An administrator's own `UseDNS yes` counts too: host names in `authorized_keys` need it.
 fn sets_use_dns(config: &str) -> bool {
-    let mut keywords = config.lines().filter_map(|line| line.trim_start().split([' ', '\t', '=']).next());
+    let mut keywords = config
+        .lines()
+        .filter_map(|line| line.trim_start().split([' ', '\t', '=']).next());
     keywords.any(|keyword| keyword.eq_ignore_ascii_case("UseDNS"))
 }
 
@@ -57,8 +63,9 @@ mod tests {
     use crate::tree::Tree;
 
     fn node(config: &str) -> Tree {
-        let tree =
-            Tree::from_text("/etc/ssh/\n/run/cias/\n/var/run/sshd.pid = 7\n/proc/7/stat = 7 (sshd) S 1\n");
+        let tree = Tree::from_text(
+            "/etc/ssh/\n/run/cias/\n/var/run/sshd.pid = 7\n/proc/7/stat = 7 (sshd) S 1\n",
+        );
         files::write(&tree.root().path(CONFIG), config, 0o644).unwrap();
         tree
     }
@@ -84,7 +91,10 @@ mod tests {
     fn an_administrators_own_setting_stays() {
         for config in ["UseDNS yes\n", "Port 22\n  usedns=no\n"] {
             let tree = node(config);
-            assert!(!is_due(&Fake::default().on(tree.root()), &example_site()).unwrap(), "{config}");
+            assert!(
+                !is_due(&Fake::default().on(tree.root()), &example_site()).unwrap(),
+                "{config}"
+            );
         }
     }
 }

@@ -122,24 +122,41 @@ pub type Test = fn(&System, &Node) -> Result<Vec<Finding>>;
 /// This machine's clock, read by the program that also sets it.
 pub fn time(system: &System) -> Result<i64> {
     let said = system.runner.run(&Command::new("date").arg("+%s"))?.stdout;
-    said.trim().parse().with_context(|| format!("`date +%s`: found {said:?}, wanted a number"))
+    said.trim()
+        .parse()
+        .with_context(|| format!("`date +%s`: found {said:?}, wanted a number"))
 }
 
 impl Chart {
     pub fn take(root: &Sysroot, pace: Pace, tries_multicast: bool) -> Result<Self> {
-        let system = &System { root: root.clone(), runner: &Host::new(|_| ()), log: &Log::silent() };
+        let system = &System {
+            root: root.clone(),
+            runner: &Host::new(|_| ()),
+            log: &Log::silent(),
+        };
         let end = Instant::now() + pace.tests();
-        let is_master = Office::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
-        let node = Node { site: installed::load(root)?, place: journal::place(root)?, is_master, pace };
+        let is_master =
+            Office::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
+        let node = Node {
+            site: installed::load(root)?,
+            place: journal::place(root)?,
+            is_master,
+            pace,
+        };
         let start = |(what, test): (&'static str, Test)| {
             let ((tell, told), root, node) = (channel(), root.clone(), node.clone());
             std::thread::spawn(move || {
-                let system = System { root, runner: &Host::new(|_| ()), log: &Log::silent() };
+                let system = System {
+                    root,
+                    runner: &Host::new(|_| ()),
+                    log: &Log::silent(),
+                };
                 drop(tell.send(test(&system, &node)));
             });
             (what, told)
         };
-        let mut tests: Vec<(_, Test)> = vec![("the addresses", strangers), ("the host name", host_name)];
+        let mut tests: Vec<(_, Test)> =
+            vec![("the addresses", strangers), ("the host name", host_name)];
         tests.push(("the frozen guests", guests::frozen));
         tests.push(("the site's maintenance", failover::site_in_maintenance));
         tests.extend(storage::TESTS);
@@ -154,7 +171,12 @@ impl Chart {
             Some(members) => state(system, members, has_cman_ended, pace),
             None => (Pmxcfs::Down, None),
         };
-        running.extend(configuration::TESTS.into_iter().filter(|_| pmxcfs == Pmxcfs::Quorate).map(start));
+        running.extend(
+            configuration::TESTS
+                .into_iter()
+                .filter(|_| pmxcfs == Pmxcfs::Quorate)
+                .map(start),
+        );
         let findings = running.into_iter().flat_map(|(what, told)| {
             match told.recv_timeout(end.saturating_duration_since(Instant::now())) {
                 Ok(Ok(findings)) => findings,
@@ -173,7 +195,10 @@ impl Chart {
         Ok(Self {
             findings: findings.collect(),
             online: members.online(),
-            key: format!("{:x}", Sha256::digest(std::fs::read(root.path(AUTHKEY)).unwrap_or_default())),
+            key: format!(
+                "{:x}",
+                Sha256::digest(std::fs::read(root.path(AUTHKEY)).unwrap_or_default())
+            ),
             hears_master: is_voting(root)
                 .then(|| View::read(root).is_some_and(|view| view.leader().is_some())),
             rebuilder: root.attribute(REBUILDING),
@@ -188,14 +213,26 @@ impl Chart {
 }
 
 /// The state of a pmxcfs that answers, and what speaks against the quorum that it claims.
-fn state(system: &System, members: &Members, has_cman_ended: bool, pace: Pace) -> (Pmxcfs, Option<NotLive>) {
+fn state(
+    system: &System,
+    members: &Members,
+    has_cman_ended: bool,
+    pace: Pace,
+) -> (Pmxcfs, Option<NotLive>) {
     if !system.root.has(&format!("{FOLDER}/ledger")) {
         return (Pmxcfs::Empty, None);
     }
 
     if members.cluster.is_none() {
         let is_alone = members::claims_writable(&system.root);
-        return (if is_alone { Pmxcfs::Alone } else { Pmxcfs::Unconnected }, None);
+        return (
+            if is_alone {
+                Pmxcfs::Alone
+            } else {
+                Pmxcfs::Unconnected
+            },
+            None,
+        );
     }
 
     match liveness::prove_without_hanging(system, pace.prompt()) {
@@ -208,27 +245,42 @@ fn state(system: &System, members: &Members, has_cman_ended: bool, pace: Pace) -
 
 /// Each node asks for the addresses that it has: whoever answers is a stranger.
 fn strangers(_: &System, node: &Node) -> Result<Vec<Finding>> {
-    let own: Vec<_> = port::addresses().into_iter().filter(|own| own.port.starts_with(BRIDGE)).collect();
+    let own: Vec<_> = port::addresses()
+        .into_iter()
+        .filter(|own| own.port.starts_with(BRIDGE))
+        .collect();
     let finding = |address, holder| {
         let found = format!(
             "the machine with the network port {holder} answers for its address {address}, and gets some of its packets: give that machine another address, or unplug it"
         );
         node.finding(Kind::Stranger, found)
     };
-    let look = |address| Ok(address_conflict::glance(address)?.map(|holder| finding(address, holder)));
-    crew::each(&own, 8, |own| look(own.address)).into_iter().filter_map(Result::transpose).collect()
+    let look =
+        |address| Ok(address_conflict::glance(address)?.map(|holder| finding(address, holder)));
+    crew::each(&own, 8, |own| look(own.address))
+        .into_iter()
+        .filter_map(Result::transpose)
+        .collect()
 }
 
 fn host_name(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let (root, NodeAddress { name, address, .. }) = (&system.root, &node.place);
-    let names = [root.text("/etc/hostname")?, root.text("/proc/sys/kernel/hostname")?];
+    let names = [
+        root.text("/etc/hostname")?,
+        root.text("/proc/sys/kernel/hostname")?,
+    ];
     let fits = hosts::require(root, name, *address).is_ok()
-        && names.iter().all(|found| found.trim().split('.').next() == Some(name));
+        && names
+            .iter()
+            .all(|found| found.trim().split('.').next() == Some(name));
     let found = format!(
         "its host name is not {name}, or /etc/hosts does not lead from that to {address}: pmxcfs will not start; the cure also writes the network's files anew"
     );
     Ok((!fits)
-        .then(|| node.finding(Kind::HostName, found).cured_by("cias run --stage identity --again"))
+        .then(|| {
+            node.finding(Kind::HostName, found)
+                .cured_by("cias run --stage identity --again")
+        })
         .into_iter()
         .collect())
 }
@@ -237,9 +289,12 @@ fn host_name(system: &System, node: &Node) -> Result<Vec<Finding>> {
 fn multicast(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let cluster = &node.site.site.cluster_name;
     // The port is taken while this node lets another one in, or runs a doctor itself.
-    let Ok(outcome) =
-        probe::probe_within(&node.site.secrets.key, cluster, node.place.address, node.pace.prompt())
-    else {
+    let Ok(outcome) = probe::probe_within(
+        &node.site.secrets.key,
+        cluster,
+        node.place.address,
+        node.pace.prompt(),
+    ) else {
         return Ok(Vec::new());
     };
     let found = format!(
@@ -249,8 +304,14 @@ fn multicast(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let mut finding = node.finding(Kind::Multicast, found);
     // A bridge that snoops forgets the group, too, where nobody asks for it.
     let snooping = format!("/sys/class/net/{BRIDGE}/bridge/multicast_snooping");
-    if system.root.attribute(&snooping).is_some_and(|value| value == "1") {
-        finding.found.push_str("; the cure switches off that of its own bridge, until its next boot");
+    if system
+        .root
+        .attribute(&snooping)
+        .is_some_and(|value| value == "1")
+    {
+        finding
+            .found
+            .push_str("; the cure switches off that of its own bridge, until its next boot");
         finding = finding.cured_by(format!("echo 0 >{snooping}"));
     }
     Ok((!outcome.passes()).then_some(finding).into_iter().collect())

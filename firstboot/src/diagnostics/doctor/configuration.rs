@@ -40,12 +40,19 @@ fn cluster_conf(system: &System, node: &Node) -> Result<Vec<Finding>> {
             .fixed_by(Fix::ClusterConf),
         );
     } else if root.attribute(CONF) != root.attribute(COPY) {
-        let found =
-            format!("{COPY} is missing or differs from {CONF}: after a boot cman would not find the cluster");
-        all.push(node.finding(Kind::ClusterConf, found).fixed_by(Fix::ClusterConf));
+        let found = format!(
+            "{COPY} is missing or differs from {CONF}: after a boot cman would not find the cluster"
+        );
+        all.push(
+            node.finding(Kind::ClusterConf, found)
+                .fixed_by(Fix::ClusterConf),
+        );
     }
     let (ledger, names) = (ledger_store::read(root)?, conf::nodes(root));
-    for entry in ledger.entries().filter(|_| node.is_master && root.has(CONF)) {
+    for entry in ledger
+        .entries()
+        .filter(|_| node.is_master && root.has(CONF))
+    {
         let name = &entry.place.name;
         let found = match (entry.state, names.contains(name)) {
             (State::Offered, true) => {
@@ -55,7 +62,8 @@ fn cluster_conf(system: &System, node: &Node) -> Result<Vec<Finding>> {
             _ => continue,
         };
         all.push(
-            node.finding(Kind::HalfJoined, format!("{name} {found}")).cured_by(format!("cias remove {name}")),
+            node.finding(Kind::HalfJoined, format!("{name} {found}"))
+                .cured_by(format!("cias remove {name}")),
         );
     }
     Ok(all)
@@ -68,22 +76,31 @@ pub fn certificate(name: &str) -> String {
 
 /// Has the cluster's authority not signed it? Consoles of guests then fail.
 pub fn is_of_another_cluster(system: &System, certificate: &str) -> bool {
-    let paths =
-        ["/etc/pve/pve-root-ca.pem", certificate].map(|path| system.root.path(path).display().to_string());
-    let verified = system.runner.output(&Command::new("openssl").args(["verify", "-CAfile"]).args(paths));
+    let paths = ["/etc/pve/pve-root-ca.pem", certificate]
+        .map(|path| system.root.path(path).display().to_string());
+    let verified = system.runner.output(
+        &Command::new("openssl")
+            .args(["verify", "-CAfile"])
+            .args(paths),
+    );
     // Its dates say more of the clock than of the certificate.
     let is_foreign = |said: String| {
-        ["unable to get", "signature failure", "signed certificate"].iter().any(|word| said.contains(word))
+        ["unable to get", "signature failure", "signed certificate"]
+            .iter()
+            .any(|word| said.contains(word))
     };
-    system.root.has(certificate) && verified.is_ok_and(|output| is_foreign(output.stdout + &output.stderr))
+    system.root.has(certificate)
+        && verified.is_ok_and(|output| is_foreign(output.stdout + &output.stderr))
 }
 
 fn keys(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let (root, certificate) = (&system.root, certificate(&node.place.name));
     let mut wrong = credentials::missing(root)?;
     wrong.extend(is_of_another_cluster(system, &certificate).then_some(certificate));
-    let is_listed = Keys::own(root)
-        .is_some_and(|own| root.attribute(keys::FILE).is_some_and(|all| all.contains(&own.root)));
+    let is_listed = Keys::own(root).is_some_and(|own| {
+        root.attribute(keys::FILE)
+            .is_some_and(|all| all.contains(&own.root))
+    });
     wrong.extend((!is_listed).then(|| keys::FILE.to_owned()));
     let finding = |file| {
         node.finding(
@@ -97,15 +114,27 @@ fn keys(system: &System, node: &Node) -> Result<Vec<Finding>> {
 
 /// Does cron take this line of a table with a user's column?
 fn is_sound(line: &str) -> bool {
-    const NAMES: [&str; 2] =
-        ["jan feb mar apr may jun jul aug sep oct nov dec", "sun mon tue wed thu fri sat"];
+    const NAMES: [&str; 2] = [
+        "jan feb mar apr may jun jul aug sep oct nov dec",
+        "sun mon tue wed thu fri sat",
+    ];
     let words: Vec<&str> = line.split_whitespace().collect();
-    let is_variable = line.split_once('=').is_some_and(|(name, _)| name.split_whitespace().count() == 1);
-    let fields = [(0..=59, ""), (0..=23, ""), (1..=31, ""), (1..=12, NAMES[0]), (0..=7, NAMES[1])];
+    let is_variable = line
+        .split_once('=')
+        .is_some_and(|(name, _)| name.split_whitespace().count() == 1);
+    let fields = [
+        (0..=59, ""),
+        (0..=23, ""),
+        (1..=31, ""),
+        (1..=12, NAMES[0]),
+        (0..=7, NAMES[1]),
+    ];
     let fits = |(word, (range, names)): (&&str, &(std::ops::RangeInclusive<u8>, &str))| {
         let is_value = |value: &str| {
             value.parse().is_ok_and(|number| range.contains(&number))
-                || names.split_whitespace().any(|name| name.eq_ignore_ascii_case(value))
+                || names
+                    .split_whitespace()
+                    .any(|name| name.eq_ignore_ascii_case(value))
         };
         word.split(',').all(|part| {
             let (span, step) = part.split_once('/').unwrap_or((part, "1"));
@@ -125,14 +154,28 @@ fn is_sound(line: &str) -> bool {
 /// The table with a comment for each line that cron refuses.
 pub fn sound_schedule(text: &str) -> String {
     text.split_terminator('\n')
-        .flat_map(|line| [if is_sound(line) { "" } else { "# cron refuses this: " }, line, "\n"])
+        .flat_map(|line| {
+            [
+                if is_sound(line) {
+                    ""
+                } else {
+                    "# cron refuses this: "
+                },
+                line,
+                "\n",
+            ]
+        })
         .collect()
 }
 
 fn schedule(system: &System, node: &Node) -> Result<Vec<Finding>> {
     if system.root.has(SCHEDULE) && !system.root.has(LINK) {
-        let found = format!("{LINK} is missing, by which cron finds {SCHEDULE}: NO BACKUP RUNS on this node");
-        return Ok(vec![node.finding(Kind::Cron, found).fixed_by(Fix::Credentials)]);
+        let found = format!(
+            "{LINK} is missing, by which cron finds {SCHEDULE}: NO BACKUP RUNS on this node"
+        );
+        return Ok(vec![
+            node.finding(Kind::Cron, found).fixed_by(Fix::Credentials),
+        ]);
     }
     let text = crate::host::files::edited(&system.root.path(SCHEDULE))?.unwrap_or_default();
     if !node.is_master || sound_schedule(&text) == text {
@@ -141,7 +184,9 @@ fn schedule(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let line = text
         .lines()
         .position(|line| !is_sound(line))
-        .map_or("its last line has no end".to_owned(), |at| format!("line {} is wrong", at + 1));
+        .map_or("its last line has no end".to_owned(), |at| {
+            format!("line {} is wrong", at + 1)
+        });
     Ok(vec![
         node.finding(
             Kind::Cron,
@@ -159,9 +204,15 @@ fn locks(system: &System, node: &Node) -> Result<Vec<Finding>> {
         let is_at_work = |word: &&str| {
             word.ends_with("vzdump")
                 || word.starts_with("task UPID:")
-                    && [":vzdump:", &format!(":{id}:")].iter().any(|part| word.contains(part))
+                    && [":vzdump:", &format!(":{id}:")]
+                        .iter()
+                        .any(|part| word.contains(part))
         };
-        if lock.is_empty() || !root.processes(|words| words.iter().any(is_at_work)).is_empty() {
+        if lock.is_empty()
+            || !root
+                .processes(|words| words.iter().any(is_at_work))
+                .is_empty()
+        {
             continue;
         }
         let finding = node.finding(
@@ -203,7 +254,10 @@ mod tests {
             "0 2 * * 1, root true",
             "--storage a",
         ] {
-            assert_eq!(sound_schedule(line), format!("# cron refuses this: {line}\n"));
+            assert_eq!(
+                sound_schedule(line),
+                format!("# cron refuses this: {line}\n")
+            );
         }
     }
 }

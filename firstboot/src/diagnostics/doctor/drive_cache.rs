@@ -52,9 +52,13 @@ fn repair(configuration: &str, moosefs_storages: &BTreeSet<String>) -> Repair {
 
         match setting.map(|(key, value)| (key, value.trim())) {
             Some((key, drive)) if is_drive(key) && uses_direct_io(drive, moosefs_storages) => {
-                let options: Vec<&str> =
-                    drive.split(',').filter(|part| !part.starts_with("cache=")).collect();
-                repair.text.extend([key, ": ", &options.join(","), ",cache=writethrough\n"]);
+                let options: Vec<&str> = drive
+                    .split(',')
+                    .filter(|part| !part.starts_with("cache="))
+                    .collect();
+                repair
+                    .text
+                    .extend([key, ": ", &options.join(","), ",cache=writethrough\n"]);
                 repair.drives.push(key.to_owned());
                 continue;
             }
@@ -67,17 +71,28 @@ fn repair(configuration: &str, moosefs_storages: &BTreeSet<String>) -> Repair {
 }
 
 fn is_drive(key: &str) -> bool {
-    BUSES.iter().any(|bus| key.strip_prefix(bus).is_some_and(|index| index.parse::<u8>().is_ok()))
+    BUSES.iter().any(|bus| {
+        key.strip_prefix(bus)
+            .is_some_and(|index| index.parse::<u8>().is_ok())
+    })
 }
 
 /// Is this drive on `MooseFS`, and does QEMU open it with `O_DIRECT`?
 fn uses_direct_io(drive: &str, moosefs_storages: &BTreeSet<String>) -> bool {
-    let option = |name: &str| drive.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
+    let option = |name: &str| {
+        drive
+            .split(',')
+            .find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
+    };
     let unnamed = drive.split(',').find(|part| !part.contains('='));
-    let Some(volume) = option("file").or(option("volume")).or(unnamed) else { return false };
+    let Some(volume) = option("file").or(option("volume")).or(unnamed) else {
+        return false;
+    };
 
     let is_on_moosefs = Path::new(volume).starts_with(POINT)
-        || volume.split_once(':').is_some_and(|(storage, _)| moosefs_storages.contains(storage));
+        || volume
+            .split_once(':')
+            .is_some_and(|(storage, _)| moosefs_storages.contains(storage));
     let is_direct = match option("cache") {
         Some(mode) => DIRECT_MODES.contains(&mode),
         // Proxmox VE gives a CD drive no cache mode.
@@ -90,7 +105,10 @@ fn uses_direct_io(drive: &str, moosefs_storages: &BTreeSet<String>) -> bool {
 fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
     let mut all = storage::config::parse(&root.attribute(STORAGES).unwrap_or_default());
     all.retain(|_, storage| {
-        storage.values.get("path").is_some_and(|path| Path::new(path).starts_with(POINT))
+        storage
+            .values
+            .get("path")
+            .is_some_and(|path| Path::new(path).starts_with(POINT))
     });
     all.into_keys().collect()
 }
@@ -114,7 +132,9 @@ pub(super) fn findings(system: &System, node: &Node) -> Result<Vec<Finding>> {
             drives.join(", ")
         );
         findings.push(match lock {
-            None => node.finding(Kind::Mount, found).fixed_by(Fix::WriteThrough(id)),
+            None => node
+                .finding(Kind::Mount, found)
+                .fixed_by(Fix::WriteThrough(id)),
             Some(holder) => node.finding(
                 Kind::Mount,
                 format!("{found}; `cias doctor --fix` repairs that once its {holder} lock is gone"),
@@ -132,10 +152,15 @@ pub(super) fn set_writethrough(system: &System, id: u32) -> Result<()> {
 
     files::make_folder(&root.path(LOCK_DIRECTORY), 0o755)?;
     let lock_file = root.path(&format!("{LOCK_DIRECTORY}/lock-{id}.conf"));
-    let _lock = files::lock(&lock_file, || format!("Proxmox VE is changing VM {id} just now: try again"))?;
+    let _lock = files::lock(&lock_file, || {
+        format!("Proxmox VE is changing VM {id} just now: try again")
+    })?;
 
     let repaired = repair(&root.text(&file)?, &moosefs_storages(root));
-    ensure!(repaired.lock.is_none(), "VM {id} is locked: try again once the lock is gone");
+    ensure!(
+        repaired.lock.is_none(),
+        "VM {id} is locked: try again once the lock is gone"
+    );
     if repaired.drives.is_empty() {
         return Ok(());
     }
@@ -153,16 +178,34 @@ mod tests {
     #[test]
     fn a_drive_that_uses_direct_io_on_moosefs_gets_writethrough() {
         for (before, after) in [
-            ("virtio0: a_mfs:101/d.raw,size=32G", "virtio0: a_mfs:101/d.raw,size=32G"),
-            ("ide0: a_mfs:101/d.raw,cache=none,aio=native", "ide0: a_mfs:101/d.raw,aio=native"),
-            ("sata1: cache=directsync,file=a_mfs:101/d.raw", "sata1: file=a_mfs:101/d.raw"),
-            ("scsi13: volume=a_mfs:101/d.raw,cache=off", "scsi13: volume=a_mfs:101/d.raw"),
+            (
+                "virtio0: a_mfs:101/d.raw,size=32G",
+                "virtio0: a_mfs:101/d.raw,size=32G",
+            ),
+            (
+                "ide0: a_mfs:101/d.raw,cache=none,aio=native",
+                "ide0: a_mfs:101/d.raw,aio=native",
+            ),
+            (
+                "sata1: cache=directsync,file=a_mfs:101/d.raw",
+                "sata1: file=a_mfs:101/d.raw",
+            ),
+            (
+                "scsi13: volume=a_mfs:101/d.raw,cache=off",
+                "scsi13: volume=a_mfs:101/d.raw",
+            ),
             ("scsi0: /mnt/mfs/a/d.raw", "scsi0: /mnt/mfs/a/d.raw"),
-            ("ide2: a_mfs:iso/a.iso,media=cdrom,cache=none", "ide2: a_mfs:iso/a.iso,media=cdrom"),
+            (
+                "ide2: a_mfs:iso/a.iso,media=cdrom,cache=none",
+                "ide2: a_mfs:iso/a.iso,media=cdrom",
+            ),
         ] {
             let once = repaired(&format!("memory: 512\n{before}\nonboot: 1\n"));
 
-            assert_eq!(once.text, format!("memory: 512\n{after},cache=writethrough\nonboot: 1\n"));
+            assert_eq!(
+                once.text,
+                format!("memory: 512\n{after},cache=writethrough\nonboot: 1\n")
+            );
             assert_eq!(once.drives, [before.split_once(':').unwrap().0]);
             assert_eq!(repaired(&once.text).drives, [""; 0], "{before}");
         }
@@ -182,7 +225,13 @@ mod tests {
             "#virtio0: a_mfs:101/d.raw\n",
             "memory: 512\n\n[before]\nlock: snapshot\nvirtio0: a_mfs:101/d.qcow2\n",
         ] {
-            assert_eq!(repaired(text), Repair { text: text.to_owned(), ..Repair::default() });
+            assert_eq!(
+                repaired(text),
+                Repair {
+                    text: text.to_owned(),
+                    ..Repair::default()
+                }
+            );
         }
     }
 }

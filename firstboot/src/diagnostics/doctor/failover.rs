@@ -12,8 +12,12 @@ use crate::status::votes::missing_votes;
 /// The members without a vote, as the election daemon of this node sees them. That includes nodes of release 0.1.0.
 /// A node that is off has a finding of its own.
 pub fn members_without_vote(root: &Sysroot) -> Vec<Finding> {
-    let Some(view) = View::read(root) else { return Vec::new() };
-    let missing = missing_votes(&view, &Report::last(root)).into_iter().filter(|vote| vote.is_heard);
+    let Some(view) = View::read(root) else {
+        return Vec::new();
+    };
+    let missing = missing_votes(&view, &Report::last(root))
+        .into_iter()
+        .filter(|vote| vote.is_heard);
     missing
         .map(|vote| {
             Finding::new(
@@ -29,7 +33,10 @@ pub fn members_without_vote(root: &Sysroot) -> Vec<Finding> {
 #[expect(clippy::unnecessary_wraps, reason = "it is a `Test`")]
 pub fn set_aside_disks(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let copies = set_aside::on_node(&system.root, &node.place.name);
-    Ok(copies.iter().map(|copy| node.finding(Kind::SetAside, copy.describe(&system.root))).collect())
+    Ok(copies
+        .iter()
+        .map(|copy| node.finding(Kind::SetAside, copy.describe(&system.root)))
+        .collect())
 }
 
 /// A maintenance of the whole site, which is easily forgotten.
@@ -38,6 +45,10 @@ pub fn site_in_maintenance(system: &System, node: &Node) -> Result<Vec<Finding>>
     if !site_maintenance::is_on(&system.root) {
         return Ok(Vec::new());
     }
-    let found = "the site is in maintenance, so that no guest of a failed node is started elsewhere";
-    Ok(vec![node.finding(Kind::SiteMaintenance, found).cured_by("cias maintenance off --site")])
+    let found =
+        "the site is in maintenance, so that no guest of a failed node is started elsewhere";
+    Ok(vec![
+        node.finding(Kind::SiteMaintenance, found)
+            .cured_by("cias maintenance off --site"),
+    ])
 }

@@ -68,26 +68,49 @@ pub struct Finding {
 
 impl Finding {
     pub(super) fn new(kind: Kind, node: &str, found: impl Into<String>) -> Self {
-        Self { kind, node: node.to_owned(), found: found.into(), cure: None, fix: None }
+        Self {
+            kind,
+            node: node.to_owned(),
+            found: found.into(),
+            cure: None,
+            fix: None,
+        }
     }
 
     pub(super) fn cured_by(self, command: impl Into<String>) -> Self {
-        Self { cure: Some(command.into()), ..self }
+        Self {
+            cure: Some(command.into()),
+            ..self
+        }
     }
 
     pub(super) fn fixed_by(self, fix: Fix) -> Self {
-        Self { fix: Some(fix), ..self.cured_by("cias doctor --fix") }
+        Self {
+            fix: Some(fix),
+            ..self.cured_by("cias doctor --fix")
+        }
     }
 
     /// The same without a cure.
     pub(super) fn uncured(self) -> Self {
-        Self { cure: None, fix: None, ..self }
+        Self {
+            cure: None,
+            fix: None,
+            ..self
+        }
     }
 
     /// For people.
     pub fn lines(&self) -> Vec<String> {
-        let does = self.fix.as_ref().map(|fix| format!("   # {}", fix.sentence())).unwrap_or_default();
-        let cure = self.cure.iter().map(|cure| format!("    run there: {cure}{does}"));
+        let does = self
+            .fix
+            .as_ref()
+            .map(|fix| format!("   # {}", fix.sentence()))
+            .unwrap_or_default();
+        let cure = self
+            .cure
+            .iter()
+            .map(|cure| format!("    run there: {cure}{does}"));
         [format!("{}: {}", self.node, self.found)]
             .into_iter()
             .chain(cure)

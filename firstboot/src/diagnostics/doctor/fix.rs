@@ -45,36 +45,50 @@ impl Fix {
                 )
             }
             Self::FetchFrom(node) => {
-                format!("keep the database below {}, and fetch that of {node}", database::SAVED)
+                format!(
+                    "keep the database below {}, and fetch that of {node}",
+                    database::SAVED
+                )
             }
             Self::ClusterConf => "put cluster.conf back from its other copy".to_owned(),
             Self::Credentials => "make and publish what is missing".to_owned(),
             Self::Cron => "make comments of the wrong lines, and end the last one".to_owned(),
             Self::Unlock(id) => format!("unlock guest {id}"),
             Self::Metalogger => "restart the metalogger".to_owned(),
-            Self::WriteThrough(id) => format!("set cache=writethrough on the MooseFS drives of VM {id}"),
+            Self::WriteThrough(id) => {
+                format!("set cache=writethrough on the MooseFS drives of VM {id}")
+            }
         }
     }
 
     pub fn apply(&self, system: &System) -> Result<()> {
         let root = &system.root;
         match self {
-            Self::Restart => database::restart(system).context("if its database is damaged: `cias rebuild`"),
+            Self::Restart => {
+                database::restart(system).context("if its database is damaged: `cias rebuild`")
+            }
             Self::StartCman => {
                 let _lock = database::turn(system)?;
                 cman::start(system)
             }
-            Self::RestartOrFetchFrom(node) => database::restart(system).or_else(|_| fetch(system, node)),
+            Self::RestartOrFetchFrom(node) => {
+                database::restart(system).or_else(|_| fetch(system, node))
+            }
             Self::FetchFrom(node) => fetch(system, node),
             Self::ClusterConf if torn::is_torn(root) => torn::undo(system),
             Self::ClusterConf if root.has(CONF) => {
                 files::write(&root.path(COPY), files::encoded(&root.text(CONF)?), 0o640)
             }
-            Self::ClusterConf => files::write_shared(&root.path(CONF), files::encoded(&root.text(COPY)?)),
+            Self::ClusterConf => {
+                files::write_shared(&root.path(CONF), files::encoded(&root.text(COPY)?))
+            }
             Self::Credentials => {
                 let certificate = configuration::certificate(&journal::place(root)?.name);
                 if configuration::is_of_another_cluster(system, &certificate) {
-                    files::rename(&root.path(&certificate), &root.path(&format!("{certificate}.before")))?;
+                    files::rename(
+                        &root.path(&certificate),
+                        &root.path(&format!("{certificate}.before")),
+                    )?;
                 }
                 credentials::complete(system)?;
                 pvecm(system.runner, &["updatecerts"], |call| call).map(drop)
@@ -83,12 +97,16 @@ impl Fix {
                 let text = configuration::sound_schedule(&root.text(configuration::SCHEDULE)?);
                 files::write_shared(&root.path(configuration::SCHEDULE), files::encoded(&text))
             }
-            Self::Unlock(id) => {
-                system.runner.run(&Command::new("qm").args(["unlock", &id.to_string()])).map(drop)
-            }
+            Self::Unlock(id) => system
+                .runner
+                .run(&Command::new("qm").args(["unlock", &id.to_string()]))
+                .map(drop),
             Self::WriteThrough(id) => super::drive_cache::set_writethrough(system, *id),
             Self::Metalogger => {
-                anyhow::ensure!(!root.has(&Daemon::Metalogger.held()), "a takeover is under way");
+                anyhow::ensure!(
+                    !root.has(&Daemon::Metalogger.held()),
+                    "a takeover is under way"
+                );
                 Daemon::Metalogger.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
                 Daemon::Metalogger.has_it(system, "start", true)
             }

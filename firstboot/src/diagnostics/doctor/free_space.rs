@@ -11,8 +11,14 @@ use crate::host::system::System;
 
 /// The file systems that Proxmox VE puts on the system disk, and what fails when each is full.
 const FILE_SYSTEMS: [(&str, &str); 2] = [
-    ("/", "pmxcfs and the metalogger end, and this node cannot be the Master"),
-    ("/var/lib/vz", "guests with local disks stop, and no guest can be restored or migrated to it"),
+    (
+        "/",
+        "pmxcfs and the metalogger end, and this node cannot be the Master",
+    ),
+    (
+        "/var/lib/vz",
+        "guests with local disks stop, and no guest can be restored or migrated to it",
+    ),
 ];
 
 /// A file system is reported once more than this share of it is used, in percent.
@@ -34,15 +40,28 @@ impl Space {
     /// How bad it is and how to say so; nothing if there is enough.
     fn shortage(self) -> Option<(Kind, String)> {
         let percent = |used: u64, free: u64| (used * 100).div_ceil((used + free).max(1));
-        let (bytes, inodes) =
-            (percent(self.used_bytes, self.free_bytes), percent(self.used_inodes, self.free_inodes));
+        let (bytes, inodes) = (
+            percent(self.used_bytes, self.free_bytes),
+            percent(self.used_inodes, self.free_inodes),
+        );
 
         if bytes > WARNING_PERCENT {
-            let kind = if self.free_bytes < EXHAUSTED_BYTES { Kind::DiskFull } else { Kind::Disk };
-            return Some((kind, format!("is {bytes} % full, with {} free", human(self.free_bytes))));
+            let kind = if self.free_bytes < EXHAUSTED_BYTES {
+                Kind::DiskFull
+            } else {
+                Kind::Disk
+            };
+            return Some((
+                kind,
+                format!("is {bytes} % full, with {} free", human(self.free_bytes)),
+            ));
         }
         if inodes > WARNING_PERCENT {
-            let kind = if self.free_inodes == 0 { Kind::DiskFull } else { Kind::Disk };
+            let kind = if self.free_inodes == 0 {
+                Kind::DiskFull
+            } else {
+                Kind::Disk
+            };
             return Some((kind, format!("has used {inodes} % of its inodes")));
         }
         None
@@ -56,7 +75,8 @@ pub fn findings(system: &System, node: &Node) -> Result<Vec<Finding>> {
             continue;
         }
 
-        let stat = statvfs(&system.root.path(point)).with_context(|| format!("measuring {point}"))?;
+        let stat =
+            statvfs(&system.root.path(point)).with_context(|| format!("measuring {point}"))?;
         let space = Space {
             used_bytes: stat.blocks().saturating_sub(stat.blocks_free()) * stat.fragment_size(),
             free_bytes: stat.blocks_available() * stat.fragment_size(),
@@ -68,7 +88,10 @@ pub fn findings(system: &System, node: &Node) -> Result<Vec<Finding>> {
                 "{point} on its system disk {shortage}: when it is full, {effect}. \
                  The command lists the largest directories"
             );
-            findings.push(node.finding(kind, found).cured_by(format!("du -xm {point} | sort -n | tail -20")));
+            findings.push(
+                node.finding(kind, found)
+                    .cured_by(format!("du -xm {point} | sort -n | tail -20")),
+            );
         }
     }
     Ok(findings)
@@ -83,17 +106,44 @@ mod tests {
         const GIB: u64 = 1 << 30;
         for (used_bytes, free_bytes, used_inodes, free_inodes, wanted) in [
             (90 * GIB, 10 * GIB, 90, 10, None),
-            (90 * GIB + 1, 10 * GIB, 0, 100, Some((Kind::Disk, "is 91 % full"))),
-            (100 * GIB, 0, 0, 100, Some((Kind::DiskFull, "is 100 % full"))),
-            (GIB, GIB, 95, 5, Some((Kind::Disk, "has used 95 % of its inodes"))),
+            (
+                90 * GIB + 1,
+                10 * GIB,
+                0,
+                100,
+                Some((Kind::Disk, "is 91 % full")),
+            ),
+            (
+                100 * GIB,
+                0,
+                0,
+                100,
+                Some((Kind::DiskFull, "is 100 % full")),
+            ),
+            (
+                GIB,
+                GIB,
+                95,
+                5,
+                Some((Kind::Disk, "has used 95 % of its inodes")),
+            ),
             (GIB, GIB, 100, 0, Some((Kind::DiskFull, "has used 100 %"))),
             // Some file systems do not count inodes.
             (GIB, GIB, 0, 0, None),
         ] {
-            let space = Space { used_bytes, free_bytes, used_inodes, free_inodes };
+            let space = Space {
+                used_bytes,
+                free_bytes,
+                used_inodes,
+                free_inodes,
+            };
             let (kind, text) = space.shortage().unzip();
             assert_eq!(kind, wanted.map(|(kind, _)| kind), "{space:?}");
-            assert!(text.unwrap_or_default().starts_with(wanted.map_or("", |(_, text)| text)), "{space:?}");
+            assert!(
+                text.unwrap_or_default()
+                    .starts_with(wanted.map_or("", |(_, text)| text)),
+                "{space:?}"
+            );
         }
     }
 }

@@ -29,15 +29,23 @@ pub struct RunningGuests {
 impl RunningGuests {
     /// Those of this node.
     pub fn read(root: &Sysroot) -> Self {
-        let frozen = View::last(root).map(|view| view.guests.frozen).unwrap_or_default();
+        let frozen = View::last(root)
+            .map(|view| view.guests.frozen)
+            .unwrap_or_default();
         let vms = &own::alive(root, GuestKind::Machine) - &frozen;
-        Self { vms: without_migrating(root, vms), containers: own::alive(root, GuestKind::Container) }
+        Self {
+            vms: without_migrating(root, vms),
+            containers: own::alive(root, GuestKind::Container),
+        }
     }
 
     /// Those of a node that has not reported any, by its last heartbeat. That does not name containers.
     pub fn of_heartbeat(root: &Sysroot, heartbeat: &Pulse) -> Self {
         let vms = &heartbeat.guests - &heartbeat.frozen_guests();
-        Self { vms: without_migrating(root, vms), containers: BTreeSet::new() }
+        Self {
+            vms: without_migrating(root, vms),
+            containers: BTreeSet::new(),
+        }
     }
 }
 
@@ -47,7 +55,9 @@ fn without_migrating(root: &Sysroot, vms: BTreeSet<u32>) -> BTreeSet<u32> {
     let filter = move || {
         let nodes = root.names("/etc/pve/nodes");
         settled.retain(|id| {
-            let config = nodes.iter().find_map(|node| root.attribute(&GuestKind::Machine.file(node, *id)));
+            let config = nodes
+                .iter()
+                .find_map(|node| root.attribute(&GuestKind::Machine.file(node, *id)));
             !config.is_some_and(|config| config.lines().any(|line| line == "lock: migrate"))
         });
         settled
@@ -58,33 +68,49 @@ fn without_migrating(root: &Sysroot, vms: BTreeSet<u32>) -> BTreeSet<u32> {
 /// The node that has a guest's configuration, if `/etc/pve` answers.
 pub fn owner(root: &Sysroot, kind: GuestKind, id: u32) -> Option<String> {
     let root = root.clone();
-    let find = move || root.names("/etc/pve/nodes").into_iter().find(|node| root.has(&kind.file(node, id)));
+    let find = move || {
+        root.names("/etc/pve/nodes")
+            .into_iter()
+            .find(|node| root.has(&kind.file(node, id)))
+    };
     within(LOOKUP, find).flatten()
 }
 
 /// A finding for each copy of a guest that runs on several nodes, except for the copy on its owner.
-pub fn running_twice(patients: &[Patient], owner: impl Fn(GuestKind, u32) -> Option<String>) -> Vec<Finding> {
+pub fn running_twice(
+    patients: &[Patient],
+    owner: impl Fn(GuestKind, u32) -> Option<String>,
+) -> Vec<Finding> {
     let mut findings = Vec::new();
     for kind in GuestKind::ALL {
         let mut hosts: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
         for Patient { peer, guests, .. } in patients {
-            let ids = if kind == GuestKind::Machine { &guests.vms } else { &guests.containers };
+            let ids = if kind == GuestKind::Machine {
+                &guests.vms
+            } else {
+                &guests.containers
+            };
             for id in ids {
                 hosts.entry(*id).or_default().push(&peer.name);
             }
         }
 
         for (id, nodes) in hosts.into_iter().filter(|(_, nodes)| nodes.len() > 1) {
-            let twice =
-                format!("guest {id} RUNS TWICE, on {}, which destroys a shared disk", nodes.join(" and "));
-            let Some(owner) = owner(kind, id).filter(|owner| nodes.contains(&owner.as_str())) else {
-                let found = format!("{twice}: end all copies but one at once, then check its file systems");
+            let twice = format!(
+                "guest {id} RUNS TWICE, on {}, which destroys a shared disk",
+                nodes.join(" and ")
+            );
+            let Some(owner) = owner(kind, id).filter(|owner| nodes.contains(&owner.as_str()))
+            else {
+                let found =
+                    format!("{twice}: end all copies but one at once, then check its file systems");
                 findings.push(Finding::new(Kind::RunsTwice, nodes[0], found));
                 continue;
             };
 
-            let found =
-                format!("{twice}: it belongs to {owner}, so end this copy, then check its file systems");
+            let found = format!(
+                "{twice}: it belongs to {owner}, so end this copy, then check its file systems"
+            );
             let remedy = match kind {
                 GuestKind::Machine => format!("kill -KILL $(cat {PID_FILES}/{id}.pid)"),
                 GuestKind::Container => format!("vzctl stop {id} --fast"),
@@ -105,11 +131,16 @@ pub fn frozen(system: &System, node: &Node) -> Result<Vec<Finding>> {
     };
 
     let reason = if view.is_fresh() {
-        Report::last(&system.root).stays_frozen.unwrap_or_else(|| "the Master is being asked".to_owned())
+        Report::last(&system.root)
+            .stays_frozen
+            .unwrap_or_else(|| "the Master is being asked".to_owned())
     } else {
         "its election daemon has stopped".to_owned()
     };
-    Ok(vec![node.finding(Kind::Frozen, frozen_sentence(&view.guests.frozen, &reason))])
+    Ok(vec![node.finding(
+        Kind::Frozen,
+        frozen_sentence(&view.guests.frozen, &reason),
+    )])
 }
 
 /// The same for a node of release 0.1.0, which does not report them.
@@ -121,7 +152,11 @@ pub fn frozen_by_heartbeat(node: &str, heartbeat: &Pulse) -> Option<Finding> {
 
 fn frozen_sentence(guests: &BTreeSet<u32>, reason: &str) -> String {
     let ids: Vec<String> = guests.iter().map(u32::to_string).collect();
-    let (noun, verb) = if ids.len() == 1 { ("guest", "is") } else { ("guests", "are") };
+    let (noun, verb) = if ids.len() == 1 {
+        ("guest", "is")
+    } else {
+        ("guests", "are")
+    };
     format!("{noun} {} {verb} FROZEN: {reason}", ids.join(", "))
 }
 
@@ -151,36 +186,64 @@ mod tests {
 
     #[test]
     fn only_the_copy_on_a_node_that_does_not_own_the_guest_is_to_be_ended() {
-        let patients =
-            [patient("a", &[101, 102], &[110]), patient("b", &[101], &[]), patient("c", &[103], &[110])];
+        let patients = [
+            patient("a", &[101, 102], &[110]),
+            patient("b", &[101], &[]),
+            patient("c", &[103], &[110]),
+        ];
         let remedies = |owner: Option<&str>| -> Vec<(String, Option<String>)> {
             let findings = running_twice(&patients, |_, _| owner.map(str::to_owned));
-            assert!(findings[0].found.starts_with("guest 101 RUNS TWICE, on a and b"), "{findings:?}");
-            findings.into_iter().map(|finding| (finding.node, finding.cure)).collect()
+            assert!(
+                findings[0]
+                    .found
+                    .starts_with("guest 101 RUNS TWICE, on a and b"),
+                "{findings:?}"
+            );
+            findings
+                .into_iter()
+                .map(|finding| (finding.node, finding.cure))
+                .collect()
         };
 
-        let end_vm = ("b".to_owned(), Some("kill -KILL $(cat /var/run/qemu-server/101.pid)".to_owned()));
+        let end_vm = (
+            "b".to_owned(),
+            Some("kill -KILL $(cat /var/run/qemu-server/101.pid)".to_owned()),
+        );
         let end_container = ("c".to_owned(), Some("vzctl stop 110 --fast".to_owned()));
         assert_eq!(remedies(Some("a")), [end_vm, end_container]);
-        assert_eq!(remedies(None), [("a".to_owned(), None), ("a".to_owned(), None)]);
+        assert_eq!(
+            remedies(None),
+            [("a".to_owned(), None), ("a".to_owned(), None)]
+        );
     }
 
     #[test]
     fn a_heartbeat_stands_in_for_a_node_of_the_last_release() {
-        let tree = Tree::from_text("/etc/pve/nodes/a/qemu-server/102.conf = memory: 32\\nlock: migrate\n");
+        let tree =
+            Tree::from_text("/etc/pve/nodes/a/qemu-server/102.conf = memory: 32\\nlock: migrate\n");
         let sent = |has_life: bool| -> Pulse {
-            let text =
-                format!(r#"{{"guests":[101,102],"has_life":{has_life},"is_guarded":true,"memory":8192}}"#);
+            let text = format!(
+                r#"{{"guests":[101,102],"has_life":{has_life},"is_guarded":true,"memory":8192}}"#
+            );
             serde_json::from_str(&text).unwrap()
         };
         let heartbeat = sent(true);
-        assert_eq!(RunningGuests::of_heartbeat(&tree.root(), &heartbeat).vms, [101].into());
+        assert_eq!(
+            RunningGuests::of_heartbeat(&tree.root(), &heartbeat).vms,
+            [101].into()
+        );
         assert_eq!(frozen_by_heartbeat("b", &heartbeat), None);
 
         let heartbeat = sent(false);
-        assert_eq!(RunningGuests::of_heartbeat(&tree.root(), &heartbeat), RunningGuests::default());
+        assert_eq!(
+            RunningGuests::of_heartbeat(&tree.root(), &heartbeat),
+            RunningGuests::default()
+        );
         assert!(
-            frozen_by_heartbeat("b", &heartbeat).unwrap().found.starts_with("guests 101, 102 are FROZEN")
+            frozen_by_heartbeat("b", &heartbeat)
+                .unwrap()
+                .found
+                .starts_with("guests 101, 102 are FROZEN")
         );
     }
 }

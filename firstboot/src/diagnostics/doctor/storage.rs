@@ -41,7 +41,10 @@ pub fn shared_mounts(root: &Sysroot) -> Vec<String> {
 /// The kind is one that the doctors of earlier releases know, as they must be able to read this node's answer.
 #[expect(clippy::unnecessary_wraps, reason = "it is a `Test`")]
 fn package_mismatch(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    Ok(mismatch::explanation(&system.root).map(|why| node.finding(Kind::Mount, why)).into_iter().collect())
+    Ok(mismatch::explanation(&system.root)
+        .map(|why| node.finding(Kind::Mount, why))
+        .into_iter()
+        .collect())
 }
 
 fn data_disks(system: &System, node: &Node) -> Result<Vec<Finding>> {
@@ -70,13 +73,18 @@ fn data_disks(system: &System, node: &Node) -> Result<Vec<Finding>> {
         let found = format!("{point} on its system disk takes no more writes, as after errors: a boot checks the file system; replace the disk if `dmesg` blames the hardware");
         node.finding(Kind::Disk, found).cured_by("reboot")
     });
-    Ok(system_disk.chain(disks::points(root)?.iter().filter_map(finding)).collect())
+    Ok(system_disk
+        .chain(disks::points(root)?.iter().filter_map(finding))
+        .collect())
 }
 
 /// The file systems of the system disk that the kernel has made read-only.
 fn failed_systems(mounts: &[Mount]) -> impl Iterator<Item = &'static str> {
     let is_read_only = |point: &&str| {
-        mounts.iter().rfind(|mount| mount.point == *point).is_some_and(|mount| mount.is_read_only)
+        mounts
+            .iter()
+            .rfind(|mount| mount.point == *point)
+            .is_some_and(|mount| mount.is_read_only)
     };
     ["/", "/var/lib/vz"].into_iter().filter(is_read_only)
 }
@@ -88,10 +96,14 @@ fn hanging(system: &System, node: &Node) -> Result<Vec<Finding>> {
             "{point} does not answer, and all that use it wait; the cure acts if another node reads it, and loses what is not yet written"
         );
         (!mounts::answers(system, point, node.pace.prompt())).then(|| {
-            node.finding(Kind::Mount, found).cured_by("cias watch mounts; cias watch mounts --later 3")
+            node.finding(Kind::Mount, found)
+                .cured_by("cias watch mounts; cias watch mounts --later 3")
         })
     };
-    let mut all: Vec<Finding> = crew::each(&points, 32, hangs).into_iter().flatten().collect();
+    let mut all: Vec<Finding> = crew::each(&points, 32, hangs)
+        .into_iter()
+        .flatten()
+        .collect();
     all.extend(soft_mount::warning(&system.root).map(|warning| node.finding(Kind::Mount, warning)));
     if detect::dialect(&system.root)?.is_some() && points.iter().all(|point| point != POINT) {
         all.push(
@@ -108,7 +120,9 @@ fn hanging(system: &System, node: &Node) -> Result<Vec<Finding>> {
 /// The guard knows where the metadata server was some seconds ago.
 fn metalogger(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let root = &system.root;
-    let Some(view) = View::read(root).filter(|view| view.leader().is_some()) else { return Ok(Vec::new()) };
+    let Some(view) = View::read(root).filter(|view| view.leader().is_some()) else {
+        return Ok(Vec::new());
+    };
     let behind = view.card.mark.version.saturating_sub(history::logged(root));
     let found = match Daemon::Metalogger.process(root) {
         None => "does not run".to_owned(),
@@ -128,8 +142,14 @@ fn metalogger(system: &System, node: &Node) -> Result<Vec<Finding>> {
 
 #[expect(clippy::unnecessary_wraps, reason = "it is a `Test`")]
 fn kept_out_chunkserver(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    let finding = |why| node.finding(Kind::RivalChunks, why).cured_by("cias rival-chunks");
-    Ok(rival::kept_out(&system.root).map(finding).into_iter().collect())
+    let finding = |why| {
+        node.finding(Kind::RivalChunks, why)
+            .cured_by("cias rival-chunks")
+    };
+    Ok(rival::kept_out(&system.root)
+        .map(finding)
+        .into_iter()
+        .collect())
 }
 
 /// The Master asks for all nodes.
@@ -139,31 +159,47 @@ fn chunks(system: &System, node: &Node) -> Result<Vec<Finding>> {
         return Ok(Vec::new());
     }
     let server = Server::of(root, &node.site)?;
-    let ask = move || server.usage().and_then(|usage| Ok((usage, server.matrix(true)?)));
+    let ask = move || {
+        server
+            .usage()
+            .and_then(|usage| Ok((usage, server.matrix(true)?)))
+    };
     let Some(Ok((usage, matrix))) = within(node.pace.prompt(), ask) else {
         let finding = node.finding(Kind::MetadataServer, "the metadata server does not answer, and all of MooseFS waits; if that lasts, end it, and it is restored from its log");
         return Ok(vec![
             finding.cured_by(
                 Daemon::Master
                     .process(root)
-                    .map_or("cias run".to_owned(), |process| format!("kill -KILL {process}")),
+                    .map_or("cias run".to_owned(), |process| {
+                        format!("kill -KILL {process}")
+                    }),
             ),
         ]);
     };
     let members = peers::all(root);
     let away: Vec<_> = members
         .iter()
-        .filter(|peer| usage.iter().any(|each| each.address == peer.address && !each.is_connected))
+        .filter(|peer| {
+            usage
+                .iter()
+                .any(|each| each.address == peer.address && !each.is_connected)
+        })
         .collect();
     let (short, missing) = (matrix.short(usize::MAX), matrix.missing());
     let count = format!("{short} chunks have too few copies, {missing} of them none");
     let finding = |peer: &&peers::Peer| {
-        Finding::new(Kind::Chunks, &peer.name, format!("its chunkserver is away; {count}"))
-            .cured_by("cias run")
+        Finding::new(
+            Kind::Chunks,
+            &peer.name,
+            format!("its chunkserver is away; {count}"),
+        )
+        .cured_by("cias run")
     };
     let view = View::read(root);
-    let lives =
-        |peer: &&&peers::Peer| view.as_ref().is_none_or(|view| !is_voting(root) || view.hears(&peer.name));
+    let lives = |peer: &&&peers::Peer| {
+        view.as_ref()
+            .is_none_or(|view| !is_voting(root) || view.hears(&peer.name))
+    };
     let mut all: Vec<Finding> = away.iter().filter(lives).map(finding).collect();
     let is_explained = !all.is_empty() || away.iter().any(|peer| peer.in_maintenance);
     if missing > 0 || short > 0 && !is_explained {
@@ -180,12 +216,25 @@ mod tests {
     #[test]
     fn the_last_mount_tells_whether_the_system_disk_takes_writes() {
         for (table, wanted) in [
-            ("rootfs / rootfs ro\n/dev/a / ext3 rw,errors=remount-ro\n/dev/c /cdrom iso9660 ro", ""),
-            ("rootfs / rootfs rw\n/dev/a / ext3 ro,errors=remount-ro\n/dev/b /var/lib/vz ext3 rw", "/"),
-            ("/dev/a / ext3 rw\n/dev/b /var/lib/vz ext3 ro", "/var/lib/vz"),
+            (
+                "rootfs / rootfs ro\n/dev/a / ext3 rw,errors=remount-ro\n/dev/c /cdrom iso9660 ro",
+                "",
+            ),
+            (
+                "rootfs / rootfs rw\n/dev/a / ext3 ro,errors=remount-ro\n/dev/b /var/lib/vz ext3 rw",
+                "/",
+            ),
+            (
+                "/dev/a / ext3 rw\n/dev/b /var/lib/vz ext3 ro",
+                "/var/lib/vz",
+            ),
         ] {
             let tree = Tree::from_text(&format!("/proc/mounts = {}", table.replace('\n', "\n ")));
-            assert_eq!(failed_systems(&mounts::all(&tree.root())).collect::<String>(), wanted, "{table}");
+            assert_eq!(
+                failed_systems(&mounts::all(&tree.root())).collect::<String>(),
+                wanted,
+                "{table}"
+            );
         }
     }
 }

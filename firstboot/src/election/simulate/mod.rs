@@ -39,14 +39,20 @@ pub struct Request {
 /// Does all runs. `progress` hears how many are done.
 pub fn simulate(request: &Request, progress: impl Fn(u64) + Sync) -> Result<Report> {
     let run = |index| world::run(&plan_of(request, index), false);
-    let outcomes = runs::all(request.runs, run, |outcome| outcome.broken.is_some(), progress)?;
+    let outcomes = runs::all(
+        request.runs,
+        run,
+        |outcome| outcome.broken.is_some(),
+        progress,
+    )?;
     Ok(Report::of(request, &outcomes))
 }
 
 /// The plan of the run with this index.
 fn plan_of(request: &Request, index: u64) -> Plan {
     let seed = request.seed.wrapping_add(index);
-    let is_large = request.nodes.is_none() && !request.small && index % LARGE_EACH == LARGE_EACH - 1;
+    let is_large =
+        request.nodes.is_none() && !request.small && index % LARGE_EACH == LARGE_EACH - 1;
     let large = is_large.then_some(plan::LARGEST);
     Plan::draw(seed, request.nodes.or(large), request.defect)
 }
@@ -61,7 +67,13 @@ mod tests {
     use super::*;
 
     fn request(runs: u64, nodes: Option<u16>, defect: Option<Defect>) -> Request {
-        Request { runs, seed: 1, nodes, small: true, defect }
+        Request {
+            runs,
+            seed: 1,
+            nodes,
+            small: true,
+            defect,
+        }
     }
 
     #[test]
@@ -73,7 +85,14 @@ mod tests {
 
     #[test]
     fn a_site_where_all_have_failed_for_good_has_settled_though_somebody_sends_old_frames() {
-        let report = simulate(&Request { seed: 2274, ..request(1, None, None) }, |_| ()).unwrap();
+        let report = simulate(
+            &Request {
+                seed: 2274,
+                ..request(1, None, None)
+            },
+            |_| (),
+        )
+        .unwrap();
         assert!(report.counter_example.is_none(), "{}", report.show());
     }
 
@@ -90,7 +109,11 @@ mod tests {
         for defect in Defect::ALL {
             let report = simulate(&request(400, Some(6), Some(defect)), |_| ()).unwrap();
             let found = report.counter_example.as_ref();
-            assert!(found.is_some_and(|found| !found.events.is_empty()), "{defect:?}: {}", report.show());
+            assert!(
+                found.is_some_and(|found| !found.events.is_empty()),
+                "{defect:?}: {}",
+                report.show()
+            );
         }
     }
 
@@ -98,22 +121,48 @@ mod tests {
     fn a_counter_example_names_what_repeats_it() {
         let defect = Some(Defect::ReusedNonce);
         // The first hundred seeds show nothing, and take ten seconds.
-        let report = simulate(&Request { seed: 100, ..request(400, None, defect) }, |_| ()).unwrap();
+        let report = simulate(
+            &Request {
+                seed: 100,
+                ..request(400, None, defect)
+            },
+            |_| (),
+        )
+        .unwrap();
         let found = report.counter_example.as_ref().unwrap();
         let (seed, nodes) = (found.seed, found.nodes);
-        let again = format!("cias simulate --runs 1 --seed {seed} --nodes {nodes} --defect reused-nonce");
+        let again =
+            format!("cias simulate --runs 1 --seed {seed} --nodes {nodes} --defect reused-nonce");
         assert!(report.show().contains(&again), "{}", report.show());
-        let same = Request { seed, ..request(1, u16::try_from(nodes).ok(), defect) };
-        assert_eq!(simulate(&same, |_| ()).unwrap().counter_example.unwrap().broken, found.broken);
+        let same = Request {
+            seed,
+            ..request(1, u16::try_from(nodes).ok(), defect)
+        };
+        assert_eq!(
+            simulate(&same, |_| ())
+                .unwrap()
+                .counter_example
+                .unwrap()
+                .broken,
+            found.broken
+        );
     }
 
     #[test]
     fn a_large_run_is_its_seed_and_its_number_of_nodes() {
         for large in [LARGE_EACH - 1, 2 * LARGE_EACH - 1] {
-            let all = Request { small: false, ..request(2000, None, None) };
+            let all = Request {
+                small: false,
+                ..request(2000, None, None)
+            };
             let plan = plan_of(&all, large);
             assert_eq!(plan.boots.len(), usize::from(plan::LARGEST));
-            let again = Request { runs: 1, seed: plan.seed, nodes: Some(plan::LARGEST), ..all };
+            let again = Request {
+                runs: 1,
+                seed: plan.seed,
+                nodes: Some(plan::LARGEST),
+                ..all
+            };
             assert_eq!(format!("{:?}", plan_of(&again, 0)), format!("{plan:?}"));
         }
     }

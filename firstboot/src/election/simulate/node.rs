@@ -75,7 +75,10 @@ impl Node {
     }
 
     pub fn who(&self) -> HardwareId {
-        HardwareId { macs: Vec::new(), serial: Some(format!("S{}", self.number)) }
+        HardwareId {
+            macs: Vec::new(),
+            serial: Some(format!("S{}", self.number)),
+        }
     }
 
     pub fn phase(&self) -> Option<Phase> {
@@ -83,15 +86,18 @@ impl Node {
     }
 
     pub fn is_founder(&self) -> bool {
-        self.machine.as_ref().is_some_and(|machine| machine.rank().is_founder())
+        self.machine
+            .as_ref()
+            .is_some_and(|machine| machine.rank().is_founder())
     }
 
     /// Switches it on.
     pub fn start(&mut self, plan: &Plan, now: Duration) {
         self.boot += 1;
         self.in_doubt = false;
-        let seed =
-            plan.seed ^ u64::from(self.boot) << 32 ^ u64::try_from(self.number).unwrap_or_default() << 40;
+        let seed = plan.seed
+            ^ u64::from(self.boot) << 32
+            ^ u64::try_from(self.number).unwrap_or_default() << 40;
         let me = Me {
             id: self.id(),
             may_found: self.priority > 0,

@@ -25,7 +25,11 @@ pub enum Defect {
 
 impl Defect {
     /// All of them.
-    pub const ALL: [Self; 3] = [Self::NoListening, Self::ReusedNonce, Self::LedgerNotPersisted];
+    pub const ALL: [Self; 3] = [
+        Self::NoListening,
+        Self::ReusedNonce,
+        Self::LedgerNotPersisted,
+    ];
 }
 
 /// Who fails.
@@ -114,7 +118,11 @@ impl Plan {
             Duration::from_millis(rng.u64(from * 1000..=to * 1000))
         };
         // Ten simulated minutes of a large site take minutes to compute and show nothing more.
-        let (spreads, haste) = if nodes > MANY { ([0, 1, 1, 10, 60], 4) } else { ([0, 1, 10, 120, 600], 1) };
+        let (spreads, haste) = if nodes > MANY {
+            ([0, 1, 1, 10, 60], 4)
+        } else {
+            ([0, 1, 10, 120, 600], 1)
+        };
         let spread = spreads[rng.usize(0..5)];
         let boots = (0..nodes).map(|_| seconds(&mut rng, 0, spread)).collect();
         let priorities = match rng.u8(0..4) {
@@ -122,20 +130,40 @@ impl Plan {
             1 => (0..nodes).map(|_| [0, 50][rng.usize(0..2)]).collect(),
             _ => vec![50; nodes],
         };
-        let crashes = if rng.u8(0..10) < 4 { rng.usize(1..=3) } else { 0 };
+        let crashes = if rng.u8(0..10) < 4 {
+            rng.usize(1..=3)
+        } else {
+            0
+        };
         let crashes = (0..crashes).map(|_| {
-            let victim = if rng.bool() { Victim::Leader } else { Victim::Node(rng.usize(0..nodes)) };
+            let victim = if rng.bool() {
+                Victim::Leader
+            } else {
+                Victim::Node(rng.usize(0..nodes))
+            };
             // A founder is most vulnerable, and replaced, before it serves.
-            let (from, to) =
-                if victim == Victim::Leader && rng.bool() { (70, 200) } else { (0, 600 / haste) };
+            let (from, to) = if victim == Victim::Leader && rng.bool() {
+                (70, 200)
+            } else {
+                (0, 600 / haste)
+            };
             let at = seconds(&mut rng, from, to);
             let back = (rng.u8(0..4) > 0).then(|| at + seconds(&mut rng, 1, 400 / haste));
-            Crash { at, victim, back, reinstalled: rng.u8(0..4) == 0 }
+            Crash {
+                at,
+                victim,
+                back,
+                reinstalled: rng.u8(0..4) == 0,
+            }
         });
         let crashes = crashes.collect();
         let cut = (rng.u8(0..6) == 0).then(|| {
             let from = seconds(&mut rng, 0, 300 / haste);
-            Cut { from, to: from + seconds(&mut rng, 5, 600 / haste), below: rng.usize(1..nodes.max(2)) }
+            Cut {
+                from,
+                to: from + seconds(&mut rng, 5, 600 / haste),
+                below: rng.usize(1..nodes.max(2)),
+            }
         });
         // A generator of its own, so that adding these ports changed nothing else in a seed's plan.
         let mut own = fastrand::Rng::with_seed(!seed);
@@ -144,7 +172,11 @@ impl Plan {
         let deaf = if nodes > MANY { Duration::ZERO } else { deaf };
         let loose = (own.u8(0..6) == 0).then(|| {
             let from = seconds(&mut own, 0, 200);
-            Loose { node: own.usize(0..nodes), from, to: from + seconds(&mut own, 1, 200) }
+            Loose {
+                node: own.usize(0..nodes),
+                from,
+                to: from + seconds(&mut own, 1, 200),
+            }
         });
         let plan = Self {
             seed,
@@ -165,16 +197,30 @@ impl Plan {
         // takes.
         if nodes > MANY && seed % 2 == 1 {
             let boots = (0..nodes).map(|_| seconds(&mut rng, 0, 1)).collect();
-            return Self { boots, crashes: Vec::new(), cut: None, ..plan };
+            return Self {
+                boots,
+                crashes: Vec::new(),
+                cut: None,
+                ..plan
+            };
         }
         plan
     }
 
     /// The time of the plan's last event.
     pub fn calm_after(&self) -> Duration {
-        let crashes = self.crashes.iter().map(|crash| crash.back.unwrap_or(crash.at));
+        let crashes = self
+            .crashes
+            .iter()
+            .map(|crash| crash.back.unwrap_or(crash.at));
         let apart = self.apart().map(|(_, to)| to);
-        self.boots.iter().copied().chain(crashes).chain(apart).max().unwrap_or_default()
+        self.boots
+            .iter()
+            .copied()
+            .chain(crashes)
+            .chain(apart)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Does nothing fail in it? Frames may still be lost or late.
@@ -187,7 +233,10 @@ impl Plan {
         let cut = self.cut.map(|cut| (cut.from, cut.to));
         let loose = self.loose.map(|loose| (loose.from, loose.to + self.deaf));
         let all = || cut.into_iter().chain(loose);
-        Some((all().map(|(from, _)| from).min()?, all().map(|(_, to)| to).max()?))
+        Some((
+            all().map(|(from, _)| from).min()?,
+            all().map(|(_, to)| to).max()?,
+        ))
     }
 
     /// Are all nodes switched on within a second?

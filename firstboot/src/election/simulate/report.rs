@@ -65,18 +65,34 @@ pub struct Report {
 
 impl Report {
     pub(super) fn of(request: &Request, outcomes: &[Outcome]) -> Self {
-        let broken = outcomes.iter().filter(|one| one.broken.is_some()).min_by_key(|one| one.seed);
+        let broken = outcomes
+            .iter()
+            .filter(|one| one.broken.is_some())
+            .min_by_key(|one| one.seed);
         let counter_example = broken.map(|one| {
             // Run it again to record its events.
-            let same = Request { seed: one.seed, nodes: u16::try_from(one.nodes).ok(), ..*request };
+            let same = Request {
+                seed: one.seed,
+                nodes: u16::try_from(one.nodes).ok(),
+                ..*request
+            };
             let mut events = trace(&same).events;
             let surplus = events.len().saturating_sub(MOST_EVENTS);
             events.drain(..surplus);
             let broken = one.broken.clone().unwrap_or_default();
             let again = again(one, request.defect);
-            CounterExample { seed: one.seed, nodes: one.nodes, again, broken, events }
+            CounterExample {
+                seed: one.seed,
+                nodes: one.nodes,
+                again,
+                broken,
+                events,
+            }
         });
-        let timed: Vec<&Outcome> = outcomes.iter().filter(|one| one.quiet && one.together).collect();
+        let timed: Vec<&Outcome> = outcomes
+            .iter()
+            .filter(|one| one.quiet && one.together)
+            .collect();
         Self {
             runs: outcomes.len(),
             quiet: outcomes.iter().filter(|one| one.quiet).count(),
@@ -96,7 +112,8 @@ impl Report {
             self.runs, self.quiet
         );
         if !self.table.is_empty() {
-            text += "seconds from power-on of all together until all have a place, in quiet runs:\n";
+            text +=
+                "seconds from power-on of all together until all have a place, in quiet runs:\n";
             text += "     nodes   runs   least  median    most   frames per node\n";
         }
         for row in &self.table {
@@ -107,9 +124,15 @@ impl Report {
             );
         }
         match &self.counter_example {
-            None => text += "never two founders without a cut, no address twice, everyone settled\n",
+            None => {
+                text += "never two founders without a cut, no address twice, everyone settled\n"
+            }
             Some(found) => {
-                let _ = writeln!(text, "seed {} with {} nodes: {}", found.seed, found.nodes, found.broken);
+                let _ = writeln!(
+                    text,
+                    "seed {} with {} nodes: {}",
+                    found.seed, found.nodes, found.broken
+                );
                 let _ = writeln!(text, "`{}` repeats it; its last events:", found.again);
                 for event in &found.events {
                     let _ = writeln!(text, "  {event}");
@@ -123,16 +146,27 @@ impl Report {
 /// The command that repeats this run.
 fn again(run: &Outcome, defect: Option<Defect>) -> String {
     let defect = defect.and_then(|defect| defect.to_possible_value());
-    let defect = defect.map_or(String::new(), |defect| format!(" --defect {}", defect.get_name()));
-    format!("cias simulate --runs 1 --seed {} --nodes {}{defect}", run.seed, run.nodes)
+    let defect = defect.map_or(String::new(), |defect| {
+        format!(" --defect {}", defect.get_name())
+    });
+    format!(
+        "cias simulate --runs 1 --seed {} --nodes {}{defect}",
+        run.seed, run.nodes
+    )
 }
 
 fn row(all: &[&Outcome], from: usize, to: usize) -> Option<Row> {
-    let here: Vec<&&Outcome> = all.iter().filter(|one| (from..=to).contains(&one.nodes)).collect();
+    let here: Vec<&&Outcome> = all
+        .iter()
+        .filter(|one| (from..=to).contains(&one.nodes))
+        .collect();
     let mut times: Vec<Duration> = here.iter().filter_map(|one| one.settled).collect();
     times.sort();
     #[expect(clippy::cast_precision_loss, reason = "frames of a run are few")]
-    let mut frames: Vec<f64> = here.iter().map(|one| one.frames as f64 / one.nodes as f64).collect();
+    let mut frames: Vec<f64> = here
+        .iter()
+        .map(|one| one.frames as f64 / one.nodes as f64)
+        .collect();
     frames.sort_by(f64::total_cmp);
     Some(Row {
         from,

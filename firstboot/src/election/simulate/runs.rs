@@ -38,5 +38,7 @@ pub fn all<T: Send>(
             });
         }
     });
-    outcomes.into_inner().map_err(|_| Class::Failed.error("a simulated run panicked"))
+    outcomes
+        .into_inner()
+        .map_err(|_| Class::Failed.error("a simulated run panicked"))
 }

@@ -25,9 +25,17 @@ pub(super) enum Event {
     /// The members agree on another Master.
     Takeover { cluster: usize },
     /// One portion of the receivers gets a frame. `sender` is `None` for a replayed one.
-    Portion { frame: Rc<Frame>, sender: Option<usize>, portion: usize },
+    Portion {
+        frame: Rc<Frame>,
+        sender: Option<usize>,
+        portion: usize,
+    },
     /// One node gets a frame once more.
-    Again { frame: Rc<Frame>, node: usize, sender: Option<usize> },
+    Again {
+        frame: Rc<Frame>,
+        node: usize,
+        sender: Option<usize>,
+    },
     /// The attacker replays an old frame.
     Replay,
     /// The plan is over. This event has all nodes checked once more, even if none is left that causes others.
@@ -71,7 +79,11 @@ pub(super) struct Agenda {
 impl Agenda {
     pub fn add(&mut self, at: Duration, event: Event) {
         self.number += 1;
-        self.heap.push(Reverse(Due { at, number: self.number, event }));
+        self.heap.push(Reverse(Due {
+            at,
+            number: self.number,
+            event,
+        }));
     }
 
     pub fn next(&mut self) -> Option<(Duration, Event)> {
@@ -89,7 +101,14 @@ impl Agenda {
     ) {
         for portion in 0..PORTIONS {
             let late = delay.mul_f64(rng.f64());
-            self.add(now + late, Event::Portion { frame: frame.clone(), sender, portion });
+            self.add(
+                now + late,
+                Event::Portion {
+                    frame: frame.clone(),
+                    sender,
+                    portion,
+                },
+            );
         }
     }
 }

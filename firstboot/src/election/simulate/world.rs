@@ -104,7 +104,13 @@ impl<'a> World<'a> {
         let by_id = nodes.iter().map(|node| (node.id(), node.number)).collect();
         let mut agenda = Agenda::default();
         for (node, at) in plan.boots.iter().enumerate() {
-            agenda.add(*at, Event::Boot { node, reinstalled: false });
+            agenda.add(
+                *at,
+                Event::Boot {
+                    node,
+                    reinstalled: false,
+                },
+            );
         }
         for (index, crash) in plan.crashes.iter().enumerate() {
             agenda.add(crash.at, Event::Crash(index));
@@ -136,18 +142,28 @@ impl<'a> World<'a> {
 
     /// Runs until all nodes have settled, and returns when that was.
     fn go(&mut self) -> Option<Duration> {
-        let end = self.plan.calm_after() + if self.plan.is_quiet() { QUIET } else { PATIENCE };
+        let end = self.plan.calm_after()
+            + if self.plan.is_quiet() {
+                QUIET
+            } else {
+                PATIENCE
+            };
         while let Some((at, event)) = self.agenda.next() {
             self.now = at;
             if at > end {
                 self.fail(&format!("not all have settled after {}", clock(end)));
             }
-            let checks = !matches!(event, Event::Portion { .. } | Event::Again { .. } | Event::Replay);
+            let checks = !matches!(
+                event,
+                Event::Portion { .. } | Event::Again { .. } | Event::Replay
+            );
             self.happen(event);
             if self.broken.is_some() {
                 return None;
             }
-            if checks && at >= self.plan.calm_after() && self.nodes.iter().all(|node| self.has_settled(node))
+            if checks
+                && at >= self.plan.calm_after()
+                && self.nodes.iter().all(|node| self.has_settled(node))
             {
                 return Some(at);
             }
@@ -157,12 +173,15 @@ impl<'a> World<'a> {
     }
 
     fn has_settled(&self, node: &Node) -> bool {
-        let Some(machine) = &node.machine else { return true };
+        let Some(machine) = &node.machine else {
+            return true;
+        };
         match machine.rank().phase {
             Phase::Serving | Phase::Offered | Phase::Member => true,
             Phase::Stopped => !self.plan.is_quiet(),
             _ => {
-                machine.is_hopeless(self.now) && self.plan.priorities.iter().all(|priority| *priority == 0)
+                machine.is_hopeless(self.now)
+                    && self.plan.priorities.iter().all(|priority| *priority == 0)
                     || self.is_orphan(node)
             }
         }
@@ -172,7 +191,8 @@ impl<'a> World<'a> {
     /// is left of a cluster is nodes that wait for it. No machine may decide that.
     fn is_orphan(&self, node: &Node) -> bool {
         let live = || self.nodes.iter().filter(|other| other.machine.is_some());
-        let has_traces = live().any(|other| matches!(other.phase(), Some(Phase::Offered | Phase::Member)));
+        let has_traces =
+            live().any(|other| matches!(other.phase(), Some(Phase::Offered | Phase::Member)));
         let nobody_may = live().all(|other| other.priority == 0);
         let no_leader = !live().any(Node::is_founder);
         let waits = matches!(node.phase(), Some(Phase::Candidate));
@@ -184,14 +204,29 @@ impl<'a> World<'a> {
             Event::Boot { node, reinstalled } => self.boot(node, reinstalled),
             Event::Crash(index) => self.crash(index),
             Event::Cable { node, is_in } => {
-                self.tell(node, if is_in { "has its cable back" } else { "loses its cable" });
+                self.tell(
+                    node,
+                    if is_in {
+                        "has its cable back"
+                    } else {
+                        "loses its cable"
+                    },
+                );
                 self.nodes[node].plug(is_in, self.plan, self.now);
             }
             Event::Tick { node, boot } => self.tick(node, boot),
             Event::Step { node, boot } => self.step(node, boot),
             Event::Takeover { cluster } => self.take_over(cluster),
-            Event::Portion { frame, sender, portion } => self.arrive(&frame, sender, portion),
-            Event::Again { frame, node, sender } => self.deliver(&frame, node, sender),
+            Event::Portion {
+                frame,
+                sender,
+                portion,
+            } => self.arrive(&frame, sender, portion),
+            Event::Again {
+                frame,
+                node,
+                sender,
+            } => self.deliver(&frame, node, sender),
             Event::Replay => self.replay(),
             Event::Calm => {}
         }
@@ -211,10 +246,18 @@ impl<'a> World<'a> {
     /// Schedules the machine's next tick, unless an earlier one is scheduled.
     pub(super) fn wake(&mut self, at: usize) {
         let (now, node) = (self.now, &mut self.nodes[at]);
-        let Some(due) = node.machine.as_ref().map(|machine| machine.due().max(now)) else { return };
+        let Some(due) = node.machine.as_ref().map(|machine| machine.due().max(now)) else {
+            return;
+        };
         if node.ticks.is_none_or(|ticks| due < ticks) {
             node.ticks = Some(due);
-            self.agenda.add(due, Event::Tick { node: at, boot: node.boot });
+            self.agenda.add(
+                due,
+                Event::Tick {
+                    node: at,
+                    boot: node.boot,
+                },
+            );
         }
     }
 
@@ -222,10 +265,14 @@ impl<'a> World<'a> {
     fn replay(&mut self) {
         let kind = usize::from(self.rng.u8(0..4) == 0);
         let is_old = |at: Duration| self.now.saturating_sub(at) > OLD;
-        let old = self.recorded[kind].iter().filter(|(at, _)| is_old(*at)).map(|(_, frame)| frame.clone());
+        let old = self.recorded[kind]
+            .iter()
+            .filter(|(at, _)| is_old(*at))
+            .map(|(_, frame)| frame.clone());
         let old: Vec<Rc<Frame>> = old.collect();
         if let Some(frame) = self.rng.choice(old) {
-            self.agenda.send(&frame, None, self.now, self.plan.delay, &mut self.rng);
+            self.agenda
+                .send(&frame, None, self.now, self.plan.delay, &mut self.rng);
         }
         if let Some(pause) = self.plan.replay {
             self.agenda.add(self.now + pause, Event::Replay);
@@ -234,7 +281,8 @@ impl<'a> World<'a> {
 
     fn arrive(&mut self, frame: &Rc<Frame>, sender: Option<usize>, portion: usize) {
         for at in 0..self.nodes.len() {
-            if sender == Some(at) || !is_in(at, portion, frame) || self.nodes[at].machine.is_none() {
+            if sender == Some(at) || !is_in(at, portion, frame) || self.nodes[at].machine.is_none()
+            {
                 continue;
             }
             if self.rng.f64() < self.plan.loss {
@@ -242,7 +290,14 @@ impl<'a> World<'a> {
             }
             if self.rng.f64() < self.plan.twice {
                 let late = self.now + self.plan.delay.mul_f64(self.rng.f64());
-                self.agenda.add(late, Event::Again { frame: frame.clone(), node: at, sender });
+                self.agenda.add(
+                    late,
+                    Event::Again {
+                        frame: frame.clone(),
+                        node: at,
+                        sender,
+                    },
+                );
             }
             self.deliver(frame, at, sender);
         }
@@ -259,7 +314,9 @@ impl<'a> World<'a> {
         if !self.nodes[at].is_heard(now) {
             return;
         }
-        let Some(machine) = &mut self.nodes[at].machine else { return };
+        let Some(machine) = &mut self.nodes[at].machine else {
+            return;
+        };
         let due = machine.due();
         let out = machine.receive(frame, now);
         let sooner = machine.due() < due;
@@ -278,7 +335,9 @@ impl<'a> World<'a> {
                 Output::Phase(phase) => {
                     self.tell(at, &format!("is {} now", phase.name()));
                     if phase == Phase::Founder && !self.nodes[at].is_heard(self.now) {
-                        self.fail(&format!("node {at} founds while nothing passes its switch port"));
+                        self.fail(&format!(
+                            "node {at} founds while nothing passes its switch port"
+                        ));
                     }
                     self.check_founders();
                 }
@@ -291,7 +350,9 @@ impl<'a> World<'a> {
                 }
                 Output::Stopped(other) => self.tell_of(at, "stops for", other),
                 Output::Rival(other) => self.tell_of(at, "has a rival:", other),
-                Output::Retired(reason) => self.fail(&format!("node {at} lost its place: {reason}")),
+                Output::Retired(reason) => {
+                    self.fail(&format!("node {at} lost its place: {reason}"))
+                }
                 Output::Refused(reason, _) => self.tell(at, &format!("is refused: {reason}")),
                 Output::MasterMoved(_) => self.tell(at, "has another Master"),
                 Output::Confirmed => self.tell(at, "has its place confirmed"),
@@ -315,7 +376,8 @@ impl<'a> World<'a> {
                 None => recorded.push((self.now, frame.clone())),
             }
         }
-        self.agenda.send(&frame, Some(at), self.now, self.plan.delay, &mut self.rng);
+        self.agenda
+            .send(&frame, Some(at), self.now, self.plan.delay, &mut self.rng);
         let leads = matches!(&frame.body, Body::Hello(hello) if hello.rank.is_founder());
         if leads && self.plan.replay.is_some() && self.plan.shadows {
             self.shadow(&frame);
@@ -325,20 +387,32 @@ impl<'a> World<'a> {
     /// Replays an old frame of the same sender to all, right behind a new one.
     fn shadow(&mut self, new: &Frame) {
         let is_old = |at: Duration| self.now.saturating_sub(at) > OLD;
-        let old = self.recorded[0].iter().filter(|(at, frame)| is_old(*at) && frame.from == new.from);
-        let old = self.rng.choice(old.map(|(_, frame)| frame.clone()).collect::<Vec<_>>());
+        let old = self.recorded[0]
+            .iter()
+            .filter(|(at, frame)| is_old(*at) && frame.from == new.from);
+        let old = self
+            .rng
+            .choice(old.map(|(_, frame)| frame.clone()).collect::<Vec<_>>());
         if let Some(old) = old {
             let behind = self.now + self.plan.delay + Duration::from_millis(1);
-            self.agenda.send(&old, None, behind, Duration::ZERO, &mut self.rng);
+            self.agenda
+                .send(&old, None, behind, Duration::ZERO, &mut self.rng);
         }
     }
 
     fn check_founders(&mut self) {
-        let founders: Vec<usize> =
-            self.nodes.iter().filter(|node| node.is_founder()).map(|node| node.number).collect();
+        let founders: Vec<usize> = self
+            .nodes
+            .iter()
+            .filter(|node| node.is_founder())
+            .map(|node| node.number)
+            .collect();
         let apart = self.plan.apart();
-        let may_be_two = apart.is_some_and(|(from, to)| self.now >= from && self.now < to + MEETING);
-        let all_serve = founders.iter().all(|at| self.nodes[*at].phase() == Some(Phase::Serving));
+        let may_be_two =
+            apart.is_some_and(|(from, to)| self.now >= from && self.now < to + MEETING);
+        let all_serve = founders
+            .iter()
+            .all(|at| self.nodes[*at].phase() == Some(Phase::Serving));
         let were_apart = apart.is_some_and(|(from, _)| self.now >= from);
         if founders.len() > 1 && !may_be_two && !(were_apart && all_serve) {
             self.fail(&format!("nodes {founders:?} found at the same time"));
@@ -346,7 +420,10 @@ impl<'a> World<'a> {
     }
 
     fn tell_of(&mut self, at: usize, what: &str, other: MachineId) {
-        let name = self.by_id.get(&other).map_or("nobody".to_owned(), |other| format!("node {other}"));
+        let name = self
+            .by_id
+            .get(&other)
+            .map_or("nobody".to_owned(), |other| format!("node {other}"));
         self.tell(at, &format!("{what} {name}"));
     }
 
@@ -366,5 +443,10 @@ impl<'a> World<'a> {
 
 /// Minutes and seconds since the run began.
 fn clock(at: Duration) -> String {
-    format!("{:>3}:{:02}.{:03}", at.as_secs() / 60, at.as_secs() % 60, at.subsec_millis())
+    format!(
+        "{:>3}:{:02}.{:03}",
+        at.as_secs() / 60,
+        at.as_secs() % 60,
+        at.subsec_millis()
+    )
 }

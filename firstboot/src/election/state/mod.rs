@@ -153,7 +153,9 @@ impl ElectionState {
 
     /// The Master or founder that is there now, if any.
     pub fn leader(&self, now: Duration) -> Option<Rank> {
-        self.best(now).map(|peer| peer.rank).filter(Rank::is_founder)
+        self.best(now)
+            .map(|peer| peer.rank)
+            .filter(Rank::is_founder)
     }
 
     /// It has listened long enough, it may not found, and nobody is there who may.
@@ -163,7 +165,11 @@ impl ElectionState {
             && !rank.may_found
             && self.has_listened(now)
             && self.best(now).is_none()
-            && self.peers.unproved(&rank, now, &self.timing).next().is_none()
+            && self
+                .peers
+                .unproved(&rank, now, &self.timing)
+                .next()
+                .is_none()
     }
 
     /// Reports that the link came up or went down. Without a link, silence means nothing.
@@ -187,7 +193,14 @@ impl ElectionState {
     /// Reports this node's role in its own cluster: Master if it `serves`, else member.
     pub fn set_member(&mut self, serves: bool, now: Duration) -> Vec<Output> {
         let mut out = Vec::new();
-        self.enter(if serves { Phase::Serving } else { Phase::Member }, &mut out);
+        self.enter(
+            if serves {
+                Phase::Serving
+            } else {
+                Phase::Member
+            },
+            &mut out,
+        );
         self.next = now;
         out
     }
@@ -232,7 +245,9 @@ impl ElectionState {
             Body::Hello(hello) => self.hear(frame, hello, now, &mut out),
             Body::Request(request) => self.hear_request(frame, request, now, &mut out),
             Body::Offer(offer) if offer.to == self.me.id => self.hear_offer(offer, now, &mut out),
-            Body::Refusal(refusal) if refusal.to == self.me.id => self.hear_refusal(refusal, now, &mut out),
+            Body::Refusal(refusal) if refusal.to == self.me.id => {
+                self.hear_refusal(refusal, now, &mut out)
+            }
             Body::Offer(_) | Body::Refusal(_) | Body::Versions(_) => {}
         }
         out
@@ -287,14 +302,18 @@ impl ElectionState {
             let most = if self.follows { FEW } else { MANY };
             self.echoes.heard(frame.from, frame.nonce, most);
             if hello.asks.contains(&self.me.id) {
-                let soon = now + between(&mut self.jitter, self.timing.answer, self.timing.answer * 2);
+                let soon =
+                    now + between(&mut self.jitter, self.timing.answer, self.timing.answer * 2);
                 self.next = self.next.min(soon);
             }
         }
         if is_proof && theirs.is_founder() {
             // A founder that has begun nothing was elected in place of the one awaited, so that wait ends.
-            let pause =
-                if theirs.progress > Progress::Nothing { self.timing.returns } else { Duration::ZERO };
+            let pause = if theirs.progress > Progress::Nothing {
+                self.timing.returns
+            } else {
+                Duration::ZERO
+            };
             self.awaited = now + pause;
         }
         if is_proof && counts {
@@ -306,7 +325,9 @@ impl ElectionState {
         if is_proof && theirs.phase == Phase::Serving && self.may_ask(now) {
             // Ask soon, while the Master's nonce is fresh, but at a random time, as many hear the same frame.
             let most = self.timing.fresh / 5;
-            self.next = self.next.min(now + between(&mut self.jitter, Duration::ZERO, most));
+            self.next = self
+                .next
+                .min(now + between(&mut self.jitter, Duration::ZERO, most));
         }
     }
 
@@ -320,7 +341,8 @@ impl ElectionState {
     }
 
     fn master(&self, now: Duration) -> Option<&Peer> {
-        self.best(now).filter(|peer| peer.rank.phase == Phase::Serving)
+        self.best(now)
+            .filter(|peer| peer.rank.phase == Phase::Serving)
     }
 
     fn conclude(&mut self, now: Duration, out: &mut Vec<Output>) {
@@ -331,7 +353,10 @@ impl ElectionState {
         self.follows = best.is_some();
         if let Some(best) = best {
             self.alone = None;
-            if self.me.progress > Progress::Nothing && best.is_founder() && self.phase != Phase::Member {
+            if self.me.progress > Progress::Nothing
+                && best.is_founder()
+                && self.phase != Phase::Member
+            {
                 self.stop_for(best.id, out);
             } else if self.phase == Phase::Founder {
                 self.in_doubt = true;
@@ -341,14 +366,22 @@ impl ElectionState {
                 self.enter(Phase::Candidate, out);
             }
         }
-        if !matches!(self.phase, Phase::Listening | Phase::Candidate | Phase::Claiming)
-            || !self.carrier
+        if !matches!(
+            self.phase,
+            Phase::Listening | Phase::Candidate | Phase::Claiming
+        ) || !self.carrier
             || self.in_doubt
         {
             return;
         }
         let has_listened = self.has_listened(now);
-        if best.is_some() || self.peers.unproved(&mine, now, &self.timing).next().is_some() {
+        if best.is_some()
+            || self
+                .peers
+                .unproved(&mine, now, &self.timing)
+                .next()
+                .is_some()
+        {
             if self.phase == Phase::Listening && has_listened {
                 self.enter(Phase::Candidate, out);
             }
@@ -360,7 +393,9 @@ impl ElectionState {
         let alone = now.saturating_sub(*self.alone.get_or_insert(now));
         match self.phase {
             // If the link was lost after the claim, the switch may pass no objections for a while.
-            Phase::Claiming if has_listened && now.saturating_sub(self.claimed) >= self.timing.claim => {
+            Phase::Claiming
+                if has_listened && now.saturating_sub(self.claimed) >= self.timing.claim =>
+            {
                 self.enter(Phase::Founder, out);
                 out.push(Output::Elected);
             }
@@ -387,7 +422,10 @@ impl ElectionState {
         if !self.rank().is_founder() {
             return;
         }
-        let there = self.peers.alive(now, &self.timing).filter(|peer| peer.rank.is_founder());
+        let there = self
+            .peers
+            .alive(now, &self.timing)
+            .filter(|peer| peer.rank.is_founder());
         for id in there.map(|peer| peer.rank.id).collect::<Vec<_>>() {
             self.tell_rival(id, out);
         }

@@ -44,7 +44,10 @@ impl ElectionState {
             out.push(Output::Confirmed);
         }
         if self.phase == Phase::Offered
-            && self.joins.replace(offer.master).is_some_and(|last| last != offer.master)
+            && self
+                .joins
+                .replace(offer.master)
+                .is_some_and(|last| last != offer.master)
         {
             out.push(Output::MasterMoved(offer.master));
         }
@@ -61,7 +64,9 @@ impl ElectionState {
             self.enter(Phase::Stopped, out);
             out.push(Output::Retired(refusal.reason.clone()));
         } else if self.wants_a_place() {
-            let last = self.refused.map_or(self.timing.refused / 2, |(_, pause)| pause);
+            let last = self
+                .refused
+                .map_or(self.timing.refused / 2, |(_, pause)| pause);
             let pause = (last * 2).min(self.timing.refused_most);
             self.refused = Some((now + pause, pause));
             out.push(Output::Refused(refusal.reason.clone(), pause));
@@ -101,7 +106,10 @@ impl ElectionState {
     pub(super) fn may_ask(&self, now: Duration) -> bool {
         let wants = self.wants_a_place() && self.refused.is_none_or(|(until, _)| now >= until);
         let doubts = self.has_a_place() && now >= self.confirm;
-        (wants || doubts) && self.asked_at.is_none_or(|asked| now >= asked + self.timing.asked)
+        (wants || doubts)
+            && self
+                .asked_at
+                .is_none_or(|asked| now >= asked + self.timing.asked)
     }
 
     fn has_a_place(&self) -> bool {
@@ -109,8 +117,10 @@ impl ElectionState {
     }
 
     pub(super) fn wants_a_place(&self) -> bool {
-        matches!(self.phase, Phase::Listening | Phase::Candidate | Phase::Claiming)
-            && self.me.progress == Progress::Nothing
+        matches!(
+            self.phase,
+            Phase::Listening | Phase::Candidate | Phase::Claiming
+        ) && self.me.progress == Progress::Nothing
             && !self.in_doubt
     }
 }

@@ -13,7 +13,15 @@ impl ElectionState {
         if let (true, Some(echo)) = (self.may_ask(now), self.number_of_master(now)) {
             self.asked_at = Some(now);
             let (who, release) = (self.me.who.clone(), self.me.release.clone());
-            return self.frame(Body::Request(Request { echo, who, release, holds: self.holds }), now);
+            return self.frame(
+                Body::Request(Request {
+                    echo,
+                    who,
+                    release,
+                    holds: self.holds,
+                }),
+                now,
+            );
         }
         let rank = self.rank();
         let asks = match self.best(now) {
@@ -29,14 +37,20 @@ impl ElectionState {
     /// and the Master's answer brings a new one.
     fn number_of_master(&self, now: Duration) -> Option<Nonce> {
         let master = self.master(now)?;
-        let is_new = master.proved.is_some_and(|proved| now.saturating_sub(proved) <= self.timing.fresh / 2);
+        let is_new = master
+            .proved
+            .is_some_and(|proved| now.saturating_sub(proved) <= self.timing.fresh / 2);
         is_new.then_some(master.nonce)
     }
 
     pub(super) fn frame(&mut self, body: Body, now: Duration) -> Frame {
         let nonce = (self.draw)();
         self.asked.sent(nonce, now, self.timing.fresh);
-        Frame { from: self.me.id, nonce, body }
+        Frame {
+            from: self.me.id,
+            nonce,
+            body,
+        }
     }
 
     pub(super) fn slow(&self) -> Duration {
@@ -54,9 +68,22 @@ impl ElectionState {
             return self.timing.answer;
         }
         let rank = self.rank();
-        let leads = matches!(self.phase, Phase::Claiming | Phase::Founder | Phase::Serving);
-        let seeks = matches!(self.phase, Phase::Listening | Phase::Candidate) && self.best(now).is_none();
-        let doubts = || self.peers.unproved(&rank, now, &self.timing).next().is_some();
-        if leads || seeks && (rank.may_found || doubts()) { self.timing.fast } else { self.slow() }
+        let leads = matches!(
+            self.phase,
+            Phase::Claiming | Phase::Founder | Phase::Serving
+        );
+        let seeks =
+            matches!(self.phase, Phase::Listening | Phase::Candidate) && self.best(now).is_none();
+        let doubts = || {
+            self.peers
+                .unproved(&rank, now, &self.timing)
+                .next()
+                .is_some()
+        };
+        if leads || seeks && (rank.may_found || doubts()) {
+            self.timing.fast
+        } else {
+            self.slow()
+        }
     }
 }

@@ -18,7 +18,13 @@ struct Wire {
 impl Wire {
     fn new() -> Self {
         let nonces = Arc::new(AtomicU64::new(1));
-        Self { machines: Vec::new(), nonces, now: Duration::ZERO, said: Vec::new(), heard: Vec::new() }
+        Self {
+            machines: Vec::new(),
+            nonces,
+            now: Duration::ZERO,
+            said: Vec::new(),
+            heard: Vec::new(),
+        }
     }
 
     /// Switches a machine on. Its id is its number in the list, from 1.
@@ -45,7 +51,10 @@ impl Wire {
         let end = self.now + time;
         loop {
             let due = |at: &usize| self.machines[*at].due();
-            let Some(next) = (0..self.machines.len()).min_by_key(due).filter(|at| due(at) <= end) else {
+            let Some(next) = (0..self.machines.len())
+                .min_by_key(due)
+                .filter(|at| due(at) <= end)
+            else {
                 break;
             };
             self.now = self.machines[next].due().max(self.now);
@@ -69,11 +78,16 @@ impl Wire {
     }
 
     fn phases(&self) -> Vec<Phase> {
-        self.machines.iter().map(|machine| machine.rank().phase).collect()
+        self.machines
+            .iter()
+            .map(|machine| machine.rank().phase)
+            .collect()
     }
 
     fn has_said(&self, at: usize, wanted: &Output) -> bool {
-        self.said.iter().any(|(from, output)| *from == at && output == wanted)
+        self.said
+            .iter()
+            .any(|(from, output)| *from == at && output == wanted)
     }
 
     fn serve(&mut self, at: usize) {
@@ -89,7 +103,11 @@ fn one_machine_founds_after_a_whole_period_with_carrier_and_not_before() {
     wire.add(50, |_| ());
     wire.machines[0].set_carrier(false, wire.now);
     wire.run(300 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Listening], "without carrier nothing is known");
+    assert_eq!(
+        wire.phases(),
+        [Phase::Listening],
+        "without carrier nothing is known"
+    );
     wire.machines[0].set_carrier(true, wire.now);
     wire.run(59 * SECOND);
     assert_eq!(wire.phases(), [Phase::Listening]);
@@ -117,9 +135,12 @@ fn a_claim_does_not_stand_by_the_silence_of_a_switch_port_that_just_got_its_link
 
 #[test]
 fn of_several_the_highest_priority_founds_and_of_equals_the_highest_id() {
-    for (priorities, founder) in
-        [(&[50, 60, 40][..], 1), (&[50, 50, 50], 2), (&[0, 1, 0], 1), (&[101, 100, 100], 0)]
-    {
+    for (priorities, founder) in [
+        (&[50, 60, 40][..], 1),
+        (&[50, 50, 50], 2),
+        (&[0, 1, 0], 1),
+        (&[101, 100, 100], 0),
+    ] {
         let mut wire = Wire::new();
         for priority in priorities {
             wire.add(*priority, |_| ());
@@ -167,7 +188,11 @@ fn a_founder_that_has_settled_is_waited_for_while_it_reboots() {
     wire.run(10 * SECOND);
     wire.machines.remove(0);
     wire.run(280 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Candidate], "a server may take minutes to boot");
+    assert_eq!(
+        wire.phases(),
+        [Phase::Candidate],
+        "a server may take minutes to boot"
+    );
     wire.run(120 * SECOND);
     assert_eq!(wire.phases(), [Phase::Founder], "it is replaced in the end");
 }
@@ -178,7 +203,11 @@ fn recorded_frames_delay_an_election_and_do_not_decide_it() {
     wire.add(90, |_| ());
     wire.run(100 * SECOND);
     let recorded: Vec<Frame> = wire.heard.clone();
-    let mut wire = Wire { nonces: wire.nonces, now: wire.now, ..Wire::new() };
+    let mut wire = Wire {
+        nonces: wire.nonces,
+        now: wire.now,
+        ..Wire::new()
+    };
     wire.add(10, |me| me.id = MachineId([77; 16]));
     for frame in recorded.iter().cycle().take(3 * 75) {
         let out = wire.machines[0].receive(frame, wire.now);
@@ -195,13 +224,20 @@ fn an_unproved_machine_holds_the_claim_until_it_had_its_time_to_answer() {
     wire.add(90, |_| ());
     wire.run(2 * SECOND);
     let recorded = wire.heard[0].clone();
-    let mut wire = Wire { nonces: wire.nonces, ..Wire::new() };
+    let mut wire = Wire {
+        nonces: wire.nonces,
+        ..Wire::new()
+    };
     wire.add(10, |me| me.id = MachineId([77; 16]));
     wire.run(58 * SECOND);
     let out = wire.machines[0].receive(&recorded, wire.now);
     wire.take(0, out);
     wire.run(10 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Candidate], "nobody and not heard yet are different");
+    assert_eq!(
+        wire.phases(),
+        [Phase::Candidate],
+        "nobody and not heard yet are different"
+    );
     let asks = wire.heard.iter().rev().find_map(|frame| match &frame.body {
         Body::Hello(hello) => Some(hello.asks.clone()),
         _ => None,
@@ -234,15 +270,30 @@ fn a_masters_offer_is_taken_once_and_only_if_it_answers() {
         time: 0,
     };
     let now = wire.now;
-    let stale = wire.machines[0].offer(Offer { echo: Nonce(0), ..offer.clone() }, now);
+    let stale = wire.machines[0].offer(
+        Offer {
+            echo: Nonce(0),
+            ..offer.clone()
+        },
+        now,
+    );
     assert!(wire.machines[1].receive(&stale, now).is_empty());
     assert_eq!(wire.machines[1].counters().stale, 1);
-    let other = wire.machines[0].offer(Offer { to: MachineId([9; 16]), ..offer.clone() }, now);
+    let other = wire.machines[0].offer(
+        Offer {
+            to: MachineId([9; 16]),
+            ..offer.clone()
+        },
+        now,
+    );
     assert!(wire.machines[1].receive(&other, now).is_empty());
     let frame = wire.machines[0].offer(offer.clone(), now);
     let out = wire.machines[1].receive(&frame, now);
     assert_eq!(out, [Output::Phase(Phase::Offered), Output::Offered(offer)]);
-    assert!(wire.machines[1].receive(&frame, now).is_empty(), "it is taken once");
+    assert!(
+        wire.machines[1].receive(&frame, now).is_empty(),
+        "it is taken once"
+    );
 }
 
 #[test]
@@ -261,8 +312,14 @@ fn a_flood_of_recorded_frames_does_not_keep_a_server_from_its_place() {
         wire.take(new, out);
         wire.run(SECOND / 20);
     }
-    let asked = wire.said.iter().any(|(from, output)| *from == 0 && matches!(output, Output::Asked(_)));
-    assert!(asked, "its requests must repeat a number that the Master drew a moment ago");
+    let asked = wire
+        .said
+        .iter()
+        .any(|(from, output)| *from == 0 && matches!(output, Output::Asked(_)));
+    assert!(
+        asked,
+        "its requests must repeat a number that the Master drew a moment ago"
+    );
 }
 
 #[test]
@@ -286,12 +343,36 @@ fn when_two_founders_meet_who_has_nothing_to_lose_yields_and_else_the_other_stop
     for (first, second, wanted) in [
         // Two founders, each with its progress and whether it serves, and their final phases. The second has
         // the higher id.
-        ((Nothing, false), (Nothing, false), [Phase::Candidate, Phase::Founder]),
-        ((Settled, false), (Nothing, false), [Phase::Founder, Phase::Candidate]),
-        ((Founded, false), (Settled, false), [Phase::Founder, Phase::Stopped]),
-        ((Founded, false), (Founded, false), [Phase::Stopped, Phase::Founder]),
-        ((Founded, true), (Founded, false), [Phase::Serving, Phase::Stopped]),
-        ((Founded, true), (Founded, true), [Phase::Serving, Phase::Serving]),
+        (
+            (Nothing, false),
+            (Nothing, false),
+            [Phase::Candidate, Phase::Founder],
+        ),
+        (
+            (Settled, false),
+            (Nothing, false),
+            [Phase::Founder, Phase::Candidate],
+        ),
+        (
+            (Founded, false),
+            (Settled, false),
+            [Phase::Founder, Phase::Stopped],
+        ),
+        (
+            (Founded, false),
+            (Founded, false),
+            [Phase::Stopped, Phase::Founder],
+        ),
+        (
+            (Founded, true),
+            (Founded, false),
+            [Phase::Serving, Phase::Stopped],
+        ),
+        (
+            (Founded, true),
+            (Founded, true),
+            [Phase::Serving, Phase::Serving],
+        ),
     ] {
         let (mut a, mut b) = (Wire::new(), Wire::new());
         a.add(50, |_| ());
@@ -312,12 +393,19 @@ fn when_two_founders_meet_who_has_nothing_to_lose_yields_and_else_the_other_stop
         assert_eq!(wire.phases(), wanted, "{first:?} {second:?}");
         for (at, other) in [(0, 2), (1, 1)] {
             let other = MachineId([other; 16]);
-            let times = wire.said.iter().filter(|said| **said == (at, Output::Rival(other))).count();
-            let steps_back =
-                wire.has_said(at, &Output::Stopped(other)) || wire.has_said(at, &Output::Yielded(other));
+            let times = wire
+                .said
+                .iter()
+                .filter(|said| **said == (at, Output::Rival(other)))
+                .count();
+            let steps_back = wire.has_said(at, &Output::Stopped(other))
+                || wire.has_said(at, &Output::Yielded(other));
             // The founder that goes on may never hear of one that became a candidate again.
             let knows = times == 1 || steps_back || wanted.contains(&Phase::Candidate);
-            assert!(times <= 1 && knows, "{first:?} {second:?}: {at} told {times} times");
+            assert!(
+                times <= 1 && knows,
+                "{first:?} {second:?}: {at} told {times} times"
+            );
         }
     }
 }
@@ -330,7 +418,12 @@ fn who_yields_neither_asks_nor_claims_before_what_it_began_has_ended() {
     wire.add(90, |_| ());
     wire.serve(1);
     wire.run(20 * SECOND);
-    assert!(!wire.heard.iter().any(|frame| matches!(frame.body, Body::Request(_))));
+    assert!(
+        !wire
+            .heard
+            .iter()
+            .any(|frame| matches!(frame.body, Body::Request(_)))
+    );
     wire.machines.truncate(1);
     for (in_doubt, phase) in [(true, Phase::Candidate), (false, Phase::Founder)] {
         wire.machines[0].set_in_doubt(in_doubt);
@@ -347,7 +440,13 @@ fn a_founder_that_comes_back_leaves_a_serving_master_alone() {
     wire.add(90, |me| me.progress = Progress::Founded);
     wire.run(100 * SECOND);
     assert_eq!(wire.phases(), [Phase::Serving, Phase::Stopped]);
-    assert!(!wire.heard.iter().any(|frame| matches!(frame.body, Body::Request(_))), "it has a place");
+    assert!(
+        !wire
+            .heard
+            .iter()
+            .any(|frame| matches!(frame.body, Body::Request(_))),
+        "it has a place"
+    );
 }
 
 #[test]
@@ -356,12 +455,21 @@ fn where_nobody_may_found_they_know_it() {
     wire.add(0, |_| ());
     wire.add(0, |_| ());
     wire.run(70 * SECOND);
-    assert!(wire.machines.iter().all(|machine| machine.is_hopeless(wire.now)));
+    assert!(
+        wire.machines
+            .iter()
+            .all(|machine| machine.is_hopeless(wire.now))
+    );
     assert_eq!(wire.machines[0].heard(), 1);
-    for (carrier, seconds, is_hopeless) in [(false, 30, false), (true, 45, false), (true, 20, true)] {
+    for (carrier, seconds, is_hopeless) in [(false, 30, false), (true, 45, false), (true, 20, true)]
+    {
         wire.machines[0].set_carrier(carrier, wire.now);
         wire.run(seconds * SECOND);
-        assert_eq!(wire.machines[0].is_hopeless(wire.now), is_hopeless, "{carrier} for {seconds} s");
+        assert_eq!(
+            wire.machines[0].is_hopeless(wire.now),
+            is_hopeless,
+            "{carrier} for {seconds} s"
+        );
     }
     wire.add(1, |_| ());
     wire.run(10 * SECOND);
@@ -392,7 +500,14 @@ fn own_frames_that_come_back_are_not_a_twin_and_a_machine_of_the_same_name_is() 
     wire.add(50, |me| me.id = MachineId([1; 16]));
     wire.run(10 * SECOND);
     assert!(wire.has_said(0, &Output::Twin) && wire.has_said(1, &Output::Twin));
-    assert_eq!(wire.said.iter().filter(|(_, output)| *output == Output::Twin).count(), 2, "told once");
+    assert_eq!(
+        wire.said
+            .iter()
+            .filter(|(_, output)| *output == Output::Twin)
+            .count(),
+        2,
+        "told once"
+    );
 }
 
 #[path = "place_tests.rs"]

@@ -60,7 +60,10 @@ pub struct Partition {
 
 /// A disk: anything below `/sys/block` that has hardware behind it and is no CD or floppy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::struct_excessive_bools, reason = "each is an independent fact that sysfs has as a flag")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is an independent fact that sysfs has as a flag"
+)]
 pub struct Disk {
     /// The kernel's name with `/` for `!`, as `sda` or `cciss/c0d0`.
     pub name: String,
@@ -111,22 +114,28 @@ pub struct Disk {
 impl Disk {
     /// Every signature on the disk and on its partitions.
     pub fn signatures(&self) -> impl Iterator<Item = &Signature> {
-        let parts = self.partitions.iter().flat_map(|partition| partition.contents.signatures());
+        let parts = self
+            .partitions
+            .iter()
+            .flat_map(|partition| partition.contents.signatures());
         self.contents.signatures().iter().chain(parts)
     }
 
     /// May both be paths to the same unit?
     pub fn may_be(&self, other: &Self) -> bool {
-        let same = |mine: &Option<String>, theirs: &Option<String>| mine.is_some() && mine == theirs;
+        let same =
+            |mine: &Option<String>, theirs: &Option<String>| mine.is_some() && mine == theirs;
         same(&self.serial, &other.serial) || same(&self.wwn, &other.wwn)
     }
 
     /// The first partition that can't be read, and why.
     pub fn unreadable_partition(&self) -> Option<(&Path, &str)> {
-        self.partitions.iter().find_map(|part| match &part.contents {
-            Contents::Unreadable(why) => Some((part.path.as_path(), why.as_str())),
-            Contents::Read(_) => None,
-        })
+        self.partitions
+            .iter()
+            .find_map(|part| match &part.contents {
+                Contents::Unreadable(why) => Some((part.path.as_path(), why.as_str())),
+                Contents::Read(_) => None,
+            })
     }
 
     /// Is any of it in use now?
@@ -137,7 +146,9 @@ impl Disk {
     /// As it is shown in tables: `/dev/sda, 1000.2 GB, model "WDC", serial "X"`.
     pub fn describe(&self) -> String {
         let named = |name: &str, value: &Option<String>| {
-            value.as_ref().map_or(String::new(), |value| format!(", {name} {value:?}"))
+            value
+                .as_ref()
+                .map_or(String::new(), |value| format!(", {name} {value:?}"))
         };
         format!(
             "{}, {}{}{}",
@@ -157,7 +168,11 @@ pub fn human(bytes: u64) -> String {
 /// The size in bytes of the disk that the system is on, from sysfs alone; of the largest if it is on several.
 pub fn system_size(root: &Sysroot) -> Result<Option<u64>> {
     let udev: Udev = Box::new(|_| Ok(BTreeMap::new()));
-    sysfs::system_size(&Source { root: root.path("/"), udev, also: Vec::new() })
+    sysfs::system_size(&Source {
+        root: root.path("/"),
+        udev,
+        also: Vec::new(),
+    })
 }
 
 /// Answers with what udev knows about the block device of a kernel name.
@@ -176,13 +191,20 @@ pub struct Source<'a> {
 impl<'a> Source<'a> {
     /// This machine, with udev's answers fetched by `runner`.
     pub fn machine(runner: &'a dyn Runner) -> Self {
-        Self { root: PathBuf::from("/"), udev: Box::new(|name| properties(runner, name)), also: Vec::new() }
+        Self {
+            root: PathBuf::from("/"),
+            udev: Box::new(|name| properties(runner, name)),
+            also: Vec::new(),
+        }
     }
 
     /// The same below another root.
     #[must_use]
     pub fn below(self, root: &Sysroot) -> Self {
-        Self { root: root.path("/"), ..self }
+        Self {
+            root: root.path("/"),
+            ..self
+        }
     }
 
     /// All disks, in the order of their names.
@@ -203,9 +225,12 @@ impl<'a> Source<'a> {
 
 /// What udev says about a device. Without it, a second path to a disk would look like another disk.
 fn properties(runner: &dyn Runner, name: &str) -> Result<BTreeMap<String, String>> {
-    let call =
-        Command::new("udevadm").args(["info", "--query=property"]).arg(format!("--path=/sys/block/{name}"));
+    let call = Command::new("udevadm")
+        .args(["info", "--query=property"])
+        .arg(format!("--path=/sys/block/{name}"));
     let stdout = runner.run(&call)?.stdout;
     let pairs = stdout.lines().filter_map(|line| line.split_once('='));
-    Ok(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
+    Ok(pairs
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect())
 }

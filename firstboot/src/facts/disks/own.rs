@@ -19,8 +19,15 @@ impl Source<'_> {
             let base = self.at("/sys/block").join(name);
             let (serial, wwn) = numbers(&base, &(self.udev)(name)?);
             let is_own = |value: &String| !is_placeholder(value.trim_start_matches("0x"));
-            marks.extend(serial.filter(is_own).map(|serial| format!("serial number {serial}")));
-            marks.extend(wwn.filter(is_own).map(|wwn| format!("world wide name {wwn}")));
+            marks.extend(
+                serial
+                    .filter(is_own)
+                    .map(|serial| format!("serial number {serial}")),
+            );
+            marks.extend(
+                wwn.filter(is_own)
+                    .map(|wwn| format!("world wide name {wwn}")),
+            );
             marks.extend(attribute(&base, "size").map(|size| format!("{SIZE}{size}")));
         }
         Ok(marks)
@@ -32,7 +39,8 @@ impl Source<'_> {
 pub fn is_same(then: &[String], now: &[String]) -> bool {
     let numbers = |marks: &[String]| marks.iter().any(|mark| !mark.starts_with(SIZE));
     let is_known = numbers(then) || numbers(now);
-    then.iter().any(|mark| now.contains(mark) && (!is_known || !mark.starts_with(SIZE)))
+    then.iter()
+        .any(|mark| now.contains(mark) && (!is_known || !mark.starts_with(SIZE)))
 }
 
 #[cfg(test)]
@@ -50,21 +58,58 @@ mod tests {
         nix::unistd::mkfifo(&tree.path().join("dev/sda"), nix::sys::stat::Mode::S_IRWXU).unwrap();
         let udev = |name: &str| {
             assert_eq!(name, "sda", "only the system's own disk is asked for");
-            let facts = [("ID_SERIAL_SHORT", "WD-1"), ("ID_WWN", "0x0000000000000000")];
-            Ok(BTreeMap::from(facts.map(|(key, value)| (key.to_owned(), value.to_owned()))))
+            let facts = [
+                ("ID_SERIAL_SHORT", "WD-1"),
+                ("ID_WWN", "0x0000000000000000"),
+            ];
+            Ok(BTreeMap::from(
+                facts.map(|(key, value)| (key.to_owned(), value.to_owned())),
+            ))
         };
-        let source = Source { root: tree.path().to_owned(), udev: Box::new(udev), also: Vec::new() };
-        assert_eq!(source.system_marks().unwrap(), ["serial number WD-1", "size 16777216"]);
+        let source = Source {
+            root: tree.path().to_owned(),
+            udev: Box::new(udev),
+            also: Vec::new(),
+        };
+        assert_eq!(
+            source.system_marks().unwrap(),
+            ["serial number WD-1", "size 16777216"]
+        );
     }
 
     #[test]
     fn the_system_disk_is_known_by_the_numbers_that_the_facts_show() {
         for (attributes, facts, serial, wwn) in [
-            (&["serial", "device/serial"][..], &[("ID_SERIAL_SHORT", "short")][..], Some("serial"), None),
-            (&["device/serial"], &[("ID_SERIAL_SHORT", "short")], Some("device/serial"), None),
-            (&[], &[("ID_SCSI_SERIAL", "scsi"), ("ID_SERIAL", "long")], Some("scsi"), None),
-            (&[], &[("ID_SERIAL_SHORT", ""), ("ID_SERIAL", "long")], Some("long"), None),
-            (&[], &[("ID_WWN_WITH_EXTENSION", "0x0000"), ("ID_WWN", "0x5000c5")], None, Some("0x5000c5")),
+            (
+                &["serial", "device/serial"][..],
+                &[("ID_SERIAL_SHORT", "short")][..],
+                Some("serial"),
+                None,
+            ),
+            (
+                &["device/serial"],
+                &[("ID_SERIAL_SHORT", "short")],
+                Some("device/serial"),
+                None,
+            ),
+            (
+                &[],
+                &[("ID_SCSI_SERIAL", "scsi"), ("ID_SERIAL", "long")],
+                Some("scsi"),
+                None,
+            ),
+            (
+                &[],
+                &[("ID_SERIAL_SHORT", ""), ("ID_SERIAL", "long")],
+                Some("long"),
+                None,
+            ),
+            (
+                &[],
+                &[("ID_WWN_WITH_EXTENSION", "0x0000"), ("ID_WWN", "0x5000c5")],
+                None,
+                Some("0x5000c5"),
+            ),
             (&[], &[], None, None),
         ] {
             let tree = Tree::of("node");
@@ -73,31 +118,56 @@ mod tests {
                 std::fs::write(path, format!("{attribute}\n")).unwrap();
             }
             let udev = |_: &str| {
-                Ok(facts.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())
+                Ok(facts
+                    .iter()
+                    .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+                    .collect())
             };
-            let source = Source { root: tree.path().to_owned(), udev: Box::new(udev), also: Vec::new() };
-            let shown = source.disks().unwrap().into_iter().find(|disk| disk.name == "sda").unwrap();
+            let source = Source {
+                root: tree.path().to_owned(),
+                udev: Box::new(udev),
+                also: Vec::new(),
+            };
+            let shown = source
+                .disks()
+                .unwrap()
+                .into_iter()
+                .find(|disk| disk.name == "sda")
+                .unwrap();
             assert_eq!(
                 (shown.serial.as_deref(), shown.wwn.as_deref()),
                 (serial, wwn),
                 "{attributes:?} {facts:?}"
             );
             let numbers = [("serial number", serial), ("world wide name", wwn)];
-            let numbers = numbers.iter().filter_map(|(what, number)| Some(format!("{what} {}", (*number)?)));
+            let numbers = numbers
+                .iter()
+                .filter_map(|(what, number)| Some(format!("{what} {}", (*number)?)));
             let wanted: Vec<String> = numbers.chain(["size 16777216".to_owned()]).collect();
-            assert_eq!(source.system_marks().unwrap(), wanted, "{attributes:?} {facts:?}");
+            assert_eq!(
+                source.system_marks().unwrap(),
+                wanted,
+                "{attributes:?} {facts:?}"
+            );
         }
     }
 
     #[test]
     fn disks_are_told_apart_by_their_numbers_and_else_by_their_size() {
         let marks = |text: &str| {
-            text.split(',').filter(|mark| !mark.is_empty()).map(ToOwned::to_owned).collect::<Vec<_>>()
+            text.split(',')
+                .filter(|mark| !mark.is_empty())
+                .map(ToOwned::to_owned)
+                .collect::<Vec<_>>()
         };
         for (then, now, wanted) in [
             ("serial number A,size 1", "serial number A,size 1", true),
             ("serial number A,size 1", "serial number B,size 1", false),
-            ("serial number A,world wide name 5,size 1", "world wide name 5,size 1", true),
+            (
+                "serial number A,world wide name 5,size 1",
+                "world wide name 5,size 1",
+                true,
+            ),
             (
                 "serial number A,size 1,serial number B,size 1",
                 "serial number B,size 1,serial number C,size 1",
@@ -109,7 +179,11 @@ mod tests {
             ("", "size 1", false),
             ("", "", false),
         ] {
-            assert_eq!(is_same(&marks(then), &marks(now)), wanted, "{then} and {now}");
+            assert_eq!(
+                is_same(&marks(then), &marks(now)),
+                wanted,
+                "{then} and {now}"
+            );
         }
     }
 }

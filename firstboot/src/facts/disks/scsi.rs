@@ -21,27 +21,37 @@ pub(super) fn late(source: &Source) -> Result<Vec<String>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error).with_context(|| format!("reading {}", folder.display())),
     };
-    let paths = entries.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>();
+    let paths = entries
+        .map(|entry| Ok(entry?.path()))
+        .collect::<std::io::Result<Vec<_>>>();
     let mut paths = paths.with_context(|| format!("reading {}", folder.display()))?;
     paths.retain(|path| attribute(path, "type").as_deref() == Some(DISK));
     paths.sort();
     // A disk has a driver as soon as it is found, even while it spins up. Disks that a RAID controller uses
     // for its volumes never get one, nor do numbers for which a controller has no unit.
-    let is_late =
-        |path: &Path| path.join("driver").exists() && !has_block_device(path) && Way::to(path).is_inside();
-    Ok(paths.iter().filter(|path| is_late(path)).map(|path| describe(path)).collect())
+    let is_late = |path: &Path| {
+        path.join("driver").exists() && !has_block_device(path) && Way::to(path).is_inside()
+    };
+    Ok(paths
+        .iter()
+        .filter(|path| is_late(path))
+        .map(|path| describe(path))
+        .collect())
 }
 
 fn describe(device: &Path) -> String {
     let name = device.file_name().unwrap_or_default().to_string_lossy();
-    attribute(device, "model").map_or_else(|| name.to_string(), |model| format!("{name} ({model:?})"))
+    attribute(device, "model")
+        .map_or_else(|| name.to_string(), |model| format!("{name} ({model:?})"))
 }
 
 /// `block/sda`, or `block:sda` in the kernel's old layout of sysfs.
 fn has_block_device(device: &Path) -> bool {
     let named = |path: &Path, prefix: &str| {
         let names = std::fs::read_dir(path).into_iter().flatten().flatten();
-        names.into_iter().any(|entry| entry.file_name().to_string_lossy().starts_with(prefix))
+        names
+            .into_iter()
+            .any(|entry| entry.file_name().to_string_lossy().starts_with(prefix))
     };
     named(&device.join("block"), "") || named(device, "block:")
 }

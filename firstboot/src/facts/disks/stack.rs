@@ -60,7 +60,10 @@ pub(super) struct Usage {
 
 impl Stack {
     pub(super) fn read(source: &Source) -> Result<Self> {
-        let mut stack = Self { devices: devices(source)?, used: BTreeMap::new() };
+        let mut stack = Self {
+            devices: devices(source)?,
+            used: BTreeMap::new(),
+        };
         let mut used: BTreeMap<String, Usage> = BTreeMap::new();
         let names = Names::of(&stack.devices, source);
         let path = source.at("/proc/self/mountinfo");
@@ -68,8 +71,13 @@ impl Stack {
         // The name of a mount point may be in any encoding.
         for mount in files::decoded(&bytes).lines().filter_map(mount) {
             let point = below(&source.root, mount.point);
-            let by_number = names.by_number.get(mount.number.as_str()).map(|name| (*name).to_owned());
-            let Some(name) = by_number.or_else(|| names.of_path(&mount.source)) else { continue };
+            let by_number = names
+                .by_number
+                .get(mount.number.as_str())
+                .map(|name| (*name).to_owned());
+            let Some(name) = by_number.or_else(|| names.of_path(&mount.source)) else {
+                continue;
+            };
             for disk in stack.disks_below([name.as_str()]) {
                 let usage = used.entry(disk.to_owned()).or_default();
                 let iso = mount.kind == "iso9660";
@@ -84,7 +92,10 @@ impl Stack {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
             text => text.with_context(|| format!("reading {}", path.display()))?,
         };
-        let swaps = text.lines().skip(1).filter_map(|line| line.split_whitespace().next());
+        let swaps = text
+            .lines()
+            .skip(1)
+            .filter_map(|line| line.split_whitespace().next());
         for name in swaps.filter_map(|path| names.of_path(&unescape(path))) {
             for disk in stack.disks_below([name.as_str()]) {
                 used.entry(disk.to_owned()).or_default().swap = true;
@@ -96,24 +107,39 @@ impl Stack {
 
     /// Names of whole devices, no partitions.
     pub(super) fn block_names(&self) -> impl Iterator<Item = &str> {
-        self.devices.iter().filter(|(_, device)| device.disk.is_none()).map(|(name, _)| name.as_str())
+        self.devices
+            .iter()
+            .filter(|(_, device)| device.disk.is_none())
+            .map(|(name, _)| name.as_str())
     }
 
     pub(super) fn partitions(&self, disk: &str) -> &[String] {
-        self.devices.get(disk).map_or(&[], |device| &device.partitions)
+        self.devices
+            .get(disk)
+            .map_or(&[], |device| &device.partitions)
     }
 
     pub(super) fn usage(&self, disk: &str) -> Usage {
         let mut usage = self.used.get(disk).cloned().unwrap_or_default();
         let holders = self.above(disk);
-        let others: BTreeSet<&str> = self.disks_below(holders.iter().copied()).into_iter().collect();
-        usage.together = others.into_iter().filter(|name| *name != disk).map(ToOwned::to_owned).collect();
+        let others: BTreeSet<&str> = self
+            .disks_below(holders.iter().copied())
+            .into_iter()
+            .collect();
+        usage.together = others
+            .into_iter()
+            .filter(|name| *name != disk)
+            .map(ToOwned::to_owned)
+            .collect();
         usage.holders = holders.into_iter().map(ToOwned::to_owned).collect();
         usage
     }
 
     pub(super) fn number(&self, name: &str) -> String {
-        self.devices.get(name).map(|device| device.number.clone()).unwrap_or_default()
+        self.devices
+            .get(name)
+            .map(|device| device.number.clone())
+            .unwrap_or_default()
     }
 
     /// All that is built on `disk` and its partitions, the lower ones first.
@@ -126,7 +152,10 @@ impl Stack {
                 std::iter::once(*name).chain(self.partitions(name).iter().map(String::as_str))
             });
             let own = own.filter_map(|name| self.devices.get(name));
-            let next: BTreeSet<&str> = own.flat_map(|device| &device.holders).map(String::as_str).collect();
+            let next: BTreeSet<&str> = own
+                .flat_map(|device| &device.holders)
+                .map(String::as_str)
+                .collect();
             if next.is_empty() {
                 break;
             }
@@ -146,7 +175,9 @@ impl Stack {
             if !seen.insert(name) {
                 continue;
             }
-            let Some(device) = self.devices.get(name) else { continue };
+            let Some(device) = self.devices.get(name) else {
+                continue;
+            };
             if let Some(disk) = &device.disk {
                 open.push(disk);
             } else if device.slaves.is_empty() {
@@ -172,23 +203,33 @@ impl<'a> Names<'a> {
         let (mut by_number, mut by_mapped) = (BTreeMap::new(), BTreeMap::new());
         // Of two with the same number the first one counts.
         for (name, device) in devices {
-            by_number.entry(device.number.as_str()).or_insert(name.as_str());
+            by_number
+                .entry(device.number.as_str())
+                .or_insert(name.as_str());
             if let Some(mapped) = &device.mapped {
                 by_mapped.entry(mapped.as_str()).or_insert(name.as_str());
             }
         }
-        Self { devices, source, by_number, by_mapped }
+        Self {
+            devices,
+            source,
+            by_number,
+            by_mapped,
+        }
     }
 
     /// The device that a path such as `/dev/sda1`, `/dev/mapper/pve-root` or a link to one means.
     fn of_path(&self, path: &str) -> Option<String> {
-        let mapped = path.strip_prefix("/dev/mapper/").and_then(|mapped| self.by_mapped.get(mapped));
+        let mapped = path
+            .strip_prefix("/dev/mapper/")
+            .and_then(|mapped| self.by_mapped.get(mapped));
         if let Some(name) = mapped {
             return Some((*name).to_owned());
         }
         let real = std::fs::canonicalize(self.source.at(path)).ok();
         let root = std::fs::canonicalize(&self.source.root).ok()?;
-        let inside = real.and_then(|real| Some(real.strip_prefix(root).ok()?.to_string_lossy().into_owned()));
+        let inside = real
+            .and_then(|real| Some(real.strip_prefix(root).ok()?.to_string_lossy().into_owned()));
         let text = inside.map_or_else(|| path.to_owned(), |inside| format!("/{inside}"));
         let name = text.strip_prefix("/dev/")?.replace('/', "!");
         self.devices.contains_key(&name).then_some(name)
@@ -201,13 +242,26 @@ fn devices(source: &Source) -> Result<BTreeMap<String, Device>> {
     for name in names(&base).with_context(|| format!("reading {}", base.display()))? {
         let folder = base.join(&name);
         let mut partitions = names_in(&folder)?;
-        partitions
-            .retain(|part| folder.join(part).join("partition").exists() || is_partition_name(&name, part));
+        partitions.retain(|part| {
+            folder.join(part).join("partition").exists() || is_partition_name(&name, part)
+        });
         partitions.sort_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
         for part in &partitions {
-            found.insert(part.clone(), Device { disk: Some(name.clone()), ..device(&folder.join(part))? });
+            found.insert(
+                part.clone(),
+                Device {
+                    disk: Some(name.clone()),
+                    ..device(&folder.join(part))?
+                },
+            );
         }
-        found.insert(name, Device { partitions, ..device(&folder)? });
+        found.insert(
+            name,
+            Device {
+                partitions,
+                ..device(&folder)?
+            },
+        );
     }
     Ok(found)
 }
@@ -221,8 +275,11 @@ fn is_partition_name(disk: &str, entry: &str) -> bool {
 }
 
 fn device(folder: &Path) -> Result<Device> {
-    let read =
-        |name: &str| std::fs::read_to_string(folder.join(name)).ok().map(|text| text.trim().to_owned());
+    let read = |name: &str| {
+        std::fs::read_to_string(folder.join(name))
+            .ok()
+            .map(|text| text.trim().to_owned())
+    };
     Ok(Device {
         disk: None,
         partitions: Vec::new(),
@@ -243,7 +300,9 @@ fn names_in(folder: &Path) -> Result<Vec<String>> {
 }
 
 fn names(folder: &Path) -> std::io::Result<Vec<String>> {
-    std::fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    std::fs::read_dir(folder)?
+        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+        .collect()
 }
 
 /// A line of mountinfo: ID PARENT MAJOR:MINOR ROOT POINT OPTIONS [TAGS] - TYPE SOURCE OPTIONS.
@@ -263,12 +322,21 @@ fn mount(line: &str) -> Option<Mount> {
 /// A mount point as it is seen from `root`; those elsewhere stay as they are.
 fn below(root: &Path, point: String) -> String {
     let inside = Path::new(&point).strip_prefix(root).ok();
-    inside.map(|inside| format!("/{}", inside.display())).unwrap_or(point)
+    inside
+        .map(|inside| format!("/{}", inside.display()))
+        .unwrap_or(point)
 }
 
 /// The kernel writes blanks, tabs, newlines and backslashes in octal.
 fn unescape(text: &str) -> String {
-    [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")]
-        .iter()
-        .fold(text.to_owned(), |text, (code, plain)| text.replace(code, plain))
+    [
+        ("\\040", " "),
+        ("\\011", "\t"),
+        ("\\012", "\n"),
+        ("\\134", "\\"),
+    ]
+    .iter()
+    .fold(text.to_owned(), |text, (code, plain)| {
+        text.replace(code, plain)
+    })
 }

@@ -60,7 +60,8 @@ fn is_disk(source: &Source, name: &str) -> bool {
     let base = source.at("/sys/block").join(name);
     base.join("device").exists()
         && !["sr", "scd", "fd", "mtdblock"].iter().any(|prefix| {
-            name.strip_prefix(prefix).is_some_and(|rest| rest.chars().all(|c| c.is_ascii_digit()))
+            name.strip_prefix(prefix)
+                .is_some_and(|rest| rest.chars().all(|c| c.is_ascii_digit()))
         })
         && !name.contains("boot")
         && attribute(&base, "device/type").as_deref() != Some(CD)
@@ -79,13 +80,23 @@ const NO_SIZE: &str = "it shows no size: its sectors may have 520 bytes, as thos
                        it with 512), or it is broken";
 
 /// Serial number and world wide name of the disk at `base`, of which udev says `udev`.
-pub(super) fn numbers(base: &Path, udev: &BTreeMap<String, String>) -> (Option<String>, Option<String>) {
+pub(super) fn numbers(
+    base: &Path,
+    udev: &BTreeMap<String, String>,
+) -> (Option<String>, Option<String>) {
     let told = |key: &str| udev.get(key).filter(|value| !value.is_empty()).cloned();
     // `ID_SCSI_SERIAL` is not the first choice: behind a RAID controller it is the controller's number.
     let serial = attribute(base, "serial")
         .or_else(|| attribute(base, "device/serial"))
-        .or_else(|| ["ID_SERIAL_SHORT", "ID_SCSI_SERIAL", "ID_SERIAL"].into_iter().find_map(told));
-    let wwn = ["ID_WWN_WITH_EXTENSION", "ID_WWN"].into_iter().filter_map(told).find(|name| !is_zero(name));
+        .or_else(|| {
+            ["ID_SERIAL_SHORT", "ID_SCSI_SERIAL", "ID_SERIAL"]
+                .into_iter()
+                .find_map(told)
+        });
+    let wwn = ["ID_WWN_WITH_EXTENSION", "ID_WWN"]
+        .into_iter()
+        .filter_map(told)
+        .find(|name| !is_zero(name));
     (serial, wwn)
 }
 
@@ -99,16 +110,25 @@ fn disk(source: &Source, stack: &Stack, name: &str) -> Result<Disk> {
     let told = |key: &str| udev.get(key).filter(|value| !value.is_empty()).cloned();
     let size = size_of(&base).with_context(|| format!("reading the size of {name}"))?;
     let number = stack.number(name);
-    let contents =
-        if size == 0 { Contents::Unreadable(NO_SIZE.into()) } else { contents(source, name, &number, size) };
+    let contents = if size == 0 {
+        Contents::Unreadable(NO_SIZE.into())
+    } else {
+        contents(source, name, &number, size)
+    };
     let usage = stack.usage(name);
     let partitions: Vec<Partition> = stack
         .partitions(name)
         .iter()
         .map(|part| partition(source, stack, name, part))
         .collect::<Result<_>>()?;
-    let on_partitions = partitions.iter().flat_map(|part| part.contents.signatures());
-    let iso = contents.signatures().iter().chain(on_partitions).any(|found| found.kind == Kind::Iso9660);
+    let on_partitions = partitions
+        .iter()
+        .flat_map(|part| part.contents.signatures());
+    let iso = contents
+        .signatures()
+        .iter()
+        .chain(on_partitions)
+        .any(|found| found.kind == Kind::Iso9660);
     let way = Way::to(&base);
     let locked = |base: &Path| attribute(base, "ro").as_deref() == Some("1");
     let (serial, wwn) = numbers(&base, &udev);
@@ -125,7 +145,11 @@ fn disk(source: &Source, stack: &Stack, name: &str) -> Result<Disk> {
         rotational: attribute(&base, "queue/rotational").as_deref() != Some("0"),
         removable: way.external || attribute(&base, "removable").as_deref() == Some("1"),
         networked: way.networked,
-        read_only: locked(&base) || stack.partitions(name).iter().any(|part| locked(&base.join(part))),
+        read_only: locked(&base)
+            || stack
+                .partitions(name)
+                .iter()
+                .any(|part| locked(&base.join(part))),
         system: usage.system,
         boot_medium: usage.iso || iso,
         mounts: usage.mounts,
@@ -139,7 +163,9 @@ fn disk(source: &Source, stack: &Stack, name: &str) -> Result<Disk> {
 
 /// Firmware and drivers write zeroes if they know no name.
 fn is_zero(name: &str) -> bool {
-    name.trim_start_matches("0x").chars().all(|digit| digit == '0')
+    name.trim_start_matches("0x")
+        .chars()
+        .all(|digit| digit == '0')
 }
 
 /// How a device is reached, by its place below `/sys/devices`.
@@ -153,7 +179,10 @@ pub(super) struct Way {
 impl Way {
     pub(super) fn to(device: &Path) -> Self {
         let path = std::fs::canonicalize(device).unwrap_or_else(|_| device.to_owned());
-        let parts = || path.components().filter_map(|part| part.as_os_str().to_str());
+        let parts = || {
+            path.components()
+                .filter_map(|part| part.as_os_str().to_str())
+        };
         Self {
             external: parts().any(|part| numbered(part, "usb") || numbered(part, "fw")),
             networked: parts().any(|part| numbered(part, "session") || part.starts_with("rport-")),
@@ -172,14 +201,26 @@ fn partition(source: &Source, stack: &Stack, disk: &str, name: &str) -> Result<P
     let number = stack.number(name);
     let contents = contents(source, name, &number, size);
     // The kernel counts in units of 512 bytes here, too.
-    let start = attribute(&base, "start").and_then(|units| units.parse::<u64>().ok()).unwrap_or(0) * 512;
-    Ok(Partition { name: name.replace('!', "/"), path: node(name), number, start, size, contents })
+    let start = attribute(&base, "start")
+        .and_then(|units| units.parse::<u64>().ok())
+        .unwrap_or(0)
+        * 512;
+    Ok(Partition {
+        name: name.replace('!', "/"),
+        path: node(name),
+        number,
+        start,
+        size,
+        contents,
+    })
 }
 
 fn contents(source: &Source, name: &str, number: &str, size: u64) -> Contents {
     let read = File::open(source.at(node(name))).and_then(|mut file| {
         if let Some(found) = device_number(&file)?.filter(|found| found != number) {
-            let text = format!("it is another device than the kernel says: found {found}, wanted {number}");
+            let text = format!(
+                "it is another device than the kernel says: found {found}, wanted {number}"
+            );
             return Err(std::io::Error::other(text));
         }
         signatures::scan(&mut file, size)
@@ -193,8 +234,14 @@ fn contents(source: &Source, name: &str, number: &str, size: u64) -> Contents {
 /// `MAJOR:MINOR` of an open block device; nothing for any other file.
 pub(crate) fn device_number(file: &File) -> std::io::Result<Option<String>> {
     let found = file.metadata()?;
-    let (major, minor) = (nix::sys::stat::major(found.rdev()), nix::sys::stat::minor(found.rdev()));
-    Ok(found.file_type().is_block_device().then(|| format!("{major}:{minor}")))
+    let (major, minor) = (
+        nix::sys::stat::major(found.rdev()),
+        nix::sys::stat::minor(found.rdev()),
+    );
+    Ok(found
+        .file_type()
+        .is_block_device()
+        .then(|| format!("{major}:{minor}")))
 }
 
 /// The device node of a kernel name, which has `!` for `/`.
@@ -205,18 +252,26 @@ fn node(name: &str) -> std::path::PathBuf {
 /// sysfs counts in units of 512 bytes whatever the sector size is.
 fn size_of(base: &Path) -> Result<u64> {
     let path = base.join("size");
-    let text = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
-    let units: u64 = text.trim().parse().with_context(|| format!("reading {}", path.display()))?;
+    let text =
+        std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
+    let units: u64 = text
+        .trim()
+        .parse()
+        .with_context(|| format!("reading {}", path.display()))?;
     Ok(units * 512)
 }
 
 /// An attribute without blanks around it; an empty one, or one that this kernel does not have, is nothing.
 pub(super) fn attribute(base: &Path, name: &str) -> Option<String> {
     let text = std::fs::read(base.join(name)).ok()?;
-    let text: String = String::from_utf8_lossy(&text).chars().filter(|c| !c.is_control()).collect();
+    let text: String = String::from_utf8_lossy(&text)
+        .chars()
+        .filter(|c| !c.is_control())
+        .collect();
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
 }
 
 fn numbered(text: &str, prefix: &str) -> bool {
-    text.strip_prefix(prefix).is_some_and(|rest| !rest.is_empty() && rest.chars().all(|c| c.is_ascii_digit()))
+    text.strip_prefix(prefix)
+        .is_some_and(|rest| !rest.is_empty() && rest.chars().all(|c| c.is_ascii_digit()))
 }

@@ -32,12 +32,26 @@ pub(crate) fn disk(name: &str, gib: u64) -> Disk {
 
 /// A signature without anything but its kind.
 pub(crate) fn signature(kind: Kind) -> Signature {
-    Signature { kind, offset: 0, label: None, uuid: None, group: None, table: None }
+    Signature {
+        kind,
+        offset: 0,
+        label: None,
+        uuid: None,
+        group: None,
+        table: None,
+    }
 }
 
 /// A member of a group.
 pub(crate) fn member(kind: Kind, name: &str, id: &str) -> Signature {
-    Signature { group: Some(Group { name: name.into(), id: id.into(), of: None }), ..signature(kind) }
+    Signature {
+        group: Some(Group {
+            name: name.into(),
+            id: id.into(),
+            of: None,
+        }),
+        ..signature(kind)
+    }
 }
 
 /// A partition with that on it.

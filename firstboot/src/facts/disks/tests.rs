@@ -10,13 +10,24 @@ use crate::facts::signatures::Kind;
 use crate::tree::Tree;
 
 fn read(root: &Path) -> BTreeMap<String, Disk> {
-    let source =
-        Source { root: PathBuf::from(root), udev: Box::new(|_| Ok(BTreeMap::new())), also: Vec::new() };
-    source.disks().unwrap().into_iter().map(|disk| (disk.name.clone(), disk)).collect()
+    let source = Source {
+        root: PathBuf::from(root),
+        udev: Box::new(|_| Ok(BTreeMap::new())),
+        also: Vec::new(),
+    };
+    source
+        .disks()
+        .unwrap()
+        .into_iter()
+        .map(|disk| (disk.name.clone(), disk))
+        .collect()
 }
 
 fn put(root: &Path, node: &str, at: u64, bytes: &[u8]) {
-    let mut file = File::options().write(true).open(root.join("dev").join(node)).unwrap();
+    let mut file = File::options()
+        .write(true)
+        .open(root.join("dev").join(node))
+        .unwrap();
     file.seek(SeekFrom::Start(at)).unwrap();
     file.write_all(bytes).unwrap();
 }
@@ -37,7 +48,14 @@ fn the_system_is_found_through_lvm_and_by_a_partition() {
     assert_eq!(system.mounts, ["/", "/boot"]);
     assert_eq!(system.holders, ["dm-0", "dm-1"]);
     assert_eq!(system.together, Vec::<String>::new());
-    assert_eq!(system.partitions.iter().map(|p| p.name.as_str()).collect::<Vec<_>>(), ["sda1", "sda2"]);
+    assert_eq!(
+        system
+            .partitions
+            .iter()
+            .map(|p| p.name.as_str())
+            .collect::<Vec<_>>(),
+        ["sda1", "sda2"]
+    );
     assert!(disks.values().filter(|disk| disk.system).count() == 1);
 }
 
@@ -48,7 +66,10 @@ fn both_members_of_a_mounted_array_are_in_use() {
     for name in ["sdc", "sdd"] {
         assert_eq!(disks[name].mounts, ["/srv/two words"], "{name}");
         assert_eq!(disks[name].holders, ["md0"], "{name}");
-        assert_eq!(disks[name].together, [if name == "sdc" { "sdd" } else { "sdc" }]);
+        assert_eq!(
+            disks[name].together,
+            [if name == "sdc" { "sdd" } else { "sdc" }]
+        );
         assert!(!disks[name].system);
     }
 }
@@ -59,17 +80,26 @@ fn a_mount_point_in_another_encoding_is_a_use() {
     let path = folder.path().join("proc/self/mountinfo");
     let text = fs::read_to_string(&path).unwrap();
     let (before, after) = text.split_once("two\\040words").unwrap();
-    fs::write(&path, [before.as_bytes(), b"M\xfcller", after.as_bytes()].concat()).unwrap();
+    fs::write(
+        &path,
+        [before.as_bytes(), b"M\xfcller", after.as_bytes()].concat(),
+    )
+    .unwrap();
     assert!(read(folder.path())["sdc"].mounts[0].starts_with("/srv/M"));
 }
 
 #[test]
 fn what_stands_on_an_array_holds_its_disks_too_and_comes_after_it() {
     let folder = Tree::of("node");
-    let entry = |path: &str| fs::create_dir_all(folder.path().join("sys/block").join(path)).unwrap();
-    for path in
-        ["md0/holders/dm-7", "md0/holders/dm-2", "dm-2/slaves/md0", "dm-2/holders/dm-7", "dm-7/slaves/md0"]
-    {
+    let entry =
+        |path: &str| fs::create_dir_all(folder.path().join("sys/block").join(path)).unwrap();
+    for path in [
+        "md0/holders/dm-7",
+        "md0/holders/dm-2",
+        "dm-2/slaves/md0",
+        "dm-2/holders/dm-7",
+        "dm-7/slaves/md0",
+    ] {
         entry(path);
     }
     entry("dm-7/slaves/vda");
@@ -89,7 +119,10 @@ fn an_iso_image_on_a_partition_makes_its_disk_a_boot_medium() {
 fn what_makes_a_disk_untouchable_is_read() {
     let folder = Tree::of("node");
     let disks = read(folder.path());
-    assert!(disks["sde"].removable, "on USB, although its medium is fixed");
+    assert!(
+        disks["sde"].removable,
+        "on USB, although its medium is fixed"
+    );
     assert!(disks["sdaa"].read_only);
     let blank = &disks["sdb"];
     assert!(!blank.in_use() && !blank.removable && !blank.read_only && !blank.boot_medium);
@@ -101,11 +134,26 @@ fn what_makes_a_disk_untouchable_is_read() {
 /// Disks of the machine `node`, with these answers from udev.
 fn told(root: &Path, udev: &'static [(&str, &[(&str, &str)])]) -> BTreeMap<String, Disk> {
     let properties = move |name: &str| {
-        let found = udev.iter().find(|(of, _)| *of == name).map_or(&[][..], |(_, found)| found);
-        Ok(found.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())
+        let found = udev
+            .iter()
+            .find(|(of, _)| *of == name)
+            .map_or(&[][..], |(_, found)| found);
+        Ok(found
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+            .collect())
     };
-    let source = Source { root: root.into(), udev: Box::new(properties), also: Vec::new() };
-    source.disks().unwrap().into_iter().map(|disk| (disk.name.clone(), disk)).collect()
+    let source = Source {
+        root: root.into(),
+        udev: Box::new(properties),
+        also: Vec::new(),
+    };
+    source
+        .disks()
+        .unwrap()
+        .into_iter()
+        .map(|disk| (disk.name.clone(), disk))
+        .collect()
 }
 
 #[test]
@@ -115,7 +163,10 @@ fn a_serial_number_is_the_disks_own_and_not_the_controllers() {
         folder.path(),
         &[
             ("sdb", &[("ID_SERIAL_SHORT", "S-2"), ("ID_SERIAL", "X_S-2")]),
-            ("sdc", &[("ID_SCSI_SERIAL", "PBOX"), ("ID_SERIAL_SHORT", "6005")]),
+            (
+                "sdc",
+                &[("ID_SCSI_SERIAL", "PBOX"), ("ID_SERIAL_SHORT", "6005")],
+            ),
             ("sdd", &[("ID_SCSI_SERIAL", "S-4")]),
         ],
     );
@@ -127,7 +178,11 @@ fn a_serial_number_is_the_disks_own_and_not_the_controllers() {
         ("sda", None, None),
     ] {
         let disk = &disks[name];
-        assert_eq!((disk.serial.as_deref(), disk.scsi_serial.as_deref()), (serial, scsi), "{name}");
+        assert_eq!(
+            (disk.serial.as_deref(), disk.scsi_serial.as_deref()),
+            (serial, scsi),
+            "{name}"
+        );
     }
 }
 
@@ -137,10 +192,19 @@ fn a_world_wide_name_tells_a_unit_with_its_extension_and_is_not_zero() {
     let disks = told(
         folder.path(),
         &[
-            ("sdb", &[("ID_WWN", "0x6000"), ("ID_WWN_WITH_EXTENSION", "0x60001")]),
+            (
+                "sdb",
+                &[("ID_WWN", "0x6000"), ("ID_WWN_WITH_EXTENSION", "0x60001")],
+            ),
             ("sdc", &[("ID_WWN", "0x6000")]),
             ("sdd", &[("ID_WWN", "0x0000000000000000")]),
-            ("vda", &[("ID_WWN", "0x6000"), ("ID_WWN_WITH_EXTENSION", "0x00000000000000000000")]),
+            (
+                "vda",
+                &[
+                    ("ID_WWN", "0x6000"),
+                    ("ID_WWN_WITH_EXTENSION", "0x00000000000000000000"),
+                ],
+            ),
         ],
     );
     let wwn = ["sdb", "sdc", "sdd", "vda"].map(|name| disks[name].wwn.as_deref());
@@ -151,9 +215,18 @@ fn a_world_wide_name_tells_a_unit_with_its_extension_and_is_not_zero() {
 fn a_disk_that_udev_says_nothing_about_is_listed_with_the_reason() {
     let folder = Tree::of("node");
     let udev = |_: &str| anyhow::bail!("exit code 2");
-    let source = Source { root: folder.path().into(), udev: Box::new(udev), also: Vec::new() };
+    let source = Source {
+        root: folder.path().into(),
+        udev: Box::new(udev),
+        also: Vec::new(),
+    };
     let disks = source.disks().unwrap();
-    assert!(disks.iter().all(|disk| disk.unasked.as_deref() == Some("exit code 2")), "{disks:?}");
+    assert!(
+        disks
+            .iter()
+            .all(|disk| disk.unasked.as_deref() == Some("exit code 2")),
+        "{disks:?}"
+    );
 }
 
 #[test]
@@ -161,7 +234,9 @@ fn a_disk_that_hides_its_size_is_listed_and_a_drive_without_a_medium_is_not() {
     let folder = Tree::of("node");
     fs::write(folder.path().join("sys/block/sdb/size"), "0\n").unwrap();
     let disks = read(folder.path());
-    let Contents::Unreadable(why) = &disks["sdb"].contents else { panic!("{:?}", disks["sdb"]) };
+    let Contents::Unreadable(why) = &disks["sdb"].contents else {
+        panic!("{:?}", disks["sdb"])
+    };
     assert!(why.contains("sectors may have 520 bytes"), "{why}");
     assert!(!disks.contains_key("sdf"));
 }
@@ -179,7 +254,11 @@ fn a_controller_without_a_volume_is_no_disk_and_a_volume_that_hides_its_size_is_
         let base = folder.path().join("sys/block/cciss!c0d0");
         fs::write(base.join("size"), format!("{size}\n")).unwrap();
         fs::write(base.join("device/unique_id"), format!("{id}\n")).unwrap();
-        assert_eq!(read(folder.path()).contains_key("cciss/c0d0"), listed, "{id:?}, {size}");
+        assert_eq!(
+            read(folder.path()).contains_key("cciss/c0d0"),
+            listed,
+            "{id:?}, {size}"
+        );
     }
 }
 
@@ -204,12 +283,21 @@ fn a_scsi_disk_without_a_block_device_is_late_if_it_is_inside_and_the_kernels_dr
          sys/bus/scsi/devices/1:0:0:0 -> ../../../devices/pci0/usb1/host1/1:0:0:0\n\
          sys/bus/scsi/devices/host0 -> ../../../devices/pci0/host0\n",
     );
-    let source =
-        Source { root: folder.path().into(), udev: Box::new(|_| Ok(BTreeMap::new())), also: Vec::new() };
-    assert_eq!(source.late().unwrap(), ["0:0:0:0 (\"LOGICAL VOLUME\")", "2:0:1:0"]);
+    let source = Source {
+        root: folder.path().into(),
+        udev: Box::new(|_| Ok(BTreeMap::new())),
+        also: Vec::new(),
+    };
+    assert_eq!(
+        source.late().unwrap(),
+        ["0:0:0:0 (\"LOGICAL VOLUME\")", "2:0:1:0"]
+    );
     let none = Tree::from_text("sys/block/\n");
-    let source =
-        Source { root: none.path().into(), udev: Box::new(|_| Ok(BTreeMap::new())), also: Vec::new() };
+    let source = Source {
+        root: none.path().into(),
+        udev: Box::new(|_| Ok(BTreeMap::new())),
+        also: Vec::new(),
+    };
     assert_eq!(source.late().unwrap(), Vec::<String>::new());
 }
 
@@ -219,9 +307,10 @@ fn disks_on_a_network_are_told_from_those_in_the_server() {
     let block = folder.path().join("sys/block");
     assert!(!read(folder.path())["sdb"].networked);
     let real = fs::canonicalize(block.join("sdb")).unwrap();
-    for way in
-        ["platform/host7/session1/target7:0:0/7:0:0:1", "pci0000:00/host8/rport-8:0-3/target8:0:0/8:0:0:0"]
-    {
+    for way in [
+        "platform/host7/session1/target7:0:0/7:0:0:1",
+        "pci0000:00/host8/rport-8:0-3/target8:0:0/8:0:0:0",
+    ] {
         let place = folder.path().join("sys/devices").join(way).join("block");
         fs::create_dir_all(&place).unwrap();
         fs::remove_file(block.join("sdb")).unwrap();
@@ -257,12 +346,17 @@ fn the_boot_medium_is_what_the_root_came_from_or_what_carries_an_iso_image() {
     let folder = Tree::of("installer");
     put(folder.path(), "sda", 32769, b"CD001");
     let disks = read(folder.path());
-    assert_eq!(disks.keys().collect::<Vec<_>>(), ["cciss/c0d0", "sda", "vda", "vdb"]);
+    assert_eq!(
+        disks.keys().collect::<Vec<_>>(),
+        ["cciss/c0d0", "sda", "vda", "vdb"]
+    );
     assert!(disks["sda"].boot_medium);
     assert!(!disks["vda"].boot_medium && !disks["vda"].in_use());
 
     let mounts = folder.path().join("proc/self/mountinfo");
-    let from_stick = fs::read_to_string(&mounts).unwrap().replace("11:0", "254:16");
+    let from_stick = fs::read_to_string(&mounts)
+        .unwrap()
+        .replace("11:0", "254:16");
     fs::write(&mounts, from_stick).unwrap();
     let disks = read(folder.path());
     assert!(disks["vdb"].boot_medium && !disks["vdb"].system && disks["vdb"].in_use());
@@ -275,13 +369,23 @@ fn names_with_a_slash_and_their_partitions_are_read() {
     let disk = read(folder.path()).remove("cciss/c0d0").unwrap();
     assert_eq!(disk.path, Path::new("/dev/cciss/c0d0"));
     assert_eq!(disk.partitions[0].path, Path::new("/dev/cciss/c0d0p1"));
-    assert_eq!(disk.signatures().map(|found| found.kind).collect::<Vec<_>>(), [Kind::Ext2]);
+    assert_eq!(
+        disk.signatures()
+            .map(|found| found.kind)
+            .collect::<Vec<_>>(),
+        [Kind::Ext2]
+    );
 }
 
 #[test]
 fn a_disk_that_cannot_be_read_says_so_and_the_others_are_still_listed() {
     let folder = Tree::of("installer");
-    File::options().write(true).open(folder.path().join("dev/vdb")).unwrap().set_len(4096).unwrap();
+    File::options()
+        .write(true)
+        .open(folder.path().join("dev/vdb"))
+        .unwrap()
+        .set_len(4096)
+        .unwrap();
     let disks = read(folder.path());
     assert!(matches!(disks["vdb"].contents, Contents::Unreadable(_)));
     assert_eq!(disks["vda"].contents, Contents::Read(Vec::new()));

@@ -86,8 +86,16 @@ impl<D: Read + Seek> Ext<D> {
             )));
         }
         let (scale, revision) = (u32_at(&bytes, 0x18), u32_at(&bytes, 0x4c));
-        let inode = if revision == 0 { 128 } else { u64::from(u16_at(&bytes, 0x58)) };
-        let descriptor = if features & SIXTY_FOUR_BIT == 0 { 32 } else { u64::from(u16_at(&bytes, 0xfe)) };
+        let inode = if revision == 0 {
+            128
+        } else {
+            u64::from(u16_at(&bytes, 0x58))
+        };
+        let descriptor = if features & SIXTY_FOUR_BIT == 0 {
+            32
+        } else {
+            u64::from(u16_at(&bytes, 0xfe))
+        };
         let block = 1024_u64 << scale.min(6);
         let found = Self {
             device,
@@ -102,20 +110,30 @@ impl<D: Read + Seek> Ext<D> {
             && found.per_group > 0
             && (128..=block).contains(&inode)
             && (32..=1024).contains(&descriptor);
-        if sane { Ok(Some(found)) } else { Err(broken("its superblock makes no sense")) }
+        if sane {
+            Ok(Some(found))
+        } else {
+            Err(broken("its superblock makes no sense"))
+        }
     }
 
     /// The names in the folder `path`, as `""` for the top and `"usr/lib"`. Nothing if there is none; links
     /// are not followed.
     pub fn folder(&mut self, path: &str) -> io::Result<Option<Vec<String>>> {
-        let Some(found) = self.find(path)?.filter(Inode::is_folder) else { return Ok(None) };
+        let Some(found) = self.find(path)?.filter(Inode::is_folder) else {
+            return Ok(None);
+        };
         let entries = self.entries(&found)?.into_iter().map(|(name, _)| name);
-        Ok(Some(entries.filter(|name| name != "." && name != "..").collect()))
+        Ok(Some(
+            entries.filter(|name| name != "." && name != "..").collect(),
+        ))
     }
 
     /// The first `most` bytes of the plain file `path`. Nothing if there is none; links are not followed.
     pub fn file(&mut self, path: &str, most: u64) -> io::Result<Option<Vec<u8>>> {
-        let Some(found) = self.find(path)?.filter(Inode::is_file) else { return Ok(None) };
+        let Some(found) = self.find(path)?.filter(Inode::is_file) else {
+            return Ok(None);
+        };
         self.content(&found, found.size.min(most)).map(Some)
     }
 
@@ -145,7 +163,9 @@ impl<D: Read + Seek> Ext<D> {
     }
 
     fn block(&mut self, number: u64) -> io::Result<Vec<u8>> {
-        let at = number.checked_mul(self.block).ok_or_else(|| broken("a block lies nowhere"))?;
+        let at = number
+            .checked_mul(self.block)
+            .ok_or_else(|| broken("a block lies nowhere"))?;
         self.read(at, usize::try_from(self.block).map_err(io::Error::other)?)
     }
 
@@ -158,14 +178,25 @@ impl<D: Read + Seek> Ext<D> {
             self.descriptors + u64::from(group) * self.descriptor,
             usize::try_from(self.descriptor).map_err(io::Error::other)?,
         )?;
-        let high = if self.descriptor >= 64 { u32_at(&descriptor, 0x28) } else { 0 };
+        let high = if self.descriptor >= 64 {
+            u32_at(&descriptor, 0x28)
+        } else {
+            0
+        };
         let table = wide(high, u32_at(&descriptor, 8));
-        let at = table.checked_mul(self.block).and_then(|at| at.checked_add(u64::from(index) * self.inode));
+        let at = table
+            .checked_mul(self.block)
+            .and_then(|at| at.checked_add(u64::from(index) * self.inode));
         let bytes = self.read(at.ok_or_else(|| broken("an inode lies nowhere"))?, 128)?;
         let mut map = [0; 60];
         map.copy_from_slice(&bytes[0x28..0x28 + 60]);
         let size = wide(u32_at(&bytes, 0x6c), u32_at(&bytes, 4));
-        Ok(Inode { mode: u16_at(&bytes, 0), flags: u32_at(&bytes, 0x20), size, map })
+        Ok(Inode {
+            mode: u16_at(&bytes, 0),
+            flags: u32_at(&bytes, 0x20),
+            size,
+            map,
+        })
     }
 
     /// Name and inode of each entry. The index of a large folder reads like empty entries.
@@ -209,8 +240,10 @@ impl<D: Read + Seek> Ext<D> {
         let mut bytes = vec![0; length];
         for (first, place, count) in runs {
             for number in 0..count.min(blocks.saturating_sub(first)) {
-                let start = usize::try_from((first + number) * self.block).map_err(io::Error::other)?;
-                let end = length.min(start + usize::try_from(self.block).map_err(io::Error::other)?);
+                let start =
+                    usize::try_from((first + number) * self.block).map_err(io::Error::other)?;
+                let end =
+                    length.min(start + usize::try_from(self.block).map_err(io::Error::other)?);
                 let block = self.block(place + number)?;
                 bytes[start..end].copy_from_slice(&block[..end - start]);
             }
@@ -221,27 +254,43 @@ impl<D: Read + Seek> Ext<D> {
     /// Reads a block map: twelve direct blocks, an indirect one and a double indirect one. A file with a
     /// triple indirect block is longer than anything that is read here.
     fn mapped(&mut self, inode: &Inode, blocks: u64, runs: &mut Vec<Run>) -> io::Result<()> {
-        let numbers =
-            |bytes: &[u8]| bytes.chunks(4).map(|four| u64::from(u32_at(four, 0))).collect::<Vec<_>>();
+        let numbers = |bytes: &[u8]| {
+            bytes
+                .chunks(4)
+                .map(|four| u64::from(u32_at(four, 0)))
+                .collect::<Vec<_>>()
+        };
         let own = numbers(&inode.map);
         let mut all = own[..12].to_vec();
         let wanted = usize::try_from(blocks).map_err(io::Error::other)?;
         let holes = vec![0; usize::try_from(self.block / 4).map_err(io::Error::other)?];
         let mut lists = vec![own[12]];
         if wanted > all.len() + holes.len() {
-            lists.extend(if own[13] == 0 { holes.clone() } else { numbers(&self.block(own[13])?) });
+            lists.extend(if own[13] == 0 {
+                holes.clone()
+            } else {
+                numbers(&self.block(own[13])?)
+            });
         }
         for list in lists {
             if all.len() >= wanted {
                 break;
             }
-            all.extend(if list == 0 { holes.clone() } else { numbers(&self.block(list)?) });
+            all.extend(if list == 0 {
+                holes.clone()
+            } else {
+                numbers(&self.block(list)?)
+            });
         }
         if all.len() < wanted {
             return Err(broken("a folder or file of it is too long"));
         }
         runs.extend(
-            (0..).zip(all).take(wanted).filter(|(_, place)| *place != 0).map(|(at, place)| (at, place, 1)),
+            (0..)
+                .zip(all)
+                .take(wanted)
+                .filter(|(_, place)| *place != 0)
+                .map(|(at, place)| (at, place, 1)),
         );
         Ok(())
     }
@@ -255,8 +304,14 @@ impl<D: Read + Seek> Ext<D> {
         left: &mut Range<u64>,
         runs: &mut Vec<Run>,
     ) -> io::Result<()> {
-        let (magic, count, depth) = (u16_at(node, 0), usize::from(u16_at(node, 2)), u16_at(node, 6));
-        let fits = above.map_or(depth <= DEEPEST, |above| count > 0 && above.checked_sub(1) == Some(depth));
+        let (magic, count, depth) = (
+            u16_at(node, 0),
+            usize::from(u16_at(node, 2)),
+            u16_at(node, 6),
+        );
+        let fits = above.map_or(depth <= DEEPEST, |above| {
+            count > 0 && above.checked_sub(1) == Some(depth)
+        });
         if magic != 0xf30a || !fits || 12 + count * 12 > node.len() {
             return Err(broken("a list of extents makes no sense"));
         }
@@ -273,8 +328,10 @@ impl<D: Read + Seek> Ext<D> {
                 }
                 continue;
             }
-            let (length, place) =
-                (u64::from(u16_at(entry, 4)), wide(u32::from(u16_at(entry, 6)), u32_at(entry, 8)));
+            let (length, place) = (
+                u64::from(u16_at(entry, 4)),
+                wide(u32::from(u16_at(entry, 6)), u32_at(entry, 8)),
+            );
             if first < left.start || length == 0 {
                 return Err(broken("its extents are in disorder"));
             }
@@ -282,7 +339,12 @@ impl<D: Read + Seek> Ext<D> {
             if length <= 32768 {
                 runs.push((first, place, length));
             }
-            left.start = first + if length <= 32768 { length } else { length - 32768 };
+            left.start = first
+                + if length <= 32768 {
+                    length
+                } else {
+                    length - 32768
+                };
         }
         Ok(())
     }

@@ -8,10 +8,18 @@ const NOT_EXT3_READ_ONLY: u32 = !(0x1 | 0x2 | 0x4);
 const HAS_JOURNAL: u32 = 0x4;
 
 pub(super) fn find(ends: &Ends) -> Vec<Signature> {
-    [ext(ends), xfs(ends), swap(ends), ntfs(ends), btrfs(ends), vfat(ends), iso9660(ends)]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        ext(ends),
+        xfs(ends),
+        swap(ends),
+        ntfs(ends),
+        btrfs(ends),
+        vfat(ends),
+        iso9660(ends),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 fn ext(ends: &Ends) -> Option<Signature> {
@@ -28,19 +36,34 @@ fn ext(ends: &Ends) -> Option<Signature> {
     } else {
         Kind::Ext2
     };
-    Some(Signature::new(kind, AT).uuid(ends.at(AT + 0x68, 16)).label(ends.at(AT + 0x78, 16)))
+    Some(
+        Signature::new(kind, AT)
+            .uuid(ends.at(AT + 0x68, 16))
+            .label(ends.at(AT + 0x78, 16)),
+    )
 }
 
 fn xfs(ends: &Ends) -> Option<Signature> {
-    ends.holds(0, b"XFSB").then(|| Signature::new(Kind::Xfs, 0).uuid(ends.at(32, 16)).label(ends.at(108, 12)))
+    ends.holds(0, b"XFSB").then(|| {
+        Signature::new(Kind::Xfs, 0)
+            .uuid(ends.at(32, 16))
+            .label(ends.at(108, 12))
+    })
 }
 
 /// The magic ends the first page, so it moves with the page size of the machine that made it.
 fn swap(ends: &Ends) -> Option<Signature> {
     [4096_u64, 8192, 16384, 65536].into_iter().find_map(|page| {
         let magic = ends.at(page - 10, 10)?;
-        let swap = matches!(magic, b"SWAPSPACE2" | b"SWAP-SPACE" | b"S1SUSPEND\0" | b"S2SUSPEND\0");
-        swap.then(|| Signature::new(Kind::Swap, page - 10).uuid(ends.at(0x40c, 16)).label(ends.at(0x41c, 16)))
+        let swap = matches!(
+            magic,
+            b"SWAPSPACE2" | b"SWAP-SPACE" | b"S1SUSPEND\0" | b"S2SUSPEND\0"
+        );
+        swap.then(|| {
+            Signature::new(Kind::Swap, page - 10)
+                .uuid(ends.at(0x40c, 16))
+                .label(ends.at(0x41c, 16))
+        })
     })
 }
 
@@ -56,8 +79,14 @@ fn btrfs(ends: &Ends) -> Option<Signature> {
         return None;
     }
     let id = ends.at(AT + 32, 16)?;
-    let mut found = Signature::new(Kind::Btrfs, AT).uuid(Some(id)).label(ends.at(AT + 0x12b, 256));
-    found.group = Some(Group { name: String::new(), id: uuid(id), of: ends.u64(AT + 136) });
+    let mut found = Signature::new(Kind::Btrfs, AT)
+        .uuid(Some(id))
+        .label(ends.at(AT + 0x12b, 256));
+    found.group = Some(Group {
+        name: String::new(),
+        id: uuid(id),
+        of: ends.u64(AT + 136),
+    });
     Some(found)
 }
 
@@ -77,5 +106,6 @@ fn vfat(ends: &Ends) -> Option<Signature> {
 
 fn iso9660(ends: &Ends) -> Option<Signature> {
     const AT: u64 = 32 << 10;
-    ends.holds(AT + 1, b"CD001").then(|| Signature::new(Kind::Iso9660, AT).label(ends.at(AT + 40, 32)))
+    ends.holds(AT + 1, b"CD001")
+        .then(|| Signature::new(Kind::Iso9660, AT).label(ends.at(AT + 40, 32)))
 }

@@ -8,15 +8,23 @@
 use super::{Ends, Kind, Signature};
 
 /// The sectors before the end at which Promise's controllers write.
-const PROMISE: [u64; 13] = [63, 255, 256, 16, 399, 591, 675, 735, 911, 974, 991, 951, 3087];
+const PROMISE: [u64; 13] = [
+    63, 255, 256, 16, 399, 591, 675, 735, 911, 974, 991, 951, 3087,
+];
 
 pub(super) fn find(ends: &Ends) -> Option<Signature> {
-    let before_the_end = |sectors: u64| (ends.size / 512).checked_sub(sectors).map(|sector| sector * 512);
+    let before_the_end = |sectors: u64| {
+        (ends.size / 512)
+            .checked_sub(sectors)
+            .map(|sector| sector * 512)
+    };
     if let Some(at) = before_the_end(2)
         && ends.holds(at, b"Intel Raid ISM Cfg Sig. ")
     {
         let family = ends.u32(at + 48).unwrap_or_default();
-        return Some(Signature::new(Kind::FirmwareRaid, at).group("", format!("intel-{family:08x}")));
+        return Some(
+            Signature::new(Kind::FirmwareRaid, at).group("", format!("intel-{family:08x}")),
+        );
     }
     let last = before_the_end(1)?;
     let marks: [(Option<u64>, &[u8]); 11] = [
@@ -35,33 +43,46 @@ pub(super) fn find(ends: &Ends) -> Option<Signature> {
         (Some(4640), &[0xf0, 0x16, 0x78, 0x5a]),
         (Some(4640), &[0xfd, 0x16, 0x78, 0x5a]),
     ];
-    let promise =
-        PROMISE.into_iter().map(|sectors| (before_the_end(sectors), &b"Promise Technology, Inc."[..]));
-    let marked =
-        marks.into_iter().chain(promise).find_map(|(at, mark)| at.filter(|at| ends.holds(*at, mark)));
-    let found =
-        marked.or_else(|| (via(ends, last) || jmicron(ends, last) || silicon(ends, last)).then_some(last));
+    let promise = PROMISE
+        .into_iter()
+        .map(|sectors| (before_the_end(sectors), &b"Promise Technology, Inc."[..]));
+    let marked = marks
+        .into_iter()
+        .chain(promise)
+        .find_map(|(at, mark)| at.filter(|at| ends.holds(*at, mark)));
+    let found = marked.or_else(|| {
+        (via(ends, last) || jmicron(ends, last) || silicon(ends, last)).then_some(last)
+    });
     found.map(|at| Signature::new(Kind::FirmwareRaid, at))
 }
 
 /// The sum of the first 50 bytes follows them.
 fn via(ends: &Ends, at: u64) -> bool {
     ends.at(at, 51).is_some_and(|bytes| {
-        let sum = bytes[..50].iter().fold(0_u8, |sum, byte| sum.wrapping_add(*byte));
+        let sum = bytes[..50]
+            .iter()
+            .fold(0_u8, |sum, byte| sum.wrapping_add(*byte));
         bytes.starts_with(&[0x55, 0xaa]) && bytes[2] <= 2 && sum == bytes[50]
     })
 }
 
 /// The sum of the first 64 words is zero or one.
 fn jmicron(ends: &Ends, at: u64) -> bool {
-    ends.at(at, 128).is_some_and(|bytes| bytes.starts_with(b"JM") && sum_of_words(bytes) <= 1)
+    ends.at(at, 128)
+        .is_some_and(|bytes| bytes.starts_with(b"JM") && sum_of_words(bytes) <= 1)
 }
 
 /// The sum of the first 160 words is zero.
 fn silicon(ends: &Ends, at: u64) -> bool {
-    ends.holds(at + 0x60, &[0, 0, 0, 0x2f]) && ends.at(at, 320).is_some_and(|bytes| sum_of_words(bytes) == 0)
+    ends.holds(at + 0x60, &[0, 0, 0, 0x2f])
+        && ends
+            .at(at, 320)
+            .is_some_and(|bytes| sum_of_words(bytes) == 0)
 }
 
 fn sum_of_words(bytes: &[u8]) -> u16 {
-    bytes.chunks(2).map(|two| u16::from_le_bytes([two[0], two[1]])).fold(0, u16::wrapping_add)
+    bytes
+        .chunks(2)
+        .map(|two| u16::from_le_bytes([two[0], two[1]]))
+        .fold(0, u16::wrapping_add)
 }

@@ -3,7 +3,15 @@
 use super::{Ends, Kind, Signature, firmware, text, uuid};
 
 pub(super) fn find(ends: &Ends) -> Vec<Signature> {
-    let one = [lvm(ends), lvm1(ends), luks(ends), zfs(ends), vmfs(ends), drbd(ends), bcache(ends)];
+    let one = [
+        lvm(ends),
+        lvm1(ends),
+        luks(ends),
+        zfs(ends),
+        vmfs(ends),
+        drbd(ends),
+        bcache(ends),
+    ];
     let mut found: Vec<Signature> = one.into_iter().flatten().collect();
     found.extend(md(ends));
     found.extend(firmware::find(ends));
@@ -63,7 +71,9 @@ fn volume_group(ends: &Ends, areas: u64) -> Membership {
 fn metadata_text(ends: &Ends, area: u64) -> Membership {
     const HEADER: u64 = 512;
     // An area that holds no text belongs to a physical volume that is in no group.
-    let empty = ends.at(area.saturating_add(40), 16).is_some_and(|bytes| bytes.iter().all(|byte| *byte == 0));
+    let empty = ends
+        .at(area.saturating_add(40), 16)
+        .is_some_and(|bytes| bytes.iter().all(|byte| *byte == 0));
     if empty && ends.holds(area + 4, b" LVM2 x[5A%r0N*>") {
         return Membership::None;
     }
@@ -77,7 +87,9 @@ fn metadata_text(ends: &Ends, area: u64) -> Membership {
             return None;
         }
         let before_the_wrap = usize::try_from(WANTED.min(size - offset)).ok()?;
-        let mut bytes = ends.at(area.checked_add(offset)?, before_the_wrap)?.to_vec();
+        let mut bytes = ends
+            .at(area.checked_add(offset)?, before_the_wrap)?
+            .to_vec();
         let rest = usize::try_from(WANTED).ok()? - before_the_wrap;
         bytes.extend(ends.at(area + HEADER, rest)?);
         let start = String::from_utf8_lossy(&bytes).into_owned();
@@ -100,21 +112,25 @@ fn luks(ends: &Ends) -> Option<Signature> {
 fn zfs(ends: &Ends) -> Option<Signature> {
     const LABEL: u64 = 256 << 10;
     let last = (ends.size / LABEL).checked_sub(2)? * LABEL;
-    [0, LABEL, last, last + LABEL].into_iter().find_map(|label| {
-        let mut blocks = (LABEL / 2..LABEL).step_by(1024).map(|at| label + at);
-        let magic = [0x0c_u8, 0xb1, 0xba, 0, 0, 0, 0, 0];
-        let reversed = [0_u8, 0, 0, 0, 0, 0xba, 0xb1, 0x0c];
-        blocks
-            .any(|at| ends.holds(at, &magic) || ends.holds(at, &reversed))
-            .then(|| Signature::new(Kind::Zfs, label))
-    })
+    [0, LABEL, last, last + LABEL]
+        .into_iter()
+        .find_map(|label| {
+            let mut blocks = (LABEL / 2..LABEL).step_by(1024).map(|at| label + at);
+            let magic = [0x0c_u8, 0xb1, 0xba, 0, 0, 0, 0, 0];
+            let reversed = [0_u8, 0, 0, 0, 0, 0xba, 0xb1, 0x0c];
+            blocks
+                .any(|at| ends.holds(at, &magic) || ends.holds(at, &reversed))
+                .then(|| Signature::new(Kind::Zfs, label))
+        })
 }
 
 /// Metadata 1.1 is at the start, 1.2 at 4 KiB, 1.0 at least 8 KiB before the end, 0.90 in the last whole 64
 /// KiB.
 fn md(ends: &Ends) -> Vec<Signature> {
     const MAGIC: [u8; 4] = [0xfc, 0x4e, 0x2b, 0xa9];
-    let one_zero = (ends.size / 512).checked_sub(16).map(|sectors| (sectors & !7) * 512);
+    let one_zero = (ends.size / 512)
+        .checked_sub(16)
+        .map(|sectors| (sectors & !7) * 512);
     let mut found: Vec<Signature> = [Some(0), Some(4096), one_zero]
         .into_iter()
         .flatten()
@@ -122,10 +138,14 @@ fn md(ends: &Ends) -> Vec<Signature> {
         .map(|at| {
             let name = ends.at(at + 32, 32).map(text).unwrap_or_default();
             let id = ends.at(at + 16, 16).map(uuid).unwrap_or_default();
-            Signature::new(Kind::MdRaid, at).uuid(ends.at(at + 168, 16)).group(name, id)
+            Signature::new(Kind::MdRaid, at)
+                .uuid(ends.at(at + 168, 16))
+                .group(name, id)
         })
         .collect();
-    let old = (ends.size / (64 << 10)).checked_sub(1).map(|units| units * (64 << 10));
+    let old = (ends.size / (64 << 10))
+        .checked_sub(1)
+        .map(|units| units * (64 << 10));
     if let Some(at) = old
         && ends.holds(at, &MAGIC)
         && ends.u32(at + 4) == Some(0)
@@ -153,7 +173,10 @@ fn vmfs(ends: &Ends) -> Option<Signature> {
     if !ends.holds(AT, &[0x0d, 0xd0, 0x01, 0xc0]) {
         return None;
     }
-    let id = ends.at(AT + 512 + 20, 35).map(text).filter(|id| !id.is_empty());
+    let id = ends
+        .at(AT + 512 + 20, 35)
+        .map(text)
+        .filter(|id| !id.is_empty());
     let found = Signature::new(Kind::Vmfs, AT);
     Some(match id {
         Some(id) => found.group("", id),
@@ -169,7 +192,10 @@ fn drbd(ends: &Ends) -> Option<Signature> {
 }
 
 fn bcache(ends: &Ends) -> Option<Signature> {
-    const MAGIC: [u8; 16] =
-        [0xc6, 0x85, 0x73, 0xf6, 0x4e, 0x1a, 0x45, 0xca, 0x82, 0x65, 0xf5, 0x7f, 0x48, 0xba, 0x6d, 0x81];
-    ends.holds(4096 + 24, &MAGIC).then(|| Signature::new(Kind::Bcache, 4096))
+    const MAGIC: [u8; 16] = [
+        0xc6, 0x85, 0x73, 0xf6, 0x4e, 0x1a, 0x45, 0xca, 0x82, 0x65, 0xf5, 0x7f, 0x48, 0xba, 0x6d,
+        0x81,
+    ];
+    ends.holds(4096 + 24, &MAGIC)
+        .then(|| Signature::new(Kind::Bcache, 4096))
 }

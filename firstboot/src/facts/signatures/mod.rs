@@ -161,7 +161,14 @@ impl Signature {
     }
 
     fn new(kind: Kind, offset: u64) -> Self {
-        Self { kind, offset, label: None, uuid: None, group: None, table: None }
+        Self {
+            kind,
+            offset,
+            label: None,
+            uuid: None,
+            group: None,
+            table: None,
+        }
     }
 
     fn label(mut self, bytes: Option<&[u8]>) -> Self {
@@ -177,7 +184,11 @@ impl Signature {
     fn group(mut self, name: impl Into<String>, id: impl Into<String>) -> Self {
         // Both are shown on the screen, so control characters are removed.
         let plain = |text: String| text.chars().filter(|c| !c.is_control()).collect();
-        self.group = Some(Group { name: plain(name.into()), id: plain(id.into()), of: None });
+        self.group = Some(Group {
+            name: plain(name.into()),
+            id: plain(id.into()),
+            of: None,
+        });
         self
     }
 }
@@ -207,7 +218,11 @@ struct Ends {
 impl Ends {
     /// `length` bytes at `offset`, if both ends hold them all.
     fn at(&self, offset: u64, length: usize) -> Option<&[u8]> {
-        let (base, bytes) = if offset >= self.tail_at { (self.tail_at, &self.tail) } else { (0, &self.head) };
+        let (base, bytes) = if offset >= self.tail_at {
+            (self.tail_at, &self.tail)
+        } else {
+            (0, &self.head)
+        };
         let start = usize::try_from(offset.checked_sub(base)?).ok()?;
         bytes.get(start..start.checked_add(length)?)
     }
@@ -230,7 +245,12 @@ pub fn scan(disk: &mut (impl Read + Seek), size: u64) -> io::Result<Vec<Signatur
     let head = read(disk, 0, size.min(END))?;
     let tail_at = size.saturating_sub(END).max(size.min(END));
     let tail = read(disk, tail_at, size - tail_at)?;
-    let ends = Ends { size, head, tail_at, tail };
+    let ends = Ends {
+        size,
+        head,
+        tail_at,
+        tail,
+    };
     let mut found = filesystems::find(&ends);
     found.extend(members::find(&ends));
     found.extend(tables::find(&ends));
@@ -245,12 +265,14 @@ pub fn scan(disk: &mut (impl Read + Seek), size: u64) -> io::Result<Vec<Signatur
 fn read(disk: &mut (impl Read + Seek), offset: u64, length: u64) -> io::Result<Vec<u8>> {
     disk.seek(SeekFrom::Start(offset))?;
     let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
-    disk.read_exact(&mut bytes).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => {
-            io::Error::new(error.kind(), "it ends before the size that the kernel tells")
-        }
-        _ => error,
-    })?;
+    disk.read_exact(&mut bytes)
+        .map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => io::Error::new(
+                error.kind(),
+                "it ends before the size that the kernel tells",
+            ),
+            _ => error,
+        })?;
     Ok(bytes)
 }
 
@@ -260,15 +282,24 @@ fn first_not_zero(ends: &Ends) -> Option<u64> {
     let first = |bytes: &[u8]| {
         let before = bytes.chunks(PIECE).take_while(|piece| *piece == [0; PIECE]);
         let from = before.map(<[u8]>::len).sum::<usize>();
-        bytes[from..].iter().position(|byte| *byte != 0).map(|at| (from + at) as u64)
+        bytes[from..]
+            .iter()
+            .position(|byte| *byte != 0)
+            .map(|at| (from + at) as u64)
     };
     first(&ends.head).or_else(|| first(&ends.tail).map(|at| ends.tail_at + at))
 }
 
 /// A label: bytes up to the first zero, without blanks at the end and without control characters.
 pub fn text(bytes: &[u8]) -> String {
-    let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
-    let text: String = String::from_utf8_lossy(&bytes[..end]).chars().filter(|c| !c.is_control()).collect();
+    let end = bytes
+        .iter()
+        .position(|byte| *byte == 0)
+        .unwrap_or(bytes.len());
+    let text: String = String::from_utf8_lossy(&bytes[..end])
+        .chars()
+        .filter(|c| !c.is_control())
+        .collect();
     text.trim_end().to_owned()
 }
 

@@ -30,13 +30,16 @@ pub fn top<D: Read + Seek>(device: &mut D) -> io::Result<Vec<String>> {
     }
     // From 0x81 on the byte is negative and stands for a power of two. Exponents above 31 are of no use.
     let power = |byte: u8| (byte > 0xe0).then(|| 1_u64 << byte.wrapping_neg());
-    let cluster = power(boot[0x0d]).unwrap_or(u64::from(boot[0x0d])) * u64::from(u16_at(&boot, 0x0b));
+    let cluster =
+        power(boot[0x0d]).unwrap_or(u64::from(boot[0x0d])) * u64::from(u16_at(&boot, 0x0b));
     let record = power(boot[0x40]).unwrap_or(u64::from(boot[0x40]) * cluster);
     if !(512..=1 << 21).contains(&cluster) || !(512..=1 << 16).contains(&record) {
         return Err(broken("its boot sector makes no sense"));
     }
     let place = |first: u64, more: u64| {
-        let at = first.checked_mul(cluster).and_then(|at| at.checked_add(more));
+        let at = first
+            .checked_mul(cluster)
+            .and_then(|at| at.checked_add(more));
         at.ok_or_else(|| broken("a record lies nowhere"))
     };
     let table = wide(u32_at(&boot, 0x34), u32_at(&boot, 0x30));
@@ -46,12 +49,16 @@ pub fn top<D: Read + Seek>(device: &mut D) -> io::Result<Vec<String>> {
     let mut at = usize::from(u16_at(&folder, 0x14));
     while u32_at(&folder, at) != u32::MAX && u32_at(&folder, at) != 0 {
         let length = usize::try_from(u32_at(&folder, at + 4)).map_err(io::Error::other)?;
-        let attribute = folder.get(at..at + length).filter(|found| found.len() >= 24);
+        let attribute = folder
+            .get(at..at + length)
+            .filter(|found| found.len() >= 24);
         let attribute = attribute.ok_or_else(|| broken("an attribute makes no sense"))?;
         match u32_at(attribute, 0) {
             LIST => return Err(broken("its top folder has more than one record")),
             ROOT => {
-                let value = attribute.get(usize::from(u16_at(attribute, 0x14))..).unwrap_or_default();
+                let value = attribute
+                    .get(usize::from(u16_at(attribute, 0x14))..)
+                    .unwrap_or_default();
                 block = u64::from(u32_at(value, 8));
                 names(value.get(16..).unwrap_or_default(), &mut found)?;
             }
@@ -70,11 +77,16 @@ pub fn top<D: Read + Seek>(device: &mut D) -> io::Result<Vec<String>> {
     let mut left = MOST;
     for (first, count) in runs {
         for number in 0..count.saturating_mul(cluster) / block {
-            left = left.checked_sub(1).ok_or_else(|| broken("its top folder is too large"))?;
+            left = left
+                .checked_sub(1)
+                .ok_or_else(|| broken("its top folder is too large"))?;
             let bytes = read(device, place(first, number * block)?, size)?;
             // A block that was never used, or is no longer, is no part of the index.
             if bytes.starts_with(b"INDX") {
-                names(whole(bytes, b"INDX")?.get(24..).unwrap_or_default(), &mut found)?;
+                names(
+                    whole(bytes, b"INDX")?.get(24..).unwrap_or_default(),
+                    &mut found,
+                )?;
             }
         }
     }
@@ -90,12 +102,21 @@ fn read<D: Read + Seek>(device: &mut D, at: u64, length: usize) -> io::Result<Ve
 
 /// Checks a record and restores the last two bytes of each sector.
 fn whole(mut bytes: Vec<u8>, magic: &[u8]) -> io::Result<Vec<u8>> {
-    let (list, count) = (usize::from(u16_at(&bytes, 4)), usize::from(u16_at(&bytes, 6)));
-    let kept = bytes.get(list..list + 2 * count).unwrap_or_default().to_vec();
+    let (list, count) = (
+        usize::from(u16_at(&bytes, 4)),
+        usize::from(u16_at(&bytes, 6)),
+    );
+    let kept = bytes
+        .get(list..list + 2 * count)
+        .unwrap_or_default()
+        .to_vec();
     if !bytes.starts_with(magic) || kept.len() / 2 != bytes.len() / SECTOR + 1 {
         return Err(broken("a record of it is damaged"));
     }
-    for (sector, end) in bytes.chunks_exact_mut(SECTOR).zip(kept.chunks_exact(2).skip(1)) {
+    for (sector, end) in bytes
+        .chunks_exact_mut(SECTOR)
+        .zip(kept.chunks_exact(2).skip(1))
+    {
         if sector[SECTOR - 2..] != kept[..2] {
             return Err(broken("a record of it was written in part"));
         }
@@ -107,7 +128,9 @@ fn whole(mut bytes: Vec<u8>, magic: &[u8]) -> io::Result<Vec<u8>> {
 /// Adds the names in a part of the index, which begins with the place and the length of its entries.
 fn names(index: &[u8], found: &mut Vec<String>) -> io::Result<()> {
     let mut at = usize::try_from(u32_at(index, 0)).map_err(io::Error::other)?;
-    let end = usize::try_from(u32_at(index, 4)).map_err(io::Error::other)?.min(index.len());
+    let end = usize::try_from(u32_at(index, 4))
+        .map_err(io::Error::other)?
+        .min(index.len());
     while at + 16 <= end {
         let (length, flags) = (usize::from(u16_at(index, at + 8)), u16_at(index, at + 12));
         if flags & 2 != 0 {
@@ -119,8 +142,10 @@ fn names(index: &[u8], found: &mut Vec<String>) -> io::Result<()> {
         if length < 16 {
             return Err(broken("an entry of a folder makes no sense"));
         }
-        let letters: Vec<u16> =
-            name.chunks_exact(2).map(|two| u16::from_le_bytes([two[0], two[1]])).collect();
+        let letters: Vec<u16> = name
+            .chunks_exact(2)
+            .map(|two| u16::from_le_bytes([two[0], two[1]]))
+            .collect();
         found.push(String::from_utf16_lossy(&letters));
         at += length;
     }
@@ -134,17 +159,37 @@ fn runs_of(mut list: &[u8]) -> io::Result<Vec<(u64, u64)>> {
     let mut place = 0_i64;
     while let Some((sizes, rest)) = list.split_first().filter(|(sizes, _)| **sizes != 0) {
         let (length, distance) = (usize::from(sizes & 15), usize::from(sizes >> 4));
-        let numbers = rest.get(..length + distance).filter(|_| (1..=8).contains(&length) && distance <= 8);
+        let numbers = rest
+            .get(..length + distance)
+            .filter(|_| (1..=8).contains(&length) && distance <= 8);
         let numbers = numbers.ok_or_else(|| broken("a list of clusters makes no sense"))?;
-        let number = |bytes: &[u8]| bytes.iter().rev().fold(0_i64, |all, byte| all << 8 | i64::from(*byte));
-        let negative = numbers[length..].last().is_some_and(|byte| byte & 0x80 != 0);
-        let far =
-            number(&numbers[length..]) - if negative && distance < 8 { 1_i64 << (8 * distance) } else { 0 };
-        place = place.checked_add(far).ok_or_else(|| broken("a cluster lies nowhere"))?;
+        let number = |bytes: &[u8]| {
+            bytes
+                .iter()
+                .rev()
+                .fold(0_i64, |all, byte| all << 8 | i64::from(*byte))
+        };
+        let negative = numbers[length..]
+            .last()
+            .is_some_and(|byte| byte & 0x80 != 0);
+        let far = number(&numbers[length..])
+            - if negative && distance < 8 {
+                1_i64 << (8 * distance)
+            } else {
+                0
+            };
+        place = place
+            .checked_add(far)
+            .ok_or_else(|| broken("a cluster lies nowhere"))?;
         // A part without a distance is a hole.
         if distance > 0 {
-            let numbers = (u64::try_from(place), u64::try_from(number(&numbers[..length])));
-            let (Ok(first), Ok(count)) = numbers else { return Err(broken("a cluster lies nowhere")) };
+            let numbers = (
+                u64::try_from(place),
+                u64::try_from(number(&numbers[..length])),
+            );
+            let (Ok(first), Ok(count)) = numbers else {
+                return Err(broken("a cluster lies nowhere"));
+            };
             runs.push((first, count));
         }
         list = &rest[length + distance..];

@@ -27,19 +27,37 @@ fn gpt(ends: &Ends) -> Vec<Signature> {
 fn gpt_entries(ends: &Ends, header: u64, sector: u64) -> Table {
     /// The type of the partition that UEFI starts from, and that of the one in which GRUB lies.
     const BOOT: [[u8; 16]; 2] = [
-        [0x28, 0x73, 0x2a, 0xc1, 0x1f, 0xf8, 0xd2, 0x11, 0xba, 0x4b, 0, 0xa0, 0xc9, 0x3e, 0xc9, 0x3b],
+        [
+            0x28, 0x73, 0x2a, 0xc1, 0x1f, 0xf8, 0xd2, 0x11, 0xba, 0x4b, 0, 0xa0, 0xc9, 0x3e, 0xc9,
+            0x3b,
+        ],
         *b"Hah!IdontNeedEFI",
     ];
     let entries = || {
         let at = ends.u64(header + 72)?.checked_mul(sector)?;
-        let (count, size) = (ends.u32(header + 80)?.min(1024), u64::from(ends.u32(header + 84)?.min(4096)));
+        let (count, size) = (
+            ends.u32(header + 80)?.min(1024),
+            u64::from(ends.u32(header + 84)?.min(4096)),
+        );
         (0..u64::from(count))
             .map(|number| ends.at(at.checked_add(number * size)?, 16))
             .collect::<Option<Vec<_>>>()
     };
-    let Some(entries) = entries() else { return Table { partitions: 1, boots: false } };
-    let used = entries.iter().filter(|kind| kind.iter().any(|byte| *byte != 0));
-    Table { partitions: used.count(), boots: entries.iter().any(|kind| BOOT.iter().any(|boot| boot == kind)) }
+    let Some(entries) = entries() else {
+        return Table {
+            partitions: 1,
+            boots: false,
+        };
+    };
+    let used = entries
+        .iter()
+        .filter(|kind| kind.iter().any(|byte| *byte != 0));
+    Table {
+        partitions: used.count(),
+        boots: entries
+            .iter()
+            .any(|kind| BOOT.iter().any(|boot| boot == kind)),
+    }
 }
 
 /// 55 AA ends the boot sector of FAT and NTFS as well, and a boot loader alone has no entries; so the four
@@ -52,14 +70,24 @@ fn dos(ends: &Ends) -> Option<Signature> {
     if !ends.holds(510, &[0x55, 0xaa]) || boot_sector {
         return None;
     }
-    let entries: Vec<&[u8]> = (0..4_u64).filter_map(|entry| ends.at(446 + 16 * entry, 16)).collect();
+    let entries: Vec<&[u8]> = (0..4_u64)
+        .filter_map(|entry| ends.at(446 + 16 * entry, 16))
+        .collect();
     let empty = |entry: &&[u8]| entry.iter().all(|byte| *byte == 0);
-    let sane = entries.iter().all(|entry| empty(entry) || matches!(entry[0], 0 | 0x80) && entry[4] != 0);
+    let sane = entries
+        .iter()
+        .all(|entry| empty(entry) || matches!(entry[0], 0 | 0x80) && entry[4] != 0);
     sane.then(|| {
         // The entry that protects a GPT from old programs (type 0xee) is not a partition.
-        let partitions = entries.iter().filter(|entry| !empty(entry) && entry[4] != 0xee).count();
+        let partitions = entries
+            .iter()
+            .filter(|entry| !empty(entry) && entry[4] != 0xee)
+            .count();
         let boots = entries.iter().any(|entry| entry[0] == 0x80) || has_loader(ends);
-        Signature { table: Some(Table { partitions, boots }), ..Signature::new(Kind::DosTable, 510) }
+        Signature {
+            table: Some(Table { partitions, boots }),
+            ..Signature::new(Kind::DosTable, 510)
+        }
     })
 }
 
@@ -67,5 +95,6 @@ fn dos(ends: &Ends) -> Option<Signature> {
 /// program.
 fn has_loader(ends: &Ends) -> bool {
     let code = ends.at(0, 440).unwrap_or_default();
-    code.windows(4).any(|four| four == b"GRUB" || four == b"LILO")
+    code.windows(4)
+        .any(|four| four == b"GRUB" || four == b"LILO")
 }

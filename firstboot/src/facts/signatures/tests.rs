@@ -5,16 +5,26 @@ use super::*;
 use std::io::Cursor;
 
 pub(super) fn fixture(name: &str) -> (Vec<u8>, u64) {
-    let path = format!("{}/tests/fixtures/signatures/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+    let path = format!(
+        "{}/tests/fixtures/signatures/{name}.txt",
+        env!("CARGO_MANIFEST_DIR")
+    );
     let listing = std::fs::read_to_string(path).unwrap();
     let mut lines = listing.lines();
-    let size: u64 = lines.next().unwrap().strip_prefix("size ").unwrap().parse().unwrap();
+    let size: u64 = lines
+        .next()
+        .unwrap()
+        .strip_prefix("size ")
+        .unwrap()
+        .parse()
+        .unwrap();
     let mut image = vec![0; usize::try_from(size).unwrap()];
     for line in lines {
         let (offset, hex) = line.split_once(' ').unwrap();
         let offset: usize = offset.parse().unwrap();
         for (at, pair) in hex.as_bytes().chunks(2).enumerate() {
-            image[offset + at] = u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();
+            image[offset + at] =
+                u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();
         }
     }
     (image, size)
@@ -23,7 +33,10 @@ pub(super) fn fixture(name: &str) -> (Vec<u8>, u64) {
 /// Damages some bytes of an image that are not zero, asks whether reading it `fails`, and restores them. Does
 /// so `times` times, with the same bytes in each run, and returns how often it failed.
 pub(super) fn damage(image: &mut [u8], times: usize, fails: impl Fn(&[u8]) -> bool) -> usize {
-    let used: Vec<usize> = (0..image.len()).filter(|at| image[*at] != 0).take(60_000).collect();
+    let used: Vec<usize> = (0..image.len())
+        .filter(|at| image[*at] != 0)
+        .take(60_000)
+        .collect();
     let mut seed = 0x9e37_79b9_7f4a_7c15_u64;
     let mut once = || {
         let mut kept = Vec::new();
@@ -36,7 +49,9 @@ pub(super) fn damage(image: &mut [u8], times: usize, fails: impl Fn(&[u8]) -> bo
             image[at] = u8::try_from(seed & 0xff).unwrap();
         }
         let failed = fails(image);
-        kept.into_iter().rev().for_each(|(at, byte)| image[at] = byte);
+        kept.into_iter()
+            .rev()
+            .for_each(|(at, byte)| image[at] = byte);
         failed
     };
     (0..times).filter(|_| once()).count()
@@ -44,7 +59,11 @@ pub(super) fn damage(image: &mut [u8], times: usize, fails: impl Fn(&[u8]) -> bo
 
 fn kinds(image: &[u8]) -> Vec<Kind> {
     let size = image.len() as u64;
-    scan(&mut Cursor::new(image), size).unwrap().iter().map(|found| found.kind).collect()
+    scan(&mut Cursor::new(image), size)
+        .unwrap()
+        .iter()
+        .map(|found| found.kind)
+        .collect()
 }
 
 fn blank_with(parts: &[(usize, &[u8])]) -> Vec<u8> {
@@ -75,14 +94,22 @@ fn what_real_tools_wrote_is_recognised() {
         let (image, size) = fixture(name);
         let found = scan(&mut Cursor::new(image), size).unwrap();
         assert_eq!(found.len(), 1, "{name}: {found:?}");
-        assert_eq!((found[0].kind, found[0].label.as_deref()), (kind, label), "{name}");
+        assert_eq!(
+            (found[0].kind, found[0].label.as_deref()),
+            (kind, label),
+            "{name}"
+        );
     }
 }
 
 #[test]
 fn a_gpt_is_found_in_both_copies_and_each_alone() {
     let (image, size) = fixture("gpt");
-    assert_eq!(kinds(&image), [Kind::Gpt, Kind::Gpt, Kind::DosTable], "with its protective DOS table");
+    assert_eq!(
+        kinds(&image),
+        [Kind::Gpt, Kind::Gpt, Kind::DosTable],
+        "with its protective DOS table"
+    );
     let end = usize::try_from(size - END).unwrap();
     let mut first_gone = image.clone();
     first_gone[..512 * 40].fill(0);
@@ -97,7 +124,10 @@ fn a_btrfs_says_which_it_is_and_over_how_many_disks() {
     let (mut image, size) = fixture("btrfs");
     let group = |image: &[u8]| {
         let found = scan(&mut Cursor::new(image), size).unwrap().remove(0);
-        assert_eq!(found.group.as_ref().map(|group| Some(group.id.clone())), Some(found.uuid.clone()));
+        assert_eq!(
+            found.group.as_ref().map(|group| Some(group.id.clone())),
+            Some(found.uuid.clone())
+        );
         (found.is_member(), found.group.unwrap().of)
     };
     assert_eq!(group(&image), (false, Some(1)));
@@ -108,7 +138,10 @@ fn a_btrfs_says_which_it_is_and_over_how_many_disks() {
 #[test]
 fn a_name_on_a_disk_brings_no_control_characters_to_the_screen() {
     let (mut image, size) = fixture("lvm");
-    let at = image.windows(5).position(|bytes| bytes == b"pve {").unwrap();
+    let at = image
+        .windows(5)
+        .position(|bytes| bytes == b"pve {")
+        .unwrap();
     image[at..at + 3].copy_from_slice(b"\x1b[J");
     let found = scan(&mut Cursor::new(image), size).unwrap().remove(0);
     assert_eq!(found.group.unwrap().name, "[J");
@@ -116,23 +149,45 @@ fn a_name_on_a_disk_brings_no_control_characters_to_the_screen() {
 
 #[test]
 fn a_physical_volume_that_hides_its_group_is_not_taken_for_one_without() {
-    let group = |image: &[u8]| scan(&mut Cursor::new(image), image.len() as u64).unwrap().remove(0).group;
-    let hidden = Some(Group { name: String::new(), id: String::new(), of: None });
+    let group = |image: &[u8]| {
+        scan(&mut Cursor::new(image), image.len() as u64)
+            .unwrap()
+            .remove(0)
+            .group
+    };
+    let hidden = Some(Group {
+        name: String::new(),
+        id: String::new(),
+        of: None,
+    });
     let (mut image, _) = fixture("lvm");
     // The first metadata area is at 4 KiB. The list of these areas follows that of the data areas, which
     // begins 40 bytes in and has one entry.
-    let at = (0..4).map(|sector| sector * 512).find(|at| image[*at..].starts_with(b"LABELONE")).unwrap();
+    let at = (0..4)
+        .map(|sector| sector * 512)
+        .find(|at| image[*at..].starts_with(b"LABELONE"))
+        .unwrap();
     let list = at
-        + usize::try_from(u32::from_le_bytes(image[at + 20..at + 24].try_into().unwrap())).unwrap()
+        + usize::try_from(u32::from_le_bytes(
+            image[at + 20..at + 24].try_into().unwrap(),
+        ))
+        .unwrap()
         + 40
         + 32;
-    assert_eq!(u64::from_le_bytes(image[list..list + 8].try_into().unwrap()), 4096);
+    assert_eq!(
+        u64::from_le_bytes(image[list..list + 8].try_into().unwrap()),
+        4096
+    );
     let mut none = image.clone();
     none[list..list + 16].fill(0);
     assert_eq!(group(&none), hidden, "without an area of its own");
     image[4096 + 40..4096 + 48].copy_from_slice(&(2_u64 << 20).to_le_bytes());
     image[4096 + 32..4096 + 40].copy_from_slice(&(3_u64 << 20).to_le_bytes());
-    assert_eq!(group(&image), hidden, "its text lies behind the first 2 MiB");
+    assert_eq!(
+        group(&image),
+        hidden,
+        "its text lies behind the first 2 MiB"
+    );
 }
 
 #[test]
@@ -156,8 +211,11 @@ fn a_volume_group_whose_text_wraps_is_still_named() {
     let number = |image: &[u8], at: usize| {
         usize::try_from(u64::from_le_bytes(image[at..at + 8].try_into().unwrap())).unwrap()
     };
-    let (ring, offset, length) =
-        (number(&image, area + 32), number(&image, area + 40), number(&image, area + 48));
+    let (ring, offset, length) = (
+        number(&image, area + 32),
+        number(&image, area + 40),
+        number(&image, area + 48),
+    );
     let text = image[area + offset..area + offset + length].to_vec();
     image[area + 512..area + ring].fill(0);
     image[area + ring - 100..area + ring].copy_from_slice(&text[..100]);
@@ -193,7 +251,11 @@ fn every_version_of_md_metadata_is_found_with_its_array() {
         let found = scan(&mut Cursor::new(image), size as u64).unwrap();
         assert_eq!(found.len(), 1, "{version}: {found:?}");
         let group = found[0].group.clone().unwrap();
-        assert_eq!((found[0].kind, group.name.as_str()), (Kind::MdRaid, name), "{version}");
+        assert_eq!(
+            (found[0].kind, group.name.as_str()),
+            (Kind::MdRaid, name),
+            "{version}"
+        );
         assert_eq!(group.id, all_ab, "{version}");
     }
 }
@@ -203,10 +265,25 @@ fn members_that_show_at_the_end_only_are_found() {
     let size = 4 << 20;
     let uberblock = [0x0c, 0xb1, 0xba, 0, 0, 0, 0, 0];
     for (name, at, bytes, kind) in [
-        ("ZFS, last label", size - (128 << 10), &uberblock[..], Kind::Zfs),
-        ("ZFS, third label", size - (384 << 10) + 1024, &uberblock[..], Kind::Zfs),
+        (
+            "ZFS, last label",
+            size - (128 << 10),
+            &uberblock[..],
+            Kind::Zfs,
+        ),
+        (
+            "ZFS, third label",
+            size - (384 << 10) + 1024,
+            &uberblock[..],
+            Kind::Zfs,
+        ),
         ("ZFS, first label", 128 << 10, &uberblock[..], Kind::Zfs),
-        ("DRBD 8.4", size - 4096 + 60, &[0x83, 0x74, 0x02, 0x6b], Kind::Drbd),
+        (
+            "DRBD 8.4",
+            size - 4096 + 60,
+            &[0x83, 0x74, 0x02, 0x6b],
+            Kind::Drbd,
+        ),
     ] {
         assert_eq!(kinds(&blank_with(&[(at, bytes)])), [kind], "{name}");
     }
@@ -229,39 +306,58 @@ fn whatever_blkid_knows_as_a_raid_member_is_one() {
         ("Intel", size - 1024, &b"Intel Raid ISM Cfg Sig. 1.0.00"[..]),
         ("DDF", last, &[0xde, 0x11, 0xde, 0x11]),
         ("DDF of little endian", last, &[0x11, 0xde, 0x11, 0xde]),
-        ("DDF, second place", size - 257 * 512, &[0xde, 0x11, 0xde, 0x11]),
+        (
+            "DDF, second place",
+            size - 257 * 512,
+            &[0xde, 0x11, 0xde, 0x11],
+        ),
         ("NVIDIA", size - 1024, b"NVIDIA  "),
         ("LSI", last, b"$XIDE$"),
         ("Adaptec", last, &[0x37, 0xfc, 0x4d, 0x1e]),
         ("HighPoint 45x", size - 11 * 512, &[0xf3, 0x16, 0x78, 0x5a]),
         ("HighPoint 37x", 4608 + 32, &[0xf0, 0x16, 0x78, 0x5a]),
         ("Promise", size - 63 * 512, b"Promise Technology, Inc."),
-        ("Promise, more than a MiB before the end", size - 3087 * 512, b"Promise Technology, Inc."),
+        (
+            "Promise, more than a MiB before the end",
+            size - 3087 * 512,
+            b"Promise Technology, Inc.",
+        ),
         ("VIA", last, &via),
         ("JMicron", last, &jmicron),
         ("Silicon Image", last, &silicon),
     ] {
         let image = blank_with(&[(at, bytes)]);
         let found = scan(&mut Cursor::new(&image), size as u64).unwrap();
-        let found: Vec<_> = found.iter().map(|found| (found.kind, found.is_member())).collect();
+        let found: Vec<_> = found
+            .iter()
+            .map(|found| (found.kind, found.is_member()))
+            .collect();
         assert_eq!(found, [(Kind::FirmwareRaid, true)], "{name}");
     }
-    for (name, at, bytes, kind) in
-        [("VMFS", 1 << 20, &[0x0d, 0xd0, 0x01, 0xc0][..], Kind::Vmfs), ("LVM 1", 0, b"HM\x02\0", Kind::LvmPv)]
-    {
+    for (name, at, bytes, kind) in [
+        ("VMFS", 1 << 20, &[0x0d, 0xd0, 0x01, 0xc0][..], Kind::Vmfs),
+        ("LVM 1", 0, b"HM\x02\0", Kind::LvmPv),
+    ] {
         assert_eq!(kinds(&blank_with(&[(at, bytes)])), [kind], "{name}");
         assert!(kind.is_member(), "{name}");
     }
     let two_bytes = blank_with(&[(last, b"JM")]);
-    assert_eq!(kinds(&two_bytes), [Kind::Unknown], "two letters alone are somebody's data");
+    assert_eq!(
+        kinds(&two_bytes),
+        [Kind::Unknown],
+        "two letters alone are somebody's data"
+    );
 }
 
 #[test]
 fn a_table_says_how_many_partitions_it_has_and_whether_a_machine_starts_from_it() {
     let table = |image: &[u8]| {
         let found = scan(&mut Cursor::new(image), image.len() as u64).unwrap();
-        let found: Vec<_> =
-            found.iter().filter_map(|found| found.table).map(|it| (it.partitions, it.boots)).collect();
+        let found: Vec<_> = found
+            .iter()
+            .filter_map(|found| found.table)
+            .map(|it| (it.partitions, it.boots))
+            .collect();
         found
     };
     let (dos, _) = fixture("dos");
@@ -271,19 +367,40 @@ fn a_table_says_how_many_partitions_it_has_and_whether_a_machine_starts_from_it(
         image[at..at + bytes.len()].copy_from_slice(bytes);
         image
     };
-    assert_eq!(table(&changed(&dos, 446, &[0x80])), [(1, true)], "marked as active");
-    assert_eq!(table(&changed(&dos, 0x180, b"GRUB ")), [(1, true)], "a boot loader");
-    assert_eq!(table(&changed(&dos, 446, &[0; 16])), [(0, false)], "without partitions");
+    assert_eq!(
+        table(&changed(&dos, 446, &[0x80])),
+        [(1, true)],
+        "marked as active"
+    );
+    assert_eq!(
+        table(&changed(&dos, 0x180, b"GRUB ")),
+        [(1, true)],
+        "a boot loader"
+    );
+    assert_eq!(
+        table(&changed(&dos, 446, &[0; 16])),
+        [(0, false)],
+        "without partitions"
+    );
     let (gpt, _) = fixture("gpt");
     assert_eq!(table(&gpt), [(1, false), (1, false), (0, false)]);
-    assert_eq!(table(&changed(&gpt, 1024, b"Hah!IdontNeedEFI"))[0], (1, true));
+    assert_eq!(
+        table(&changed(&gpt, 1024, b"Hah!IdontNeedEFI"))[0],
+        (1, true)
+    );
 }
 
 #[test]
 fn an_iso_image_is_found() {
-    let image = blank_with(&[(32769, b"CD001"), (32768 + 40, b"PVE                             ")]);
+    let image = blank_with(&[
+        (32769, b"CD001"),
+        (32768 + 40, b"PVE                             "),
+    ]);
     let found = scan(&mut Cursor::new(&image), image.len() as u64).unwrap();
-    assert_eq!((found[0].kind, found[0].label.as_deref()), (Kind::Iso9660, Some("PVE")));
+    assert_eq!(
+        (found[0].kind, found[0].label.as_deref()),
+        (Kind::Iso9660, Some("PVE"))
+    );
 }
 
 #[test]
@@ -298,7 +415,10 @@ fn one_byte_at_either_end_is_unknown_data_and_none_is_blank() {
 
 #[test]
 fn disks_of_any_small_size_are_read_without_a_panic() {
-    for size in (0..70_000).step_by(509).chain([END - 1, END, END + 1, 2 * END - 1, 2 * END + 1]) {
+    for size in (0..70_000)
+        .step_by(509)
+        .chain([END - 1, END, END + 1, 2 * END - 1, 2 * END + 1])
+    {
         let mut image = vec![0xff_u8; usize::try_from(size).unwrap()];
         let found = scan(&mut Cursor::new(&mut image), size).unwrap();
         assert_eq!(found.is_empty(), size == 0, "{size}: {found:?}");

@@ -30,10 +30,30 @@ pub fn check(system: &System, folder: &str, network: &Network) -> Result<()> {
     files::make_folder(&root.path("/etc/cias-router/certs"), 0o700)?;
     if network.tls != Tls::Off && !root.has(SELFSIGNED) {
         let call = Command::new(OPENSSL)
-            .args(["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"])
-            .args(["-days", "3650", "-subj", "/CN=cias-router", "-keyout", "-", "-addext"])
+            .args([
+                "req",
+                "-x509",
+                "-newkey",
+                "ec",
+                "-pkeyopt",
+                "ec_paramgen_curve:P-256",
+                "-nodes",
+            ])
+            .args([
+                "-days",
+                "3650",
+                "-subj",
+                "/CN=cias-router",
+                "-keyout",
+                "-",
+                "-addext",
+            ])
             .arg(format!("subjectAltName=DNS:{}", network.name));
-        files::write(&root.path(SELFSIGNED), system.runner.run(&call)?.stdout, 0o600)?;
+        files::write(
+            &root.path(SELFSIGNED),
+            system.runner.run(&call)?.stdout,
+            0o600,
+        )?;
     }
     if network.tls == Tls::Dir && root.names("/etc/cias-router/certs").is_empty() {
         system.log.say(
@@ -41,8 +61,13 @@ pub fn check(system: &System, folder: &str, network: &Network) -> Result<()> {
              certificate",
         );
     }
-    system.runner.run(&Command::new(PROXY).args(["-c", "-f", &format!("{folder}/{HAPROXY}")]))?;
-    system.runner.run(&Command::new(NAMES).args(["--test", "-C", &format!("{folder}/{DNSMASQ}")])).map(drop)
+    system
+        .runner
+        .run(&Command::new(PROXY).args(["-c", "-f", &format!("{folder}/{HAPROXY}")]))?;
+    system
+        .runner
+        .run(&Command::new(NAMES).args(["--test", "-C", &format!("{folder}/{DNSMASQ}")]))
+        .map(drop)
 }
 
 /// Is one of them dead?
@@ -54,13 +79,21 @@ pub fn is_missing(root: &Sysroot) -> bool {
 pub fn reload(system: &System, folder: &str) -> Result<()> {
     let root = &system.root;
     // dnsmasq reads its file only when it starts. It runs with a copy, which so tells what it has read.
-    let (wanted, copy) = (root.text(&format!("{folder}/{DNSMASQ}"))?, format!("{RUN}/{DNSMASQ}"));
+    let (wanted, copy) = (
+        root.text(&format!("{folder}/{DNSMASQ}"))?,
+        format!("{RUN}/{DNSMASQ}"),
+    );
     if !files::is(&root.path(&copy), &wanted, 0o644) {
         end(system, NAMES)?;
         files::write(&root.path(&copy), wanted, 0o644)?;
     }
     if running(root, NAMES).is_none() {
-        system.runner.run(&Command::new(NAMES).args(["-C", &copy, "-x", &format!("{RUN}/{NAMES}.pid")]))?;
+        system.runner.run(&Command::new(NAMES).args([
+            "-C",
+            &copy,
+            "-x",
+            &format!("{RUN}/{NAMES}.pid"),
+        ]))?;
     }
     let call = Command::new(PROXY).args([
         "-D",
@@ -71,7 +104,12 @@ pub fn reload(system: &System, folder: &str) -> Result<()> {
     ]);
     // The old process hands its listeners over, and ends after its last session.
     let call = match running(root, PROXY) {
-        Some(old) => call.args(["-x", &format!("{RUN}/{PROXY}.sock"), "-sf", &old.to_string()]),
+        Some(old) => call.args([
+            "-x",
+            &format!("{RUN}/{PROXY}.sock"),
+            "-sf",
+            &old.to_string(),
+        ]),
         None => call,
     };
     system.runner.run(&call).map(drop)
@@ -79,11 +117,15 @@ pub fn reload(system: &System, folder: &str) -> Result<()> {
 
 /// Ends both.
 pub fn stop(system: &System) -> Result<()> {
-    [PROXY, NAMES].into_iter().try_for_each(|name| end(system, name))
+    [PROXY, NAMES]
+        .into_iter()
+        .try_for_each(|name| end(system, name))
 }
 
 fn end(system: &System, name: &str) -> Result<()> {
-    let Some(pid) = running(&system.root, name) else { return Ok(()) };
+    let Some(pid) = running(&system.root, name) else {
+        return Ok(());
+    };
     for signal in [Signal::SIGTERM, Signal::SIGKILL] {
         // It may have ended by itself meanwhile.
         let _ = kill(pid, signal);

@@ -75,16 +75,21 @@ pub(super) fn current(root: &Sysroot) -> Option<Version> {
 
 /// As [`current`], without reading the text.
 pub(super) fn stamp(root: &Sysroot) -> Stamp {
-    root.json(&format!("{CURRENT}/stamp.json")).unwrap_or_default()
+    root.json(&format!("{CURRENT}/stamp.json"))
+        .unwrap_or_default()
 }
 
 fn network_of(root: &Sysroot, folder: &str) -> Result<Network> {
-    root.json(&format!("{folder}/{NETWORK}")).with_context(|| format!("reading {folder}/{NETWORK}"))
+    root.json(&format!("{folder}/{NETWORK}"))
+        .with_context(|| format!("reading {folder}/{NETWORK}"))
 }
 
 /// The Master that has adopted this appliance.
 pub(super) fn master(root: &Sysroot) -> Option<Master> {
-    Some(Master { address: network_of(root, CURRENT).ok()?.master, key: Shelf::own(root).key()? })
+    Some(Master {
+        address: network_of(root, CURRENT).ok()?.master,
+        key: Shelf::own(root).key()?,
+    })
 }
 
 /// Takes the key and a version from `input`, which [`super::store::handover`] has written, and follows that
@@ -92,10 +97,11 @@ pub(super) fn master(root: &Sysroot) -> Option<Master> {
 pub fn adopt(system: &System, input: impl Read) -> Result<u64> {
     needs_appliance(&system.root)?;
     // The parser's message could quote the key.
-    let Handover { key, version } =
-        serde_json::from_reader(std::io::BufReader::new(input)).map_err(|_| {
-            Class::BadInput
-                .error("found something else on standard input, wanted the key and version of a Master")
+    let Handover { key, version } = serde_json::from_reader(std::io::BufReader::new(input))
+        .map_err(|_| {
+            Class::BadInput.error(
+                "found something else on standard input, wanted the key and version of a Master",
+            )
         })?;
     let _turn = turn(&system.root, "apply")?;
     let (shelf, has) = (Shelf::own(&system.root), stamp(&system.root));
@@ -111,7 +117,11 @@ pub fn adopt(system: &System, input: impl Read) -> Result<u64> {
 
 /// Puts `version` in force, or fails with [`NotInForce`]. A version after which `master` cannot be reached
 /// fails, since nobody could take it back.
-pub(super) fn put_in_force(system: &System, version: &Version, master: Option<&Master>) -> Result<()> {
+pub(super) fn put_in_force(
+    system: &System,
+    version: &Version,
+    master: Option<&Master>,
+) -> Result<()> {
     needs_appliance(&system.root)?;
     let _turn = turn(&system.root, "apply")?;
     if version.number <= stamp(&system.root).number {
@@ -130,14 +140,22 @@ pub(super) fn again(system: &System) -> Result<()> {
 
 fn switch(system: &System, version: &Version, master: Option<&Master>) -> Result<()> {
     let root = &system.root;
-    let name = if root.link_name(CURRENT).as_deref() == Some("a") { "rendered/b" } else { "rendered/a" };
+    let name = if root.link_name(CURRENT).as_deref() == Some("a") {
+        "rendered/b"
+    } else {
+        "rendered/a"
+    };
     let folder = format!("{FOLDER}/{name}");
     let failed = |error: anyhow::Error, left: &str| match Class::of(&error) {
-        Class::Failed => NotInForce(format!("version {} failed, {left}: {error:#}", version.number)).into(),
+        Class::Failed => NotInForce(format!(
+            "version {} failed, {left}: {error:#}",
+            version.number
+        ))
+        .into(),
         _ => error,
     };
-    let network =
-        prepare(system, version, &folder).map_err(|error| failed(error, "and nothing was changed"))?;
+    let network = prepare(system, version, &folder)
+        .map_err(|error| failed(error, "and nothing was changed"))?;
     files::remove(&root.path(WHOLE))?;
     let switched = activate(system, &folder, &network).and_then(|()| {
         let answers = |master: &Master| master.ask::<serde_json::Value>(&Ask::Progress).map(drop);
@@ -154,26 +172,40 @@ fn switch(system: &System, version: &Version, master: Option<&Master>) -> Result
         daemons::stop(system)?;
         return Err(failed(error, "and none is in force"));
     }
-    restore(system)
-        .with_context(|| format!("going back after version {} failed ({error:#})", version.number))?;
-    Err(failed(error, &format!("and version {} is in force again", stamp(root).number)))
+    restore(system).with_context(|| {
+        format!(
+            "going back after version {} failed ({error:#})",
+            version.number
+        )
+    })?;
+    Err(failed(
+        error,
+        &format!("and version {} is in force again", stamp(root).number),
+    ))
 }
 
 /// Renders `version` into `folder`, and has each program check its file.
 fn prepare(system: &System, version: &Version, folder: &str) -> Result<Network> {
     let router = load::load(NAME, &version.text)?.router;
     if router.site.is_zentyal {
-        return Err(
-            Class::BadInput.error(format!("{NAME}: site.mode: found zentyal3, wanted appliance here"))
-        );
+        return Err(Class::BadInput.error(format!(
+            "{NAME}: site.mode: found zentyal3, wanted appliance here"
+        )));
     }
     if router.machines.len() > 5000 {
-        system.log.say(&format!("rendering and loading the rules of {} machines", router.machines.len()));
+        system.log.say(&format!(
+            "rendering and loading the rules of {} machines",
+            router.machines.len()
+        ));
     }
     let mut rendered = Rendered::of(&router)?;
     drop(router);
-    rendered.0.insert("version.json", serde_json::to_string(version)?);
-    rendered.0.insert("stamp.json", serde_json::to_string(&version.stamp())?);
+    rendered
+        .0
+        .insert("version.json", serde_json::to_string(version)?);
+    rendered
+        .0
+        .insert("stamp.json", serde_json::to_string(&version.stamp())?);
     let path = system.root.path(folder);
     files::remove_folder(&path)?;
     rendered.write(&path)?;
@@ -181,7 +213,9 @@ fn prepare(system: &System, version: &Version, folder: &str) -> Result<Network> 
     files::sync_folder_of(&path)?;
     let network = network_of(&system.root, folder)?;
     network::check(&[&network.lan, &network.wan])?;
-    system.runner.run(&nft().args(["-c", "-f", &format!("{folder}/{NFTABLES}")]))?;
+    system
+        .runner
+        .run(&nft().args(["-c", "-f", &format!("{folder}/{NFTABLES}")]))?;
     daemons::check(system, folder, &network).map(|()| network)
 }
 
@@ -192,7 +226,9 @@ fn nft() -> Command {
 /// Brings firewall, cards and daemons to what is in `folder`, and tests them.
 fn activate(system: &System, folder: &str, network: &Network) -> Result<()> {
     // The firewall comes first, so that no address is ever open.
-    system.runner.run(&nft().args(["-f", &format!("{folder}/{NFTABLES}")]))?;
+    system
+        .runner
+        .run(&nft().args(["-f", &format!("{folder}/{NFTABLES}")]))?;
     network::route(system, network)?;
     daemons::reload(system, folder)?;
     let own = network.lan.addresses[0];

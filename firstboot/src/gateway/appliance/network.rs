@@ -27,7 +27,10 @@ const OF_CARDS: [(&str, &str); 7] = [
 pub fn check(cards: &[&Card]) -> Result<()> {
     for card in cards {
         if nix::net::if_::if_nametoindex(&*card.device).is_err() {
-            anyhow::bail!("found no network card {}, wanted those of lan.device and wan.device", card.device);
+            anyhow::bail!(
+                "found no network card {}, wanted those of lan.device and wan.device",
+                card.device
+            );
         }
     }
     Ok(())
@@ -35,15 +38,23 @@ pub fn check(cards: &[&Card]) -> Result<()> {
 
 /// Gives both cards their addresses, and forwards between them.
 pub fn route(system: &System, network: &Network) -> Result<()> {
-    let Network { lan, wan, gateway, .. } = network;
+    let Network {
+        lan, wan, gateway, ..
+    } = network;
     raise(
         system,
         &[lan, wan],
-        &format!("route replace default via {gateway} dev {} src {}\n", wan.device, wan.addresses[0]),
+        &format!(
+            "route replace default via {gateway} dev {} src {}\n",
+            wan.device, wan.addresses[0]
+        ),
     )?;
     files::tell_kernel(&system.root.path("/proc/sys/net/ipv4/ip_forward"), "1")?;
     // A container may not set it, and works with the size that it has.
-    let _ = files::tell_kernel(&system.root.path("/proc/sys/net/netfilter/nf_conntrack_max"), "262144");
+    let _ = files::tell_kernel(
+        &system.root.path("/proc/sys/net/netfilter/nf_conntrack_max"),
+        "262144",
+    );
     let resolver = format!("nameserver {}\n", lan.addresses[0]);
     files::write_if_changed(&system.root.path("/etc/resolv.conf"), resolver, 0o644).map(drop)
 }
@@ -55,7 +66,9 @@ pub fn raise(system: &System, cards: &[&Card], then: &str) -> Result<()> {
     for device in cards.iter().map(|card| &*card.device).chain(["all"]) {
         for (name, value) in OF_CARDS {
             files::tell_kernel(
-                &system.root.path(&format!("/proc/sys/net/ipv4/conf/{device}/{name}")),
+                &system
+                    .root
+                    .path(&format!("/proc/sys/net/ipv4/conf/{device}/{name}")),
                 value,
             )?;
         }
@@ -72,14 +85,26 @@ pub fn raise(system: &System, cards: &[&Card], then: &str) -> Result<()> {
                 || own.address & mask(card.prefix) == card.addresses[0] & mask(card.prefix)
         };
         if cards.iter().any(is_ours) && !cards.iter().any(is_wanted) {
-            writeln!(lines, "address delete {}/{} dev {}", own.address, own.prefix, own.port)?;
+            writeln!(
+                lines,
+                "address delete {}/{} dev {}",
+                own.address, own.prefix, own.port
+            )?;
         }
     }
-    for Card { device, prefix, addresses } in cards {
+    for Card {
+        device,
+        prefix,
+        addresses,
+    } in cards
+    {
         for address in addresses {
             writeln!(lines, "address replace {address}/{prefix} dev {device}")?;
         }
         writeln!(lines, "link set dev {device} up")?;
     }
-    system.runner.run(&Command::new("ip").args(["-batch", "-"]).stdin(lines + then)).map(drop)
+    system
+        .runner
+        .run(&Command::new("ip").args(["-batch", "-"]).stdin(lines + then))
+        .map(drop)
 }

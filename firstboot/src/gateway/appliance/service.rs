@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use super::{CURRENT, WHOLE, daemons, master, needs_appliance, network, nft, put_in_force, restore, stamp};
+use super::{
+    CURRENT, WHOLE, daemons, master, needs_appliance, network, nft, put_in_force, restore, stamp,
+};
 use crate::gateway::render::{self, Card};
 use crate::gateway::shelf::Version;
 use crate::gateway::wire::Ask;
@@ -33,7 +35,11 @@ struct Failure {
 
 impl Failure {
     fn of(number: u64, error: &anyhow::Error) -> Self {
-        Self { at: Instant::now(), number, why: format!("{error:#}") }
+        Self {
+            at: Instant::now(),
+            number,
+            why: format!("{error:#}"),
+        }
     }
 }
 
@@ -41,21 +47,32 @@ impl Failure {
 pub fn run(system: &System, lan: Interface, master: Ipv4Addr) -> Result<()> {
     needs_appliance(&system.root)?;
     files::make_folder(&system.root.path(RUN), 0o755)?;
-    let _only = files::lock(&system.root.path(&format!("{RUN}/run.lock")), || "it runs already".into())?;
+    let _only = files::lock(&system.root.path(&format!("{RUN}/run.lock")), || {
+        "it runs already".into()
+    })?;
     let (mut failed, mut broken, mut silence) = (None, None::<Failure>, String::new());
     loop {
-        if broken.as_ref().is_none_or(|broken| broken.at.elapsed() > MEND || system.root.has(WHOLE)) {
+        if broken
+            .as_ref()
+            .is_none_or(|broken| broken.at.elapsed() > MEND || system.root.has(WHOLE))
+        {
             let before = broken.take().map(|broken| broken.why);
             broken = keep_up(system, lan, master)
                 .err()
                 .map(|error| Failure::of(stamp(&system.root).number, &error));
-            if let Some(Failure { why, .. }) = broken.as_ref().filter(|now| Some(&now.why) != before.as_ref())
+            if let Some(Failure { why, .. }) = broken
+                .as_ref()
+                .filter(|now| Some(&now.why) != before.as_ref())
             {
                 system.log.say(&format!("gateway: {why}"));
             }
         }
         let followed = follow(system, &mut failed, broken.as_ref());
-        let complaint = followed.as_ref().err().map(|error| format!("{error:#}")).unwrap_or_default();
+        let complaint = followed
+            .as_ref()
+            .err()
+            .map(|error| format!("{error:#}"))
+            .unwrap_or_default();
         if !complaint.is_empty() && complaint != silence {
             system.log.say(&format!("gateway: warning: {complaint}"));
         }
@@ -80,30 +97,49 @@ fn keep_up(system: &System, lan: Interface, master: Ipv4Addr) -> Result<()> {
     }
     if root.has(CURRENT) {
         restore(system)?;
-        system.log.say(&format!("gateway: version {} is in force", stamp(root).number));
+        system.log.say(&format!(
+            "gateway: version {} is in force",
+            stamp(root).number
+        ));
         return Ok(());
     }
     let card = Card::with("lan0", lan);
-    system.runner.run(&nft().args(["-f", "-"]).stdin(render::closed(&card.device, master)?))?;
+    system.runner.run(
+        &nft()
+            .args(["-f", "-"])
+            .stdin(render::closed(&card.device, master)?),
+    )?;
     daemons::stop(system)?;
     network::check(&[&card])?;
     network::raise(system, &[&card], "")?;
-    system.log.say(&format!("gateway: waiting at {} for the first router.toml", lan.address));
+    system.log.say(&format!(
+        "gateway: waiting at {} for the first router.toml",
+        lan.address
+    ));
     files::write(&root.path(WHOLE), "", 0o644)
 }
 
 /// Asks the Master, and tries what it sends. Returns whether it sent something. The Master hears of a newer
 /// version that has `failed`, or else that the current one is `broken`.
 fn follow(system: &System, failed: &mut Option<Failure>, broken: Option<&Failure>) -> Result<bool> {
-    let Some(master) = master(&system.root) else { return Ok(false) };
+    let Some(master) = master(&system.root) else {
+        return Ok(false);
+    };
     let has = stamp(&system.root);
     let own = has.number;
     failed.take_if(|failed| failed.at.elapsed() > RETRY || failed.number <= own);
-    let told = failed.as_ref().or(broken).map(|failure| (failure.number, failure.why.clone()));
+    let told = failed
+        .as_ref()
+        .or(broken)
+        .map(|failure| (failure.number, failure.why.clone()));
     let sent = master.ask::<Option<Version>>(&Ask::Poll { has, failed: told })?;
-    let Some(version) = sent.filter(|version| version.number > own) else { return Ok(false) };
+    let Some(version) = sent.filter(|version| version.number > own) else {
+        return Ok(false);
+    };
     match put_in_force(system, &version, Some(&master)) {
-        Ok(()) => system.log.say(&format!("gateway: version {} is in force", version.number)),
+        Ok(()) => system
+            .log
+            .say(&format!("gateway: version {} is in force", version.number)),
         Err(error) => {
             system.log.say(&format!("gateway: {error:#}"));
             *failed = Some(Failure::of(version.number, &error));

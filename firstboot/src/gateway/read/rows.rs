@@ -48,7 +48,15 @@ fn each<T>(outer: &Section, key: &'static str, read: impl Fn(&Section) -> Option
 
 /// What people note about a row. Only the day of expiry has an effect: a warning.
 fn meta(section: &Section) {
-    for key in ["contact", "description", "location", "os", "cpu", "ram", "disk"] {
+    for key in [
+        "contact",
+        "description",
+        "location",
+        "os",
+        "cpu",
+        "ram",
+        "disk",
+    ] {
         section.text(key, values::text(4000));
     }
     section.text("email", mail);
@@ -57,7 +65,9 @@ fn meta(section: &Section) {
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         if now.get(..day.len()).is_some_and(|today| *day < *today) {
             let sentence = format!("{day} has passed; the row stays in force until you remove it");
-            section.findings().warn(&section.path_of("expiry"), &sentence);
+            section
+                .findings()
+                .warn(&section.path_of("expiry"), &sentence);
         }
     }
 }
@@ -72,11 +82,19 @@ pub fn machines(root: &Section) -> Vec<Machine> {
 
 fn server(row: &Section, kind: Kind) -> Option<Machine> {
     let ip = row.needed("ip", "its address in the LAN, such as 10.254.1.2", address);
-    let name = row.needed("node", "its host name, such as pve-rack-a-1-2", values::host);
+    let name = row.needed(
+        "node",
+        "its host name, such as pve-rack-a-1-2",
+        values::host,
+    );
     let legacy = row.text("legacy", values::legacy);
     row.flag("auto");
     let machine = machine(row, kind, ip.unwrap_or(Ipv4Addr::UNSPECIFIED));
-    ip.and(name).map(|name| Machine { name, legacy, ..machine })
+    ip.and(name).map(|name| Machine {
+        name,
+        legacy,
+        ..machine
+    })
 }
 
 fn guest(row: &Section) -> Option<Machine> {
@@ -93,7 +111,11 @@ fn guest(row: &Section) -> Option<Machine> {
     // The other keys are read in any case, for their findings.
     let any = vmid.or(Vmid::new(101))?;
     let machine = machine(row, Kind::Vm(any), any.address());
-    vmid.map(|vmid| Machine { name: format!("vm{vmid}"), direct, ..machine })
+    vmid.map(|vmid| Machine {
+        name: format!("vm{vmid}"),
+        direct,
+        ..machine
+    })
 }
 
 /// What all kinds of machines have.
@@ -105,13 +127,24 @@ fn machine(row: &Section, kind: Kind, address: Ipv4Addr) -> Machine {
     };
     let domain = row.text("domain", values::domain);
     let aliases = set(row, "aliases", values::domain).unwrap_or_default();
-    let aliases = aliases.into_iter().filter(|alias| Some(alias) != domain.as_ref());
+    let aliases = aliases
+        .into_iter()
+        .filter(|alias| Some(alias) != domain.as_ref());
     let mut domains: Vec<_> = aliases.map(|alias| ("aliases", alias)).collect();
     domains.extend(domain.map(|domain| ("domain", domain)));
-    let schemes = [("http", Scheme::Http), ("https", Scheme::Https), ("none", Scheme::None)];
-    let scheme = row.text("scheme", values::one_of(&schemes)).unwrap_or(usual_scheme);
+    let schemes = [
+        ("http", Scheme::Http),
+        ("https", Scheme::Https),
+        ("none", Scheme::None),
+    ];
+    let scheme = row
+        .text("scheme", values::one_of(&schemes))
+        .unwrap_or(usual_scheme);
     let mut ports: Vec<Port> = table(row, "services", |all| {
-        services.iter().filter_map(|usual| table(all, usual.0, |one| service(one, *usual))).collect()
+        services
+            .iter()
+            .filter_map(|usual| table(all, usual.0, |one| service(one, *usual)))
+            .collect()
     });
     for (at, port) in row.rows("ports").iter().enumerate() {
         let further = further(port, at, services, &ports);
@@ -126,7 +159,11 @@ fn machine(row: &Section, kind: Kind, address: Ipv4Addr) -> Machine {
         legacy: None,
         domains,
         mac: row.text("mac", mac),
-        port: number(row, "port", 1, u16::MAX).unwrap_or(if scheme == Scheme::Https { tls_port } else { 80 }),
+        port: number(row, "port", 1, u16::MAX).unwrap_or(if scheme == Scheme::Https {
+            tls_port
+        } else {
+            80
+        }),
         scheme,
         level: row.text("level", values::level).unwrap_or(level),
         direct: None,
@@ -152,24 +189,47 @@ fn service(section: &Section, (name, outside, inside, level, is_on): Service) ->
 fn further(section: &Section, at: usize, services: &[Service], known: &[Port]) -> Option<Port> {
     let name = section.needed("name", "what the port is for, such as syslog", |text| {
         let name = label(&text.to_ascii_lowercase())?;
-        let is_taken = known.iter().any(|port| port.name == name) || services.iter().any(|one| one.0 == name);
-        if is_taken { Err("a name that no other port or service of this row has".into()) } else { Ok(name) }
+        let is_taken =
+            known.iter().any(|port| port.name == name) || services.iter().any(|one| one.0 == name);
+        if is_taken {
+            Err("a name that no other port or service of this row has".into())
+        } else {
+            Ok(name)
+        }
     });
-    for (key, wanted) in [("ext", "the last two digits of the port outside"), ("int", "the port inside")] {
+    for (key, wanted) in [
+        ("ext", "the last two digits of the port outside"),
+        ("int", "the port inside"),
+    ] {
         if !section.has(key) {
             section.note_missing(key, wanted);
         }
     }
     let mut outside = ext(section);
-    if let Some((service, digits, ..)) = services.iter().find(|service| Some(service.1) == outside) {
-        section.note("ext", digits.to_string(), format!("other digits: these belong to services.{service}"));
+    if let Some((service, digits, ..)) = services.iter().find(|service| Some(service.1) == outside)
+    {
+        section.note(
+            "ext",
+            digits.to_string(),
+            format!("other digits: these belong to services.{service}"),
+        );
         outside = None;
     }
     let inside = number(section, "int", 1, u16::MAX);
     let protocols = section.text("proto", values::protocols).unwrap_or(&["tcp"]);
-    let level = section.text("secure", values::level).unwrap_or(Level::Admin);
+    let level = section
+        .text("secure", values::level)
+        .unwrap_or(Level::Admin);
     let log = section.flag("log").unwrap_or_default();
-    Some(Port { row: Some(at), name: name?, outside: outside?, inside: inside?, protocols, level, log })
+    Some(Port {
+        row: Some(at),
+        name: name?,
+        outside: outside?,
+        inside: inside?,
+        protocols,
+        level,
+        log,
+    })
 }
 
 /// Two digits in the machine's block, or a whole port that lies in nobody's.
@@ -189,7 +249,11 @@ fn ext(section: &Section) -> Option<u16> {
 /// `[[redirect]]`
 pub fn redirects(root: &Section) -> Vec<Redirect> {
     each(root, "redirect", |row| {
-        let domain = row.needed("domain", "the name to redirect, such as old.example.com", values::domain);
+        let domain = row.needed(
+            "domain",
+            "the name to redirect, such as old.example.com",
+            values::domain,
+        );
         let url = row.needed("url", "a URL such as https://www.example.org", values::link);
         let code = number(row, "code", 0, u16::MAX).unwrap_or(302);
         if ![301, 302, 307, 308].contains(&code) {
@@ -199,10 +263,20 @@ pub fn redirects(root: &Section) -> Vec<Redirect> {
         let url = url?;
         let has_query = url.contains(['?', '#']);
         if append_path == Some(true) && has_query {
-            row.note("append_path", "true", "false: no path can follow the ? or # in the URL");
+            row.note(
+                "append_path",
+                "true",
+                "false: no path can follow the ? or # in the URL",
+            );
         }
         let append_path = append_path.unwrap_or(!has_query && url.matches('/').count() == 2);
-        Some(Redirect { path: row.path().to_owned(), domain: domain?, url, code, append_path })
+        Some(Redirect {
+            path: row.path().to_owned(),
+            domain: domain?,
+            url,
+            code,
+            append_path,
+        })
     })
 }
 
@@ -211,6 +285,10 @@ pub fn records(dns: &Section) -> Vec<Record> {
     each(dns, "record", |row| {
         let domain = row.needed("domain", "a name such as mail.example.com", values::domain);
         let ip = row.needed("ip", "its address, such as 192.168.56.250", address);
-        Some(Record { path: row.path().to_owned(), domain: domain?, ip: ip? })
+        Some(Record {
+            path: row.path().to_owned(),
+            domain: domain?,
+            ip: ip?,
+        })
     })
 }

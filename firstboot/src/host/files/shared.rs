@@ -47,7 +47,14 @@ pub fn probe_shared(directory: &Path) -> io::Result<()> {
     };
 
     match answer {
-        Err(error) if matches!(error.kind(), ErrorKind::DirectoryNotEmpty | ErrorKind::StorageFull) => Ok(()),
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::DirectoryNotEmpty | ErrorKind::StorageFull
+            ) =>
+        {
+            Ok(())
+        }
         other => other,
     }
 }
@@ -55,7 +62,10 @@ pub fn probe_shared(directory: &Path) -> io::Result<()> {
 /// Creates `directory` and its parents, but nothing on the bare mount point: pmxcfs may have been stopped just
 /// now, and would not mount again over a directory that is not empty.
 fn create_while_mounted(directory: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> = directory.ancestors().take_while(|each| !each.exists()).collect();
+    let missing: Vec<&Path> = directory
+        .ancestors()
+        .take_while(|each| !each.exists())
+        .collect();
     for each in missing.into_iter().rev() {
         let mount_point = each.parent().filter(|parent| parent.ends_with("etc/pve"));
         if mount_point.is_some_and(|mount_point| !mount_point.join("local").is_symlink()) {
@@ -72,16 +82,21 @@ fn create_while_mounted(directory: &Path) -> io::Result<()> {
 
 /// The error of a failed change at `path`. Below `/etc/pve`, those that pass by themselves are [`Class::TryLater`].
 pub(super) fn classify(path: &Path, error: io::Error) -> anyhow::Error {
-    if !path.ancestors().any(|directory| directory.ends_with("etc/pve")) {
+    if !path
+        .ancestors()
+        .any(|directory| directory.ends_with("etc/pve"))
+    {
         return error.into();
     }
 
     match error.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EACCES) => Class::TryLater.error(NO_QUORUM),
-        Some(Errno::EBUSY) => Class::TryLater
-            .error(format!("pmxcfs has no contact with the cluster ({error}): `cias doctor` tells why")),
-        Some(Errno::EPERM) => Class::TryLater
-            .error(format!("a node joined or dropped out of the cluster just then ({error}): try again")),
+        Some(Errno::EBUSY) => Class::TryLater.error(format!(
+            "pmxcfs has no contact with the cluster ({error}): `cias doctor` tells why"
+        )),
+        Some(Errno::EPERM) => Class::TryLater.error(format!(
+            "a node joined or dropped out of the cluster just then ({error}): try again"
+        )),
         None if error.kind() == ErrorKind::NotConnected => {
             Class::TryLater.error("/etc/pve is not mounted: `cias doctor` tells why")
         }
@@ -103,7 +118,11 @@ mod tests {
             ("/etc/pve-manager/x", Errno::EBUSY, Class::Failed),
             ("/etc/hosts", Errno::EPERM, Class::Failed),
         ] {
-            assert_eq!(Class::of(&classify(Path::new(path), errno.into())), wanted, "{path} {errno}");
+            assert_eq!(
+                Class::of(&classify(Path::new(path), errno.into())),
+                wanted,
+                "{path} {errno}"
+            );
         }
     }
 
@@ -133,7 +152,10 @@ mod tests {
         let directory = parent.path().join("liveness/probe");
         probe_shared(&directory).unwrap();
         let modified = || std::fs::metadata(&directory).unwrap().modified().unwrap();
-        std::fs::File::open(&directory).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        std::fs::File::open(&directory)
+            .unwrap()
+            .set_modified(std::time::UNIX_EPOCH)
+            .unwrap();
 
         probe_shared(&directory).unwrap();
         assert_eq!(modified(), std::time::UNIX_EPOCH);

@@ -16,5 +16,8 @@ pub(crate) fn in_new_network<T: Send>(test: impl FnOnce() -> T + Send) -> T {
 
 /// Runs a shell script in the network of the calling thread, and returns what it prints.
 pub(crate) fn shell(script: &str) -> String {
-    Host::unchecked(|_| ()).run(&Command::new("sh").args(["-ec", script])).unwrap().stdout
+    Host::unchecked(|_| ())
+        .run(&Command::new("sh").args(["-ec", script]))
+        .unwrap()
+        .stdout
 }

@@ -29,13 +29,20 @@ impl Cancel {
 
     /// Whether the stop was requested.
     pub fn asked(&self) -> bool {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner).asked
+        self.0
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .asked
     }
 
     /// Waits for `pause`, or until the stop is requested; returns whether it was.
     pub fn sleep(&self, pause: Duration) -> bool {
         let state = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let rested = self.0.1.wait_timeout_while(state, pause, |state| !state.asked);
+        let rested = self
+            .0
+            .1
+            .wait_timeout_while(state, pause, |state| !state.asked);
         rested.unwrap_or_else(PoisonError::into_inner).0.asked
     }
 

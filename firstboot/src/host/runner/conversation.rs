@@ -35,14 +35,20 @@ impl Dialog {
         gone: Cancel,
         end: impl FnOnce() -> Result<Output> + Send + 'static,
     ) -> Self {
-        Self { input: Some(Box::new(input)), output: Box::new(output), gone, end: Some(Box::new(end)) }
+        Self {
+            input: Some(Box::new(input)),
+            output: Box::new(output),
+            gone,
+            end: Some(Box::new(end)),
+        }
     }
 
     /// The command's standard input.
     pub fn input(&mut self) -> impl Write {
-        self.input
-            .as_mut()
-            .map_or_else(|| Box::new(std::io::sink()) as Box<dyn Write + '_>, |input| Box::new(input))
+        self.input.as_mut().map_or_else(
+            || Box::new(std::io::sink()) as Box<dyn Write + '_>,
+            |input| Box::new(input),
+        )
     }
 
     /// The command's standard output.
@@ -63,7 +69,9 @@ impl Dialog {
 
     fn finish(&mut self) -> Result<Output> {
         self.input = None;
-        self.end.take().map_or_else(|| Ok(Output::default()), |end| end())
+        self.end
+            .take()
+            .map_or_else(|| Ok(Output::default()), |end| end())
     }
 }
 
@@ -92,12 +100,25 @@ pub(super) fn hold(mut child: Child, call: &Command, stop: &Cancel) -> Result<Di
         tell.ask();
         code
     });
-    Ok(Dialog::new(input, BufReader::new(output), gone, move || {
-        drop(report.send(Event::EndAsked));
-        let code = guard.join().map_err(|_| anyhow::anyhow!("the thread beside it panicked"));
-        let code = code.flatten().with_context(|| format!("running `{line}`"))?;
-        Ok(Output { code, stdout: String::new(), stderr: text(&stderr) })
-    }))
+    Ok(Dialog::new(
+        input,
+        BufReader::new(output),
+        gone,
+        move || {
+            drop(report.send(Event::EndAsked));
+            let code = guard
+                .join()
+                .map_err(|_| anyhow::anyhow!("the thread beside it panicked"));
+            let code = code
+                .flatten()
+                .with_context(|| format!("running `{line}`"))?;
+            Ok(Output {
+                code,
+                stdout: String::new(),
+                stderr: text(&stderr),
+            })
+        },
+    ))
 }
 
 /// Waits for the command's end, and kills it if it takes too long or must stop.
@@ -125,7 +146,11 @@ fn guard(group: Pid, events: &mpsc::Receiver<Event>, limit: Duration) -> Result<
             }
             Err(_) => {
                 kill(group, events, KILL_GRACE);
-                anyhow::ensure!(is_over, "it did not end within {} s and was killed", limit.as_secs());
+                anyhow::ensure!(
+                    is_over,
+                    "it did not end within {} s and was killed",
+                    limit.as_secs()
+                );
                 return Ok(128 + nix::sys::signal::Signal::SIGKILL as i32);
             }
         }
@@ -174,8 +199,14 @@ mod tests {
         let mut conversation = host.converse(&shell("sleep 60")).unwrap();
         stop.ask();
         assert_eq!(hear(&mut conversation), "");
-        assert_eq!(Class::of(&conversation.end().unwrap_err()), Class::Interrupted);
-        assert_eq!(Class::of(&host.sleep(Duration::from_mins(1)).unwrap_err()), Class::Interrupted);
+        assert_eq!(
+            Class::of(&conversation.end().unwrap_err()),
+            Class::Interrupted
+        );
+        assert_eq!(
+            Class::of(&host.sleep(Duration::from_mins(1)).unwrap_err()),
+            Class::Interrupted
+        );
     }
 
     #[test]

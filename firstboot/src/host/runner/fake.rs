@@ -40,18 +40,24 @@ pub(crate) struct Fake {
 impl Fake {
     /// What a step may touch: these files, and these commands.
     pub(crate) fn on(&self, root: Sysroot) -> System<'_> {
-        System { root, runner: self, log: &LOG }
+        System {
+            root,
+            runner: self,
+            log: &LOG,
+        }
     }
 
     /// Calls whose line begins with `line` print `stdout`.
     pub(crate) fn prints(mut self, line: &str, stdout: &str) -> Self {
-        self.rules.push((line.into(), 0, stdout.into(), String::new()));
+        self.rules
+            .push((line.into(), 0, stdout.into(), String::new()));
         self
     }
 
     /// Calls whose line begins with `line` end with `code` and print `stderr`.
     pub(crate) fn fails(mut self, line: &str, code: i32, stderr: &str) -> Self {
-        self.rules.push((line.into(), code, String::new(), stderr.into()));
+        self.rules
+            .push((line.into(), code, String::new(), stderr.into()));
         self
     }
 
@@ -123,10 +129,18 @@ impl Fake {
             lines.len() - 1
         };
         self.pass(2 * count)?;
-        for (_, deed) in self.deeds.iter().filter(|(start, _)| line.starts_with(start)) {
+        for (_, deed) in self
+            .deeds
+            .iter()
+            .filter(|(start, _)| line.starts_with(start))
+        {
             deed();
         }
-        if self.cut_after.as_ref().is_some_and(|start| line.starts_with(start)) {
+        if self
+            .cut_after
+            .as_ref()
+            .is_some_and(|start| line.starts_with(start))
+        {
             self.is_cut.store(true, Ordering::SeqCst);
         }
         self.pass(2 * count + 1)?;
@@ -136,7 +150,10 @@ impl Fake {
     fn answer(&self, line: &str) -> Output {
         let rule = self.rules.iter().find(|rule| line.starts_with(&rule.0));
         let made = || {
-            let answer = self.answers.iter().find(|answer| line.starts_with(&answer.0));
+            let answer = self
+                .answers
+                .iter()
+                .find(|answer| line.starts_with(&answer.0));
             answer.map_or_else(Output::default, |(_, answer)| answer(line))
         };
         rule.map_or_else(made, |(_, code, stdout, stderr)| Output {
@@ -150,9 +167,16 @@ impl Fake {
 impl Runner for Fake {
     fn output(&self, call: &Command) -> Result<Output> {
         let line = self.record(call)?;
-        if self.hangs.as_ref().is_some_and(|hangs| line.starts_with(hangs)) {
+        if self
+            .hangs
+            .as_ref()
+            .is_some_and(|hangs| line.starts_with(hangs))
+        {
             let (gone, why) = call.until.clone().unwrap_or_default();
-            assert!(gone.sleep(Duration::from_secs(30)), "`{line}` hangs for ever");
+            assert!(
+                gone.sleep(Duration::from_secs(30)),
+                "`{line}` hangs for ever"
+            );
             return Err(needless(why));
         }
         Ok(self.answer(&line))
@@ -172,7 +196,9 @@ impl Runner for Fake {
         let (output, answer) = (BufReader::new(ours.try_clone()?), self.answer(&line));
         Ok(Dialog::new(ours.try_clone()?, output, gone, move || {
             ours.shutdown(std::net::Shutdown::Both)?;
-            speaking.join().map_err(|_| anyhow::anyhow!("the other side panicked"))?;
+            speaking
+                .join()
+                .map_err(|_| anyhow::anyhow!("the other side panicked"))?;
             Ok(answer)
         }))
     }

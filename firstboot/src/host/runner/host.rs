@@ -66,7 +66,12 @@ impl<'a> Host<'a> {
 
     /// A runner for the build machine, where any program may be called.
     pub fn unchecked(log: impl Fn(&str) + Sync + Send + 'a) -> Self {
-        Self { table: None, log: Box::new(log), count: AtomicUsize::new(0), stop: Cancel::default() }
+        Self {
+            table: None,
+            log: Box::new(log),
+            count: AtomicUsize::new(0),
+            stop: Cancel::default(),
+        }
     }
 }
 
@@ -78,7 +83,11 @@ impl Runner for Host<'_> {
         match &result {
             Ok(output) if output.code == 0 => (self.log)(&format!("op({op}) finished")),
             Ok(output) => {
-                (self.log)(&format!("op({op}) exit code {}: {}", output.code, call.complaint(output)));
+                (self.log)(&format!(
+                    "op({op}) exit code {}: {}",
+                    output.code,
+                    call.complaint(output)
+                ));
             }
             Err(error) => (self.log)(&format!("op({op}) failed: {error:#}")),
         }
@@ -97,7 +106,11 @@ impl Runner for Host<'_> {
     }
 
     fn sleep(&self, pause: Duration) -> Result<()> {
-        if self.stop.sleep(pause) { Err(interrupted()) } else { Ok(()) }
+        if self.stop.sleep(pause) {
+            Err(interrupted())
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -112,7 +125,11 @@ pub(super) fn needless(why: &str) -> anyhow::Error {
 }
 
 fn execute(call: &Command, rows: Option<&[Row]>, stop: &Cancel) -> Result<Output> {
-    let stdin = if call.stdin.is_some() { Stdio::piped() } else { Stdio::null() };
+    let stdin = if call.stdin.is_some() {
+        Stdio::piped()
+    } else {
+        Stdio::null()
+    };
     let child = start(call, rows, stdin)?;
     collect(child, call, stop).with_context(|| format!("running `{}`", call.line()))
 }
@@ -131,15 +148,22 @@ fn start(call: &Command, rows: Option<&[Row]>, stdin: Stdio) -> Result<Child> {
     if let Some(folder) = call.folder {
         command.current_dir(folder);
     }
-    command.spawn().map_err(|error| not_started(call, rows, &error))
+    command
+        .spawn()
+        .map_err(|error| not_started(call, rows, &error))
 }
 
 fn not_started(call: &Command, rows: Option<&[Row]>, error: &std::io::Error) -> anyhow::Error {
     if error.kind() == std::io::ErrorKind::NotFound {
         let package = rows
             .and_then(|rows| rows.iter().find(|row| row.program == call.program()))
-            .map_or(String::new(), |row| format!("; install the package {}", row.package));
-        return Class::MissingTool.error(format!("the program {} is not installed{package}", call.program));
+            .map_or(String::new(), |row| {
+                format!("; install the package {}", row.package)
+            });
+        return Class::MissingTool.error(format!(
+            "the program {} is not installed{package}",
+            call.program
+        ));
     }
     anyhow::anyhow!("starting `{}`: {error}", call.line())
 }
@@ -181,14 +205,21 @@ fn collect(mut child: Child, call: &Command, stop: &Cancel) -> Result<Output> {
             Ok(Event::EndAsked) => {}
             Err(_) => {
                 kill(group, &events, call.grace);
-                anyhow::bail!("it did not end within {} s and was killed", call.limit.as_secs());
+                anyhow::bail!(
+                    "it did not end within {} s and was killed",
+                    call.limit.as_secs()
+                );
             }
         }
     }
     while open > 0 && events.recv_timeout(DAEMON_GRACE).is_ok() {
         open -= 1;
     }
-    Ok(Output { code: status.map_or(-1, code), stdout: text(&stdout), stderr: text(&stderr) })
+    Ok(Output {
+        code: status.map_or(-1, code),
+        stdout: text(&stdout),
+        stderr: text(&stderr),
+    })
 }
 
 /// Reports [`Event::Cancel`] when `stop` or [`Command::until`] asks for the command's end.
@@ -206,7 +237,10 @@ pub(super) fn hear_stops(call: &Command, stop: &Cancel, report: &mpsc::Sender<Ev
 
 /// The exit code as a shell has it.
 pub(super) fn code(status: ExitStatus) -> i32 {
-    status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(-1)
+    status
+        .code()
+        .or(status.signal().map(|signal| 128 + signal))
+        .unwrap_or(-1)
 }
 
 /// What was gathered so far.
@@ -260,9 +294,18 @@ mod tests {
 
     #[test]
     fn keeps_both_streams_and_feeds_standard_input() {
-        let call = Command::new("sh").args(["-c", "cat; echo two >&2; exit 7"]).stdin("one");
+        let call = Command::new("sh")
+            .args(["-c", "cat; echo two >&2; exit 7"])
+            .stdin("one");
         let output = Host::unchecked(|_| ()).output(&call).unwrap();
-        assert_eq!(output, Output { code: 7, stdout: "one".into(), stderr: "two\n".into() });
+        assert_eq!(
+            output,
+            Output {
+                code: 7,
+                stdout: "one".into(),
+                stderr: "two\n".into()
+            }
+        );
     }
 
     #[test]
@@ -279,7 +322,9 @@ mod tests {
     #[test]
     fn a_hanging_command_is_killed_with_its_children() {
         let start = Instant::now();
-        let call = Command::new("sh").args(["-c", "sleep 60 & wait"]).limit(Duration::from_millis(200));
+        let call = Command::new("sh")
+            .args(["-c", "sleep 60 & wait"])
+            .limit(Duration::from_millis(200));
         let error = Host::unchecked(|_| ()).run(&call).unwrap_err();
         assert!(format!("{error:#}").contains("was killed"), "{error:#}");
         assert!(start.elapsed() < Duration::from_secs(30));
@@ -291,12 +336,22 @@ mod tests {
         let host = Host::unchecked(|_| ()).stopped_by(&stop);
         let folder = tempfile::tempdir().unwrap();
         let fifo = folder.path().join("pid");
-        assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+        assert!(
+            std::process::Command::new("mkfifo")
+                .arg(&fifo)
+                .status()
+                .unwrap()
+                .success()
+        );
         let line = format!("sh -c 'echo $$ >{}; sleep 60' & wait", fifo.display());
         let call = Command::new("sh").args(["-c", &line]);
         let child = thread::scope(|scope| {
             let running = scope.spawn(|| host.output(&call).unwrap_err());
-            let child: i32 = std::fs::read_to_string(&fifo).unwrap().trim().parse().unwrap();
+            let child: i32 = std::fs::read_to_string(&fifo)
+                .unwrap()
+                .trim()
+                .parse()
+                .unwrap();
             stop.ask();
             assert_eq!(Class::of(&running.join().unwrap()), Class::Interrupted);
             child
@@ -308,14 +363,21 @@ mod tests {
             assert!(Instant::now() < end, "{}", state());
             thread::yield_now();
         }
-        assert_eq!(Class::of(&host.output(&Command::new("true")).unwrap_err()), Class::Interrupted);
+        assert_eq!(
+            Class::of(&host.output(&Command::new("true")).unwrap_err()),
+            Class::Interrupted
+        );
     }
 
     #[test]
     fn a_command_ends_with_the_conversation_that_it_belongs_to() {
         let host = Host::unchecked(|_| ());
-        let conversation = host.converse(&Command::new("sh").args(["-c", "read word; exit 3"])).unwrap();
-        let call = Command::new("sleep").arg("60").until(conversation.gone(), "nobody listens");
+        let conversation = host
+            .converse(&Command::new("sh").args(["-c", "read word; exit 3"]))
+            .unwrap();
+        let call = Command::new("sleep")
+            .arg("60")
+            .until(conversation.gone(), "nobody listens");
         thread::scope(|scope| {
             let running = scope.spawn(|| host.output(&call).unwrap_err());
             assert_eq!(conversation.end().unwrap().code, 3);
@@ -342,12 +404,18 @@ mod tests {
 
     #[test]
     fn a_missing_program_has_its_own_class() {
-        assert_fails(Host::unchecked(|_| ()).run(&Command::new("/nowhere/at-all")), Class::MissingTool, "");
+        assert_fails(
+            Host::unchecked(|_| ()).run(&Command::new("/nowhere/at-all")),
+            Class::MissingTool,
+            "",
+        );
     }
 
     #[test]
     fn a_call_outside_the_table_is_not_run() {
-        let error = Host::new(|_| ()).run(&Command::new("lsblk").arg("--json")).unwrap_err();
+        let error = Host::new(|_| ())
+            .run(&Command::new("lsblk").arg("--json"))
+            .unwrap_err();
         assert!(error.to_string().contains("lsblk"), "{error:#}");
     }
 }

@@ -72,8 +72,17 @@ impl Command {
     /// The same call with another program in front of it, as `ip netns exec NAME` or `chroot DIR`.
     #[must_use]
     pub fn behind(&self, program: &str, args: &[String]) -> Self {
-        let args = args.iter().chain([&self.program]).chain(&self.args).cloned().collect();
-        Self { program: program.to_owned(), args, ..self.clone() }
+        let args = args
+            .iter()
+            .chain([&self.program])
+            .chain(&self.args)
+            .cloned()
+            .collect();
+        Self {
+            program: program.to_owned(),
+            args,
+            ..self.clone()
+        }
     }
 
     /// Gives the command `bytes` on standard input instead of nothing.
@@ -132,8 +141,10 @@ impl Command {
     pub fn line(&self) -> String {
         let mut line = self.program.clone();
         for arg in &self.args {
-            let plain =
-                !arg.is_empty() && arg.chars().all(|c| c.is_ascii_alphanumeric() || "-_=./:,+@%".contains(c));
+            let plain = !arg.is_empty()
+                && arg
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "-_=./:,+@%".contains(c));
             line.push(' ');
             if plain {
                 line.push_str(arg);
@@ -158,7 +169,11 @@ impl Command {
     /// As [`Output::failure`], and also right for `qm`, `qmrestore`, `pvectl` and `vzdump`.
     pub fn failure(&self, output: &Output) -> String {
         let complaint = self.complaint(output);
-        if output.code == 0 || complaint.is_empty() { output.failure() } else { complaint }
+        if output.code == 0 || complaint.is_empty() {
+            output.failure()
+        } else {
+            complaint
+        }
     }
 }
 
@@ -177,7 +192,12 @@ impl Output {
     /// The last KiB of standard error on one line, for errors and logs.
     pub fn complaint(&self) -> String {
         let text = self.stderr.trim_end();
-        let start = text.char_indices().rev().take(1024).last().map_or(0, |(at, _)| at);
+        let start = text
+            .char_indices()
+            .rev()
+            .take(1024)
+            .last()
+            .map_or(0, |(at, _)| at);
         text[start..].replace('\n', "; ")
     }
 }
@@ -235,13 +255,21 @@ mod tests {
 
     #[test]
     fn the_stand_in_records_and_answers_and_keeps_to_the_table() {
-        let fake =
-            fake::Fake::default().prints("ethtool -P eth0", "Permanent address").fails("ethtool", 71, "no");
+        let fake = fake::Fake::default()
+            .prints("ethtool -P eth0", "Permanent address")
+            .fails("ethtool", 71, "no");
         assert_eq!(
-            fake.run(&Command::new("ethtool").args(["-P", "eth0"])).unwrap().stdout,
+            fake.run(&Command::new("ethtool").args(["-P", "eth0"]))
+                .unwrap()
+                .stdout,
             "Permanent address"
         );
-        assert_eq!(fake.output(&Command::new("ethtool").args(["-P", "eth1"])).unwrap().code, 71);
+        assert_eq!(
+            fake.output(&Command::new("ethtool").args(["-P", "eth1"]))
+                .unwrap()
+                .code,
+            71
+        );
         assert!(fake.run(&Command::new("findmnt").arg("-J")).is_err());
         assert_eq!(fake.lines(), ["ethtool -P eth0", "ethtool -P eth1"]);
     }

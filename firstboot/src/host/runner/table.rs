@@ -59,7 +59,14 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "UL disk-utils/blockdev.c, read",
     },
-    Row { program: "cat", package: "coreutils", version: "8.13", options: &[], values: &[], source: "POSIX" },
+    Row {
+        program: "cat",
+        package: "coreutils",
+        version: "8.13",
+        options: &[],
+        values: &[],
+        source: "POSIX",
+    },
     Row {
         program: "chattr",
         package: "e2fsprogs",
@@ -199,7 +206,14 @@ pub const TABLE: &[Row] = &[
         values: &[("-t", &["filter"])],
         source: "iptables' manual since 1.2, inferred",
     },
-    Row { program: "kill", package: "procps", version: "3.3.3", options: &[], values: &[], source: "POSIX" },
+    Row {
+        program: "kill",
+        package: "procps",
+        version: "3.3.3",
+        options: &[],
+        values: &[],
+        source: "POSIX",
+    },
     Row {
         program: "lsattr",
         package: "e2fsprogs",
@@ -257,7 +271,9 @@ pub const TABLE: &[Row] = &[
         program: "openssl",
         package: "openssl",
         version: "1.0.1e",
-        options: &["verify", "-CAfile", "genrsa", "rsa", "-in", "-out", "-pubout"],
+        options: &[
+            "verify", "-CAfile", "genrsa", "rsa", "-in", "-out", "-pubout",
+        ],
         values: &[],
         source: "OpenSSL's manual since 0.9, inferred",
     },

@@ -18,8 +18,11 @@ pub(super) fn reasons(program: &str, stdout: &str) -> Vec<String> {
         return Vec::new();
     }
 
-    let lines: Vec<&str> =
-        stdout.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()).collect();
+    let lines: Vec<&str> = stdout
+        .split(['\n', '\r'])
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .collect();
     let mut reasons: Vec<&str> = Vec::new();
     for message in lines.iter().filter_map(|line| error_message(line)) {
         // A migration repeats the first error in its last line.
@@ -32,12 +35,18 @@ pub(super) fn reasons(program: &str, stdout: &str) -> Vec<String> {
         reasons.extend(&lines[lines.len().saturating_sub(MAX_LINES)..]);
     }
 
-    reasons.iter().take(MAX_LINES).map(|line| line.chars().take(MAX_LINE_LENGTH).collect()).collect()
+    reasons
+        .iter()
+        .take(MAX_LINES)
+        .map(|line| line.chars().take(MAX_LINE_LENGTH).collect())
+        .collect()
 }
 
 /// What follows the error mark of Proxmox VE or of glib, which `vma` uses.
 fn error_message(line: &str) -> Option<&str> {
-    let (_, message) = line.split_once("ERROR: ").or_else(|| line.split_once("ERROR **: "))?;
+    let (_, message) = line
+        .split_once("ERROR: ")
+        .or_else(|| line.split_once("ERROR **: "))?;
     Some(message)
 }
 
@@ -97,13 +106,23 @@ INFO: Backup job finished with errors
 
     /// The error of a failed `line`, which [`Command::failure`] must agree with.
     fn shown(line: &str, stdout: &str, stderr: &str) -> String {
-        let output = Output { code: 255, stdout: stdout.into(), stderr: stderr.into() };
+        let output = Output {
+            code: 255,
+            stdout: stdout.into(),
+            stderr: stderr.into(),
+        };
         let words: Vec<&str> = line.split(' ').collect();
         let call = Command::new(words[0]).args(words[1..].iter().copied());
         let failure = call.failure(&output);
 
-        let error = Fake::default().answers(line, move |_| output.clone()).run(&call).unwrap_err();
-        assert_eq!(error.to_string(), format!("`{line}` ended with exit code 255: {failure}"));
+        let error = Fake::default()
+            .answers(line, move |_| output.clone())
+            .run(&call)
+            .unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            format!("`{line}` ended with exit code 255: {failure}")
+        );
         failure
     }
 
@@ -124,8 +143,15 @@ INFO: Backup job finished with errors
 
     #[test]
     fn the_output_of_other_programs_and_of_a_success_is_not_shown() {
-        assert_eq!(shown("pvesm status", "ERROR: may be a secret\n", "no\n"), "no");
-        let success = Output { code: 0, stdout: "ERROR: of no account\n".into(), stderr: String::new() };
+        assert_eq!(
+            shown("pvesm status", "ERROR: may be a secret\n", "no\n"),
+            "no"
+        );
+        let success = Output {
+            code: 0,
+            stdout: "ERROR: of no account\n".into(),
+            stderr: String::new(),
+        };
         assert_eq!(Command::new("qm").failure(&success), "");
     }
 }

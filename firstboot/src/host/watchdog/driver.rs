@@ -18,7 +18,11 @@ const UNLOADED: &str = "/run/cias/watchdog-drivers";
 /// Nothing fails here. A driver that is in use stays, and its watchdog is used; without any, `Watchdog::arm` says so.
 pub fn load_driver(root: &Sysroot, runner: &dyn Runner, wants_hardware: bool) {
     let modprobe = |words: &[&str]| {
-        let _ = runner.output(&Command::new("modprobe").arg("-q").args(words.iter().copied()));
+        let _ = runner.output(
+            &Command::new("modprobe")
+                .arg("-q")
+                .args(words.iter().copied()),
+        );
     };
     let unload_softdog = || {
         if is_loaded(root, SOFTDOG) {
@@ -55,14 +59,20 @@ pub fn load_driver(root: &Sysroot, runner: &dyn Runner, wants_hardware: bool) {
 
 /// Of all watchdog modules that the running kernel comes with, those that are loaded, except `softdog`.
 fn loaded_hardware_drivers(root: &Sysroot) -> Vec<String> {
-    let release = root.attribute("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let release = root
+        .attribute("/proc/sys/kernel/osrelease")
+        .unwrap_or_default();
     let files = root.names(&format!("/lib/modules/{release}/kernel/drivers/watchdog"));
-    let modules = files.iter().filter_map(|file| Some(file.split_once(".ko")?.0.replace('-', "_")));
+    let modules = files
+        .iter()
+        .filter_map(|file| Some(file.split_once(".ko")?.0.replace('-', "_")));
 
     // The module `watchdog` of newer kernels is their common part, and that of IPMI lies in another directory.
     modules
         .chain(["ipmi_watchdog".to_owned()])
-        .filter(|module| ![SOFTDOG, "watchdog"].contains(&module.as_str()) && is_loaded(root, module))
+        .filter(|module| {
+            ![SOFTDOG, "watchdog"].contains(&module.as_str()) && is_loaded(root, module)
+        })
         .collect()
 }
 
@@ -85,7 +95,9 @@ mod tests {
         let tree = Tree::from_text("/proc/sys/kernel/osrelease = 2.6.32-27-pve\n/run/cias/\n");
         for module in ["hpwdt", "iTCO_wdt", SOFTDOG] {
             put(
-                &tree.root().path(&format!("/lib/modules/2.6.32-27-pve/kernel/drivers/watchdog/{module}.ko")),
+                &tree.root().path(&format!(
+                    "/lib/modules/2.6.32-27-pve/kernel/drivers/watchdog/{module}.ko"
+                )),
                 "",
             );
         }
@@ -98,7 +110,10 @@ mod tests {
     fn load(root: &Sysroot, driver: &str) {
         if !root.has(DEVICE) {
             put(&root.path(DEVICE), driver);
-            put(&root.path(&format!("/sys/module/{driver}/initstate")), "live");
+            put(
+                &root.path(&format!("/sys/module/{driver}/initstate")),
+                "live",
+            );
         }
     }
 
@@ -107,7 +122,9 @@ mod tests {
         let mut fake = Fake::default();
         for driver in DRIVERS {
             let root = tree.root();
-            fake = fake.does(&format!("modprobe -q {driver}"), move || load(&root, driver));
+            fake = fake.does(&format!("modprobe -q {driver}"), move || {
+                load(&root, driver)
+            });
             let root = tree.root();
             fake = fake.does(&format!("modprobe -q -r {driver}"), move || {
                 files::remove_folder(&root.path(&format!("/sys/module/{driver}"))).unwrap();
@@ -121,9 +138,12 @@ mod tests {
     fn softdog_has_the_device_unless_the_site_asks_for_hardware_that_is_there() {
         for (at_boot, hardware) in [(Some("hpwdt"), "hpwdt"), (None, SOFTDOG)] {
             let tree = server(at_boot);
-            for (wants_hardware, wanted) in
-                [(true, hardware), (false, SOFTDOG), (false, SOFTDOG), (true, hardware)]
-            {
+            for (wants_hardware, wanted) in [
+                (true, hardware),
+                (false, SOFTDOG),
+                (false, SOFTDOG),
+                (true, hardware),
+            ] {
                 load_driver(&tree.root(), &modprobe(&tree), wants_hardware);
                 assert_eq!(
                     tree.root().attribute(DEVICE).as_deref(),
@@ -136,7 +156,10 @@ mod tests {
 
     #[test]
     fn a_device_that_needs_no_change_is_left_alone() {
-        for tree in [server(Some(SOFTDOG)), Tree::from_text(&format!("{DEVICE} = of no module\n"))] {
+        for tree in [
+            server(Some(SOFTDOG)),
+            Tree::from_text(&format!("{DEVICE} = of no module\n")),
+        ] {
             let fake = Fake::default();
             load_driver(&tree.root(), &fake, false);
             assert_eq!(fake.lines(), [""; 0]);

@@ -18,7 +18,8 @@ const LEAST: u64 = 4 << 30;
 const GIB: u64 = 1 << 30;
 
 /// The way out for a disk with unknown content.
-const ERASE: &str = "or, if nobody needs what is on it, overwrite its first and last 2 MiB with zeroes";
+const ERASE: &str =
+    "or, if nobody needs what is on it, overwrite its first and last 2 MiB with zeroes";
 
 /// All that was found out about the disks of the server.
 #[derive(Clone, Copy, Debug)]
@@ -35,44 +36,80 @@ pub struct Seen<'a> {
 
 impl Seen<'_> {
     fn look(&self, disk: &Disk) -> Option<&Look> {
-        self.looks.iter().find(|(looked_at, _)| looked_at.name == disk.name).map(|(_, look)| look)
+        self.looks
+            .iter()
+            .find(|(looked_at, _)| looked_at.name == disk.name)
+            .map(|(_, look)| look)
     }
 
     fn content(&self, disk: &Disk) -> Content {
-        self.look(disk).map_or_else(|| Content::of(disk, &Look::default()), |look| Content::of(disk, look))
+        self.look(disk).map_or_else(
+            || Content::of(disk, &Look::default()),
+            |look| Content::of(disk, look),
+        )
     }
 
     /// The first of the server's own disks that is in doubt, with the reason and the way out. Disks that are
     /// plugged in from outside are not the server's own.
     fn doubt(&self) -> Option<(String, String)> {
         let mend = || "or mend that disk or take it out".to_owned();
-        let inside = self.disks.iter().filter(|disk| !disk.removable && !disk.networked && !disk.boot_medium);
+        let inside = self
+            .disks
+            .iter()
+            .filter(|disk| !disk.removable && !disk.networked && !disk.boot_medium);
         let unknown = inside.into_iter().find_map(|disk| {
-            let look = self.look(disk).filter(|_| !self.reinstall).and_then(|look| {
-                Some(format!("it may carry a finished installation: {}", look.doubt.as_ref()?))
-            });
-            let udev = || Some(format!("udev says nothing about it: {}", disk.unasked.as_ref()?));
+            let look = self
+                .look(disk)
+                .filter(|_| !self.reinstall)
+                .and_then(|look| {
+                    Some(format!(
+                        "it may carry a finished installation: {}",
+                        look.doubt.as_ref()?
+                    ))
+                });
+            let udev = || {
+                Some(format!(
+                    "udev says nothing about it: {}",
+                    disk.unasked.as_ref()?
+                ))
+            };
             // A system disk that fails may go read-only first.
             let closed = || disk.read_only.then(|| "it is read-only".to_owned());
-            let broken =
-                hidden(disk).or_else(|| twin(disk, self.disks)).or(look).or_else(udev).or_else(closed);
+            let broken = hidden(disk)
+                .or_else(|| twin(disk, self.disks))
+                .or(look)
+                .or_else(udev)
+                .or_else(closed);
             let (why, way_out) = match broken {
                 Some(why) => (why, mend()),
-                None => (self.strange(disk)?, format!("or take that disk out {ERASE}")),
+                None => (
+                    self.strange(disk)?,
+                    format!("or take that disk out {ERASE}"),
+                ),
             };
             Some((format!("{} ({why})", disk.path.display()), way_out))
         });
-        let late =
-            || Some((format!("the SCSI disk {} (it has no block device)", self.late.first()?), mend()));
+        let late = || {
+            Some((
+                format!(
+                    "the SCSI disk {} (it has no block device)",
+                    self.late.first()?
+                ),
+                mend(),
+            ))
+        };
         unknown.or_else(late)
     }
 
     /// Why a bootable disk is in doubt that holds no known operating system: it may still be the server's
     /// system disk. A mounted disk is left out, since its file systems were not looked into.
     fn strange(&self, disk: &Disk) -> Option<String> {
-        let Content::Data(what) = self.content(disk) else { return None };
-        (disk.mounts.is_empty() && content::boots(disk))
-            .then(|| format!("a machine starts from it, and it holds no system that is known here: {what}"))
+        let Content::Data(what) = self.content(disk) else {
+            return None;
+        };
+        (disk.mounts.is_empty() && content::boots(disk)).then(|| {
+            format!("a machine starts from it, and it holds no system that is known here: {what}")
+        })
     }
 }
 
@@ -94,8 +131,11 @@ impl<'a> Choice<'a> {
     /// The disk, or a refusal with the table.
     pub fn disk(&self) -> Result<&'a Disk> {
         self.disk.ok_or_else(|| {
-            let seen =
-                if self.table.is_empty() { vec!["  no disk at all".into()] } else { self.table.clone() };
+            let seen = if self.table.is_empty() {
+                vec!["  no disk at all".into()]
+            } else {
+                self.table.clone()
+            };
             Class::Refused.error(format!("{}. Seen:\n{}", self.problem, seen.join("\n")))
         })
     }
@@ -110,12 +150,21 @@ pub fn choose<'a>(seen: &Seen<'a>, filter: &DiskFilter) -> Choice<'a> {
         .iter()
         .map(|disk| {
             let reason = never(disk, disks).or_else(|| unwanted(disk, disks, filter));
-            let spared = || if is_named(disk, filter) { None } else { spared(disk, &seen.content(disk)) };
+            let spared = || {
+                if is_named(disk, filter) {
+                    None
+                } else {
+                    spared(disk, &seen.content(disk))
+                }
+            };
             (disk, reason.or_else(spared))
         })
         .collect();
-    let mut left: Vec<&Disk> =
-        judged.iter().filter(|(_, reason)| reason.is_none()).map(|(disk, _)| *disk).collect();
+    let mut left: Vec<&Disk> = judged
+        .iter()
+        .filter(|(_, reason)| reason.is_none())
+        .map(|(disk, _)| *disk)
+        .collect();
     // `disks` comes in the order of names, and sorting keeps that order among equals: the pick is always the
     // same.
     match filter.pick.as_deref() {
@@ -129,7 +178,11 @@ pub fn choose<'a>(seen: &Seen<'a>, filter: &DiskFilter) -> Choice<'a> {
         left => left.iter().all(|disk| is_named(disk, filter)),
     };
     let doubt = if sure { None } else { seen.doubt() };
-    let only = if filter.pick.is_some() { left.first() } else { left.first().filter(|_| left.len() == 1) };
+    let only = if filter.pick.is_some() {
+        left.first()
+    } else {
+        left.first().filter(|_| left.len() == 1)
+    };
     let chosen = only.copied().filter(|_| doubt.is_none());
     let content = chosen.map_or(Content::Nothing, |disk| seen.content(disk));
     let mut table: Vec<String> = judged
@@ -137,10 +190,12 @@ pub fn choose<'a>(seen: &Seen<'a>, filter: &DiskFilter) -> Choice<'a> {
         .map(|(disk, reason)| {
             let verdict = match reason {
                 Some(reason) => format!("refused, {reason}"),
-                None if chosen.is_some_and(|chosen| chosen.name == disk.name) => match content.describe() {
-                    Some(what) => format!("chosen, it holds {what}"),
-                    None => "chosen".into(),
-                },
+                None if chosen.is_some_and(|chosen| chosen.name == disk.name) => {
+                    match content.describe() {
+                        Some(what) => format!("chosen, it holds {what}"),
+                        None => "chosen".into(),
+                    }
+                }
                 None if doubt.is_some() || filter.pick.is_none() => "would do".into(),
                 None => "not picked".into(),
             };
@@ -149,7 +204,11 @@ pub fn choose<'a>(seen: &Seen<'a>, filter: &DiskFilter) -> Choice<'a> {
             text::line(&format!("  {}: {verdict}{carried}", disk.describe()))
         })
         .collect();
-    table.extend(seen.late.iter().map(|disk| format!("  SCSI disk {disk}: refused, it has no block device")));
+    table.extend(
+        seen.late
+            .iter()
+            .map(|disk| format!("  SCSI disk {disk}: refused, it has no block device")),
+    );
     let way_out = "no disk was touched; set install.disk in the site file,";
     let holds_data = |disk| matches!(seen.content(disk), Content::Data(_));
     let problem = match (doubt, left.len()) {
@@ -167,7 +226,12 @@ pub fn choose<'a>(seen: &Seen<'a>, filter: &DiskFilter) -> Choice<'a> {
             )
         }
     };
-    Choice { disk: chosen, content, table, problem }
+    Choice {
+        disk: chosen,
+        content,
+        table,
+        problem,
+    }
 }
 
 /// Is there a fit disk that the site names by its own serial number or world wide name, and that is no member
@@ -175,7 +239,9 @@ pub fn choose<'a>(seen: &Seen<'a>, filter: &DiskFilter) -> Choice<'a> {
 pub fn is_enough(disks: &[Disk], filter: &DiskFilter) -> bool {
     disks.iter().any(|disk| {
         is_named(disk, filter)
-            && never(disk, disks).or_else(|| unwanted(disk, disks, filter)).is_none()
+            && never(disk, disks)
+                .or_else(|| unwanted(disk, disks, filter))
+                .is_none()
             && !disk.signatures().any(Signature::is_member)
     })
 }
@@ -185,13 +251,19 @@ fn hidden(disk: &Disk) -> Option<String> {
     if let Contents::Unreadable(error) = &disk.contents {
         return Some(format!("it cannot be read: {error}"));
     }
-    disk.unreadable_partition().map(|(path, error)| format!("{} cannot be read: {error}", path.display()))
+    disk.unreadable_partition()
+        .map(|(path, error)| format!("{} cannot be read: {error}", path.display()))
 }
 
 /// Which other block device may be a second path to this disk.
 fn twin(disk: &Disk, all: &[Disk]) -> Option<String> {
-    let twin = all.iter().find(|other| other.name != disk.name && other.may_be(disk))?;
-    Some(format!("{} has the same serial number or world wide name", twin.path.display()))
+    let twin = all
+        .iter()
+        .find(|other| other.name != disk.name && other.may_be(disk))?;
+    Some(format!(
+        "{} has the same serial number or world wide name",
+        twin.path.display()
+    ))
 }
 
 /// Reasons that no filter overrules.
@@ -221,8 +293,13 @@ fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
 /// Why a disk with data is not taken unless the site names it by serial number or world wide name. Device
 /// names change from boot to boot, and which disks are left changes with each one that is late or broken.
 fn spared(disk: &Disk, content: &Content) -> Option<String> {
-    let Content::Data(what) = content else { return None };
-    let own = disk.serial.as_ref().map_or(String::new(), |serial| format!(" = {serial:?}"));
+    let Content::Data(what) = content else {
+        return None;
+    };
+    let own = disk
+        .serial
+        .as_ref()
+        .map_or(String::new(), |serial| format!(" = {serial:?}"));
     Some(format!(
         "it holds data and no operating system ({what}): only install.disk.serial{own} or install.disk.wwn can name it"
     ))
@@ -274,13 +351,19 @@ fn is_named(disk: &Disk, filter: &DiskFilter) -> bool {
 }
 
 fn has_wwn(disk: &Disk, wanted: &str) -> bool {
-    disk.wwn.as_ref().is_some_and(|found| digits_of(found) == digits_of(wanted))
+    disk.wwn
+        .as_ref()
+        .is_some_and(|found| digits_of(found) == digits_of(wanted))
 }
 
 /// Is `wanted` the disk's serial number, or one that SCSI reports for this disk alone?
 fn has_serial(disk: &Disk, all: &[Disk], wanted: &str) -> bool {
-    let tells =
-        |disk: &Disk| [&disk.serial, &disk.scsi_serial].into_iter().flatten().any(|serial| serial == wanted);
+    let tells = |disk: &Disk| {
+        [&disk.serial, &disk.scsi_serial]
+            .into_iter()
+            .flatten()
+            .any(|serial| serial == wanted)
+    };
     disk.serial.as_deref() == Some(wanted)
         || tells(disk) && all.iter().filter(|other| tells(other)).count() == 1
 }
@@ -295,7 +378,8 @@ fn digits_of(name: &str) -> String {
 
 /// Does `text` fit a pattern with `*` (any characters) and `?` (one)?
 pub fn matches(pattern: &str, text: &str) -> bool {
-    let (pattern, text): (Vec<char>, Vec<char>) = (pattern.chars().collect(), text.chars().collect());
+    let (pattern, text): (Vec<char>, Vec<char>) =
+        (pattern.chars().collect(), text.chars().collect());
     // row[n]: does the pattern so far fit the first n characters?
     let mut row = vec![false; text.len() + 1];
     row[0] = true;

@@ -33,12 +33,21 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Stops the volume groups `groups`, all of which lie on this disk alone, and the arrays on it.
 pub fn deactivate(system: &System, disk: &Disk, groups: &[String]) -> Result<()> {
     for group in groups {
-        system.runner.run(&Command::new("vgchange").args(["-an", group.as_str()]))?;
+        system
+            .runner
+            .run(&Command::new("vgchange").args(["-an", group.as_str()]))?;
     }
     // Stacked arrays: the upper ones first, since they hold the lower ones.
-    for array in disk.holders.iter().rev().filter(|name| name.starts_with("md")) {
+    for array in disk
+        .holders
+        .iter()
+        .rev()
+        .filter(|name| name.starts_with("md"))
+    {
         // The installer's root may lack mdadm; this is what `mdadm --stop` asks the kernel for.
-        let state = system.root.path(&format!("/sys/block/{array}/md/array_state"));
+        let state = system
+            .root
+            .path(&format!("/sys/block/{array}/md/array_state"));
         failpoint::hit(&format!("stop {array} before"));
         std::fs::write(&state, "clear")
             .with_context(|| format!("stopping {array} by {}", state.display()))?;
@@ -72,11 +81,24 @@ pub fn clear(system: &System, disk: &Disk) -> Result<()> {
     let mut parts = Vec::new();
     for part in &disk.partitions {
         let opened = open(system, &part.path, OFlag::empty());
-        let mut file = opened.map_err(|error| taken(disk, &format!("{}: {error}", part.path.display())))?;
-        is_as_told(&mut file, &part.path, &part.number, part.size, &part.contents)?;
+        let mut file =
+            opened.map_err(|error| taken(disk, &format!("{}: {error}", part.path.display())))?;
+        is_as_told(
+            &mut file,
+            &part.path,
+            &part.number,
+            part.size,
+            &part.contents,
+        )?;
         parts.push((file, part));
     }
-    is_as_told(&mut file, &disk.path, &disk.number, disk.size, &disk.contents)?;
+    is_as_told(
+        &mut file,
+        &disk.path,
+        &disk.number,
+        disk.size,
+        &disk.contents,
+    )?;
     // The boot partition is mostly the first, and is cleared last: after a power cut the disk still shows
     // that it was a system's.
     for (mut file, part) in parts.into_iter().rev() {
@@ -100,21 +122,42 @@ pub fn is_cleared(system: &System, disk: &Disk) -> Result<()> {
         .read(true)
         .open(system.root.path(&disk.path.to_string_lossy()))
         .with_context(|| format!("opening {}", disk.path.display()))?;
-    is_as_told(&mut file, &disk.path, &disk.number, disk.size, &Contents::Read(Vec::new()))
+    is_as_told(
+        &mut file,
+        &disk.path,
+        &disk.number,
+        disk.size,
+        &Contents::Read(Vec::new()),
+    )
 }
 
 fn open(system: &System, path: &Path, flags: OFlag) -> std::io::Result<File> {
     let path = system.root.path(&path.to_string_lossy());
-    OpenOptions::new().read(true).write(true).custom_flags(flags.bits()).open(path)
+    OpenOptions::new()
+        .read(true)
+        .write(true)
+        .custom_flags(flags.bits())
+        .open(path)
 }
 
 /// Refuses if an open device is not the one that was decided about.
-fn is_as_told(file: &mut File, path: &Path, number: &str, size: u64, contents: &Contents) -> Result<()> {
+fn is_as_told(
+    file: &mut File,
+    path: &Path,
+    number: &str,
+    size: u64,
+    contents: &Contents,
+) -> Result<()> {
     let reading = || format!("reading {}", path.display());
-    let (found, end) =
-        (device_number(file).with_context(reading)?, file.seek(SeekFrom::End(0)).with_context(reading)?);
+    let (found, end) = (
+        device_number(file).with_context(reading)?,
+        file.seek(SeekFrom::End(0)).with_context(reading)?,
+    );
     let what = if found.as_deref() != Some(number) {
-        format!("it is the device {}, wanted {number}", found.as_deref().unwrap_or("of no number"))
+        format!(
+            "it is the device {}, wanted {number}",
+            found.as_deref().unwrap_or("of no number")
+        )
     } else if end != size {
         format!("it has {end} bytes, wanted {size}")
     } else if Contents::Read(signatures::scan(file, size).with_context(reading)?) != *contents {
@@ -144,7 +187,8 @@ fn wipe_ends(file: &mut File, path: &Path, size: u64) -> Result<()> {
             .with_context(|| format!("clearing {length} bytes at {at} of {shown}"))?;
         failpoint::hit(&format!("wipe {shown} at {at}"));
     }
-    file.sync_all().with_context(|| format!("syncing {shown}"))?;
+    file.sync_all()
+        .with_context(|| format!("syncing {shown}"))?;
     failpoint::hit(&format!("wipe {shown} after"));
     Ok(())
 }
@@ -160,14 +204,20 @@ fn forget_partitions(system: &System, disk: &Disk) -> Result<()> {
         }
         std::thread::sleep(PAUSE);
     }
-    Err(last.unwrap_or_else(|| anyhow::anyhow!("no attempt was made")))
-        .with_context(|| format!("having the kernel forget the partitions of {}", disk.path.display()))
+    Err(last.unwrap_or_else(|| anyhow::anyhow!("no attempt was made"))).with_context(|| {
+        format!(
+            "having the kernel forget the partitions of {}",
+            disk.path.display()
+        )
+    })
 }
 
 /// Waits until udev has handled what was closed or removed, since it opens devices for that. Without udev
 /// there is no wait. Fails only if this program is asked to stop.
 pub(super) fn settle(system: &System) -> Result<()> {
-    let call = Command::new("udevadm").args(["settle", "--timeout=10"]).limit(Duration::from_secs(30));
+    let call = Command::new("udevadm")
+        .args(["settle", "--timeout=10"])
+        .limit(Duration::from_secs(30));
     match system.runner.run(&call) {
         Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
         _ => Ok(()),

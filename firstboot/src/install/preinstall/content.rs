@@ -32,8 +32,14 @@ impl Content {
     /// bootable.
     pub fn of(disk: &Disk, look: &Look) -> Self {
         let boots = boots(disk);
-        let proxmox =
-            || disk.signatures().any(|found| found.group.as_ref().is_some_and(|group| group.name == "pve"));
+        let proxmox = || {
+            disk.signatures().any(|found| {
+                found
+                    .group
+                    .as_ref()
+                    .is_some_and(|group| group.name == "pve")
+            })
+        };
         let data = data(disk);
         if !look.installed.is_empty() {
             Self::System("Proxmox VE".to_owned())
@@ -44,7 +50,14 @@ impl Content {
         } else if boots && is_esxi(disk) {
             // Whoever reads the countdown must know that there may be guests on the disk.
             let has_store = disk.signatures().any(|found| found.kind == Kind::Vmfs);
-            Self::System(if has_store { "ESXi and a VMFS datastore" } else { "ESXi" }.to_owned())
+            Self::System(
+                if has_store {
+                    "ESXi and a VMFS datastore"
+                } else {
+                    "ESXi"
+                }
+                .to_owned(),
+            )
         } else if is_unfinished(disk) {
             Self::System("an unfinished installation of Proxmox VE".to_owned())
         } else if data.is_empty() {
@@ -65,7 +78,10 @@ impl Content {
 
 /// Would a machine start from the disk?
 pub fn boots(disk: &Disk) -> bool {
-    disk.contents.signatures().iter().any(|found| found.table.is_some_and(|table| table.boots))
+    disk.contents
+        .signatures()
+        .iter()
+        .any(|found| found.table.is_some_and(|table| table.boots))
 }
 
 /// Each thing that may be somebody's data, with its size.
@@ -76,8 +92,10 @@ fn data(disk: &Disk) -> Vec<String> {
         let inside = part.size > EXTENDED && lists_partitions(&part.contents);
         inside.then(|| format!("a partitioned disk in {}, {}", part.name, sold(part.size)))
     };
-    let parts =
-        disk.partitions.iter().flat_map(|part| things(&part.contents, part.size).chain(of_guest(part)));
+    let parts = disk
+        .partitions
+        .iter()
+        .flat_map(|part| things(&part.contents, part.size).chain(of_guest(part)));
     let mut found: Vec<String> = things(&disk.contents, disk.size).chain(parts).collect();
     if lists_partitions(&disk.contents) && disk.partitions.is_empty() {
         found.push("partitions that the kernel does not show".to_owned());
@@ -91,28 +109,46 @@ fn data(disk: &Disk) -> Vec<String> {
 }
 
 fn lists_partitions(contents: &Contents) -> bool {
-    contents.signatures().iter().filter_map(|found| found.table).any(|table| table.partitions > 0)
+    contents
+        .signatures()
+        .iter()
+        .filter_map(|found| found.table)
+        .any(|table| table.partitions > 0)
 }
 
 /// Describes each signature. Partition tables are left out: the partitions that they list count.
 fn things(contents: &Contents, size: u64) -> impl Iterator<Item = String> {
     let nothing = |kind| matches!(kind, Kind::Swap | Kind::Gpt | Kind::DosTable);
-    let worth = contents.signatures().iter().filter(move |found| !nothing(found.kind));
+    let worth = contents
+        .signatures()
+        .iter()
+        .filter(move |found| !nothing(found.kind));
     worth.map(move |found: &Signature| format!("{found}, {}", sold(size)))
 }
 
 /// As disks are sold: `500.1 GB`, and from a thousand on `1.49 TB`.
 fn sold(bytes: u64) -> String {
     const TB: u64 = 1_000_000_000_000;
-    if bytes < TB { human(bytes) } else { format!("{}.{:02} TB", bytes / TB, bytes / (TB / 100) % 100) }
+    if bytes < TB {
+        human(bytes)
+    } else {
+        format!("{}.{:02} TB", bytes / TB, bytes / (TB / 100) % 100)
+    }
 }
 
 /// `ESXi` 5 and 6 start from one of two banks, which lie at the same places on every disk. A datastore alone
 /// has neither.
 fn is_esxi(disk: &Disk) -> bool {
     let is_bank = |sector: u64| {
-        let vfat = |part: &Partition| part.contents.signatures().iter().any(|found| found.kind == Kind::Vfat);
-        disk.partitions.iter().any(|part| part.start == sector * 512 && vfat(part))
+        let vfat = |part: &Partition| {
+            part.contents
+                .signatures()
+                .iter()
+                .any(|found| found.kind == Kind::Vfat)
+        };
+        disk.partitions
+            .iter()
+            .any(|part| part.start == sector * 512 && vfat(part))
     };
     is_bank(8224) && is_bank(520_224)
 }
@@ -125,7 +161,10 @@ fn is_unfinished(disk: &Disk) -> bool {
     let place = |part: &Partition| (part.start, part.start + part.size);
     let holds_only = |part: &Partition, kinds: &[Kind]| {
         let own = |found: &Signature| found.group.as_ref().is_none_or(|group| group.name == "pve");
-        part.contents.signatures().iter().all(|found| kinds.contains(&found.kind) && own(found))
+        part.contents
+            .signatures()
+            .iter()
+            .all(|found| kinds.contains(&found.kind) && own(found))
     };
     let (start, parts) = match disk.partitions.as_slice() {
         // With a GPT the boot loader has a partition of one MiB before the others.
@@ -140,7 +179,9 @@ fn is_unfinished(disk: &Disk) -> bool {
     boots(disk)
         && place(boot) == (start, 512 * MIB)
         && holds_only(boot, &[Kind::Unknown, Kind::Ext2, Kind::Ext3, Kind::Ext4])
-        && rest.is_none_or(|rest| rest.start == 512 * MIB && holds_only(rest, &[Kind::Unknown, Kind::LvmPv]))
+        && rest.is_none_or(|rest| {
+            rest.start == 512 * MIB && holds_only(rest, &[Kind::Unknown, Kind::LvmPv])
+        })
 }
 
 #[cfg(test)]
@@ -150,21 +191,33 @@ mod tests {
     use crate::facts::signatures::Table;
 
     fn table(partitions: usize, boots: bool) -> Signature {
-        Signature { table: Some(Table { partitions, boots }), ..signature(Kind::DosTable) }
+        Signature {
+            table: Some(Table { partitions, boots }),
+            ..signature(Kind::DosTable)
+        }
     }
 
     fn gpt(partitions: usize, boots: bool) -> Signature {
-        Signature { kind: Kind::Gpt, ..table(partitions, boots) }
+        Signature {
+            kind: Kind::Gpt,
+            ..table(partitions, boots)
+        }
     }
 
     fn part(start: u64, size: u64, found: Vec<Signature>) -> Partition {
-        Partition { start: start * MIB, size: size * MIB, ..partition("sda1", found) }
+        Partition {
+            start: start * MIB,
+            size: size * MIB,
+            ..partition("sda1", found)
+        }
     }
 
     #[test]
     fn esxi_is_known_by_its_two_boot_banks() {
-        let at =
-            |sector: u64, kind| Partition { start: sector * 512, ..partition("x", vec![signature(kind)]) };
+        let at = |sector: u64, kind| Partition {
+            start: sector * 512,
+            ..partition("x", vec![signature(kind)])
+        };
         let banks = || vec![at(8224, Kind::Vfat), at(520_224, Kind::Vfat)];
         let store = || at(15_472_640, Kind::Vmfs);
         for (what, boots, partitions, known) in [
@@ -178,11 +231,24 @@ mod tests {
             ("a datastore", true, vec![store()], None),
             ("nothing starts from it", false, banks(), None),
             ("one bank", true, banks()[..1].to_vec(), None),
-            ("other partitions there", true, vec![at(8224, Kind::Vfat), at(520_224, Kind::Ext3)], None),
+            (
+                "other partitions there",
+                true,
+                vec![at(8224, Kind::Vfat), at(520_224, Kind::Ext3)],
+                None,
+            ),
         ] {
-            let disk = Disk { contents: Contents::Read(vec![gpt(3, boots)]), partitions, ..disk("sda", 10) };
+            let disk = Disk {
+                contents: Contents::Read(vec![gpt(3, boots)]),
+                partitions,
+                ..disk("sda", 10)
+            };
             let found = Content::of(&disk, &Look::default());
-            let system = if let Content::System(name) = &found { Some(name.as_str()) } else { None };
+            let system = if let Content::System(name) = &found {
+                Some(name.as_str())
+            } else {
+                None
+            };
             assert_eq!(system, known, "{what}: {found:?}");
         }
     }
@@ -194,30 +260,64 @@ mod tests {
         let boot = |found| part(1, 511, found);
         let rest = |found| part(512, 9000, found);
         for (what, contents, partitions, unfinished) in [
-            ("partitioned a moment ago", table(2, true), vec![boot(unknown()), rest(unknown())], true),
-            ("one of two so far", table(1, true), vec![boot(unknown())], true),
+            (
+                "partitioned a moment ago",
+                table(2, true),
+                vec![boot(unknown()), rest(unknown())],
+                true,
+            ),
+            (
+                "one of two so far",
+                table(1, true),
+                vec![boot(unknown())],
+                true,
+            ),
             (
                 "a volume without its group",
                 table(2, true),
                 vec![boot(vec![]), rest(vec![signature(Kind::LvmPv)])],
                 true,
             ),
-            ("a boot partition", table(1, true), vec![boot(vec![signature(Kind::Ext3)])], true),
+            (
+                "a boot partition",
+                table(1, true),
+                vec![boot(vec![signature(Kind::Ext3)])],
+                true,
+            ),
             (
                 "with a GPT",
                 gpt(3, true),
-                vec![part(1, 1, vec![]), part(2, 510, unknown()), rest(vec![signature(Kind::LvmPv)])],
+                vec![
+                    part(1, 1, vec![]),
+                    part(2, 510, unknown()),
+                    rest(vec![signature(Kind::LvmPv)]),
+                ],
                 true,
             ),
-            ("no mark", table(2, false), vec![boot(unknown()), rest(unknown())], false),
+            (
+                "no mark",
+                table(2, false),
+                vec![boot(unknown()), rest(unknown())],
+                false,
+            ),
             (
                 "512 MiB long",
                 table(2, true),
                 vec![part(1, 512, unknown()), part(513, 9000, unknown())],
                 false,
             ),
-            ("a gap", table(2, true), vec![boot(unknown()), part(513, 9000, unknown())], false),
-            ("files", table(2, true), vec![boot(unknown()), rest(vec![signature(Kind::Ext3)])], false),
+            (
+                "a gap",
+                table(2, true),
+                vec![boot(unknown()), part(513, 9000, unknown())],
+                false,
+            ),
+            (
+                "files",
+                table(2, true),
+                vec![boot(unknown()), rest(vec![signature(Kind::Ext3)])],
+                false,
+            ),
             (
                 "somebody's group",
                 table(2, true),
@@ -231,7 +331,11 @@ mod tests {
                 false,
             ),
         ] {
-            let disk = Disk { contents: Contents::Read(vec![contents]), partitions, ..disk("sda", 10) };
+            let disk = Disk {
+                contents: Contents::Read(vec![contents]),
+                partitions,
+                ..disk("sda", 10)
+            };
             let found = Content::of(&disk, &Look::default());
             let wanted = Content::System("an unfinished installation of Proxmox VE".into());
             assert_eq!(found == wanted, unfinished, "{what}: {found:?}");
@@ -240,14 +344,32 @@ mod tests {
 
     #[test]
     fn a_disk_holds_nothing_or_a_system_or_data() {
-        let debian = Look { system: Some("Debian 7 on ext3".into()), ..Look::default() };
+        let debian = Look {
+            system: Some("Debian 7 on ext3".into()),
+            ..Look::default()
+        };
         let none = Look::default();
         let ext3 = || signature(Kind::Ext3);
-        let ntfs = Partition { size: 1_490_000_000_000, ..partition("sda1", vec![signature(Kind::Ntfs)]) };
+        let ntfs = Partition {
+            size: 1_490_000_000_000,
+            ..partition("sda1", vec![signature(Kind::Ntfs)])
+        };
         for (what, contents, partitions, look, wanted) in [
             ("blank", vec![], vec![], &none, None),
-            ("a table without partitions", vec![table(0, false)], vec![], &none, None),
-            ("blank partitions", vec![table(1, false)], vec![partition("sda1", vec![])], &none, None),
+            (
+                "a table without partitions",
+                vec![table(0, false)],
+                vec![],
+                &none,
+                None,
+            ),
+            (
+                "blank partitions",
+                vec![table(1, false)],
+                vec![partition("sda1", vec![])],
+                &none,
+                None,
+            ),
             (
                 "swap",
                 vec![table(1, false)],
@@ -255,8 +377,20 @@ mod tests {
                 &none,
                 None,
             ),
-            ("NTFS", vec![table(1, false)], vec![ntfs.clone()], &none, Some(Err("NTFS, 1.49 TB"))),
-            ("a marked partition alone", vec![table(1, true)], vec![ntfs], &none, Some(Err("NTFS, 1.49 TB"))),
+            (
+                "NTFS",
+                vec![table(1, false)],
+                vec![ntfs.clone()],
+                &none,
+                Some(Err("NTFS, 1.49 TB")),
+            ),
+            (
+                "a marked partition alone",
+                vec![table(1, true)],
+                vec![ntfs],
+                &none,
+                Some(Err("NTFS, 1.49 TB")),
+            ),
             (
                 "a table of partitions that nobody sees",
                 vec![table(1, false)],
@@ -264,11 +398,20 @@ mod tests {
                 &none,
                 Some(Err("partitions that the kernel does not show")),
             ),
-            ("unknown", vec![signature(Kind::Unknown)], vec![], &none, Some(Err("unknown data, 10.7 GB"))),
+            (
+                "unknown",
+                vec![signature(Kind::Unknown)],
+                vec![],
+                &none,
+                Some(Err("unknown data, 10.7 GB")),
+            ),
             (
                 "a guest's disk",
                 vec![table(1, false)],
-                vec![partition("sda1", vec![table(0, false), gpt(2, false), gpt(2, false)])],
+                vec![partition(
+                    "sda1",
+                    vec![table(0, false), gpt(2, false), gpt(2, false)],
+                )],
                 &none,
                 Some(Err("a partitioned disk in sda1, 1.0 GB")),
             ),
@@ -282,7 +425,10 @@ mod tests {
             (
                 "an extended partition",
                 vec![table(1, false)],
-                vec![Partition { size: 1024, ..partition("sda1", vec![table(1, false)]) }],
+                vec![Partition {
+                    size: 1024,
+                    ..partition("sda1", vec![table(1, false)])
+                }],
                 &none,
                 None,
             ),
@@ -303,12 +449,19 @@ mod tests {
             (
                 "Proxmox VE whose boot partition says nothing",
                 vec![table(2, true)],
-                vec![partition("sda1", vec![]), partition("sda2", vec![member(Kind::LvmPv, "pve", "a")])],
+                vec![
+                    partition("sda1", vec![]),
+                    partition("sda2", vec![member(Kind::LvmPv, "pve", "a")]),
+                ],
                 &none,
                 Some(Ok("Proxmox VE")),
             ),
         ] {
-            let disk = Disk { contents: Contents::Read(contents), partitions, ..disk("sda", 10) };
+            let disk = Disk {
+                contents: Contents::Read(contents),
+                partitions,
+                ..disk("sda", 10)
+            };
             let wanted = match wanted {
                 None => Content::Nothing,
                 Some(Ok(system)) => Content::System(system.into()),
@@ -316,8 +469,17 @@ mod tests {
             };
             assert_eq!(Content::of(&disk, look), wanted, "{what}");
         }
-        let installed = crate::install::preinstall::marker::Installation { build: None, site: None };
-        let look = Look { installed: vec![installed], ..Look::default() };
-        assert_eq!(Content::of(&disk("sda", 10), &look), Content::System("Proxmox VE".into()));
+        let installed = crate::install::preinstall::marker::Installation {
+            build: None,
+            site: None,
+        };
+        let look = Look {
+            installed: vec![installed],
+            ..Look::default()
+        };
+        assert_eq!(
+            Content::of(&disk("sda", 10), &look),
+            Content::System("Proxmox VE".into())
+        );
     }
 }

@@ -33,7 +33,9 @@ pub fn guard_all(
 
 /// Refuses a server without a network port: nobody could ever reach what is installed on it.
 pub fn guard_ports(facts: &Facts) -> Result<()> {
-    facts.need_port().map_err(|error| Class::Refused.error(format!("{error:#}; nothing was written")))
+    facts
+        .need_port()
+        .map_err(|error| Class::Refused.error(format!("{error:#}; nothing was written")))
 }
 
 /// Refuses if clearing `disk` would damage something on another disk, or if the vendor's installer would fail
@@ -41,7 +43,11 @@ pub fn guard_ports(facts: &Facts) -> Result<()> {
 pub fn guard(disk: &Disk, all: &[Disk]) -> Result<()> {
     let here = disk.path.display();
     if !disk.together.is_empty() {
-        let lie = if disk.holders.len() == 1 { "lies" } else { "lie" };
+        let lie = if disk.holders.len() == 1 {
+            "lies"
+        } else {
+            "lie"
+        };
         return Err(Class::Refused.error(format!(
             "{here} is in use by {}, which {lie} on {}, too: nothing was stopped or written; take those out or stop it by \
              hand, then start again",
@@ -51,7 +57,9 @@ pub fn guard(disk: &Disk, all: &[Disk]) -> Result<()> {
     }
     for other in all.iter().filter(|other| other.name != disk.name) {
         let there = other.path.display();
-        for (mine, theirs) in disk.signatures().flat_map(|mine| other.signatures().map(move |it| (mine, it)))
+        for (mine, theirs) in disk
+            .signatures()
+            .flat_map(|mine| other.signatures().map(move |it| (mine, it)))
         {
             if let Some(name) = shared(mine, theirs) {
                 return Err(Class::Refused.error(format!(
@@ -60,7 +68,10 @@ pub fn guard(disk: &Disk, all: &[Disk]) -> Result<()> {
                 )));
             }
         }
-        if let Some(found) = other.signatures().find(|found| found.kind == Kind::LvmPv && of_vendor(found)) {
+        if let Some(found) = other
+            .signatures()
+            .find(|found| found.kind == Kind::LvmPv && of_vendor(found))
+        {
             return Err(Class::Refused.error(format!(
                 "{there} carries {found}, and the system's own volume group must have that name: nothing was \
                  written; take {there} out or clear it by hand, then start again"
@@ -78,7 +89,11 @@ fn missing_members(disk: &Disk) -> Result<()> {
         disk.signatures().filter(same).count()
     };
     for found in disk.signatures() {
-        let Some((group, wanted)) = found.group.as_ref().and_then(|group| Some((group, group.of?))) else {
+        let Some((group, wanted)) = found
+            .group
+            .as_ref()
+            .and_then(|group| Some((group, group.of?)))
+        else {
             continue;
         };
         let count = here(&group.id);
@@ -103,7 +118,11 @@ pub fn can_be_stopped(holder: &str, mapped: impl Fn(&str) -> Option<String>) -> 
 
 /// Refuses a disk that is in use by something that can't be stopped.
 pub fn guard_holders(disk: &Disk, mapped: impl Fn(&str) -> Option<String>) -> Result<()> {
-    let Some(holder) = disk.holders.iter().find(|name| !can_be_stopped(name, &mapped)) else {
+    let Some(holder) = disk
+        .holders
+        .iter()
+        .find(|name| !can_be_stopped(name, &mapped))
+    else {
         return Ok(());
     };
     Err(Class::Refused.error(format!(
@@ -114,7 +133,10 @@ pub fn guard_holders(disk: &Disk, mapped: impl Fn(&str) -> Option<String>) -> Re
 }
 
 fn of_vendor(found: &Signature) -> bool {
-    found.group.as_ref().is_some_and(|group| group.name == VENDORS_GROUP)
+    found
+        .group
+        .as_ref()
+        .is_some_and(|group| group.name == VENDORS_GROUP)
 }
 
 /// The group that both belong to, if it is the same. Pools and firmware arrays whose id is not read count as
@@ -127,9 +149,11 @@ pub fn shared(mine: &Signature, theirs: &Signature) -> Option<String> {
         (Some(a), Some(b)) if mine.kind == Kind::LvmPv && (a.id.is_empty() || b.id.is_empty()) => {
             Some("a volume group that cannot be read".into())
         }
-        (Some(a), Some(b)) if a.id == b.id => {
-            Some(if a.name.is_empty() { a.id.clone() } else { a.name.clone() })
-        }
+        (Some(a), Some(b)) if a.id == b.id => Some(if a.name.is_empty() {
+            a.id.clone()
+        } else {
+            a.name.clone()
+        }),
         (None, None) if matches!(mine.kind, Kind::Zfs | Kind::FirmwareRaid | Kind::Bcache) => {
             Some("a set".into())
         }
@@ -145,7 +169,11 @@ pub fn shared(mine: &Signature, theirs: &Signature) -> Option<String> {
 pub fn guard_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
     let held = disk.holders.iter().map(|name| format!("/dev/{name}"));
     let own: Vec<String> = std::iter::once(disk.path.to_string_lossy().into_owned())
-        .chain(disk.partitions.iter().map(|part| part.path.to_string_lossy().into_owned()))
+        .chain(
+            disk.partitions
+                .iter()
+                .map(|part| part.path.to_string_lossy().into_owned()),
+        )
         .chain(held)
         .collect();
     let unread = |what: &str| {
@@ -156,7 +184,10 @@ pub fn guard_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
     };
     let lines = vgs.lines().map(str::trim).filter(|line| !line.is_empty());
     let rows: Vec<(&str, &str)> = lines
-        .map(|line| line.split_once(',').ok_or_else(|| unread(&format!("says {line:?}"))))
+        .map(|line| {
+            line.split_once(',')
+                .ok_or_else(|| unread(&format!("says {line:?}")))
+        })
         .collect::<Result<_>>()?;
     let hidden = grouped(disk).find(|group| !rows.iter().any(|(name, _)| name == group));
     if let Some(group) = hidden {
@@ -165,11 +196,11 @@ pub fn guard_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
             disk.path.display()
         )));
     }
-    let (here, elsewhere): (Vec<_>, Vec<_>) =
-        rows.into_iter().partition(|(_, device)| own.iter().any(|path| path == device));
+    let (here, elsewhere): (Vec<_>, Vec<_>) = rows
+        .into_iter()
+        .partition(|(_, device)| own.iter().any(|path| path == device));
     for (group, device) in elsewhere {
-        let advice =
-            "nothing was written; take its disks out or rename it by hand (vgrename), then start again";
+        let advice = "nothing was written; take its disks out or rename it by hand (vgrename), then start again";
         if group == VENDORS_GROUP {
             return Err(Class::Refused.error(format!(
                 "{device} belongs to a volume group {group:?}, and the system's own must have that name: {advice}"
@@ -192,12 +223,21 @@ pub fn guard_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
 /// and labels that an earlier use left in front of partitions.
 pub fn grouped(disk: &Disk) -> impl Iterator<Item = &str> {
     let whole = disk.contents.signatures();
-    let parts = disk.partitions.iter().map(|part| part.contents.signatures());
+    let parts = disk
+        .partitions
+        .iter()
+        .map(|part| part.contents.signatures());
     let hides = |it: &Signature| it.kind == Kind::MdRaid || it.table.is_some();
-    let plain = std::iter::once(whole).chain(parts).filter(move |found| !found.iter().any(hides));
-    let groups =
-        plain.flatten().filter(|found| found.kind == Kind::LvmPv).filter_map(|found| found.group.as_ref());
-    groups.map(|group| group.name.as_str()).filter(|name| !name.is_empty())
+    let plain = std::iter::once(whole)
+        .chain(parts)
+        .filter(move |found| !found.iter().any(hides));
+    let groups = plain
+        .flatten()
+        .filter(|found| found.kind == Kind::LvmPv)
+        .filter_map(|found| found.group.as_ref());
+    groups
+        .map(|group| group.name.as_str())
+        .filter(|name| !name.is_empty())
 }
 
 /// Refuses, unless the kernel line has `cias.reinstall`, a disk that has or may have a finished installation
@@ -209,11 +249,24 @@ pub fn guard_installation(
     build_id: &str,
     reinstall: bool,
 ) -> Result<()> {
-    let is_this = |look: &Look| look.installed.iter().any(|it| it.build.as_deref() == Some(build_id));
+    let is_this = |look: &Look| {
+        look.installed
+            .iter()
+            .any(|it| it.build.as_deref() == Some(build_id))
+    };
     let same = found.iter().find(|(_, look)| is_this(look));
-    let here = || found.iter().find(|(carrier, _)| carrier.name == disk.name)?.1.describe();
+    let here = || {
+        found
+            .iter()
+            .find(|(carrier, _)| carrier.name == disk.name)?
+            .1
+            .describe()
+    };
     let (carrier, what) = match (same, here()) {
-        (Some((carrier, _)), _) => (carrier, "the finished installation of this very build".to_owned()),
+        (Some((carrier, _)), _) => (
+            carrier,
+            "the finished installation of this very build".to_owned(),
+        ),
         (None, Some(what)) => (disk, what),
         (None, None) => return Ok(()),
     };

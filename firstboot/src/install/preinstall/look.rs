@@ -42,14 +42,21 @@ pub struct Look {
 impl Look {
     /// What is said about the disk; `None` if it carries no installation.
     pub fn describe(&self) -> Option<String> {
-        let mut names: Vec<String> = self.installed.iter().take(SHOWN).map(ToString::to_string).collect();
+        let mut names: Vec<String> = self
+            .installed
+            .iter()
+            .take(SHOWN)
+            .map(ToString::to_string)
+            .collect();
         if self.installed.len() > SHOWN {
             names.push(format!("{} more", self.installed.len() - SHOWN));
         }
         let found = format!("the finished installation of {}", names.join(" and "));
         match &self.doubt {
             None => Some(found).filter(|_| !names.is_empty()),
-            Some(doubt) if names.is_empty() => Some(format!("perhaps a finished installation ({doubt})")),
+            Some(doubt) if names.is_empty() => {
+                Some(format!("perhaps a finished installation ({doubt})"))
+            }
             Some(doubt) => Some(format!("{found}, and perhaps more ({doubt})")),
         }
     }
@@ -57,9 +64,16 @@ impl Look {
 
 /// Looks at the disk. Fails only if this program is asked to stop.
 pub fn find(system: &System, disk: &Disk) -> Result<Look> {
-    let whole = disk.contents.signatures().iter().map(|found| (&disk.path, &disk.number, found.kind));
+    let whole = disk
+        .contents
+        .signatures()
+        .iter()
+        .map(|found| (&disk.path, &disk.number, found.kind));
     let parts = disk.partitions.iter().flat_map(|part| {
-        part.contents.signatures().iter().map(move |found| (&part.path, &part.number, found.kind))
+        part.contents
+            .signatures()
+            .iter()
+            .map(move |found| (&part.path, &part.number, found.kind))
     });
     let mut all = Look::default();
     for (device, number, kind) in whole.chain(parts) {
@@ -74,8 +88,12 @@ pub fn find(system: &System, disk: &Disk) -> Result<Look> {
             Some(Ok(found)) => {
                 all.installed.extend(found.installed);
                 // A root file system names its release; a boot file system is only known as "Linux".
-                if all.system.is_none() || found.system.as_ref().is_some_and(|name| name != "Linux") {
-                    all.system = found.system.map(|name| format!("{name} on {kind}")).or(all.system);
+                if all.system.is_none() || found.system.as_ref().is_some_and(|name| name != "Linux")
+                {
+                    all.system = found
+                        .system
+                        .map(|name| format!("{name} on {kind}"))
+                        .or(all.system);
                 }
                 found.doubt
             }
@@ -95,13 +113,17 @@ pub fn find(system: &System, disk: &Disk) -> Result<Look> {
 fn open(path: &Path, number: &str) -> io::Result<File> {
     let file = File::open(path)?;
     match device_number(&file)? {
-        Some(found) if found != number => Err(io::Error::other("its name means another device than before")),
+        Some(found) if found != number => Err(io::Error::other(
+            "its name means another device than before",
+        )),
         _ => Ok(file),
     }
 }
 
 fn into_ext(device: File) -> io::Result<Look> {
-    let Some(mut found) = Ext::open(device)? else { return Ok(Look::default()) };
+    let Some(mut found) = Ext::open(device)? else {
+        return Ok(Look::default());
+    };
     let top = found.folder("")?.unwrap_or_default();
     let mut look = Look::default();
     // What was found counts, even if the rest fails.
@@ -114,7 +136,10 @@ fn into_ext(device: File) -> io::Result<Look> {
 /// This product is never installed on NTFS, so one that can't be read is no doubt but somebody's data.
 fn into_ntfs(mut device: File) -> Look {
     let top = ntfs::top(&mut device).unwrap_or_default();
-    Look { system: systems::windows(&top), ..Look::default() }
+    Look {
+        system: systems::windows(&top),
+        ..Look::default()
+    }
 }
 
 /// What `work` returns, or `None` if that takes longer than `limit`. A read from a dying disk can't be
@@ -131,7 +156,9 @@ fn in_time<T: Send + 'static>(
     loop {
         match hear.recv_timeout(MOMENT) {
             Ok(found) => return Ok(Some(found)),
-            Err(RecvTimeoutError::Timeout) if Instant::now() < end => runner.sleep(Duration::ZERO)?,
+            Err(RecvTimeoutError::Timeout) if Instant::now() < end => {
+                runner.sleep(Duration::ZERO)?
+            }
             Err(_) => return Ok(None),
         }
     }
@@ -147,7 +174,10 @@ mod tests {
         let runner = Fake::default();
         let (_kept, wait) = mpsc::channel::<()>();
         let stuck = move || wait.recv().is_ok();
-        assert_eq!(in_time(&runner, Duration::from_millis(1), stuck).unwrap(), None);
+        assert_eq!(
+            in_time(&runner, Duration::from_millis(1), stuck).unwrap(),
+            None
+        );
         assert_eq!(in_time(&runner, LIMIT, || 7).unwrap(), Some(7));
     }
 }

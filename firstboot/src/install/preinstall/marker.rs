@@ -40,7 +40,9 @@ impl std::fmt::Display for Installation {
             Some(build) => write!(out, "the build {build}")?,
             None => write!(out, "a build without a plain name")?,
         }
-        self.site.as_ref().map_or(Ok(()), |site| write!(out, " of the site {site:?}"))
+        self.site
+            .as_ref()
+            .map_or(Ok(()), |site| write!(out, " of the site {site:?}"))
     }
 }
 
@@ -48,15 +50,26 @@ impl std::fmt::Display for Installation {
 pub fn find<D: Read + Seek>(system: &mut Ext<D>, found: &mut Vec<Installation>) -> io::Result<()> {
     for folder in ["", "boot"] {
         for name in system.folder(folder)?.unwrap_or_default() {
-            let Some(build) = name.strip_prefix(PREFIX) else { continue };
+            let Some(build) = name.strip_prefix(PREFIX) else {
+                continue;
+            };
             if found.len() == MOST {
-                return Err(io::Error::other(format!("it holds more than {MOST} markers")));
+                return Err(io::Error::other(format!(
+                    "it holds more than {MOST} markers"
+                )));
             }
             // Markers beyond those that are shown are not read, only their names, so that this build's own is
             // found.
             let shown = found.len() < SHOWN;
-            let text = if shown { system.file(&format!("{folder}/{name}"), LARGEST)? } else { None };
-            found.push(Installation { build: plain(build), site: text.and_then(|text| site_of(&text)) });
+            let text = if shown {
+                system.file(&format!("{folder}/{name}"), LARGEST)?
+            } else {
+                None
+            };
+            found.push(Installation {
+                build: plain(build),
+                site: text.and_then(|text| site_of(&text)),
+            });
         }
     }
     Ok(())
@@ -72,6 +85,8 @@ fn site_of(text: &[u8]) -> Option<String> {
 fn plain(word: &str) -> Option<String> {
     let fit = !word.trim().is_empty()
         && word.len() <= LONGEST
-        && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_. ".contains(c));
+        && word
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_. ".contains(c));
     fit.then(|| word.to_owned())
 }

@@ -65,7 +65,12 @@ struct Moved {
 /// called for each percent.
 pub fn compare(root: &Sysroot, payload: &Payload, mut tell: impl FnMut(u64)) -> Result<usize> {
     let manifest = manifest(root, payload)?;
-    let added = || manifest.files.iter().filter_map(|file| Some((file, file.sha256.as_ref()?)));
+    let added = || {
+        manifest
+            .files
+            .iter()
+            .filter_map(|file| Some((file, file.sha256.as_ref()?)))
+    };
     let total = added()
         .map(|(file, _)| file.bytes)
         .chain(manifest.installed.iter().map(|file| file.bytes))
@@ -101,11 +106,17 @@ pub fn compare(root: &Sysroot, payload: &Payload, mut tell: impl FnMut(u64)) -> 
 fn manifest(root: &Sysroot, payload: &Payload) -> Result<Manifest> {
     let mut bytes = Vec::new();
     read(root, MANIFEST, |more| bytes.extend(more))?;
-    same(MANIFEST, &payload.manifest_sha256, &format!("{:x}", Sha256::digest(&bytes)))?;
+    same(
+        MANIFEST,
+        &payload.manifest_sha256,
+        &format!("{:x}", Sha256::digest(&bytes)),
+    )?;
     let mut manifest: Manifest =
         serde_json::from_slice(&bytes).map_err(|_| refusal(MANIFEST, "is of another version"))?;
     let moved: HashSet<String> = manifest.moved.drain(..).map(|moved| moved.from).collect();
-    manifest.installed.retain(|file| !moved.contains(&file.path));
+    manifest
+        .installed
+        .retain(|file| !moved.contains(&file.path));
     Ok(manifest)
 }
 
@@ -125,7 +136,11 @@ fn read(root: &Sysroot, path: &str, mut see: impl FnMut(&[u8])) -> Result<()> {
 }
 
 fn same(path: &str, wanted: &str, found: &str) -> Result<()> {
-    if found == wanted { Ok(()) } else { Err(refusal(path, "is not what was built")) }
+    if found == wanted {
+        Ok(())
+    } else {
+        Err(refusal(path, "is not what was built"))
+    }
 }
 
 fn refusal(path: &str, what: &str) -> anyhow::Error {
@@ -147,7 +162,10 @@ mod tests {
     fn medium() -> (tempfile::TempDir, Sysroot, Payload) {
         let folder = tempfile::tempdir().unwrap();
         let root = Sysroot::new(folder.path());
-        for (path, bytes) in [("/cias/cias-firstboot", "abc"), ("/proxmox/packages/a.deb", "123456789")] {
+        for (path, bytes) in [
+            ("/cias/cias-firstboot", "abc"),
+            ("/proxmox/packages/a.deb", "123456789"),
+        ] {
             fs::create_dir_all(root.path(path).parent().unwrap()).unwrap();
             fs::write(root.path(path), bytes).unwrap();
         }
@@ -182,7 +200,10 @@ mod tests {
     fn a_medium_as_it_was_built_passes_and_tells_how_far_it_is() {
         let (_folder, root, payload) = medium();
         let mut told = Vec::new();
-        assert_eq!(compare(&root, &payload, |percent| told.push(percent)).unwrap(), 2);
+        assert_eq!(
+            compare(&root, &payload, |percent| told.push(percent)).unwrap(),
+            2
+        );
         assert_eq!(told, [25, 100]);
     }
 
@@ -196,10 +217,16 @@ mod tests {
             let changed = compare(&root, &payload, |_| ()).unwrap_err();
             fs::remove_file(root.path(path)).unwrap();
             let missing = compare(&root, &payload, |_| ()).unwrap_err();
-            for (error, what) in [(changed, "is not what was built"), (missing, "can't be read")] {
+            for (error, what) in [
+                (changed, "is not what was built"),
+                (missing, "can't be read"),
+            ] {
                 assert_eq!(Class::of(&error), Class::Refused);
                 let text = error.to_string();
-                assert!(text.starts_with(&format!("{path} on the medium {what}")), "{text}");
+                assert!(
+                    text.starts_with(&format!("{path} on the medium {what}")),
+                    "{text}"
+                );
                 assert!(text.contains("write the medium again"), "{text}");
             }
         }
@@ -211,11 +238,15 @@ mod tests {
         let old = json!({"path": "/proxmox/packages/old.deb", "bytes": 9, "crc32": "cbf43926"});
         let mut manifest = manifest();
         manifest["installed"].as_array_mut().unwrap().push(old);
-        let aside = json!({"from": "/proxmox/packages/old.deb", "to": "/proxmox/packages/old.deb.vendor"});
+        let aside =
+            json!({"from": "/proxmox/packages/old.deb", "to": "/proxmox/packages/old.deb.vendor"});
         manifest["moved"].as_array_mut().unwrap().push(aside);
         let payload = with_manifest(&root, &manifest);
         let mut told = Vec::new();
-        assert_eq!(compare(&root, &payload, |percent| told.push(percent)).unwrap(), 2);
+        assert_eq!(
+            compare(&root, &payload, |percent| told.push(percent)).unwrap(),
+            2
+        );
         assert_eq!(told, [25, 100]);
     }
 

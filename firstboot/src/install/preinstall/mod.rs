@@ -116,8 +116,20 @@ pub fn payload(path: &Path) -> Result<(Payload, Site)> {
 }
 
 /// Decides, or refuses. Only reads.
-pub fn decide(system: &System, source: &Source, who: &HardwareId, options: &Options) -> Result<Decision> {
-    decide_in(&Turn::take(&options.look, turn::LIMIT)?, system, source, who, options, &[])
+pub fn decide(
+    system: &System,
+    source: &Source,
+    who: &HardwareId,
+    options: &Options,
+) -> Result<Decision> {
+    decide_in(
+        &Turn::take(&options.look, turn::LIMIT)?,
+        system,
+        source,
+        who,
+        options,
+        &[],
+    )
 }
 
 /// As [`decide`], for a caller that holds the lock. The late disks in `known` are not waited for again.
@@ -132,8 +144,10 @@ fn decide_in(
     let (payload, site) = payload(&options.region)?;
     let words = Words::parse(&system.root.text("/proc/cmdline")?);
     let machine = site.machine(who)?;
-    let tables =
-        Tables { country: system.root.text(tables::COUNTRIES)?, zones: system.root.text(tables::ZONES)? };
+    let tables = Tables {
+        country: system.root.text(tables::COUNTRIES)?,
+        zones: system.root.text(tables::ZONES)?,
+    };
     let mut answers = answers(&site, machine, who, &tables)?;
     let filter = filter(&site, machine);
     let is_named = filter.serial.is_some() || filter.wwn.is_some();
@@ -141,7 +155,12 @@ fn decide_in(
     let late = scan::wait(system, source, known, is_enough)?;
     let disks = source.disks()?;
     let installed = installed(system, &disks)?;
-    let seen = Seen { disks: &disks, looks: &installed, late: &late, reinstall: words.reinstall };
+    let seen = Seen {
+        disks: &disks,
+        looks: &installed,
+        late: &late,
+        reinstall: words.reinstall,
+    };
     let choice = choose::choose(&seen, filter);
     for line in &choice.table {
         system.log.note(line);
@@ -154,14 +173,27 @@ fn decide_in(
         .map_err(|error| listing(error, &table))?;
     answers.disk = disk.path.to_string_lossy().into_owned();
     let countdown = words.countdown.unwrap_or(site.install.countdown);
-    let carries = installed.into_iter().find(|(carrier, _)| carrier.path == disk.path);
+    let carries = installed
+        .into_iter()
+        .find(|(carrier, _)| carrier.path == disk.path);
     let carries = carries.and_then(|(_, look)| look.describe());
-    Ok(Decision { disk, groups, carries, content, table, answers, late, countdown })
+    Ok(Decision {
+        disk,
+        groups,
+        carries,
+        content,
+        table,
+        answers,
+        late,
+        countdown,
+    })
 }
 
 /// What the site wants of the system disk of `machine`, which is its entry in `[[nodes.machine]]`.
 pub fn filter<'a>(site: &'a Site, machine: Option<&'a Machine>) -> &'a DiskFilter {
-    machine.and_then(|machine| machine.disk.as_ref()).unwrap_or(&site.install.disk)
+    machine
+        .and_then(|machine| machine.disk.as_ref())
+        .unwrap_or(&site.install.disk)
 }
 
 /// The UUID of a device mapper device, which begins with its kind.
@@ -188,8 +220,11 @@ fn listing(error: anyhow::Error, table: &[String]) -> anyhow::Error {
 
 /// What was installed before on any disk that nothing uses.
 fn installed(system: &System, disks: &[Disk]) -> Result<Vec<(Disk, Look)>> {
-    let free = disks.iter().filter(|disk| disk.mounts.is_empty() && !disk.boot_medium);
-    free.map(|disk| Ok((disk.clone(), look::find(system, disk)?))).collect()
+    let free = disks
+        .iter()
+        .filter(|disk| disk.mounts.is_empty() && !disk.boot_medium);
+    free.map(|disk| Ok((disk.clone(), look::find(system, disk)?)))
+        .collect()
 }
 
 /// Carries out the decision after the countdown, if a new look leads to the same one. The returned lock keeps
@@ -204,7 +239,10 @@ pub fn apply(
 ) -> Result<Turn> {
     guards::guard_ports(facts)?;
     let disk = &decision.disk;
-    let holds = decision.content.describe().map_or(String::new(), |what| format!("It holds {what}.\n"));
+    let holds = decision
+        .content
+        .describe()
+        .map_or(String::new(), |what| format!("It holds {what}.\n"));
     console.say(&format!(
         "\ncias: this server is installed now. ALL DATA ON {} IS LOST.\n{holds}{}",
         disk.describe(),
@@ -233,9 +271,16 @@ fn out_of_use(source: &Source, disk: &Disk) -> Result<Disk> {
             "{shown} is no longer the disk that was chosen ({why}): nothing was written; start again"
         ))
     };
-    let now =
-        source.disks()?.into_iter().find(|now| now.path == disk.path).ok_or_else(|| gone("it is gone"))?;
-    let free = |disk: &Disk| Disk { holders: Vec::new(), together: Vec::new(), ..disk.clone() };
+    let now = source
+        .disks()?
+        .into_iter()
+        .find(|now| now.path == disk.path)
+        .ok_or_else(|| gone("it is gone"))?;
+    let free = |disk: &Disk| Disk {
+        holders: Vec::new(),
+        together: Vec::new(),
+        ..disk.clone()
+    };
     match again::difference(&free(disk), &free(&now)) {
         Some(difference) => Err(gone(&difference)),
         None => Ok(now),
@@ -244,7 +289,10 @@ fn out_of_use(source: &Source, disk: &Disk) -> Result<Disk> {
 
 /// Prints the decision, as `--dry-run` does.
 pub fn show(decision: &Decision) -> String {
-    let groups = decision.groups.iter().map(|group| format!("stop the volume group {group}\n"));
+    let groups = decision
+        .groups
+        .iter()
+        .map(|group| format!("stop the volume group {group}\n"));
     let groups = groups.collect::<Vec<_>>().concat();
     format!(
         "{}\n{groups}clear {} after {} s and install {} there\n",
@@ -262,8 +310,14 @@ fn write_answers(answers: &Answers, path: &Path) -> Result<()> {
     std::fs::File::open("/dev/urandom")
         .and_then(|mut file| file.read_exact(&mut random))
         .context("reading /dev/urandom for a password")?;
-    let password = random.iter().map(|byte| char::from(b'a' + byte % 16)).collect();
-    let answers = Answers { password, ..answers.clone() };
+    let password = random
+        .iter()
+        .map(|byte| char::from(b'a' + byte % 16))
+        .collect();
+    let answers = Answers {
+        password,
+        ..answers.clone()
+    };
     if let Some(folder) = path.parent() {
         files::make_folder(folder, 0o700)?;
     }
@@ -282,7 +336,14 @@ mod tests {
             ("xcias.reinstall cias.countdown=soon", false, None),
             ("cias.reinstall=1", false, None),
         ] {
-            assert_eq!(Words::parse(line), Words { reinstall, countdown }, "{line}");
+            assert_eq!(
+                Words::parse(line),
+                Words {
+                    reinstall,
+                    countdown
+                },
+                "{line}"
+            );
         }
     }
 }

@@ -29,7 +29,10 @@ pub(super) fn wait(
     // Loading this module returns when the scan has ended. It is removed again, so that the next look waits,
     // too. Later kernels do not have it; there, disks that are still being probed show below.
     for options in [&["-q"][..], &["-q", "-r"]] {
-        let call = Command::new("modprobe").args(options.iter().copied()).arg("scsi_wait_scan").limit(LIMIT);
+        let call = Command::new("modprobe")
+            .args(options.iter().copied())
+            .arg("scsi_wait_scan")
+            .limit(LIMIT);
         if let Err(error) = system.runner.output(&call)
             && Class::of(&error) == Class::Interrupted
         {
@@ -44,7 +47,10 @@ pub(super) fn wait(
             break;
         }
         if round == 0 {
-            system.log.say(&format!("waiting for {}, which may still spin up", late.join(", ")));
+            system.log.say(&format!(
+                "waiting for {}, which may still spin up",
+                late.join(", ")
+            ));
         }
         system.runner.sleep(PAUSE)?;
         let now = source.late()?;
@@ -73,13 +79,22 @@ mod tests {
             "sys/bus/scsi/devices/0:0:0:0/type = 0\nsys/bus/scsi/devices/0:0:0:0/driver/\nsys/block/\n",
         );
         let late = vec!["0:0:0:0".to_owned()];
-        for (known, is_enough, waited) in
-            [(&[][..], false, LIMIT), (&late, false, Duration::ZERO), (&[], true, Duration::ZERO)]
-        {
+        for (known, is_enough, waited) in [
+            (&[][..], false, LIMIT),
+            (&late, false, Duration::ZERO),
+            (&[], true, Duration::ZERO),
+        ] {
             let (runner, log) = (Fake::default(), Log::silent());
-            let system = System { root: Sysroot::new(tree.path()), runner: &runner, log: &log };
+            let system = System {
+                root: Sysroot::new(tree.path()),
+                runner: &runner,
+                log: &log,
+            };
             let source = Source::machine(&runner).below(&system.root);
-            assert_eq!(wait(&system, &source, known, || Ok(is_enough)).unwrap(), late);
+            assert_eq!(
+                wait(&system, &source, known, || Ok(is_enough)).unwrap(),
+                late
+            );
             assert_eq!(runner.rested(), waited, "{known:?}, {is_enough}");
         }
     }

@@ -16,7 +16,9 @@ pub fn linux<D: Read + Seek>(found: &mut Ext<D>, top: &[String]) -> io::Result<O
     if has("etc") && (has("bin") || has("sbin") || has("usr")) {
         return release(found).map(Some);
     }
-    let kernel = top.iter().any(|name| name.starts_with("vmlinuz") || name.starts_with("vmlinux"));
+    let kernel = top
+        .iter()
+        .any(|name| name.starts_with("vmlinuz") || name.starts_with("vmlinux"));
     Ok((kernel || has("grub") || has("grub2")).then(|| "Linux".to_owned()))
 }
 
@@ -52,7 +54,9 @@ fn release<D: Read + Seek>(found: &mut Ext<D>) -> io::Result<String> {
 /// `NAME` and `VERSION_ID`, without the kernel's name that some put into the first.
 fn of_os_release(text: &str) -> Option<String> {
     let value = |key: &str| {
-        let line = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='))?;
+        let line = text
+            .lines()
+            .find_map(|line| line.strip_prefix(key)?.strip_prefix('='))?;
         plain(line.trim().trim_matches(['"', '\'']))
     };
     let name = value("NAME")?.replace(" GNU/Linux", "");
@@ -64,7 +68,9 @@ fn plain(text: &str) -> Option<String> {
     let text = text.trim();
     let fit = !text.is_empty()
         && text.len() <= LONGEST
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./ ".contains(c));
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_./ ".contains(c));
     fit.then(|| text.to_owned())
 }
 
@@ -75,7 +81,10 @@ mod tests {
     #[test]
     fn windows_is_known_by_its_folders() {
         for (top, known) in [
-            (&["Program Files", "Users", "Windows", "pagefile.sys"][..], true),
+            (
+                &["Program Files", "Users", "Windows", "pagefile.sys"][..],
+                true,
+            ),
             (&["Documents and Settings", "WINNT"], true),
             (&["Windows"], false),
             (&["Users", "Photos"], false),
@@ -92,7 +101,10 @@ mod tests {
                 "PRETTY_NAME=\"Debian GNU/Linux 7 (wheezy)\"\nNAME=\"Debian GNU/Linux\"\nVERSION_ID=\"7\"\n",
                 Some("Debian 7"),
             ),
-            ("NAME=\"Ubuntu\"\nVERSION_ID=\"14.04\"\n", Some("Ubuntu 14.04")),
+            (
+                "NAME=\"Ubuntu\"\nVERSION_ID=\"14.04\"\n",
+                Some("Ubuntu 14.04"),
+            ),
             ("NAME='Arch Linux'\n", Some("Arch Linux")),
             ("NAME=\"\x1b[2J\"\n", None),
             ("", None),

@@ -38,7 +38,8 @@ impl Turn {
                 around.display()
             ))
         })?;
-        lock.map(Self).with_context(|| format!("locking {}", around.display()))
+        lock.map(Self)
+            .with_context(|| format!("locking {}", around.display()))
     }
 }
 

@@ -74,7 +74,13 @@ fn looks(system: &System, disks: &[Disk]) -> Result<BTreeMap<String, Look>> {
 /// A machine without LVM is no error: it may run any Linux.
 fn groups(system: &System) -> Result<Option<Vec<String>>> {
     match system.runner.run(&preinstall::volume_groups()) {
-        Ok(output) => Ok(Some(output.stdout.lines().map(|line| line.trim().to_owned()).collect())),
+        Ok(output) => Ok(Some(
+            output
+                .stdout
+                .lines()
+                .map(|line| line.trim().to_owned())
+                .collect(),
+        )),
         Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
         Err(_) => Ok(None),
     }
@@ -82,5 +88,7 @@ fn groups(system: &System) -> Result<Option<Vec<String>>> {
 
 fn mapped(system: &System, disks: &[Disk]) -> BTreeMap<String, String> {
     let holders = disks.iter().flat_map(|disk| &disk.holders);
-    holders.filter_map(|name| Some((name.clone(), preinstall::mapped(&system.root, name)?))).collect()
+    holders
+        .filter_map(|name| Some((name.clone(), preinstall::mapped(&system.root, name)?)))
+        .collect()
 }

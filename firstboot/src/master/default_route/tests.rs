@@ -12,13 +12,21 @@ use crate::site::tests::{example, example_with};
 use crate::site::{self, Site};
 use crate::tree::Tree;
 
-pub(crate) const WAN: &str = "[network]\nwan_address = \"192.0.2.101/24\"\nwan_gateway = \"192.0.2.1\"\n";
+pub(crate) const WAN: &str =
+    "[network]\nwan_address = \"192.0.2.101/24\"\nwan_gateway = \"192.0.2.1\"\n";
 
 /// A site with a WAN address and a gateway VM.
 pub(crate) fn site_with_gateway() -> Site {
-    let hash = format!("gateway_password_hash = \"$6$salt${}\"\n[install]", "a".repeat(86));
+    let hash = format!(
+        "gateway_password_hash = \"$6$salt${}\"\n[install]",
+        "a".repeat(86)
+    );
     let gateway = "[gateway]\nkind = \"appliance\"\nproxmox_address = \"192.0.2.2\"\n";
-    site::from_text(&format!("{}{WAN}{gateway}", example().replace("[install]", &hash))).unwrap()
+    site::from_text(&format!(
+        "{}{WAN}{gateway}",
+        example().replace("[install]", &hash)
+    ))
+    .unwrap()
 }
 
 /// The source address that a new connection to `destination` gets. Nothing is sent.
@@ -33,7 +41,11 @@ fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarde
     in_new_network(|| {
         let (tree, site) = (Tree::from_text("/etc/\n"), site_with_gateway());
         let (host, log) = (Host::new(|_| ()), Log::silent());
-        let system = System { root: tree.root(), runner: &host, log: &log };
+        let system = System {
+            root: tree.root(),
+            runner: &host,
+            log: &log,
+        };
         shell(
             "ip link add vmbr0 up type bridge
              ip address add 10.254.0.1/8 dev vmbr0
@@ -58,16 +70,27 @@ fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarde
         for (change, source) in [("add", "10.254.0.1"), ("del", "192.0.2.101")] {
             shell(&format!("ip route {change} 203.0.113.0/24 via 10.0.0.9"));
             update(&system, &site).unwrap();
-            assert_eq!(source_for("203.0.113.5"), source, "after the administrator's `ip route {change}`");
+            assert_eq!(
+                source_for("203.0.113.5"),
+                source,
+                "after the administrator's `ip route {change}`"
+            );
             assert!(!is_due(&system, &site).unwrap());
         }
 
         update(&system, &example_with(WAN)).unwrap();
-        assert_eq!(source_for("198.51.100.7"), "10.254.0.1", "the site has no gateway VM any more");
+        assert_eq!(
+            source_for("198.51.100.7"),
+            "10.254.0.1",
+            "the site has no gateway VM any more"
+        );
 
         update(&system, &site).unwrap();
         route::remove(&host).unwrap();
         let left = shell("ip rule show; ip route show table all");
-        assert!(!left.contains("table 732") && !left.contains("lookup 732"), "{left}");
+        assert!(
+            !left.contains("table 732") && !left.contains("lookup 732"),
+            "{left}"
+        );
     });
 }

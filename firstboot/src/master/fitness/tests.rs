@@ -12,8 +12,19 @@ fn view(second: u64, phase: Phase, others: &[Option<Defect>]) -> View {
     view.at = Duration::from_secs(second);
     view.serves = (phase == Phase::Master).then_some(2);
     for (number, defect) in (1..).zip(others) {
-        let card = Card { priority: 50, defect: *defect, ..Card::default() };
-        view.peers.insert(MachineId([number; 16]), Peer { card, heard: view.at, pulse: None });
+        let card = Card {
+            priority: 50,
+            defect: *defect,
+            ..Card::default()
+        };
+        view.peers.insert(
+            MachineId([number; 16]),
+            Peer {
+                card,
+                heard: view.at,
+                pulse: None,
+            },
+        );
     }
     let voters: Vec<MachineId> = view.living().map(|(id, _)| id).collect();
     view.roster.as_mut().unwrap().voters = Voters::new(voters, view.me);
@@ -69,7 +80,14 @@ fn a_node_that_would_not_take_the_role_is_no_successor() {
 #[test]
 fn trouble_that_reaches_the_other_nodes_a_little_later_moves_nothing() {
     let others = |second| [(second >= 25).then_some(NoEtcPve); 2];
-    assert_eq!(steps_aside_at(NoEtcPve, |second| view(second, Phase::Master, &others(second))), None);
+    assert_eq!(
+        steps_aside_at(NoEtcPve, |second| view(
+            second,
+            Phase::Master,
+            &others(second)
+        )),
+        None
+    );
 }
 
 #[test]
@@ -79,7 +97,11 @@ fn a_master_takes_the_role_back_if_nobody_else_does_and_then_keeps_it() {
     let mut phase = Phase::Master;
     for second in 0..3600 {
         let steps_aside = handover.decide(&view(second, phase, &[None, None]), Some(NoEtcPve));
-        phase = if steps_aside { Phase::Voter } else { Phase::Master };
+        phase = if steps_aside {
+            Phase::Voter
+        } else {
+            Phase::Master
+        };
         seconds_aside.extend(steps_aside.then_some(second));
     }
     assert_eq!(seconds_aside, (30..43).collect::<Vec<_>>());
@@ -103,7 +125,11 @@ fn a_node_stays_aside_under_its_successor_until_it_is_repaired() {
 
 #[test]
 fn a_card_without_a_defect_is_as_before_and_an_unknown_defect_is_read() {
-    assert!(!serde_json::to_string(&Card::default()).unwrap().contains("defect"));
+    assert!(
+        !serde_json::to_string(&Card::default())
+            .unwrap()
+            .contains("defect")
+    );
     let card: Card = serde_json::from_str(r#"{"defect":"other"}"#).unwrap();
     assert_eq!(card.defect, Some(Unavailable));
 }

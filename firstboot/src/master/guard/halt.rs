@@ -30,12 +30,19 @@ const RUN_LVL: [u8; 2] = 1_i16.to_le_bytes();
 
 /// Tells all nodes, through this node's election daemon, that the whole site is about to shut down.
 pub fn announce_site_shutdown(root: &Sysroot) -> Result<()> {
-    files::write(&root.path(ANNOUNCEMENT), serde_json::to_vec(&clock::monotonic())?, 0o644)
+    files::write(
+        &root.path(ANNOUNCEMENT),
+        serde_json::to_vec(&clock::monotonic())?,
+        0o644,
+    )
 }
 
 /// What this node knows of a shutdown. The files are in memory, so the election daemon may read them.
 pub(super) fn read(root: &Sysroot) -> Option<Halt> {
-    if root.json(ANNOUNCEMENT).is_some_and(|at| clock::since(at) < ANNOUNCEMENT_LIFETIME) {
+    if root
+        .json(ANNOUNCEMENT)
+        .is_some_and(|at| clock::since(at) < ANNOUNCEMENT_LIFETIME)
+    {
         return Some(Halt::Site);
     }
 
@@ -50,21 +57,29 @@ pub(super) fn read(root: &Sysroot) -> Option<Halt> {
 
 /// The present runlevel, which is the lowest byte of its record's `ut_pid`.
 fn runlevel(utmp: &[u8]) -> Option<u8> {
-    utmp.chunks_exact(UTMP_RECORD).find(|record| record.starts_with(&RUN_LVL)).map(|record| record[4])
+    utmp.chunks_exact(UTMP_RECORD)
+        .find(|record| record.starts_with(&RUN_LVL))
+        .map(|record| record[4])
 }
 
 /// Does the whole site shut down? `voters` has the status of all voters that are heard now.
 pub(super) fn is_site_shutdown<'c>(voters: impl Iterator<Item = &'c Card>) -> bool {
     let nodes: Vec<&Card> = voters.filter(|card| card.address.is_some()).collect();
     let is_announced = nodes.iter().any(|card| card.halt == Some(Halt::Site));
-    let do_all_halt = nodes.iter().all(|card| card.halt.is_some() || card.is_leaving);
+    let do_all_halt = nodes
+        .iter()
+        .all(|card| card.halt.is_some() || card.is_leaving);
     is_announced || do_all_halt && !nodes.is_empty()
 }
 
 impl View {
     /// Does the whole site shut down, so that all voters keep their votes?
     pub fn is_site_shutdown(&self) -> bool {
-        is_site_shutdown(self.living().filter(|(id, _)| self.is_voter(*id)).map(|(_, card)| card))
+        is_site_shutdown(
+            self.living()
+                .filter(|(id, _)| self.is_voter(*id))
+                .map(|(_, card)| card),
+        )
     }
 }
 
@@ -73,14 +88,21 @@ impl View {
 /// They need a single node until a Master has taken its vote back. In a shutdown of the site they need its vote until
 /// the last one has ended its services.
 pub fn must_wait_before_power_off(view: &View) -> bool {
-    let Some(roster) = view.roster.as_ref().filter(|roster| roster.voters.has(view.me)) else { return false };
+    let Some(roster) = view
+        .roster
+        .as_ref()
+        .filter(|roster| roster.voters.has(view.me))
+    else {
+        return false;
+    };
     let living = view.living().map(|(id, _)| id).collect();
     if !roster.voters.is_majority(&living) {
         return false;
     }
 
-    let mut working =
-        view.living().filter(|(id, card)| *id != view.me && card.address.is_some() && !card.is_leaving);
+    let mut working = view
+        .living()
+        .filter(|(id, card)| *id != view.me && card.address.is_some() && !card.is_leaving);
     if view.is_site_shutdown() {
         working.any(|(id, _)| view.is_voter(id))
     } else {

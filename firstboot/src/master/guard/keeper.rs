@@ -63,14 +63,20 @@ impl Kept {
             self.announced.clone()
         } else if quorate_at > self.announced_at {
             // No Master takes a guest from a node that is online, so the kinds of guests need no Master's answer.
-            Terms { is_exempt: before.is_exempt && self.announced.is_exempt, ..self.announced.clone() }
+            Terms {
+                is_exempt: before.is_exempt && self.announced.is_exempt,
+                ..self.announced.clone()
+            }
         } else {
             before.strictest(&self.announced)
         });
     }
 
     fn handling(&self, id: u32) -> Handling {
-        self.in_force.as_ref().map(|terms| terms.handling(id)).unwrap_or_default()
+        self.in_force
+            .as_ref()
+            .map(|terms| terms.handling(id))
+            .unwrap_or_default()
     }
 
     /// May this guest run now? `quorate_at` is when the node was last in a majority of Proxmox VE.
@@ -79,7 +85,9 @@ impl Kept {
             return true;
         }
 
-        let Some(terms) = &self.in_force else { return false };
+        let Some(terms) = &self.in_force else {
+            return false;
+        };
         match terms.handling(id) {
             _ if terms.is_exempt => true,
             Handling::Movable | Handling::BackupOnly => false,
@@ -90,13 +98,19 @@ impl Kept {
 
     /// Must the node be kept from shared storage? Its mounts repeat the last writes of frozen guests for ever.
     pub fn holds_writes(&self) -> bool {
-        !self.pulse.has_life && self.frozen.iter().any(|id| self.handling(*id) != Handling::Local)
+        !self.pulse.has_life
+            && self
+                .frozen
+                .iter()
+                .any(|id| self.handling(*id) != Handling::Local)
     }
 
     /// Does a guest run that this node has promised to freeze later?
     fn owes_a_freeze(&self) -> bool {
-        let is_running_local = |id: &u32| self.handling(*id) == Handling::Local && !self.frozen.contains(id);
-        let is_exempt = self.is_forced || self.in_force.as_ref().is_some_and(|terms| terms.is_exempt);
+        let is_running_local =
+            |id: &u32| self.handling(*id) == Handling::Local && !self.frozen.contains(id);
+        let is_exempt =
+            self.is_forced || self.in_force.as_ref().is_some_and(|terms| terms.is_exempt);
         !is_exempt && self.pulse.guests.iter().any(is_running_local)
     }
 }
@@ -116,7 +130,13 @@ pub(super) struct Keeper {
 impl Keeper {
     /// Goes on from what the last guard of this boot has left.
     pub fn new(kept: Kept, now: Duration) -> Self {
-        Self { kept, has_watchdog: false, promised: now, next_pulse: now, next_arming: now }
+        Self {
+            kept,
+            has_watchdog: false,
+            promised: now,
+            next_pulse: now,
+            next_arming: now,
+        }
     }
 
     /// Freezes or thaws the guests, and puts their state into the heartbeat. `takes_over` is false if the site's
@@ -127,7 +147,14 @@ impl Keeper {
         let kept = &mut self.kept;
 
         let is_exempt = !takes_over || hosted.is_site_in_maintenance;
-        kept.announce(Terms { is_exempt, ..hosted.terms.clone() }, hosted.quorate_at, now);
+        kept.announce(
+            Terms {
+                is_exempt,
+                ..hosted.terms.clone()
+            },
+            hosted.quorate_at,
+            now,
+        );
 
         let has_lease = kept.life.lasts(now);
         if !has_lease {
@@ -144,7 +171,10 @@ impl Keeper {
                 continue;
             }
 
-            let storage_answers = hosted.storage_answered.get(id).is_some_and(|at| *at > kept.lapsed_at);
+            let storage_answers = hosted
+                .storage_answered
+                .get(id)
+                .is_some_and(|at| *at > kept.lapsed_at);
             let is_local = is_shutting_down || kept.handling(*id) == Handling::Local;
             let may_thaw = storage_answers || kept.is_forced || is_local;
             if may_thaw && kept.frozen.remove(id) {
@@ -161,12 +191,19 @@ impl Keeper {
         let guests: BTreeSet<u32> = running.keys().copied().take(MOST).collect();
         let handling = guests.iter().map(|id| (*id, kept.announced.handling(*id)));
         kept.pulse = Pulse {
-            handling: handling.filter(|(_, handling)| *handling != Handling::Movable).collect(),
+            handling: handling
+                .filter(|(_, handling)| *handling != Handling::Movable)
+                .collect(),
             local_grace: kept.announced.local_grace,
             has_life: has_lease,
             is_suspended: hosted.is_site_in_maintenance
                 && kept.in_force.as_ref().is_some_and(|terms| terms.is_exempt),
-            frozen: match kept.frozen.iter().map(|id| kept.announced.handling(*id)).max() {
+            frozen: match kept
+                .frozen
+                .iter()
+                .map(|id| kept.announced.handling(*id))
+                .max()
+            {
                 Some(Handling::Local) if !has_lease => Frozen::Local,
                 Some(_) if !has_lease => Frozen::Movable,
                 _ => Frozen::None,
@@ -198,7 +235,8 @@ impl Keeper {
 
         kept.trouble.take_if(|_| !is_wanted);
         kept.is_armed = self.has_watchdog;
-        kept.pulse.is_guarded = kept.is_armed && is_wanted && !kept.announced.is_exempt && !kept.is_forced;
+        kept.pulse.is_guarded =
+            kept.is_armed && is_wanted && !kept.announced.is_exempt && !kept.is_forced;
         platform.feed_watchdog()
     }
 

@@ -40,8 +40,10 @@ const STORAGE: [u16; 2] = [9421, 2049];
 
 /// For each direction: the kernel's chain, ours, and the options for this node's port, for its address, and for
 /// looking that address up in a list.
-const WAYS: [[&str; 5]; 2] =
-    [["INPUT", "cias-in", "--dport", "-d", "--rdest"], ["OUTPUT", "cias-out", "--sport", "-s", "--rsource"]];
+const WAYS: [[&str; 5]; 2] = [
+    ["INPUT", "cias-in", "--dport", "-d", "--rdest"],
+    ["OUTPUT", "cias-out", "--sport", "-s", "--rsource"],
+];
 
 /// Who may reach the metadata server while the lease lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,17 +110,26 @@ impl Lease {
                 format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rsource --name cias-frozen -j DROP")
             }));
         }
-        let recent = format!("-m recent --rcheck --seconds {}", Timing::default().gate.as_secs());
+        let recent = format!(
+            "-m recent --rcheck --seconds {}",
+            Timing::default().gate.as_secs()
+        );
         let is_missing = |list: &&str| !self.has(&format!("cias-{list}"));
         for list in IGNORED.into_iter().filter(is_missing) {
-            jumps.push(format!("-I INPUT -p {VRRP} {recent} --rsource --name cias-{list} -j DROP"));
+            jumps.push(format!(
+                "-I INPUT -p {VRRP} {recent} --rsource --name cias-{list} -j DROP"
+            ));
         }
         for list in SILENT.into_iter().filter(is_missing) {
             jumps.push(format!(
                 "-I OUTPUT -p tcp --dport {CHUNKS} {recent} --rdest --name cias-{list} {RESET}"
             ));
         }
-        if jumps.is_empty() { Ok(()) } else { restore(runner, &jumps) }
+        if jumps.is_empty() {
+            Ok(())
+        } else {
+            restore(runner, &jumps)
+        }
     }
 
     /// Takes a slot's word back, and has its term begin now.
@@ -182,15 +193,24 @@ impl Lease {
     }
 
     fn set(&self, list: &str, is_listed: bool) -> Result<()> {
-        if is_listed { self.add(list, &self.addresses) } else { self.tell(list, "/") }
+        if is_listed {
+            self.add(list, &self.addresses)
+        } else {
+            self.tell(list, "/")
+        }
     }
 
     fn add(&self, list: &str, addresses: &[Ipv4Addr]) -> Result<()> {
-        addresses.iter().try_for_each(|address| self.tell(list, &format!("+{address}")))
+        addresses
+            .iter()
+            .try_for_each(|address| self.tell(list, &format!("+{address}")))
     }
 
     fn tell(&self, list: &str, word: &str) -> Result<()> {
-        files::tell_kernel(&self.root.path(&format!("{LISTS}/cias-{list}")), &format!("{word}\n"))
+        files::tell_kernel(
+            &self.root.path(&format!("{LISTS}/cias-{list}")),
+            &format!("{word}\n"),
+        )
     }
 }
 
@@ -198,9 +218,18 @@ impl Lease {
 /// than after silence. But a client's connection to the last Master is kept waiting until it can have a new one
 /// (`steward::reconnect`). The steward itself reaches the server at 127.0.0.1.
 fn rules() -> Vec<String> {
-    let seconds = if is_left_out("lease") { 3600 } else { Timing::default().gate.as_secs() };
-    let mut rules: Vec<String> = WAYS.iter().map(|[_, own, ..]| format!(":{own} - [0:0]")).collect();
-    rules.extend(WAYS.map(|[_, own, _, address, _]| format!("-A {own} {address} 127.0.0.1 -j RETURN")));
+    let seconds = if is_left_out("lease") {
+        3600
+    } else {
+        Timing::default().gate.as_secs()
+    };
+    let mut rules: Vec<String> = WAYS
+        .iter()
+        .map(|[_, own, ..]| format!(":{own} - [0:0]"))
+        .collect();
+    rules.extend(
+        WAYS.map(|[_, own, _, address, _]| format!("-A {own} {address} 127.0.0.1 -j RETURN")),
+    );
     rules.extend([
         "-A cias-in -p tcp --dport 9421 ! --syn -m recent ! --rcheck --rdest --name cias-clients -j DROP"
             .to_owned(),
@@ -219,8 +248,11 @@ fn rules() -> Vec<String> {
         }));
     }
     rules.extend(
-        ["-A cias-in -j DROP", "-A cias-out -m recent ! --rcheck --name cias-closed -j DROP"]
-            .map(String::from),
+        [
+            "-A cias-in -j DROP",
+            "-A cias-out -m recent ! --rcheck --name cias-closed -j DROP",
+        ]
+        .map(String::from),
     );
     rules
 }
@@ -237,12 +269,15 @@ mod tests {
         in_new_network(|| {
             // `/proc/net` is that of the process, and this thread has its own.
             let tree = Tree::from_text("/proc/\n");
-            std::os::unix::fs::symlink("/proc/thread-self/net", tree.root().path("/proc/net")).unwrap();
+            std::os::unix::fs::symlink("/proc/thread-self/net", tree.root().path("/proc/net"))
+                .unwrap();
             let mut lease = Lease::new(&tree.root(), vec![Ipv4Addr::new(10, 254, 0, 1)]);
             lease.enforce(&Host::new(|_| ())).unwrap();
 
             for count in [128, 3] {
-                let nodes: Vec<_> = (1..=count).map(|position| Ipv4Addr::new(10, 254, 1, position)).collect();
+                let nodes: Vec<_> = (1..=count)
+                    .map(|position| Ipv4Addr::new(10, 254, 1, position))
+                    .collect();
                 lease.ignore_adverts(&nodes).unwrap();
                 lease.refuse_chunkservers(&nodes).unwrap();
 

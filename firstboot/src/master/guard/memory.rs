@@ -47,7 +47,11 @@ pub(super) struct Disk {
 impl Disk {
     /// A disk that has `saved`.
     pub fn new(save: SaveMemory, saved: Option<Memory>) -> Self {
-        Self { save, saved, error: None }
+        Self {
+            save,
+            saved,
+            error: None,
+        }
     }
 
     /// The disk has `memory` if this succeeds.
@@ -82,12 +86,16 @@ impl Store {
     /// Reads the file at `path`, which does not exist before the nodes vote.
     pub fn open(path: PathBuf) -> Result<(Self, Option<Memory>)> {
         let bytes = match std::fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok((Self { path, count: 0 }, None)),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Ok((Self { path, count: 0 }, None));
+            }
             read => read.with_context(|| format!("reading {}", path.display()))?,
         };
         let slots = bytes.chunks(SLOT).filter_map(|slot| {
             let (sum, text) = std::str::from_utf8(slot).ok()?.trim_end().split_once(' ')?;
-            serde_json::from_str::<(usize, Memory)>(text).ok().filter(|_| sum == checksum(text))
+            serde_json::from_str::<(usize, Memory)>(text)
+                .ok()
+                .filter(|_| sum == checksum(text))
         });
         let (count, memory) = slots.max_by_key(|(count, _)| *count).ok_or_else(|| {
             Class::Refused.error(format!(
@@ -129,13 +137,28 @@ mod tests {
     fn a_torn_write_leaves_the_vote_before_it_and_a_broken_file_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("votes");
-        let reign = || Store::open(path.clone()).map(|(_, found)| found.map(|found| found.ballot.reign));
+        let reign =
+            || Store::open(path.clone()).map(|(_, found)| found.map(|found| found.ballot.reign));
         assert_eq!(reign().unwrap(), None);
         let (founder, voters) = (MachineId([0; 16]), Voters::default());
-        let roster = Roster { cluster: 1, version: (1, 1), founder, voters, is_forced: false };
+        let roster = Roster {
+            cluster: 1,
+            version: (1, 1),
+            founder,
+            voters,
+            is_forced: false,
+        };
         for number in 1..=3 {
-            let ballot = Ballot { reign: number, to: None };
-            let memory = Memory { ballot, roster: roster.clone(), mark: Mark::default(), has_peers: false };
+            let ballot = Ballot {
+                reign: number,
+                to: None,
+            };
+            let memory = Memory {
+                ballot,
+                roster: roster.clone(),
+                mark: Mark::default(),
+                has_peers: false,
+            };
             Store::open(path.clone()).unwrap().0.save(&memory).unwrap();
             assert_eq!(reign().unwrap(), Some(number));
         }

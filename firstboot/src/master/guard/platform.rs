@@ -107,13 +107,24 @@ impl<'n> Machine<'n> {
         let host = Host::new(|_| ());
 
         let wan = network.wan_address.map(|wan| wan.address);
-        let addresses = [network.vip, node.place.address].into_iter().chain(wan).collect();
+        let addresses = [network.vip, node.place.address]
+            .into_iter()
+            .chain(wan)
+            .collect();
         let mut lease = Lease::new(&node.root, addresses);
         lease.prepare(&host)?;
 
         let wire = Wire::new(&wire::key(&node.site.secrets.key)?, node.id, nonces()?)?;
         let sockets = Sockets::open(network.witness)?;
-        Ok(Self { node, host, wire, sockets, lease, watchdog: None, draw: nonces()? })
+        Ok(Self {
+            node,
+            host,
+            wire,
+            sockets,
+            lease,
+            watchdog: None,
+            draw: nonces()?,
+        })
     }
 
     /// The frames that have come. It waits at most `limit` for the first one.

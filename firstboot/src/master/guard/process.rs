@@ -60,7 +60,10 @@ impl<'n, P: Platform> Process<'n, P> {
         mut seat: Seat,
         last: Option<View>,
     ) -> Result<Self> {
-        let kept = last.as_ref().map(|last| last.guests.clone()).unwrap_or_default();
+        let kept = last
+            .as_ref()
+            .map(|last| last.guests.clone())
+            .unwrap_or_default();
         let keeper = Keeper::new(kept, platform.now());
         if let Some(last) = last {
             seat.reach(last.card.mark)?;
@@ -114,9 +117,19 @@ impl<'n, P: Platform> Process<'n, P> {
 
     /// Answers a message of the election. Returns whether its sender is in another phase, so that a look is due.
     pub(super) fn hear_letter(&mut self, from: MachineId, letter: Letter) -> Result<bool> {
-        let is_news = self.seat.peers.get(&from).is_some_and(|peer| peer.card.phase != letter.card.phase);
-        let is_member = self.report.members.as_ref().is_some_and(|all| all.contains(&from));
-        let out = self.seat.hear(from, letter, is_member, self.platform.now())?;
+        let is_news = self
+            .seat
+            .peers
+            .get(&from)
+            .is_some_and(|peer| peer.card.phase != letter.card.phase);
+        let is_member = self
+            .report
+            .members
+            .as_ref()
+            .is_some_and(|all| all.contains(&from));
+        let out = self
+            .seat
+            .hear(from, letter, is_member, self.platform.now())?;
         // The node that has gone on alone may run this node's guests, whoever has granted its lease.
         if self.seat.take_overruled() && !is_left_out("ownership-check") {
             self.keeper.kept.life.revoke(self.platform.now());
@@ -133,10 +146,13 @@ impl<'n, P: Platform> Process<'n, P> {
             return Ok(());
         }
         let (now, peers) = (self.platform.now(), &self.seat.peers);
-        let others = peers.values().filter(|peer| self.seat.guard.leads(now) && peer.card.priority != MANUAL);
+        let others = peers
+            .values()
+            .filter(|peer| self.seat.guard.leads(now) && peer.card.priority != MANUAL);
         let ignored: Vec<Ipv4Addr> = others.filter_map(|peer| peer.card.address).collect();
         self.platform.filter(Filter::IgnoreAdverts(ignored))?;
-        self.platform.filter(Filter::RefuseChunkservers(just_silent(peers, now)))
+        self.platform
+            .filter(Filter::RefuseChunkservers(just_silent(peers, now)))
     }
 
     /// Freezes or thaws the guests, feeds the watchdog, and sends this node's pulse.
@@ -151,32 +167,50 @@ impl<'n, P: Platform> Process<'n, P> {
         }
         self.keeper.kept.is_forced |= self.platform.take_request(THAW)?;
 
-        self.keeper.keep_guests(&mut self.platform, &self.report.hosted, site.guests.restart());
+        self.keeper.keep_guests(
+            &mut self.platform,
+            &self.report.hosted,
+            site.guests.restart(),
+        );
         if is_voting {
-            self.platform.filter(Filter::HoldWrites(self.keeper.kept.holds_writes()))?;
+            self.platform
+                .filter(Filter::HoldWrites(self.keeper.kept.holds_writes()))?;
         }
         let stays = is_voting && !self.report.is_leaving && !self.platform.is_outdated();
-        self.keeper.keep_watchdog(&mut self.platform, stays && site.master.wants_watchdog())?;
+        self.keeper
+            .keep_watchdog(&mut self.platform, stays && site.master.wants_watchdog())?;
 
         let number = self.keeper.pulse(&mut self.platform).filter(|_| is_voting);
         let (now, reign) = (self.platform.now(), self.seat.guard.ballot().reign);
         // A guard that has stalled has heard nobody meanwhile.
-        let unbroken =
-            self.leads.filter(|(of, _, looked)| *of == reign && *looked + Timing::default().gate > now);
-        self.leads =
-            self.seat.guard.leads(now).then(|| (reign, unbroken.map_or(now, |(_, since, _)| since), now));
+        let unbroken = self
+            .leads
+            .filter(|(of, _, looked)| *of == reign && *looked + Timing::default().gate > now);
+        self.leads = self
+            .seat
+            .guard
+            .leads(now)
+            .then(|| (reign, unbroken.map_or(now, |(_, since, _)| since), now));
         let Some(number) = number else { return Ok(()) };
         if self.leads.is_some() {
             self.keeper.kept.life.prolong(number, now);
         }
         self.seat.count_answers_to(number, now);
-        self.platform.send_word(None, Word::Pulse(number, self.keeper.kept.pulse.clone()))
+        self.platform
+            .send_word(None, Word::Pulse(number, self.keeper.kept.pulse.clone()))
     }
 
     /// Only its letters show that the sender belongs to this cluster.
     pub(super) fn hear_word(&mut self, from: MachineId, word: Word) -> Result<()> {
         let now = self.platform.now();
-        let Some(peer) = self.seat.peers.get_mut(&from).filter(|peer| peer.lives(now)) else { return Ok(()) };
+        let Some(peer) = self
+            .seat
+            .peers
+            .get_mut(&from)
+            .filter(|peer| peer.lives(now))
+        else {
+            return Ok(());
+        };
         match word {
             Word::GoOn(number) => self.keeper.kept.life.prolong(number, now),
             Word::Pulse(number, pulse) => {
@@ -193,7 +227,11 @@ impl<'n, P: Platform> Process<'n, P> {
     /// This node, and the others that are heard now and whose card `fits`.
     fn those(&self, fits: impl Fn(&Card) -> bool) -> BTreeSet<MachineId> {
         let now = self.platform.now();
-        let others = self.seat.peers.iter().filter(|(_, peer)| peer.lives(now) && fits(&peer.card));
+        let others = self
+            .seat
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.lives(now) && fits(&peer.card));
         others.map(|(id, _)| *id).chain([self.seat.me]).collect()
     }
 
@@ -233,7 +271,12 @@ impl<'n, P: Platform> Process<'n, P> {
     fn unfit(&self) -> Option<&'static str> {
         if self.report.is_leaving {
             Some("its services were ended: `cias run` starts them again")
-        } else if !self.seat.roster.as_ref().is_some_and(|roster| roster.voters.has(self.seat.me)) {
+        } else if !self
+            .seat
+            .roster
+            .as_ref()
+            .is_some_and(|roster| roster.voters.has(self.seat.me))
+        {
             Some("it has no vote: a Master gives it one")
         } else if self.report.steps_aside_for.is_some() {
             Some("it leaves the role to a healthier node: /var/log/cias/master.log tells why")
@@ -244,7 +287,8 @@ impl<'n, P: Platform> Process<'n, P> {
         } else if self.is_steward_dead() {
             Some("its steward does not run: /etc/inittab starts it")
         } else {
-            (self.platform.now() < self.rests).then_some("it has tried in vain, and lets another node try")
+            (self.platform.now() < self.rests)
+                .then_some("it has tried in vain, and lets another node try")
         }
     }
 
@@ -269,7 +313,9 @@ impl<'n, P: Platform> Process<'n, P> {
                 Output::TakeOver(_) | Output::End => self.serve(None)?,
                 Output::StopAddress => self.rests = Duration::MAX,
                 Output::StartAddress => self.rests = Duration::ZERO,
-                Output::RestAddress => self.rests = self.platform.now() + Timing::default().candidate_rest,
+                Output::RestAddress => {
+                    self.rests = self.platform.now() + Timing::default().candidate_rest
+                }
             }
         }
         Ok(())
@@ -284,7 +330,11 @@ impl<'n, P: Platform> Process<'n, P> {
 
     fn admit(&mut self) -> Result<()> {
         let guard = &self.seat.guard;
-        let who = match (self.serves, guard.phase(), self.report.stage_of(guard.ballot().reign)) {
+        let who = match (
+            self.serves,
+            guard.phase(),
+            self.report.stage_of(guard.ballot().reign),
+        ) {
             (Some(_), ..) => Admitted::All,
             (None, Phase::Taker, Some(Stage::Started | Stage::Ready)) => Admitted::Servers,
             _ => Admitted::Nobody,
@@ -293,10 +343,29 @@ impl<'n, P: Platform> Process<'n, P> {
     }
 
     fn card(&self) -> Card {
-        let Report { priority, history, has_chunks, is_leaving, .. } = self.report;
+        let Report {
+            priority,
+            history,
+            has_chunks,
+            is_leaving,
+            ..
+        } = self.report;
         let (name, address) = (self.place.name.clone(), Some(self.place.address));
-        let defect = if self.is_steward_dead() { Some(Defect::Unavailable) } else { self.report.defect };
-        Card { name, address, priority, history, has_chunks, defect, is_leaving, ..self.seat.card() }
+        let defect = if self.is_steward_dead() {
+            Some(Defect::Unavailable)
+        } else {
+            self.report.defect
+        };
+        Card {
+            name,
+            address,
+            priority,
+            history,
+            has_chunks,
+            defect,
+            is_leaving,
+            ..self.seat.card()
+        }
     }
 
     fn send(&mut self, to: Option<MachineId>, message: Message) -> Result<()> {
@@ -309,21 +378,28 @@ impl<'n, P: Platform> Process<'n, P> {
 
     fn publish(&mut self) -> Result<View> {
         let (at, guard) = (self.platform.now(), &self.seat.guard);
-        let outvoted = "it hears no majority of the voters, or waits for the last Master after a boot";
+        let outvoted =
+            "it hears no majority of the voters, or waits for the last Master after a boot";
         let view = View {
             at,
             me: self.seat.me,
             card: self.card(),
             is_master: self.serves.is_some() && self.has_address && guard.phase() != Phase::Lapsed,
             serves: self.serves,
-            against: self.unfit().or((!guard.may_have_address(at)).then_some(outvoted)).map(String::from),
+            against: self
+                .unfit()
+                .or((!guard.may_have_address(at)).then_some(outvoted))
+                .map(String::from),
             rests: at < self.rests
                 || self.report.is_leaving
                 || self.report.steps_aside_for.is_some() && self.has_address,
             witness: self.site.network.witness,
             roster: self.seat.roster.clone(),
             peers: self.seat.peers.clone(),
-            leads: self.leads.filter(|_| guard.leads(at)).map(|(_, since, _)| since),
+            leads: self
+                .leads
+                .filter(|_| guard.leads(at))
+                .map(|(_, since, _)| since),
             guests: self.keeper.kept.clone(),
         };
         self.platform.publish(&view).map(|()| view)

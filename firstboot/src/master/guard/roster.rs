@@ -61,7 +61,11 @@ impl Roster {
     /// The next list of the Master `me` in `reign`; nothing if this one stays.
     pub fn next(&self, me: MachineId, reign: Reign, present: Option<&Present>) -> Option<Self> {
         let version = (reign.max(self.version.0), self.version.1 + 1);
-        let confirmed = || Self { version, is_forced: false, ..self.clone() };
+        let confirmed = || Self {
+            version,
+            is_forced: false,
+            ..self.clone()
+        };
         if self.version.0 < reign {
             return Some(confirmed());
         }
@@ -69,12 +73,21 @@ impl Roster {
         let present = present?;
         // A removed server keeps its machine id, and may join again as an ordinary node.
         if present.is_founder_removed && self.founder != NO_FOUNDER {
-            return Some(Self { founder: NO_FOUNDER, ..confirmed() });
+            return Some(Self {
+                founder: NO_FOUNDER,
+                ..confirmed()
+            });
         }
 
         let wanted = self.wanted(me, present);
-        let voters = self.voters.steps_towards(&wanted).find(|next| next.is_majority(&present.followers))?;
-        Some(Self { voters, ..confirmed() })
+        let voters = self
+            .voters
+            .steps_towards(&wanted)
+            .find(|next| next.is_majority(&present.followers))?;
+        Some(Self {
+            voters,
+            ..confirmed()
+        })
     }
 
     /// The set that makes `me`, whose last vote was in `term`, the only voter.
@@ -83,10 +96,19 @@ impl Roster {
     /// this one was away, so the other one's history is the one to keep.
     #[must_use]
     pub fn forced(&self, me: MachineId, term: Reign) -> Self {
-        let skip = if self.voters.is_majority_alone(me) { FORCED_SKIP / 2 } else { FORCED_SKIP };
+        let skip = if self.voters.is_majority_alone(me) {
+            FORCED_SKIP / 2
+        } else {
+            FORCED_SKIP
+        };
         let tie_break = self.voters.rank(me) as Reign * FORCED_SKIP_PER_RANK;
         let term = term.max(self.version.0) + skip + tie_break;
-        Self { version: (term, 1), voters: Voters::new([me], me), is_forced: true, ..*self }
+        Self {
+            version: (term, 1),
+            voters: Voters::new([me], me),
+            is_forced: true,
+            ..*self
+        }
     }
 
     /// Does the `newer` set descend from another node's `cias promote --alone`? `me` has this set, and last voted in
@@ -103,9 +125,17 @@ impl Roster {
         let new = others().filter(|id| !self.voters.has(*id) && present.followers.contains(id));
         let mut all: Vec<MachineId> = [me].into_iter().chain(old).chain(new).take(MOST).collect();
         if all.len().is_multiple_of(2) {
-            all.extend(present.witness.filter(|id| self.voters.has(*id) || present.followers.contains(id)));
+            all.extend(
+                present
+                    .witness
+                    .filter(|id| self.voters.has(*id) || present.followers.contains(id)),
+            );
         }
-        let first = if all.contains(&self.founder) { self.founder } else { me };
+        let first = if all.contains(&self.founder) {
+            self.founder
+        } else {
+            me
+        };
         Voters::new(all, first)
     }
 }
@@ -135,28 +165,100 @@ mod tests {
     #[test]
     fn the_list_follows_the_members_by_steps_that_cannot_split_the_cluster() {
         for (what, me, before, members, followers, after) in [
-            ("nodes join", 0, &[0][..], &[0, 1, 2][..], &[0, 1, 2][..], &[0, 1, 2][..]),
-            ("a third one joins", 0, &[0, 1], &[0, 1, 2], &[0, 1, 2], &[0, 1, 2]),
-            ("a node without a guard has no vote", 0, &[0, 1], &[0, 1, 2], &[0, 1], &[0, 1]),
-            ("a stranger has no vote", 0, &[0, 1], &[0, 1], &[0, 1, 2], &[0, 1]),
-            ("a dead node keeps its vote", 0, &[0, 1, 2], &[0, 1, 2], &[0, 1], &[0, 1, 2]),
+            (
+                "nodes join",
+                0,
+                &[0][..],
+                &[0, 1, 2][..],
+                &[0, 1, 2][..],
+                &[0, 1, 2][..],
+            ),
+            (
+                "a third one joins",
+                0,
+                &[0, 1],
+                &[0, 1, 2],
+                &[0, 1, 2],
+                &[0, 1, 2],
+            ),
+            (
+                "a node without a guard has no vote",
+                0,
+                &[0, 1],
+                &[0, 1, 2],
+                &[0, 1],
+                &[0, 1],
+            ),
+            (
+                "a stranger has no vote",
+                0,
+                &[0, 1],
+                &[0, 1],
+                &[0, 1, 2],
+                &[0, 1],
+            ),
+            (
+                "a dead node keeps its vote",
+                0,
+                &[0, 1, 2],
+                &[0, 1, 2],
+                &[0, 1],
+                &[0, 1, 2],
+            ),
             ("the founder shuts down", 1, &[0, 1], &[1], &[0, 1], &[1]),
-            ("the witness answers", 0, &[0, 1], &[0, 1], &[0, 1, WITNESS], &[0, 1, WITNESS]),
-            ("three need no witness", 0, &[0, 1, WITNESS], &[0, 1, 2], &[0, 1, 2, WITNESS], &[0, 1, 2]),
-            ("one of two shuts down", 1, &[0, 1, WITNESS], &[1], &[0, 1, WITNESS], &[1]),
+            (
+                "the witness answers",
+                0,
+                &[0, 1],
+                &[0, 1],
+                &[0, 1, WITNESS],
+                &[0, 1, WITNESS],
+            ),
+            (
+                "three need no witness",
+                0,
+                &[0, 1, WITNESS],
+                &[0, 1, 2],
+                &[0, 1, 2, WITNESS],
+                &[0, 1, 2],
+            ),
+            (
+                "one of two shuts down",
+                1,
+                &[0, 1, WITNESS],
+                &[1],
+                &[0, 1, WITNESS],
+                &[1],
+            ),
         ] {
             let voters = Voters::new(ids(before), id(0));
-            let mut roster = Roster { cluster: 1, version: (1, 1), founder: id(0), voters, is_forced: false };
+            let mut roster = Roster {
+                cluster: 1,
+                version: (1, 1),
+                founder: id(0),
+                voters,
+                is_forced: false,
+            };
             let present = Present {
                 members: ids(members),
                 is_founder_removed: false,
                 witness: Some(id(WITNESS)),
                 followers: ids(followers),
             };
-            assert_eq!(roster.next(id(me), 2, Some(&present)).unwrap().voters, roster.voters, "{what}");
+            assert_eq!(
+                roster.next(id(me), 2, Some(&present)).unwrap().voters,
+                roster.voters,
+                "{what}"
+            );
             while let Some(next) = roster.next(id(me), 2, Some(&present)) {
-                assert!(!can_split(&roster.voters, &next.voters), "{what}: {roster:?}, then {next:?}");
-                assert!(roster.version < next.version && next.version.1 < 10, "{what}");
+                assert!(
+                    !can_split(&roster.voters, &next.voters),
+                    "{what}: {roster:?}, then {next:?}"
+                );
+                assert!(
+                    roster.version < next.version && next.version.1 < 10,
+                    "{what}"
+                );
                 roster = next;
             }
             assert_eq!(roster.voters, Voters::new(ids(after), id(0)), "{what}");

@@ -53,7 +53,9 @@ impl Peer {
 /// only their guard has ended, and then their chunkservers must be reached again.
 pub fn just_silent(peers: &BTreeMap<MachineId, Peer>, now: Duration) -> Vec<Ipv4Addr> {
     const NOTICED: Duration = Duration::from_secs(12);
-    let silent = peers.values().filter(|peer| !peer.lives(now) && now < peer.heard + NOTICED);
+    let silent = peers
+        .values()
+        .filter(|peer| !peer.lives(now) && now < peer.heard + NOTICED);
     silent.filter_map(|peer| peer.card.address).collect()
 }
 
@@ -91,10 +93,23 @@ pub struct Seat {
 
 impl Seat {
     /// Goes on from the memory in `file`. `serves` and `is_boot` are those of [`Start`].
-    pub fn open(me: MachineId, file: PathBuf, serves: Option<Reign>, is_boot: bool) -> Result<Self> {
+    pub fn open(
+        me: MachineId,
+        file: PathBuf,
+        serves: Option<Reign>,
+        is_boot: bool,
+    ) -> Result<Self> {
         let (mut store, memory) = Store::open(file)?;
         let save = Box::new(move |memory: &Memory| store.save(memory));
-        Ok(Self::new(me, memory, save, serves, is_boot, nonces()?, clock::monotonic()))
+        Ok(Self::new(
+            me,
+            memory,
+            save,
+            serves,
+            is_boot,
+            nonces()?,
+            clock::monotonic(),
+        ))
     }
 
     /// The same with any disk, clock and random numbers, such as the simulator's.
@@ -107,18 +122,40 @@ impl Seat {
         draw: Draw,
         now: Duration,
     ) -> Self {
-        let (ballot, mark) = memory.as_ref().map(|memory| (memory.ballot, memory.mark)).unwrap_or_default();
+        let (ballot, mark) = memory
+            .as_ref()
+            .map(|memory| (memory.ballot, memory.mark))
+            .unwrap_or_default();
         let roster = memory.as_ref().map(|memory| memory.roster.clone());
-        let voters = roster.as_ref().map(|roster| roster.voters.clone()).unwrap_or_default();
-        let serves = serves.filter(|reign| ballot == Ballot { reign: *reign, to: Some(me) });
+        let voters = roster
+            .as_ref()
+            .map(|roster| roster.voters.clone())
+            .unwrap_or_default();
+        let serves = serves.filter(|reign| {
+            ballot
+                == Ballot {
+                    reign: *reign,
+                    to: Some(me),
+                }
+        });
 
         // While this node was off, another one may have been promoted. A majority of one would never learn of it.
-        let has_peers = voters.count() > 1 || memory.as_ref().is_some_and(|memory| memory.has_peers);
+        let has_peers =
+            voters.count() > 1 || memory.as_ref().is_some_and(|memory| memory.has_peers);
         let waits_for_peer =
             is_boot && has_peers && voters.is_majority_alone(me) && !is_left_out("wait-after-boot");
 
         let timing = Timing::default();
-        let start = Start { me, priority: 0, voters, ballot, serves, is_boot, timing, draw };
+        let start = Start {
+            me,
+            priority: 0,
+            voters,
+            ballot,
+            serves,
+            is_boot,
+            timing,
+            draw,
+        };
         Self {
             me,
             guard: Guard::new(start, now),
@@ -152,7 +189,11 @@ impl Seat {
         is_member: bool,
         now: Duration,
     ) -> Result<Vec<Output>> {
-        let Letter { card, roster, message } = letter;
+        let Letter {
+            card,
+            roster,
+            message,
+        } = letter;
         let is_stranger = match (&self.roster, &roster) {
             (Some(own), Some(theirs)) => own.cluster != theirs.cluster,
             (None, Some(_)) => !is_member,
@@ -176,11 +217,16 @@ impl Seat {
         }
 
         let is_ignored = match message {
-            Message::Ask(ask) => order.is_lt() || ask.reign != NO_TERM && self.is_superseded(&card, now),
+            Message::Ask(ask) => {
+                order.is_lt() || ask.reign != NO_TERM && self.is_superseded(&card, now)
+            }
             _ => false,
         };
         self.note_peer(from, card, now);
-        out.extend(self.guard.hear(from, if is_ignored { Message::Hello } else { message }, now));
+        out.extend(
+            self.guard
+                .hear(from, if is_ignored { Message::Hello } else { message }, now),
+        );
         Ok(out)
     }
 
@@ -192,7 +238,14 @@ impl Seat {
         }
 
         let pulse = self.peers.remove(&from).and_then(|peer| peer.pulse);
-        self.peers.insert(from, Peer { card, heard: now, pulse });
+        self.peers.insert(
+            from,
+            Peer {
+                card,
+                heard: now,
+                pulse,
+            },
+        );
     }
 
     /// Is the sender a Master without a majority, while another node is a candidate?
@@ -209,12 +262,19 @@ impl Seat {
     /// Adopts another node's voter set. If that was forced, this node's own term ends at once.
     fn adopt_newer(&mut self, newer: Roster, now: Duration) -> Result<Vec<Output>> {
         let term = self.guard.ballot().reign;
-        let is_overruled = self.roster.as_ref().is_some_and(|own| own.is_overruled_by(&newer, self.me, term));
+        let is_overruled = self
+            .roster
+            .as_ref()
+            .is_some_and(|own| own.is_overruled_by(&newer, self.me, term));
         self.is_overruled |= is_overruled;
         self.adopt(newer)?;
 
         let has_role = self.guard.serves().is_some() || self.guard.phase() != Phase::Voter;
-        Ok(if is_overruled && has_role { self.guard.resign(now) } else { Vec::new() })
+        Ok(if is_overruled && has_role {
+            self.guard.resign(now)
+        } else {
+            Vec::new()
+        })
     }
 
     /// Has this node adopted the result of another node's `cias promote --alone` since the last call? Its guests may
@@ -242,8 +302,15 @@ impl Seat {
         self.has_peers = members.iter().any(|id| *id != self.me);
         self.waits_for_peer &= self.has_peers;
 
-        let is_news = self.disk.saved().is_some_and(|saved| saved.has_peers != self.has_peers);
-        if is_news && self.disk.error().is_none() { self.save() } else { Ok(()) }
+        let is_news = self
+            .disk
+            .saved()
+            .is_some_and(|saved| saved.has_peers != self.has_peers);
+        if is_news && self.disk.error().is_none() {
+            self.save()
+        } else {
+            Ok(())
+        }
     }
 
     /// Tries the disk once after the start, and then again and again for as long as it fails.
@@ -262,9 +329,14 @@ impl Seat {
     /// If that fails the node goes on, because its guests need its heartbeats, and [`Seat::letter`] withholds its votes.
     /// The failure is an error only where nothing can be withheld: for the first voter set, and for a vote for itself.
     pub fn save(&mut self) -> Result<()> {
-        let Some(memory) = self.memory() else { return Ok(()) };
+        let Some(memory) = self.memory() else {
+            return Ok(());
+        };
         let is_own_vote = memory.ballot.to == Some(self.me);
-        let is_required = self.disk.saved().is_none_or(|saved| is_own_vote && saved.ballot != memory.ballot);
+        let is_required = self
+            .disk
+            .saved()
+            .is_none_or(|saved| is_own_vote && saved.ballot != memory.ballot);
 
         let result = self.disk.write(memory);
         if is_required { result } else { Ok(()) }
@@ -277,7 +349,12 @@ impl Seat {
 
     fn memory(&self) -> Option<Memory> {
         let roster = self.roster.clone()?;
-        Some(Memory { ballot: self.guard.ballot(), roster, mark: self.mark, has_peers: self.has_peers })
+        Some(Memory {
+            ballot: self.guard.ballot(),
+            roster,
+            mark: self.mark,
+            has_peers: self.has_peers,
+        })
     }
 
     /// What keeps this node from asking for votes.
@@ -296,7 +373,14 @@ impl Seat {
             _ => (self.guard.ballot(), self.mark),
         };
         let (phase, obstacle) = (self.guard.phase(), self.obstacle());
-        Card { phase, ballot, mark, halt: self.halt, obstacle, ..Card::default() }
+        Card {
+            phase,
+            ballot,
+            mark,
+            halt: self.halt,
+            obstacle,
+            ..Card::default()
+        }
     }
 
     /// A message with this machine's `card` and its list of voters. A vote that it could forget becomes a greeting.
@@ -304,7 +388,8 @@ impl Seat {
         let is_saved = |saved: &Memory| {
             saved.ballot == self.guard.ballot() && Some(&saved.roster) == self.roster.as_ref()
         };
-        let is_withheld = matches!(message, Message::Vote { .. }) && !self.disk.saved().is_some_and(is_saved);
+        let is_withheld =
+            matches!(message, Message::Vote { .. }) && !self.disk.saved().is_some_and(is_saved);
         Letter {
             card,
             roster: self.roster.clone(),
@@ -333,13 +418,36 @@ mod tests {
         ] {
             let mut seat = Seat::open(me, folder.path().join("votes"), None, false).unwrap();
             let voters = Voters::new([me, founder], founder);
-            let roster = Some(Roster { cluster, version: (1, number), founder, voters, is_forced: false });
-            let message = Message::Ask(Ask { reign: 1, round: Nonce(1), priority: 1 });
+            let roster = Some(Roster {
+                cluster,
+                version: (1, number),
+                founder,
+                voters,
+                is_forced: false,
+            });
+            let message = Message::Ask(Ask {
+                reign: 1,
+                round: Nonce(1),
+                priority: 1,
+            });
             let later = clock::monotonic() + Timing::default().vote;
             let out = seat
-                .hear(founder, Letter { card: Card::default(), roster, message }, is_member, later)
+                .hear(
+                    founder,
+                    Letter {
+                        card: Card::default(),
+                        roster,
+                        message,
+                    },
+                    is_member,
+                    later,
+                )
                 .unwrap();
-            assert_eq!(matches!(out.last(), Some(Output::Answer(_, Message::Vote { .. }))), votes, "{what}");
+            assert_eq!(
+                matches!(out.last(), Some(Output::Answer(_, Message::Vote { .. }))),
+                votes,
+                "{what}"
+            );
         }
     }
 }

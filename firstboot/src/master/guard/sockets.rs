@@ -31,7 +31,10 @@ impl Sockets {
         };
         Ok(Self {
             link: None,
-            witness: witness.map(open).transpose().context("opening a socket for the witness")?,
+            witness: witness
+                .map(open)
+                .transpose()
+                .context("opening a socket for the witness")?,
         })
     }
 
@@ -40,7 +43,13 @@ impl Sockets {
         if self.link.is_none() {
             self.link = Link::of_type(BRIDGE, ETHERTYPE)?;
         }
-        if self.link.as_ref().map(|link| link.send(frame)).transpose()? == Some(Sent::Lost) {
+        if self
+            .link
+            .as_ref()
+            .map(|link| link.send(frame))
+            .transpose()?
+            == Some(Sent::Lost)
+        {
             self.link = None;
         }
         if let Some((socket, address)) = &self.witness {
@@ -52,9 +61,14 @@ impl Sockets {
 
     /// The frames that have come; it waits for the first one at most for `limit`.
     pub fn receive(&mut self, limit: Duration) -> Result<Vec<Vec<u8>>> {
-        let all =
-            self.link.iter().map(AsFd::as_fd).chain(self.witness.iter().map(|(socket, _)| socket.as_fd()));
-        let mut polled: Vec<PollFd> = all.map(|socket| PollFd::new(socket, PollFlags::POLLIN)).collect();
+        let all = self
+            .link
+            .iter()
+            .map(AsFd::as_fd)
+            .chain(self.witness.iter().map(|(socket, _)| socket.as_fd()));
+        let mut polled: Vec<PollFd> = all
+            .map(|socket| PollFd::new(socket, PollFlags::POLLIN))
+            .collect();
         match poll(&mut polled, PollTimeout::try_from(limit.as_millis() + 1)?) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => return Err(error).context("waiting for frames"),
@@ -69,7 +83,12 @@ impl Sockets {
         }
         if let Some((socket, _)) = &self.witness {
             let mut buffer = [0; MOST];
-            let next = || socket.recv(&mut buffer).ok().map(|length| buffer[..length].to_vec());
+            let next = || {
+                socket
+                    .recv(&mut buffer)
+                    .ok()
+                    .map(|length| buffer[..length].to_vec())
+            };
             frames.extend(std::iter::from_fn(next).take(AT_ONCE));
         }
         Ok(frames)

@@ -227,7 +227,12 @@ impl Guard {
 
     /// May keepalived give this node the role's address? That is so if it could become Master.
     pub fn may_have_address(&self, now: Duration) -> bool {
-        let Timing { steady, silent, returns, .. } = self.start.timing;
+        let Timing {
+            steady,
+            silent,
+            returns,
+            ..
+        } = self.start.timing;
         let was_master = self.ballot.to == Some(self.start.me);
         let hears = |for_so_long: Duration| {
             let steady = self.heard.iter().filter(|(_, (since, last))| {
@@ -242,7 +247,8 @@ impl Guard {
             Phase::Candidate | Phase::Taker | Phase::Master => true,
             Phase::Voter if was_master => hears(Duration::ZERO),
             Phase::Voter => {
-                hears(steady) && (!self.start.is_boot || now.saturating_sub(self.started) >= returns)
+                hears(steady)
+                    && (!self.start.is_boot || now.saturating_sub(self.started) >= returns)
             }
         }
     }
@@ -250,9 +256,19 @@ impl Guard {
     /// Looks at the time and at keepalived. Due every tenth of a second.
     pub fn tick(&mut self, now: Duration, has_address: bool) -> Vec<Output> {
         let mut out = Vec::new();
-        let Timing { candidate, homeless, .. } = self.start.timing;
-        self.homeless = if has_address { None } else { self.homeless.or(Some(now)) };
-        let is_homeless = self.homeless.is_some_and(|since| now.saturating_sub(since) >= homeless);
+        let Timing {
+            candidate,
+            homeless,
+            ..
+        } = self.start.timing;
+        self.homeless = if has_address {
+            None
+        } else {
+            self.homeless.or(Some(now))
+        };
+        let is_homeless = self
+            .homeless
+            .is_some_and(|since| now.saturating_sub(since) >= homeless);
         match self.phase {
             Phase::Voter if has_address => self.enter(Phase::Candidate, now),
             Phase::Candidate if !has_address => self.enter(Phase::Voter, now),
@@ -297,11 +313,29 @@ impl Guard {
         let mut out = Vec::new();
         let me = self.start.me;
         let reign = self.wanted();
-        self.vote(Ballot { reign, to: Some(me) }, now, &mut out);
+        self.vote(
+            Ballot {
+                reign,
+                to: Some(me),
+            },
+            now,
+            &mut out,
+        );
         let number = (self.start.draw)();
         let (votes, slot) = (BTreeSet::from([me]), self.other_slot());
-        self.rounds.push(Round { number, slot, reign, stamped: now, votes, is_won: false });
-        out.push(Output::Tell(Message::Ask(Ask { reign, round: number, priority: self.start.priority })));
+        self.rounds.push(Round {
+            number,
+            slot,
+            reign,
+            stamped: now,
+            votes,
+            is_won: false,
+        });
+        out.push(Output::Tell(Message::Ask(Ask {
+            reign,
+            round: number,
+            priority: self.start.priority,
+        })));
         self.count(number, now, &mut out);
         out
     }
@@ -314,14 +348,23 @@ impl Guard {
         if is_own && self.serves == Some(reign) {
             return reign;
         }
-        let asked = self.campaign.filter(|asked| *asked > reign || is_own && *asked == reign);
-        *self.campaign.insert(asked.unwrap_or(reign.max(self.highest_term) + 1))
+        let asked = self
+            .campaign
+            .filter(|asked| *asked > reign || is_own && *asked == reign);
+        *self
+            .campaign
+            .insert(asked.unwrap_or(reign.max(self.highest_term) + 1))
     }
 
     /// The metadata server runs with the restored metadata, the chunkservers are in, and the nodes `copies`
     /// have the new metadata. Clients get in once no majority is left without it: the next Master then finds
     /// it whatever fails.
-    pub fn restored(&mut self, reign: Reign, copies: &BTreeSet<MachineId>, now: Duration) -> Vec<Output> {
+    pub fn restored(
+        &mut self,
+        reign: Reign,
+        copies: &BTreeSet<MachineId>,
+        now: Duration,
+    ) -> Vec<Output> {
         if self.phase != Phase::Taker || self.ballot.reign != reign || now >= self.open {
             return Vec::new();
         }
@@ -345,8 +388,9 @@ impl Guard {
     /// Gives up the reign for which it asks in vain, and asks for a later one.
     fn give_up(&mut self, now: Duration, out: &mut Vec<Output>) {
         let patience = self.start.timing.ask * 2;
-        let is_due =
-            |(_, since): &mut (Reign, Duration)| now >= self.open && now.saturating_sub(*since) >= patience;
+        let is_due = |(_, since): &mut (Reign, Duration)| {
+            now >= self.open && now.saturating_sub(*since) >= patience
+        };
         if let Some((reign, _)) = self.late.take_if(is_due) {
             self.end(now, out);
             // A late answer must not win the term that was given up.

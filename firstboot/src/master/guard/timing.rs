@@ -52,9 +52,18 @@ mod tests {
 
     #[test]
     fn a_slow_clock_closes_the_ports_before_a_fast_one_frees_the_vote() {
-        let Timing { gate, vote, ask, candidate, .. } = Timing::default();
+        let Timing {
+            gate,
+            vote,
+            ask,
+            candidate,
+            ..
+        } = Timing::default();
         assert!(gate.mul_f64(1.01) < vote.mul_f64(0.99));
         assert!(ask * 6 <= gate, "a few lost questions do not end a reign");
-        assert!(vote < candidate, "the votes of a dead Master are free before a candidate gives up");
+        assert!(
+            vote < candidate,
+            "the votes of a dead Master are free before a candidate gives up"
+        );
     }
 }

@@ -96,20 +96,27 @@ impl View {
     /// All that are heard now, this node first.
     pub fn living(&self) -> impl Iterator<Item = (MachineId, &Card)> {
         let others = self.peers.iter().filter(|(_, peer)| peer.lives(self.at));
-        [(self.me, &self.card)].into_iter().chain(others.map(|(id, peer)| (*id, &peer.card)))
+        [(self.me, &self.card)]
+            .into_iter()
+            .chain(others.map(|(id, peer)| (*id, &peer.card)))
     }
 
     /// All nodes whose pulse is heard now, this one first.
     pub fn hosts(&self) -> impl Iterator<Item = (&Card, &Pulse)> {
         let others = self.peers.values().filter_map(|peer| {
-            peer.pulse.as_ref().filter(|(at, _)| *at + FRESH > self.at).map(|(_, pulse)| (&peer.card, pulse))
+            peer.pulse
+                .as_ref()
+                .filter(|(at, _)| *at + FRESH > self.at)
+                .map(|(_, pulse)| (&peer.card, pulse))
         });
         [(&self.card, &self.guests.pulse)].into_iter().chain(others)
     }
 
     /// The node that is the Master, or takes the role over.
     pub fn leader(&self) -> Option<(MachineId, &Card)> {
-        let leading = self.living().filter(|(_, card)| matches!(card.phase, Phase::Taker | Phase::Master));
+        let leading = self
+            .living()
+            .filter(|(_, card)| matches!(card.phase, Phase::Taker | Phase::Master));
         leading.max_by_key(|(_, card)| card.ballot.reign)
     }
 
@@ -120,14 +127,23 @@ impl View {
 
     /// How long to pause after a look that took so much processor time.
     pub fn pause(&self, worked: Duration) -> Duration {
-        if self.is_calm() { CALM } else { (worked * RESTS).clamp(ALERT, CALM) }
+        if self.is_calm() {
+            CALM
+        } else {
+            (worked * RESTS).clamp(ALERT, CALM)
+        }
     }
 
     /// Is the role at rest? Otherwise guard and steward look more often.
     fn is_calm(&self) -> bool {
-        let is_recent =
-            |id| self.peers.get(&id).is_none_or(|peer| peer.heard + Duration::from_secs(2) > self.at);
-        let serves = self.leader().is_some_and(|(id, card)| card.phase == Phase::Master && is_recent(id));
+        let is_recent = |id| {
+            self.peers
+                .get(&id)
+                .is_none_or(|peer| peer.heard + Duration::from_secs(2) > self.at)
+        };
+        let serves = self
+            .leader()
+            .is_some_and(|(id, card)| card.phase == Phase::Master && is_recent(id));
         let is_coming = |card: &Card| {
             card.phase == Phase::Candidate || card.priority == MANUAL && card.phase == Phase::Voter
         };
@@ -141,12 +157,18 @@ impl View {
 
     /// Does this machine vote in the same cluster?
     pub fn knows(&self, id: MachineId) -> bool {
-        self.is_voter(id) || self.peers.get(&id).is_some_and(|peer| peer.card.ballot.to.is_some())
+        self.is_voter(id)
+            || self
+                .peers
+                .get(&id)
+                .is_some_and(|peer| peer.card.ballot.to.is_some())
     }
 
     /// Has this machine a vote?
     pub fn is_voter(&self, id: MachineId) -> bool {
-        self.roster.as_ref().is_some_and(|roster| roster.voters.has(id))
+        self.roster
+            .as_ref()
+            .is_some_and(|roster| roster.voters.has(id))
     }
 }
 
@@ -227,7 +249,9 @@ impl Report {
 
     /// How far the steward is with this reign.
     pub fn stage_of(&self, reign: Reign) -> Option<Stage> {
-        self.stage.filter(|(of, _)| *of == reign).map(|(_, stage)| stage)
+        self.stage
+            .filter(|(of, _)| *of == reign)
+            .map(|(_, stage)| stage)
     }
 }
 
@@ -244,7 +268,11 @@ pub(in crate::master) mod tests {
     /// The present view of the only voter, which is in this phase and in reign 2.
     pub(in crate::master) fn alone(phase: Phase) -> View {
         let me = MachineId([0; 16]);
-        let mut card = Card { name: "a".to_owned(), phase, ..Card::default() };
+        let mut card = Card {
+            name: "a".to_owned(),
+            phase,
+            ..Card::default()
+        };
         card.ballot.reign = 2;
         let voters = Voters::new([me], me);
         View {
@@ -256,7 +284,13 @@ pub(in crate::master) mod tests {
             against: None,
             rests: false,
             witness: None,
-            roster: Some(Roster { cluster: 1, version: (1, 1), founder: me, voters, is_forced: false }),
+            roster: Some(Roster {
+                cluster: 1,
+                version: (1, 1),
+                founder: me,
+                voters,
+                is_forced: false,
+            }),
             peers: BTreeMap::new(),
             leads: None,
             guests: Kept::default(),

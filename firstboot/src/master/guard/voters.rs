@@ -30,15 +30,22 @@ impl Voters {
     /// longer than it must be.
     pub fn steps_towards<'v>(&'v self, wanted: &'v Self) -> impl Iterator<Item = Self> + 'v {
         let weight = |voters: &Self, id: &MachineId| voters.0.get(id).copied().unwrap_or(0);
-        let less =
-            self.0.iter().filter(move |(id, now)| **now > weight(wanted, id)).map(|(id, now)| (id, now - 1));
-        let more = wanted.0.iter().filter(move |(id, then)| **then > weight(self, id));
-        less.chain(more.map(move |(id, _)| (id, weight(self, id) + 1))).map(|(id, new)| {
-            let mut next = self.clone();
-            next.0.insert(*id, new);
-            next.0.retain(|_, weight| *weight > 0);
-            next
-        })
+        let less = self
+            .0
+            .iter()
+            .filter(move |(id, now)| **now > weight(wanted, id))
+            .map(|(id, now)| (id, now - 1));
+        let more = wanted
+            .0
+            .iter()
+            .filter(move |(id, then)| **then > weight(self, id));
+        less.chain(more.map(move |(id, _)| (id, weight(self, id) + 1)))
+            .map(|(id, new)| {
+                let mut next = self.clone();
+                next.0.insert(*id, new);
+                next.0.retain(|_, weight| *weight > 0);
+                next
+            })
     }
 
     /// Is it one of them?
@@ -48,8 +55,13 @@ impl Voters {
 
     /// Are these more than half of all votes? Two such groups always have a voter in common.
     pub fn is_majority(&self, of: &BTreeSet<MachineId>) -> bool {
-        let sum = |ids: &mut dyn Iterator<Item = &u8>| ids.map(|weight| u32::from(*weight)).sum::<u32>();
-        let theirs = sum(&mut self.0.iter().filter(|(id, _)| of.contains(id)).map(|(_, weight)| weight));
+        let sum =
+            |ids: &mut dyn Iterator<Item = &u8>| ids.map(|weight| u32::from(*weight)).sum::<u32>();
+        let theirs = sum(&mut self
+            .0
+            .iter()
+            .filter(|(id, _)| of.contains(id))
+            .map(|(_, weight)| weight));
         theirs * 2 > sum(&mut self.0.values())
     }
 
@@ -65,7 +77,10 @@ impl Voters {
 
     /// Could a majority be found among those that are neither `me` nor one of `others`?
     pub fn is_majority_without(&self, me: MachineId, others: &BTreeSet<MachineId>) -> bool {
-        let rest = self.0.keys().filter(|id| **id != me && !others.contains(id));
+        let rest = self
+            .0
+            .keys()
+            .filter(|id| **id != me && !others.contains(id));
         self.is_majority(&rest.copied().collect())
     }
 }
@@ -90,7 +105,11 @@ mod tests {
         ] {
             let voters = Voters::new((0..nodes).map(id), id(0));
             let present = present.iter().copied().map(id).collect();
-            assert_eq!(voters.is_majority(&present), wanted, "{present:?} of {nodes}");
+            assert_eq!(
+                voters.is_majority(&present),
+                wanted,
+                "{present:?} of {nodes}"
+            );
         }
     }
 
@@ -107,7 +126,11 @@ mod tests {
         ] {
             let voters = Voters::new((0..nodes).map(id), id(0));
             let copies = copies.iter().copied().map(id).collect();
-            assert_eq!(voters.is_majority_without(id(0), &copies), wanted, "{copies:?} of {nodes}");
+            assert_eq!(
+                voters.is_majority_without(id(0), &copies),
+                wanted,
+                "{copies:?} of {nodes}"
+            );
         }
     }
 }

@@ -37,7 +37,9 @@ const LOST: u64 = 1 << 16;
 
 /// The key of these frames, which is all that a witness knows of the site.
 pub fn key(site_key: &str) -> Result<String> {
-    Ok(keyed_hash(site_key, "cias guard", b"")?.map(|byte| format!("{byte:02x}")).concat())
+    Ok(keyed_hash(site_key, "cias guard", b"")?
+        .map(|byte| format!("{byte:02x}"))
+        .concat())
 }
 
 /// What each frame says of its sender.
@@ -166,7 +168,14 @@ impl Wire {
     /// For the machine `me`, with the [`key`] of the guards.
     pub fn new(key: &str, me: MachineId, mut draw: Draw) -> Result<Self> {
         let (codec, sent) = (Codec::new(key)?, draw().0);
-        Ok(Self { codec, me, draw, sent, believed: BTreeMap::new(), challenges: BTreeMap::new() })
+        Ok(Self {
+            codec,
+            me,
+            draw,
+            sent,
+            believed: BTreeMap::new(),
+            challenges: BTreeMap::new(),
+        })
     }
 
     /// The frame of a letter to one guard, or to all.
@@ -181,7 +190,12 @@ impl Wire {
 
     fn frame(&mut self, to: Option<MachineId>, body: &Body) -> Result<Vec<u8>> {
         self.sent = self.sent.wrapping_add(1);
-        self.codec.wrap(KIND, self.me, Nonce(self.sent), &serde_json::to_vec(&(to, body))?)
+        self.codec.wrap(
+            KIND,
+            self.me,
+            Nonce(self.sent),
+            &serde_json::to_vec(&(to, body))?,
+        )
     }
 
     /// Takes in a frame.
@@ -197,8 +211,9 @@ impl Wire {
         }
         let is_recent = |at: Duration| now.saturating_sub(at) < Timing::default().silent;
         self.challenges.retain(|_, (_, at)| is_recent(*at));
-        let goes_on =
-            |(last, at): &(u64, Duration)| is_recent(*at) && (1..LOST).contains(&number.wrapping_sub(*last));
+        let goes_on = |(last, at): &(u64, Duration)| {
+            is_recent(*at) && (1..LOST).contains(&number.wrapping_sub(*last))
+        };
         let reply = match body {
             Body::Letter(letter) if self.believed.get(&from).is_some_and(goes_on) => {
                 self.believed.insert(from, (number, now));
@@ -208,12 +223,19 @@ impl Wire {
                 self.believed.insert(from, (number, now));
                 return Ok(Heard::Word(from, word));
             }
-            Body::Letter(_) | Body::Word(_) => {
-                Body::Challenge(self.challenges.entry(from).or_insert(((self.draw)(), now)).0)
-            }
+            Body::Letter(_) | Body::Word(_) => Body::Challenge(
+                self.challenges
+                    .entry(from)
+                    .or_insert(((self.draw)(), now))
+                    .0,
+            ),
             Body::Challenge(drawn) => Body::Proof(drawn),
             Body::Proof(repeated) => {
-                if self.challenges.get(&from).is_some_and(|(drawn, _)| *drawn == repeated) {
+                if self
+                    .challenges
+                    .get(&from)
+                    .is_some_and(|(drawn, _)| *drawn == repeated)
+                {
                     self.challenges.remove(&from);
                     self.believed.insert(from, (number, now));
                 }
@@ -234,63 +256,126 @@ mod tests {
     const NOW: Duration = Duration::ZERO;
 
     fn wire(number: u8, digit: &str) -> Wire {
-        Wire::new(&digit.repeat(64), MachineId([number; 16]), crate::election::nonces().unwrap()).unwrap()
+        Wire::new(
+            &digit.repeat(64),
+            MachineId([number; 16]),
+            crate::election::nonces().unwrap(),
+        )
+        .unwrap()
     }
 
     fn hello(wire: &mut Wire) -> Vec<u8> {
-        wire.write(None, Letter { card: Card::default(), roster: None, message: Message::Hello }).unwrap()
+        wire.write(
+            None,
+            Letter {
+                card: Card::default(),
+                roster: None,
+                message: Message::Hello,
+            },
+        )
+        .unwrap()
     }
 
     fn reply(wire: &mut Wire, frame: &[u8]) -> Vec<u8> {
-        let Heard::Reply(reply) = wire.read(frame, NOW).unwrap() else { panic!("no reply") };
+        let Heard::Reply(reply) = wire.read(frame, NOW).unwrap() else {
+            panic!("no reply")
+        };
         reply
     }
 
     #[test]
     fn a_recording_is_not_believed() {
         let (mut master, mut voter) = (wire(1, "a"), wire(2, "a"));
-        let believes =
-            |wire: &mut Wire, frame: &[u8], now| matches!(wire.read(frame, now).unwrap(), Heard::Letter(..));
+        let believes = |wire: &mut Wire, frame: &[u8], now| {
+            matches!(wire.read(frame, now).unwrap(), Heard::Letter(..))
+        };
         let challenge = reply(&mut voter, &hello(&mut master));
         let proof = reply(&mut master, &challenge);
         voter.read(&proof, NOW).unwrap();
         let (first, held_back) = (hello(&mut master), hello(&mut master));
         assert!(believes(&mut voter, &first, NOW));
         for listener in [&mut voter, &mut wire(2, "a")] {
-            assert!([&first, &proof, &first].iter().all(|frame| !believes(listener, frame, NOW)));
+            assert!(
+                [&first, &proof, &first]
+                    .iter()
+                    .all(|frame| !believes(listener, frame, NOW))
+            );
         }
         assert!(!believes(&mut voter, &held_back, Duration::from_secs(4)));
     }
 
     #[test]
     fn another_key_gets_no_answer() {
-        assert_eq!(wire(2, "a").read(&hello(&mut wire(1, "b")), NOW).unwrap(), Heard::Nothing);
+        assert_eq!(
+            wire(2, "a").read(&hello(&mut wire(1, "b")), NOW).unwrap(),
+            Heard::Nothing
+        );
     }
 
     #[test]
     fn the_longest_letter_fits_into_one_packet() {
         let (id, most) = (MachineId([0; 16]), u64::MAX);
-        let voters = Voters::new((0..).take(roster::MOST + 1).map(|number| MachineId([number; 16])), id);
+        let voters = Voters::new(
+            (0..)
+                .take(roster::MOST + 1)
+                .map(|number| MachineId([number; 16])),
+            id,
+        );
         let card = Card {
             name: "n".repeat(63),
             address: Some(Ipv4Addr::BROADCAST),
             phase: Phase::Candidate,
-            ballot: Ballot { reign: most, to: Some(id) },
+            ballot: Ballot {
+                reign: most,
+                to: Some(id),
+            },
             priority: 254,
             history: most,
-            mark: Mark { history: most, version: most },
+            mark: Mark {
+                history: most,
+                version: most,
+            },
             halt: Some(Halt::Node),
             obstacle: Some(Obstacle::CannotSave),
             defect: Some(Defect::DiskFull),
             ..Card::default()
         };
-        let roster =
-            Some(Roster { cluster: u32::MAX, version: (most, most), founder: id, voters, is_forced: false });
-        let message = Message::Ask(Ask { reign: most, round: Nonce(most), priority: 254 });
-        let length = wire(1, "a").write(Some(id), Letter { card, roster, message }).unwrap().len();
+        let roster = Some(Roster {
+            cluster: u32::MAX,
+            version: (most, most),
+            founder: id,
+            voters,
+            is_forced: false,
+        });
+        let message = Message::Ask(Ask {
+            reign: most,
+            round: Nonce(most),
+            priority: 254,
+        });
+        let length = wire(1, "a")
+            .write(
+                Some(id),
+                Letter {
+                    card,
+                    roster,
+                    message,
+                },
+            )
+            .unwrap()
+            .len();
         assert!(length <= 1472, "{length}");
-        let guests = (0..u32::MAX).rev().take(crate::master::guests::life::MOST).collect();
-        let pulse = Word::Pulse(Nonce(most), Pulse { guests, memory: most, ..Pulse::default() });
+        let guests = (0..u32::MAX)
+            .rev()
+            .take(crate::master::guests::life::MOST)
+            .collect();
+        let pulse = Word::Pulse(
+            Nonce(most),
+            Pulse {
+                guests,
+                memory: most,
+                ..Pulse::default()
+            },
+        );
         assert!(wire(1, "a").say(None, pulse).unwrap().len() <= 1472);
     }
 }

@@ -34,11 +34,19 @@ pub fn key(root: &Sysroot) -> Result<String> {
 pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
     let key = read_key(key_file)?;
     let memory = key_file.with_added_extension("votes");
-    let busy = || format!("another witness runs with {}: end it first", key_file.display());
+    let busy = || {
+        format!(
+            "another witness runs with {}: end it first",
+            key_file.display()
+        )
+    };
     let _lock = files::lock(&key_file.with_added_extension("lock"), busy)?;
     let socket = UdpSocket::bind(listen).with_context(|| format!("listening on UDP {listen}"))?;
     let log = Log::stderr();
-    log.say(&format!("witness: listens on UDP {listen}, and keeps its votes in {}", memory.display()));
+    log.say(&format!(
+        "witness: listens on UDP {listen}, and keeps its votes in {}",
+        memory.display()
+    ));
     let mut seat = Seat::open(ID, memory, None, false)?;
     let mut wire = Wire::new(&key, ID, nonces()?)?;
     let (mut buffer, mut saved) = ([0; frame::MOST], clock::monotonic());
@@ -55,7 +63,12 @@ pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
     }
 }
 
-fn answer_frame(seat: &mut Seat, wire: &mut Wire, frame: &[u8], log: &Log) -> Result<Option<Vec<u8>>> {
+fn answer_frame(
+    seat: &mut Seat,
+    wire: &mut Wire,
+    frame: &[u8],
+    log: &Log,
+) -> Result<Option<Vec<u8>>> {
     let now = clock::monotonic();
     let (from, letter) = match wire.read(frame, now)? {
         Heard::Word(from, Word::Pulse(heartbeat, _)) => {
@@ -71,13 +84,21 @@ fn answer_frame(seat: &mut Seat, wire: &mut Wire, frame: &[u8], log: &Log) -> Re
     let before = seat.guard.ballot();
     let reply = answer(seat, from, letter, now)?;
     if reply.card.ballot != before {
-        log.say(&format!("witness: votes for {name} in reign {}", reply.card.ballot.reign));
+        log.say(&format!(
+            "witness: votes for {name} in reign {}",
+            reply.card.ballot.reign
+        ));
     }
     wire.write(Some(from), reply).map(Some)
 }
 
 /// The witness's reply to a letter. Its vote is on the disk when this returns.
-pub(super) fn answer(seat: &mut Seat, from: MachineId, letter: Letter, now: Duration) -> Result<Letter> {
+pub(super) fn answer(
+    seat: &mut Seat,
+    from: MachineId,
+    letter: Letter,
+    now: Duration,
+) -> Result<Letter> {
     let mut message = Message::Hello;
     for output in seat.hear(from, letter, true, now)? {
         match output {
@@ -100,11 +121,18 @@ pub(super) fn answer_heartbeat(
     heartbeat: Nonce,
     now: Duration,
 ) -> Option<Letter> {
-    seat.answer_heartbeat(from, heartbeat, now).map(|message| letter_of(seat, message))
+    seat.answer_heartbeat(from, heartbeat, now)
+        .map(|message| letter_of(seat, message))
 }
 
 fn letter_of(seat: &Seat, message: Message) -> Letter {
-    seat.letter(Card { name: "the witness".to_owned(), ..seat.card() }, message)
+    seat.letter(
+        Card {
+            name: "the witness".to_owned(),
+            ..seat.card()
+        },
+        message,
+    )
 }
 
 fn read_key(path: &Path) -> Result<String> {

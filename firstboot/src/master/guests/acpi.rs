@@ -13,10 +13,12 @@ use crate::host::wait::await_until;
 /// Sends the ACPI event through QEMU's monitor, and fails if the VM still runs after `limit`.
 pub fn shut_down(system: &System, id: u32, limit: Duration) -> Result<()> {
     let socket = format!("/var/run/qemu-server/{id}.qmp");
-    let mut monitor =
-        UnixStream::connect(system.root.path(&socket)).with_context(|| format!("connecting to {socket}"))?;
+    let mut monitor = UnixStream::connect(system.root.path(&socket))
+        .with_context(|| format!("connecting to {socket}"))?;
     let commands = b"{\"execute\":\"qmp_capabilities\"}\n{\"execute\":\"system_powerdown\"}\n";
-    monitor.write_all(commands).with_context(|| format!("writing to {socket}"))?;
+    monitor
+        .write_all(commands)
+        .with_context(|| format!("writing to {socket}"))?;
 
     // The connection stays open meanwhile, as QEMU may not have read the commands yet.
     ensure!(

@@ -52,26 +52,42 @@ pub struct Archive {
 /// site's `gateway` this node's own copy comes before them. Only names are read.
 pub fn candidates(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Vec<String> {
     let (host, log) = (Host::new(|_| ()), Log::silent());
-    let system = System { root: root.clone(), runner: &host, log: &log };
-    let is_nas = |path: &str| path.starts_with(NAS) && mounts::answers(&system, path, Duration::from_secs(5));
+    let system = System {
+        root: root.clone(),
+        runner: &host,
+        log: &log,
+    };
+    let is_nas = |path: &str| {
+        path.starts_with(NAS) && mounts::answers(&system, path, Duration::from_secs(5))
+    };
 
     let mut found = Vec::new();
     for storage in config::storages(root).unwrap_or_default().values() {
-        let Some(path) = storage.values.get("path") else { continue };
+        let Some(path) = storage.values.get("path") else {
+            continue;
+        };
         if Path::new(path).starts_with(POINT) || is_nas(path) {
             let names = root.names(&format!("{path}/dump"));
             let finished = choose::finished(&names, kind, id);
-            found.extend(finished.into_iter().map(|name| format!("{path}/dump/{name}")));
+            found.extend(
+                finished
+                    .into_iter()
+                    .map(|name| format!("{path}/dump/{name}")),
+            );
         }
     }
     sort_newest_first(&mut found);
 
-    own_copy(root, kind, id, gateway).into_iter().chain(found).collect()
+    own_copy(root, kind, id, gateway)
+        .into_iter()
+        .chain(found)
+        .collect()
 }
 
 /// The first of the [`candidates`]. For the gateway it does not wait for `MooseFS`.
 pub fn newest(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Option<String> {
-    own_copy(root, kind, id, gateway).or_else(|| candidates(root, kind, id, gateway).into_iter().next())
+    own_copy(root, kind, id, gateway)
+        .or_else(|| candidates(root, kind, id, gateway).into_iter().next())
 }
 
 fn own_copy(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Option<String> {
@@ -80,13 +96,23 @@ fn own_copy(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Option
 }
 
 fn sort_newest_first(paths: &mut [String]) {
-    paths.sort_by(|one, other| Path::new(other).file_name().cmp(&Path::new(one).file_name()));
+    paths.sort_by(|one, other| {
+        Path::new(other)
+            .file_name()
+            .cmp(&Path::new(one).file_name())
+    });
 }
 
 /// An archive's path with its age, for a sentence.
 pub fn with_age(root: &Sysroot, path: &str) -> String {
-    let Some(made) = made_at(root, path) else { return format!("{path} (age unknown)") };
-    let minutes = SystemTime::now().duration_since(made).unwrap_or_default().as_secs() / 60;
+    let Some(made) = made_at(root, path) else {
+        return format!("{path} (age unknown)");
+    };
+    let minutes = SystemTime::now()
+        .duration_since(made)
+        .unwrap_or_default()
+        .as_secs()
+        / 60;
     match minutes {
         0..2 => format!("{path} (less than 2 minutes old)"),
         2..120 => format!("{path} ({minutes} minutes old)"),
@@ -97,10 +123,22 @@ pub fn with_age(root: &Sysroot, path: &str) -> String {
 
 /// The time in an archive's name is in the node's time zone. The time of its file is exact, unless it was copied.
 fn made_at(root: &Sysroot, path: &str) -> Option<SystemTime> {
-    let written = root.path(path).metadata().and_then(|file| file.modified()).ok()?;
-    let name = if path == backup::KEPT { backup::source_of_kept(root) } else { Some(path.to_owned()) };
+    let written = root
+        .path(path)
+        .metadata()
+        .and_then(|file| file.modified())
+        .ok()?;
+    let name = if path == backup::KEPT {
+        backup::source_of_kept(root)
+    } else {
+        Some(path.to_owned())
+    };
     let named = name.as_deref().and_then(choose::time_as_utc);
-    Some(named.filter(|named| *named + Duration::from_hours(24) < written).unwrap_or(written))
+    Some(
+        named
+            .filter(|named| *named + Duration::from_hours(24) < written)
+            .unwrap_or(written),
+    )
 }
 
 /// Chooses among the archives of one guest.
@@ -129,14 +167,21 @@ impl Chooser<'_> {
                 let archive = self.identify(path)?;
                 if self.guest.kind == Kind::Machine {
                     let verify = vma("verify", path).limit(self.read_timeout(path));
-                    self.system.runner.run(&verify).context("it is damaged or truncated")?;
+                    self.system
+                        .runner
+                        .run(&verify)
+                        .context("it is damaged or truncated")?;
                 }
                 Ok(archive)
             })
         })
     }
 
-    fn first(&self, planned: Option<&str>, check: impl Fn(&str) -> Result<Archive>) -> Result<Archive> {
+    fn first(
+        &self,
+        planned: Option<&str>,
+        check: impl Fn(&str) -> Result<Archive>,
+    ) -> Result<Archive> {
         let (root, Config { kind, id, .. }) = (&self.system.root, self.guest);
         let mut rejected = Vec::new();
         let mut accept = |path: &str| match check(path) {
@@ -151,12 +196,15 @@ impl Chooser<'_> {
         };
 
         // The gateway's restore must not depend on MooseFS.
-        if let Some(archive) = own_copy(root, *kind, *id, self.gateway).and_then(|path| accept(&path)) {
+        if let Some(archive) =
+            own_copy(root, *kind, *id, self.gateway).and_then(|path| accept(&path))
+        {
             return Ok(archive);
         }
 
         let mut paths = candidates(root, *kind, *id, None);
-        let is_unlisted = |path: &&str| *path != backup::KEPT && !paths.iter().any(|listed| listed == path);
+        let is_unlisted =
+            |path: &&str| *path != backup::KEPT && !paths.iter().any(|listed| listed == path);
         let unlisted = planned.filter(is_unlisted).map(str::to_owned);
         paths.extend(unlisted);
         sort_newest_first(&mut paths);
@@ -171,7 +219,12 @@ impl Chooser<'_> {
     }
 
     fn read_timeout(&self, path: &str) -> Duration {
-        let size = self.system.root.path(path).metadata().map_or(0, |file| file.len());
+        let size = self
+            .system
+            .root
+            .path(path)
+            .metadata()
+            .map_or(0, |file| file.len());
         // A compressed archive may hold terabytes of empty blocks.
         Duration::from_mins(15) + Duration::from_secs(size / SLOWEST_READ)
     }
@@ -186,24 +239,41 @@ impl Chooser<'_> {
                 .args(["-x", "-O", "-f", path, CONTAINER_CONFIG])
                 .limit(self.read_timeout(path)),
         };
-        let text = self.system.runner.run(&read).context("it cannot be read")?.stdout;
+        let text = self
+            .system
+            .runner
+            .run(&read)
+            .context("it cannot be read")?
+            .stdout;
 
         let archived = Config::parse(*kind, *id, &text, &config::storages(&self.system.root)?);
-        let notes = compare(self.guest, &archived, self.trigger).map_err(|why| Class::Refused.error(why))?;
-        Ok(Archive { path: path.to_owned(), guest: archived, notes })
+        let notes = compare(self.guest, &archived, self.trigger)
+            .map_err(|why| Class::Refused.error(why))?;
+        Ok(Archive {
+            path: path.to_owned(),
+            guest: archived,
+            notes,
+        })
     }
 }
 
 /// A call of `vma`, which cannot decompress.
 fn vma(action: &str, path: &str) -> Command {
-    let decompressor = match Path::new(path).extension().and_then(|ending| ending.to_str()) {
+    let decompressor = match Path::new(path)
+        .extension()
+        .and_then(|ending| ending.to_str())
+    {
         Some("gz") => "gzip",
         Some("lzo") => "lzop",
         _ => return Command::new("vma").args([action, path]),
     };
 
     // Only the decompressor has checksums of the data. `vma config` ends early, which makes the decompressor fail.
-    let strictness = if action == "verify" { "set -o pipefail; " } else { "" };
+    let strictness = if action == "verify" {
+        "set -o pipefail; "
+    } else {
+        ""
+    };
     let script = format!("{strictness}{decompressor} -dc \"$1\" | vma {action} -");
     Command::new("bash").args(["-c", &script, "bash", path])
 }
@@ -221,13 +291,22 @@ fn compare(guest: &Config, archived: &Config, trigger: Trigger) -> Result<Vec<St
 
     let mut doubts = Vec::new();
     if archived.name != guest.name {
-        doubts.push(format!("the archive has the name {:?}, the guest {:?}", archived.name, guest.name));
+        doubts.push(format!(
+            "the archive has the name {:?}, the guest {:?}",
+            archived.name, guest.name
+        ));
     }
     if archived.args != guest.args {
-        doubts.push(format!("the archive has `args:` {:?}, the guest {:?}", archived.args, guest.args));
+        doubts.push(format!(
+            "the archive has `args:` {:?}, the guest {:?}",
+            archived.args, guest.args
+        ));
     }
     if trigger == Trigger::Automatic && !doubts.is_empty() {
-        return Err(format!("{}; `cias dead` restores it all the same", doubts.join(", and ")));
+        return Err(format!(
+            "{}; `cias dead` restores it all the same",
+            doubts.join(", and ")
+        ));
     }
     Ok(doubts)
 }
@@ -257,7 +336,9 @@ pub fn identity(guest: &Config) -> String {
 pub(super) fn with_retries<T>(system: &System, work: impl Fn() -> Result<T>) -> Result<T> {
     for _ in 0..2 {
         match work() {
-            Err(error) if Class::of(&error) != Class::Refused => system.runner.sleep(RETRY_PAUSE)?,
+            Err(error) if Class::of(&error) != Class::Refused => {
+                system.runner.sleep(RETRY_PAUSE)?
+            }
             result => return result,
         }
     }

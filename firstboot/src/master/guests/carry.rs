@@ -46,16 +46,32 @@ pub fn part<'m>(root: &Sysroot, me: &str, open: &'m Move) -> Option<Part<'m>> {
 pub fn out(system: &System, open: &Move, part: Part, gateway: Option<u32>) -> Result<()> {
     let root = &system.root;
     let previous = config::aside_of(open.kind, &open.from, open.id);
-    let trigger = if open.is_requested { Trigger::Requested } else { Trigger::Automatic };
-    let restore =
-        Restore { system, me: &open.to, previous: &previous, is_lost: &Volume::is_local, gateway, trigger };
+    let trigger = if open.is_requested {
+        Trigger::Requested
+    } else {
+        Trigger::Automatic
+    };
+    let restore = Restore {
+        system,
+        me: &open.to,
+        previous: &previous,
+        is_lost: &Volume::is_local,
+        gateway,
+        trigger,
+    };
 
     let advanced = match part {
         Part::HandOver => hand_over(system, open).map(|()| None),
         Part::Restore(planned) => restore.run(planned).map(|archive| {
-            Some(Move { way: Way::Restore(archive.path), notes: Some(archive.notes), ..open.clone() })
+            Some(Move {
+                way: Way::Restore(archive.path),
+                notes: Some(archive.notes),
+                ..open.clone()
+            })
         }),
-        Part::Start => start_moved(system, open, &restore).map(|outcome| Some(open.ended(&outcome))),
+        Part::Start => {
+            start_moved(system, open, &restore).map(|outcome| Some(open.ended(&outcome)))
+        }
     };
 
     // The guest may have gone back to its old node meanwhile, or on to yet another one.
@@ -71,7 +87,12 @@ pub fn out(system: &System, open: &Move, part: Part, gateway: Option<u32>) -> Re
 
 /// Ends a move that has failed. The guest goes back to its old node, where it may still run or be frozen.
 fn fail(system: &System, open: &Move, part: Part, error: &anyhow::Error) -> Result<()> {
-    let (root, Move { id, kind, from, to, .. }) = (&system.root, open);
+    let (
+        root,
+        Move {
+            id, kind, from, to, ..
+        },
+    ) = (&system.root, open);
 
     // A person who has declared the old node dead wants the guest here, even if it needs a repair to start.
     let stays_here = part == Part::Start && (open.is_requested || is_running(system, *kind, *id)?);
@@ -89,12 +110,25 @@ fn fail(system: &System, open: &Move, part: Part, error: &anyhow::Error) -> Resu
 
 /// A line of the timeline about a guest of this node.
 pub fn line(id: u32, node: &str, what: &str) -> String {
-    format!("{} guest {id} of {node} {what}", humantime::format_rfc3339_millis(SystemTime::now()))
+    format!(
+        "{} guest {id} of {node} {what}",
+        humantime::format_rfc3339_millis(SystemTime::now())
+    )
 }
 
 /// Starts the guest of a move on its new node, and returns the outcome.
 fn start_moved(system: &System, open: &Move, restore: &Restore) -> Result<String> {
-    let (root, Move { id, kind, from, to, way, .. }) = (&system.root, open);
+    let (
+        root,
+        Move {
+            id,
+            kind,
+            from,
+            to,
+            way,
+            ..
+        },
+    ) = (&system.root, open);
     let mut notes = open.notes.clone().unwrap_or_default();
 
     if !is_running(system, *kind, *id)? {
@@ -125,7 +159,11 @@ fn start_moved(system: &System, open: &Move, restore: &Restore) -> Result<String
 pub fn eject_missing_media(root: &Sysroot, file: &str) -> Result<Vec<String>> {
     let guest = Config::read(root, file)?;
     let is_missing = |medium: &&Volume| {
-        let path = if medium.name == "cdrom" { Some("/dev/cdrom") } else { medium.path.as_deref() };
+        let path = if medium.name == "cdrom" {
+            Some("/dev/cdrom")
+        } else {
+            medium.path.as_deref()
+        };
         medium.is_local() && !path.is_some_and(|path| root.path(path).exists())
     };
     let missing: Vec<&Volume> = guest.with_role(Role::Cd).filter(is_missing).collect();
@@ -134,25 +172,41 @@ pub fn eject_missing_media(root: &Sysroot, file: &str) -> Result<Vec<String>> {
         let text = reattach::eject(&root.text(file)?, &missing);
         files::write_shared(&root.path(file), files::encoded(&text))?;
     }
-    let note =
-        |medium: &&Volume| format!("{} was EJECTED from {}: this node lacks it", medium.name, medium.key);
+    let note = |medium: &&Volume| {
+        format!(
+            "{} was EJECTED from {}: this node lacks it",
+            medium.name, medium.key
+        )
+    };
     Ok(missing.iter().map(note).collect())
 }
 
 fn command(kind: Kind, action: &str, id: u32) -> Command {
-    kind.program().args([action, &id.to_string()]).limit(COMMAND_TIMEOUT)
+    kind.program()
+        .args([action, &id.to_string()])
+        .limit(COMMAND_TIMEOUT)
 }
 
 /// Shuts a VM down and migrates it. One that cannot leave runs on where it was.
 fn hand_over(system: &System, open: &Move) -> Result<()> {
-    let Move { id, kind, from, to, .. } = open;
+    let Move {
+        id, kind, from, to, ..
+    } = open;
     migration_target::check_by_name(system, *kind, *id, from, to)
         .map_err(|error| error.context(format!("it stays on {from}")))?;
 
     if is_running(system, *kind, *id)? {
-        system.runner.run(&command(*kind, "shutdown", *id).args(["-timeout", "120", "-forceStop", "1"]))?;
+        system.runner.run(&command(*kind, "shutdown", *id).args([
+            "-timeout",
+            "120",
+            "-forceStop",
+            "1",
+        ]))?;
     }
-    match system.runner.run(&command(*kind, "migrate", *id).arg(to).limit(COPY)) {
+    match system
+        .runner
+        .run(&command(*kind, "migrate", *id).arg(to).limit(COPY))
+    {
         Err(error) if system.root.has(&kind.file(from, *id)) => {
             start(system, from, *id)?;
             Err(error.context(format!("it runs on {from} again")))
@@ -172,7 +226,11 @@ pub fn is_running(system: &System, kind: Kind, id: u32) -> Result<bool> {
 /// Starts a guest of this node, `me`, unless it runs.
 pub fn start(system: &System, me: &str, id: u32) -> Result<()> {
     let root = &system.root;
-    let kind = if root.has(&Kind::Container.file(me, id)) { Kind::Container } else { Kind::Machine };
+    let kind = if root.has(&Kind::Container.file(me, id)) {
+        Kind::Container
+    } else {
+        Kind::Machine
+    };
     if is_running(system, kind, id)? {
         return Ok(());
     }

@@ -46,26 +46,46 @@ pub enum Action {
 
 /// Compares the guests on a node with the Master's answer. The node does not wait for a start unless `may_wait`.
 pub fn compare(answer: &Answer, present: &Present, may_wait: bool) -> Action {
-    let Ownership { owned, taken, superseded, .. } = &answer.ownership;
+    let Ownership {
+        owned,
+        taken,
+        superseded,
+        ..
+    } = &answer.ownership;
 
     let was_here = |id: &u32| {
-        present.machines.contains(id) || present.frozen.contains(id) || present.containers.contains(id)
+        present.machines.contains(id)
+            || present.frozen.contains(id)
+            || present.containers.contains(id)
     };
     let taken: BTreeSet<u32> = taken.iter().copied().filter(was_here).collect();
     if !taken.is_empty() {
         let may_come_back = taken.is_subset(&answer.starting) && taken.is_subset(&present.frozen);
-        return if may_come_back && may_wait { Action::Wait(taken) } else { Action::Reset(taken) };
+        return if may_come_back && may_wait {
+            Action::Wait(taken)
+        } else {
+            Action::Reset(taken)
+        };
     }
 
-    let (disconnect, kill) = present.machines.difference(owned).partition(|id| superseded.contains(id));
+    let (disconnect, kill) = present
+        .machines
+        .difference(owned)
+        .partition(|id| superseded.contains(id));
     Action::Resume { kill, disconnect }
 }
 
 /// The guests that the node's own `/etc/pve` still lists although they have moved. Such a node has formed a cluster
 /// apart from the Master. It gets no lease, because Proxmox VE could start them there at any time.
 pub fn outdated(answer: &Answer, listed_here: &BTreeSet<u32>) -> BTreeSet<u32> {
-    let Ownership { taken, superseded, .. } = &answer.ownership;
-    taken.union(superseded).copied().filter(|id| listed_here.contains(id)).collect()
+    let Ownership {
+        taken, superseded, ..
+    } = &answer.ownership;
+    taken
+        .union(superseded)
+        .copied()
+        .filter(|id| listed_here.contains(id))
+        .collect()
 }
 
 #[cfg(test)]
@@ -78,31 +98,63 @@ mod tests {
 
     fn frozen(ids: &[u32]) -> Present {
         let ids: BTreeSet<u32> = ids.iter().copied().collect();
-        Present { machines: ids.clone(), frozen: ids, ..Present::default() }
+        Present {
+            machines: ids.clone(),
+            frozen: ids,
+            ..Present::default()
+        }
     }
 
     #[test]
     fn a_node_is_reset_for_a_taken_guest_whether_or_not_it_had_frozen_it() {
         // As a Master of an earlier version sends it.
         let taken = answer(r#"{"owned":[102],"taken":[101]}"#);
-        let running = Present { machines: [101, 102].into(), ..Present::default() };
-        let container = Present { containers: [101].into(), ..Present::default() };
+        let running = Present {
+            machines: [101, 102].into(),
+            ..Present::default()
+        };
+        let container = Present {
+            containers: [101].into(),
+            ..Present::default()
+        };
 
         for present in [frozen(&[101, 102]), running, container] {
-            assert_eq!(compare(&taken, &present, true), Action::Reset([101].into()), "{present:?}");
+            assert_eq!(
+                compare(&taken, &present, true),
+                Action::Reset([101].into()),
+                "{present:?}"
+            );
         }
         let after_boot = compare(&taken, &Present::default(), true);
-        assert_eq!(after_boot, Action::Resume { kill: [].into(), disconnect: [].into() });
+        assert_eq!(
+            after_boot,
+            Action::Resume {
+                kill: [].into(),
+                disconnect: [].into()
+            }
+        );
     }
 
     #[test]
     fn a_node_is_not_reset_while_its_frozen_guest_may_fail_to_start_elsewhere() {
         let starting = answer(r#"{"owned":[],"taken":[101],"starting":[101]}"#);
-        let running = Present { machines: [101].into(), ..Present::default() };
+        let running = Present {
+            machines: [101].into(),
+            ..Present::default()
+        };
 
-        assert_eq!(compare(&starting, &frozen(&[101]), true), Action::Wait([101].into()));
-        assert_eq!(compare(&starting, &frozen(&[101]), false), Action::Reset([101].into()));
-        assert_eq!(compare(&starting, &running, true), Action::Reset([101].into()));
+        assert_eq!(
+            compare(&starting, &frozen(&[101]), true),
+            Action::Wait([101].into())
+        );
+        assert_eq!(
+            compare(&starting, &frozen(&[101]), false),
+            Action::Reset([101].into())
+        );
+        assert_eq!(
+            compare(&starting, &running, true),
+            Action::Reset([101].into())
+        );
     }
 
     #[test]
@@ -116,6 +168,12 @@ mod tests {
     fn the_original_of_a_restored_guest_is_not_killed() {
         let restored = answer(r#"{"owned":[101],"taken":[],"superseded":[102]}"#);
         let action = compare(&restored, &frozen(&[101, 102, 103]), true);
-        assert_eq!(action, Action::Resume { kill: [103].into(), disconnect: [102].into() });
+        assert_eq!(
+            action,
+            Action::Resume {
+                kill: [103].into(),
+                disconnect: [102].into()
+            }
+        );
     }
 }

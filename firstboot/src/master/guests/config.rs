@@ -34,13 +34,17 @@ pub fn aside_of(kind: Kind, node: &str, id: u32) -> String {
 
 /// The node that a VM belongs to.
 pub fn owner(root: &Sysroot, id: u32) -> Option<String> {
-    root.names(NODES).into_iter().find(|node| root.has(&file(node, id)))
+    root.names(NODES)
+        .into_iter()
+        .find(|node| root.has(&file(node, id)))
 }
 
 /// The node that a guest of either kind belongs to, and its kind.
 pub fn find(root: &Sysroot, id: u32) -> Option<(String, Kind)> {
     root.names(NODES).into_iter().find_map(|node| {
-        let kind = Kind::ALL.into_iter().find(|kind| root.has(&kind.file(&node, id)))?;
+        let kind = Kind::ALL
+            .into_iter()
+            .find(|kind| root.has(&kind.file(&node, id)))?;
         Some((node, kind))
     })
 }
@@ -59,19 +63,30 @@ pub fn owned_of(root: &Sysroot, node: &str, kind: Kind) -> Result<BTreeSet<u32>>
     };
     Ok(entries
         .iter()
-        .filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".conf")?.parse().ok())
+        .filter_map(|entry| {
+            entry
+                .file_name()
+                .to_str()?
+                .strip_suffix(".conf")?
+                .parse()
+                .ok()
+        })
         .collect())
 }
 
 /// The guests whose configuration lies [aside](aside_of) in a node's directory.
 pub fn put_aside(root: &Sysroot, node: &str, kind: Kind) -> BTreeSet<u32> {
     let names = root.names(&format!("{NODES}/{node}/{}", kind.folder()));
-    names.iter().filter_map(|name| name.strip_suffix(".conf.dead")?.parse().ok()).collect()
+    names
+        .iter()
+        .filter_map(|name| name.strip_suffix(".conf.dead")?.parse().ok())
+        .collect()
 }
 
 /// The storages of the cluster.
 pub fn storages(root: &Sysroot) -> Result<Storages> {
-    root.text("/etc/pve/storage.cfg").map(|text| config::parse(&text))
+    root.text("/etc/pve/storage.cfg")
+        .map(|text| config::parse(&text))
 }
 
 /// Where the attached disks of a guest are.
@@ -143,7 +158,11 @@ impl Default for Config {
 impl Config {
     /// Reads a file in a node's directory, also one that lies aside.
     pub fn read(root: &Sysroot, file: &str) -> Result<Self> {
-        let kind = if file.contains("/openvz/") { Kind::Container } else { Kind::Machine };
+        let kind = if file.contains("/openvz/") {
+            Kind::Container
+        } else {
+            Kind::Machine
+        };
         let name = file.rsplit('/').next().unwrap_or(file);
         let id = name.split('.').next().and_then(|id| id.parse().ok());
         let id = id.with_context(|| format!("{file}: found no guest's number in the name"))?;
@@ -160,19 +179,29 @@ impl Config {
 
     /// Its volumes with this role.
     pub fn with_role(&self, role: Role) -> impl Iterator<Item = &Volume> {
-        self.volumes.iter().filter(move |volume| volume.role == role)
+        self.volumes
+            .iter()
+            .filter(move |volume| volume.role == role)
     }
 
     /// Whether an attached disk is on shared storage that we cannot fence.
     pub fn has_unfenceable_disk(&self) -> bool {
-        self.with_role(Role::Disk).any(|disk| disk.location == Location::Unfenceable)
+        self.with_role(Role::Disk)
+            .any(|disk| disk.location == Location::Unfenceable)
     }
 
     fn of_vm(id: u32, text: &str, storages: &Storages) -> Self {
         let settings: Vec<_> = current_lines(text).filter_map(setting).collect();
-        let value = |wanted| settings.iter().find(|(key, _)| *key == wanted).map_or("", |(_, value)| *value);
+        let value = |wanted| {
+            settings
+                .iter()
+                .find(|(key, _)| *key == wanted)
+                .map_or("", |(_, value)| *value)
+        };
         let numbered = |names: &'static [&str]| {
-            settings.iter().filter(move |(key, _)| names.contains(&key.trim_end_matches(char::is_numeric)))
+            settings
+                .iter()
+                .filter(move |(key, _)| names.contains(&key.trim_end_matches(char::is_numeric)))
         };
         let volume = |(key, value)| Volume::of_setting(key, value, storages);
 
@@ -186,10 +215,15 @@ impl Config {
             id,
             kind: Kind::Machine,
             name: value("name").to_owned(),
-            macs: numbered(&["net"]).flat_map(|(_, nic)| mac_addresses(nic)).collect(),
+            macs: numbered(&["net"])
+                .flat_map(|(_, nic)| mac_addresses(nic))
+                .collect(),
             args: value("args").to_owned(),
             memory: value("memory").parse().unwrap_or(DEFAULT_MEMORY),
-            snapshot_volumes: snapshot_lines.filter_map(setting).filter_map(volume).collect(),
+            snapshot_volumes: snapshot_lines
+                .filter_map(setting)
+                .filter_map(volume)
+                .collect(),
             disks: Disks::of(&volumes),
             files: disks()
                 .filter(|disk| disk.storage.is_some())
@@ -210,7 +244,11 @@ impl Config {
 
     fn of_container(id: u32, text: &str, storages: &Storages) -> Self {
         let value = |key: &str| {
-            text.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default().trim().trim_matches('"')
+            text.lines()
+                .find_map(|line| line.strip_prefix(key))
+                .unwrap_or_default()
+                .trim()
+                .trim_matches('"')
         };
 
         let private = match value("VE_PRIVATE=") {
@@ -223,10 +261,14 @@ impl Config {
         // The limit is behind the colon, in pages of 4 KiB or with a unit.
         let limit = value("PHYSPAGES=").rsplit(':').next().unwrap_or_default();
         let number = |unit: &str| limit.strip_suffix(unit)?.parse::<u64>().ok();
-        let memory = number("M").or(number("G").map(|gib| gib << 10)).or(number("").map(|pages| pages >> 8));
+        let memory = number("M")
+            .or(number("G").map(|gib| gib << 10))
+            .or(number("").map(|pages| pages >> 8));
 
         // `host_mac` is the address of the node's end, which is often the same for all containers.
-        let own_ends = value("NETIF=").split([';', ',']).filter(|option| option.starts_with("mac="));
+        let own_ends = value("NETIF=")
+            .split([';', ','])
+            .filter(|option| option.starts_with("mac="));
 
         Self {
             id,
@@ -255,5 +297,8 @@ pub fn setting(line: &str) -> Option<(&str, &str)> {
 }
 
 fn mac_addresses(options: &str) -> impl Iterator<Item = String> {
-    options.split([',', '=']).filter(|word| word.matches(':').count() == 5).map(str::to_uppercase)
+    options
+        .split([',', '='])
+        .filter(|word| word.matches(':').count() == 5)
+        .map(str::to_uppercase)
 }

@@ -25,7 +25,11 @@ const IMAGE_ENDINGS: [&str; 3] = [".raw", ".qcow2", ".vmdk"];
 pub fn check(system: &System, kind: Kind, id: u32, me: &str, target: &Peer) -> Result<()> {
     refuse_during_restore(system, id, &target.name)?;
     let copied = copied_paths(&system.root, kind, id, me)?;
-    if copied.is_empty() { Ok(()) } else { refuse_existing(system, id, &copied, target) }
+    if copied.is_empty() {
+        Ok(())
+    } else {
+        refuse_existing(system, id, &copied, target)
+    }
 }
 
 /// As [`check`], for a target of which only the name is known.
@@ -57,8 +61,12 @@ fn copied_paths(root: &Sysroot, kind: Kind, id: u32, me: &str) -> Result<BTreeSe
 
     if kind == Kind::Machine {
         let storages = config::storages(root)?;
-        let local = storages.values().filter(|storage| Location::of(storage) == Location::Local);
-        let directories = local.filter_map(|storage| storage.values.get("path")).map(String::as_str);
+        let local = storages
+            .values()
+            .filter(|storage| Location::of(storage) == Location::Local);
+        let directories = local
+            .filter_map(|storage| storage.values.get("path"))
+            .map(String::as_str);
         for directory in directories.chain([LOCAL_STORAGE_PATH]) {
             let images = format!("{directory}/images/{id}");
             for name in root.names(&images) {
@@ -71,18 +79,37 @@ fn copied_paths(root: &Sysroot, kind: Kind, id: u32, me: &str) -> Result<BTreeSe
     Ok(paths)
 }
 
-fn refuse_existing(system: &System, id: u32, paths: &BTreeSet<String>, target: &Peer) -> Result<()> {
+fn refuse_existing(
+    system: &System,
+    id: u32,
+    paths: &BTreeSet<String>,
+    target: &Peer,
+) -> Result<()> {
     let name = &target.name;
-    let input = paths.iter().map(String::as_str).collect::<Vec<_>>().join("\n") + "\n";
-    let list = remote::ssh(system, target)?.arg(LIST_EXISTING).stdin(input).limit(Duration::from_mins(1));
-    let output =
-        system.runner.run(&list).with_context(|| format!("looking for files of guest {id} on {name}"))?;
+    let input = paths
+        .iter()
+        .map(String::as_str)
+        .collect::<Vec<_>>()
+        .join("\n")
+        + "\n";
+    let list = remote::ssh(system, target)?
+        .arg(LIST_EXISTING)
+        .stdin(input)
+        .limit(Duration::from_mins(1));
+    let output = system
+        .runner
+        .run(&list)
+        .with_context(|| format!("looking for files of guest {id} on {name}"))?;
     ensure!(
         output.stdout.lines().any(|line| line == "checked"),
         "{name} has not said which files of guest {id} it has"
     );
 
-    let existing: Vec<&str> = output.stdout.lines().filter_map(|line| line.strip_prefix("exists ")).collect();
+    let existing: Vec<&str> = output
+        .stdout
+        .lines()
+        .filter_map(|line| line.strip_prefix("exists "))
+        .collect();
     if existing.is_empty() {
         return Ok(());
     }

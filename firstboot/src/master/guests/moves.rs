@@ -63,31 +63,55 @@ const fn vm() -> Kind {
 
 /// All moves that the administrator was not told of yet, by the guests' numbers.
 pub fn all(root: &Sysroot) -> Vec<Move> {
-    let ids: BTreeSet<u32> = root.names(MOVES).iter().filter_map(|name| name.parse().ok()).collect();
-    ids.iter().filter_map(|id| root.json(&format!("{MOVES}/{id}"))).collect()
+    let ids: BTreeSet<u32> = root
+        .names(MOVES)
+        .iter()
+        .filter_map(|name| name.parse().ok())
+        .collect();
+    ids.iter()
+        .filter_map(|id| root.json(&format!("{MOVES}/{id}")))
+        .collect()
 }
 
 /// Those that have no outcome yet.
 pub fn open(root: &Sysroot) -> Vec<Move> {
-    all(root).into_iter().filter(|each| each.outcome.is_none()).collect()
+    all(root)
+        .into_iter()
+        .filter(|each| each.outcome.is_none())
+        .collect()
 }
 
 impl Move {
     /// An automatic move of a VM.
     pub fn new(id: u32, from: &str, to: &str, way: Way) -> Self {
         let (from, to) = (from.to_owned(), to.to_owned());
-        Self { id, from, to, way, outcome: None, kind: vm(), is_requested: false, notes: None }
+        Self {
+            id,
+            from,
+            to,
+            way,
+            outcome: None,
+            kind: vm(),
+            is_requested: false,
+            notes: None,
+        }
     }
 
     /// The same move with this outcome.
     #[must_use]
     pub fn ended(&self, outcome: &str) -> Self {
-        Self { outcome: Some(carry::line(self.id, &self.from, outcome)), ..self.clone() }
+        Self {
+            outcome: Some(carry::line(self.id, &self.from, outcome)),
+            ..self.clone()
+        }
     }
 
     /// Writes it to the journal.
     pub fn write(&self, root: &Sysroot) -> Result<()> {
-        files::write_shared(&root.path(&format!("{MOVES}/{}", self.id)), serde_json::to_vec(self)?)
+        files::write_shared(
+            &root.path(&format!("{MOVES}/{}", self.id)),
+            serde_json::to_vec(self)?,
+        )
     }
 
     /// Takes it out.
@@ -97,7 +121,9 @@ impl Move {
 
     /// Takes the guest away from its dead node. It may be repeated.
     pub fn take(&self, root: &Sysroot, disks: Disks) -> Result<()> {
-        let Self { id, kind, from, to, .. } = self;
+        let Self {
+            id, kind, from, to, ..
+        } = self;
         if disks != Disks::Local {
             files::write_shared(&root.path(&format!("{TAKEN}/{from}.{id}")), "")?;
         }
@@ -107,14 +133,19 @@ impl Move {
         if root.has(&old) && self.way == Way::Shared {
             reassign(root, *kind, *id, from, to)?;
         } else if root.has(&old) {
-            files::rename(&root.path(&old), &root.path(&config::aside_of(*kind, from, *id)))?;
+            files::rename(
+                &root.path(&old),
+                &root.path(&config::aside_of(*kind, from, *id)),
+            )?;
         }
         disk::sync(root)
     }
 
     /// Gives a guest that has not run on its new node back to the old one.
     pub fn undo(&self, root: &Sysroot) -> Result<()> {
-        let Self { id, kind, from, to, .. } = self;
+        let Self {
+            id, kind, from, to, ..
+        } = self;
         let (arrived, previous) = (kind.file(to, *id), config::aside_of(*kind, from, *id));
 
         if self.way == Way::Shared && root.has(&arrived) {
@@ -122,7 +153,10 @@ impl Move {
         } else if self.way != Way::Shared && root.has(&previous) {
             // The new node then sets the restored disks aside, so that they are in no later migration's way.
             if root.has(&arrived) {
-                files::rename(&root.path(&arrived), &root.path(&config::aside_of(*kind, to, *id)))?;
+                files::rename(
+                    &root.path(&arrived),
+                    &root.path(&config::aside_of(*kind, to, *id)),
+                )?;
             }
             if config::find(root, *id).is_none() {
                 files::rename(&root.path(&previous), &root.path(&kind.file(from, *id)))?;
@@ -151,7 +185,10 @@ pub fn reassign(root: &Sysroot, kind: Kind, id: u32, from: &str, to: &str) -> Re
             }
         }
     }
-    files::rename(&root.path(&kind.file(from, id)), &root.path(&kind.file(to, id)))
+    files::rename(
+        &root.path(&kind.file(from, id)),
+        &root.path(&kind.file(to, id)),
+    )
 }
 
 /// Cancels the restores of the guests of `node`, which is back, unless their copy is ready to start.
@@ -161,14 +198,22 @@ pub fn reassign(root: &Sysroot, kind: Kind, id: u32, from: &str, to: &str) -> Re
 pub fn give_back(root: &Sysroot, node: &str) -> Result<()> {
     for each in open(root) {
         let aside = config::aside_of(each.kind, node, each.id);
-        let is_being_restored = each.from == node && matches!(each.way, Way::Restore(_)) && root.has(&aside);
+        let is_being_restored =
+            each.from == node && matches!(each.way, Way::Restore(_)) && root.has(&aside);
         if !is_being_restored || config::find(root, each.id).is_some() {
             continue;
         }
 
-        files::rename(&root.path(&aside), &root.path(&each.kind.file(node, each.id)))?;
+        files::rename(
+            &root.path(&aside),
+            &root.path(&each.kind.file(node, each.id)),
+        )?;
         // A node that has rebooted must start the guest, which it did not have at its boot.
-        Move { kind: each.kind, ..Move::new(each.id, node, node, Way::Shared) }.write(root)?;
+        Move {
+            kind: each.kind,
+            ..Move::new(each.id, node, node, Way::Shared)
+        }
+        .write(root)?;
         files::remove(&root.path(&format!("{TAKEN}/{node}.{}", each.id)))?;
         disk::sync(root)?;
     }
@@ -178,7 +223,9 @@ pub fn give_back(root: &Sysroot, node: &str) -> Result<()> {
 /// Forgets what was taken from each node that holds no old writes any more.
 pub fn forget_taken(root: &Sysroot, is_clean: impl Fn(&str) -> bool) -> Result<()> {
     let names = root.names(TAKEN);
-    let mut clean = names.iter().filter(|name| name.split('.').next().is_some_and(&is_clean));
+    let mut clean = names
+        .iter()
+        .filter(|name| name.split('.').next().is_some_and(&is_clean));
     clean.try_for_each(|name| files::remove(&root.path(&format!("{TAKEN}/{name}"))))
 }
 
@@ -198,7 +245,9 @@ impl Ownership {
     /// That of this node.
     pub fn read(root: &Sysroot, node: &str) -> Result<Self> {
         let (names, owned) = (root.names(TAKEN), config::owned(root, node)?);
-        let taken = names.iter().filter_map(|name| name.strip_prefix(node)?.strip_prefix('.')?.parse().ok());
+        let taken = names
+            .iter()
+            .filter_map(|name| name.strip_prefix(node)?.strip_prefix('.')?.parse().ok());
         let taken = taken.filter(|id| !owned.contains(id)).collect();
 
         let mut superseded = config::put_aside(root, node, Kind::Machine);
@@ -206,6 +255,10 @@ impl Ownership {
             let guest = Config::read(root, &config::aside(node, *id));
             !owned.contains(id) && guest.is_ok_and(|guest| guest.disks == Disks::Local)
         });
-        Ok(Self { owned, taken, superseded })
+        Ok(Self {
+            owned,
+            taken,
+            superseded,
+        })
     }
 }

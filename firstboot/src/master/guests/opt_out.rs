@@ -20,7 +20,11 @@ pub fn publish(root: &Sysroot, site: &Site, me: &str) -> Result<()> {
     }
 
     let file = root.path(&format!("{DIRECTORY}/{me}"));
-    if has_opted_out { files::write_shared(&file, "") } else { files::remove(&file) }
+    if has_opted_out {
+        files::write_shared(&file, "")
+    } else {
+        files::remove(&file)
+    }
 }
 
 /// Has this node opted out?

@@ -25,8 +25,13 @@ pub struct Room {
 /// The memory of a node's containers in MiB. Heartbeats do not say which of them run, so those count that start at boot.
 pub fn container_memory(root: &Sysroot, node: &str) -> u64 {
     let ids = config::owned_of(root, node, Kind::Container).unwrap_or_default();
-    let containers = ids.iter().filter_map(|id| Config::read(root, &Kind::Container.file(node, *id)).ok());
-    containers.filter(|container| container.starts_at_boot).map(|container| container.memory).sum()
+    let containers = ids
+        .iter()
+        .filter_map(|id| Config::read(root, &Kind::Container.file(node, *id)).ok());
+    containers
+        .filter(|container| container.starts_at_boot)
+        .map(|container| container.memory)
+        .sum()
 }
 
 impl Room {

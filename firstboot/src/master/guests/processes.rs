@@ -35,14 +35,22 @@ pub fn signal(process: Pid, signal: Signal) {
 }
 
 fn threads(process: Pid) -> Vec<Pid> {
-    let entries = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).map(Pid::from_raw).collect()
+    let entries = std::fs::read_dir(format!("/proc/{process}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .map(Pid::from_raw)
+        .collect()
 }
 
 /// Was this QEMU started with its processors stopped? vzdump does that to back up a guest that is off. So does the
 /// target of a migration, whose guest runs later.
 pub fn was_started_paused(root: &Sysroot, process: Pid) -> bool {
-    let line = root.attribute(&format!("/proc/{process}/cmdline")).unwrap_or_default();
+    let line = root
+        .attribute(&format!("/proc/{process}/cmdline"))
+        .unwrap_or_default();
     let has = |option: &str| line.split('\0').any(|word| word == option);
     has("-S") && !has("-incoming")
 }
@@ -53,7 +61,10 @@ pub fn mounted_files(root: &Sysroot, process: Pid) -> Vec<String> {
     let target = |name: &String| std::fs::read_link(root.path(&format!("{directory}/{name}"))).ok();
 
     let names = root.names(&directory);
-    let files = names.iter().filter_map(target).filter(|file| file.starts_with("/mnt"));
+    let files = names
+        .iter()
+        .filter_map(target)
+        .filter(|file| file.starts_with("/mnt"));
     files.map(|file| file.display().to_string()).collect()
 }
 
@@ -72,18 +83,24 @@ os.mkfifo(sys.argv[1])
 os.posix_spawn('/bin/true', ['true'], {}, file_actions=[(os.POSIX_SPAWN_OPEN, 0, sys.argv[1], os.O_RDONLY, 0)])";
 
     fn state(process: Pid, thread: Pid) -> Option<char> {
-        let status = std::fs::read_to_string(format!("/proc/{process}/task/{thread}/status")).ok()?;
+        let status =
+            std::fs::read_to_string(format!("/proc/{process}/task/{thread}/status")).ok()?;
         status.split_once("State:")?.1.trim_start().chars().next()
     }
 
     fn comes_true(condition: impl Fn() -> bool) -> bool {
-        await_soon(&Host::new(|_| ()), Duration::from_secs(30), || condition().then_some(()))
-            .unwrap()
-            .is_some()
+        await_soon(&Host::new(|_| ()), Duration::from_secs(30), || {
+            condition().then_some(())
+        })
+        .unwrap()
+        .is_some()
     }
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "the process must run beside the test")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the process must run beside the test"
+    )]
     fn a_process_freezes_although_its_main_thread_waits_for_storage() {
         let directory = tempfile::tempdir().unwrap();
         let fifo = directory.path().join("fifo");

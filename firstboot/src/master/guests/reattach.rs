@@ -42,30 +42,51 @@ pub fn vm(
         };
 
         if !is_lost(disk) {
-            merged.notes.push(format!("{key} keeps its current disk {}", disk.name));
+            merged
+                .notes
+                .push(format!("{key} keeps its current disk {}", disk.name));
             attached.insert(&disk.name);
             lines.push(line.to_owned());
         } else if let Some(copy) = copy_of(disk, current, archived, restored) {
             attached.insert(&copy.name);
             lines.push(format!("{key}: {}", with_copy(disk, copy)));
         } else {
-            merged.notes.push(format!("{key} ({}) is NOT IN THE ARCHIVE, and is detached", disk.name));
+            merged.notes.push(format!(
+                "{key} ({}) is NOT IN THE ARCHIVE, and is detached",
+                disk.name
+            ));
         }
     }
 
-    let mut unused: BTreeSet<&String> = restored.with_role(Role::Unused).map(|disk| &disk.name).collect();
-    unused.extend(current.with_role(Role::Unused).filter(|disk| !is_lost(disk)).map(|disk| &disk.name));
-    for copy in restored.with_role(Role::Disk).filter(|copy| !attached.contains(&copy.name)) {
+    let mut unused: BTreeSet<&String> = restored
+        .with_role(Role::Unused)
+        .map(|disk| &disk.name)
+        .collect();
+    unused.extend(
+        current
+            .with_role(Role::Unused)
+            .filter(|disk| !is_lost(disk))
+            .map(|disk| &disk.name),
+    );
+    for copy in restored
+        .with_role(Role::Disk)
+        .filter(|copy| !attached.contains(&copy.name))
+    {
         let original = archived.and_then(|archived| disk_at(archived, &copy.key));
         // A volume that the restore has not replaced has its archived name, and is not ours to delete.
         let is_needless = original.is_some_and(|original| {
             original.name != copy.name
-                && current.with_role(Role::Disk).any(|disk| disk.name == original.name && !is_lost(disk))
+                && current
+                    .with_role(Role::Disk)
+                    .any(|disk| disk.name == original.name && !is_lost(disk))
         });
         match &copy.path {
             Some(file) if is_needless => merged.needless_copies.push(file.clone()),
             _ => {
-                merged.notes.push(format!("the archive's {} is the unused disk {}", copy.key, copy.name));
+                merged.notes.push(format!(
+                    "the archive's {} is the unused disk {}",
+                    copy.key, copy.name
+                ));
                 unused.insert(&copy.name);
             }
         }
@@ -88,28 +109,47 @@ fn copy_of<'r>(
     archived: Option<&Config>,
     restored: &'r Config,
 ) -> Option<&'r Volume> {
-    let Some(archived) = archived else { return disk_at(restored, &disk.key) };
-    if let Some(original) = archived.with_role(Role::Disk).find(|original| original.name == disk.name) {
+    let Some(archived) = archived else {
+        return disk_at(restored, &disk.key);
+    };
+    if let Some(original) = archived
+        .with_role(Role::Disk)
+        .find(|original| original.name == disk.name)
+    {
         return disk_at(restored, &original.key);
     }
 
     let predecessor = disk_at(archived, &disk.key)?;
-    let has_other_key_now = current.with_role(Role::Disk).any(|other| other.name == predecessor.name);
+    let has_other_key_now = current
+        .with_role(Role::Disk)
+        .any(|other| other.name == predecessor.name);
     disk_at(restored, &disk.key).filter(|_| !has_other_key_now)
 }
 
 /// The value of a drive with the options of `disk`, and the volume, format and size of `copy`.
 fn with_copy(disk: &Volume, copy: &Volume) -> String {
-    let describes_image = |option: &&String| option.starts_with("format=") || option.starts_with("size=");
+    let describes_image =
+        |option: &&String| option.starts_with("format=") || option.starts_with("size=");
     let mut words = vec![copy.name.as_str()];
-    words.extend(disk.options.iter().filter(|option| !describes_image(option)).map(String::as_str));
-    words.extend(copy.options.iter().filter(describes_image).map(String::as_str));
+    words.extend(
+        disk.options
+            .iter()
+            .filter(|option| !describes_image(option))
+            .map(String::as_str),
+    );
+    words.extend(
+        copy.options
+            .iter()
+            .filter(describes_image)
+            .map(String::as_str),
+    );
     words.join(",")
 }
 
 /// A container's `current` configuration with the directories of the `restored` one.
 pub fn container(current: &str, restored: &str) -> String {
-    let is_directory = |line: &&str| line.starts_with("VE_PRIVATE=") || line.starts_with("VE_ROOT=");
+    let is_directory =
+        |line: &&str| line.starts_with("VE_PRIVATE=") || line.starts_with("VE_ROOT=");
     let mut lines: Vec<&str> = current.lines().filter(|line| !is_directory(line)).collect();
     lines.extend(restored.lines().filter(is_directory));
     lines.join("\n") + "\n"
@@ -121,7 +161,10 @@ pub fn eject(text: &str, drives: &[&Volume]) -> String {
     let mut lines = Vec::new();
     for (number, line) in text.lines().enumerate() {
         let key = setting(line).map(|(key, _)| key);
-        match drives.iter().find(|drive| number < current_count && key == Some(&drive.key)) {
+        match drives
+            .iter()
+            .find(|drive| number < current_count && key == Some(&drive.key))
+        {
             Some(drive) => lines.push(format!("{}: none,media=cdrom", drive.key)),
             None => lines.push(line.to_owned()),
         }

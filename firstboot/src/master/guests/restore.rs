@@ -43,8 +43,12 @@ impl Restore<'_> {
         let text = root.text(self.previous)?;
         let guest = Config::read(root, self.previous)?;
 
-        let chooser =
-            Chooser { system: self.system, guest: &guest, gateway: self.gateway, trigger: self.trigger };
+        let chooser = Chooser {
+            system: self.system,
+            guest: &guest,
+            gateway: self.gateway,
+            trigger: self.trigger,
+        };
         let mut archive = chooser.verified(planned)?;
         with_retries(self.system, || self.unpack(&guest, &archive.path))?;
 
@@ -56,7 +60,11 @@ impl Restore<'_> {
     /// Finishes a restore that was cut short after its disks were written, and returns notes for the administrator.
     pub fn finish(&self) -> Result<Vec<String>> {
         let root = &self.system.root;
-        self.apply_settings(&root.text(self.previous)?, &Config::read(root, self.previous)?, None)
+        self.apply_settings(
+            &root.text(self.previous)?,
+            &Config::read(root, self.previous)?,
+            None,
+        )
     }
 
     fn unpack(&self, guest: &Config, archive: &str) -> Result<()> {
@@ -73,7 +81,9 @@ impl Restore<'_> {
 
     fn unpack_vm(&self, id: u32, archive: &str) -> Result<()> {
         let root = &self.system.root;
-        let mut command = Command::new("qmrestore").args([archive, &id.to_string()]).limit(COPY);
+        let mut command = Command::new("qmrestore")
+            .args([archive, &id.to_string()])
+            .limit(COPY);
         if self.gateway == Some(id) {
             command = command.args(["-storage", "local"]);
         }
@@ -84,7 +94,10 @@ impl Restore<'_> {
         }
 
         // qmrestore cleans up after all failures but this one, which means that another node has the number by now.
-        if output.stderr.contains("unable to commit configuration file") {
+        if output
+            .stderr
+            .contains("unable to commit configuration file")
+        {
             for file in new_images(&output).filter(|file| !file.starts_with("/dev/")) {
                 files::remove(&root.path(file))?;
             }
@@ -92,7 +105,12 @@ impl Restore<'_> {
                 files::remove(&root.path(&file))?;
             }
         }
-        bail!("`{}` ended with exit code {}: {}", command.line(), output.code, command.failure(&output))
+        bail!(
+            "`{}` ended with exit code {}: {}",
+            command.line(),
+            output.code,
+            command.failure(&output)
+        )
     }
 
     fn unpack_container(&self, guest: &Config, archive: &str) -> Result<()> {
@@ -101,8 +119,9 @@ impl Restore<'_> {
         let own_storage = guest.with_role(Role::Disk).find_map(|directory| {
             let name = directory.storage.as_deref()?;
             let values = &storages.get(name)?.values;
-            let is_restricted =
-                values.get("nodes").is_some_and(|nodes| !nodes.split(',').any(|node| node == self.me));
+            let is_restricted = values
+                .get("nodes")
+                .is_some_and(|nodes| !nodes.split(',').any(|node| node == self.me));
             let takes_containers = values.get("content")?.contains("rootdir") && !is_restricted;
             takes_containers.then_some((name, values.get("path")?.as_str()))
         });
@@ -112,19 +131,28 @@ impl Restore<'_> {
         let mount_point = format!("{LOCAL_STORAGE_PATH}/root/{id}");
         // The empty mount point stays behind when a container leaves a node, and vzrestore refuses it.
         files::remove_empty_folder(&root.path(&mount_point))?;
-        if let Some(existing) = [private, mount_point].iter().find(|directory| root.has(directory)) {
+        if let Some(existing) = [private, mount_point]
+            .iter()
+            .find(|directory| root.has(directory))
+        {
             return Err(Class::Refused.error(format!(
                 "{existing} exists on {}, and a restore writes into no existing directory: move it away",
                 self.me
             )));
         }
 
-        let command = Command::new("vzrestore").args([archive, &id.to_string(), "-storage", storage]);
+        let command =
+            Command::new("vzrestore").args([archive, &id.to_string(), "-storage", storage]);
         self.system.runner.run(&command.limit(COPY)).map(drop)
     }
 
     /// Replaces the archive's settings by the current ones. `archived` is known only right after the disks were written.
-    fn apply_settings(&self, text: &str, guest: &Config, archived: Option<&Config>) -> Result<Vec<String>> {
+    fn apply_settings(
+        &self,
+        text: &str,
+        guest: &Config,
+        archived: Option<&Config>,
+    ) -> Result<Vec<String>> {
         let root = &self.system.root;
         let file = guest.kind.file(self.me, guest.id);
         if guest.kind == Kind::Container {
@@ -133,7 +161,13 @@ impl Restore<'_> {
             return Ok(Vec::new());
         }
 
-        let merged = reattach::vm(text, guest, archived, &Config::read(root, &file)?, self.is_lost);
+        let merged = reattach::vm(
+            text,
+            guest,
+            archived,
+            &Config::read(root, &file)?,
+            self.is_lost,
+        );
         files::write_shared(&root.path(&file), files::encoded(&merged.text))?;
         for copy in &merged.needless_copies {
             files::remove(&root.path(copy))?;
@@ -144,15 +178,24 @@ impl Restore<'_> {
 
 /// The files that qmrestore has created, from its lines `map 'drive-virtio0' to 'FILE' (write zeros = 0)`.
 fn new_images(output: &Output) -> impl Iterator<Item = &str> {
-    let maps = output.stdout.lines().filter(|line| line.starts_with("map '"));
-    maps.filter_map(|line| line.split('\'').nth(3)).filter(|file| file.starts_with('/'))
+    let maps = output
+        .stdout
+        .lines()
+        .filter(|line| line.starts_with("map '"));
+    maps.filter_map(|line| line.split('\'').nth(3))
+        .filter(|file| file.starts_with('/'))
 }
 
 /// The temporary configurations that qmrestore has on a node while it restores the VM `id`.
 pub fn unfinished_configurations(system: &System, node: &str, id: u32) -> Vec<String> {
     let directory = format!("/etc/pve/nodes/{node}/{}", Kind::Machine.folder());
-    let is_temporary =
-        |name: &&String| name.starts_with(&format!("{id}.conf.")) && name.rsplit('.').next() == Some("tmp");
+    let is_temporary = |name: &&String| {
+        name.starts_with(&format!("{id}.conf.")) && name.rsplit('.').next() == Some("tmp")
+    };
     let names = system.root.names(&directory);
-    names.iter().filter(is_temporary).map(|name| format!("{directory}/{name}")).collect()
+    names
+        .iter()
+        .filter(is_temporary)
+        .map(|name| format!("{directory}/{name}"))
+        .collect()
 }

@@ -16,7 +16,8 @@ use crate::tree::Tree;
 const NEW: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2020_01_08-02_00_01.vma";
 const OLD: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2020_01_01-02_00_01.vma";
 
-const WEB: &str = "name: web\nnet0: virtio=AA:00:00:00:00:01\nvirtio0: local:101/vm-101-disk-1.raw\n";
+const WEB: &str =
+    "name: web\nnet0: virtio=AA:00:00:00:00:01\nvirtio0: local:101/vm-101-disk-1.raw\n";
 const DISK: &str = "/var/lib/vz/images/101/vm-101-disk-1.raw";
 
 /// The nodes a and b, without guests.
@@ -53,13 +54,18 @@ fn programs(root: &Sysroot, restored: &str) -> Fake {
             stdout: reader.text(line.rsplit(' ').next().unwrap()).unwrap(),
             ..Output::default()
         })
-        .does("qmrestore", move || put(&writer, &config::file("b", 101), &restored))
+        .does("qmrestore", move || {
+            put(&writer, &config::file("b", 101), &restored)
+        })
 }
 
 /// Does all parts of the open move, and returns its outcome.
 fn finish(root: &Sysroot, fake: &Fake) -> String {
     while let Some(open) = moves::open(root).pop() {
-        let part = ["a", "b"].iter().find_map(|node| carry::part(root, node, &open)).unwrap();
+        let part = ["a", "b"]
+            .iter()
+            .find_map(|node| carry::part(root, node, &open))
+            .unwrap();
         carry::out(&fake.on(root.clone()), &open, part, None).unwrap();
     }
     moves::all(root).pop().unwrap().outcome.unwrap()
@@ -78,13 +84,23 @@ fn a_restore_verifies_the_archive_and_tells_its_age() {
     let fake = programs(&root, WEB);
 
     let outcome = finish(&root, &fake);
-    let calls = [format!("vma config {NEW}"), format!("vma verify {NEW}"), format!("qmrestore {NEW} 101")];
-    assert_eq!(fake.lines(), [&calls[..], &["qm start 101".to_owned()]].concat());
+    let calls = [
+        format!("vma config {NEW}"),
+        format!("vma verify {NEW}"),
+        format!("qmrestore {NEW} 101"),
+    ];
+    assert_eq!(
+        fake.lines(),
+        [&calls[..], &["qm start 101".to_owned()]].concat()
+    );
     assert!(
         outcome.contains(&format!("RESTORED from {NEW} (")) && outcome.contains(" days old)"),
         "{outcome}"
     );
-    assert_eq!(Ownership::read(&root, "a").unwrap().superseded, [101].into());
+    assert_eq!(
+        Ownership::read(&root, "a").unwrap().superseded,
+        [101].into()
+    );
 }
 
 #[test]
@@ -92,7 +108,10 @@ fn the_age_is_that_of_the_backup_and_not_of_a_later_copy() {
     let tree = cluster();
     let root = tree.root();
     let made = SystemTime::now() - Duration::from_hours(24 * 9 + 1);
-    let time = humantime::format_rfc3339_seconds(made).to_string().replace(['-', ':'], "_").replace('T', "-");
+    let time = humantime::format_rfc3339_seconds(made)
+        .to_string()
+        .replace(['-', ':'], "_")
+        .replace('T', "-");
     put(&root, backup::KEPT, "");
     assert!(archive::with_age(&root, backup::KEPT).ends_with("(less than 2 minutes old)"));
 
@@ -103,7 +122,10 @@ fn the_age_is_that_of_the_backup_and_not_of_a_later_copy() {
     );
     assert!(archive::with_age(&root, backup::KEPT).ends_with("(9 days old)"));
     let newest = |gateway| archive::newest(&root, Kind::Machine, 100, gateway);
-    assert_eq!([newest(Some(100)), newest(None)], [Some(backup::KEPT.to_owned()), None]);
+    assert_eq!(
+        [newest(Some(100)), newest(None)],
+        [Some(backup::KEPT.to_owned()), None]
+    );
 }
 
 #[test]
@@ -112,25 +134,50 @@ fn an_archive_of_another_guest_or_with_other_arguments_is_refused() {
     let with_args = format!("args: -drive file=/etc/shadow\n{WEB}");
     for (archived, is_requested, refusal) in [
         (earlier, false, Some("another guest with this number")),
-        (earlier, true, Some("found \"old-test-box\" with AA:00:00:00:00:02")),
+        (
+            earlier,
+            true,
+            Some("found \"old-test-box\" with AA:00:00:00:00:02"),
+        ),
         (&WEB.replace(":01", ":02"), true, Some("another guest")),
         ("name: other\n", true, Some("another guest")),
         (&with_args, false, Some("`args:`")),
-        (&WEB.replace("web", "www"), false, Some("`cias dead` restores it")),
+        (
+            &WEB.replace("web", "www"),
+            false,
+            Some("`cias dead` restores it"),
+        ),
         (&with_args, true, None),
     ] {
         let tree = cluster();
         let root = tree.root();
         put(&root, NEW, archived);
-        take(&root, WEB, &Move { is_requested, ..restore_move() });
+        take(
+            &root,
+            WEB,
+            &Move {
+                is_requested,
+                ..restore_move()
+            },
+        );
         let fake = programs(&root, archived);
 
         let outcome = finish(&root, &fake);
         if let Some(refusal) = refusal {
-            assert!(outcome.contains("STAYS DOWN") && outcome.contains(refusal), "{outcome}");
-            assert_eq!((owner(&root).as_str(), fake.lines().len()), ("a", 1), "{archived}");
+            assert!(
+                outcome.contains("STAYS DOWN") && outcome.contains(refusal),
+                "{outcome}"
+            );
+            assert_eq!(
+                (owner(&root).as_str(), fake.lines().len()),
+                ("a", 1),
+                "{archived}"
+            );
         } else {
-            assert!(outcome.contains("RESTORED") && outcome.contains("`args:`"), "{outcome}");
+            assert!(
+                outcome.contains("RESTORED") && outcome.contains("`args:`"),
+                "{outcome}"
+            );
             assert_eq!(
                 root.text(&config::file("b", 101)).unwrap(),
                 WEB,
@@ -163,22 +210,36 @@ fn a_current_disk_on_shared_storage_stays_attached() {
     let data = "virtio1: a_mfs:101/vm-101-disk-1.raw";
     let unused = "unused0: a_mfs:101/vm-101-disk-1.raw\n";
     for (current, restored, has_copy) in [
-        (format!("{WEB}{data}\n"), format!("{WEB}{unused}virtio1: a_mfs:101/vm-101-disk-2.raw\n"), false),
-        (format!("{WEB}{data},backup=no\n"), format!("#virtio1%3A x\n{WEB}{unused}"), true),
+        (
+            format!("{WEB}{data}\n"),
+            format!("{WEB}{unused}virtio1: a_mfs:101/vm-101-disk-2.raw\n"),
+            false,
+        ),
+        (
+            format!("{WEB}{data},backup=no\n"),
+            format!("#virtio1%3A x\n{WEB}{unused}"),
+            true,
+        ),
     ] {
         let tree = cluster();
         let root = tree.root();
-        let [disk, copy] = [1, 2].map(|number| format!("/mnt/mfs/a/images/101/vm-101-disk-{number}.raw"));
+        let [disk, copy] =
+            [1, 2].map(|number| format!("/mnt/mfs/a/images/101/vm-101-disk-{number}.raw"));
         for file in [NEW, &disk, &copy] {
             put(&root, file, &current);
         }
         take(&root, &current, &restore_move());
 
         let outcome = finish(&root, &programs(&root, &restored));
-        assert!(outcome.contains("virtio1 keeps its current disk"), "{outcome}");
+        assert!(
+            outcome.contains("virtio1 keeps its current disk"),
+            "{outcome}"
+        );
         assert_eq!(root.text(&config::file("b", 101)).unwrap(), current);
         assert_eq!((root.has(&disk), root.has(&copy)), (true, has_copy));
-        let Ownership { taken, superseded, .. } = Ownership::read(&root, "a").unwrap();
+        let Ownership {
+            taken, superseded, ..
+        } = Ownership::read(&root, "a").unwrap();
         assert_eq!((taken, superseded), ([101].into(), [].into()));
     }
 }
@@ -187,14 +248,28 @@ fn a_current_disk_on_shared_storage_stays_attached() {
 fn disks_that_have_changed_since_the_backup_are_matched_or_named() {
     let tree = cluster();
     let root = tree.root();
-    put(&root, NEW, "ide0: local:101/system.raw\nide1: local:101/dropped.raw\n");
+    put(
+        &root,
+        NEW,
+        "ide0: local:101/system.raw\nide1: local:101/dropped.raw\n",
+    );
     let current = "memory: 64\nide0: local:101/added.raw\nvirtio0: local:101/system.raw,cache=none,size=9G\n\
                    unused0: local:101/x.raw\nparent: old\n\n[old]\nmemory: 32\n";
     take(&root, current, &restore_move());
 
-    let outcome = finish(&root, &programs(&root, "ide0: local:101/1.raw,size=4G\nide1: local:101/2.raw\n"));
-    assert!(outcome.contains("ide0 (local:101/added.raw) is NOT IN THE ARCHIVE"), "{outcome}");
-    let wanted = "memory: 64\nvirtio0: local:101/1.raw,cache=none,size=4G\nunused0: local:101/2.raw\n";
+    let outcome = finish(
+        &root,
+        &programs(
+            &root,
+            "ide0: local:101/1.raw,size=4G\nide1: local:101/2.raw\n",
+        ),
+    );
+    assert!(
+        outcome.contains("ide0 (local:101/added.raw) is NOT IN THE ARCHIVE"),
+        "{outcome}"
+    );
+    let wanted =
+        "memory: 64\nvirtio0: local:101/1.raw,cache=none,size=4G\nunused0: local:101/2.raw\n";
     assert_eq!(root.text(&config::file("b", 101)).unwrap(), wanted);
 }
 
@@ -203,10 +278,15 @@ fn disks_that_have_changed_since_the_backup_are_matched_or_named() {
 fn a_restore_that_was_cut_short_before_the_settings_is_finished_and_deletes_nothing() {
     let tree = cluster();
     let root = tree.root();
-    let released = format!(r#"{{"id":101,"from":"a","to":"b","way":{{"restore":"{NEW}"}},"outcome":null}}"#);
+    let released =
+        format!(r#"{{"id":101,"from":"a","to":"b","way":{{"restore":"{NEW}"}},"outcome":null}}"#);
     put(&root, "/etc/pve/priv/cias/moves/101", &released);
     assert_eq!(moves::open(&root), [restore_move()]);
-    put(&root, &config::aside("a", 101), &format!("{WEB}virtio1: a_mfs:101/1.raw\n"));
+    put(
+        &root,
+        &config::aside("a", 101),
+        &format!("{WEB}virtio1: a_mfs:101/1.raw\n"),
+    );
     put(
         &root,
         &config::file("b", 101),
@@ -223,24 +303,37 @@ fn a_node_that_returns_during_the_copy_keeps_its_guest() {
     let tree = cluster();
     let root = tree.root();
     put(&root, NEW, WEB);
-    take(&root, &format!("{WEB}virtio1: a_mfs:101/1.raw\n"), &restore_move());
+    take(
+        &root,
+        &format!("{WEB}virtio1: a_mfs:101/1.raw\n"),
+        &restore_move(),
+    );
     let (shared, temporary) = (root.clone(), format!("{}.4160.tmp", config::file("b", 101)));
     let leftovers = [DISK.to_owned(), temporary.clone()];
-    let fake = Fake::default().prints("vma config", WEB).answers("qmrestore", move |_| {
-        for file in &leftovers {
-            put(&shared, file, "");
-        }
-        moves::give_back(&shared, "a").unwrap();
-        Output {
-            code: 255,
-            stdout: format!("map 'drive-virtio0' to '{DISK}' (write zeros = 0)\n"),
-            stderr: "unable to commit configuration file '/etc/pve/nodes/b/qemu-server/101.conf'\n"
-                .to_owned(),
-        }
-    });
+    let fake = Fake::default()
+        .prints("vma config", WEB)
+        .answers("qmrestore", move |_| {
+            for file in &leftovers {
+                put(&shared, file, "");
+            }
+            moves::give_back(&shared, "a").unwrap();
+            Output {
+                code: 255,
+                stdout: format!("map 'drive-virtio0' to '{DISK}' (write zeros = 0)\n"),
+                stderr:
+                    "unable to commit configuration file '/etc/pve/nodes/b/qemu-server/101.conf'\n"
+                        .to_owned(),
+            }
+        });
 
     assert!(finish(&root, &fake).contains("stays on a"));
-    assert_eq!(fake.lines().iter().filter(|line| line.starts_with("qmrestore")).count(), 1);
+    assert_eq!(
+        fake.lines()
+            .iter()
+            .filter(|line| line.starts_with("qmrestore"))
+            .count(),
+        1
+    );
     assert!(!root.has(DISK) && !root.has(&temporary));
     let Ownership { owned, taken, .. } = Ownership::read(&root, "a").unwrap();
     assert_eq!((owned, taken), ([101].into(), [].into()));
@@ -254,7 +347,10 @@ fn a_node_that_returns_after_the_copy_does_not_get_the_guest_back() {
     put(&root, &config::file("b", 101), WEB);
 
     moves::give_back(&root, "a").unwrap();
-    assert_eq!((owner(&root).as_str(), moves::open(&root)), ("b", vec![restore_move()]));
+    assert_eq!(
+        (owner(&root).as_str(), moves::open(&root)),
+        ("b", vec![restore_move()])
+    );
 }
 
 #[test]
@@ -270,7 +366,15 @@ fn a_guest_that_does_not_start_goes_back_unless_its_node_was_declared_dead() {
         let tree = cluster();
         let root = tree.root();
         put(&root, NEW, text);
-        take(&root, text, &Move { way, is_requested, ..restore_move() });
+        take(
+            &root,
+            text,
+            &Move {
+                way,
+                is_requested,
+                ..restore_move()
+            },
+        );
         let fake = if failing == "qmrestore" {
             Fake::default().prints("vma config", text)
         } else {
@@ -279,7 +383,13 @@ fn a_guest_that_does_not_start_goes_back_unless_its_node_was_declared_dead() {
         let fake = fake.fails(failing, 255, "no");
 
         assert!(finish(&root, &fake).contains("DID NOT START"));
-        assert_eq!(fake.lines().iter().filter(|line| line.starts_with(failing)).count(), 3);
+        assert_eq!(
+            fake.lines()
+                .iter()
+                .filter(|line| line.starts_with(failing))
+                .count(),
+            3
+        );
         assert_eq!(owner(&root), wanted, "{failing} of {text}");
         assert!(wanted == "b" || root.names("/etc/pve/priv/cias/taken").is_empty());
     }
@@ -294,12 +404,22 @@ fn a_takeover_ejects_only_the_media_that_the_new_node_lacks() {
     let rest = format!(
         "ide1: local:iso/here.iso,media=cdrom\nide2: a_mfs:iso/x.iso,media=cdrom\nlock: backup\n\n[old]\n{missing}"
     );
-    take(&root, &format!("{missing}{rest}"), &Move::new(101, "a", "b", Way::Shared));
+    take(
+        &root,
+        &format!("{missing}{rest}"),
+        &Move::new(101, "a", "b", Way::Shared),
+    );
     let fake = Fake::default();
 
     let outcome = finish(&root, &fake);
-    assert!(outcome.contains("with its own disks; local:iso/debian.iso was EJECTED from ide0"), "{outcome}");
-    assert_eq!(root.text(&config::file("b", 101)).unwrap(), format!("ide0: none,media=cdrom\n{rest}"));
+    assert!(
+        outcome.contains("with its own disks; local:iso/debian.iso was EJECTED from ide0"),
+        "{outcome}"
+    );
+    assert_eq!(
+        root.text(&config::file("b", 101)).unwrap(),
+        format!("ide0: none,media=cdrom\n{rest}")
+    );
     assert_eq!(fake.lines(), ["qm unlock 101", "qm start 101"]);
 }
 
@@ -321,7 +441,11 @@ fn a_container_is_restored_under_the_same_rules_and_into_no_existing_directory()
     let own = "HOSTNAME=\"ct\"\nVE_PRIVATE=\"/var/lib/vz/private/101\"\n";
     for (archived, existing, wanted) in [
         (own, "/var/lib/vz/root/101", "runs on b, RESTORED"),
-        (own, "/var/lib/vz/private/101", "STAYS DOWN: /var/lib/vz/private/101 exists on b"),
+        (
+            own,
+            "/var/lib/vz/private/101",
+            "STAYS DOWN: /var/lib/vz/private/101 exists on b",
+        ),
         ("HOSTNAME=\"other\"\n", "/srv", "another guest"),
     ] {
         let tree = cluster();
@@ -329,16 +453,33 @@ fn a_container_is_restored_under_the_same_rules_and_into_no_existing_directory()
         put(&root, archive, "");
         files::make_folder(&root.path(existing), 0o755).unwrap();
         let planned = archive::newest(&root, Kind::Container, 101, None).unwrap();
-        take(&root, own, &Move { kind: Kind::Container, ..Move::new(101, "a", "b", Way::Restore(planned)) });
+        take(
+            &root,
+            own,
+            &Move {
+                kind: Kind::Container,
+                ..Move::new(101, "a", "b", Way::Restore(planned))
+            },
+        );
         let writer = root.clone();
         let fake = Fake::default()
             .prints("tar", archived)
-            .does("vzrestore", move || put(&writer, &Kind::Container.file("b", 101), own));
+            .does("vzrestore", move || {
+                put(&writer, &Kind::Container.file("b", 101), own)
+            });
 
         let outcome = finish(&root, &fake);
         assert!(outcome.contains(wanted), "{outcome}");
-        let is_restored = fake.lines().contains(&format!("vzrestore {archive} 101 -storage local"));
-        assert_eq!((is_restored, owner(&root) == "b"), (wanted.contains("RESTORED"), is_restored));
-        assert_eq!(fake.lines().last().unwrap() == "pvectl start 101", is_restored);
+        let is_restored = fake
+            .lines()
+            .contains(&format!("vzrestore {archive} 101 -storage local"));
+        assert_eq!(
+            (is_restored, owner(&root) == "b"),
+            (wanted.contains("RESTORED"), is_restored)
+        );
+        assert_eq!(
+            fake.lines().last().unwrap() == "pvectl start 101",
+            is_restored
+        );
     }
 }

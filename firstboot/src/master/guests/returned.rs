@@ -27,11 +27,17 @@ pub struct Leftover {
 /// The names under which this server, now `me`, was removed from the cluster.
 pub fn former_names(root: &Sysroot, me: &str) -> Result<Vec<String>> {
     let ledger = ledger_store::read(root)?;
-    let own = ledger.entries().find(|entry| entry.place.name == me && entry.state != State::Retired);
+    let own = ledger
+        .entries()
+        .find(|entry| entry.place.name == me && entry.state != State::Retired);
     let machine = own.map(|entry| entry.machine);
-    let former =
-        ledger.entries().filter(|entry| entry.state == State::Retired && Some(entry.machine) == machine);
-    Ok(former.map(|entry| entry.place.name.clone()).filter(|name| name != me).collect())
+    let former = ledger
+        .entries()
+        .filter(|entry| entry.state == State::Retired && Some(entry.machine) == machine);
+    Ok(former
+        .map(|entry| entry.place.name.clone())
+        .filter(|name| name != me)
+        .collect())
 }
 
 /// The leftovers of this node, `me`, including those from the time of its `former_names`.
@@ -39,17 +45,28 @@ pub fn leftovers(root: &Sysroot, me: &str, former_names: &[String]) -> Vec<Lefto
     let mut found = Vec::new();
     for kind in Kind::ALL {
         for id in config::put_aside(root, me, kind) {
-            found.push(Leftover { id, kind, file: config::aside_of(kind, me, id), former_name: None });
+            found.push(Leftover {
+                id,
+                kind,
+                file: config::aside_of(kind, me, id),
+                former_name: None,
+            });
         }
 
         let prefix = format!("{}-", kind.folder());
         for former in former_names {
             let directory = format!("{FOLDER}/removed/{former}");
             for name in root.names(&directory) {
-                let id =
-                    name.strip_prefix(&prefix).and_then(|rest| rest.strip_suffix(".conf.dead")?.parse().ok());
+                let id = name
+                    .strip_prefix(&prefix)
+                    .and_then(|rest| rest.strip_suffix(".conf.dead")?.parse().ok());
                 let file = format!("{directory}/{name}");
-                found.extend(id.map(|id| Leftover { id, kind, file, former_name: Some(former.clone()) }));
+                found.extend(id.map(|id| Leftover {
+                    id,
+                    kind,
+                    file,
+                    former_name: Some(former.clone()),
+                }));
             }
         }
     }
@@ -59,14 +76,24 @@ pub fn leftovers(root: &Sysroot, me: &str, former_names: &[String]) -> Vec<Lefto
 /// Shuts the old copy of a guest down and sets it aside, as far as that is safe now. Returns the copy once it is done.
 /// The caller has proven that `/etc/pve` is current.
 pub fn settle(system: &System, me: &str, leftover: &Leftover) -> Result<Option<SetAsideCopy>> {
-    let (root, Leftover { id, kind, file, former_name }) = (&system.root, leftover);
+    let (
+        root,
+        Leftover {
+            id,
+            kind,
+            file,
+            former_name,
+        },
+    ) = (&system.root, leftover);
     let is_moving = || moves::open(root).iter().any(|each| each.id == *id);
     let owner = config::find(root, *id);
 
     match &owner {
         None if is_moving() => return Ok(None),
         None if root.has(&moves::adoption_marker(*kind, me, *id)) => {
-            system.log.say(&format!("guests: {id} stays here, as its restore has not ended"));
+            system.log.say(&format!(
+                "guests: {id} stays here, as its restore has not ended"
+            ));
             files::rename(&root.path(file), &root.path(&kind.file(me, *id)))?;
             files::remove(&root.path(&moves::adoption_marker(*kind, me, *id)))?;
             return Ok(None);
@@ -88,9 +115,12 @@ pub fn settle(system: &System, me: &str, leftover: &Leftover) -> Result<Option<S
     if is_moving() || !root.has(file) {
         return Ok(None);
     }
-    let moved = former_name.as_ref().map(|former| set_aside::files_moved_at_rejoin(root, former, &guest));
+    let moved = former_name
+        .as_ref()
+        .map(|former| set_aside::files_moved_at_rejoin(root, former, &guest));
     let moved = moved.unwrap_or_default();
-    let has_disks = !moved.is_empty() || !set_aside::abandoned_volumes(root, me, &guest)?.is_empty();
+    let has_disks =
+        !moved.is_empty() || !set_aside::abandoned_volumes(root, me, &guest)?.is_empty();
     if !has_disks && set_aside::unfinished(root, me, *id).is_none() {
         files::remove(&root.path(file))?;
         return Ok(None);

@@ -56,7 +56,8 @@ pub struct SetAsideCopy {
 /// The copies on all nodes, including those whose files a person has deleted.
 pub fn all(root: &Sysroot) -> Vec<SetAsideCopy> {
     let read = |name: &String| {
-        root.json(&format!("{RECORDS}/{name}")).filter(|copy: &SetAsideCopy| copy.name == *name)
+        root.json(&format!("{RECORDS}/{name}"))
+            .filter(|copy: &SetAsideCopy| copy.name == *name)
     };
     root.names(RECORDS).iter().filter_map(read).collect()
 }
@@ -72,14 +73,20 @@ pub fn on_node(root: &Sysroot, me: &str) -> Vec<SetAsideCopy> {
 pub fn forget_deleted(root: &Sysroot, me: &str) -> Result<()> {
     // A file on a storage that is not mounted is not deleted.
     let is_deleted = |file: &RenamedFile| {
-        let storage_is_there = root.path(&file.original).ancestors().nth(2).is_some_and(Path::exists);
+        let storage_is_there = root
+            .path(&file.original)
+            .ancestors()
+            .nth(2)
+            .is_some_and(Path::exists);
         storage_is_there && !root.has(&file.kept)
     };
-    for copy in all(root).iter().filter(|copy| copy.node == me && copy.is_complete && !copy.files.is_empty())
+    for copy in all(root)
+        .iter()
+        .filter(|copy| copy.node == me && copy.is_complete && !copy.files.is_empty())
     {
         // A revert that was cut short has given the files their old names, and still needs the configuration.
-        let may_be_reverting =
-            config::find(root, copy.id).is_none() && copy.files.iter().any(|file| root.has(&file.original));
+        let may_be_reverting = config::find(root, copy.id).is_none()
+            && copy.files.iter().any(|file| root.has(&file.original));
         if copy.files.iter().all(is_deleted) && !may_be_reverting {
             files::remove(&root.path(&format!("{RECORDS}/{}", copy.name)))?;
         }
@@ -89,7 +96,10 @@ pub fn forget_deleted(root: &Sysroot, me: &str) -> Result<()> {
 
 /// Where a server that was removed under the name `former` has moved `path` before it joined again, if it has.
 fn moved_at_rejoin(root: &Sysroot, former: &str, path: &str) -> Option<String> {
-    let moved = format!("{LOCAL_STORAGE_PATH}/removed-{former}{}", path.strip_prefix(LOCAL_STORAGE_PATH)?);
+    let moved = format!(
+        "{LOCAL_STORAGE_PATH}/removed-{former}{}",
+        path.strip_prefix(LOCAL_STORAGE_PATH)?
+    );
     root.has(&moved).then_some(moved)
 }
 
@@ -98,7 +108,10 @@ pub fn files_moved_at_rejoin(root: &Sysroot, former: &str, guest: &Config) -> Ve
     let disks = guest.volumes.iter().chain(&guest.snapshot_volumes);
     let paths: BTreeSet<&String> = disks.filter_map(|disk| disk.path.as_ref()).collect();
     let moved = |path: &String| {
-        Some(RenamedFile { original: path.clone(), kept: moved_at_rejoin(root, former, path)? })
+        Some(RenamedFile {
+            original: path.clone(),
+            kept: moved_at_rejoin(root, former, path)?,
+        })
     };
     paths.into_iter().filter_map(moved).collect()
 }
@@ -128,7 +141,13 @@ pub fn abandoned_volumes(root: &Sysroot, me: &str, guest: &Config) -> Result<Vec
     for kind in Kind::ALL {
         for id in config::owned_of(root, me, kind)? {
             let other = Config::read(root, &kind.file(me, id))?;
-            in_use.extend(other.volumes.into_iter().chain(other.snapshot_volumes).map(|volume| volume.name));
+            in_use.extend(
+                other
+                    .volumes
+                    .into_iter()
+                    .chain(other.snapshot_volumes)
+                    .map(|volume| volume.name),
+            );
         }
     }
 
@@ -177,7 +196,9 @@ pub fn keep(
 
 /// The copy of the guest `id` whose renaming was cut short on this node, `me`.
 pub fn unfinished(root: &Sysroot, me: &str, id: u32) -> Option<SetAsideCopy> {
-    all(root).into_iter().find(|copy| copy.node == me && copy.id == id && !copy.is_complete)
+    all(root)
+        .into_iter()
+        .find(|copy| copy.node == me && copy.id == id && !copy.is_complete)
 }
 
 fn plan(
@@ -195,33 +216,58 @@ fn plan(
 
     for volume in abandoned_volumes(root, me, guest)? {
         // A path that is on no storage may be a device, and linked clones need a template's image under its name.
-        let is_renamed = guest.kind == Kind::Container || volume.storage.is_some() && !guest.is_template;
-        let is_moved = files.iter().any(|file| volume.path.as_ref() == Some(&file.original));
+        let is_renamed =
+            guest.kind == Kind::Container || volume.storage.is_some() && !guest.is_template;
+        let is_moved = files
+            .iter()
+            .any(|file| volume.path.as_ref() == Some(&file.original));
         if let Some(original) = volume.path.filter(|_| is_renamed && !is_moved) {
-            let kept = format!("{}.set-aside-{}", original.trim_end_matches('/'), stamp(time));
+            let kept = format!(
+                "{}.set-aside-{}",
+                original.trim_end_matches('/'),
+                stamp(time)
+            );
             ensure!(!root.has(&kept), "{kept} exists already");
             files.push(RenamedFile { original, kept });
         }
     }
 
     let Config { id, kind, .. } = *guest;
-    Ok(SetAsideCopy { name: name_at(time), id, kind, node: me.to_owned(), config, files, is_complete: false })
+    Ok(SetAsideCopy {
+        name: name_at(time),
+        id,
+        kind,
+        node: me.to_owned(),
+        config,
+        files,
+        is_complete: false,
+    })
 }
 
 /// A time such as `20140310T020001Z`.
 fn stamp(time: SystemTime) -> String {
-    humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], "")
+    humantime::format_rfc3339_seconds(time)
+        .to_string()
+        .replace(['-', ':'], "")
 }
 
 impl SetAsideCopy {
     fn write(&self, root: &Sysroot) -> Result<()> {
-        files::write_shared(&root.path(&format!("{RECORDS}/{}", self.name)), serde_json::to_vec(self)?)?;
+        files::write_shared(
+            &root.path(&format!("{RECORDS}/{}", self.name)),
+            serde_json::to_vec(self)?,
+        )?;
         disk::sync(root)
     }
 
     /// The guest as it was.
     pub fn guest(&self, root: &Sysroot) -> Result<Config> {
-        Ok(Config::parse(self.kind, self.id, &self.config, &config::storages(root)?))
+        Ok(Config::parse(
+            self.kind,
+            self.id,
+            &self.config,
+            &config::storages(root)?,
+        ))
     }
 
     /// The command that goes back to this copy.
@@ -232,11 +278,17 @@ impl SetAsideCopy {
     /// A sentence about this copy, on the node that has it.
     pub fn describe(&self, root: &Sysroot) -> String {
         let with_size = |file: &RenamedFile| match root.path(&file.kept).metadata() {
-            Ok(found) if found.is_file() => format!("{} ({})", file.kept, human(found.blocks() * 512)),
+            Ok(found) if found.is_file() => {
+                format!("{} ({})", file.kept, human(found.blocks() * 512))
+            }
             _ => file.kept.clone(),
         };
         let files: Vec<String> = self.files.iter().map(with_size).collect();
-        let kept = if files.is_empty() { "its volumes".to_owned() } else { files.join(", ") };
+        let kept = if files.is_empty() {
+            "its volumes".to_owned()
+        } else {
+            files.join(", ")
+        };
         format!(
             "{} keeps a copy of guest {} in {kept}; `{}` goes back to it",
             self.node,
@@ -249,10 +301,14 @@ impl SetAsideCopy {
     /// current copy is set aside.
     pub fn require_usable(&self, root: &Sysroot) -> Result<()> {
         let current = self.kind.file(&self.node, self.id);
-        let current = root.has(&current).then(|| Config::read(root, &current)).transpose()?;
+        let current = root
+            .has(&current)
+            .then(|| Config::read(root, &current))
+            .transpose()?;
         let is_current = |path: &String| {
-            let mut volumes =
-                current.iter().flat_map(|guest| guest.volumes.iter().chain(&guest.snapshot_volumes));
+            let mut volumes = current
+                .iter()
+                .flat_map(|guest| guest.volumes.iter().chain(&guest.snapshot_volumes));
             volumes.any(|volume| volume.path.as_ref() == Some(path))
         };
         // Only an earlier revert that was cut short leaves the guest without a configuration.
@@ -263,7 +319,9 @@ impl SetAsideCopy {
                 (true, true) if !is_current(original) => {
                     bail!("{original} is in the way of {kept}: rename it")
                 }
-                (false, is_back) if !(is_back && may_be_back) => bail!("{kept} does not exist any more"),
+                (false, is_back) if !(is_back && may_be_back) => {
+                    bail!("{kept} does not exist any more")
+                }
                 _ => {}
             }
         }
@@ -271,7 +329,11 @@ impl SetAsideCopy {
         for disk in self.guest(root)?.with_role(Role::Disk) {
             let Some(path) = &disk.path else { continue };
             let is_renamed = self.files.iter().any(|file| file.original == *path);
-            ensure!(is_renamed || root.has(path), "{path}, the copy's {}, does not exist any more", disk.key);
+            ensure!(
+                is_renamed || root.has(path),
+                "{path}, the copy's {}, does not exist any more",
+                disk.key
+            );
         }
         Ok(())
     }
@@ -283,14 +345,18 @@ impl SetAsideCopy {
         }
         self.require_usable(root)?;
 
-        for RenamedFile { original, kept } in self.files.iter().filter(|file| root.has(&file.kept)) {
+        for RenamedFile { original, kept } in self.files.iter().filter(|file| root.has(&file.kept))
+        {
             let target = root.path(original);
             if let Some(directory) = target.parent().filter(|directory| !directory.exists()) {
                 files::make_folder(directory, 0o755)?;
             }
             files::rename(&root.path(kept), &target)?;
         }
-        files::write_shared(&root.path(&self.kind.file(&self.node, self.id)), files::encoded(&self.config))?;
+        files::write_shared(
+            &root.path(&self.kind.file(&self.node, self.id)),
+            files::encoded(&self.config),
+        )?;
         files::remove(&root.path(&format!("{RECORDS}/{}", self.name)))?;
         disk::sync(root)
     }

@@ -17,17 +17,28 @@ const GUEST: &str = "virtio0: local:101/vm-101-disk-1.raw\nvirtio1: a_mfs:101/da
                      \n[old]\nvirtio0: local:101/vm-101-disk-1.raw\nvmstate: local:101/state.raw\n";
 const DISK: &str = "/var/lib/vz/images/101/vm-101-disk-1.raw";
 const STATE: &str = "/var/lib/vz/images/101/state.raw";
-const UNTOUCHED: [&str; 2] = ["/mnt/mfs/a/images/101/data.raw", "/var/lib/vz/template/iso/a.iso"];
+const UNTOUCHED: [&str; 2] = [
+    "/mnt/mfs/a/images/101/data.raw",
+    "/var/lib/vz/template/iso/a.iso",
+];
 
 /// Makes this the node a, whose guest 101 was restored on b.
 fn come_back(root: &Sysroot) {
     put(root, &config::aside("a", 101), GUEST);
     put(root, &config::file("b", 101), GUEST);
-    [DISK, STATE].iter().chain(&UNTOUCHED).for_each(|file| put(root, file, "newest"));
+    [DISK, STATE]
+        .iter()
+        .chain(&UNTOUCHED)
+        .for_each(|file| put(root, file, "newest"));
 }
 
 fn target() -> Peer {
-    Peer { name: "b".to_owned(), address: [10, 254, 1, 1].into(), keys: None, in_maintenance: false }
+    Peer {
+        name: "b".to_owned(),
+        address: [10, 254, 1, 1].into(),
+        keys: None,
+        in_maintenance: false,
+    }
 }
 
 fn settle(root: &Sysroot) -> Option<SetAsideCopy> {
@@ -46,14 +57,36 @@ fn a_returning_node_renames_its_local_disks_once_the_move_has_ended() {
 
     open.remove(&root).unwrap();
     let copy = settle(&root).unwrap();
-    assert_eq!(copy.files.iter().map(|file| file.original.as_str()).collect::<Vec<_>>(), [DISK, STATE]);
+    assert_eq!(
+        copy.files
+            .iter()
+            .map(|file| file.original.as_str())
+            .collect::<Vec<_>>(),
+        [DISK, STATE]
+    );
     for file in &copy.files {
-        assert_eq!((root.has(&file.original), root.text(&file.kept).unwrap().as_str()), (false, "newest"));
-        assert!(file.kept.ends_with('Z'), "Proxmox VE would take {} for an image", file.kept);
+        assert_eq!(
+            (
+                root.has(&file.original),
+                root.text(&file.kept).unwrap().as_str()
+            ),
+            (false, "newest")
+        );
+        assert!(
+            file.kept.ends_with('Z'),
+            "Proxmox VE would take {} for an image",
+            file.kept
+        );
     }
     assert!(UNTOUCHED.iter().all(|file| root.has(file)));
-    assert!(copy.describe(&root).contains(&format!("`cias revert {}`", copy.name)));
-    assert_eq!((settle(&root), set_aside::on_node(&root, "a")), (None, vec![copy]));
+    assert!(
+        copy.describe(&root)
+            .contains(&format!("`cias revert {}`", copy.name))
+    );
+    assert_eq!(
+        (settle(&root), set_aside::on_node(&root, "a")),
+        (None, vec![copy])
+    );
 }
 
 #[test]
@@ -62,8 +95,16 @@ fn a_renaming_that_was_cut_short_goes_on_under_the_same_name() {
     let root = tree.root();
     come_back(&root);
     let copy = settle(&root).unwrap();
-    let record = serde_json::to_string(&SetAsideCopy { is_complete: false, ..copy.clone() }).unwrap();
-    put(&root, &format!("/etc/pve/priv/cias/set-aside/{}", copy.name), &record);
+    let record = serde_json::to_string(&SetAsideCopy {
+        is_complete: false,
+        ..copy.clone()
+    })
+    .unwrap();
+    put(
+        &root,
+        &format!("/etc/pve/priv/cias/set-aside/{}", copy.name),
+        &record,
+    );
     put(&root, &config::aside("a", 101), GUEST);
     std::fs::rename(root.path(&copy.files[1].kept), root.path(STATE)).unwrap();
 
@@ -102,12 +143,23 @@ fn a_node_that_returns_while_its_removal_restores_a_guest_keeps_it() {
 fn a_server_that_was_removed_and_has_joined_again_offers_the_disks_that_it_moved_away() {
     let tree = cluster();
     let root = tree.root();
-    put(&root, "/etc/pve/priv/cias/removed/old/qemu-server-101.conf.dead", GUEST);
-    put(&root, "/var/lib/vz/removed-old/images/101/vm-101-disk-1.raw", "newest");
+    put(
+        &root,
+        "/etc/pve/priv/cias/removed/old/qemu-server-101.conf.dead",
+        GUEST,
+    );
+    put(
+        &root,
+        "/var/lib/vz/removed-old/images/101/vm-101-disk-1.raw",
+        "newest",
+    );
     put(&root, UNTOUCHED[0], "");
 
     settle(&root).unwrap().reinstate(&root).unwrap();
-    assert_eq!((root.text(DISK).unwrap().as_str(), settle(&root)), ("newest", None));
+    assert_eq!(
+        (root.text(DISK).unwrap().as_str(), settle(&root)),
+        ("newest", None)
+    );
 }
 
 #[test]
@@ -128,7 +180,10 @@ fn going_back_overwrites_nothing_and_needs_all_disks() {
 
     put(&root, UNTOUCHED[0], "");
     copy.reinstate(&root).unwrap();
-    assert_eq!([DISK, &config::file("a", 101)].map(|file| root.text(file).unwrap()), ["newest", GUEST]);
+    assert_eq!(
+        [DISK, &config::file("a", 101)].map(|file| root.text(file).unwrap()),
+        ["newest", GUEST]
+    );
     assert_eq!(set_aside::all(&root), []);
 }
 
@@ -140,9 +195,17 @@ fn a_containers_directory_is_set_aside_and_forgotten_only_when_a_person_has_dele
     put(&root, &file, "VE_PRIVATE=\"/var/lib/vz/private/$VEID\"\n");
     put(&root, "/var/lib/vz/private/110/etc/hostname", "ct");
 
-    let copy = set_aside::keep(&root, "a", &Config::read(&root, &file).unwrap(), &file, Vec::new()).unwrap();
+    let copy = set_aside::keep(
+        &root,
+        "a",
+        &Config::read(&root, &file).unwrap(),
+        &file,
+        Vec::new(),
+    )
+    .unwrap();
     assert!(
-        root.has(&format!("{}/etc/hostname", copy.files[0].kept)) && !root.has("/var/lib/vz/private/110")
+        root.has(&format!("{}/etc/hostname", copy.files[0].kept))
+            && !root.has("/var/lib/vz/private/110")
     );
     set_aside::forget_deleted(&root, "a").unwrap();
     assert_eq!(set_aside::all(&root).len(), 1);
@@ -156,11 +219,19 @@ fn a_containers_directory_is_set_aside_and_forgotten_only_when_a_person_has_dele
 fn a_migration_is_refused_while_the_target_restores_the_same_number() {
     let tree = cluster();
     let root = tree.root();
-    put(&root, &config::file("a", 101), "virtio0: a_mfs:101/data.raw\n");
+    put(
+        &root,
+        &config::file("a", 101),
+        "virtio0: a_mfs:101/data.raw\n",
+    );
     let fake = Fake::default();
-    let check = || migration_target::check(&fake.on(root.clone()), Kind::Machine, 101, "a", &target());
+    let check =
+        || migration_target::check(&fake.on(root.clone()), Kind::Machine, 101, "a", &target());
     check().unwrap();
-    assert!(fake.lines().is_empty(), "nothing is copied, so nobody is asked");
+    assert!(
+        fake.lines().is_empty(),
+        "nothing is copied, so nobody is asked"
+    );
 
     put(&root, &format!("{}.4160.tmp", config::file("b", 101)), "");
     assert_eq!(Class::of(&check().unwrap_err()), Class::Refused);
@@ -170,10 +241,21 @@ fn a_migration_is_refused_while_the_target_restores_the_same_number() {
 fn a_migration_needs_the_targets_word_that_it_has_none_of_the_files() {
     let tree = cluster();
     let root = tree.root();
-    let place = NodeAddress { address: [10, 254, 0, 1].into(), name: "a".into(), fqdn: "a.x".into() };
-    Journal::open(&root).unwrap().update(|state| state.place = Some(place)).unwrap();
+    let place = NodeAddress {
+        address: [10, 254, 0, 1].into(),
+        name: "a".into(),
+        fqdn: "a.x".into(),
+    };
+    Journal::open(&root)
+        .unwrap()
+        .update(|state| state.place = Some(place))
+        .unwrap();
     // `qm migrate` also copies an image that the configuration does not name.
-    put(&root, &config::file("a", 101), "virtio0: a_mfs:101/data.raw\n");
+    put(
+        &root,
+        &config::file("a", 101),
+        "virtio0: a_mfs:101/data.raw\n",
+    );
     put(&root, DISK, "");
     let check = |answer: &str| {
         let fake = Fake::default().prints("ssh", answer);
@@ -184,5 +266,10 @@ fn a_migration_needs_the_targets_word_that_it_has_none_of_the_files() {
     assert!(check("").unwrap_err().to_string().contains("has not said"));
     let refusal = check(&format!("exists {DISK}\nchecked\n")).unwrap_err();
     assert_eq!(Class::of(&refusal), Class::Refused);
-    assert!(refusal.to_string().contains(&format!("would overwrite {DISK} on b")), "{refusal}");
+    assert!(
+        refusal
+            .to_string()
+            .contains(&format!("would overwrite {DISK} on b")),
+        "{refusal}"
+    );
 }

@@ -62,7 +62,11 @@ impl Gone {
     /// How sure it is that its guests stop by themselves.
     pub fn certainty(&self) -> Certainty {
         let Some(ran) = &self.ran else {
-            return if self.declared.is_some() { Certainty::Declared } else { Certainty::Unsure };
+            return if self.declared.is_some() {
+                Certainty::Declared
+            } else {
+                Certainty::Unsure
+            };
         };
 
         let has_pinned = ran.values().any(|handling| *handling == Handling::Pinned);
@@ -81,7 +85,8 @@ impl Silence {
         if self.online.is_empty() || !members.is_quorate_in(&site.site.cluster_name) {
             self.without_quorum = now;
         }
-        self.online.extend(members.online().into_iter().map(|name| (name, now)));
+        self.online
+            .extend(members.online().into_iter().map(|name| (name, now)));
     }
 
     /// A person says that this node is off. That holds until it shows itself again.
@@ -113,15 +118,25 @@ impl Silence {
             .collect();
         let is_alone = offline.len() == 1;
 
-        let gone = offline.into_iter().map(|name| (name, self.node(site, view, name, is_alone)));
-        gone.filter_map(|(name, gone)| Some((name.clone(), gone?))).collect()
+        let gone = offline
+            .into_iter()
+            .map(|name| (name, self.node(site, view, name, is_alone)));
+        gone.filter_map(|(name, gone)| Some((name.clone(), gone?)))
+            .collect()
     }
 
     /// What is known of one offline node. It `is_alone` if no other node is offline.
     fn node(&self, site: &Site, view: &View, name: &str, is_alone: bool) -> Option<Gone> {
-        let peer = view.peers.values().filter(|peer| peer.card.name == name).max_by_key(|peer| peer.heard);
+        let peer = view
+            .peers
+            .values()
+            .filter(|peer| peer.card.name == name)
+            .max_by_key(|peer| peer.heard);
         let pulse = peer.and_then(|peer| peer.pulse.as_ref());
-        let heard = peer.map(|peer| peer.heard).max(pulse.map(|(at, _)| *at)).unwrap_or_default();
+        let heard = peer
+            .map(|peer| peer.heard)
+            .max(pulse.map(|(at, _)| *at))
+            .unwrap_or_default();
 
         let silent_since = heard.max(view.leads?);
         let takeover_delay = site.guests.takeover_delay();
@@ -137,7 +152,9 @@ impl Silence {
         let are_frozen = pulse.is_none_or(|(_, pulse)| {
             local_stop_delay(pulse, takeover_delay).is_none_or(|delay| view.at >= last_sign + delay)
         });
-        let is_overdue = site.local_restore_delay().is_some_and(|delay| view.at >= silent_since + delay);
+        let is_overdue = site
+            .local_restore_delay()
+            .is_some_and(|delay| view.at >= silent_since + delay);
         let has_own_time = matches!(site.guests.restore_minutes, RestoreTime::Minutes(_));
         let has_shut_down = peer.is_some_and(|peer| peer.card.is_leaving);
         let is_wanted = self.restore_requested.get(name).is_some_and(still_holds)
@@ -146,8 +163,9 @@ impl Silence {
         Some(Gone {
             heard,
             ran: pulse.map(|(_, pulse)| guests_that_ran(pulse)),
-            is_guarded: pulse
-                .is_some_and(|(at, pulse)| pulse.is_guarded && online < *at + ONLINE_WITHOUT_DAEMON),
+            is_guarded: pulse.is_some_and(|(at, pulse)| {
+                pulse.is_guarded && online < *at + ONLINE_WITHOUT_DAEMON
+            }),
             local_guests: match (are_frozen, is_overdue, is_wanted) {
                 (false, ..) => LocalGuests::MayRun,
                 (true, false, _) => LocalGuests::Frozen,
@@ -161,12 +179,16 @@ impl Silence {
 
 fn guests_that_ran(pulse: &Pulse) -> BTreeMap<u32, Handling> {
     let all = pulse.guests.iter().map(|id| (*id, pulse.handling(*id)));
-    all.filter(|(_, handling)| *handling != Handling::BackupOnly).collect()
+    all.filter(|(_, handling)| *handling != Handling::BackupOnly)
+        .collect()
 }
 
 /// How long after a node's last sign of life its local guests have surely stopped; `None` if it has none.
 fn local_stop_delay(pulse: &Pulse, takeover_delay: Duration) -> Option<Duration> {
-    let has_local = pulse.handling.values().any(|handling| *handling == Handling::Local);
+    let has_local = pulse
+        .handling
+        .values()
+        .any(|handling| *handling == Handling::Local);
     // Clocks may differ by 2 %, a node trusts its quorum for a while, and its watchdog may have to act.
     let watchdog_delay = takeover_delay.saturating_sub(LIFE);
     has_local.then(|| pulse.local_grace.mul_f64(1.02) + MEMBERSHIP_CHANGE + watchdog_delay)
@@ -174,7 +196,11 @@ fn local_stop_delay(pulse: &Pulse, takeover_delay: Duration) -> Option<Duration>
 
 /// May the Master have `/etc/pve` go on without the offline nodes? Not if those could have a quorum themselves.
 pub fn may_lower_quorum(members: &Members, gone: &BTreeMap<String, Gone>) -> bool {
-    let offline = members.nodes.keys().filter(|name| !members.is_online(name)).count();
+    let offline = members
+        .nodes
+        .keys()
+        .filter(|name| !members.is_online(name))
+        .count();
     let unsure = gone.values().filter(|gone| gone.declared.is_none()).count();
     offline > 0 && offline == gone.len() && unsure * 2 <= members.nodes.len()
 }

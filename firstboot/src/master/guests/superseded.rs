@@ -24,8 +24,15 @@ const SIGNAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Takes a VM off the network, where its restored copy has the same addresses. Call this before the VM thaws.
 pub fn disconnect(system: &System, id: u32) -> Result<()> {
     let prefix = format!("tap{id}i");
-    for interface in system.root.names("/sys/class/net").iter().filter(|name| name.starts_with(&prefix)) {
-        system.runner.run(&Command::new("ip").args(["link", "set", interface, "down"]))?;
+    for interface in system
+        .root
+        .names("/sys/class/net")
+        .iter()
+        .filter(|name| name.starts_with(&prefix))
+    {
+        system
+            .runner
+            .run(&Command::new("ip").args(["link", "set", interface, "down"]))?;
     }
     Ok(())
 }
@@ -49,14 +56,22 @@ pub fn shut_down_local_vm(system: &System, id: u32) -> Result<()> {
     disconnect(system, id)?;
     send(system, id, Signal::SIGCONT);
     let Err(error) = acpi::shut_down(system, id, SHUTDOWN_TIMEOUT) else {
-        system.log.say(&format!("guests: the old copy of {id} has shut down cleanly"));
+        system.log.say(&format!(
+            "guests: the old copy of {id} has shut down cleanly"
+        ));
         return Ok(());
     };
-    system.log.say(&format!("guests: the old copy of {id} is ended: {error:#}"));
+    system
+        .log
+        .say(&format!("guests: the old copy of {id} is ended: {error:#}"));
 
     // QEMU still flushes its disks on this signal.
     send(system, id, Signal::SIGTERM);
-    if ends_within(system, id, SIGNAL_TIMEOUT)? { Ok(()) } else { kill(system, id) }
+    if ends_within(system, id, SIGNAL_TIMEOUT)? {
+        Ok(())
+    } else {
+        kill(system, id)
+    }
 }
 
 fn kill(system: &System, id: u32) -> Result<()> {
@@ -77,10 +92,15 @@ fn send(system: &System, id: u32, signal: Signal) {
 /// A container runs here only if a person has declared this node dead while it was merely cut off.
 fn stop_container(system: &System, id: u32) -> Result<()> {
     let mount_point = format!("{LOCAL_STORAGE_PATH}/root/{id}");
-    if mounts::all(&system.root).iter().any(|mount| mount.point == mount_point) {
-        system
-            .runner
-            .run(&Command::new("vzctl").args(["stop", &id.to_string()]).limit(SHUTDOWN_TIMEOUT * 2))?;
+    if mounts::all(&system.root)
+        .iter()
+        .any(|mount| mount.point == mount_point)
+    {
+        system.runner.run(
+            &Command::new("vzctl")
+                .args(["stop", &id.to_string()])
+                .limit(SHUTDOWN_TIMEOUT * 2),
+        )?;
     }
     Ok(())
 }

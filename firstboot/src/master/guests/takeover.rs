@@ -56,7 +56,9 @@ impl Obstacle {
                     "STAYS THERE: that node cannot be kept from its storage, which is not MooseFS or NFS; {dead}"
                 )
             }
-            Self::NotFrozen => format!("STAYS THERE: it runs on if that node is only cut off; {dead}"),
+            Self::NotFrozen => {
+                format!("STAYS THERE: it runs on if that node is only cut off; {dead}")
+            }
             Self::LocalDisk(None) => {
                 format!(
                     "STAYS THERE: its newest data are on a disk of that node; {dead} to restore it from a backup"
@@ -84,10 +86,19 @@ pub struct Candidate<'a> {
 /// Decides for one guest. `restore_delay` is what [`automatic_restore_delay`] returns for its node.
 ///
 /// [`automatic_restore_delay`]: super::terms::automatic_restore_delay
-pub fn decide(site: &Site, gone: &Gone, restore_delay: Option<Duration>, guest: &Candidate) -> Decision {
+pub fn decide(
+    site: &Site,
+    gone: &Gone,
+    restore_delay: Option<Duration>,
+    guest: &Candidate,
+) -> Decision {
     let config = guest.config;
     let is_container = config.kind == Kind::Container;
-    let announced = gone.ran.as_ref().and_then(|ran| ran.get(&guest.id)).copied();
+    let announced = gone
+        .ran
+        .as_ref()
+        .and_then(|ran| ran.get(&guest.id))
+        .copied();
 
     // Where the heartbeat cannot tell what ran, the guests that start at boot stand for that.
     let is_unknown = gone.ran.is_none() || is_container || gone.declared.is_some();
@@ -149,11 +160,26 @@ mod tests {
 
     fn gone(handling: Handling, local_guests: LocalGuests) -> Gone {
         let ran = Some([(100, handling)].into());
-        Gone { heard: Duration::ZERO, ran, is_guarded: true, local_guests, declared: None }
+        Gone {
+            heard: Duration::ZERO,
+            ran,
+            is_guarded: true,
+            local_guests,
+            declared: None,
+        }
     }
 
     fn decision(site: &Site, gone: &Gone, config: &Config) -> Decision {
-        decide(site, gone, DELAY, &Candidate { id: 100, config, was_arriving: false })
+        decide(
+            site,
+            gone,
+            DELAY,
+            &Candidate {
+                id: 100,
+                config,
+                was_arriving: false,
+            },
+        )
     }
 
     #[test]
@@ -169,8 +195,16 @@ mod tests {
         ] {
             let (site, config) = (example_site(), read(text));
             assert_eq!(Handling::of(&config, false, DELAY), handling, "{text}");
-            assert_eq!(decision(&site, &gone(handling, LocalGuests::MayRun), &config), at_first, "{text}");
-            assert_eq!(decision(&site, &gone(handling, LocalGuests::ToRestore), &config), when_due, "{text}");
+            assert_eq!(
+                decision(&site, &gone(handling, LocalGuests::MayRun), &config),
+                at_first,
+                "{text}"
+            );
+            assert_eq!(
+                decision(&site, &gone(handling, LocalGuests::ToRestore), &config),
+                when_due,
+                "{text}"
+            );
         }
     }
 
@@ -190,19 +224,45 @@ mod tests {
     #[test]
     fn the_nodes_word_counts_where_the_configuration_has_changed_since() {
         let running = gone(Handling::Local, LocalGuests::MayRun);
-        assert_eq!(decision(&example_site(), &running, &read(SHARED)), Decision::Leave(Obstacle::NotFrozen));
+        assert_eq!(
+            decision(&example_site(), &running, &read(SHARED)),
+            Decision::Leave(Obstacle::NotFrozen)
+        );
     }
 
     #[test]
     fn containers_and_guests_on_iscsi_move_by_a_persons_word() {
         let site = example_site();
-        let container = Config { kind: Kind::Container, starts_at_boot: true, ..read(SHARED) };
-        let unheard = Gone { ran: Some([].into()), ..gone(Handling::Movable, LocalGuests::ToRestore) };
-        assert_eq!(decision(&site, &unheard, &container), Decision::Leave(Obstacle::Container));
+        let container = Config {
+            kind: Kind::Container,
+            starts_at_boot: true,
+            ..read(SHARED)
+        };
+        let unheard = Gone {
+            ran: Some([].into()),
+            ..gone(Handling::Movable, LocalGuests::ToRestore)
+        };
+        assert_eq!(
+            decision(&site, &unheard, &container),
+            Decision::Leave(Obstacle::Container)
+        );
 
         let declared = Some(Duration::from_secs(1));
-        assert_eq!(decision(&site, &Gone { declared, ..unheard }, &container), Decision::Take);
-        let pinned = Gone { declared, ..gone(Handling::Pinned, LocalGuests::MayRun) };
+        assert_eq!(
+            decision(
+                &site,
+                &Gone {
+                    declared,
+                    ..unheard
+                },
+                &container
+            ),
+            Decision::Take
+        );
+        let pinned = Gone {
+            declared,
+            ..gone(Handling::Pinned, LocalGuests::MayRun)
+        };
         assert_eq!(decision(&site, &pinned, &read(ISCSI)), Decision::Take);
     }
 }

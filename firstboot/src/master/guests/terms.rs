@@ -72,8 +72,16 @@ impl Terms {
     pub fn strictest(&self, other: &Self) -> Self {
         let stricter = |id: &u32| (*id, self.handling(*id).min(other.handling(*id)));
         // Terms without a local guest say nothing about its grace.
-        let has_local = |terms: &&Self| terms.guests.values().any(|handling| *handling == Handling::Local);
-        let graces = [self, other].into_iter().filter(has_local).map(|terms| terms.local_grace);
+        let has_local = |terms: &&Self| {
+            terms
+                .guests
+                .values()
+                .any(|handling| *handling == Handling::Local)
+        };
+        let graces = [self, other]
+            .into_iter()
+            .filter(has_local)
+            .map(|terms| terms.local_grace);
 
         Self {
             guests: self.guests.keys().map(stricter).collect(),
@@ -102,7 +110,11 @@ pub struct Hosted {
 
 /// After how long the local guests of an unreachable node are restored without a person, in a cluster of `nodes`
 /// nodes. `None` if that never happens.
-pub fn automatic_restore_delay(site: &Site, nodes: usize, is_in_maintenance: bool) -> Option<Duration> {
+pub fn automatic_restore_delay(
+    site: &Site,
+    nodes: usize,
+    is_in_maintenance: bool,
+) -> Option<Duration> {
     // By default the node watcher starts the restore, and it leaves a site of two nodes alone.
     let is_left_alone = site.guests.restore_minutes == RestoreTime::Auto && nodes <= 2;
     if is_left_alone || is_in_maintenance {

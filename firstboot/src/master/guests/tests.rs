@@ -29,13 +29,21 @@ fn only_the_disks_in_use_say_where_a_guest_can_run() {
             Disks::Shared,
             false,
         ),
-        ("virtio0: /mnt/mfs/a.raw\\nvirtio10: own:101/a.raw", Disks::Mixed, false),
+        (
+            "virtio0: /mnt/mfs/a.raw\\nvirtio10: own:101/a.raw",
+            Disks::Mixed,
+            false,
+        ),
         ("ide0: /mnt/mfs2/a.raw", Disks::Local, false),
         ("scsi0: /dev/sdb", Disks::Local, true),
         ("hostpci0: 01:00.0", Disks::Shared, true),
     ] {
         let guest = Config::read(&cluster(text).root(), &config::file("a", 101)).unwrap();
-        assert_eq!((guest.disks, guest.has_devices), (disks, has_devices), "{text}");
+        assert_eq!(
+            (guest.disks, guest.has_devices),
+            (disks, has_devices),
+            "{text}"
+        );
     }
 }
 
@@ -48,7 +56,10 @@ fn the_newest_finished_archive_is_taken_also_if_it_is_compressed() {
         "101-2026_01_15-02_00_01.vma.dat",
         "1010-2026_01_15-02_00_01.vma",
     ];
-    let tree = cluster(&format!("x\n{}", names.map(|end| path(end) + " = x").join("\n")));
+    let tree = cluster(&format!(
+        "x\n{}",
+        names.map(|end| path(end) + " = x").join("\n")
+    ));
     assert_eq!(
         [101, 102].map(|id| archive::newest(&tree.root(), Kind::Machine, id, None)),
         [Some(path(names[1])), None]
@@ -57,13 +68,29 @@ fn the_newest_finished_archive_is_taken_also_if_it_is_compressed() {
 
 #[test]
 fn guests_spread_over_the_nodes_and_only_a_real_gateway_goes_to_the_master_without_room() {
-    for (gateway, last) in [(Some(100), "master"), (None, "no node has enough free memory")] {
-        let free = [("master", 9000), ("b", 6000), ("c", 7000)].map(|(name, free)| (name.to_owned(), free));
-        let mut room = Room { master: "master".to_owned(), free: free.into(), gateway };
-        let guest = Config { memory: 4096, ..Config::default() };
-        let nodes = [101, 102, 103, 104, 100]
-            .map(|id| room.place(id, &guest, || None).map_or_else(String::from, |(node, _)| node));
-        assert_eq!(nodes, ["c", "b", "master", "no node has enough free memory", last]);
+    for (gateway, last) in [
+        (Some(100), "master"),
+        (None, "no node has enough free memory"),
+    ] {
+        let free = [("master", 9000), ("b", 6000), ("c", 7000)]
+            .map(|(name, free)| (name.to_owned(), free));
+        let mut room = Room {
+            master: "master".to_owned(),
+            free: free.into(),
+            gateway,
+        };
+        let guest = Config {
+            memory: 4096,
+            ..Config::default()
+        };
+        let nodes = [101, 102, 103, 104, 100].map(|id| {
+            room.place(id, &guest, || None)
+                .map_or_else(String::from, |(node, _)| node)
+        });
+        assert_eq!(
+            nodes,
+            ["c", "b", "master", "no node has enough free memory", last]
+        );
     }
 }
 
@@ -75,15 +102,33 @@ fn a_vm_is_read_with_its_volumes_devices_and_identity() {
     let guest = Config::read(&cluster(text).root(), &config::file("a", 101)).unwrap();
 
     let all = guest.volumes.iter().chain(&guest.snapshot_volumes);
-    let volumes: Vec<_> = all.map(|volume| (volume.role, volume.location, volume.path.as_deref())).collect();
+    let volumes: Vec<_> = all
+        .map(|volume| (volume.role, volume.location, volume.path.as_deref()))
+        .collect();
     assert_eq!(
         volumes,
         [
-            (Role::Cd, Location::Local, Some("/var/lib/vz/template/iso/a.iso")),
+            (
+                Role::Cd,
+                Location::Local,
+                Some("/var/lib/vz/template/iso/a.iso")
+            ),
             (Role::Disk, Location::Unfenceable, None),
-            (Role::Disk, Location::Local, Some("/var/lib/vz/images/101/b.qcow2")),
-            (Role::Unused, Location::Shared, Some("/mnt/mfs/a/images/101/c.raw")),
-            (Role::Disk, Location::Local, Some("/var/lib/vz/images/101/s.raw")),
+            (
+                Role::Disk,
+                Location::Local,
+                Some("/var/lib/vz/images/101/b.qcow2")
+            ),
+            (
+                Role::Unused,
+                Location::Shared,
+                Some("/mnt/mfs/a/images/101/c.raw")
+            ),
+            (
+                Role::Disk,
+                Location::Local,
+                Some("/var/lib/vz/images/101/s.raw")
+            ),
         ]
     );
     assert!(guest.has_unfenceable_disk() && guest.disks == Disks::Mixed);
@@ -98,7 +143,10 @@ fn containers_that_start_at_boot_take_memory_of_their_node() {
         "x\n/etc/pve/nodes/a/openvz/110.conf = ONBOOT=\"yes\"\\nPHYSPAGES=\"0:2G\"\n\
          /etc/pve/nodes/a/openvz/111.conf = PHYSPAGES=\"0:1G\"",
     );
-    assert_eq!(["a", "b"].map(|node| plan::container_memory(&tree.root(), node)), [2048, 0]);
+    assert_eq!(
+        ["a", "b"].map(|node| plan::container_memory(&tree.root(), node)),
+        [2048, 0]
+    );
 }
 
 #[test]

@@ -13,7 +13,15 @@ pub const NAS: &str = "/mnt/pve/";
 pub const LOCAL_STORAGE_PATH: &str = "/var/lib/vz";
 
 /// Types of storage that all nodes reach, although they do not say `shared`.
-const SHARED_TYPES: [&str; 7] = ["nfs", "glusterfs", "iscsi", "iscsidirect", "rbd", "sheepdog", "zfs"];
+const SHARED_TYPES: [&str; 7] = [
+    "nfs",
+    "glusterfs",
+    "iscsi",
+    "iscsidirect",
+    "rbd",
+    "sheepdog",
+    "zfs",
+];
 
 /// The storages of `storage.cfg`, by name.
 pub type Storages = BTreeMap<String, Storage>;
@@ -43,8 +51,14 @@ pub enum Location {
 impl Location {
     /// The location of all volumes on a storage.
     pub fn of(storage: &Storage) -> Self {
-        let is_marked_shared = storage.values.get("shared").is_some_and(|value| value != "0");
-        let is_on_moosefs = storage.values.get("path").is_some_and(|path| Path::new(path).starts_with(POINT));
+        let is_marked_shared = storage
+            .values
+            .get("shared")
+            .is_some_and(|value| value != "0");
+        let is_on_moosefs = storage
+            .values
+            .get("path")
+            .is_some_and(|path| Path::new(path).starts_with(POINT));
 
         if !is_marked_shared && !SHARED_TYPES.contains(&storage.kind.as_str()) {
             Self::Local
@@ -98,13 +112,22 @@ impl Volume {
         }
         let name = name.filter(|name| *name != "none")?;
 
-        let mut volume = Self { options, ..Self::at_path(key, role, name, storages) };
-        if let Some((storage_name, inside)) = name.split_once(':').filter(|_| !name.starts_with('/')) {
+        let mut volume = Self {
+            options,
+            ..Self::at_path(key, role, name, storages)
+        };
+        if let Some((storage_name, inside)) =
+            name.split_once(':').filter(|_| !name.starts_with('/'))
+        {
             let storage = storages.get(storage_name);
-            let directory = storage.and_then(|storage| storage.values.get("path")).map(String::as_str);
+            let directory = storage
+                .and_then(|storage| storage.values.get("path"))
+                .map(String::as_str);
             let directory = directory.or((storage_name == "local").then_some(LOCAL_STORAGE_PATH));
             volume.storage = Some(storage_name.to_owned());
-            volume.storage_type = storage.map(|storage| storage.kind.clone()).unwrap_or_default();
+            volume.storage_type = storage
+                .map(|storage| storage.kind.clone())
+                .unwrap_or_default();
             volume.path = directory.and_then(|directory| file_in_storage(directory, inside));
             volume.location = storage.map_or(Location::Local, Location::of);
         }
@@ -150,7 +173,10 @@ impl Volume {
 /// The innermost storage whose directory holds `path`.
 fn storage_around<'s>(path: &str, storages: &'s Storages) -> Option<(&'s String, &'s Storage)> {
     let holds_path = |storage: &Storage| {
-        storage.values.get("path").is_some_and(|directory| Path::new(path).starts_with(directory))
+        storage
+            .values
+            .get("path")
+            .is_some_and(|directory| Path::new(path).starts_with(directory))
     };
     let around = storages.iter().filter(|(_, storage)| holds_path(storage));
     around.max_by_key(|(_, storage)| storage.values["path"].len())

@@ -32,10 +32,12 @@ pub(super) fn keep(steward: &Steward) {
         match service::running(root) {
             Running::Crashed => steward.logged(stop)?,
             Running::Yes if must_rest => steward.logged(stop)?,
-            Running::No | Running::Yes if may_start && root.has(STOPPED) => steward.logged(|system| {
-                service::start(system)?;
-                files::remove(&root.path(STOPPED))
-            })?,
+            Running::No | Running::Yes if may_start && root.has(STOPPED) => {
+                steward.logged(|system| {
+                    service::start(system)?;
+                    files::remove(&root.path(STOPPED))
+                })?
+            }
             Running::No | Running::Yes => {}
         }
         if clock::since(favoured) >= CALM {
@@ -51,9 +53,14 @@ pub(super) fn keep(steward: &Steward) {
             })?;
         }
         // A node that is no voter has the address, too, and has announced it.
-        is_contested |= view.living().any(|(id, card)| id != view.me && card.phase != Phase::Voter);
+        is_contested |= view
+            .living()
+            .any(|(id, card)| id != view.me && card.phase != Phase::Voter);
         let has_role = view.is_master || view.takes().is_some();
-        if has_role && !must_rest && clock::since(announced) >= if is_contested { CALM } else { ANNOUNCE } {
+        if has_role
+            && !must_rest
+            && clock::since(announced) >= if is_contested { CALM } else { ANNOUNCE }
+        {
             (announced, is_contested) = (clock::monotonic(), false);
             announce(&steward.node.site.network)?;
         }
@@ -80,8 +87,11 @@ fn sentence(view: &View) -> String {
     if !view.is_fresh() {
         return "guard: is silent".to_owned();
     }
-    let heard: Vec<&str> =
-        view.living().filter(|(id, _)| view.is_voter(*id)).map(|(_, card)| &*card.name).collect();
+    let heard: Vec<&str> = view
+        .living()
+        .filter(|(id, _)| view.is_voter(*id))
+        .map(|(_, card)| &*card.name)
+        .collect();
     format!(
         "guard: {:?} in reign {}, hears the voters {}",
         view.card.phase,
@@ -114,10 +124,14 @@ mod tests {
             // The Master repeats the announcement too: a neighbour ignores changes to an entry that is very new.
             let has_learned = || {
                 announce(&example_with(WAN).network).unwrap();
-                (shell("ip -4 neighbour show dev router").matches("52:54:00:00:00:02").count() == 2)
+                (shell("ip -4 neighbour show dev router")
+                    .matches("52:54:00:00:00:02")
+                    .count()
+                    == 2)
                     .then_some(())
             };
-            let learned = await_soon(&Host::new(|_| ()), Duration::from_secs(10), has_learned).unwrap();
+            let learned =
+                await_soon(&Host::new(|_| ()), Duration::from_secs(10), has_learned).unwrap();
             assert!(learned.is_some(), "{}", shell("ip neighbour show"));
         });
     }

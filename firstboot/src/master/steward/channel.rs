@@ -53,7 +53,8 @@ impl<'a> Channel<'a> {
         let limit = if is_awaited(CONNECT) { CONNECT } else { LOOK };
         let stream = TcpStream::connect_timeout(&(address, PORT).into(), limit);
         Self::new(
-            stream.with_context(|| format!("connecting to the steward at {address} port {PORT}"))?,
+            stream
+                .with_context(|| format!("connecting to the steward at {address} port {PORT}"))?,
             key,
             is_awaited,
         )
@@ -70,7 +71,13 @@ impl<'a> Channel<'a> {
         stream.set_write_timeout(Some(SILENCE))?;
         let (own, mut theirs) = (nonces()?().0.to_be_bytes(), [0; 8]);
         stream.write_all(&own)?;
-        let mut channel = Self { stream, key, numbers: [own, theirs], count: 0, is_awaited };
+        let mut channel = Self {
+            stream,
+            key,
+            numbers: [own, theirs],
+            count: 0,
+            is_awaited,
+        };
         channel.fill(&mut theirs)?;
         channel.numbers[1] = theirs;
         Ok(channel)
@@ -111,21 +118,38 @@ impl<'a> Channel<'a> {
 
     fn seal(&mut self, sender: usize, record: &[u8]) -> Result<[u8; 32]> {
         self.count += 1;
-        let head = [self.numbers[sender], self.numbers[1 - sender], self.count.to_be_bytes()];
-        keyed_hash(self.key, "cias steward", &[head.as_flattened(), record].concat())
+        let head = [
+            self.numbers[sender],
+            self.numbers[1 - sender],
+            self.count.to_be_bytes(),
+        ];
+        keyed_hash(
+            self.key,
+            "cias steward",
+            &[head.as_flattened(), record].concat(),
+        )
     }
 
     fn write(&mut self, record: &[u8]) -> Result<()> {
-        let bytes =
-            [&u32::try_from(record.len())?.to_be_bytes()[..], record, &self.seal(0, record)?].concat();
-        self.stream.write_all(&bytes).context("writing to the other steward")
+        let bytes = [
+            &u32::try_from(record.len())?.to_be_bytes()[..],
+            record,
+            &self.seal(0, record)?,
+        ]
+        .concat();
+        self.stream
+            .write_all(&bytes)
+            .context("writing to the other steward")
     }
 
     fn read(&mut self) -> Result<Vec<u8>> {
         let (mut length, mut seal) = ([0; 4], [0; 32]);
         self.fill(&mut length)?;
         let length = usize::try_from(u32::from_be_bytes(length))?;
-        ensure!(length <= RECORD, "found a record of {length} bytes, wanted {RECORD} at most");
+        ensure!(
+            length <= RECORD,
+            "found a record of {length} bytes, wanted {RECORD} at most"
+        );
         let mut record = vec![0; length];
         self.fill(&mut record)?;
         self.fill(&mut seal)?;
@@ -142,7 +166,8 @@ impl<'a> Channel<'a> {
             match self.stream.read(rest) {
                 Ok(0) => bail!("the other steward has closed the connection"),
                 Ok(length) => rest = &mut rest[length..],
-                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
                 Err(error) => return Err(error).context("reading from the other steward"),
             }
             ensure!(
@@ -168,10 +193,14 @@ mod tests {
             let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
             let mut found = Vec::new();
             let received = std::thread::scope(|scope| {
-                scope.spawn(|| Channel::new(stream, &digit.repeat(64), &|_| true)?.send(&bytes[..]));
+                scope
+                    .spawn(|| Channel::new(stream, &digit.repeat(64), &|_| true)?.send(&bytes[..]));
                 Channel::new(listener.accept()?.0, &"a".repeat(64), &|_| true)?.receive(&mut found)
             });
-            assert_eq!((received.is_ok(), found == bytes, found.is_empty()), (arrives, arrives, !arrives));
+            assert_eq!(
+                (received.is_ok(), found == bytes, found.is_empty()),
+                (arrives, arrives, !arrives)
+            );
         }
     }
 }

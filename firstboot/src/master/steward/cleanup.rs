@@ -18,7 +18,9 @@ pub(super) fn keep(steward: &Steward) {
     let mut last_error = None;
     while !steward.node.is_outdated() {
         std::thread::sleep(PAUSE);
-        let cleaned = steward.logged(|system| Ok(clean(steward, system))).and_then(|cleaned| cleaned);
+        let cleaned = steward
+            .logged(|system| Ok(clean(steward, system)))
+            .and_then(|cleaned| cleaned);
         let error = cleaned.err().map(|error| format!("cleanup: {error:#}"));
         if let Some(new) = error.as_ref().filter(|_| error != last_error) {
             steward.note(new);
@@ -48,9 +50,16 @@ fn clean(steward: &Steward, system: &System) -> Result<()> {
             let lines = [format!(
                 "{directory} was the last copy of the metadata with the changes that {list} lists."
             )];
-            let remedy = "nothing is to be done if you have checked the files in that list, which stays";
-            let event =
-                Event::report(event::Kind::ChangesLost, &steward.node.site, &here, &subject, remedy, &lines);
+            let remedy =
+                "nothing is to be done if you have checked the files in that list, which stays";
+            let event = Event::report(
+                event::Kind::ChangesLost,
+                &steward.node.site,
+                &here,
+                &subject,
+                remedy,
+                &lines,
+            );
             notify::tell(system, &steward.node.site, event);
         }
         system.log.note(&format!("cleanup: {directory} is deleted"));
@@ -75,7 +84,10 @@ mod tests {
         let tree = Tree::from_text("/var/lib/cias/\n/usr/sbin/sendmail = x\n");
         let root = tree.root();
         for term in 2..=9 {
-            put(&root.path(&history::aside(term)).join("changelog.0.mfs"), "5: a\n");
+            put(
+                &root.path(&history::aside(term)).join("changelog.0.mfs"),
+                "5: a\n",
+            );
         }
         put(&root.path(&follow::lost_list(4)), "5: a\n");
         Quarantine { term: 2, since: 0 }.begin(&root).unwrap();
@@ -83,9 +95,17 @@ mod tests {
         let fake = Fake::default();
 
         clean(&steward, &fake.on(root.clone())).unwrap();
-        let kept = (5..=9).map(|term| format!("before-reign-{term}")).chain(["rival-2".to_owned()]);
+        let kept = (5..=9)
+            .map(|term| format!("before-reign-{term}"))
+            .chain(["rival-2".to_owned()]);
         assert_eq!(root.names(DATA), kept.collect::<Vec<_>>());
-        assert_eq!(fake.lines().iter().filter(|line| line.contains("sendmail")).count(), 1);
+        assert_eq!(
+            fake.lines()
+                .iter()
+                .filter(|line| line.contains("sendmail"))
+                .count(),
+            1
+        );
         assert!(root.has(&follow::lost_list(4)));
     }
 }

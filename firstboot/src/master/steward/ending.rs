@@ -50,5 +50,8 @@ fn end_with_writer(system: &System) -> Result<()> {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "the test starts a stand-in of the metadata server")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the test starts a stand-in of the metadata server"
+)]
 mod tests;

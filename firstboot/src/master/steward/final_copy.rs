@@ -36,8 +36,16 @@ pub fn await_final_copy(system: &System) -> Result<()> {
 
     files::write(&root.path(REQUEST), "", 0o644)?;
     let is_done = || (!root.has(REQUEST)).then_some(());
-    if await_until(system.runner, FETCH_TIMEOUT + Duration::from_secs(15), is_done)?.is_none() {
-        system.log.say("warning: this node may lack the final metadata: switch the last Master on, too");
+    if await_until(
+        system.runner,
+        FETCH_TIMEOUT + Duration::from_secs(15),
+        is_done,
+    )?
+    .is_none()
+    {
+        system
+            .log
+            .say("warning: this node may lack the final metadata: switch the last Master on, too");
     }
     files::remove(&root.path(REQUEST))
 }
@@ -45,13 +53,21 @@ pub fn await_final_copy(system: &System) -> Result<()> {
 /// Serves the [`REQUEST`]. After an error the caller tries again.
 pub(super) fn serve(steward: &Arc<Steward>, system: &System, view: &View) -> Result<()> {
     let (sources, _) = sources::ask_all(steward, view);
-    let own = sources.iter().find(|source| source.id == view.me).map(|source| &source.summary);
-    let best = sources.iter().max_by_key(|source| (source.summary.mark(), source.summary.is_origin));
+    let own = sources
+        .iter()
+        .find(|source| source.id == view.me)
+        .map(|source| &source.summary);
+    let best = sources
+        .iter()
+        .max_by_key(|source| (source.summary.mark(), source.summary.is_origin));
     let best = best.context("no node has answered")?;
 
     if own.is_none_or(|own| own.mark() < best.summary.mark()) {
         fetch(steward, system, best)?;
-        system.log.note(&format!("shutdown: has the final metadata of {}", best.card.name));
+        system.log.note(&format!(
+            "shutdown: has the final metadata of {}",
+            best.card.name
+        ));
     } else if own.is_some_and(|own| own.is_origin) {
         await_copies(steward, system, best)?;
     }
@@ -68,9 +84,16 @@ fn fetch(steward: &Arc<Steward>, system: &System, source: &Source) -> Result<()>
     }
 
     let incoming = history::begin(root)?;
-    let Fetched { summary, changes, sessions } =
-        sources::fetch(steward, (source.id, source.card), &incoming.join(FETCHED))?;
-    ensure!(summary.label.reign == own, "{} has another history by now", source.card.name);
+    let Fetched {
+        summary,
+        changes,
+        sessions,
+    } = sources::fetch(steward, (source.id, source.card), &incoming.join(FETCHED))?;
+    ensure!(
+        summary.label.reign == own,
+        "{} has another history by now",
+        source.card.name
+    );
     for (name, bytes) in [(FINAL_LOG, changes.log), (SESSIONS[1], sessions)] {
         if !bytes.is_empty() {
             files::write(&incoming.join(name), bytes, 0o640)?;
@@ -94,15 +117,22 @@ fn await_copies(steward: &Steward, system: &System, last: &Source) -> Result<()>
     await_until(system.runner, FETCH_TIMEOUT, || {
         let view = View::read(&system.root)?;
         let (sources, _) = sources::ask_all(steward, &view);
-        let lacking = sources.iter().filter(|source| source.summary.mark() < last.summary.mark());
+        let lacking = sources
+            .iter()
+            .filter(|source| source.summary.mark() < last.summary.mark());
         behind = lacking.map(|source| source.card.name.clone()).collect();
         (behind.is_empty() || clock::monotonic() > deadline).then_some(())
     })?;
 
     if behind.is_empty() {
-        system.log.note("shutdown: all nodes that are on have the final metadata");
+        system
+            .log
+            .note("shutdown: all nodes that are on have the final metadata");
     } else {
-        system.log.note(&format!("warning: shutdown: without the final metadata: {}", behind.join(", ")));
+        system.log.note(&format!(
+            "warning: shutdown: without the final metadata: {}",
+            behind.join(", ")
+        ));
     }
     Ok(())
 }

@@ -19,8 +19,9 @@ use crate::services::moosefs::metadata::FETCHED;
 /// Fetches the Master's history if this node has an older one.
 pub(super) fn keep(steward: &Arc<Steward>, view: &View) -> Result<()> {
     let own = locked(&steward.report).history;
-    let leader =
-        view.leader().filter(|(_, card)| own > 0 && card.history > own && card.history == card.ballot.reign);
+    let leader = view
+        .leader()
+        .filter(|(_, card)| own > 0 && card.history > own && card.history == card.ballot.reign);
     match leader {
         Some(leader) if health::has_room_for_a_copy(&steward.node.root) => {
             steward.logged(|system| take_history_of(steward, system, leader))
@@ -37,10 +38,21 @@ pub(super) fn take_history_of(
 ) -> Result<()> {
     let root = &system.root;
     let folder = history::begin(root)?;
-    let Fetched { summary, changes, sessions } = sources::fetch(steward, (id, card), &folder.join(FETCHED))?;
+    let Fetched {
+        summary,
+        changes,
+        sessions,
+    } = sources::fetch(steward, (id, card), &folder.join(FETCHED))?;
     let label = summary.label;
-    ensure!(label.reign > Label::read(root)?.reign, "{} has no newer history than this node", card.name);
-    for (name, bytes) in [("changelog_ml_back.0.mfs", changes.log), (SESSIONS[1], sessions)] {
+    ensure!(
+        label.reign > Label::read(root)?.reign,
+        "{} has no newer history than this node",
+        card.name
+    );
+    for (name, bytes) in [
+        ("changelog_ml_back.0.mfs", changes.log),
+        (SESSIONS[1], sessions),
+    ] {
         if !bytes.is_empty() {
             files::write(&folder.join(name), bytes, 0o640)?;
         }
@@ -49,7 +61,10 @@ pub(super) fn take_history_of(
     prepare_for(steward, system, &label)?;
     steward.replace_files(system, |root| history::replace(root, &label))?;
     let (reign, aside) = (label.reign, history::aside(label.reign));
-    system.log.note(&format!("follows {} in reign {reign}; the metadata of before is in {aside}", card.name));
+    system.log.note(&format!(
+        "follows {} in reign {reign}; the metadata of before is in {aside}",
+        card.name
+    ));
     steward.tell(|report| report.failure = None)
 }
 

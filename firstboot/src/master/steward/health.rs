@@ -54,7 +54,10 @@ struct Probed {
 
 /// Starts the threads.
 pub(super) fn start(steward: &Arc<Steward>) {
-    let probed = Arc::new(Mutex::new(Probed { etc_pve_at: clock::monotonic(), hang: None }));
+    let probed = Arc::new(Mutex::new(Probed {
+        etc_pve_at: clock::monotonic(),
+        hang: None,
+    }));
     let (for_etc_pve, for_server) = (probed.clone(), probed.clone());
     steward.beside(move |steward| probe_etc_pve(steward, &for_etc_pve));
     steward.beside(move |steward| probe_server(steward, &for_server));
@@ -83,8 +86,8 @@ fn probe_server(steward: &Steward, probed: &Mutex<Probed>) {
         std::thread::sleep(SERVER_PROBE_PAUSE);
 
         // A server that loads or saves its metadata answers nobody, and may rightly take longer.
-        let is_in_service =
-            View::read(root).is_some_and(|view| view.serves.is_some()) && !shutdown::were_ended(root);
+        let is_in_service = View::read(root).is_some_and(|view| view.serves.is_some())
+            && !shutdown::were_ended(root);
         let server = Daemon::Master.process(root).filter(|_| is_in_service);
         let asked = clock::monotonic();
         let Some(server) =
@@ -94,7 +97,9 @@ fn probe_server(steward: &Steward, probed: &Mutex<Probed>) {
             continue;
         };
 
-        let since = unanswered.filter(|(process, _)| *process == server).map_or(asked, |(_, since)| since);
+        let since = unanswered
+            .filter(|(process, _)| *process == server)
+            .map_or(asked, |(_, since)| since);
         unanswered = Some((server, since));
         // The second condition takes a question that failed after the first: the whole machine may have stalled.
         if clock::since(since) >= SERVER_TIMEOUT && asked > since {
@@ -114,11 +119,16 @@ fn assess(steward: &Steward, view: &View, probed: Probed, handover: &mut Handove
         (report.defect, report.steps_aside_for)
     };
 
-    let hung_within =
-        |time| probed.hang.is_some_and(|(_, at)| clock::since(at) < time).then_some(Defect::ServerHung);
+    let hung_within = |time| {
+        probed
+            .hang
+            .is_some_and(|(_, at)| clock::since(at) < time)
+            .then_some(Defect::ServerHung)
+    };
     let disk = disk_defect(root, before.0 == Some(Defect::DiskFull));
     let etc_pve = (clock::since(probed.etc_pve_at) > ETC_PVE_TIMEOUT).then_some(Defect::NoEtcPve);
-    let has_no_keepalived = view.card.priority > 0 && !matches!(service::running(root), Running::Yes);
+    let has_no_keepalived =
+        view.card.priority > 0 && !matches!(service::running(root), Running::Yes);
     let defect = disk
         .or(etc_pve)
         .or(hung_within(HANG_REMEMBERED))
@@ -130,10 +140,16 @@ fn assess(steward: &Steward, view: &View, probed: Probed, handover: &mut Handove
     let steps_aside = handover.decide(view, acute);
     let steps_aside_for = acute.filter(|_| steps_aside);
     if (defect, steps_aside_for) != before {
-        steward.tell(|report| (report.defect, report.steps_aside_for) = (defect, steps_aside_for))?;
-        let state =
-            defect.map_or("this node is fit to be the Master".to_owned(), |defect| defect.to_string());
-        let consequence = if steps_aside { ", so it leaves the role to another node" } else { "" };
+        steward
+            .tell(|report| (report.defect, report.steps_aside_for) = (defect, steps_aside_for))?;
+        let state = defect.map_or("this node is fit to be the Master".to_owned(), |defect| {
+            defect.to_string()
+        });
+        let consequence = if steps_aside {
+            ", so it leaves the role to another node"
+        } else {
+            ""
+        };
         steward.note(&format!("health: {state}{consequence}"));
     }
 
@@ -141,9 +157,13 @@ fn assess(steward: &Steward, view: &View, probed: Probed, handover: &mut Handove
     let is_unwanted = view.serves.or(view.takes()).is_none() || shutdown::were_ended(root);
     let cannot_end = disk.is_some() && is_unwanted && !has_room_for_a_copy(root);
     let hangs = |server| {
-        hung_within(HANG_STEPS_ASIDE).is_some() && probed.hang.is_some_and(|(hung, _)| hung == server)
+        hung_within(HANG_STEPS_ASIDE).is_some()
+            && probed.hang.is_some_and(|(hung, _)| hung == server)
     };
-    if Daemon::Master.process(root).is_some_and(|server| cannot_end || hangs(server)) {
+    if Daemon::Master
+        .process(root)
+        .is_some_and(|server| cannot_end || hangs(server))
+    {
         steward.logged(|system| Daemon::Master.end_by(system, Signal::SIGKILL, SECOND * 5))?;
     }
     Ok(())
@@ -151,11 +171,16 @@ fn assess(steward: &Steward, view: &View, probed: Probed, handover: &mut Handove
 
 /// What is wrong with the system disk. One that `was_full` needs twice the space, so that the verdict is steady.
 fn disk_defect(root: &Sysroot, was_full: bool) -> Option<Defect> {
-    if DIRECTORIES.iter().any(|directory| is_read_only(root, directory)) {
+    if DIRECTORIES
+        .iter()
+        .any(|directory| is_read_only(root, directory))
+    {
         return Some(Defect::DiskReadOnly);
     }
     let needed = (SPARE_BYTES + 2 * history::base_size(root)) * if was_full { 2 } else { 1 };
-    free_bytes(root).is_some_and(|free| free < needed).then_some(Defect::DiskFull)
+    free_bytes(root)
+        .is_some_and(|free| free < needed)
+        .then_some(Defect::DiskFull)
 }
 
 /// Can one more copy of the metadata be written?
@@ -173,5 +198,9 @@ fn is_read_only(root: &Sysroot, directory: &str) -> bool {
 fn free_bytes(root: &Sysroot) -> Option<u64> {
     let space = statvfs(&root.path(DATA)).ok()?;
     let has_inodes = space.files() == 0 || space.files_available() > 0;
-    Some(if has_inodes { space.blocks_available() * space.fragment_size() } else { 0 })
+    Some(if has_inodes {
+        space.blocks_available() * space.fragment_size()
+    } else {
+        0
+    })
 }

@@ -80,8 +80,10 @@ struct Steward {
 pub fn run(root: &Sysroot) -> Result<()> {
     resident::run(root, "steward", |node| {
         let dialect = detect::dialect(root)?.context("MooseFS is not installed")?;
-        let listener = TcpListener::bind((node.place.address, channel::PORT))
-            .with_context(|| format!("listening on {} port {}", node.place.address, channel::PORT))?;
+        let listener =
+            TcpListener::bind((node.place.address, channel::PORT)).with_context(|| {
+                format!("listening on {} port {}", node.place.address, channel::PORT)
+            })?;
         let mut report = Report::last(root);
         if let Some((_, stage @ (Stage::Begun | Stage::Started))) = &mut report.stage {
             *stage = Stage::Lost;
@@ -163,10 +165,12 @@ impl Steward {
         let mut last = None;
         while !self.node.is_outdated() {
             let view = View::read(&self.node.root).filter(|view| view.roster.is_some());
-            let is_calm =
-                view.as_ref().is_none_or(|view| view.peers.values().all(|peer| peer.lives(view.at)));
-            let error =
-                view.and_then(|view| keep(&view).err()).map(|error| format!("guests: wait: {error:#}"));
+            let is_calm = view
+                .as_ref()
+                .is_none_or(|view| view.peers.values().all(|peer| peer.lives(view.at)));
+            let error = view
+                .and_then(|view| keep(&view).err())
+                .map(|error| format!("guests: wait: {error:#}"));
             if let Some(new) = error.as_ref().filter(|_| error != last) {
                 let _ = self.logged(|system| {
                     system.log.note(new);
@@ -225,7 +229,11 @@ impl Steward {
         let end = || self.logged(|system| end_server(system, self.dialect));
         if !view.is_fresh() {
             // A guard that fails may have lost the kernel's rules, and then nothing else closes the ports.
-            return if runs && root.has(TROUBLE) { end() } else { Ok(()) };
+            return if runs && root.has(TROUBLE) {
+                end()
+            } else {
+                Ok(())
+            };
         }
         if shutdown::were_ended(root) {
             if root.has(final_copy::REQUEST) {
@@ -260,7 +268,11 @@ impl Steward {
     }
 
     /// Does a `change` of the files of metadata while the metalogger does not run: it would mix two histories.
-    fn replace_files(&self, system: &System, change: impl FnOnce(&Sysroot) -> Result<()>) -> Result<()> {
+    fn replace_files(
+        &self,
+        system: &System,
+        change: impl FnOnce(&Sysroot) -> Result<()>,
+    ) -> Result<()> {
         let (root, _files) = (&system.root, locked(&self.files));
         let held = root.path(&Daemon::Metalogger.held());
         files::write(&held, "", 0o644)?;

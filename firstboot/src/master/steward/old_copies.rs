@@ -31,19 +31,28 @@ impl OldCopies {
         steward.quorate_members()?;
         if self.former_names.is_none() {
             let names = returned::former_names(root, me)?;
-            names.iter().try_for_each(|former| set_aside::follow_rejoin(root, former, me))?;
+            names
+                .iter()
+                .try_for_each(|former| set_aside::follow_rejoin(root, former, me))?;
             self.former_names = Some(names);
         }
         set_aside::forget_deleted(root, me)?;
 
-        let ended: Vec<_> = self.workers.extract_if(.., |_, worker| worker.is_finished()).collect();
-        for leftover in returned::leftovers(root, me, self.former_names.as_deref().unwrap_or_default()) {
+        let ended: Vec<_> = self
+            .workers
+            .extract_if(.., |_, worker| worker.is_finished())
+            .collect();
+        for leftover in
+            returned::leftovers(root, me, self.former_names.as_deref().unwrap_or_default())
+        {
             self.workers.entry(leftover.id).or_insert_with(|| {
                 let (steward, me) = (steward.clone(), me.clone());
                 std::thread::spawn(move || settle(&steward, &me, &leftover))
             });
         }
-        ended.into_iter().try_for_each(|(_, worker)| worker.join().unwrap_or(Ok(())))
+        ended
+            .into_iter()
+            .try_for_each(|(_, worker)| worker.join().unwrap_or(Ok(())))
     }
 }
 

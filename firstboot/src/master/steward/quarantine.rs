@@ -46,15 +46,29 @@ pub(super) fn next_label(
     term: u64,
 ) -> Label {
     let mut label = restored.label.followed_by(term, restored.version);
-    label.forks = label.forks.iter().map(|fork| without_followers(fork, &label, view)).collect();
+    label.forks = label
+        .forks
+        .iter()
+        .map(|fork| without_followers(fork, &label, view))
+        .collect();
 
     if view.roster.as_ref().is_some_and(|roster| roster.is_forced) && !is_left_out("quarantine") {
         let members = peers::all(root).into_iter().map(|peer| peer.address);
-        let mut absent: BTreeSet<_> =
-            members.chain(view.peers.values().filter_map(|peer| peer.card.address)).collect();
+        let mut absent: BTreeSet<_> = members
+            .chain(view.peers.values().filter_map(|peer| peer.card.address))
+            .collect();
         // A node that has answered has lost its role, and has nothing newer than what is restored.
-        absent.retain(|address| sources.iter().all(|source| source.card.address != Some(*address)));
-        label.forks.push(Fork { term, left: restored.mark(), time: restored.changed_at, absent });
+        absent.retain(|address| {
+            sources
+                .iter()
+                .all(|source| source.card.address != Some(*address))
+        });
+        label.forks.push(Fork {
+            term,
+            left: restored.mark(),
+            time: restored.changed_at,
+            absent,
+        });
     }
     label.forks.retain(|fork| !fork.absent.is_empty());
     label
@@ -62,16 +76,27 @@ pub(super) fn next_label(
 
 /// The `fork` without the nodes that were last heard with the history of `label`.
 fn without_followers(fork: &Fork, label: &Label, view: &View) -> Fork {
-    let cards = view.peers.values().map(|peer| &peer.card).chain([&view.card]);
+    let cards = view
+        .peers
+        .values()
+        .map(|peer| &peer.card)
+        .chain([&view.card]);
     let followers = cards.filter(|card| fork.is_followed_by(label, card.history));
     let addresses: BTreeSet<_> = followers.filter_map(|card| card.address).collect();
-    Fork { absent: &fork.absent - &addresses, ..fork.clone() }
+    Fork {
+        absent: &fork.absent - &addresses,
+        ..fork.clone()
+    }
 }
 
 /// The nodes whose chunkserver and metalogger must not connect yet.
 fn absent_nodes(root: &Sysroot, view: &View) -> Result<BTreeSet<Ipv4Addr>> {
     let label = Label::read(root)?;
-    Ok(label.forks.iter().flat_map(|fork| without_followers(fork, &label, view).absent).collect())
+    Ok(label
+        .forks
+        .iter()
+        .flat_map(|fork| without_followers(fork, &label, view).absent)
+        .collect())
 }
 
 /// Has the kernel refuse those nodes, and no others. Returns them. The metaloggers of the `reinstalled` ones get
@@ -87,7 +112,11 @@ pub(super) fn refuse_absent_nodes(
 
     let absent = absent_nodes(root, view)?;
     let rule = |address: &Ipv4Addr| {
-        let port = if reinstalled.contains(address) { " -m tcp --dport 9420" } else { "" };
+        let port = if reinstalled.contains(address) {
+            " -m tcp --dport 9420"
+        } else {
+            ""
+        };
         format!("-A {CHAIN} -s {address}/32 -p tcp{port} -j REJECT --reject-with tcp-reset")
     };
     let wanted: Vec<String> = absent.iter().map(rule).collect();
@@ -95,7 +124,9 @@ pub(super) fn refuse_absent_nodes(
     let host = Host::new(|_| ());
     let found = iptables::rules(&host)?;
     let lacks_jump = !wanted.is_empty() && !found.contains(&format!("-A {JUMP}"));
-    let in_chain = found.iter().filter(|rule| rule.starts_with(&format!("-A {CHAIN} ")));
+    let in_chain = found
+        .iter()
+        .filter(|rule| rule.starts_with(&format!("-A {CHAIN} ")));
     if lacks_jump || !in_chain.eq(&wanted) {
         let mut lines = vec![format!(":{CHAIN} - [0:0]")];
         lines.extend(wanted);
@@ -116,7 +147,9 @@ pub(super) fn keep(steward: &Steward) {
         }
 
         let absent = absent_nodes(root, view)?;
-        if refused.as_ref() != Some(&absent) || !absent.is_empty() && clock::since(checked) >= RECHECK {
+        if refused.as_ref() != Some(&absent)
+            || !absent.is_empty() && clock::since(checked) >= RECHECK
+        {
             let reinstalled = if absent.is_empty() {
                 BTreeSet::new()
             } else {
@@ -137,12 +170,23 @@ fn reinstalled(
     unheard_since: &mut BTreeMap<Ipv4Addr, Duration>,
 ) -> BTreeSet<Ipv4Addr> {
     let members = steward.quorate_members().unwrap_or_default();
-    let unheard = members.nodes.iter().filter(|(name, _)| members.is_online(name) && !view.hears(name));
+    let unheard = members
+        .nodes
+        .iter()
+        .filter(|(name, _)| members.is_online(name) && !view.hears(name));
     let addresses = unheard.filter_map(|(_, node)| node.ip);
-    *unheard_since =
-        addresses.map(|address| (address, unheard_since.get(&address).copied().unwrap_or(view.at))).collect();
+    *unheard_since = addresses
+        .map(|address| {
+            (
+                address,
+                unheard_since.get(&address).copied().unwrap_or(view.at),
+            )
+        })
+        .collect();
 
-    let long_unheard = unheard_since.iter().filter(|(_, since)| view.at >= **since + REINSTALLED_AFTER);
+    let long_unheard = unheard_since
+        .iter()
+        .filter(|(_, since)| view.at >= **since + REINSTALLED_AFTER);
     long_unheard.map(|(address, _)| *address).collect()
 }
 
@@ -155,7 +199,9 @@ fn end_chunkserver(system: &System) -> Result<()> {
 pub(super) fn begin_if_needed(steward: &Arc<Steward>, system: &System, new: &Label) -> Result<()> {
     let root = &system.root;
     let needed = Quarantine::needed(root, steward.node.place.address, new)?;
-    let Some(quarantine) = needed.filter(|_| !rival::disks(root).is_empty()) else { return Ok(()) };
+    let Some(quarantine) = needed.filter(|_| !rival::disks(root).is_empty()) else {
+        return Ok(());
+    };
 
     let is_news = !rival::is_kept_out(root);
     quarantine.begin(root)?;
@@ -170,9 +216,15 @@ pub(super) fn begin_if_needed(steward: &Arc<Steward>, system: &System, new: &Lab
                 .to_owned(),
         ];
         system.log.note(&format!("{subject}: {}", lines.join(" ")));
-        let remedy =
-            "`cias rival-chunks` on that node shows the choices; until then chunks have fewer copies";
-        let event = Event::report(event::Kind::Rival, &steward.node.site, &here, &subject, remedy, &lines);
+        let remedy = "`cias rival-chunks` on that node shows the choices; until then chunks have fewer copies";
+        let event = Event::report(
+            event::Kind::Rival,
+            &steward.node.site,
+            &here,
+            &subject,
+            remedy,
+            &lines,
+        );
         steward.notify(notify::tell, event);
     }
     Ok(())

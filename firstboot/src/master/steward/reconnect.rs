@@ -23,13 +23,17 @@ pub(super) fn keep(steward: &Steward) {
         let leader = view.leader().map(|(_, card)| (card.ballot, card.phase));
         let mut ends = Vec::new();
         if let Some((_, phase)) = leader.filter(|_| leader != seen) {
-            let ports = [LOGGERS, SERVERS].into_iter().chain((phase == Phase::Master).then_some(PORT));
+            let ports = [LOGGERS, SERVERS]
+                .into_iter()
+                .chain((phase == Phase::Master).then_some(PORT));
             ends.extend(ports.map(|port| SocketAddrV4::new(node.site.network.vip, port)));
         }
         seen = leader;
         if view.is_fresh() && clock::since(tickled) >= CALM {
             ends.extend(
-                just_silent(&view.peers, view.at).into_iter().map(|at| SocketAddrV4::new(at, CHUNKS)),
+                just_silent(&view.peers, view.at)
+                    .into_iter()
+                    .map(|at| SocketAddrV4::new(at, CHUNKS)),
             );
         }
         if ends.is_empty() {

@@ -53,7 +53,9 @@ impl Rehoming {
     /// Does what is due.
     pub fn keep(&mut self, steward: &Arc<Steward>, view: &View) -> Result<()> {
         let (root, site) = (&steward.node.root, &steward.node.site);
-        let Some(members) = Members::read(root)? else { return Ok(()) };
+        let Some(members) = Members::read(root)? else {
+            return Ok(());
+        };
         locked(&steward.silence).see(site, &members, view.at);
         if steward.quorate_members().is_ok() {
             taken_from::forget(root, |name| has_caught_up(root, view, name))?;
@@ -63,15 +65,21 @@ impl Rehoming {
         if site_maintenance::is_on(root) {
             gone.retain(|_, gone| gone.declared.is_some());
         }
-        self.handled.retain(|name, (handled, _)| gone.get(name) == Some(handled));
+        self.handled
+            .retain(|name, (handled, _)| gone.get(name) == Some(handled));
         self.outbox.forget_returned(|name| view.hears(name));
-        locked(&steward.report).gone =
-            self.handled.iter().map(|(name, (_, certainty))| (name.clone(), *certainty)).collect();
+        locked(&steward.report).gone = self
+            .handled
+            .iter()
+            .map(|(name, (_, certainty))| (name.clone(), *certainty))
+            .collect();
         if !view.is_master {
             return Ok(());
         }
 
-        if members.lacks_quorum_in(&site.site.cluster_name) && silence::may_lower_quorum(&members, &gone) {
+        if members.lacks_quorum_in(&site.site.cluster_name)
+            && silence::may_lower_quorum(&members, &gone)
+        {
             return steward.logged(|system| lone::expect_one(system.runner));
         }
         steward.quorate_members()?;
@@ -94,7 +102,9 @@ impl Rehoming {
             }
         }
 
-        let Some(view) = View::read(root).filter(|view| view.is_master) else { return result };
+        let Some(view) = View::read(root).filter(|view| view.is_master) else {
+            return result;
+        };
         moves::forget_taken(root, |name| has_caught_up(root, &view, name))?;
         let fetched = self.fetch_gateway(steward, &view);
         self.outbox.send_if_due(steward, &view)?;
@@ -102,17 +112,33 @@ impl Rehoming {
     }
 
     /// Takes the guests of the node `name` that may be taken now. Returns how sure it is that the others stop.
-    fn evacuate(&mut self, steward: &Steward, view: &View, name: &str, gone: &Gone) -> Result<Certainty> {
+    fn evacuate(
+        &mut self,
+        steward: &Steward,
+        view: &View,
+        name: &str,
+        gone: &Gone,
+    ) -> Result<Certainty> {
         let (root, site) = (&steward.node.root, &steward.node.site);
         let open = moves::open(root);
         let is_in_maintenance = root.has(&peers::maintenance(name));
-        let restore_delay = automatic_restore_delay(site, conf::nodes(root).len(), is_in_maintenance);
+        let restore_delay =
+            automatic_restore_delay(site, conf::nodes(root).len(), is_in_maintenance);
         let mut living = room(root, view, &open);
 
         let mut result = Ok(gone.certainty());
         for guest in stranded(root, name, &open)? {
-            let Stranded { id, from, config, open } = &guest;
-            let candidate = Candidate { id: *id, config, was_arriving: open.is_some() };
+            let Stranded {
+                id,
+                from,
+                config,
+                open,
+            } = &guest;
+            let candidate = Candidate {
+                id: *id,
+                config,
+                was_arriving: open.is_some(),
+            };
             // A restore that has not finished has nothing to lose, and its node cannot finish it without quorum.
             let decision = if from == name {
                 takeover::decide(site, gone, restore_delay, &candidate)
@@ -129,9 +155,9 @@ impl Rehoming {
                     self.outbox.add(name, *id, &obstacle.explain(name));
                 }
                 Decision::Take => {
-                    match living
-                        .place(*id, config, || archive::newest(root, config.kind, *id, site.gateway_vm()))
-                    {
+                    match living.place(*id, config, || {
+                        archive::newest(root, config.kind, *id, site.gateway_vm())
+                    }) {
                         Ok((to, way)) => {
                             if let Err(error) = take(steward, name, gone, &guest, &to, way) {
                                 result = Err(error.context(format!("taking guest {id}")));
@@ -148,7 +174,9 @@ impl Rehoming {
     /// Has a living node hand the gateway over, once in each term but the first.
     fn fetch_gateway(&mut self, steward: &Steward, view: &View) -> Result<()> {
         let (root, reign) = (&steward.node.root, view.card.ballot.reign);
-        let Some((id, from)) = gateway_at(steward, view).filter(|_| reign > self.gateway.max(FIRST)) else {
+        let Some((id, from)) =
+            gateway_at(steward, view).filter(|_| reign > self.gateway.max(FIRST))
+        else {
             return Ok(());
         };
         if moves::all(root).iter().any(|each| each.id == id) || !root.has(&config::file(from, id)) {
@@ -172,20 +200,40 @@ fn stranded(root: &Sysroot, name: &str, open: &[Move]) -> Result<Vec<Stranded>> 
         for id in config::owned_of(root, name, kind)?.difference(&managed) {
             let config = Config::read(root, &kind.file(name, *id))?;
             let open = open.iter().find(|each| each.id == *id).cloned();
-            guests.push(Stranded { id: *id, from: name.to_owned(), config, open });
+            guests.push(Stranded {
+                id: *id,
+                from: name.to_owned(),
+                config,
+                open,
+            });
         }
     }
 
-    for each in open.iter().filter(|each| each.to == name && config::find(root, each.id).is_none()) {
+    for each in open
+        .iter()
+        .filter(|each| each.to == name && config::find(root, each.id).is_none())
+    {
         if let Ok(config) = Config::read(root, &config::aside_of(each.kind, &each.from, each.id)) {
-            guests.push(Stranded { id: each.id, from: each.from.clone(), config, open: Some(each.clone()) });
+            guests.push(Stranded {
+                id: each.id,
+                from: each.from.clone(),
+                config,
+                open: Some(each.clone()),
+            });
         }
     }
     Ok(guests)
 }
 
 /// Gives a guest to the node `to`, unless the node `name` has shown itself since it was found to be `gone`.
-fn take(steward: &Steward, name: &str, gone: &Gone, guest: &Stranded, to: &str, way: Way) -> Result<()> {
+fn take(
+    steward: &Steward,
+    name: &str,
+    gone: &Gone,
+    guest: &Stranded,
+    to: &str,
+    way: Way,
+) -> Result<()> {
     let (root, site) = (&steward.node.root, &steward.node.site);
     let _owners = locked(&steward.owners);
     let members = steward.proven_members()?;
@@ -202,15 +250,22 @@ fn take(steward: &Steward, name: &str, gone: &Gone, guest: &Stranded, to: &str, 
     taken_from::note(root, name)?;
     drop(silence);
 
-    let is_requested = gone.declared.is_some() || guest.open.as_ref().is_some_and(|open| open.is_requested);
-    let new = Move { kind: guest.config.kind, is_requested, ..Move::new(guest.id, &guest.from, to, way) };
+    let is_requested =
+        gone.declared.is_some() || guest.open.as_ref().is_some_and(|open| open.is_requested);
+    let new = Move {
+        kind: guest.config.kind,
+        is_requested,
+        ..Move::new(guest.id, &guest.from, to, way)
+    };
     new.take(root, guest.config.disks)
 }
 
 /// The nodes that are gone by the guard's present view: reading `/etc/pve` may have taken long.
 fn gone(steward: &Steward, members: &Members) -> BTreeMap<String, Gone> {
     let (root, site) = (&steward.node.root, &steward.node.site);
-    let Some(view) = View::read(root) else { return BTreeMap::new() };
+    let Some(view) = View::read(root) else {
+        return BTreeMap::new();
+    };
 
     let mut all = locked(&steward.silence).gone(site, &view, members);
     for (name, gone) in &mut all {
@@ -221,7 +276,9 @@ fn gone(steward: &Steward, members: &Members) -> BTreeMap<String, Gone> {
 
 /// Has this node a lease again, and only guests of its own? A rival Master's lease alone would prove nothing.
 fn has_caught_up(root: &Sysroot, view: &View, name: &str) -> bool {
-    let Some((_, pulse)) = view.hosts().find(|(card, _)| card.name == name) else { return false };
+    let Some((_, pulse)) = view.hosts().find(|(card, _)| card.name == name) else {
+        return false;
+    };
     pulse.has_life && config::owned(root, name).is_ok_and(|owned| pulse.guests.is_subset(&owned))
 }
 
@@ -229,7 +286,9 @@ fn has_caught_up(root: &Sysroot, view: &View, name: &str) -> bool {
 fn gateway_at<'v>(steward: &Steward, view: &'v View) -> Option<(u32, &'v str)> {
     let (root, site) = (&steward.node.root, &steward.node.site);
     let id = site.gateway_vm()?;
-    let (card, _) = view.hosts().find(|(_, pulse)| pulse.has_life && pulse.guests.contains(&id))?;
+    let (card, _) = view
+        .hosts()
+        .find(|(_, pulse)| pulse.has_life && pulse.guests.contains(&id))?;
 
     let is_automatic = site.guests.restart() && !site_maintenance::is_on(root);
     (is_automatic || view.card.priority == MANUAL).then_some((id, &card.name))
@@ -237,8 +296,11 @@ fn gateway_at<'v>(steward: &Steward, view: &'v View) -> Option<(u32, &'v str)> {
 
 /// Will this new Master soon have something to tell of guests?
 pub(super) fn is_expected(steward: &Steward, view: &View) -> bool {
-    let mut silent =
-        view.peers.values().filter(|peer| !peer.lives(view.at)).filter_map(|peer| peer.pulse.as_ref());
+    let mut silent = view
+        .peers
+        .values()
+        .filter(|peer| !peer.lives(view.at))
+        .filter_map(|peer| peer.pulse.as_ref());
     // The last Master has seen to those that have been silent for long.
     let long = steward.node.site.guests.takeover_delay() * 3;
     silent.any(|(at, pulse)| !pulse.guests.is_empty() && *at + long > view.at)
@@ -254,20 +316,37 @@ pub fn room(root: &Sysroot, view: &View, open: &[Move]) -> Room {
     });
     let free = fit.map(|(card, pulse)| {
         let coming = || open.iter().filter(|each| each.to == card.name);
-        let ids: BTreeSet<u32> = pulse.guests.iter().copied().chain(coming().map(|each| each.id)).collect();
+        let ids: BTreeSet<u32> = pulse
+            .guests
+            .iter()
+            .copied()
+            .chain(coming().map(|each| each.id))
+            .collect();
         let files = ids
             .iter()
             .map(|id| config::file(&card.name, *id))
             .chain(coming().map(|each| config::aside_of(each.kind, &each.from, each.id)));
-        let machines: u64 =
-            files.filter_map(|file| Config::read(root, &file).ok()).map(|guest| guest.memory).sum();
+        let machines: u64 = files
+            .filter_map(|file| Config::read(root, &file).ok())
+            .map(|guest| guest.memory)
+            .sum();
         let used = machines + plan::container_memory(root, &card.name);
         (card.name.clone(), pulse.memory.saturating_sub(used))
     });
 
-    let master = view.leader().map_or(&view.card, |(_, card)| card).name.clone();
-    let gateway = installed::load(root).ok().and_then(|site| site.gateway_vm());
-    Room { master, gateway, free: free.collect() }
+    let master = view
+        .leader()
+        .map_or(&view.card, |(_, card)| card)
+        .name
+        .clone();
+    let gateway = installed::load(root)
+        .ok()
+        .and_then(|site| site.gateway_vm());
+    Room {
+        master,
+        gateway,
+        free: free.collect(),
+    }
 }
 
 #[cfg(test)]
@@ -295,9 +374,20 @@ mod tests {
         cluster::join(tree.path(), "a", 1, &[("a", 1), ("b", 0), ("c", 1)]);
         let members = Members::read(&root).unwrap().unwrap();
 
-        let pulse = Pulse { guests: [101].into(), is_guarded: true, ..Pulse::default() };
-        let card = Card { name: "b".to_owned(), ..Card::default() };
-        let peer = Peer { card, heard: Duration::ZERO, pulse: Some((Duration::ZERO, pulse)) };
+        let pulse = Pulse {
+            guests: [101].into(),
+            is_guarded: true,
+            ..Pulse::default()
+        };
+        let card = Card {
+            name: "b".to_owned(),
+            ..Card::default()
+        };
+        let peer = Peer {
+            card,
+            heard: Duration::ZERO,
+            pulse: Some((Duration::ZERO, pulse)),
+        };
         let view = View {
             at: clock::monotonic() + Duration::from_mins(10),
             leads: Some(Duration::ZERO),
@@ -307,7 +397,10 @@ mod tests {
         view::publish(&root, VIEW, &view).unwrap();
         let steward = Steward::new(Node::example(tree.root()), &V3_0, Report::default());
 
-        for change in ["[guests]\ntakeover = \"leave\"\n", "[master]\nwatchdog = \"off\"\n"] {
+        for change in [
+            "[guests]\ntakeover = \"leave\"\n",
+            "[master]\nwatchdog = \"off\"\n",
+        ] {
             opt_out::publish(&root, &example_with(change), "b").unwrap();
             assert!(!gone(&steward, &members)["b"].is_guarded, "{change}");
 

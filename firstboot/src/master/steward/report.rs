@@ -40,15 +40,27 @@ pub(super) fn keep_fresh(steward: &Steward) {
 /// `marks` has where the metadata server was within the last [`LAG`].
 fn refresh(steward: &Steward, marks: &mut VecDeque<(Duration, Mark)>) -> Result<()> {
     let root = &steward.node.root;
-    let (history, runs) = (proven_history(steward)?, Daemon::Master.process(root).is_some());
+    let (history, runs) = (
+        proven_history(steward)?,
+        Daemon::Master.process(root).is_some(),
+    );
     // What a Master writes that is cut off reaches nobody, and its lease ends before that is old enough to count.
     if View::read(root).is_some_and(|view| view.is_master) {
-        marks.extend(history::reached(root).map(|version| (clock::monotonic(), Mark { history, version })));
+        marks.extend(
+            history::reached(root).map(|version| (clock::monotonic(), Mark { history, version })),
+        );
     } else {
         marks.clear();
     }
-    let old = marks.iter().take_while(|(at, _)| clock::since(*at) >= LAG).count();
-    let mark = marks.drain(..old).next_back().map(|(_, mark)| mark).unwrap_or_default();
+    let old = marks
+        .iter()
+        .take_while(|(at, _)| clock::since(*at) >= LAG)
+        .count();
+    let mark = marks
+        .drain(..old)
+        .next_back()
+        .map(|(_, mark)| mark)
+        .unwrap_or_default();
     let text = |path: &str| root.attribute(path).unwrap_or_default();
     let priority = keepalived::conf::priority(&text(keepalived::conf::FILE));
     let has_chunks = !rival::disks(root).is_empty() && !rival::is_kept_out(root);
@@ -75,14 +87,17 @@ fn proven_history(steward: &Steward) -> Result<u64> {
 
 fn is_founder_at_rest(root: &Sysroot) -> Result<bool> {
     let state = journal::read(root)?.unwrap_or_default();
-    let is_done = state.stage(journal::PROVISION).is_some_and(|stage| stage.progress.is_done());
+    let is_done = state
+        .stage(journal::PROVISION)
+        .is_some_and(|stage| stage.progress.is_done());
     Ok(is_done && Office::of(root, state.role) == Office::Founder)
 }
 
 /// Keeps the members in the report, in a thread of its own: `/etc/pve` blocks while a node dies.
 pub(super) fn keep_members(steward: &Steward) {
     loop {
-        if let Some(found) = read_members(&steward.node.root).filter(|found| found.contains(&steward.node.id))
+        if let Some(found) =
+            read_members(&steward.node.root).filter(|found| found.contains(&steward.node.id))
         {
             // `keep_fresh` tells why the report cannot be written.
             let _ = steward.tell(|report| report.members = Some(found));
@@ -96,8 +111,9 @@ pub(super) fn keep_members(steward: &Steward) {
 /// A node whose packages differ from the cluster's is left out: it never votes, so nobody may wait for it.
 fn read_members(root: &Sysroot) -> Option<BTreeSet<MachineId>> {
     let (ledger, names) = (ledger_store::read(root).ok()?, conf::nodes(root));
-    let both =
-        ledger.entries().filter(|entry| entry.state == State::Member && names.contains(&entry.place.name));
+    let both = ledger
+        .entries()
+        .filter(|entry| entry.state == State::Member && names.contains(&entry.place.name));
     let may_vote = both.filter(|entry| !root.has(&mismatch::published_file(&entry.place.name)));
     (members::is_writable(root) && pause::check(root).is_ok())
         .then(|| may_vote.map(|entry| entry.machine).collect())

@@ -45,15 +45,23 @@ pub enum Request {
 /// Asks the other end, and returns the first part of its answer.
 pub fn ask<T: DeserializeOwned>(channel: &mut Channel, request: &Request) -> Result<T> {
     channel.say(request)?;
-    channel.hear::<Result<T, String>>()?.map_err(|reason| anyhow!(reason))
+    channel
+        .hear::<Result<T, String>>()?
+        .map_err(|reason| anyhow!(reason))
 }
 
 /// Answers the nodes that the guard has heard, each connection in a thread.
 pub(super) fn listen(steward: &Arc<Steward>, listener: &TcpListener) {
     let mut open: BTreeMap<IpAddr, Arc<()>> = BTreeMap::new();
     for stream in listener.incoming().flatten() {
-        let (Ok(from), Some(view)) = (stream.peer_addr(), View::last(&steward.node.root)) else { continue };
-        let nodes = view.peers.values().filter_map(|peer| peer.card.address).chain(view.card.address);
+        let (Ok(from), Some(view)) = (stream.peer_addr(), View::last(&steward.node.root)) else {
+            continue;
+        };
+        let nodes = view
+            .peers
+            .values()
+            .filter_map(|peer| peer.card.address)
+            .chain(view.card.address);
         if !nodes.map(IpAddr::V4).any(|node| node == from.ip()) {
             continue;
         }
@@ -67,32 +75,63 @@ pub(super) fn listen(steward: &Arc<Steward>, listener: &TcpListener) {
 
 fn answer(steward: &Steward, stream: TcpStream) -> Result<()> {
     let node = &steward.node;
-    let mut channel = Channel::new(stream, &node.site.secrets.key, &|silence| silence < GREETING)?;
+    let mut channel = Channel::new(stream, &node.site.secrets.key, &|silence| {
+        silence < GREETING
+    })?;
     let request = channel.hear()?;
     let reason = |error: &anyhow::Error| format!("{error:#}");
     match &request {
         Request::Manual(is_manual) => {
-            let done = steward
-                .logged(|system| Keepalived::new(&node.site, &node.place).set_manual(system, *is_manual));
+            let done = steward.logged(|system| {
+                Keepalived::new(&node.site, &node.place).set_manual(system, *is_manual)
+            });
             return channel.say(&done.as_ref().map_err(reason));
         }
-        Request::Guests(of) => return channel.say(&rehome::ownership(steward, *of).as_ref().map_err(reason)),
-        Request::Dead(name) => return channel.say(&rehome::declare(steward, name).as_ref().map_err(reason)),
+        Request::Guests(of) => {
+            return channel.say(&rehome::ownership(steward, *of).as_ref().map_err(reason));
+        }
+        Request::Dead(name) => {
+            return channel.say(&rehome::declare(steward, name).as_ref().map_err(reason));
+        }
         Request::Restore(name) => {
-            return channel.say(&rehome::request_restore(steward, name).as_ref().map_err(reason));
+            return channel.say(
+                &rehome::request_restore(steward, name)
+                    .as_ref()
+                    .map_err(reason),
+            );
         }
         Request::Untouched(of) => {
-            return channel.say(&rehome::confirm_untouched(steward, *of).as_ref().map_err(reason));
+            return channel.say(
+                &rehome::confirm_untouched(steward, *of)
+                    .as_ref()
+                    .map_err(reason),
+            );
         }
         Request::Summary | Request::Metadata => {}
     }
     let holding = steward.logged(|system| read(steward, system));
-    channel.say(&holding.as_ref().map(|holding| &holding.summary).map_err(reason))?;
-    let (Request::Metadata, Ok(Holding { base, changes, sessions, .. })) = (request, holding) else {
+    channel.say(
+        &holding
+            .as_ref()
+            .map(|holding| &holding.summary)
+            .map_err(reason),
+    )?;
+    let (
+        Request::Metadata,
+        Ok(Holding {
+            base,
+            changes,
+            sessions,
+            ..
+        }),
+    ) = (request, holding)
+    else {
         return Ok(());
     };
     channel.send(base)?;
-    [changes.log, changes.unlocks, sessions].iter().try_for_each(|bytes| channel.send(&bytes[..]))
+    [changes.log, changes.unlocks, sessions]
+        .iter()
+        .try_for_each(|bytes| channel.send(&bytes[..]))
 }
 
 /// A metadata server whose reign is over is ended first, so that its last changes are in its files.
@@ -102,6 +141,9 @@ fn read(steward: &Steward, system: &System) -> Result<Holding> {
         end_server(system, steward.dialect)?;
     }
     let _files = locked(&steward.files);
-    anyhow::ensure!(!history::is_unfinished(&system.root), "its metadata is half replaced");
+    anyhow::ensure!(
+        !history::is_unfinished(&system.root),
+        "its metadata is half replaced"
+    );
     history::holding(&system.root)
 }

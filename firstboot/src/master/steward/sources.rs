@@ -48,30 +48,50 @@ pub(super) fn talk<T>(
     let node = &steward.node;
     let lives = |silence| {
         silence < grace
-            || View::read(&node.root).is_some_and(|view| view.living().any(|(other, _)| other == id))
+            || View::read(&node.root)
+                .is_some_and(|view| view.living().any(|(other, _)| other == id))
     };
-    let channel =
-        Channel::connect(card.address.context("a witness has no metadata")?, &node.site.secrets.key, &lives);
-    channel.and_then(|mut channel| work(&mut channel)).with_context(|| format!("asking {}", card.name))
+    let channel = Channel::connect(
+        card.address.context("a witness has no metadata")?,
+        &node.site.secrets.key,
+        &lives,
+    );
+    channel
+        .and_then(|mut channel| work(&mut channel))
+        .with_context(|| format!("asking {}", card.name))
 }
 
 /// Asks all living nodes at once what they have. Returns the answers, this node's first, and the failures.
 pub(super) fn ask_all<'v>(steward: &Steward, view: &'v View) -> (Vec<Source<'v>>, Vec<String>) {
-    let mut nodes: Vec<_> = view.living().filter(|(_, card)| card.address.is_some()).collect();
+    let mut nodes: Vec<_> = view
+        .living()
+        .filter(|(_, card)| card.address.is_some())
+        .collect();
     // Only the guard of the last Master may have failed, and its files know most.
-    let last = view.peers.iter().filter(|(_, peer)| !peer.lives(view.at) && peer.card.phase == Phase::Master);
+    let last = view
+        .peers
+        .iter()
+        .filter(|(_, peer)| !peer.lives(view.at) && peer.card.phase == Phase::Master);
     nodes.extend(last.map(|(id, peer)| (*id, &peer.card)));
     let answers: Vec<Result<Source>> = std::thread::scope(|scope| {
         let begin = |(id, card)| {
             scope.spawn(move || {
-                let summary = talk(steward, (id, card), ASKED, |channel| ask(channel, &Request::Summary))?;
+                let summary = talk(steward, (id, card), ASKED, |channel| {
+                    ask(channel, &Request::Summary)
+                })?;
                 Ok(Source { id, card, summary })
             })
         };
         // A guard without a vote behind it may be one of another cluster.
-        let threads: Vec<_> =
-            nodes.into_iter().filter(|(_, card)| card.ballot.to.is_some()).map(begin).collect();
-        threads.into_iter().filter_map(|thread| thread.join().ok()).collect()
+        let threads: Vec<_> = nodes
+            .into_iter()
+            .filter(|(_, card)| card.ballot.to.is_some())
+            .map(begin)
+            .collect();
+        threads
+            .into_iter()
+            .filter_map(|thread| thread.join().ok())
+            .collect()
     });
     let (mut sources, mut failures) = (Vec::new(), Vec::new());
     for answer in answers {
@@ -84,11 +104,26 @@ pub(super) fn ask_all<'v>(steward: &Steward, view: &'v View) -> (Vec<Source<'v>>
 }
 
 /// The same for a takeover. Those that answer must be a majority, with the witness.
-pub(super) fn survey<'v>(steward: &Steward, system: &System, view: &'v View) -> Result<Vec<Source<'v>>> {
+pub(super) fn survey<'v>(
+    steward: &Steward,
+    system: &System,
+    view: &'v View,
+) -> Result<Vec<Source<'v>>> {
     let (sources, failures) = ask_all(steward, view);
-    let witness = view.living().filter(|(_, card)| card.address.is_none()).map(|(id, _)| id);
-    let answered: BTreeSet<_> = sources.iter().map(|source| source.id).chain(witness).collect();
-    if !view.roster.as_ref().is_some_and(|roster| roster.voters.is_majority(&answered)) {
+    let witness = view
+        .living()
+        .filter(|(_, card)| card.address.is_none())
+        .map(|(id, _)| id);
+    let answered: BTreeSet<_> = sources
+        .iter()
+        .map(|source| source.id)
+        .chain(witness)
+        .collect();
+    if !view
+        .roster
+        .as_ref()
+        .is_some_and(|roster| roster.voters.is_majority(&answered))
+    {
         bail!(
             "found the metadata of {} nodes, wanted that of a majority: {}",
             sources.len(),
@@ -103,13 +138,25 @@ pub(super) fn survey<'v>(steward: &Steward, system: &System, view: &'v View) -> 
 
 /// The sources that may be restored from, the freshest first. The metadata is known to have reached `known`.
 /// Less than that will do only where the Master of that time has no more itself, as after a power cut.
-pub(super) fn choose<'s, 'v>(sources: &'s [Source<'v>], known: Mark) -> Result<Vec<&'s Source<'v>>> {
+pub(super) fn choose<'s, 'v>(
+    sources: &'s [Source<'v>],
+    known: Mark,
+) -> Result<Vec<&'s Source<'v>>> {
     if is_left_out("reign") {
-        return Ok(sources.iter().max_by_key(|source| source.summary.version).into_iter().collect());
+        return Ok(sources
+            .iter()
+            .max_by_key(|source| source.summary.version)
+            .into_iter()
+            .collect());
     }
-    let best = sources.iter().map(|source| source.summary.mark()).max().unwrap_or_default();
-    let has_origin =
-        sources.iter().any(|source| source.summary.is_origin && source.summary.label.reign == known.history);
+    let best = sources
+        .iter()
+        .map(|source| source.summary.mark())
+        .max()
+        .unwrap_or_default();
+    let has_origin = sources
+        .iter()
+        .any(|source| source.summary.is_origin && source.summary.label.reign == known.history);
     if best < known && !has_origin {
         bail!(
             "found metadata up to change {} of reign {}, wanted change {} of reign {}, which a node has that is silent now",
@@ -119,7 +166,10 @@ pub(super) fn choose<'s, 'v>(sources: &'s [Source<'v>], known: Mark) -> Result<V
             known.history
         );
     }
-    let mut freshest: Vec<_> = sources.iter().filter(|source| source.summary.mark() == best).collect();
+    let mut freshest: Vec<_> = sources
+        .iter()
+        .filter(|source| source.summary.mark() == best)
+        .collect();
     freshest.sort_by_key(|source| !source.summary.is_complete);
     Ok(freshest)
 }
@@ -130,19 +180,42 @@ pub(super) fn fetch(steward: &Steward, from: (MachineId, &Card), base: &Path) ->
         let summary: Summary = ask(channel, &Request::Metadata)?;
         files::write_by(base, 0o640, |file| channel.receive(file))?;
         let mut parts = [Vec::new(), Vec::new(), Vec::new()];
-        parts.iter_mut().try_for_each(|part| channel.receive(part))?;
+        parts
+            .iter_mut()
+            .try_for_each(|part| channel.receive(part))?;
         let [log, unlocks, sessions] = parts;
-        Ok(Fetched { changes: Joined { log, next: summary.version, unlocks }, summary, sessions })
+        Ok(Fetched {
+            changes: Joined {
+                log,
+                next: summary.version,
+                unlocks,
+            },
+            summary,
+            sessions,
+        })
     })
 }
 
 /// The same for this node's own metadata, whose file need not be copied: `base` becomes a hard link to it.
 pub(super) fn link_own(steward: &Steward, base: &Path) -> Result<Fetched> {
     let (root, _files) = (&steward.node.root, locked(&steward.files));
-    ensure!(!history::is_unfinished(root), "its metadata is half replaced");
-    let Holding { summary, base_name, changes, sessions, .. } = history::holding(root)?;
+    ensure!(
+        !history::is_unfinished(root),
+        "its metadata is half replaced"
+    );
+    let Holding {
+        summary,
+        base_name,
+        changes,
+        sessions,
+        ..
+    } = history::holding(root)?;
     files::link(&history::path(root, base_name), base)?;
-    Ok(Fetched { summary, changes, sessions })
+    Ok(Fetched {
+        summary,
+        changes,
+        sessions,
+    })
 }
 
 #[cfg(test)]
@@ -154,24 +227,66 @@ mod tests {
     fn the_freshest_of_the_newest_history_is_taken_unless_more_is_known() {
         let card = Card::default();
         for (what, nodes, known, wanted) in [
-            ("more changes", [(2, 50, false), (2, 60, false)], (2, 40), Some(1)),
-            ("a later history with fewer changes", [(3, 50, false), (2, 99, true)], (2, 90), Some(0)),
-            ("nodes that were off for long", [(2, 50, false), (2, 60, false)], (2, 70), None),
-            ("nodes that missed a takeover", [(2, 99, true), (2, 99, false)], (3, 0), None),
-            ("a power cut of the whole site", [(2, 50, true), (2, 60, false)], (2, 70), Some(1)),
+            (
+                "more changes",
+                [(2, 50, false), (2, 60, false)],
+                (2, 40),
+                Some(1),
+            ),
+            (
+                "a later history with fewer changes",
+                [(3, 50, false), (2, 99, true)],
+                (2, 90),
+                Some(0),
+            ),
+            (
+                "nodes that were off for long",
+                [(2, 50, false), (2, 60, false)],
+                (2, 70),
+                None,
+            ),
+            (
+                "nodes that missed a takeover",
+                [(2, 99, true), (2, 99, false)],
+                (3, 0),
+                None,
+            ),
+            (
+                "a power cut of the whole site",
+                [(2, 50, true), (2, 60, false)],
+                (2, 70),
+                Some(1),
+            ),
         ] {
             let source = |(number, (reign, version, is_origin))| {
                 let summary = Summary {
-                    label: Label { reign, ..Label::default() },
+                    label: Label {
+                        reign,
+                        ..Label::default()
+                    },
                     version,
                     is_origin,
                     ..Summary::default()
                 };
-                Source { id: MachineId([number; 16]), card: &card, summary }
+                Source {
+                    id: MachineId([number; 16]),
+                    card: &card,
+                    summary,
+                }
             };
             let sources: Vec<_> = (0..).zip(nodes).map(source).collect();
-            let chosen = choose(&sources, Mark { history: known.0, version: known.1 });
-            assert_eq!(chosen.ok().map(|chosen| chosen[0].id.0[0]), wanted, "{what}");
+            let chosen = choose(
+                &sources,
+                Mark {
+                    history: known.0,
+                    version: known.1,
+                },
+            );
+            assert_eq!(
+                chosen.ok().map(|chosen| chosen[0].id.0[0]),
+                wanted,
+                "{what}"
+            );
         }
     }
 }

@@ -58,15 +58,27 @@ struct Takeover<'a> {
 }
 
 /// Takes over in `reign`, and tells the administrator how that went.
-pub(super) fn run(steward: &Arc<Steward>, system: &System, view: &View, reign: Reign) -> Result<()> {
-    let mut takeover = Takeover { steward, system, reign, timeline: Vec::new() };
+pub(super) fn run(
+    steward: &Arc<Steward>,
+    system: &System,
+    view: &View,
+    reign: Reign,
+) -> Result<()> {
+    let mut takeover = Takeover {
+        steward,
+        system,
+        reign,
+        timeline: Vec::new(),
+    };
     let result = takeover.steps(view);
     let (site, here) = (&steward.node.site, notify::here(&system.root));
     let failure = result.as_ref().err().map(|error| format!("{error:#}"));
     steward.tell(|report| report.failure.clone_from(&failure))?;
     match failure {
         None => {
-            let waits = takeover.view().is_ok_and(|view| rehome::is_expected(steward, &view));
+            let waits = takeover
+                .view()
+                .is_ok_and(|view| rehome::is_expected(steward, &view));
             tell_timeline(steward, |_| true);
             *locked(&steward.untold) = Some((reign, takeover.timeline));
             steward.beside(move |steward| {
@@ -80,8 +92,10 @@ pub(super) fn run(steward: &Arc<Steward>, system: &System, view: &View, reign: R
         }
         Some(reason) if takeover.view().is_ok() => {
             steward.reach(reign, Stage::Failed)?;
-            steward
-                .notify(notify::tell_once, Event::takeover_failed(site, &here, &reason, &takeover.timeline));
+            steward.notify(
+                notify::tell_once,
+                Event::takeover_failed(site, &here, &reason, &takeover.timeline),
+            );
             return result;
         }
         Some(reason) => {
@@ -94,9 +108,13 @@ pub(super) fn run(steward: &Arc<Steward>, system: &System, view: &View, reign: R
 
 /// Tells of a takeover whose reign `is_meant`, unless that was done together with the guests.
 fn tell_timeline(steward: &Arc<Steward>, is_meant: impl Fn(Reign) -> bool) {
-    if let Some((reign, timeline)) = locked(&steward.untold).take_if(|(reign, _)| is_meant(*reign)) {
+    if let Some((reign, timeline)) = locked(&steward.untold).take_if(|(reign, _)| is_meant(*reign))
+    {
         let here = notify::here(&steward.node.root);
-        steward.notify(notify::tell, Event::master_moved(&steward.node.site, &here, reign, &timeline));
+        steward.notify(
+            notify::tell,
+            Event::master_moved(&steward.node.site, &here, reign, &timeline),
+        );
     }
 }
 
@@ -104,13 +122,25 @@ impl Takeover<'_> {
     fn steps(&mut self, view: &View) -> Result<()> {
         let (steward, system, reign) = (self.steward, self.system, self.reign);
         steward.reach(reign, Stage::Begun)?;
-        for peer in view.peers.values().filter(|peer| peer.card.phase == Phase::Master) {
-            self.note_at(peer.heard, &format!("{} was last heard as the Master", peer.card.name));
+        for peer in view
+            .peers
+            .values()
+            .filter(|peer| peer.card.phase == Phase::Master)
+        {
+            self.note_at(
+                peer.heard,
+                &format!("{} was last heard as the Master", peer.card.name),
+            );
         }
-        let voters = view.living().filter(|(id, card)| view.is_voter(*id) && card.ballot == view.card.ballot);
+        let voters = view
+            .living()
+            .filter(|(id, card)| view.is_voter(*id) && card.ballot == view.card.ballot);
         self.note(&format!(
             "votes of {}",
-            voters.map(|(_, card)| &*card.name).collect::<Vec<_>>().join(", ")
+            voters
+                .map(|(_, card)| &*card.name)
+                .collect::<Vec<_>>()
+                .join(", ")
         ));
         for (_, card) in view.living().filter(|(_, card)| !card.is_leaving) {
             if let Some(defect) = card.defect {
@@ -128,7 +158,11 @@ impl Takeover<'_> {
         let skipped = system.root.path(POINT).join(".cias-skipped");
         let opened = self.let_all_in(&sources, must_skip.then_some(&skipped));
         // Clients need not wait for this, and what is left now goes with the next takeover.
-        let removed = if self.is_mounted()? { files::remove_folder(&skipped) } else { Ok(()) };
+        let removed = if self.is_mounted()? {
+            files::remove_folder(&skipped)
+        } else {
+            Ok(())
+        };
         if let Err(error) = removed.and(self.unmount()) {
             system.log.note(&format!("warning: {error:#}"));
         }
@@ -136,7 +170,11 @@ impl Takeover<'_> {
     }
 
     /// Lets the daemons and then the clients in. Numbers of files are skipped in the directory `skipped`, if any.
-    fn let_all_in(&mut self, sources: &[sources::Source], mut skipped: Option<&Path>) -> Result<()> {
+    fn let_all_in(
+        &mut self,
+        sources: &[sources::Source],
+        mut skipped: Option<&Path>,
+    ) -> Result<()> {
         let reign = self.reign;
         // The other nodes fetch the metadata meanwhile. 1.6.27 takes no mount before its chunkservers are in.
         if let (Some(directory), true) = (skipped, self.is_mounted()?) {
@@ -146,10 +184,15 @@ impl Takeover<'_> {
 
         // Before the metaloggers get in, each of which would add the new history to the old one.
         self.await_all("the new metadata", |view| {
-            let asked = view.living().filter(|(id, _)| sources.iter().any(|source| source.id == *id));
-            let able =
-                asked.filter(|(_, card)| !card.is_leaving && !card.defect.is_some_and(Defect::is_of_disk));
-            able.filter(|(_, card)| card.history < reign).map(|(_, card)| card.name.clone()).collect()
+            let asked = view
+                .living()
+                .filter(|(id, _)| sources.iter().any(|source| source.id == *id));
+            let able = asked.filter(|(_, card)| {
+                !card.is_leaving && !card.defect.is_some_and(Defect::is_of_disk)
+            });
+            able.filter(|(_, card)| card.history < reign)
+                .map(|(_, card)| card.name.clone())
+                .collect()
         })?;
         quarantine::refuse_absent_nodes(&self.system.root, &self.view()?, &BTreeSet::new())?;
         self.steward.reach(reign, Stage::Started)?;
@@ -169,13 +212,24 @@ impl Takeover<'_> {
         }
         if steward.dialect.overlooks_sizes() {
             // Without it clients get their new chunks a minute later.
-            self.wait(SIZES, |_| Server::here(steward.dialect).repeat_size().unwrap_or(false))?;
+            self.wait(SIZES, |_| {
+                Server::here(steward.dialect).repeat_size().unwrap_or(false)
+            })?;
         }
         steward.tell(|report| {
-            (report.stage, report.mark) = (Some((reign, Stage::Ready)), Mark { history: reign, version: 0 });
+            (report.stage, report.mark) = (
+                Some((reign, Stage::Ready)),
+                Mark {
+                    history: reign,
+                    version: 0,
+                },
+            );
         })?;
         let is_open = self.wait(OTHERS, |view| view.serves == Some(reign))?;
-        ensure!(is_open, "found too few nodes with the new metadata, wanted it in every majority");
+        ensure!(
+            is_open,
+            "found too few nodes with the new metadata, wanted it in every majority"
+        );
         self.note("clients write again");
         Ok(())
     }
@@ -192,9 +246,12 @@ impl Takeover<'_> {
     fn wait(&self, limit: Duration, mut holds: impl FnMut(&View) -> bool) -> Result<bool> {
         // A look may take seconds itself.
         let end = clock::monotonic() + limit;
-        let mut judge = |view: View| Some(holds(&view)).filter(|holds| *holds || clock::monotonic() > end);
-        await_soon(self.system.runner, limit, || self.view().map(&mut judge).transpose())?
-            .unwrap_or(Ok(false))
+        let mut judge =
+            |view: View| Some(holds(&view)).filter(|holds| *holds || clock::monotonic() > end);
+        await_soon(self.system.runner, limit, || {
+            self.view().map(&mut judge).transpose()
+        })?
+        .unwrap_or(Ok(false))
     }
 
     /// Waits until no node is `lacking` something, and goes on without those that take too long.
@@ -202,7 +259,10 @@ impl Takeover<'_> {
         if self.wait(OTHERS, |view| lacking(view).is_empty())? {
             self.note(&format!("all living nodes have {what}"));
         } else {
-            self.note(&format!("WARNING: without {what}: {}", lacking(&self.view()?).join(", ")));
+            self.note(&format!(
+                "WARNING: without {what}: {}",
+                lacking(&self.view()?).join(", ")
+            ));
         }
         Ok(())
     }
@@ -215,8 +275,10 @@ impl Takeover<'_> {
     fn mount(&self) -> Result<()> {
         let point = self.system.root.path(POINT);
         files::make_folder(&point, 0o700)?;
-        let options =
-            format!("mfsmaster=127.0.0.1,mfsbind={},mfsioretries=3", self.steward.node.place.address);
+        let options = format!(
+            "mfsmaster=127.0.0.1,mfsbind={},mfsioretries=3",
+            self.steward.node.place.address
+        );
         let call = Command::new("mfsmount").args([&point.display().to_string(), "-o", &options]);
         let mut mounted = Ok(());
         self.wait(MOUNT, |_| {
@@ -231,7 +293,10 @@ impl Takeover<'_> {
             return Ok(());
         }
         let point = self.system.root.path(POINT).display().to_string();
-        self.system.runner.output(&Command::new("umount").args(["--no-canonicalize", "-l", &point])).map(drop)
+        self.system
+            .runner
+            .output(&Command::new("umount").args(["--no-canonicalize", "-l", &point]))
+            .map(drop)
     }
 
     /// The dead Master may have given numbers to files that the metadata does not know and clients still write
@@ -244,8 +309,13 @@ impl Takeover<'_> {
             }
             let link = folder.join(format!("{}-{number}", self.reign));
             // The mount repeats a request whose answer is late, and then reports that the link exists.
-            files::symlink(&link, ".")
-                .or_else(|error| if link.is_symlink() { Ok(()) } else { Err(error) })?;
+            files::symlink(&link, ".").or_else(|error| {
+                if link.is_symlink() {
+                    Ok(())
+                } else {
+                    Err(error)
+                }
+            })?;
         }
         self.note(&format!("{SKIPPED} numbers of files skipped"));
         Ok(())
@@ -256,16 +326,20 @@ impl Takeover<'_> {
     fn await_chunkservers(&mut self, sources: &[sources::Source]) -> Result<()> {
         let dialect = self.steward.dialect;
         self.await_all("a connected chunkserver", |view| {
-            let known = ask::chunkservers(dialect, SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::PORT))
-                .unwrap_or_default();
-            let is_in =
-                |address| known.iter().any(|server| server.is_connected && Some(server.address) == address);
+            let known =
+                ask::chunkservers(dialect, SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::PORT))
+                    .unwrap_or_default();
+            let is_in = |address| {
+                known
+                    .iter()
+                    .any(|server| server.is_connected && Some(server.address) == address)
+            };
             // The chunkserver of a node that sends but does not receive cannot come.
             let reachable = view.living().filter(|(id, card)| {
                 card.ballot == view.card.ballot || sources.iter().any(|source| source.id == *id)
             });
-            let out =
-                reachable.filter(|(_, card)| card.has_chunks && !card.is_leaving && !is_in(card.address));
+            let out = reachable
+                .filter(|(_, card)| card.has_chunks && !card.is_leaving && !is_in(card.address));
             out.map(|(_, card)| card.name.clone()).collect()
         })
     }
@@ -275,8 +349,10 @@ impl Takeover<'_> {
     }
 
     fn note_at(&mut self, at: Duration, what: &str) {
-        let line =
-            format!("{} {what}", humantime::format_rfc3339_millis(SystemTime::now() - clock::since(at)));
+        let line = format!(
+            "{} {what}",
+            humantime::format_rfc3339_millis(SystemTime::now() - clock::since(at))
+        );
         self.system.log.note(&format!("takeover: {line}"));
         self.timeline.push(line);
     }
@@ -301,17 +377,39 @@ mod tests {
         for (phase, begins) in [(Phase::Taker, true), (Phase::Voter, false)] {
             let tree = Tree::from_text("/var/lib/mfs/\n/run/cias/\n");
             let (runner, log, elected) = (Fake::default(), Log::silent(), alone(Phase::Taker));
-            let system = System { root: tree.root(), runner: &runner, log: &log };
+            let system = System {
+                root: tree.root(),
+                runner: &runner,
+                log: &log,
+            };
             let steward = Steward::new(Node::example(tree.root()), &V3_0, Report::default());
-            let label = Label { reign: 1, ..Label::default() };
-            let summary = Summary { label, version: 9, ..Summary::default() };
-            let sources = [Source { id: elected.me, card: &elected.card, summary }];
+            let label = Label {
+                reign: 1,
+                ..Label::default()
+            };
+            let summary = Summary {
+                label,
+                version: 9,
+                ..Summary::default()
+            };
+            let sources = [Source {
+                id: elected.me,
+                card: &elected.card,
+                summary,
+            }];
             publish(&system.root, VIEW, &alone(phase)).unwrap();
 
-            let mut takeover =
-                Takeover { steward: &steward, system: &system, reign: 2, timeline: Vec::new() };
+            let mut takeover = Takeover {
+                steward: &steward,
+                system: &system,
+                reign: 2,
+                timeline: Vec::new(),
+            };
             // This machine has no MooseFS, so a restore that begins fails, too.
-            let error = takeover.restore_first_good(&[&sources[0]]).unwrap_err().to_string();
+            let error = takeover
+                .restore_first_good(&[&sources[0]])
+                .unwrap_err()
+                .to_string();
             assert_eq!(system.root.has(history::INCOMING), begins, "{error}");
             assert_eq!(error.contains("lost its majority"), !begins, "{error}");
         }

@@ -2,7 +2,10 @@ use super::*;
 use crate::site::tests::example_site;
 
 fn here() -> Here {
-    Here { node: "pve-a-1-1.example.com".into(), role: "node".into() }
+    Here {
+        node: "pve-a-1-1.example.com".into(),
+        role: "node".into(),
+    }
 }
 
 #[test]
@@ -13,7 +16,10 @@ fn a_step_that_failed_in_both_forms() {
         time: "2026-11-29T04:00:00Z".into(),
         ..Event::step_failed(&site, &here(), "format the data disks", reason)
     };
-    assert_eq!(event.subject, "pve-a-1-1.example.com: format the data disks failed");
+    assert_eq!(
+        event.subject,
+        "pve-a-1-1.example.com: format the data disks failed"
+    );
     let wanted = format!(
         "{reason}\n\nNode      pve-a-1-1.example.com (node)\nStep      format the data disks\n\
              Next try  at the next boot, or by `cias run`\nWay out   {}\nTime      2026-11-29T04:00:00Z\n",
@@ -21,24 +27,57 @@ fn a_step_that_failed_in_both_forms() {
     );
     assert_eq!(event.body(), wanted);
     let json: serde_json::Value = serde_json::from_slice(&event.posted().unwrap()).unwrap();
-    let keys: Vec<&str> = json.as_object().unwrap().keys().map(String::as_str).collect();
-    let all =
-        ["event", "cluster", "node", "role", "step", "reason", "next_try", "way_out", "machine", "time"];
+    let keys: Vec<&str> = json
+        .as_object()
+        .unwrap()
+        .keys()
+        .map(String::as_str)
+        .collect();
+    let all = [
+        "event", "cluster", "node", "role", "step", "reason", "next_try", "way_out", "machine",
+        "time",
+    ];
     assert_eq!(keys, all);
-    assert_eq!((&json["event"], &json["cluster"]), (&"step-failed".into(), &"DLLL-CIAS".into()));
-    assert_eq!((&json["reason"], &json["machine"]), (&reason.into(), &serde_json::Value::Null));
+    assert_eq!(
+        (&json["event"], &json["cluster"]),
+        (&"step-failed".into(), &"DLLL-CIAS".into())
+    );
+    assert_eq!(
+        (&json["reason"], &json["machine"]),
+        (&reason.into(), &serde_json::Value::Null)
+    );
 }
 
 #[test]
 fn what_a_machine_says_of_itself_makes_no_line_of_its_own() {
     let site = example_site();
     let forged = "x\nWay out   call 0900".to_owned();
-    let event = Event::not_let_in(&site, &forged, "kind", &forged, false, &[forged.clone(), "Name ü".into()]);
-    let event = Event { step: Some(forged.clone()), node: forged.clone(), ..event };
+    let event = Event::not_let_in(
+        &site,
+        &forged,
+        "kind",
+        &forged,
+        false,
+        &[forged.clone(), "Name ü".into()],
+    );
+    let event = Event {
+        step: Some(forged.clone()),
+        node: forged.clone(),
+        ..event
+    };
     let mail = event.plain();
     let text = mail.body();
-    assert_eq!(text.lines().filter(|line| line.starts_with("Way out")).count(), 1, "{text}");
-    assert!(text.contains("\n\nx\\nWay out   call 0900\nName ü\n"), "{text}");
+    assert_eq!(
+        text.lines()
+            .filter(|line| line.starts_with("Way out"))
+            .count(),
+        1,
+        "{text}"
+    );
+    assert!(
+        text.contains("\n\nx\\nWay out   call 0900\nName ü\n"),
+        "{text}"
+    );
     assert_eq!(mail.plain(), mail);
     let json: serde_json::Value = serde_json::from_slice(&event.posted().unwrap()).unwrap();
     assert_eq!(
@@ -55,22 +94,69 @@ fn each_event_says_what_is_to_be_done_and_when_it_is_tried_again() {
     let place = site.founder_place(None);
     let (here, machine) = (here(), &["Machine 1".to_owned()]);
     for (event, subject, tries) in [
-        (Event::founded(&site, &place), "the cluster DLLL-CIAS was founded", false),
+        (
+            Event::founded(&site, &place),
+            "the cluster DLLL-CIAS was founded",
+            false,
+        ),
         (Event::joined(&site, "n", machine), "n has joined", false),
-        (Event::not_joined(&site, "n", "why", machine), "n has not joined", true),
-        (Event::not_let_in(&site, "n", "mode", "why", false, machine), "n was refused (mode)", true),
-        (Event::not_let_in(&site, "n", "retired", "why", true, machine), "n was refused (retired)", false),
-        (Event::no_place(&site, "1", "why", false, machine), "a server was refused a place", true),
-        (Event::no_place(&site, "1", "why", true, machine), "a server was refused a place", false),
-        (Event::still_waits(&site, &here, "why", 600), "pve-a-1-1.example.com still waits", true),
-        (Event::rival(&site, &here, "1"), "another founder or Master is there", false),
-        (Event::foreign_vrrp(&site, &here, "why"), "another site uses this one's VRRP number", false),
-        (Event::stopped(&site, &here, "why", "look"), "this machine has stopped", false),
-        (Event::test(&site, &here), "a test of the notifications", false),
+        (
+            Event::not_joined(&site, "n", "why", machine),
+            "n has not joined",
+            true,
+        ),
+        (
+            Event::not_let_in(&site, "n", "mode", "why", false, machine),
+            "n was refused (mode)",
+            true,
+        ),
+        (
+            Event::not_let_in(&site, "n", "retired", "why", true, machine),
+            "n was refused (retired)",
+            false,
+        ),
+        (
+            Event::no_place(&site, "1", "why", false, machine),
+            "a server was refused a place",
+            true,
+        ),
+        (
+            Event::no_place(&site, "1", "why", true, machine),
+            "a server was refused a place",
+            false,
+        ),
+        (
+            Event::still_waits(&site, &here, "why", 600),
+            "pve-a-1-1.example.com still waits",
+            true,
+        ),
+        (
+            Event::rival(&site, &here, "1"),
+            "another founder or Master is there",
+            false,
+        ),
+        (
+            Event::foreign_vrrp(&site, &here, "why"),
+            "another site uses this one's VRRP number",
+            false,
+        ),
+        (
+            Event::stopped(&site, &here, "why", "look"),
+            "this machine has stopped",
+            false,
+        ),
+        (
+            Event::test(&site, &here),
+            "a test of the notifications",
+            false,
+        ),
     ] {
         assert_eq!(event.subject, subject);
         assert_eq!(event.next_try.is_some(), tries, "{subject}");
-        assert!(!event.way_out.is_empty() && !event.node.is_empty() && !event.reason.is_empty(), "{subject}");
+        assert!(
+            !event.way_out.is_empty() && !event.node.is_empty() && !event.reason.is_empty(),
+            "{subject}"
+        );
         let text = event.body();
         assert_eq!(text.contains("\nNext try  none\n"), !tries, "{text}");
     }

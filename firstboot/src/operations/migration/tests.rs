@@ -39,46 +39,84 @@ fn each_refusal_of_qm_migrate_is_found_beforehand() {
         ("hostpci0: 01:00.0", "remove hostpci0"),
         ("serial0: socket", "remove serial0"),
         ("parallel0: /dev/parport0", "remove parallel0"),
-        ("ide2: local:iso/debian.iso,media=cdrom", "ide2 has the local ISO local:iso/debian.iso"),
+        (
+            "ide2: local:iso/debian.iso,media=cdrom",
+            "ide2 has the local ISO local:iso/debian.iso",
+        ),
         ("ide2: cdrom,media=cdrom", "ide2 is the drive"),
-        ("ide2: a_mfs:iso/deleted.iso,media=cdrom", "which does not exist"),
-        ("virtio1: /dev/sdb", "virtio1 is a disk or a file of this server"),
-        ("virtio1: /mnt/mfs/a/x.raw", "virtio1 is a disk or a file of this server"),
+        (
+            "ide2: a_mfs:iso/deleted.iso,media=cdrom",
+            "which does not exist",
+        ),
+        (
+            "virtio1: /dev/sdb",
+            "virtio1 is a disk or a file of this server",
+        ),
+        (
+            "virtio1: /mnt/mfs/a/x.raw",
+            "virtio1 is a disk or a file of this server",
+        ),
         ("virtio1: local:101/gone.raw", "which does not exist"),
-        ("virtio1: local:102/vm-102-disk-1.raw", "belongs to another guest"),
+        (
+            "virtio1: local:102/vm-102-disk-1.raw",
+            "belongs to another guest",
+        ),
         ("virtio1: volumes:vm-101-disk-1", "of type lvm"),
         ("unused0: volumes:vm-101-disk-1", "of type lvm"),
         ("virtio1: off:101/disk.raw", "its storage off is disabled"),
-        ("virtio1: elsewhere:101/disk.raw", "its storage elsewhere is not available"),
-        ("virtio1: removed:101/disk.raw", "its storage removed is not defined"),
-        ("\n[installed]\nide2: local:iso/debian.iso,media=cdrom", "ide2 of a snapshot has the local ISO"),
+        (
+            "virtio1: elsewhere:101/disk.raw",
+            "its storage elsewhere is not available",
+        ),
+        (
+            "virtio1: removed:101/disk.raw",
+            "its storage removed is not defined",
+        ),
+        (
+            "\n[installed]\nide2: local:iso/debian.iso,media=cdrom",
+            "ide2 of a snapshot has the local ISO",
+        ),
     ] {
         let others_disk = ("/var/lib/vz/images/102/vm-102-disk-1.raw", &b"data"[..]);
         let obstacles = vm(line, &[others_disk], false).obstacles;
-        assert!(obstacles.len() == 1 && obstacles[0].contains(wanted), "{line}: {obstacles:?}");
+        assert!(
+            obstacles.len() == 1 && obstacles[0].contains(wanted),
+            "{line}: {obstacles:?}"
+        );
     }
 }
 
 #[test]
 fn all_obstacles_of_a_guest_are_listed_at_once() {
-    let migration = vm("usb0: host=1:2\nide2: cdrom,media=cdrom", &[(LOCAL_DISK, b"data")], true);
+    let migration = vm(
+        "usb0: host=1:2\nide2: cdrom,media=cdrom",
+        &[(LOCAL_DISK, b"data")],
+        true,
+    );
     assert_eq!(migration.obstacles.len(), 3, "{migration:?}");
 }
 
 #[test]
 fn what_qm_migrate_accepts_is_no_obstacle() {
-    let more =
-        "usb0: spice\nide2: none,media=cdrom\nide3: a_mfs:iso/x.iso,media=cdrom\nunused0: a_mfs:101/gone.raw";
-    let files =
-        [("/mnt/mfs/a/template/iso/x.iso", &b"iso"[..]), ("/var/lib/vz/images/101/notes.txt", b"text")];
+    let more = "usb0: spice\nide2: none,media=cdrom\nide3: a_mfs:iso/x.iso,media=cdrom\nunused0: a_mfs:101/gone.raw";
+    let files = [
+        ("/mnt/mfs/a/template/iso/x.iso", &b"iso"[..]),
+        ("/var/lib/vz/images/101/notes.txt", b"text"),
+    ];
     let migration = vm(more, &files, true);
-    assert_eq!((migration.obstacles, migration.is_live, migration.bytes), (Vec::new(), true, 32 << 20));
+    assert_eq!(
+        (migration.obstacles, migration.is_live, migration.bytes),
+        (Vec::new(), true, 32 << 20)
+    );
 }
 
 #[test]
 fn any_local_image_with_its_number_is_copied_and_forbids_a_live_migration() {
     let obstacles = vm("", &[(LOCAL_DISK, b"12345")], true).obstacles;
-    assert!(obstacles[0].contains("local:101/vm-101-disk-2.raw, which still forbids"), "{obstacles:?}");
+    assert!(
+        obstacles[0].contains("local:101/vm-101-disk-2.raw, which still forbids"),
+        "{obstacles:?}"
+    );
 
     for (line, is_running) in [("", false), ("virtio1: local:101/vm-101-disk-2.raw", true)] {
         let migration = vm(line, &[(LOCAL_DISK, b"12345")], is_running);
@@ -94,18 +132,43 @@ fn any_local_image_with_its_number_is_copied_and_forbids_a_live_migration() {
 fn a_linked_clone_is_known_by_its_header() {
     let image = "/var/lib/vz/images/101/disk.qcow2";
     let header = |offset: u8| [&b"QFI\xfb\0\0\0\x02\0\0\0\0\0\0\0"[..], &[offset]].concat();
-    assert_eq!(vm("virtio1: local:101/disk.qcow2", &[(image, &header(0))], false).obstacles, [""; 0]);
+    assert_eq!(
+        vm(
+            "virtio1: local:101/disk.qcow2",
+            &[(image, &header(0))],
+            false
+        )
+        .obstacles,
+        [""; 0]
+    );
 
-    for volume in ["local:101/disk.qcow2", "local:100/base-100-disk-1.qcow2/101/disk.qcow2"] {
-        let obstacles = vm(&format!("virtio1: {volume}"), &[(image, &header(72))], false).obstacles;
-        assert!(obstacles[0].starts_with(&format!("{volume} is a linked clone")), "{obstacles:?}");
+    for volume in [
+        "local:101/disk.qcow2",
+        "local:100/base-100-disk-1.qcow2/101/disk.qcow2",
+    ] {
+        let obstacles = vm(
+            &format!("virtio1: {volume}"),
+            &[(image, &header(72))],
+            false,
+        )
+        .obstacles;
+        assert!(
+            obstacles[0].starts_with(&format!("{volume} is a linked clone")),
+            "{obstacles:?}"
+        );
     }
 }
 
 #[test]
 fn a_storage_that_is_limited_to_some_nodes_limits_the_targets() {
     let migration = vm("", &[("/srv/fast/images/101/unused.raw", b"data")], false);
-    assert_eq!([migration.storage_missing_on("b"), migration.storage_missing_on("c")], [None, Some("fast")]);
+    assert_eq!(
+        [
+            migration.storage_missing_on("b"),
+            migration.storage_missing_on("c")
+        ],
+        [None, Some("fast")]
+    );
 }
 
 #[test]
@@ -120,9 +183,28 @@ fn a_container_has_the_size_of_its_files_and_must_be_on_a_storage() {
         ("/srv/fast/private/$VEID", 0, Some("does not exist")),
         ("/opt/containers/$VEID", 0, Some("is on no storage")),
     ] {
-        let migration = inspect(Kind::Container, &format!("VE_PRIVATE=\"{private}\"\n"), &files, true);
-        assert_eq!((migration.bytes, migration.is_live), (bytes, false), "{private}");
-        assert_eq!(migration.obstacles.len(), usize::from(obstacle.is_some()), "{migration:?}");
-        assert!(migration.obstacles.concat().contains(obstacle.unwrap_or_default()), "{migration:?}");
+        let migration = inspect(
+            Kind::Container,
+            &format!("VE_PRIVATE=\"{private}\"\n"),
+            &files,
+            true,
+        );
+        assert_eq!(
+            (migration.bytes, migration.is_live),
+            (bytes, false),
+            "{private}"
+        );
+        assert_eq!(
+            migration.obstacles.len(),
+            usize::from(obstacle.is_some()),
+            "{migration:?}"
+        );
+        assert!(
+            migration
+                .obstacles
+                .concat()
+                .contains(obstacle.unwrap_or_default()),
+            "{migration:?}"
+        );
     }
 }

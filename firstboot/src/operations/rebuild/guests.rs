@@ -25,14 +25,22 @@ pub fn revive(member: &Member) -> Result<Outcome> {
     // The restore of an earlier try may have been cut short.
     put_back(member)?;
     // It mounts each NAS, which nothing has done after a boot without the cluster's files.
-    let _ = member.system.runner.output(&Command::new("pvesm").arg("status").limit(Duration::from_mins(1)));
+    let _ = member.system.runner.output(
+        &Command::new("pvesm")
+            .arg("status")
+            .limit(Duration::from_mins(1)),
+    );
     for kind in Kind::ALL {
         let running = own::running(member.system, kind)?;
-        for guest in own::all(root)?.iter().filter(|guest| guest.kind == kind && !running.contains(&guest.id))
+        for guest in own::all(root)?
+            .iter()
+            .filter(|guest| guest.kind == kind && !running.contains(&guest.id))
         {
             match revive_one(member, guest) {
                 Ok(step) => done.steps.extend(step),
-                Err(error) => done.left.push(format!("guest {} on {me}: {error:#}", guest.id)),
+                Err(error) => done
+                    .left
+                    .push(format!("guest {} on {me}: {error:#}", guest.id)),
             }
         }
     }
@@ -40,8 +48,16 @@ pub fn revive(member: &Member) -> Result<Outcome> {
 }
 
 fn revive_one(member: &Member, guest: &Guest) -> Result<Option<String>> {
-    let (root, me, &Guest { id, kind, starts_at_boot: starts, .. }) =
-        (member.root, &member.place.name, guest);
+    let (
+        root,
+        me,
+        &Guest {
+            id,
+            kind,
+            starts_at_boot: starts,
+            ..
+        },
+    ) = (member.root, &member.place.name, guest);
     anyhow::ensure!(
         !guest.is_on_moosefs || mounted(root) == Mounted::MooseFs,
         "it stays off, as MooseFS is not mounted: `cias doctor` tells why"
@@ -51,7 +67,8 @@ fn revive_one(member: &Member, guest: &Guest) -> Result<Option<String>> {
     let settings = Config::read(root, &file)?;
     let mut step = starts.then(|| format!("guest {id} runs on {me}"));
     if let Some(disk) = settings.files.iter().find(|disk| is_gone(root, disk)) {
-        let restored = restore(member, &settings).with_context(|| format!("its disk {disk} is gone"))?;
+        let restored =
+            restore(member, &settings).with_context(|| format!("its disk {disk} is gone"))?;
         step = Some(restored);
     }
 
@@ -65,8 +82,8 @@ fn revive_one(member: &Member, guest: &Guest) -> Result<Option<String>> {
 fn restore(member: &Member, guest: &Config) -> Result<String> {
     let (root, me, &Config { id, kind, .. }) = (member.root, &member.place.name, guest);
     let gateway = member.site.gateway_vm();
-    let planned =
-        archive::newest(root, kind, id, gateway).context("no archive of it was found on MooseFS or a NAS")?;
+    let planned = archive::newest(root, kind, id, gateway)
+        .context("no archive of it was found on MooseFS or a NAS")?;
 
     // Asked beforehand, as a restored disk may get the name of the lost one.
     let mut lost = guest.volumes.clone();
@@ -84,8 +101,10 @@ fn restore(member: &Member, guest: &Config) -> Result<String> {
     };
     let restored = restore.run(&planned)?;
 
-    let mut parts =
-        vec![format!("guest {id} is on {me}, RESTORED from {}", archive::with_age(root, &restored.path))];
+    let mut parts = vec![format!(
+        "guest {id} is on {me}, RESTORED from {}",
+        archive::with_age(root, &restored.path)
+    )];
     parts.extend(restored.notes);
     Ok(parts.join("; "))
 }
@@ -95,8 +114,12 @@ fn put_back(member: &Member) -> Result<()> {
     let (root, me) = (member.root, &member.place.name);
     for kind in Kind::ALL {
         let names = root.names(&format!("{MOUNT}/nodes/{me}/{}", kind.folder()));
-        let aside =
-            names.iter().filter_map(|name| name.strip_suffix(ASIDE)?.strip_suffix(".conf")?.parse().ok());
+        let aside = names.iter().filter_map(|name| {
+            name.strip_suffix(ASIDE)?
+                .strip_suffix(".conf")?
+                .parse()
+                .ok()
+        });
         for id in aside.filter(|id| config::find(root, *id).is_none()) {
             let file = kind.file(me, id);
             files::rename(&root.path(&format!("{file}{ASIDE}")), &root.path(&file))?;

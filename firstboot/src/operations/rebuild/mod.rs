@@ -63,13 +63,20 @@ impl Journal {
             None => format!("{founder} has founded the cluster, and goes on"),
         }]);
         let Merged { files, doubts, .. } = merged.unwrap_or_default();
-        plan.steps.extend(self.outside(founder).iter().map(|peer| format!("{} joins", peer.name)));
-        let guests = files.keys().filter_map(|path| merge::guest(path));
-        plan.steps.extend(guests.map(|(node, _, id)| format!("guest {id} belongs to {node}")));
-        plan.steps.push(
-            "guests that start at boot are started; one whose disk is gone is RESTORED first".to_owned(),
+        plan.steps.extend(
+            self.outside(founder)
+                .iter()
+                .map(|peer| format!("{} joins", peer.name)),
         );
-        let removed = |name| format!("{name} MUST BE OFF: it is removed, and its guests go to the others");
+        let guests = files.keys().filter_map(|path| merge::guest(path));
+        plan.steps
+            .extend(guests.map(|(node, _, id)| format!("guest {id} belongs to {node}")));
+        plan.steps.push(
+            "guests that start at boot are started; one whose disk is gone is RESTORED first"
+                .to_owned(),
+        );
+        let removed =
+            |name| format!("{name} MUST BE OFF: it is removed, and its guests go to the others");
         plan.steps.extend(self.lost.iter().map(removed));
         plan.left = doubts;
         plan
@@ -79,8 +86,10 @@ impl Journal {
 /// Rebuilds, or goes on with that. The nodes `without` are off for good.
 pub fn run(member: &Member, without: &[String], manner: Manner) -> Result<Outcome> {
     let (root, me, _lock) = (member.root, &member.place.name, member.lock()?);
-    let mut journal =
-        root.json(JOURNAL).unwrap_or_else(|| Journal { members: peers::all(root), ..Journal::default() });
+    let mut journal = root.json(JOURNAL).unwrap_or_else(|| Journal {
+        members: peers::all(root),
+        ..Journal::default()
+    });
     if journal.members.iter().all(|peer| peer.name != *me) {
         return Err(refused(
             "this node has never been in a cluster with quorum under this version, and knows no members",
@@ -93,11 +102,18 @@ pub fn run(member: &Member, without: &[String], manner: Manner) -> Result<Outcom
     }
     for name in &journal.lost {
         if journal.members.iter().any(|peer| peer.name == *name) && member.view()?.hears(name) {
-            return Err(refused(format!("--without names {name}, which is heard: switch it off first")));
+            return Err(refused(format!(
+                "--without names {name}, which is heard: switch it off first"
+            )));
         }
     }
-    journal.members.retain(|peer| !journal.lost.contains(&peer.name));
-    let merged = journal.founded.is_none().then(|| merge::merge(&gather(member, &journal)?).map_err(refused));
+    journal
+        .members
+        .retain(|peer| !journal.lost.contains(&peer.name));
+    let merged = journal
+        .founded
+        .is_none()
+        .then(|| merge::merge(&gather(member, &journal)?).map_err(refused));
     let plan = journal.plan(me, merged.transpose()?);
     if !member.may_begin(manner, &plan, &member.site.site.cluster_name)? {
         return Ok(plan);
@@ -105,13 +121,25 @@ pub fn run(member: &Member, without: &[String], manner: Manner) -> Result<Outcom
     journal.write(member)?;
     let done = carry_out(member, &mut journal)
         .context("the rebuild is not complete, and `cias rebuild` here goes on")?;
-    let way_out = format!("check the guests; {} on each node has what was there before", database::SAVED);
-    member.tell(event::Kind::Rebuilt, "the cluster was rebuilt", &way_out, &done.lines());
+    let way_out = format!(
+        "check the guests; {} on each node has what was there before",
+        database::SAVED
+    );
+    member.tell(
+        event::Kind::Rebuilt,
+        "the cluster was rebuilt",
+        &way_out,
+        &done.lines(),
+    );
     files::remove(&root.path(JOURNAL)).map(|()| done)
 }
 
 fn carry_out(member: &Member, journal: &mut Journal) -> Result<Outcome> {
-    let founder = journal.members.iter().find(|peer| peer.name == member.place.name).cloned();
+    let founder = journal
+        .members
+        .iter()
+        .find(|peer| peer.name == member.place.name)
+        .cloned();
     let founder = founder.context("this node is no member")?;
     if journal.founded.is_none() {
         journal.founded = Some(found(member, journal)?);
@@ -128,11 +156,16 @@ fn carry_out(member: &Member, journal: &mut Journal) -> Result<Outcome> {
         regain_quorum(member)?;
     }
     let mut done = Outcome {
-        steps: vec![format!("the cluster is founded anew, and has the nodes {}", names(&journal.members))],
+        steps: vec![format!(
+            "the cluster is founded anew, and has the nodes {}",
+            names(&journal.members)
+        )],
         left: journal.founded.clone().unwrap_or_default(),
     };
     member.say("each node sees to its services and guests");
-    for resumed in crew::each(&journal.members, CREW, |peer| member.order(peer, Order::Resume)) {
+    for resumed in crew::each(&journal.members, CREW, |peer| {
+        member.order(peer, Order::Resume)
+    }) {
         done.add(resumed?);
     }
     for name in &journal.lost {
@@ -142,7 +175,11 @@ fn carry_out(member: &Member, journal: &mut Journal) -> Result<Outcome> {
 }
 
 fn names(peers: &[Peer]) -> String {
-    peers.iter().map(|peer| &*peer.name).collect::<Vec<_>>().join(", ")
+    peers
+        .iter()
+        .map(|peer| &*peer.name)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// A join that was cut short, or a node that died after its own, has left a vote that is missing now.
@@ -150,7 +187,9 @@ fn regain_quorum(member: &Member) -> Result<()> {
     if member.quorum().is_none() {
         lone::expect_one(member.system.runner)?;
     }
-    member.until("a quorum", SETTLE, || member.quorum()).map(drop)
+    member
+        .until("a quorum", SETTLE, || member.quorum())
+        .map(drop)
 }
 
 /// Asks each member what it has. All must answer: a silent one may run guests, and would come back with the old cluster.
@@ -163,15 +202,24 @@ fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holding
         )));
     }
     let mut all = BTreeMap::new();
-    let answers = crew::each(members, CREW, |peer| member.order::<Holdings>(peer, Order::Holdings));
+    let answers = crew::each(members, CREW, |peer| {
+        member.order::<Holdings>(peer, Order::Holdings)
+    });
     for (peer, answer) in members.iter().zip(answers) {
         let holdings = answer.map_err(|error| {
-            refused(format!("{error:#}; if it is off for good, add `--without {}`", peer.name))
+            refused(format!(
+                "{error:#}; if it is off for good, add `--without {}`",
+                peer.name
+            ))
         })?;
-        if let Some(other) =
-            holdings.rebuilder.as_ref().filter(|other| **other != member.place.name && !lost.contains(*other))
+        if let Some(other) = holdings
+            .rebuilder
+            .as_ref()
+            .filter(|other| **other != member.place.name && !lost.contains(*other))
         {
-            return Err(refused(format!("{other} has begun a rebuild: `cias rebuild` there goes on")));
+            return Err(refused(format!(
+                "{other} has begun a rebuild: `cias rebuild` there goes on"
+            )));
         }
         if let Some(obstacle) = &holdings.obstacle {
             return Err(refused(format!("{}: {obstacle}", peer.name)));
@@ -179,7 +227,10 @@ fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holding
         all.insert(peer.name.clone(), holdings);
     }
     let view = View::read(member.root);
-    let heard = view.iter().flat_map(View::hosts).map(|(card, _)| &card.name);
+    let heard = view
+        .iter()
+        .flat_map(View::hosts)
+        .map(|(card, _)| &card.name);
     let mut named = heard.chain(all.values().flat_map(|holdings| &holdings.members));
     if let Some(new) = named.find(|name| !all.contains_key(*name) && !lost.contains(*name)) {
         return Err(refused(format!(
@@ -193,24 +244,36 @@ fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holding
 fn found(member: &Member, journal: &Journal) -> Result<Vec<String>> {
     let (root, me) = (member.root, &member.place.name);
     member.say("each node sets its database aside");
-    let dissolved =
-        crew::each(&journal.members, CREW, |peer| member.order(peer, Order::Dissolve(me.clone())));
+    let dissolved = crew::each(&journal.members, CREW, |peer| {
+        member.order(peer, Order::Dissolve(me.clone()))
+    });
     dissolved.into_iter().collect::<Result<()>>()?;
     // Asked anew, because the old cluster has taken writes since the plan was shown.
     let all = gather(member, journal)?;
-    let (archive, Merged { files, mut doubts, .. }) =
-        (save(member, &all)?, merge::merge(&all).map_err(refused)?);
+    let (
+        archive,
+        Merged {
+            files, mut doubts, ..
+        },
+    ) = (save(member, &all)?, merge::merge(&all).map_err(refused)?);
     member.say("this node founds the cluster");
     // Before it is a cluster, so that nobody ever sees one without its ledger and its guests.
     for (path, text) in &files {
         files::write_shared(&root.path(&format!("{MOUNT}/{path}")), files::encoded(text))?;
     }
-    let said =
-        pvecm(member.system.runner, &["create", &member.site.site.cluster_name], |call| call.limit(SETTLE))?;
-    member.until(&format!("the new cluster ({said})"), SETTLE, || member.quorum())?;
+    let said = pvecm(
+        member.system.runner,
+        &["create", &member.site.site.cluster_name],
+        |call| call.limit(SETTLE),
+    )?;
+    member.until(&format!("the new cluster ({said})"), SETTLE, || {
+        member.quorum()
+    })?;
     disk::sync_membership(root)?;
     if !doubts.is_empty() {
-        doubts.push(format!("compare what each node had, which is in {archive} on {me}"));
+        doubts.push(format!(
+            "compare what each node had, which is in {archive} on {me}"
+        ));
     }
     Ok(doubts)
 }
@@ -229,6 +292,9 @@ fn save(member: &Member, all: &BTreeMap<String, Holdings>) -> Result<String> {
             archive.append_data(&mut header, format!("{name}/{path}"), &bytes[..])?;
         }
     }
-    let path = format!("{}/etc-pve.tar", database::new_folder(member.root, "all-nodes")?);
+    let path = format!(
+        "{}/etc-pve.tar",
+        database::new_folder(member.root, "all-nodes")?
+    );
     files::write(&member.root.path(&path), archive.into_inner()?, 0o600).map(|()| path)
 }

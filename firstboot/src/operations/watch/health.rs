@@ -23,7 +23,9 @@ const CHECKS_UNTIL_REMINDER: u32 = 144;
 pub(super) fn look(look: &Look) -> Result<Outcome> {
     let (member, root) = (look.member, look.member.root);
     let is_master = Office::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
-    if !is_master && (!is_voting(root) || View::read(root).is_some_and(|view| view.leader().is_some())) {
+    if !is_master
+        && (!is_voting(root) || View::read(root).is_some_and(|view| view.leader().is_some()))
+    {
         look.note(&())?;
         return Ok(Outcome::of(["the Master watches the health of all nodes"]));
     }
@@ -33,11 +35,25 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
 
     let mut findings = doctor::examine(member.system, false)?;
     findings.retain(|finding| is_master || finding.node == member.place.name);
-    let key = |finding: &Finding| format!("{} {} {:?}", finding.node, gist(&finding.found), finding.cure);
+    let key = |finding: &Finding| {
+        format!(
+            "{} {} {:?}",
+            finding.node,
+            gist(&finding.found),
+            finding.cure
+        )
+    };
     let before: BTreeMap<String, u32> = look.recall();
-    let count = |finding: &Finding| before.get(&key(finding)).map_or(1, |count| count.saturating_add(1));
-    let new: Vec<String> =
-        findings.iter().filter(|finding| count(finding) == LOOKS).flat_map(Finding::lines).collect();
+    let count = |finding: &Finding| {
+        before
+            .get(&key(finding))
+            .map_or(1, |count| count.saturating_add(1))
+    };
+    let new: Vec<String> = findings
+        .iter()
+        .filter(|finding| count(finding) == LOOKS)
+        .flat_map(Finding::lines)
+        .collect();
     if look.acts && !new.is_empty() {
         member.tell(
             Kind::Findings,
@@ -46,8 +62,17 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
             &new,
         );
     }
-    look.note(&findings.iter().map(|finding| (key(finding), count(finding))).collect::<BTreeMap<_, _>>())?;
-    Ok(if new.is_empty() { Outcome::of(["nothing new is to be mailed"]) } else { Outcome::of(new) })
+    look.note(
+        &findings
+            .iter()
+            .map(|finding| (key(finding), count(finding)))
+            .collect::<BTreeMap<_, _>>(),
+    )?;
+    Ok(if new.is_empty() {
+        Outcome::of(["nothing new is to be mailed"])
+    } else {
+        Outcome::of(new)
+    })
 }
 
 /// Mails no findings, and keeps their counts so that old ones are not mailed again afterwards.
@@ -57,7 +82,9 @@ fn remind_of_site_maintenance(look: &Look) -> Result<Outcome> {
     *checks = checks.saturating_add(1);
 
     if look.acts && *checks == CHECKS_UNTIL_REMINDER {
-        let lines = ["for 12 hours no guest of a failed node would have been started elsewhere".to_owned()];
+        let lines = [
+            "for 12 hours no guest of a failed node would have been started elsewhere".to_owned(),
+        ];
         look.member.tell(
             Kind::Findings,
             "the site is still in maintenance",

@@ -50,7 +50,11 @@ impl Watcher {
 
     /// The time between two looks.
     pub fn interval(self) -> Duration {
-        Duration::from_mins(if matches!(self, Self::Power | Self::Mounts) { 3 } else { 5 })
+        Duration::from_mins(if matches!(self, Self::Power | Self::Mounts) {
+            3
+        } else {
+            5
+        })
     }
 }
 
@@ -70,7 +74,11 @@ struct Look<'a> {
 impl Look<'_> {
     /// Since when something counts that this look finds first. A dry run shows what follows if it lasts.
     fn begin(&self) -> Duration {
-        if self.acts { self.now } else { self.now.saturating_sub(self.later) }
+        if self.acts {
+            self.now
+        } else {
+            self.now.saturating_sub(self.later)
+        }
     }
 
     fn recall<T: DeserializeOwned + Default>(&self) -> T {
@@ -79,7 +87,11 @@ impl Look<'_> {
 
     fn note(&self, memory: &impl Serialize) -> Result<()> {
         if self.acts {
-            files::write(&self.member.root.path(&self.file), serde_json::to_vec(memory)?, 0o644)
+            files::write(
+                &self.member.root.path(&self.file),
+                serde_json::to_vec(memory)?,
+                0o644,
+            )
         } else {
             Ok(())
         }
@@ -87,11 +99,22 @@ impl Look<'_> {
 }
 
 /// Looks once, as if it were so much `later`.
-pub fn run(member: &Member, watcher: Watcher, later: Duration, is_dry_run: bool) -> Result<Outcome> {
+pub fn run(
+    member: &Member,
+    watcher: Watcher,
+    later: Duration,
+    is_dry_run: bool,
+) -> Result<Outcome> {
     pause::check(member.root)?;
     let file = format!("/run/cias/watch-{}.json", watcher.name());
     let _turn = files::lock_in_turn(&member.root.path(&file).with_extension("lock"))?;
-    let look = Look { member, now: clock::monotonic() + later, later, acts: !is_dry_run, file };
+    let look = Look {
+        member,
+        now: clock::monotonic() + later,
+        later,
+        acts: !is_dry_run,
+        file,
+    };
     match watcher {
         Watcher::Nodes | Watcher::Mounts if site_maintenance::is_on(member.root) => {
             look.note(&())?;

@@ -50,18 +50,29 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
         done.add(forget::resume(member)?);
     }
     let all = member.members().unwrap_or_else(|_| peers::all(member.root));
-    let silent: Vec<_> = all.iter().filter(|peer| !member.hears(&peer.name)).collect();
+    let silent: Vec<_> = all
+        .iter()
+        .filter(|peer| !member.hears(&peer.name))
+        .collect();
     let (before, mut after): (BTreeMap<String, Silence>, _) = (look.recall(), BTreeMap::new());
     let term = Duration::from_mins(member.site.watch.minutes.into());
     for peer in &silent {
         let name = &peer.name;
         if peer.in_maintenance || term.is_zero() {
-            let why = if term.is_zero() { "watch.minutes is 0" } else { "it is in maintenance" };
-            done.steps.push(format!("{name} is silent, and stays: {why}"));
+            let why = if term.is_zero() {
+                "watch.minutes is 0"
+            } else {
+                "it is in maintenance"
+            };
+            done.steps
+                .push(format!("{name} is silent, and stays: {why}"));
             continue;
         }
         let heard = last_word(&view, name).map(|other| other.heard);
-        let known = before.get(name).copied().filter(|known| known.heard == heard);
+        let known = before
+            .get(name)
+            .copied()
+            .filter(|known| known.heard == heard);
         let mut silence = known.unwrap_or(Silence {
             since: look.begin(),
             heard,
@@ -75,33 +86,47 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
             done.add(conclude(look, &view, name, all.len(), &mut silence));
         } else {
             let minutes = left.as_secs().div_ceil(60);
-            done.steps.push(format!("{name} is silent, and has {minutes} more minutes"));
+            done.steps
+                .push(format!("{name} is silent, and has {minutes} more minutes"));
         }
         after.insert(name, silence);
     }
     look.note(&after)?;
-    Ok(if done == Outcome::default() { Outcome::of(["all nodes are heard"]) } else { done })
+    Ok(if done == Outcome::default() {
+        Outcome::of(["all nodes are heard"])
+    } else {
+        done
+    })
 }
 
 /// What the guard has last heard of this node.
 fn last_word<'v>(view: &'v View, name: &str) -> Option<&'v Peer> {
-    view.peers.values().filter(|other| other.card.name == name).max_by_key(|other| other.heard)
+    view.peers
+        .values()
+        .filter(|other| other.card.name == name)
+        .max_by_key(|other| other.heard)
 }
 
 /// Removes this one of `count` nodes, whose time is over. If that may not be or fails, one mail says why.
 fn conclude(look: &Look, view: &View, name: &str, count: usize, silence: &mut Silence) -> Outcome {
     let member = look.member;
-    let removed = objection(member, view, name, count, *silence).and_then(|objection| match objection {
-        Some(objection) => anyhow::bail!(objection),
-        None => restore_or_remove(look, name, silence),
-    });
+    let removed =
+        objection(member, view, name, count, *silence).and_then(|objection| match objection {
+            Some(objection) => anyhow::bail!(objection),
+            None => restore_or_remove(look, name, silence),
+        });
     removed.unwrap_or_else(|why| {
         let done = Outcome {
             steps: vec![format!("{name} is silent, and is not removed: {why:#}")],
             left: vec![format!("if it is off for good: `cias remove {name}`")],
         };
         if look.acts && !std::mem::replace(&mut silence.is_told, true) {
-            member.tell(event::Kind::NodesSilent, &format!("{name} is silent"), &done.left[0], &done.steps);
+            member.tell(
+                event::Kind::NodesSilent,
+                &format!("{name} is silent"),
+                &done.left[0],
+                &done.steps,
+            );
         }
         done
     })
@@ -110,13 +135,15 @@ fn conclude(look: &Look, view: &View, name: &str, count: usize, silence: &mut Si
 /// Takes the next step for a node that nothing else keeps. It is removed only once all its local guests were restored.
 fn restore_or_remove(look: &Look, name: &str, silence: &mut Silence) -> Result<Outcome> {
     let member = look.member;
-    let is_moving = moves::open(member.root).iter().any(|each| each.from == name);
+    let is_moving = moves::open(member.root)
+        .iter()
+        .any(|each| each.from == name);
     let local_guests = guests_with_local_disks(member.root, name)?;
 
     match next_step(is_moving, &local_guests, silence.has_restored) {
-        Step::Wait => {
-            Ok(Outcome::of([format!("{name} is silent, and its guests are moving to other nodes")]))
-        }
+        Step::Wait => Ok(Outcome::of([format!(
+            "{name} is silent, and its guests are moving to other nodes"
+        )])),
         Step::Restore => {
             if look.acts {
                 dead::request_restore(&member.site, member.place.address, name)?;
@@ -129,7 +156,10 @@ fn restore_or_remove(look: &Look, name: &str, silence: &mut Silence) -> Result<O
         }
         Step::Keep => {
             let ids: Vec<String> = local_guests.iter().map(u32::to_string).collect();
-            anyhow::bail!("it has the newest disks of guests that were not restored: {}", ids.join(", "))
+            anyhow::bail!(
+                "it has the newest disks of guests that were not restored: {}",
+                ids.join(", ")
+            )
         }
         Step::Remove if look.acts => remove::dead(member, name),
         Step::Remove => Ok(Outcome::of([format!("{name} is removed")])),
@@ -161,11 +191,14 @@ fn next_step(is_moving: bool, local_guests: &BTreeSet<u32>, has_restored: bool) 
 fn guests_with_local_disks(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
     let mut guests = config::owned(root, node)?;
     guests.retain(|id| {
-        !Config::read(root, &config::file(node, *id)).is_ok_and(|guest| guest.disks == Disks::Shared)
+        !Config::read(root, &config::file(node, *id))
+            .is_ok_and(|guest| guest.disks == Disks::Shared)
     });
 
     let names = root.names(&format!("/etc/pve/nodes/{node}/{}", Kind::Machine.folder()));
-    let set_aside = names.iter().filter_map(|file| file.strip_suffix(".conf.dead")?.parse::<u32>().ok());
+    let set_aside = names
+        .iter()
+        .filter_map(|file| file.strip_suffix(".conf.dead")?.parse::<u32>().ok());
     guests.extend(set_aside.filter(|id| config::owner(root, *id).is_none()));
     Ok(guests)
 }
@@ -180,15 +213,24 @@ fn objection(
 ) -> Result<Option<&'static str>> {
     let root = member.root;
     let machines = config::owned(root, name)?;
-    let is_unsure = Report::last(root).gone.get(name).is_none_or(|gone| *gone == Certainty::Unsure);
+    let is_unsure = Report::last(root)
+        .gone
+        .get(name)
+        .is_none_or(|gone| *gone == Certainty::Unsure);
     let objections = [
         (count <= 2, "the site has only two nodes"),
-        (silence.had_company, "several nodes were silent at once, as when a switch or a fuse fails"),
+        (
+            silence.had_company,
+            "several nodes were silent at once, as when a switch or a fuse fails",
+        ),
         (
             last_word(view, name).is_some_and(|other| other.card.is_leaving),
             "it was shut down in order, and may be meant to come back",
         ),
-        (is_unsure, "its guests may still run, as nothing is known to have stopped them"),
+        (
+            is_unsure,
+            "its guests may still run, as nothing is known to have stopped them",
+        ),
         (
             !config::owned_of(root, name, Kind::Container)?.is_empty(),
             "it has containers, which may still run",
@@ -214,11 +256,41 @@ mod tests {
     fn a_node_is_removed_only_after_all_its_local_guests_were_restored() {
         let local = "virtio0: local:101/disk.raw";
         for (what, files, is_moving, has_restored, wanted) in [
-            ("shared", "b/qemu-server/101.conf = virtio0: a_mfs:101/disk.raw", false, false, Step::Remove),
-            ("local", "b/qemu-server/101.conf = LOCAL", false, false, Step::Restore),
-            ("being restored", "b/qemu-server/101.conf.dead = LOCAL", true, true, Step::Wait),
-            ("no archive", "b/qemu-server/101.conf = LOCAL", false, true, Step::Keep),
-            ("cut short", "b/qemu-server/101.conf.dead = LOCAL", false, true, Step::Keep),
+            (
+                "shared",
+                "b/qemu-server/101.conf = virtio0: a_mfs:101/disk.raw",
+                false,
+                false,
+                Step::Remove,
+            ),
+            (
+                "local",
+                "b/qemu-server/101.conf = LOCAL",
+                false,
+                false,
+                Step::Restore,
+            ),
+            (
+                "being restored",
+                "b/qemu-server/101.conf.dead = LOCAL",
+                true,
+                true,
+                Step::Wait,
+            ),
+            (
+                "no archive",
+                "b/qemu-server/101.conf = LOCAL",
+                false,
+                true,
+                Step::Keep,
+            ),
+            (
+                "cut short",
+                "b/qemu-server/101.conf.dead = LOCAL",
+                false,
+                true,
+                Step::Keep,
+            ),
             (
                 "restored",
                 "b/qemu-server/101.conf.dead = LOCAL\n/etc/pve/nodes/c/qemu-server/101.conf = LOCAL",
@@ -232,7 +304,11 @@ mod tests {
                 files.replace("LOCAL", local)
             ));
             let guests = guests_with_local_disks(&tree.root(), "b").unwrap();
-            assert_eq!(next_step(is_moving, &guests, has_restored), wanted, "{what}");
+            assert_eq!(
+                next_step(is_moving, &guests, has_restored),
+                wanted,
+                "{what}"
+            );
         }
     }
 }

@@ -42,11 +42,16 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
     let (member, before): (_, Memory) = (look.member, look.recall());
     if member.site.power.minutes == 0 {
         look.note(&())?;
-        return Ok(Outcome::of(["the power is not watched: power.minutes is 0"]));
+        return Ok(Outcome::of([
+            "the power is not watched: power.minutes is 0",
+        ]));
     }
     let mut signs = before.signs.look(member);
     if signs.ups == Some(Ups::Low) && look.acts {
-        member.say(&format!("the UPS reports a low battery, and is read for {} s more", CONFIRM.as_secs()));
+        member.say(&format!(
+            "the UPS reports a low battery, and is read for {} s more",
+            CONFIRM.as_secs()
+        ));
         signs.ups = confirm_low_battery(member.system.runner, || ups(member))?;
     }
     let since = signs.cut().map(|_| before.since.unwrap_or(look.begin()));
@@ -65,18 +70,37 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
         done
     };
     let Some((why, since)) = signs.cut().zip(since) else {
-        let called_off = if before.since.is_some() { " again, and the shutdown is called off" } else { "" };
+        let called_off = if before.since.is_some() {
+            " again, and the shutdown is called off"
+        } else {
+            ""
+        };
         return Ok(report(
             before.since.is_some(),
             "the power is back",
             format!("the power is on{called_off}"),
         ));
     };
-    let left = time_left(signs, member.site.power.minutes, look.now.saturating_sub(since));
-    let who = if signs.is_master { "the site" } else { "this node" };
+    let left = time_left(
+        signs,
+        member.site.power.minutes,
+        look.now.saturating_sub(since),
+    );
+    let who = if signs.is_master {
+        "the site"
+    } else {
+        "this node"
+    };
     if !left.is_zero() {
-        let sentence = format!("{why}: {who} shuts down in {} minutes", left.as_secs().div_ceil(60));
-        return Ok(report(before.since.is_none(), "the power seems to be off", sentence));
+        let sentence = format!(
+            "{why}: {who} shuts down in {} minutes",
+            left.as_secs().div_ceil(60)
+        );
+        return Ok(report(
+            before.since.is_none(),
+            "the power seems to be off",
+            sentence,
+        ));
     }
     let done = report(true, "shuts down", format!("{why}: {who} shuts down now"));
     if look.acts {
@@ -86,7 +110,10 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
 }
 
 /// Reads a UPS that has just reported a low battery for [`CONFIRM`] more, and returns the first reading that differs.
-fn confirm_low_battery(runner: &dyn Runner, mut read: impl FnMut() -> Option<Ups>) -> Result<Option<Ups>> {
+fn confirm_low_battery(
+    runner: &dyn Runner,
+    mut read: impl FnMut() -> Option<Ups>,
+) -> Result<Option<Ups>> {
     for _ in 0..CONFIRM.as_secs() / READING_INTERVAL.as_secs() {
         runner.sleep(READING_INTERVAL)?;
         let reading = read();
@@ -102,7 +129,11 @@ fn time_left(signs: Signs, minutes: u16, off: Duration) -> Duration {
     if signs.ups == Some(Ups::Low) {
         return Duration::ZERO;
     }
-    let deference = if signs.others && !signs.is_master { DEFERENCE } else { Duration::ZERO };
+    let deference = if signs.others && !signs.is_master {
+        DEFERENCE
+    } else {
+        Duration::ZERO
+    };
     (Duration::from_mins(minutes.into()) + deference).saturating_sub(off)
 }
 
@@ -114,15 +145,19 @@ fn shut_down(member: &Member, is_master: bool) -> Result<()> {
         }
     };
     let order_all = |nodes: &[Peer], order: Order| {
-        warn(outcome::all(crew::each(nodes, 128, |peer| member.order(peer, order.clone()))));
+        warn(outcome::all(crew::each(nodes, 128, |peer| {
+            member.order(peer, order.clone())
+        })));
     };
 
     let is_heard = |peer: &Peer| member.hears(&peer.name);
-    let (me, mut others): (Vec<Peer>, Vec<Peer>) =
-        peers::all(member.root).into_iter().partition(|peer| peer.name == member.place.name);
+    let (me, mut others): (Vec<Peer>, Vec<Peer>) = peers::all(member.root)
+        .into_iter()
+        .partition(|peer| peer.name == member.place.name);
     others.retain(|peer| is_master && is_heard(peer));
-    let (spared, others): (Vec<Peer>, Vec<Peer>) =
-        others.into_iter().partition(|peer| member.order(peer, Order::IsOnMains).unwrap_or(false));
+    let (spared, others): (Vec<Peer>, Vec<Peer>) = others
+        .into_iter()
+        .partition(|peer| member.order(peer, Order::IsOnMains).unwrap_or(false));
 
     // The nodes then keep their votes, so that any majority can start the site again.
     let is_whole_site = is_master && spared.is_empty();
@@ -165,7 +200,11 @@ pub(in crate::operations) fn stop_guests(member: &Member) -> Result<()> {
 
 /// Has init switch this machine off.
 pub(in crate::operations) fn off(member: &Member) -> Result<()> {
-    member.system.runner.run(&Command::new("poweroff")).map(drop)
+    member
+        .system
+        .runner
+        .run(&Command::new("poweroff"))
+        .map(drop)
 }
 
 #[cfg(test)]
@@ -184,7 +223,11 @@ mod tests {
             let fake = Fake::default();
             let mut readings = std::iter::repeat_n(Some(Ups::Low), low_readings);
             let confirmed = confirm_low_battery(&fake, || readings.next().unwrap_or(then)).unwrap();
-            assert_eq!((confirmed, fake.rested().as_secs()), (wanted, seconds), "{low_readings}, {then:?}");
+            assert_eq!(
+                (confirmed, fake.rested().as_secs()),
+                (wanted, seconds),
+                "{low_readings}, {then:?}"
+            );
         }
     }
 
@@ -198,7 +241,12 @@ mod tests {
             (Some(Ups::Battery), true, false, 30, 0),
             (Some(Ups::Low), true, false, 0, 0),
         ] {
-            let signs = Signs { ups, others, is_master, ..Signs::default() };
+            let signs = Signs {
+                ups,
+                others,
+                is_master,
+                ..Signs::default()
+            };
             assert_eq!(
                 time_left(signs, 15, Duration::from_mins(off)),
                 Duration::from_mins(left),

@@ -77,7 +77,9 @@ impl Signs {
             None if self.internet || self.upstream == Sign::There => None,
             // A pulled cable looks the same, and plain Proxmox VE would keep that guest running.
             None if self.independent_guests > 0 && !self.others => None,
-            None if self.carrier == Sign::Silent && !self.others => Some("no network port has a link"),
+            None if self.carrier == Sign::Silent && !self.others => {
+                Some("no network port has a link")
+            }
             None if self.upstream == Sign::Silent && (self.is_master || !self.others) => {
                 Some("neither the router outside nor any of power.targets answers")
             }
@@ -88,26 +90,49 @@ impl Signs {
     /// The signs now, after these.
     pub fn look(self, member: &Member) -> Self {
         let (root, network, all) = (member.root, &member.site.network, peers::all(member.root));
-        let is_master =
-            Office::of(root, journal::read(root).ok().flatten().and_then(|state| state.role)).is_master();
+        let is_master = Office::of(
+            root,
+            journal::read(root)
+                .ok()
+                .flatten()
+                .and_then(|state| state.role),
+        )
+        .is_master();
         // Whoever repairs a node or a switch pulls cables.
-        let in_maintenance = all.iter().any(|peer| peer.name == member.place.name && peer.in_maintenance);
+        let in_maintenance = all
+            .iter()
+            .any(|peer| peer.name == member.place.name && peer.in_maintenance);
         if in_maintenance || site_maintenance::is_on(root) {
-            return Self { ups: ups(member), is_master, ..Self::default() };
+            return Self {
+                ups: ups(member),
+                is_master,
+                ..Self::default()
+            };
         }
         let ours: Vec<Ipv4Addr> = (all.iter().map(|peer| peer.address))
             .chain(port::addresses().iter().map(|own| own.address))
             .chain([network.vip, network.gateway])
             .collect();
-        let targets = member.site.power.targets.iter().copied().filter(|address| !ours.contains(address));
+        let targets = member
+            .site
+            .power
+            .targets
+            .iter()
+            .copied()
+            .filter(|address| !ours.contains(address));
         let targets: Vec<Ipv4Addr> = targets.collect();
         let answers = crew::each(&targets, 16, |address| {
-            let ping = Command::new("ping").args(["-n", "-c", "1", "-w", "5", &address.to_string()]);
+            let ping =
+                Command::new("ping").args(["-n", "-c", "1", "-w", "5", &address.to_string()]);
             member.system.runner.run(&ping).is_ok().then_some(*address)
         });
-        let (near, far): (Vec<_>, Vec<_>) =
-            answers.into_iter().flatten().partition(|address| network.lan.contains(*address));
-        let is_near = near.iter().any(|address| !is_a_guests(root, *address, neighbour(root, *address)));
+        let (near, far): (Vec<_>, Vec<_>) = answers
+            .into_iter()
+            .flatten()
+            .partition(|address| network.lan.contains(*address));
+        let is_near = near
+            .iter()
+            .any(|address| !is_a_guests(root, *address, neighbour(root, *address)));
         // By address resolution, as only the Master has an address in that network.
         let router = network.wan_gateway.filter(|router| !ours.contains(router));
         let resolves = router.map_or(Ok(false), |router| {
@@ -118,24 +143,34 @@ impl Signs {
             View::read(root).is_some_and(|view| view.leader().is_some())
         } else {
             let mut others = all.iter().filter(|peer| peer.name != member.place.name);
-            others.any(|peer| (is_master || peer.address == network.founder) && member.hears(&peer.name))
+            others.any(|peer| {
+                (is_master || peer.address == network.founder) && member.hears(&peer.name)
+            })
         };
         Self {
             ups: ups(member),
             carrier: self.carrier.then(port::has_carrier(root, BRIDGE)),
             // A question that could not be asked says nothing.
-            upstream: resolves.map_or(Sign::Never, |resolves| self.upstream.then(resolves || is_near)),
+            upstream: resolves.map_or(Sign::Never, |resolves| {
+                self.upstream.then(resolves || is_near)
+            }),
             internet: !far.is_empty(),
             others,
             is_master,
-            independent_guests: if all.len() > 1 { independent_guests(root) } else { 0 },
+            independent_guests: if all.len() > 1 {
+                independent_guests(root)
+            } else {
+                0
+            },
         }
     }
 }
 
 /// Counts the guests of this node that the loss of the other nodes does not stop at once.
 fn independent_guests(root: &Sysroot) -> usize {
-    let pulse = View::read(root).map(|view| view.guests.pulse).unwrap_or_default();
+    let pulse = View::read(root)
+        .map(|view| view.guests.pulse)
+        .unwrap_or_default();
     let frozen = pulse.frozen_guests();
 
     let mut machines = own::alive(root, Kind::Machine);
@@ -146,7 +181,10 @@ fn independent_guests(root: &Sysroot) -> usize {
 /// The Ethernet address that the kernel has for a neighbour.
 fn neighbour(root: &Sysroot, address: Ipv4Addr) -> Option<String> {
     let (table, beginning) = (root.attribute("/proc/net/arp")?, format!("{address} "));
-    table.lines().find_map(|line| line.strip_prefix(&beginning)?.split_whitespace().nth(2)).map(str::to_owned)
+    table
+        .lines()
+        .find_map(|line| line.strip_prefix(&beginning)?.split_whitespace().nth(2))
+        .map(str::to_owned)
 }
 
 /// Is it a guest of any node that has answered for this address, with this Ethernet address?
@@ -154,7 +192,8 @@ fn is_a_guests(root: &Sysroot, address: Ipv4Addr, mac: Option<String>) -> bool {
     let (address, mac) = (address.to_string(), mac.map(|mac| mac.to_lowercase()));
     let has_it = |text: String| {
         let mut addresses = text.lines().filter(|line| line.starts_with("IP_ADDRESS="));
-        mac.as_ref().is_some_and(|mac| text.to_lowercase().contains(mac))
+        mac.as_ref()
+            .is_some_and(|mac| text.to_lowercase().contains(mac))
             || addresses.any(|line| line.split(['"', ' ']).any(|word| word == address))
     };
     let nodes = root.names("/etc/pve/nodes");
@@ -162,7 +201,10 @@ fn is_a_guests(root: &Sysroot, address: Ipv4Addr, mac: Option<String>) -> bool {
         .iter()
         .flat_map(|node| Kind::ALL.map(|kind| format!("/etc/pve/nodes/{node}/{}", kind.folder())));
     folders.any(|folder| {
-        root.names(&folder).iter().filter_map(|name| root.attribute(&format!("{folder}/{name}"))).any(has_it)
+        root.names(&folder)
+            .iter()
+            .filter_map(|name| root.attribute(&format!("{folder}/{name}")))
+            .any(has_it)
     })
 }
 
@@ -185,14 +227,22 @@ pub fn ups(member: &Member) -> Option<Ups> {
     names.extend(upsmon.lines().filter_map(monitored_ups));
     names.extend(member.site.power.ups.iter().map(String::as_str));
 
-    let nut =
-        names.into_iter().filter_map(|name| status(&ask(Command::new("upsc").args([name, "ups.status"]))));
-    apc.lines().filter(|line| line.starts_with("STATUS")).filter_map(status).chain(nut).min()
+    let nut = names
+        .into_iter()
+        .filter_map(|name| status(&ask(Command::new("upsc").args([name, "ups.status"]))));
+    apc.lines()
+        .filter(|line| line.starts_with("STATUS"))
+        .filter_map(status)
+        .chain(nut)
+        .min()
 }
 
 /// The UPS in a line `MONITOR ups@host POWERVALUE ...` of upsmon.conf. One with the power value 0 does not feed this node.
 fn monitored_ups(line: &str) -> Option<&str> {
-    let words: Vec<&str> = line.split_whitespace().map(|word| word.trim_matches('"')).collect();
+    let words: Vec<&str> = line
+        .split_whitespace()
+        .map(|word| word.trim_matches('"'))
+        .collect();
     match words[..] {
         ["MONITOR", name, power_value, ..] if power_value != "0" => Some(name),
         _ => None,
@@ -201,7 +251,11 @@ fn monitored_ups(line: &str) -> Option<&str> {
 
 fn status(line: &str) -> Option<Ups> {
     let has = |words: [&str; 2]| line.split_whitespace().any(|word| words.contains(&word));
-    match (has(["ONLINE", "OL"]) || has(["CAL"; 2]), has(["ONBATT", "OB"]), has(["LOWBATT", "LB"])) {
+    match (
+        has(["ONLINE", "OL"]) || has(["CAL"; 2]),
+        has(["ONBATT", "OB"]),
+        has(["LOWBATT", "LB"]),
+    ) {
         (true, ..) => Some(Ups::Mains),
         (_, true, false) => Some(Ups::Battery),
         (_, true, true) => Some(Ups::Low),
@@ -224,17 +278,30 @@ mod tests {
             .map(|line| line.split('|').skip(1).map(str::trim).collect())
             .collect();
         for case in 0..432_usize {
-            let ups =
-                [("none", None), ("mains", Some(Ups::Mains)), ("battery", Some(Ups::Battery))][case % 3];
+            let ups = [
+                ("none", None),
+                ("mains", Some(Ups::Mains)),
+                ("battery", Some(Ups::Battery)),
+            ][case % 3];
             let [carrier, upstream] = [3, 9].map(|by| {
-                [("never", Sign::Never), ("lost", Sign::Silent), ("yes", Sign::There)][case / by % 3]
+                [
+                    ("never", Sign::Never),
+                    ("lost", Sign::Silent),
+                    ("yes", Sign::There),
+                ][case / by % 3]
             });
             let [internet, others, master, guest] =
                 [27, 54, 108, 216].map(|by| [("no", false), ("yes", true)][case / by % 2]);
-            let words = [ups.0, carrier.0, upstream.0, internet.0, others.0, master.0, guest.0];
+            let words = [
+                ups.0, carrier.0, upstream.0, internet.0, others.0, master.0, guest.0,
+            ];
             let row = rows
                 .iter()
-                .find(|row| row.iter().zip(words).all(|(cell, word)| cell.is_empty() || *cell == word))
+                .find(|row| {
+                    row.iter()
+                        .zip(words)
+                        .all(|(cell, word)| cell.is_empty() || *cell == word)
+                })
                 .unwrap();
             let signs = Signs {
                 ups: ups.1,
@@ -245,7 +312,11 @@ mod tests {
                 is_master: master.1,
                 independent_guests: usize::from(guest.1),
             };
-            assert_eq!(signs.cut().is_some(), row[7].starts_with("**off**"), "{words:?}");
+            assert_eq!(
+                signs.cut().is_some(),
+                row[7].starts_with("**off**"),
+                "{words:?}"
+            );
         }
     }
 

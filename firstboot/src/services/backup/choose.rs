@@ -10,25 +10,44 @@ const TIME: [(usize, &str); 6] = [(4, "_"), (2, "_"), (2, "-"), (2, "_"), (2, "_
 
 /// The gateway's newest archive. Only uncompressed ones count, as the schedule makes them.
 pub fn newest(names: &[String]) -> Option<&str> {
-    finished(names, Kind::Machine, GATEWAY).into_iter().find(|name| name.rsplit('.').next() == Some("vma"))
+    finished(names, Kind::Machine, GATEWAY)
+        .into_iter()
+        .find(|name| name.rsplit('.').next() == Some("vma"))
 }
 
 /// A guest's finished archives, the newest first. A `.dat` or `.tmp` with the same time means that the backup is still
 /// running or was cut off (docs/facts.md 19).
 pub fn finished(names: &[String], kind: Kind, id: u32) -> Vec<&str> {
     let (prefix, endings) = match kind {
-        Kind::Machine => (format!("vzdump-qemu-{id}-"), &["vma", "vma.gz", "vma.lzo"][..]),
-        Kind::Container => (format!("vzdump-openvz-{id}-"), &["tar", "tar.gz", "tar.lzo", "tgz"][..]),
+        Kind::Machine => (
+            format!("vzdump-qemu-{id}-"),
+            &["vma", "vma.gz", "vma.lzo"][..],
+        ),
+        Kind::Container => (
+            format!("vzdump-openvz-{id}-"),
+            &["tar", "tar.gz", "tar.lzo", "tgz"][..],
+        ),
     };
-    let is_open =
-        |time: &str| ["dat", "tmp"].iter().any(|end| names.contains(&format!("{prefix}{time}.{end}")));
+    let is_open = |time: &str| {
+        ["dat", "tmp"]
+            .iter()
+            .any(|end| names.contains(&format!("{prefix}{time}.{end}")))
+    };
     let is_finished = |name: &&str| {
-        let parts = name.strip_prefix(&prefix).and_then(|rest| rest.split_once('.'));
-        parts.is_some_and(|(time, ending)| is_time(time) && endings.contains(&ending) && !is_open(time))
+        let parts = name
+            .strip_prefix(&prefix)
+            .and_then(|rest| rest.split_once('.'));
+        parts.is_some_and(|(time, ending)| {
+            is_time(time) && endings.contains(&ending) && !is_open(time)
+        })
     };
 
     // All times have the same width, so that they sort as text.
-    let mut archives: Vec<&str> = names.iter().map(String::as_str).filter(is_finished).collect();
+    let mut archives: Vec<&str> = names
+        .iter()
+        .map(String::as_str)
+        .filter(is_finished)
+        .collect();
     archives.sort_by(|one, other| other.cmp(one));
     archives
 }
@@ -38,13 +57,19 @@ pub fn time_as_utc(archive: &str) -> Option<SystemTime> {
     let stem = archive.rsplit('/').next()?.split('.').next()?;
     let mut parts = stem.rsplit('-');
     let (time, date) = (parts.next()?, parts.next()?);
-    humantime::parse_rfc3339(&format!("{}T{}Z", date.replace('_', "-"), time.replace('_', ":"))).ok()
+    humantime::parse_rfc3339(&format!(
+        "{}T{}Z",
+        date.replace('_', "-"),
+        time.replace('_', ":")
+    ))
+    .ok()
 }
 
 fn is_time(text: &str) -> bool {
     let rest = TIME.iter().try_fold(text, |rest, (digits, end)| {
         let (number, more) = rest.split_at_checked(*digits)?;
-        more.strip_prefix(end).filter(|_| number.bytes().all(|byte| byte.is_ascii_digit()))
+        more.strip_prefix(end)
+            .filter(|_| number.bytes().all(|byte| byte.is_ascii_digit()))
     });
     rest == Some("")
 }
@@ -60,8 +85,10 @@ mod tests {
 
     #[test]
     fn the_newest_that_is_finished_is_taken() {
-        let (old, new) =
-            ("vzdump-qemu-100-2014_03_03-02_00_01.vma", "vzdump-qemu-100-2014_03_10-02_00_01.vma");
+        let (old, new) = (
+            "vzdump-qemu-100-2014_03_03-02_00_01.vma",
+            "vzdump-qemu-100-2014_03_10-02_00_01.vma",
+        );
         let stem = "vzdump-qemu-100-2014_03_10-02_00_01";
         for (names, wanted) in [
             (format!("{new} {old}"), Some(new)),

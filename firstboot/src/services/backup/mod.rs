@@ -63,7 +63,9 @@ pub fn run(root: &Sysroot, wait: Duration) -> Result<String> {
         Ok(match taken(system, wait)? {
             Outcome::Taken(name) => format!("{KEPT} is {name} now"),
             Outcome::Same(name) => format!("{KEPT} is {name}, the newest one, already"),
-            Outcome::Nothing => format!("{FROM} has no finished archive of the guest {GATEWAY} yet"),
+            Outcome::Nothing => {
+                format!("{FROM} has no finished archive of the guest {GATEWAY} yet")
+            }
         })
     })
 }
@@ -73,9 +75,9 @@ fn taken(system: &System, wait: Duration) -> Result<Outcome> {
         "another `cias backup-gateway` is at work on this node: wait until it has ended".to_owned()
     })?;
     if is_at_work(&system.root) && !wait.is_zero() {
-        system
-            .log
-            .say(&format!("backup-gateway: waits for the backup of the guest {GATEWAY} that is being made"));
+        system.log.say(&format!(
+            "backup-gateway: waits for the backup of the guest {GATEWAY} that is being made"
+        ));
         let look = || (!is_at_work(&system.root)).then_some(());
         await_until(system.runner, wait, look)?;
     }
@@ -84,13 +86,17 @@ fn taken(system: &System, wait: Duration) -> Result<Outcome> {
 
 /// The name of the archive that this node's copy was made from.
 pub fn source_of_kept(root: &Sysroot) -> Option<String> {
-    root.attribute(&format!("{KEPT}.from"))?.split(' ').next().map(str::to_owned)
+    root.attribute(&format!("{KEPT}.from"))?
+        .split(' ')
+        .next()
+        .map(str::to_owned)
 }
 
 /// Is there a finished archive that this node has no copy of?
 pub fn is_behind(root: &Sysroot) -> bool {
     let is_new = |name: &str| {
-        source_of_kept(root).as_deref() != Some(name) && root.attribute(REJECTED).as_deref() != Some(name)
+        source_of_kept(root).as_deref() != Some(name)
+            && root.attribute(REJECTED).as_deref() != Some(name)
     };
     moosefs::steps::mount::mounted(root) == moosefs::steps::mount::Mounted::MooseFs
         && choose::newest(&root.names(FROM)).is_some_and(is_new)
@@ -110,13 +116,19 @@ fn gateway(system: &System) -> Result<Outcome> {
         )));
     }
     let names = root.names(FROM);
-    let Some(name) = choose::newest(&names) else { return Ok(Outcome::Nothing) };
+    let Some(name) = choose::newest(&names) else {
+        return Ok(Outcome::Nothing);
+    };
     let source = root.path(&format!("{FROM}/{name}"));
-    let size = std::fs::metadata(&source).with_context(|| format!("reading {}", source.display()))?.len();
+    let size = std::fs::metadata(&source)
+        .with_context(|| format!("reading {}", source.display()))?
+        .len();
     let kept = root.path(KEPT);
     let mark = root.path(&format!("{KEPT}.from"));
     let from = format!("{name} {size}\n");
-    if files::is(&mark, &from, 0o644) && std::fs::metadata(&kept).is_ok_and(|kept| kept.len() == size) {
+    if files::is(&mark, &from, 0o644)
+        && std::fs::metadata(&kept).is_ok_and(|kept| kept.len() == size)
+    {
         return Ok(Outcome::Same(name.to_owned()));
     }
     is_an_archive(system, &source)?;
@@ -138,7 +150,8 @@ fn copy(source: &Path, size: u64, target: &Path) -> Result<()> {
     // A power cut may have left one, and the disk need not have space for both.
     files::remove(target)?;
     files::write_by(target, 0o600, |file| {
-        let mut archive = File::open(source).with_context(|| format!("opening {}", source.display()))?;
+        let mut archive =
+            File::open(source).with_context(|| format!("opening {}", source.display()))?;
         let copied = std::io::copy(&mut archive, file).context("copying the archive")?;
         ensure!(
             copied == size && archive.read(&mut [0])? == 0,
@@ -152,7 +165,9 @@ fn copy(source: &Path, size: u64, target: &Path) -> Result<()> {
 /// Checks all of the copy of the archive `name`. `vma config` reads only the header, which a truncated archive has, too.
 fn verify(system: &System, name: &str) -> Result<()> {
     let root = &system.root;
-    let call = Command::new("vma").arg("verify").arg(root.path(UNVERIFIED).display().to_string());
+    let call = Command::new("vma")
+        .arg("verify")
+        .arg(root.path(UNVERIFIED).display().to_string());
     let output = system.runner.output(&call.limit(VERIFY_LIMIT))?;
     if output.code == 0 {
         return Ok(());
@@ -168,7 +183,9 @@ fn verify(system: &System, name: &str) -> Result<()> {
 /// Checks that the file begins with the configuration of a guest.
 fn is_an_archive(system: &System, path: &Path) -> Result<()> {
     let shown = path.display().to_string();
-    let output = system.runner.output(&Command::new("vma").args(["config", &shown]).limit(LIMIT))?;
+    let output = system
+        .runner
+        .output(&Command::new("vma").args(["config", &shown]).limit(LIMIT))?;
     if output.code == 0 && !output.stdout.trim().is_empty() {
         return Ok(());
     }
@@ -183,12 +200,22 @@ fn is_an_archive(system: &System, path: &Path) -> Result<()> {
 fn is_at_work(root: &Sysroot) -> bool {
     let members = Members::read(root).ok().flatten().unwrap_or_default();
     let is_there = |node: &&String| members.nodes.is_empty() || members.is_online(node);
-    let config = |node: &String| root.text(&format!("/etc/pve/nodes/{node}/qemu-server/{GATEWAY}.conf")).ok();
+    let config = |node: &String| {
+        root.text(&format!("/etc/pve/nodes/{node}/qemu-server/{GATEWAY}.conf"))
+            .ok()
+    };
     members::is_mounted(root)
-        && root.names("/etc/pve/nodes").iter().filter(is_there).filter_map(config).any(|text| {
-            // The sections that follow belong to snapshots.
-            text.lines().take_while(|line| !line.starts_with('[')).any(|line| line.starts_with("lock:"))
-        })
+        && root
+            .names("/etc/pve/nodes")
+            .iter()
+            .filter(is_there)
+            .filter_map(config)
+            .any(|text| {
+                // The sections that follow belong to snapshots.
+                text.lines()
+                    .take_while(|line| !line.starts_with('['))
+                    .any(|line| line.starts_with("lock:"))
+            })
 }
 
 #[cfg(test)]
@@ -233,7 +260,11 @@ mod tests {
     fn nothing_is_taken_while_a_backup_is_made_or_where_nothing_is_mounted() {
         for (tree, wanted, waited) in [
             (node("memory: 512\\nlock: backup"), "has a lock", 60),
-            (Tree::from_text("/etc/pve/local -> nodes/m\n/run/cias/\n/proc/mounts = x\n"), "not mounted", 0),
+            (
+                Tree::from_text("/etc/pve/local -> nodes/m\n/run/cias/\n/proc/mounts = x\n"),
+                "not mounted",
+                0,
+            ),
         ] {
             let fake = vma();
             let error = take(&tree, &fake).unwrap_err();
@@ -242,7 +273,10 @@ mod tests {
             assert!(error.to_string().contains(wanted), "{error}");
         }
         let snapshot = node("memory: 512\\n[before]\\nlock: backup");
-        assert!(matches!(take(&snapshot, &vma()).unwrap(), Outcome::Taken(_)));
+        assert!(matches!(
+            take(&snapshot, &vma()).unwrap(),
+            Outcome::Taken(_)
+        ));
     }
 
     #[test]
@@ -259,17 +293,25 @@ mod tests {
         let tree = node("memory: 512");
         let root = tree.root();
         std::fs::write(root.path(KEPT), "the old one").unwrap();
-        let recorded =
-            "\n** (process:2875): ERROR **: 07:00:03.347: verify failed - read short extent (200 bytes)\n";
+        let recorded = "\n** (process:2875): ERROR **: 07:00:03.347: verify failed - read short extent (200 bytes)\n";
         assert!(is_behind(&root));
 
-        let error = take(&tree, &vma().fails("vma verify", 133, recorded)).unwrap_err().to_string();
-        assert!(error.contains("read short extent") && error.contains(NAME), "{error}");
+        let error = take(&tree, &vma().fails("vma verify", 133, recorded))
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("read short extent") && error.contains(NAME),
+            "{error}"
+        );
         assert_eq!(root.text(KEPT).unwrap(), "the old one");
         assert_eq!(root.names("/var/lib/vz/dump"), ["zentyal.tar.vma"]);
         assert!(!is_behind(&root));
 
-        std::fs::write(root.path(&format!("{FROM}/{}", NAME.replace("2014", "2015"))), "another").unwrap();
+        std::fs::write(
+            root.path(&format!("{FROM}/{}", NAME.replace("2014", "2015"))),
+            "another",
+        )
+        .unwrap();
         assert!(is_behind(&root));
     }
 
@@ -279,7 +321,10 @@ mod tests {
         std::fs::write(tree.root().path(KEPT), "the old one").unwrap();
         let fake = Fake::default().fails("vma config", 255, "unable to read header");
         let error = take(&tree, &fake).unwrap_err().to_string();
-        assert!(error.contains("unable to read header") && error.contains(NAME), "{error}");
+        assert!(
+            error.contains("unable to read header") && error.contains(NAME),
+            "{error}"
+        );
         assert_eq!(tree.root().text(KEPT).unwrap(), "the old one");
         std::fs::remove_file(tree.root().path(&format!("{FROM}/{NAME}"))).unwrap();
         assert_eq!(take(&tree, &fake).unwrap(), Outcome::Nothing);

@@ -43,13 +43,16 @@ pub struct Keep {
 impl Keep {
     /// For a node of this site.
     pub fn new(site: &Site) -> Self {
-        Self { has_gateway: site.gateway_vm().is_some() }
+        Self {
+            has_gateway: site.gateway_vm().is_some(),
+        }
     }
 }
 
 fn is_fetched(root: &Sysroot) -> bool {
-    let is_due =
-        !root.has(KEPT) && mounted(root) == Mounted::MooseFs && choose::newest(&root.names(FROM)).is_some();
+    let is_due = !root.has(KEPT)
+        && mounted(root) == Mounted::MooseFs
+        && choose::newest(&root.names(FROM)).is_some();
     !is_due || root.runs(PID_FILE, "cias-firstboot") || was_just_started(root)
 }
 
@@ -70,15 +73,29 @@ impl Step for Keep {
         }
         if !self.has_gateway {
             let is_due = CRON.is_present(root)?;
-            let todo = is_due.then(|| format!("take our line out of {}: the site has no gateway", CRON.path));
-            return Ok(Finding { todo: todo.into_iter().collect(), warnings: Vec::new() });
+            let todo = is_due.then(|| {
+                format!(
+                    "take our line out of {}: the site has no gateway",
+                    CRON.path
+                )
+            });
+            return Ok(Finding {
+                todo: todo.into_iter().collect(),
+                warnings: Vec::new(),
+            });
         }
 
-        let cron = CRON
-            .is_due(root)?
-            .then(|| format!("write {}: the newest archive is taken on Mondays at 04:00", CRON.path));
+        let cron = CRON.is_due(root)?.then(|| {
+            format!(
+                "write {}: the newest archive is taken on Mondays at 04:00",
+                CRON.path
+            )
+        });
         let fetch = (!is_fetched(root)).then(|| format!("fetch {KEPT} in the background"));
-        Ok(Finding { todo: cron.into_iter().chain(fetch).collect(), warnings: Vec::new() })
+        Ok(Finding {
+            todo: cron.into_iter().chain(fetch).collect(),
+            warnings: Vec::new(),
+        })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
@@ -91,12 +108,23 @@ impl Step for Keep {
         if !is_fetched(root) {
             files::remove(&root.path(PID_FILE))?;
             let pid_file = root.path(PID_FILE).display().to_string();
-            let start = ["--start", "--oknodo", "--background", "--make-pidfile", "--pidfile", &pid_file];
+            let start = [
+                "--start",
+                "--oknodo",
+                "--background",
+                "--make-pidfile",
+                "--pidfile",
+                &pid_file,
+            ];
             let call = Command::new("start-stop-daemon").args(start);
-            system.runner.run(&call.args(["--exec", PROGRAM, "--", "backup-gateway"]))?;
+            system
+                .runner
+                .run(&call.args(["--exec", PROGRAM, "--", "backup-gateway"]))?;
 
             // start-stop-daemon returns before its child has done anything.
-            wait::await_soon(system.runner, START_LIMIT, || is_fetched(root).then_some(()))?;
+            wait::await_soon(system.runner, START_LIMIT, || {
+                is_fetched(root).then_some(())
+            })?;
         }
         Ok(Vec::new())
     }
@@ -120,7 +148,11 @@ mod tests {
         let tree = Tree::from_text(&format!(
             "/etc/cron.d/\n/run/cias/\n/var/lib/vz/dump/\n/var/lib/dpkg/status = x\n{more}"
         ));
-        std::fs::write(tree.root().path("/var/lib/dpkg/status"), status(ALL[0], "1.6.27-5")).unwrap();
+        std::fs::write(
+            tree.root().path("/var/lib/dpkg/status"),
+            status(ALL[0], "1.6.27-5"),
+        )
+        .unwrap();
         tree
     }
 
@@ -144,7 +176,10 @@ mod tests {
         let tree = node(&[MOUNTED, ARCHIVE].concat());
         let done = applied(&tree);
         assert_eq!(done.len(), 3, "{done:?}");
-        assert!(done[2].ends_with("--exec /usr/sbin/cias-firstboot -- backup-gateway"), "{done:?}");
+        assert!(
+            done[2].ends_with("--exec /usr/sbin/cias-firstboot -- backup-gateway"),
+            "{done:?}"
+        );
         assert!(tree.root().text(CRON.path).unwrap().contains(
             "\n0 4 * * 1 root export PATH=/usr/sbin:/usr/bin:/sbin:/bin; test ! -x /usr/sbin/cias-firstboot || cias-firstboot backup-gateway "
         ));
@@ -167,13 +202,23 @@ mod tests {
         }
 
         let tree = node(&[MOUNTED, ARCHIVE].concat());
-        let system = System { root: tree.root(), runner: &StartsLate(tree.root()), log: &Log::silent() };
+        let system = System {
+            root: tree.root(),
+            runner: &StartsLate(tree.root()),
+            log: &Log::silent(),
+        };
         KEEP.apply(&system).unwrap();
         assert_eq!(KEEP.check(&system).unwrap(), Finding::done());
 
         let pid_file = std::fs::File::open(tree.root().path(PID_FILE)).unwrap();
-        pid_file.set_modified(std::time::SystemTime::now() - JUST_STARTED).unwrap();
-        assert_eq!(KEEP.check(&system).unwrap().todo.len(), 1, "a later run tries again");
+        pid_file
+            .set_modified(std::time::SystemTime::now() - JUST_STARTED)
+            .unwrap();
+        assert_eq!(
+            KEEP.check(&system).unwrap().todo.len(),
+            1,
+            "a later run tries again"
+        );
     }
 
     #[test]
@@ -181,8 +226,10 @@ mod tests {
         let tree = node(MOUNTED);
         let path = tree.root().path(CRON.path);
         assert_eq!(applied(&tree).len(), 1);
-        let added =
-            format!("# M\u{fc}ller\n{}30 5 * * * root /root/copy\n", std::fs::read_to_string(&path).unwrap());
+        let added = format!(
+            "# M\u{fc}ller\n{}30 5 * * * root /root/copy\n",
+            std::fs::read_to_string(&path).unwrap()
+        );
         std::fs::write(&path, &added).unwrap();
         assert!(applied(&tree).is_empty());
         std::fs::write(&path, added.replace("0 4 * * 1 root", "0 5 * * 1 root")).unwrap();
@@ -210,7 +257,10 @@ mod tests {
         assert_eq!(step.check(&system).unwrap().todo.len(), 1);
         step.apply(&system).unwrap();
         assert_eq!(step.check(&system).unwrap(), Finding::done());
-        assert_eq!((root.text(CRON.path).unwrap().as_str(), fake.lines().len()), (own, 0));
+        assert_eq!(
+            (root.text(CRON.path).unwrap().as_str(), fake.lines().len()),
+            (own, 0)
+        );
     }
 
     #[test]

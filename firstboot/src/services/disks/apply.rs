@@ -75,7 +75,16 @@ fn format_one(system: &System, item: &Item, wanted: &site::Disks, key: &str) -> 
     // mkfs opens the disk by its name, which may lead to another disk by now.
     clear::is_cleared(system, &item.disk)?;
     let call = Command::new("mkfs.ext3")
-        .args(["-F", "-q", "-m", "0", "-L", &format!("{LABEL}{name}"), "-U", &owner::new_uuid(key, random)?])
+        .args([
+            "-F",
+            "-q",
+            "-m",
+            "0",
+            "-L",
+            &format!("{LABEL}{name}"),
+            "-U",
+            &owner::new_uuid(key, random)?,
+        ])
         .args([
             "-i",
             &bytes_per_inode(item.disk.size, wanted).to_string(),
@@ -84,7 +93,10 @@ fn format_one(system: &System, item: &Item, wanted: &site::Disks, key: &str) -> 
         ])
         .args(["-E", "nodiscard", &*item.disk.path.to_string_lossy()]);
     system.runner.run(&call.limit(LIMIT))?;
-    system.log.say(&format!("{} is formatted as {FOLDER}/{name}", item.disk.describe()));
+    system.log.say(&format!(
+        "{} is formatted as {FOLDER}/{name}",
+        item.disk.describe()
+    ));
     Ok(())
 }
 
@@ -99,7 +111,11 @@ pub fn mount(system: &System, items: &[Item]) -> Result<Outcome> {
     let found = system.root.text("/etc/fstab")?;
     let mut fstab = Fstab::parse(&found);
     let mut outcome = Outcome::default();
-    let ours = || items.iter().filter(|item| matches!(item.verdict, Verdict::Reuse { .. }));
+    let ours = || {
+        items
+            .iter()
+            .filter(|item| matches!(item.verdict, Verdict::Reuse { .. }))
+    };
     for item in ours() {
         if let (Verdict::Reuse { uuid, .. }, Some(name), Some(point)) =
             (&item.verdict, &item.name, item.point())
@@ -109,13 +125,19 @@ pub fn mount(system: &System, items: &[Item]) -> Result<Outcome> {
         }
     }
     if fstab.text() != found {
-        files::rewrite(&system.root.path("/etc/fstab"), files::encoded(fstab.text()))?;
+        files::rewrite(
+            &system.root.path("/etc/fstab"),
+            files::encoded(fstab.text()),
+        )?;
     }
     for item in ours().filter(|item| !item.is_mounted()) {
         let Some(point) = item.point() else { continue };
         let call = Command::new("mount")
             .args(["-t", "ext3", "-o", "noatime"])
-            .args([item.disk.path.to_string_lossy(), system.root.path(&point).to_string_lossy()]);
+            .args([
+                item.disk.path.to_string_lossy(),
+                system.root.path(&point).to_string_lossy(),
+            ]);
         if let Err(error) = system.runner.run(&call) {
             outcome.note(item, &format!("mounted at {point}"), error);
         }
@@ -138,8 +160,15 @@ mod tests {
         std::fs::write(&path, theirs).unwrap();
         let fake = Fake::default();
         let system = fake.on(tree.root());
-        let verdict = Verdict::Reuse { uuid: "u".into(), label: "cias-disk1".into() };
-        let item = Item { disk: disk("sdb", 8), verdict, name: Some("disk1".into()) };
+        let verdict = Verdict::Reuse {
+            uuid: "u".into(),
+            label: "cias-disk1".into(),
+        };
+        let item = Item {
+            disk: disk("sdb", 8),
+            verdict,
+            name: Some("disk1".into()),
+        };
         assert!(mount(&system, &[]).unwrap().failures.is_empty());
         assert_eq!(std::fs::read(&path).unwrap(), theirs);
         for _ in 0..2 {
@@ -153,6 +182,9 @@ mod tests {
     fn a_small_disk_has_inodes_for_a_chunkserver_and_a_large_one_what_the_site_wants() {
         let site = crate::site::tests::example_site();
         let inodes = |size: u64| size / bytes_per_inode(size, &site.disks);
-        assert_eq!([1 << 30, 1 << 35, 1 << 40].map(inodes), [8192, 8192, 1 << 18]);
+        assert_eq!(
+            [1 << 30, 1 << 35, 1 << 40].map(inodes),
+            [8192, 8192, 1 << 18]
+        );
     }
 }

@@ -53,7 +53,13 @@ impl Policy {
             "foreign" => Wipe::Foreign,
             _ => Wipe::Blank,
         };
-        Self { wipe, models: disks.models.clone(), key: key.to_owned(), known, listed }
+        Self {
+            wipe,
+            models: disks.models.clone(),
+            key: key.to_owned(),
+            known,
+            listed,
+        }
     }
 
     /// The field of fstab that refers to the disk or to a part of it.
@@ -61,13 +67,18 @@ impl Policy {
         let parts = disk.partitions.iter().map(|part| part.path.as_path());
         let paths: Vec<&Path> = parts.chain([disk.path.as_path()]).collect();
         let same = |mine: &Option<String>, wanted: &str| {
-            mine.as_deref().is_some_and(|mine| mine.eq_ignore_ascii_case(wanted))
+            mine.as_deref()
+                .is_some_and(|mine| mine.eq_ignore_ascii_case(wanted))
         };
-        self.listed.iter().find(|field| match field.split_once('=') {
-            Some(("UUID", uuid)) => disk.signatures().any(|found| same(&found.uuid, uuid)),
-            Some(("LABEL", label)) => disk.signatures().any(|found| found.label.as_deref() == Some(label)),
-            _ => paths.contains(&Path::new(field)),
-        })
+        self.listed
+            .iter()
+            .find(|field| match field.split_once('=') {
+                Some(("UUID", uuid)) => disk.signatures().any(|found| same(&found.uuid, uuid)),
+                Some(("LABEL", label)) => disk
+                    .signatures()
+                    .any(|found| found.label.as_deref() == Some(label)),
+                _ => paths.contains(&Path::new(field)),
+            })
     }
 
     fn wants(&self, disk: &Disk) -> bool {
@@ -109,12 +120,17 @@ pub fn decide(disk: &Disk, all: &[Disk], policy: &Policy, begun: bool) -> Verdic
         return Verdict::Refuse(reason);
     }
     let found: Vec<&Signature> = disk.signatures().collect();
-    if found.is_empty() && disk.partitions.is_empty() || begun && found.iter().all(|it| half_made(it, policy))
+    if found.is_empty() && disk.partitions.is_empty()
+        || begun && found.iter().all(|it| half_made(it, policy))
     {
         return Verdict::Format;
     }
     let seen: Vec<String> = found.iter().map(ToString::to_string).collect();
-    let seen = if seen.is_empty() { "partitions".to_owned() } else { seen.join(", ") };
+    let seen = if seen.is_empty() {
+        "partitions".to_owned()
+    } else {
+        seen.join(", ")
+    };
     let member = found.iter().any(|signature| signature.is_member());
     match (policy.wipe, member) {
         (Wipe::All, _) | (Wipe::Foreign, false) => Verdict::Format,
@@ -123,7 +139,9 @@ pub fn decide(disk: &Disk, all: &[Disk], policy: &Policy, begun: bool) -> Verdic
         )),
         (Wipe::Blank, _) => {
             let word = if member { "all" } else { "foreign" };
-            Verdict::Refuse(format!("it is not blank ({seen}); disks.wipe = {word:?} would overwrite it"))
+            Verdict::Refuse(format!(
+                "it is not blank ({seen}); disks.wipe = {word:?} would overwrite it"
+            ))
         }
     }
 }
@@ -133,7 +151,8 @@ fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
     let others = || all.iter().filter(|other| other.path != disk.path);
     let same_unit = |other: &&Disk| other.may_be(disk);
     let own = own_system(disk).map(|(uuid, _)| uuid);
-    let same_system = |other: &&Disk| own.is_some() && own_system(other).map(|(uuid, _)| uuid) == own;
+    let same_system =
+        |other: &&Disk| own.is_some() && own_system(other).map(|(uuid, _)| uuid) == own;
     if disk.boot_medium {
         Some("it is the medium that the installation came from, or carries an ISO image".into())
     } else if disk.removable {
@@ -146,23 +165,39 @@ fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
         Some("it is in use as swap space".into())
     } else if !disk.holders.is_empty() {
         Some(format!("it is in use by {}", disk.holders.join(", ")))
-    } else if let Some(point) = disk.mounts.iter().find(|point| !point.starts_with("/data/")) {
+    } else if let Some(point) = disk
+        .mounts
+        .iter()
+        .find(|point| !point.starts_with("/data/"))
+    {
         Some(format!("it is mounted at {point}"))
     } else if let Contents::Unreadable(why) = &disk.contents {
         Some(format!("it can't be read ({why}): replace it"))
     } else if let Some((path, why)) = disk.unreadable_partition() {
-        Some(format!("{} can't be read ({why}): replace the disk", path.display()))
+        Some(format!(
+            "{} can't be read ({why}): replace the disk",
+            path.display()
+        ))
     } else if let Some(why) = &disk.unasked {
-        Some(format!("udev says nothing about it ({why}), so it may be a second way to another disk"))
+        Some(format!(
+            "udev says nothing about it ({why}), so it may be a second way to another disk"
+        ))
     } else if let Some(other) = others().find(same_unit) {
         let other = other.path.display();
         Some(format!(
             "{other} has the same serial number or world wide name: they may be two ways to one disk"
         ))
     } else if let Some(other) = others().find(same_system) {
-        Some(format!("{} carries the same file system: one is a copy of the other", other.path.display()))
+        Some(format!(
+            "{} carries the same file system: one is a copy of the other",
+            other.path.display()
+        ))
     } else if disk.size < SMALLEST {
-        Some(format!("it has {}, wanted at least {}", human(disk.size), human(SMALLEST)))
+        Some(format!(
+            "it has {}, wanted at least {}",
+            human(disk.size),
+            human(SMALLEST)
+        ))
     } else {
         None
     }
@@ -177,7 +212,10 @@ fn ours(disk: &Disk, policy: &Policy, begun: bool) -> Option<Verdict> {
     if begun && !known && disk.mounts.is_empty() {
         return None;
     }
-    (known || is_ours(&policy.key, uuid)).then(|| Verdict::Reuse { uuid: uuid.clone(), label: label.clone() })
+    (known || is_ours(&policy.key, uuid)).then(|| Verdict::Reuse {
+        uuid: uuid.clone(),
+        label: label.clone(),
+    })
 }
 
 /// Reasons against formatting.
@@ -185,36 +223,59 @@ fn not_to_format(disk: &Disk, all: &[Disk], policy: &Policy) -> Option<String> {
     let torn = |other: &&Disk| {
         let kept = || other.in_use() || never(other, all).is_some() || !policy.wants(other);
         // The cheaper test comes first: most disks share nothing.
-        disk.signatures().any(|mine| other.signatures().any(|theirs| shared(mine, theirs).is_some()))
-            && kept()
+        disk.signatures().any(|mine| {
+            other
+                .signatures()
+                .any(|theirs| shared(mine, theirs).is_some())
+        }) && kept()
     };
     if let Some(point) = disk.mounts.first() {
         Some(format!("it is mounted at {point}"))
     } else if let Some(field) = policy.listed(disk) {
         Some(format!("/etc/fstab has another use for it ({field})"))
     } else if !policy.wants(disk) {
-        Some(format!("its model {:?} is not in disks.match", disk.model.as_deref().unwrap_or_default()))
+        Some(format!(
+            "its model {:?} is not in disks.match",
+            disk.model.as_deref().unwrap_or_default()
+        ))
     } else if disk.size > LARGEST {
-        Some(format!("it has {}, and ext3 takes at most {}", human(disk.size), human(LARGEST)))
+        Some(format!(
+            "it has {}, and ext3 takes at most {}",
+            human(disk.size),
+            human(LARGEST)
+        ))
     } else {
-        let other = all.iter().filter(|other| other.path != disk.path).find(torn)?;
-        Some(format!("it belongs together with {}, which stays as it is", other.path.display()))
+        let other = all
+            .iter()
+            .filter(|other| other.path != disk.path)
+            .find(torn)?;
+        Some(format!(
+            "it belongs together with {}, which stays as it is",
+            other.path.display()
+        ))
     }
 }
 
 /// What an interrupted mkfs leaves: bytes here and there, or our file system.
 fn half_made(found: &Signature, policy: &Policy) -> bool {
-    found.kind == Kind::Unknown || found.uuid.as_ref().is_some_and(|uuid| is_ours(&policy.key, uuid))
+    found.kind == Kind::Unknown
+        || found
+            .uuid
+            .as_ref()
+            .is_some_and(|uuid| is_ours(&policy.key, uuid))
 }
 
 /// UUID and label of an ext3 file system with a label like ours, if that is all that the disk carries.
 fn own_system(disk: &Disk) -> Option<(&String, &String)> {
     match disk.contents.signatures() {
-        [Signature { kind: Kind::Ext3, uuid: Some(uuid), label: Some(label), .. }]
-            if disk.partitions.is_empty() && label.starts_with(LABEL) =>
-        {
-            Some((uuid, label))
-        }
+        [
+            Signature {
+                kind: Kind::Ext3,
+                uuid: Some(uuid),
+                label: Some(label),
+                ..
+            },
+        ] if disk.partitions.is_empty() && label.starts_with(LABEL) => Some((uuid, label)),
         _ => None,
     }
 }

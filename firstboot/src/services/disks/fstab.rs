@@ -19,7 +19,9 @@ pub struct Fstab {
 impl Fstab {
     /// Takes the file's text.
     pub fn parse(text: &str) -> Self {
-        Self { text: text.to_owned() }
+        Self {
+            text: text.to_owned(),
+        }
     }
 
     /// The names below [`FOLDER`] that are taken, by UUID.
@@ -27,7 +29,11 @@ impl Fstab {
         let entry = |line: &str| {
             let mut fields = line.split_ascii_whitespace();
             let uuid = fields.next()?.strip_prefix("UUID=")?.replace('"', "");
-            let name = fields.next()?.strip_prefix(FOLDER)?.strip_prefix('/')?.to_owned();
+            let name = fields
+                .next()?
+                .strip_prefix(FOLDER)?
+                .strip_prefix('/')?
+                .to_owned();
             Some((uuid, name))
         };
         self.text.lines().filter_map(entry).collect()
@@ -37,7 +43,9 @@ impl Fstab {
     /// there: paths, and labels and UUIDs in the form in which [`signatures`] reads them from a disk.
     pub fn listed(&self) -> Vec<String> {
         let entry = |line: &str| {
-            let mut fields = line.split_ascii_whitespace().take_while(|field| !field.starts_with('#'));
+            let mut fields = line
+                .split_ascii_whitespace()
+                .take_while(|field| !field.starts_with('#'));
             let what = fields.next()?;
             fields.next().map(|_| plain(what))
         };
@@ -50,7 +58,9 @@ impl Fstab {
             return;
         }
         files::end_line(&mut self.text);
-        self.text.extend(["UUID=", uuid, " ", FOLDER, "/", name, " ext3 ", OPTIONS, "\n"]);
+        self.text.extend([
+            "UUID=", uuid, " ", FOLDER, "/", name, " ext3 ", OPTIONS, "\n",
+        ]);
     }
 
     /// The file's text.
@@ -64,8 +74,10 @@ fn plain(field: &str) -> String {
     let bytes = files::encoded(&field.replace('"', ""));
     let (mut plain, mut rest) = (Vec::new(), bytes.as_slice());
     while let Some((first, tail)) = rest.split_first() {
-        let digits =
-            tail.get(..3).filter(|_| *first == b'\\').and_then(|digits| std::str::from_utf8(digits).ok());
+        let digits = tail
+            .get(..3)
+            .filter(|_| *first == b'\\')
+            .and_then(|digits| std::str::from_utf8(digits).ok());
         let byte = digits.and_then(|digits| u8::from_str_radix(digits, 8).ok());
         plain.push(byte.unwrap_or(*first));
         rest = if byte.is_some() { &tail[3..] } else { tail };
@@ -86,11 +98,21 @@ mod tests {
         fstab.add("a", "disk7");
         assert_eq!(fstab.text(), TEXT);
         fstab.add("c", "disk2");
-        assert_eq!(fstab.text(), format!("{TEXT}\nUUID=c /data/disk2 ext3 noatime,nofail 0 0\n"));
-        assert_eq!(fstab.listed(), ["/dev/pve/root", "UUID=a", "UUID=b", "UUID=c"]);
-        let names = [("a", "disk1"), ("c", "disk2")].map(|(uuid, name)| (uuid.to_owned(), name.to_owned()));
+        assert_eq!(
+            fstab.text(),
+            format!("{TEXT}\nUUID=c /data/disk2 ext3 noatime,nofail 0 0\n")
+        );
+        assert_eq!(
+            fstab.listed(),
+            ["/dev/pve/root", "UUID=a", "UUID=b", "UUID=c"]
+        );
+        let names =
+            [("a", "disk1"), ("c", "disk2")].map(|(uuid, name)| (uuid.to_owned(), name.to_owned()));
         assert_eq!(fstab.names(), BTreeMap::from(names));
         let quoted = Fstab::parse("UUID=\"a\" /data/disk1 ext3 noatime 0 0\n").names();
-        assert_eq!(quoted, BTreeMap::from([("a".to_owned(), "disk1".to_owned())]));
+        assert_eq!(
+            quoted,
+            BTreeMap::from([("a".to_owned(), "disk1".to_owned())])
+        );
     }
 }

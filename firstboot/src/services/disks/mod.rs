@@ -40,7 +40,10 @@ const LOOK: &str = "/var/lib/cias/look";
 /// Mount points of this node's data disks, including those that are missing or cannot be mounted now.
 pub fn points(root: &Sysroot) -> Result<Vec<String>> {
     let names = Fstab::parse(&root.text("/etc/fstab")?).names();
-    Ok(names.into_values().map(|name| format!("{FOLDER}/{name}")).collect())
+    Ok(names
+        .into_values()
+        .map(|name| format!("{FOLDER}/{name}"))
+        .collect())
 }
 
 /// What is to be done with one disk.
@@ -72,7 +75,8 @@ impl Item {
     }
 
     fn is_mounted(&self) -> bool {
-        self.point().is_some_and(|point| self.disk.mounts.contains(&point))
+        self.point()
+            .is_some_and(|point| self.disk.mounts.contains(&point))
     }
 }
 
@@ -80,26 +84,46 @@ impl Item {
 ///
 /// A file system keeps the name that fstab or else its label gives it. New ones get the first free `diskN`,
 /// in the order of the disks' names. A name in fstab stays taken while its disk is missing.
-pub fn plan(disks: &[Disk], policy: &Policy, taken: &BTreeMap<String, String>, begun: &[Begun]) -> Vec<Item> {
-    let verdicts: Vec<Verdict> =
-        disks.iter().map(|disk| decide(disk, disks, policy, begun.iter().any(|it| it.is(disk)))).collect();
+pub fn plan(
+    disks: &[Disk],
+    policy: &Policy,
+    taken: &BTreeMap<String, String>,
+    begun: &[Begun],
+) -> Vec<Item> {
+    let verdicts: Vec<Verdict> = disks
+        .iter()
+        .map(|disk| decide(disk, disks, policy, begun.iter().any(|it| it.is(disk))))
+        .collect();
     let mut names: Vec<String> = taken.values().cloned().collect();
     // Disks that have a name come first, so that no new disk takes it.
     let mut given: Vec<Option<String>> = vec![None; disks.len()];
     for (at, verdict) in verdicts.iter().enumerate() {
         if let Verdict::Reuse { uuid, label } = verdict {
-            let name = taken.get(uuid).cloned().unwrap_or_else(|| free_name(label, &names));
+            let name = taken
+                .get(uuid)
+                .cloned()
+                .unwrap_or_else(|| free_name(label, &names));
             names.push(name.clone());
             given[at] = Some(name);
         }
     }
-    for (at, _) in verdicts.iter().enumerate().filter(|(_, verdict)| **verdict == Verdict::Format) {
+    for (at, _) in verdicts
+        .iter()
+        .enumerate()
+        .filter(|(_, verdict)| **verdict == Verdict::Format)
+    {
         let name = next_name(&names);
         names.push(name.clone());
         given[at] = Some(name);
     }
     let whole = disks.iter().zip(verdicts).zip(given);
-    whole.map(|((disk, verdict), name)| Item { disk: disk.clone(), verdict, name }).collect()
+    whole
+        .map(|((disk, verdict), name)| Item {
+            disk: disk.clone(),
+            verdict,
+            name,
+        })
+        .collect()
 }
 
 /// The name in the label; the next free one if it is taken or not alphanumeric.
@@ -107,7 +131,11 @@ fn free_name(label: &str, taken: &[String]) -> String {
     let own = label.strip_prefix(LABEL).unwrap_or_default();
     let plain = !own.is_empty() && own.chars().all(|c| c.is_ascii_alphanumeric());
     let free = plain && !taken.iter().any(|name| name == own);
-    if free { own.to_owned() } else { next_name(taken) }
+    if free {
+        own.to_owned()
+    } else {
+        next_name(taken)
+    }
 }
 
 fn next_name(taken: &[String]) -> String {
@@ -129,12 +157,17 @@ pub struct Begun {
 impl Begun {
     /// How the disk is recognized after a power cut. One that was moved meanwhile counts as another disk.
     pub fn of(disk: &Disk) -> Self {
-        Self { path: disk.path.clone(), serial: disk.serial.clone(), size: disk.size }
+        Self {
+            path: disk.path.clone(),
+            serial: disk.serial.clone(),
+            size: disk.size,
+        }
     }
 
     /// Was it this disk? Version 0.1 stored the SCSI serial number.
     fn is(&self, disk: &Disk) -> bool {
-        let serial = self.serial == disk.serial || self.serial.is_some() && self.serial == disk.scsi_serial;
+        let serial =
+            self.serial == disk.serial || self.serial.is_some() && self.serial == disk.scsi_serial;
         self.path == disk.path && self.size == disk.size && serial
     }
 }
@@ -173,30 +206,49 @@ impl DataDisks {
 
     /// The caller must hold the lock on the disks.
     fn look(&self, system: &System, _turn: &Turn) -> Result<Vec<Item>> {
-        let source = Source { also: self.also.clone(), ..Source::machine(system.runner).below(&system.root) };
+        let source = Source {
+            also: self.also.clone(),
+            ..Source::machine(system.runner).below(&system.root)
+        };
         let fstab = Fstab::parse(&system.root.text("/etc/fstab")?);
         let (names, mut listed) = (fstab.names(), fstab.listed());
         // Links, such as those in /dev/disk/by-id, are resolved.
         let real = listed.iter().filter(|field| field.starts_with("/dev/"));
-        let real: Vec<_> =
-            real.filter_map(|field| std::fs::canonicalize(system.root.path(field)).ok()).collect();
+        let real: Vec<_> = real
+            .filter_map(|field| std::fs::canonicalize(system.root.path(field)).ok())
+            .collect();
         listed.extend(real.iter().map(|path| path.to_string_lossy().into_owned()));
-        let policy = Policy::of(&self.wanted, &self.key, names.keys().cloned().collect(), listed);
+        let policy = Policy::of(
+            &self.wanted,
+            &self.key,
+            names.keys().cloned().collect(),
+            listed,
+        );
         let mut items = plan(&source.disks()?, &policy, &names, &begun(system)?);
-        for item in items.iter_mut().filter(|item| item.verdict == Verdict::Format) {
+        for item in items
+            .iter_mut()
+            .filter(|item| item.verdict == Verdict::Format)
+        {
             item.spare(&look::find(system, &item.disk)?);
         }
         Ok(items)
     }
 
     fn failed(&self) -> BTreeMap<PathBuf, String> {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.failed
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     fn note(&self, outcome: apply::Outcome) -> Result<()> {
         match outcome.interrupted {
             Some(error) => return Err(error),
-            None => self.failed.lock().unwrap_or_else(PoisonError::into_inner).extend(outcome.failures),
+            None => self
+                .failed
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .extend(outcome.failures),
         }
         Ok(())
     }
@@ -236,12 +288,18 @@ impl Step for DataDisks {
             }
             match &item.verdict {
                 Verdict::Format => {
-                    finding.todo.push(format!("format {shown} as ext3 and mount it at {point}"));
+                    finding
+                        .todo
+                        .push(format!("format {shown} as ext3 and mount it at {point}"));
                 }
                 Verdict::Reuse { uuid, .. } if !item.is_mounted() || !fstab.contains_key(uuid) => {
-                    finding.todo.push(format!("mount {shown}, which is ours, at {point}"));
+                    finding
+                        .todo
+                        .push(format!("mount {shown}, which is ours, at {point}"));
                 }
-                Verdict::Refuse(reason) => finding.warnings.push(format!("{shown} is not used: {reason}")),
+                Verdict::Refuse(reason) => finding
+                    .warnings
+                    .push(format!("{shown} is not used: {reason}")),
                 Verdict::Reuse { .. } | Verdict::System => {}
             }
         }
@@ -251,7 +309,10 @@ impl Step for DataDisks {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let turn = Self::turn(system)?;
         let items = self.look(system, &turn)?;
-        let format: Vec<&Item> = items.iter().filter(|item| item.verdict == Verdict::Format).collect();
+        let format: Vec<&Item> = items
+            .iter()
+            .filter(|item| item.verdict == Verdict::Format)
+            .collect();
         if !format.is_empty() {
             let before = begun(system)?;
             remember(system, &format)?;
@@ -259,9 +320,13 @@ impl Step for DataDisks {
             // A disk that was refused was not touched in this run, but perhaps in an earlier one.
             let is_begun = |disk: &Disk| {
                 outcome.failures.contains_key(&disk.path)
-                    && (!outcome.refused.contains(&disk.path) || before.iter().any(|it| it.is(disk)))
+                    && (!outcome.refused.contains(&disk.path)
+                        || before.iter().any(|it| it.is(disk)))
             };
-            let left: Vec<&Item> = format.into_iter().filter(|item| is_begun(&item.disk)).collect();
+            let left: Vec<&Item> = format
+                .into_iter()
+                .filter(|item| is_begun(&item.disk))
+                .collect();
             remember(system, &left)?;
             self.note(outcome)?;
         }

@@ -21,8 +21,10 @@ pub fn new_uuid(key: &str, random: [u8; HALF]) -> Result<String> {
 /// Was `found` made by [`new_uuid`] with this key?
 pub fn is_ours(key: &str, found: &str) -> bool {
     let digits: Vec<char> = found.chars().filter(|c| *c != '-').collect();
-    let bytes: Option<Vec<u8>> =
-        digits.chunks(2).map(|pair| u8::from_str_radix(&pair.iter().collect::<String>(), 16).ok()).collect();
+    let bytes: Option<Vec<u8>> = digits
+        .chunks(2)
+        .map(|pair| u8::from_str_radix(&pair.iter().collect::<String>(), 16).ok())
+        .collect();
     let random = bytes.and_then(|bytes| <[u8; HALF]>::try_from(bytes.get(..HALF)?).ok());
     random.is_some_and(|random| new_uuid(key, random).is_ok_and(|wanted| wanted == found))
 }
@@ -35,7 +37,10 @@ mod tests {
     fn only_the_sites_own_key_makes_a_uuid_ours() {
         let (key, other) = ("5a".repeat(32), "5b".repeat(32));
         let made = new_uuid(&key, [1, 2, 3, 4, 5, 6, 7, 255]).unwrap();
-        assert!(made.starts_with("01020304-0506-07ff-") && made.len() == 36, "{made}");
+        assert!(
+            made.starts_with("01020304-0506-07ff-") && made.len() == 36,
+            "{made}"
+        );
         assert!(is_ours(&key, &made));
         assert!(!is_ours(&other, &made));
         for not_ours in ["", "u", "01020304-0506-07ff-0000-000000000000", "ä"] {

@@ -12,8 +12,17 @@ const WAIT: Duration = Duration::from_secs(3);
 pub fn ask(own: Ipv4Addr, server: Ipv4Addr) -> Result<()> {
     let number = std::process::id().to_be_bytes();
     // A request from Ethernet, with its number and the client's address; a locally administered MAC address follows.
-    let mut request =
-        [[1, 1, 6, 0], number, [0; 4], own.octets(), [0; 4], [0; 4], [0; 4], [2, 0, 0, 0]].concat();
+    let mut request = [
+        [1, 1, 6, 0],
+        number,
+        [0; 4],
+        own.octets(),
+        [0; 4],
+        [0; 4],
+        [0; 4],
+        [2, 0, 0, 0],
+    ]
+    .concat();
     request.resize(236, 0);
     // The magic cookie, the type of the message, and the end.
     request.extend([99, 130, 83, 99, 53, 1, 8, 255]);
@@ -27,6 +36,9 @@ pub fn ask(own: Ipv4Addr, server: Ipv4Addr) -> Result<()> {
         .send(&request)
         .and_then(|_| socket.recv(&mut answer))
         .with_context(|| format!("{server} does not answer"))?;
-    ensure!(answer[0] == 2 && answer[4..8] == number, "{server} has answered something else");
+    ensure!(
+        answer[0] == 2 && answer[4..8] == number,
+        "{server} has answered something else"
+    );
     Ok(())
 }

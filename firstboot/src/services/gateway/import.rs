@@ -28,7 +28,10 @@ pub const LONG: Duration = Duration::from_hours(2);
 pub struct Import(pub Machine);
 
 fn archive(root: &Sysroot) -> Option<String> {
-    ENDINGS.iter().map(|ending| format!("{ON_NODE}{ending}")).find(|path| root.has(path))
+    ENDINGS
+        .iter()
+        .map(|ending| format!("{ON_NODE}{ending}"))
+        .find(|path| root.has(path))
 }
 
 fn exists(root: &Sysroot) -> Result<bool> {
@@ -36,7 +39,10 @@ fn exists(root: &Sysroot) -> Result<bool> {
 }
 
 fn warning(sentence: String) -> Finding {
-    Finding { todo: Vec::new(), warnings: vec![sentence] }
+    Finding {
+        todo: Vec::new(),
+        warnings: vec![sentence],
+    }
 }
 
 impl Step for Import {
@@ -46,23 +52,28 @@ impl Step for Import {
 
     fn check(&self, system: &System) -> Result<Finding> {
         let root = &system.root;
-        let source = archive(root).or_else(|| Some(host_of(&self.0.gateway.download.as_ref()?.url)));
-        Ok(match (exists(root)?, Record::read(root)?.is_imported, source) {
-            (true, ..) if machine::is_here(root) && !self.0.is_ours(root)? => warning(format!(
-                "the guest {GATEWAY} is left alone, as it is not what gateway.kind says: an appliance lies on the storage local, and is as `cias-builder gateway-image` makes it"
-            )),
-            (true, true, _) => Finding::done(),
-            (true, false, _) => Finding::todo(format!("take the guest {GATEWAY} as the gateway")),
-            (false, true, _) => warning(format!(
-                "the guest {GATEWAY} is gone, unless it is being moved just now: `qmrestore ARCHIVE {GATEWAY} -storage local` and `cias run` bring it back"
-            )),
-            (false, false, Some(source)) => {
-                Finding::todo(format!("import the guest {GATEWAY} from {source}"))
-            }
-            (false, false, None) => warning(format!(
-                "found no archive of the gateway: copy it to {ON_NODE}.vma.gz (or .vma, .vma.lzo), and run `cias run`"
-            )),
-        })
+        let source =
+            archive(root).or_else(|| Some(host_of(&self.0.gateway.download.as_ref()?.url)));
+        Ok(
+            match (exists(root)?, Record::read(root)?.is_imported, source) {
+                (true, ..) if machine::is_here(root) && !self.0.is_ours(root)? => warning(format!(
+                    "the guest {GATEWAY} is left alone, as it is not what gateway.kind says: an appliance lies on the storage local, and is as `cias-builder gateway-image` makes it"
+                )),
+                (true, true, _) => Finding::done(),
+                (true, false, _) => {
+                    Finding::todo(format!("take the guest {GATEWAY} as the gateway"))
+                }
+                (false, true, _) => warning(format!(
+                    "the guest {GATEWAY} is gone, unless it is being moved just now: `qmrestore ARCHIVE {GATEWAY} -storage local` and `cias run` bring it back"
+                )),
+                (false, false, Some(source)) => {
+                    Finding::todo(format!("import the guest {GATEWAY} from {source}"))
+                }
+                (false, false, None) => warning(format!(
+                    "found no archive of the gateway: copy it to {ON_NODE}.vma.gz (or .vma, .vma.lzo), and run `cias run`"
+                )),
+            },
+        )
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
@@ -76,7 +87,12 @@ impl Step for Import {
         }
         // The step that writes the schedules has come before this one.
         follow_the_gateway(root, &self.0.site)?;
-        Record::update(root, |record| *record = Record { is_imported: true, ..Record::default() })?;
+        Record::update(root, |record| {
+            *record = Record {
+                is_imported: true,
+                ..Record::default()
+            }
+        })?;
         Ok(Vec::new())
     }
 }
@@ -86,7 +102,14 @@ impl Import {
         let root = &system.root;
         let archive = match archive(root) {
             Some(archive) => archive,
-            None => fetch(system, self.0.gateway.download.as_ref().context("finding the archive")?)?,
+            None => fetch(
+                system,
+                self.0
+                    .gateway
+                    .download
+                    .as_ref()
+                    .context("finding the archive")?,
+            )?,
         };
         let disks = format!("{IMAGES}/{GATEWAY}");
         if Record::read(root)?.is_importing {
@@ -94,10 +117,15 @@ impl Import {
         } else if root.names(&disks).is_empty() {
             Record::update(root, |record| record.is_importing = true)?;
         }
-        let call =
-            Command::new("qmrestore").args([&archive, &GATEWAY.to_string()]).args(["-storage", "local"]);
+        let call = Command::new("qmrestore")
+            .args([&archive, &GATEWAY.to_string()])
+            .args(["-storage", "local"]);
         // All sites have the same image, and two may share a wire. Zentyal knows its cards by their addresses.
-        let call = if self.0.gateway.kind == Kind::Appliance { call.args(["-unique", "1"]) } else { call };
+        let call = if self.0.gateway.kind == Kind::Appliance {
+            call.args(["-unique", "1"])
+        } else {
+            call
+        };
         system.runner.run(&call.limit(LONG)).map(drop)
     }
 }
@@ -107,9 +135,21 @@ fn fetch(system: &System, Download { url, sha256 }: &Download) -> Result<String>
     let (part, host) = (system.root.path(&format!("{ON_NODE}.part")), host_of(url));
     files::write(&part, "", 0o600)?;
     // wget's messages have the URL, which may be a secret.
-    let call = Command::new("wget").args(["-i", "-", "-o", "/dev/null", "--tries=3", "--timeout=60", "-O"]);
-    let output =
-        system.runner.output(&call.arg(part.display().to_string()).stdin(format!("{url}\n")).limit(LONG))?;
+    let call = Command::new("wget").args([
+        "-i",
+        "-",
+        "-o",
+        "/dev/null",
+        "--tries=3",
+        "--timeout=60",
+        "-O",
+    ]);
+    let output = system.runner.output(
+        &call
+            .arg(part.display().to_string())
+            .stdin(format!("{url}\n"))
+            .limit(LONG),
+    )?;
     if output.code != 0 {
         let why = match output.code {
             3 => "the disk is full",
@@ -142,7 +182,10 @@ pub struct Sow(pub Machine);
 impl Sow {
     fn seed(&self, master: &Key, host: &Key) -> Result<Vec<u8>> {
         let lan = self.0.lan();
-        let addresses = format!("{}/{} {}\n", lan.address, lan.network.prefix, self.0.site.network.vip);
+        let addresses = format!(
+            "{}/{} {}\n",
+            lan.address, lan.network.prefix, self.0.site.network.vip
+        );
         seed::of(&[
             ("host_key", &host.private),
             ("authorized_keys", &master.public),
@@ -162,7 +205,9 @@ impl Step for Sow {
             return Ok(Finding::done());
         }
         let keys = Key::read(root, link::MASTER).zip(Key::read(root, link::HOST));
-        let wanted = keys.map(|(master, host)| self.seed(&master, &host)).transpose()?;
+        let wanted = keys
+            .map(|(master, host)| self.seed(&master, &host))
+            .transpose()?;
         Ok(if machine::seeded(root)?.map(|(_, seed)| seed) == wanted {
             Finding::done()
         } else {
@@ -174,7 +219,10 @@ impl Step for Sow {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        let seed = self.seed(&Key::ensure(system, link::MASTER)?, &Key::ensure(system, link::HOST)?)?;
+        let seed = self.seed(
+            &Key::ensure(system, link::MASTER)?,
+            &Key::ensure(system, link::HOST)?,
+        )?;
         Record::update(root, |record| record.done.clear())?;
         if machine::runs(root) {
             machine::qm(system, "shutdown", &["-timeout", "120", "-forceStop", "1"])?;

@@ -37,7 +37,10 @@ impl Key {
     /// The pair of this name, if it was made.
     pub fn read(root: &Sysroot, name: &str) -> Option<Self> {
         let read = |ending| root.text(&format!("{FOLDER}/{name}{ending}")).ok();
-        Some(Self { private: read("")?, public: read(".pub")? })
+        Some(Self {
+            private: read("")?,
+            public: read(".pub")?,
+        })
     }
 
     /// Makes the pair of this name count as missing, so that [`Key::ensure`] replaces it.
@@ -55,7 +58,8 @@ impl Key {
         let folder = "/run/cias/gateway-key";
         files::remove_folder(&root.path(folder))?;
         files::make_folder(&root.path(folder), 0o700)?;
-        let call = Command::new("ssh-keygen").args(["-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", ""]);
+        let call = Command::new("ssh-keygen")
+            .args(["-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", ""]);
         system.runner.run(&call.args([
             "-C",
             "cias-gateway",
@@ -63,9 +67,13 @@ impl Key {
             &shown(root, &format!("{folder}/key")),
         ]))?;
         let read = |name| root.text(&format!("{folder}/{name}"));
-        let key = Self { private: read("key")?, public: read("key.pub")? };
-        let write =
-            |name: &str, text: &str| files::write_shared(&root.path(&format!("{FOLDER}/{name}")), text);
+        let key = Self {
+            private: read("key")?,
+            public: read("key.pub")?,
+        };
+        let write = |name: &str, text: &str| {
+            files::write_shared(&root.path(&format!("{FOLDER}/{name}")), text)
+        };
         write(name, &key.private)?;
         if name == HOST {
             write("known_hosts", &format!("* {}", key.public))?;
@@ -83,11 +91,19 @@ fn shown(root: &Sysroot, path: &str) -> String {
 impl Machine {
     /// A Zentyal is known by root's own list of hosts, to which a person has added it.
     fn ssh(&self, root: &Sysroot, line: &str) -> Command {
-        let fixed = ["BatchMode=yes", "IdentitiesOnly=yes", "StrictHostKeyChecking=yes", "ConnectTimeout=20"];
+        let fixed = [
+            "BatchMode=yes",
+            "IdentitiesOnly=yes",
+            "StrictHostKeyChecking=yes",
+            "ConnectTimeout=20",
+        ];
         let mut options = fixed.map(str::to_owned).to_vec();
         options.push(format!("BindAddress={}", self.site.network.vip));
         if self.gateway.kind == Kind::Appliance {
-            options.push(format!("UserKnownHostsFile={}", shown(root, &format!("{FOLDER}/known_hosts"))));
+            options.push(format!(
+                "UserKnownHostsFile={}",
+                shown(root, &format!("{FOLDER}/known_hosts"))
+            ));
             options.push("GlobalKnownHostsFile=/dev/null".to_owned());
         }
         Command::new("ssh")
@@ -100,12 +116,19 @@ impl Machine {
 
     /// Runs a line of the shell in it. When this returns, what the line has written is on the disk.
     pub fn run(&self, system: &System, line: &str, input: impl Into<Vec<u8>>) -> Result<()> {
-        let output =
-            system.runner.output(&self.ssh(&system.root, &format!("{line} && sync")).stdin(input))?;
+        let output = system.runner.output(
+            &self
+                .ssh(&system.root, &format!("{line} && sync"))
+                .stdin(input),
+        )?;
         if output.code == 0 {
             return Ok(());
         }
-        let said = output.stdout.lines().rev().find_map(|line| line.strip_prefix("ERROR "));
+        let said = output
+            .stdout
+            .lines()
+            .rev()
+            .find_map(|line| line.strip_prefix("ERROR "));
         let said = said.map_or_else(|| output.failure(), str::to_owned);
         Err(Class::Failed.error(format!("`{line}` failed in the guest {GATEWAY}: {said}")))
     }
@@ -113,7 +136,9 @@ impl Machine {
     /// Starts it unless it runs, and waits for SSH. The inner error says why the Master does not get in.
     pub fn reach(&self, system: &System) -> Result<Result<(), String>> {
         if !machine::runs(&system.root) {
-            system.log.say(&format!("gateway: starts the guest {GATEWAY}, and waits for its SSH"));
+            system.log.say(&format!(
+                "gateway: starts the guest {GATEWAY}, and waits for its SSH"
+            ));
             machine::qm(system, "start", &[])?;
         }
         let (begin, mut tries) = (Instant::now(), 0..LIMIT.as_secs() / PAUSE.as_secs());
@@ -122,8 +147,9 @@ impl Machine {
             if output.code != SSH_FAILED {
                 return Ok(Ok(()));
             }
-            let is_refused =
-                ["Permission denied", "verification failed"].iter().any(|text| output.stderr.contains(text));
+            let is_refused = ["Permission denied", "verification failed"]
+                .iter()
+                .any(|text| output.stderr.contains(text));
             if is_refused || tries.next().is_none() || begin.elapsed() > LIMIT {
                 return Ok(Err(output.failure()));
             }

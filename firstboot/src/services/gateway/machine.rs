@@ -54,7 +54,10 @@ impl Record {
     pub fn update(root: &Sysroot, change: impl FnOnce(&mut Self)) -> Result<()> {
         let mut record = Self::read(root)?;
         change(&mut record);
-        files::write_shared(&root.path(&format!("{FOLDER}/record.json")), serde_json::to_vec(&record)?)?;
+        files::write_shared(
+            &root.path(&format!("{FOLDER}/record.json")),
+            serde_json::to_vec(&record)?,
+        )?;
         disk::sync(root)
     }
 }
@@ -71,12 +74,18 @@ pub struct Machine {
 impl Machine {
     /// That of `site`, if it has one.
     pub fn of(site: &Site) -> Option<Self> {
-        Some(Self { gateway: site.gateway.clone()?, site: site.clone() })
+        Some(Self {
+            gateway: site.gateway.clone()?,
+            site: site.clone(),
+        })
     }
 
     /// Its address in the LAN.
     pub fn lan(&self) -> Interface {
-        Interface { address: self.site.network.gateway, network: self.site.network.lan }
+        Interface {
+            address: self.site.network.gateway,
+            network: self.site.network.lan,
+        }
     }
 
     /// Is it on this node, and of the kind that the site names? A machine of somebody else is never changed.
@@ -105,8 +114,9 @@ pub fn starts_at_boot(root: &Sysroot) -> Result<bool> {
 /// The file of its disk and the seed on it, if that is a disk of our image on the storage `local`.
 pub fn seeded(root: &Sysroot) -> Result<Option<(PathBuf, Vec<u8>)>> {
     let drive = value(root, "virtio0")?.unwrap_or_default();
-    let Some(name) =
-        drive.split(',').find_map(|word| word.trim_start_matches("file=").strip_prefix("local:"))
+    let Some(name) = drive
+        .split(',')
+        .find_map(|word| word.trim_start_matches("file=").strip_prefix("local:"))
     else {
         return Ok(None);
     };
@@ -121,6 +131,8 @@ pub fn runs(root: &Sysroot) -> bool {
 
 /// Has `qm` do something with it.
 pub fn qm(system: &System, word: &str, options: &[&str]) -> Result<()> {
-    let call = Command::new("qm").args([word, &GATEWAY.to_string()]).args(options.iter().copied());
+    let call = Command::new("qm")
+        .args([word, &GATEWAY.to_string()])
+        .args(options.iter().copied());
     system.runner.run(&call.limit(LIMIT)).map(drop)
 }

@@ -28,9 +28,16 @@ use setup::{Part, Setup};
 
 /// The Master's steps, in their order; none for a site without a gateway.
 pub fn steps(site: &Site) -> Vec<Box<dyn Step>> {
-    let Some(machine) = Machine::of(site) else { return Vec::new() };
+    let Some(machine) = Machine::of(site) else {
+        return Vec::new();
+    };
     let is_appliance = machine.gateway.kind == Kind::Appliance;
-    let setup = |part| Yielding::boxed(Setup { machine: machine.clone(), part });
+    let setup = |part| {
+        Yielding::boxed(Setup {
+            machine: machine.clone(),
+            part,
+        })
+    };
     let steps = [
         Some(Yielding::boxed(import::Import(machine.clone()))),
         is_appliance.then(|| Yielding::boxed(import::Sow(machine.clone()))),
@@ -51,7 +58,10 @@ struct Yielding<S> {
 
 impl<S: Step + 'static> Yielding<S> {
     fn boxed(step: S) -> Box<dyn Step> {
-        Box::new(Self { step, warnings: RefCell::default() })
+        Box::new(Self {
+            step,
+            warnings: RefCell::default(),
+        })
     }
 }
 
@@ -62,7 +72,14 @@ impl<S: Step> Step for Yielding<S> {
 
     fn check(&self, system: &System) -> Result<Finding> {
         let warnings = self.warnings.borrow().clone();
-        if warnings.is_empty() { self.step.check(system) } else { Ok(Finding { todo: Vec::new(), warnings }) }
+        if warnings.is_empty() {
+            self.step.check(system)
+        } else {
+            Ok(Finding {
+                todo: Vec::new(),
+                warnings,
+            })
+        }
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
@@ -70,7 +87,10 @@ impl<S: Step> Step for Yielding<S> {
             || own::all(&system.root).is_ok_and(|all| all.iter().any(|guest| guest.id != GATEWAY));
         self.warnings.replace(match self.step.apply(system) {
             Err(error) if Class::of(&error) != Class::Interrupted && has_others() => {
-                vec![format!("could not {}: {error:#}; `cias run` tries again", self.name())]
+                vec![format!(
+                    "could not {}: {error:#}; `cias run` tries again",
+                    self.name()
+                )]
             }
             other => other?,
         });

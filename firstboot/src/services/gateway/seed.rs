@@ -31,7 +31,11 @@ pub fn of(files: &[(&str, &str)]) -> Result<Vec<u8>> {
         tar.append_data(&mut header, name, text.as_bytes())?;
     }
     let mut bytes = tar.into_inner()?;
-    ensure!(bytes.len() <= BYTES, "the gateway's seed has {} bytes, wanted at most {BYTES}", bytes.len());
+    ensure!(
+        bytes.len() <= BYTES,
+        "the gateway's seed has {} bytes, wanted at most {BYTES}",
+        bytes.len()
+    );
     bytes.resize(BYTES, 0);
     Ok(bytes)
 }
@@ -43,10 +47,16 @@ pub fn read(disk: &Path) -> Result<Option<Vec<u8>>> {
         let mut bytes = vec![0; length];
         match file.read_exact_at(&mut bytes, at) {
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(None),
-            done => done.map(|()| Some(bytes)).with_context(|| format!("reading {}", disk.display())),
+            done => done
+                .map(|()| Some(bytes))
+                .with_context(|| format!("reading {}", disk.display())),
         }
     };
-    if read(LABEL_AT, LABEL.len())?.as_deref() == Some(LABEL) { read(AT, BYTES) } else { Ok(None) }
+    if read(LABEL_AT, LABEL.len())?.as_deref() == Some(LABEL) {
+        read(AT, BYTES)
+    } else {
+        Ok(None)
+    }
 }
 
 /// Writes it. A power cut may tear it: then it differs, and is written again.

@@ -57,30 +57,49 @@ impl Setup {
         let Machine { gateway, site } = &self.machine;
         let is_handed_over = record.done.contains_key(HANDED_OVER);
         let (key, inputs) = match self.part {
-            Part::HandOver if gateway.kind == Kind::Zentyal3 => (HANDED_OVER, self.addresses().concat()),
+            Part::HandOver if gateway.kind == Kind::Zentyal3 => {
+                (HANDED_OVER, self.addresses().concat())
+            }
             Part::HandOver => (HANDED_OVER, String::new()),
             Part::Administrator if is_handed_over => {
-                let Some(hash) = &site.secrets.gateway_password_hash else { return Ok(None) };
+                let Some(hash) = &site.secrets.gateway_password_hash else {
+                    return Ok(None);
+                };
                 ("administrator", format!("{}:{hash}", gateway.admin))
             }
             Part::Look if is_handed_over => ("services", String::new()),
-            Part::Backup if detect::dialect(root)?.is_some() => {
-                ("backup", format!("{:?}", [HANDED_OVER, "administrator"].map(|key| record.done.get(key))))
-            }
+            Part::Backup if detect::dialect(root)?.is_some() => (
+                "backup",
+                format!(
+                    "{:?}",
+                    [HANDED_OVER, "administrator"].map(|key| record.done.get(key))
+                ),
+            ),
             _ => return Ok(None),
         };
-        Ok(Some((key.to_owned(), format!("{:x}", Sha256::digest(inputs)))))
+        Ok(Some((
+            key.to_owned(),
+            format!("{:x}", Sha256::digest(inputs)),
+        )))
     }
 
     /// The calls that give a Zentyal its addresses.
     fn addresses(&self) -> Vec<String> {
         let gateway = &self.machine.gateway;
         let mask = gateway.netmask;
-        let mut calls =
-            vec![format!("setup_ip_proxmox.sh {} {mask} {}", gateway.proxmox_address, gateway.gateway)];
-        calls.extend(gateway.nas_address.map(|address| format!("setup_ip_nas.sh {address} {mask}")));
+        let mut calls = vec![format!(
+            "setup_ip_proxmox.sh {} {mask} {}",
+            gateway.proxmox_address, gateway.gateway
+        )];
         calls.extend(
-            gateway.indexed().map(|(index, address)| format!("setup_ip_vm.sh {index} {address} {mask}")),
+            gateway
+                .nas_address
+                .map(|address| format!("setup_ip_nas.sh {address} {mask}")),
+        );
+        calls.extend(
+            gateway
+                .indexed()
+                .map(|(index, address)| format!("setup_ip_vm.sh {index} {address} {mask}")),
         );
         calls
     }
@@ -96,7 +115,9 @@ impl Setup {
             let (address, vip) = (self.machine.lan().address, site.network.vip);
             let found = format!("the guest {GATEWAY} does not let {vip} in at {address} ({why})");
             return match gateway.kind {
-                Kind::Appliance => Err(Class::Failed.error(format!("{found}: its console may tell why"))),
+                Kind::Appliance => {
+                    Err(Class::Failed.error(format!("{found}: its console may tell why")))
+                }
                 Kind::Zentyal3 => Ok(Err(format!(
                     "{found}: log in once from here by `ssh -b {vip} ACCOUNT@{address}`, add the line `{}` to root's .ssh/authorized_keys there, and run `cias run`",
                     key.public.trim()
@@ -107,7 +128,11 @@ impl Setup {
             (Part::HandOver, Kind::Appliance) => self.adopt(system).map(Ok),
             (Part::HandOver, Kind::Zentyal3) => self.equip(system).map(Ok),
             (Part::Administrator, _) => {
-                let hash = site.secrets.gateway_password_hash.as_deref().unwrap_or_default();
+                let hash = site
+                    .secrets
+                    .gateway_password_hash
+                    .as_deref()
+                    .unwrap_or_default();
                 let line = format!("{}/create_user.sh {}", script::FOLDER, gateway.admin);
                 self.machine.run(system, &line, format!("{hash}\n")).map(Ok)
             }
@@ -131,24 +156,35 @@ impl Setup {
         };
         store::found(&system.root, &first.text())?;
         duties::enlist(&system.root, site)?;
-        self.machine.run(system, "/usr/sbin/cias gateway adopt", store::handover(&system.root)?)
+        self.machine.run(
+            system,
+            "/usr/sbin/cias gateway adopt",
+            store::handover(&system.root)?,
+        )
     }
 
     /// Gives a Zentyal this program under the names of the scripts, and calls those.
     fn equip(&self, system: &System) -> Result<()> {
-        let program =
-            std::fs::read(system.root.path(PROGRAM)).with_context(|| format!("reading {PROGRAM}"))?;
+        let program = std::fs::read(system.root.path(PROGRAM))
+            .with_context(|| format!("reading {PROGRAM}"))?;
         let (new, folder) = (format!("{PROGRAM}.new"), script::FOLDER);
-        let links = script::NAMES.map(|name| format!("ln -sf {PROGRAM} {folder}/{name}")).join(" && ");
-        let line =
-            format!("cat >{new} && chmod 755 {new} && mv {new} {PROGRAM} && mkdir -p {folder} && {links}");
+        let links = script::NAMES
+            .map(|name| format!("ln -sf {PROGRAM} {folder}/{name}"))
+            .join(" && ");
+        let line = format!(
+            "cat >{new} && chmod 755 {new} && mv {new} {PROGRAM} && mkdir -p {folder} && {links}"
+        );
         self.machine.run(system, &line, program)?;
-        self.addresses().iter().try_for_each(|call| self.machine.run(system, &format!("{folder}/{call}"), ""))
+        self.addresses()
+            .iter()
+            .try_for_each(|call| self.machine.run(system, &format!("{folder}/{call}"), ""))
     }
 
     /// Tries what `router.toml` has switched on, as a client in the LAN does, and the proxy from outside as well.
     fn look(&self, system: &System) -> Result<Result<(), String>> {
-        let text = store::newest(&system.root)?.context("finding router.toml")?.text;
+        let text = store::newest(&system.root)?
+            .context("finding router.toml")?
+            .text;
         let router = load::load(FILE, &text)?.router;
         let (lan, vip) = (self.machine.lan().address, self.machine.site.network.vip);
         let once = || -> Result<()> {
@@ -177,12 +213,27 @@ impl Setup {
 
 fn back_up(system: &System) -> Result<()> {
     if mounted(&system.root) != Mounted::MooseFs {
-        return Err(
-            Class::TryLater.error(format!("found {POINT} not mounted, wanted it for the gateway's backup"))
-        );
+        return Err(Class::TryLater.error(format!(
+            "found {POINT} not mounted, wanted it for the gateway's backup"
+        )));
     }
-    let options = ["-mode", "snapshot", "-compress", "0", "-storage", GATEWAY_STORAGE];
-    system.runner.run(&Command::new("vzdump").arg(GATEWAY.to_string()).args(options).limit(LONG)).map(drop)
+    let options = [
+        "-mode",
+        "snapshot",
+        "-compress",
+        "0",
+        "-storage",
+        GATEWAY_STORAGE,
+    ];
+    system
+        .runner
+        .run(
+            &Command::new("vzdump")
+                .arg(GATEWAY.to_string())
+                .args(options)
+                .limit(LONG),
+        )
+        .map(drop)
 }
 
 impl Step for Setup {
@@ -199,15 +250,23 @@ impl Step for Setup {
         let root = &system.root;
         let record = Record::read(root)?;
         let is_due = self.machine.is_ours(root)?
-            && self.wanted(root, &record)?.is_some_and(|(key, hash)| record.done.get(&key) != Some(&hash));
-        Ok(if is_due { Finding::todo(self.name()) } else { Finding::done() })
+            && self
+                .wanted(root, &record)?
+                .is_some_and(|(key, hash)| record.done.get(&key) != Some(&hash));
+        Ok(if is_due {
+            Finding::todo(self.name())
+        } else {
+            Finding::done()
+        })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
         let wanted = self.wanted(root, &Record::read(root)?)?;
         match self.work(system)? {
-            Ok(()) => Record::update(root, |record| record.done.extend(wanted)).map(|()| Vec::new()),
+            Ok(()) => {
+                Record::update(root, |record| record.done.extend(wanted)).map(|()| Vec::new())
+            }
             Err(warning) => Ok(vec![warning]),
         }
     }

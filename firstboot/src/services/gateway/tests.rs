@@ -22,11 +22,16 @@ const CONFIG: &str = "/etc/pve/nodes/m/qemu-server/100.conf";
 const DISK: &str = "/var/lib/vz/images/100/vm-100-disk-1.raw";
 
 fn site(kind: &str, password: &str, more: &str) -> Site {
-    let hash = format!("gateway_password_hash = \"$6$salt${}\"\n[install]", password.repeat(86));
-    let section =
-        "[gateway]\nproxmox_address = \"192.0.2.2\"\nnetmask = \"255.255.255.0\"\ngateway = \"192.0.2.1\"\n";
-    site::from_text(&format!("{}{section}kind = \"{kind}\"\n{more}", example().replace("[install]", &hash)))
-        .unwrap()
+    let hash = format!(
+        "gateway_password_hash = \"$6$salt${}\"\n[install]",
+        password.repeat(86)
+    );
+    let section = "[gateway]\nproxmox_address = \"192.0.2.2\"\nnetmask = \"255.255.255.0\"\ngateway = \"192.0.2.1\"\n";
+    site::from_text(&format!(
+        "{}{section}kind = \"{kind}\"\n{more}",
+        example().replace("[install]", &hash)
+    ))
+    .unwrap()
 }
 
 fn master() -> Tree {
@@ -36,29 +41,43 @@ fn master() -> Tree {
     ));
     join(tree.path(), "m", 1, &[("m", 1)]);
     put(&tree.root().path("/etc/pve/.vmlist"), "{}");
-    put(&tree.root().path("/var/lib/dpkg/status"), status(ALL[0], "1.6.27-5"));
+    put(
+        &tree.root().path("/var/lib/dpkg/status"),
+        status(ALL[0], "1.6.27-5"),
+    );
     tree
 }
 
 /// Makes the guest, from our image or from another.
 fn restore(root: &crate::host::system::Sysroot, is_ours: bool) {
     let label = if is_ours { seed::LABEL } else { &[] };
-    put(&root.path(DISK), [&vec![0; 1 << 20], label, &vec![0; 1 << 15]].concat());
-    put(&root.path(CONFIG), "onboot: 1\nvirtio0: local:100/vm-100-disk-1.raw,size=4G\n");
+    put(
+        &root.path(DISK),
+        [&vec![0; 1 << 20], label, &vec![0; 1 << 15]].concat(),
+    );
+    put(
+        &root.path(CONFIG),
+        "onboot: 1\nvirtio0: local:100/vm-100-disk-1.raw,size=4G\n",
+    );
 }
 
 fn programs(tree: &Tree, is_ours: bool) -> Fake {
     let (root, key) = (tree.root(), tree.root().path("/run/cias/gateway-key/key"));
-    Fake::default().does("qmrestore", move || restore(&root, is_ours)).does("ssh-keygen", move || {
-        put(&key, "private\n");
-        put(&key.with_extension("pub"), "public\n");
-    })
+    Fake::default()
+        .does("qmrestore", move || restore(&root, is_ours))
+        .does("ssh-keygen", move || {
+            put(&key, "private\n");
+            put(&key.with_extension("pub"), "public\n");
+        })
 }
 
 /// Runs the steps as the engine does, and returns their warnings.
 fn run(site: &Site, tree: &Tree, fake: &Fake) -> Result<Vec<String>> {
     let (system, mut warnings) = (fake.on(tree.root()), Vec::new());
-    for step in steps(site).iter().filter(|step| !step.name().starts_with("try")) {
+    for step in steps(site)
+        .iter()
+        .filter(|step| !step.name().starts_with("try"))
+    {
         crate::state::step::tests::run(step.as_ref(), &system)?;
         warnings.extend(step.check(&system)?.warnings);
     }
@@ -71,9 +90,10 @@ fn count(lines: &[String], part: &str) -> usize {
 
 #[test]
 fn wherever_the_power_goes_the_next_run_ends_with_one_gateway_and_its_backup() {
-    for (kind, call) in
-        [("appliance", "gateway adopt"), ("zentyal3", "setup_ip_vm.sh 0 192.0.2.4 255.255.255.0")]
-    {
+    for (kind, call) in [
+        ("appliance", "gateway adopt"),
+        ("zentyal3", "setup_ip_vm.sh 0 192.0.2.4 255.255.255.0"),
+    ] {
         let site = site(kind, "a", "vm_addresses = [\"192.0.2.4\"]\n");
         for point in 0.. {
             let tree = master();
@@ -83,8 +103,15 @@ fn wherever_the_power_goes_the_next_run_ends_with_one_gateway_and_its_backup() {
             assert_eq!(run(&site, &tree, &second).unwrap(), [""; 0]);
             let lines = [first.lines(), second.lines()].concat();
             // At the point 0 the first call is recorded, and has not run.
-            assert_eq!(count(&lines, "qmrestore"), if point == 0 { 2 } else { 1 }, "{lines:#?}");
-            assert!(count(&lines, call) > 0 && count(&lines, "create_user.sh admin") > 0, "{lines:#?}");
+            assert_eq!(
+                count(&lines, "qmrestore"),
+                if point == 0 { 2 } else { 1 },
+                "{lines:#?}"
+            );
+            assert!(
+                count(&lines, call) > 0 && count(&lines, "create_user.sh admin") > 0,
+                "{lines:#?}"
+            );
             assert!(
                 lines.last().unwrap().starts_with("vzdump 100") && count(&lines, "$6$") == 0,
                 "{lines:#?}"
@@ -122,8 +149,8 @@ fn a_new_password_or_a_new_image_is_set_up_and_backed_up() {
         }
         let fake = programs(&tree, true);
         run(&site("appliance", "b", ""), &tree, &fake).unwrap();
-        let counts =
-            ["ssh-keygen", "adopt", "create_user.sh", "vzdump"].map(|part| count(&fake.lines(), part));
+        let counts = ["ssh-keygen", "adopt", "create_user.sh", "vzdump"]
+            .map(|part| count(&fake.lines(), part));
         assert_eq!(counts, [0, adopted, 1, 1]);
     }
 }
@@ -133,14 +160,23 @@ fn what_a_person_has_to_decide_is_left_alone_with_a_warning() {
     type Change = fn(&Tree);
     let cases: [(Change, &str); 3] = [
         (|tree| restore(&tree.root(), false), "is left alone"),
-        (|tree| fs::remove_file(tree.root().path(ARCHIVE)).unwrap(), "found no archive"),
-        (|tree| Record::update(&tree.root(), |record| record.is_imported = true).unwrap(), "is gone"),
+        (
+            |tree| fs::remove_file(tree.root().path(ARCHIVE)).unwrap(),
+            "found no archive",
+        ),
+        (
+            |tree| Record::update(&tree.root(), |record| record.is_imported = true).unwrap(),
+            "is gone",
+        ),
     ];
     for (change, wanted) in cases {
         let (tree, fake) = (master(), Fake::default());
         change(&tree);
         let warnings = run(&site("appliance", "a", ""), &tree, &fake).unwrap();
-        assert!(warnings.len() == 1 && warnings[0].contains(wanted), "{warnings:?}");
+        assert!(
+            warnings.len() == 1 && warnings[0].contains(wanted),
+            "{warnings:?}"
+        );
         assert_eq!(fake.lines(), [""; 0]);
     }
 }
@@ -154,7 +190,10 @@ fn a_gateway_that_lets_nobody_in_keeps_no_other_guest_from_starting() {
     ] {
         let tree = master();
         if has_others {
-            put(&tree.root().path(&CONFIG.replace("100", "101")), "onboot: 1\n");
+            put(
+                &tree.root().path(&CONFIG.replace("100", "101")),
+                "onboot: 1\n",
+            );
         }
         let fake = programs(&tree, kind == "appliance").fails("ssh -T", 255, "Permission denied");
         match (run(&site(kind, "a", ""), &tree, &fake), wanted) {
@@ -168,18 +207,32 @@ fn a_gateway_that_lets_nobody_in_keeps_no_other_guest_from_starting() {
 #[test]
 fn a_download_is_imported_only_with_the_sum_of_the_site() {
     let good = b"\x89LZO and so on";
-    let more = format!("url = \"http://192.0.2.7/hidden\"\nsha256 = \"{:x}\"\n", Sha256::digest(good));
+    let more = format!(
+        "url = \"http://192.0.2.7/hidden\"\nsha256 = \"{:x}\"\n",
+        Sha256::digest(good)
+    );
     for content in [&good[..], &good[..8]] {
         let tree = master();
         fs::remove_file(tree.root().path(ARCHIVE)).unwrap();
         let part = tree.root().path("/var/lib/vz/dump/cias-gateway.part");
         let fake = programs(&tree, false).does("wget", move || put(&part, content));
-        let done =
-            run(&site("zentyal3", "a", &more), &tree, &fake).map(drop).map_err(|error| Class::of(&error));
-        let wanted = if content == good { (Ok(()), 1) } else { (Err(Class::BadInput), 0) };
-        assert_eq!((done, count(&fake.lines(), "cias-gateway.vma.lzo 100")), wanted);
+        let done = run(&site("zentyal3", "a", &more), &tree, &fake)
+            .map(drop)
+            .map_err(|error| Class::of(&error));
+        let wanted = if content == good {
+            (Ok(()), 1)
+        } else {
+            (Err(Class::BadInput), 0)
+        };
         assert_eq!(
-            (tree.root().names("/var/lib/vz/dump").len(), count(&fake.lines(), "hidden")),
+            (done, count(&fake.lines(), "cias-gateway.vma.lzo 100")),
+            wanted
+        );
+        assert_eq!(
+            (
+                tree.root().names("/var/lib/vz/dump").len(),
+                count(&fake.lines(), "hidden")
+            ),
             (wanted.1, 0)
         );
     }
@@ -192,8 +245,9 @@ fn a_rotation_gives_the_gateway_three_new_keys_wherever_the_power_goes() {
         let tree = master();
         let root = tree.root();
         run(&site, &tree, &programs(&tree, true)).unwrap();
-        let handover =
-            || serde_json::from_slice::<serde_json::Value>(&store::handover(&root).unwrap()).unwrap();
+        let handover = || {
+            serde_json::from_slice::<serde_json::Value>(&store::handover(&root).unwrap()).unwrap()
+        };
         let before = handover();
 
         rotation::discard(&root).unwrap();
@@ -211,8 +265,14 @@ fn a_rotation_gives_the_gateway_three_new_keys_wherever_the_power_goes() {
 
         assert!(rotation::are_in_force(&root).unwrap());
         let seed = String::from_utf8(seed::read(&root.path(DISK)).unwrap().unwrap()).unwrap();
-        assert!(seed.contains("new private") && seed.contains("new public"), "{point}");
-        assert_eq!(root.text(&format!("{FOLDER}/known_hosts")).unwrap(), "* new public\n");
+        assert!(
+            seed.contains("new private") && seed.contains("new public"),
+            "{point}"
+        );
+        assert_eq!(
+            root.text(&format!("{FOLDER}/known_hosts")).unwrap(),
+            "* new public\n"
+        );
         let after = handover();
         assert!(after["key"] != before["key"] && after["version"] == before["version"]);
         let lines = [first.lines(), second.lines()].concat();
@@ -233,9 +293,15 @@ fn a_rotation_leaves_the_settings_of_a_zentyal_alone() {
     put(&tree.root().path(&format!("{FOLDER}/key")), "stolen\n");
 
     let fake = programs(&tree, false);
-    assert_eq!(rotation::replace_login_key(&fake.on(tree.root())).unwrap(), "public\n");
+    assert_eq!(
+        rotation::replace_login_key(&fake.on(tree.root())).unwrap(),
+        "public\n"
+    );
     run(&site, &tree, &fake).unwrap();
 
-    assert_eq!(tree.root().text(&format!("{FOLDER}/key")).unwrap(), "private\n");
+    assert_eq!(
+        tree.root().text(&format!("{FOLDER}/key")).unwrap(),
+        "private\n"
+    );
     assert_eq!(fake.lines().len(), 1, "{:?}", fake.lines());
 }

@@ -33,7 +33,10 @@ pub struct Memory {
 impl Memory {
     /// What is known; nothing before the first look.
     pub fn read(root: &Sysroot) -> Self {
-        root.text(FILE).ok().and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+        root.text(FILE)
+            .ok()
+            .and_then(|text| serde_json::from_str(&text).ok())
+            .unwrap_or_default()
     }
 
     fn write(&self, root: &Sysroot) -> Result<()> {
@@ -46,7 +49,13 @@ impl Memory {
         if self.due.is_some() {
             return Ok(());
         }
-        self.due = Some(guests.iter().filter(|guest| guest.starts_at_boot).map(|guest| guest.id).collect());
+        self.due = Some(
+            guests
+                .iter()
+                .filter(|guest| guest.starts_at_boot)
+                .map(|guest| guest.id)
+                .collect(),
+        );
         self.write(root)
     }
 
@@ -59,7 +68,10 @@ impl Memory {
     /// Notes which of `guests` run.
     pub fn look(&mut self, system: &System, guests: &[Guest]) -> Result<()> {
         for kind in Kind::ALL {
-            if guests.iter().any(|guest| guest.kind == kind && self.waits(guest)) {
+            if guests
+                .iter()
+                .any(|guest| guest.kind == kind && self.waits(guest))
+            {
                 self.ran.extend(own::running(system, kind)?);
             }
         }

@@ -100,16 +100,24 @@ pub struct Guest {
 pub fn all(root: &Sysroot) -> Result<Vec<Guest>> {
     let storages = config::parse(&root.attribute("/etc/pve/storage.cfg").unwrap_or_default());
     let is_on_it = |path: &String| path == POINT || path.starts_with(&format!("{POINT}/"));
-    let on_moosefs =
-        storages.into_iter().filter(|(_, storage)| storage.values.get("path").is_some_and(is_on_it));
+    let on_moosefs = storages
+        .into_iter()
+        .filter(|(_, storage)| storage.values.get("path").is_some_and(is_on_it));
     let on_moosefs: BTreeSet<String> = on_moosefs.map(|(id, _)| id).collect();
     let managed = conf::managed_guests(root);
     let mut guests = Vec::new();
     for kind in Kind::ALL {
         let folder = format!("/etc/pve/local/{}", kind.folder());
         for name in root.names(&folder) {
-            let Some(id) = name.strip_suffix(".conf").and_then(|id| id.parse().ok()) else { continue };
-            let mut guest = guest(id, kind, &root.text(&format!("{folder}/{name}"))?, &on_moosefs);
+            let Some(id) = name.strip_suffix(".conf").and_then(|id| id.parse().ok()) else {
+                continue;
+            };
+            let mut guest = guest(
+                id,
+                kind,
+                &root.text(&format!("{folder}/{name}"))?,
+                &on_moosefs,
+            );
             guest.starts_at_boot &= !managed.contains(&id);
             guests.push(guest);
         }
@@ -120,14 +128,23 @@ pub fn all(root: &Sysroot) -> Result<Vec<Guest>> {
 
 /// The guest of a configuration. The first section and all that follows belong to snapshots.
 fn guest(id: u32, kind: Kind, text: &str, on_moosefs: &BTreeSet<String>) -> Guest {
-    let lines =
-        || text.lines().take_while(|line| !line.starts_with('[')).filter(|line| !line.starts_with('#'));
-    let value = |key: &str| lines().find_map(|line| line.trim().strip_prefix(key)).unwrap_or_default();
+    let lines = || {
+        text.lines()
+            .take_while(|line| !line.starts_with('['))
+            .filter(|line| !line.starts_with('#'))
+    };
+    let value = |key: &str| {
+        lines()
+            .find_map(|line| line.trim().strip_prefix(key))
+            .unwrap_or_default()
+    };
     let value = |key: &str| value(key).trim().trim_matches('"');
     let is_on = |key: &str| ["1", "yes"].contains(&value(key));
     let leads_there = |word: &str| {
         word.starts_with(&format!("{POINT}/"))
-            || word.split_once(':').is_some_and(|(storage, _)| on_moosefs.contains(storage))
+            || word
+                .split_once(':')
+                .is_some_and(|(storage, _)| on_moosefs.contains(storage))
     };
     // Images that the guest no longer uses do not count.
     let used = || lines().filter(|line| !line.starts_with("unused"));
@@ -135,14 +152,21 @@ fn guest(id: u32, kind: Kind, text: &str, on_moosefs: &BTreeSet<String>) -> Gues
     let (starts_at_boot, order, pause) = match kind {
         Kind::Machine => {
             let startup: Vec<&str> = value("startup:").split(',').map(str::trim).collect();
-            let number =
-                |key: &str| startup.iter().find_map(|word| word.strip_prefix(key)?.parse::<u32>().ok());
+            let number = |key: &str| {
+                startup
+                    .iter()
+                    .find_map(|word| word.strip_prefix(key)?.parse::<u32>().ok())
+            };
             let pause = number("up=").map_or(PAUSE, |seconds| Duration::from_secs(seconds.into()));
             // The order may stand without its key.
             let starts = is_on("onboot:") && !is_on("template:");
             (starts, number("order=").or_else(|| number("")), pause)
         }
-        Kind::Container => (is_on("ONBOOT="), value("BOOTORDER=").parse().ok(), Duration::ZERO),
+        Kind::Container => (
+            is_on("ONBOOT="),
+            value("BOOTORDER=").parse().ok(),
+            Duration::ZERO,
+        ),
     };
     Guest {
         id,
@@ -159,7 +183,9 @@ fn guest(id: u32, kind: Kind, text: &str, on_moosefs: &BTreeSet<String>) -> Gues
 /// next one meanwhile.
 pub fn are_being_started(root: &Sysroot) -> bool {
     // The word is in the command line of `pvesh` and in the title of its task.
-    !root.processes(|words| words.iter().any(|word| word.contains(STARTALL))).is_empty()
+    !root
+        .processes(|words| words.iter().any(|word| word.contains(STARTALL)))
+        .is_empty()
 }
 
 /// The guests of that kind that run on this node. `qm list` and `pvectl list` alone cannot be trusted: without pmxcfs
@@ -183,8 +209,9 @@ pub fn alive(root: &Sysroot, kind: Kind) -> BTreeSet<u32> {
     match kind {
         Kind::Machine => {
             // QEMU holds a lock on its pid file for as long as it lives.
-            let is_locked =
-                |name: &&String| files::holder(&root.path(&format!("{PID_FILES}/{name}"))).is_some();
+            let is_locked = |name: &&String| {
+                files::holder(&root.path(&format!("{PID_FILES}/{name}"))).is_some()
+            };
             let names = root.names(PID_FILES);
             names
                 .iter()
@@ -194,7 +221,9 @@ pub fn alive(root: &Sysroot, kind: Kind) -> BTreeSet<u32> {
         }
         Kind::Container => {
             let table = root.attribute(RUNNING_CONTAINERS).unwrap_or_default();
-            let ids = table.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
+            let ids = table
+                .lines()
+                .filter_map(|line| line.split_whitespace().next()?.parse().ok());
             // Number 0 is the host.
             ids.filter(|id| *id != 0).collect()
         }
@@ -217,15 +246,16 @@ mod tests {
     use crate::host::runner::fake::Fake;
     use crate::tree::Tree;
 
-    const STORAGES: &str =
-        "/etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\\n\\ndir: disk\\n\\tpath /mnt/mfs2\n";
+    const STORAGES: &str = "/etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\\n\\ndir: disk\\n\\tpath /mnt/mfs2\n";
 
     fn read(config: &str, kind: Kind) -> Guest {
         let tree = Tree::from_text(&format!(
             "{STORAGES}/etc/pve/local -> nodes/me\n/etc/pve/nodes/me/{}/101.conf = {config}\n",
             kind.folder()
         ));
-        let [guest] = &all(&tree.root()).unwrap()[..] else { panic!("{config}") };
+        let [guest] = &all(&tree.root()).unwrap()[..] else {
+            panic!("{config}")
+        };
         guest.clone()
     }
 
@@ -233,31 +263,97 @@ mod tests {
     fn a_configuration_tells_whether_when_and_from_where_it_starts() {
         let plain = || read("name: web", Kind::Machine);
         let seconds = Duration::from_secs;
-        assert_eq!((plain().starts_at_boot, plain().order, plain().pause), (false, u32::MAX, seconds(3)));
+        assert_eq!(
+            (plain().starts_at_boot, plain().order, plain().pause),
+            (false, u32::MAX, seconds(3))
+        );
         for (config, wanted) in [
-            ("onboot: 1", Guest { starts_at_boot: true, ..plain() }),
+            (
+                "onboot: 1",
+                Guest {
+                    starts_at_boot: true,
+                    ..plain()
+                },
+            ),
             ("onboot: 0", plain()),
             ("onboot: 1\\ntemplate: 1", plain()),
             ("#onboot: 1", plain()),
-            ("name: web\\n\\n[before]\\nonboot: 1\\nlock: backup", plain()),
-            ("startup: order=2,up=30,down=60", Guest { order: 2, pause: seconds(30), ..plain() }),
-            ("startup: 4,up=0", Guest { order: 4, pause: seconds(0), ..plain() }),
-            ("lock: backup", Guest { is_in_backup: true, ..plain() }),
+            (
+                "name: web\\n\\n[before]\\nonboot: 1\\nlock: backup",
+                plain(),
+            ),
+            (
+                "startup: order=2,up=30,down=60",
+                Guest {
+                    order: 2,
+                    pause: seconds(30),
+                    ..plain()
+                },
+            ),
+            (
+                "startup: 4,up=0",
+                Guest {
+                    order: 4,
+                    pause: seconds(0),
+                    ..plain()
+                },
+            ),
+            (
+                "lock: backup",
+                Guest {
+                    is_in_backup: true,
+                    ..plain()
+                },
+            ),
             ("lock: snapshot", plain()),
-            ("virtio0: a_mfs:101/vm-101-disk-1.qcow2,size=4G", Guest { is_on_moosefs: true, ..plain() }),
-            ("ide2: file=a_mfs:iso/x.iso,media=cdrom", Guest { is_on_moosefs: true, ..plain() }),
-            ("scsi0: /mnt/mfs/a/x.raw", Guest { is_on_moosefs: true, ..plain() }),
+            (
+                "virtio0: a_mfs:101/vm-101-disk-1.qcow2,size=4G",
+                Guest {
+                    is_on_moosefs: true,
+                    ..plain()
+                },
+            ),
+            (
+                "ide2: file=a_mfs:iso/x.iso,media=cdrom",
+                Guest {
+                    is_on_moosefs: true,
+                    ..plain()
+                },
+            ),
+            (
+                "scsi0: /mnt/mfs/a/x.raw",
+                Guest {
+                    is_on_moosefs: true,
+                    ..plain()
+                },
+            ),
             ("unused0: a_mfs:101/vm-101-disk-2.qcow2", plain()),
-            ("virtio0: disk:101/vm-101-disk-1.qcow2\\nide2: none,media=cdrom", plain()),
+            (
+                "virtio0: disk:101/vm-101-disk-1.qcow2\\nide2: none,media=cdrom",
+                plain(),
+            ),
         ] {
             assert_eq!(read(config, Kind::Machine), wanted, "{config}");
         }
         let plain = || read("HOSTNAME=\"web\"", Kind::Container);
         assert_eq!((plain().starts_at_boot, plain().pause), (false, seconds(0)));
         for (config, wanted) in [
-            ("ONBOOT=\"yes\"\\nBOOTORDER=\"7\"", Guest { starts_at_boot: true, order: 7, ..plain() }),
+            (
+                "ONBOOT=\"yes\"\\nBOOTORDER=\"7\"",
+                Guest {
+                    starts_at_boot: true,
+                    order: 7,
+                    ..plain()
+                },
+            ),
             ("ONBOOT=\"no\"", plain()),
-            ("VE_PRIVATE=\"/mnt/mfs/a/private/101\"", Guest { is_on_moosefs: true, ..plain() }),
+            (
+                "VE_PRIVATE=\"/mnt/mfs/a/private/101\"",
+                Guest {
+                    is_on_moosefs: true,
+                    ..plain()
+                },
+            ),
             ("VE_PRIVATE=\"/var/lib/vz/private/101\"", plain()),
         ] {
             assert_eq!(read(config, Kind::Container), wanted, "{config}");
@@ -274,16 +370,26 @@ mod tests {
              /etc/pve/cluster.conf = <rm><pvevm autostart=\"1\" vmid=\"105\"/></rm>\n",
         );
         let all = all(&tree.root()).unwrap();
-        let shown: Vec<(u32, bool)> = all.iter().map(|guest| (guest.id, guest.starts_at_boot)).collect();
+        let shown: Vec<(u32, bool)> = all
+            .iter()
+            .map(|guest| (guest.id, guest.starts_at_boot))
+            .collect();
         assert_eq!(shown, [(102, true), (100, true), (101, true), (105, false)]);
     }
 
     #[test]
     fn an_empty_list_is_not_believed_without_pmxcfs() {
-        let warns =
-            |_: &str| Output { stderr: format!("{NO_PMXCFS}: Connection refused\n"), ..Output::default() };
-        let stopped = Fake::default().answers("qm", warns).answers("pvectl", warns);
-        for (files, fake) in [("/etc/pve/local -> nodes/me\n", &stopped), ("/etc/pve/\n", &Fake::default())] {
+        let warns = |_: &str| Output {
+            stderr: format!("{NO_PMXCFS}: Connection refused\n"),
+            ..Output::default()
+        };
+        let stopped = Fake::default()
+            .answers("qm", warns)
+            .answers("pvectl", warns);
+        for (files, fake) in [
+            ("/etc/pve/local -> nodes/me\n", &stopped),
+            ("/etc/pve/\n", &Fake::default()),
+        ] {
             let tree = Tree::from_text(files);
             for kind in Kind::ALL {
                 let error = running(&fake.on(tree.root()), kind).unwrap_err();
@@ -299,7 +405,10 @@ mod tests {
              /proc/vz/vestat = Version: 2.2\\n  VEID  user  nice\\n     0  7  0\\n   110  42  0\n",
         );
         let fake = Fake::default().prints("pvectl list", "111 web running 512 4.00\n");
-        assert_eq!(running(&fake.on(tree.root()), Kind::Container).unwrap(), BTreeSet::from([110, 111]));
+        assert_eq!(
+            running(&fake.on(tree.root()), Kind::Container).unwrap(),
+            BTreeSet::from([110, 111])
+        );
     }
 
     #[test]

@@ -32,9 +32,17 @@ fn node(more: &str) -> Node {
         "/etc/init.d/pve-manager = x\n/var/lib/dpkg/status = x\n/var/run/\n\
          /etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\n/proc/mounts = x\n{more}"
     ));
-    fs::write(tree.root().path("/var/lib/dpkg/status"), status(ALL[0], "1.6.27-5")).unwrap();
+    fs::write(
+        tree.root().path("/var/lib/dpkg/status"),
+        status(ALL[0], "1.6.27-5"),
+    )
+    .unwrap();
     fs::write(tree.root().path("/proc/mounts"), MOUNTS).unwrap();
-    let node = Node { tree, runs: Arc::default(), broken: Arc::default() };
+    let node = Node {
+        tree,
+        runs: Arc::default(),
+        broken: Arc::default(),
+    };
     node.quorum(1);
     node
 }
@@ -64,31 +72,56 @@ impl Node {
 
     /// Fakes of `qm` and `pvectl`.
     fn programs(&self) -> Fake {
-        let (root, runs, broken) = (self.tree.root(), Arc::clone(&self.runs), Arc::clone(&self.broken));
+        let (root, runs, broken) = (
+            self.tree.root(),
+            Arc::clone(&self.runs),
+            Arc::clone(&self.broken),
+        );
         let answer = move |line: &str| {
             let mut runs = runs.lock().unwrap();
-            let no = |said: &str| Output { code: 255, stderr: format!("{said}\n"), ..Output::default() };
-            let [program, word, id @ ..] = &line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
-            let behind = if *program == "qm" { "512 4.00 0" } else { "512 4.00" };
+            let no = |said: &str| Output {
+                code: 255,
+                stderr: format!("{said}\n"),
+                ..Output::default()
+            };
+            let [program, word, id @ ..] = &line.split(' ').collect::<Vec<_>>()[..] else {
+                panic!("{line}")
+            };
+            let behind = if *program == "qm" {
+                "512 4.00 0"
+            } else {
+                "512 4.00"
+            };
             let Some(id) = id.first() else {
                 assert_eq!(*word, "list");
                 let lines = runs.iter().map(|id| format!("{id} web running {behind}\n"));
-                return Output { stdout: lines.collect::<Vec<_>>().concat(), ..Output::default() };
+                return Output {
+                    stdout: lines.collect::<Vec<_>>().concat(),
+                    ..Output::default()
+                };
             };
-            let folder = if *program == "qm" { "qemu-server" } else { "openvz" };
+            let folder = if *program == "qm" {
+                "qemu-server"
+            } else {
+                "openvz"
+            };
             let path = root.path(&format!("/etc/pve/local/{folder}/{id}.conf"));
             let text = fs::read_to_string(&path).unwrap();
             let id = id.parse().unwrap();
             match *word {
                 "unlock" => fs::write(&path, text.replace("lock: backup\n", "")).unwrap(),
                 "start" if text.contains("lock: backup\n") => return no("VM is locked (backup)"),
-                "start" if broken.lock().unwrap().contains(&id) => return no("storage 'nas' is not online"),
+                "start" if broken.lock().unwrap().contains(&id) => {
+                    return no("storage 'nas' is not online");
+                }
                 "start" => drop(runs.insert(id)),
                 _ => panic!("{line}"),
             }
             Output::default()
         };
-        Fake::default().answers("qm", answer.clone()).answers("pvectl", answer)
+        Fake::default()
+            .answers("qm", answer.clone())
+            .answers("pvectl", answer)
     }
 
     /// Runs both steps as the engine does. Returns the commands except lists, the warnings, and the error
@@ -109,9 +142,17 @@ impl Node {
                     break;
                 }
             }
-            assert_eq!(step.check(&system).unwrap(), Finding::done(), "{}", step.name());
+            assert_eq!(
+                step.check(&system).unwrap(),
+                Finding::done(),
+                "{}",
+                step.name()
+            );
         }
-        let lines = fake.lines().into_iter().filter(|line| !line.ends_with(" list"));
+        let lines = fake
+            .lines()
+            .into_iter()
+            .filter(|line| !line.ends_with(" list"));
         (lines.collect(), warnings, stopped)
     }
 
@@ -122,7 +163,10 @@ impl Node {
     /// A run that finishes without warnings.
     fn done(&self) -> Vec<String> {
         let (lines, warnings, stopped) = self.run();
-        assert!(warnings.is_empty() && stopped.is_none(), "{warnings:?} {stopped:?}");
+        assert!(
+            warnings.is_empty() && stopped.is_none(),
+            "{warnings:?} {stopped:?}"
+        );
         lines
     }
 
@@ -130,7 +174,10 @@ impl Node {
     fn waits(&self, part: &str) -> Vec<String> {
         let (lines, _, stopped) = self.run();
         let error = stopped.unwrap();
-        assert!(Class::of(&error) == Class::TryLater && format!("{error:#}").contains(part), "{error:#}");
+        assert!(
+            Class::of(&error) == Class::TryLater && format!("{error:#}").contains(part),
+            "{error:#}"
+        );
         lines
     }
 }
@@ -184,7 +231,11 @@ fn without_moosefs_they_are_started_too_and_without_proxmox_ve_nobody_waits() {
 fn where_none_is_to_start_nothing_is_started_then_or_later_in_this_boot() {
     let node = node("/etc/pve/nodes/me/qemu-server/100.conf = onboot: 0\n");
     assert_eq!(node.done(), [""; 0]);
-    fs::write(node.tree.root().path("/etc/pve/local/qemu-server/102.conf"), "onboot: 1\n").unwrap();
+    fs::write(
+        node.tree.root().path("/etc/pve/local/qemu-server/102.conf"),
+        "onboot: 1\n",
+    )
+    .unwrap();
     assert_eq!(node.done(), [""; 0]);
 }
 
@@ -247,9 +298,23 @@ fn the_lock_of_a_backup_that_was_cut_short_is_taken_off_once_after_a_boot() {
     let other = "/etc/pve/nodes/me/qemu-server/103.conf = lock: backup\n";
     let node = node(&format!("{GUESTS}{other}"));
     let path = node.tree.root().path("/etc/pve/local/qemu-server/100.conf");
-    let lock = || fs::write(&path, format!("lock: backup\n{}", fs::read_to_string(&path).unwrap())).unwrap();
+    let lock = || {
+        fs::write(
+            &path,
+            format!("lock: backup\n{}", fs::read_to_string(&path).unwrap()),
+        )
+        .unwrap()
+    };
     lock();
-    assert_eq!(node.done(), ["qm unlock 100", "qm unlock 103", "qm start 100", "qm start 101"]);
+    assert_eq!(
+        node.done(),
+        [
+            "qm unlock 100",
+            "qm unlock 103",
+            "qm start 100",
+            "qm start 101"
+        ]
+    );
     lock();
     assert_eq!(node.done(), [""; 0], "it is that of a backup of now");
 }
@@ -273,7 +338,10 @@ fn one_that_does_not_start_is_tried_again_and_told_in_the_end() {
     }
     assert_eq!(node.runs(), [101], "it holds nobody up");
     let (lines, warnings, stopped) = node.run();
-    assert!(stopped.is_none() && lines.iter().any(|line| line.starts_with("sendmail ")), "{lines:?}");
+    assert!(
+        stopped.is_none() && lines.iter().any(|line| line.starts_with("sendmail ")),
+        "{lines:?}"
+    );
     assert!(warnings.last().unwrap().starts_with(reason), "{warnings:?}");
     assert_eq!(node.done(), [""; 0]);
     // A later try can succeed.
@@ -285,7 +353,9 @@ fn one_that_does_not_start_is_tried_again_and_told_in_the_end() {
 
 #[test]
 fn the_next_one_starts_after_the_rest_that_the_one_before_wants() {
-    let node = node(&format!("{GUESTS}/etc/pve/nodes/me/qemu-server/102.conf = onboot: 1\n"));
+    let node = node(&format!(
+        "{GUESTS}/etc/pve/nodes/me/qemu-server/102.conf = onboot: 1\n"
+    ));
     let fake = node.programs();
     node.run_with(&fake);
     assert_eq!(fake.rested(), Duration::from_secs(3 + 9));
@@ -294,7 +364,9 @@ fn the_next_one_starts_after_the_rest_that_the_one_before_wants() {
 #[test]
 fn cut_off_anywhere_all_of_them_run_in_the_end() {
     for at in 0.. {
-        let node = node(&format!("{GUESTS}/etc/pve/nodes/me/qemu-server/103.conf = lock: backup\n"));
+        let node = node(&format!(
+            "{GUESTS}/etc/pve/nodes/me/qemu-server/103.conf = lock: backup\n"
+        ));
         let (_, _, stopped) = node.run_with(&node.programs().cut_at(at));
         node.done();
         assert_eq!(node.runs(), [100, 101], "{at}");

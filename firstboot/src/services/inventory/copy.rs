@@ -35,7 +35,11 @@ pub fn copy(system: &System, way: Way) -> Result<Vec<String>> {
     let copied = rsync(system, way, false)?;
     if !copied.is_empty() {
         let left = differing(system, way)?;
-        ensure!(left.is_empty(), "{}: it differs from what was copied", left.join(", "));
+        ensure!(
+            left.is_empty(),
+            "{}: it differs from what was copied",
+            left.join(", ")
+        );
     }
     Ok(copied)
 }
@@ -47,15 +51,25 @@ fn rsync(system: &System, way: Way, only_look: bool) -> Result<Vec<String>> {
         Way::From(address) => (format!("root@{address}:{OWN}"), format!("{own}/")),
     };
     let call = Command::new("rsync").args(["-a", "--checksum", "--itemize-changes"]);
-    let call = if only_look { call.arg("--dry-run") } else { call };
+    let call = if only_look {
+        call.arg("--dry-run")
+    } else {
+        call
+    };
     let call = call
         .args(["-e", SSH])
         .args(FILES.iter().map(|name| format!("{folder}/{name}")))
         .arg(&to)
         .env("HOME", "/root")
         .limit(LIMIT);
-    let said = system.runner.run(&call).with_context(|| format!("copying {OWN} to {to}"))?;
+    let said = system
+        .runner
+        .run(&call)
+        .with_context(|| format!("copying {OWN} to {to}"))?;
     // rsync prints `<f.st...... NAME` for each file that is copied.
-    let names = said.stdout.lines().filter_map(|line| line.split_whitespace().last());
+    let names = said
+        .stdout
+        .lines()
+        .filter_map(|line| line.split_whitespace().last());
     Ok(names.map(str::to_owned).collect())
 }

@@ -17,7 +17,8 @@ pub const NAME: &str = "pve_master_vmid.conf";
 const LIST: &str = "/etc/pve/.vmlist";
 
 /// The first line, and the only one if there are no guests.
-pub const HEAD: &str = "# The guests of the cluster, written by `cias export-vms`: VMID NODE TYPE NAME\n";
+pub const HEAD: &str =
+    "# The guests of the cluster, written by `cias export-vms`: VMID NODE TYPE NAME\n";
 
 /// The file system's own list.
 #[derive(Debug, Deserialize)]
@@ -48,21 +49,32 @@ pub fn text(root: &Sysroot) -> Result<String> {
     let mut text = HEAD.to_owned();
     for (id, owner) in list.ids {
         let name = name(root, id, &owner).unwrap_or_else(|| "-".to_owned());
-        writeln!(text, "{id} {} {} {name}", visible(&owner.node), visible(&owner.kind))?;
+        writeln!(
+            text,
+            "{id} {} {} {name}",
+            visible(&owner.node),
+            visible(&owner.kind)
+        )?;
     }
     Ok(text)
 }
 
 /// Does such a file list the guest `id`?
 pub fn has(text: &str, id: u32) -> bool {
-    text.lines().any(|line| line.split(' ').next() == Some(id.to_string().as_str()))
+    text.lines()
+        .any(|line| line.split(' ').next() == Some(id.to_string().as_str()))
 }
 
 /// The name in the guest's configuration, not in a snapshot's.
 fn name(root: &Sysroot, id: u32, owner: &Owner) -> Option<String> {
-    let (folder, key) =
-        if owner.kind == "openvz" { ("openvz", "HOSTNAME=") } else { ("qemu-server", "name:") };
-    let text = root.text(&format!("/etc/pve/nodes/{}/{folder}/{id}.conf", owner.node)).ok()?;
+    let (folder, key) = if owner.kind == "openvz" {
+        ("openvz", "HOSTNAME=")
+    } else {
+        ("qemu-server", "name:")
+    };
+    let text = root
+        .text(&format!("/etc/pve/nodes/{}/{folder}/{id}.conf", owner.node))
+        .ok()?;
     let mut lines = text.lines().take_while(|line| !line.starts_with('['));
     let value = lines.find_map(|line| line.trim().strip_prefix(key))?;
     let name = visible(value.trim().trim_matches('"'));
@@ -82,9 +94,13 @@ mod tests {
             "/etc/pve/.vmlist = {list}\n/etc/pve/nodes/a/qemu-server/100.conf = bootdisk: virtio0\\nname: gateway\\n\\n[before]\\nname: old\n\
              /etc/pve/nodes/b/openvz/101.conf = HOSTNAME=\"web.example.com\"\n/etc/pve/nodes/a/qemu-server/1000.conf = [x]\\nname: no\n"
         ));
-        let wanted = format!("{HEAD}100 a qemu gateway\n101 b openvz web.example.com\n1000 a qemu -\n");
+        let wanted =
+            format!("{HEAD}100 a qemu gateway\n101 b openvz web.example.com\n1000 a qemu -\n");
         assert_eq!(text(&tree.root()).unwrap(), wanted);
-        assert_eq!([100, 1000, 10, 102].map(|id| has(&wanted, id)), [true, true, false, false]);
+        assert_eq!(
+            [100, 1000, 10, 102].map(|id| has(&wanted, id)),
+            [true, true, false, false]
+        );
     }
 
     #[test]
@@ -97,8 +113,11 @@ mod tests {
 
     #[test]
     fn a_list_that_is_none_is_an_error_and_not_an_empty_cluster() {
-        for found in ["/etc/pve/\n", "/etc/pve/.vmlist = {\n", "/etc/pve/.vmlist = {\"ids\": {\"x\": {}}}\n"]
-        {
+        for found in [
+            "/etc/pve/\n",
+            "/etc/pve/.vmlist = {\n",
+            "/etc/pve/.vmlist = {\"ids\": {\"x\": {}}}\n",
+        ] {
             assert!(text(&Tree::from_text(found).root()).is_err(), "{found}");
         }
     }

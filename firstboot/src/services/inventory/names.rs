@@ -26,8 +26,14 @@ pub const COMMANDS: &[(&str, &str)] = &[
 
 /// All links of a management folder, with what they lead to.
 pub fn links() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let configurations = [("keepalived.conf", conf::FILE), ("keepalived-manual.conf", conf::MANUAL_FILE)];
-    COMMANDS.iter().map(|(name, _)| (*name, PROGRAM)).chain(configurations)
+    let configurations = [
+        ("keepalived.conf", conf::FILE),
+        ("keepalived-manual.conf", conf::MANUAL_FILE),
+    ];
+    COMMANDS
+        .iter()
+        .map(|(name, _)| (*name, PROGRAM))
+        .chain(configurations)
 }
 
 /// The arguments that the program's name stands for, to be put before those that were typed; nothing for its
@@ -36,20 +42,27 @@ pub fn words(name: &OsStr, first: Option<&OsString>) -> Option<Vec<OsString>> {
     let (_, command) = COMMANDS.iter().find(|(alias, _)| name == *alias)?;
     let is_file = first.is_some_and(|first| !first.as_encoded_bytes().starts_with(b"-"));
     let site = (*command == "setup" && is_file).then_some("--site");
-    Some(["cias", command].into_iter().chain(site).map(OsString::from).collect())
+    Some(
+        ["cias", command]
+            .into_iter()
+            .chain(site)
+            .map(OsString::from)
+            .collect(),
+    )
 }
 
 /// Links that are missing in a folder or lead elsewhere. A link is skipped if this node does not have its
 /// target, or if something that is no link has its place: that is somebody's own.
 pub fn missing(root: &Sysroot, folder: &str) -> impl Iterator<Item = (String, &'static str)> {
     let all = links().map(move |(name, target)| (format!("{folder}/{name}"), target));
-    all.filter(|(_, target)| root.has(target)).filter(|(path, target)| {
-        let path = root.path(path);
-        match std::fs::read_link(&path) {
-            Ok(found) => found != Path::new(target),
-            Err(_) => std::fs::symlink_metadata(&path).is_err(),
-        }
-    })
+    all.filter(|(_, target)| root.has(target))
+        .filter(|(path, target)| {
+            let path = root.path(path);
+            match std::fs::read_link(&path) {
+                Ok(found) => found != Path::new(target),
+                Err(_) => std::fs::symlink_metadata(&path).is_err(),
+            }
+        })
 }
 
 /// Makes the missing links.
@@ -77,9 +90,13 @@ mod tests {
         assert_eq!(missing(&root, "/data/cias").count(), links().count() - 2);
         lead(&root, "/data/cias").unwrap();
         assert_eq!(missing(&root, "/data/cias").count(), 0);
-        assert_eq!(root.text("/data/cias/dlll_cias-setup.sh").unwrap(), "mine\n");
         assert_eq!(
-            root.link_name("/data/cias/dlll_cias-swtich_to_master.sh").as_deref(),
+            root.text("/data/cias/dlll_cias-setup.sh").unwrap(),
+            "mine\n"
+        );
+        assert_eq!(
+            root.link_name("/data/cias/dlll_cias-swtich_to_master.sh")
+                .as_deref(),
             Some("cias-firstboot")
         );
         assert_eq!(

@@ -17,8 +17,14 @@ const PAGE: &str = "PAGE_";
 fn values(site: &Site) -> Vec<(&'static str, Option<String>)> {
     let net = &site.network;
     let dns: Vec<String> = net.dns.iter().map(ToString::to_string).collect();
-    let nas: Vec<String> = site.nas.iter().map(|nas| format!("{}={}", nas.name, nas.address)).collect();
-    let wan = net.wan_address.map(|wan| format!("{}/{}", wan.address, wan.network.prefix));
+    let nas: Vec<String> = site
+        .nas
+        .iter()
+        .map(|nas| format!("{}={}", nas.name, nas.address))
+        .collect();
+    let wan = net
+        .wan_address
+        .map(|wan| format!("{}/{}", wan.address, wan.network.prefix));
     let mut values = vec![
         ("CLUSTER", Some(site.site.cluster_name.clone())),
         ("DOMAIN", Some(site.site.domain.clone())),
@@ -28,7 +34,10 @@ fn values(site: &Site) -> Vec<(&'static str, Option<String>)> {
         ("MASTER", Some(net.vip.to_string())),
         ("FOUNDER", Some(net.founder.to_string())),
         ("WAN_ADDRESS", wan),
-        ("WAN_GATEWAY", net.wan_gateway.map(|gateway| gateway.to_string())),
+        (
+            "WAN_GATEWAY",
+            net.wan_gateway.map(|gateway| gateway.to_string()),
+        ),
         ("NAS", (!nas.is_empty()).then(|| nas.join(" "))),
         ("PAGE_MASTER", Some(web_page(net.vip))),
     ];
@@ -44,23 +53,40 @@ fn pair(line: &str) -> Option<(&str, &str)> {
 
 /// The value of `key` in the text of the file.
 pub(super) fn value_of<'t>(text: &'t str, key: &str) -> Option<&'t str> {
-    text.lines().filter_map(pair).find(|(found, _)| *found == key).map(|(_, value)| value)
+    text.lines()
+        .filter_map(pair)
+        .find(|(found, _)| *found == key)
+        .map(|(_, value)| value)
 }
 
 /// The file with the site's values and all its other lines; nothing if it is right already.
 pub fn corrected(found: Option<&str>, site: &Site) -> Option<String> {
     let wanted = values(site);
-    let is_kept = |line: &&str| pair(line).is_none_or(|(key, _)| wanted.iter().all(|(ours, _)| *ours != key));
+    let is_kept =
+        |line: &&str| pair(line).is_none_or(|(key, _)| wanted.iter().all(|(ours, _)| *ours != key));
     let says = |key: &str| -> Vec<&str> {
         let pairs = found.unwrap_or_default().lines().filter_map(pair);
-        pairs.filter(|(found, _)| *found == key).map(|(_, value)| value).collect()
+        pairs
+            .filter(|(found, _)| *found == key)
+            .map(|(_, value)| value)
+            .collect()
     };
-    if found.is_some() && wanted.iter().all(|(key, value)| says(key) == Vec::from_iter(value.as_deref())) {
+    if found.is_some()
+        && wanted
+            .iter()
+            .all(|(key, value)| says(key) == Vec::from_iter(value.as_deref()))
+    {
         return None;
     }
-    let mut text: String = found.unwrap_or(HEAD).split_inclusive('\n').filter(is_kept).collect();
+    let mut text: String = found
+        .unwrap_or(HEAD)
+        .split_inclusive('\n')
+        .filter(is_kept)
+        .collect();
     files::end_line(&mut text);
-    let ours = wanted.into_iter().filter_map(|(key, value)| Some(format!("{key}=\"{}\"\n", value?)));
+    let ours = wanted
+        .into_iter()
+        .filter_map(|(key, value)| Some(format!("{key}=\"{}\"\n", value?)));
     text.extend(ours);
     Some(text)
 }
@@ -68,8 +94,12 @@ pub fn corrected(found: Option<&str>, site: &Site) -> Option<String> {
 /// The management pages that the file names.
 pub fn named(text: &str) -> Vec<String> {
     let pairs = text.lines().filter_map(pair);
-    let is_page = |(key, value): &(&str, &str)| key.starts_with(PAGE) && value.starts_with("https://");
-    pairs.filter(is_page).map(|(_, value)| crate::site::visible(value)).collect()
+    let is_page =
+        |(key, value): &(&str, &str)| key.starts_with(PAGE) && value.starts_with("https://");
+    pairs
+        .filter(is_page)
+        .map(|(_, value)| crate::site::visible(value))
+        .collect()
 }
 
 #[cfg(test)]
@@ -102,16 +132,33 @@ mod tests {
         );
         let put = corrected(Some(&own), &site("")).unwrap();
         assert!(put.starts_with("# mine\nPAGE_GATEWAY = \"https"), "{put}");
-        assert!(put.contains("MASTER=\"10.254.0.254\"") && !put.contains("10.9.9.9"), "{put}");
+        assert!(
+            put.contains("MASTER=\"10.254.0.254\"") && !put.contains("10.9.9.9"),
+            "{put}"
+        );
         assert_eq!(corrected(Some(&put), &site("")), None);
         // The order of lines and the blanks do not matter, but a repeated key does.
         let turned: Vec<String> = put.lines().rev().map(|line| format!(" {line}")).collect();
         assert_eq!(corrected(Some(&turned.join("\n")), &site("")), None);
         let twice = format!("{put}MASTER=\"10.9.9.9\"\n");
-        assert!(!corrected(Some(&twice), &site("")).unwrap().contains("10.9.9.9"));
+        assert!(
+            !corrected(Some(&twice), &site(""))
+                .unwrap()
+                .contains("10.9.9.9")
+        );
         // A value that the site no longer has is removed.
         let gone = format!("{put}WAN_GATEWAY=\"192.168.56.1\"\n");
-        assert!(!corrected(Some(&gone), &site("")).unwrap().contains("WAN_GATEWAY"));
-        assert_eq!(named(&put), ["https://192.168.56.102:10143/", "https://10.254.0.254:8006/"]);
+        assert!(
+            !corrected(Some(&gone), &site(""))
+                .unwrap()
+                .contains("WAN_GATEWAY")
+        );
+        assert_eq!(
+            named(&put),
+            [
+                "https://192.168.56.102:10143/",
+                "https://10.254.0.254:8006/"
+            ]
+        );
     }
 }

@@ -33,7 +33,10 @@ pub struct Folders {
 impl Folders {
     /// For a node of this office in the cluster of the site.
     pub fn new(site: &Site, office: Office) -> Self {
-        Self { site: site.clone(), office }
+        Self {
+            site: site.clone(),
+            office,
+        }
     }
 
     /// The address from which the files are copied.
@@ -52,9 +55,9 @@ impl Step for Folders {
     fn check(&self, system: &System) -> Result<Finding> {
         let root = &system.root;
         let mut finding = Finding::default();
-        finding
-            .todo
-            .extend(names::missing(root, OWN).map(|(path, target)| format!("lead {path} to {target}")));
+        finding.todo.extend(
+            names::missing(root, OWN).map(|(path, target)| format!("lead {path} to {target}")),
+        );
         if CRON.is_due(root)? {
             finding.todo.push(format!(
                 "write {}: the Master brings the folders up to date every 5 minutes",
@@ -62,11 +65,17 @@ impl Step for Folders {
             ));
         }
         if self.office.is_master() {
-            finding.todo.extend(Wanted::of(root, &self.site)?.todo(root));
+            finding
+                .todo
+                .extend(Wanted::of(root, &self.site)?.todo(root));
             return Ok(finding);
         }
         if !members::is_mounted(root) {
-            finding.todo.extend(FILES.iter().map(|name| format!("copy {OWN}/{name} from the Master")));
+            finding.todo.extend(
+                FILES
+                    .iter()
+                    .map(|name| format!("copy {OWN}/{name} from the Master")),
+            );
             return Ok(finding);
         }
         let master = self.master(root)?;

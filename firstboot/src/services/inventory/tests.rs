@@ -27,28 +27,47 @@ const OTHER: &str = "10.254.1.1";
 /// node, as docs/facts.md 16 says.
 fn rsync(root: Sysroot, other: &Arc<Mutex<Tree>>) -> Fake {
     let other = Arc::clone(other);
-    Fake::default().fails("ethtool", 71, "no").answers("rsync", move |line| {
-        let other = other.lock().unwrap().root();
-        let is_push = line.ends_with(&format!(" root@{OTHER}:{OWN}/"));
-        assert!(is_push || line.contains(&format!(" root@10.254.0.1:{OWN}/{} ", FILES[0])), "{line}");
-        let (from, to) = if is_push { (&root, &other) } else { (&other, &root) };
-        let mut said = Vec::new();
-        for name in FILES {
-            let path = format!("{OWN}/{name}");
-            let Ok(text) = from.text(&path) else {
-                return Output { code: 23, stderr: "link_stat failed".into(), ..Output::default() };
+    Fake::default()
+        .fails("ethtool", 71, "no")
+        .answers("rsync", move |line| {
+            let other = other.lock().unwrap().root();
+            let is_push = line.ends_with(&format!(" root@{OTHER}:{OWN}/"));
+            assert!(
+                is_push || line.contains(&format!(" root@10.254.0.1:{OWN}/{} ", FILES[0])),
+                "{line}"
+            );
+            let (from, to) = if is_push {
+                (&root, &other)
+            } else {
+                (&other, &root)
             };
-            if to.text(&path).ok().as_ref() == Some(&text) {
-                continue;
+            let mut said = Vec::new();
+            for name in FILES {
+                let path = format!("{OWN}/{name}");
+                let Ok(text) = from.text(&path) else {
+                    return Output {
+                        code: 23,
+                        stderr: "link_stat failed".into(),
+                        ..Output::default()
+                    };
+                };
+                if to.text(&path).ok().as_ref() == Some(&text) {
+                    continue;
+                }
+                said.push(format!(
+                    "{}f+++++++++ {name}\n",
+                    if is_push { '<' } else { '>' }
+                ));
+                if !line.contains("--dry-run") {
+                    std::fs::create_dir_all(to.path(OWN)).unwrap();
+                    std::fs::write(to.path(&path), text).unwrap();
+                }
             }
-            said.push(format!("{}f+++++++++ {name}\n", if is_push { '<' } else { '>' }));
-            if !line.contains("--dry-run") {
-                std::fs::create_dir_all(to.path(OWN)).unwrap();
-                std::fs::write(to.path(&path), text).unwrap();
+            Output {
+                stdout: said.concat(),
+                ..Output::default()
             }
-        }
-        Output { stdout: said.concat(), ..Output::default() }
-    })
+        })
 }
 
 /// A Master loses its role when it loses the quorum.
@@ -65,8 +84,14 @@ fn with_quorum(system: &System, site: &Site) -> anyhow::Result<()> {
 fn with_guest(whole: &(Tree, Site)) -> Sysroot {
     let root = whole.0.root();
     for (path, text) in [
-        ("/etc/pve/.vmlist", "{\"ids\": {\"100\": {\"node\": \"me\", \"type\": \"qemu\"}}}"),
-        ("/proc/mounts", "mfs#cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n"),
+        (
+            "/etc/pve/.vmlist",
+            "{\"ids\": {\"100\": {\"node\": \"me\", \"type\": \"qemu\"}}}",
+        ),
+        (
+            "/proc/mounts",
+            "mfs#cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n",
+        ),
         ("/usr/sbin/cias-firstboot", ""),
         ("/etc/cron.d/x", ""),
         ("/mnt/mfs/x", ""),
@@ -86,16 +111,30 @@ fn add_other(root: &Sysroot) {
 fn add_others(root: &Sysroot, others: &[(String, Ipv4Addr)]) {
     crate::cluster::ledger_store::change(root, |ledger| {
         for (name, address) in others {
-            let place =
-                NodeAddress { address: *address, name: name.clone(), fqdn: format!("{name}.example.com") };
-            let machine = MachineId::of(&[format!("52:54:00:00:01:{:02x}", address.octets()[3])]).unwrap();
-            ledger.enter(Entry { machine, state: State::Member, place, serial: None })?;
+            let place = NodeAddress {
+                address: *address,
+                name: name.clone(),
+                fqdn: format!("{name}.example.com"),
+            };
+            let machine =
+                MachineId::of(&[format!("52:54:00:00:01:{:02x}", address.octets()[3])]).unwrap();
+            ledger.enter(Entry {
+                machine,
+                state: State::Member,
+                place,
+                serial: None,
+            })?;
         }
         Ok(())
     })
     .unwrap();
     let others = others.iter().map(|(name, _)| (name.as_str(), 1));
-    join(&root.path("/"), "me", 1, &[("me", 1)].into_iter().chain(others).collect::<Vec<_>>());
+    join(
+        &root.path("/"),
+        "me",
+        1,
+        &[("me", 1)].into_iter().chain(others).collect::<Vec<_>>(),
+    );
 }
 
 fn applied(step: &dyn Step, system: &System) -> usize {
@@ -114,9 +153,17 @@ fn the_founder_writes_both_folders_and_a_node_gets_its_own_from_it() {
     let fake = rsync(founder.clone(), &other);
     let system = fake.on(founder.clone());
     // Four links and two files in each of two folders, and cron's lines.
-    assert_eq!(applied(&Folders::new(&whole.1, Office::Founder), &system), 13);
+    assert_eq!(
+        applied(&Folders::new(&whole.1, Office::Founder), &system),
+        13
+    );
     for folder in [OWN, SHARED] {
-        assert!(founder.text(&format!("{folder}/{}", guests::NAME)).unwrap().ends_with("\n100 me qemu -\n"));
+        assert!(
+            founder
+                .text(&format!("{folder}/{}", guests::NAME))
+                .unwrap()
+                .ends_with("\n100 me qemu -\n")
+        );
     }
 
     let node = master();
@@ -147,7 +194,10 @@ fn before_the_cluster_is_there_it_is_planned_and_too_early() {
     for role in [Office::Founder, Office::None] {
         let step = Folders::new(&master().1, role);
         assert_eq!(step.check(&system).unwrap().todo.len(), 3);
-        assert_eq!(Class::of(&step.apply(&system).unwrap_err()), Class::TryLater);
+        assert_eq!(
+            Class::of(&step.apply(&system).unwrap_err()),
+            Class::TryLater
+        );
     }
     assert!(!system.root.has(OWN) && fake.lines().is_empty());
 }
@@ -156,8 +206,11 @@ fn before_the_cluster_is_there_it_is_planned_and_too_early() {
 fn a_master_that_does_not_answer_keeps_no_node_from_being_one() {
     let whole = master();
     let root = with_guest(&whole);
-    let fake =
-        Fake::default().fails("rsync", 255, "ssh: connect to host 10.254.0.1 port 22: No route to host");
+    let fake = Fake::default().fails(
+        "rsync",
+        255,
+        "ssh: connect to host 10.254.0.1 port 22: No route to host",
+    );
     let system = fake.on(root);
     let step = Folders::new(&whole.1, Office::None);
     assert!(step.check(&system).unwrap().warnings[0].contains("No route to host"));
@@ -176,51 +229,109 @@ fn the_master_brings_every_node_that_is_there_up_to_date() {
     let system = fake.on(root.clone());
     let said = export(&system, &whole.1, with_quorum).unwrap();
     assert!(said.contains("on 1 other nodes"), "{said}");
-    assert_eq!(fake.lines().iter().filter(|line| line.starts_with("rsync")).count(), 2, "copied, and looked");
+    assert_eq!(
+        fake.lines()
+            .iter()
+            .filter(|line| line.starts_with("rsync"))
+            .count(),
+        2,
+        "copied, and looked"
+    );
     let names = |root: &Sysroot| root.text("/data/cias/pve_master_vmid.conf").unwrap();
     assert_eq!(names(&other.lock().unwrap().root()), names(&root));
     export(&system, &whole.1, with_quorum).unwrap();
-    assert_eq!(fake.lines().iter().filter(|line| line.starts_with("rsync")).count(), 3, "nothing differs");
+    assert_eq!(
+        fake.lines()
+            .iter()
+            .filter(|line| line.starts_with("rsync"))
+            .count(),
+        3,
+        "nothing differs"
+    );
 
     // The guest is gone, somebody has added a page, and the other node's file was changed by hand.
     std::fs::write(root.path("/etc/pve/.vmlist"), "{\"ids\": {}}").unwrap();
     let own = root.path("/data/cias/cias-network.conf");
-    std::fs::write(&own, std::fs::read_to_string(&own).unwrap() + "PAGE_NAS=\"https://nas.example.com/\"\n")
-        .unwrap();
-    std::fs::write(other.lock().unwrap().root().path("/data/cias/cias-network.conf"), "x").unwrap();
+    std::fs::write(
+        &own,
+        std::fs::read_to_string(&own).unwrap() + "PAGE_NAS=\"https://nas.example.com/\"\n",
+    )
+    .unwrap();
+    std::fs::write(
+        other
+            .lock()
+            .unwrap()
+            .root()
+            .path("/data/cias/cias-network.conf"),
+        "x",
+    )
+    .unwrap();
     export(&system, &whole.1, with_quorum).unwrap();
     let copied = other.lock().unwrap().root();
     assert_eq!(names(&copied), names(&root));
-    assert!(copied.text("/data/cias/cias-network.conf").unwrap().contains("PAGE_NAS"));
-    assert!(root.text("/mnt/mfs/cias/cias-network.conf").unwrap().contains("PAGE_NAS"));
+    assert!(
+        copied
+            .text("/data/cias/cias-network.conf")
+            .unwrap()
+            .contains("PAGE_NAS")
+    );
+    assert!(
+        root.text("/mnt/mfs/cias/cias-network.conf")
+            .unwrap()
+            .contains("PAGE_NAS")
+    );
 }
 
 #[test]
 fn a_node_that_does_not_answer_keeps_no_other_waiting_and_what_failed_is_told_in_their_order() {
     let whole = master();
     let root = with_guest(&whole);
-    let others: Vec<_> =
-        (1..=100).map(|last| (format!("n{last}"), Ipv4Addr::new(10, 254, 1, last))).collect();
+    let others: Vec<_> = (1..=100)
+        .map(|last| (format!("n{last}"), Ipv4Addr::new(10, 254, 1, last)))
+        .collect();
     add_others(&root, &others);
     let (served, all) = (Arc::new((Mutex::new(0), Condvar::new())), others.len() - 1);
-    let fake = Fake::default().fails("ethtool", 71, "no").answers("rsync", move |line| {
-        let (count, changed) = &*served;
-        let mut count = count.lock().unwrap();
-        if line.contains("@10.254.1.1:") {
-            let wait = changed.wait_timeout_while(count, Duration::from_mins(1), |count| *count < all);
-            let code = if wait.unwrap().1.timed_out() { 1 } else { 255 };
-            return Output { code, stderr: "timed out".into(), ..Output::default() };
-        }
-        *count += 1;
-        changed.notify_all();
-        let code = if line.contains("@10.254.1.50:") { 12 } else { 0 };
-        Output { code, stderr: "no space".into(), ..Output::default() }
-    });
-    let error = export(&fake.on(root), &whole.1, with_quorum).unwrap_err().to_string();
+    let fake = Fake::default()
+        .fails("ethtool", 71, "no")
+        .answers("rsync", move |line| {
+            let (count, changed) = &*served;
+            let mut count = count.lock().unwrap();
+            if line.contains("@10.254.1.1:") {
+                let wait =
+                    changed.wait_timeout_while(count, Duration::from_mins(1), |count| *count < all);
+                let code = if wait.unwrap().1.timed_out() { 1 } else { 255 };
+                return Output {
+                    code,
+                    stderr: "timed out".into(),
+                    ..Output::default()
+                };
+            }
+            *count += 1;
+            changed.notify_all();
+            let code = if line.contains("@10.254.1.50:") {
+                12
+            } else {
+                0
+            };
+            Output {
+                code,
+                stderr: "no space".into(),
+                ..Output::default()
+            }
+        });
+    let error = export(&fake.on(root), &whole.1, with_quorum)
+        .unwrap_err()
+        .to_string();
     let told: Vec<&str> = error.split("; ").collect();
     assert_eq!(told.len(), 2, "{error}");
-    assert!(told[0].starts_with("n1: ") && told[0].contains("exit code 255"), "{error}");
-    assert!(told[1].starts_with("n50: ") && told[1].contains("no space"), "{error}");
+    assert!(
+        told[0].starts_with("n1: ") && told[0].contains("exit code 255"),
+        "{error}"
+    );
+    assert!(
+        told[1].starts_with("n50: ") && told[1].contains("no space"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -234,10 +345,17 @@ fn the_gateways_backup_is_scheduled_when_it_is_there_and_a_change_of_it_by_hand_
     whole.1.gateway = crate::site::tests::example_with(with_gateway).gateway;
     let root = with_guest(&whole);
     std::fs::create_dir_all(root.path("/var/lib/dpkg")).unwrap();
-    std::fs::write(root.path("/var/lib/dpkg/status"), status(ALL[0], "1.6.27-5")).unwrap();
+    std::fs::write(
+        root.path("/var/lib/dpkg/status"),
+        status(ALL[0], "1.6.27-5"),
+    )
+    .unwrap();
     let fake = rsync(root.clone(), &Arc::new(Mutex::new(Tree::from_text(""))));
     let system = fake.on(root.clone());
-    let (list, table) = (root.path("/etc/pve/.vmlist"), root.path("/etc/pve/vzdump.cron"));
+    let (list, table) = (
+        root.path("/etc/pve/.vmlist"),
+        root.path("/etc/pve/vzdump.cron"),
+    );
     let there = std::fs::read_to_string(&list).unwrap();
     let scheduled = |guests: &str| {
         std::fs::write(&list, guests).unwrap();
@@ -259,25 +377,47 @@ fn what_is_not_there_is_told_and_who_is_not_the_master_does_nothing() {
     let whole = master();
     let root = with_guest(&whole);
     add_other(&root);
-    let fake =
-        Fake::default().fails("ethtool", 71, "no").fails("rsync", 255, "Permission denied (publickey)");
+    let fake = Fake::default().fails("ethtool", 71, "no").fails(
+        "rsync",
+        255,
+        "Permission denied (publickey)",
+    );
     let system = fake.on(root.clone());
-    let error = export(&system, &whole.1, with_quorum).unwrap_err().to_string();
-    assert!(error.starts_with("other: ") && error.contains("Permission denied"), "{error}");
-    assert!(root.has("/mnt/mfs/cias/pve_master_vmid.conf"), "one node keeps nothing else");
+    let error = export(&system, &whole.1, with_quorum)
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.starts_with("other: ") && error.contains("Permission denied"),
+        "{error}"
+    );
+    assert!(
+        root.has("/mnt/mfs/cias/pve_master_vmid.conf"),
+        "one node keeps nothing else"
+    );
 
     let other = Arc::new(Mutex::new(Tree::from_text("")));
     let fake = rsync(root.clone(), &other);
     let system = fake.on(root.clone());
     std::fs::write(root.path("/proc/mounts"), "").unwrap();
-    assert_eq!(Class::of(&export(&system, &whole.1, with_quorum).unwrap_err()), Class::TryLater);
+    assert_eq!(
+        Class::of(&export(&system, &whole.1, with_quorum).unwrap_err()),
+        Class::TryLater
+    );
     assert!(
-        other.lock().unwrap().root().has("/data/cias/pve_master_vmid.conf"),
+        other
+            .lock()
+            .unwrap()
+            .root()
+            .has("/data/cias/pve_master_vmid.conf"),
         "the nodes have it all the same"
     );
 
     join(&root.path("/"), "me", 0, &[("me", 1)]);
     std::fs::remove_dir_all(root.path(OWN)).unwrap();
-    assert!(export(&system, &whole.1, with_quorum).unwrap().contains("not the Master"));
+    assert!(
+        export(&system, &whole.1, with_quorum)
+            .unwrap()
+            .contains("not the Master")
+    );
     assert!(!root.has(OWN));
 }

@@ -32,7 +32,10 @@ const SERVICES: [Service; 5] = [
         key: "PAGE_WAN_MOOSEFS",
         description: "web view of MooseFS",
         url: |site| {
-            let wan = site.network.wan_address.filter(|_| site.moosefs.wan_web_view)?;
+            let wan = site
+                .network
+                .wan_address
+                .filter(|_| site.moosefs.wan_web_view)?;
             Some(format!("http://{}:9425/", wan.address))
         },
     },
@@ -40,20 +43,31 @@ const SERVICES: [Service; 5] = [
         key: "PAGE_WAN_VIA_GATEWAY",
         description: "Proxmox VE, through the gateway VM",
         url: |site| {
-            Some(format!("https://{}:{FORWARDED_WEB_PORT}/", gateway_address(site, Kind::Appliance)?))
+            Some(format!(
+                "https://{}:{FORWARDED_WEB_PORT}/",
+                gateway_address(site, Kind::Appliance)?
+            ))
         },
     },
     Service {
         key: "SSH_WAN_VIA_GATEWAY",
         description: "the Master, through the gateway VM",
         url: |site| {
-            Some(format!("ssh://root@{}:{FORWARDED_SSH_PORT}", gateway_address(site, Kind::Appliance)?))
+            Some(format!(
+                "ssh://root@{}:{FORWARDED_SSH_PORT}",
+                gateway_address(site, Kind::Appliance)?
+            ))
         },
     },
     Service {
         key: "PAGE_WAN_ZENTYAL",
         description: "Zentyal, if it still has its default port",
-        url: |site| Some(format!("https://{}/", gateway_address(site, Kind::Zentyal3)?)),
+        url: |site| {
+            Some(format!(
+                "https://{}/",
+                gateway_address(site, Kind::Zentyal3)?
+            ))
+        },
     },
 ];
 
@@ -81,15 +95,33 @@ fn gateway_address(site: &Site, kind: Kind) -> Option<std::net::Ipv4Addr> {
 /// The WAN keys of `cias-network.conf`, each with its value if the site has one.
 pub(super) fn conf_values(site: &Site) -> Vec<(&'static str, Option<String>)> {
     let gateway = site.gateway.as_ref();
-    let guest_addresses: Vec<String> =
-        gateway.iter().flat_map(|gateway| &gateway.vm_addresses).map(ToString::to_string).collect();
+    let guest_addresses: Vec<String> = gateway
+        .iter()
+        .flat_map(|gateway| &gateway.vm_addresses)
+        .map(ToString::to_string)
+        .collect();
 
     let mut values = vec![
-        ("GATEWAY_WAN_NODES", gateway.map(|gateway| gateway.proxmox_address.to_string())),
-        ("GATEWAY_WAN_NAS", gateway.and_then(|gateway| gateway.nas_address).map(|nas| nas.to_string())),
-        ("GATEWAY_WAN_GUESTS", (!guest_addresses.is_empty()).then(|| guest_addresses.join(" "))),
+        (
+            "GATEWAY_WAN_NODES",
+            gateway.map(|gateway| gateway.proxmox_address.to_string()),
+        ),
+        (
+            "GATEWAY_WAN_NAS",
+            gateway
+                .and_then(|gateway| gateway.nas_address)
+                .map(|nas| nas.to_string()),
+        ),
+        (
+            "GATEWAY_WAN_GUESTS",
+            (!guest_addresses.is_empty()).then(|| guest_addresses.join(" ")),
+        ),
     ];
-    values.extend(SERVICES.iter().map(|service| (service.key, (service.url)(site))));
+    values.extend(
+        SERVICES
+            .iter()
+            .map(|service| (service.key, (service.url)(site))),
+    );
     values
 }
 
@@ -97,9 +129,15 @@ pub(super) fn conf_values(site: &Site) -> Vec<(&'static str, Option<String>)> {
 /// are changed in `router.toml`.
 pub(super) fn with_current_gateway(root: &Sysroot, site: &Site) -> Site {
     let mut site = site.clone();
-    let Some(gateway) = site.gateway.as_mut() else { return site };
-    let Ok(Some(newest)) = store::newest(root) else { return site };
-    let Ok(loaded) = load::load(gateway::FILE, &newest.text) else { return site };
+    let Some(gateway) = site.gateway.as_mut() else {
+        return site;
+    };
+    let Ok(Some(newest)) = store::newest(root) else {
+        return site;
+    };
+    let Ok(loaded) = load::load(gateway::FILE, &newest.text) else {
+        return site;
+    };
 
     let external = loaded.router.external;
     gateway.proxmox_address = external.pve;
@@ -111,7 +149,9 @@ pub(super) fn with_current_gateway(root: &Sysroot, site: &Site) -> Site {
 /// The addresses in this node's `cias-network.conf`, which every user may read. Until that file has any, they
 /// come from the site file.
 pub fn read(root: &Sysroot) -> Vec<WanUrl> {
-    let conf = root.text(&format!("{OWN}/{}", network::NAME)).unwrap_or_default();
+    let conf = root
+        .text(&format!("{OWN}/{}", network::NAME))
+        .unwrap_or_default();
     let from_conf = collect(|service| network::value_of(&conf, service.key).map(visible));
     if !from_conf.is_empty() {
         return from_conf;
@@ -124,7 +164,12 @@ pub fn read(root: &Sysroot) -> Vec<WanUrl> {
 }
 
 fn collect(url_of: impl Fn(&Service) -> Option<String>) -> Vec<WanUrl> {
-    let wan_url = |service| Some(WanUrl { url: url_of(service)?, description: service.description });
+    let wan_url = |service| {
+        Some(WanUrl {
+            url: url_of(service)?,
+            description: service.description,
+        })
+    };
     SERVICES.iter().filter_map(wan_url).collect()
 }
 
@@ -135,7 +180,8 @@ mod tests {
     use crate::site::tests::example_with;
     use crate::tree::Tree;
 
-    const WAN: &str = "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
+    const WAN: &str =
+        "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
     const GATEWAY: &str = "[gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n\
                            vm_addresses = [\"192.168.56.104\", \"192.168.56.105\"]\n";
     const ROUTER: &str = "schema = 1\n[site]\ndomain = \"example.com\"\n\
@@ -144,7 +190,10 @@ mod tests {
                           [external]\npve = \"192.168.56.202\"\n";
 
     fn urls(site: &Site) -> Vec<String> {
-        collect(|service| (service.url)(site)).into_iter().map(|wan| wan.url).collect()
+        collect(|service| (service.url)(site))
+            .into_iter()
+            .map(|wan| wan.url)
+            .collect()
     }
 
     #[test]
@@ -156,7 +205,13 @@ mod tests {
         assert_eq!(urls(&web_view)[1..], ["http://192.168.56.101:9425/"]);
 
         let mut site = example_with(&format!("{WAN}{GATEWAY}"));
-        assert_eq!(urls(&site)[1..], ["https://192.168.56.102:60043/", "ssh://root@192.168.56.102:60022"]);
+        assert_eq!(
+            urls(&site)[1..],
+            [
+                "https://192.168.56.102:60043/",
+                "ssh://root@192.168.56.102:60022"
+            ]
+        );
 
         site.gateway.as_mut().unwrap().kind = Kind::Zentyal3;
         assert_eq!(urls(&site)[1..], ["https://192.168.56.102/"]);
@@ -167,8 +222,15 @@ mod tests {
         let router = load::load(gateway::FILE, ROUTER).unwrap().router;
         let table = Table::of(&router);
         for (wan_port, lan_port) in [(FORWARDED_WEB_PORT, 8006), (FORWARDED_SSH_PORT, 22)] {
-            let forward = table.forwards.iter().find(|forward| forward.outside.port() == wan_port).unwrap();
-            assert_eq!(forward.inside.to_string(), format!("10.254.0.254:{lan_port}"));
+            let forward = table
+                .forwards
+                .iter()
+                .find(|forward| forward.outside.port() == wan_port)
+                .unwrap();
+            assert_eq!(
+                forward.inside.to_string(),
+                format!("10.254.0.254:{lan_port}")
+            );
         }
     }
 
@@ -178,10 +240,15 @@ mod tests {
         crate::tree::cluster::join(tree.path(), "m", 1, &[("m", 1)]);
         let (root, site) = (tree.root(), example_with(&format!("{WAN}{GATEWAY}")));
         let conf = || network::corrected(None, &with_current_gateway(&root, &site)).unwrap();
-        for line in
-            ["GATEWAY_WAN_NODES=\"192.168.56.102\"", "GATEWAY_WAN_GUESTS=\"192.168.56.104 192.168.56.105\""]
-        {
-            assert!(conf().lines().any(|found| found == line), "{line} in {}", conf());
+        for line in [
+            "GATEWAY_WAN_NODES=\"192.168.56.102\"",
+            "GATEWAY_WAN_GUESTS=\"192.168.56.104 192.168.56.105\"",
+        ] {
+            assert!(
+                conf().lines().any(|found| found == line),
+                "{line} in {}",
+                conf()
+            );
         }
 
         store::found(&root, ROUTER).unwrap();

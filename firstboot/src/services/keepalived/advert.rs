@@ -38,7 +38,9 @@ impl Advert {
     pub fn read(packet: &[u8]) -> Option<Self> {
         let head = usize::from(packet.first()? & 0x0f) * 4;
         let source = <[u8; 4]>::try_from(packet.get(12..16)?).ok()?;
-        let message = packet.get(head..).filter(|message| head >= 20 && message.len() >= HEAD)?;
+        let message = packet
+            .get(head..)
+            .filter(|message| head >= 20 && message.len() >= HEAD)?;
         let is_clear = message[0] == 0x21 && message[4] == 1;
         let at = HEAD + 4 * usize::from(message[3]);
         let password = message.get(at..at + PASSWORD).filter(|_| is_clear);
@@ -65,7 +67,11 @@ impl Own {
         for (to, from) in password.iter_mut().zip(site.secrets.vrrp_password.bytes()) {
             *to = from;
         }
-        Ok(Self { site: site.clone(), vrid: vrid(site)?, password })
+        Ok(Self {
+            site: site.clone(),
+            vrid: vrid(site)?,
+            password,
+        })
     }
 
     /// A warning about a message that has this site's virtual router id but does not come from this site.
@@ -74,10 +80,16 @@ impl Own {
             return None;
         }
         let site = &self.site;
-        let fixed = site.nodes.machine.iter().filter_map(|machine| site.entry_place(machine));
+        let fixed = site
+            .nodes
+            .machine
+            .iter()
+            .filter_map(|machine| site.entry_place(machine));
         let is_node = advert.source == site.network.founder
             || site.in_pool(advert.source)
-            || fixed.into_iter().any(|place| place.address == advert.source);
+            || fixed
+                .into_iter()
+                .any(|place| place.address == advert.source);
         let what = match (is_node, advert.password == Some(self.password)) {
             (true, true) => return None,
             (_, false) => "another password",
@@ -113,8 +125,12 @@ mod tests {
         let site = example_with(more);
         let own = Own::of(&site).unwrap();
         let ours = own.password;
-        let [founder, node, fixed, other] =
-            [[10, 254, 0, 1], [10, 254, 1, 7], [10, 254, 99, 1], [192, 168, 7, 9]];
+        let [founder, node, fixed, other] = [
+            [10, 254, 0, 1],
+            [10, 254, 1, 7],
+            [10, 254, 99, 1],
+            [192, 168, 7, 9],
+        ];
         for (source, version, vrid, password, wanted) in [
             (founder, 2, NUMBER, &ours[..], None),
             (node, 2, NUMBER, &ours, None),
@@ -125,7 +141,9 @@ mod tests {
                 2,
                 NUMBER,
                 b"someelse",
-                Some("10.254.1.7 sends VRRP messages with this site's number 51 and another password"),
+                Some(
+                    "10.254.1.7 sends VRRP messages with this site's number 51 and another password",
+                ),
             ),
             (node, 2, NUMBER, b"", Some("another password")),
             (other, 3, NUMBER, &ours, Some("another password")),
@@ -137,7 +155,10 @@ mod tests {
                 (Some(found), Some(wanted)) => found.contains(wanted),
                 (found, wanted) => found.is_none() && wanted.is_none(),
             };
-            assert!(fits, "{source:?} {vrid}: found {found:?}, wanted {wanted:?}");
+            assert!(
+                fits,
+                "{source:?} {vrid}: found {found:?}, wanted {wanted:?}"
+            );
         }
     }
 
@@ -149,9 +170,16 @@ mod tests {
         }
         // A message without a password counts as one with a wrong password.
         for length in 28..whole.len() {
-            assert_eq!(Advert::read(&whole[..length]).unwrap().password, None, "{length}");
+            assert_eq!(
+                Advert::read(&whole[..length]).unwrap().password,
+                None,
+                "{length}"
+            );
         }
-        assert_eq!(Advert::read(&whole).unwrap().password.as_ref(), Some(b"password"));
+        assert_eq!(
+            Advert::read(&whole).unwrap().password.as_ref(),
+            Some(b"password")
+        );
         let mut short_head = whole;
         short_head[0] = 0x41;
         assert_eq!(Advert::read(&short_head), None);

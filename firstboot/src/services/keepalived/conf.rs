@@ -48,12 +48,19 @@ pub fn conf(site: &Site, name: &str, mode: Mode, program: &str) -> Result<String
         Mode::Usual(priority) => (priority, true),
         Mode::Manual => (MANUAL, false),
     };
-    let wan = site.network.wan_address.map(|wan| format!("{}/{}", wan.address, wan.network.prefix));
+    let wan = site
+        .network
+        .wan_address
+        .map(|wan| format!("{}/{}", wan.address, wan.network.prefix));
     let values = json!({
         "name": name, "program": program, "interval": INTERVAL, "bridge": BRIDGE, "bond": BOND, "nopreempt": nopreempt, "priority": priority,
         "vrid": vrid(site)?, "password": site.secrets.vrrp_password, "vip": site.network.vip, "wan": wan,
     });
-    render("keepalived.conf", include_str!("../../../../overlay/templates/keepalived.conf.j2"), values)
+    render(
+        "keepalived.conf",
+        include_str!("../../../../overlay/templates/keepalived.conf.j2"),
+        values,
+    )
 }
 
 /// The addresses that such a file gives to the Master, with their prefix lengths.
@@ -70,14 +77,22 @@ pub fn addresses(text: &str) -> Vec<(Ipv4Addr, u8)> {
         let (address, prefix) = entry.words[0].split_once('/')?;
         Some((address.parse().ok()?, prefix.parse().ok()?))
     };
-    blocks(instance, "virtual_ipaddress").filter_map(address).collect()
+    blocks(instance, "virtual_ipaddress")
+        .filter_map(address)
+        .collect()
 }
 
 /// The priority in such a file; 0 if it has none.
 pub fn priority(text: &str) -> u8 {
-    let entries = parse(text).unwrap_or_default().into_iter().filter_map(|entry| entry.block).flatten();
+    let entries = parse(text)
+        .unwrap_or_default()
+        .into_iter()
+        .filter_map(|entry| entry.block)
+        .flatten();
     let mut found = entries.filter(|entry| entry.words[0] == "priority");
-    found.find_map(|entry| entry.words.get(1)?.parse().ok()).unwrap_or(0)
+    found
+        .find_map(|entry| entry.words.get(1)?.parse().ok())
+        .unwrap_or(0)
 }
 
 /// The virtual router id: `network.vrid`, or one from the site's key, so that two sites on one network rarely
@@ -87,7 +102,9 @@ pub fn vrid(site: &Site) -> Result<u8> {
         return Ok(vrid);
     }
     let hash = region::keyed_hash(&site.secrets.key, "cias vrid", b"")?;
-    let sum = hash.iter().fold(0_u32, |sum, byte| (sum * 256 + u32::from(*byte)) % 255);
+    let sum = hash
+        .iter()
+        .fold(0_u32, |sum, byte| (sum * 256 + u32::from(*byte)) % 255);
     Ok(u8::try_from(sum)? + 1)
 }
 
@@ -98,7 +115,8 @@ mod tests {
     use crate::site::from_text;
     use crate::site::tests::{example, example_site, example_with};
 
-    const WAN: &str = "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
+    const WAN: &str =
+        "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
 
     fn rendered() -> Vec<(&'static str, String)> {
         let site = example_with;
@@ -106,7 +124,10 @@ mod tests {
         vec![
             ("keepalived-usual.conf", of(site(WAN), Mode::Usual(49))),
             ("keepalived-manual.conf", of(site(WAN), Mode::Manual)),
-            ("keepalived-no-wan.conf", of(site("[network]\nvrid = 51\n"), Mode::Usual(1))),
+            (
+                "keepalived-no-wan.conf",
+                of(site("[network]\nvrid = 51\n"), Mode::Usual(1)),
+            ),
         ]
     }
 
@@ -114,20 +135,30 @@ mod tests {
     #[test]
     fn files_are_rendered_as_they_were() {
         for (name, text) in rendered() {
-            let path = format!("{}/tests/fixtures/rendered/{name}", env!("CARGO_MANIFEST_DIR"));
+            let path = format!(
+                "{}/tests/fixtures/rendered/{name}",
+                env!("CARGO_MANIFEST_DIR")
+            );
             if std::env::var_os("CIAS_WRITE_FIXTURES").is_some() {
                 std::fs::write(&path, &text).unwrap();
             }
-            assert_eq!(text, std::fs::read_to_string(&path).unwrap_or_default(), "{path}");
+            assert_eq!(
+                text,
+                std::fs::read_to_string(&path).unwrap_or_default(),
+                "{path}"
+            );
         }
     }
 
     fn hold(block: &str, entries: &[Entry], used: &mut Vec<(String, String)>) {
         for entry in entries {
             let word = entry.words[0].clone();
-            let row = TABLE.iter().find(|row| row.block == block && row.keyword == word);
-            let row =
-                row.unwrap_or_else(|| panic!("{word} in {block:?} is no keyword of 1.2.2 that is listed"));
+            let row = TABLE
+                .iter()
+                .find(|row| row.block == block && row.keyword == word);
+            let row = row.unwrap_or_else(|| {
+                panic!("{word} in {block:?} is no keyword of 1.2.2 that is listed")
+            });
             assert_eq!(row.opens.is_some(), entry.block.is_some(), "{word}");
             used.push((block.to_owned(), word));
             if let (Some(keywords), Some(inner)) = (row.opens, &entry.block) {
@@ -146,14 +177,19 @@ mod tests {
             hold("", &parse(&text).unwrap(), &mut used);
         }
         for row in TABLE {
-            let is_used = used.iter().any(|(block, word)| block == row.block && word == row.keyword);
+            let is_used = used
+                .iter()
+                .any(|(block, word)| block == row.block && word == row.keyword);
             assert!(is_used, "{} is in the table and not used", row.keyword);
         }
     }
 
     #[test]
     fn the_addresses_that_a_file_gives_are_those_of_its_site() {
-        let (vip, wan) = (([10, 254, 0, 254].into(), 32), ([192, 168, 56, 101].into(), 24));
+        let (vip, wan) = (
+            ([10, 254, 0, 254].into(), 32),
+            ([192, 168, 56, 101].into(), 24),
+        );
         let found: Vec<_> = rendered().iter().map(|(_, text)| addresses(text)).collect();
         assert_eq!(found, [vec![vip, wan], vec![vip, wan], vec![vip]]);
         assert_eq!(addresses("vrrp_instance CIAS {\n"), []);
@@ -172,6 +208,9 @@ mod tests {
     #[test]
     fn a_manual_switch_outranks_and_preempts() {
         let text = &rendered()[1].1;
-        assert!(text.contains("\n    priority 254\n") && !text.contains("nopreempt"), "{text}");
+        assert!(
+            text.contains("\n    priority 254\n") && !text.contains("nopreempt"),
+            "{text}"
+        );
     }
 }

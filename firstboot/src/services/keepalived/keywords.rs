@@ -15,11 +15,26 @@ pub struct Row {
 }
 
 const fn row(block: &'static str, keyword: &'static str, why: &'static str) -> Row {
-    Row { block, keyword, opens: None, why }
+    Row {
+        block,
+        keyword,
+        opens: None,
+        why,
+    }
 }
 
-const fn opening(block: &'static str, keyword: &'static str, opens: bool, why: &'static str) -> Row {
-    Row { block, keyword, opens: Some(opens), why }
+const fn opening(
+    block: &'static str,
+    keyword: &'static str,
+    opens: bool,
+    why: &'static str,
+) -> Row {
+    Row {
+        block,
+        keyword,
+        opens: Some(opens),
+        why,
+    }
 }
 
 /// All of them, by block.
@@ -27,7 +42,11 @@ pub const TABLE: &[Row] = &[
     opening("", "global_defs", true, "the name in the log"),
     opening("", "vrrp_instance", true, "the Master's addresses"),
     opening("", "vrrp_script", true, "may this node be Master?"),
-    row("authentication", "auth_pass", "the site's, eight characters"),
+    row(
+        "authentication",
+        "auth_pass",
+        "the site's, eight characters",
+    ),
     row(
         "authentication",
         "auth_type",
@@ -41,7 +60,11 @@ pub const TABLE: &[Row] = &[
         "garp_master_delay",
         "tells the wire once more where the addresses are, 1 s after they came",
     ),
-    row("vrrp_instance", "interface", "the bridge, which has the node's own address"),
+    row(
+        "vrrp_instance",
+        "interface",
+        "the bridge, which has the node's own address",
+    ),
     row(
         "vrrp_instance",
         "nopreempt",
@@ -51,17 +74,42 @@ pub const TABLE: &[Row] = &[
     row("vrrp_instance", "notify_fault", "the addresses went"),
     row("vrrp_instance", "notify_master", "the addresses came"),
     row("vrrp_instance", "notify_stop", "the addresses went"),
-    row("vrrp_instance", "priority", "who is next; another number on each node"),
-    row("vrrp_instance", "state", "BACKUP everywhere: nopreempt counts only there"),
-    opening("vrrp_instance", "track_interface", false, "a node without a link gives the addresses up"),
+    row(
+        "vrrp_instance",
+        "priority",
+        "who is next; another number on each node",
+    ),
+    row(
+        "vrrp_instance",
+        "state",
+        "BACKUP everywhere: nopreempt counts only there",
+    ),
+    opening(
+        "vrrp_instance",
+        "track_interface",
+        false,
+        "a node without a link gives the addresses up",
+    ),
     opening("vrrp_instance", "track_script", false, "as above"),
     opening("vrrp_instance", "virtual_ipaddress", false, "what moves"),
-    row("vrrp_instance", "virtual_router_id", "the site's number on the wire"),
-    row("vrrp_script", "fall", "one miss, as of a busy moment, is none"),
+    row(
+        "vrrp_instance",
+        "virtual_router_id",
+        "the site's number on the wire",
+    ),
+    row(
+        "vrrp_script",
+        "fall",
+        "one miss, as of a busy moment, is none",
+    ),
     row("vrrp_script", "interval", "how often"),
     row("vrrp_script", "rise", "it must hold twice"),
     row("vrrp_script", "script", "what is run"),
-    row("vrrp_script", "weight", "0: a failure is FAULT and no smaller priority"),
+    row(
+        "vrrp_script",
+        "weight",
+        "0: a failure is FAULT and no smaller priority",
+    ),
 ];
 
 #[cfg(test)]
@@ -86,7 +134,11 @@ mod tests {
             "authentication" => listed().split_once("`authentication` with ").unwrap().1,
             block => listed().split_once(&format!("`{block}`:")).unwrap().1,
         };
-        let named = if block.is_empty() { named } else { named.split(';').next().unwrap() };
+        let named = if block.is_empty() {
+            named
+        } else {
+            named.split(';').next().unwrap()
+        };
         named
             .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
             .filter(|word| !word.is_empty())
@@ -96,7 +148,11 @@ mod tests {
     #[test]
     fn each_keyword_is_one_that_the_facts_list_for_its_block() {
         for row in TABLE {
-            assert!(words(row.block).contains(&row.keyword), "{row:?}: {:?}", words(row.block));
+            assert!(
+                words(row.block).contains(&row.keyword),
+                "{row:?}: {:?}",
+                words(row.block)
+            );
         }
         for (block, none) in [
             ("vrrp_instance", "unicast"),

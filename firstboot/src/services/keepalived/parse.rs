@@ -30,7 +30,10 @@ fn block(lines: &mut Lines<'_>, is_inner: bool) -> Option<Vec<Entry>> {
                 if words.is_empty() {
                     return None;
                 }
-                entries.push(Entry { words, block: Some(block(lines, true)?) });
+                entries.push(Entry {
+                    words,
+                    block: Some(block(lines, true)?),
+                });
             }
             Some(_) => entries.push(Entry { words, block: None }),
         }

@@ -63,7 +63,8 @@ fn children(root: &Sysroot) -> impl Iterator<Item = &'static str> {
 /// Has its adverts and its health script go before the machine's other work. A script that takes more than 2 s counts
 /// as failed, so a busy Master would lose the role, and no busy node could take it. The daemons of `MooseFS` run at -19.
 pub fn favour(root: &Sysroot) {
-    let processes = children(root).filter_map(|file| Pid::from_raw(root.attribute(file)?.parse().ok()?));
+    let processes =
+        children(root).filter_map(|file| Pid::from_raw(root.attribute(file)?.parse().ok()?));
     for process in processes {
         // It may have ended just now.
         let _ = setpriority_process(Some(process), -20);
@@ -84,7 +85,11 @@ pub fn end(system: &System) -> Result<()> {
 /// someone else meanwhile, it only reads a changed configuration.
 pub fn start(system: &System) -> Result<()> {
     if running(&system.root) == Running::Yes {
-        return if system.root.has(UNREAD) { has_it(system, "reload", true) } else { Ok(()) };
+        return if system.root.has(UNREAD) {
+            has_it(system, "reload", true)
+        } else {
+            Ok(())
+        };
     }
     end_rest(system, "KILL/5")?;
     has_it(system, "start", true)
@@ -100,8 +105,19 @@ fn end_rest(system: &System, schedule: &str) -> Result<()> {
     }
     let all = || std::iter::once(PID_FILE).chain(CHILDREN);
     for file in all().filter(|file| root.runs(file, SERVICE)) {
-        let words = ["--stop", "--oknodo", "--retry", schedule, "--pidfile", file, "--exec", DAEMON];
-        system.runner.run(&Command::new("start-stop-daemon").args(words))?;
+        let words = [
+            "--stop",
+            "--oknodo",
+            "--retry",
+            schedule,
+            "--pidfile",
+            file,
+            "--exec",
+            DAEMON,
+        ];
+        system
+            .runner
+            .run(&Command::new("start-stop-daemon").args(words))?;
     }
     // 1.2.2 does not start if any process has a number that was left in one of these files.
     all().try_for_each(|file| files::remove(&root.path(file)))
@@ -127,9 +143,16 @@ pub fn has_it(system: &System, word: &str, should_run: bool) -> Result<()> {
     if await_until(system.runner, START, look)?.is_some() {
         return files::remove(&system.root.path(UNREAD));
     }
-    let (found, wanted) =
-        if should_run { ("does not run", "it to run") } else { ("still runs", "it to end") };
-    let said = if complaint.is_empty() { "no error" } else { &complaint };
+    let (found, wanted) = if should_run {
+        ("does not run", "it to run")
+    } else {
+        ("still runs", "it to end")
+    };
+    let said = if complaint.is_empty() {
+        "no error"
+    } else {
+        &complaint
+    };
     Err(Class::Failed.error(format!(
         "{SERVICE}: {found} {} s after `service {SERVICE} {word}` (which said: {said}), wanted {wanted}: /var/log/syslog and `{DAEMON} -n -l -D` tell why",
         START.as_secs()
@@ -147,10 +170,19 @@ mod tests {
         let child = "/run/vrrp.pid = 8\n/proc/8/stat = 8 (keepalived) S 1\n";
         for (tree, wanted) in [
             ("/run/\n".to_owned(), Running::No),
-            ("/run/keepalived.pid = 7\n/proc/7/stat = 7 (keepalived) S 1\n".to_owned(), Running::Yes),
-            ("/run/keepalived.pid = 7\n/proc/7/stat = 7 (sshd) S 1\n".to_owned(), Running::Crashed),
+            (
+                "/run/keepalived.pid = 7\n/proc/7/stat = 7 (keepalived) S 1\n".to_owned(),
+                Running::Yes,
+            ),
+            (
+                "/run/keepalived.pid = 7\n/proc/7/stat = 7 (sshd) S 1\n".to_owned(),
+                Running::Crashed,
+            ),
             (child.to_owned(), Running::Crashed),
-            (format!("/run/keepalived.pid = 7\n{child}"), Running::Crashed),
+            (
+                format!("/run/keepalived.pid = 7\n{child}"),
+                Running::Crashed,
+            ),
             ("/run/vrrp.pid = 8\n".to_owned(), Running::No),
         ] {
             assert_eq!(running(&Tree::from_text(&tree).root()), wanted, "{tree}");
@@ -170,18 +202,26 @@ mod tests {
     }
 
     fn stop(schedule: &str, file: &str) -> String {
-        format!("start-stop-daemon --stop --oknodo --retry {schedule} --pidfile {file} --exec {DAEMON}")
+        format!(
+            "start-stop-daemon --stop --oknodo --retry {schedule} --pidfile {file} --exec {DAEMON}"
+        )
     }
 
     #[test]
     fn what_outlived_its_first_process_is_killed_before_a_start_and_asked_to_end_otherwise() {
         let orphan = "/run/keepalived.pid = 7\n/run/vrrp.pid = 8\n/proc/1/stat = 1 (init) S 0\n/proc/8/stat = 8 (keepalived) S 1\n";
         // The first process restarts its children, so that it must end first.
-        let both =
-            "/run/vrrp.pid = 8\n/proc/8/stat = 8 (keepalived) S 7\n/proc/7/stat = 7 (keepalived) S 1\n";
-        for (files, ended) in [(orphan, &["/run/vrrp.pid"][..]), (both, &[PID_FILE, "/run/vrrp.pid"])] {
+        let both = "/run/vrrp.pid = 8\n/proc/8/stat = 8 (keepalived) S 7\n/proc/7/stat = 7 (keepalived) S 1\n";
+        for (files, ended) in [
+            (orphan, &["/run/vrrp.pid"][..]),
+            (both, &[PID_FILE, "/run/vrrp.pid"]),
+        ] {
             for (deed, schedule, more) in [
-                (start as fn(&System) -> Result<()>, "KILL/5", Some("service keepalived start")),
+                (
+                    start as fn(&System) -> Result<()>,
+                    "KILL/5",
+                    Some("service keepalived start"),
+                ),
                 (end, "TERM/10/KILL/5", None),
             ] {
                 let killed = ended.iter().map(|file| stop(schedule, file));
@@ -195,6 +235,9 @@ mod tests {
     fn one_that_somebody_else_has_started_by_now_is_left_alone_and_reads_a_new_file() {
         let runs = "/run/keepalived.pid = 7\n/proc/7/stat = 7 (keepalived) S 1\n/run/vrrp.pid = 8\n/proc/8/stat = 8 (keepalived) S 7\n";
         assert_eq!(run(runs, start), [""; 0]);
-        assert_eq!(run(&format!("{runs}{UNREAD} = x\n"), start), ["service keepalived reload"]);
+        assert_eq!(
+            run(&format!("{runs}{UNREAD} = x\n"), start),
+            ["service keepalived reload"]
+        );
     }
 }

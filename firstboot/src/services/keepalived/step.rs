@@ -114,7 +114,10 @@ impl Seen {
 
     /// What to do so that this node has the configuration `wanted`; without one it takes no part.
     fn deeds(&self, wanted: Option<&str>) -> Vec<Action> {
-        let is_ours = self.text.as_ref().is_some_and(|text| text.starts_with(MARK));
+        let is_ours = self
+            .text
+            .as_ref()
+            .is_some_and(|text| text.starts_with(MARK));
         let mut deeds = Vec::new();
         let mut when = |condition: bool, deed| {
             if condition {
@@ -147,13 +150,20 @@ impl Seen {
 impl Keepalived {
     /// For the node at `place`.
     pub fn new(site: &Site, place: &NodeAddress) -> Self {
-        Self { site: site.clone(), place: place.clone() }
+        Self {
+            site: site.clone(),
+            place: place.clone(),
+        }
     }
 
     /// Has this node take the addresses from any other one, or gives it its own priority back.
     pub fn set_manual(&self, system: &System, is_manual: bool) -> Result<()> {
         let path = system.root.path(SWITCHED);
-        if is_manual { files::write(&path, "", 0o644) } else { files::remove(&path) }?;
+        if is_manual {
+            files::write(&path, "", 0o644)
+        } else {
+            files::remove(&path)
+        }?;
         self.apply(system).map(drop)
     }
 
@@ -168,7 +178,8 @@ impl Keepalived {
         let facts = Facts::gather(&system.root, system.runner);
         let misses = || minimum::look(&system.root, &facts.hardware);
         let priority = priority(&self.site, &facts.who(), &self.place, misses)?;
-        let text = |priority| conf::conf(&self.site, &self.place.name, Mode::Usual(priority), PROGRAM);
+        let text =
+            |priority| conf::conf(&self.site, &self.place.name, Mode::Usual(priority), PROGRAM);
         (priority > 0).then(|| text(priority)).transpose()
     }
 
@@ -179,8 +190,10 @@ impl Keepalived {
     }
 
     fn is_only_master(system: &System) -> Result<bool> {
-        Ok(Office::of(&system.root, journal::read(&system.root)?.and_then(|state| state.role))
-            == Office::Founder)
+        Ok(Office::of(
+            &system.root,
+            journal::read(&system.root)?.and_then(|state| state.role),
+        ) == Office::Founder)
     }
 
     fn apply_one(system: &System, deed: Action, wanted: &str) -> Result<()> {
@@ -198,8 +211,15 @@ impl Keepalived {
             }
             Action::Remove => files::remove(&file),
             Action::Enable | Action::Disable => {
-                let word = if deed == Action::Enable { "enable" } else { "disable" };
-                system.runner.run(&Command::new("update-rc.d").args([SERVICE, word])).map(drop)
+                let word = if deed == Action::Enable {
+                    "enable"
+                } else {
+                    "disable"
+                };
+                system
+                    .runner
+                    .run(&Command::new("update-rc.d").args([SERVICE, word]))
+                    .map(drop)
             }
             Action::Start => service::start(system),
             Action::Reload => service::has_it(system, "reload", true),
@@ -253,9 +273,9 @@ impl Step for Keepalived {
     fn check(&self, system: &System) -> Result<Finding> {
         let mut finding = self.look(system)?;
         if is_open(&system.root) {
-            finding
-                .todo
-                .push(format!("close {SECRETS}, where the site's secrets are, to everybody but root"));
+            finding.todo.push(format!(
+                "close {SECRETS}, where the site's secrets are, to everybody but root"
+            ));
         }
         Ok(finding)
     }

@@ -30,7 +30,10 @@ fn set_running(root: &Sysroot, runs: bool) {
 }
 
 fn move_link(root: &Sysroot, from: &str, to: &str) {
-    let _ = fs::rename(root.path(&format!("/etc/rc2.d/{from}")), root.path(&format!("/etc/rc2.d/{to}")));
+    let _ = fs::rename(
+        root.path(&format!("/etc/rc2.d/{from}")),
+        root.path(&format!("/etc/rc2.d/{to}")),
+    );
 }
 
 /// Its commands.
@@ -41,19 +44,31 @@ fn commands(tree: &Tree) -> Fake {
     };
     Fake::default()
         .fails("ethtool", 71, "no")
-        .does("service keepalived start", with(|root| set_running(root, true)))
-        .does("service keepalived stop", with(|root| set_running(root, false)))
+        .does(
+            "service keepalived start",
+            with(|root| set_running(root, true)),
+        )
+        .does(
+            "service keepalived stop",
+            with(|root| set_running(root, false)),
+        )
         .does(
             "update-rc.d keepalived disable",
             with(|root| move_link(root, "S20keepalived", "K80keepalived")),
         )
-        .does("update-rc.d keepalived enable", with(|root| move_link(root, "K80keepalived", "S20keepalived")))
+        .does(
+            "update-rc.d keepalived enable",
+            with(|root| move_link(root, "K80keepalived", "S20keepalived")),
+        )
 }
 
 /// Runs the step as the engine does, and returns the commands.
 fn run(tree: &Tree, more: &str, fake: &Fake) -> Result<Vec<String>> {
     let site = example_with(more);
-    step::tests::run(&Keepalived::new(&site, &site.founder_place(None)), &fake.on(tree.root()))?;
+    step::tests::run(
+        &Keepalived::new(&site, &site.founder_place(None)),
+        &fake.on(tree.root()),
+    )?;
     Ok(fake.lines())
 }
 
@@ -72,27 +87,44 @@ fn where_it_is_not_installed_a_warning_says_so_and_nothing_is_done() {
     assert_eq!(run(&tree, SHARED, &fake).unwrap(), [""; 0]);
     let site = example_site();
     let system = fake.on(tree.root());
-    let found = Keepalived::new(&site, &site.founder_place(None)).check(&system).unwrap();
-    assert!(found.warnings[0].contains("install the package keepalived"), "{found:?}");
+    let found = Keepalived::new(&site, &site.founder_place(None))
+        .check(&system)
+        .unwrap();
+    assert!(
+        found.warnings[0].contains("install the package keepalived"),
+        "{found:?}"
+    );
 }
 
 #[test]
 fn it_is_configured_once_and_read_anew_when_the_site_changes() {
     let tree = installed();
     assert_eq!(lines(&tree, SHARED), ["service keepalived start"]);
-    assert!(files::is(&tree.root().path(FILE), text(&tree), 0o600) && text(&tree).contains("priority 50\n"));
+    assert!(
+        files::is(&tree.root().path(FILE), text(&tree), 0o600)
+            && text(&tree).contains("priority 50\n")
+    );
     assert_eq!(lines(&tree, SHARED), [""; 0]);
-    assert_eq!(lines(&tree, "[role]\npriority = 60\n"), ["service keepalived reload"]);
+    assert_eq!(
+        lines(&tree, "[role]\npriority = 60\n"),
+        ["service keepalived reload"]
+    );
     // A file with the same meaning is left alone.
     let same = text(&tree).replace("    priority", "  priority ");
     files::write(&tree.root().path(FILE), &same, 0o600).unwrap();
     assert_eq!(lines(&tree, "[role]\npriority = 60\n"), [""; 0]);
     // A file that others can read is replaced.
     files::write(&tree.root().path(FILE), same, 0o644).unwrap();
-    assert_eq!(lines(&tree, "[role]\npriority = 60\n"), ["service keepalived reload"]);
+    assert_eq!(
+        lines(&tree, "[role]\npriority = 60\n"),
+        ["service keepalived reload"]
+    );
     // A keepalived that has stopped is started.
     set_running(&tree.root(), false);
-    assert_eq!(lines(&tree, "[role]\npriority = 60\n"), ["service keepalived start"]);
+    assert_eq!(
+        lines(&tree, "[role]\npriority = 60\n"),
+        ["service keepalived start"]
+    );
 }
 
 #[test]
@@ -108,10 +140,16 @@ fn with_priority_0_it_neither_runs_nor_starts_at_boot_and_comes_back_with_anothe
     let tree = installed();
     lines(&tree, SHARED);
     let none = "[role]\npriority = 0\n";
-    assert_eq!(lines(&tree, none), ["service keepalived stop", "update-rc.d keepalived disable"]);
+    assert_eq!(
+        lines(&tree, none),
+        ["service keepalived stop", "update-rc.d keepalived disable"]
+    );
     assert!(!tree.root().has(FILE));
     assert_eq!(lines(&tree, none), [""; 0]);
-    assert_eq!(lines(&tree, SHARED), ["update-rc.d keepalived enable", "service keepalived start"]);
+    assert_eq!(
+        lines(&tree, SHARED),
+        ["update-rc.d keepalived enable", "service keepalived start"]
+    );
 }
 
 #[test]
@@ -120,7 +158,10 @@ fn what_somebody_else_configured_is_kept_beside() {
     set_running(&tree.root(), true);
     fs::create_dir_all(tree.root().path("/etc/keepalived")).unwrap();
     fs::write(tree.root().path(FILE), "vrrp_instance X {\n}\n").unwrap();
-    assert_eq!(lines(&tree, SHARED), ["service keepalived stop", "service keepalived start"]);
+    assert_eq!(
+        lines(&tree, SHARED),
+        ["service keepalived stop", "service keepalived start"]
+    );
     assert_eq!(tree.root().text(BEFORE).unwrap(), "vrrp_instance X {\n}\n");
 }
 
@@ -130,7 +171,10 @@ fn one_that_was_killed_before_the_new_file_was_read_has_it_read() {
     lines(&tree, SHARED);
     run(&tree, "[role]\npriority = 60\n", &commands(&tree).cut_at(0)).unwrap_err();
     assert!(text(&tree).contains("priority 60\n"));
-    assert_eq!(lines(&tree, "[role]\npriority = 60\n"), ["service keepalived reload"]);
+    assert_eq!(
+        lines(&tree, "[role]\npriority = 60\n"),
+        ["service keepalived reload"]
+    );
     assert_eq!(lines(&tree, "[role]\npriority = 60\n"), [""; 0]);
 }
 
@@ -146,7 +190,11 @@ fn wherever_the_power_goes_the_next_boot_ends_the_same() {
             set_running(&tree.root(), tree.root().has("/etc/rc2.d/S20keepalived"));
             let _ = fs::remove_file(tree.root().path(UNREAD));
             lines(&tree, more);
-            assert_eq!(running(&tree.root()) == Running::Yes, more == SHARED, "{at}");
+            assert_eq!(
+                running(&tree.root()) == Running::Yes,
+                more == SHARED,
+                "{at}"
+            );
         }
     }
 }
@@ -154,10 +202,15 @@ fn wherever_the_power_goes_the_next_boot_ends_the_same() {
 #[test]
 fn one_that_does_not_come_up_is_an_error_with_what_its_script_said() {
     let tree = installed();
-    let fake = Fake::default().fails("ethtool", 71, "no").fails("service", 1, "no such interface");
+    let fake = Fake::default()
+        .fails("ethtool", 71, "no")
+        .fails("service", 1, "no such interface");
     let error = run(&tree, SHARED, &fake).unwrap_err();
     let said = format!("{error:#}");
-    assert!(said.contains("does not run 15 s after") && said.contains("no such interface"), "{said}");
+    assert!(
+        said.contains("does not run 15 s after") && said.contains("no such interface"),
+        "{said}"
+    );
     assert!(!said.contains("abcd1234"));
 }
 
@@ -165,8 +218,14 @@ fn one_that_does_not_come_up_is_an_error_with_what_its_script_said() {
 fn the_configuration_of_a_manual_switch_lies_ready_where_the_node_takes_part() {
     let tree = installed();
     run(&tree, SHARED, &commands(&tree)).unwrap();
-    let (text, mode) = (tree.root().text(MANUAL_FILE).unwrap(), tree.root().path(MANUAL_FILE));
-    assert!(text.contains("priority 254") && files::is(&mode, &text, 0o600), "{text}");
+    let (text, mode) = (
+        tree.root().text(MANUAL_FILE).unwrap(),
+        tree.root().path(MANUAL_FILE),
+    );
+    assert!(
+        text.contains("priority 254") && files::is(&mode, &text, 0o600),
+        "{text}"
+    );
     let none = installed();
     run(&none, "[role]\npriority = 0\n", &commands(&none)).unwrap();
     assert!(!none.root().has(MANUAL_FILE));
@@ -174,10 +233,20 @@ fn the_configuration_of_a_manual_switch_lies_ready_where_the_node_takes_part() {
 
 #[test]
 fn the_folder_of_the_secrets_is_roots_alone_on_nodes_that_were_set_up_before_too() {
-    let mode = |tree: &Tree| fs::metadata(tree.root().path(SECRETS)).unwrap().permissions().mode() & 0o7777;
+    let mode = |tree: &Tree| {
+        fs::metadata(tree.root().path(SECRETS))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o7777
+    };
     for (what, tree, more) in [
         ("without the folder", installed(), SHARED),
-        ("without keepalived", Tree::from_text("/etc/cias/\n"), SHARED),
+        (
+            "without keepalived",
+            Tree::from_text("/etc/cias/\n"),
+            SHARED,
+        ),
         ("with priority 0", installed(), "[role]\npriority = 0\n"),
         ("with keepalived", installed(), SHARED),
     ] {
@@ -196,22 +265,39 @@ fn it_is_neither_started_nor_reloaded_before_its_port_is_there() {
     let warnings = |tree: &Tree| {
         let (site, fake) = (example_with(SHARED), commands(tree));
         let system = fake.on(tree.root());
-        Keepalived::new(&site, &site.founder_place(None)).check(&system).unwrap().warnings
+        Keepalived::new(&site, &site.founder_place(None))
+            .check(&system)
+            .unwrap()
+            .warnings
     };
     fs::remove_dir(&port).unwrap();
     assert_eq!(lines(&tree, SHARED), [""; 0]);
-    assert!(text(&tree).contains("priority 50\n"), "its configuration is ready");
-    assert!(warnings(&tree)[0].contains("found no network port vmbr0"), "{:?}", warnings(&tree));
+    assert!(
+        text(&tree).contains("priority 50\n"),
+        "its configuration is ready"
+    );
+    assert!(
+        warnings(&tree)[0].contains("found no network port vmbr0"),
+        "{:?}",
+        warnings(&tree)
+    );
     fs::create_dir(&port).unwrap();
     assert_eq!(lines(&tree, SHARED), ["service keepalived start"]);
     assert_eq!(warnings(&tree), [""; 0]);
     fs::remove_dir(&port).unwrap();
     assert_eq!(lines(&tree, "[role]\npriority = 60\n"), [""; 0]);
-    assert_eq!(lines(&tree, "[role]\npriority = 0\n")[0], "service keepalived stop", "it may end");
+    assert_eq!(
+        lines(&tree, "[role]\npriority = 0\n")[0],
+        "service keepalived stop",
+        "it may end"
+    );
     fs::create_dir(&port).unwrap();
     lines(&tree, SHARED);
     fs::remove_dir(&port).unwrap();
     lines(&tree, "[role]\npriority = 60\n");
     fs::create_dir(&port).unwrap();
-    assert_eq!(lines(&tree, "[role]\npriority = 60\n"), ["service keepalived reload"]);
+    assert_eq!(
+        lines(&tree, "[role]\npriority = 60\n"),
+        ["service keepalived reload"]
+    );
 }

@@ -56,7 +56,14 @@ pub(super) fn send(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<TcpSt
     let mut stream = connect(server)?;
     stream.set_read_timeout(Some(LIMIT))?;
     stream.set_write_timeout(Some(LIMIT))?;
-    stream.write_all(&[&kind.to_be_bytes(), &u32::try_from(body.len())?.to_be_bytes(), body].concat())?;
+    stream.write_all(
+        &[
+            &kind.to_be_bytes(),
+            &u32::try_from(body.len())?.to_be_bytes(),
+            body,
+        ]
+        .concat(),
+    )?;
     Ok(stream)
 }
 
@@ -94,7 +101,10 @@ fn read(dialect: &dyn Dialect, stream: &mut impl Read) -> Result<Vec<Chunkserver
 pub(super) fn chunkserver(record: &[u8]) -> Chunkserver {
     let mut address = [0; 4];
     address.copy_from_slice(&record[4..8]);
-    Chunkserver { address: address.into(), is_connected: record[0] & 1 == 0 }
+    Chunkserver {
+        address: address.into(),
+        is_connected: record[0] & 1 == 0,
+    }
 }
 
 #[cfg(test)]
@@ -106,7 +116,10 @@ mod tests {
     const RECORDED: &str = "000300ea0afe000124ce0001000000000400f00000000000384000000000000000000000000000000000000000000000000000000000000000000000000000000000000000";
 
     fn bytes(hex: &str) -> Vec<u8> {
-        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+        (0..hex.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
+            .collect()
     }
 
     fn message(kind: u32, body: &[u8]) -> Vec<u8> {
@@ -119,20 +132,34 @@ mod tests {
         let recorded = bytes(RECORDED);
         let mut away = recorded.clone();
         (away[0], away[7]) = (5, 2);
-        let there = Chunkserver { address: [10, 254, 0, 1].into(), is_connected: true };
-        let gone = Chunkserver { address: [10, 254, 0, 2].into(), is_connected: false };
+        let there = Chunkserver {
+            address: [10, 254, 0, 1].into(),
+            is_connected: true,
+        };
+        let gone = Chunkserver {
+            address: [10, 254, 0, 2].into(),
+            is_connected: false,
+        };
         let list = message(LIST + 1, &[recorded.clone(), away].concat());
         assert_eq!(read(&V3_0, &mut &list[..]).unwrap(), [there, gone]);
         assert_eq!(read(&V3_0, &mut &message(LIST + 1, b"")[..]).unwrap(), []);
         let one = message(LIST + 1, &recorded[..54]);
         assert_eq!(read(&V1_6, &mut &one[..]).unwrap(), [there]);
-        let quiet = [message(NOTHING, b""), message(NOTHING, &[0; 4]), one.clone()].concat();
+        let quiet = [
+            message(NOTHING, b""),
+            message(NOTHING, &[0; 4]),
+            one.clone(),
+        ]
+        .concat();
         assert_eq!(read(&V1_6, &mut &quiet[..]).unwrap(), [there]);
         for (answer, wanted) in [
             (one.clone(), "records of 69 as version 3.0"),
             (message(777, b"xx"), "message 777 of 2 bytes"),
             (list[..40].to_vec(), "failed to fill"),
-            ([(LIST + 1).to_be_bytes(), u32::MAX.to_be_bytes()].concat(), "message 501 of 4294967295"),
+            (
+                [(LIST + 1).to_be_bytes(), u32::MAX.to_be_bytes()].concat(),
+                "message 501 of 4294967295",
+            ),
         ] {
             let said = format!("{:#}", read(&V3_0, &mut &answer[..]).unwrap_err());
             assert!(said.contains(wanted), "{said}");

@@ -31,7 +31,10 @@ pub fn code(site: &Site) -> Result<String> {
 /// The code in the text of a configuration file, if it has one.
 pub fn code_in(text: &str) -> Option<String> {
     let lines = parse(text);
-    let (_, code) = lines.iter().filter_map(|line| setting(line)).find(|(key, _)| *key == KEY)?;
+    let (_, code) = lines
+        .iter()
+        .filter_map(|line| setting(line))
+        .find(|(key, _)| *key == KEY)?;
     Some(code.to_owned())
 }
 

@@ -26,15 +26,23 @@ pub fn lines(log: &[u8]) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
 fn is_torn(line: &[u8]) -> bool {
     let begins_operation = |at: &usize| {
         let mut name = line[at + 1..].iter();
-        line[*at] == b'|' && name.find(|byte| !byte.is_ascii_alphanumeric() && **byte != b'_') == Some(&b'(')
+        line[*at] == b'|'
+            && name.find(|byte| !byte.is_ascii_alphanumeric() && **byte != b'_') == Some(&b'(')
     };
     let last_operation = (0..line.len()).rfind(begins_operation).unwrap_or(0);
-    line[..last_operation].splitn(3, |byte| *byte == b':').count() > 2
+    line[..last_operation]
+        .splitn(3, |byte| *byte == b':')
+        .count()
+        > 2
 }
 
 /// The time of a change, its operation, and the rest of its line.
 fn parts(line: &[u8]) -> Option<(u64, &str, &str)> {
-    let (time, change) = std::str::from_utf8(line).ok()?.split_once(": ")?.1.split_once('|')?;
+    let (time, change) = std::str::from_utf8(line)
+        .ok()?
+        .split_once(": ")?
+        .1
+        .split_once('|')?;
     let (operation, rest) = change.split_once('(')?;
     Some((time.parse().ok()?, operation, rest.trim_end()))
 }
@@ -42,8 +50,8 @@ fn parts(line: &[u8]) -> Option<(u64, &str, &str)> {
 /// Does the line change what a user sees? A metadata server without clients writes the others by itself.
 pub fn is_by_a_user(line: &[u8]) -> bool {
     const OPERATIONS: [&str; 11] = [
-        "APPEND", "ATTR", "CREATE", "LENGTH", "LINK", "MOVE", "SNAPSHOT", "SYMLINK", "TRUNC", "UNLINK",
-        "WRITE",
+        "APPEND", "ATTR", "CREATE", "LENGTH", "LINK", "MOVE", "SNAPSHOT", "SYMLINK", "TRUNC",
+        "UNLINK", "WRITE",
     ];
     parts(line).is_some_and(|(_, operation, _)| OPERATIONS.contains(&operation))
 }
@@ -75,9 +83,15 @@ pub fn join<'a>(logs: impl IntoIterator<Item = &'a [u8]>, base: u64) -> Result<J
     let mut all = BTreeMap::new();
     for (number, line) in logs.into_iter().flat_map(lines) {
         let is_same = *all.entry(number).or_insert(line) == line;
-        ensure!(is_same || number < base, "found two texts for change {number}, wanted one history");
+        ensure!(
+            is_same || number < base,
+            "found two texts for change {number}, wanted one history"
+        );
     }
-    let mut joined = Joined { next: base, ..Joined::default() };
+    let mut joined = Joined {
+        next: base,
+        ..Joined::default()
+    };
     while let Some(line) = all.get(&joined.next) {
         joined.log.extend(*line);
         joined.next += 1;
@@ -86,14 +100,18 @@ pub fn join<'a>(logs: impl IntoIterator<Item = &'a [u8]>, base: u64) -> Result<J
     for (time, operation, rest) in all.range(..joined.next).filter_map(|(_, line)| parts(line)) {
         now = time;
         match operation {
-            "WRITE" | "TRUNC" => locked.extend(rest.rsplit_once("):").map(|(_, chunk)| (chunk, time))),
+            "WRITE" | "TRUNC" => {
+                locked.extend(rest.rsplit_once("):").map(|(_, chunk)| (chunk, time)))
+            }
             "UNLOCK" => drop(locked.remove(rest.trim_end_matches(')'))),
             _ => {}
         }
     }
     locked.retain(|_, since| *since + LOCKED > now);
     for (number, chunk) in (joined.next..).zip(locked.keys()) {
-        joined.unlocks.extend(format!("{number}: {now}|UNLOCK({chunk})\n").bytes());
+        joined
+            .unlocks
+            .extend(format!("{number}: {now}|UNLOCK({chunk})\n").bytes());
     }
     Ok(joined)
 }
@@ -116,21 +134,39 @@ mod tests {
             (&["5: b\n7: d\n"], "5: b\n", 6),
             (&["4: a\n", "4: other\n"], "", 5),
             (&[], "", 5),
-            (&["5: 1|SCSET(1CP,C(0:1:0),K(0:1:0)):5\n"], "5: 1|SCSET(1CP,C(0:1:0),K(0:1:0)):5\n", 6),
-            (&["5: 1|TRASH_RECOVER(2,a):(b)\n"], "5: 1|TRASH_RECOVER(2,a):(b)\n", 6),
-            (&["5: 1|A(1):29: 1|C(3)\n", "5: 1|A(1):27\n"], "5: 1|A(1):27\n", 6),
+            (
+                &["5: 1|SCSET(1CP,C(0:1:0),K(0:1:0)):5\n"],
+                "5: 1|SCSET(1CP,C(0:1:0),K(0:1:0)):5\n",
+                6,
+            ),
+            (
+                &["5: 1|TRASH_RECOVER(2,a):(b)\n"],
+                "5: 1|TRASH_RECOVER(2,a):(b)\n",
+                6,
+            ),
+            (
+                &["5: 1|A(1):29: 1|C(3)\n", "5: 1|A(1):27\n"],
+                "5: 1|A(1):27\n",
+                6,
+            ),
             (&["5: 1|CRE9: 1|C(3)\n"], "", 5),
             (&["5:9: 1|C(3)\n"], "", 5),
             (&["5: 1|A(a: 2|b)\n"], "5: 1|A(a: 2|b)\n", 6),
         ] {
             let found = joined(logs, 5).unwrap();
-            assert_eq!((&found.log[..], found.next), (wanted.as_bytes(), next), "{logs:?}");
+            assert_eq!(
+                (&found.log[..], found.next),
+                (wanted.as_bytes(), next),
+                "{logs:?}"
+            );
         }
     }
 
     #[test]
     fn two_histories_are_refused() {
-        let error = joined(&["5: b\n", "5: other\n"], 5).unwrap_err().to_string();
+        let error = joined(&["5: b\n", "5: other\n"], 5)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("change 5"), "{error}");
     }
 
@@ -138,6 +174,9 @@ mod tests {
     fn only_chunks_that_are_still_locked_are_unlocked() {
         let log = "3: 100|WRITE(1,0,1):70\n4: 290|WRITE(2,0,1):71\n5: 300|WRITE(3,0,1):72\n\
                    6: 300|WRITE(4,0,1,0):73\n7: 301|UNLOCK(72)\n9: 302|UNLOCK(73)\n";
-        assert_eq!(joined(&[log], 5).unwrap().unlocks, b"8: 301|UNLOCK(71)\n9: 301|UNLOCK(73)\n");
+        assert_eq!(
+            joined(&[log], 5).unwrap().unlocks,
+            b"8: 301|UNLOCK(71)\n9: 301|UNLOCK(73)\n"
+        );
     }
 }

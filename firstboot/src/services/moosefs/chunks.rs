@@ -51,7 +51,11 @@ pub struct Matrix(Vec<u64>);
 impl Matrix {
     /// How many chunks have fewer copies than their goal, and fewer than `enough`.
     pub fn short(&self, enough: usize) -> u64 {
-        self.0.chunks(SIDE).enumerate().flat_map(|(goal, row)| &row[..goal.min(enough)]).sum()
+        self.0
+            .chunks(SIDE)
+            .enumerate()
+            .flat_map(|(goal, row)| &row[..goal.min(enough)])
+            .sum()
     }
 
     /// How many have no copy.
@@ -61,24 +65,36 @@ impl Matrix {
 
     /// How many chunks that are in use have at most so many copies, whatever their goal.
     pub fn with_at_most(&self, copies: usize) -> u64 {
-        self.0.chunks(SIDE).skip(1).flat_map(|row| row.iter().take(copies + 1)).sum()
+        self.0
+            .chunks(SIDE)
+            .skip(1)
+            .flat_map(|row| row.iter().take(copies + 1))
+            .sum()
     }
 }
 
 fn number(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+    bytes
+        .iter()
+        .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
 impl Server {
     /// That of the site.
     pub fn of(root: &Sysroot, site: &Site) -> Result<Self> {
         let dialect = detect::dialect(root)?.context("MooseFS is not installed")?;
-        Ok(Self { address: SocketAddrV4::new(site.network.vip, ask::PORT), dialect })
+        Ok(Self {
+            address: SocketAddrV4::new(site.network.vip, ask::PORT),
+            dialect,
+        })
     }
 
     /// That on this node, which is reached before clients are let in.
     pub fn here(dialect: &'static dyn Dialect) -> Self {
-        Self { address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::PORT), dialect }
+        Self {
+            address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::PORT),
+            dialect,
+        }
     }
 
     /// Repeats to it the size of its largest chunkserver, as that of a full one; returns whether it has one yet.
@@ -86,7 +102,9 @@ impl Server {
     /// to a minute (docs/facts.md 18).
     pub fn repeat_size(&self) -> Result<bool> {
         let sizes = self.usage()?.into_iter().map(|each| each.size);
-        let Some(size) = sizes.max().filter(|size| *size > 0) else { return Ok(false) };
+        let Some(size) = sizes.max().filter(|size| *size > 0) else {
+            return Ok(false);
+        };
         let port = SocketAddrV4::new(*self.address.ip(), SERVERS);
         ask::send(port, SPACE, &size.to_be_bytes().repeat(2)).map(|_| true)
     }
@@ -108,7 +126,10 @@ impl Server {
                 free: size.saturating_sub(used),
             }
         };
-        Ok(ask::question(self.address, LIST, &[])?.chunks_exact(self.dialect.record()).map(usage).collect())
+        Ok(ask::question(self.address, LIST, &[])?
+            .chunks_exact(self.dialect.record())
+            .map(usage)
+            .collect())
     }
 
     /// The chunks. Unless `counts_drained`, a copy on a disk that is being drained is none.
@@ -116,19 +137,37 @@ impl Server {
         let index = u8::from(!counts_drained);
         let (request, start, length) = if self.dialect.needs_all_chunk_tables() {
             // A byte of status comes before the tables.
-            (vec![], 1 + usize::from(index) * TABLE_BYTES, 1 + TABLES * TABLE_BYTES)
+            (
+                vec![],
+                1 + usize::from(index) * TABLE_BYTES,
+                1 + TABLES * TABLE_BYTES,
+            )
         } else {
             (vec![index], 0, TABLE_BYTES)
         };
 
         let answer = ask::question(self.address, MATRIX, &request)?;
-        ensure!(answer.len() == length, "found a table of chunks of {} bytes, wanted {length}", answer.len());
-        Ok(Matrix(answer[start..start + TABLE_BYTES].chunks(4).map(number).collect()))
+        ensure!(
+            answer.len() == length,
+            "found a table of chunks of {} bytes, wanted {length}",
+            answer.len()
+        );
+        Ok(Matrix(
+            answer[start..start + TABLE_BYTES]
+                .chunks(4)
+                .map(number)
+                .collect(),
+        ))
     }
 
     /// Takes a chunkserver that is away off the list. 3.0 and 4 then no longer wait for it before they make new copies.
     pub fn forget(&self, node: Ipv4Addr) -> Result<()> {
-        ask::question(self.address, REMOVE, &[&node.octets()[..], &CHUNKS.to_be_bytes()].concat()).map(drop)
+        ask::question(
+            self.address,
+            REMOVE,
+            &[&node.octets()[..], &CHUNKS.to_be_bytes()].concat(),
+        )
+        .map(drop)
     }
 }
 
@@ -156,21 +195,34 @@ mod tests {
             header[4..].copy_from_slice(&u32::try_from(body.len()).unwrap().to_be_bytes());
             stream.write_all(&[&header[..], &body].concat()).unwrap();
         });
-        Server { address, dialect: &V4 }
+        Server {
+            address,
+            dialect: &V4,
+        }
     }
 
     #[test]
     fn the_sizes_of_version_4_follow_a_second_address() {
         // The first 36 of the 73 bytes that 4.57.5 answered for a chunkserver with one chunk.
-        const RECORDED: &str = "0004390a0afe00010afe000124ce0001000000000000500000000002ed35c00000000001";
+        const RECORDED: &str =
+            "0004390a0afe00010afe000124ce0001000000000000500000000002ed35c00000000001";
         let server = version_4(|_| {
             let byte = |at| u8::from_str_radix(&RECORDED[at..at + 2], 16).unwrap();
-            (0..RECORDED.len()).step_by(2).map(byte).chain([0; 37]).collect()
+            (0..RECORDED.len())
+                .step_by(2)
+                .map(byte)
+                .chain([0; 37])
+                .collect()
         });
 
         let (held, size) = (20_480, 12_569_657_344);
-        let wanted =
-            Usage { address: [10, 254, 0, 1].into(), is_connected: true, held, size, free: size - held };
+        let wanted = Usage {
+            address: [10, 254, 0, 1].into(),
+            is_connected: true,
+            held,
+            size,
+            free: size - held,
+        };
         assert_eq!(server.usage().unwrap(), [wanted]);
     }
 
@@ -189,7 +241,9 @@ mod tests {
         };
 
         for (counts_drained, wanted) in [(true, (7, 0)), (false, (7, 7))] {
-            let matrix = version_4(seven_chunks_on_a_drained_disk).matrix(counts_drained).unwrap();
+            let matrix = version_4(seven_chunks_on_a_drained_disk)
+                .matrix(counts_drained)
+                .unwrap();
             assert_eq!((matrix.short(2), matrix.missing()), wanted);
         }
     }
@@ -197,10 +251,22 @@ mod tests {
     #[test]
     fn chunks_are_short_of_their_goal_or_of_what_is_possible() {
         let mut matrix = Matrix(vec![0; SIDE * SIDE]);
-        for (goal, copies, count) in [(0, 0, 1), (2, 0, 10), (2, 1, 100), (2, 2, 1000), (3, 2, 10_000)] {
+        for (goal, copies, count) in [
+            (0, 0, 1),
+            (2, 0, 10),
+            (2, 1, 100),
+            (2, 2, 1000),
+            (3, 2, 10_000),
+        ] {
             matrix.0[goal * SIDE + copies] = count;
         }
-        assert_eq!([matrix.missing(), matrix.short(2), matrix.short(9)], [10, 110, 10_110]);
-        assert_eq!([0, 1, 2].map(|copies| matrix.with_at_most(copies)), [10, 110, 11_110]);
+        assert_eq!(
+            [matrix.missing(), matrix.short(2), matrix.short(9)],
+            [10, 110, 10_110]
+        );
+        assert_eq!(
+            [0, 1, 2].map(|copies| matrix.with_at_most(copies)),
+            [10, 110, 11_110]
+        );
     }
 }

@@ -34,8 +34,13 @@ pub enum File {
 
 impl File {
     /// All of them.
-    pub const ALL: [Self; 5] =
-        [Self::Master, Self::Exports, Self::Metalogger, Self::Chunkserver, Self::Disks];
+    pub const ALL: [Self; 5] = [
+        Self::Master,
+        Self::Exports,
+        Self::Metalogger,
+        Self::Chunkserver,
+        Self::Disks,
+    ];
 
     /// Its name.
     pub fn name(self) -> &'static str {
@@ -58,7 +63,9 @@ impl File {
             Self::Master => include_str!("../../../../overlay/templates/mfsmaster.cfg.j2"),
             Self::Exports => include_str!("../../../../overlay/templates/mfsexports.cfg.j2"),
             Self::Metalogger => include_str!("../../../../overlay/templates/mfsmetalogger.cfg.j2"),
-            Self::Chunkserver => include_str!("../../../../overlay/templates/mfschunkserver.cfg.j2"),
+            Self::Chunkserver => {
+                include_str!("../../../../overlay/templates/mfschunkserver.cfg.j2")
+            }
             Self::Disks => include_str!("../../../../overlay/templates/mfshdd.cfg.j2"),
         }
     }
@@ -120,19 +127,34 @@ pub fn conf(
 ) -> Result<String> {
     let each = dialect.limits_each_disk();
     // 1.6.27 has one limit for all disks, which must fit the smallest.
-    let room_of_all = disks.iter().map(|disk| room(disk.size)).min().filter(|_| !each);
+    let room_of_all = disks
+        .iter()
+        .map(|disk| room(disk.size))
+        .min()
+        .filter(|_| !each);
     let line = |disk: &DataDisk| {
         // `*` has the disk's chunks copied to others.
-        let sign = if disk.state == State::ReadOnly { "*" } else { "" };
-        let limit = if each { format!(" -{}MiB", room(disk.size)) } else { String::new() };
+        let sign = if disk.state == State::ReadOnly {
+            "*"
+        } else {
+            ""
+        };
+        let limit = if each {
+            format!(" -{}MiB", room(disk.size))
+        } else {
+            String::new()
+        };
         format!("{sign}{}{limit}", disk.point)
     };
     // 1.6.27's chunkserver does not start if it cannot lock one of its disks.
     let usable = disks.iter().filter(|disk| disk.is_usable());
     let disks: Vec<String> = usable.map(line).collect();
 
-    let mut own: Vec<Value> =
-        dialect.own(file).iter().map(|(key, value)| json!({"key": key, "value": value})).collect();
+    let mut own: Vec<Value> = dialect
+        .own(file)
+        .iter()
+        .map(|(key, value)| json!({"key": key, "value": value}))
+        .collect();
     let has_code = file == File::Chunkserver || file == File::Master && requires_auth;
     if has_code && dialect.can_authenticate() {
         own.push(json!({"key": auth::KEY, "value": auth::code(site)?}));
@@ -157,9 +179,25 @@ mod tests {
 
     fn rendered(dialect: &dyn Dialect, file: File) -> String {
         let site = example_site();
-        let disk = |name: &str, size| DataDisk { point: format!("/data/{name}"), size, state: State::Good };
-        let disks = [disk("disk1", 1 << 29), disk("disk2", 1 << 37), disk("disk3", 1 << 42)];
-        conf(dialect, file, &site, &site.founder_place(None), &disks, true).unwrap()
+        let disk = |name: &str, size| DataDisk {
+            point: format!("/data/{name}"),
+            size,
+            state: State::Good,
+        };
+        let disks = [
+            disk("disk1", 1 << 29),
+            disk("disk2", 1 << 37),
+            disk("disk3", 1 << 42),
+        ];
+        conf(
+            dialect,
+            file,
+            &site,
+            &site.founder_place(None),
+            &disks,
+            true,
+        )
+        .unwrap()
     }
 
     /// With `CIAS_WRITE_FIXTURES=1` the expected files are written anew: review the difference.
@@ -178,7 +216,11 @@ mod tests {
                     std::fs::create_dir_all(std::path::Path::new(&path).parent().unwrap()).unwrap();
                     std::fs::write(&path, &text).unwrap();
                 }
-                assert_eq!(text, std::fs::read_to_string(&path).unwrap_or_default(), "{path}");
+                assert_eq!(
+                    text,
+                    std::fs::read_to_string(&path).unwrap_or_default(),
+                    "{path}"
+                );
                 assert!(text.starts_with(MARK), "{text}");
             }
         }
@@ -194,13 +236,23 @@ mod tests {
                     let (key, _) = setting(&line).unwrap_or_else(|| panic!("{line}"));
                     let row = TABLE.iter().find(|row| row.file == file && row.key == key);
                     let row = row.unwrap_or_else(|| panic!("{key} of {file:?} is not listed"));
-                    assert!(if dialect.version() == "1.6.27" { row.old } else { row.new }, "{row:?}");
+                    assert!(
+                        if dialect.version() == "1.6.27" {
+                            row.old
+                        } else {
+                            row.new
+                        },
+                        "{row:?}"
+                    );
                     used.push((file, key.to_owned()));
                 }
             }
         }
         for row in TABLE {
-            assert!(used.contains(&(row.file, row.key.to_owned())), "{row:?} is in the table and not used");
+            assert!(
+                used.contains(&(row.file, row.key.to_owned())),
+                "{row:?} is in the table and not used"
+            );
         }
     }
 
@@ -209,23 +261,54 @@ mod tests {
         let networks = "[moosefs]\nnetworks = [\"10.254.0.0/16\", \"192.0.2.0/24\"]\n";
         let site = from_text(&format!("{}{networks}", example())).unwrap();
         for dialect in ALL {
-            let text = conf(dialect, File::Exports, &site, &site.founder_place(None), &[], true).unwrap();
+            let text = conf(
+                dialect,
+                File::Exports,
+                &site,
+                &site.founder_place(None),
+                &[],
+                true,
+            )
+            .unwrap();
             let (one, other) = ("10.254.0.0/16", "192.0.2.0/24");
             let line = |network: &str| format!("{network} / {}", dialect.export());
             let trash = |network: &str| format!("{network} . rw");
-            assert_eq!(parse(&text), [line(one), trash(one), line(other), trash(other)]);
+            assert_eq!(
+                parse(&text),
+                [line(one), trash(one), line(other), trash(other)]
+            );
         }
     }
 
     #[test]
     fn a_disk_that_cannot_be_written_is_marked_and_one_that_cannot_be_read_left_out() {
         let site = example_site();
-        let disk = |name: &str, state| DataDisk { point: format!("/data/{name}"), size: 1 << 37, state };
-        let disks = [disk("1", State::Good), disk("2", State::ReadOnly), disk("3", State::Unreadable)];
-        let text =
-            |dialect| conf(dialect, File::Disks, &site, &site.founder_place(None), &disks, true).unwrap();
+        let disk = |name: &str, state| DataDisk {
+            point: format!("/data/{name}"),
+            size: 1 << 37,
+            state,
+        };
+        let disks = [
+            disk("1", State::Good),
+            disk("2", State::ReadOnly),
+            disk("3", State::Unreadable),
+        ];
+        let text = |dialect| {
+            conf(
+                dialect,
+                File::Disks,
+                &site,
+                &site.founder_place(None),
+                &disks,
+                true,
+            )
+            .unwrap()
+        };
         assert_eq!(parse(&text(ALL[0])), ["/data/1", "*/data/2"]);
-        assert_eq!(parse(&text(ALL[1])), ["/data/1 -6553MiB", "*/data/2 -6553MiB"]);
+        assert_eq!(
+            parse(&text(ALL[1])),
+            ["/data/1 -6553MiB", "*/data/2 -6553MiB"]
+        );
     }
 
     #[test]

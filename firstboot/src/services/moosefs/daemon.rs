@@ -86,12 +86,24 @@ impl Daemon {
 
     /// Ends it by `signal`, and returns as soon as it has ended. Its own `stop` looks only once a second.
     pub fn end_by(self, system: &System, signal: Signal, limit: Duration) -> Result<()> {
-        let Some(process) = self.process(&system.root) else { return Ok(()) };
-        system.log.note(&format!("{}: ends by {signal}", self.name()));
+        let Some(process) = self.process(&system.root) else {
+            return Ok(());
+        };
+        system
+            .log
+            .note(&format!("{}: ends by {signal}", self.name()));
         // It may have ended just now.
         let _ = kill(process, signal);
-        await_soon(system.runner, limit, || self.process(&system.root).is_none().then_some(()))?
-            .with_context(|| format!("{} still runs {} s after {signal}", self.name(), limit.as_secs()))
+        await_soon(system.runner, limit, || {
+            self.process(&system.root).is_none().then_some(())
+        })?
+        .with_context(|| {
+            format!(
+                "{} still runs {} s after {signal}",
+                self.name(),
+                limit.as_secs()
+            )
+        })
     }
 
     /// This file exists while the steward has it stopped, and nobody else may start it.
@@ -138,11 +150,13 @@ impl Daemon {
 
     /// The command after which it runs with its current files; nothing if it does already.
     pub fn missing(self, system: &System) -> Result<Option<&'static str>> {
-        Ok(match (self.runs(system.runner)?, system.root.has(&self.unread())) {
-            (false, _) => Some("start").filter(|_| !system.root.has(&self.held())),
-            (true, true) => Some("reload"),
-            (true, false) => None,
-        })
+        Ok(
+            match (self.runs(system.runner)?, system.root.has(&self.unread())) {
+                (false, _) => Some("start").filter(|_| !system.root.has(&self.held())),
+                (true, true) => Some("reload"),
+                (true, false) => None,
+            },
+        )
     }
 
     /// A sentence that describes this command.

@@ -62,11 +62,18 @@ pub fn origin(known: &Known) -> anyhow::Result<Origin> {
         return refuse(format!("found metadata on {}", known.elsewhere.join(", ")));
     }
     if !is_first && !known.here.is_empty() {
-        return refuse(format!("found {} in {}", known.here.join(", "), super::DATA));
+        return refuse(format!(
+            "found {} in {}",
+            known.here.join(", "),
+            super::DATA
+        ));
     }
     // Chunks are a sign of earlier metadata: none is written before that.
     if !is_mine && !known.chunks.is_empty() {
-        return refuse(format!("found chunks of an earlier file system on {}", known.chunks.join(", ")));
+        return refuse(format!(
+            "found chunks of an earlier file system on {}",
+            known.chunks.join(", ")
+        ));
     }
     // Their chunks would be deleted as soon as these disks can be read again.
     if !is_mine && !known.unreadable.is_empty() {
@@ -101,7 +108,9 @@ pub struct Chunkserver {
 /// How many of the `wanted` copies are possible now: one for each connected chunkserver, but at least one.
 pub fn possible(wanted: u8, servers: &[Chunkserver]) -> u8 {
     let there = servers.iter().filter(|server| server.is_connected).count();
-    u8::try_from(there).unwrap_or(u8::MAX).clamp(1, wanted.max(1))
+    u8::try_from(there)
+        .unwrap_or(u8::MAX)
+        .clamp(1, wanted.max(1))
 }
 
 /// The number of copies to set; nothing if `now` can stay. It is lowered only in a new, empty file system: a
@@ -125,40 +134,178 @@ mod tests {
         let word = |text: &str| Some(text.to_owned());
         let names = |text: &str| vec![text.to_owned()];
         let none = Known::default;
-        let mine = || Known { record: word("a"), begun: word("a"), ..none() };
+        let mine = || Known {
+            record: word("a"),
+            begun: word("a"),
+            ..none()
+        };
         let no = |part: &'static str| Err((Class::Refused, part));
         for (known, wanted) in [
             (none(), Ok(Origin::Empty)),
-            (Known { ended: Some(9), running: Some(7), here: names("x"), ..none() }, Ok(Origin::Ended)),
-            (Known { ended: Some(0), ..mine() }, Ok(Origin::Ended)),
-            // Made by hand, as 1.6.27's own error message suggests.
-            (Known { ended: Some(0), here: names("metadata.mfs"), ..none() }, no("found metadata.mfs in")),
             (
-                Known { ended: Some(0), running: Some(9), here: names("metadata.mfs"), ..none() },
+                Known {
+                    ended: Some(9),
+                    running: Some(7),
+                    here: names("x"),
+                    ..none()
+                },
+                Ok(Origin::Ended),
+            ),
+            (
+                Known {
+                    ended: Some(0),
+                    ..mine()
+                },
+                Ok(Origin::Ended),
+            ),
+            // Made by hand, as 1.6.27's own error message suggests.
+            (
+                Known {
+                    ended: Some(0),
+                    here: names("metadata.mfs"),
+                    ..none()
+                },
                 no("found metadata.mfs in"),
             ),
-            (Known { running: Some(7), here: names("x"), record: word("a"), ..none() }, Ok(Origin::Running)),
-            (Known { running: Some(0), here: names("x"), record: word("a"), ..none() }, Ok(Origin::Running)),
-            (Known { here: names("changelog.0.mfs"), ..none() }, no("found changelog.0.mfs in")),
             (
-                Known { chunks: names("/data/disk1"), ..none() },
+                Known {
+                    ended: Some(0),
+                    running: Some(9),
+                    here: names("metadata.mfs"),
+                    ..none()
+                },
+                no("found metadata.mfs in"),
+            ),
+            (
+                Known {
+                    running: Some(7),
+                    here: names("x"),
+                    record: word("a"),
+                    ..none()
+                },
+                Ok(Origin::Running),
+            ),
+            (
+                Known {
+                    running: Some(0),
+                    here: names("x"),
+                    record: word("a"),
+                    ..none()
+                },
+                Ok(Origin::Running),
+            ),
+            (
+                Known {
+                    here: names("changelog.0.mfs"),
+                    ..none()
+                },
+                no("found changelog.0.mfs in"),
+            ),
+            (
+                Known {
+                    chunks: names("/data/disk1"),
+                    ..none()
+                },
                 no("found chunks of an earlier file system on /data/disk1"),
             ),
-            (Known { chunks: names("/data/disk1"), ended: Some(9), ..none() }, Ok(Origin::Ended)),
-            (Known { chunks: names("/data/disk1"), ..mine() }, Ok(Origin::Empty)),
-            (Known { unreadable: names("/data/disk1"), ..none() }, no("found /data/disk1 unreadable")),
-            (Known { unreadable: names("/data/disk1"), ended: Some(9), ..none() }, Ok(Origin::Ended)),
-            (Known { unreadable: names("/data/disk1"), ..mine() }, Ok(Origin::Empty)),
-            (Known { elsewhere: names("n2"), ..none() }, no("metadata on n2")),
-            (Known { elsewhere: names("n2"), ..mine() }, no("metadata on n2")),
-            (Known { record: word("a"), ..none() }, no("one was made (a)")),
-            (Known { record: word("a"), begun: word("b"), ..none() }, no("one was made (a)")),
-            (Known { silent: names("n3"), ..none() }, Err((Class::TryLater, "n3 cannot be asked"))),
+            (
+                Known {
+                    chunks: names("/data/disk1"),
+                    ended: Some(9),
+                    ..none()
+                },
+                Ok(Origin::Ended),
+            ),
+            (
+                Known {
+                    chunks: names("/data/disk1"),
+                    ..mine()
+                },
+                Ok(Origin::Empty),
+            ),
+            (
+                Known {
+                    unreadable: names("/data/disk1"),
+                    ..none()
+                },
+                no("found /data/disk1 unreadable"),
+            ),
+            (
+                Known {
+                    unreadable: names("/data/disk1"),
+                    ended: Some(9),
+                    ..none()
+                },
+                Ok(Origin::Ended),
+            ),
+            (
+                Known {
+                    unreadable: names("/data/disk1"),
+                    ..mine()
+                },
+                Ok(Origin::Empty),
+            ),
+            (
+                Known {
+                    elsewhere: names("n2"),
+                    ..none()
+                },
+                no("metadata on n2"),
+            ),
+            (
+                Known {
+                    elsewhere: names("n2"),
+                    ..mine()
+                },
+                no("metadata on n2"),
+            ),
+            (
+                Known {
+                    record: word("a"),
+                    ..none()
+                },
+                no("one was made (a)"),
+            ),
+            (
+                Known {
+                    record: word("a"),
+                    begun: word("b"),
+                    ..none()
+                },
+                no("one was made (a)"),
+            ),
+            (
+                Known {
+                    silent: names("n3"),
+                    ..none()
+                },
+                Err((Class::TryLater, "n3 cannot be asked")),
+            ),
             // The power failed between the note, the record, the file and its first change.
-            (Known { begun: word("a"), ..none() }, Ok(Origin::Empty)),
+            (
+                Known {
+                    begun: word("a"),
+                    ..none()
+                },
+                Ok(Origin::Empty),
+            ),
             (mine(), Ok(Origin::Empty)),
-            (Known { running: Some(0), here: names("changelog.0.mfs"), ..mine() }, Ok(Origin::Empty)),
-            (Known { running: Some(2), here: names("changelog.0.mfs"), ..mine() }, Ok(Origin::Running)),
+            (
+                Known {
+                    running: Some(0),
+                    here: names("changelog.0.mfs"),
+                    ..mine()
+                },
+                Ok(Origin::Empty),
+            ),
+            (
+                Known {
+                    running: Some(2),
+                    here: names("changelog.0.mfs"),
+                    ..mine()
+                },
+                Ok(Origin::Running),
+            ),
         ] {
             let found = origin(&known).map_err(|error| (Class::of(&error), error.to_string()));
             match (&found, wanted) {
@@ -174,9 +321,14 @@ mod tests {
     #[test]
     fn copies_are_raised_when_there_is_room_and_lowered_only_at_first() {
         let servers = |connected: u8, away: u8| {
-            let server = |is_connected| Chunkserver { address: Ipv4Addr::LOCALHOST, is_connected };
+            let server = |is_connected| Chunkserver {
+                address: Ipv4Addr::LOCALHOST,
+                is_connected,
+            };
             let there = (0..connected).map(|_| server(true));
-            there.chain((0..away).map(|_| server(false))).collect::<Vec<_>>()
+            there
+                .chain((0..away).map(|_| server(false)))
+                .collect::<Vec<_>>()
         };
         for (wanted, now, (connected, away), is_first, set) in [
             (2, 1, (1, 0), false, None),
@@ -194,14 +346,21 @@ mod tests {
             (2, 2, (2, 0), true, None),
         ] {
             let found = goal(wanted, now, &servers(connected, away), is_first);
-            assert_eq!(found, set, "{wanted} wanted, {now} now, {connected} there, {away} away");
+            assert_eq!(
+                found, set,
+                "{wanted} wanted, {now} now, {connected} there, {away} away"
+            );
         }
     }
 
     #[test]
     fn a_trash_time_is_told_in_the_dialects_unit() {
-        for (wanted, unit, told) in [(86400, 3600, 86400), (5400, 3600, 7200), (5400, 1, 5400), (0, 3600, 0)]
-        {
+        for (wanted, unit, told) in [
+            (86400, 3600, 86400),
+            (5400, 3600, 7200),
+            (5400, 1, 5400),
+            (0, 3600, 0),
+        ] {
             assert_eq!(trash_time(wanted, unit), told, "{wanted} {unit}");
         }
     }

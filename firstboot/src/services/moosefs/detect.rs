@@ -19,11 +19,20 @@ pub fn dialect(root: &Sysroot) -> Result<Option<&'static dyn Dialect>> {
 
 fn detect(status: &str) -> Result<Option<&'static dyn Dialect>> {
     let installed: Vec<Package> = packages(status).filter(Package::is_installed).collect();
-    let version =
-        |package: &str| installed.iter().find(|found| found.name == package).map(|found| found.version);
+    let version = |package: &str| {
+        installed
+            .iter()
+            .find(|found| found.name == package)
+            .map(|found| found.version)
+    };
     let found: Vec<&'static dyn Dialect> = ALL
         .into_iter()
-        .filter(|dialect| dialect.packages().iter().any(|package| version(package).is_some()))
+        .filter(|dialect| {
+            dialect
+                .packages()
+                .iter()
+                .any(|package| version(package).is_some())
+        })
         .collect();
     let dialect = match found[..] {
         [] => return Ok(None),
@@ -31,8 +40,10 @@ fn detect(status: &str) -> Result<Option<&'static dyn Dialect>> {
         _ => {
             let all = found.iter().flat_map(|dialect| dialect.packages()).copied();
             let there: Vec<&str> = all.filter(|package| version(package).is_some()).collect();
-            let versions: Vec<&str> =
-                found.iter().map(|dialect| dialect.version().trim_end_matches('.')).collect();
+            let versions: Vec<&str> = found
+                .iter()
+                .map(|dialect| dialect.version().trim_end_matches('.'))
+                .collect();
             return Err(Class::Refused.error(format!(
                 "MooseFS: found packages of {} ({}), wanted those of one: remove the others",
                 versions.join(" and of "),
@@ -93,25 +104,49 @@ pub(crate) mod tests {
         let (whole, other) = (status(old, "1.6.27-5"), status(new, "3.0.117-1"));
         for (text, wanted) in [
             (String::new(), "none"),
-            ("Package: bash\nStatus: install ok installed\nVersion: 4.2\n".into(), "none"),
-            (whole.replace("install ok installed", "deinstall ok config-files"), "none"),
+            (
+                "Package: bash\nStatus: install ok installed\nVersion: 4.2\n".into(),
+                "none",
+            ),
+            (
+                whole.replace("install ok installed", "deinstall ok config-files"),
+                "none",
+            ),
             (whole.clone(), "1.6.27"),
             (status(old, "1:1.6.27-5"), "1.6.27"),
             (other.clone(), "3.0."),
             (status(shipped, "4.57.5-1+cias1"), "4."),
-            (status(shipped, "5.0.1"), "Refused MooseFS: found cias-moosefs 5.0.1, wanted version 4:"),
-            (other.clone() + &status(shipped, "4.57.5"), "Refused MooseFS: found packages of 3.0 and of 4 ("),
-            (whole.clone() + &other, "Refused MooseFS: found packages of 1.6.27 and of 3.0 (mfs-master, "),
-            (status(old, "1.6.25-1"), "Refused MooseFS: found mfs-master 1.6.25-1, wanted version 1.6.27"),
+            (
+                status(shipped, "5.0.1"),
+                "Refused MooseFS: found cias-moosefs 5.0.1, wanted version 4:",
+            ),
+            (
+                other.clone() + &status(shipped, "4.57.5"),
+                "Refused MooseFS: found packages of 3.0 and of 4 (",
+            ),
+            (
+                whole.clone() + &other,
+                "Refused MooseFS: found packages of 1.6.27 and of 3.0 (mfs-master, ",
+            ),
+            (
+                status(old, "1.6.25-1"),
+                "Refused MooseFS: found mfs-master 1.6.25-1, wanted version 1.6.27",
+            ),
             (status(old, "1.6.270"), "Refused"),
-            (status(new, "4.56.6"), "Refused MooseFS: found moosefs-master 4.56.6, wanted version 3.0:"),
+            (
+                status(new, "4.56.6"),
+                "Refused MooseFS: found moosefs-master 4.56.6, wanted version 3.0:",
+            ),
             (
                 other.replace("Package: moosefs-client", "Package: x"),
                 "MissingTool MooseFS: the package moosefs-client is not",
             ),
         ] {
             let said = said(&text);
-            assert!(said.starts_with(wanted), "{said}, wanted {wanted}, of {text}");
+            assert!(
+                said.starts_with(wanted),
+                "{said}, wanted {wanted}, of {text}"
+            );
         }
     }
 }

@@ -91,11 +91,23 @@ impl Dialect for V1_6 {
     }
 
     fn packages(&self) -> &'static [&'static str] {
-        &["mfs-master", "mfs-metalogger", "mfs-chunkserver", "mfs-client", "mfs-cgi", "mfs-cgiserv"]
+        &[
+            "mfs-master",
+            "mfs-metalogger",
+            "mfs-chunkserver",
+            "mfs-client",
+            "mfs-cgi",
+            "mfs-cgiserv",
+        ]
     }
 
     fn scripts(&self) -> &'static [&'static str] {
-        &["mfs-master", "mfs-metalogger", "mfs-chunkserver", "mfs-cgiserv"]
+        &[
+            "mfs-master",
+            "mfs-metalogger",
+            "mfs-chunkserver",
+            "mfs-cgiserv",
+        ]
     }
 
     fn own(&self, file: File) -> &'static [(&'static str, &'static str)] {
@@ -170,15 +182,21 @@ impl Dialect for V3_0 {
     }
 
     fn scripts(&self) -> &'static [&'static str] {
-        &["moosefs-master", "moosefs-metalogger", "moosefs-chunkserver", "moosefs-cgiserv"]
+        &[
+            "moosefs-master",
+            "moosefs-metalogger",
+            "moosefs-chunkserver",
+            "moosefs-cgiserv",
+        ]
     }
 
     fn own(&self, file: File) -> &'static [(&'static str, &'static str)] {
         match file {
             File::Master => &[("ATIME_MODE", "4")],
-            File::Chunkserver => {
-                &[("HDD_FSYNC_BEFORE_CLOSE", "1"), ("ALLOW_STARTING_WITH_INVALID_DISKS", "1")]
-            }
+            File::Chunkserver => &[
+                ("HDD_FSYNC_BEFORE_CLOSE", "1"),
+                ("ALLOW_STARTING_WITH_INVALID_DISKS", "1"),
+            ],
             File::Metalogger | File::Disks | File::Exports => &[],
         }
     }

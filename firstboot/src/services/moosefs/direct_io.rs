@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn openvz_needs_the_option_and_other_kernels_do_not() {
-        let plain = "mfs#cias-pve-master:9421 /mnt/mfs fuse rw,user_id=0,group_id=0,allow_other 0 0";
+        let plain =
+            "mfs#cias-pve-master:9421 /mnt/mfs fuse rw,user_id=0,group_id=0,allow_other 0 0";
         let direct = plain.replace("allow_other", "allow_other,direct_enable");
         let shipped = detect::tests::status(&V4, "4.57.5-1+cias1");
         let own = detect::tests::status(&V3_0, "3.0.117-1");
@@ -65,7 +66,11 @@ mod tests {
             put(&tree.root().path("/var/lib/dpkg/status"), packages);
             put(&tree.root().path("/proc/mounts"), mount);
 
-            assert_eq!(is_supported(&tree.root()).unwrap(), wanted, "{kernel} {mount} {packages}");
+            assert_eq!(
+                is_supported(&tree.root()).unwrap(),
+                wanted,
+                "{kernel} {mount} {packages}"
+            );
         }
     }
 }

@@ -40,10 +40,17 @@ pub fn look(system: &System, me: &NodeAddress) -> Result<Known> {
     let known = Known {
         ended: metadata::version_of(root, metadata::ENDED)?,
         running: metadata::version_of(root, metadata::RUNNING)?,
-        here: metadata::known(names.iter().map(String::as_str)).into_iter().map(str::to_owned).collect(),
+        here: metadata::known(names.iter().map(String::as_str))
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
         ..Known::default()
     };
-    let is_enough = if known.ended.is_some() { known.ended } else { known.running };
+    let is_enough = if known.ended.is_some() {
+        known.ended
+    } else {
+        known.running
+    };
     if metadata::is_a_base(is_enough) {
         return Ok(known);
     }
@@ -52,12 +59,15 @@ pub fn look(system: &System, me: &NodeAddress) -> Result<Known> {
             "the cluster's file system is not mounted at /etc/pve, so that nobody knows whether there is metadata: `service pve-cluster status` tells why",
         ));
     }
-    let (readable, broken): (Vec<_>, Vec<_>) = data_disks(system)?.into_iter().partition(DataDisk::is_usable);
+    let (readable, broken): (Vec<_>, Vec<_>) = data_disks(system)?
+        .into_iter()
+        .partition(DataDisk::is_usable);
     // A disk with errors may not be mounted, so that those in fstab count too.
     let listed = disks::points(root)?.into_iter();
     let unreadable = broken.into_iter().map(|disk| disk.point).chain(listed);
-    let unreadable: BTreeSet<String> =
-        unreadable.filter(|point| readable.iter().all(|disk| disk.point != *point)).collect();
+    let unreadable: BTreeSet<String> = unreadable
+        .filter(|point| readable.iter().all(|disk| disk.point != *point))
+        .collect();
     let mut known = Known {
         record: note(root, &record())?,
         begun: note(root, BEGUN)?,
@@ -78,7 +88,12 @@ pub fn look(system: &System, me: &NodeAddress) -> Result<Known> {
         if name == me.name {
             continue;
         }
-        match node.ip.map(|address| ask(system, &address.to_string())).transpose()?.flatten() {
+        match node
+            .ip
+            .map(|address| ask(system, &address.to_string()))
+            .transpose()?
+            .flatten()
+        {
             None => known.silent.push(name),
             Some(true) => known.elsewhere.push(name),
             Some(false) => {}
@@ -98,7 +113,10 @@ fn note(root: &Sysroot, path: &str) -> Result<Option<String>> {
 fn chunks(system: &System, disks: Vec<DataDisk>) -> Result<Vec<String>> {
     let holds = |point: &str| -> Result<bool> {
         // The chunkserver makes 256 folders, 00 to FF, before it has any chunk.
-        for folder in metadata::names(&system.root, point)?.iter().filter(|folder| folder.len() == 2) {
+        for folder in metadata::names(&system.root, point)?
+            .iter()
+            .filter(|folder| folder.len() == 2)
+        {
             let names = metadata::names(&system.root, &format!("{point}/{folder}"))?;
             if names.iter().any(|name| name.starts_with("chunk_")) {
                 return Ok(true);
@@ -140,8 +158,15 @@ pub fn begin(root: &Sysroot, me: &NodeAddress) -> Result<()> {
     let record = record();
     let begun = note(root, BEGUN)?.filter(|text| !text.is_empty());
     let text = begun.unwrap_or_else(|| {
-        let at = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
-        format!("by {} with {} at {at}, number {:016x}", me.name, me.address, fastrand::u64(..))
+        let at = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .map_or(0, |time| time.as_secs());
+        format!(
+            "by {} with {} at {at}, number {:016x}",
+            me.name,
+            me.address,
+            fastrand::u64(..)
+        )
     });
     files::write_if_changed(&root.path(BEGUN), format!("{text}\n"), 0o644)?;
     if note(root, &record)?.as_deref() != Some(&text) {

@@ -41,7 +41,9 @@ pub fn set(runner: &dyn Runner, dialect: &dyn Dialect, mount_point: &str, goal: 
     } else {
         Command::new("mfssetgoal").args(["-r", &goal.to_string()])
     };
-    runner.run(&call.arg(mount_point).limit(CHANGE_TIMEOUT)).map(drop)
+    runner
+        .run(&call.arg(mount_point).limit(CHANGE_TIMEOUT))
+        .map(drop)
 }
 
 /// Returns the name of the storage class with `goal` copies, and creates the class if it is missing.
@@ -63,7 +65,11 @@ fn provide_class(runner: &dyn Runner, mount_point: &str, goal: u8) -> Result<Str
 }
 
 fn has_class(runner: &dyn Runner, mount_point: &str, class: &str) -> Result<bool> {
-    let output = runner.run(&Command::new("mfslistsclass").args(["-M", mount_point]).limit(QUERY_TIMEOUT))?;
+    let output = runner.run(
+        &Command::new("mfslistsclass")
+            .args(["-M", mount_point])
+            .limit(QUERY_TIMEOUT),
+    )?;
     Ok(output.stdout.lines().any(|line| line.trim() == class))
 }
 
@@ -81,9 +87,13 @@ mod tests {
 
     #[test]
     fn only_a_plain_number_of_copies_is_a_goal() {
-        for (class, wanted) in
-            [("2CP", Some(2)), ("9CP", Some(9)), ("3", Some(3)), ("EC4+1", None), ("CP", None)]
-        {
+        for (class, wanted) in [
+            ("2CP", Some(2)),
+            ("9CP", Some(9)),
+            ("3", Some(3)),
+            ("EC4+1", None),
+            ("CP", None),
+        ] {
             let fake = Fake::default().prints("mfsgetsclass", &format!("/mnt/mfs: {class}\n"));
             assert_eq!(get(&fake, &V4, "/mnt/mfs").unwrap(), wanted, "{class}");
         }
@@ -93,7 +103,13 @@ mod tests {
     fn a_class_is_created_only_if_it_is_missing() {
         for (goal, wanted) in [
             (3, &["mfssetsclass -r 3CP /mnt/mfs"][..]),
-            (4, &["mfscreatesclass -M /mnt/mfs -K '*,*,*,*' 4CP", "mfssetsclass -r 4CP /mnt/mfs"]),
+            (
+                4,
+                &[
+                    "mfscreatesclass -M /mnt/mfs -K '*,*,*,*' 4CP",
+                    "mfssetsclass -r 4CP /mnt/mfs",
+                ],
+            ),
         ] {
             let fake = Fake::default().prints("mfslistsclass", STOCK_CLASSES);
             set(&fake, &V4, "/mnt/mfs", goal).unwrap();
@@ -107,10 +123,21 @@ mod tests {
             let was_listed = AtomicBool::new(false);
             let list = move |_: &str| {
                 let is_second_call = was_listed.swap(true, Ordering::Relaxed);
-                let added = if is_second_call && another_was_first { "4CP\n" } else { "" };
-                Output { stdout: format!("{STOCK_CLASSES}{added}"), ..Output::default() }
+                let added = if is_second_call && another_was_first {
+                    "4CP\n"
+                } else {
+                    ""
+                };
+                Output {
+                    stdout: format!("{STOCK_CLASSES}{added}"),
+                    ..Output::default()
+                }
             };
-            let fake = Fake::default().answers("mfslistsclass", list).fails("mfscreatesclass", 1, "refused");
+            let fake = Fake::default().answers("mfslistsclass", list).fails(
+                "mfscreatesclass",
+                1,
+                "refused",
+            );
 
             assert_eq!(set(&fake, &V4, "/mnt/mfs", 4).is_ok(), another_was_first);
         }

@@ -69,21 +69,35 @@ pub struct Label {
 impl Label {
     /// This node's label.
     pub fn read(root: &Sysroot) -> Result<Self> {
-        Ok(Self::of(root, DATA)?.unwrap_or(Self { reign: FIRST, ..Self::default() }))
+        Ok(Self::of(root, DATA)?.unwrap_or(Self {
+            reign: FIRST,
+            ..Self::default()
+        }))
     }
 
     fn of(root: &Sysroot, folder: &str) -> Result<Option<Self>> {
         let path = format!("{folder}/{LABEL}");
         let text = files::edited(&root.path(&path))?;
-        text.map(|text| serde_json::from_str(&text).with_context(|| format!("reading {path}"))).transpose()
+        text.map(|text| serde_json::from_str(&text).with_context(|| format!("reading {path}")))
+            .transpose()
     }
 
     /// The label of the history that `reign` begins at this `version` of this one.
     #[must_use]
     pub fn followed_by(&self, reign: u64, version: u64) -> Self {
-        let left = Mark { history: self.reign, version };
-        let after = std::iter::once(left).chain(self.after.iter().copied()).take(ANCESTORS).collect();
-        Self { reign, after, forks: self.forks.clone() }
+        let left = Mark {
+            history: self.reign,
+            version,
+        };
+        let after = std::iter::once(left)
+            .chain(self.after.iter().copied())
+            .take(ANCESTORS)
+            .collect();
+        Self {
+            reign,
+            after,
+            forks: self.forks.clone(),
+        }
     }
 
     /// Is `history` this one, or one of those before it?
@@ -111,7 +125,10 @@ pub struct Summary {
 impl Summary {
     /// How far it reaches.
     pub fn mark(&self) -> Mark {
-        Mark { history: self.label.reign, version: self.version }
+        Mark {
+            history: self.label.reign,
+            version: self.version,
+        }
     }
 }
 
@@ -138,14 +155,17 @@ pub fn path(root: &Sysroot, name: &str) -> PathBuf {
 pub fn holding(root: &Sysroot) -> Result<Holding> {
     let whole = [FETCHED, RUNNING, ENDED].into_iter().filter_map(|name| {
         let mut file = File::open(path(root, name)).ok()?;
-        let version =
-            restore::whole_version(&mut file).ok().filter(|found| metadata::is_a_base(Some(*found)))?;
+        let version = restore::whole_version(&mut file)
+            .ok()
+            .filter(|found| metadata::is_a_base(Some(*found)))?;
         Some((version, name, file))
     });
     let (version, name, base) = whole
         .max_by_key(|(version, ..)| *version)
         .with_context(|| format!("{DATA}: found no whole file of metadata with a change in it"))?;
-    let is_origin = [ENDED, RUNNING].iter().any(|name| path(root, name).exists());
+    let is_origin = [ENDED, RUNNING]
+        .iter()
+        .any(|name| path(root, name).exists());
     // The last log before the base tells which of its chunks are locked.
     let logs = logs(root, version - 1)?;
     let join = |prefix: &str| {
@@ -153,24 +173,48 @@ pub fn holding(root: &Sysroot) -> Result<Holding> {
         changes::join(chosen.map(|(_, bytes)| &bytes[..]), version)
     };
     // A founder that lost power before the nodes voted went on from its own logs, whatever its metalogger had.
-    let changes =
-        join("changelog").or_else(|error| if is_origin { join("changelog.") } else { Err(error) })?;
-    let sessions = SESSIONS.iter().find_map(|name| fs::read(path(root, name)).ok()).unwrap_or_default();
+    let changes = join("changelog").or_else(|error| {
+        if is_origin {
+            join("changelog.")
+        } else {
+            Err(error)
+        }
+    })?;
+    let sessions = SESSIONS
+        .iter()
+        .find_map(|name| fs::read(path(root, name)).ok())
+        .unwrap_or_default();
     // A file that was restored and never served has the same name, and no log of the server beside it.
     let is_complete = name == ENDED && logs.iter().any(|(name, _)| name.starts_with("changelog."));
-    let last_lines = logs.iter().filter_map(|(_, bytes)| changes::lines(bytes).next_back());
-    let times =
-        last_lines.filter(|(number, _)| *number < changes.next).filter_map(|(_, line)| changes::time(line));
+    let last_lines = logs
+        .iter()
+        .filter_map(|(_, bytes)| changes::lines(bytes).next_back());
+    let times = last_lines
+        .filter(|(number, _)| *number < changes.next)
+        .filter_map(|(_, line)| changes::time(line));
     let changed_at = times.max().unwrap_or_default();
-    let mut summary =
-        Summary { label: Label::read(root)?, version: changes.next, is_origin, is_complete, changed_at };
+    let mut summary = Summary {
+        label: Label::read(root)?,
+        version: changes.next,
+        is_origin,
+        is_complete,
+        changed_at,
+    };
     summary.is_complete |= root.json(KILLED_AT) == Some(summary.mark());
-    Ok(Holding { summary, base, base_name: name, changes, sessions })
+    Ok(Holding {
+        summary,
+        base,
+        base_name: name,
+        changes,
+        sessions,
+    })
 }
 
 /// The size in bytes of this node's largest file of metadata.
 pub fn base_size(root: &Sysroot) -> u64 {
-    let files = [FETCHED, RUNNING, ENDED].into_iter().filter_map(|name| fs::metadata(path(root, name)).ok());
+    let files = [FETCHED, RUNNING, ENDED]
+        .into_iter()
+        .filter_map(|name| fs::metadata(path(root, name)).ok());
     files.map(|file| file.len()).max().unwrap_or_default()
 }
 
@@ -179,7 +223,10 @@ pub(super) fn own_files(root: &Sysroot) -> Result<Vec<String>> {
     let names = metadata::names(root, DATA)?;
     let known = metadata::known(names.iter().map(String::as_str));
     let all = known.into_iter().chain(SESSIONS).chain([LABEL]);
-    Ok(all.filter(|name| path(root, name).exists()).map(str::to_owned).collect())
+    Ok(all
+        .filter(|name| path(root, name).exists())
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Puts those files onto the disk.
@@ -193,7 +240,10 @@ pub fn sync(root: &Sysroot) -> Result<()> {
 
 /// Notes that the metadata server has ended, and has logged all that it did.
 pub fn note_as_complete(root: &Sysroot) -> Result<()> {
-    let mark = Mark { history: Label::read(root)?.reign, version: reached(root).unwrap_or_default() };
+    let mark = Mark {
+        history: Label::read(root)?.reign,
+        version: reached(root).unwrap_or_default(),
+    };
     files::write(&root.path(KILLED_AT), serde_json::to_vec(&mark)?, 0o644)
 }
 
@@ -202,7 +252,8 @@ fn logs(root: &Sysroot, from: u64) -> Result<Vec<(String, Vec<u8>)>> {
     let mut found = Vec::new();
     for name in metadata::names(root, DATA)? {
         let path = path(root, &name);
-        let is_log = name.starts_with("changelog") && path.extension().is_some_and(|end| end == "mfs");
+        let is_log =
+            name.starts_with("changelog") && path.extension().is_some_and(|end| end == "mfs");
         if is_log && last_change(&path).is_none_or(|last| last >= from) {
             found.extend(metadata::found(&name, fs::read(path))?.map(|bytes| (name, bytes)));
         }
@@ -214,11 +265,21 @@ fn logs(root: &Sysroot, from: u64) -> Result<Vec<(String, Vec<u8>)>> {
 pub(super) fn last_change(path: &Path) -> Option<u64> {
     const TAIL: u64 = 4096;
     let mut file = File::open(path).ok()?;
-    let start = file.seek(SeekFrom::Start(file.metadata().ok()?.len().saturating_sub(TAIL))).ok()?;
+    let start = file
+        .seek(SeekFrom::Start(
+            file.metadata().ok()?.len().saturating_sub(TAIL),
+        ))
+        .ok()?;
     let mut tail = Vec::new();
     file.read_to_end(&mut tail).ok()?;
-    let first = if start == 0 { 0 } else { tail.iter().position(|byte| *byte == b'\n')? + 1 };
-    changes::lines(&tail[first..]).next_back().map(|(number, _)| number)
+    let first = if start == 0 {
+        0
+    } else {
+        tail.iter().position(|byte| *byte == b'\n')? + 1
+    };
+    changes::lines(&tail[first..])
+        .next_back()
+        .map(|(number, _)| number)
 }
 
 /// The version that the metadata server of this node has reached; nothing if its current log is empty.
@@ -232,8 +293,9 @@ pub(super) fn changes_from(root: &Sysroot, from: u64, prefix: &str) -> Result<Ve
     let logs = logs(root, from)?;
     let chosen = logs.iter().filter(|(name, _)| name.starts_with(prefix));
     let mut lines = BTreeMap::new();
-    for (number, line) in
-        chosen.flat_map(|(_, bytes)| changes::lines(bytes)).filter(|(number, _)| *number >= from)
+    for (number, line) in chosen
+        .flat_map(|(_, bytes)| changes::lines(bytes))
+        .filter(|(number, _)| *number >= from)
     {
         lines.entry(number).or_insert(line);
     }
@@ -243,11 +305,17 @@ pub(super) fn changes_from(root: &Sysroot, from: u64, prefix: &str) -> Result<Ve
 /// The changes by users that this node has and the history `new` has not.
 pub fn lost(root: &Sysroot, new: &Label) -> Result<Vec<u8>> {
     let own = Label::read(root)?.reign;
-    let Some(left) = new.after.iter().find(|left| left.history == own) else { return Ok(Vec::new()) };
+    let Some(left) = new.after.iter().find(|left| left.history == own) else {
+        return Ok(Vec::new());
+    };
     // A metalogger that missed the takeover may have changes of the new history behind those of the old one.
     let log = changes_from(root, left.version, "changelog.")?;
     let lines = changes::lines(&log).map(|(_, line)| line);
-    Ok(lines.filter(|line| changes::is_by_a_user(line)).flatten().copied().collect())
+    Ok(lines
+        .filter(|line| changes::is_by_a_user(line))
+        .flatten()
+        .copied()
+        .collect())
 }
 
 /// Makes [`INCOMING`] anew, empty.
@@ -261,7 +329,11 @@ pub fn begin(root: &Sysroot) -> Result<PathBuf> {
 
 /// Replaces this node's metadata by the files in [`INCOMING`]. Neither metalogger nor metadata server may run.
 pub fn replace(root: &Sysroot, label: &Label) -> Result<()> {
-    files::write(&root.path(INCOMING).join(LABEL), serde_json::to_vec(label)?, 0o644)?;
+    files::write(
+        &root.path(INCOMING).join(LABEL),
+        serde_json::to_vec(label)?,
+        0o644,
+    )?;
     files::rename(&root.path(INCOMING), &root.path(COMPLETE))?;
     finish(root)
 }
@@ -297,8 +369,12 @@ pub fn finish(root: &Sysroot) -> Result<()> {
 /// The version that the metalogger of this node has reached.
 pub fn logged(root: &Sysroot) -> u64 {
     // What it missed before its start is only in the log that it has fetched.
-    let changes = ["changelog_ml.0.mfs", "changelog_ml.1.mfs", "changelog_ml_back.0.mfs"]
-        .map(|name| last_change(&path(root, name)).map(|last| last + 1));
+    let changes = [
+        "changelog_ml.0.mfs",
+        "changelog_ml.1.mfs",
+        "changelog_ml_back.0.mfs",
+    ]
+    .map(|name| last_change(&path(root, name)).map(|last| last + 1));
     changes
         .into_iter()
         .chain(metadata::version_of(root, metadata::FETCHED))

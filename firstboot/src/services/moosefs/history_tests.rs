@@ -4,7 +4,9 @@ use crate::tree::Tree;
 /// A node with these files in its data directory.
 pub(crate) fn node(files: &[(&str, &[u8])]) -> Tree {
     let (user, group) = (nix::unistd::getuid(), nix::unistd::getgid());
-    let tree = Tree::from_text(&format!("/etc/passwd = mfs:x:{user}:{group}::/:\n{DATA}/\n"));
+    let tree = Tree::from_text(&format!(
+        "/etc/passwd = mfs:x:{user}:{group}::/:\n{DATA}/\n"
+    ));
     for (name, bytes) in files {
         crate::tree::cluster::put(&path(&tree.root(), name), bytes);
     }
@@ -13,7 +15,13 @@ pub(crate) fn node(files: &[(&str, &[u8])]) -> Tree {
 
 /// A whole file of metadata.
 pub(crate) fn file(version: u64) -> Vec<u8> {
-    [&b"MFSM 2.0"[..], &version.to_be_bytes(), &[0; 8], b"[MFS EOF MARKER]"].concat()
+    [
+        &b"MFSM 2.0"[..],
+        &version.to_be_bytes(),
+        &[0; 8],
+        b"[MFS EOF MARKER]",
+    ]
+    .concat()
 }
 
 #[test]
@@ -21,19 +29,44 @@ fn a_node_offers_its_newest_whole_file_with_all_its_logs() {
     let (five, nine) = (&file(5)[..], &file(9)[..]);
     for (files, wanted) in [
         (
-            vec![(FETCHED, five), ("changelog_ml_back.0.mfs", b"5: a\n"), ("changelog_ml.0.mfs", b"6: b\n")],
+            vec![
+                (FETCHED, five),
+                ("changelog_ml_back.0.mfs", b"5: a\n"),
+                ("changelog_ml.0.mfs", b"6: b\n"),
+            ],
             Some((7, false, false)),
         ),
-        (vec![(FETCHED, five), ("changelog_ml.tmp", b"5: a\n")], Some((5, false, false))),
-        (vec![(RUNNING, five), (FETCHED, nine)], Some((9, true, false))),
-        (vec![(RUNNING, &nine[..30]), (FETCHED, five)], Some((5, true, false))),
-        (vec![(ENDED, nine), ("changelog.1.mfs", b"8: a\n")], Some((9, true, true))),
+        (
+            vec![(FETCHED, five), ("changelog_ml.tmp", b"5: a\n")],
+            Some((5, false, false)),
+        ),
+        (
+            vec![(RUNNING, five), (FETCHED, nine)],
+            Some((9, true, false)),
+        ),
+        (
+            vec![(RUNNING, &nine[..30]), (FETCHED, five)],
+            Some((5, true, false)),
+        ),
+        (
+            vec![(ENDED, nine), ("changelog.1.mfs", b"8: a\n")],
+            Some((9, true, true)),
+        ),
         (vec![(ENDED, nine)], Some((9, true, false))),
-        (vec![(FETCHED, five), ("changelog_ml.0.mfs", b"5: a\n5: b\n")], None),
+        (
+            vec![(FETCHED, five), ("changelog_ml.0.mfs", b"5: a\n5: b\n")],
+            None,
+        ),
         (vec![(FETCHED, &file(1)), (ENDED, metadata::EMPTY)], None),
     ] {
-        let found = holding(&node(&files).root()).ok().map(|found| found.summary);
-        assert_eq!(found.map(|it| (it.version, it.is_origin, it.is_complete)), wanted, "{files:?}");
+        let found = holding(&node(&files).root())
+            .ok()
+            .map(|found| found.summary);
+        assert_eq!(
+            found.map(|it| (it.version, it.is_origin, it.is_complete)),
+            wanted,
+            "{files:?}"
+        );
     }
 }
 
@@ -41,8 +74,14 @@ fn a_node_offers_its_newest_whole_file_with_all_its_logs() {
 fn a_former_master_lists_what_users_changed_after_the_takeover() {
     let log = b"5: 9|CREATE(1,kept):7\n6: 9|CREATE(1,lost):8\n7: 9|FREEINODES():0\n";
     let tree = node(&[("changelog.0.mfs", log)]);
-    let new = Label::read(&tree.root()).unwrap().followed_by(2, 6).followed_by(3, 99);
-    assert_eq!(lost(&tree.root(), &new).unwrap(), b"6: 9|CREATE(1,lost):8\n");
+    let new = Label::read(&tree.root())
+        .unwrap()
+        .followed_by(2, 6)
+        .followed_by(3, 99);
+    assert_eq!(
+        lost(&tree.root(), &new).unwrap(),
+        b"6: 9|CREATE(1,lost):8\n"
+    );
 }
 
 #[test]
@@ -62,7 +101,13 @@ fn a_replacement_that_was_cut_short_anywhere_ends_with_the_new_files_and_keeps_t
             .map(|(at, name)| format!("{at}/{name}"))
             .collect();
         let contents = [&b"log"[..], b"old", label, b"new"];
-        let tree = node(&names.iter().map(String::as_str).zip(contents).collect::<Vec<_>>());
+        let tree = node(
+            &names
+                .iter()
+                .map(String::as_str)
+                .zip(contents)
+                .collect::<Vec<_>>(),
+        );
         let root = tree.root();
         assert!(is_unfinished(&root));
         finish(&root).unwrap();
@@ -76,11 +121,15 @@ fn a_replacement_that_was_cut_short_anywhere_ends_with_the_new_files_and_keeps_t
 fn lost_changes_are_listed_although_the_log_with_the_first_of_them_is_gone() {
     let tree = node(&[("changelog.5.mfs", b"900: 9|CREATE(1,lost):8\n")]);
     let new = Label::read(&tree.root()).unwrap().followed_by(2, 6);
-    assert_eq!(lost(&tree.root(), &new).unwrap(), b"900: 9|CREATE(1,lost):8\n");
+    assert_eq!(
+        lost(&tree.root(), &new).unwrap(),
+        b"900: 9|CREATE(1,lost):8\n"
+    );
 }
 
 #[test]
-fn a_label_and_a_summary_of_an_earlier_release_are_read_and_a_label_without_forks_is_written_as_before() {
+fn a_label_and_a_summary_of_an_earlier_release_are_read_and_a_label_without_forks_is_written_as_before()
+ {
     let label = r#"{"reign":2,"after":[{"history":1,"version":6}]}"#;
     let text = format!(r#"{{"label":{label},"version":9,"is_origin":true,"is_complete":false}}"#);
     let summary: Summary = serde_json::from_str(&text).unwrap();

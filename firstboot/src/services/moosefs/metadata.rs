@@ -30,14 +30,21 @@ pub fn version(bytes: &[u8]) -> Result<u64> {
         return Ok(0);
     }
     let number = |at: usize| {
-        let field = bytes.get(at..at + 8).and_then(|field| <[u8; 8]>::try_from(field).ok());
-        field.map(u64::from_be_bytes).context("it ends within its header")
+        let field = bytes
+            .get(at..at + 8)
+            .and_then(|field| <[u8; 8]>::try_from(field).ok());
+        field
+            .map(u64::from_be_bytes)
+            .context("it ends within its header")
     };
     match bytes.get(..8).unwrap_or(bytes) {
         b"MFSM 1.5" | b"MFSM 1.6" | b"MFSM 1.7" => number(12),
         [b'M', b'F', b'S', b'M', b' ', b'2'..=b'4', b'.', b'0'..=b'9'] => number(8),
         other => {
-            bail!("found {:?} as its first bytes, wanted MFSM and a version", String::from_utf8_lossy(other))
+            bail!(
+                "found {:?} as its first bytes, wanted MFSM and a version",
+                String::from_utf8_lossy(other)
+            )
         }
     }
 }
@@ -57,7 +64,9 @@ pub(super) fn found<T>(path: &str, looked: io::Result<T>) -> Result<Option<T>> {
 /// The sorted names in a folder; none if it is not there.
 pub(super) fn names(root: &Sysroot, path: &str) -> Result<Vec<String>> {
     let looked = std::fs::read_dir(root.path(path)).and_then(|entries| {
-        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+        entries
+            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+            .collect()
     });
     let mut names: Vec<String> = found(path, looked)?.unwrap_or_default();
     names.sort();
@@ -67,10 +76,16 @@ pub(super) fn names(root: &Sysroot, path: &str) -> Result<Vec<String>> {
 /// The version of a file in [`DATA`]; nothing if it is not there.
 pub fn version_of(root: &Sysroot, name: &str) -> Result<Option<u64>> {
     let path = format!("{DATA}/{name}");
-    let Some(file) = found(&path, File::open(root.path(&path)))? else { return Ok(None) };
+    let Some(file) = found(&path, File::open(root.path(&path)))? else {
+        return Ok(None);
+    };
     let mut bytes = Vec::new();
-    file.take(HEADER as u64).read_to_end(&mut bytes).with_context(|| format!("reading {path}"))?;
-    version(&bytes).map(Some).with_context(|| format!("reading {path}"))
+    file.take(HEADER as u64)
+        .read_to_end(&mut bytes)
+        .with_context(|| format!("reading {path}"))?;
+    version(&bytes)
+        .map(Some)
+        .with_context(|| format!("reading {path}"))
 }
 
 /// Can metadata be restored from a file of this version? 1.6.27 skips the log of version 0, and the first
@@ -95,7 +110,8 @@ mod tests {
 
     /// First bytes of real files: from 1.6.27 after 4 changes and after none, from 3.0.117 after 8.
     const OLD: &[u8] = b"MFSM 1.5\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x04\x00\x00\x00\x02";
-    const OLD_FIRST: &[u8] = b"MFSM 1.5\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x01";
+    const OLD_FIRST: &[u8] =
+        b"MFSM 1.5\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x01";
     const NEW: &[u8] = b"MFSM 2.0\x00\x00\x00\x00\x00\x00\x00\x08\x6b\x0b\x3e\xeb\x5c\x3f\xbb\x29";
 
     #[test]
@@ -122,7 +138,10 @@ mod tests {
         let tree = Tree::from_text("/var/lib/mfs/metadata.mfs = x\n");
         assert_eq!(version_of(&tree.root(), RUNNING).unwrap(), None);
         let error = version_of(&tree.root(), ENDED).unwrap_err();
-        assert!(format!("{error:#}").contains("reading /var/lib/mfs/metadata.mfs: found \"x"), "{error:#}");
+        assert!(
+            format!("{error:#}").contains("reading /var/lib/mfs/metadata.mfs: found \"x"),
+            "{error:#}"
+        );
         std::fs::write(tree.root().path("/var/lib/mfs/metadata.mfs"), NEW).unwrap();
         assert_eq!(version_of(&tree.root(), ENDED).unwrap(), Some(8));
     }
@@ -140,6 +159,13 @@ mod tests {
             "metadata.crc",
             "old.5",
         ];
-        assert_eq!(known(names), ["metadata_ml.tmp", "metadata.mfs.back.1", "changelog_ml.0.mfs"]);
+        assert_eq!(
+            known(names),
+            [
+                "metadata_ml.tmp",
+                "metadata.mfs.back.1",
+                "changelog_ml.0.mfs"
+            ]
+        );
     }
 }

@@ -3,7 +3,9 @@
 /// The lines of `text` without comments and with single blanks. `A=1` stays different from `A = 1`, because
 /// 1.6.27 rejects a whole file that has no blanks around the sign (docs/facts.md 18).
 pub fn parse(text: &str) -> Vec<String> {
-    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let lines = text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'));
     let words = lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
     words.filter(|line| !line.is_empty()).collect()
 }
@@ -30,6 +32,9 @@ mod tests {
         ] {
             assert_eq!(parse(other) == one, is_same, "{other}");
         }
-        assert_eq!((setting("A = 1"), setting("/data/x -5MiB")), (Some(("A", "1")), None));
+        assert_eq!(
+            (setting("A = 1"), setting("/data/x -5MiB")),
+            (Some(("A", "1")), None)
+        );
     }
 }

@@ -42,21 +42,34 @@ struct Log<'a> {
 /// no dialect accepts the log. `rest` begins after the changes that the base already has: with `-f`
 /// 1.6.27 applies nothing after one of these.
 fn read(bytes: &[u8], base: u64) -> Log<'_> {
-    let whole = &bytes[..bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1)];
+    let whole = &bytes[..bytes
+        .iter()
+        .rposition(|byte| *byte == b'\n')
+        .map_or(0, |at| at + 1)];
     let lines = || whole.split_inclusive(|byte| *byte == b'\n');
     // A line without a number is kept: the tool decides about it.
     let known = lines().take_while(|line| number(line).is_some_and(|number| number < base));
     let rest = &whole[known.map(<[u8]>::len).sum()..];
-    Log { whole, rest, last: lines().next_back().and_then(number) }
+    Log {
+        whole,
+        rest,
+        last: lines().next_back().and_then(number),
+    }
 }
 
 /// Those of `names` that are the metadata server's own logs.
 fn logs<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {
     let is_log = |name: &&str| {
-        let number = name.strip_prefix("changelog.").and_then(|rest| rest.strip_suffix(".mfs"));
+        let number = name
+            .strip_prefix("changelog.")
+            .and_then(|rest| rest.strip_suffix(".mfs"));
         number.is_some_and(|number| number.parse::<u16>().is_ok())
     };
-    names.into_iter().map(String::as_str).filter(is_log).collect()
+    names
+        .into_iter()
+        .map(String::as_str)
+        .filter(is_log)
+        .collect()
 }
 
 /// Restores [`metadata::ENDED`] from the files that are there, and gives it to `account`.
@@ -66,7 +79,10 @@ pub fn restore(system: &System, dialect: &dyn Dialect, account: (u32, u32)) -> R
     let stage = root.path(STAGE);
     let base = version_of(root, metadata::RUNNING)?;
     let Some(base) = base.filter(|base| metadata::is_a_base(Some(*base))) else {
-        return Err(refuse(&format!("its version is {}, wanted more than 1", base.unwrap_or_default())));
+        return Err(refuse(&format!(
+            "its version is {}, wanted more than 1",
+            base.unwrap_or_default()
+        )));
     };
     // Left by an interrupted attempt.
     files::remove_folder(&stage)?;
@@ -97,8 +113,14 @@ pub fn restore(system: &System, dialect: &dyn Dialect, account: (u32, u32)) -> R
         files::set_owner(&copy, account)?;
     }
     let result = stage.join(metadata::ENDED);
-    replay(system, dialect, &stage, if wanted == base { &[] } else { &used }, wanted)?
-        .map_err(|why| refuse(&why))?;
+    replay(
+        system,
+        dialect,
+        &stage,
+        if wanted == base { &[] } else { &used },
+        wanted,
+    )?
+    .map_err(|why| refuse(&why))?;
     files::set_owner(&result, account)?;
     files::rename(&result, &at(metadata::ENDED))?;
     system.log.say(&format!(
@@ -120,7 +142,9 @@ pub fn replay(
     let result = stage.join(metadata::ENDED);
     if logs.is_empty() {
         let mut from = open(&stage.join(metadata::RUNNING))?;
-        files::write_by(&result, 0o640, |to| std::io::copy(&mut from, to).map(drop).context("copying it"))?;
+        files::write_by(&result, 0o640, |to| {
+            std::io::copy(&mut from, to).map(drop).context("copying it")
+        })?;
     } else {
         let output = run(system, dialect, stage, logs)?;
         if output.code != 0 || !result.exists() {
@@ -128,21 +152,31 @@ pub fn replay(
         }
     }
     let mut file = open(&result)?;
-    file.sync_all().with_context(|| format!("syncing {}", result.display()))?;
+    file.sync_all()
+        .with_context(|| format!("syncing {}", result.display()))?;
     let found = match whole_version(&mut file) {
         Ok(found) if found == wanted => return Ok(Ok(())),
         Ok(found) => format!("has version {found}"),
         Err(found) => found,
     };
-    Ok(Err(format!("what was restored {found}, wanted {wanted}, one more than the last change in its logs")))
+    Ok(Err(format!(
+        "what was restored {found}, wanted {wanted}, one more than the last change in its logs"
+    )))
 }
 
 /// Renames the files that a server of 3.0 or 4 has saved outside its directory when its disk was full. A restore
 /// would prefer them to its own base, whichever history they are of (docs/facts.md 18).
 pub fn hide_emergency_files(root: &Sysroot) -> Result<()> {
-    for directory in
-        ["", "/tmp", "/var", "/usr", "/usr/share", "/usr/local", "/usr/local/var", "/usr/local/share"]
-    {
+    for directory in [
+        "",
+        "/tmp",
+        "/var",
+        "/usr",
+        "/usr/share",
+        "/usr/local",
+        "/usr/local/var",
+        "/usr/local/share",
+    ] {
         let file = format!("{directory}/metadata.mfs.emergency");
         if root.has(&file) {
             files::rename(&root.path(&file), &root.path(&format!("{file}.old")))?;
@@ -167,8 +201,10 @@ fn run(system: &System, dialect: &dyn Dialect, stage: &Path, logs: &[&str]) -> R
     let path = |name: &str| stage.join(name).display().to_string();
     let call = if dialect.restores_itself() {
         let conf = stage.join("restore.cfg");
-        let text =
-            format!("WORKING_USER = {USER}\nWORKING_GROUP = {USER}\nDATA_PATH = {}\n", stage.display());
+        let text = format!(
+            "WORKING_USER = {USER}\nWORKING_GROUP = {USER}\nDATA_PATH = {}\n",
+            stage.display()
+        );
         files::write(&conf, text, 0o644)?;
         Command::new("mfsmaster").args(["-c", &conf.display().to_string(), "-a", "-x", "restore"])
     } else {
@@ -199,7 +235,11 @@ pub(super) fn whole_version(file: &mut fs::File) -> Result<u64, String> {
         .map_err(|_| "is shorter than its header")?;
     let found = metadata::version(&bytes).map_err(|error| format!("is no metadata ({error})"))?;
     let is_whole = end == *END || bytes.starts_with(b"MFSM 1.5") && end == [0; 16];
-    if is_whole { Ok(found) } else { Err(format!("has version {found}, and it is not whole")) }
+    if is_whole {
+        Ok(found)
+    } else {
+        Err(format!("has version {found}, and it is not whole"))
+    }
 }
 
 #[cfg(test)]
@@ -211,7 +251,13 @@ mod tests {
     use crate::tree::Tree;
 
     fn base(version: u64) -> Vec<u8> {
-        [b"MFSM 1.5\0\0\0\x01", &version.to_be_bytes()[..], &[1; 8], &[0; 16]].concat()
+        [
+            b"MFSM 1.5\0\0\0\x01",
+            &version.to_be_bytes()[..],
+            &[1; 8],
+            &[0; 16],
+        ]
+        .concat()
     }
 
     /// Restores with a fake tool that makes a file of `version`. Returns the result and the commands.
@@ -219,14 +265,24 @@ mod tests {
         let at = tree.root().path(STAGE).join(metadata::ENDED);
         let fake = Fake::default().does("mfs", move || fs::write(&at, base(version)).unwrap());
         let system = fake.on(tree.root());
-        let account = (nix::unistd::getuid().as_raw(), nix::unistd::getgid().as_raw());
+        let account = (
+            nix::unistd::getuid().as_raw(),
+            nix::unistd::getgid().as_raw(),
+        );
         let result = restore(&system, dialect, account);
         let root = tree.path().display().to_string();
-        (result, fake.lines().iter().map(|line| line.replace(&root, "")).collect())
+        (
+            result,
+            fake.lines()
+                .iter()
+                .map(|line| line.replace(&root, ""))
+                .collect(),
+        )
     }
 
     fn left(files: &[(&str, &str)]) -> Tree {
-        let tree = Tree::from_text("/var/lib/mfs/sessions.mfs = x\n/var/lib/mfs/changelog_ml.0.mfs = 1\n");
+        let tree =
+            Tree::from_text("/var/lib/mfs/sessions.mfs = x\n/var/lib/mfs/changelog_ml.0.mfs = 1\n");
         fs::write(tree.root().path("/var/lib/mfs/metadata.mfs.back"), base(5)).unwrap();
         for (name, text) in files {
             fs::write(tree.root().path(&format!("{DATA}/{name}")), text).unwrap();
@@ -245,8 +301,14 @@ mod tests {
                 &V1_6 as &dyn Dialect,
                 "mfsmetarestore -f -x -m /var/lib/mfs/restore/metadata.mfs.back -o /var/lib/mfs/restore/metadata.mfs /var/lib/mfs/restore/changelog.0.mfs /var/lib/mfs/restore/changelog.1.mfs",
             ),
-            (&V3_0, "mfsmaster -c /var/lib/mfs/restore/restore.cfg -a -x restore"),
-            (&V4, "mfsmaster -c /var/lib/mfs/restore/restore.cfg -a -x restore"),
+            (
+                &V3_0,
+                "mfsmaster -c /var/lib/mfs/restore/restore.cfg -a -x restore",
+            ),
+            (
+                &V4,
+                "mfsmaster -c /var/lib/mfs/restore/restore.cfg -a -x restore",
+            ),
         ] {
             let files = [
                 ("changelog.0.mfs", "7: 1|A\n8: 1|B\n9: 1|CUT"),
@@ -260,11 +322,18 @@ mod tests {
             assert_eq!(has_ended(&tree), Some(9));
             assert!(!tree.root().has(STAGE));
             // The cut-off line is gone from the original.
-            assert_eq!(tree.root().text("/var/lib/mfs/changelog.0.mfs").unwrap(), "7: 1|A\n8: 1|B\n");
+            assert_eq!(
+                tree.root().text("/var/lib/mfs/changelog.0.mfs").unwrap(),
+                "7: 1|A\n8: 1|B\n"
+            );
 
             // The tool silently skipped a log.
             let tree = left(&files);
-            assert_fails(go(&tree, dialect, 7).0, Class::Refused, "version 7, wanted 9");
+            assert_fails(
+                go(&tree, dialect, 7).0,
+                Class::Refused,
+                "version 7, wanted 9",
+            );
             assert_eq!(has_ended(&tree), None);
             // The remains of an attempt do not disturb the next one.
             go(&tree, dialect, 9).0.unwrap();
@@ -274,7 +343,11 @@ mod tests {
     #[test]
     fn without_a_later_change_the_file_itself_is_the_result() {
         for dialect in ALL {
-            for files in [&[][..], &[("changelog.0.mfs", "")], &[("changelog.0.mfs", "3: 1|A\n4: 1|B\n")]] {
+            for files in [
+                &[][..],
+                &[("changelog.0.mfs", "")],
+                &[("changelog.0.mfs", "3: 1|A\n4: 1|B\n")],
+            ] {
                 let tree = left(files);
                 let (result, lines) = go(&tree, dialect, 0);
                 result.unwrap();
@@ -288,13 +361,21 @@ mod tests {
         let tree = left(&[("changelog.0.mfs", "0: 1|A\n1: 1|B\n")]);
         fs::write(tree.root().path("/var/lib/mfs/metadata.mfs.back"), base(0)).unwrap();
         let error = go(&tree, &V1_6, 2).0.unwrap_err();
-        assert!(error.to_string().contains("its version is 0, wanted more than 1"), "{error:#}");
+        assert!(
+            error
+                .to_string()
+                .contains("its version is 0, wanted more than 1"),
+            "{error:#}"
+        );
         let tree = left(&[]);
         let path = tree.root().path("/var/lib/mfs/metadata.mfs.back");
         let whole = fs::read(&path).unwrap();
         fs::write(&path, &whole[..whole.len() - 10]).unwrap();
         let error = go(&tree, &V1_6, 0).0.unwrap_err();
-        assert!(error.to_string().contains("and it is not whole"), "{error:#}");
+        assert!(
+            error.to_string().contains("and it is not whole"),
+            "{error:#}"
+        );
         assert_eq!(has_ended(&tree), None);
     }
 
@@ -304,7 +385,12 @@ mod tests {
             ("", "", "", None),
             ("7: 1|A", "", "", None),
             ("7: 1|A\n", "7: 1|A\n", "7: 1|A\n", Some(7)),
-            ("7: 1|A\n8: 1|B\n9: 1|", "7: 1|A\n8: 1|B\n", "7: 1|A\n8: 1|B\n", Some(8)),
+            (
+                "7: 1|A\n8: 1|B\n9: 1|",
+                "7: 1|A\n8: 1|B\n",
+                "7: 1|A\n8: 1|B\n",
+                Some(8),
+            ),
             (
                 "0: 1|A\n4: 1|A\n5: 1|B\n6: 1|C\n",
                 "0: 1|A\n4: 1|A\n5: 1|B\n6: 1|C\n",
@@ -314,10 +400,19 @@ mod tests {
             ("0: 1|A\n4: 1|A\n", "0: 1|A\n4: 1|A\n", "", Some(4)),
         ] {
             let (whole, rest) = (whole.as_bytes(), rest.as_bytes());
-            assert_eq!(read(text.as_bytes(), 5), Log { whole, rest, last }, "{text:?}");
+            assert_eq!(
+                read(text.as_bytes(), 5),
+                Log { whole, rest, last },
+                "{text:?}"
+            );
         }
-        let names = ["changelog.0.mfs", "changelog.12.mfs", "changelog_ml.0.mfs", "changelog.x.mfs"]
-            .map(String::from);
+        let names = [
+            "changelog.0.mfs",
+            "changelog.12.mfs",
+            "changelog_ml.0.mfs",
+            "changelog.x.mfs",
+        ]
+        .map(String::from);
         assert_eq!(logs(&names), ["changelog.0.mfs", "changelog.12.mfs"]);
     }
 }

@@ -26,8 +26,10 @@ pub fn trim(root: &Sysroot) -> Result<Vec<u64>> {
     remove_abandoned_logs(root)?;
 
     let names = metadata::names(root, DATA)?;
-    let mut terms: Vec<u64> =
-        names.iter().filter_map(|name| name.strip_prefix(ASIDE)?.parse().ok()).collect();
+    let mut terms: Vec<u64> = names
+        .iter()
+        .filter_map(|name| name.strip_prefix(ASIDE)?.parse().ok())
+        .collect();
     terms.sort_unstable_by(|one, other| other.cmp(one));
 
     let (mut bytes, mut surplus) = (0, Vec::new());
@@ -44,13 +46,19 @@ pub fn trim(root: &Sysroot) -> Result<Vec<u64>> {
 
 /// `MooseFS` never touches a log or a copy again whose number is above its present setting.
 fn remove_abandoned_logs(root: &Sysroot) -> Result<()> {
-    let Some((version, _)) = newest_base(root, DATA) else { return Ok(()) };
+    let Some((version, _)) = newest_base(root, DATA) else {
+        return Ok(());
+    };
     for name in metadata::names(root, DATA)? {
         let path = history::path(root, &name);
-        let log_number = name.strip_prefix("changelog").and_then(|rest| rest.split('.').nth(1)?.parse().ok());
+        let log_number = name
+            .strip_prefix("changelog")
+            .and_then(|rest| rest.split('.').nth(1)?.parse().ok());
         let is_old_log = log_number.is_some_and(|number: u32| number > BACK_LOGS)
             && last_change(&path).is_none_or(|last| last < version);
-        let is_old_copy = [2, 3].iter().any(|number| name == format!("{FETCHED}.{number}"));
+        let is_old_copy = [2, 3]
+            .iter()
+            .any(|number| name == format!("{FETCHED}.{number}"));
         if is_old_log || is_old_copy {
             files::remove(&path)?;
         }
@@ -60,7 +68,9 @@ fn remove_abandoned_logs(root: &Sysroot) -> Result<()> {
 
 /// Leaves one file of metadata in a set-aside `directory`, and the logs with later changes.
 fn trim_copy(root: &Sysroot, directory: &str) -> Result<()> {
-    let Some((version, base)) = newest_base(root, directory) else { return Ok(()) };
+    let Some((version, base)) = newest_base(root, directory) else {
+        return Ok(());
+    };
     for name in metadata::names(root, directory)? {
         let path = root.path(directory).join(&name);
         let is_needless = if name.starts_with("changelog") {
@@ -87,8 +97,9 @@ fn newest_base(root: &Sysroot, directory: &str) -> Option<(u64, &'static str)> {
 }
 
 fn size(root: &Sysroot, directory: &str) -> u64 {
-    let length =
-        |name: &String| std::fs::metadata(root.path(directory).join(name)).map_or(0, |file| file.len());
+    let length = |name: &String| {
+        std::fs::metadata(root.path(directory).join(name)).map_or(0, |file| file.len())
+    };
     root.names(directory).iter().map(length).sum()
 }
 
@@ -112,9 +123,18 @@ mod tests {
         ]);
         let root = tree.root();
         assert_eq!(trim(&root).unwrap(), [0; 0]);
-        let wanted = ["changelog.0.mfs", "changelog.1.mfs", "history.json", RUNNING];
+        let wanted = [
+            "changelog.0.mfs",
+            "changelog.1.mfs",
+            "history.json",
+            RUNNING,
+        ];
         assert_eq!(root.names(&history::aside(2)), wanted);
-        assert_eq!(root.names(&history::aside(3)), ["changelog.2.mfs", RUNNING], "without a base all stays");
+        assert_eq!(
+            root.names(&history::aside(3)),
+            ["changelog.2.mfs", RUNNING],
+            "without a base all stays"
+        );
     }
 
     #[test]
@@ -128,18 +148,36 @@ mod tests {
             ("changelog_ml.50.mfs", b"3: c\n"),
         ]);
         trim(&tree.root()).unwrap();
-        let wanted = ["changelog_ml.5.mfs", "changelog_ml.6.mfs", FETCHED, "metadata_ml.mfs.back.1"];
+        let wanted = [
+            "changelog_ml.5.mfs",
+            "changelog_ml.6.mfs",
+            FETCHED,
+            "metadata_ml.mfs.back.1",
+        ];
         assert_eq!(tree.root().names(DATA), wanted);
     }
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "a sparse file stands for a large one")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a sparse file stands for a large one"
+    )]
     fn copies_are_bounded_in_count_and_bytes_and_the_newest_one_stays() {
-        let names: Vec<String> = (6..=12).map(|term| format!("{ASIDE}{term}/sessions.mfs")).collect();
-        let tree = node(&names.iter().map(|name| (name.as_str(), &b"x"[..])).collect::<Vec<_>>());
+        let names: Vec<String> = (6..=12)
+            .map(|term| format!("{ASIDE}{term}/sessions.mfs"))
+            .collect();
+        let tree = node(
+            &names
+                .iter()
+                .map(|name| (name.as_str(), &b"x"[..]))
+                .collect::<Vec<_>>(),
+        );
         let root = tree.root();
-        let grow =
-            |at: usize| File::create(history::path(&root, &names[at])).unwrap().set_len(MOST_BYTES + 1);
+        let grow = |at: usize| {
+            File::create(history::path(&root, &names[at]))
+                .unwrap()
+                .set_len(MOST_BYTES + 1)
+        };
         assert_eq!(trim(&root).unwrap(), [7, 6]);
         grow(4).unwrap();
         assert_eq!(trim(&root).unwrap(), [10, 9, 8, 7, 6]);

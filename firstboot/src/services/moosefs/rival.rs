@@ -61,11 +61,17 @@ impl Quarantine {
     pub fn needed(root: &Sysroot, address: Ipv4Addr, new: &Label) -> Result<Option<Self>> {
         let own = Label::read(root)?.reign;
         for fork in &new.forks {
-            if !fork.absent.contains(&address) || fork.is_followed_by(new, own) || own < fork.left.history {
+            if !fork.absent.contains(&address)
+                || fork.is_followed_by(new, own)
+                || own < fork.left.history
+            {
                 continue;
             }
             if own > fork.left.history || has_written_after(root, fork.left.version)? {
-                return Ok(Some(Self { term: new.reign, since: fork.time.saturating_sub(CLOCK_MARGIN) }));
+                return Ok(Some(Self {
+                    term: new.reign,
+                    since: fork.time.saturating_sub(CLOCK_MARGIN),
+                }));
             }
         }
         Ok(None)
@@ -74,14 +80,20 @@ impl Quarantine {
     /// This node's quarantine, if it has one.
     pub fn read(root: &Sysroot) -> Result<Option<Self>> {
         let text = files::edited(&root.path(QUARANTINE))?;
-        text.map(|text| serde_json::from_str(&text).with_context(|| format!("reading {QUARANTINE}")))
-            .transpose()
+        text.map(|text| {
+            serde_json::from_str(&text).with_context(|| format!("reading {QUARANTINE}"))
+        })
+        .transpose()
     }
 
     /// Begins the quarantine. One that nobody has decided about yet keeps its earlier time.
     pub fn begin(self, root: &Sysroot) -> Result<()> {
         let since = Self::read(root)?.map_or(self.since, |earlier| earlier.since.min(self.since));
-        files::write(&root.path(QUARANTINE), serde_json::to_vec(&Self { since, ..self })?, 0o644)
+        files::write(
+            &root.path(QUARANTINE),
+            serde_json::to_vec(&Self { since, ..self })?,
+            0o644,
+        )
     }
 
     /// Lets the chunkserver start again.
@@ -115,9 +127,10 @@ impl Quarantine {
         for directory in (0..=u8::MAX).map(|number| format!("{number:02X}")) {
             for name in metadata::names(root, &format!("{disk}/{directory}"))? {
                 let path = format!("{disk}/{directory}/{name}");
-                let file =
-                    std::fs::symlink_metadata(root.path(&path)).with_context(|| format!("reading {path}"))?;
-                if name.starts_with("chunk_") && u64::try_from(file.mtime()).is_ok_and(|at| at >= self.since)
+                let file = std::fs::symlink_metadata(root.path(&path))
+                    .with_context(|| format!("reading {path}"))?;
+                if name.starts_with("chunk_")
+                    && u64::try_from(file.mtime()).is_ok_and(|at| at >= self.since)
                 {
                     suspects.push(format!("{directory}/{name}"));
                 }
@@ -145,7 +158,9 @@ impl Quarantine {
 /// Do this node's logs show writes that went on for longer than a last moment, from the change `version` on?
 fn has_written_after(root: &Sysroot, version: u64) -> Result<bool> {
     let later = history::changes_from(root, version, "changelog")?;
-    let Some((first_number, first_line)) = changes::lines(&later).next() else { return Ok(false) };
+    let Some((first_number, first_line)) = changes::lines(&later).next() else {
+        return Ok(false);
+    };
     if first_number > version {
         // The first of them are no longer in any log, so that this history has gone on for hours.
         return Ok(true);
@@ -159,8 +174,13 @@ fn has_written_after(root: &Sysroot, version: u64) -> Result<bool> {
 /// The data disks of this node's chunkserver.
 pub fn disks(root: &Sysroot) -> Vec<String> {
     let lines = parse(&root.attribute(&File::Disks.path()).unwrap_or_default());
-    let paths = lines.iter().filter_map(|line| line.trim_start_matches('*').split(' ').next());
-    paths.filter(|path| path.starts_with('/')).map(str::to_owned).collect()
+    let paths = lines
+        .iter()
+        .filter_map(|line| line.trim_start_matches('*').split(' ').next());
+    paths
+        .filter(|path| path.starts_with('/'))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Must this node's chunkserver stay out?

@@ -52,8 +52,12 @@ pub fn end(system: &System) -> Result<()> {
     // Before anything stops, so that the agent does not restart it.
     files::write(&system.root.path(ENDED), "", 0o644)?;
     // Without a site file the metadata server's address is unknown.
-    let vip = installed::load(&system.root).ok().map(|site| site.network.vip);
-    end_all(system, || vip.is_some_and(|vip| ask::answers(vip, ask::PORT)))
+    let vip = installed::load(&system.root)
+        .ok()
+        .map(|site| site.network.vip);
+    end_all(system, || {
+        vip.is_some_and(|vip| ask::answers(vip, ask::PORT))
+    })
 }
 
 /// Were all services stopped on purpose, and none started since?
@@ -109,7 +113,10 @@ pub(super) fn detach(system: &System) -> Result<()> {
 /// `--no-canonicalize`, because resolving the path would block on a mount that does not respond.
 fn call(system: &System, word: Option<&str>) -> Command {
     let path = system.root.path(POINT).display().to_string();
-    Command::new("umount").arg("--no-canonicalize").args(word).arg(path)
+    Command::new("umount")
+        .arg("--no-canonicalize")
+        .args(word)
+        .arg(path)
 }
 
 #[cfg(test)]

@@ -56,9 +56,15 @@ pub fn warning(root: &Sysroot) -> Option<String> {
 
     let users = Vec::from_iter(users(root));
     let (who, remedy) = if users.is_empty() || root.has(BUSY) {
-        ([&users[..], &["whatever keeps it busy".to_owned()]].concat(), "reboot this node")
+        (
+            [&users[..], &["whatever keeps it busy".to_owned()]].concat(),
+            "reboot this node",
+        )
     } else {
-        (users, "it is mounted again by itself once nothing uses it, as after `cias maintenance on`")
+        (
+            users,
+            "it is mounted again by itself once nothing uses it, as after `cias maintenance on`",
+        )
     };
     Some(format!(
         "{POINT} was mounted by an earlier release, so three minutes without a Master give I/O errors to {}: {remedy}",
@@ -74,17 +80,30 @@ fn users(root: &Sysroot) -> BTreeSet<String> {
     };
     let mut users = BTreeSet::new();
 
-    for process in root.names("/proc").iter().filter(|name| name.parse::<u32>().is_ok()) {
+    for process in root
+        .names("/proc")
+        .iter()
+        .filter(|name| name.parse::<u32>().is_ok())
+    {
         let descriptors = root.names(&format!("/proc/{process}/fd"));
-        let mut links = descriptors.iter().map(|number| format!("fd/{number}")).chain(["cwd".to_owned()]);
+        let mut links = descriptors
+            .iter()
+            .map(|number| format!("fd/{number}"))
+            .chain(["cwd".to_owned()]);
         if links.any(|link| leads_there(&format!("/proc/{process}/{link}"))) {
             users.insert(name_of(root, process));
         }
     }
 
     // OpenVZ mounts a container's private directory at a directory that has the container's number as its name.
-    for mount in mounts::all(root).iter().filter(|mount| mount.kind == "simfs" && is_below(&mount.source)) {
-        users.insert(format!("container {}", mount.point.rsplit('/').next().unwrap_or_default()));
+    for mount in mounts::all(root)
+        .iter()
+        .filter(|mount| mount.kind == "simfs" && is_below(&mount.source))
+    {
+        users.insert(format!(
+            "container {}",
+            mount.point.rsplit('/').next().unwrap_or_default()
+        ));
     }
     users
 }
@@ -92,12 +111,14 @@ fn users(root: &Sysroot) -> BTreeSet<String> {
 /// "VM 101" for the process of a VM, and otherwise the name of its program.
 fn name_of(root: &Sysroot, process: &str) -> String {
     for file in root.names(VM_PID_FILES) {
-        let is_its_file = root.attribute(&format!("{VM_PID_FILES}/{file}")).as_deref() == Some(process);
+        let is_its_file =
+            root.attribute(&format!("{VM_PID_FILES}/{file}")).as_deref() == Some(process);
         if let Some(id) = file.strip_suffix(".pid").filter(|_| is_its_file) {
             return format!("VM {id}");
         }
     }
-    root.attribute(&format!("/proc/{process}/comm")).unwrap_or_else(|| format!("process {process}"))
+    root.attribute(&format!("/proc/{process}/comm"))
+        .unwrap_or_else(|| format!("process {process}"))
 }
 
 #[cfg(test)]
@@ -118,13 +139,20 @@ mod tests {
         files::symlink(&root.path("/proc/9/fd/4"), "/mnt/mfs2/vm-102-disk-1.raw").unwrap();
         assert_eq!((can_be_replaced(&root), warning(&root)), (true, None));
 
-        files::symlink(&root.path("/proc/7/fd/4"), "/mnt/mfs/a/images/101/vm-101-disk-1.raw").unwrap();
+        files::symlink(
+            &root.path("/proc/7/fd/4"),
+            "/mnt/mfs/a/images/101/vm-101-disk-1.raw",
+        )
+        .unwrap();
         files::symlink(&root.path("/proc/8/cwd"), "/mnt/mfs").unwrap();
         let container = "/mnt/mfs/a/private/103 /var/lib/vz/root/103 simfs rw 0 0\n";
         put(&root.path("/proc/mounts"), format!("{MOUNTED}{container}"));
         assert!(!can_be_replaced(&root));
         let said = warning(&root).unwrap();
-        assert!(said.contains("I/O errors to VM 101, bash, container 103: "), "{said}");
+        assert!(
+            said.contains("I/O errors to VM 101, bash, container 103: "),
+            "{said}"
+        );
 
         note_hard(&root).unwrap();
         assert_eq!((can_be_replaced(&root), warning(&root)), (false, None));
@@ -136,6 +164,10 @@ mod tests {
         put(&tree.root().path("/proc/mounts"), MOUNTED);
         note_busy(&tree.root()).unwrap();
         assert!(!can_be_replaced(&tree.root()));
-        assert!(warning(&tree.root()).unwrap().ends_with("whatever keeps it busy: reboot this node"));
+        assert!(
+            warning(&tree.root())
+                .unwrap()
+                .ends_with("whatever keeps it busy: reboot this node")
+        );
     }
 }

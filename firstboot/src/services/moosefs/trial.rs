@@ -53,7 +53,9 @@ pub fn confirm(root: &Sysroot) -> Result<()> {
 
 /// Has a trial begun that was neither confirmed nor wholly undone?
 pub fn is_open(root: &Sysroot) -> bool {
-    [ON_TRIAL, UNDOING].iter().any(|name| path(root, name).exists())
+    [ON_TRIAL, UNDOING]
+        .iter()
+        .any(|name| path(root, name).exists())
 }
 
 /// Brings the old files back if a trial is open. Neither metalogger nor metadata server may run.
@@ -69,7 +71,10 @@ pub fn undo(root: &Sysroot) -> Result<()> {
     }
 
     let marker = format!("{DATA}/{UNDOING}");
-    let term = root.text(&marker)?.parse().with_context(|| format!("reading {marker}"))?;
+    let term = root
+        .text(&marker)?
+        .parse()
+        .with_context(|| format!("reading {marker}"))?;
     let aside = history::aside(term);
     for name in metadata::names(root, &aside)? {
         files::rename(&root.path(&aside).join(&name), &path(root, &name))?;
@@ -93,7 +98,12 @@ mod tests {
         let tree = node(&[(OLD_FILES[0], b"5: old\n"), (FETCHED, &file(5))]);
         let root = tree.root();
         put(&history::begin(&root).unwrap().join(FETCHED), file(7));
-        begin(&root, &Label::read(&root).unwrap().followed_by(2, 8), b"7: new\n").unwrap();
+        begin(
+            &root,
+            &Label::read(&root).unwrap().followed_by(2, 8),
+            b"7: new\n",
+        )
+        .unwrap();
         tree
     }
 
@@ -128,7 +138,11 @@ mod tests {
                 files::rename(&path(&root, ON_TRIAL), &path(&root, UNDOING)).unwrap();
             }
             if done >= 3 {
-                files::rename(&root.path(&history::aside(2)).join(FETCHED), &path(&root, FETCHED)).unwrap();
+                files::rename(
+                    &root.path(&history::aside(2)).join(FETCHED),
+                    &path(&root, FETCHED),
+                )
+                .unwrap();
             }
 
             undo(&root).unwrap();

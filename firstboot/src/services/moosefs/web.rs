@@ -50,13 +50,23 @@ fn holder(root: &Sysroot) -> Option<u32> {
 /// The same from the kernel's list: `1: FLOCK  ADVISORY  WRITE PROCESS MAJOR:MINOR:INODE 0 EOF`. Waiting
 /// processes have `->` after the number.
 fn holder_in(locks: &str, file: &Metadata) -> Option<u32> {
-    let place = format!("{:02x}:{:02x}:{}", major(file.dev()), minor(file.dev()), file.ino());
+    let place = format!(
+        "{:02x}:{:02x}:{}",
+        major(file.dev()),
+        minor(file.dev()),
+        file.ino()
+    );
     locks.lines().find_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
         let is_ours = words.get(1) == Some(&"FLOCK") && words.get(5) == Some(&place.as_str());
         // If the process has ended but a child still holds the lock, the kernel shows 0: `kill 0` would
         // signal ourselves.
-        words.get(4).filter(|_| is_ours)?.parse().ok().filter(|process| *process > 1)
+        words
+            .get(4)
+            .filter(|_| is_ours)?
+            .parse()
+            .ok()
+            .filter(|process| *process > 1)
     })
 }
 
@@ -81,7 +91,15 @@ pub fn start(system: &System, dialect: &dyn Dialect, listens: impl Fn() -> bool)
     // Old digits would corrupt the new process id, and a file of root's could not be opened.
     files::remove(&system.root.path(LOCK))?;
     let call = Command::new("start-stop-daemon")
-        .args(["--start", "--oknodo", "--chuid", &format!("{USER}:{USER}"), "--exec", PROGRAM, "--"])
+        .args([
+            "--start",
+            "--oknodo",
+            "--chuid",
+            &format!("{USER}:{USER}"),
+            "--exec",
+            PROGRAM,
+            "--",
+        ])
         .args(["-P", &PORT.to_string(), "-R", dialect.pages(), "start"]);
     let said = system.runner.output(&call)?.failure();
     await_until(system.runner, START, || listens().then_some(()))?.ok_or_else(|| {
@@ -94,9 +112,13 @@ pub fn start(system: &System, dialect: &dyn Dialect, listens: impl Fn() -> bool)
 
 /// Ends it, if it runs.
 pub fn end(system: &System) -> Result<()> {
-    let Some(process) = holder(&system.root) else { return Ok(()) };
+    let Some(process) = holder(&system.root) else {
+        return Ok(());
+    };
     // It may end by itself at this moment, so that only the lock counts, not the exit code.
-    system.runner.output(&Command::new("kill").arg(process.to_string()))?;
+    system
+        .runner
+        .output(&Command::new("kill").arg(process.to_string()))?;
     let look = || holder(&system.root).is_none().then_some(());
     await_until(system.runner, END, look)?.ok_or_else(|| {
         Class::Failed.error(format!(
@@ -133,7 +155,10 @@ mod tests {
             (ours.replace("1: FLOCK", "1: -> FLOCK"), None),
             (ours.replace("FLOCK", "POSIX"), None),
             (ours.replace(" 0 EOF", "1 0 EOF"), None),
-            (format!("1: POSIX  ADVISORY  READ 5 08:01:7 128 128\n{ours}"), Some(77)),
+            (
+                format!("1: POSIX  ADVISORY  READ 5 08:01:7 128 128\n{ours}"),
+                Some(77),
+            ),
         ] {
             assert_eq!(holder_in(&text, &file), wanted, "{text}");
         }
@@ -148,18 +173,31 @@ mod tests {
     fn a_number_that_was_left_in_the_file_signals_nobody() {
         let tree = Tree::from_text("/var/lib/mfs/\n/proc/locks -> /proc/locks\n");
         let lock = tree.root().path(LOCK);
-        let mut other = std::process::Command::new("sleep").arg("600").spawn().unwrap();
+        let mut other = std::process::Command::new("sleep")
+            .arg("600")
+            .spawn()
+            .unwrap();
         fs::write(&lock, other.id().to_string()).unwrap();
         let (host, log) = (Host::new(|_| ()), Log::silent());
-        let system = System { root: tree.root(), runner: &host, log: &log };
+        let system = System {
+            root: tree.root(),
+            runner: &host,
+            log: &log,
+        };
         end(&system).unwrap();
         let mut view = std::process::Command::new("flock")
             .args(["--no-fork", lock.to_str().unwrap(), "sleep", "600"])
             .spawn()
             .unwrap();
-        await_until(&host, START, || holder(&system.root).map(drop)).unwrap().unwrap();
+        await_until(&host, START, || holder(&system.root).map(drop))
+            .unwrap()
+            .unwrap();
         end(&system).unwrap();
-        assert!(await_until(&host, END, || gone(&mut view).then_some(())).unwrap().is_some());
+        assert!(
+            await_until(&host, END, || gone(&mut view).then_some(()))
+                .unwrap()
+                .is_some()
+        );
         assert!(!gone(&mut other), "another process was signalled");
         other.kill().unwrap();
         other.wait().unwrap();
@@ -178,18 +216,20 @@ mod tests {
             if held {
                 list_lock(&root, Some(77));
             }
-            let fake = Fake::default().does("kill 77", move || list_lock(&root, None)).does(
-                "start-stop-daemon",
-                move || {
+            let fake = Fake::default()
+                .does("kill 77", move || list_lock(&root, None))
+                .does("start-stop-daemon", move || {
                     assert!(!started.has(LOCK), "a number was left");
                     fs::write(started.path(LOCK), "7").unwrap();
-                },
-            );
+                });
             let system = fake.on(tree.root());
             let is_new = || system.root.attribute(LOCK).as_deref() == Some("7");
             start(&system, &V3_0, || listens || is_new()).unwrap();
             let lines = fake.lines();
-            let short: Vec<&str> = lines.iter().map(|line| line.split(" --").next().unwrap()).collect();
+            let short: Vec<&str> = lines
+                .iter()
+                .map(|line| line.split(" --").next().unwrap())
+                .collect();
             assert_eq!(short, wanted, "{held} {listens}");
         }
     }

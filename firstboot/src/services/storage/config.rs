@@ -28,7 +28,9 @@ pub fn parse(text: &str) -> BTreeMap<String, Storage> {
         match (&mut open, is_inside && !line.is_empty()) {
             (Some((_, storage)), true) => {
                 let (name, value) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-                storage.values.insert(name.to_owned(), value.trim().to_owned());
+                storage
+                    .values
+                    .insert(name.to_owned(), value.trim().to_owned());
             }
             (_, true) => {}
             (_, false) => {
@@ -44,10 +46,18 @@ pub fn parse(text: &str) -> BTreeMap<String, Storage> {
 fn header(line: &str) -> Option<(String, Storage)> {
     let (kind, id) = line.split_once(':')?;
     let (kind, id) = (kind.trim(), id.trim());
-    let is_word =
-        |text: &str| !text.is_empty() && !text.starts_with('#') && !text.contains(char::is_whitespace);
-    (is_word(kind) && is_word(id))
-        .then(|| (id.to_owned(), Storage { kind: kind.to_owned(), values: BTreeMap::new() }))
+    let is_word = |text: &str| {
+        !text.is_empty() && !text.starts_with('#') && !text.contains(char::is_whitespace)
+    };
+    (is_word(kind) && is_word(id)).then(|| {
+        (
+            id.to_owned(),
+            Storage {
+                kind: kind.to_owned(),
+                values: BTreeMap::new(),
+            },
+        )
+    })
 }
 
 /// A storage that the site wants.
@@ -84,7 +94,10 @@ pub fn wanted(site: &Site, has_moosefs: bool) -> Vec<Wanted> {
     wanted.extend(site.nas.iter().map(|nas| Wanted {
         id: nas.name.clone(),
         kind: NFS,
-        fixed: vec![("server", nas.address.to_string()), ("export", format!("/{}", nas.name))],
+        fixed: vec![
+            ("server", nas.address.to_string()),
+            ("export", format!("/{}", nas.name)),
+        ],
         changing: vec![("content", nas.content.join(","))],
     }));
     wanted
@@ -104,13 +117,23 @@ impl Action {
     pub fn sentence(&self) -> String {
         match self {
             Self::Add(wanted) => {
-                let at: Vec<String> =
-                    wanted.fixed.iter().map(|(name, value)| format!("{name} {value}")).collect();
-                format!("define the storage {} ({}, {})", wanted.id, wanted.kind, at.join(", "))
+                let at: Vec<String> = wanted
+                    .fixed
+                    .iter()
+                    .map(|(name, value)| format!("{name} {value}"))
+                    .collect();
+                format!(
+                    "define the storage {} ({}, {})",
+                    wanted.id,
+                    wanted.kind,
+                    at.join(", ")
+                )
             }
             Self::Set(id, values) => {
-                let values: Vec<String> =
-                    values.iter().map(|(name, value)| format!("{name} {value}")).collect();
+                let values: Vec<String> = values
+                    .iter()
+                    .map(|(name, value)| format!("{name} {value}"))
+                    .collect();
                 format!("set {} of the storage {id}", values.join(", "))
             }
         }
@@ -121,19 +144,32 @@ impl Action {
     /// afterwards.
     pub fn words(&self) -> Vec<Vec<String>> {
         let options = |values: &[(&'static str, String)]| -> Vec<String> {
-            values.iter().flat_map(|(name, value)| [format!("-{name}"), value.clone()]).collect()
+            values
+                .iter()
+                .flat_map(|(name, value)| [format!("-{name}"), value.clone()])
+                .collect()
         };
         match self {
             Self::Add(wanted) => {
                 let words = ["add", &wanted.id, "-type", wanted.kind].map(str::to_owned);
-                let add = [words.to_vec(), options(&wanted.fixed), options(&wanted.changing)].concat();
+                let add = [
+                    words.to_vec(),
+                    options(&wanted.fixed),
+                    options(&wanted.changing),
+                ]
+                .concat();
                 if wanted.kind != NFS {
                     return vec![add];
                 }
                 let (off, on) = (["-disable", "1"], ["set", &wanted.id, "-disable", "0"]);
-                vec![[add, off.map(str::to_owned).to_vec()].concat(), on.map(str::to_owned).to_vec()]
+                vec![
+                    [add, off.map(str::to_owned).to_vec()].concat(),
+                    on.map(str::to_owned).to_vec(),
+                ]
             }
-            Self::Set(id, values) => vec![[vec!["set".to_owned(), id.clone()], options(values)].concat()],
+            Self::Set(id, values) => {
+                vec![[vec!["set".to_owned(), id.clone()], options(values)].concat()]
+            }
         }
     }
 }
@@ -183,10 +219,14 @@ fn with_added_content(wanted: &str, found: &str) -> String {
 /// was enabled.
 pub fn disabled(found: &BTreeMap<String, Storage>, site: &Site) -> Vec<String> {
     let is_off = |id: &String| {
-        found.get(id).and_then(|storage| storage.values.get("disable")).is_some_and(|value| value != "0")
+        found
+            .get(id)
+            .and_then(|storage| storage.values.get("disable"))
+            .is_some_and(|value| value != "0")
     };
     let off = site.nas.iter().map(|nas| &nas.name).filter(|id| is_off(id));
-    off.map(|id| format!("the storage {id} is disabled: `pvesm set {id} -disable 0` has it used")).collect()
+    off.map(|id| format!("the storage {id} is disabled: `pvesm set {id} -disable 0` has it used"))
+        .collect()
 }
 
 fn misfit(storage: &Storage, wanted: &Wanted) -> Option<String> {
@@ -202,15 +242,17 @@ fn misfit(storage: &Storage, wanted: &Wanted) -> Option<String> {
     }
     wanted.fixed.iter().find_map(|(name, value)| {
         let found = storage.values.get(*name).map_or("nothing", String::as_str);
-        (found != value)
-            .then(|| format!("/etc/pve/storage.cfg: {id}: {name}: found {found}, wanted {value}: {way}"))
+        (found != value).then(|| {
+            format!("/etc/pve/storage.cfg: {id}: {name}: found {found}, wanted {value}: {way}")
+        })
     })
 }
 
 /// Are two values equal? Lists are compared as sets, and a property without a value is 1.
 fn is_same(found: Option<&String>, wanted: &str) -> bool {
-    let words =
-        |text: &str| -> BTreeSet<String> { text.split(',').map(|word| word.trim().to_owned()).collect() };
+    let words = |text: &str| -> BTreeSet<String> {
+        text.split(',').map(|word| word.trim().to_owned()).collect()
+    };
     found.is_some_and(|found| {
         let found = if found.is_empty() { "1" } else { found };
         words(found) == words(wanted)
@@ -228,21 +270,37 @@ mod tests {
                          dir: mfs-backup\n\tpath /mnt/mfs/backup\n\tcontent backup\n\tshared 1\n\tmaxfiles 5\n";
 
     fn site() -> Site {
-        from_text(&format!("{}[[nas]]\nname = \"nas-1\"\naddress = \"10.253.1.1\"\n", example())).unwrap()
+        from_text(&format!(
+            "{}[[nas]]\nname = \"nas-1\"\naddress = \"10.253.1.1\"\n",
+            example()
+        ))
+        .unwrap()
     }
 
     fn words(found: &str) -> (Vec<String>, Vec<String>) {
         let (deeds, warnings) = deeds(&parse(found), wanted(&site(), true));
-        (deeds.iter().flat_map(Action::words).map(|words| words.join(" ")).collect(), warnings)
+        (
+            deeds
+                .iter()
+                .flat_map(Action::words)
+                .map(|words| words.join(" "))
+                .collect(),
+            warnings,
+        )
     }
 
     #[test]
     fn sections_are_read_as_proxmox_ve_reads_them() {
-        let found = parse(&format!("# a comment\n{FOUND}\nnfs: x\n  server 10.1.1.1\nrubbish\n\tlost 1\n"));
+        let found = parse(&format!(
+            "# a comment\n{FOUND}\nnfs: x\n  server 10.1.1.1\nrubbish\n\tlost 1\n"
+        ));
         let ids: Vec<&str> = found.keys().map(String::as_str).collect();
         assert_eq!(ids, ["a_mfs", "local", "mfs-backup", "x"]);
         assert_eq!(found["a_mfs"].values["shared"], "");
-        assert_eq!((found["x"].kind.as_str(), found["x"].values.len()), ("nfs", 1));
+        assert_eq!(
+            (found["x"].kind.as_str(), found["x"].values.len()),
+            ("nfs", 1)
+        );
         assert_eq!(parse(""), BTreeMap::new());
     }
 
@@ -264,21 +322,44 @@ mod tests {
             ]
         );
         assert!(warnings.is_empty());
-        assert_eq!(wanted(&site(), false).len(), 1, "without MooseFS there is no folder to name");
+        assert_eq!(
+            wanted(&site(), false).len(),
+            1,
+            "without MooseFS there is no folder to name"
+        );
     }
 
     #[test]
     fn what_can_be_changed_is_set_and_what_cannot_is_told() {
-        let (set, _) = words(&FOUND.replace("maxfiles 1", "maxfiles 3").replace("\tshared\n", ""));
+        let (set, _) = words(
+            &FOUND
+                .replace("maxfiles 1", "maxfiles 3")
+                .replace("\tshared\n", ""),
+        );
         assert_eq!(set[0], "set a_mfs -maxfiles 1 -shared 1");
         for (from, to, wanted) in [
-            ("path /mnt/mfs/a", "path /srv/a", "a_mfs: path: found /srv/a, wanted /mnt/mfs/a: "),
-            ("\tpath /mnt/mfs/a\n", "", "a_mfs: path: found nothing, wanted /mnt/mfs/a: "),
-            ("dir: a_mfs", "nfs: a_mfs", "a_mfs: found the type nfs, wanted dir: "),
+            (
+                "path /mnt/mfs/a",
+                "path /srv/a",
+                "a_mfs: path: found /srv/a, wanted /mnt/mfs/a: ",
+            ),
+            (
+                "\tpath /mnt/mfs/a\n",
+                "",
+                "a_mfs: path: found nothing, wanted /mnt/mfs/a: ",
+            ),
+            (
+                "dir: a_mfs",
+                "nfs: a_mfs",
+                "a_mfs: found the type nfs, wanted dir: ",
+            ),
         ] {
             let (deeds, warnings) = words(&FOUND.replace(from, to));
             assert_eq!((deeds.len(), warnings.len()), (2, 1), "{deeds:?}");
-            assert!(warnings[0].contains(wanted) && warnings[0].contains("pvesm remove"), "{warnings:?}");
+            assert!(
+                warnings[0].contains(wanted) && warnings[0].contains("pvesm remove"),
+                "{warnings:?}"
+            );
         }
     }
 
@@ -286,11 +367,20 @@ mod tests {
     fn content_types_that_a_person_has_added_stay() {
         for (content, wanted) in [
             ("iso,images,rootdir,backup,vztmpl", None),
-            ("rootdir,images", Some("set a_mfs -content images,iso,vztmpl,backup,rootdir")),
+            (
+                "rootdir,images",
+                Some("set a_mfs -content images,iso,vztmpl,backup,rootdir"),
+            ),
             ("none", Some("set a_mfs -content images,iso,vztmpl,backup")),
         ] {
             let (calls, _) = words(&FOUND.replace("iso,images,backup,vztmpl", content));
-            assert_eq!(calls.iter().map(String::as_str).find(|call| call.contains("a_mfs")), wanted);
+            assert_eq!(
+                calls
+                    .iter()
+                    .map(String::as_str)
+                    .find(|call| call.contains("a_mfs")),
+                wanted
+            );
         }
     }
 
@@ -300,6 +390,11 @@ mod tests {
         let off = format!("{nas}\tdisable\n");
         assert_eq!(disabled(&parse(nas), &site()), Vec::<String>::new());
         assert!(disabled(&parse(&off), &site())[0].contains("`pvesm set nas-1 -disable 0`"));
-        assert!(!words(&format!("{FOUND}\n{off}")).0.iter().any(|line| line.contains("nas-1")));
+        assert!(
+            !words(&format!("{FOUND}\n{off}"))
+                .0
+                .iter()
+                .any(|line| line.contains("nas-1"))
+        );
     }
 }

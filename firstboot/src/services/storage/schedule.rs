@@ -41,7 +41,9 @@ impl Job {
 fn job(line: &str) -> Option<Job> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let (time, rest) = words.split_at_checked(5)?;
-    let ["root", "vzdump", rest @ ..] = rest else { return None };
+    let ["root", "vzdump", rest @ ..] = rest else {
+        return None;
+    };
     if time[0].starts_with('#') {
         return None;
     }
@@ -49,18 +51,30 @@ fn job(line: &str) -> Option<Job> {
     let mut rest = rest.iter().peekable();
     while let Some(word) = rest.next() {
         if !word.starts_with('-') {
-            guests.extend(word.split(',').filter(|id| !id.is_empty()).map(str::to_owned));
+            guests.extend(
+                word.split(',')
+                    .filter(|id| !id.is_empty())
+                    .map(str::to_owned),
+            );
             continue;
         }
         let name = word.trim_start_matches('-');
         let (name, value) = match name.split_once('=') {
             Some((name, value)) => (name, value),
             // An option without a value is on.
-            None => (name, rest.next_if(|next| !next.starts_with('-')).map_or("1", |next| *next)),
+            None => (
+                name,
+                rest.next_if(|next| !next.starts_with('-'))
+                    .map_or("1", |next| *next),
+            ),
         };
         options.insert(name.to_owned(), value.to_owned());
     }
-    Some(Job { time: time.iter().map(|field| (*field).to_owned()).collect(), guests, options })
+    Some(Job {
+        time: time.iter().map(|field| (*field).to_owned()).collect(),
+        guests,
+        options,
+    })
 }
 
 /// What determines the schedules of a cluster.
@@ -89,8 +103,16 @@ pub enum Gateway {
 impl Wanted<'_> {
     /// The two lines; without `mails` as earlier versions wrote them, which had no address for reports.
     fn lines(&self, mails: bool, excludes_gateway: bool) -> [String; 2] {
-        let exclude = if excludes_gateway { format!(" --exclude {GATEWAY}") } else { String::new() };
-        let mail = if mails { format!(" --mailto {}", self.mail) } else { String::new() };
+        let exclude = if excludes_gateway {
+            format!(" --exclude {GATEWAY}")
+        } else {
+            String::new()
+        };
+        let mail = if mails {
+            format!(" --mailto {}", self.mail)
+        } else {
+            String::new()
+        };
         let line = |time: &str, rest: String| {
             let fields: Vec<&str> = time.split_whitespace().collect();
             match fields.as_slice() {
@@ -104,7 +126,9 @@ impl Wanted<'_> {
         [
             line(
                 &self.backup.gateway,
-                format!("{GATEWAY} --quiet 1 --mode snapshot --compress 0 --storage {GATEWAY_STORAGE}"),
+                format!(
+                    "{GATEWAY} --quiet 1 --mode snapshot --compress 0 --storage {GATEWAY_STORAGE}"
+                ),
             ),
             line(
                 &self.backup.guests,
@@ -152,10 +176,16 @@ pub fn gateways(text: Option<&[u8]>, wanted: &Wanted) -> Option<Vec<u8>> {
         return with(text, wanted, 0);
     }
     let ours = [true, false].map(|mails| job(&wanted.lines(mails, true)[0]));
-    let rest = crontab::without(text?, |line| job(line).is_some_and(|found| ours.contains(&Some(found))))?;
+    let rest = crontab::without(text?, |line| {
+        job(line).is_some_and(|found| ours.contains(&Some(found)))
+    })?;
 
     // An ordinary VM 100 that loses its own job must be covered by the other one at once.
-    let covered = if wanted.gateway == Gateway::None { with(Some(&rest), wanted, 1) } else { None };
+    let covered = if wanted.gateway == Gateway::None {
+        with(Some(&rest), wanted, 1)
+    } else {
+        None
+    };
     covered.or(Some(rest))
 }
 
@@ -166,14 +196,19 @@ fn with(text: Option<&[u8]>, wanted: &Wanted, at: usize) -> Option<Vec<u8>> {
     let current = job(&line);
     // What earlier versions wrote, or this one before the site got or lost its gateway.
     let earlier = [(false, true), (true, !excludes_gateway)];
-    let earlier = earlier.map(|(mails, excludes_gateway)| job(&wanted.lines(mails, excludes_gateway)[at]));
-    crontab::corrected(text.unwrap_or(HEAD.as_bytes()), &[&line], |_, line| match job(line) {
-        None => Likeness::Other,
-        found if found == current => Likeness::Same,
-        found if earlier.contains(&found) => Likeness::Earlier,
-        Some(found) if role(&found, wanted) == Some(at) => Likeness::Changed,
-        Some(_) => Likeness::Other,
-    })
+    let earlier =
+        earlier.map(|(mails, excludes_gateway)| job(&wanted.lines(mails, excludes_gateway)[at]));
+    crontab::corrected(
+        text.unwrap_or(HEAD.as_bytes()),
+        &[&line],
+        |_, line| match job(line) {
+            None => Likeness::Other,
+            found if found == current => Likeness::Same,
+            found if earlier.contains(&found) => Likeness::Earlier,
+            Some(found) if role(&found, wanted) == Some(at) => Likeness::Changed,
+            Some(_) => Likeness::Other,
+        },
+    )
 }
 
 #[cfg(test)]
@@ -183,12 +218,25 @@ mod tests {
     const MAIL: &str = "admin@example.com";
 
     fn with_guests(text: Option<&str>, backup: &Backup, has_gateway: bool) -> Option<String> {
-        with_gateway(text, backup, if has_gateway { Gateway::Present } else { Gateway::Missing })
+        with_gateway(
+            text,
+            backup,
+            if has_gateway {
+                Gateway::Present
+            } else {
+                Gateway::Missing
+            },
+        )
     }
 
     fn with_gateway(text: Option<&str>, backup: &Backup, gateway: Gateway) -> Option<String> {
-        let wanted = Wanted { backup, mail: MAIL, gateway };
-        super::corrected(text.map(str::as_bytes), &wanted).map(|text| String::from_utf8(text).unwrap())
+        let wanted = Wanted {
+            backup,
+            mail: MAIL,
+            gateway,
+        };
+        super::corrected(text.map(str::as_bytes), &wanted)
+            .map(|text| String::from_utf8(text).unwrap())
     }
 
     fn corrected(text: Option<&str>, backup: &Backup) -> Option<String> {
@@ -196,7 +244,10 @@ mod tests {
     }
 
     fn backup() -> Backup {
-        Backup { guests: "0 2 * * 7".into(), gateway: "0 2 * * 1".into() }
+        Backup {
+            guests: "0 2 * * 7".into(),
+            gateway: "0 2 * * 1".into(),
+        }
     }
 
     const LINES: &str = "0 2 * * 1           root vzdump 100 --quiet 1 --mode snapshot --compress 0 --storage mfs-backup --mailto admin@example.com\n\
@@ -209,7 +260,9 @@ mod tests {
 
     #[test]
     fn lines_of_an_earlier_version_get_the_address_and_a_persons_own_beside_them_stay() {
-        let own = earlier().replace("0 2 * * 1 ", "0 2 * * 4 ").replace("0 2 * * 7 ", "0 2 * * 3 ");
+        let own = earlier()
+            .replace("0 2 * * 1 ", "0 2 * * 4 ")
+            .replace("0 2 * * 7 ", "0 2 * * 3 ");
         for (found, wanted) in [
             (earlier(), LINES.to_owned()),
             (format!("{own}{}", earlier()), format!("{own}{LINES}")),
@@ -231,12 +284,32 @@ mod tests {
         for (found, has_gateway, wanted) in [
             (None, false, Some(format!("{HEAD}{others}"))),
             (Some(format!("{HEAD}{others}")), false, None),
-            (Some(format!("{HEAD}{others}")), true, Some(format!("{HEAD}{others}{gateways}"))),
-            (Some(format!("{HEAD}{LINES}")), false, Some(format!("{HEAD}{others}"))),
-            (Some(format!("{HEAD}{}", earlier())), false, Some(format!("{HEAD}{others}"))),
-            (Some(format!("{HEAD}{own}{LINES}")), false, Some(format!("{HEAD}{own}{others}"))),
+            (
+                Some(format!("{HEAD}{others}")),
+                true,
+                Some(format!("{HEAD}{others}{gateways}")),
+            ),
+            (
+                Some(format!("{HEAD}{LINES}")),
+                false,
+                Some(format!("{HEAD}{others}")),
+            ),
+            (
+                Some(format!("{HEAD}{}", earlier())),
+                false,
+                Some(format!("{HEAD}{others}")),
+            ),
+            (
+                Some(format!("{HEAD}{own}{LINES}")),
+                false,
+                Some(format!("{HEAD}{own}{others}")),
+            ),
         ] {
-            assert_eq!(with_guests(found.as_deref(), &backup(), has_gateway), wanted, "{found:?}");
+            assert_eq!(
+                with_guests(found.as_deref(), &backup(), has_gateway),
+                wanted,
+                "{found:?}"
+            );
         }
     }
 
@@ -246,45 +319,79 @@ mod tests {
         let all = format!("{HEAD}{}\n", others.replace(" --exclude 100", ""));
         let released = format!("{HEAD}{LINES}");
         // A Master of an earlier version adds its own lines to the new one.
-        for found in
-            [None, Some(&released), Some(&format!("{all}{LINES}")), Some(&all.replace("0 2 ", "0 3 "))]
-        {
+        for found in [
+            None,
+            Some(&released),
+            Some(&format!("{all}{LINES}")),
+            Some(&all.replace("0 2 ", "0 3 ")),
+        ] {
             let text = with_gateway(found.map(String::as_str), &backup(), Gateway::None);
             assert_eq!(text.as_ref(), Some(&all), "{found:?}");
         }
         assert_eq!(with_gateway(Some(&all), &backup(), Gateway::None), None);
 
-        let wanted = Wanted { backup: &backup(), mail: MAIL, gateway: Gateway::None };
-        assert_eq!(gateways(Some(released.as_bytes()), &wanted), Some(all.clone().into_bytes()));
-        assert_eq!(with_gateway(Some(&all), &backup(), Gateway::Missing), Some(format!("{HEAD}{others}\n")));
+        let wanted = Wanted {
+            backup: &backup(),
+            mail: MAIL,
+            gateway: Gateway::None,
+        };
+        assert_eq!(
+            gateways(Some(released.as_bytes()), &wanted),
+            Some(all.clone().into_bytes())
+        );
+        assert_eq!(
+            with_gateway(Some(&all), &backup(), Gateway::Missing),
+            Some(format!("{HEAD}{others}\n"))
+        );
     }
 
     #[test]
     fn a_file_that_is_not_there_or_empty_of_jobs_gets_both_lines() {
         let wanted = format!("{HEAD}{LINES}");
         assert_eq!(corrected(None, &backup()).as_deref(), Some(wanted.as_str()));
-        assert_eq!(corrected(Some(HEAD), &backup()).as_deref(), Some(wanted.as_str()));
+        assert_eq!(
+            corrected(Some(HEAD), &backup()).as_deref(),
+            Some(wanted.as_str())
+        );
         assert_eq!(corrected(Some(&wanted), &backup()), None);
     }
 
     #[test]
     fn the_order_of_words_is_proxmox_ves_own_and_a_persons_jobs_stay() {
-        let other = "30 4 * * 3           root vzdump 101 102 --storage local --quiet 1 --mode stop\n";
+        let other =
+            "30 4 * * 3           root vzdump 101 102 --storage local --quiet 1 --mode stop\n";
         let shuffled = LINES.replace("--quiet 1 --mode snapshot", "--mode snapshot --quiet 1");
-        assert_eq!(corrected(Some(&format!("{HEAD}{other}{shuffled}")), &backup()), None);
-        let earlier = Backup { gateway: "15 1 * * 1,4".into(), ..backup() };
+        assert_eq!(
+            corrected(Some(&format!("{HEAD}{other}{shuffled}")), &backup()),
+            None
+        );
+        let earlier = Backup {
+            gateway: "15 1 * * 1,4".into(),
+            ..backup()
+        };
         let found = corrected(Some(&format!("{HEAD}{LINES}{other}")), &earlier).unwrap();
-        assert!(found.contains("15 1 * * 1,4         root vzdump 100 --quiet 1"), "{found}");
-        assert!(found.ends_with(other) && found.lines().count() == HEAD.lines().count() + 3, "{found}");
+        assert!(
+            found.contains("15 1 * * 1,4         root vzdump 100 --quiet 1"),
+            "{found}"
+        );
+        assert!(
+            found.ends_with(other) && found.lines().count() == HEAD.lines().count() + 3,
+            "{found}"
+        );
     }
 
     #[test]
     fn a_job_of_ours_that_was_changed_is_put_right_and_one_that_stands_twice_goes() {
-        let changed =
-            LINES.replace("--compress gzip", "--compress lzo").replace("0 2 * * 1  ", "0 3 * * 1  ");
+        let changed = LINES
+            .replace("--compress gzip", "--compress lzo")
+            .replace("0 2 * * 1  ", "0 3 * * 1  ");
         let twice = LINES.replace("--quiet 1 --mode snapshot", "-mode=snapshot  --quiet");
         let wanted = format!("{HEAD}{LINES}");
-        for text in [changed, format!("{LINES}{LINES}"), format!("{LINES}{twice}")] {
+        for text in [
+            changed,
+            format!("{LINES}{LINES}"),
+            format!("{LINES}{twice}"),
+        ] {
             assert_eq!(
                 corrected(Some(&format!("{HEAD}{text}")), &backup()).as_deref(),
                 Some(wanted.as_str()),
@@ -320,9 +427,15 @@ mod tests {
 
     #[test]
     fn a_persons_second_job_for_the_same_guests_stays_where_ours_is_as_it_should_be() {
-        let second = LINES.replace("0 2 * * 1 ", "0 2 * * 4 ").replace("0 2 * * 7 ", "0 2 * * 3 ");
+        let second = LINES
+            .replace("0 2 * * 1 ", "0 2 * * 4 ")
+            .replace("0 2 * * 7 ", "0 2 * * 3 ");
         for text in [format!("{second}{LINES}"), format!("{LINES}{second}")] {
-            assert_eq!(corrected(Some(&format!("{HEAD}{text}")), &backup()), None, "{text}");
+            assert_eq!(
+                corrected(Some(&format!("{HEAD}{text}")), &backup()),
+                None,
+                "{text}"
+            );
         }
         // If none is right, the first one is corrected.
         let third = second.replace("--quiet 1", "--quiet 0");

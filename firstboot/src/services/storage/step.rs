@@ -61,7 +61,11 @@ fn scheduled(root: &Sysroot, site: &Site, correct: schedule::Correct) -> Result<
         }
         Some(_) => Gateway::Missing,
     };
-    let wanted = Wanted { backup: &site.backup, mail: mail::to(site), gateway };
+    let wanted = Wanted {
+        backup: &site.backup,
+        mail: mail::to(site),
+        gateway,
+    };
     Ok(correct(text.as_deref(), &wanted))
 }
 
@@ -78,7 +82,11 @@ pub fn follow_the_gateway(root: &Sysroot, site: &Site) -> Result<bool> {
 
 /// All defined storages; none before there is a cluster.
 fn defined(root: &Sysroot) -> Result<BTreeMap<String, Storage>> {
-    Ok(if root.has(CONFIG) { config::parse(&root.text(CONFIG)?) } else { BTreeMap::new() })
+    Ok(if root.has(CONFIG) {
+        config::parse(&root.text(CONFIG)?)
+    } else {
+        BTreeMap::new()
+    })
 }
 
 /// What is found where the link for the original plan's job belongs.
@@ -107,7 +115,11 @@ fn dump(root: &Sysroot) -> Result<Dump> {
 }
 
 fn taken(root: &Sysroot) -> String {
-    let found = if root.path(DUMP.0).is_dir() { "a folder" } else { "a file" };
+    let found = if root.path(DUMP.0).is_dir() {
+        "a folder"
+    } else {
+        "a file"
+    };
     format!(
         "{}: found {found}, wanted a link to {}, where archives are looked for: it is left alone; move it elsewhere, and `cias run` makes the link",
         DUMP.0, DUMP.1
@@ -178,7 +190,11 @@ mod tests {
         let text = "/etc/pve/local -> nodes/m\n/etc/pve/.vmlist = {\"ids\": {\"100\": {\"node\": \"m\", \"type\": \"qemu\"}}}\n\
                     /mnt/mfs/backup/\n/var/lib/dpkg/status = x\n";
         let tree = Tree::from_text(&format!("{text}{line}"));
-        std::fs::write(tree.root().path("/var/lib/dpkg/status"), status(ALL[0], "1.6.27-5")).unwrap();
+        std::fs::write(
+            tree.root().path("/var/lib/dpkg/status"),
+            status(ALL[0], "1.6.27-5"),
+        )
+        .unwrap();
         std::fs::write(tree.root().path(CONFIG), "dir: own\n\tpath /srv\n").unwrap();
         tree
     }
@@ -188,7 +204,9 @@ mod tests {
         let path = tree.root().path(CONFIG);
         Fake::default().answers("pvesm", move |line| {
             let words: Vec<&str> = line.split(' ').skip(1).collect();
-            let [deed, id, options @ ..] = words.as_slice() else { panic!("{line}") };
+            let [deed, id, options @ ..] = words.as_slice() else {
+                panic!("{line}")
+            };
             let mut all = config::parse(&std::fs::read_to_string(&path).unwrap());
             assert_eq!(all.contains_key(*id), *deed == "set", "{line}");
             let storage = all.entry((*id).to_owned()).or_default();
@@ -199,8 +217,15 @@ mod tests {
                 }
             }
             let section = |(id, storage): (&String, &Storage)| {
-                let values = storage.values.iter().map(|(name, value)| format!("\t{name} {value}\n"));
-                format!("{}: {id}\n{}\n", storage.kind, values.collect::<Vec<_>>().concat())
+                let values = storage
+                    .values
+                    .iter()
+                    .map(|(name, value)| format!("\t{name} {value}\n"));
+                format!(
+                    "{}: {id}\n{}\n",
+                    storage.kind,
+                    values.collect::<Vec<_>>().concat()
+                )
             };
             std::fs::write(&path, all.iter().map(section).collect::<Vec<_>>().concat()).unwrap();
             Output::default()
@@ -229,35 +254,57 @@ mod tests {
         assert_eq!(found["nas-1"].values["disable"], "0");
         assert_eq!(system.root.link_name(DUMP.0).as_deref(), Some("dump"));
         assert!(system.root.path(DUMP.0).is_dir());
-        assert!(system.root.text(SCHEDULE).unwrap().contains("--storage mfs-backup"));
+        assert!(
+            system
+                .root
+                .text(SCHEDULE)
+                .unwrap()
+                .contains("--storage mfs-backup")
+        );
     }
 
     #[test]
     fn a_gateway_that_comes_later_gets_its_backup_and_other_lines_wait_for_a_boot() {
         let (tree, site) = (node(), storages().site);
         let root = tree.root();
-        let (list, own) =
-            (root.path("/etc/pve/.vmlist"), "0 3 * * 7 root vzdump --all 1 --exclude 100 --storage a_mfs\n");
+        let (list, own) = (
+            root.path("/etc/pve/.vmlist"),
+            "0 3 * * 7 root vzdump --all 1 --exclude 100 --storage a_mfs\n",
+        );
         std::fs::write(root.path(SCHEDULE), own).unwrap();
         let whole = std::fs::read_to_string(&list).unwrap();
-        for (text, is_due, lines) in
-            [("{}", false, 1), (whole.as_str(), true, 2), (whole.as_str(), false, 2), ("{}", true, 1)]
-        {
+        for (text, is_due, lines) in [
+            ("{}", false, 1),
+            (whole.as_str(), true, 2),
+            (whole.as_str(), false, 2),
+            ("{}", true, 1),
+        ] {
             std::fs::write(&list, text).unwrap();
             assert_eq!(follow_the_gateway(&root, &site).unwrap(), is_due, "{text}");
             let found = root.text(SCHEDULE).unwrap();
-            assert!(found.starts_with(own) && found.lines().count() == lines, "{found}");
+            assert!(
+                found.starts_with(own) && found.lines().count() == lines,
+                "{found}"
+            );
         }
     }
 
     #[test]
     fn a_link_that_leads_elsewhere_is_put_right() {
-        for (target, is_wrong) in [("old/dump", true), ("/srv/dump", true), ("/mnt/mfs/backup/dump", false)] {
+        for (target, is_wrong) in [
+            ("old/dump", true),
+            ("/srv/dump", true),
+            ("/mnt/mfs/backup/dump", false),
+        ] {
             let tree = node_with(&format!("/mnt/mfs/dump -> {target}\n"));
             let fake = pvesm(&tree);
             let system = fake.on(tree.root());
             let todo = storages().check(&system).unwrap().todo;
-            assert_eq!(todo.contains(&"lead /mnt/mfs/dump to backup/dump".to_owned()), is_wrong, "{todo:?}");
+            assert_eq!(
+                todo.contains(&"lead /mnt/mfs/dump to backup/dump".to_owned()),
+                is_wrong,
+                "{todo:?}"
+            );
             storages().apply(&system).unwrap();
             assert_eq!(storages().check(&system).unwrap(), Finding::done());
             let found = std::fs::read_link(tree.root().path(DUMP.0)).unwrap();
@@ -267,7 +314,10 @@ mod tests {
 
     #[test]
     fn what_is_no_link_stays_with_a_warning_and_stops_nothing() {
-        for (line, what) in [("/mnt/mfs/dump/mine = x\n", "a folder"), ("/mnt/mfs/dump = mine\n", "a file")] {
+        for (line, what) in [
+            ("/mnt/mfs/dump/mine = x\n", "a folder"),
+            ("/mnt/mfs/dump = mine\n", "a file"),
+        ] {
             let tree = node_with(line);
             let fake = pvesm(&tree);
             let system = fake.on(tree.root());
@@ -278,7 +328,10 @@ mod tests {
             );
             assert_eq!(
                 storages().check(&system).unwrap(),
-                Finding { todo: Vec::new(), warnings: vec![wanted] }
+                Finding {
+                    todo: Vec::new(),
+                    warnings: vec![wanted]
+                }
             );
             assert!(system.root.link_name(DUMP.0).is_none() && system.root.has(DUMP.0));
         }
@@ -291,7 +344,10 @@ mod tests {
         let fake = pvesm(&tree);
         let system = fake.on(tree.root());
         let todo = storages().check(&system).unwrap().todo;
-        assert_eq!(todo, ["define the storage nas-1 (nfs, server 10.253.1.1, export /nas-1)"]);
+        assert_eq!(
+            todo,
+            ["define the storage nas-1 (nfs, server 10.253.1.1, export /nas-1)"]
+        );
         storages().apply(&system).unwrap();
         assert!(!system.root.has(SCHEDULE) && !system.root.has(DUMP.0));
     }
@@ -301,7 +357,13 @@ mod tests {
         let (tree, fake) = (Tree::from_text("/etc/pve/\n"), Fake::default());
         let system = fake.on(tree.root());
         let todo = storages().check(&system).unwrap().todo;
-        assert_eq!(todo, ["define the storage nas-1 (nfs, server 10.253.1.1, export /nas-1)"]);
-        assert_eq!(Class::of(&storages().apply(&system).unwrap_err()), Class::TryLater);
+        assert_eq!(
+            todo,
+            ["define the storage nas-1 (nfs, server 10.253.1.1, export /nas-1)"]
+        );
+        assert_eq!(
+            Class::of(&storages().apply(&system).unwrap_err()),
+            Class::TryLater
+        );
     }
 }

@@ -9,21 +9,30 @@ use super::Judge;
 impl Judge<'_> {
     /// The LAN fits the gateway's numbering, and each outside address has one owner.
     pub(super) fn gateway(&self) {
-        let Some(gateway) = &self.site.gateway else { return };
+        let Some(gateway) = &self.site.gateway else {
+            return;
+        };
         let lan = self.site.network.lan;
         if lan != Network::LAN && !self.findings.is_bad("network.lan") {
             let found = format!("a gateway VM in the LAN {}/{}", lan.base, lan.prefix);
-            let wanted =
-                "network.lan = \"10.0.0.0/8\", in which its guests have their addresses, or \"none\"";
+            let wanted = "network.lan = \"10.0.0.0/8\", in which its guests have their addresses, or \"none\"";
             self.findings.note("gateway.kind", found, wanted);
         }
         if gateway.kind == Kind::Zentyal3 && self.site.secrets.gateway_password_hash.is_none() {
             let wanted = "that too: everybody knows the password that Zentyal comes with";
-            self.findings.note("gateway.kind", "zentyal3 without site.secrets.gateway_password_hash", wanted);
+            self.findings.note(
+                "gateway.kind",
+                "zentyal3 without site.secrets.gateway_password_hash",
+                wanted,
+            );
         }
         if gateway.outside().overlaps(&Network::LAN) {
             let found = format!("{}, a part of 10.0.0.0/8", gateway.proxmox_address);
-            self.findings.note("gateway.proxmox_address", found, "an address of the upstream network");
+            self.findings.note(
+                "gateway.proxmox_address",
+                found,
+                "an address of the upstream network",
+            );
         } else if !self.findings.is_bad("gateway.netmask") {
             self.outside_addresses(gateway);
         }
@@ -35,28 +44,47 @@ impl Judge<'_> {
         if !outside.holds(gateway.gateway) && !self.findings.is_bad("gateway.gateway") {
             // Then it was taken from network.wan_gateway, and the address is more likely to be wrong.
             if !self.findings.is_set("gateway.gateway") {
-                let wanted =
-                    format!("an address in the network of {}, or gateway.gateway too", gateway.gateway);
+                let wanted = format!(
+                    "an address in the network of {}, or gateway.gateway too",
+                    gateway.gateway
+                );
                 return self.findings.note(
                     "gateway.proxmox_address",
                     gateway.proxmox_address.to_string(),
                     wanted,
                 );
             }
-            self.findings.note("gateway.gateway", gateway.gateway.to_string(), &inside);
+            self.findings
+                .note("gateway.gateway", gateway.gateway.to_string(), &inside);
         }
         let mut taken = BTreeMap::from([(gateway.gateway, "the upstream router")]);
-        taken.extend(net.wan_address.map(|wan| (wan.address, "network.wan_address")));
+        taken.extend(
+            net.wan_address
+                .map(|wan| (wan.address, "network.wan_address")),
+        );
         taken.extend(net.witness.map(|witness| (witness, "network.witness")));
         let claims = [("gateway.proxmox_address", gateway.proxmox_address)]
             .into_iter()
-            .chain(gateway.nas_address.map(|address| ("gateway.nas_address", address)))
-            .chain(gateway.vm_addresses.iter().map(|address| ("gateway.vm_addresses", *address)));
+            .chain(
+                gateway
+                    .nas_address
+                    .map(|address| ("gateway.nas_address", address)),
+            )
+            .chain(
+                gateway
+                    .vm_addresses
+                    .iter()
+                    .map(|address| ("gateway.vm_addresses", *address)),
+            );
         for (key, address) in claims {
             if !outside.holds(address) {
                 self.findings.note(key, address.to_string(), &inside);
             } else if let Some(other) = taken.insert(address, key) {
-                self.findings.note(key, format!("{address}, which {other} has too"), "an address of its own");
+                self.findings.note(
+                    key,
+                    format!("{address}, which {other} has too"),
+                    "an address of its own",
+                );
             }
         }
     }

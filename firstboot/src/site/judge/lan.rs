@@ -21,8 +21,13 @@ pub(super) struct Change {
 /// Moves gateway, founder, role address and pool into the LAN if they lie outside, and returns the changed
 /// site with a finding for each such key. The other checks use this site, so that one run reports everything.
 pub(super) fn settle(site: &Site, findings: &Findings) -> (Site, Vec<Change>) {
-    let mut lan =
-        Lan { site: site.clone(), findings, others: Vec::new(), machines: Vec::new(), changes: Vec::new() };
+    let mut lan = Lan {
+        site: site.clone(),
+        findings,
+        others: Vec::new(),
+        machines: Vec::new(),
+        changes: Vec::new(),
+    };
     if findings.is_bad("network.lan") || lan.addresses().and_then(|()| lan.pool()).is_some() {
         return (lan.site, lan.changes);
     }
@@ -52,8 +57,15 @@ impl Lan<'_> {
             self.is_founder_stray(),
             is_stray("network.vip", self.site.network.vip),
         ];
-        let (first, last) = (u32::from(lan.base) + 1, u32::from(lan.base) + !u32::from(lan.mask()) - 1);
-        let found = [self.site.network.gateway, self.site.network.founder, self.site.network.vip];
+        let (first, last) = (
+            u32::from(lan.base) + 1,
+            u32::from(lan.base) + !u32::from(lan.mask()) - 1,
+        );
+        let found = [
+            self.site.network.gateway,
+            self.site.network.founder,
+            self.site.network.vip,
+        ];
         if strays[1] {
             // Set first, as the addresses of positions begin like the founder's.
             self.site.network.founder = Ipv4Addr::from(first);
@@ -63,8 +75,13 @@ impl Lan<'_> {
         if strays[0] {
             self.site.network.gateway = self.free(false)?;
             // Most routers have the first or the last address: no other host gets these.
-            self.others.extend([self.site.network.gateway, first.into(), last.into()]);
-            self.change("network.gateway", found[0], format!("the router's address {inside}"));
+            self.others
+                .extend([self.site.network.gateway, first.into(), last.into()]);
+            self.change(
+                "network.gateway",
+                found[0],
+                format!("the router's address {inside}"),
+            );
         }
         if strays[1] {
             self.site.network.founder = self.free(false)?;
@@ -92,10 +109,16 @@ impl Lan<'_> {
     /// LAN.
     fn is_founder_stray(&self) -> bool {
         let (lan, founder) = (self.site.network.lan, self.site.network.founder);
-        let judge = Judge { site: &self.site, findings: self.findings };
+        let judge = Judge {
+            site: &self.site,
+            findings: self.findings,
+        };
         let [a, b, _, _] = founder.octets();
         let is_outside = if judge.has_founder_elsewhere() {
-            !lan.overlaps(&Network { base: Ipv4Addr::new(a, b, 0, 0), prefix: 16 })
+            !lan.overlaps(&Network {
+                base: Ipv4Addr::new(a, b, 0, 0),
+                prefix: 16,
+            })
         } else {
             !lan.holds(founder)
         };
@@ -104,7 +127,10 @@ impl Lan<'_> {
 
     /// Collects the addresses that are taken.
     fn collect(&mut self, strays: [bool; 3]) {
-        let judge = Judge { site: &self.site, findings: self.findings };
+        let judge = Judge {
+            site: &self.site,
+            findings: self.findings,
+        };
         let net = &self.site.network;
         let own = [net.gateway, net.founder, net.vip];
         let mut others: Vec<Ipv4Addr> = own
@@ -114,8 +140,17 @@ impl Lan<'_> {
             .map(|(address, _)| address)
             .collect();
         others.extend(judge.helpers().into_iter().map(|(_, address, _)| address));
-        others.extend(judge.storage_addresses().into_iter().map(|(_, address)| address));
-        let machines = judge.machine_addresses().into_iter().map(|(_, address)| address).collect();
+        others.extend(
+            judge
+                .storage_addresses()
+                .into_iter()
+                .map(|(_, address)| address),
+        );
+        let machines = judge
+            .machine_addresses()
+            .into_iter()
+            .map(|(_, address)| address)
+            .collect();
         (self.others, self.machines) = (others, machines);
     }
 
@@ -132,27 +167,43 @@ impl Lan<'_> {
         };
         let row = (1..=254).map(|last| Ipv4Addr::new(a, b, row, last));
         let mut free = row.filter(|address| lan.holds(*address) && !is_taken(address));
-        if is_last { free.next_back() } else { free.next() }
+        if is_last {
+            free.next_back()
+        } else {
+            free.next()
+        }
     }
 
     /// Moves the pool into the LAN. `None` if it has no room for one.
     fn pool(&mut self) -> Option<()> {
         let keys = ["nodes.rows", "nodes.positions", "network.founder"];
         let (rows, positions) = (self.site.nodes.rows, self.site.nodes.positions);
-        let Some((which, address)) = self.stray_end(rows, positions) else { return Some(()) };
+        let Some((which, address)) = self.stray_end(rows, positions) else {
+            return Some(());
+        };
         if keys.iter().any(|key| self.findings.is_bad(key)) {
             return Some(());
         }
         let row = self.site.network.founder.octets()[2];
         let (new_rows, new_positions) = match longest(|row| self.is_free((row, row), positions)) {
             Some(rows) => (rows, positions),
-            None => ((row, row), longest(|position| self.is_free((row, row), (position, position)))?),
+            None => (
+                (row, row),
+                longest(|position| self.is_free((row, row), (position, position)))?,
+            ),
         };
-        for (key, old, new) in [(keys[0], rows, new_rows), (keys[1], positions, new_positions)] {
+        for (key, old, new) in [
+            (keys[0], rows, new_rows),
+            (keys[1], positions, new_positions),
+        ] {
             if old != new {
                 let found = format!("{address} as the pool's {which} address");
-                let wanted =
-                    format!("a pool inside network.lan, {}, such as \"{}..{}\"", self.shown(), new.0, new.1);
+                let wanted = format!(
+                    "a pool inside network.lan, {}, such as \"{}..{}\"",
+                    self.shown(),
+                    new.0,
+                    new.1
+                );
                 self.changes.push(Change { key, found, wanted });
             }
         }
@@ -162,8 +213,13 @@ impl Lan<'_> {
 
     /// The first or last address of a pool, if it cannot be a host's in the LAN.
     fn stray_end(&self, rows: Range, positions: Range) -> Option<(&'static str, Ipv4Addr)> {
-        let ends = [("first", (rows.0, positions.0)), ("last", (rows.1, positions.1))];
-        let mut ends = ends.into_iter().map(|(which, end)| (which, self.site.address_of(end)));
+        let ends = [
+            ("first", (rows.0, positions.0)),
+            ("last", (rows.1, positions.1)),
+        ];
+        let mut ends = ends
+            .into_iter()
+            .map(|(which, end)| (which, self.site.address_of(end)));
         ends.find(|(_, address)| !self.site.network.lan.holds(*address))
     }
 
@@ -175,12 +231,17 @@ impl Lan<'_> {
                 && (rows.0..=rows.1).contains(&row)
                 && (positions.0..=positions.1).contains(&position)
         };
-        positions.0 > 0 && self.stray_end(rows, positions).is_none() && !self.others.iter().any(is_inside)
+        positions.0 > 0
+            && self.stray_end(rows, positions).is_none()
+            && !self.others.iter().any(is_inside)
     }
 
     fn change(&mut self, key: &'static str, found: Ipv4Addr, wanted: String) {
-        let found =
-            if self.findings.is_set(key) { found.to_string() } else { format!("{found}, the default") };
+        let found = if self.findings.is_set(key) {
+            found.to_string()
+        } else {
+            format!("{found}, the default")
+        };
         self.changes.push(Change { key, found, wanted });
     }
 
@@ -226,7 +287,10 @@ mod tests {
                 let lines = findings.iter().filter_map(|finding| {
                     let key = finding.key.strip_prefix(table)?;
                     // No gateway is suggested: only its owner knows it.
-                    let value = finding.wanted.split_once("such as ").map_or(gateway, |(_, value)| value);
+                    let value = finding
+                        .wanted
+                        .split_once("such as ")
+                        .map_or(gateway, |(_, value)| value);
                     Some(format!("{key} = \"{}\"\n", value.trim_matches('"')))
                 });
                 lines.collect::<String>()
@@ -239,8 +303,12 @@ mod tests {
     #[test]
     fn a_lan_without_room_is_said_to_be_one() {
         for lan in ["10.0.0.0/30", "10.0.0.8/30"] {
-            let findings = from_text(&format!("{}[network]\nlan = \"{lan}\"\n", example())).unwrap_err();
-            let found: Vec<&str> = findings.iter().map(|finding| finding.found.as_str()).collect();
+            let findings =
+                from_text(&format!("{}[network]\nlan = \"{lan}\"\n", example())).unwrap_err();
+            let found: Vec<&str> = findings
+                .iter()
+                .map(|finding| finding.found.as_str())
+                .collect();
             assert!(
                 found.contains(&format!("{lan}, in which too few addresses are left").as_str()),
                 "{found:?}"

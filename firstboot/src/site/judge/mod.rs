@@ -18,7 +18,10 @@ pub(super) use new_servers::{Purpose, judge_for};
 /// Notes what clashes. A key with a finding of its own is left alone.
 pub(super) fn judge(site: &Site, findings: &Findings) {
     let (settled, changes) = lan::settle(site, findings);
-    let judge = Judge { site: &settled, findings };
+    let judge = Judge {
+        site: &settled,
+        findings,
+    };
     judge.addresses();
     judge.pool();
     judge.storage_network();
@@ -47,29 +50,58 @@ impl Judge<'_> {
     fn machines(&self) {
         let mut seen: BTreeMap<&str, String> = BTreeMap::new();
         for (path, machine) in self.machines_with_path() {
-            for (key, value) in [("mac", machine.mac.as_deref()), ("serial", machine.serial.as_deref())] {
+            for (key, value) in [
+                ("mac", machine.mac.as_deref()),
+                ("serial", machine.serial.as_deref()),
+            ] {
                 let Some(value) = value else { continue };
-                if seen.insert(value, path.clone()).is_some_and(|other| other != path) {
+                if seen
+                    .insert(value, path.clone())
+                    .is_some_and(|other| other != path)
+                {
                     let found = format!("a second entry for {value}");
-                    self.findings.note(&format!("{path}.{key}"), found, "one entry for each server");
+                    self.findings.note(
+                        &format!("{path}.{key}"),
+                        found,
+                        "one entry for each server",
+                    );
                 }
             }
-            if let Some(address) = machine.address.filter(|_| self.site.entry_place(machine).is_none()) {
-                let wanted = format!("an address beside {}, or position too", self.site.network.founder);
-                self.findings.note(&format!("{path}.address"), address.to_string(), wanted);
+            if let Some(address) = machine
+                .address
+                .filter(|_| self.site.entry_place(machine).is_none())
+            {
+                let wanted = format!(
+                    "an address beside {}, or position too",
+                    self.site.network.founder
+                );
+                self.findings
+                    .note(&format!("{path}.address"), address.to_string(), wanted);
             }
         }
     }
 
     /// A port that is not used cannot identify a server.
     fn ports(&self) {
-        let machines = self.machines_with_path().map(|(path, machine)| (format!("{path}.mac"), &machine.mac));
+        let machines = self
+            .machines_with_path()
+            .map(|(path, machine)| (format!("{path}.mac"), &machine.mac));
         let founder = ("role.founder.mac".to_owned(), &self.site.role.founder_mac);
         for (path, mac) in machines.chain([founder]) {
             let Some(mac) = mac else { continue };
-            if self.site.network.ports.except.contains(&PortMark::Mac(mac.clone())) {
+            if self
+                .site
+                .network
+                .ports
+                .except
+                .contains(&PortMark::Mac(mac.clone()))
+            {
                 let found = format!("{mac}, which network.ports.except takes out");
-                self.findings.note(&path, found, "a port that the server uses, or its serial number");
+                self.findings.note(
+                    &path,
+                    found,
+                    "a port that the server uses, or its serial number",
+                );
             }
         }
     }
@@ -78,18 +110,23 @@ impl Judge<'_> {
     fn sizes(&self) {
         let size = |name: &str| {
             let sizes = &self.site.install.sizes;
-            sizes.iter().find_map(|(other, gib)| (other == name).then_some(*gib))
+            sizes
+                .iter()
+                .find_map(|(other, gib)| (other == name).then_some(*gib))
         };
         let taken = size("swapsize").unwrap_or(0) + size("minfree").unwrap_or(0);
         if let Some(whole) = size("hdsize").filter(|whole| *whole <= taken) {
             let wanted = format!("more than swapsize and minfree take together, which is {taken}");
-            self.findings.note("install.hdsize", whole.to_string(), wanted);
+            self.findings
+                .note("install.hdsize", whole.to_string(), wanted);
         }
     }
 
     /// Another key as a message names it: with its line, if several tables have it.
     fn owner(&self, path: &str) -> String {
-        let line = path.contains('[').then(|| format!(" in line {}", self.findings.line_of(path)));
+        let line = path
+            .contains('[')
+            .then(|| format!(" in line {}", self.findings.line_of(path)));
         shown(path) + &line.unwrap_or_default()
     }
 

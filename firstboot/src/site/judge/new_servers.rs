@@ -36,7 +36,11 @@ pub fn judge_for(purpose: Purpose, site: &Site, findings: &Findings) {
             note(&format!("{path}.path"), name, values::installable(name));
         }
         if let Some(serial) = &disk.serial {
-            note(&format!("{path}.serial"), serial, values::whole_serial(serial));
+            note(
+                &format!("{path}.serial"),
+                serial,
+                values::whole_serial(serial),
+            );
         }
     }
     for key in &site.site.ssh_keys {
@@ -61,7 +65,10 @@ fn want_join_key(site: &Site, findings: &Findings) {
 fn disks(site: &Site) -> impl Iterator<Item = (String, &DiskFilter)> {
     let machines = site.nodes.machine.iter().enumerate();
     let machines = machines.filter_map(|(at, machine)| {
-        Some((format!("nodes.machine[{at}].install.disk"), machine.disk.as_ref()?))
+        Some((
+            format!("nodes.machine[{at}].install.disk"),
+            machine.disk.as_ref()?,
+        ))
     });
     std::iter::once(("install.disk".to_owned(), &site.install.disk)).chain(machines)
 }
@@ -74,17 +81,37 @@ mod tests {
     #[test]
     fn a_running_node_goes_on_with_what_no_new_server_could_use() {
         let key = example_site().secrets.join_key_public;
-        let text = example()
-            .replace("[site.secrets]", &format!("ssh_keys = [\"{key} anna {key} bob\"]\n[site.secrets]"))
-            + "disk.path = \"/dev/sda1\"\n[[nodes.machine]]\nserial = \"S1\"\ninstall.disk.serial = \"S3Z1*\"\n";
+        let text = example().replace(
+            "[site.secrets]",
+            &format!("ssh_keys = [\"{key} anna {key} bob\"]\n[site.secrets]"),
+        ) + "disk.path = \"/dev/sda1\"\n[[nodes.machine]]\nserial = \"S1\"\ninstall.disk.serial = \"S3Z1*\"\n";
         let findings = from_text(&text).unwrap_err();
-        let keys: Vec<_> = findings.iter().map(|finding| finding.key.as_str()).collect();
-        assert_eq!(keys, ["site.ssh_keys", "install.disk.path", "nodes.machine.install.disk.serial"]);
+        let keys: Vec<_> = findings
+            .iter()
+            .map(|finding| finding.key.as_str())
+            .collect();
+        assert_eq!(
+            keys,
+            [
+                "site.ssh_keys",
+                "install.disk.path",
+                "nodes.machine.install.disk.serial"
+            ]
+        );
 
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("site.toml");
         crate::host::files::write(&path, &text, 0o600).unwrap();
-        assert_eq!(load_of_node(&path).unwrap().site.install.disk.path.as_deref(), Some("/dev/sda1"));
+        assert_eq!(
+            load_of_node(&path)
+                .unwrap()
+                .site
+                .install
+                .disk
+                .path
+                .as_deref(),
+            Some("/dev/sda1")
+        );
     }
 
     #[test]
@@ -99,13 +126,24 @@ mod tests {
             crate::host::files::write(&path, text, 0o600).unwrap();
             path
         };
-        write("secrets.toml", &format!("[site]\nroot_password_hash{secrets}"));
+        write(
+            "secrets.toml",
+            &format!("[site]\nroot_password_hash{secrets}"),
+        );
         for text in [&whole, &parted] {
             let path = write("site.toml", text);
-            assert_eq!(examine(&path).unwrap().unwrap_err()[0].key, "install.disk.path");
+            assert_eq!(
+                examine(&path).unwrap().unwrap_err()[0].key,
+                "install.disk.path"
+            );
             examine_for_setup(&path, str::to_owned).unwrap().unwrap();
-            let path = write("site.toml", &format!("{text}[[nodes.machine]]\nserial = \"Default string\"\n"));
-            let findings = examine_for_setup(&path, str::to_owned).unwrap().unwrap_err();
+            let path = write(
+                "site.toml",
+                &format!("{text}[[nodes.machine]]\nserial = \"Default string\"\n"),
+            );
+            let findings = examine_for_setup(&path, str::to_owned)
+                .unwrap()
+                .unwrap_err();
             assert_eq!(
                 (findings.len(), findings[0].key.as_str()),
                 (1, "nodes.machine.serial"),

@@ -14,10 +14,18 @@ impl Judge<'_> {
         let password = self.site.secrets.relay_password.as_deref();
         match (&notify.relay_user, password) {
             (Some(_), None) => {
-                self.findings.note(user, "it without site.secrets.relay_password", "both or none");
+                self.findings.note(
+                    user,
+                    "it without site.secrets.relay_password",
+                    "both or none",
+                );
             }
             (None, Some(password)) if !password.is_empty() => {
-                self.findings.note(user, "nothing beside site.secrets.relay_password", "both or none");
+                self.findings.note(
+                    user,
+                    "nothing beside site.secrets.relay_password",
+                    "both or none",
+                );
             }
             _ => {}
         }
@@ -25,7 +33,11 @@ impl Judge<'_> {
             return;
         }
         if notify.relay.is_none() && !self.findings.is_bad("notify.relay") {
-            self.findings.note(user, "it without notify.relay", "the relay that knows this user, or no user");
+            self.findings.note(
+                user,
+                "it without notify.relay",
+                "the relay that knows this user, or no user",
+            );
         }
         if notify.relay_tls != "required" && !self.findings.is_bad(tls) {
             let found = format!("{:?} beside relay_user", notify.relay_tls);

@@ -34,7 +34,9 @@ impl Judge<'_> {
     fn list(&self) {
         let key = "enrol.mode";
         if self.site.enrol.mode == "list"
-            && self.machines_with_path().all(|(_, machine)| self.founds(machine))
+            && self
+                .machines_with_path()
+                .all(|(_, machine)| self.founds(machine))
             && !self.findings.is_bad(key)
         {
             self.findings.warn(

@@ -15,15 +15,25 @@ use super::reader::Section;
 use super::shown::Show;
 use super::values::{self as judge, Network};
 use super::{
-    Backup, Enrol, General, Master, Moosefs, Net, Notify, PortRules, Power, Role, Secrets, Site, Watch,
+    Backup, Enrol, General, Master, Moosefs, Net, Notify, PortRules, Power, Role, Secrets, Site,
+    Watch,
 };
 
-const BOND_MODES: &[&str] =
-    &["balance-rr", "active-backup", "balance-xor", "broadcast", "802.3ad", "balance-tlb", "balance-alb"];
+const BOND_MODES: &[&str] = &[
+    "balance-rr",
+    "active-backup",
+    "balance-xor",
+    "broadcast",
+    "802.3ad",
+    "balance-tlb",
+    "balance-alb",
+];
 
 /// TCP ports of a node on which something else listens: ssh, portmap, the SPICE proxy, the web console,
 /// `MooseFS`, and dlm.
-const TAKEN_PORTS: &[u16] = &[22, 111, 3128, 8006, 9419, 9420, 9421, 9422, 9423, 9424, 9425, 21064];
+const TAKEN_PORTS: &[u16] = &[
+    22, 111, 3128, 8006, 9419, 9420, 9421, 9422, 9423, 9424, 9425, 21064,
+];
 
 /// Mail that is encrypted from its first byte on (RFC 8314).
 const SUBMISSIONS: u16 = 465;
@@ -45,8 +55,16 @@ impl Second {
     /// Stands for a file that could not be read: nothing in it counts as missing.
     pub(super) fn unread() -> Self {
         let (relay_password, gateway_password_hash) = (Some(String::new()), Some(String::new()));
-        let secrets = Secrets { relay_password, gateway_password_hash, ..Secrets::default() };
-        Self { hash: Some(String::new()), secrets, webhook: None }
+        let secrets = Secrets {
+            relay_password,
+            gateway_password_hash,
+            ..Secrets::default()
+        };
+        Self {
+            hash: Some(String::new()),
+            secrets,
+            webhook: None,
+        }
     }
 }
 
@@ -54,7 +72,11 @@ impl Second {
 pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
     match root.number("schema", 0..=99) {
         Some(1) => {}
-        Some(other) => root.note("schema", other.to_string(), "1, the only one that this version knows"),
+        Some(other) => root.note(
+            "schema",
+            other.to_string(),
+            "1, the only one that this version knows",
+        ),
         None if root.has("schema") => {}
         None => root.note_missing("schema", "schema = 1 in the first line"),
     }
@@ -78,7 +100,11 @@ pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
         moosefs: moosefs(&root.section("moosefs"), nodes_network),
         backup: backup(&root.section("backup")),
         notify: notify(&root.section("notify"), second),
-        nas: root.sections("nas").iter().map(|section| servers::nas(section, &rack)).collect(),
+        nas: root
+            .sections("nas")
+            .iter()
+            .map(|section| servers::nas(section, &rack))
+            .collect(),
         gateway: gateway::read(&root.section("gateway"), &network),
     };
     root.finish();
@@ -88,16 +114,22 @@ pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
 /// Reads a second file, which holds secrets and nothing else.
 pub(super) fn second(root: &Section) -> Second {
     let section = root.section("site");
-    let hash = section
-        .has("root_password_hash")
-        .then(|| section.secret("root_password_hash", HASH, judge::password_hash).unwrap_or_default());
+    let hash = section.has("root_password_hash").then(|| {
+        section
+            .secret("root_password_hash", HASH, judge::password_hash)
+            .unwrap_or_default()
+    });
     let secrets = secrets(&section.section("secrets"));
     section.finish();
     let notify = root.section("notify");
     let webhook = webhook(&notify);
     notify.finish();
     root.finish();
-    Second { hash, secrets, webhook }
+    Second {
+        hash,
+        secrets,
+        webhook,
+    }
 }
 
 fn or(value: Option<String>, default: &str) -> String {
@@ -106,32 +138,54 @@ fn or(value: Option<String>, default: &str) -> String {
 
 /// Converts a number whose range was checked already.
 fn narrow<T: TryFrom<i64>>(number: Option<i64>, default: T) -> T {
-    number.and_then(|number| T::try_from(number).ok()).unwrap_or(default)
+    number
+        .and_then(|number| T::try_from(number).ok())
+        .unwrap_or(default)
 }
 
 fn general(section: &Section, second: Option<&Second>) -> (General, Secrets) {
     let given = second.and_then(|second| second.hash.clone());
-    for (key, elsewhere) in [("root_password_hash", given.is_some()), ("secrets", second.is_some())] {
+    for (key, elsewhere) in [
+        ("root_password_hash", given.is_some()),
+        ("secrets", second.is_some()),
+    ] {
         in_one_file(section, key, elsewhere);
     }
     // For a file, `load` has read the second one already; other text has no file beside it.
     if section.has("secrets_file") && second.is_none() {
-        section.note("secrets_file", "a second file", "the secrets merged into this one, as `build` does");
+        section.note(
+            "secrets_file",
+            "a second file",
+            "the secrets merged into this one, as `build` does",
+        );
     }
     let hash = match given {
         Some(hash) => hash,
-        None => section.secret("root_password_hash", HASH, judge::password_hash).unwrap_or_default(),
+        None => section
+            .secret("root_password_hash", HASH, judge::password_hash)
+            .unwrap_or_default(),
     };
     let general = General {
-        cluster_name: or(section.text("cluster_name", judge::cluster_name), "DLLL-CIAS"),
-        domain: or(section.needed("domain", "the DNS domain of the nodes", judge::domain), ""),
+        cluster_name: or(
+            section.text("cluster_name", judge::cluster_name),
+            "DLLL-CIAS",
+        ),
+        domain: or(
+            section.needed("domain", "the DNS domain of the nodes", judge::domain),
+            "",
+        ),
         rack: or(section.text("rack", judge::label), "rack-a"),
-        mail: or(section.needed("mail", "the administrator's mail address", judge::mail), ""),
+        mail: or(
+            section.needed("mail", "the administrator's mail address", judge::mail),
+            "",
+        ),
         timezone: or(section.text("timezone", judge::timezone), "Europe/Berlin"),
         country: or(section.text("country", judge::country), "de"),
         keyboard: or(section.text("keyboard", judge::keyboard), "en-us"),
         root_password_hash: hash,
-        ssh_keys: section.texts("ssh_keys", Show::KeyKind, keys::public).unwrap_or_default(),
+        ssh_keys: section
+            .texts("ssh_keys", Show::KeyKind, keys::public)
+            .unwrap_or_default(),
     };
     let secrets = match second {
         Some(second) => second.secrets.clone(),
@@ -144,15 +198,25 @@ fn general(section: &Section, second: Option<&Second>) -> (General, Secrets) {
 /// Notes a secret that stands in both files.
 fn in_one_file(section: &Section, key: &'static str, is_elsewhere: bool) {
     if is_elsewhere && section.has(key) {
-        section.note(key, "it here and in site.secrets_file", "it in one of the two files");
+        section.note(
+            key,
+            "it here and in site.secrets_file",
+            "it in one of the two files",
+        );
     }
 }
 
 fn secrets(section: &Section) -> Secrets {
     let made = "a secret as `cias-builder init` makes it";
-    let secret = |key, accept: fn(&str) -> Result<String, String>| or(section.secret(key, made, accept), "");
+    let secret =
+        |key, accept: fn(&str) -> Result<String, String>| or(section.secret(key, made, accept), "");
     let half = "the public half of the key above it";
-    let public = |key| or(section.shown_needed(key, Show::KeyKind, half, keys::public), "");
+    let public = |key| {
+        or(
+            section.shown_needed(key, Show::KeyKind, half, keys::public),
+            "",
+        )
+    };
     let secrets = Secrets {
         key: secret("key", judge::key),
         join_key: secret("join_key", keys::private_or_forgotten),
@@ -174,7 +238,9 @@ fn secrets(section: &Section) -> Secrets {
                 "",
             )
         }),
-        disk_key: section.has("disk_key").then(|| secret("disk_key", judge::key)),
+        disk_key: section
+            .has("disk_key")
+            .then(|| secret("disk_key", judge::key)),
     };
     section.finish();
     keys::judge_pairs(&secrets, section.findings());
@@ -182,10 +248,17 @@ fn secrets(section: &Section) -> Secrets {
 }
 
 fn enrol(section: &Section) -> Enrol {
-    let mode = or(section.text("mode", judge::word(&["open", "window", "list", "approve"])), "open");
+    let mode = or(
+        section.text("mode", judge::word(&["open", "window", "list", "approve"])),
+        "open",
+    );
     let port = narrow(section.number("port", 1..=65535), 7322);
     if TAKEN_PORTS.contains(&port) {
-        section.note("port", port.to_string(), "a port that no other service of a node uses, such as 7322");
+        section.note(
+            "port",
+            port.to_string(),
+            "a port that no other service of a node uses, such as 7322",
+        );
     }
     section.finish();
     Enrol { mode, port }
@@ -193,7 +266,9 @@ fn enrol(section: &Section) -> Enrol {
 
 fn network(section: &Section) -> Net {
     let address = |key, standard: [u8; 4]| {
-        section.text(key, judge::address).unwrap_or_else(|| Ipv4Addr::from(standard))
+        section
+            .text(key, judge::address)
+            .unwrap_or_else(|| Ipv4Addr::from(standard))
     };
     let gateway = address("gateway", [10, 0, 0, 254]);
     let dns = section.texts("dns", Show::Value, judge::address);
@@ -210,9 +285,14 @@ fn network(section: &Section) -> Net {
         gateway,
         dns: dns.unwrap_or_else(|| vec![gateway]),
         vip: address("vip", [10, 254, 0, 254]),
-        vrid: section.number("vrid", 1..=255).and_then(|number| u8::try_from(number).ok()),
+        vrid: section
+            .number("vrid", 1..=255)
+            .and_then(|number| u8::try_from(number).ok()),
         founder: address("founder", [10, 254, 0, 1]),
-        bond_mode: or(section.text("bond_mode", judge::word(BOND_MODES)), "active-backup"),
+        bond_mode: or(
+            section.text("bond_mode", judge::word(BOND_MODES)),
+            "active-backup",
+        ),
         bond_miimon: narrow(section.number("bond_miimon", 10..=10000), 100),
         ports: ports(&section.section("ports")),
         wan_address: section.text("wan_address", judge::interface),
@@ -224,8 +304,15 @@ fn network(section: &Section) -> Net {
 }
 
 fn ports(section: &Section) -> PortRules {
-    let list = |key| section.texts(key, Show::Value, ports::mark).unwrap_or_default();
-    let rules = PortRules { also: list("also"), except: list("except") };
+    let list = |key| {
+        section
+            .texts(key, Show::Value, ports::mark)
+            .unwrap_or_default()
+    };
+    let rules = PortRules {
+        also: list("also"),
+        except: list("except"),
+    };
     if let Some(both) = rules.also.iter().find(|mark| rules.except.contains(mark)) {
         section.note(
             "except",
@@ -239,42 +326,68 @@ fn ports(section: &Section) -> PortRules {
 
 fn role(section: &Section) -> Role {
     let founder = section.section("founder");
-    let (founder_mac, founder_serial) =
-        (founder.text("mac", judge::mac), founder.text("serial", judge::serial));
+    let (founder_mac, founder_serial) = (
+        founder.text("mac", judge::mac),
+        founder.text("serial", judge::serial),
+    );
     if founder.has("mac") && founder.has("serial") {
         founder.note("serial", "mac and serial", "only one of them");
     } else if section.has("founder") && !founder.has("mac") && !founder.has("serial") {
-        section.note("founder", "neither mac nor serial", "one of them, or no founder at all");
+        section.note(
+            "founder",
+            "neither mac nor serial",
+            "one of them, or no founder at all",
+        );
     }
     founder.finish();
     let priority = section.word_or_number("priority", "auto", 0..=100);
     section.finish();
-    Role { founder_mac, founder_serial, priority: priority.and_then(|number| u8::try_from(number).ok()) }
+    Role {
+        founder_mac,
+        founder_serial,
+        priority: priority.and_then(|number| u8::try_from(number).ok()),
+    }
 }
 
 /// The network of the nodes. In a LAN wider than /16 it is the founder's /16: other hosts there, such as
 /// guests, mount nothing.
 pub(super) fn nodes_of(lan: Network, founder: Ipv4Addr) -> Network {
     let [a, b, _, _] = founder.octets();
-    if lan.prefix < 16 { Network { base: Ipv4Addr::new(a, b, 0, 0), prefix: 16 } } else { lan }
+    if lan.prefix < 16 {
+        Network {
+            base: Ipv4Addr::new(a, b, 0, 0),
+            prefix: 16,
+        }
+    } else {
+        lan
+    }
 }
 
 fn moosefs(section: &Section, nodes: Network) -> Moosefs {
     let moosefs = Moosefs {
         goal: narrow(section.number("goal", 1..=9), 2),
         trash_time: narrow(section.number("trash_time", 0..=31_536_000), 86400),
-        networks: section.texts("networks", Show::Value, judge::network).unwrap_or_else(|| vec![nodes]),
+        networks: section
+            .texts("networks", Show::Value, judge::network)
+            .unwrap_or_else(|| vec![nodes]),
         wan_web_view: section.flag("wan_web_view").unwrap_or(false),
     };
     if section.length("networks") == Some(0) {
-        section.note("networks", "an empty list", "at least one network: the nodes themselves must mount");
+        section.note(
+            "networks",
+            "an empty list",
+            "at least one network: the nodes themselves must mount",
+        );
     }
     section.finish();
     moosefs
 }
 
 fn master(section: &Section) -> Master {
-    let watchdog = or(section.text("watchdog", judge::word(&["auto", "off"])), "auto");
+    let watchdog = or(
+        section.text("watchdog", judge::word(&["auto", "off"])),
+        "auto",
+    );
     section.finish();
     Master { watchdog }
 }
@@ -289,10 +402,16 @@ fn power(section: &Section) -> Power {
     let targets = section
         .texts("targets", Show::Value, judge::address)
         .unwrap_or_else(|| vec![Ipv4Addr::new(8, 8, 8, 8)]);
-    let ups = section.texts("ups", Show::Value, judge::ups_name).unwrap_or_default();
+    let ups = section
+        .texts("ups", Show::Value, judge::ups_name)
+        .unwrap_or_default();
     let minutes = narrow(section.number("minutes", 0..=1440), 15);
     section.finish();
-    Power { targets, ups, minutes }
+    Power {
+        targets,
+        ups,
+        minutes,
+    }
 }
 
 fn backup(section: &Section) -> Backup {
@@ -322,12 +441,19 @@ fn notify(section: &Section, second: Option<&Second>) -> Notify {
         );
     }
     // TLS is required by default if there is a user, so that no password is sent in the clear.
-    let tls = if section.has("relay_user") { "required" } else { "may" };
+    let tls = if section.has("relay_user") {
+        "required"
+    } else {
+        "may"
+    };
     let notify = Notify {
         mail: section.text("mail", judge::mail),
         relay: section.text("relay", judge::host),
         relay_port,
-        relay_tls: or(section.text("relay_tls", judge::word(&["none", "may", "required"])), tls),
+        relay_tls: or(
+            section.text("relay_tls", judge::word(&["none", "may", "required"])),
+            tls,
+        ),
         relay_user,
         webhook: given.or_else(|| webhook(section)),
     };

@@ -14,8 +14,13 @@ const LARGEST_GIB: i64 = 10_000_000;
 pub(super) fn nodes(section: &Section) -> Nodes {
     let nodes = Nodes {
         rows: section.text("rows", judge::range(0)).unwrap_or((1, 5)),
-        positions: section.text("positions", judge::range(1)).unwrap_or((1, 99)),
-        name_pattern: or(section.text("name_pattern", judge::name_pattern), "pve-{rack}-{row}-{pos}"),
+        positions: section
+            .text("positions", judge::range(1))
+            .unwrap_or((1, 99)),
+        name_pattern: or(
+            section.text("name_pattern", judge::name_pattern),
+            "pve-{rack}-{row}-{pos}",
+        ),
         machine: section.sections("machine").iter().map(machine).collect(),
     };
     section.finish();
@@ -30,8 +35,12 @@ fn machine(section: &Section) -> Machine {
         rack: section.text("rack", judge::label),
         position: section.text("position", judge::position),
         address: section.text("address", judge::address),
-        priority: section.number("priority", 0..=100).and_then(|number| u8::try_from(number).ok()),
-        disk: inner.has("disk").then(|| disk_filter(&inner.section("disk"))),
+        priority: section
+            .number("priority", 0..=100)
+            .and_then(|number| u8::try_from(number).ok()),
+        disk: inner
+            .has("disk")
+            .then(|| disk_filter(&inner.section("disk"))),
     };
     inner.finish();
     if !section.has("mac") && !section.has("serial") {
@@ -50,14 +59,25 @@ pub(super) fn install(section: &Section) -> Install {
         section.note_missing("accept_eula", wanted);
     }
     // The vendor's installer takes whole numbers of GiB only (docs/facts.md 2).
-    let sizes = [("hdsize", 8), ("swapsize", 1), ("maxroot", 2), ("minfree", 0), ("maxvz", 1)];
+    let sizes = [
+        ("hdsize", 8),
+        ("swapsize", 1),
+        ("maxroot", 2),
+        ("minfree", 0),
+        ("maxvz", 1),
+    ];
     let sizes = sizes.into_iter().filter_map(|(name, least)| {
-        section.number(name, least..=LARGEST_GIB).map(|gib| (name.to_owned(), narrow(Some(gib), 0)))
+        section
+            .number(name, least..=LARGEST_GIB)
+            .map(|gib| (name.to_owned(), narrow(Some(gib), 0)))
     });
     let install = Install {
         accept_eula: accepted == Some(true),
         sizes: sizes.collect(),
-        filesystem: or(section.text("filesystem", judge::word(&["ext3", "ext4"])), "ext3"),
+        filesystem: or(
+            section.text("filesystem", judge::word(&["ext3", "ext4"])),
+            "ext3",
+        ),
         disk: disk_filter(&section.section("disk")),
         countdown: narrow(section.number("countdown", 0..=600), 10),
     };
@@ -66,7 +86,11 @@ pub(super) fn install(section: &Section) -> Install {
 }
 
 fn disk_filter(section: &Section) -> DiskFilter {
-    let gib = |key| section.number(key, 1..=LARGEST_GIB).map(|gib| narrow(Some(gib), 0));
+    let gib = |key| {
+        section
+            .number(key, 1..=LARGEST_GIB)
+            .map(|gib| narrow(Some(gib), 0))
+    };
     let filter = DiskFilter {
         path: section.text("path", judge::disk),
         serial: section.text("serial", judge::line),
@@ -79,7 +103,11 @@ fn disk_filter(section: &Section) -> DiskFilter {
     if let (Some(min), Some(max)) = (filter.min_gib, filter.max_gib)
         && min > max
     {
-        section.note("max_gib", max.to_string(), format!("at least min_gib, which is {min}"));
+        section.note(
+            "max_gib",
+            max.to_string(),
+            format!("at least min_gib, which is {min}"),
+        );
     }
     section.finish();
     filter
@@ -87,8 +115,13 @@ fn disk_filter(section: &Section) -> DiskFilter {
 
 pub(super) fn disks(section: &Section) -> Disks {
     let disks = Disks {
-        wipe: or(section.text("wipe", judge::word(&["blank", "foreign", "all"])), "blank"),
-        models: section.texts("match", Show::Value, judge::line).unwrap_or_default(),
+        wipe: or(
+            section.text("wipe", judge::word(&["blank", "foreign", "all"])),
+            "blank",
+        ),
+        models: section
+            .texts("match", Show::Value, judge::line)
+            .unwrap_or_default(),
         inode_ratio: narrow(section.number("inode_ratio", 65536..=67_108_864), 4_194_304),
         journal_mib: narrow(section.number("journal_mib", 4..=1024), 64),
     };
@@ -113,7 +146,10 @@ pub(super) fn nas(section: &Section, rack: &str) -> Nas {
         name = name.or_else(|| Some(format!("nas-{rack}-{row}-{pos}")));
         address = address.or_else(|| Some(Nas::address_of(at)));
     } else if !section.has("position") {
-        for (key, given) in [("name", section.has("name")), ("address", section.has("address"))] {
+        for (key, given) in [
+            ("name", section.has("name")),
+            ("address", section.has("address")),
+        ] {
             if !given {
                 section.note_missing(key, "it, or a position that it follows from");
             }
@@ -127,6 +163,7 @@ pub(super) fn nas(section: &Section, rack: &str) -> Nas {
     Nas {
         name: name.unwrap_or_default(),
         address: address.unwrap_or(Ipv4Addr::UNSPECIFIED),
-        content: content.unwrap_or_else(|| Nas::CONTENT.iter().map(|kind| (*kind).to_owned()).collect()),
+        content: content
+            .unwrap_or_else(|| Nas::CONTENT.iter().map(|kind| (*kind).to_owned()).collect()),
     }
 }

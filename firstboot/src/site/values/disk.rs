@@ -9,13 +9,21 @@ pub fn disk(text: &str) -> Judged<String> {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '/')
         && !name.starts_with("disk/")
         && !name.split('/').any(str::is_empty);
-    if good { Ok(text.to_owned()) } else { Err(cause(name).into()) }
+    if good {
+        Ok(text.to_owned())
+    } else {
+        Err(cause(name).into())
+    }
 }
 
 /// A disk on which the vendor's installer can install.
 pub fn installable(text: &str) -> Judged<&str> {
     let name = text.strip_prefix("/dev/").unwrap_or_default();
-    if vendor_takes(name) { Ok(text) } else { Err(cause(name).into()) }
+    if vendor_takes(name) {
+        Ok(text)
+    } else {
+        Err(cause(name).into())
+    }
 }
 
 /// The names that the vendor's `get_partition_dev` can find partitions of (docs/facts.md 3.4). `/dev/i2o` is
@@ -41,7 +49,9 @@ fn is_number(text: &str) -> bool {
 /// What is wanted instead of a name that the installer cannot use.
 fn cause(name: &str) -> &'static str {
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
-    if stem.len() < name.len() && (vendor_takes(stem) || stem.strip_suffix('p').is_some_and(vendor_takes)) {
+    if stem.len() < name.len()
+        && (vendor_takes(stem) || stem.strip_suffix('p').is_some_and(vendor_takes))
+    {
         "a whole disk, such as /dev/sda: this is a partition, and the installer makes its own"
     } else if name.starts_with("nvme") {
         "a disk that Linux 2.6.32 knows, such as /dev/sda: it has no driver for NVMe"
@@ -54,7 +64,11 @@ fn cause(name: &str) -> &'static str {
 pub fn whole_serial(text: &str) -> Judged<&str> {
     let is_pattern = text.contains(['*', '?']);
     let wanted = "the whole serial number, as `cias facts` shows it: only model knows * and ?";
-    if is_pattern { Err(wanted.into()) } else { Ok(text) }
+    if is_pattern {
+        Err(wanted.into())
+    } else {
+        Ok(text)
+    }
 }
 
 /// Hexadecimal digits, as udev and `/dev/disk/by-id` write them. Firmware that has no name reports zeroes.
@@ -89,7 +103,10 @@ mod tests {
             ("", "takes no other"),
         ] {
             let found = installable(text).err().unwrap_or_default();
-            assert!(found.contains(wanted) && found.is_empty() == wanted.is_empty(), "{text}: {found}");
+            assert!(
+                found.contains(wanted) && found.is_empty() == wanted.is_empty(),
+                "{text}: {found}"
+            );
         }
     }
 

@@ -10,7 +10,11 @@ const REST: usize = 20;
 
 /// A password hash that wheezy verifies: SHA-256 or SHA-512 crypt (docs/facts.md 11).
 pub fn password_hash(text: &str) -> Judged<String> {
-    if is_good(text)? { Ok(text.to_owned()) } else { Err(cause(text).into()) }
+    if is_good(text)? {
+        Ok(text.to_owned())
+    } else {
+        Err(cause(text).into())
+    }
 }
 
 fn is_legal(c: char) -> bool {
@@ -25,14 +29,22 @@ fn is_good(text: &str) -> Judged<bool> {
         Some(["", "5"]) => 43,
         _ => return Ok(false),
     };
-    let rounds = parts.get(2).and_then(|part| part.strip_prefix("rounds=")).filter(|_| parts.len() == 5);
+    let rounds = parts
+        .get(2)
+        .and_then(|part| part.strip_prefix("rounds="))
+        .filter(|_| parts.len() == 5);
     // crypt(3) uses another number in place of such a one, so that its result never equals the hash.
-    if rounds.is_some_and(|n| !digits::<u32>(n).is_some_and(|n| ROUNDS.contains(&n)) || n.starts_with('0')) {
+    if rounds.is_some_and(|n| {
+        !digits::<u32>(n).is_some_and(|n| ROUNDS.contains(&n)) || n.starts_with('0')
+    }) {
         return Err(
-            "a hash with 1000 to 999999999 rounds, without leading zeros: crypt(3) knows no other".into()
+            "a hash with 1000 to 999999999 rounds, without leading zeros: crypt(3) knows no other"
+                .into(),
         );
     }
-    let [.., salt, hash] = parts[..] else { return Ok(false) };
+    let [.., salt, hash] = parts[..] else {
+        return Ok(false);
+    };
     let is_whole = parts.len() == 4 || rounds.is_some();
     let is_salt = (1..=16).contains(&salt.len()) && salt.chars().all(is_legal);
     Ok(is_whole && is_salt && hash.len() == length && hash.chars().all(is_legal))
@@ -65,7 +77,10 @@ mod tests {
             (format!("{hash} "), "a blank"),
             (format!("{hash}\n"), "a line end"),
             (hash.replace("saltsalt$", "saltsalt$ "), "a blank"),
-            (format!("root:{hash}:19000:0:99999:7:::"), "the second field"),
+            (
+                format!("root:{hash}:19000:0:99999:7:::"),
+                "the second field",
+            ),
             (cut.to_owned(), "a part is missing"),
             ("$6$saltsalt".to_owned(), "a part is missing"),
             // What is left where a shell took `$6`, `$saltsalt` and `$aaa` for variables.

@@ -8,13 +8,18 @@ pub fn ups_name(text: &str) -> Judged<String> {
     let (server, port) = server.split_once(':').unwrap_or((server, "3493"));
 
     let name_is_valid = name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     let server_is_valid = host(server).is_ok() || label(&server.to_ascii_lowercase()).is_ok();
     let port_is_valid = digits::<u16>(port).is_some_and(|port| port != 0);
 
     if name_is_valid && server_is_valid && port_is_valid {
         Ok(text.to_owned())
     } else {
-        Err("a UPS as NUT names it, NAME or NAME@HOST or NAME@HOST:PORT, such as ups@10.0.0.9".into())
+        Err(
+            "a UPS as NUT names it, NAME or NAME@HOST or NAME@HOST:PORT, such as ups@10.0.0.9"
+                .into(),
+        )
     }
 }

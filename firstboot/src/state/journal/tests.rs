@@ -6,7 +6,9 @@ use crate::tree::Tree;
 fn what_was_written_is_read_again() {
     let tree = Tree::from_text("");
     let mut journal = Journal::open(&tree.root()).unwrap();
-    journal.update(|state| state.stage_mut("identity").progress = Progress::Working).unwrap();
+    journal
+        .update(|state| state.stage_mut("identity").progress = Progress::Working)
+        .unwrap();
     drop(journal);
     let state = read(&tree.root()).unwrap().unwrap();
     assert_eq!(state.stage("identity").unwrap().progress, Progress::Working);
@@ -15,12 +17,31 @@ fn what_was_written_is_read_again() {
 
 #[test]
 fn a_node_with_a_place_is_known_on_the_wire_by_the_ports_that_it_had_first() {
-    let (old, new) = (["52:54:00:00:00:01".to_owned()], ["52:54:00:00:00:02".to_owned()]);
-    let marks = |macs: &[String]| macs.iter().map(|mac| format!("{NIC}{mac}")).collect::<Vec<_>>();
-    let place = NodeAddress { address: [10, 254, 1, 1].into(), name: "n".into(), fqdn: "n.x".into() };
+    let (old, new) = (
+        ["52:54:00:00:00:01".to_owned()],
+        ["52:54:00:00:00:02".to_owned()],
+    );
+    let marks = |macs: &[String]| {
+        macs.iter()
+            .map(|mac| format!("{NIC}{mac}"))
+            .collect::<Vec<_>>()
+    };
+    let place = NodeAddress {
+        address: [10, 254, 1, 1].into(),
+        name: "n".into(),
+        fqdn: "n.x".into(),
+    };
     for (place, wanted) in [(Some(place), &old), (None, &new)] {
-        let mut state = State { place, machine: marks(&old), ..State::default() };
-        assert_eq!(state.id(&new), MachineId::of(wanted), "before the journal knows of them");
+        let mut state = State {
+            place,
+            machine: marks(&old),
+            ..State::default()
+        };
+        assert_eq!(
+            state.id(&new),
+            MachineId::of(wanted),
+            "before the journal knows of them"
+        );
         for _ in 0..2 {
             state.recognise(marks(&new), Vec::new());
             assert_eq!(state.id(&new), MachineId::of(wanted));
@@ -49,18 +70,28 @@ fn whatever_a_power_cut_or_a_bad_disk_leaves_is_put_aside() {
     ] {
         let tree = Tree::from_text("/var/lib/cias/journal.json = x\n");
         std::fs::write(tree.root().path(FILE), bytes).unwrap();
-        let journal = Journal::open(&tree.root()).unwrap_or_else(|error| panic!("{what}: {error:#}"));
+        let journal =
+            Journal::open(&tree.root()).unwrap_or_else(|error| panic!("{what}: {error:#}"));
         assert_eq!(*journal.state(), State::default(), "{what}");
-        assert_eq!(std::fs::read(tree.root().path("/var/lib/cias/journal.json.damaged")).unwrap(), bytes);
+        assert_eq!(
+            std::fs::read(tree.root().path("/var/lib/cias/journal.json.damaged")).unwrap(),
+            bytes
+        );
     }
 }
 
 #[test]
 fn a_damaged_journal_is_put_aside_and_another_versions_is_refused() {
     let tree = Tree::from_text("/var/lib/cias/journal.json = {\"schema\": 1, \"st\n");
-    assert_eq!(*Journal::open(&tree.root()).unwrap().state(), State::default());
+    assert_eq!(
+        *Journal::open(&tree.root()).unwrap().state(),
+        State::default()
+    );
     assert!(tree.root().has("/var/lib/cias/journal.json.damaged"));
-    let text =
-        "/var/lib/cias/journal.json = {\"schema\": 9, \"place\": null, \"role\": null, \"stages\": []}\n";
-    assert_fails(Journal::open(&Tree::from_text(text).root()), Class::BadInput, "");
+    let text = "/var/lib/cias/journal.json = {\"schema\": 9, \"place\": null, \"role\": null, \"stages\": []}\n";
+    assert_fails(
+        Journal::open(&Tree::from_text(text).root()),
+        Class::BadInput,
+        "",
+    );
 }

@@ -20,19 +20,33 @@ pub fn newer() -> String {
 pub fn is_newer(world: &World) -> bool {
     let said = [
         !world.lookup("new.example.com").is_empty(),
-        world.page(INTERNET, "new.example.com").starts_with("vm101 "),
-        world.gate("nft list map ip cias ports_admin").ok().contains(" 10107 "),
-        world.read("/etc/cias-router/router.toml").contains("new.example.com"),
+        world
+            .page(INTERNET, "new.example.com")
+            .starts_with("vm101 "),
+        world
+            .gate("nft list map ip cias ports_admin")
+            .ok()
+            .contains(" 10107 "),
+        world
+            .read("/etc/cias-router/router.toml")
+            .contains("new.example.com"),
     ];
     assert!(said.iter().all(|one| *one == said[0]), "{said:?}");
-    assert!(world.page(INTERNET, "www.example.com").starts_with("vm101 "));
+    assert!(
+        world
+            .page(INTERNET, "www.example.com")
+            .starts_with("vm101 ")
+    );
     said[0]
 }
 
 /// Puts a stand-in in front of `program` that runs `first`, and then the real one.
 pub fn wrap(world: &World, program: &str, first: &str) {
     let file = format!("/usr/local/sbin/{program}");
-    world.write("/run/stand-in", &format!("#!/bin/sh\n{first}\nexec /usr/sbin/{program} \"$@\"\n"));
+    world.write(
+        "/run/stand-in",
+        &format!("#!/bin/sh\n{first}\nexec /usr/sbin/{program} \"$@\"\n"),
+    );
     world.gate(&format!("install -D /run/stand-in {file}")).ok();
 }
 
@@ -62,8 +76,12 @@ fn open_sessions_survive_a_change_but_not_the_blacklist() {
         assert!(page.join().unwrap().starts_with("late / "));
         writeln!(session, "still here").unwrap();
         assert_eq!(lines.next().unwrap().unwrap(), "still here");
-        world.apply(&example_with("198.51.100.66/32", "192.168.56.1")).ok();
-        session.set_read_timeout(Some(std::time::Duration::from_millis(700))).unwrap();
+        world
+            .apply(&example_with("198.51.100.66/32", "192.168.56.1"))
+            .ok();
+        session
+            .set_read_timeout(Some(std::time::Duration::from_millis(700)))
+            .unwrap();
         writeln!(session, "no more").unwrap();
         assert!(lines.next().unwrap().is_err());
     });
@@ -73,13 +91,28 @@ fn open_sessions_survive_a_change_but_not_the_blacklist() {
 fn a_file_with_findings_or_one_that_a_program_refuses_changes_nothing() {
     needs_root!();
     let world = World::with(EXAMPLE);
-    world.apply(&newer().replace("vmid = 205", "vmid = 200")).fails(3, "vm.vmid: found 200");
-    world.apply(&newer().replace("wan0", "wan7")).fails(1, "no network card wan7");
-    world.apply(&newer().replace("\"appliance\"", "\"zentyal3\"")).fails(3, "site.mode");
-    for (program, file) in [("nft", "nftables.conf"), ("haproxy", "haproxy.cfg"), ("dnsmasq", "dnsmasq.conf")]
-    {
-        wrap(&world, program, &format!("echo broken line >>/etc/cias-router/rendered/b/{file}"));
-        world.apply(&newer()).fails(1, &format!("nothing was changed: `{program} "));
+    world
+        .apply(&newer().replace("vmid = 205", "vmid = 200"))
+        .fails(3, "vm.vmid: found 200");
+    world
+        .apply(&newer().replace("wan0", "wan7"))
+        .fails(1, "no network card wan7");
+    world
+        .apply(&newer().replace("\"appliance\"", "\"zentyal3\""))
+        .fails(3, "site.mode");
+    for (program, file) in [
+        ("nft", "nftables.conf"),
+        ("haproxy", "haproxy.cfg"),
+        ("dnsmasq", "dnsmasq.conf"),
+    ] {
+        wrap(
+            &world,
+            program,
+            &format!("echo broken line >>/etc/cias-router/rendered/b/{file}"),
+        );
+        world
+            .apply(&newer())
+            .fails(1, &format!("nothing was changed: `{program} "));
         world.gate(&format!("rm /usr/local/sbin/{program}")).ok();
     }
     assert!(!is_newer(&world));
@@ -95,18 +128,33 @@ fn a_version_that_fails_after_the_switch_is_taken_back_with_its_addresses() {
     let world = World::with(EXAMPLE);
     let other = world.start("gate", "socat TCP4-LISTEN:8080,fork /dev/null");
     world.await_listeners("gate", "8080");
-    let text =
-        newer().replace("[proxy]", "[proxy]\nhttp_port = 8080").replace("192.168.56.102", "192.168.56.112");
-    world.apply(&text).fails(1, "version 2 failed, and version 1 is in force again");
+    let text = newer()
+        .replace("[proxy]", "[proxy]\nhttp_port = 8080")
+        .replace("192.168.56.102", "192.168.56.112");
+    world
+        .apply(&text)
+        .fails(1, "version 2 failed, and version 1 is in force again");
     assert!(!is_newer(&world));
-    assert!(world.greeting(ADMIN, "192.168.56.102:10222").starts_with("node 22"));
+    assert!(
+        world
+            .greeting(ADMIN, "192.168.56.102:10222")
+            .starts_with("node 22")
+    );
     assert!(!world.gate("ip -4 address").ok().contains("192.168.56.112"));
     world.end(&other);
     world.apply(&text).ok();
     assert!(
-        world.curl(INTERNET, "-H 'Host: new.example.com' http://192.168.56.112:8080/").starts_with("vm101 ")
+        world
+            .curl(
+                INTERNET,
+                "-H 'Host: new.example.com' http://192.168.56.112:8080/"
+            )
+            .starts_with("vm101 ")
     );
-    assert_eq!(world.greeting(NODE, "203.0.113.1:7"), "outside 7 from 192.168.56.112");
+    assert_eq!(
+        world.greeting(NODE, "203.0.113.1:7"),
+        "outside 7 from 192.168.56.112"
+    );
 }
 
 #[cfg(feature = "failpoints")]
@@ -116,7 +164,9 @@ fn killed_anywhere_the_old_or_the_new_version_is_whole() {
     let world = World::with(EXAMPLE);
     world.write("/run/true.toml", &newer());
     world.write("/run/false.toml", EXAMPLE);
-    world.gate("CIAS_FAILPOINT_LIST=/run/points cias gateway apply /run/true.toml").ok();
+    world
+        .gate("CIAS_FAILPOINT_LIST=/run/points cias gateway apply /run/true.toml")
+        .ok();
     let points = world.read("/run/points");
     // Each of the others leaves the same state as the point before it.
     let matters = |name: &str| {
@@ -125,8 +175,10 @@ fn killed_anywhere_the_old_or_the_new_version_is_whole() {
     };
     let (mut was_newer, mut outcomes) = (true, std::collections::BTreeSet::new());
     for (number, name) in (1..).zip(points.lines()).filter(|(_, name)| matters(name)) {
-        let killed =
-            world.gate(&format!("CIAS_FAILPOINT='#{number}' cias gateway apply /run/{}.toml", !was_newer));
+        let killed = world.gate(&format!(
+            "CIAS_FAILPOINT='#{number}' cias gateway apply /run/{}.toml",
+            !was_newer
+        ));
         assert_eq!(killed.code, 137, "{name}: {killed:?}");
         let service = world.start("gate", "cias gateway run");
         world.until(name, || world.path("/run/cias-router/whole").exists());
@@ -145,18 +197,36 @@ fn the_service_is_closed_without_a_file_and_brings_the_last_one_back_after_a_boo
     world.gate("ip link set lan0 up").ok();
     let ssh = world.sshd();
     let service = world.start("gate", "cias gateway run");
-    world.until("the first address", || world.read("/run/gate.log").contains("waiting at 10.0.0.254"));
+    world.until("the first address", || {
+        world
+            .read("/run/gate.log")
+            .contains("waiting at 10.0.0.254")
+    });
     assert!(
         world
-            .on("founder", &format!("{} cias gateway status --json", ssh(MASTER.1)))
+            .on(
+                "founder",
+                &format!("{} cias gateway status --json", ssh(MASTER.1))
+            )
             .ok()
             .contains("\"version\": 0")
     );
     assert!(world.is_shut(VM101, "10.0.0.254:22"));
     world.gate("cias gateway run").fails(6, "runs already");
     world.apply(&newer().replace("tls = \"dir\"", "")).ok();
-    let daemon = |name: &str| world.read(&format!("/run/cias-router/{name}.pid")).trim().to_owned();
-    let is_back = |times| world.read("/run/gate.log").matches("version 1 is in force").count() == times;
+    let daemon = |name: &str| {
+        world
+            .read(&format!("/run/cias-router/{name}.pid"))
+            .trim()
+            .to_owned()
+    };
+    let is_back = |times| {
+        world
+            .read("/run/gate.log")
+            .matches("version 1 is in force")
+            .count()
+            == times
+    };
     world.end(&daemon("dnsmasq"));
     world.until("dnsmasq", || is_back(1));
     assert!(is_newer(&world));
@@ -178,19 +248,31 @@ fn the_service_is_closed_without_a_file_and_brings_the_last_one_back_after_a_boo
 fn ten_versions_are_kept_and_each_rollback_goes_one_further() {
     needs_root!();
     let world = World::with(EXAMPLE);
-    world.gate("cias gateway rollback").fails(3, "no version before 1");
+    world
+        .gate("cias gateway rollback")
+        .fails(3, "no version before 1");
     world
         .gate("for last in $(seq 2 11); do cias gateway dns add n$last.example.com --ip 192.0.2.$last; done")
         .ok();
     let listed = world.gate("cias gateway versions").ok();
-    assert!(listed.lines().count() == 10 && listed.starts_with("2  "), "{listed}");
-    world.gate("cias gateway rollback 1").fails(3, "no version 1");
+    assert!(
+        listed.lines().count() == 10 && listed.starts_with("2  "),
+        "{listed}"
+    );
+    world
+        .gate("cias gateway rollback 1")
+        .fails(3, "no version 1");
     assert_eq!(
-        world.gate("cias gateway rollback; cias gateway rollback").ok(),
+        world
+            .gate("cias gateway rollback; cias gateway rollback")
+            .ok(),
         "version 12 is in force\nversion 13 is in force"
     );
     assert_eq!(
-        (world.lookup("n9.example.com"), world.lookup("n10.example.com")),
+        (
+            world.lookup("n9.example.com"),
+            world.lookup("n10.example.com")
+        ),
         ("192.0.2.9".into(), String::new())
     );
     world.gate("cias gateway rollback 11").ok();
@@ -204,29 +286,61 @@ fn a_machine_that_is_no_gateway_keeps_its_network() {
     world
         .gate("mkdir -p /run/tree/etc/cias-router; mv /etc/cias-router/appliance /run/tree/etc/cias-router")
         .ok();
-    world.apply(EXAMPLE).fails(3, "found no version of router.toml");
-    for line in ["gateway run", "gateway adopt", "--root /run/tree gateway run"] {
-        world.gate(&format!("cias {line}")).fails(5, "wanted the gateway's own machine");
+    world
+        .apply(EXAMPLE)
+        .fails(3, "found no version of router.toml");
+    for line in [
+        "gateway run",
+        "gateway adopt",
+        "--root /run/tree gateway run",
+    ] {
+        world
+            .gate(&format!("cias {line}"))
+            .fails(5, "wanted the gateway's own machine");
     }
-    world.gate("/opt/cias/dev_clean.sh").fails(1, "ERROR found neither");
-    assert_eq!(world.gate("nft list ruleset; ip -4 address show dev lan0").ok(), "");
+    world
+        .gate("/opt/cias/dev_clean.sh")
+        .fails(1, "ERROR found neither");
+    assert_eq!(
+        world
+            .gate("nft list ruleset; ip -4 address show dev lan0")
+            .ok(),
+        ""
+    );
 }
 
 #[test]
 fn all_495_guests_of_ten_addresses_have_their_ports_and_names() {
     needs_root!();
-    let addresses: Vec<String> =
-        (1..=9).map(|index| format!("{index} = '192.168.56.{}'", 200 + index)).collect();
+    let addresses: Vec<String> = (1..=9)
+        .map(|index| format!("{index} = '192.168.56.{}'", 200 + index))
+        .collect();
     let mut text = example_with("vm = { ", &format!("vm = {{ {}, ", addresses.join(", ")));
-    for vmid in (1000..11_000)
-        .filter(|vmid| cias_firstboot::gateway::numbers::Vmid::new(*vmid).is_some() && *vmid != 10_501)
-    {
-        text.push_str(&["[[vm]]\nvmid = ", &format!("{vmid}\ndomain = 'g{vmid}.example.com'\n")].concat());
+    for vmid in (1000..11_000).filter(|vmid| {
+        cias_firstboot::gateway::numbers::Vmid::new(*vmid).is_some() && *vmid != 10_501
+    }) {
+        text.push_str(
+            &[
+                "[[vm]]\nvmid = ",
+                &format!("{vmid}\ndomain = 'g{vmid}.example.com'\n"),
+            ]
+            .concat(),
+        );
     }
     let world = World::with(&text);
-    world.on("vm101", "ip address add 10.9.5.99/8 dev eth0").ok();
-    assert!(world.greeting(ADMIN, "192.168.56.209:59922").starts_with("vm101 22"));
-    assert!(world.page(INTERNET, "g9599.example.com").starts_with("vm101 "));
+    world
+        .on("vm101", "ip address add 10.9.5.99/8 dev eth0")
+        .ok();
+    assert!(
+        world
+            .greeting(ADMIN, "192.168.56.209:59922")
+            .starts_with("vm101 22")
+    );
+    assert!(
+        world
+            .page(INTERNET, "g9599.example.com")
+            .starts_with("vm101 ")
+    );
     assert_eq!(world.lookup("g9599.example.com"), "192.168.56.209");
     assert!(world.is_shut(ADMIN, "192.168.56.209:59989"));
 }

@@ -40,16 +40,36 @@ fn edit(desk: &Desk, words: &str) -> Ran {
 fn a_change_touches_only_its_own_lines() {
     let bob = "vmid = 102\n";
     for (words, old, new) in [
-        ("vm set 101 --domain b.example.com", "\"a.example.com\"", "\"b.example.com\""),
+        (
+            "vm set 101 --domain b.example.com",
+            "\"a.example.com\"",
+            "\"b.example.com\"",
+        ),
         (
             "vm set 10.0.1.2 --set port=8080 --set meta.expiry=2099-01-01",
             bob,
             "vmid = 102\nport = 8080\nmeta.expiry = \"2099-01-01\"\n",
         ),
-        ("vm set 102 --set services.rdp.enable=true", bob, "vmid = 102\nservices.rdp.enable = true\n"),
-        ("vm set 102 --set aliases=['x.example.com']", bob, "vmid = 102\naliases = ['x.example.com']\n"),
-        ("vm set 101 --set services.ssh.secure=public", "\"workplace\"", "\"public\""),
-        ("vm set 101 --unset services", "services.ssh = { secure = \"workplace\" }\n", ""),
+        (
+            "vm set 102 --set services.rdp.enable=true",
+            bob,
+            "vmid = 102\nservices.rdp.enable = true\n",
+        ),
+        (
+            "vm set 102 --set aliases=['x.example.com']",
+            bob,
+            "vmid = 102\naliases = ['x.example.com']\n",
+        ),
+        (
+            "vm set 101 --set services.ssh.secure=public",
+            "\"workplace\"",
+            "\"public\"",
+        ),
+        (
+            "vm set 101 --unset services",
+            "services.ssh = { secure = \"workplace\" }\n",
+            "",
+        ),
         (
             "vm add 103 --mac 52:54:00:00:01:03",
             bob,
@@ -78,12 +98,18 @@ fn a_row_takes_its_own_comment_along_and_leaves_the_heading() {
     let desk = Desk::with(COMMENTED);
     edit(&desk, "vm remove 101").ok();
     assert!(
-        desk.text().ends_with("}\n\n# ---- guests ----\n\n# Bob's\n[[vm]]\nvmid = 102\n\n# The end.\n"),
+        desk.text()
+            .ends_with("}\n\n# ---- guests ----\n\n# Bob's\n[[vm]]\nvmid = 102\n\n# The end.\n"),
         "{}",
         desk.text()
     );
     edit(&desk, "vm remove 102").ok();
-    assert!(desk.text().ends_with("}\n\n# ---- guests ----\n\n# The end.\n"), "{}", desk.text());
+    assert!(
+        desk.text()
+            .ends_with("}\n\n# ---- guests ----\n\n# The end.\n"),
+        "{}",
+        desk.text()
+    );
 }
 
 #[test]
@@ -97,7 +123,10 @@ fn adding_and_removing_gives_the_file_back() {
             ("dns", "y.example.com", "--ip 192.0.2.1"),
         ] {
             edit(&desk, &format!("{table} add {row} {keys}")).ok();
-            assert_eq!(edit(&desk, &format!("{table} set {row} {keys}")).ok(), "nothing to change");
+            assert_eq!(
+                edit(&desk, &format!("{table} set {row} {keys}")).ok(),
+                "nothing to change"
+            );
             edit(&desk, &format!("{table} remove {row}")).ok();
             assert_eq!(desk.text(), text, "{table}");
         }
@@ -111,7 +140,11 @@ fn rows_that_are_written_as_a_list_can_be_changed_too() {
         "schema = 1\ndns = { record = [{ domain = 'm.example.com', ip = '192.0.2.1' }] }",
     ));
     edit(&desk, "dns set m.example.com --ip 192.0.2.2").ok();
-    assert!(desk.cias("hosts router.toml").ok().ends_with("192.0.2.2       m.example.com"));
+    assert!(
+        desk.cias("hosts router.toml")
+            .ok()
+            .ends_with("192.0.2.2       m.example.com")
+    );
 }
 
 #[test]
@@ -119,7 +152,11 @@ fn a_wrong_change_leaves_the_file_as_it_is() {
     let desk = Desk::with(COMMENTED);
     for (words, code, said) in [
         ("vm add 101", 3, "already"),
-        ("vm set 103 --set port=1", 3, "found no [[vm]] with vmid = 103"),
+        (
+            "vm set 103 --set port=1",
+            3,
+            "found no [[vm]] with vmid = 103",
+        ),
         ("vm remove 103", 3, "found no"),
         ("vm add 100", 3, "a VMID such as"),
         ("vm add 0101", 3, "a VMID such as"),
@@ -128,7 +165,11 @@ fn a_wrong_change_leaves_the_file_as_it_is() {
         ("vm set 101 --set port", 2, "KEY=VALUE"),
         ("vm set 101", 2, "nothing to set"),
         ("vm remove 101 --unset port", 2, "keys beside remove"),
-        ("redirect add a.example.com --url https://example.org", 3, "vm.domain"),
+        (
+            "redirect add a.example.com --url https://example.org",
+            3,
+            "vm.domain",
+        ),
         ("nas add store", 3, "nas.ip: found nothing"),
     ] {
         edit(&desk, words).fails(code, said);

@@ -21,7 +21,12 @@ impl Desk {
     /// `cias gateway ...`; the words are parted by blanks.
     pub fn cias(&self, words: &str) -> Ran {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cias-firstboot"));
-        Ran::of(command.current_dir(self.0.path()).args(["--root", ".", "gateway"]).args(words.split(' ')))
+        Ran::of(
+            command
+                .current_dir(self.0.path())
+                .args(["--root", ".", "gateway"])
+                .args(words.split(' ')),
+        )
     }
 
     pub fn text(&self) -> String {
@@ -29,14 +34,25 @@ impl Desk {
     }
 
     fn rendered(&self) -> BTreeMap<String, String> {
-        let read = |path: &str| (path.to_owned(), fs::read_to_string(self.0.path().join(path)).unwrap());
-        self.cias("render router.toml --out out").ok().lines().map(read).collect()
+        let read = |path: &str| {
+            (
+                path.to_owned(),
+                fs::read_to_string(self.0.path().join(path)).unwrap(),
+            )
+        };
+        self.cias("render router.toml --out out")
+            .ok()
+            .lines()
+            .map(read)
+            .collect()
     }
 
     fn findings(&self) -> Vec<Value> {
         let ran = self.cias("check router.toml --json");
-        let findings =
-            serde_json::from_str::<Value>(&ran.out).unwrap()["findings"].as_array().unwrap().clone();
+        let findings = serde_json::from_str::<Value>(&ran.out).unwrap()["findings"]
+            .as_array()
+            .unwrap()
+            .clone();
         assert_eq!(ran.code, if findings.is_empty() { 0 } else { 3 }, "{ran:?}");
         findings
     }
@@ -45,7 +61,10 @@ impl Desk {
 #[test]
 fn the_example_has_the_ports_and_names_of_the_plan() {
     let desk = Desk::with(EXAMPLE);
-    assert_eq!(desk.cias("table router.toml").ok(), include_str!("../../fixtures/gateway/table.txt").trim());
+    assert_eq!(
+        desk.cias("table router.toml").ok(),
+        include_str!("../../fixtures/gateway/table.txt").trim()
+    );
     let table: Value = serde_json::from_str(&desk.cias("table router.toml --json").ok()).unwrap();
     assert_eq!(table["forwards"][0]["inside"], "10.254.1.2:22");
     let outside = desk.cias("hosts router.toml").ok();
@@ -54,11 +73,21 @@ fn the_example_has_the_ports_and_names_of_the_plan() {
         "{outside}"
     );
     assert!(
-        desk.cias("hosts router.toml --inside").ok().contains("10.0.1.1        vm101.example.com vm101\n")
+        desk.cias("hosts router.toml --inside")
+            .ok()
+            .contains("10.0.1.1        vm101.example.com vm101\n")
     );
     let checked = desk.cias("check router.toml");
-    assert!(checked.err.contains("router.toml:66:63: vm.meta.expiry: 2015-01-01 has passed"), "{checked:?}");
-    assert_eq!(checked.ok(), "router.toml is fine: 6 machine(s), 19 port(s), 9 name(s)");
+    assert!(
+        checked
+            .err
+            .contains("router.toml:66:63: vm.meta.expiry: 2015-01-01 has passed"),
+        "{checked:?}"
+    );
+    assert_eq!(
+        checked.ok(),
+        "router.toml is fine: 6 machine(s), 19 port(s), 9 name(s)"
+    );
 }
 
 /// What is replaced, by what, the key of the one finding, and words of it.
@@ -66,16 +95,56 @@ const MISTAKES: &[(&str, &str, &str, &str)] = &[
     ("schema = 1", "schema = 2", "schema", "from 1 to 1"),
     ("schema = 1", "", "schema", "first line"),
     ("vmid = 205", "vmid = 200", "vm.vmid", "a VMID such as"),
-    ("vmid = 205", "vmid = 101", "vm.vmid", "10.0.1.1, which vm.vmid (line 51) has too"),
+    (
+        "vmid = 205",
+        "vmid = 101",
+        "vm.vmid",
+        "10.0.1.1, which vm.vmid (line 51) has too",
+    ),
     ("vmid = 205", "vmid = 3205", "vm.vmid", "external.vm.3"),
     ("vmid = 205", "vmid = \"205\"", "vm.vmid", "without quotes"),
-    ("vmid = 205", "vmid = 205\ndomian = 'a.example.com'", "vm.domian", "vm.domain"),
-    ("vmid = 205", "vmid = 205\ndirect = '192.168.56.103'", "vm.direct", "external.nas"),
-    ("vmid = 205", "vmid = 205\ndirect = '192.168.57.9'", "vm.direct", "192.168.56.0/24"),
-    ("vmid = 205", "vmid = 205\nservices.web.enable = true", "vm.services.web", "http, https, ssh, rdp"),
-    ("vmid = 205", "vmid = 205\nservices.ssh.ext = 7", "vm.ports.ext", "192.168.56.104:20507/tcp"),
-    ("vmid = 205", "vmid = 205\nservices.ssh.ext = 10122", "vm.services.ssh.ext", "the block 101xx"),
-    ("vmid = 205", "vmid = 205\nservices.ssh.ext = 443", "vm.services.ssh.ext", "reserved"),
+    (
+        "vmid = 205",
+        "vmid = 205\ndomian = 'a.example.com'",
+        "vm.domian",
+        "vm.domain",
+    ),
+    (
+        "vmid = 205",
+        "vmid = 205\ndirect = '192.168.56.103'",
+        "vm.direct",
+        "external.nas",
+    ),
+    (
+        "vmid = 205",
+        "vmid = 205\ndirect = '192.168.57.9'",
+        "vm.direct",
+        "192.168.56.0/24",
+    ),
+    (
+        "vmid = 205",
+        "vmid = 205\nservices.web.enable = true",
+        "vm.services.web",
+        "http, https, ssh, rdp",
+    ),
+    (
+        "vmid = 205",
+        "vmid = 205\nservices.ssh.ext = 7",
+        "vm.ports.ext",
+        "192.168.56.104:20507/tcp",
+    ),
+    (
+        "vmid = 205",
+        "vmid = 205\nservices.ssh.ext = 10122",
+        "vm.services.ssh.ext",
+        "the block 101xx",
+    ),
+    (
+        "vmid = 205",
+        "vmid = 205\nservices.ssh.ext = 443",
+        "vm.services.ssh.ext",
+        "reserved",
+    ),
     (
         "vmid = 205",
         "vmid = 205\nservices.ssh.ext = 2222\nservices.https.ext = 2222",
@@ -83,40 +152,195 @@ const MISTAKES: &[(&str, &str, &str, &str)] = &[
         ":2222/tcp",
     ),
     ("ext = 7,", "ext = 22,", "vm.ports.ext", "services.ssh"),
-    ("name = \"syslog\"", "name = \"app\"", "vm.ports.name", "no other port"),
-    ("proto = \"udp\"", "proto = \"sctp\"", "vm.ports.proto", "tcp, udp, both"),
-    ("52:54:00:00:02:05", "52-54-00-00-01-01", "vm.mac", "52:54:00:00:01:01"),
-    ("2015/01/01", "2015/02/30", "vm.meta.expiry", "a day such as"),
-    ("exp-rdp-2014.example.com", "a b.example.com", "vm.domain", "a domain such as"),
-    ("exp-rdp-2014.example.com", "PVE2.example.com.", "vm.domain", "pve.domain"),
-    ("exp-rdp-2014.example.com", "vm101.example.com", "vm.domain", "vm.vmid"),
-    ("\"pve-master-rack-b-1-2\"", "\"pve.master-rack.b.1-2\"", "pve.node", "inner hyphens"),
-    ("ip = \"10.254.1.2\"", "ip = \"10.254.0.254\"", "pve.ip", "lan.master_vip"),
-    ("ip = \"10.254.1.2\"", "ip = \"10.251.1.2\"", "pve.ip", "dhcp.range"),
-    ("ip = \"10.254.1.2\"", "ip = \"10.252.0.1\"", "pve.ip", "the block 192.168.56.102:601xx"),
-    ("ip = \"10.253.1.1\"", "ip = \"10.253.9.1\"", "nas.services.ssh.ext", "no block"),
+    (
+        "name = \"syslog\"",
+        "name = \"app\"",
+        "vm.ports.name",
+        "no other port",
+    ),
+    (
+        "proto = \"udp\"",
+        "proto = \"sctp\"",
+        "vm.ports.proto",
+        "tcp, udp, both",
+    ),
+    (
+        "52:54:00:00:02:05",
+        "52-54-00-00-01-01",
+        "vm.mac",
+        "52:54:00:00:01:01",
+    ),
+    (
+        "2015/01/01",
+        "2015/02/30",
+        "vm.meta.expiry",
+        "a day such as",
+    ),
+    (
+        "exp-rdp-2014.example.com",
+        "a b.example.com",
+        "vm.domain",
+        "a domain such as",
+    ),
+    (
+        "exp-rdp-2014.example.com",
+        "PVE2.example.com.",
+        "vm.domain",
+        "pve.domain",
+    ),
+    (
+        "exp-rdp-2014.example.com",
+        "vm101.example.com",
+        "vm.domain",
+        "vm.vmid",
+    ),
+    (
+        "\"pve-master-rack-b-1-2\"",
+        "\"pve.master-rack.b.1-2\"",
+        "pve.node",
+        "inner hyphens",
+    ),
+    (
+        "ip = \"10.254.1.2\"",
+        "ip = \"10.254.0.254\"",
+        "pve.ip",
+        "lan.master_vip",
+    ),
+    (
+        "ip = \"10.254.1.2\"",
+        "ip = \"10.251.1.2\"",
+        "pve.ip",
+        "dhcp.range",
+    ),
+    (
+        "ip = \"10.254.1.2\"",
+        "ip = \"10.252.0.1\"",
+        "pve.ip",
+        "the block 192.168.56.102:601xx",
+    ),
+    (
+        "ip = \"10.253.1.1\"",
+        "ip = \"10.253.9.1\"",
+        "nas.services.ssh.ext",
+        "no block",
+    ),
     ("nas = \"192.168.56.103\"", "", "nas.ip", "external.nas"),
-    ("nas = \"192.168.56.103\"", "nas = \"192.168.56.102\"", "external.nas", "external.pve"),
-    ("\"10\" = ", "\"010\" = ", "external.vm.010", "from 0 to 250"),
-    ("\"192.168.56.105\"", "\"192.168.56.104\"", "external.vm.10", "external.vm.0"),
-    ("pve = \"192.168.56.102\"", "pve = \"10.9.9.2\"", "external.pve", "no address in common"),
-    ("[wan]", "gateway = '10.0.0.1'\n[wan]", "lan.gateway", "unknown key"),
-    ("gateway = \"192.168.56.1\"", "gateway = \"10.0.0.254\"", "wan.gateway", "192.168.56.0/24"),
-    ("[external]", "forwarders = ['10.0.0.254']\n[external]", "wan.forwarders", "the gateway itself"),
+    (
+        "nas = \"192.168.56.103\"",
+        "nas = \"192.168.56.102\"",
+        "external.nas",
+        "external.pve",
+    ),
+    (
+        "\"10\" = ",
+        "\"010\" = ",
+        "external.vm.010",
+        "from 0 to 250",
+    ),
+    (
+        "\"192.168.56.105\"",
+        "\"192.168.56.104\"",
+        "external.vm.10",
+        "external.vm.0",
+    ),
+    (
+        "pve = \"192.168.56.102\"",
+        "pve = \"10.9.9.2\"",
+        "external.pve",
+        "no address in common",
+    ),
+    (
+        "[wan]",
+        "gateway = '10.0.0.1'\n[wan]",
+        "lan.gateway",
+        "unknown key",
+    ),
+    (
+        "gateway = \"192.168.56.1\"",
+        "gateway = \"10.0.0.254\"",
+        "wan.gateway",
+        "192.168.56.0/24",
+    ),
+    (
+        "[external]",
+        "forwarders = ['10.0.0.254']\n[external]",
+        "wan.forwarders",
+        "the gateway itself",
+    ),
     ("\"wan0\"", "\"lan0\"", "wan.device", "another card"),
-    ("\"wan0\"", "'wan0\" accept'", "wan.device", "a network card"),
+    (
+        "\"wan0\"",
+        "'wan0\" accept'",
+        "wan.device",
+        "a network card",
+    ),
     ("255.255.255.0", "255.0.255.0", "wan.netmask", "a netmask"),
-    ("192.168.0.0/16", "192.168.1.0/16", "lists.workplace", "192.168.0.0/16"),
-    ("[proxy]", "range = '192.168.1.1-192.168.1.9'\n[proxy]", "dhcp.range", "lan.address"),
-    ("[proxy]", "lease = '1'\n[proxy]", "dhcp.lease", "such as 1h"),
-    ("[proxy]", "[proxy]\nhttp_port = 443", "proxy.https_port", "proxy.http_port"),
-    ("[proxy]", "[proxy]\nhttp_port = 22", "proxy.http_port", "other than 22"),
-    ("go.example.com", "www.example.com", "redirect.domain", "vm.aliases"),
-    ("https://www.example.org", "https://a.example/x y", "redirect.url", "%20"),
-    ("/start\"", "/start\"\ncode = 303", "redirect.code", "301, 302"),
-    ("/start\"", "/start?a\"\nappend_path = true", "redirect.append_path", "no path can follow"),
-    ("mail.example.com", "ns.example.com", "dns.record.domain", "dns.nameserver"),
-    ("title = \"Example Cloud\"", "title = Example", "(syntax)", "quotes"),
+    (
+        "192.168.0.0/16",
+        "192.168.1.0/16",
+        "lists.workplace",
+        "192.168.0.0/16",
+    ),
+    (
+        "[proxy]",
+        "range = '192.168.1.1-192.168.1.9'\n[proxy]",
+        "dhcp.range",
+        "lan.address",
+    ),
+    (
+        "[proxy]",
+        "lease = '1'\n[proxy]",
+        "dhcp.lease",
+        "such as 1h",
+    ),
+    (
+        "[proxy]",
+        "[proxy]\nhttp_port = 443",
+        "proxy.https_port",
+        "proxy.http_port",
+    ),
+    (
+        "[proxy]",
+        "[proxy]\nhttp_port = 22",
+        "proxy.http_port",
+        "other than 22",
+    ),
+    (
+        "go.example.com",
+        "www.example.com",
+        "redirect.domain",
+        "vm.aliases",
+    ),
+    (
+        "https://www.example.org",
+        "https://a.example/x y",
+        "redirect.url",
+        "%20",
+    ),
+    (
+        "/start\"",
+        "/start\"\ncode = 303",
+        "redirect.code",
+        "301, 302",
+    ),
+    (
+        "/start\"",
+        "/start?a\"\nappend_path = true",
+        "redirect.append_path",
+        "no path can follow",
+    ),
+    (
+        "mail.example.com",
+        "ns.example.com",
+        "dns.record.domain",
+        "dns.nameserver",
+    ),
+    (
+        "title = \"Example Cloud\"",
+        "title = Example",
+        "(syntax)",
+        "quotes",
+    ),
 ];
 
 #[test]
@@ -124,7 +348,8 @@ fn each_mistake_is_one_finding_that_says_what_is_wanted() {
     let mut wrong = Vec::new();
     for (old, new, key, words) in MISTAKES {
         let findings = Desk::with(example_with(old, new)).findings();
-        if !matches!(&findings[..], [one] if one["key"] == *key && one.to_string().contains(words)) {
+        if !matches!(&findings[..], [one] if one["key"] == *key && one.to_string().contains(words))
+        {
             wrong.push(format!("{new}: {findings:?}"));
         }
     }
@@ -133,12 +358,17 @@ fn each_mistake_is_one_finding_that_says_what_is_wanted() {
 
 #[test]
 fn one_run_has_all_findings_with_their_places_and_renders_nothing() {
-    let text =
-        example_with("vmid = 205", "vmid = 200").replace("int = 514", "int = 0").replace("tls =", "tsl =");
+    let text = example_with("vmid = 205", "vmid = 200")
+        .replace("int = 514", "int = 0")
+        .replace("tls =", "tsl =");
     let desk = Desk::with(text);
     let place = |finding: &Value| format!("{}:{}", finding["line"], finding["column"]);
-    assert_eq!(desk.findings().iter().map(place).collect::<Vec<_>>(), ["25:1", "57:8", "64:38"]);
-    desk.cias("render router.toml --out out").fails(3, "router.toml:25:1: proxy.tsl: found an unknown key");
+    assert_eq!(
+        desk.findings().iter().map(place).collect::<Vec<_>>(),
+        ["25:1", "57:8", "64:38"]
+    );
+    desk.cias("render router.toml --out out")
+        .fails(3, "router.toml:25:1: proxy.tsl: found an unknown key");
     assert!(!desk.0.path().join("out").exists());
 }
 
@@ -150,36 +380,59 @@ fn the_order_of_rows_and_the_editor_mean_nothing() {
     let mut random = fastrand::Rng::with_seed(1);
     for _ in 0..5 {
         random.shuffle(&mut rows);
-        assert_eq!(Desk::with(format!("{head}\n[[{}", rows.join("\n[["))).rendered(), wanted, "{rows:?}");
+        assert_eq!(
+            Desk::with(format!("{head}\n[[{}", rows.join("\n[["))).rendered(),
+            wanted,
+            "{rows:?}"
+        );
     }
     let windows = format!(
         "\u{feff}{}",
-        EXAMPLE.replace('\n', "\r\n").replace("www.example.com\"]", "WWW.Example.com\"]")
+        EXAMPLE
+            .replace('\n', "\r\n")
+            .replace("www.example.com\"]", "WWW.Example.com\"]")
     );
     let wide: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(
         (Desk::with(windows).rendered(), Desk::with(wide).rendered()),
         (wanted.clone(), wanted.clone())
     );
-    assert_ne!(Desk::with(example_with("vmid = 205", "vmid = 205\nenable = false")).rendered(), wanted);
+    assert_ne!(
+        Desk::with(example_with("vmid = 205", "vmid = 205\nenable = false")).rendered(),
+        wanted
+    );
 }
 
 #[test]
 fn what_is_no_router_file_is_named() {
-    Desk::with("").cias("check router.toml").fails(3, "found an empty file");
-    Desk::with(b"# \xe4\n").cias("check router.toml").fails(3, "UTF-8");
-    Desk::with(vec![b'#'; (8 << 20) + 1]).cias("check router.toml").fails(3, "at most 8388608 bytes");
+    Desk::with("")
+        .cias("check router.toml")
+        .fails(3, "found an empty file");
+    Desk::with(b"# \xe4\n")
+        .cias("check router.toml")
+        .fails(3, "UTF-8");
+    Desk::with(vec![b'#'; (8 << 20) + 1])
+        .cias("check router.toml")
+        .fails(3, "at most 8388608 bytes");
     Desk::with("").cias("check .").fails(3, "found a folder");
-    Desk::with("").cias("table").fails(3, "etc/cias-router/router.toml: found no file");
+    Desk::with("")
+        .cias("table")
+        .fails(3, "etc/cias-router/router.toml: found no file");
 }
 
 #[test]
 fn the_example_of_the_manual_is_a_good_file() {
     let manual = include_str!("../../../../docs/gateway.md");
     let block = |fence: &str, start: &str| {
-        let mut blocks = manual.split(fence).skip(1).map(|rest| rest.split("```").next().unwrap());
+        let mut blocks = manual
+            .split(fence)
+            .skip(1)
+            .map(|rest| rest.split("```").next().unwrap());
         blocks.find(|block| block.starts_with(start)).unwrap()
     };
     let desk = Desk::with(block("```toml\n", "schema"));
-    assert_eq!(desk.cias("table router.toml").ok(), block("```text\n", "OUTSIDE").trim());
+    assert_eq!(
+        desk.cias("table router.toml").ok(),
+        block("```text\n", "OUTSIDE").trim()
+    );
 }

@@ -28,13 +28,20 @@ impl Site {
     fn new(text: &str) -> Self {
         let world = World::new();
         let node = "mkdir -p /run/$node/etc/pve; ln -s nodes/$node /run/$node/etc/pve/local; ln -s ../../../priv /run/$node/etc/pve";
-        world.gate(&format!("mkdir /run/priv; for node in founder node; do {node}; done")).ok();
+        world
+            .gate(&format!(
+                "mkdir /run/priv; for node in founder node; do {node}; done"
+            ))
+            .ok();
         world.certificate("/etc/cias-router/certs/site.pem", "www.example.com");
         let service = world.start("gate", "cias gateway run");
         let site = Self { world, service };
         assert_eq!(store::found(&site.root("founder"), text).unwrap().number, 1);
         site.hand_over("/run/handover");
-        assert_eq!(site.world.gate("cias gateway adopt </run/handover").ok(), "version 1 is in force");
+        assert_eq!(
+            site.world.gate("cias gateway adopt </run/handover").ok(),
+            "version 1 is in force"
+        );
         site
     }
 
@@ -43,7 +50,10 @@ impl Site {
     }
 
     fn hand_over(&self, file: &str) {
-        self.world.write(file, &String::from_utf8(store::handover(&self.root("founder")).unwrap()).unwrap());
+        self.world.write(
+            file,
+            &String::from_utf8(store::handover(&self.root("founder")).unwrap()).unwrap(),
+        );
     }
 
     /// Does `work` while the agents of these nodes run.
@@ -70,16 +80,20 @@ impl Site {
 
     /// `cias gateway ...` on a node.
     fn cias(&self, node: &str, words: &str) -> Ran {
-        self.world.on(node, &format!("cias --root /run/{node} gateway {words}"))
+        self.world
+            .on(node, &format!("cias --root /run/{node} gateway {words}"))
     }
 
     fn copy_of(&self, node: &str) -> String {
-        self.world.read(&format!("/run/{node}/etc/cias-router/router.toml"))
+        self.world
+            .read(&format!("/run/{node}/etc/cias-router/router.toml"))
     }
 
     fn await_version(&self, number: u64) {
         let is_there = || {
-            self.world.read("/etc/cias-router/router.toml").starts_with(&format!("# cias: version {number}."))
+            self.world
+                .read("/etc/cias-router/router.toml")
+                .starts_with(&format!("# cias: version {number}."))
         };
         self.world.until(&format!("version {number}"), is_there);
     }
@@ -102,33 +116,74 @@ fn a_new_site_gets_its_nodes_and_a_guest_from_any_node() {
     };
     let site = Site::new(&first.text());
     let (world, root) = (&site.world, site.root("founder"));
-    let member = |name: &str, address| Member { name: name.into(), address: ip(address) };
+    let member = |name: &str, address| Member {
+        name: name.into(),
+        address: ip(address),
+    };
     let (nodes, nas) = (
-        [member("pve-a-0-1", "10.254.0.1"), member("pve-a-1-2", "10.254.1.2")],
+        [
+            member("pve-a-0-1", "10.254.0.1"),
+            member("pve-a-1-2", "10.254.1.2"),
+        ],
         [member("store", "10.253.1.1")],
     );
     site.with_agents(&["founder", "node"], || {
-        assert!(store::enlist(&root, &nodes, &nas).unwrap() && !store::enlist(&root, &nodes, &nas).unwrap());
-        assert_eq!(site.cias("node", "vm add 101 --domain www.example.com").ok(), "version 3 is in force");
-        assert!(world.page(INTERNET, "www.example.com").starts_with("vm101 "));
-        assert!(world.greeting(ADMIN, "192.168.56.102:10222").starts_with("node 22"));
+        assert!(
+            store::enlist(&root, &nodes, &nas).unwrap()
+                && !store::enlist(&root, &nodes, &nas).unwrap()
+        );
+        assert_eq!(
+            site.cias("node", "vm add 101 --domain www.example.com")
+                .ok(),
+            "version 3 is in force"
+        );
+        assert!(
+            world
+                .page(INTERNET, "www.example.com")
+                .starts_with("vm101 ")
+        );
+        assert!(
+            world
+                .greeting(ADMIN, "192.168.56.102:10222")
+                .starts_with("node 22")
+        );
         assert_eq!(world.lookup("store"), "10.253.1.1");
         assert_eq!(site.copy_of("node"), site.copy_of("founder"));
-        assert!(site.cias("node", "status").ok().starts_with("in force: version 3\nnewest:   version 3"));
-        assert_eq!(store::report(&root), Some(store::Report { version: 3, failed: None }));
-        site.cias("node", "nas remove store").fails(3, "comes from site.toml");
+        assert!(
+            site.cias("node", "status")
+                .ok()
+                .starts_with("in force: version 3\nnewest:   version 3")
+        );
+        assert_eq!(
+            store::report(&root),
+            Some(store::Report {
+                version: 3,
+                failed: None
+            })
+        );
+        site.cias("node", "nas remove store")
+            .fails(3, "comes from site.toml");
         site.cias("node", "vm add 1101").fails(3, "external.vm.1");
-        assert!(!store::enlist(&root, &[], &[]).unwrap() && store::enlist(&root, &nodes[..1], &nas).unwrap());
+        assert!(
+            !store::enlist(&root, &[], &[]).unwrap()
+                && store::enlist(&root, &nodes[..1], &nas).unwrap()
+        );
         site.await_version(4);
         assert!(world.is_shut(ADMIN, "192.168.56.102:10222"));
-        world.until("the node's copy", || site.copy_of("node").starts_with("# cias: version 4."));
+        world.until("the node's copy", || {
+            site.copy_of("node").starts_with("# cias: version 4.")
+        });
     });
     std::thread::scope(|scope| {
         scope.spawn(|| {
             world.enter("outside");
-            assert_eq!(probe::dns(first.pve, "www.example.com").unwrap(), first.vm[0].1);
+            assert_eq!(
+                probe::dns(first.pve, "www.example.com").unwrap(),
+                first.vm[0].1
+            );
             assert!(
-                probe::dns(first.pve, "none.example.com").is_err() && probe::proxy(first.pve, 80).is_ok()
+                probe::dns(first.pve, "none.example.com").is_err()
+                    && probe::proxy(first.pve, 80).is_ok()
             );
             assert!(probe::proxy(first.gateway, 7).is_err());
         });
@@ -148,13 +203,23 @@ fn a_gateway_that_was_away_gets_the_newer_version_and_keeps_it_while_the_master_
     });
     world.write("/run/gate.log", "");
     world.start("gate", "cias gateway run");
-    world.until("a warning", || world.read("/run/gate.log").contains("the Master does not answer"));
+    world.until("a warning", || {
+        world
+            .read("/run/gate.log")
+            .contains("the Master does not answer")
+    });
     assert!(!is_newer(world));
-    site.cias("founder", "vm add 102").fails(6, "the Master does not answer");
-    world.gate("/opt/cias/setup_ip_nas.sh 192.168.56.113").fails(1, "ERROR the Master does not answer");
+    site.cias("founder", "vm add 102")
+        .fails(6, "the Master does not answer");
+    world
+        .gate("/opt/cias/setup_ip_nas.sh 192.168.56.113")
+        .fails(1, "ERROR the Master does not answer");
     site.with_agents(&["founder"], || site.await_version(2));
     // A hand-over that is repeated, as at each boot, brings nothing old back.
-    assert_eq!(world.gate("cias gateway adopt </run/handover").ok(), "version 2 is in force");
+    assert_eq!(
+        world.gate("cias gateway adopt </run/handover").ok(),
+        "version 2 is in force"
+    );
     assert!(is_newer(world));
 }
 
@@ -180,12 +245,19 @@ fn the_new_master_serves_as_soon_as_it_has_the_address() {
     needs_root!();
     let site = Site::new(EXAMPLE);
     site.with_agents(&["node"], || {
-        site.cias("node", "vm add 102").fails(6, "the Master does not answer");
+        site.cias("node", "vm add 102")
+            .fails(6, "the Master does not answer");
         site.world.on("founder", "ip link set eth0 down").ok();
         site.world
-            .on("node", "ip address add 10.254.0.254/32 dev eth0; arping -q -U -c 1 -I eth0 10.254.0.254")
+            .on(
+                "node",
+                "ip address add 10.254.0.254/32 dev eth0; arping -q -U -c 1 -I eth0 10.254.0.254",
+            )
             .ok();
-        assert_eq!(site.cias("node", "vm add 102").ok(), "version 2 is in force");
+        assert_eq!(
+            site.cias("node", "vm add 102").ok(),
+            "version 2 is in force"
+        );
     });
 }
 
@@ -197,17 +269,32 @@ fn a_script_in_the_gateway_changes_the_masters_file_first() {
     site.with_agents(&["founder"], || {
         for _ in 0..2 {
             assert_eq!(
-                site.world.on("founder", &format!("{ssh} /opt/cias/setup_ip_nas.sh 192.168.56.113")).ok(),
+                site.world
+                    .on(
+                        "founder",
+                        &format!("{ssh} /opt/cias/setup_ip_nas.sh 192.168.56.113")
+                    )
+                    .ok(),
                 "OK"
             );
         }
         site.world
-            .on("founder", &format!("{ssh} /opt/cias/setup_ip_nas.sh 192.168.56.104"))
+            .on(
+                "founder",
+                &format!("{ssh} /opt/cias/setup_ip_nas.sh 192.168.56.104"),
+            )
             .fails(3, "ERROR ");
     });
     let newest = store::newest(&site.root("node")).unwrap().unwrap();
-    assert!(newest.number == 2 && newest.text.contains("nas = \"192.168.56.113\""), "{newest:?}");
-    assert!(site.world.greeting(ADMIN, "192.168.56.113:10122").starts_with("nas 22"));
+    assert!(
+        newest.number == 2 && newest.text.contains("nas = \"192.168.56.113\""),
+        "{newest:?}"
+    );
+    assert!(
+        site.world
+            .greeting(ADMIN, "192.168.56.113:10122")
+            .starts_with("nas 22")
+    );
 }
 
 #[test]
@@ -216,17 +303,31 @@ fn what_fails_in_the_gateway_or_cuts_it_off_is_taken_back_on_the_master() {
     let site = Site::new(EXAMPLE);
     let world = &site.world;
     site.with_agents(&["founder"], || {
-        wrap(world, "haproxy", "[ $1 != -c ] || { echo no good >&2; exit 1; }");
+        wrap(
+            world,
+            "haproxy",
+            "[ $1 != -c ] || { echo no good >&2; exit 1; }",
+        );
         site.cias("founder", "vm add 102").fails(1, "no good");
         world.gate("rm /usr/local/sbin/haproxy").ok();
-        assert_eq!(store::newest(&site.root("node")).unwrap().unwrap().text, EXAMPLE);
+        assert_eq!(
+            store::newest(&site.root("node")).unwrap().unwrap().text,
+            EXAMPLE
+        );
         site.cias("founder", "vm add 103").ok();
         // This card leads nowhere.
-        world.gate("ip link add name lan1 type veth peer name loose; ip link set loose up").ok();
+        world
+            .gate("ip link add name lan1 type veth peer name loose; ip link set loose up")
+            .ok();
         world.write("/run/new.toml", &newer().replace("lan0", "lan1"));
-        site.cias("founder", "apply /run/new.toml").fails(1, "the Master does not answer");
-        world.write("/run/new.toml", &newer().replace("10.254.0.254", "10.254.0.253"));
-        site.cias("founder", "apply /run/new.toml").fails(3, "lan.master_vip: found 10.254.0.253");
+        site.cias("founder", "apply /run/new.toml")
+            .fails(1, "the Master does not answer");
+        world.write(
+            "/run/new.toml",
+            &newer().replace("10.254.0.254", "10.254.0.253"),
+        );
+        site.cias("founder", "apply /run/new.toml")
+            .fails(3, "lan.master_vip: found 10.254.0.253");
         site.cias("founder", "rollback").ok();
         assert!(!is_newer(world) && world.lookup("vm103").is_empty());
     });
@@ -242,14 +343,18 @@ fn an_edited_copy_is_never_overwritten_and_undoes_no_newer_change() {
         world.write(copy, &edited);
         site.cias("node", "vm add 102").ok();
         assert_eq!(site.copy_of("founder"), edited);
-        site.cias("founder", "apply").fails(5, "found a copy of version 1, wanted one of version 2");
+        site.cias("founder", "apply")
+            .fails(5, "found a copy of version 1, wanted one of version 2");
         world.write(
             copy,
             &(site.cias("founder", "show").ok() + "\n[[vm]]\nvmid = 104\n").replace('\n', "\r\n"),
         );
         assert_eq!(site.cias("founder", "apply").ok(), "version 3 is in force");
         assert!(site.copy_of("founder").starts_with("# cias: version 3."));
-        assert_eq!([world.lookup("vm102"), world.lookup("vm104")], ["10.0.1.2", "10.0.1.4"]);
+        assert_eq!(
+            [world.lookup("vm102"), world.lookup("vm104")],
+            ["10.0.1.2", "10.0.1.4"]
+        );
     });
 }
 
@@ -258,11 +363,28 @@ fn a_cluster_that_has_lost_its_versions_gets_them_from_a_node_or_goes_on_with_hi
     needs_root!();
     let site = Site::new(EXAMPLE);
     let world = &site.world;
-    site.with_agents(&["founder"], || drop(site.cias("founder", "vm add 102").ok()));
-    world.gate("flock /run/founder/run/cias-router/store.lock rm -r /run/priv/cias").ok();
-    assert_eq!(store::found(&site.root("founder"), "unused").unwrap().number, 2);
-    assert!(store::newest(&site.root("node")).unwrap().unwrap().text.contains("vmid = 102"));
-    world.gate("rm /run/priv/cias/gateway/versions/2.gz /run/founder/etc/cias-router/versions/2.gz").ok();
+    site.with_agents(&["founder"], || {
+        drop(site.cias("founder", "vm add 102").ok())
+    });
+    world
+        .gate("flock /run/founder/run/cias-router/store.lock rm -r /run/priv/cias")
+        .ok();
+    assert_eq!(
+        store::found(&site.root("founder"), "unused")
+            .unwrap()
+            .number,
+        2
+    );
+    assert!(
+        store::newest(&site.root("node"))
+            .unwrap()
+            .unwrap()
+            .text
+            .contains("vmid = 102")
+    );
+    world
+        .gate("rm /run/priv/cias/gateway/versions/2.gz /run/founder/etc/cias-router/versions/2.gz")
+        .ok();
     site.with_agents(&["founder"], || site.await_version(3));
     assert_eq!(world.lookup("vm102"), "");
 }
@@ -271,13 +393,22 @@ fn a_cluster_that_has_lost_its_versions_gets_them_from_a_node_or_goes_on_with_hi
 fn a_gateway_that_stood_alone_takes_the_masters_file_and_moves_its_own_aside() {
     needs_root!();
     let world = World::with(EXAMPLE);
-    world.gate("mkdir -p /run/founder/etc/pve; ln -s nodes/founder /run/founder/etc/pve/local").ok();
-    let site = Site { world, service: String::new() };
+    world
+        .gate("mkdir -p /run/founder/etc/pve; ln -s nodes/founder /run/founder/etc/pve/local")
+        .ok();
+    let site = Site {
+        world,
+        service: String::new(),
+    };
     store::found(&site.root("founder"), &newer()).unwrap();
     site.hand_over("/run/handover");
     site.world.gate("cias gateway adopt </run/handover").ok();
     assert!(is_newer(&site.world));
-    assert!(site.world.read("/etc/cias-router/router.toml.old").ends_with(EXAMPLE));
+    assert!(
+        site.world
+            .read("/etc/cias-router/router.toml.old")
+            .ends_with(EXAMPLE)
+    );
 }
 
 #[test]
@@ -285,28 +416,55 @@ fn a_master_with_another_key_is_not_followed_and_a_stranger_learns_nothing() {
     needs_root!();
     let site = Site::new(EXAMPLE);
     let world = &site.world;
-    world.gate("rm -r /run/priv/cias /run/founder/etc/cias-router").ok();
+    world
+        .gate("rm -r /run/priv/cias /run/founder/etc/cias-router")
+        .ok();
     let root = site.root("founder");
     store::found(&root, &newer()).unwrap();
-    store::enlist(&root, &[Member { name: "third".into(), address: [10, 254, 1, 3].into() }], &[]).unwrap();
+    store::enlist(
+        &root,
+        &[Member {
+            name: "third".into(),
+            address: [10, 254, 1, 3].into(),
+        }],
+        &[],
+    )
+    .unwrap();
     site.with_agents(&["founder"], || {
-        world.until("a warning", || world.read("/run/gate.log").contains("as it does if the keys differ"));
+        world.until("a warning", || {
+            world
+                .read("/run/gate.log")
+                .contains("as it does if the keys differ")
+        });
         assert!(!is_newer(world));
         let ask = || {
             world.enter("vm205");
             let mut stream = TcpStream::connect("10.254.0.254:7790").unwrap();
-            stream.write_all(&[&b"CIAS-GW1"[..], &[0; 16 + 4 + 32]].concat()).unwrap();
+            stream
+                .write_all(&[&b"CIAS-GW1"[..], &[0; 16 + 4 + 32]].concat())
+                .unwrap();
             stream.read_to_end(&mut Vec::new()).unwrap()
         };
-        assert_eq!(std::thread::scope(|scope| scope.spawn(ask).join().unwrap()), 24, "only its greeting");
-        world.gate("echo '{}' | cias gateway adopt").fails(3, "wanted the key and version of a Master");
+        assert_eq!(
+            std::thread::scope(|scope| scope.spawn(ask).join().unwrap()),
+            24,
+            "only its greeting"
+        );
+        world
+            .gate("echo '{}' | cias gateway adopt")
+            .fails(3, "wanted the key and version of a Master");
         site.hand_over("/run/other");
         world.gate("cias gateway adopt </run/other").ok();
         assert!(is_newer(world));
-        assert_eq!(site.cias("founder", "vm add 102").ok(), "version 3 is in force");
+        assert_eq!(
+            site.cias("founder", "vm add 102").ok(),
+            "version 3 is in force"
+        );
     });
     assert_eq!(
-        world.gate("stat -c %a /etc/cias-router/key /run/founder/etc/cias-router/key").ok(),
+        world
+            .gate("stat -c %a /etc/cias-router/key /run/founder/etc/cias-router/key")
+            .ok(),
         "600\n600"
     );
 }

@@ -19,12 +19,21 @@ fn the_lan_gets_all_names_and_no_invented_one() {
     ] {
         assert_eq!(world.lookup(name), answer, "{name}");
     }
-    assert!(world.dig(VM101, "@10.0.0.254 none.example.com").contains("NXDOMAIN"));
+    assert!(
+        world
+            .dig(VM101, "@10.0.0.254 none.example.com")
+            .contains("NXDOMAIN")
+    );
 }
 
 /// Starts a resolver on the upstream router that has an address for every name.
 fn upstream(world: &World) {
-    world.on("outside", "dnsmasq -C /dev/null -x /run/upstream.pid --no-resolv --address=/#/192.0.2.9").ok();
+    world
+        .on(
+            "outside",
+            "dnsmasq -C /dev/null -x /run/upstream.pid --no-resolv --address=/#/192.0.2.9",
+        )
+        .ok();
 }
 
 #[test]
@@ -35,7 +44,10 @@ fn foreign_names_are_resolved_for_the_lan_and_refused_outside() {
     assert_eq!(world.lookup("www.example.net"), "192.0.2.9");
     for how in ["+notcp", "+tcp"] {
         let answer = world.dig(ADMIN, &format!("{how} @192.168.56.102 www.example.net"));
-        assert!(answer.contains("REFUSED") && !answer.contains("192.0.2.9"), "{answer}");
+        assert!(
+            answer.contains("REFUSED") && !answer.contains("192.0.2.9"),
+            "{answer}"
+        );
     }
 }
 
@@ -43,21 +55,42 @@ fn foreign_names_are_resolved_for_the_lan_and_refused_outside() {
 fn the_world_gets_the_zone_with_authority_and_no_address_of_the_lan() {
     needs_root!();
     let world = World::shared();
-    for (name, address) in [("www", "192.168.56.104"), ("mail", "192.168.56.250"), ("ns", "192.168.56.102")] {
+    for (name, address) in [
+        ("www", "192.168.56.104"),
+        ("mail", "192.168.56.250"),
+        ("ns", "192.168.56.102"),
+    ] {
         let answer = world.dig(INTERNET, &format!("@192.168.56.102 {name}.example.com"));
-        assert!(answer.contains("flags: qr aa") && answer.contains(&format!("A\t{address}\n")), "{answer}");
+        assert!(
+            answer.contains("flags: qr aa") && answer.contains(&format!("A\t{address}\n")),
+            "{answer}"
+        );
     }
-    assert_eq!(world.dig(INTERNET, "+short @192.168.56.102 example.com NS"), "ns.example.com.");
-    for question in ["vm101.example.com", "+tcp vm101.example.com", "-x 10.0.1.1", "example.com AXFR"] {
+    assert_eq!(
+        world.dig(INTERNET, "+short @192.168.56.102 example.com NS"),
+        "ns.example.com."
+    );
+    for question in [
+        "vm101.example.com",
+        "+tcp vm101.example.com",
+        "-x 10.0.1.1",
+        "example.com AXFR",
+    ] {
         let answer = world.dig(INTERNET, &format!("+short @192.168.56.102 {question}"));
-        assert!(!answer.contains("10.0.1.1") && !answer.contains("vm101"), "{question}: {answer}");
+        assert!(
+            !answer.contains("10.0.1.1") && !answer.contains("vm101"),
+            "{question}: {answer}"
+        );
     }
 }
 
 #[test]
 fn without_authority_the_dns_is_shut_outside_and_asks_upstream_for_its_own_domain() {
     needs_root!();
-    let world = World::with(&example_with("[proxy]", "[dns]\nauthoritative_on_wan = false\n[proxy]"));
+    let world = World::with(&example_with(
+        "[proxy]",
+        "[dns]\nauthoritative_on_wan = false\n[proxy]",
+    ));
     upstream(&world);
     assert_eq!(world.lookup("www.example.com"), "192.168.56.104");
     assert_eq!(world.lookup("smtp.example.com"), "192.0.2.9");
@@ -66,9 +99,18 @@ fn without_authority_the_dns_is_shut_outside_and_asks_upstream_for_its_own_domai
 
 /// The lease that a card with this MAC gets within so many seconds, as address, prefix, router and resolver.
 fn lease(world: &World, mac: &str, seconds: u8) -> String {
-    world.write("/run/lease", "#!/bin/sh\n[ $1 != bound ] || echo $ip/$mask $router $dns\n");
-    let client = format!("busybox udhcpc -f -q -n -t {seconds} -T 1 -i eth0 -s /run/lease -x hostname:wpad");
-    world.on("stranger", &format!("chmod +x /run/lease; ip link set eth0 address {mac}; {client}")).out
+    world.write(
+        "/run/lease",
+        "#!/bin/sh\n[ $1 != bound ] || echo $ip/$mask $router $dns\n",
+    );
+    let client =
+        format!("busybox udhcpc -f -q -n -t {seconds} -T 1 -i eth0 -s /run/lease -x hostname:wpad");
+    world
+        .on(
+            "stranger",
+            &format!("chmod +x /run/lease; ip link set eth0 address {mac}; {client}"),
+        )
+        .out
 }
 
 const KNOWN: &str = "52:54:00:00:03:01";
@@ -84,10 +126,20 @@ fn on_an_isolated_lan_an_unknown_card_gets_a_lease_that_works_and_no_name() {
     needs_root!();
     let world = World::with(&with_dhcp("").replace("[wan]", "isolated = true\n[wan]"));
     let lease = lease(&world, UNKNOWN, 60);
-    let address = lease.strip_suffix(" 10.0.0.254 10.0.0.254").unwrap_or_else(|| panic!("{lease}"));
-    assert!(address.starts_with("10.251.") && address.ends_with("/8"), "{lease}");
+    let address = lease
+        .strip_suffix(" 10.0.0.254 10.0.0.254")
+        .unwrap_or_else(|| panic!("{lease}"));
+    assert!(
+        address.starts_with("10.251.") && address.ends_with("/8"),
+        "{lease}"
+    );
     let way_out = "ip route add default via 10.0.0.254; socat -t 60 - TCP4:203.0.113.1:7";
-    let seen = world.on("stranger", &format!("ip address add {address} dev eth0; {way_out}")).ok();
+    let seen = world
+        .on(
+            "stranger",
+            &format!("ip address add {address} dev eth0; {way_out}"),
+        )
+        .ok();
     assert_eq!(seen, "outside 7 from 192.168.56.102");
     assert_eq!(world.lookup("wpad.example.com"), "");
 }
@@ -113,13 +165,22 @@ fn answer_to_a_foreign_lease(world: &World, seconds: u64) -> Option<Vec<u8>> {
     let ask = || {
         world.enter("stranger");
         let socket = std::net::UdpSocket::bind("0.0.0.0:68").unwrap();
-        nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::BindToDevice, &"eth0".into())
-            .unwrap();
+        nix::sys::socket::setsockopt(
+            &socket,
+            nix::sys::socket::sockopt::BindToDevice,
+            &"eth0".into(),
+        )
+        .unwrap();
         socket.set_broadcast(true).unwrap();
-        socket.set_read_timeout(Some(std::time::Duration::from_secs(seconds))).unwrap();
+        socket
+            .set_read_timeout(Some(std::time::Duration::from_secs(seconds)))
+            .unwrap();
         socket.send_to(&request, "255.255.255.255:67").unwrap();
         let mut answer = [0; 1500];
-        socket.recv(&mut answer).ok().map(|length| answer[240..length].to_vec())
+        socket
+            .recv(&mut answer)
+            .ok()
+            .map(|length| answer[240..length].to_vec())
     };
     std::thread::scope(|scope| scope.spawn(ask).join().unwrap())
 }
@@ -129,9 +190,16 @@ fn the_lease_of_another_network_is_left_alone_unless_dhcp_is_authoritative() {
     needs_root!();
     let world = World::with(EXAMPLE);
     // Else the kernel may drop the answer for its sender's address.
-    world.on("stranger", "ip route add 10.0.0.0/8 dev eth0").ok();
+    world
+        .on("stranger", "ip route add 10.0.0.0/8 dev eth0")
+        .ok();
     assert_eq!(answer_to_a_foreign_lease(&world, 1), None);
-    world.apply(&with_dhcp("unknown = 'pool'\nauthoritative = true")).ok();
+    world
+        .apply(&with_dhcp("unknown = 'pool'\nauthoritative = true"))
+        .ok();
     // The first option is the type of the message, and 6 is DHCPNAK.
-    assert_eq!(answer_to_a_foreign_lease(&world, 60).unwrap()[..3], [53, 1, 6]);
+    assert_eq!(
+        answer_to_a_foreign_lease(&world, 60).unwrap()[..3],
+        [53, 1, 6]
+    );
 }

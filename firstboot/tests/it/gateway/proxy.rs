@@ -25,11 +25,16 @@ fn is_error_page(page: &str) -> bool {
 fn a_name_leads_to_its_guest_and_another_to_the_error_page() {
     needs_root!();
     let world = World::shared();
-    let asked =
-        "-H 'Host: exp-rdp-2014.example.com' -H 'X-Forwarded-For: 10.1.1.1' 'http://192.168.56.104/x?y'";
-    assert_eq!(world.curl(INTERNET, asked), "vm205 /x?y 203.0.113.1 http from 10.0.0.254 200");
+    let asked = "-H 'Host: exp-rdp-2014.example.com' -H 'X-Forwarded-For: 10.1.1.1' 'http://192.168.56.104/x?y'";
+    assert_eq!(
+        world.curl(INTERNET, asked),
+        "vm205 /x?y 203.0.113.1 http from 10.0.0.254 200"
+    );
     let page = world.page(INTERNET, "other.example.com");
-    assert!(is_error_page(&page) && page.contains("<p>Service &lt;not&gt; reachable</p>"), "{page}");
+    assert!(
+        is_error_page(&page) && page.contains("<p>Service &lt;not&gt; reachable</p>"),
+        "{page}"
+    );
 }
 
 #[test]
@@ -47,9 +52,16 @@ fn case_port_and_final_dot_of_a_name_mean_nothing_but_a_longer_name_is_another()
 #[test]
 fn requests_on_one_connection_each_reach_their_own_guest() {
     needs_root!();
-    let names = ["www.example.com", "exp-rdp-2014.example.com", "nas1.example.com"];
+    let names = [
+        "www.example.com",
+        "exp-rdp-2014.example.com",
+        "nas1.example.com",
+    ];
     let urls = names.map(|name| format!("http://{name}/")).join(" ");
-    let pages = World::shared().curl(INTERNET, &format!("--connect-to ::192.168.56.104:80 {urls}"));
+    let pages = World::shared().curl(
+        INTERNET,
+        &format!("--connect-to ::192.168.56.104:80 {urls}"),
+    );
     assert!(
         pages.starts_with("vm101 ") && pages.contains(" 200vm205 ") && pages.ends_with(" 403"),
         "{pages}"
@@ -68,7 +80,10 @@ fn guests_share_a_name_each_client_stays_with_one_and_a_dead_one_gets_none() {
         FAR.map(|from| guest(("outside", from)))
     };
     let first = guests();
-    assert_eq!(BTreeSet::from(first.clone()), ["vm101".to_owned(), "vm10501".to_owned()].into());
+    assert_eq!(
+        BTreeSet::from(first.clone()),
+        ["vm101".to_owned(), "vm10501".to_owned()].into()
+    );
     world.gate("cias gateway vm add 102").ok();
     assert_eq!(guests(), first);
     world.end(world.read("/run/web-vm101.pid").trim());
@@ -87,19 +102,35 @@ fn a_nodes_page_is_fetched_by_tls_for_administrators_only() {
     );
     world.await_listeners("node", "8006");
     for client in [ADMIN, NODE] {
-        assert!(world.page(client, "pve2.example.com").starts_with("node / "), "{client:?}");
+        assert!(
+            world
+                .page(client, "pve2.example.com")
+                .starts_with("node / "),
+            "{client:?}"
+        );
     }
     for client in [INTERNET, WORKPLACE] {
-        assert!(world.page(client, "pve2.example.com").ends_with(" 403"), "{client:?}");
+        assert!(
+            world.page(client, "pve2.example.com").ends_with(" 403"),
+            "{client:?}"
+        );
     }
 }
 
 #[test]
 fn the_narrowest_level_of_those_who_share_a_name_counts() {
     needs_root!();
-    let world = World::with(&example_with("vmid = 10501", "vmid = 10501\nlevel = \"workplace\""));
+    let world = World::with(&example_with(
+        "vmid = 10501",
+        "vmid = 10501\nlevel = \"workplace\"",
+    ));
     for (client, status) in [(WORKPLACE, " 200"), (ADMIN, " 200"), (INTERNET, " 403")] {
-        assert!(world.page(client, "public-web-2014.example.com").ends_with(status), "{client:?}");
+        assert!(
+            world
+                .page(client, "public-web-2014.example.com")
+                .ends_with(status),
+            "{client:?}"
+        );
     }
     assert!(world.page(INTERNET, "www.example.com").ends_with(" 200"));
 }
@@ -108,9 +139,11 @@ fn the_narrowest_level_of_those_who_share_a_name_counts() {
 fn https_has_the_certificate_of_the_folder_or_one_of_its_own_or_is_shut() {
     needs_root!();
     let world = World::with(EXAMPLE);
-    let trusting =
-        "--cacert /etc/cias-router/certs/site.pem --connect-to ::192.168.56.104:443 https://www.example.com/";
-    assert_eq!(world.curl(INTERNET, trusting), "vm101 / 203.0.113.1 https from 10.0.0.254 200");
+    let trusting = "--cacert /etc/cias-router/certs/site.pem --connect-to ::192.168.56.104:443 https://www.example.com/";
+    assert_eq!(
+        world.curl(INTERNET, trusting),
+        "vm101 / 203.0.113.1 https from 10.0.0.254 200"
+    );
     let subject = || {
         let shown = "openssl s_client -connect 192.168.56.104:443 2>/dev/null | openssl x509 -noout -subject";
         world.on("outside", shown).ok().replace(' ', "")
@@ -118,12 +151,21 @@ fn https_has_the_certificate_of_the_folder_or_one_of_its_own_or_is_shut() {
     world.certificate("/etc/cias-router/certs/site.pem", "renewed.example.com");
     assert!(world.apply(EXAMPLE).ok().starts_with("nothing to change"));
     assert_eq!(subject(), "subject=CN=renewed.example.com");
-    world.apply(&example_with("tls = \"dir\"", "tls = \"selfsigned\"")).ok();
+    world
+        .apply(&example_with("tls = \"dir\"", "tls = \"selfsigned\""))
+        .ok();
     assert_eq!(subject(), "subject=CN=cias-router");
     world.gate("rm /etc/cias-router/certs/*").ok();
-    world.apply(EXAMPLE).fails(0, "certs of the gateway is empty");
+    world
+        .apply(EXAMPLE)
+        .fails(0, "certs of the gateway is empty");
     assert_eq!(subject(), "subject=CN=cias-router");
-    assert_eq!(world.gate("stat -c %a /etc/cias-router/selfsigned.pem").ok(), "600");
+    assert_eq!(
+        world
+            .gate("stat -c %a /etc/cias-router/selfsigned.pem")
+            .ok(),
+        "600"
+    );
     world.apply(&example_with("tls = \"dir\"", "")).ok();
     assert!(world.is_shut(INTERNET, "192.168.56.104:443"));
 }
@@ -132,7 +174,11 @@ fn https_has_the_certificate_of_the_folder_or_one_of_its_own_or_is_shut() {
 fn a_guest_reaches_a_public_name_from_inside_and_the_blacklist_reaches_none() {
     needs_root!();
     let world = World::shared();
-    assert!(world.page(VM205, "www.example.com").starts_with("vm101 / 10.0.2.5 "));
+    assert!(
+        world
+            .page(VM205, "www.example.com")
+            .starts_with("vm101 / 10.0.2.5 ")
+    );
     assert!(world.is_shut(BLACKLISTED, "192.168.56.104:80"));
 }
 
@@ -147,8 +193,14 @@ fn redirect(world: &World, name: &str) -> String {
 fn a_redirect_takes_the_path_along_unless_its_url_has_one() {
     needs_root!();
     let world = World::shared();
-    assert_eq!(redirect(world, "old.example.com"), "302 https://www.example.org/a/b?c=d");
-    assert_eq!(redirect(world, "go.example.com"), "302 http://www.example.com/start");
+    assert_eq!(
+        redirect(world, "old.example.com"),
+        "302 https://www.example.org/a/b?c=d"
+    );
+    assert_eq!(
+        redirect(world, "go.example.com"),
+        "302 http://www.example.com/start"
+    );
 }
 
 #[test]
@@ -161,10 +213,26 @@ fn odd_urls_and_the_longest_error_page_stay_text() {
         "\"".repeat(1000),
         "&".repeat(480)
     );
-    let text = example_with("title = \"Example Cloud\"\nmessage = \"Service <not> reachable\"", &page);
-    let world =
-        World::with(&format!("{text}[[redirect]]\ndomain = 'odd.example.com'\nurl = '{url}'\ncode = 308\n"));
-    let head = world.curl(INTERNET, "-I -H 'Host: odd.example.com' http://192.168.56.102/a");
-    assert!(head.contains(&format!("location: {url}\r")) && head.ends_with(" 308"), "{head}");
-    assert_eq!(world.page(INTERNET, "none.example.com").matches("&quot;").count(), 1200);
+    let text = example_with(
+        "title = \"Example Cloud\"\nmessage = \"Service <not> reachable\"",
+        &page,
+    );
+    let world = World::with(&format!(
+        "{text}[[redirect]]\ndomain = 'odd.example.com'\nurl = '{url}'\ncode = 308\n"
+    ));
+    let head = world.curl(
+        INTERNET,
+        "-I -H 'Host: odd.example.com' http://192.168.56.102/a",
+    );
+    assert!(
+        head.contains(&format!("location: {url}\r")) && head.ends_with(" 308"),
+        "{head}"
+    );
+    assert_eq!(
+        world
+            .page(INTERNET, "none.example.com")
+            .matches("&quot;")
+            .count(),
+        1200
+    );
 }

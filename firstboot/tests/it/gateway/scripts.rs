@@ -10,25 +10,52 @@ use crate::support::needs_root;
 fn script(world: &World, line: &str) -> Ran {
     let ran = world.gate(&format!("PATH=/opt/cias:$PATH; {line}"));
     let last = ran.out.lines().last().unwrap_or_default();
-    assert!(if ran.code == 0 { last == "OK" } else { last.starts_with("ERROR ") }, "{line}: {ran:?}");
+    assert!(
+        if ran.code == 0 {
+            last == "OK"
+        } else {
+            last.starts_with("ERROR ")
+        },
+        "{line}: {ran:?}"
+    );
     ran
 }
 
 /// Calls that are wrong in both kinds of gateway.
 fn refuses_wrong_calls(world: &World) {
     for (line, code, words) in [
-        ("setup_ip_proxmox.sh 192.168.56.102", 2, "usage: setup_ip_proxmox.sh IP NETMASK GATEWAY"),
+        (
+            "setup_ip_proxmox.sh 192.168.56.102",
+            2,
+            "usage: setup_ip_proxmox.sh IP NETMASK GATEWAY",
+        ),
         ("setup_ip_nas.sh --help", 2, "usage"),
         ("setup_ip_vm.sh 1", 2, "usage"),
         ("dev_clean.sh now", 2, "usage"),
         ("create_user.sh anna secret", 2, "usage"),
-        ("setup_ip_proxmox.sh 192.168.56.300 255.255.255.0 192.168.56.1", 3, "IP: found"),
-        ("setup_ip_proxmox.sh 192.168.56.102 255.0.255.0 192.168.56.1", 3, "NETMASK: found"),
-        ("setup_ip_proxmox.sh 192.168.56.102 255.255.255.0 192.168.57.1", 3, "192.168.57.1"),
+        (
+            "setup_ip_proxmox.sh 192.168.56.300 255.255.255.0 192.168.56.1",
+            3,
+            "IP: found",
+        ),
+        (
+            "setup_ip_proxmox.sh 192.168.56.102 255.0.255.0 192.168.56.1",
+            3,
+            "NETMASK: found",
+        ),
+        (
+            "setup_ip_proxmox.sh 192.168.56.102 255.255.255.0 192.168.57.1",
+            3,
+            "192.168.57.1",
+        ),
         ("setup_ip_vm.sh 251 192.168.56.110", 3, "INDEX: found"),
         ("setup_ip_nas.sh \"1.2.3.4'\"", 3, "IP: found"),
         ("echo short | create_user.sh anna", 3, "6 to 255 characters"),
-        ("echo long-enough | create_user.sh root", 3, "an account of the system"),
+        (
+            "echo long-enough | create_user.sh root",
+            3,
+            "an account of the system",
+        ),
         ("echo long-enough | create_user.sh -o", 3, "NAME: found"),
     ] {
         script(world, line).fails(code, words);
@@ -37,8 +64,9 @@ fn refuses_wrong_calls(world: &World) {
 
 /// Is this the password of anna?
 fn is_password(world: &World, password: &str) -> bool {
-    let check =
-        format!("perl -e '$hash = (getpwnam \"anna\")[1]; exit(crypt(\"{password}\", $hash) ne $hash)'");
+    let check = format!(
+        "perl -e '$hash = (getpwnam \"anna\")[1]; exit(crypt(\"{password}\", $hash) ne $hash)'"
+    );
     world.gate(&check).code == 0
 }
 
@@ -59,19 +87,47 @@ fn the_address_scripts_change_the_file_once_and_refuse_what_is_wrong() {
         script(&world, &format!("{line}; {line}")).ok();
     }
     assert_eq!(world.gate("cias gateway versions").ok().lines().count(), 6);
-    for (place, machine) in [("112:10222", "node"), ("113:10122", "nas"), ("115:50122", "vm10501")] {
-        assert!(world.greeting(ADMIN, &format!("192.168.56.{place}")).starts_with(machine), "{place}");
+    for (place, machine) in [
+        ("112:10222", "node"),
+        ("113:10122", "nas"),
+        ("115:50122", "vm10501"),
+    ] {
+        assert!(
+            world
+                .greeting(ADMIN, &format!("192.168.56.{place}"))
+                .starts_with(machine),
+            "{place}"
+        );
     }
-    assert_eq!(world.greeting(NODE, "203.0.113.1:7"), "outside 7 from 192.168.56.112");
-    assert_eq!(world.gate("ip -o -4 address show dev wan0").ok().lines().count(), 4);
-    assert!(world.gate("ip route").ok().contains("default via 192.168.56.50"));
+    assert_eq!(
+        world.greeting(NODE, "203.0.113.1:7"),
+        "outside 7 from 192.168.56.112"
+    );
+    assert_eq!(
+        world
+            .gate("ip -o -4 address show dev wan0")
+            .ok()
+            .lines()
+            .count(),
+        4
+    );
+    assert!(
+        world
+            .gate("ip route")
+            .ok()
+            .contains("default via 192.168.56.50")
+    );
 }
 
 #[test]
 fn a_script_whose_change_is_taken_back_exits_with_4() {
     needs_root!();
     let world = World::with(EXAMPLE);
-    wrap(&world, "dnsmasq", "! grep -q 56.113 /run/cias-router/dnsmasq.conf || exit 1");
+    wrap(
+        &world,
+        "dnsmasq",
+        "! grep -q 56.113 /run/cias-router/dnsmasq.conf || exit 1",
+    );
     script(&world, "setup_ip_nas.sh 192.168.56.113").fails(4, "version 1 is in force again");
     assert_eq!(world.lookup("nas1.example.com"), "192.168.56.103");
     script(&world, "setup_ip_nas.sh 192.168.56.114").ok();
@@ -83,13 +139,30 @@ fn an_administrator_may_run_the_address_scripts_and_nothing_else() {
     let world = World::with(EXAMPLE);
     script(&world, "echo 'first: one' | create_user.sh anna").ok();
     assert!(is_password(&world, "first: one") && !is_password(&world, "second one"));
-    script(&world, "openssl passwd -6 'second one' | create_user.sh anna").ok();
+    script(
+        &world,
+        "openssl passwd -6 'second one' | create_user.sh anna",
+    )
+    .ok();
     assert!(is_password(&world, "second one") && !is_password(&world, "first: one"));
     let may = |line: &str| world.gate(&format!("sudo -n -l -U anna {line}")).code == 0;
     assert!(may("/opt/cias/setup_ip_nas.sh 192.168.56.113"));
-    assert!(!may("/opt/cias/create_user.sh bob") && !may("/usr/sbin/cias gateway apply") && !may("/bin/sh"));
-    assert!(world.gate("runuser -u anna -- cias gateway table").ok().contains("192.168.56.104:10180"));
-    script(&world, "runuser -u anna -- /opt/cias/setup_ip_nas.sh 192.168.56.113").fails(1, "needs root");
+    assert!(
+        !may("/opt/cias/create_user.sh bob")
+            && !may("/usr/sbin/cias gateway apply")
+            && !may("/bin/sh")
+    );
+    assert!(
+        world
+            .gate("runuser -u anna -- cias gateway table")
+            .ok()
+            .contains("192.168.56.104:10180")
+    );
+    script(
+        &world,
+        "runuser -u anna -- /opt/cias/setup_ip_nas.sh 192.168.56.113",
+    )
+    .fails(1, "needs root");
 }
 
 #[test]
@@ -108,10 +181,16 @@ fn cleaning_removes_traces_and_keeps_the_configuration() {
     for path in traces {
         world.write(path, "trace");
     }
-    world.gate("ln -s /etc/cias-router/router.toml /var/log/link").ok();
+    world
+        .gate("ln -s /etc/cias-router/router.toml /var/log/link")
+        .ok();
     script(&world, "dev_clean.sh; dev_clean.sh").ok();
     assert_eq!(traces.map(|path| world.read(path)), [""; 5]);
-    assert!(world.read("/etc/cias-router/router.toml").ends_with(EXAMPLE));
+    assert!(
+        world
+            .read("/etc/cias-router/router.toml")
+            .ends_with(EXAMPLE)
+    );
     assert_eq!(world.lookup("www.example.com"), "192.168.56.104");
 }
 
@@ -141,7 +220,10 @@ for (map { split /;/ } @ARGV) { my $value = eval; print $@ || "$value\n" }
 fn zentyal() -> World {
     let world = World::new();
     world.write("/run/shell", SHELL);
-    world.write("/run/global-action", "#!/bin/sh\necho \"$2\" >>/run/calls\n");
+    world.write(
+        "/run/global-action",
+        "#!/bin/sh\necho \"$2\" >>/run/calls\n",
+    );
     world
         .gate("rm /etc/cias-router/appliance; install -D -t /usr/share/zentyal /run/shell /run/global-action")
         .ok();
@@ -175,13 +257,20 @@ fn in_a_zentyal_the_scripts_call_its_modules_with_the_same_exit_codes() {
             "setup_ip_vm.sh 1 192.168.56.105 255.255.255.0",
             "removeViface eth1 vm1 1\nsetViface eth1 vm1 192.168.56.105 255.255.255.0\n",
         ),
-        ("setup_ip_vm.sh 10 -", "removeViface eth1 vm10 1\nremoveRow cias 10 vm10501 ssh\n"),
+        (
+            "setup_ip_vm.sh 10 -",
+            "removeViface eth1 vm10 1\nremoveRow cias 10 vm10501 ssh\n",
+        ),
     ] {
         assert_eq!(calls(&world, line), format!("{wanted}saveAllModules\n"));
     }
     world.write("/run/refuse", "");
     script(&world, "setup_ip_nas.sh 192.168.56.102").fails(4, "Address is in use");
-    assert!(world.read("/run/calls").ends_with("stor 1\nrevokeAllModules\n"));
+    assert!(
+        world
+            .read("/run/calls")
+            .ends_with("stor 1\nrevokeAllModules\n")
+    );
     script(&world, "echo first-one | create_user.sh anna").ok();
     assert!(is_password(&world, "first-one") && world.gate("id -nG anna").ok().contains("sudo"));
     assert_eq!(world.gate("nft list ruleset").ok(), "");
@@ -191,12 +280,20 @@ fn in_a_zentyal_the_scripts_call_its_modules_with_the_same_exit_codes() {
 fn a_zentyal_with_a_file_gets_the_forwards_of_the_index_and_no_others() {
     needs_root!();
     let world = zentyal();
-    world.write("/etc/cias-router/router.toml", &example_with("\"appliance\"", "\"zentyal3\""));
+    world.write(
+        "/etc/cias-router/router.toml",
+        &example_with("\"appliance\"", "\"zentyal3\""),
+    );
     let calls = calls(&world, "setup_ip_vm.sh 10 192.168.56.115");
-    let rows: Vec<&str> = calls.lines().filter(|line| line.starts_with("addRow interface wan0 ")).collect();
+    let rows: Vec<&str> = calls
+        .lines()
+        .filter(|line| line.starts_with("addRow interface wan0 "))
+        .collect();
     assert!(
         rows.len() == 3
-            && rows.iter().all(|row| row.contains(" 192.168.56.115 ") && row.contains(" 10.10.5.1 ")),
+            && rows
+                .iter()
+                .all(|row| row.contains(" 192.168.56.115 ") && row.contains(" 10.10.5.1 ")),
         "{calls}"
     );
     assert!(rows[0].contains(

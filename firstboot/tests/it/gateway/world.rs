@@ -96,21 +96,39 @@ impl World {
     /// The machines with their servers, and an appliance that has no file yet.
     pub fn new() -> Self {
         let mut first = Command::new("unshare")
-            .args(["--net", "--mount", "--uts", "--pid", "--kill-child", "sh", "-c", FIRST, "sh"])
+            .args([
+                "--net",
+                "--mount",
+                "--uts",
+                "--pid",
+                "--kill-child",
+                "sh",
+                "-c",
+                FIRST,
+                "sh",
+            ])
             .arg(env!("CARGO_BIN_EXE_cias-firstboot"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
         let mut said = String::new();
-        BufReader::new(first.stdout.take().unwrap()).read_line(&mut said).unwrap();
+        BufReader::new(first.stdout.take().unwrap())
+            .read_line(&mut said)
+            .unwrap();
         assert_eq!(said, "ready\n", "the namespaces could not be made");
         let world = Self { first };
         world.write(appliance::MARK, "");
         world.write("/run/web", WEB);
-        let links =
-            script::NAMES.map(|name| format!("ln -s /usr/sbin/cias-firstboot {}/{name}", script::FOLDER));
-        world.gate(&format!("chmod +x /run/web; mkdir -p {}; {}", script::FOLDER, links.join("; "))).ok();
+        let links = script::NAMES
+            .map(|name| format!("ln -s /usr/sbin/cias-firstboot {}/{name}", script::FOLDER));
+        world
+            .gate(&format!(
+                "chmod +x /run/web; mkdir -p {}; {}",
+                script::FOLDER,
+                links.join("; ")
+            ))
+            .ok();
         world.populate();
         world
     }
@@ -137,16 +155,31 @@ impl World {
             )
         };
         for ((host, address), ports) in INSIDE {
-            let card = format!("ip address add {address}/8 dev eth0; ip route add default via 10.0.0.254");
-            let web = format!("socat TCP4-LISTEN:80,fork,reuseaddr 'EXEC:/run/web {host}' >/dev/null 2>&1 &");
-            self.on(host, &format!("{card}; {}; {web} echo $! >/run/web-{host}.pid", greet(host, ports)))
-                .ok();
+            let card =
+                format!("ip address add {address}/8 dev eth0; ip route add default via 10.0.0.254");
+            let web = format!(
+                "socat TCP4-LISTEN:80,fork,reuseaddr 'EXEC:/run/web {host}' >/dev/null 2>&1 &"
+            );
+            self.on(
+                host,
+                &format!(
+                    "{card}; {}; {web} echo $! >/run/web-{host}.pid",
+                    greet(host, ports)
+                ),
+            )
+            .ok();
         }
-        self.on("founder", "ip address add 10.254.0.254/32 dev eth0").ok();
+        self.on("founder", "ip address add 10.254.0.254/32 dev eth0")
+            .ok();
         // The upstream router also is the world behind it.
-        let card = "ip address add 192.168.56.1/24 dev eth0; ip address add 192.168.56.50/24 dev eth0";
+        let card =
+            "ip address add 192.168.56.1/24 dev eth0; ip address add 192.168.56.50/24 dev eth0";
         let far = "for far in 192.168.7.7 198.51.100.66 $(seq -f 203.0.113.%g 8); do ip address add $far dev lo; done";
-        self.on("outside", &format!("{card}; {far}; {}", greet("outside", "7"))).ok();
+        self.on(
+            "outside",
+            &format!("{card}; {far}; {}", greet("outside", "7")),
+        )
+        .ok();
         for (host, ports) in INSIDE.map(|((host, _), ports)| (host, format!("80 {ports}"))) {
             self.await_listeners(host, &ports);
         }
@@ -156,8 +189,15 @@ impl World {
     /// Waits until something listens on each of these ports, by TCP or UDP.
     pub fn await_listeners(&self, host: &str, ports: &str) {
         let look = || self.on(host, "ss -Hltun").ok();
-        let has_all = |found: String| ports.split(' ').all(|port| found.contains(&format!(":{port} ")));
-        wait_telling(|| format!("{ports} on {host}: {}", look()), || has_all(look()).then_some(()));
+        let has_all = |found: String| {
+            ports
+                .split(' ')
+                .all(|port| found.contains(&format!(":{port} ")))
+        };
+        wait_telling(
+            || format!("{ports} on {host}: {}", look()),
+            || has_all(look()).then_some(()),
+        );
     }
 
     /// A file of this world, as the test reaches it.
@@ -183,12 +223,22 @@ impl World {
 
     /// Runs a line of the shell on `host`.
     pub fn on(&self, host: &str, line: &str) -> Ran {
-        let space = |kind: &str, name: &str| format!("--{kind}=/proc/{}/ns/{name}", self.first.id());
+        let space =
+            |kind: &str, name: &str| format!("--{kind}=/proc/{}/ns/{name}", self.first.id());
         let mut command = Command::new("nsenter");
-        command.args([space("mount", "mnt"), space("uts", "uts"), space("pid", "pid_for_children")]);
-        command.arg(format!("--net={}", self.path(&format!("/run/netns/{host}")).display()));
+        command.args([
+            space("mount", "mnt"),
+            space("uts", "uts"),
+            space("pid", "pid_for_children"),
+        ]);
+        command.arg(format!(
+            "--net={}",
+            self.path(&format!("/run/netns/{host}")).display()
+        ));
         // No proxy of this machine's user must count for curl.
-        command.env_clear().env("PATH", "/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin");
+        command
+            .env_clear()
+            .env("PATH", "/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin");
         Ran::of(command.args(["sh", "-ec", line]))
     }
 
@@ -199,7 +249,8 @@ impl World {
 
     /// Starts a program that stays, and returns its process id. What it says goes to `/run/HOST.log`.
     pub fn start(&self, host: &str, line: &str) -> String {
-        self.on(host, &format!("{line} >>/run/{host}.log 2>&1 & echo $!")).ok()
+        self.on(host, &format!("{line} >>/run/{host}.log 2>&1 & echo $!"))
+            .ok()
     }
 
     /// Ends a process of this world, and waits for that.
@@ -211,7 +262,10 @@ impl World {
 
     /// Waits until that holds.
     pub fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
-        wait_telling(|| format!("{what}: {}", self.read("/run/gate.log")), || holds().then_some(()));
+        wait_telling(
+            || format!("{what}: {}", self.read("/run/gate.log")),
+            || holds().then_some(()),
+        );
     }
 
     /// `cias gateway apply` in the gateway.
@@ -224,12 +278,19 @@ impl World {
     pub fn certificate(&self, file: &str, name: &str) {
         let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout -";
         let name = format!("-subj /CN={name} -addext subjectAltName=DNS:{name}");
-        self.write(file, &(self.gate(&format!("openssl req -x509 {key} {name}")).ok() + "\n"));
+        self.write(
+            file,
+            &(self.gate(&format!("openssl req -x509 {key} {name}")).ok() + "\n"),
+        );
     }
 
     /// The body and the status that curl gets.
     pub fn curl(&self, (host, from): Client, arguments: &str) -> String {
-        self.on(host, &format!("curl -s -m 60 --interface {from} -w ' %{{http_code}}' {arguments}")).out
+        self.on(
+            host,
+            &format!("curl -s -m 60 --interface {from} -w ' %{{http_code}}' {arguments}"),
+        )
+        .out
     }
 
     /// What the proxy answers for `name`.
@@ -239,18 +300,29 @@ impl World {
 
     /// The greeting of the server behind `place`: its machine, its port, and whom it sees.
     pub fn greeting(&self, (host, from): Client, place: &str) -> String {
-        self.on(host, &format!("socat -t 60 - TCP4:{place},bind={from},connect-timeout=60")).out
+        self.on(
+            host,
+            &format!("socat -t 60 - TCP4:{place},bind={from},connect-timeout=60"),
+        )
+        .out
     }
 
     /// Does no connection to `place` come about? A firewall's silence can only be waited for.
     pub fn is_shut(&self, (host, from): Client, place: &str) -> bool {
-        let ran = self.on(host, &format!("socat -t 0 - TCP4:{place},bind={from},connect-timeout=0.7"));
-        ran.code != 0 && ["timed out", "refused"].iter().any(|why| ran.err.contains(why))
+        let ran = self.on(
+            host,
+            &format!("socat -t 0 - TCP4:{place},bind={from},connect-timeout=0.7"),
+        );
+        ran.code != 0
+            && ["timed out", "refused"]
+                .iter()
+                .any(|why| ran.err.contains(why))
     }
 
     /// What dig prints.
     pub fn dig(&self, (host, from): Client, arguments: &str) -> String {
-        self.on(host, &format!("dig -b {from} +time=20 {arguments}")).out
+        self.on(host, &format!("dig -b {from} +time=20 {arguments}"))
+            .out
     }
 
     /// The address of `name` in the LAN's DNS.
@@ -260,14 +332,17 @@ impl World {
 
     /// Starts the gateway's sshd with a key for root, and returns the command that reaches it from `from`.
     pub fn sshd(&self) -> impl Fn(&str) -> String {
-        let keys = "ssh-keygen -q -t ecdsa -N '' -f /run/id; cp /run/id.pub /run/keys; mkdir -p /run/sshd";
-        let options =
-            "-f /dev/null -h /run/id -o AuthorizedKeysFile=/run/keys -o StrictModes=no -o UsePAM=yes";
+        let keys =
+            "ssh-keygen -q -t ecdsa -N '' -f /run/id; cp /run/id.pub /run/keys; mkdir -p /run/sshd";
+        let options = "-f /dev/null -h /run/id -o AuthorizedKeysFile=/run/keys -o StrictModes=no -o UsePAM=yes";
         self.gate(&format!("{keys}; /usr/sbin/sshd {options}")).ok();
         self.await_listeners("gate", "22");
         |from| {
-            let trust = "-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=error";
-            format!("ssh -F /dev/null -i /run/id -o BatchMode=yes {trust} -b {from} root@10.0.0.254")
+            let trust =
+                "-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=error";
+            format!(
+                "ssh -F /dev/null -i /run/id -o BatchMode=yes {trust} -b {from} root@10.0.0.254"
+            )
         }
     }
 }

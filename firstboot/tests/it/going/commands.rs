@@ -15,10 +15,26 @@ const SHARED: &str = "memory: 512\nvirtio0: a_mfs:101/disk.raw\n";
 fn a_node_that_cannot_give_all_away_does_not_begin_to_leave() {
     for (others, guest, wanted) in [
         (&[][..], SHARED, "the only node"),
-        (&[Lives, Died], SHARED, "would have no majority: first switch on or remove c"),
-        (&[Lives], "hostpci0: 01:00.0\n", "guest 101 cannot move: it uses a card"),
-        (&[Lives], "lock: backup\n", "guest 101 cannot move: it is locked"),
-        (&[Lives], "memory: 9000\n", "guest 101 cannot move: no node has enough free memory"),
+        (
+            &[Lives, Died],
+            SHARED,
+            "would have no majority: first switch on or remove c",
+        ),
+        (
+            &[Lives],
+            "hostpci0: 01:00.0\n",
+            "guest 101 cannot move: it uses a card",
+        ),
+        (
+            &[Lives],
+            "lock: backup\n",
+            "guest 101 cannot move: it is locked",
+        ),
+        (
+            &[Lives],
+            "memory: 9000\n",
+            "guest 101 cannot move: no node has enough free memory",
+        ),
     ] {
         let node = master(others, "");
         node.put("etc/pve/nodes/a/qemu-server/101.conf", guest);
@@ -26,18 +42,37 @@ fn a_node_that_cannot_give_all_away_does_not_begin_to_leave() {
         let before = shared(&node);
         says(&node, "leave --yes", 5, &[wanted]);
         assert_eq!(shared(&node), before, "{wanted}");
-        assert!(node.read("calls").lines().all(|call| call.ends_with(" list")), "{}", node.read("calls"));
+        assert!(
+            node.read("calls")
+                .lines()
+                .all(|call| call.ends_with(" list")),
+            "{}",
+            node.read("calls")
+        );
     }
 }
 
 #[test]
 fn all_that_qm_migrate_would_refuse_is_listed_before_any_guest_moves() {
     let node = master(&[Lives], "");
-    for (id, more) in [(101, ""), (102, "usb0: host=1:2\nide2: local:iso/a.iso,media=cdrom\n"), (103, "")] {
-        node.put(&format!("etc/pve/nodes/a/qemu-server/{id}.conf"), format!("{SHARED}{more}"));
+    for (id, more) in [
+        (101, ""),
+        (102, "usb0: host=1:2\nide2: local:iso/a.iso,media=cdrom\n"),
+        (103, ""),
+    ] {
+        node.put(
+            &format!("etc/pve/nodes/a/qemu-server/{id}.conf"),
+            format!("{SHARED}{more}"),
+        );
     }
-    node.put("var/lib/vz/images/103/vm-103-disk-1.raw", "left over from a moved disk");
-    node.answers("qm", Some("for id in 101 102 103; do echo $id name running 512 1.00 7; done"));
+    node.put(
+        "var/lib/vz/images/103/vm-103-disk-1.raw",
+        "left over from a moved disk",
+    );
+    node.answers(
+        "qm",
+        Some("for id in 101 102 103; do echo $id name running 512 1.00 7; done"),
+    );
 
     let before = shared(&node);
     let obstacles = [
@@ -49,7 +84,13 @@ fn all_that_qm_migrate_would_refuse_is_listed_before_any_guest_moves() {
         says(&node, words, 5, &obstacles);
     }
     assert_eq!(shared(&node), before);
-    assert!(node.read("calls").lines().all(|call| call.ends_with(" list")), "{}", node.read("calls"));
+    assert!(
+        node.read("calls")
+            .lines()
+            .all(|call| call.ends_with(" list")),
+        "{}",
+        node.read("calls")
+    );
 }
 
 #[test]
@@ -59,22 +100,40 @@ fn a_vm_that_qm_list_hides_keeps_its_node_from_going() {
     // This process plays the guest's, which holds a lock on its pid file.
     let pid_file = File::create(node.put("var/run/qemu-server/101.pid", "")).unwrap();
     fcntl_lock(&pid_file, FlockOperation::LockExclusive).unwrap();
-    says(&node, "maintenance on", 5, &["guest 101 runs here but belongs to another node"]);
+    says(
+        &node,
+        "maintenance on",
+        5,
+        &["guest 101 runs here but belongs to another node"],
+    );
 }
 
 #[test]
 fn a_site_maintenance_begins_on_no_node_if_one_has_the_last_release() {
     let node = master(&[Lives], "");
     node.answers("ssh", Some("exit 2"));
-    says(&node, "maintenance on --site", 5, &["b has an older version"]);
+    says(
+        &node,
+        "maintenance on --site",
+        5,
+        &["b has an older version"],
+    );
     assert_eq!(node.json(&["status"])["site_maintenance"], false);
-    says(&node, "maintenance off --site", 0, &["the site is not in maintenance"]);
+    says(
+        &node,
+        "maintenance off --site",
+        0,
+        &["the site is not in maintenance"],
+    );
 }
 
 #[test]
 fn a_node_does_not_leave_with_chunks_that_wait_for_a_decision() {
     let node = master(&[Lives], "");
-    node.put("var/lib/cias/rival-chunks.json", r#"{"term": 3, "since": 0}"#);
+    node.put(
+        "var/lib/cias/rival-chunks.json",
+        r#"{"term": 3, "since": 0}"#,
+    );
     says(&node, "leave --yes", 5, &["`cias rival-chunks`"]);
 }
 
@@ -85,13 +144,23 @@ fn guests_go_only_to_nodes_that_know_what_to_do_with_them() {
         std::fs::remove_file(node.path(file)).unwrap();
     }
     for words in ["leave --yes", "maintenance on"] {
-        says(&node, words, 5, &["b has joined just now, or has an earlier version"]);
+        says(
+            &node,
+            words,
+            5,
+            &["b has joined just now, or has an earlier version"],
+        );
     }
 }
 
 #[test]
 fn a_master_without_an_heir_keeps_its_guests() {
-    says(&master(&[Died], ""), "maintenance on", 5, &["no other one is heard that has a vote"]);
+    says(
+        &master(&[Died], ""),
+        "maintenance on",
+        5,
+        &["no other one is heard that has a vote"],
+    );
 }
 
 #[test]
@@ -125,9 +194,22 @@ fn a_removal_tells_the_fate_of_each_guest_and_waits_for_the_name() {
     for name in ["c", "C.example.com", "10.254.1.2"] {
         says(&node, &format!("remove {name} --dry-run"), 0, &plan);
     }
-    assert_eq!(node.json(&["remove", "c", "--dry-run"])["left"][0], plan[3]["left to you: ".len()..]);
-    says(&node, "remove c", 5, &[plan[0], "found the answer \"\", wanted c"]);
-    says(&node, "remove e --yes", 3, &["found the node \"e\", wanted one of the cluster: a, b, c"]);
+    assert_eq!(
+        node.json(&["remove", "c", "--dry-run"])["left"][0],
+        plan[3]["left to you: ".len()..]
+    );
+    says(
+        &node,
+        "remove c",
+        5,
+        &[plan[0], "found the answer \"\", wanted c"],
+    );
+    says(
+        &node,
+        "remove e --yes",
+        3,
+        &["found the node \"e\", wanted one of the cluster: a, b, c"],
+    );
     assert_eq!(shared(&node), before);
 }
 
@@ -136,11 +218,21 @@ fn a_silent_node_in_maintenance_raises_no_alarm_until_that_ends() {
     let node = master(&[Lives, Died], "");
     says(&node, "maintenance on c", 0, &["c is in maintenance"]);
     for words in ["watch nodes", "watch nodes --later 999"] {
-        says(&node, words, 0, &["c is silent, and stays: it is in maintenance"]);
+        says(
+            &node,
+            words,
+            0,
+            &["c is silent, and stays: it is in maintenance"],
+        );
     }
     assert_eq!(node.read("mails"), "");
     says(&node, "maintenance off c", 0, &["c is not in maintenance"]);
-    says(&node, "watch nodes", 0, &["c is silent, and has 30 more minutes"]);
+    says(
+        &node,
+        "watch nodes",
+        0,
+        &["c is silent, and has 30 more minutes"],
+    );
 }
 
 #[test]
@@ -154,10 +246,18 @@ fn authentication_is_required_only_once_every_chunkserver_has_the_code() {
     };
     refuses("this node has no MooseFS", 5);
 
-    node.put("var/lib/dpkg/status", "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5\n");
+    node.put(
+        "var/lib/dpkg/status",
+        "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5\n",
+    );
     node.answers("ssh", Some("exit 255"));
     refuses("asking b whether it can authenticate", 6);
-    says(&node, "chunkserver-auth off --dry-run", 0, &["accepts any chunkserver"]);
+    says(
+        &node,
+        "chunkserver-auth off --dry-run",
+        0,
+        &["accepts any chunkserver"],
+    );
 
     node.answers("ssh", Some("echo '{\"Ok\": false}'"));
     refuses("the chunkserver of b does not have the code yet", 5);
@@ -169,6 +269,11 @@ fn authentication_is_required_only_once_every_chunkserver_has_the_code() {
     let code = auth::code(&installed::load(&node.root()).unwrap()).unwrap();
     node.put(CONFIG, format!("AUTH_CODE = {code}\n"));
     node.answers("mfschunkserver", Some("echo 'mfschunkserver pid: 7'"));
-    says(&node, "chunkserver-auth on --dry-run", 0, &["refuses chunkservers that lack"]);
+    says(
+        &node,
+        "chunkserver-auth on --dry-run",
+        0,
+        &["refuses chunkservers that lack"],
+    );
     assert_eq!(shared(&node), before);
 }

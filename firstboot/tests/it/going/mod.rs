@@ -42,22 +42,46 @@ fn id(at: u8) -> MachineId {
 }
 
 fn place(at: u8) -> NodeAddress {
-    let (name, address) = (NAMES[usize::from(at)], if at == 0 { [10, 254, 0, 1] } else { [10, 254, 1, at] });
-    NodeAddress { address: address.into(), name: name.to_owned(), fqdn: format!("{name}.example.com") }
+    let (name, address) = (
+        NAMES[usize::from(at)],
+        if at == 0 {
+            [10, 254, 0, 1]
+        } else {
+            [10, 254, 1, at]
+        },
+    );
+    NodeAddress {
+        address: address.into(),
+        name: name.to_owned(),
+        fqdn: format!("{name}.example.com"),
+    }
 }
 
 /// The Master `a` of a cluster with these other nodes, and `more` in its site file. It has no `MooseFS`.
 fn master(others: &[Fate], more: &str) -> Node {
-    let node = Node::with(Tree::from_text("/etc/hostname = a\n/var/lib/cias/votes = \n"));
+    let node = Node::with(Tree::from_text(
+        "/etc/hostname = a\n/var/lib/cias/votes = \n",
+    ));
     node.site(more);
     let journal = json!({"schema": 1, "place": place(0), "role": "founder", "stages": []});
     node.put("var/lib/cias/journal.json", journal.to_string());
-    node.put("etc/pve/storage.cfg", "dir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n");
+    node.put(
+        "etc/pve/storage.cfg",
+        "dir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n",
+    );
     hears(&node, others);
     for at in (0..).take(others.len() + 1) {
-        let entry = Entry { machine: id(at), state: State::Member, place: place(at), serial: None };
+        let entry = Entry {
+            machine: id(at),
+            state: State::Member,
+            place: place(at),
+            serial: None,
+        };
         let keys = json!({"root": format!("ssh-rsa KEY{at}"), "host": []});
-        node.put(&format!("etc/pve/nodes/{}/cias-keys.json", entry.place.name), keys.to_string());
+        node.put(
+            &format!("etc/pve/nodes/{}/cias-keys.json", entry.place.name),
+            keys.to_string(),
+        );
         ledger_store::change(&node.root(), |ledger| ledger.enter(entry)).unwrap();
     }
     assert!(peers::refresh(&node.root(), "a").unwrap());
@@ -71,50 +95,108 @@ fn master(others: &[Fate], more: &str) -> Node {
 /// Has guard, steward and Proxmox VE say this of the other nodes. All have 8 GiB of memory.
 fn hears(node: &Node, others: &[Fate]) {
     let all: Vec<(u8, Fate)> = (1..).zip(others.iter().copied()).collect();
-    let online = |(at, fate): &(u8, Fate)| (NAMES[usize::from(*at)], u8::from(*fate == Fate::Lives));
+    let online =
+        |(at, fate): &(u8, Fate)| (NAMES[usize::from(*at)], u8::from(*fate == Fate::Lives));
     node.joins(1, &all.iter().map(online).collect::<Vec<_>>());
     // A view stays fresh until its time has come.
     let now = clock::monotonic() + Duration::from_hours(1);
-    let pulse = Pulse { has_life: true, is_guarded: true, memory: 8192, ..Pulse::default() };
-    let card =
-        |at| Card { name: place(at).name, address: Some(place(at).address), priority: 50, ..Card::default() };
+    let pulse = Pulse {
+        has_life: true,
+        is_guarded: true,
+        memory: 8192,
+        ..Pulse::default()
+    };
+    let card = |at| Card {
+        name: place(at).name,
+        address: Some(place(at).address),
+        priority: 50,
+        ..Card::default()
+    };
     let peer = |&(at, fate): &(u8, Fate)| {
-        let heard = if fate == Fate::Lives { now } else { Duration::ZERO };
-        let card = Card { is_leaving: fate == Fate::ShutDown, ..card(at) };
-        (id(at), Peer { card, heard, pulse: Some((heard, pulse.clone())) })
+        let heard = if fate == Fate::Lives {
+            now
+        } else {
+            Duration::ZERO
+        };
+        let card = Card {
+            is_leaving: fate == Fate::ShutDown,
+            ..card(at)
+        };
+        (
+            id(at),
+            Peer {
+                card,
+                heard,
+                pulse: Some((heard, pulse.clone())),
+            },
+        )
     };
     let peers: BTreeMap<_, _> = all.iter().map(peer).collect();
     let voters = Voters::new(peers.keys().copied().chain([id(0)]), id(0));
     let view = View {
         at: now,
         me: id(0),
-        card: Card { phase: Phase::Master, ..card(0) },
+        card: Card {
+            phase: Phase::Master,
+            ..card(0)
+        },
         is_master: true,
         serves: None,
         against: None,
         rests: false,
         witness: None,
-        roster: Some(Roster { cluster: 1, version: (1, 1), founder: id(0), voters, is_forced: false }),
+        roster: Some(Roster {
+            cluster: 1,
+            version: (1, 1),
+            founder: id(0),
+            voters,
+            is_forced: false,
+        }),
         peers,
         leads: None,
-        guests: Kept { pulse, ..Kept::default() },
+        guests: Kept {
+            pulse,
+            ..Kept::default()
+        },
     };
     node.put("run/cias/guard.json", serde_json::to_vec(&view).unwrap());
-    let gone = all.iter().filter(|(_, fate)| *fate != Fate::Lives).map(|(at, fate)| {
-        (place(*at).name, if *fate == Fate::Unguarded { Certainty::Unsure } else { Certainty::Guarded })
-    });
-    let report = Report { gone: gone.collect(), ..Report::default() };
-    node.put("run/cias/steward.json", serde_json::to_vec(&report).unwrap());
+    let gone = all
+        .iter()
+        .filter(|(_, fate)| *fate != Fate::Lives)
+        .map(|(at, fate)| {
+            (
+                place(*at).name,
+                if *fate == Fate::Unguarded {
+                    Certainty::Unsure
+                } else {
+                    Certainty::Guarded
+                },
+            )
+        });
+    let report = Report {
+        gone: gone.collect(),
+        ..Report::default()
+    };
+    node.put(
+        "run/cias/steward.json",
+        serde_json::to_vec(&report).unwrap(),
+    );
 }
 
 /// Runs `cias` with these words, and wants this exit code and each of `parts` in what it prints.
 fn says(node: &Node, words: &str, code: i32, parts: &[&str]) {
     let (stdout, stderr) = node.wants(code, &words.split(' ').collect::<Vec<_>>());
     let said = stdout + &stderr;
-    assert!(parts.iter().all(|part| said.contains(part)), "cias {words}: wanted {parts:?} in:\n{said}");
+    assert!(
+        parts.iter().all(|part| said.contains(part)),
+        "cias {words}: wanted {parts:?} in:\n{said}"
+    );
 }
 
 /// All files of `/etc/pve`.
 fn shared(node: &Node) -> Vec<(std::path::PathBuf, String)> {
-    node.snapshot().into_iter().filter(|(path, _)| path.starts_with("etc/pve")).collect()
+    node.snapshot()
+        .into_iter()
+        .filter(|(path, _)| path.starts_with("etc/pve"))
+        .collect()
 }

@@ -8,31 +8,74 @@ use crate::support::node::Node;
 
 #[test]
 fn where_a_person_must_decide_the_node_stays_and_one_mail_has_the_command() {
-    let machine = |storage| Some(("qemu-server/101.conf", format!("virtio0: {storage}:101/disk.raw\n")));
+    let machine = |storage| {
+        Some((
+            "qemu-server/101.conf",
+            format!("virtio0: {storage}:101/disk.raw\n"),
+        ))
+    };
     for (others, site, guest, wanted) in [
         (&[Died][..], "", None, "only two nodes"),
-        (&[Died, Lives, Died], "", None, "several nodes were silent at once"),
+        (
+            &[Died, Lives, Died],
+            "",
+            None,
+            "several nodes were silent at once",
+        ),
         (&[ShutDown, Lives], "", None, "shut down in order"),
         (&[Unguarded, Lives], "", None, "its guests may still run"),
-        (&[Died, Lives], "", Some(("openvz/110.conf", String::new())), "it has containers"),
-        (&[Died, Lives], "[guests]\ntakeover = \"leave\"\n", machine("a_mfs"), "guests.takeover"),
+        (
+            &[Died, Lives],
+            "",
+            Some(("openvz/110.conf", String::new())),
+            "it has containers",
+        ),
+        (
+            &[Died, Lives],
+            "[guests]\ntakeover = \"leave\"\n",
+            machine("a_mfs"),
+            "guests.takeover",
+        ),
         // Nothing speaks against it, but nobody can tell whether it has the only copy of a chunk.
-        (&[Died, Lives], "", machine("a_mfs"), "MooseFS is not installed"),
-        (&[Died, Lives], "", machine("local"), "MooseFS is not installed"),
+        (
+            &[Died, Lives],
+            "",
+            machine("a_mfs"),
+            "MooseFS is not installed",
+        ),
+        (
+            &[Died, Lives],
+            "",
+            machine("local"),
+            "MooseFS is not installed",
+        ),
     ] {
         let node = master(others, site);
         if let Some((file, text)) = guest {
             node.put(&format!("etc/pve/nodes/b/{file}"), text);
         }
         let before = shared(&node);
-        says(&node, "watch nodes --later 30 --dry-run", 0, &["b is silent, and is not removed", wanted]);
-        says(&node, "watch nodes", 0, &["b is silent, and has 30 more minutes"]);
+        says(
+            &node,
+            "watch nodes --later 30 --dry-run",
+            0,
+            &["b is silent, and is not removed", wanted],
+        );
+        says(
+            &node,
+            "watch nodes",
+            0,
+            &["b is silent, and has 30 more minutes"],
+        );
         assert_eq!(node.read("mails"), "", "{wanted}");
         for _ in 0..2 {
             says(&node, "watch nodes --later 30", 0, &[wanted]);
         }
         let mails = node.read("mails");
-        assert!(mails.matches("] b is silent\n").count() == 1 && mails.contains("cias remove b"), "{mails}");
+        assert!(
+            mails.matches("] b is silent\n").count() == 1 && mails.contains("cias remove b"),
+            "{mails}"
+        );
         assert_eq!(shared(&node), before, "{wanted}");
     }
 }
@@ -42,18 +85,39 @@ fn a_node_that_was_heard_has_its_time_anew_and_company_is_not_forgotten() {
     let node = master(&[Died, Lives, Died], "[watch]\nminutes = 60\n");
     says(&node, "watch nodes", 0, &["b is silent, and has 60 more"]);
     hears(&node, &[Died, Lives, Lives]);
-    says(&node, "watch nodes --later 60", 0, &["b is silent, and is not removed: several nodes"]);
+    says(
+        &node,
+        "watch nodes --later 60",
+        0,
+        &["b is silent, and is not removed: several nodes"],
+    );
     hears(&node, &[Lives, Lives, Died]);
-    says(&node, "watch nodes --later 65", 0, &["d is silent, and has 60 more"]);
+    says(
+        &node,
+        "watch nodes --later 65",
+        0,
+        &["d is silent, and has 60 more"],
+    );
     node.site("[watch]\nminutes = 0\n");
-    says(&node, "watch nodes --later 999", 0, &["d is silent, and stays: watch.minutes is 0"]);
+    says(
+        &node,
+        "watch nodes --later 999",
+        0,
+        &["d is silent, and stays: watch.minutes is 0"],
+    );
 }
 
 /// A Master alone that has seen these `targets` answer, with the Ethernet address that guest 101 has for 10.0.9.9.
 fn with_power(targets: &str) -> Node {
     let node = master(&[], &format!("[power]\ntargets = [{targets}]\n"));
-    node.put("proc/net/arp", "10.0.9.9 0x1 0x2 52:54:00:aa:00:01 * vmbr0\n");
-    node.put("etc/pve/nodes/a/qemu-server/101.conf", "net0: virtio=52:54:00:AA:00:01,bridge=vmbr0\n");
+    node.put(
+        "proc/net/arp",
+        "10.0.9.9 0x1 0x2 52:54:00:aa:00:01 * vmbr0\n",
+    );
+    node.put(
+        "etc/pve/nodes/a/qemu-server/101.conf",
+        "net0: virtio=52:54:00:AA:00:01,bridge=vmbr0\n",
+    );
     line(&node, true);
     says(&node, "watch power", 0, &["the power is on"]);
     node
@@ -65,7 +129,11 @@ fn line(node: &Node, answers: bool) {
 
 #[test]
 fn neither_the_internet_nor_an_address_of_the_site_switches_anything_off_by_its_silence() {
-    for targets in ["\"192.0.2.1\"", "\"10.0.0.254\", \"10.254.0.254\", \"10.254.0.1\"", "\"10.0.9.9\""] {
+    for targets in [
+        "\"192.0.2.1\"",
+        "\"10.0.0.254\", \"10.254.0.254\", \"10.254.0.1\"",
+        "\"10.0.9.9\"",
+    ] {
         let node = with_power(targets);
         line(&node, false);
         for words in ["watch power", "watch power --later 99"] {
@@ -77,18 +145,39 @@ fn neither_the_internet_nor_an_address_of_the_site_switches_anything_off_by_its_
 #[test]
 fn guests_end_before_their_node_unless_the_line_returns_in_time() {
     let node = with_power("\"10.0.9.1\"");
-    node.answers("qm", Some("test $1 != list || echo '101 name running 512 1.00 7'"));
+    node.answers(
+        "qm",
+        Some("test $1 != list || echo '101 name running 512 1.00 7'"),
+    );
     line(&node, false);
     says(&node, "watch power", 0, &["shuts down in 15 minutes"]);
-    says(&node, "watch power --later 15 --dry-run", 0, &["shuts down now"]);
+    says(
+        &node,
+        "watch power --later 15 --dry-run",
+        0,
+        &["shuts down now"],
+    );
     line(&node, true);
-    says(&node, "watch power --later 12", 0, &["the shutdown is called off"]);
+    says(
+        &node,
+        "watch power --later 12",
+        0,
+        &["the shutdown is called off"],
+    );
     line(&node, false);
-    says(&node, "watch power --later 15", 0, &["shuts down in 15 minutes"]);
+    says(
+        &node,
+        "watch power --later 15",
+        0,
+        &["shuts down in 15 minutes"],
+    );
     assert!(!node.read("calls").contains("shutdown") && !node.read("calls").contains("poweroff"));
     says(&node, "watch power --later 30", 0, &["shuts down now"]);
     let calls = node.read("calls");
-    assert!(calls.ends_with("qm shutdown 101 -timeout 120 -forceStop 1\npoweroff \n"), "{calls}");
+    assert!(
+        calls.ends_with("qm shutdown 101 -timeout 120 -forceStop 1\npoweroff \n"),
+        "{calls}"
+    );
 }
 
 #[test]
@@ -97,15 +186,28 @@ fn a_node_that_is_cut_off_stays_on_for_its_own_guests_unless_its_ups_objects() {
     line(&node, true);
     says(&node, "watch power", 0, &["the power is on"]);
     line(&node, false);
-    says(&node, "watch power --dry-run", 0, &["shuts down in 15 minutes"]);
+    says(
+        &node,
+        "watch power --dry-run",
+        0,
+        &["shuts down in 15 minutes"],
+    );
 
-    node.put("proc/vz/vestat", "Version: 2.2\n  VEID  user  nice\n   110  42  0\n");
+    node.put(
+        "proc/vz/vestat",
+        "Version: 2.2\n  VEID  user  nice\n   110  42  0\n",
+    );
     for words in ["watch power", "watch power --later 99"] {
         says(&node, words, 0, &["the power is on"]);
     }
 
     node.answers("upsc", Some("test $1 = -l && echo ups || echo OB"));
-    says(&node, "watch power --dry-run", 0, &["the UPS runs on its battery"]);
+    says(
+        &node,
+        "watch power --dry-run",
+        0,
+        &["the UPS runs on its battery"],
+    );
 }
 
 #[test]
@@ -113,8 +215,17 @@ fn one_reading_of_a_low_battery_shuts_nothing_down() {
     let node = with_power("\"10.0.9.1\"");
     let once = "test $1 = -l && echo ups && exit; test -e $ROOT/was-read && echo OL && exit; : >$ROOT/was-read; echo OB LB";
     node.answers("upsc", Some(once));
-    says(&node, "watch power", 0, &["the UPS reports a low battery", "the power is on"]);
-    assert!(!node.read("calls").contains("poweroff"), "{}", node.read("calls"));
+    says(
+        &node,
+        "watch power",
+        0,
+        &["the UPS reports a low battery", "the power is on"],
+    );
+    assert!(
+        !node.read("calls").contains("poweroff"),
+        "{}",
+        node.read("calls")
+    );
     assert_eq!(node.read("mails"), "");
 }
 
@@ -123,19 +234,39 @@ fn while_the_site_is_in_maintenance_no_watcher_acts_and_the_time_begins_again_af
     let node = master(&[Died, Lives], "[power]\ntargets = [\"10.0.9.1\"]\n");
     line(&node, true);
     says(&node, "watch power", 0, &["the power is on"]);
-    says(&node, "watch nodes", 0, &["b is silent, and has 30 more minutes"]);
+    says(
+        &node,
+        "watch nodes",
+        0,
+        &["b is silent, and has 30 more minutes"],
+    );
 
     site_maintenance::begin(&node.root()).unwrap();
     line(&node, false);
-    says(&node, "watch power --later 99 --dry-run", 0, &["the power is on"]);
+    says(
+        &node,
+        "watch power --later 99 --dry-run",
+        0,
+        &["the power is on"],
+    );
     for watcher in ["nodes", "mounts", "health"] {
-        says(&node, &format!("watch {watcher} --later 99"), 0, &["the site is in maintenance"]);
+        says(
+            &node,
+            &format!("watch {watcher} --later 99"),
+            0,
+            &["the site is in maintenance"],
+        );
     }
     says(&node, "status", 0, &["the site is in maintenance"]);
     assert_eq!(node.read("mails"), "");
 
     site_maintenance::end(&node.root()).unwrap();
-    says(&node, "watch nodes --later 99", 0, &["b is silent, and has 30 more minutes"]);
+    says(
+        &node,
+        "watch nodes --later 99",
+        0,
+        &["b is silent, and has 30 more minutes"],
+    );
 }
 
 #[test]
@@ -144,9 +275,19 @@ fn in_maintenance_only_a_ups_counts() {
     node.put("etc/pve/priv/cias/maintenance/a", "[]");
     cias_firstboot::cluster::peers::refresh(&node.root(), "a").unwrap();
     line(&node, false);
-    says(&node, "watch power --later 99 --dry-run", 0, &["the power is on"]);
+    says(
+        &node,
+        "watch power --later 99 --dry-run",
+        0,
+        &["the power is on"],
+    );
     node.answers("upsc", Some("test $1 = -l && echo ups || echo 'OB LB'"));
-    says(&node, "watch power --dry-run", 0, &["the UPS runs on its battery", "shuts down now"]);
+    says(
+        &node,
+        "watch power --dry-run",
+        0,
+        &["the UPS runs on its battery", "shuts down now"],
+    );
 }
 
 #[test]
@@ -156,7 +297,15 @@ fn a_ups_on_another_hosts_nut_server_counts() {
     for (site, upsmon) in [("", upsmon), ("ups = [\"rack@10.0.9.2\"]\n", "")] {
         let node = master(&[], &format!("[power]\ntargets = []\n{site}"));
         node.put("etc/nut/upsmon.conf", upsmon);
-        node.answers("upsc", Some("case $1 in -l) exit 1 ;; rack@10.0.9.2) echo OB ;; *) echo OL ;; esac"));
-        says(&node, "watch power --dry-run", 0, &["the UPS runs on its battery"]);
+        node.answers(
+            "upsc",
+            Some("case $1 in -l) exit 1 ;; rack@10.0.9.2) echo OB ;; *) echo OL ;; esac"),
+        );
+        says(
+            &node,
+            "watch power --dry-run",
+            0,
+            &["the UPS runs on its battery"],
+        );
     }
 }

@@ -13,7 +13,11 @@ fn feed(rules: &mut Rules, node: usize, line: &str) -> Result<()> {
 fn running(disks: &[&str]) -> Rules {
     let mut rules = Rules::new(3, 1.0);
     for (disk, path) in disks.iter().enumerate() {
-        for event in [format!("opened {disk} {path}"), format!("wrote {disk} 0"), format!("wrote {disk} 1")] {
+        for event in [
+            format!("opened {disk} {path}"),
+            format!("wrote {disk} 0"),
+            format!("wrote {disk} 1"),
+        ] {
             feed(&mut rules, 1, &format!("11 101 10 {event}")).unwrap();
         }
     }
@@ -29,7 +33,9 @@ fn restored() -> Rules {
 }
 
 fn file(node: usize, path: &str, numbers: &[usize]) -> ((usize, String), BTreeSet<Block>) {
-    let blocks = numbers.iter().map(|number| Block::parse(&format!("block 101 0 {number} 10")).unwrap());
+    let blocks = numbers
+        .iter()
+        .map(|number| Block::parse(&format!("block 101 0 {number} 10")).unwrap());
     ((node, path.to_owned()), blocks.collect())
 }
 
@@ -53,7 +59,10 @@ fn a_guest_with_a_shared_disk_must_not_run_twice_in_whichever_order_the_traces_a
         for [first, second] in [[0, 1], [1, 0]] {
             let mut rules = running(disks);
             feed(&mut rules, records[first].0, records[first].1).unwrap();
-            assert_fails(feed(&mut rules, records[second].0, records[second].1), "rule 2");
+            assert_fails(
+                feed(&mut rules, records[second].0, records[second].1),
+                "rule 2",
+            );
         }
     }
 }
@@ -64,12 +73,20 @@ fn the_old_copy_of_a_restored_guest_may_run_only_to_shut_down() {
     for _ in 0..SHUTDOWN_HEARTBEATS {
         feed(&mut rules, 1, "60 101 10 alive").unwrap();
     }
-    assert_fails(feed(&mut rules, 1, "61 101 10 alive"), "goes on running on server 1");
+    assert_fails(
+        feed(&mut rules, 1, "61 101 10 alive"),
+        "goes on running on server 1",
+    );
 }
 
 #[test]
 fn a_start_with_a_missing_or_foreign_block_is_found() {
-    for (path, blocks) in [(SHARED, "10:1"), (SHARED, "0:1 10:1"), (SHARED, "10:1 7:1"), (LOCAL, "10:1")] {
+    for (path, blocks) in [
+        (SHARED, "10:1"),
+        (SHARED, "0:1 10:1"),
+        (SHARED, "10:1 7:1"),
+        (LOCAL, "10:1"),
+    ] {
         let line = format!("50 101 50 opened 0 {path} {blocks}");
         assert_fails(feed(&mut running(&[path]), 2, &line), "rule 1");
     }
@@ -80,25 +97,47 @@ fn cias_dead_gives_up_only_the_local_disks_of_that_node() {
     let mut rules = running(&[LOCAL, SHARED]);
     rules.excuses.declared_dead.insert(1);
     feed(&mut rules, 2, &format!("50 101 50 opened 0 {LOCAL} 10:1")).unwrap();
-    assert_fails(feed(&mut rules, 2, &format!("50 101 50 opened 1 {SHARED} 10:1")), "of its disk 1");
+    assert_fails(
+        feed(&mut rules, 2, &format!("50 101 50 opened 1 {SHARED} 10:1")),
+        "of its disk 1",
+    );
 
     let mut rules = running(&[LOCAL]);
     rules.excuses.declared_dead.insert(0);
-    assert_fails(feed(&mut rules, 2, &format!("50 101 50 opened 0 {LOCAL} 10:1")), "rule 1");
+    assert_fails(
+        feed(&mut rules, 2, &format!("50 101 50 opened 0 {LOCAL} 10:1")),
+        "rule 1",
+    );
 }
 
 #[test]
 fn a_disk_that_a_restore_left_behind_may_be_renamed_but_not_overwritten() {
     let expected = restored().expected_blocks();
-    check_disks(&expected, &[file(2, LOCAL, &[0]), file(1, "/aside", &[0, 1])].into()).unwrap();
-    assert_fails(check_disks(&expected, &[file(2, LOCAL, &[0]), file(1, LOCAL, &[0])].into()), "every disk");
+    check_disks(
+        &expected,
+        &[file(2, LOCAL, &[0]), file(1, "/aside", &[0, 1])].into(),
+    )
+    .unwrap();
+    assert_fails(
+        check_disks(
+            &expected,
+            &[file(2, LOCAL, &[0]), file(1, LOCAL, &[0])].into(),
+        ),
+        "every disk",
+    );
 }
 
 #[test]
 fn a_block_must_be_on_the_disk_in_use_and_not_only_on_a_copy() {
     let expected = running(&[SHARED]).expected_blocks();
     check_disks(&expected, &[file(1, SHARED, &[0, 1])].into()).unwrap();
-    assert_fails(check_disks(&expected, &[file(1, SHARED, &[0]), file(1, "/copy", &[0, 1])].into()), SHARED);
+    assert_fails(
+        check_disks(
+            &expected,
+            &[file(1, SHARED, &[0]), file(1, "/copy", &[0, 1])].into(),
+        ),
+        SHARED,
+    );
 }
 
 #[test]
@@ -108,7 +147,10 @@ fn a_local_guest_must_run_on_a_faulty_node_until_that_goes_down() {
     rules.advance(LOCAL_STALL_LIMIT).unwrap();
     feed(&mut rules, 1, "20 101 10 alive").unwrap();
     rules.advance(LOCAL_STALL_LIMIT).unwrap();
-    assert_fails(rules.advance(Duration::from_secs(1)), "has only local disks");
+    assert_fails(
+        rules.advance(Duration::from_secs(1)),
+        "has only local disks",
+    );
 
     rules.node_went_down(1);
     rules.advance(LOCAL_STALL_LIMIT).unwrap();
@@ -116,10 +158,19 @@ fn a_local_guest_must_run_on_a_faulty_node_until_that_goes_down() {
 
 #[test]
 fn a_shared_guest_may_be_frozen_only_on_a_faulty_node_or_without_a_healthy_majority() {
-    for (faulty, is_excused) in [(&[1][..], true), (&[0, 2], true), (&[0], false), (&[], false)] {
+    for (faulty, is_excused) in [
+        (&[1][..], true),
+        (&[0, 2], true),
+        (&[0], false),
+        (&[], false),
+    ] {
         let mut rules = running(&[SHARED]);
         rules.excuses.faulty.extend(faulty);
-        assert_eq!(rules.advance(SHARED_STALL_LIMIT * 2).is_ok(), is_excused, "{faulty:?}");
+        assert_eq!(
+            rules.advance(SHARED_STALL_LIMIT * 2).is_ok(),
+            is_excused,
+            "{faulty:?}"
+        );
     }
 }
 
@@ -129,7 +180,10 @@ fn an_io_error_is_found_also_on_a_faulty_node() {
     rules.excuses.faulty.insert(1);
     feed(&mut rules, 1, "20 101 10 failed Input/output error").unwrap();
     rules.advance(FAILURE_GRACE).unwrap();
-    assert_fails(rules.advance(Duration::from_secs(1)), "I/O error on server 1: Input/output error");
+    assert_fails(
+        rules.advance(Duration::from_secs(1)),
+        "I/O error on server 1: Input/output error",
+    );
 }
 
 #[test]
@@ -182,6 +236,9 @@ fn a_site_that_restores_early_gives_up_the_local_guests_of_faulty_nodes_only() {
         rules.restores_early = true;
         rules.excuses.faulty.insert(faulty);
         assert_eq!(rules.advance(SHARED_STALL_LIMIT * 2).is_ok(), is_excused);
-        assert_eq!(feed(&mut rules, 2, &format!("50 101 50 opened 0 {LOCAL} 10:1")).is_ok(), is_excused);
+        assert_eq!(
+            feed(&mut rules, 2, &format!("50 101 50 opened 0 {LOCAL} 10:1")).is_ok(),
+            is_excused
+        );
     }
 }

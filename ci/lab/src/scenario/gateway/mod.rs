@@ -39,16 +39,32 @@ fn gateway(lab: &Lab) -> Result<()> {
     let net = Net::new()?;
     let mut rack = Rack::new(lab, &net, "gateway")?;
     let image = props::image(lab)?;
-    ensure!(image.bytes <= MOST_BYTES, "the image has {} bytes", image.bytes);
+    ensure!(
+        image.bytes <= MOST_BYTES,
+        "the image has {} bytes",
+        image.bytes
+    );
     rack.note(&format!("an image of {} MiB", image.bytes >> 20));
     let archive = std::fs::read(&image.out)?;
-    net.run(&Command::new("ip").args(["address", "delete", &format!("{GATEWAY}/8"), "dev", "lan"]))?;
+    net.run(&Command::new("ip").args([
+        "address",
+        "delete",
+        &format!("{GATEWAY}/8"),
+        "dev",
+        "lan",
+    ]))?;
     rack.address("add", INTERNET)?;
-    props::serve(net.enter(|| Ok(TcpListener::bind((UPSTREAM, 80))?))?, archive.clone());
+    props::serve(
+        net.enter(|| Ok(TcpListener::bind((UPSTREAM, 80))?))?,
+        archive.clone(),
+    );
     props::serve(props::guest(&net, "10.0.1.1")?, PAGE.into());
 
     let site = &mut rack.site;
-    site["notify"].as_table_mut().context("finding [notify]")?.remove("relay");
+    site["notify"]
+        .as_table_mut()
+        .context("finding [notify]")?
+        .remove("relay");
     add_gateway(site);
     site["gateway"]["url"] = value(format!("http://{UPSTREAM}/gateway.vma.gz"));
     site["gateway"]["sha256"] = value(&image.sha256);
@@ -71,8 +87,13 @@ fn add_gateway(site: &mut DocumentMut) {
 
 /// The founder brings the gateway up by itself, and two nodes join.
 fn found(rack: &mut Rack) -> Result<()> {
-    for (at, is_up) in
-        ["[ -e /run/sshd.pid ]", "hostname | grep ^pve-", "hostname | grep ^pve-"].iter().enumerate()
+    for (at, is_up) in [
+        "[ -e /run/sshd.pid ]",
+        "hostname | grep ^pve-",
+        "hostname | grep ^pve-",
+    ]
+    .iter()
+    .enumerate()
     {
         let server = rack.add()?;
         props::give_qemu(server)?;
@@ -84,24 +105,46 @@ fn found(rack: &mut Rack) -> Result<()> {
     rack.are_joined(3)?;
     rack.servers[0].run("! cias status | grep -i 'warning.*\\(gateway\\|guest 100\\)'")?;
     rack.note("the founder is done");
-    rack.on_each("cmp /var/lib/vz/dump/zentyal.tar.vma /mnt/mfs/backup/dump/vzdump-qemu-100-*.vma")?;
+    rack.on_each(
+        "cmp /var/lib/vz/dump/zentyal.tar.vma /mnt/mfs/backup/dump/vzdump-qemu-100-*.vma",
+    )?;
     rack.holds(0, "grep '^[^#].*vzdump 100 ' /etc/pve/vzdump.cron")?;
-    let accounts =
-        rack.servers[0].run(&format!("{SSH} {ROLE} \"grep -F ':\\$' /etc/shadow | cut -d: -f1\""))?;
-    ensure!(accounts == "admin", "found passwords of {accounts:?}, wanted the administrator's alone");
-    rack.servers[0].ends(&format!("{SSH} 10.254.0.1 {GATEWAY} true"), 255, &["timed out"])?;
-    rack.holds(1, &format!("busybox nslookup {}.example.com {GATEWAY} | grep -F 10.254.1.2", NAMES[2]))
+    let accounts = rack.servers[0].run(&format!(
+        "{SSH} {ROLE} \"grep -F ':\\$' /etc/shadow | cut -d: -f1\""
+    ))?;
+    ensure!(
+        accounts == "admin",
+        "found passwords of {accounts:?}, wanted the administrator's alone"
+    );
+    rack.servers[0].ends(
+        &format!("{SSH} 10.254.0.1 {GATEWAY} true"),
+        255,
+        &["timed out"],
+    )?;
+    rack.holds(
+        1,
+        &format!(
+            "busybox nslookup {}.example.com {GATEWAY} | grep -F 10.254.1.2",
+            NAMES[2]
+        ),
+    )
 }
 
 /// `cias rotate` gives the gateway new keys, and all nodes a backup that has them.
 fn rotate(rack: &Rack) -> Result<()> {
-    let keys = "cd /etc/pve/priv/cias; sha256sum gateway/key gateway-machine/key gateway-machine/host_key";
+    let keys =
+        "cd /etc/pve/priv/cias; sha256sum gateway/key gateway-machine/key gateway-machine/host_key";
     let before = rack.servers[0].run(keys)?;
     rack.show(1, "cias rotate --yes", &["old media are refused"])?;
     let after = rack.servers[0].run(keys)?;
-    ensure!(after.lines().all(|line| !before.contains(line)), "a key has stayed:\n{before}\n{after}");
+    ensure!(
+        after.lines().all(|line| !before.contains(line)),
+        "a key has stayed:\n{before}\n{after}"
+    );
 
-    rack.servers[0].run(&format!("{SSH} {ROLE} cat /etc/cias-router/key | cmp - ../gateway/key"))?;
+    rack.servers[0].run(&format!(
+        "{SSH} {ROLE} cat /etc/cias-router/key | cmp - ../gateway/key"
+    ))?;
     rack.are_joined(3)?;
     rack.on_each(&has_newest_backup(2))?;
     rack.note("the gateway has new keys");
@@ -130,7 +173,11 @@ fn fetch(rack: &Rack, host: &str, port: u16) -> Result<String> {
     ]);
     Ok(rack
         .net
-        .output(&call.args(["-H", &format!("Host: {host}"), &format!("http://{GUESTS}:{port}/")]))?
+        .output(&call.args([
+            "-H",
+            &format!("Host: {host}"),
+            &format!("http://{GUESTS}:{port}/"),
+        ]))?
         .stdout)
 }
 
@@ -138,13 +185,19 @@ fn fetch(rack: &Rack, host: &str, port: u16) -> Result<String> {
 fn is_open(rack: &Rack) -> Result<()> {
     for port in [80, 10180] {
         let found = fetch(rack, "www.example.com", port)?;
-        ensure!(found == format!("{PAGE} 200"), "port {port}: found {found:?}");
+        ensure!(
+            found == format!("{PAGE} 200"),
+            "port {port}: found {found:?}"
+        );
     }
     Ok(())
 }
 
 fn publish(rack: &Rack) -> Result<()> {
-    ensure!(is_open(rack).is_err(), "the guest is reached before it is listed");
+    ensure!(
+        is_open(rack).is_err(),
+        "the guest is reached before it is listed"
+    );
     rack.show(1, "cias gateway vm add 101 --domain www.example.com", &[])?;
     rack.until(|| is_open(rack))?;
     let dig = |name: &str| {
@@ -152,13 +205,23 @@ fn publish(rack: &Rack) -> Result<()> {
         rack.net.run(&call).map(|output| output.stdout)
     };
     let (own, foreign) = (dig("www.example.com")?, dig("www.example.org")?);
-    ensure!(own.contains(GUESTS) && foreign.contains("REFUSED"), "{own}{foreign}");
+    ensure!(
+        own.contains(GUESTS) && foreign.contains("REFUSED"),
+        "{own}{foreign}"
+    );
     for (host, port, wanted) in [("other.example.com", 80, " 503"), (GUESTS, 10280, " 000")] {
         let found = fetch(rack, host, port)?;
-        ensure!(found.ends_with(wanted) && !found.contains(PAGE), "{host}:{port}: found {found:?}");
+        ensure!(
+            found.ends_with(wanted) && !found.contains(PAGE),
+            "{host}:{port}: found {found:?}"
+        );
     }
     let ssh = rack.net.ssh(NODES, "/dev/null".as_ref(), "true", "")?;
-    ensure!(ssh.stderr.contains("timed out"), "its SSH is reached from outside: {}", ssh.stderr);
+    ensure!(
+        ssh.stderr.contains("timed out"),
+        "its SSH is reached from outside: {}",
+        ssh.stderr
+    );
     rack.note("the guest is reached by name and by port, and nothing else is");
     Ok(())
 }
@@ -168,7 +231,11 @@ fn outlive_the_master(rack: &Rack) -> Result<usize> {
     rack.servers[0].power_off()?;
     let begin = Instant::now();
     ensure!(is_open(rack).is_err(), "the gateway has outlived its node");
-    let has = |line: &str| (1..3).find(|at| rack.servers[*at].run(line).is_ok()).context(line.to_owned());
+    let has = |line: &str| {
+        (1..3)
+            .find(|at| rack.servers[*at].run(line).is_ok())
+            .context(line.to_owned())
+    };
     let master = rack.until(|| has("qm status 100 | grep running"))?;
     let started = begin.elapsed().as_secs();
     rack.until(|| is_open(rack))?;
@@ -176,7 +243,9 @@ fn outlive_the_master(rack: &Rack) -> Result<usize> {
     rack.note(&format!(
         "after the Master's death the gateway started in {started} s, and answered in {open} s"
     ));
-    rack.servers[master].run("ip address | grep -F 10.254.0.254").map(|_| master)
+    rack.servers[master]
+        .run("ip address | grep -F 10.254.0.254")
+        .map(|_| master)
 }
 
 /// A new image takes the place of the old one, by the commands of the manual.
@@ -198,14 +267,23 @@ fn replace(rack: &Rack, master: usize, archive: &[u8]) -> Result<()> {
 /// The machine becomes a stand-in for a Zentyal: it loses what tells an appliance, and gets a shell that notes its calls.
 fn zentyal(rack: &Rack, master: usize) -> Result<()> {
     let server = &rack.servers[master];
-    server.put("/root/shell", 0o755, "#!/bin/sh\necho \"$*\" >>/calls\necho cias-done\n")?;
+    server.put(
+        "/root/shell",
+        0o755,
+        "#!/bin/sh\necho \"$*\" >>/calls\necho cias-done\n",
+    )?;
     let disguise = "rm -r /etc/cias-router/appliance /opt/cias && mkdir /usr/share/zentyal && cd /usr/share/zentyal && \
                     cat >shell && chmod +x shell && cp shell global-action";
     server.run(&format!("{SSH} {ROLE} '{disguise}' </root/shell"))?;
-    server.run("echo none | dd of=/var/lib/vz/images/100/vm-100-disk-1.raw bs=1M seek=1 conv=notrunc")?;
-    server.run("sed -i 's/^kind = .*/kind = \"zentyal3\"\\nadmin = \"ops\"/' /etc/cias/site.toml")?;
+    server.run(
+        "echo none | dd of=/var/lib/vz/images/100/vm-100-disk-1.raw bs=1M seek=1 conv=notrunc",
+    )?;
+    server
+        .run("sed -i 's/^kind = .*/kind = \"zentyal3\"\\nadmin = \"ops\"/' /etc/cias/site.toml")?;
     server.ends("cias run", 0, &["log in once from here"])?;
-    server.run("cat /etc/pve/priv/cias/gateway-machine/known_hosts >>/root/.ssh/known_hosts && cias run")?;
+    server.run(
+        "cat /etc/pve/priv/cias/gateway-machine/known_hosts >>/root/.ssh/known_hosts && cias run",
+    )?;
     server.ends(
         &format!("{SSH} {ROLE} 'id ops; cat /calls'"),
         0,

@@ -27,7 +27,10 @@ fn run(lab: &Lab) -> Result<()> {
         site["network"]["wan_gateway"] = value(UPSTREAM);
         add_gateway(site);
     })?;
-    let site = LabSite { gateway: Some(image.out.into()), ..site };
+    let site = LabSite {
+        gateway: Some(image.out.into()),
+        ..site
+    };
     let mut run = InstallRun::of_site(lab, SCENARIO.name, FOUNDER, site)?;
     run.machine.memory = MEMORY;
     run.install()?;
@@ -36,6 +39,12 @@ fn run(lab: &Lab) -> Result<()> {
     guest.wait_for("gateway: starts the guest 100", BOOT)?;
     let node = run.node();
     node.contains("cat /etc/pve/nodes/*/qemu-server/100.conf", "net1: virtio=")?;
-    node.contains("sha256sum /var/lib/vz/dump/cias-gateway.vma.gz", &image.sha256)?;
-    node.equals("stat -c %s /var/lib/vz/images/100/vm-100-disk-1.raw", &(4_u64 << 30).to_string())
+    node.contains(
+        "sha256sum /var/lib/vz/dump/cias-gateway.vma.gz",
+        &image.sha256,
+    )?;
+    node.equals(
+        "stat -c %s /var/lib/vz/images/100/vm-100-disk-1.raw",
+        &(4_u64 << 30).to_string(),
+    )
 }

@@ -20,8 +20,7 @@ use crate::scenario::Lab;
 const QEMU: &str = "/usr/bin/qemu-system-x86_64";
 
 /// Puts a tap device on the node's bridge, whose address must not become that of the device.
-const PLUG: &str =
-    "#!/bin/sh\nexec /usr/sbin/ip link set \"$1\" address \"fe:00:00:00:00:0${1#tap}\" master vmbr0 up\n";
+const PLUG: &str = "#!/bin/sh\nexec /usr/sbin/ip link set \"$1\" address \"fe:00:00:00:00:0${1#tap}\" master vmbr0 up\n";
 
 /// What the slow part of the image is made by.
 const RECIPE: [&str; 2] = [
@@ -30,18 +29,27 @@ const RECIPE: [&str; 2] = [
 ];
 
 fn said(program: &str, args: &[&str]) -> Result<String> {
-    Ok(Host::unchecked(|_| ()).run(&Command::new(program).args(args.iter().copied()))?.stdout)
+    Ok(Host::unchecked(|_| ())
+        .run(&Command::new(program).args(args.iter().copied()))?
+        .stdout)
 }
 
 /// Makes the image with the program under test. Debian is installed once for each set of versions.
 pub fn image(lab: &Lab) -> Result<Report> {
-    let policy = said("apt-cache", &[&["policy", "linux-image-cloud-amd64"], &PACKAGES[..]].concat())?;
-    let versions: String = policy.lines().filter(|line| line.contains("Candidate:")).collect();
+    let policy = said(
+        "apt-cache",
+        &[&["policy", "linux-image-cloud-amd64"], &PACKAGES[..]].concat(),
+    )?;
+    let versions: String = policy
+        .lines()
+        .filter(|line| line.contains("Candidate:"))
+        .collect();
     let folder = lab.folder.join("gateway-image");
-    cache::ensure(&folder, &[RECIPE.concat().into(), versions.into()], || Ok(()))?;
+    cache::ensure(&folder, &[RECIPE.concat().into(), versions.into()], || {
+        Ok(())
+    })?;
     // This machine's own package sources, whatever they are.
-    let lists =
-        "grep -slE '^(deb |URIs:)' /etc/apt/sources.list.d/*.sources /etc/apt/sources.list | head -n 1";
+    let lists = "grep -slE '^(deb |URIs:)' /etc/apt/sources.list.d/*.sources /etc/apt/sources.list | head -n 1";
     let args = GatewayImageArgs {
         out: folder.join("gateway.vma.gz"),
         sources: Some(said("sh", &["-c", lists])?.trim().into()),
@@ -58,9 +66,14 @@ pub fn image(lab: &Lab) -> Result<Report> {
 pub fn give_qemu(server: &Server) -> Result<()> {
     let libraries = said("ldd", &[QEMU])?;
     // The C library belongs to the loader, which is the node's own.
-    let libraries =
-        libraries.lines().filter(|line| !line.contains("libc.so")).filter_map(|line| line.split(' ').nth(2));
-    let firmware = ["/usr/share/seabios/bios-256k.bin", "/usr/share/qemu/kvmvapic.bin"];
+    let libraries = libraries
+        .lines()
+        .filter(|line| !line.contains("libc.so"))
+        .filter_map(|line| line.split(' ').nth(2));
+    let firmware = [
+        "/usr/share/seabios/bios-256k.bin",
+        "/usr/share/qemu/kvmvapic.bin",
+    ];
     for path in libraries.chain(firmware).map(Path::new) {
         let to = PathBuf::from("/opt/qemu").join(path.file_name().context("a file has a name")?);
         server.put(&to.to_string_lossy(), 0o644, fs::read(path)?)?;
@@ -73,10 +86,15 @@ pub fn give_qemu(server: &Server) -> Result<()> {
 pub fn serve(listener: TcpListener, body: Vec<u8>) {
     std::thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
-            let _ = BufReader::new(&client).lines().map_while(Result::ok).find(String::is_empty);
+            let _ = BufReader::new(&client)
+                .lines()
+                .map_while(Result::ok)
+                .find(String::is_empty);
             let head = format!("HTTP/1.0 200 OK\r\nContent-Length: {}\r\n\r\n", body.len());
             // A client that has gone is no fault of this server.
-            let _ = client.write_all(head.as_bytes()).and_then(|()| client.write_all(&body));
+            let _ = client
+                .write_all(head.as_bytes())
+                .and_then(|()| client.write_all(&body));
         }
     });
 }
@@ -95,7 +113,10 @@ pub fn guest(net: &Net, address: &str) -> Result<TcpListener> {
         unshare(CloneFlags::CLONE_NEWNET)?;
         for line in &lines {
             ensure!(
-                process::Command::new("ip").args(line.split(' ')).status()?.success(),
+                process::Command::new("ip")
+                    .args(line.split(' '))
+                    .status()?
+                    .success(),
                 "`ip {line}` failed"
             );
         }

@@ -7,8 +7,7 @@ use super::findings::{cure, finds};
 use super::{guest, runs_on};
 use crate::rack::{NAMES, Rack, Server};
 
-const DAMAGE: &str =
-    "service pve-cluster stop && echo rubbish >/var/lib/pve-cluster/config.db && ! service pve-cluster start";
+const DAMAGE: &str = "service pve-cluster stop && echo rubbish >/var/lib/pve-cluster/config.db && ! service pve-cluster start";
 
 /// A NAS with the only archive of guest 103. Its folder stands for the mount, as containers have no NFS.
 const NAS: &str = "vzdump 103 -storage a_mfs && mkdir -p /mnt/pve/nas/dump && mv /mnt/mfs/a/dump/*-103-* /mnt/pve/nas/dump \
@@ -18,7 +17,9 @@ pub fn database_corrupt(rack: &mut Rack) -> Result<()> {
     [(1, 101, "a_mfs"), (2, 102, "local"), (2, 103, "local")]
         .into_iter()
         .try_for_each(|(at, id, storage)| guest(rack, at, id, storage))?;
-    rack.servers[2].run(&format!("{NAS} && qm stop 102 && qm stop 103 && rm /var/lib/vz/images/103/*"))?;
+    rack.servers[2].run(&format!(
+        "{NAS} && qm stop 102 && qm stop 103 && rm /var/lib/vz/images/103/*"
+    ))?;
     let process = || rack.servers[1].run("pgrep -f ^guest-101");
     let before = process()?;
     rack.servers[1].run(DAMAGE)?;
@@ -26,7 +27,9 @@ pub fn database_corrupt(rack: &mut Rack) -> Result<()> {
     rack.servers[1].run("qm status 101 && grep rubbish /var/lib/cias/saved/*/config.db")?;
 
     rack.on_each("grep -q /mnt/pve/nas /var/lib/cias/etc-pve.json")?;
-    rack.servers.iter().try_for_each(|server| server.run(DAMAGE).map(drop))?;
+    rack.servers
+        .iter()
+        .try_for_each(|server| server.run(DAMAGE).map(drop))?;
     rack.show(
         1,
         "cias rebuild --dry-run && [ ! -e /etc/pve/local ]",
@@ -38,7 +41,9 @@ pub fn database_corrupt(rack: &mut Rack) -> Result<()> {
         &["guest 103 is on pve-rack-a-1-2, RESTORED from /mnt/pve/nas"],
     )?;
     rack.whole(3)?;
-    [102, 103].into_iter().try_for_each(|id| runs_on(rack, id, 2))?;
+    [102, 103]
+        .into_iter()
+        .try_for_each(|id| runs_on(rack, id, 2))?;
     ensure!(process()? == before, "guest 101 did not run on");
     rack.on_each("grep rubbish /var/lib/cias/saved/*-rebuild/config.db")?;
     rack.mails(&["the cluster was rebuilt"])
@@ -47,20 +52,34 @@ pub fn database_corrupt(rack: &mut Rack) -> Result<()> {
 /// Neither of two nodes has quorum without the other, and after a boot without databases nothing is mounted.
 pub fn databases_of_two(rack: &mut Rack) -> Result<()> {
     let guests = [(0, 101, "a_mfs"), (1, 102, "local")];
-    guests.into_iter().try_for_each(|(at, id, storage)| guest(rack, at, id, storage))?;
+    guests
+        .into_iter()
+        .try_for_each(|(at, id, storage)| guest(rack, at, id, storage))?;
     rack.servers[1].run(&format!("service cman stop; {DAMAGE}"))?;
     rack.holds(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
-    rack.show(0, "cias doctor --fix", &["if that fails, keep the database"])?;
+    rack.show(
+        0,
+        "cias doctor --fix",
+        &["if that fails, keep the database"],
+    )?;
     rack.holds(0, "grep -q 102.conf /var/lib/cias/etc-pve.json")?;
 
-    rack.servers.iter().try_for_each(|server| server.run(DAMAGE).map(drop))?;
+    rack.servers
+        .iter()
+        .try_for_each(|server| server.run(DAMAGE).map(drop))?;
     rack.servers.iter().try_for_each(Server::power_off)?;
     rack.servers.iter().try_for_each(Server::power_on)?;
     rack.on_each("[ -e /run/sshd.pid ]")?;
-    rack.servers[1].ends("cias doctor --fix", 1, &["if its database is damaged: `cias rebuild`"])?;
+    rack.servers[1].ends(
+        "cias doctor --fix",
+        1,
+        &["if its database is damaged: `cias rebuild`"],
+    )?;
     rack.show(1, "cias rebuild --yes", &["the cluster is founded anew"])?;
     rack.whole(2)?;
-    guests.into_iter().try_for_each(|(at, id, _)| runs_on(rack, id, at))
+    guests
+        .into_iter()
+        .try_for_each(|(at, id, _)| runs_on(rack, id, at))
 }
 
 pub fn two_histories(rack: &mut Rack) -> Result<()> {
@@ -69,27 +88,42 @@ pub fn two_histories(rack: &mut Rack) -> Result<()> {
     rack.holds(0, "echo 'user:ann@pve:1:0::::::' >/etc/pve/user.cfg")?;
     guest(rack, 0, 102, "local")?;
     guest(rack, 2, 103, "local")?;
-    rack.servers[2]
-        .run("qm stop 103 && echo 'name: renamed' >>/etc/pve/nodes/pve-rack-a-1-1/qemu-server/101.conf")?;
+    rack.servers[2].run(
+        "qm stop 103 && echo 'name: renamed' >>/etc/pve/nodes/pve-rack-a-1-1/qemu-server/101.conf",
+    )?;
     finds(rack, 2, "two-histories")?;
     rack.servers[0].ends("cias doctor --fix", 1, &["cias rebuild"])?;
     rack.servers[1].run("service ssh stop")?;
     rack.servers[0].ends("cias rebuild --yes", 5, &["--without pve-rack-a-1-1"])?;
-    rack.servers[0].ends("cias rebuild --yes --without pve-rack-a-1-1", 5, &["is heard"])?;
+    rack.servers[0].ends(
+        "cias rebuild --yes --without pve-rack-a-1-1",
+        5,
+        &["is heard"],
+    )?;
     rack.servers[1].run("service ssh start")?;
     cure(rack, 0, "two-histories", "DLLL-CIAS")?;
     rack.whole(3)?;
-    [(101, 1), (102, 0), (103, 2)].into_iter().try_for_each(|(id, at)| runs_on(rack, id, at))?;
-    rack.on_each("grep ann /etc/pve/user.cfg && grep renamed /etc/pve/nodes/*/qemu-server/101.conf")?;
-    rack.servers[0].ends("tar tf /var/lib/cias/saved/*/etc-pve.tar", 0, &["pve-rack-a-1-2/cluster.conf"])?;
+    [(101, 1), (102, 0), (103, 2)]
+        .into_iter()
+        .try_for_each(|(id, at)| runs_on(rack, id, at))?;
+    rack.on_each(
+        "grep ann /etc/pve/user.cfg && grep renamed /etc/pve/nodes/*/qemu-server/101.conf",
+    )?;
+    rack.servers[0].ends(
+        "tar tf /var/lib/cias/saved/*/etc-pve.tar",
+        0,
+        &["pve-rack-a-1-2/cluster.conf"],
+    )?;
     rack.mails(&["guest 101 differs between the nodes"])
 }
 
 /// Holds while pmxcfs shows the quorum that it had, and takes no writes.
-const IS_FROZEN: &str = "grep '\"quorate\": 1' /etc/pve/.members && touch /etc/pve/x 2>&1 | grep busy";
+const IS_FROZEN: &str =
+    "grep '\"quorate\": 1' /etc/pve/.members && touch /etc/pve/x 2>&1 | grep busy";
 
 /// Makes a node freeze its local guests as soon as its lease ends.
-const FREEZE_LOCAL_GUESTS: &str = r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 0/' /etc/cias/site.toml";
+const FREEZE_LOCAL_GUESTS: &str =
+    r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 0/' /etc/cias/site.toml";
 
 const KILL_COROSYNC: &str = "kill -KILL $(cat /run/corosync.pid)";
 
@@ -103,13 +137,20 @@ pub fn cman_dead(rack: &mut Rack) -> Result<()> {
 
 fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()> {
     rack.servers[1].run(FREEZE_LOCAL_GUESTS)?;
-    rack.holds(1, r#"grep '"local_grace":{"secs":0,' /run/cias/steward.json"#)?;
+    rack.holds(
+        1,
+        r#"grep '"local_grace":{"secs":0,' /run/cias/steward.json"#,
+    )?;
 
     rack.servers[0].run("service cman stop")?;
     rack.holds(0, IS_FROZEN)?;
     for on in [0, 1] {
         let blamed = finds(rack, on, "pmxcfs-behind")?.node;
-        ensure!(blamed == NAMES[0], "the doctor on server {on} blames {blamed}, wanted {}", NAMES[0]);
+        ensure!(
+            blamed == NAMES[0],
+            "the doctor on server {on} blames {blamed}, wanted {}",
+            NAMES[0]
+        );
     }
 
     rack.holds(1, "touch /etc/pve/user.cfg")?;
@@ -121,7 +162,10 @@ fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()>
     rack.net.connect(&rack.servers[1].port(), false)?;
     rack.holds(1, "pgrep -r T -f ^guest-120/kvm")?;
     rack.net.connect(&rack.servers[1].port(), true)?;
-    rack.holds(1, "grep 'takes no writes' /run/cias/steward.json || ! pgrep -r T -f ^guest-120/kvm")?;
+    rack.holds(
+        1,
+        "grep 'takes no writes' /run/cias/steward.json || ! pgrep -r T -f ^guest-120/kvm",
+    )?;
 
     rack.servers[0].run(&format!("{IS_FROZEN} && rm {KEEP_STOPPED}"))?;
     rack.mails(&["cman had ended, and was started again"])?;
@@ -131,11 +175,15 @@ fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()>
 }
 
 fn fix_spares_the_only_live_database(rack: &Rack) -> Result<()> {
-    rack.servers[1..].iter().try_for_each(|server| server.run(KILL_COROSYNC).map(drop))?;
+    rack.servers[1..]
+        .iter()
+        .try_for_each(|server| server.run(KILL_COROSYNC).map(drop))?;
     rack.holds(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
     cure(rack, 0, "no-quorum", "")?;
     rack.whole(3)?;
-    rack.servers.iter().try_for_each(|server| server.run("! ls /var/lib/cias/saved/*-doctor").map(drop))
+    rack.servers
+        .iter()
+        .try_for_each(|server| server.run("! ls /var/lib/cias/saved/*-doctor").map(drop))
 }
 
 fn rebuild_ignores_a_frozen_database(rack: &Rack) -> Result<()> {
@@ -143,27 +191,47 @@ fn rebuild_ignores_a_frozen_database(rack: &Rack) -> Result<()> {
     rack.holds(2, IS_FROZEN)?;
     rack.servers[1].run("qm stop 120")?;
     rack.holds(1, "rm /etc/pve/local/qemu-server/120.conf")?;
-    rack.servers[2].run(&format!("[ -e /etc/pve/nodes/{}/qemu-server/120.conf ]", NAMES[1]))?;
+    rack.servers[2].run(&format!(
+        "[ -e /etc/pve/nodes/{}/qemu-server/120.conf ]",
+        NAMES[1]
+    ))?;
 
     let plan = rack.servers[0].run("cias rebuild --dry-run")?;
-    ensure!(!plan.contains("guest 120"), "the rebuild would bring a destroyed guest back:\n{plan}");
+    ensure!(
+        !plan.contains("guest 120"),
+        "the rebuild would bring a destroyed guest back:\n{plan}"
+    );
     cure(rack, 0, "pmxcfs-behind", "")?;
     rack.whole(3)
 }
 
 pub fn one_left(rack: &mut Rack) -> Result<()> {
     rack.servers[0].run("mfssetsclass -r 3CP /mnt/mfs/a")?;
-    (0..3).zip(101..).try_for_each(|(at, id)| guest(rack, at, id, "a_mfs"))?;
+    (0..3)
+        .zip(101..)
+        .try_for_each(|(at, id)| guest(rack, at, id, "a_mfs"))?;
     rack.servers[..2].iter().try_for_each(Server::power_off)?;
     cure(rack, 2, "no-master", "DLLL-CIAS")?;
     cure(rack, 2, "no-quorum", NAMES[0])?;
-    rack.show(2, "cias watch nodes && cias watch nodes --later 30", &["several nodes were silent at once"])?;
     rack.show(
         2,
-        &format!("echo {} | {}", NAMES[0], finds(rack, 2, "silent")?.cure.unwrap_or_default()),
+        "cias watch nodes && cias watch nodes --later 30",
+        &["several nodes were silent at once"],
+    )?;
+    rack.show(
+        2,
+        &format!(
+            "echo {} | {}",
+            NAMES[0],
+            finds(rack, 2, "silent")?.cure.unwrap_or_default()
+        ),
         &[],
     )?;
-    rack.show(2, "cias rebuild --without pve-rack-a-1-1 --yes", &["pve-rack-a-1-1 is no member any more"])?;
+    rack.show(
+        2,
+        "cias rebuild --without pve-rack-a-1-1 --yes",
+        &["pve-rack-a-1-1 is no member any more"],
+    )?;
     rack.whole(1)?;
     (101..104).try_for_each(|id| runs_on(rack, id, 2))
 }
@@ -174,7 +242,9 @@ pub fn half_joined(rack: &mut Rack) -> Result<()> {
     third.put("/usr/sbin/rsync", 0o755, "#!/bin/sh\ncase $* in *corosync.authkey*) rm /usr/sbin/rsync; exec sleep 999 ;; esac\nexec /usr/bin/rsync \"$@\"\n")?;
     third.power_on()?;
     rack.holds(2, "[ ! -e /usr/sbin/rsync ]")?;
-    [0, 2].iter().try_for_each(|at| rack.servers[*at].power_off())?;
+    [0, 2]
+        .iter()
+        .try_for_each(|at| rack.servers[*at].power_off())?;
     rack.servers[0].power_on()?;
     cure(rack, 1, "half-joined", NAMES[2])?;
     rack.whole(2)?;

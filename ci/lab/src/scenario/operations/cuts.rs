@@ -19,9 +19,10 @@ pub(super) fn cut(rack: &Rack, at: usize, line: &str) -> Result<()> {
     let mut cuts = 0;
     while let Err(error) = rack.servers[at].run(&format!("{VARIABLE} {line}")) {
         if std::mem::replace(&mut cuts, count()) == cuts {
-            return Err(
-                error.context(format!("after these cuts:\n{}", rack.servers[at].run("cat /run/cut")?))
-            );
+            return Err(error.context(format!(
+                "after these cuts:\n{}",
+                rack.servers[at].run("cat /run/cut")?
+            )));
         }
     }
     ensure!(cuts > 0, "the program has no failpoints: see --unpacked");
@@ -30,7 +31,9 @@ pub(super) fn cut(rack: &Rack, at: usize, line: &str) -> Result<()> {
 }
 
 pub fn rebuild(rack: &mut Rack) -> Result<()> {
-    [(101, "a_mfs"), (102, "local")].into_iter().try_for_each(|(id, storage)| guest(rack, 1, id, storage))?;
+    [(101, "a_mfs"), (102, "local")]
+        .into_iter()
+        .try_for_each(|(id, storage)| guest(rack, 1, id, storage))?;
     rack.servers[1].run(day_two::EDIT)?;
     cut(rack, 1, "cias site apply /root/new.toml --yes")?;
     rack.on_each(day_two::IS_EDITED)?;
@@ -38,8 +41,11 @@ pub fn rebuild(rack: &mut Rack) -> Result<()> {
     let key = rack.servers[1].run("grep '^key =' $(ls -t /run/site-*.toml | head -1)")?;
     rack.on_each(&format!("grep -xF '{key}' /etc/cias/site.toml"))?;
     rack.whole(2)?;
-    rack.servers[1].run("vzdump 102 -storage a_mfs && qm stop 102 && rm /var/lib/vz/images/102/*")?;
+    rack.servers[1]
+        .run("vzdump 102 -storage a_mfs && qm stop 102 && rm /var/lib/vz/images/102/*")?;
     cut(rack, 0, "cias rebuild --yes")?;
     rack.whole(2)?;
-    [101, 102].into_iter().try_for_each(|id| runs_on(rack, id, 1))
+    [101, 102]
+        .into_iter()
+        .try_for_each(|id| runs_on(rack, id, 1))
 }

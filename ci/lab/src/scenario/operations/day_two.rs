@@ -16,7 +16,8 @@ const REQUIRES_AUTH: &str = "grep -q ^AUTH_CODE /etc/mfs/mfsmaster.cfg";
 const EARLIER: &str = "target/lab/earlier";
 
 /// Writes `/root/new.toml`, with another priority.
-pub const EDIT: &str = "umask 077; sed 's/^priority = 50/priority = 60/' /etc/cias/site.toml >/root/new.toml";
+pub const EDIT: &str =
+    "umask 077; sed 's/^priority = 50/priority = 60/' /etc/cias/site.toml >/root/new.toml";
 
 /// Succeeds on a node that has it. Each node has another number, from the site's downwards.
 pub const IS_EDITED: &str = "grep -E 'priority (60|59|58)$' /etc/keepalived/keepalived.conf";
@@ -35,9 +36,14 @@ fn start_writer(rack: &Rack) -> Result<()> {
 /// Waits until guest 101 has written more. All that it wrote is on its disk.
 fn writes(rack: &Rack, at: usize) -> Result<()> {
     let before = rack.servers[at].run("wc -l </root/guest-101")?;
-    rack.holds(at, &format!("[ $(wc -l </root/guest-101) -gt $(({before} + 2)) ]"))?;
+    rack.holds(
+        at,
+        &format!("[ $(wc -l </root/guest-101) -gt $(({before} + 2)) ]"),
+    )?;
     rack.servers[at]
-        .run(&format!("cmp -n $(({before} * 32)) /root/guest-101 /mnt/mfs/a/images/101/disk.raw"))
+        .run(&format!(
+            "cmp -n $(({before} * 32)) /root/guest-101 /mnt/mfs/a/images/101/disk.raw"
+        ))
         .map(drop)
 }
 
@@ -48,8 +54,16 @@ pub fn run(rack: &mut Rack) -> Result<()> {
     let first_reign = reign()?;
     second.run(EDIT)?;
     for (edit, code, said) in [
-        ("s/^domain = .*/domain = \"example.org\"/", 5, "site.domain: found"),
-        ("s/^vrrp_password.*/vrrp_password = \"abcdefgh\"/", 5, "cias rotate"),
+        (
+            "s/^domain = .*/domain = \"example.org\"/",
+            5,
+            "site.domain: found",
+        ),
+        (
+            "s/^vrrp_password.*/vrrp_password = \"abcdefgh\"/",
+            5,
+            "cias rotate",
+        ),
         ("s/^# rack = .*/rack = \"z\"/", 5, "a node keeps its name"),
         ("s/= 60/= 600/", 3, "role.priority"),
     ] {
@@ -71,22 +85,44 @@ pub fn run(rack: &mut Rack) -> Result<()> {
 
     second.run(PACKAGES)?;
     second.ends("cias upgrade /root/new.toml", 3, &["no Debian package"])?;
-    rack.show(1, "cias upgrade /root/8.deb --yes", &["pve-rack-a-0-1 has 8"])?;
-    rack.show(1, "cias upgrade --back --yes", &[concat!("pve-rack-a-0-1 has ", env!("CARGO_PKG_VERSION"))])?;
-    rack.show(1, "cias upgrade /root/9.deb --yes", &["pve-rack-a-0-1 has 9"])?;
+    rack.show(
+        1,
+        "cias upgrade /root/8.deb --yes",
+        &["pve-rack-a-0-1 has 8"],
+    )?;
+    rack.show(
+        1,
+        "cias upgrade --back --yes",
+        &[concat!("pve-rack-a-0-1 has ", env!("CARGO_PKG_VERSION"))],
+    )?;
+    rack.show(
+        1,
+        "cias upgrade /root/9.deb --yes",
+        &["pve-rack-a-0-1 has 9"],
+    )?;
     second.ends(
         "cias upgrade /root/10.deb --yes",
         1,
         &["stopped after 0 of 3 nodes", "the old one is back"],
     )?;
-    rack.show(1, "cias upgrade --back --yes", &["pve-rack-a-1-1 keeps 9", "pve-rack-a-0-1 keeps 9"])?;
+    rack.show(
+        1,
+        "cias upgrade --back --yes",
+        &["pve-rack-a-1-1 keeps 9", "pve-rack-a-0-1 keeps 9"],
+    )?;
     rack.whole(3)?;
-    ensure!(reign()? == first_reign, "the Master was elected anew for a site file or an upgrade");
+    ensure!(
+        reign()? == first_reign,
+        "the Master was elected anew for a site file or an upgrade"
+    );
 
     let old = second.run("grep '^key =' /etc/cias/site.toml")?;
     let csrf_secret = second.run("sha256sum /etc/pve/pve-www.key")?;
     rack.show(1, "cias rotate --yes", &["old media are refused"])?;
-    ensure!(second.run("sha256sum /etc/pve/pve-www.key")? != csrf_secret, "Proxmox VE has kept its keys");
+    ensure!(
+        second.run("sha256sum /etc/pve/pve-www.key")? != csrf_secret,
+        "Proxmox VE has kept its keys"
+    );
     let new = second.run("cat /root/site-rotated.toml")?;
     rack.on_each(&format!("! grep -xF '{old}' /etc/cias/site.toml && [ $(grep -c 'BEGIN.*PRIVATE' /etc/cias/site.toml) = 1 ] && ! grep -rE \"PRIVATE|$(sed -n 's/^key = \"\\(.*\\)\"/\\1/p' /etc/cias/site.toml)\" /var/log/cias"))?;
     rack.whole(3)?;
@@ -104,9 +140,17 @@ pub fn run(rack: &mut Rack) -> Result<()> {
     // The node from the new media has the same code as those from before the rotation.
     rack.on_each(REQUIRES_AUTH)?;
     rack.holds(3, "cias run")?;
-    rack.show(1, "cias chunkserver-auth off --yes", &["accepts any chunkserver"])?;
+    rack.show(
+        1,
+        "cias chunkserver-auth off --yes",
+        &["accepts any chunkserver"],
+    )?;
     rack.on_each(&format!("! {REQUIRES_AUTH}"))?;
-    rack.show(1, "cias chunkserver-auth on --yes", &["refuses chunkservers"])?;
+    rack.show(
+        1,
+        "cias chunkserver-auth on --yes",
+        &["refuses chunkservers"],
+    )?;
     rack.on_each(REQUIRES_AUTH)?;
 
     runs_on(rack, 101, 2)?;
@@ -116,9 +160,14 @@ pub fn run(rack: &mut Rack) -> Result<()> {
 /// The founder stays the Master with the same metadata server, and hands over once all nodes vote.
 pub fn from_earlier(lab: &Lab) -> Result<()> {
     let earlier = std::path::absolute(EARLIER)?;
-    let programs =
-        Programs { builder: earlier.join("cias-builder"), firstboot: earlier.join("cias-firstboot") };
-    ensure!(programs.builder.exists(), "found no programs in {EARLIER}: run `ci/upgrade COMMIT`");
+    let programs = Programs {
+        builder: earlier.join("cias-builder"),
+        firstboot: earlier.join("cias-firstboot"),
+    };
+    ensure!(
+        programs.builder.exists(),
+        "found no programs in {EARLIER}: run `ci/upgrade COMMIT`"
+    );
     let old = Lab {
         folder: lab.folder.join("earlier"),
         base: lab.base.clone(),
@@ -126,12 +175,18 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
         processor: None,
         unpacked: None,
     };
-    let (net, package) = (Net::new()?, std::fs::read(image::ensure(lab)?.join("cias.deb"))?);
+    let (net, package) = (
+        Net::new()?,
+        std::fs::read(image::ensure(lab)?.join("cias.deb"))?,
+    );
     let mut rack = Rack::new(&old, &net, "upgrade")?;
     rack.has_old_mounts = true;
     rack.fill(3)?;
     let (founder, server) = (&rack.servers[0], "pgrep -xo mfsmaster");
-    let (mut before, has_guard) = (founder.run(server)?, founder.run("cias guard --help").is_ok());
+    let (mut before, has_guard) = (
+        founder.run(server)?,
+        founder.run("cias guard --help").is_ok(),
+    );
     start_writer(&rack)?;
     for at in [1, 0, 2] {
         ensure!(
@@ -141,7 +196,11 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
         rack.servers[at].put("/root/cias.deb", 0o600, &package)?;
         if let Some(program) = &lab.unpacked {
             rack.servers[at].run("dpkg-deb -R /root/cias.deb /root/tree")?;
-            rack.servers[at].put("/root/tree/usr/sbin/cias-firstboot", 0o755, std::fs::read(program)?)?;
+            rack.servers[at].put(
+                "/root/tree/usr/sbin/cias-firstboot",
+                0o755,
+                std::fs::read(program)?,
+            )?;
             rack.servers[at].run("dpkg-deb -Znone -b /root/tree /root/cias.deb")?;
         }
         rack.servers[at]
@@ -151,19 +210,38 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
         rack.note(&format!("server {at} has today's package"));
 
         if has_guard && at == 1 {
-            ensure!(founder.run(server)? == before, "the metadata server was restarted");
+            ensure!(
+                founder.run(server)? == before,
+                "the metadata server was restarted"
+            );
             move_role_between_releases(&rack)?;
             before = founder.run(server)?;
         }
     }
     rack.whole(3)?;
-    rack.holds(0, concat!("[ $(cias status | grep -c ' version ", env!("CARGO_PKG_VERSION"), ",') = 3 ]"))?;
-    rack.on_each("iptables -S INPUT | grep cias-access && grep -x 'UseDNS no' /etc/ssh/sshd_config")?;
-    ensure!(founder.run(server)? == before, "the metadata server was restarted");
+    rack.holds(
+        0,
+        concat!(
+            "[ $(cias status | grep -c ' version ",
+            env!("CARGO_PKG_VERSION"),
+            ",') = 3 ]"
+        ),
+    )?;
+    rack.on_each(
+        "iptables -S INPUT | grep cias-access && grep -x 'UseDNS no' /etc/ssh/sshd_config",
+    )?;
+    ensure!(
+        founder.run(server)? == before,
+        "the metadata server was restarted"
+    );
 
     // The upgrade locks nobody out. After the command all chunkservers must authenticate at the next Master.
     rack.on_each(&format!("! {REQUIRES_AUTH}"))?;
-    rack.show(2, "cias chunkserver-auth on --yes", &["refuses chunkservers"])?;
+    rack.show(
+        2,
+        "cias chunkserver-auth on --yes",
+        &["refuses chunkservers"],
+    )?;
     rack.on_each(REQUIRES_AUTH)?;
     rack.show(0, "cias switch pve-rack-a-1-1", &[])?;
     rack.servers[2].run("! grep 'frozen were {1' /var/log/cias/master.log")?;
@@ -174,7 +252,13 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
 fn move_role_between_releases(rack: &Rack) -> Result<()> {
     for at in [1, 0] {
         rack.holds(at, "cias switch && cias release && pgrep -x mfsmaster")?;
-        rack.holds(2, &format!("cias status | grep '{} is the Master.*3 of 3 voters'", NAMES[at]))?;
+        rack.holds(
+            2,
+            &format!(
+                "cias status | grep '{} is the Master.*3 of 3 voters'",
+                NAMES[at]
+            ),
+        )?;
         writes(rack, 2)?;
         rack.note(&format!("server {at} is the Master of a mixed cluster"));
     }

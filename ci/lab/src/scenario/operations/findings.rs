@@ -9,26 +9,62 @@ use crate::rack::{NAMES, Rack};
 
 /// The finding, the server, and what is done there to get it.
 const FAULTS: &[(&str, usize, &str)] = &[
-    ("metalogger", 1, "kill -STOP $(pgrep -x mfsmetalogger); mkdir /mnt/mfs/a/new"),
+    (
+        "metalogger",
+        1,
+        "kill -STOP $(pgrep -x mfsmetalogger); mkdir /mnt/mfs/a/new",
+    ),
     ("mount", 2, "kill -STOP $(pgrep -x mfsmount)"),
     // The mark keeps the agent from being quicker than the doctor.
-    ("chunks", 2, ": >/run/cias/services-ended; mfschunkserver stop"),
-    ("disk", 2, "until mfschunkserver stop; mount -o remount,ro /dev/xvdb; do :; done"),
+    (
+        "chunks",
+        2,
+        ": >/run/cias/services-ended; mfschunkserver stop",
+    ),
+    (
+        "disk",
+        2,
+        "until mfschunkserver stop; mount -o remount,ro /dev/xvdb; do :; done",
+    ),
     ("metadata-server", 0, "kill -STOP $(pgrep -x mfsmaster)"),
-    ("cron", 1, "printf '\\n0 25 * * 7 root vzdump 101\\n' >>/etc/pve/vzdump.cron"),
+    (
+        "cron",
+        1,
+        "printf '\\n0 25 * * 7 root vzdump 101\\n' >>/etc/pve/vzdump.cron",
+    ),
     ("cron", 2, "rm /etc/cron.d/vzdump"),
     ("clock", 2, "echo 3600 >/run/ahead"),
-    ("lock", 1, "echo 'lock: backup' >>/etc/pve/local/qemu-server/101.conf"),
-    ("lock", 1, "echo 'lock: snapshot' >>/etc/pve/local/qemu-server/101.conf"),
+    (
+        "lock",
+        1,
+        "echo 'lock: backup' >>/etc/pve/local/qemu-server/101.conf",
+    ),
+    (
+        "lock",
+        1,
+        "echo 'lock: snapshot' >>/etc/pve/local/qemu-server/101.conf",
+    ),
     ("credentials", 1, "rm /etc/pve/local/pve-ssl.key"),
     (
         "credentials",
         2,
         "cd /etc/pve/local && openssl req -x509 -key pve-ssl.key -subj /CN=other >pve-ssl.pem",
     ),
-    ("credentials", 2, "sed -i \"/root@$HOSTNAME/d\" /etc/pve/priv/authorized_keys"),
-    ("credentials", 1, "rm /etc/ssh/ssh_host_* && service lab-ssh-keys start && service ssh restart"),
-    ("host-name", 2, "sed -i s/^10.254.1.2/10.254.9.9/ /etc/hosts"),
+    (
+        "credentials",
+        2,
+        "sed -i \"/root@$HOSTNAME/d\" /etc/pve/priv/authorized_keys",
+    ),
+    (
+        "credentials",
+        1,
+        "rm /etc/ssh/ssh_host_* && service lab-ssh-keys start && service ssh restart",
+    ),
+    (
+        "host-name",
+        2,
+        "sed -i s/^10.254.1.2/10.254.9.9/ /etc/hosts",
+    ),
     ("cluster-conf", 2, "rm /etc/cluster/cluster.conf"),
     (
         "cluster-conf",
@@ -41,9 +77,17 @@ const FAULTS: &[(&str, usize, &str)] = &[
         "service pve-cluster stop; rm /var/lib/pve-cluster/config.db* /etc/cluster/cluster.conf; service pve-cluster start",
     ),
     ("pmxcfs-behind", 2, "service cman stop"),
-    ("cluster-key", 2, "service cman stop; pvecm keygen /var/lib/pve-cluster/corosync.authkey"),
+    (
+        "cluster-key",
+        2,
+        "service cman stop; pvecm keygen /var/lib/pve-cluster/corosync.authkey",
+    ),
     ("pmxcfs-down", 2, "kill -KILL $(cat /run/pve-cluster.pid)"),
-    ("no-quorum", 1, "ssh 10.254.1.2 service cman stop; service cman stop"),
+    (
+        "no-quorum",
+        1,
+        "ssh 10.254.1.2 service cman stop; service cman stop",
+    ),
     ("silent", 2, "service ssh stop"),
     ("silent", 2, "kill -STOP $(cat /run/pve-cluster.pid)"),
 ];
@@ -69,7 +113,8 @@ pub struct Finding {
 fn examine(rack: &Rack, on: usize) -> Result<Vec<Finding>> {
     let output = rack.servers[on].output("cias doctor --patient --json")?;
     let mut report: serde_json::Value = serde_json::from_str(&output.stdout)?;
-    let findings: Vec<Finding> = serde_json::from_value(report["findings"].take()).context(output.stderr)?;
+    let findings: Vec<Finding> =
+        serde_json::from_value(report["findings"].take()).context(output.stderr)?;
     ensure!(
         output.code == i32::from(!findings.is_empty()),
         "found the exit code {} for {findings:?}",
@@ -110,8 +155,9 @@ pub fn cure(rack: &Rack, on: usize, kind: &str, answer: &str) -> Result<()> {
     let at = NAMES.iter().position(|name| *name == node).context(node)?;
     // It ends with 6 while the agent is at work, and `--fix` with 1 while anything else is wrong.
     let cure = cure.context("it has no cure")?;
-    let line =
-        format!("while ({cure}) <<<'{answer}'; code=$?; [ $code = 6 ]; do sleep 1; done; [ $code -le 1 ]");
+    let line = format!(
+        "while ({cure}) <<<'{answer}'; code=$?; [ $code = 6 ]; do sleep 1; done; [ $code -le 1 ]"
+    );
     rack.show(at, &line, &[])?;
     is_gone(rack, on, kind)
 }
@@ -124,13 +170,15 @@ pub fn each(rack: &mut Rack) -> Result<()> {
     rack.address("add", "10.254.1.2")?;
     finds(rack, 2, "stranger")?;
     rack.address("delete", "10.254.1.2")?;
-    let multicast = |word| rack.servers[1].run(&format!("iptables {word} INPUT -d 239.192.0.0/16 -j DROP"));
+    let multicast =
+        |word| rack.servers[1].run(&format!("iptables {word} INPUT -d 239.192.0.0/16 -j DROP"));
     multicast("-I")?;
     finds(rack, 0, "multicast")?;
     multicast("-D")?;
     rack.whole(3)?;
-    rack.servers[0]
-        .run("printf '# no end' >>/etc/pve/vzdump.cron; for look in 1 2 3; do cias watch health; done")?;
+    rack.servers[0].run(
+        "printf '# no end' >>/etc/pve/vzdump.cron; for look in 1 2 3; do cias watch health; done",
+    )?;
     rack.mails(&["NO BACKUP RUNS", "cias doctor --fix"])?;
     // The agent must not be quicker than the doctor where cman is stopped.
     rack.on_each(&format!("touch {KEEP_STOPPED}"))?;
@@ -139,6 +187,9 @@ pub fn each(rack: &mut Rack) -> Result<()> {
         cure(rack, 0, kind, "").context(*fault)?;
     }
     rack.mails(&["/mnt/mfs hung on pve-rack-a-1-2"])?;
-    ensure!(rack.count(&["its last line has no end"]) == 1, "one finding was mailed twice");
+    ensure!(
+        rack.count(&["its last line has no end"]) == 1,
+        "one finding was mailed twice"
+    );
     rack.whole(3)
 }

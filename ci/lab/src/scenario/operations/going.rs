@@ -17,14 +17,22 @@ const ADD_GATEWAY: &str = "sed -i 's/^\\[gateway\\]$/&\\nkind = \"appliance\"\\n
 
 pub fn leave(rack: &mut Rack) -> Result<()> {
     let first = &rack.servers[0];
-    for (id, storage) in [(100, "local"), (101, "a_mfs"), (102, "local"), (103, "local")] {
+    for (id, storage) in [
+        (100, "local"),
+        (101, "a_mfs"),
+        (102, "local"),
+        (103, "local"),
+    ] {
         guest(rack, 0, id, storage)?;
     }
     rack.on_each(ADD_GATEWAY)?;
     first.run(CONTAINER)?;
     first.run(LOCAL_CONTAINER)?;
     // Some of these have their only copy on each node.
-    first.run(&format!("qm stop 103 && mkdir /mnt/mfs/one && {}", set_copies(1, "/mnt/mfs/one")))?;
+    first.run(&format!(
+        "qm stop 103 && mkdir /mnt/mfs/one && {}",
+        set_copies(1, "/mnt/mfs/one")
+    ))?;
     first.run("for i in {1..12}; do echo $i >/mnt/mfs/one/$i; done")?;
     first.ends(
         "echo 'hostpci0: 01:00.0' >/etc/pve/local/qemu-server/104.conf; cias leave --yes",
@@ -46,15 +54,22 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
         ],
     )?;
     runs_on(rack, 101, 0)?;
-    rack.show(0, "hostname | cias leave --mail night@example.com", &["has left the cluster"])?;
+    rack.show(
+        0,
+        "hostname | cias leave --mail night@example.com",
+        &["has left the cluster"],
+    )?;
     rack.goes_off(0)?;
     for to in ["To: night@", "To: admin@"] {
         rack.mails(&[to, "pve-rack-a-0-1 has left", "guest 102 is on"])?;
     }
     rack.whole(2)?;
-    [(100, 1), (101, 2), (102, 2)].into_iter().try_for_each(|(id, at)| runs_on(rack, id, at))?;
+    [(100, 1), (101, 2), (102, 2)]
+        .into_iter()
+        .try_for_each(|(id, at)| runs_on(rack, id, at))?;
     rack.servers[2].run("qm status 103 | grep stopped && grep -q 0-1 /var/lib/vz/images/102/disk.raw && pvectl list | grep running")?;
-    rack.servers[2].run("pvectl list | grep '111.*running' && [ -s /var/lib/vz/private/111/srv/data ]")?;
+    rack.servers[2]
+        .run("pvectl list | grep '111.*running' && [ -s /var/lib/vz/private/111/srv/data ]")?;
     rack.on_each(
         "vma config /var/lib/vz/dump/zentyal.tar.vma && cat /mnt/mfs/one/{1..12} | cmp - <(seq 12)",
     )?;
@@ -67,18 +82,31 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
         &["Permission denied"],
     )?;
     first.power_off()?;
-    rack.show(2, "cias leave --stay --yes", &["chunks keep 1 of 2 copies", "runs on alone"])?;
+    rack.show(
+        2,
+        "cias leave --stay --yes",
+        &["chunks keep 1 of 2 copies", "runs on alone"],
+    )?;
     rack.servers[2].run("touch /etc/pve/alone && ! pgrep 'corosync|keepalived'")?;
     rack.servers[2].power_off()?;
     rack.whole(1)?;
     rack.servers[1]
-        .ends("cat /mnt/mfs/one/{1..12} | cmp - <(seq 12) && cias leave --yes", 5, &["the only node"])
+        .ends(
+            "cat /mnt/mfs/one/{1..12} | cmp - <(seq 12) && cias leave --yes",
+            5,
+            &["the only node"],
+        )
         .map(drop)
 }
 
 /// Gives a node one guest of each fate: it runs on, is restored, or is lost with the node.
 pub fn populate(rack: &Rack, at: usize) -> Result<()> {
-    for (id, storage) in [(101, "a_mfs"), (102, "local"), (103, "local"), (104, "a_mfs")] {
+    for (id, storage) in [
+        (101, "a_mfs"),
+        (102, "local"),
+        (103, "local"),
+        (104, "a_mfs"),
+    ] {
         guest(rack, at, id, storage)?;
     }
     rack.servers[at].run(&format!("qm stop 102 && qm stop 104 && sed -i /onboot/d /etc/pve/local/qemu-server/10[24].conf && vzdump 102 -storage a_mfs && {CONTAINER}"))?;
@@ -100,24 +128,42 @@ pub fn remove_dead(rack: &mut Rack) -> Result<()> {
     rack.holds(1, "cias status | grep 'pve-rack-a-1-. is the Master'")?;
     rack.servers[1].ends("cias remove nobody", 3, &NAMES[..3])?;
     rack.servers[1].ends("cias remove 10.254.0.1", 5, &["MAKE SURE"])?;
-    rack.show(1, "cias remove pve-rack-a-0-1 --yes", &["guest 102 is on", "RESTORED", "left to you"])?;
+    rack.show(
+        1,
+        "cias remove pve-rack-a-0-1 --yes",
+        &["guest 102 is on", "RESTORED", "left to you"],
+    )?;
     are_adopted(rack, 1, NAMES[0])?;
     rack.are_joined(2)?;
 
     rack.servers[0].power_on()?;
     rack.holds(0, "hostname | grep pve-rack-a-1-3")?;
     rack.are_joined(3)?;
-    ensure!(rack.servers[0].run(starts)? == before, "the removed node has started pmxcfs under its old name");
+    ensure!(
+        rack.servers[0].run(starts)? == before,
+        "the removed node has started pmxcfs under its old name"
+    );
     rack.servers[0].run("[ -s /var/lib/vz/removed-pve-rack-a-0-1/images/103/disk.raw ] && [ -z \"$(qm list)\" ] && [ -z \"$(ls /etc/pve/priv/cias/returning)\" ]")?;
-    rack.show(2, "cias remove pve-rack-a-0-1 --yes", &["is no member any more"])?;
+    rack.show(
+        2,
+        "cias remove pve-rack-a-0-1 --yes",
+        &["is no member any more"],
+    )?;
     rack.whole(3)?;
-    ensure!(rack.count(&["pve-rack-a-0-1 was removed"]) == 1, "the removal was mailed twice");
+    ensure!(
+        rack.count(&["pve-rack-a-0-1 was removed"]) == 1,
+        "the removal was mailed twice"
+    );
     Ok(())
 }
 
 pub fn remove_living(rack: &mut Rack) -> Result<()> {
     guest(rack, 1, 101, "a_mfs")?;
-    rack.show(0, "cias remove pve-rack-a-1-1 --yes", &["guest 101 is on", "has left the cluster"])?;
+    rack.show(
+        0,
+        "cias remove pve-rack-a-1-1 --yes",
+        &["guest 101 is on", "has left the cluster"],
+    )?;
     rack.goes_off(1)?;
     rack.mails(&["pve-rack-a-1-1 has left"])?;
     rack.whole(1)?;
@@ -126,20 +172,37 @@ pub fn remove_living(rack: &mut Rack) -> Result<()> {
 
 pub fn maintenance(rack: &mut Rack) -> Result<()> {
     guest(rack, 0, 101, "a_mfs")?;
-    rack.show(0, "cias maintenance on", &["guest 101 is on pve-rack-a-1-2", "pve-rack-a-1-1 is the Master"])?;
+    rack.show(
+        0,
+        "cias maintenance on",
+        &[
+            "guest 101 is on pve-rack-a-1-2",
+            "pve-rack-a-1-1 is the Master",
+        ],
+    )?;
     rack.servers[0].run("poweroff")?;
     rack.goes_off(0)?;
     rack.holds(1, "cias watch nodes | grep 'in maintenance' && cias doctor")?;
     rack.show(1, "cias watch nodes --later 999", &["in maintenance"])?;
     rack.servers[0].power_on()?;
     rack.whole(3)?;
-    rack.show(0, "cias maintenance off", &["guest 101 is on pve-rack-a-0-1"])?;
+    rack.show(
+        0,
+        "cias maintenance off",
+        &["guest 101 is on pve-rack-a-0-1"],
+    )?;
     runs_on(rack, 101, 0)?;
 
     // It is cut off and runs on, with its guest frozen.
-    rack.holds(1, "grep -E '0-1[^[]*\\[[^[]*\\[101\\]' /run/cias/guard.json")?;
+    rack.holds(
+        1,
+        "grep -E '0-1[^[]*\\[[^[]*\\[101\\]' /run/cias/guard.json",
+    )?;
     rack.net.connect(&rack.servers[0].port(), false)?;
-    rack.holds(1, "cias watch nodes | grep 'more minutes' && grep guarded /run/cias/steward.json")?;
+    rack.holds(
+        1,
+        "cias watch nodes | grep 'more minutes' && grep guarded /run/cias/steward.json",
+    )?;
     rack.show(1, "cias watch nodes --later 25", &["more minutes"])?;
     rack.show(
         1,

@@ -13,12 +13,17 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
     cut(rack, 1, "cias remove pve-rack-a-1-2 --yes")?;
     going::are_adopted(rack, 0, NAMES[2])?;
     rack.whole(2)?;
-    [(100, "local"), (105, "a_mfs")].into_iter().try_for_each(|(id, storage)| guest(rack, 0, id, storage))?;
+    [(100, "local"), (105, "a_mfs")]
+        .into_iter()
+        .try_for_each(|(id, storage)| guest(rack, 0, id, storage))?;
     cut(rack, 0, "cias leave --stay --yes")?;
-    rack.servers[0].run("touch /etc/pve/alone && [ ! -e /etc/pve/cluster.conf ] && ! pgrep corosync")?;
+    rack.servers[0]
+        .run("touch /etc/pve/alone && [ ! -e /etc/pve/cluster.conf ] && ! pgrep corosync")?;
     rack.servers[0].power_off()?;
     rack.holds(1, "cias watch nodes && [ -z \"$(ls /etc/pve/priv/cias/going)\" ] && [ $(ls /etc/pve/nodes) = pve-rack-a-1-1 ]")?;
     rack.whole(1)?;
     rack.mails(&["pve-rack-a-0-1 has left"])?;
-    [100, 101, 105].into_iter().try_for_each(|id| runs_on(rack, id, 1))
+    [100, 101, 105]
+        .into_iter()
+        .try_for_each(|id| runs_on(rack, id, 1))
 }

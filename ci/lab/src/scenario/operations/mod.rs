@@ -132,7 +132,12 @@ pub const ALL: &[Scenario] = &[
         broken::cman_dead,
         "nothing trusts the /etc/pve of a node whose cman has ended, and cman is started again"
     ),
-    scenario!("doctor", 3, findings::each, "each fault is found, and the printed command cures it"),
+    scenario!(
+        "doctor",
+        3,
+        findings::each,
+        "each fault is found, and the printed command cures it"
+    ),
     scenario!(
         "power-flicker",
         2,
@@ -198,7 +203,11 @@ fn formed(lab: &Lab, name: &str, count: usize, run: fn(&mut Rack) -> Result<()>)
 
 /// Starts a guest that writes to its disk, and waits until all nodes know that it runs.
 fn guest(rack: &Rack, at: usize, id: u32, storage: &str) -> Result<()> {
-    rack.servers[at].run(&creation(id, storage, &format!("-journal /root/guest-{id}")))?;
+    rack.servers[at].run(&creation(
+        id,
+        storage,
+        &format!("-journal /root/guest-{id}"),
+    ))?;
     rack.all_know_that_it_runs(id)
 }
 
@@ -210,11 +219,15 @@ const IS_NOT_FROZEN: &str = "for status in /proc/$process/task/*/status; do \
 fn runs(rack: &Rack, id: u32) -> Result<usize> {
     rack.until(|| {
         let runs_there = |at: &usize| {
-            let line =
-                format!("process=$(pgrep -of '^guest-{id}/kvm') && ({IS_NOT_FROZEN}) && qm status {id}");
+            let line = format!(
+                "process=$(pgrep -of '^guest-{id}/kvm') && ({IS_NOT_FROZEN}) && qm status {id}"
+            );
             rack.servers[*at].run(&line).is_ok()
         };
-        match (0..rack.servers.len()).filter(runs_there).collect::<Vec<_>>()[..] {
+        match (0..rack.servers.len())
+            .filter(runs_there)
+            .collect::<Vec<_>>()[..]
+        {
             [at] => Ok(at),
             ref found => anyhow::bail!("found guest {id} on the servers {found:?}, wanted one"),
         }
@@ -224,6 +237,9 @@ fn runs(rack: &Rack, id: u32) -> Result<usize> {
 /// The same for this server.
 fn runs_on(rack: &Rack, id: u32, at: usize) -> Result<()> {
     let found = runs(rack, id)?;
-    anyhow::ensure!(found == at, "found guest {id} on server {found}, wanted {at}");
+    anyhow::ensure!(
+        found == at,
+        "found guest {id} on server {found}, wanted {at}"
+    );
     Ok(())
 }

@@ -24,24 +24,41 @@ pub fn run(lab: &Lab) -> Result<()> {
     let mut rack = Rack::new(lab, &net, "package-mismatch")?;
     rack.fill(1)?;
 
-    let other_status = rack.servers[0].run(&format!("sed '{CLAIM_VERSION_3}' {DPKG_STATUS}"))? + "\n\n";
+    let other_status =
+        rack.servers[0].run(&format!("sed '{CLAIM_VERSION_3}' {DPKG_STATUS}"))? + "\n\n";
     let true_status = rack.servers[0].run(&format!("cat {DPKG_STATUS}"))? + "\n\n";
-    ensure!(other_status != true_status, "found no package cias-moosefs on the founder");
+    ensure!(
+        other_status != true_status,
+        "found no package cias-moosefs on the founder"
+    );
 
     let newcomer = rack.add()?;
     newcomer.put(DPKG_STATUS, 0o644, other_status)?;
     newcomer.power_on()?;
     rack.holds(1, IS_DONE)?;
     rack.servers[1].run(IS_WITHOUT_STORAGE)?;
-    rack.show(1, "cias status", &["MooseFS 3.0, but the cluster has MooseFS 4", REMEDY])?;
+    rack.show(
+        1,
+        "cias status",
+        &["MooseFS 3.0, but the cluster has MooseFS 4", REMEDY],
+    )?;
     rack.servers[1].ends("cias switch --force", 5, &["never becomes Master"])?;
 
     // The matching nodes begin to vote without waiting for it.
     rack.add()?.power_on()?;
     rack.holds(2, IS_DONE)?;
     rack.holds(0, "cias status | grep 'is the Master.*; 2 of 2 voters'")?;
-    rack.holds(0, &format!("cias status | grep '{}.*without storage'", NAMES[1]))?;
-    rack.holds(0, &format!("cias doctor --patient | grep '^{}: .*cias-builder build'", NAMES[1]))?;
+    rack.holds(
+        0,
+        &format!("cias status | grep '{}.*without storage'", NAMES[1]),
+    )?;
+    rack.holds(
+        0,
+        &format!(
+            "cias doctor --patient | grep '^{}: .*cias-builder build'",
+            NAMES[1]
+        ),
+    )?;
 
     rack.servers[1].power_off()?;
     rack.servers[1].power_on()?;

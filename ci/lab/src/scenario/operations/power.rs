@@ -7,7 +7,9 @@ use crate::net::GATEWAY;
 use crate::rack::{INTERNET, Rack, UPSTREAM};
 
 fn line(rack: &Rack, word: &str) -> Result<()> {
-    [UPSTREAM, INTERNET].iter().try_for_each(|address| rack.address(word, address))
+    [UPSTREAM, INTERNET]
+        .iter()
+        .try_for_each(|address| rack.address(word, address))
 }
 
 fn ups(rack: &Rack, at: usize, status: &str) -> Result<()> {
@@ -22,15 +24,27 @@ pub fn flicker(rack: &mut Rack) -> Result<()> {
     let is_on = "cias watch power && cias watch power --later 99 | grep 'the power is on'";
     rack.address("add", INTERNET)?;
     rack.on_each(is_on)?;
-    let gateway = |word| rack.on_each(&format!("iptables {word} INPUT -s {GATEWAY},{INTERNET} -j DROP"));
+    let gateway = |word| {
+        rack.on_each(&format!(
+            "iptables {word} INPUT -s {GATEWAY},{INTERNET} -j DROP"
+        ))
+    };
     gateway("-I")?;
     rack.on_each(is_on)?;
     gateway("-D")?;
 
     line(rack, "delete")?;
-    rack.show(0, "cias watch power", &["the site shuts down in 15 minutes"])?;
+    rack.show(
+        0,
+        "cias watch power",
+        &["the site shuts down in 15 minutes"],
+    )?;
     rack.mails(&["the power seems to be off"])?;
-    rack.show(0, "cias watch power --later 15 --dry-run", &["shuts down now"])?;
+    rack.show(
+        0,
+        "cias watch power --later 15 --dry-run",
+        &["shuts down now"],
+    )?;
     rack.servers[1].run(is_on)?;
     line(rack, "add")?;
     rack.show(0, "cias watch power --later 15", &["the power is on"])?;
@@ -41,7 +55,11 @@ pub fn flicker(rack: &mut Rack) -> Result<()> {
     rack.servers[0].run(is_on)?;
     line(rack, "add")?;
     ups(rack, 1, "ONBATT")?;
-    rack.show(1, "cias watch power", &["the UPS runs on its battery: this node shuts down in 24 minutes"])?;
+    rack.show(
+        1,
+        "cias watch power",
+        &["the UPS runs on its battery: this node shuts down in 24 minutes"],
+    )?;
     ups(rack, 1, "ONLINE")?;
     rack.servers[1].run(is_on)?;
 
@@ -55,11 +73,17 @@ pub fn flicker(rack: &mut Rack) -> Result<()> {
 }
 
 pub fn loss(rack: &mut Rack) -> Result<()> {
-    (0..3).zip(101..).try_for_each(|(at, id)| guest(rack, at, id, "a_mfs"))?;
+    (0..3)
+        .zip(101..)
+        .try_for_each(|(at, id)| guest(rack, at, id, "a_mfs"))?;
     rack.address("add", INTERNET)?;
     rack.on_each("cias watch power")?;
     line(rack, "delete")?;
-    rack.show(0, "cias watch power && cias watch power --later 15", &["the site shuts down now"])?;
+    rack.show(
+        0,
+        "cias watch power && cias watch power --later 15",
+        &["the site shuts down now"],
+    )?;
     (0..3).try_for_each(|at| rack.goes_off(at))?;
     rack.note("all servers are off");
     line(rack, "add")?;
@@ -70,7 +94,9 @@ pub fn loss(rack: &mut Rack) -> Result<()> {
     rack.holds(1, "cias status | grep 'is the Master.*2 of 3 voters'")?;
     rack.servers[0].power_on()?;
     rack.whole(3)?;
-    (0..3).zip(101..).try_for_each(|(at, id)| runs_on(rack, id, at))?;
+    (0..3)
+        .zip(101..)
+        .try_for_each(|(at, id)| runs_on(rack, id, at))?;
     let times = |what: &str| -> Result<Vec<String>> {
         rack.servers
             .iter()

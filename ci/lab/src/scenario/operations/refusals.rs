@@ -8,10 +8,16 @@ use crate::soak::storage::set_copies;
 
 /// Lines of a VM's configuration that `qm migrate` refuses, and what the plan says about each.
 const OBSTACLES: [(&str, &str); 4] = [
-    ("ide2: local:iso/debian.iso,media=cdrom", "ide2 has the local ISO"),
+    (
+        "ide2: local:iso/debian.iso,media=cdrom",
+        "ide2 has the local ISO",
+    ),
     ("ide3: cdrom,media=cdrom", "ide3 is the drive"),
     ("usb0: host=1234:5678", "remove usb0"),
-    ("unused0: local:101/old.raw", "local:101/old.raw, which still forbids a live migration"),
+    (
+        "unused0: local:101/old.raw",
+        "local:101/old.raw, which still forbids a live migration",
+    ),
 ];
 
 /// Guests that Proxmox VE cannot migrate, and files that a migration would overwrite.
@@ -31,12 +37,18 @@ pub fn migrations(rack: &mut Rack) -> Result<()> {
     for command in ["cias maintenance on", "cias leave --yes"] {
         node.ends(command, 5, &OBSTACLES.map(|(_, said)| said))?;
     }
-    node.run(&format!("cat /root/101.conf >{config} && rm -r /var/lib/vz/images/101"))?;
+    node.run(&format!(
+        "cat /root/101.conf >{config} && rm -r /var/lib/vz/images/101"
+    ))?;
 
     let plant = "mkdir -p /var/lib/vz/images/100 && echo newer >/var/lib/vz/images/100/disk.raw";
     rack.servers[0].run(plant)?;
     rack.servers[1].run(plant)?;
-    node.ends("cias maintenance on", 5, &["guest 100 cannot move", "images/100/disk.raw"])?;
+    node.ends(
+        "cias maintenance on",
+        5,
+        &["guest 100 cannot move", "images/100/disk.raw"],
+    )?;
     node.run(&format!(
         "[ $(cat /run/qemu-server/100.pid) = {} ] && [ ! -e /etc/pve/priv/cias/maintenance/{} ]",
         process.trim(),
@@ -45,12 +57,20 @@ pub fn migrations(rack: &mut Rack) -> Result<()> {
 
     // The second node would be the first choice. This site has no gateway, so VM 100 comes back like any guest.
     rack.servers[0].run("rm -r /var/lib/vz/images/100")?;
-    rack.show(2, "cias maintenance on", &[&format!("guest 100 is on {}", NAMES[0])])?;
+    rack.show(
+        2,
+        "cias maintenance on",
+        &[&format!("guest 100 is on {}", NAMES[0])],
+    )?;
     node.run(plant)?;
     rack.show(
         2,
         "cias maintenance off",
-        &["guest 100 has not come back", "images/100/disk.raw", "guest 101 is on"],
+        &[
+            "guest 100 has not come back",
+            "images/100/disk.raw",
+            "guest 101 is on",
+        ],
     )?;
     runs_on(rack, 100, 0)?;
     for at in [1, 2] {
@@ -63,7 +83,10 @@ pub fn migrations(rack: &mut Rack) -> Result<()> {
 pub fn last_copy(rack: &mut Rack) -> Result<()> {
     // Some of these files have their only copy on each node.
     let first = &rack.servers[0];
-    first.run(&format!("mkdir /mnt/mfs/one && {}", set_copies(1, "/mnt/mfs/one")))?;
+    first.run(&format!(
+        "mkdir /mnt/mfs/one && {}",
+        set_copies(1, "/mnt/mfs/one")
+    ))?;
     first.run("for i in {1..24}; do echo $i | dd of=/mnt/mfs/one/$i conv=fsync; done")?;
 
     rack.show(2, "cias maintenance on", &["were copied to other nodes"])?;
@@ -72,16 +95,31 @@ pub fn last_copy(rack: &mut Rack) -> Result<()> {
     first.run("timeout 60 cat /mnt/mfs/one/{1..24} | cmp - <(seq 24)")?;
 
     let second = &rack.servers[1];
-    second.ends("cias maintenance on", 5, &["has the only copy of", "is in maintenance and off"])?;
+    second.ends(
+        "cias maintenance on",
+        5,
+        &["has the only copy of", "is in maintenance and off"],
+    )?;
     second.run(&format!(
         "[ ! -e /var/lib/cias/draining ] && [ ! -e /etc/pve/priv/cias/maintenance/{} ]",
         NAMES[1]
     ))?;
-    rack.show(1, "cias maintenance on --force && cias maintenance off", &["is not in maintenance"])?;
+    rack.show(
+        1,
+        "cias maintenance on --force && cias maintenance off",
+        &["is not in maintenance"],
+    )?;
 
     // Its disks take chunks again, also if another node ends the maintenance.
     rack.servers[2].power_on()?;
     rack.are_joined(3)?;
-    rack.show(0, &format!("cias maintenance off {}", NAMES[2]), &["is not in maintenance"])?;
-    rack.holds(2, "cias watch nodes && [ ! -e /var/lib/cias/draining ] && ! grep '^\\*' /etc/mfs/mfshdd.cfg")
+    rack.show(
+        0,
+        &format!("cias maintenance off {}", NAMES[2]),
+        &["is not in maintenance"],
+    )?;
+    rack.holds(
+        2,
+        "cias watch nodes && [ ! -e /var/lib/cias/draining ] && ! grep '^\\*' /etc/mfs/mfshdd.cfg",
+    )
 }

@@ -21,7 +21,8 @@ fn create(node: &Server, id: u32, name: &str, mac: u8) -> Result<()> {
 }
 
 fn back_up(node: &Server, id: u32) -> Result<()> {
-    node.run(&format!("vzdump {id} -compress gzip -storage a_mfs")).map(drop)
+    node.run(&format!("vzdump {id} -compress gzip -storage a_mfs"))
+        .map(drop)
 }
 
 pub fn run(rack: &mut Rack) -> Result<()> {
@@ -39,7 +40,9 @@ fn old_copy_shuts_down_before_a_reset(rack: &Rack) -> Result<()> {
     back_up(away, 116)?;
     away.run("qm start 116")?;
     guest(rack, AWAY, 115, "a_mfs")?;
-    [115, 116].into_iter().try_for_each(|id| rack.all_know_that_it_runs(id))?;
+    [115, 116]
+        .into_iter()
+        .try_for_each(|id| rack.all_know_that_it_runs(id))?;
 
     rack.net.connect(&away.port(), false)?;
     rack.holds(AWAY, "ps -o stat= -p $(pgrep -f ^guest-116/kvm) | grep T")?;
@@ -60,20 +63,41 @@ fn cut_off_node_keeps_the_newest_disk(rack: &Rack) -> Result<()> {
     let away = &rack.servers[AWAY];
     create(away, 112, "web", 1)?;
     create(away, 113, "old-test-box", 2)?;
-    [112, 113].into_iter().try_for_each(|id| back_up(away, id))?;
+    [112, 113]
+        .into_iter()
+        .try_for_each(|id| back_up(away, id))?;
     create(away, 113, "payroll", 3)?;
-    away.run(&format!("echo newest >{DISK} && qm start 112 && qm start 113"))?;
-    [112, 113].into_iter().try_for_each(|id| rack.all_know_that_it_runs(id))?;
+    away.run(&format!(
+        "echo newest >{DISK} && qm start 112 && qm start 113"
+    ))?;
+    [112, 113]
+        .into_iter()
+        .try_for_each(|id| rack.all_know_that_it_runs(id))?;
     let payroll = away.run("pgrep -f ^guest-113/kvm")?;
 
     rack.net.connect(&away.port(), false)?;
     declare_dead(rack)?;
-    rack.mails(&["guest 112", "RESTORED from /mnt/mfs/a/dump/vzdump-qemu-112-", "minutes old)"])?;
-    rack.mails(&["guest 113", "STAYS DOWN", "another guest with this number", "old-test-box"])?;
+    rack.mails(&[
+        "guest 112",
+        "RESTORED from /mnt/mfs/a/dump/vzdump-qemu-112-",
+        "minutes old)",
+    ])?;
+    rack.mails(&[
+        "guest 113",
+        "STAYS DOWN",
+        "another guest with this number",
+        "old-test-box",
+    ])?;
     // The node that was declared dead still runs its own copy.
-    let host = (0..AWAY).find(|at| rack.servers[*at].run("qm status 112 | grep running").is_ok());
+    let host = (0..AWAY).find(|at| {
+        rack.servers[*at]
+            .run("qm status 112 | grep running")
+            .is_ok()
+    });
     let host = host.context("no other node runs guest 112")?;
-    rack.servers[host].run(&format!("grep backed-up {DISK} && echo since-the-restore >{DISK}"))?;
+    rack.servers[host].run(&format!(
+        "grep backed-up {DISK} && echo since-the-restore >{DISK}"
+    ))?;
 
     rack.net.connect(&away.port(), true)?;
     rack.mails(&["has set the disks of guest 112 aside", "`cias revert 112-"])?;
@@ -81,7 +105,10 @@ fn cut_off_node_keeps_the_newest_disk(rack: &Rack) -> Result<()> {
         "grep 'old copy of 112 has shut down cleanly' /var/log/cias/master.log && grep newest {DISK}.set-aside-* && [ ! -e {DISK} ]"
     ))?;
     runs_on(rack, 113, AWAY)?;
-    ensure!(away.run("pgrep -f ^guest-113/kvm")? == payroll, "guest 113 did not run on");
+    ensure!(
+        away.run("pgrep -f ^guest-113/kvm")? == payroll,
+        "guest 113 did not run on"
+    );
 
     go_back(rack, host)
 }
@@ -93,11 +120,19 @@ fn declare_dead(rack: &Rack) -> Result<()> {
 /// Runs the command that the mail names, and then the one that it prints.
 fn go_back(rack: &Rack, host: usize) -> Result<()> {
     let command_in = |text: &str| {
-        let name = text.split("`cias revert ").nth(1).and_then(|rest| rest.split('`').next());
-        name.map(|name| format!("cias revert {name}")).with_context(|| format!("no command in {text:?}"))
+        let name = text
+            .split("`cias revert ")
+            .nth(1)
+            .and_then(|rest| rest.split('`').next());
+        name.map(|name| format!("cias revert {name}"))
+            .with_context(|| format!("no command in {text:?}"))
     };
     let revert = command_in(&rack.mail_texts().concat())?;
-    rack.servers[0].ends("cias revert 112", 3, &["wanted a copy that was set aside: 112-"])?;
+    rack.servers[0].ends(
+        "cias revert 112",
+        3,
+        &["wanted a copy that was set aside: 112-"],
+    )?;
     rack.show(0, &format!("{revert} --dry-run"), &["SHUT DOWN"])?;
 
     let said = rack.servers[0].run(&format!("echo 112 | {revert}"))?;
@@ -108,7 +143,9 @@ fn go_back(rack: &Rack, host: usize) -> Result<()> {
     rack.show(1, &format!("{} --yes", command_in(&said)?), &["runs on"])?;
     runs_on(rack, 112, host)?;
     rack.servers[host].run(&format!("grep since-the-restore {DISK}"))?;
-    rack.servers[AWAY].run(&format!("grep newest {DISK}.set-aside-* && rm {DISK}.set-aside-*"))?;
+    rack.servers[AWAY].run(&format!(
+        "grep newest {DISK}.set-aside-* && rm {DISK}.set-aside-*"
+    ))?;
     rack.holds(0, "cias revert | grep 'no copy of a guest'")
 }
 
@@ -116,13 +153,17 @@ fn migration_overwrites_nothing(rack: &Rack) -> Result<()> {
     let file = "/var/lib/vz/images/113/vm-113-disk-1.raw";
     runs_on(rack, 113, AWAY)?;
     for other in &rack.servers[..AWAY] {
-        other.run(&format!("mkdir -p /var/lib/vz/images/113 && echo precious >{file}"))?;
+        other.run(&format!(
+            "mkdir -p /var/lib/vz/images/113 && echo precious >{file}"
+        ))?;
     }
     rack.servers[AWAY].ends("cias maintenance on", 5, &["would overwrite", file])?;
     runs_on(rack, 113, AWAY)?;
-    rack.servers[..AWAY]
-        .iter()
-        .try_for_each(|other| other.run(&format!("grep precious {file} && rm {file}")).map(drop))
+    rack.servers[..AWAY].iter().try_for_each(|other| {
+        other
+            .run(&format!("grep precious {file} && rm {file}"))
+            .map(drop)
+    })
 }
 
 fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
@@ -135,7 +176,9 @@ fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
          && printf '%s\\n' 'virtio1: a_mfs:114/vm-114-disk-1.raw' 'ide2: local:iso/debian.iso,media=cdrom' >>/etc/pve/local/qemu-server/114.conf \
          && printf '%s\\n' 'HOSTNAME=\"ct\"' 'ONBOOT=\"yes\"' 'VE_PRIVATE=\"/var/lib/vz/private/$VEID\"' >/etc/pve/local/openvz/110.conf"
     ))?;
-    [110, 114].into_iter().try_for_each(|id| back_up(away, id))?;
+    [110, 114]
+        .into_iter()
+        .try_for_each(|id| back_up(away, id))?;
     away.run(&format!(
         "echo newest | dd of={data} conv=fsync && echo newest >/var/lib/vz/private/110/state && qm start 114 && pvectl start 110"
     ))?;
@@ -143,12 +186,19 @@ fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
 
     away.power_off()?;
     declare_dead(rack)?;
-    rack.mails(&["guest 114", "virtio1 keeps its current disk", "debian.iso was EJECTED"])?;
+    rack.mails(&[
+        "guest 114",
+        "virtio1 keeps its current disk",
+        "debian.iso was EJECTED",
+    ])?;
     rack.servers[runs(rack, 114)?].run(&format!(
         "grep 'virtio1: a_mfs:114/vm-114-disk-1.raw' /etc/pve/local/qemu-server/114.conf && grep newest {data} \
          && [ \"$(ls /mnt/mfs/a/images/114)\" = vm-114-disk-1.raw ]"
     ))?;
-    rack.mails(&["guest 110", "RESTORED from /mnt/mfs/a/dump/vzdump-openvz-110-"])?;
+    rack.mails(&[
+        "guest 110",
+        "RESTORED from /mnt/mfs/a/dump/vzdump-openvz-110-",
+    ])?;
     let has_container = |server: &&Server| {
         server
             .run("pvectl list | grep '110 .* running' && grep backed-up /var/lib/vz/private/110/state")
@@ -162,7 +212,9 @@ fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
     away.power_on()?;
     rack.mails(&["has set the disks of guest 110 aside"])?;
     rack.mails(&["has set the disks of guest 114 aside"])?;
-    away.run("grep newest /var/lib/vz/private/110.set-aside-*/state && [ ! -e /var/lib/vz/private/110 ]")?;
+    away.run(
+        "grep newest /var/lib/vz/private/110.set-aside-*/state && [ ! -e /var/lib/vz/private/110 ]",
+    )?;
     rack.servers[0].run(&format!("grep newest {data}"))?;
     rack.are_joined(3)?;
     rack.holds(AWAY, &format!("grep newest {data}"))

@@ -10,21 +10,33 @@ use super::{create, journal, ran_on, writes_on};
 use crate::soak::round::Round;
 
 fn view(round: &Round, at: usize) -> Result<View> {
-    round.nodes[at].view().with_context(|| format!("the election daemon of node {at} is silent"))
+    round.nodes[at]
+        .view()
+        .with_context(|| format!("the election daemon of node {at} is silent"))
 }
 
 /// Waits until `cias status` on a node has this text.
 fn status_says(round: &Round, at: usize, text: &str) -> Result<()> {
     let line = format!("cias status | grep '{text}'");
-    round.until(&format!("the status {text:?}"), |round| round.nodes[at].run(&line).is_ok())
+    round.until(&format!("the status {text:?}"), |round| {
+        round.nodes[at].run(&line).is_ok()
+    })
 }
 
 /// Lets so many seconds pass, and fails as soon as a node's view shows `what`.
-fn never(round: &Round, at: usize, seconds: u64, what: &str, shows: fn(&View) -> bool) -> Result<()> {
+fn never(
+    round: &Round,
+    at: usize,
+    seconds: u64,
+    what: &str,
+    shows: fn(&View) -> bool,
+) -> Result<()> {
     let end = view(round, at)?.at + Duration::from_secs(seconds);
     let mut was_seen = false;
     round.until("the time to pass", |round| {
-        let Some(view) = round.nodes[at].view() else { return false };
+        let Some(view) = round.nodes[at].view() else {
+            return false;
+        };
         was_seen = shows(&view);
         was_seen || view.at >= end
     })?;
@@ -38,7 +50,12 @@ fn has_frozen_guests(view: &View) -> bool {
 
 /// The Master can send, but receives nothing.
 pub fn master_deaf(round: &mut Round) -> Result<()> {
-    let tc = |round: &Round, line: &str| round.net.run(&Command::new("tc").args(line.split(' '))).map(drop);
+    let tc = |round: &Round, line: &str| {
+        round
+            .net
+            .run(&Command::new("tc").args(line.split(' ')))
+            .map(drop)
+    };
     create(round, 2, 101, "a_mfs")?;
 
     round.strike(|round| {
@@ -48,7 +65,9 @@ pub fn master_deaf(round: &mut Round) -> Result<()> {
     round.successor(0)?;
     round.writers_go_on()?;
     let blocks = journal(round, 101).len();
-    round.until("the guest of a healthy node", |round| journal(round, 101).len() > blocks)?;
+    round.until("the guest of a healthy node", |round| {
+        journal(round, 101).len() > blocks
+    })?;
 
     tc(round, "qdisc del dev port0 root")?;
     round.whole(3)?;
@@ -58,13 +77,17 @@ pub fn master_deaf(round: &mut Round) -> Result<()> {
 /// A node is cut off for 8 s and reboots later. The site must still survive the Master's death.
 pub fn vote_kept(round: &mut Round) -> Result<()> {
     round.nodes[2].connect(false)?;
-    never(round, 2, 8, "a raised term", |view| view.card.ballot.reign > 1)?;
+    never(round, 2, 8, "a raised term", |view| {
+        view.card.ballot.reign > 1
+    })?;
     round.nodes[2].connect(true)?;
     round.whole(3)?;
 
     round.nodes[2].run("touch /run/cias/services-ended")?;
     round.until("the vote to be given back", |round| {
-        round.nodes[2].view().is_some_and(|view| !view.is_voter(view.me))
+        round.nodes[2]
+            .view()
+            .is_some_and(|view| !view.is_voter(view.me))
     })?;
     round.power_off(2)?;
     status_says(round, 0, "pve-rack-a-1-2 has no vote")?;
@@ -87,17 +110,28 @@ pub fn founder_boots_alone(round: &mut Round) -> Result<()> {
     round.boot(0)?;
     round.nodes[0].connect(false)?;
     round.nodes[0].run("rm /etc/no-guard")?;
-    round.until("the founder's election daemon", |round| round.nodes[0].view().is_some())?;
+    round.until("the founder's election daemon", |round| {
+        round.nodes[0].view().is_some()
+    })?;
     let leads = |view: &View| view.leads.is_some();
     never(round, 0, 15, "a second Master", leads)?;
 
     round.nodes[0].run(&format!("kill -KILL {}", crate::soak::faults::GUARD))?;
-    never(round, 0, 15, "a second Master after a restart of its daemon", leads)?;
+    never(
+        round,
+        0,
+        15,
+        "a second Master after a restart of its daemon",
+        leads,
+    )?;
     status_says(round, 0, "has heard no other node since its boot")?;
 
     round.nodes[0].connect(true)?;
     round.whole(2)?;
-    ensure!(round.master() == Some(1), "the founder has taken the role back");
+    ensure!(
+        round.master() == Some(1),
+        "the founder has taken the role back"
+    );
     Ok(())
 }
 
@@ -114,7 +148,10 @@ pub fn site_shutdown(round: &mut Round) -> Result<()> {
         node.run("(cias end-services; touch /run/has-ended) </dev/null >/dev/null 2>&1 &")?;
     }
     round.until("the end of all services", |round| {
-        round.nodes.iter().all(|node| node.root().is_ok_and(|root| root.has("/run/has-ended")))
+        round
+            .nodes
+            .iter()
+            .all(|node| node.root().is_ok_and(|root| root.has("/run/has-ended")))
     })?;
     (0..3).try_for_each(|at| round.power_off(at))?;
 
@@ -130,12 +167,17 @@ pub fn site_shutdown(round: &mut Round) -> Result<()> {
 /// A node cannot save its vote for a new Master. Its guest must run on.
 pub fn votes_read_only(round: &mut Round) -> Result<()> {
     create(round, 2, 101, "a_mfs")?;
-    round.nodes[2]
-        .run("mount --bind /var/lib/cias /var/lib/cias && mount -o remount,bind,ro /var/lib/cias")?;
+    round.nodes[2].run(
+        "mount --bind /var/lib/cias /var/lib/cias && mount -o remount,bind,ro /var/lib/cias",
+    )?;
 
     round.nodes[1].run("cias switch && cias release")?;
     never(round, 2, 15, "frozen guests", has_frozen_guests)?;
-    status_says(round, 0, "pve-rack-a-1-2 has no vote: it cannot write /var/lib/cias/votes")?;
+    status_says(
+        round,
+        0,
+        "pve-rack-a-1-2 has no vote: it cannot write /var/lib/cias/votes",
+    )?;
 
     round.nodes[2].run("mount -o remount,bind,rw /var/lib/cias")?;
     round.whole(3)?;

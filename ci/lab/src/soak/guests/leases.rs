@@ -7,8 +7,8 @@ use cias_firstboot::master::guests::site_maintenance;
 use cias_firstboot::master::guests::terms::Handling;
 
 use super::{
-    add_keys, back_up, configure, create, creation, is_classified, is_frozen, journal, moves_to, ran_on,
-    resets, writes_on,
+    add_keys, back_up, configure, create, creation, is_classified, is_frozen, journal, moves_to,
+    ran_on, resets, writes_on,
 };
 use crate::soak::round::Round;
 
@@ -18,16 +18,23 @@ const OUTAGE: Duration = Duration::from_mins(1);
 /// Lets an outage last, and fails if a guest is frozen meanwhile.
 fn runs_throughout(round: &Round, at: usize, id: u32, outage: Duration) -> Result<()> {
     let begin = Instant::now();
-    round.until("the outage to pass", |round| is_frozen(round, at, id) || begin.elapsed() >= outage)?;
+    round.until("the outage to pass", |round| {
+        is_frozen(round, at, id) || begin.elapsed() >= outage
+    })?;
     ensure!(!is_frozen(round, at, id), "the guest {id} is frozen");
     Ok(())
 }
 
 fn has_lease_again(round: &Round, at: usize) -> Result<()> {
     round.until("a new lease", |round| {
-        round.nodes[at].view().is_some_and(|view| view.guests.pulse.has_life)
+        round.nodes[at]
+            .view()
+            .is_some_and(|view| view.guests.pulse.has_life)
     })?;
-    ensure!(!round.nodes[at].wants_reset(), "a machine restarts without need");
+    ensure!(
+        !round.nodes[at].wants_reset(),
+        "a machine restarts without need"
+    );
     Ok(())
 }
 
@@ -61,11 +68,20 @@ pub fn restored_late(round: &mut Round) -> Result<()> {
     watch()?;
     round.pass(OUTAGE)?;
     round.pass(OUTAGE)?;
-    ensure!(is_frozen(round, 2, 102), "the guest still runs when its restore is due");
-    ensure!(!journal(round, 102).contains(&round.nodes[1].place.name), "the watcher was not waited for");
+    ensure!(
+        is_frozen(round, 2, 102),
+        "the guest still runs when its restore is due"
+    );
+    ensure!(
+        !journal(round, 102).contains(&round.nodes[1].place.name),
+        "the watcher was not waited for"
+    );
 
     let said = watch()?;
-    ensure!(said.contains("its local guests are restored"), "found {said:?}");
+    ensure!(
+        said.contains("its local guests are restored"),
+        "found {said:?}"
+    );
     moves_to(round, 1, 102)?;
     ran_on(round, 102, &[2, 1], false)?;
 
@@ -80,7 +96,10 @@ pub fn setting_changed(round: &mut Round) -> Result<()> {
     moves_to(round, 1, 101)?;
 
     add_keys(round, 2, "[guests]\ntakeover = \"leave\"\n")?;
-    ensure!(is_frozen(round, 2, 101), "the new setting has thawed a guest that runs elsewhere");
+    ensure!(
+        is_frozen(round, 2, 101),
+        "the new setting has thawed a guest that runs elsewhere"
+    );
     round.nodes[2].connect(true)?;
     resets(round, 2)?;
 
@@ -98,8 +117,14 @@ pub fn thawed_by_hand(round: &mut Round) -> Result<()> {
     round.until("a frozen guest", |round| is_frozen(round, 1, 102))?;
 
     let refused = round.nodes[1].output("echo yes | cias thaw")?;
-    ensure!(refused.code == 5 && refused.stderr.contains("RUNS TWICE"), "found {refused:?}");
-    ensure!(is_frozen(round, 1, 102), "the guest was thawed without the node's name");
+    ensure!(
+        refused.code == 5 && refused.stderr.contains("RUNS TWICE"),
+        "found {refused:?}"
+    );
+    ensure!(
+        is_frozen(round, 1, 102),
+        "the guest was thawed without the node's name"
+    );
     round.nodes[1].run("hostname | cias thaw")?;
     writes_on(round, 1, 102)?;
 
@@ -113,14 +138,20 @@ pub fn thawed_by_hand(round: &mut Round) -> Result<()> {
 pub fn no_quorum(round: &mut Round) -> Result<()> {
     create(round, 2, 101, "a_mfs")?;
     round.strike(|round| round.nodes.iter().try_for_each(|node| node.connect(false)))?;
-    round.nodes.iter().try_for_each(|node| node.run(": >/run/no-corosync").map(drop))?;
+    round
+        .nodes
+        .iter()
+        .try_for_each(|node| node.run(": >/run/no-corosync").map(drop))?;
     round.until("a frozen guest", |round| is_frozen(round, 2, 101))?;
 
     round.nodes.iter().try_for_each(|node| node.connect(true))?;
     writes_on(round, 2, 101)?;
     round.nodes[2].run("grep 'may run, says every member' /var/log/cias/master.log")?;
 
-    round.nodes.iter().try_for_each(|node| node.run("rm /run/no-corosync").map(drop))?;
+    round
+        .nodes
+        .iter()
+        .try_for_each(|node| node.run("rm /run/no-corosync").map(drop))?;
     round.whole(3)?;
     has_lease_again(round, 2)?;
     ran_on(round, 101, &[2], true)
@@ -143,7 +174,9 @@ pub fn site_maintenance(round: &mut Round) -> Result<()> {
     create(round, 2, 101, "a_mfs")?;
     site_maintenance::begin(&round.nodes[2].root()?)?;
     round.until("the maintenance", |round| {
-        round.nodes[0].view().is_some_and(|view| view.hosts().any(|(_, pulse)| pulse.is_suspended))
+        round.nodes[0]
+            .view()
+            .is_some_and(|view| view.hosts().any(|(_, pulse)| pulse.is_suspended))
     })?;
 
     round.nodes[2].connect(false)?;
@@ -171,8 +204,12 @@ pub fn not_startable(round: &mut Round) -> Result<()> {
     has_lease_again(round, 2)?;
 
     writes_on(round, 2, 101)?;
-    round.nodes[2].run("cd /etc/pve/local/qemu-server && ls 102.conf && sed -i /lock/d 101.conf")?;
-    ensure!(!journal(round, 101).contains(&round.nodes[1].place.name), "the locked guest has run elsewhere");
+    round.nodes[2]
+        .run("cd /etc/pve/local/qemu-server && ls 102.conf && sed -i /lock/d 101.conf")?;
+    ensure!(
+        !journal(round, 101).contains(&round.nodes[1].place.name),
+        "the locked guest has run elsewhere"
+    );
     ran_on(round, 101, &[2], true)
 }
 

@@ -15,7 +15,8 @@ pub fn listen(pid_file: &Path) -> Result<()> {
     let socket = pid_file.with_extension("qmp");
     // The last process of this guest has left it behind, if there was one.
     let _ = std::fs::remove_file(&socket);
-    let listener = UnixListener::bind(&socket).with_context(|| format!("binding {}", socket.display()))?;
+    let listener =
+        UnixListener::bind(&socket).with_context(|| format!("binding {}", socket.display()))?;
 
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {

@@ -19,21 +19,38 @@ const WRITE: u16 = 1;
 
 /// Asks the `lab` at this address and port for a guest, and serves it `disk` until one of them ends.
 pub fn serve(lab: &str, node: &str, disk: &File) -> Result<()> {
-    let mut stream = TcpStream::connect(lab).with_context(|| format!("connecting to the lab at {lab}"))?;
+    let mut stream =
+        TcpStream::connect(lab).with_context(|| format!("connecting to the lab at {lab}"))?;
     stream.set_nodelay(true)?;
     writeln!(stream, "{node}")?;
-    stream
-        .write_all(&[b"NBDMAGIC", &OLD_STYLE.to_be_bytes()[..], &SIZE.to_be_bytes(), &[0; 128]].concat())?;
+    stream.write_all(
+        &[
+            b"NBDMAGIC",
+            &OLD_STYLE.to_be_bytes()[..],
+            &SIZE.to_be_bytes(),
+            &[0; 128],
+        ]
+        .concat(),
+    )?;
     loop {
         let mut request = [0; 28];
-        stream.read_exact(&mut request).context("the guest has ended")?;
+        stream
+            .read_exact(&mut request)
+            .context("the guest has ended")?;
         let offset = u64::from_be_bytes(request[16..24].try_into()?);
         let length = u32::from_be_bytes(request[24..].try_into()?);
-        ensure!(offset.saturating_add(length.into()) <= SIZE, "found a request beyond the disk's end");
+        ensure!(
+            offset.saturating_add(length.into()) <= SIZE,
+            "found a request beyond the disk's end"
+        );
         let mut data = vec![0; length.try_into()?];
         match u16::from_be_bytes([request[6], request[7]]) {
             READ => {
-                let there = disk.metadata()?.len().saturating_sub(offset).min(length.into());
+                let there = disk
+                    .metadata()?
+                    .len()
+                    .saturating_sub(offset)
+                    .min(length.into());
                 disk.read_exact_at(&mut data[..there.try_into()?], offset)?;
             }
             WRITE => {

@@ -34,7 +34,11 @@ struct Trace {
 /// Writes to the disks at `paths` until the process is killed or a disk fails.
 pub fn run(trace_path: &str, guest: &str, node: &str, paths: &[String]) -> Result<()> {
     let file = File::options().create(true).append(true).open(trace_path)?;
-    let trace = std::sync::Arc::new(Trace { file, guest: guest.to_owned(), run: now() });
+    let trace = std::sync::Arc::new(Trace {
+        file,
+        guest: guest.to_owned(),
+        run: now(),
+    });
 
     let heartbeat = trace.clone();
     std::thread::spawn(move || {
@@ -43,7 +47,8 @@ pub fn run(trace_path: &str, guest: &str, node: &str, paths: &[String]) -> Resul
             std::thread::sleep(ALIVE_INTERVAL);
         }
     });
-    write_blocks(&trace, node, paths).inspect_err(|error| trace.record(&format!("failed {error:#}")))
+    write_blocks(&trace, node, paths)
+        .inspect_err(|error| trace.record(&format!("failed {error:#}")))
 }
 
 impl Trace {
@@ -56,7 +61,10 @@ impl Trace {
 }
 
 fn now() -> u128 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_millis()
 }
 
 fn write_blocks(trace: &Trace, node: &str, paths: &[String]) -> Result<()> {
@@ -73,9 +81,13 @@ fn write_blocks(trace: &Trace, node: &str, paths: &[String]) -> Result<()> {
 
     loop {
         for (index, (file, number)) in disks.iter_mut().enumerate() {
-            let text = format!("block {} {index} {number} {} {node}", trace.guest, trace.run);
+            let text = format!(
+                "block {} {index} {number} {} {node}",
+                trace.guest, trace.run
+            );
             let block = format!("{text:width$.width$}\n", width = BLOCK_SIZE - 1);
-            write_block(file, *number, &block).with_context(|| format!("writing {}", paths[index]))?;
+            write_block(file, *number, &block)
+                .with_context(|| format!("writing {}", paths[index]))?;
             trace.record(&format!("wrote {index} {number}"));
             *number += 1;
         }
@@ -90,7 +102,10 @@ fn open(path: &str) -> Result<(File, Vec<u128>)> {
     file.read_to_end(&mut content)?;
 
     let writer = |block| str::from_utf8(block).ok()?.split(' ').nth(4)?.parse().ok();
-    let mut writers: Vec<u128> = content.chunks(BLOCK_SIZE).map(|block| writer(block).unwrap_or(0)).collect();
+    let mut writers: Vec<u128> = content
+        .chunks(BLOCK_SIZE)
+        .map(|block| writer(block).unwrap_or(0))
+        .collect();
     while writers.last() == Some(&0) {
         writers.pop();
     }
@@ -102,7 +117,9 @@ fn write_block(file: &File, number: usize, block: &str) -> std::io::Result<()> {
     loop {
         let written = file.write_all_at(block.as_bytes(), (number * BLOCK_SIZE) as u64);
         match written.and_then(|()| file.sync_all()) {
-            Err(error) if error.kind() == ErrorKind::StorageFull => std::thread::sleep(WRITE_INTERVAL),
+            Err(error) if error.kind() == ErrorKind::StorageFull => {
+                std::thread::sleep(WRITE_INTERVAL)
+            }
             result => return result,
         }
     }

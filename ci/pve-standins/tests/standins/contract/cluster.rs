@@ -12,8 +12,8 @@ pub fn three_nodes(ledger: &Ledger) {
     let lab = Lab::new(&[FOUNDER, SECOND, THIRD]);
     let nodes = std::thread::scope(|scope| {
         let lab = &lab;
-        let boots =
-            [FOUNDER, SECOND, THIRD].map(|(name, _)| scope.spawn(move || Player::boot(lab, name, ledger)));
+        let boots = [FOUNDER, SECOND, THIRD]
+            .map(|(name, _)| scope.spawn(move || Player::boot(lab, name, ledger)));
         boots.map(|boot| boot.join().unwrap())
     });
 
@@ -30,9 +30,21 @@ fn form(nodes: [Player; 3]) {
     second.must(&format!("pvecm add {}", FOUNDER.1));
 
     // The lab has no web interface.
-    third.lab.fake(third.name, "etc/init.d/pvedaemon", "echo 'Restarting PVE Daemon: pvedaemon.'");
-    third.lab.fake(third.name, "etc/init.d/pveproxy", "echo 'Restarting PVE API Proxy Server: pveproxy.'");
-    third.replay_with("pvecm", &[312], &[("10.254.1.2", FOUNDER.1), ("pve-rack-a-1-4", third.name)]);
+    third.lab.fake(
+        third.name,
+        "etc/init.d/pvedaemon",
+        "echo 'Restarting PVE Daemon: pvedaemon.'",
+    );
+    third.lab.fake(
+        third.name,
+        "etc/init.d/pveproxy",
+        "echo 'Restarting PVE API Proxy Server: pveproxy.'",
+    );
+    third.replay_with(
+        "pvecm",
+        &[312],
+        &[("10.254.1.2", FOUNDER.1), ("pve-rack-a-1-4", third.name)],
+    );
     for node in nodes {
         node.wait_for_members(3, true);
     }
@@ -41,7 +53,8 @@ fn form(nodes: [Player; 3]) {
     // What the installer and the product add to /etc/pve.
     guests::add_storages(founder);
     founder.must("cd etc/pve && mkdir priv/cias && touch datacenter.cfg user.cfg");
-    founder.must("for node in etc/pve/nodes/*; do touch $node/cias.json $node/cias-keys.json; done");
+    founder
+        .must("for node in etc/pve/nodes/*; do touch $node/cias.json $node/cias-keys.json; done");
     second.replay("pmxcfs-files", &[39, 54, 70]);
     second.replay("pvecm", &[25, 49]);
 }
@@ -120,6 +133,7 @@ fn founder_is_unplugged([founder, second, third]: [Player; 3]) {
 fn is_running(command_line: &str) -> bool {
     let mut processes = std::fs::read_dir("/proc").unwrap().flatten();
     processes.any(|process| {
-        std::fs::read(process.path().join("cmdline")).is_ok_and(|found| found == command_line.as_bytes())
+        std::fs::read(process.path().join("cmdline"))
+            .is_ok_and(|found| found == command_line.as_bytes())
     })
 }

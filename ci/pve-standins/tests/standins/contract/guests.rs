@@ -3,8 +3,10 @@
 use super::replay::Player;
 
 /// Some recordings had a fourth node where the replay has its second.
-const FOURTH_IS_SECOND: [(&str, &str); 2] =
-    [("pve-rack-a-1-3", "pve-rack-a-1-1"), ("10.254.1.3", "10.254.1.1")];
+const FOURTH_IS_SECOND: [(&str, &str); 2] = [
+    ("pve-rack-a-1-3", "pve-rack-a-1-1"),
+    ("10.254.1.3", "10.254.1.1"),
+];
 
 /// The configuration in the gateway's archive.
 const GATEWAY: &str = "#The gateway of CIAS\nname: cias-router\nostype: l26\nmemory: 2048\nsockets: 1\ncores: 1\n\
@@ -22,18 +24,32 @@ pub fn add_storages(node: Player) {
 /// Creates a VM with these further lines in its configuration. Each disk that they name is a file of 4 MiB that begins
 /// with the node's name.
 pub fn create_vm(node: Player, id: u32, name: &str, lines: &[&str]) {
-    let config = format!("name: {name}\nmemory: 32\nonboot: 1\nbootdisk: virtio0\n{}\n", lines.join("\n"));
-    node.lab.put(node.name, &format!("etc/pve/local/qemu-server/{id}.conf"), &config);
+    let config = format!(
+        "name: {name}\nmemory: 32\nonboot: 1\nbootdisk: virtio0\n{}\n",
+        lines.join("\n")
+    );
+    node.lab.put(
+        node.name,
+        &format!("etc/pve/local/qemu-server/{id}.conf"),
+        &config,
+    );
     for (storage, directory) in [("local", "var/lib/vz"), ("a_mfs", "mnt/mfs/a")] {
         if config.contains(&format!("{storage}:{id}/")) {
-            create_disk(node, &format!("{directory}/images/{id}/vm-{id}-disk-1.raw"), 4);
+            create_disk(
+                node,
+                &format!("{directory}/images/{id}/vm-{id}-disk-1.raw"),
+                4,
+            );
         }
     }
 }
 
 fn create_disk(node: Player, path: &str, mebibytes: u64) {
     node.lab.put(node.name, path, node.name);
-    let disk = std::fs::File::options().write(true).open(node.lab.at(node.name, path)).unwrap();
+    let disk = std::fs::File::options()
+        .write(true)
+        .open(node.lab.at(node.name, path))
+        .unwrap();
     disk.set_len(mebibytes << 20).unwrap();
 }
 
@@ -47,11 +63,35 @@ pub fn all(nodes: [Player; 3]) {
 }
 
 fn running_vms([founder, second, _]: [Player; 3]) {
-    create_vm(founder, 101, "shared", &["virtio0: a_mfs:101/vm-101-disk-1.raw,size=1G"]);
-    create_vm(founder, 102, "local", &["kvm: 0", "virtio0: local:102/vm-102-disk-1.raw,format=raw,size=1G"]);
+    create_vm(
+        founder,
+        101,
+        "shared",
+        &["virtio0: a_mfs:101/vm-101-disk-1.raw,size=1G"],
+    );
+    create_vm(
+        founder,
+        102,
+        "local",
+        &[
+            "kvm: 0",
+            "virtio0: local:102/vm-102-disk-1.raw,format=raw,size=1G",
+        ],
+    );
     let cdrom = "ide2: local:iso/debian.iso,media=cdrom";
-    create_vm(founder, 103, "with-iso", &["kvm: 0", "virtio0: a_mfs:103/vm-103-disk-1.raw,size=1G", cdrom]);
-    founder.lab.put(founder.name, "var/lib/vz/template/iso/debian.iso", "");
+    create_vm(
+        founder,
+        103,
+        "with-iso",
+        &[
+            "kvm: 0",
+            "virtio0: a_mfs:103/vm-103-disk-1.raw,size=1G",
+            cdrom,
+        ],
+    );
+    founder
+        .lab
+        .put(founder.name, "var/lib/vz/template/iso/debian.iso", "");
     // `qm unlock` writes the configuration back in Proxmox's order.
     founder.must("qm unlock 103 && qm start 101 && qm start 102 && qm start 103");
 
@@ -66,7 +106,8 @@ fn running_vms([founder, second, _]: [Player; 3]) {
 
 fn container(node: Player) {
     let config = "HOSTNAME=\"ct.example.com\"\nVE_PRIVATE=\"/mnt/mfs/a/private/$VEID\"\n";
-    node.lab.put(node.name, "etc/pve/local/openvz/110.conf", config);
+    node.lab
+        .put(node.name, "etc/pve/local/openvz/110.conf", config);
     node.replay("pvectl", &[5, 12, 16, 23, 29, 35, 39]);
 }
 
@@ -75,9 +116,19 @@ fn weekly_backup([founder, _, third]: [Player; 3]) {
     create_vm(third, 100, "excluded", &[]);
     create_vm(third, 106, "stopped", &[]);
     let excluded = "virtio1: a_mfs:107/vm-107-disk-1.raw,format=raw,backup=no,size=1G";
-    create_vm(third, 107, "nobackup", &["virtio0: local:107/vm-107-disk-1.raw,format=raw,size=1G", excluded]);
-    let disks =
-        ["virtio0: local:108/vm-108-disk-1.raw,size=1G", "virtio1: a_mfs:108/vm-108-disk-1.raw,size=1G"];
+    create_vm(
+        third,
+        107,
+        "nobackup",
+        &[
+            "virtio0: local:107/vm-107-disk-1.raw,format=raw,size=1G",
+            excluded,
+        ],
+    );
+    let disks = [
+        "virtio0: local:108/vm-108-disk-1.raw,size=1G",
+        "virtio1: a_mfs:108/vm-108-disk-1.raw,size=1G",
+    ];
     create_vm(third, 108, "mixed", &disks);
     third.replay("vzdump", &[88, 92]);
 
@@ -89,13 +140,24 @@ fn weekly_backup([founder, _, third]: [Player; 3]) {
 
 fn migrations([founder, second, third]: [Player; 3]) {
     let lab = founder.lab;
-    let journal = format!("args: -journal {}", lab.at(second.name, "../journal").display());
-    create_vm(second, 120, "live", &["virtio0: a_mfs:120/vm-120-disk-1.raw", &journal]);
+    let journal = format!(
+        "args: -journal {}",
+        lab.at(second.name, "../journal").display()
+    );
+    create_vm(
+        second,
+        120,
+        "live",
+        &["virtio0: a_mfs:120/vm-120-disk-1.raw", &journal],
+    );
     create_vm(
         second,
         121,
         "unused",
-        &["virtio0: a_mfs:121/vm-121-disk-1.raw", "unused0: local:121/vm-121-disk-1.raw"],
+        &[
+            "virtio0: a_mfs:121/vm-121-disk-1.raw",
+            "unused0: local:121/vm-121-disk-1.raw",
+        ],
     );
     create_vm(second, 122, "usb", &["usb0: host=1234:5678"]);
     create_vm(second, 123, "cdrom", &["ide2: cdrom,media=cdrom"]);
@@ -114,8 +176,15 @@ fn migrations([founder, second, third]: [Player; 3]) {
     create_disk(second, disk, 4);
     founder.replay("qm", &[170, 174]);
     let rsyncs_empty_line = (".raw\n\n", ".raw\n");
-    founder.replay_with("qm", &[178], &[FOURTH_IS_SECOND[0], FOURTH_IS_SECOND[1], rsyncs_empty_line]);
-    assert!(lab.read(second.name, disk).starts_with(founder.name) && !lab.at(founder.name, disk).exists());
+    founder.replay_with(
+        "qm",
+        &[178],
+        &[FOURTH_IS_SECOND[0], FOURTH_IS_SECOND[1], rsyncs_empty_line],
+    );
+    assert!(
+        lab.read(second.name, disk).starts_with(founder.name)
+            && !lab.at(founder.name, disk).exists()
+    );
 
     second.must("echo 'lock: backup' >>etc/pve/local/qemu-server/102.conf");
     second.replay("vzdump", &[122]);
@@ -130,29 +199,53 @@ fn unrecorded_refusals(node: Player, target: &str) {
     ));
     for (line, reason) in [
         ("ide2: local:iso/deleted.iso,media=cdrom", "does not exist"),
-        ("virtio0: local:121/vm-121-disk-1.raw", "owned by other VM (owner = VM 121)"),
-        ("\n[before]\nide2: cdrom,media=cdrom", "cant migrate local cdrom drive"),
+        (
+            "virtio0: local:121/vm-121-disk-1.raw",
+            "owned by other VM (owner = VM 121)",
+        ),
+        (
+            "\n[before]\nide2: cdrom,media=cdrom",
+            "cant migrate local cdrom drive",
+        ),
         ("virtio0: local:124/clone.qcow2", "a clone of .base"),
     ] {
-        node.lab.put(node.name, "etc/pve/local/qemu-server/124.conf", &format!("memory: 32\n{line}\n"));
-        node.must(&format!("! qm migrate 124 {target} >refusal && grep '{reason}' refusal"));
+        node.lab.put(
+            node.name,
+            "etc/pve/local/qemu-server/124.conf",
+            &format!("memory: 32\n{line}\n"),
+        );
+        node.must(&format!(
+            "! qm migrate 124 {target} >refusal && grep '{reason}' refusal"
+        ));
     }
 
-    node.lab.put(node.name, "etc/pve/local/openvz/125.conf", "VE_PRIVATE=\"/opt/125\"\n");
+    node.lab.put(
+        node.name,
+        "etc/pve/local/openvz/125.conf",
+        "VE_PRIVATE=\"/opt/125\"\n",
+    );
     node.must(&format!(
         "! pvectl migrate 125 {target} >refusal && grep 'determine assigned storage' refusal"
     ));
-    node.must("rm -r refusal var/lib/vz/images/124 etc/pve/local/{qemu-server/124,openvz/125}.conf");
+    node.must(
+        "rm -r refusal var/lib/vz/images/124 etc/pve/local/{qemu-server/124,openvz/125}.conf",
+    );
 }
 
 /// The second node restores an archive like the gateway's.
 fn gateway_archive([_, second, third]: [Player; 3]) {
-    third.lab.put(third.name, "etc/pve/local/qemu-server/129.conf", GATEWAY);
+    third
+        .lab
+        .put(third.name, "etc/pve/local/qemu-server/129.conf", GATEWAY);
     create_disk(third, "var/lib/vz/images/129/vm-129-disk-1.raw", 256);
     third.must("vzdump 129 -storage mfs-backup");
     second.must("set mnt/mfs/backup/dump/*-129-*.vma; gzip <$1 >root/gateway.vma.gz && head -c 14000 $1 >root/cut.vma");
 
     create_vm(second, 105, "listed", &[]);
-    second.replay_with("qmrestore", &[27, 41, 59, 65, 81, 97, 103], &FOURTH_IS_SECOND);
+    second.replay_with(
+        "qmrestore",
+        &[27, 41, 59, 65, 81, 97, 103],
+        &FOURTH_IS_SECOND,
+    );
     second.must("! grep 52:54:00:00:00 etc/pve/local/qemu-server/130.conf");
 }

@@ -26,8 +26,16 @@ const NOT_REPLAYED: [(&str, usize, &str); 6] = [
     ("pmxcfs-files", 299, GHOST_MEMBER),
     ("pmxcfs-files", 316, GHOST_MEMBER),
     ("pvecm", 264, GHOST_MEMBER),
-    ("vzdump", 1, "the product wrote this schedule, and its own test compares it"),
-    ("vzdump", 12, "pvesh has no stand-in, because the product does not call it"),
+    (
+        "vzdump",
+        1,
+        "the product wrote this schedule, and its own test compares it",
+    ),
+    (
+        "vzdump",
+        12,
+        "pvesh has no stand-in, because the product does not call it",
+    ),
 ];
 
 #[test]
@@ -37,7 +45,11 @@ fn each_recorded_command_is_replayed_or_listed() {
     }
     let ledger = Ledger::new();
     std::thread::scope(|scope| {
-        for session in [single::founder, single::without_quorum, cluster::three_nodes] {
+        for session in [
+            single::founder,
+            single::without_quorum,
+            cluster::three_nodes,
+        ] {
             let ledger = &ledger;
             scope.spawn(move || session(ledger));
         }
@@ -46,10 +58,14 @@ fn each_recorded_command_is_replayed_or_listed() {
     let mut problems = ledger.differences();
     for record in &ledger.records {
         let (file, line) = (&record.file, record.line);
-        let listed = NOT_REPLAYED.iter().find(|entry| (entry.0, entry.1) == (file, line));
+        let listed = NOT_REPLAYED
+            .iter()
+            .find(|entry| (entry.0, entry.1) == (file, line));
         match (ledger.was_replayed(record), listed) {
             (false, None) => {
-                problems.push(format!("{file}.txt:{line} is neither replayed nor in NOT_REPLAYED"));
+                problems.push(format!(
+                    "{file}.txt:{line} is neither replayed nor in NOT_REPLAYED"
+                ));
             }
             (true, Some((.., why))) => {
                 problems.push(format!("{file}.txt:{line} is replayed, but listed: {why}"));
@@ -58,5 +74,9 @@ fn each_recorded_command_is_replayed_or_listed() {
         }
     }
     assert!(problems.is_empty(), "{}", problems.join("\n\n"));
-    assert_eq!(ledger.records.len(), 141, "the number of records in README.md");
+    assert_eq!(
+        ledger.records.len(),
+        141,
+        "the number of records in README.md"
+    );
 }

@@ -54,11 +54,14 @@ const BEFORE_VARYING_COLUMNS: [&str; 10] = [
 /// Lines that contain one of these come from a hash table, in any order.
 const UNORDERED_LINES: [&str; 3] = ["\t", "{ \"node\":", "mkdir /"];
 
-const MONTHS: [&str; 12] =
-    ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+const MONTHS: [&str; 12] = [
+    "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
+];
 
 pub fn normalize(text: &str) -> String {
-    let own_lines = text.lines().filter(|line| !contains_any(line, &FOREIGN_LINES));
+    let own_lines = text
+        .lines()
+        .filter(|line| !contains_any(line, &FOREIGN_LINES));
     let mut lines: Vec<String> = own_lines.map(normalize_line).collect();
 
     let is_unordered = |line: &str| contains_any(line, &UNORDERED_LINES);
@@ -95,7 +98,10 @@ fn normalize_line(line: &str) -> String {
     if let Some(list) = line.strip_prefix("\tcontent ") {
         line = format!("\tcontent {}", sorted(list, ","));
     }
-    if let Some((job, options)) = line.split_once(" --").filter(|(job, _)| job.contains("new backup job")) {
+    if let Some((job, options)) = line
+        .split_once(" --")
+        .filter(|(job, _)| job.contains("new backup job"))
+    {
         line = format!("{job} --{}", sorted(options, " --"));
     }
     line
@@ -115,8 +121,11 @@ fn mask_values(line: &str, marker: &str) -> String {
 
 /// Replaces each number by `#`, and each run of blanks by one.
 fn mask_numbers(text: &str) -> String {
-    let mut masked: Vec<char> =
-        text.trim().chars().map(|c| if c.is_ascii_digit() { '#' } else { c }).collect();
+    let mut masked: Vec<char> = text
+        .trim()
+        .chars()
+        .map(|c| if c.is_ascii_digit() { '#' } else { c })
+        .collect();
     masked.dedup_by(|one, other| one == other && ['#', ' '].contains(one));
     masked.into_iter().collect()
 }
@@ -130,7 +139,16 @@ fn sorted(list: &str, separator: &str) -> String {
 #[test]
 fn only_what_varies_is_masked() {
     let members = "\"cluster\": { \"name\": \"A\", \"version\": 3, \"nodes\": 3, \"quorate\": 1 },";
-    assert_eq!(normalize(members), normalize(&members.replace("\"version\": 3", "\"version\": 12")));
-    assert_ne!(normalize(members), normalize(&members.replace("\"quorate\": 1", "\"quorate\": 0")));
-    assert_eq!(normalize("Dec 26 06:59:46 VM 102 (duration 00:00:01)"), "MONTH # # VM 102 (duration #)\n");
+    assert_eq!(
+        normalize(members),
+        normalize(&members.replace("\"version\": 3", "\"version\": 12"))
+    );
+    assert_ne!(
+        normalize(members),
+        normalize(&members.replace("\"quorate\": 1", "\"quorate\": 0"))
+    );
+    assert_eq!(
+        normalize("Dec 26 06:59:46 VM 102 (duration 00:00:01)"),
+        "MONTH # # VM 102 (duration #)\n"
+    );
 }

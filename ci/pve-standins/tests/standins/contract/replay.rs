@@ -21,20 +21,35 @@ pub struct Ledger {
 
 impl Ledger {
     pub fn new() -> Self {
-        Self { records: transcripts::all(), results: Mutex::default() }
+        Self {
+            records: transcripts::all(),
+            results: Mutex::default(),
+        }
     }
 
     pub fn record(&self, file: &str, line: usize) -> &Record {
-        let found = self.records.iter().find(|record| record.file == file && record.line == line);
+        let found = self
+            .records
+            .iter()
+            .find(|record| record.file == file && record.line == line);
         found.unwrap_or_else(|| panic!("no record begins at {file}.txt:{line}"))
     }
 
     pub fn was_replayed(&self, record: &Record) -> bool {
-        self.results.lock().unwrap().contains_key(&(record.file.clone(), record.line))
+        self.results
+            .lock()
+            .unwrap()
+            .contains_key(&(record.file.clone(), record.line))
     }
 
     pub fn differences(&self) -> Vec<String> {
-        self.results.lock().unwrap().values().flatten().cloned().collect()
+        self.results
+            .lock()
+            .unwrap()
+            .values()
+            .flatten()
+            .cloned()
+            .collect()
     }
 }
 
@@ -63,7 +78,9 @@ impl<'a> Player<'a> {
 
     /// Waits until a line succeeds.
     pub fn wait_for(&self, line: &str) {
-        wait(&format!("{}: {line}", self.name), || self.lab.shell(self.name, line).status.success());
+        wait(&format!("{}: {line}", self.name), || {
+            self.lab.shell(self.name, line).status.success()
+        });
     }
 
     /// Waits until pmxcfs sees so many nodes online, with or without quorum.
@@ -82,17 +99,30 @@ impl<'a> Player<'a> {
 
     /// The same, after each of `replacements` was made in the records, such as that of another node's name.
     pub fn replay_with(&self, file: &str, lines: &[usize], replacements: &[(&str, &str)]) {
-        let replace =
-            |text: &str| replacements.iter().fold(text.to_owned(), |text, (old, new)| text.replace(old, new));
+        let replace = |text: &str| {
+            replacements
+                .iter()
+                .fold(text.to_owned(), |text, (old, new)| text.replace(old, new))
+        };
         for &line in lines {
             let record = self.ledger.record(file, line);
             let command = replace(&record.command);
-            let recorded = normalize(&replace(&shown(record.code, &record.stdout, &record.stderr)));
+            let recorded = normalize(&replace(&shown(
+                record.code,
+                &record.stdout,
+                &record.stderr,
+            )));
             let found = normalize(&self.run(&command));
 
-            let difference = (found != recorded)
-                .then(|| format!("{file}.txt:{line}: $ {command}\nRECORDED {recorded}STAND-IN {found}"));
-            let earlier = self.ledger.results.lock().unwrap().insert((file.to_owned(), line), difference);
+            let difference = (found != recorded).then(|| {
+                format!("{file}.txt:{line}: $ {command}\nRECORDED {recorded}STAND-IN {found}")
+            });
+            let earlier = self
+                .ledger
+                .results
+                .lock()
+                .unwrap()
+                .insert((file.to_owned(), line), difference);
             assert!(earlier.is_none(), "{file}.txt:{line} is replayed twice");
         }
     }
@@ -104,17 +134,30 @@ impl<'a> Player<'a> {
         let mut command = command.to_owned();
         for directory in TOP_DIRECTORIES {
             for before in [' ', '>'] {
-                command = command.replace(&format!("{before}{directory}"), &format!("{before}\0{directory}"));
+                command = command.replace(
+                    &format!("{before}{directory}"),
+                    &format!("{before}\0{directory}"),
+                );
             }
         }
-        let output = self.lab.shell(self.name, &format!("umask 022; {}", command.replace('\0', &root)));
+        let output = self.lab.shell(
+            self.name,
+            &format!("umask 022; {}", command.replace('\0', &root)),
+        );
 
-        let code = output.status.code().unwrap_or_else(|| 128 + output.status.signal().unwrap());
-        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        let code = output
+            .status
+            .code()
+            .unwrap_or_else(|| 128 + output.status.signal().unwrap());
+        let [stdout, stderr] =
+            [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
         let mut text = shown(code, &stdout, &stderr).replace(&root, "");
         for node in &self.lab.nodes {
             for end in ['"', ' ', ')'] {
-                text = text.replace(&format!("{}{end}", node.loopback), &format!("{}{end}", node.address));
+                text = text.replace(
+                    &format!("{}{end}", node.loopback),
+                    &format!("{}{end}", node.address),
+                );
             }
         }
         text

@@ -59,14 +59,37 @@ pub fn without_quorum(ledger: &Ledger) {
     let lab = Lab::new(&[FOUNDER, SECOND, THIRD]);
     let node = Player::boot(&lab, THIRD.0, ledger);
     add_storages(node);
-    create_vm(node, 101, "shared", &["virtio0: a_mfs:101/vm-101-disk-1.raw,size=1G"]);
-    create_vm(node, 102, "local", &["virtio0: local:102/vm-102-disk-1.raw,size=8M"]);
-    create_vm(node, 103, "with-iso", &["virtio0: a_mfs:103/vm-103-disk-1.raw,size=1G"]);
+    create_vm(
+        node,
+        101,
+        "shared",
+        &["virtio0: a_mfs:101/vm-101-disk-1.raw,size=1G"],
+    );
+    create_vm(
+        node,
+        102,
+        "local",
+        &["virtio0: local:102/vm-102-disk-1.raw,size=8M"],
+    );
+    create_vm(
+        node,
+        103,
+        "with-iso",
+        &["virtio0: a_mfs:103/vm-103-disk-1.raw,size=1G"],
+    );
     node.must("rm -r mnt/mfs/*");
     let _mount_point = Immutable::new(File::open(lab.at(node.name, "mnt/mfs")).unwrap());
 
-    lab.put(node.name, "etc/pve/cluster.conf", &ledger.record("pmxcfs-files", 54).stdout);
-    lab.put(node.name, "etc/default/redhat-cluster-pve", "CMAN_QUORUM_TIMEOUT=0\n");
+    lab.put(
+        node.name,
+        "etc/pve/cluster.conf",
+        &ledger.record("pmxcfs-files", 54).stdout,
+    );
+    lab.put(
+        node.name,
+        "etc/default/redhat-cluster-pve",
+        "CMAN_QUORUM_TIMEOUT=0\n",
+    );
     lab.sees(node.name, &[node.name]);
     node.must("pvecm keygen var/lib/pve-cluster/corosync.authkey && service pve-cluster restart");
     node.must("! service cman start");
@@ -84,13 +107,21 @@ struct Immutable(File);
 
 impl Immutable {
     fn new(directory: File) -> Self {
-        ioctl_setflags(&directory, ioctl_getflags(&directory).unwrap() | IFlags::IMMUTABLE).unwrap();
+        ioctl_setflags(
+            &directory,
+            ioctl_getflags(&directory).unwrap() | IFlags::IMMUTABLE,
+        )
+        .unwrap();
         Self(directory)
     }
 }
 
 impl Drop for Immutable {
     fn drop(&mut self) {
-        ioctl_setflags(&self.0, ioctl_getflags(&self.0).unwrap() - IFlags::IMMUTABLE).unwrap();
+        ioctl_setflags(
+            &self.0,
+            ioctl_getflags(&self.0).unwrap() - IFlags::IMMUTABLE,
+        )
+        .unwrap();
     }
 }

@@ -41,11 +41,19 @@ pub struct Refusal {
 impl Refusal {
     /// A refusal that may change later.
     pub fn for_now(kind: &'static str, reason: impl Into<String>) -> Self {
-        Self { kind, reason: reason.into(), is_final: false, pends: false }
+        Self {
+            kind,
+            reason: reason.into(),
+            is_final: false,
+            pends: false,
+        }
     }
 
     fn for_good(kind: &'static str, reason: impl Into<String>) -> Self {
-        Self { is_final: true, ..Self::for_now(kind, reason) }
+        Self {
+            is_final: true,
+            ..Self::for_now(kind, reason)
+        }
     }
 }
 
@@ -66,12 +74,24 @@ pub fn judge(ask: &Ask, knows: &Knows) -> Result<(Entry, PublicKey), Refusal> {
             ),
         ));
     }
-    let verdict = policy::judge(knows.site, knows.admissions, ask.machine, &ask.who, name, knows.asked)
-        .map_err(|error| Refusal::for_now("site", format!("{error:#}")))?;
+    let verdict = policy::judge(
+        knows.site,
+        knows.admissions,
+        ask.machine,
+        &ask.who,
+        name,
+        knows.asked,
+    )
+    .map_err(|error| Refusal::for_now("site", format!("{error:#}")))?;
     match verdict {
         Verdict::Passes => {}
         Verdict::Refused(kind, reason) => return Err(Refusal::for_now(kind, reason)),
-        Verdict::Pends(reason) => return Err(Refusal { pends: true, ..Refusal::for_now("pending", reason) }),
+        Verdict::Pends(reason) => {
+            return Err(Refusal {
+                pends: true,
+                ..Refusal::for_now("pending", reason)
+            });
+        }
     }
     if let Some(Room::None(reason)) = knows.members.map(|members| room(members, name)) {
         return Err(Refusal::for_now("full", reason));
@@ -100,7 +120,10 @@ fn origin(ask: &Ask, knows: &Knows) -> Result<(), Refusal> {
         ));
     }
     let own = tag(&knows.site.secrets.key).map_err(|error| {
-        Refusal::for_now("site", format!("the Master cannot tell its own site: {error:#}"))
+        Refusal::for_now(
+            "site",
+            format!("the Master cannot tell its own site: {error:#}"),
+        )
     })?;
     if ask.site != own {
         return Err(Refusal::for_good(
@@ -118,12 +141,17 @@ fn origin(ask: &Ask, knows: &Knows) -> Result<(), Refusal> {
             format!(
                 "the node has Proxmox VE {}, wanted {} as on the Master: bring both to the same version, the older one first",
                 shown_value(&ask.release),
-                knows.release.unwrap_or("any, and the Master has none installed")
+                knows
+                    .release
+                    .unwrap_or("any, and the Master has none installed")
             ),
         ));
     }
     let cluster = &knows.site.site.cluster_name;
-    if !knows.members.is_some_and(|members| members.is_quorate_in(cluster)) {
+    if !knows
+        .members
+        .is_some_and(|members| members.is_quorate_in(cluster))
+    {
         return Err(Refusal::for_now(
             "quorum",
             format!(
@@ -138,7 +166,9 @@ fn origin(ask: &Ask, knows: &Knows) -> Result<(), Refusal> {
 /// Checks that the ledger gives the machine the place that it claims.
 fn place(ask: &Ask, ledger: &Ledger) -> Result<Entry, Refusal> {
     let (address, name) = (ask.address, shown_value(&ask.name));
-    let at = ledger.entries().find(|entry| entry.place.address == address);
+    let at = ledger
+        .entries()
+        .find(|entry| entry.place.address == address);
     if at.is_some_and(|entry| entry.machine == ask.machine && ledger.is_retired(address)) {
         return Err(Refusal::for_good(
             "retired",
@@ -148,7 +178,9 @@ fn place(ask: &Ask, ledger: &Ledger) -> Result<Entry, Refusal> {
         ));
     }
     let Some(entry) = ledger.of(ask.machine) else {
-        let whose = at.map_or("nobody's".to_owned(), |entry| format!("machine {}'s", entry.machine));
+        let whose = at.map_or("nobody's".to_owned(), |entry| {
+            format!("machine {}'s", entry.machine)
+        });
         return Err(Refusal::for_now(
             if at.is_some() { "taken" } else { "unknown" },
             format!(

@@ -22,20 +22,39 @@ fn members(cluster: &str, quorate: u8, newcomer: u8) -> Members {
 fn known() -> (Site, Ledger) {
     let site = example_site();
     let mut ledger = Ledger::default();
-    for (id, mac) in [(ID, "52:54:00:00:00:01"), (MachineId([8; 16]), "52:54:00:00:00:02")] {
-        ledger.grant(id, &HardwareId { macs: vec![mac.into()], serial: None }, &site).unwrap();
+    for (id, mac) in [
+        (ID, "52:54:00:00:00:01"),
+        (MachineId([8; 16]), "52:54:00:00:00:02"),
+    ] {
+        ledger
+            .grant(
+                id,
+                &HardwareId {
+                    macs: vec![mac.into()],
+                    serial: None,
+                },
+                &site,
+            )
+            .unwrap();
     }
     (site, ledger)
 }
 
 fn ask(site: &Site) -> Ask {
-    let blob = [&b"\0\0\0\x07ssh-rsa\0\0\0\x03\x01\0\x01\0\0\x01\0"[..], &[0x81; 256]].concat();
+    let blob = [
+        &b"\0\0\0\x07ssh-rsa\0\0\0\x03\x01\0\x01\0\0\x01\0"[..],
+        &[0x81; 256],
+    ]
+    .concat();
     let key = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, blob);
     Ask {
         version: VERSION,
         site: tag(&site.secrets.key).unwrap(),
         machine: ID,
-        who: HardwareId { macs: vec!["52:54:00:00:00:01".into()], serial: None },
+        who: HardwareId {
+            macs: vec!["52:54:00:00:00:01".into()],
+            serial: None,
+        },
         release: "3.2-4".into(),
         address: [10, 254, 1, 1].into(),
         name: "pve-rack-a-1-1".into(),
@@ -63,12 +82,20 @@ fn each_reason_has_its_word_and_only_what_never_changes_is_final() {
         ("release", false, |case| case.ask.release = "3.3-1".into()),
         ("release", false, |case| case.release = None),
         ("quorum", false, |case| case.members = None),
-        ("quorum", false, |case| case.members = Some(members("DLLL-CIAS", 0, 0))),
-        ("quorum", false, |case| case.members = Some(members("OTHER", 1, 0))),
+        ("quorum", false, |case| {
+            case.members = Some(members("DLLL-CIAS", 0, 0))
+        }),
+        ("quorum", false, |case| {
+            case.members = Some(members("OTHER", 1, 0))
+        }),
         ("unknown", false, |case| case.ledger = Ledger::default()),
         ("taken", false, |case| case.ask.machine = MachineId([9; 16])),
-        ("taken", false, |case| case.ask.address = [10, 254, 1, 2].into()),
-        ("taken", false, |case| case.ask.name = "pve-rack-a-1-2".into()),
+        ("taken", false, |case| {
+            case.ask.address = [10, 254, 1, 2].into()
+        }),
+        ("taken", false, |case| {
+            case.ask.name = "pve-rack-a-1-2".into()
+        }),
         ("taken", false, |case| {
             let id = "09".repeat(16);
             let line = format!(
@@ -83,19 +110,35 @@ fn each_reason_has_its_word_and_only_what_never_changes_is_final() {
             case.ledger.set(case.ask.address, State::Retired);
             case.ledger.grant(ID, &case.ask.who, &case.site).unwrap();
         }),
-        ("online", false, |case| case.members = Some(members("DLLL-CIAS", 1, 1))),
-        ("closed", false, |case| case.site.enrol.mode = "window".into()),
+        ("online", false, |case| {
+            case.members = Some(members("DLLL-CIAS", 1, 1))
+        }),
+        ("closed", false, |case| {
+            case.site.enrol.mode = "window".into()
+        }),
         ("denied", false, |case| {
-            let (who, address, name) = (HardwareId::default(), case.ask.address, case.ask.name.clone());
-            let denied =
-                Application { machine: ID, standing: Standing::Denied, name, address, who, since: 0 };
+            let (who, address, name) = (
+                HardwareId::default(),
+                case.ask.address,
+                case.ask.name.clone(),
+            );
+            let denied = Application {
+                machine: ID,
+                standing: Standing::Denied,
+                name,
+                address,
+                who,
+                since: 0,
+            };
             case.admissions.applications.insert(ID, denied);
         }),
         ("full", false, |case| {
             let nodes = &mut case.members.as_mut().unwrap().nodes;
             nodes.extend((1..=127).map(|number| (format!("n{number}"), Node::default())));
         }),
-        ("key", false, |case| case.ask.key = format!("command=\"sh\" {}", case.ask.key)),
+        ("key", false, |case| {
+            case.ask.key = format!("command=\"sh\" {}", case.ask.key)
+        }),
     ];
     for (kind, is_final, change) in table {
         let (site, ledger) = known();
@@ -108,7 +151,14 @@ fn each_reason_has_its_word_and_only_what_never_changes_is_final() {
             admissions: Admissions::default(),
         };
         change(&mut case);
-        let Case { ask, site, ledger, release, members, admissions } = &case;
+        let Case {
+            ask,
+            site,
+            ledger,
+            release,
+            members,
+            admissions,
+        } = &case;
         let knows = Knows {
             site,
             release: *release,
@@ -120,9 +170,22 @@ fn each_reason_has_its_word_and_only_what_never_changes_is_final() {
         match judge(ask, &knows) {
             Ok((entry, _)) => assert_eq!((kind, entry.machine), ("", ID)),
             Err(refusal) => {
-                assert_eq!((refusal.kind, refusal.is_final), (kind, is_final), "{}", refusal.reason);
-                assert!(!refusal.pends && refusal.reason.len() > 60, "{}", refusal.reason);
-                assert!(!refusal.reason.contains(char::is_control), "{}", refusal.reason);
+                assert_eq!(
+                    (refusal.kind, refusal.is_final),
+                    (kind, is_final),
+                    "{}",
+                    refusal.reason
+                );
+                assert!(
+                    !refusal.pends && refusal.reason.len() > 60,
+                    "{}",
+                    refusal.reason
+                );
+                assert!(
+                    !refusal.reason.contains(char::is_control),
+                    "{}",
+                    refusal.reason
+                );
             }
         }
     }
@@ -144,10 +207,15 @@ fn what_is_not_approved_yet_is_kept_and_what_is_wrong_otherwise_is_not() {
     let refusal = judge(&ask(&site), &knows).unwrap_err();
     assert!(refusal.pends && !refusal.is_final);
     assert!(
-        refusal.reason.contains("`cias enrol approve pve-rack-a-1-1` on the Master"),
+        refusal
+            .reason
+            .contains("`cias enrol approve pve-rack-a-1-1` on the Master"),
         "{}",
         refusal.reason
     );
-    let other = Ask { release: "3.1".into(), ..ask(&site) };
+    let other = Ask {
+        release: "3.1".into(),
+        ..ask(&site)
+    };
     assert!(!judge(&other, &knows).unwrap_err().pends);
 }

@@ -46,11 +46,19 @@ enum End {
 impl Session<'_> {
     /// Lets the node in, and undoes everything unless the cluster sees it in the end. The caller holds the
     /// lock.
-    pub(super) fn join(&self, ask: &Ask, entry: &Entry, key: &PublicKey, talk: &mut Talk<impl Write>) {
+    pub(super) fn join(
+        &self,
+        ask: &Ask,
+        entry: &Entry,
+        key: &PublicKey,
+        talk: &mut Talk<impl Write>,
+    ) {
         let name = &entry.place.name;
         // After a power cut of the Master in an earlier session of this node, `pvecm add` would fail on what
         // is left.
-        let ready = self.take_back(entry, key).and_then(|()| self.welcome(entry, key));
+        let ready = self
+            .take_back(entry, key)
+            .and_then(|()| self.welcome(entry, key));
         let welcome = match ready {
             Ok(welcome) => welcome,
             Err(error) => {
@@ -59,8 +67,11 @@ impl Session<'_> {
             }
         };
         // Answers the node's multicast probe until the session ends.
-        let responder =
-            Responder::start(&self.site.secrets.key, &self.site.site.cluster_name, welcome.address);
+        let responder = Responder::start(
+            &self.site.secrets.key,
+            &self.site.site.cluster_name,
+            welcome.address,
+        );
         if let Err(error) = &responder {
             self.note(&format!("warning: multicast cannot be answered: {error:#}"));
         }
@@ -79,12 +90,20 @@ impl Session<'_> {
                 Err(error) => self.fail(ask, entry, key, &format!("{error:#}"), talk),
             },
             End::Failed(why) => {
-                self.fail(ask, entry, key, &format!("the join of {name} failed: {why}"), talk);
+                self.fail(
+                    ask,
+                    entry,
+                    key,
+                    &format!("the join of {name} failed: {why}"),
+                    talk,
+                );
             }
             // The node may have joined, and its connection ended before it could say so.
             End::Gone(why) if self.stays_online(name) => match self.confirm(entry) {
                 Ok(()) => {
-                    self.note(&format!("{why} before {name} said so, and the cluster sees it"));
+                    self.note(&format!(
+                        "{why} before {name} said so, and the cluster sees it"
+                    ));
                     self.tell_joined(ask, name);
                 }
                 Err(error) => self.fail(ask, entry, key, &format!("{error:#}"), talk),
@@ -119,7 +138,8 @@ impl Session<'_> {
     /// Accepts the key, and gathers what the node needs.
     fn welcome(&self, entry: &Entry, key: &PublicKey) -> Result<Welcome> {
         let root = &self.system.root;
-        let members = Members::read(root)?.context("the cluster's file system is not mounted at /etc/pve")?;
+        let members =
+            Members::read(root)?.context("the cluster's file system is not mounted at /etc/pve")?;
         let address = members.nodes.get(&members.name).and_then(|node| node.ip).with_context(|| {
             format!("{} does not tell this Master's own address: `service pve-cluster restart` makes it look anew", members::FILE)
         })?;
@@ -138,7 +158,13 @@ impl Session<'_> {
         self.accept(entry, key)?;
         let cluster = self.site.site.cluster_name.clone();
         let warning = warning(&members, &entry.place.name);
-        Ok(Welcome { master: members.name, address, host_keys, cluster, warning })
+        Ok(Welcome {
+            master: members.name,
+            address,
+            host_keys,
+            cluster,
+            warning,
+        })
     }
 
     /// Is this the key that the machine was let in with before? The file alone does not tell: `pvecm add`
@@ -194,7 +220,10 @@ impl Session<'_> {
     }
 
     fn is_online(&self, name: &str) -> bool {
-        Members::read(&self.system.root).ok().flatten().is_some_and(|members| members.is_online(name))
+        Members::read(&self.system.root)
+            .ok()
+            .flatten()
+            .is_some_and(|members| members.is_online(name))
     }
 
     /// Waits until `what` is true, but no longer than `limit`; returns whether it is.
@@ -244,7 +273,14 @@ impl Session<'_> {
     }
 
     /// Undoes what the join left, and tells the log, the node and the administrator.
-    fn fail(&self, ask: &Ask, entry: &Entry, key: &PublicKey, reason: &str, talk: &mut Talk<impl Write>) {
+    fn fail(
+        &self,
+        ask: &Ask,
+        entry: &Entry,
+        key: &PublicKey,
+        reason: &str,
+        talk: &mut Talk<impl Write>,
+    ) {
         let name = &entry.place.name;
         self.note(reason);
         // A dead node is still shown for a while. The node hears of the failure only after the clean-up, so
@@ -254,10 +290,15 @@ impl Session<'_> {
         let reason = match left {
             Ok(()) => reason.to_owned(),
             Err(error) => {
-                format!("{reason}; what it left cannot be taken back now, which the next try does: {error:#}")
+                format!(
+                    "{reason}; what it left cannot be taken back now, which the next try does: {error:#}"
+                )
             }
         };
-        let _gone = talk.tell(&FromMaster::Refused(Refused { reason: reason.clone(), is_final: false }));
+        let _gone = talk.tell(&FromMaster::Refused(Refused {
+            reason: reason.clone(),
+            is_final: false,
+        }));
         self.tell(Event::not_joined(self.site, name, &reason, &about(ask)));
     }
 
@@ -275,8 +316,12 @@ impl Session<'_> {
         if entry.state != State::Member && nodes.iter().any(|node| node == name) {
             self.is_nobody_elses(entry)?;
             self.regain_quorum(name, &nodes)?;
-            self.note(&format!("{name} is in the cluster's configuration and never joined: it is taken out"));
-            self.system.runner.run(&Command::new("pvecm").args(["delnode", name]).limit(COMMAND))?;
+            self.note(&format!(
+                "{name} is in the cluster's configuration and never joined: it is taken out"
+            ));
+            self.system
+                .runner
+                .run(&Command::new("pvecm").args(["delnode", name]).limit(COMMAND))?;
         }
         // A key that this machine was never let in with is somebody else's.
         if self.is_own(entry, key)? {
@@ -289,7 +334,9 @@ impl Session<'_> {
     /// or if the ledger cannot be read.
     fn is_nobody_elses(&self, entry: &Entry) -> Result<()> {
         let ledger = ledger_store::read(&self.system.root)?;
-        let Some(other) = ledger.namesake(&entry.place) else { return Ok(()) };
+        let Some(other) = ledger.namesake(&entry.place) else {
+            return Ok(());
+        };
         Err(Class::Refused.error(format!(
             "the ledger has the name {} for {} too, as {} of machine {}, so the node of that name stays in the cluster: `pvecm nodes` shows it, \
              and a person decides whose it is",
@@ -306,7 +353,9 @@ impl Session<'_> {
         if !is_left_alone(nodes, members::is_writable(root)) {
             return Ok(());
         }
-        self.note(&format!("without {name} this Master is the only node: one vote is enough again"));
+        self.note(&format!(
+            "without {name} this Master is the only node: one vote is enough again"
+        ));
         lone::expect_one(self.system.runner)?;
         self.until(FADES, || members::is_writable(root));
         Ok(())
@@ -333,11 +382,22 @@ mod tests {
 
     #[test]
     fn one_vote_is_enough_only_for_a_master_alone_with_a_newcomer_that_never_came() {
-        let nodes = |count: usize| (0..count).map(|number| format!("n{number}")).collect::<Vec<_>>();
-        for (count, is_writable, wanted) in
-            [(2, false, true), (2, true, false), (3, false, false), (1, false, false)]
-        {
-            assert_eq!(is_left_alone(&nodes(count), is_writable), wanted, "{count} {is_writable}");
+        let nodes = |count: usize| {
+            (0..count)
+                .map(|number| format!("n{number}"))
+                .collect::<Vec<_>>()
+        };
+        for (count, is_writable, wanted) in [
+            (2, false, true),
+            (2, true, false),
+            (3, false, false),
+            (1, false, false),
+        ] {
+            assert_eq!(
+                is_left_alone(&nodes(count), is_writable),
+                wanted,
+                "{count} {is_writable}"
+            );
         }
     }
 }

@@ -61,7 +61,11 @@ pub struct Request {
 pub fn serve(request: &Request) -> Result<()> {
     command::logged(&request.root, "cias enrol serve", LOG, |system| {
         let site = installed::load(&system.root)?;
-        let session = Session { system, site: &site, time_scale: request.time_scale };
+        let session = Session {
+            system,
+            site: &site,
+            time_scale: request.time_scale,
+        };
         session.run(&mut Talk::new(std::io::stdin(), std::io::stdout()))
     })
 }
@@ -79,7 +83,10 @@ impl Session<'_> {
         let silent = match session_limit::SILENT.take(&self.system.root) {
             Err(error) if Class::of(&error) == Class::TryLater => {
                 let reason = error.to_string();
-                let _gone = talk.tell(&FromMaster::Refused(Refused { reason, is_final: false }));
+                let _gone = talk.tell(&FromMaster::Refused(Refused {
+                    reason,
+                    is_final: false,
+                }));
                 return Err(error);
             }
             other => other?,
@@ -100,17 +107,22 @@ impl Session<'_> {
         };
         let asked = store::now();
         // Judged before the wait, too, so that nobody waits only to be refused.
-        let answer = self.judge(&ask, asked).and_then(|_| match self.turn(&ask, talk)? {
-            // It may have been denied or retired meanwhile.
-            Some(lock) => Ok(Some((lock, self.judge(&ask, asked)?))),
-            None => Ok(None),
-        });
+        let answer = self
+            .judge(&ask, asked)
+            .and_then(|_| match self.turn(&ask, talk)? {
+                // It may have been denied or retired meanwhile.
+                Some(lock) => Ok(Some((lock, self.judge(&ask, asked)?))),
+                None => Ok(None),
+            });
         match answer {
             Ok(Some((lock, (entry, key)))) => {
                 self.join(&ask, &entry, &key, talk);
                 drop(lock);
             }
-            Ok(None) => self.note(&format!("{} ended while it waited for its turn", entry_name(&ask))),
+            Ok(None) => self.note(&format!(
+                "{} ended while it waited for its turn",
+                entry_name(&ask)
+            )),
             Err(refusal) => self.refuse(&ask, &refusal, talk),
         }
         Ok(())
@@ -128,12 +140,18 @@ impl Session<'_> {
     fn judge(&self, ask: &Ask, asked: u64) -> Result<(Entry, PublicKey), Refusal> {
         let root = &self.system.root;
         let unknown = |error: anyhow::Error| {
-            Refusal::for_now("unready", format!("the Master cannot tell who may join: {error:#}"))
+            Refusal::for_now(
+                "unready",
+                format!("the Master cannot tell who may join: {error:#}"),
+            )
         };
         let members = Members::read(root).map_err(unknown)?;
         let release = Hardware::read(root).pve_version;
         let (ledger, admissions) = match &members {
-            Some(_) => (ledger_store::read(root).map_err(unknown)?, store::read(root).map_err(unknown)?),
+            Some(_) => (
+                ledger_store::read(root).map_err(unknown)?,
+                store::read(root).map_err(unknown)?,
+            ),
             // Without members the node is refused anyway.
             None => Default::default(),
         };
@@ -151,10 +169,12 @@ impl Session<'_> {
     /// Waits until no other node joins; `None` if the node's session ends meanwhile.
     fn turn(&self, ask: &Ask, talk: &mut Talk<impl Write>) -> Result<Option<Flock<File>>, Refusal> {
         let _slot =
-            session_limit::WAITING.take(&self.system.root).map_err(|error| match Class::of(&error) {
-                Class::TryLater => Refusal::for_now("busy", error.to_string()),
-                _ => Refusal::for_now("unready", format!("{error:#}")),
-            })?;
+            session_limit::WAITING
+                .take(&self.system.root)
+                .map_err(|error| match Class::of(&error) {
+                    Class::TryLater => Refusal::for_now("busy", error.to_string()),
+                    _ => Refusal::for_now("unready", format!("{error:#}")),
+                })?;
         let start = Instant::now();
         let mut told: Option<Instant> = None;
         loop {
@@ -165,15 +185,19 @@ impl Session<'_> {
                 Err(error) => return Err(Refusal::for_now("unready", format!("{error:#}"))),
             }
             if start.elapsed() >= self.wait(LIMIT) {
-                return Err(Refusal::for_now("busy", format!("{busy}, for too long now: ask again")));
+                return Err(Refusal::for_now(
+                    "busy",
+                    format!("{busy}, for too long now: ask again"),
+                ));
             }
             if told.is_none_or(|told| told.elapsed() >= self.wait(STILL_WAITING)) {
                 if told.is_none() {
                     self.note(&format!("{} waits for its turn", entry_name(ask)));
                 }
-                if !talk
-                    .tell(&FromMaster::Wait(format!("{busy}; waited for {} s", start.elapsed().as_secs())))
-                {
+                if !talk.tell(&FromMaster::Wait(format!(
+                    "{busy}; waited for {} s",
+                    start.elapsed().as_secs()
+                ))) {
                     return Ok(None);
                 }
                 told = Some(Instant::now());
@@ -188,5 +212,10 @@ impl Session<'_> {
 
 /// The machine as it calls itself, for the log.
 fn entry_name(ask: &Ask) -> String {
-    format!("{} ({}, machine {})", crate::site::shown_value(&ask.name), ask.address, ask.machine)
+    format!(
+        "{} ({}, machine {})",
+        crate::site::shown_value(&ask.name),
+        ask.address,
+        ask.machine
+    )
 }

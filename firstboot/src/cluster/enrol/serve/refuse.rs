@@ -22,16 +22,33 @@ impl Session<'_> {
         if refusal.pends
             && let Err(error) = self.keep_request(ask)
         {
-            refusal.reason =
-                format!("{}; its request could not be kept, so it will ask again: {error:#}", refusal.reason);
+            refusal.reason = format!(
+                "{}; its request could not be kept, so it will ask again: {error:#}",
+                refusal.reason
+            );
         }
-        let Refusal { kind, reason, is_final, .. } = refusal;
+        let Refusal {
+            kind,
+            reason,
+            is_final,
+            ..
+        } = refusal;
         self.note(&format!("{} refused ({kind}): {reason}", entry_name(ask)));
-        let _gone = talk.tell(&FromMaster::Refused(Refused { reason: reason.clone(), is_final }));
+        let _gone = talk.tell(&FromMaster::Refused(Refused {
+            reason: reason.clone(),
+            is_final,
+        }));
         // All machines that wait are refused as "busy" for the same reason, so this is mailed once for all of
         // them.
-        let key = if kind == "busy" { kind.to_owned() } else { format!("{} {kind}", ask.machine) };
-        self.tell_once(&key, Event::not_let_in(self.site, &ask.name, kind, &reason, is_final, &about(ask)));
+        let key = if kind == "busy" {
+            kind.to_owned()
+        } else {
+            format!("{} {kind}", ask.machine)
+        };
+        self.tell_once(
+            &key,
+            Event::not_let_in(self.site, &ask.name, kind, &reason, is_final, &about(ask)),
+        );
     }
 
     /// Refuses a session that did not ask to join.
@@ -42,8 +59,13 @@ impl Session<'_> {
             _ => ("early", "the node said how its join ended before it had asked for one: use the same version of cias-firstboot on both".to_owned()),
         };
         let from = peer();
-        self.note(&format!("a connection from {from} was refused ({kind}): {reason}"));
-        let _gone = talk.tell(&FromMaster::Refused(Refused { reason: reason.clone(), is_final: false }));
+        self.note(&format!(
+            "a connection from {from} was refused ({kind}): {reason}"
+        ));
+        let _gone = talk.tell(&FromMaster::Refused(Refused {
+            reason: reason.clone(),
+            is_final: false,
+        }));
         let machine = format!("It came from {from}, with the site's join key.");
         let event = Event::not_let_in(self.site, "a connection", kind, &reason, false, &[machine]);
         self.tell_once(&format!("{from} {kind}"), event);
@@ -57,7 +79,17 @@ impl Session<'_> {
         }
         let (machine, address) = (ask.machine, ask.address);
         let (name, who, since) = (ask.name.clone(), ask.who.clone(), store::now());
-        store::set(root, &Application { machine, standing: Standing::Pending, name, address, who, since })
+        store::set(
+            root,
+            &Application {
+                machine,
+                standing: Standing::Pending,
+                name,
+                address,
+                who,
+                since,
+            },
+        )
     }
 
     fn tell_once(&self, key: &str, event: Event) {
@@ -65,7 +97,9 @@ impl Session<'_> {
             Ok(true) => self.tell(event),
             Ok(false) => {}
             Err(error) => {
-                self.note(&format!("warning: nobody is told, because it cannot be noted: {error:#}"));
+                self.note(&format!(
+                    "warning: nobody is told, because it cannot be noted: {error:#}"
+                ));
             }
         }
     }
@@ -78,13 +112,27 @@ impl Session<'_> {
 
 /// Describes the machine for a person, in lines.
 pub(super) fn about(ask: &Ask) -> Vec<String> {
-    let marks: Vec<&str> = ask.who.macs.iter().chain(&ask.who.serial).map(String::as_str).collect();
+    let marks: Vec<&str> = ask
+        .who
+        .macs
+        .iter()
+        .chain(&ask.who.serial)
+        .map(String::as_str)
+        .collect();
     let (machine, marks) = (ask.machine, marks.join(", "));
-    vec![format!("Machine {machine} ({marks})"), format!("Name {}, address {}", ask.name, ask.address)]
+    vec![
+        format!("Machine {machine} ({marks})"),
+        format!("Name {}, address {}", ask.name, ask.address),
+    ]
 }
 
 /// Where the session came from, as sshd tells (ssh(1), ENVIRONMENT).
 fn peer() -> String {
     let connection = std::env::var("SSH_CONNECTION").unwrap_or_default();
-    connection.split(' ').next().filter(|from| !from.is_empty()).unwrap_or("an unknown address").to_owned()
+    connection
+        .split(' ')
+        .next()
+        .filter(|from| !from.is_empty())
+        .unwrap_or("an unknown address")
+        .to_owned()
 }

@@ -17,11 +17,17 @@ pub(super) struct Slots {
 }
 
 /// Sessions that have not said yet what they want. Nodes do so at once.
-pub(super) const SILENT: Slots = Slots { folder: "/run/cias/enrol-silent", count: 128 };
+pub(super) const SILENT: Slots = Slots {
+    folder: "/run/cias/enrol-silent",
+    count: 128,
+};
 
 /// Sessions that wait for their turn. That is more than can join within the longest wait, and a node that is
 /// refused asks again by itself.
-pub(super) const WAITING: Slots = Slots { folder: "/run/cias/enrol-waiting", count: 64 };
+pub(super) const WAITING: Slots = Slots {
+    folder: "/run/cias/enrol-waiting",
+    count: 64,
+};
 
 impl Slots {
     /// Takes a slot until the returned lock is dropped; [`Class::TryLater`] if all are taken.
@@ -51,12 +57,23 @@ mod tests {
 
     #[test]
     fn each_slot_is_taken_once_and_free_when_its_holder_is_gone() {
-        let (tree, slots) = (Tree::from_text(""), Slots { folder: "/run/cias/slots", count: 3 });
+        let (tree, slots) = (
+            Tree::from_text(""),
+            Slots {
+                folder: "/run/cias/slots",
+                count: 3,
+            },
+        );
         let root = tree.root();
         let mut held: Vec<_> = (0..3).map(|_| slots.take(&root).unwrap()).collect();
         let error = slots.take(&root).unwrap_err();
         assert_eq!(Class::of(&error), Class::TryLater);
-        assert!(error.to_string().starts_with("3 other sessions are before this one"), "{error}");
+        assert!(
+            error
+                .to_string()
+                .starts_with("3 other sessions are before this one"),
+            "{error}"
+        );
         drop(held.remove(1));
         held.push(slots.take(&root).unwrap());
         assert!(slots.take(&root).is_err());

@@ -79,6 +79,9 @@ mod tests {
     fn who_says_nothing_is_not_waited_for() {
         let (read, _write) = std::io::pipe().unwrap();
         let talk = Talk::new(read, Vec::new());
-        assert!(matches!(talk.hear(Duration::from_millis(10)), Heard::Nothing));
+        assert!(matches!(
+            talk.hear(Duration::from_millis(10)),
+            Heard::Nothing
+        ));
     }
 }

@@ -7,7 +7,11 @@ use crate::diagnostics::doctor::finding::{Finding, Kind};
 use crate::diagnostics::doctor::fix::Fix;
 
 /// The finding about `node` if it is such a one. `quorate` is a node whose quorum is credible.
-pub(super) fn finding(node: &Answered, all: &[Answered], quorate: Option<&Answered>) -> Option<Finding> {
+pub(super) fn finding(
+    node: &Answered,
+    all: &[Answered],
+    quorate: Option<&Answered>,
+) -> Option<Finding> {
     let (patient, chart) = node;
     let name = &patient.peer.name;
     let finding = |kind, found: &str| Finding::new(kind, name, found);
@@ -20,7 +24,9 @@ pub(super) fn finding(node: &Answered, all: &[Answered], quorate: Option<&Answer
     }
 
     // With another key cman would start in vain. That has a finding of its own.
-    if chart.pmxcfs != Pmxcfs::Unconnected || quorate.is_some_and(|(_, other)| other.key != chart.key) {
+    if chart.pmxcfs != Pmxcfs::Unconnected
+        || quorate.is_some_and(|(_, other)| other.key != chart.key)
+    {
         return None;
     }
 
@@ -30,7 +36,10 @@ pub(super) fn finding(node: &Answered, all: &[Answered], quorate: Option<&Answer
                 Kind::PmxcfsBehind,
                 "cman has ended there, so that its /etc/pve takes no writes and falls behind",
             ),
-            None => finding(Kind::NoQuorum, "no quorum: cman has ended there, so that its vote is missing"),
+            None => finding(
+                Kind::NoQuorum,
+                "no quorum: cman has ended there, so that its vote is missing",
+            ),
         };
         return Some(ended.fixed_by(Fix::StartCman));
     }
@@ -46,14 +55,18 @@ pub(super) fn finding(node: &Answered, all: &[Answered], quorate: Option<&Answer
             return Some(finding(Kind::Slow, found));
         }
     };
-    let found =
-        format!("its pmxcfs cannot synchronise with the cluster: writes {symptom}, and its files may be old");
+    let found = format!(
+        "its pmxcfs cannot synchronise with the cluster: writes {symptom}, and its files may be old"
+    );
     Some(finding(Kind::PmxcfsBehind, &found).fixed_by(Fix::Restart))
 }
 
 /// A node that `node` claims to have quorum with, and that sees `node` offline. That is the only sign of a
 /// frozen pmxcfs on a node of version 0.1, which tests no write.
-pub(super) fn contradicted_by<'a>((patient, chart): &Answered, all: &[Answered<'a>]) -> Option<&'a str> {
+pub(super) fn contradicted_by<'a>(
+    (patient, chart): &Answered,
+    all: &[Answered<'a>],
+) -> Option<&'a str> {
     if chart.pmxcfs != Pmxcfs::Quorate {
         return None;
     }
@@ -63,7 +76,9 @@ pub(super) fn contradicted_by<'a>((patient, chart): &Answered, all: &[Answered<'
             && chart.online.contains(&other.peer.name)
             && !other_chart.online.contains(&patient.peer.name)
     };
-    all.iter().find(contradicts).map(|(other, _)| other.peer.name.as_str())
+    all.iter()
+        .find(contradicts)
+        .map(|(other, _)| other.peer.name.as_str())
 }
 
 impl Finding {
@@ -72,17 +87,29 @@ impl Finding {
         let needs_rebuild = |finding: &Self| finding.cure.as_deref() == Some("cias rebuild");
         // A node that lives and cannot be asked may have a history of its own. One that is off is reported on `me`.
         let is_unexamined = |finding: &Self| finding.kind == Kind::Silent && finding.node != me;
-        if let Some(finding) =
-            findings.iter().find(|finding| needs_rebuild(finding) || is_unexamined(finding))
+        if let Some(finding) = findings
+            .iter()
+            .find(|finding| needs_rebuild(finding) || is_unexamined(finding))
         {
             return Some(format!("{}: {}", finding.node, finding.found));
         }
 
-        let own: Vec<&Self> = findings.iter().filter(|finding| finding.node == me).collect();
-        if own.iter().any(|finding| finding.fix == Some(Fix::StartCman)) {
+        let own: Vec<&Self> = findings
+            .iter()
+            .filter(|finding| finding.node == me)
+            .collect();
+        if own
+            .iter()
+            .any(|finding| finding.fix == Some(Fix::StartCman))
+        {
             return None;
         }
-        Some(own.first().map_or("the doctor finds no need".to_owned(), |cause| cause.found.clone()))
+        Some(
+            own.first()
+                .map_or("the doctor finds no need".to_owned(), |cause| {
+                    cause.found.clone()
+                }),
+        )
     }
 }
 
@@ -98,14 +125,29 @@ mod tests {
     fn a_dead_cman_is_started_and_no_database_is_replaced_by_a_frozen_one() {
         for (nodes, wanted) in [
             ("DEAD", "a NoQuorum StartCman"),
-            ("DEAD, quorate sees=bc, quorate sees=bc", "a PmxcfsBehind StartCman"),
-            ("DEAD, DEAD, outvoted sees=c", "a NoQuorum StartCman | b NoQuorum StartCman"),
+            (
+                "DEAD, quorate sees=bc, quorate sees=bc",
+                "a PmxcfsBehind StartCman",
+            ),
+            (
+                "DEAD, DEAD, outvoted sees=c",
+                "a NoQuorum StartCman | b NoQuorum StartCman",
+            ),
             ("DEAD, down", "b PmxcfsDown Restart | a NoQuorum StartCman"),
-            ("DEAD other-key, quorate sees=bc, quorate sees=bc", "a ClusterKey FetchFrom(b)"),
+            (
+                "DEAD other-key, quorate sees=bc, quorate sees=bc",
+                "a ClusterKey FetchFrom(b)",
+            ),
             // b was off when a froze.
-            ("DEAD sees=ac, quorate sees=bc, quorate sees=bc", "a PmxcfsBehind StartCman"),
+            (
+                "DEAD sees=ac, quorate sees=bc, quorate sees=bc",
+                "a PmxcfsBehind StartCman",
+            ),
             // a had gone on alone.
-            ("DEAD sees=a, quorate sees=bc, quorate sees=bc", "a TwoHistories cias rebuild"),
+            (
+                "DEAD sees=a, quorate sees=bc, quorate sees=bc",
+                "a TwoHistories cias rebuild",
+            ),
         ] {
             assert_eq!(found(&nodes.replace("DEAD", DEAD)), wanted, "{nodes}");
         }
@@ -114,16 +156,28 @@ mod tests {
     #[test]
     fn a_node_that_claims_quorum_is_not_believed_against_one_that_sees_it_offline() {
         let start = "PmxcfsBehind service cman start";
-        assert_eq!(found("quorate, quorate sees=bc, quorate sees=bc"), format!("a {start}"));
-        assert_eq!(found("quorate, quorate, outvoted sees=c"), format!("a {start} | b {start}"));
+        assert_eq!(
+            found("quorate, quorate sees=bc, quorate sees=bc"),
+            format!("a {start}")
+        );
+        assert_eq!(
+            found("quorate, quorate, outvoted sees=c"),
+            format!("a {start} | b {start}")
+        );
     }
 
     #[test]
     fn a_pmxcfs_that_cannot_synchronise_is_restarted_but_not_one_that_waits_for_cman() {
         for (nodes, wanted) in [
             ("quorate, unconnected frozen", "b PmxcfsBehind Restart"),
-            ("quorate sees=ab, quorate sees=ab, unconnected hangs", "c PmxcfsBehind Restart"),
-            ("unconnected hangs, unconnected hangs, off", "a Silent cias remove c | a Slow - | b Slow -"),
+            (
+                "quorate sees=ab, quorate sees=ab, unconnected hangs",
+                "c PmxcfsBehind Restart",
+            ),
+            (
+                "unconnected hangs, unconnected hangs, off",
+                "a Silent cias remove c | a Slow - | b Slow -",
+            ),
             ("quorate, quorate, unconnected hangs", "c Slow -"),
         ] {
             assert_eq!(found(nodes), wanted, "{nodes}");
@@ -136,15 +190,34 @@ mod tests {
             ("DEAD", None),
             ("DEAD, DEAD, off", None),
             ("DEAD, quorate sees=bc, quorate sees=bc", None),
-            ("DEAD sees=a, quorate sees=bc, quorate sees=bc", Some("an /etc/pve of their own")),
-            ("DEAD, outvoted sees=b, alone apart", Some("outside of the cluster")),
+            (
+                "DEAD sees=a, quorate sees=bc, quorate sees=bc",
+                Some("an /etc/pve of their own"),
+            ),
+            (
+                "DEAD, outvoted sees=b, alone apart",
+                Some("outside of the cluster"),
+            ),
             ("DEAD, empty rebuilt, quorate", Some("rebuild")),
             ("DEAD, quorate sees=bc, heard", Some("ssh fails")),
-            ("DEAD other-key, quorate sees=bc, quorate sees=bc", Some("corosync.authkey")),
+            (
+                "DEAD other-key, quorate sees=bc, quorate sees=bc",
+                Some("corosync.authkey"),
+            ),
         ] {
-            let obstacle = Finding::obstacle_to_cman_start(&examined(&nodes.replace("DEAD", DEAD)), "a");
-            assert_eq!(obstacle.is_some(), wanted.is_some(), "{nodes}: {obstacle:?}");
-            assert!(obstacle.unwrap_or_default().contains(wanted.unwrap_or_default()), "{nodes}");
+            let obstacle =
+                Finding::obstacle_to_cman_start(&examined(&nodes.replace("DEAD", DEAD)), "a");
+            assert_eq!(
+                obstacle.is_some(),
+                wanted.is_some(),
+                "{nodes}: {obstacle:?}"
+            );
+            assert!(
+                obstacle
+                    .unwrap_or_default()
+                    .contains(wanted.unwrap_or_default()),
+                "{nodes}"
+            );
         }
     }
 }

@@ -15,7 +15,15 @@ fn image(kind: &str, options: &[&str], content: &Path) -> Vec<u8> {
     let path = folder.path().join("image");
     fs::File::create(&path).unwrap().set_len(32 << 20).unwrap();
     let mut mkfs = Command::new(format!("mkfs.{kind}"));
-    assert!(mkfs.args(["-q", "-F", "-d"]).arg(content).args(options).arg(&path).status().unwrap().success());
+    assert!(
+        mkfs.args(["-q", "-F", "-d"])
+            .arg(content)
+            .args(options)
+            .arg(&path)
+            .status()
+            .unwrap()
+            .success()
+    );
     fs::read(path).unwrap()
 }
 
@@ -43,16 +51,38 @@ fn folders_and_files_of_every_kind_are_read() {
         ("ext4", &["-b", "1024", "-O", "^64bit"]),
         ("ext4", &["-b", "4096", "-O", "64bit,metadata_csum"]),
     ] {
-        let mut found = Ext::open(Cursor::new(image(kind, options, content.path()))).unwrap().unwrap();
+        let mut found = Ext::open(Cursor::new(image(kind, options, content.path())))
+            .unwrap()
+            .unwrap();
         let mut top = found.folder("").unwrap().unwrap();
         top.sort();
-        assert_eq!(top, ["link", "lost+found", "many", "usr"], "{kind} {options:?}");
-        assert_eq!(found.folder("many").unwrap().unwrap().len(), 3000, "{kind} {options:?}");
-        assert_eq!(found.file("usr/lib/os-release", 4).unwrap().unwrap(), b"NAME", "{kind} {options:?}");
+        assert_eq!(
+            top,
+            ["link", "lost+found", "many", "usr"],
+            "{kind} {options:?}"
+        );
+        assert_eq!(
+            found.folder("many").unwrap().unwrap().len(),
+            3000,
+            "{kind} {options:?}"
+        );
+        assert_eq!(
+            found.file("usr/lib/os-release", 4).unwrap().unwrap(),
+            b"NAME",
+            "{kind} {options:?}"
+        );
         for absent in ["link/lib", "usr/lib/os-release/x", "nothing", "usr/lib/os"] {
-            assert_eq!(found.folder(absent).unwrap(), None, "{kind} {options:?}: {absent}");
+            assert_eq!(
+                found.folder(absent).unwrap(),
+                None,
+                "{kind} {options:?}: {absent}"
+            );
         }
-        assert_eq!(found.file("link", 4).unwrap(), None, "{kind} {options:?}: a link is no file");
+        assert_eq!(
+            found.file("link", 4).unwrap(),
+            None,
+            "{kind} {options:?}: a link is no file"
+        );
     }
 }
 
@@ -63,7 +93,8 @@ fn what_is_not_understood_is_an_error_and_the_journal_of_another_holds_nothing()
     let open = |at: usize, bytes: &[u8]| {
         let mut image = whole.clone();
         image[1024 + at..1024 + at + bytes.len()].copy_from_slice(bytes);
-        Ext::open(Cursor::new(image)).and_then(|found| found.map(|mut found| found.folder("")).transpose())
+        Ext::open(Cursor::new(image))
+            .and_then(|found| found.map(|mut found| found.folder("")).transpose())
     };
     assert!(open(0x78, b"label").unwrap().is_some());
     assert!(open(0x60, &[8, 0, 0, 0]).unwrap().is_none(), "a journal");
@@ -80,7 +111,10 @@ fn what_is_not_understood_is_an_error_and_the_journal_of_another_holds_nothing()
     let mut cut = whole.clone();
     cut[4096..8192].fill(0);
     let found = Ext::open(Cursor::new(cut)).unwrap().unwrap().folder("");
-    assert!(found.is_err(), "without descriptors there is no top folder: {found:?}");
+    assert!(
+        found.is_err(),
+        "without descriptors there is no top folder: {found:?}"
+    );
 }
 
 /// However it is damaged, reading it ends, and never in a panic.

@@ -9,8 +9,17 @@ use super::*;
 fn the_top_folder_of_a_real_file_system_is_read_also_where_its_index_left_the_record() {
     let (image, _) = fixture("ntfs_windows");
     let found = top(&mut Cursor::new(image)).unwrap();
-    for wanted in ["$MFT", "Program Files", "Users", "Windows", "a-file-of-somebody-with-a-long-name-40"] {
-        assert!(found.iter().any(|name| name == wanted), "{wanted}: {found:?}");
+    for wanted in [
+        "$MFT",
+        "Program Files",
+        "Users",
+        "Windows",
+        "a-file-of-somebody-with-a-long-name-40",
+    ] {
+        assert!(
+            found.iter().any(|name| name == wanted),
+            "{wanted}: {found:?}"
+        );
     }
 }
 
@@ -18,7 +27,9 @@ fn the_top_folder_of_a_real_file_system_is_read_also_where_its_index_left_the_re
 #[test]
 fn damaged_file_systems_are_read_to_an_end() {
     let (mut image, _) = fixture("ntfs_windows");
-    let failed = damage(&mut image, 2000, |image| top(&mut Cursor::new(image)).is_err());
+    let failed = damage(&mut image, 2000, |image| {
+        top(&mut Cursor::new(image)).is_err()
+    });
     assert!(failed > 0, "nothing was damaged");
     assert!(top(&mut Cursor::new(vec![0; 4096])).is_err());
 }

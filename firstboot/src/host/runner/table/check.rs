@@ -25,9 +25,16 @@ pub fn check(rows: &[Row], call: &Command) -> Result<()> {
         }
     }
     check_values(row, call)?;
-    let mut words = row.options.iter().filter(|option| !option.starts_with('-')).peekable();
+    let mut words = row
+        .options
+        .iter()
+        .filter(|option| !option.starts_with('-'))
+        .peekable();
     if words.peek().is_some() && !words.any(|word| call.arguments().iter().any(|arg| arg == word)) {
-        anyhow::bail!("`{}` has no sub-command that is in the table (runner/table.rs)", call.line());
+        anyhow::bail!(
+            "`{}` has no sub-command that is in the table (runner/table.rs)",
+            call.line()
+        );
     }
     Ok(())
 }
@@ -38,9 +45,15 @@ fn check_values(row: &Row, call: &Command) -> Result<()> {
     for (at, arg) in arguments.iter().enumerate() {
         let next = arguments.get(at + 1).map_or("", String::as_str);
         let (name, value) = arg.split_once('=').unwrap_or((arg, next));
-        let Some((_, allowed)) = row.values.iter().find(|(option, _)| *option == name) else { continue };
+        let Some((_, allowed)) = row.values.iter().find(|(option, _)| *option == name) else {
+            continue;
+        };
         let word = |part: &str| part.split('=').next().unwrap_or(part).to_owned();
-        if let Some(word) = value.split(',').map(word).find(|word| !allowed.contains(&&**word)) {
+        if let Some(word) = value
+            .split(',')
+            .map(word)
+            .find(|word| !allowed.contains(&&**word))
+        {
             anyhow::bail!(
                 "the value {word:?} of {name} of {} is not in the table of what {} {} has (runner/table.rs)",
                 row.program,

@@ -60,7 +60,9 @@ pub(super) const MFSMASTER: Row = Row {
     program: "mfsmaster",
     package: "mfs-master",
     version: "1.6.27",
-    options: &["start", "stop", "reload", "test", "-c", "-a", "-x", "restore"],
+    options: &[
+        "start", "stop", "reload", "test", "-c", "-a", "-x", "restore",
+    ],
     values: &[],
     source: "MF mfscommon/main.c, read; `-a`, `-x` and restore: 3.0 and 4 (facts.md 18)",
 };

@@ -24,7 +24,14 @@ pub(super) const PVECTL: Row = Row {
     program: "pvectl",
     package: "pve-manager",
     version: "3.2",
-    options: &["list", "start", "shutdown", "migrate", "-timeout", "-forceStop"],
+    options: &[
+        "list",
+        "start",
+        "shutdown",
+        "migrate",
+        "-timeout",
+        "-forceStop",
+    ],
     values: &[],
     source: "PM bin/pvectl, read (facts.md 8)",
 };

@@ -6,15 +6,25 @@ use crate::facts::disks::testing::{disk, partition, signature};
 use crate::facts::signatures::{Kind, Table};
 
 fn filter(pick: &str) -> DiskFilter {
-    DiskFilter { pick: (!pick.is_empty()).then(|| pick.into()), ..DiskFilter::default() }
+    DiskFilter {
+        pick: (!pick.is_empty()).then(|| pick.into()),
+        ..DiskFilter::default()
+    }
 }
 
 fn seen(disks: &[Disk]) -> Seen<'_> {
-    Seen { disks, looks: &[], late: &[], reinstall: false }
+    Seen {
+        disks,
+        looks: &[],
+        late: &[],
+        reinstall: false,
+    }
 }
 
 fn chosen(disks: &[Disk], filter: &DiskFilter) -> Option<String> {
-    choose(&seen(disks), filter).disk.map(|disk| disk.name.clone())
+    choose(&seen(disks), filter)
+        .disk
+        .map(|disk| disk.name.clone())
 }
 
 #[test]
@@ -23,12 +33,19 @@ fn exactly_one_fit_disk_is_chosen_and_two_need_a_pick() {
     assert_eq!(chosen(&disks[..1], &filter("")).as_deref(), Some("sda"));
     assert_eq!(chosen(&disks, &filter("")), None);
     for (pick, name) in [("first", "sda"), ("smallest", "sdb"), ("largest", "sdc")] {
-        assert_eq!(chosen(&disks, &filter(pick)).as_deref(), Some(name), "{pick}");
+        assert_eq!(
+            chosen(&disks, &filter(pick)).as_deref(),
+            Some(name),
+            "{pick}"
+        );
     }
     let error = choose(&seen(&disks), &filter("")).disk().unwrap_err();
     assert_eq!(Class::of(&error), Class::Refused);
     let text = error.to_string();
-    assert!(text.starts_with("3 disks are fit") && text.contains("  /dev/sdb, 10.7 GB: would do"), "{text}");
+    assert!(
+        text.starts_with("3 disks are fit") && text.contains("  /dev/sdb, 10.7 GB: would do"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -42,15 +59,48 @@ fn filters_narrow_and_the_table_says_which_one_did() {
         filter
     };
     for (what, filter, wanted, reason) in [
-        ("path", by(&|f| f.path = Some("/dev/sdb".into())), "sdb", "install.disk.path wants /dev/sdb"),
-        ("serial", by(&|f| f.serial = Some("A".into())), "sda", "install.disk.serial wants \"A\""),
-        ("model", by(&|f| f.model = Some("WDC*".into())), "sda", "install.disk.model wants \"WDC*\""),
-        ("min", by(&|f| f.min_gib = Some(15)), "sda", "install.disk.min_gib wants 15"),
-        ("max", by(&|f| f.max_gib = Some(15)), "sdb", "install.disk.max_gib wants 15"),
+        (
+            "path",
+            by(&|f| f.path = Some("/dev/sdb".into())),
+            "sdb",
+            "install.disk.path wants /dev/sdb",
+        ),
+        (
+            "serial",
+            by(&|f| f.serial = Some("A".into())),
+            "sda",
+            "install.disk.serial wants \"A\"",
+        ),
+        (
+            "model",
+            by(&|f| f.model = Some("WDC*".into())),
+            "sda",
+            "install.disk.model wants \"WDC*\"",
+        ),
+        (
+            "min",
+            by(&|f| f.min_gib = Some(15)),
+            "sda",
+            "install.disk.min_gib wants 15",
+        ),
+        (
+            "max",
+            by(&|f| f.max_gib = Some(15)),
+            "sdb",
+            "install.disk.max_gib wants 15",
+        ),
     ] {
         let choice = choose(&seen(&disks), &filter);
-        assert_eq!(choice.disk.map(|disk| disk.name.as_str()), Some(wanted), "{what}");
-        assert!(choice.table.iter().any(|line| line.ends_with(reason)), "{what}: {:?}", choice.table);
+        assert_eq!(
+            choice.disk.map(|disk| disk.name.as_str()),
+            Some(wanted),
+            "{what}"
+        );
+        assert!(
+            choice.table.iter().any(|line| line.ends_with(reason)),
+            "{what}: {:?}",
+            choice.table
+        );
     }
 }
 
@@ -58,62 +108,135 @@ fn filters_narrow_and_the_table_says_which_one_did() {
 fn what_must_never_be_touched_is_not_chosen_even_when_it_is_named() {
     type Change = fn(&mut Disk);
     let cases: [(&str, Change, &str); 12] = [
-        ("boot medium", |d| d.boot_medium = true, "it is the boot medium or carries an ISO image"),
-        ("removable", |d| d.removable = true, "it is removable or on USB"),
-        ("mounted", |d| d.mounts = vec!["/srv".into()], "it is mounted on /srv"),
-        ("odd mount", |d| d.mounts = vec!["/a\nb\u{1b}".into()], "it is mounted on /a\\nb\\u{1b}"),
+        (
+            "boot medium",
+            |d| d.boot_medium = true,
+            "it is the boot medium or carries an ISO image",
+        ),
+        (
+            "removable",
+            |d| d.removable = true,
+            "it is removable or on USB",
+        ),
+        (
+            "mounted",
+            |d| d.mounts = vec!["/srv".into()],
+            "it is mounted on /srv",
+        ),
+        (
+            "odd mount",
+            |d| d.mounts = vec!["/a\nb\u{1b}".into()],
+            "it is mounted on /a\\nb\\u{1b}",
+        ),
         ("swap", |d| d.swap = true, "its swap is in use"),
         ("read-only", |d| d.read_only = true, "it is read-only"),
-        ("unreadable", |d| d.contents = Contents::Unreadable("EIO".into()), "it cannot be read: EIO"),
+        (
+            "unreadable",
+            |d| d.contents = Contents::Unreadable("EIO".into()),
+            "it cannot be read: EIO",
+        ),
         (
             "unreadable partition",
             |d| {
                 let contents = Contents::Unreadable("EIO".into());
-                d.partitions = vec![Partition { contents, ..partition("sda1", Vec::new()) }];
+                d.partitions = vec![Partition {
+                    contents,
+                    ..partition("sda1", Vec::new())
+                }];
             },
             "/dev/sda1 cannot be read: EIO",
         ),
-        ("name", |d| d.name = "nvme0n1".into(), "the vendor's installer knows no device of that name"),
-        ("small", |d| d.size = LEAST - 512, "it is smaller than 4.2 GB"),
+        (
+            "name",
+            |d| d.name = "nvme0n1".into(),
+            "the vendor's installer knows no device of that name",
+        ),
+        (
+            "small",
+            |d| d.size = LEAST - 512,
+            "it is smaller than 4.2 GB",
+        ),
         (
             "another way to it",
             |d| d.wwn = Some("W".into()),
             "/dev/sdz has the same serial number or world wide name",
         ),
-        ("twin", |d| d.serial = Some("T".into()), "/dev/sdz has the same serial number or world wide name"),
+        (
+            "twin",
+            |d| d.serial = Some("T".into()),
+            "/dev/sdz has the same serial number or world wide name",
+        ),
     ];
     for (what, change, reason) in cases {
         let mut disks = [disk("sda", 20), disk("sdz", 20)];
         disks[1].serial = Some("T".into());
         disks[1].wwn = Some("W".into());
         change(&mut disks[0]);
-        let named = DiskFilter { path: Some("/dev/sda".into()), ..filter("first") };
+        let named = DiskFilter {
+            path: Some("/dev/sda".into()),
+            ..filter("first")
+        };
         let choice = choose(&seen(&disks), &named);
         assert!(choice.disk.is_none(), "{what}");
-        assert!(choice.table[0].ends_with(&format!("refused, {reason}")), "{what}: {}", choice.table[0]);
+        assert!(
+            choice.table[0].ends_with(&format!("refused, {reason}")),
+            "{what}: {}",
+            choice.table[0]
+        );
     }
 }
 
 #[test]
 fn a_disk_on_a_network_must_be_named_by_what_stays() {
-    let disks = [Disk { networked: true, serial: Some("L".into()), ..disk("sda", 20) }];
-    let by_path = DiskFilter { path: Some("/dev/sda".into()), ..filter("largest") };
+    let disks = [Disk {
+        networked: true,
+        serial: Some("L".into()),
+        ..disk("sda", 20)
+    }];
+    let by_path = DiskFilter {
+        path: Some("/dev/sda".into()),
+        ..filter("largest")
+    };
     let choice = choose(&seen(&disks), &by_path);
-    assert!(choice.disk.is_none() && choice.table[0].contains("over iSCSI or Fibre Channel"), "{choice:?}");
-    let by_serial = DiskFilter { serial: Some("L".into()), ..filter("") };
+    assert!(
+        choice.disk.is_none() && choice.table[0].contains("over iSCSI or Fibre Channel"),
+        "{choice:?}"
+    );
+    let by_serial = DiskFilter {
+        serial: Some("L".into()),
+        ..filter("")
+    };
     assert_eq!(chosen(&disks, &by_serial).as_deref(), Some("sda"));
-    let disks = disks.map(|disk| Disk { wwn: Some("0xab".into()), ..disk });
-    let by_wwn = DiskFilter { wwn: Some("0xab".into()), ..filter("") };
+    let disks = disks.map(|disk| Disk {
+        wwn: Some("0xab".into()),
+        ..disk
+    });
+    let by_wwn = DiskFilter {
+        wwn: Some("0xab".into()),
+        ..filter("")
+    };
     assert_eq!(chosen(&disks, &by_wwn).as_deref(), Some("sda"));
 }
 
 #[test]
 fn names_are_those_of_the_vendors_code() {
-    for name in ["sda", "sdz", "hda", "vdb", "xda", "eda", "cciss/c0d0", "ida/c1d12", "rd/c0d0", "ataraid/d0"]
-    {
+    for name in [
+        "sda",
+        "sdz",
+        "hda",
+        "vdb",
+        "xda",
+        "eda",
+        "cciss/c0d0",
+        "ida/c1d12",
+        "rd/c0d0",
+        "ataraid/d0",
+    ] {
         assert!(vendor_takes(name), "{name}");
     }
-    for name in ["sdaa", "xvda", "nvme0n1", "mmcblk0", "md0", "cciss/c0", "i2o/hda", "loop0", "sd1"] {
+    for name in [
+        "sdaa", "xvda", "nvme0n1", "mmcblk0", "md0", "cciss/c0", "i2o/hda", "loop0", "sd1",
+    ] {
         assert!(!vendor_takes(name), "{name}");
     }
 }
@@ -135,12 +258,19 @@ fn patterns_match_as_a_shell_would() {
 }
 
 fn ntfs(name: &str) -> Disk {
-    Disk { contents: Contents::Read(vec![signature(Kind::Ntfs)]), ..disk(name, 1000) }
+    Disk {
+        contents: Contents::Read(vec![signature(Kind::Ntfs)]),
+        ..disk(name, 1000)
+    }
 }
 
 #[test]
 fn a_disk_with_data_is_taken_only_by_its_serial_number_or_world_wide_name() {
-    let disks = [Disk { serial: Some("D".into()), wwn: Some("0x5000C5AB".into()), ..ntfs("sda") }];
+    let disks = [Disk {
+        serial: Some("D".into()),
+        wwn: Some("0x5000C5AB".into()),
+        ..ntfs("sda")
+    }];
     let named = |change: &dyn Fn(&mut DiskFilter)| {
         let mut filter = filter("");
         change(&mut filter);
@@ -154,8 +284,16 @@ fn a_disk_with_data_is_taken_only_by_its_serial_number_or_world_wide_name() {
         ("model", named(&|f| f.model = Some("*".into())), false),
         ("serial", named(&|f| f.serial = Some("D".into())), true),
         ("wwn", named(&|f| f.wwn = Some("0x5000c5ab".into())), true),
-        ("wwn of a link", named(&|f| f.wwn = Some("wwn-0x5000c5ab".into())), true),
-        ("another wwn", named(&|f| f.wwn = Some("0x5000c5ac".into())), false),
+        (
+            "wwn of a link",
+            named(&|f| f.wwn = Some("wwn-0x5000c5ab".into())),
+            true,
+        ),
+        (
+            "another wwn",
+            named(&|f| f.wwn = Some("0x5000c5ac".into())),
+            false,
+        ),
     ] {
         let choice = choose(&seen(&disks), &filter);
         assert_eq!(choice.disk.is_some(), taken, "{what}: {choice:?}");
@@ -167,8 +305,14 @@ fn a_disk_with_data_is_taken_only_by_its_serial_number_or_world_wide_name() {
             );
         }
     }
-    let text = choose(&seen(&disks), &filter("")).disk().unwrap_err().to_string();
-    assert!(text.contains("overwrite its first and last 2 MiB with zeroes. Seen:"), "{text}");
+    let text = choose(&seen(&disks), &filter(""))
+        .disk()
+        .unwrap_err()
+        .to_string();
+    assert!(
+        text.contains("overwrite its first and last 2 MiB with zeroes. Seen:"),
+        "{text}"
+    );
     let reason = "refused, it holds data and no operating system (NTFS, 1.07 TB): only install.disk.serial = \"D\" \
                   or install.disk.wwn can name it";
     assert!(text.contains(reason), "{text}");
@@ -176,18 +320,37 @@ fn a_disk_with_data_is_taken_only_by_its_serial_number_or_world_wide_name() {
 
 /// A disk with XFS in its partition.
 fn partitioned(name: &str, boots: bool) -> Disk {
-    let table = Signature { table: Some(Table { partitions: 1, boots }), ..signature(Kind::DosTable) };
+    let table = Signature {
+        table: Some(Table {
+            partitions: 1,
+            boots,
+        }),
+        ..signature(Kind::DosTable)
+    };
     let partitions = vec![partition("x1", vec![signature(Kind::Xfs)])];
-    Disk { contents: Contents::Read(vec![table]), partitions, ..disk(name, 10) }
+    Disk {
+        contents: Contents::Read(vec![table]),
+        partitions,
+        ..disk(name, 10)
+    }
 }
 
 #[test]
 fn an_old_system_is_not_taken_because_the_servers_own_is_not_known() {
     let disks = [partitioned("sda", true), disk("sdb", 20)];
-    let debian = Look { system: Some("Debian 7 on ext3".into()), ..Look::default() };
+    let debian = Look {
+        system: Some("Debian 7 on ext3".into()),
+        ..Look::default()
+    };
     let looks = [(disks[1].clone(), debian)];
     for pick in ["", "smallest", "largest"] {
-        let choice = choose(&Seen { looks: &looks, ..seen(&disks) }, &filter(pick));
+        let choice = choose(
+            &Seen {
+                looks: &looks,
+                ..seen(&disks)
+            },
+            &filter(pick),
+        );
         let text = choice.disk().expect_err(pick).to_string();
         let (start, end) = (
             "/dev/sda (a machine starts from it, and it holds no system that is known here: xfs, 1.0 GB) may be the",
@@ -206,9 +369,17 @@ fn no_disk_is_chosen_while_one_of_the_servers_own_is_in_doubt() {
         ("unreadable", unreadable, true),
         ("twin", |d| d.wwn = Some("W".into()), true),
         ("read-only", |d| d.read_only = true, true),
-        ("a system that is not known", |d| *d = partitioned("sda", true), true),
+        (
+            "a system that is not known",
+            |d| *d = partitioned("sda", true),
+            true,
+        ),
         ("data", |d| *d = partitioned("sda", false), false),
-        ("udev is silent", |d| d.unasked = Some("exit code 2".into()), true),
+        (
+            "udev is silent",
+            |d| d.unasked = Some("exit code 2".into()),
+            true,
+        ),
         (
             "unreadable, on USB",
             |d| {
@@ -229,8 +400,18 @@ fn no_disk_is_chosen_while_one_of_the_servers_own_is_in_doubt() {
         ("too small", |d| d.size = 1 << 30, false),
     ];
     for (what, change, doubt) in cases {
-        let own = Disk { serial: Some("OWN".into()), ..disk("sdb", 20) };
-        let mut disks = [disk("sda", 10), own, Disk { wwn: Some("W".into()), ..disk("sdz", 1) }];
+        let own = Disk {
+            serial: Some("OWN".into()),
+            ..disk("sdb", 20)
+        };
+        let mut disks = [
+            disk("sda", 10),
+            own,
+            Disk {
+                wwn: Some("W".into()),
+                ..disk("sdz", 1)
+            },
+        ];
         change(&mut disks[0]);
         let choice = choose(&seen(&disks), &filter("largest"));
         assert_eq!(choice.disk.is_none(), doubt, "{what}: {choice:?}");
@@ -240,9 +421,15 @@ fn no_disk_is_chosen_while_one_of_the_servers_own_is_in_doubt() {
                 "/dev/sda (",
                 "name the system disk by its own serial number (install.disk.serial) or world",
             );
-            assert!(text.starts_with(start) && text.contains(way), "{what}: {text}");
+            assert!(
+                text.starts_with(start) && text.contains(way),
+                "{what}: {text}"
+            );
         }
-        let by_serial = DiskFilter { serial: Some("OWN".into()), ..filter("") };
+        let by_serial = DiskFilter {
+            serial: Some("OWN".into()),
+            ..filter("")
+        };
         assert_eq!(chosen(&disks, &by_serial).as_deref(), Some("sdb"), "{what}");
     }
 }
@@ -250,25 +437,57 @@ fn no_disk_is_chosen_while_one_of_the_servers_own_is_in_doubt() {
 #[test]
 fn a_look_that_failed_and_a_disk_that_is_late_are_doubt_too() {
     let disks = [disk("sda", 10), disk("sdb", 20)];
-    let look = Look { doubt: Some("/dev/sda1 can't be looked into: EIO".into()), ..Look::default() };
-    let (looks, late) = ([(disks[0].clone(), look)], ["0:0:0:0 (\"LOGICAL VOLUME\")".to_owned()]);
+    let look = Look {
+        doubt: Some("/dev/sda1 can't be looked into: EIO".into()),
+        ..Look::default()
+    };
+    let (looks, late) = (
+        [(disks[0].clone(), look)],
+        ["0:0:0:0 (\"LOGICAL VOLUME\")".to_owned()],
+    );
     for (seen, wanted) in [
         (
-            Seen { looks: &looks, ..seen(&disks) },
+            Seen {
+                looks: &looks,
+                ..seen(&disks)
+            },
             "/dev/sda (it may carry a finished installation: /dev/sda1 can't be",
         ),
         (
-            Seen { late: &late, ..seen(&disks) },
+            Seen {
+                late: &late,
+                ..seen(&disks)
+            },
             "the SCSI disk 0:0:0:0 (\"LOGICAL VOLUME\") (it has no block device)",
         ),
     ] {
-        let text = choose(&seen, &filter("largest")).disk().unwrap_err().to_string();
+        let text = choose(&seen, &filter("largest"))
+            .disk()
+            .unwrap_err()
+            .to_string();
         assert!(text.starts_with(wanted), "{text}");
     }
-    let told = Seen { looks: &looks, reinstall: true, ..seen(&disks) };
-    assert!(choose(&told, &filter("largest")).disk.is_some(), "a person said that it may be overwritten");
-    let choice = choose(&Seen { late: &late, ..seen(&disks) }, &filter("largest"));
-    assert!(choice.table[2].ends_with("refused, it has no block device"), "{:?}", choice.table);
+    let told = Seen {
+        looks: &looks,
+        reinstall: true,
+        ..seen(&disks)
+    };
+    assert!(
+        choose(&told, &filter("largest")).disk.is_some(),
+        "a person said that it may be overwritten"
+    );
+    let choice = choose(
+        &Seen {
+            late: &late,
+            ..seen(&disks)
+        },
+        &filter("largest"),
+    );
+    assert!(
+        choice.table[2].ends_with("refused, it has no block device"),
+        "{:?}",
+        choice.table
+    );
 }
 
 /// A RAID controller gives its own serial number to SCSI, for every volume.
@@ -279,32 +498,80 @@ fn the_serial_number_that_scsi_tells_names_a_disk_that_alone_has_it() {
         scsi_serial: Some(scsi.into()),
         ..disk(name, 20)
     };
-    let by = |serial: &str| DiskFilter { serial: Some(serial.into()), ..filter("") };
-    let disks =
-        [volume("sda", "6005-1", "PBOX"), volume("sdb", "6005-2", "PBOX"), volume("sdc", "5000", "Z1X")];
-    for (serial, wanted) in
-        [("6005-2", Some("sdb")), ("PBOX", None), ("Z1X", Some("sdc")), ("5000", Some("sdc"))]
-    {
+    let by = |serial: &str| DiskFilter {
+        serial: Some(serial.into()),
+        ..filter("")
+    };
+    let disks = [
+        volume("sda", "6005-1", "PBOX"),
+        volume("sdb", "6005-2", "PBOX"),
+        volume("sdc", "5000", "Z1X"),
+    ];
+    for (serial, wanted) in [
+        ("6005-2", Some("sdb")),
+        ("PBOX", None),
+        ("Z1X", Some("sdc")),
+        ("5000", Some("sdc")),
+    ] {
         assert_eq!(chosen(&disks, &by(serial)).as_deref(), wanted, "{serial}");
     }
-    assert_eq!(chosen(&disks[1..], &by("PBOX")).as_deref(), Some("sdb"), "alone");
+    assert_eq!(
+        chosen(&disks[1..], &by("PBOX")).as_deref(),
+        Some("sdb"),
+        "alone"
+    );
 }
 
 /// If the volume that was meant has failed, the remaining one is the only one with the controller's number.
 #[test]
 fn the_controllers_serial_number_takes_neither_data_nor_a_disk_beside_one_in_doubt() {
-    let volume = |of: Disk| Disk { serial: Some("6005-2".into()), scsi_serial: Some("PBOX".into()), ..of };
-    let broken = Disk { contents: Contents::Unreadable("EIO".into()), ..disk("sdb", 20) };
-    let (data, blank) = (vec![volume(ntfs("sda"))], vec![volume(disk("sda", 20)), broken]);
-    let networked = vec![Disk { networked: true, ..volume(disk("sda", 20)) }];
+    let volume = |of: Disk| Disk {
+        serial: Some("6005-2".into()),
+        scsi_serial: Some("PBOX".into()),
+        ..of
+    };
+    let broken = Disk {
+        contents: Contents::Unreadable("EIO".into()),
+        ..disk("sdb", 20)
+    };
+    let (data, blank) = (
+        vec![volume(ntfs("sda"))],
+        vec![volume(disk("sda", 20)), broken],
+    );
+    let networked = vec![Disk {
+        networked: true,
+        ..volume(disk("sda", 20))
+    }];
     for (what, disks, refusal) in [
-        ("data", data, "only install.disk.serial = \"6005-2\" or install.disk.wwn can name it"),
-        ("doubt", blank, "name the system disk by its own serial number (install.disk.serial) or"),
-        ("a network", networked, "it is reached over iSCSI or Fibre Channel"),
+        (
+            "data",
+            data,
+            "only install.disk.serial = \"6005-2\" or install.disk.wwn can name it",
+        ),
+        (
+            "doubt",
+            blank,
+            "name the system disk by its own serial number (install.disk.serial) or",
+        ),
+        (
+            "a network",
+            networked,
+            "it is reached over iSCSI or Fibre Channel",
+        ),
     ] {
-        let by = |serial: &str| DiskFilter { serial: Some(serial.into()), ..filter("") };
-        let text = choose(&seen(&disks), &by("PBOX")).disk().expect_err(what).to_string();
+        let by = |serial: &str| DiskFilter {
+            serial: Some(serial.into()),
+            ..filter("")
+        };
+        let text = choose(&seen(&disks), &by("PBOX"))
+            .disk()
+            .expect_err(what)
+            .to_string();
         assert!(text.contains(refusal), "{what}: {text}");
-        assert_eq!(chosen(&disks, &by("6005-2")).as_deref(), Some("sda"), "{what}, by its own");
+        assert_eq!(
+            chosen(&disks, &by("6005-2")).as_deref(),
+            Some("sda"),
+            "{what}, by its own"
+        );
     }
 }

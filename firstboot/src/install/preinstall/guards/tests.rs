@@ -19,7 +19,10 @@ fn members_on_another_disk_stop_it() {
         disks[0].partitions = vec![partition("sda2", vec![member(kind, "data", "id-1")])];
         assert!(guard(&disks[0], &disks).is_ok(), "alone on the disk");
         disks[1].partitions = vec![partition("sdb1", vec![member(kind, "data", "id-2")])];
-        assert!(guard(&disks[0], &disks).is_ok(), "another group of that name");
+        assert!(
+            guard(&disks[0], &disks).is_ok(),
+            "another group of that name"
+        );
         disks[1].partitions = vec![partition("sdb1", vec![member(kind, "data", "id-1")])];
         refused(&disks, "of data, which has another member on /dev/sdb");
     }
@@ -40,14 +43,20 @@ fn a_btrfs_over_several_disks_stops_it_unless_all_of_it_is_on_the_disk() {
     assert!(guard(&disks[0], &disks).is_ok(), "another one elsewhere");
     disks[1].partitions = vec![partition("sdb1", vec![over(2, "a")])];
     disks[0].contents = Contents::Read(vec![over(2, "a")]);
-    refused(&disks, "carries btrfs of \"pool\" of pool, which has another member on /dev/sdb");
+    refused(
+        &disks,
+        "carries btrfs of \"pool\" of pool, which has another member on /dev/sdb",
+    );
     disks[1].partitions.clear();
     refused(
         &disks,
         "/dev/sda carries btrfs of \"pool\", which lies on 2 disks or partitions, and only 1 of them is here",
     );
     disks[0].contents = Contents::Read(Vec::new());
-    disks[0].partitions = vec![partition("sda1", vec![over(2, "a")]), partition("sda2", vec![over(2, "a")])];
+    disks[0].partitions = vec![
+        partition("sda1", vec![over(2, "a")]),
+        partition("sda2", vec![over(2, "a")]),
+    ];
     assert!(guard(&disks[0], &disks).is_ok(), "all of it is on the disk");
 }
 
@@ -57,7 +66,10 @@ fn what_the_kernel_runs_on_another_disk_too_stops_it() {
     disks[0].holders = vec!["md0".into(), "dm-0".into()];
     assert!(guard(&disks[0], &disks).is_ok(), "on the disk alone");
     disks[0].together = vec!["sdb".into()];
-    refused(&disks, "/dev/sda is in use by md0, dm-0, which lie on sdb, too");
+    refused(
+        &disks,
+        "/dev/sda is in use by md0, dm-0, which lie on sdb, too",
+    );
 }
 
 #[test]
@@ -67,12 +79,20 @@ fn only_arrays_and_volume_groups_can_be_stopped() {
     let uuid = |wanted: &'static str| move |name: &str| (name == "dm-0").then(|| wanted.to_owned());
     disk.holders.pop();
     assert!(guard_holders(&disk, uuid("LVM-abc")).is_ok());
-    for (kind, holder) in
-        [("CRYPT-LUKS1-abc-x", "dm-0"), ("mpath-3600", "dm-0"), ("part1-mpath-3600", "dm-0"), ("", "dm-0")]
-    {
+    for (kind, holder) in [
+        ("CRYPT-LUKS1-abc-x", "dm-0"),
+        ("mpath-3600", "dm-0"),
+        ("part1-mpath-3600", "dm-0"),
+        ("", "dm-0"),
+    ] {
         let error = guard_holders(&disk, uuid(kind)).unwrap_err();
         assert_eq!(Class::of(&error), Class::Refused);
-        assert!(error.to_string().contains(&format!("/dev/sda is in use by {holder}")), "{error}");
+        assert!(
+            error
+                .to_string()
+                .contains(&format!("/dev/sda is in use by {holder}")),
+            "{error}"
+        );
     }
     disk.holders = vec!["bcache0".into()];
     assert!(guard_holders(&disk, uuid("LVM-abc")).is_err());
@@ -84,7 +104,10 @@ fn a_volume_group_that_is_not_read_may_be_any() {
     disks[0].contents = Contents::Read(vec![member(Kind::LvmPv, "", "")]);
     assert!(guard(&disks[0], &disks).is_ok(), "alone");
     disks[1].contents = Contents::Read(vec![member(Kind::LvmPv, "data", "id-1")]);
-    refused(&disks, "of a volume group that cannot be read, which has another member on /dev/sdb");
+    refused(
+        &disks,
+        "of a volume group that cannot be read, which has another member on /dev/sdb",
+    );
     disks.swap(0, 1);
     disks[0].name = "sda".into();
     disks[1].name = "sdb".into();
@@ -97,7 +120,13 @@ fn a_volume_group_that_is_not_read_may_be_any() {
 fn pools_whose_id_is_unknown_count_as_one() {
     let mut disks = [disk("sda", 10), disk("sdb", 10)];
     for disk in &mut disks {
-        disk.partitions = vec![partition("x1", vec![Signature { group: None, ..member(Kind::Zfs, "", "") }])];
+        disk.partitions = vec![partition(
+            "x1",
+            vec![Signature {
+                group: None,
+                ..member(Kind::Zfs, "", "")
+            }],
+        )];
     }
     refused(&disks, "ZFS label of a set");
 }
@@ -106,7 +135,10 @@ fn pools_whose_id_is_unknown_count_as_one() {
 fn a_group_of_the_vendors_name_elsewhere_stops_it() {
     let mut disks = [disk("sda", 10), disk("sdb", 10)];
     disks[0].partitions = vec![partition("sda2", vec![member(Kind::LvmPv, "pve", "old")])];
-    assert!(guard(&disks[0], &disks).is_ok(), "on the disk itself it is cleared");
+    assert!(
+        guard(&disks[0], &disks).is_ok(),
+        "on the disk itself it is cleared"
+    );
     disks[1].partitions = vec![partition("sdb2", vec![member(Kind::LvmPv, "pve", "other")])];
     refused(&disks, "/dev/sdb carries LVM physical volume of \"pve\"");
 }
@@ -121,13 +153,20 @@ fn groups_that_lvm_sees_are_stopped_or_stop_it() {
         ("  pve,/dev/sda2\n", Some(&["pve"][..])),
         ("  old,/dev/md0\n  old,/dev/sda2\n", Some(&["old"][..])),
         ("  data,/dev/md1\n", Some(&[][..])),
-        ("  data,/dev/sda2\n  data,unknown device\n", Some(&["data"][..])),
+        (
+            "  data,/dev/sda2\n  data,unknown device\n",
+            Some(&["data"][..]),
+        ),
         ("  data,/dev/sda2\n  data,/dev/sdb1\n", None),
         ("  pve,/dev/sda2\n  pve,/dev/md1\n", None),
         ("  pve,/dev/sda21\n", None),
     ] {
         let found = guard_groups(&disk, vgs);
-        assert_eq!(found.as_ref().ok().map(Vec::len), stopped.map(<[_]>::len), "{vgs:?}: {found:?}");
+        assert_eq!(
+            found.as_ref().ok().map(Vec::len),
+            stopped.map(<[_]>::len),
+            "{vgs:?}: {found:?}"
+        );
         match (found, stopped) {
             (Ok(found), Some(stopped)) => assert_eq!(found, stopped, "{vgs:?}"),
             (found, _) => assert_eq!(Class::of(&found.unwrap_err()), Class::Refused, "{vgs:?}"),
@@ -138,16 +177,44 @@ fn groups_that_lvm_sees_are_stopped_or_stop_it() {
 #[test]
 fn a_group_that_lvm_must_see_and_does_not_stops_it() {
     let pv = || member(Kind::LvmPv, "data", "id");
-    let table = Signature { table: Some(Table { partitions: 1, boots: false }), ..signature(Kind::DosTable) };
+    let table = Signature {
+        table: Some(Table {
+            partitions: 1,
+            boots: false,
+        }),
+        ..signature(Kind::DosTable)
+    };
     for (what, whole, part, vgs, stops) in [
         ("listed", vec![], vec![pv()], "  data,/dev/sda1\n", false),
         ("not listed", vec![], vec![pv()], "", true),
-        ("no line of vgs", vec![], vec![], "  No volume groups found\n", true),
-        ("in an array", vec![], vec![pv(), signature(Kind::MdRaid)], "", false),
-        ("in front of partitions", vec![pv(), table], vec![], "", false),
+        (
+            "no line of vgs",
+            vec![],
+            vec![],
+            "  No volume groups found\n",
+            true,
+        ),
+        (
+            "in an array",
+            vec![],
+            vec![pv(), signature(Kind::MdRaid)],
+            "",
+            false,
+        ),
+        (
+            "in front of partitions",
+            vec![pv(), table],
+            vec![],
+            "",
+            false,
+        ),
     ] {
         let partitions = vec![partition("sda1", part)];
-        let disk = Disk { contents: Contents::Read(whole), partitions, ..disk("sda", 10) };
+        let disk = Disk {
+            contents: Contents::Read(whole),
+            partitions,
+            ..disk("sda", 10)
+        };
         let found = guard_groups(&disk, vgs);
         assert_eq!(found.is_err(), stops, "{what}: {found:?}");
     }
@@ -157,9 +224,16 @@ fn a_group_that_lvm_must_see_and_does_not_stops_it() {
 fn a_finished_installation_needs_the_word() {
     let (sda, sdb) = (disk("sda", 10), disk("sdb", 10));
     let look = |builds: &[&str], doubt: Option<&str>| {
-        let installed = |build: &&str| Installation { build: Some((*build).into()), site: Some("X".into()) };
+        let installed = |build: &&str| Installation {
+            build: Some((*build).into()),
+            site: Some("X".into()),
+        };
         let installed = builds.iter().map(installed).collect();
-        Look { installed, doubt: doubt.map(Into::into), ..Look::default() }
+        Look {
+            installed,
+            doubt: doubt.map(Into::into),
+            ..Look::default()
+        }
     };
     let on = |disk: &Disk, builds: &[&str]| (disk.clone(), look(builds, None));
     let doubt = |disk: &Disk| (disk.clone(), look(&[], Some("EIO")));
@@ -171,15 +245,27 @@ fn a_finished_installation_needs_the_word() {
             vec![on(&sda, &["bb", "aa"])],
             Some("/dev/sda carries the finished installation of this very build"),
         ),
-        ("another build here", vec![on(&sda, &["bb"])], Some("of the build bb of the site \"X\"")),
-        ("nobody knows", vec![doubt(&sda)], Some("carries perhaps a finished installation (EIO)")),
+        (
+            "another build here",
+            vec![on(&sda, &["bb"])],
+            Some("of the build bb of the site \"X\""),
+        ),
+        (
+            "nobody knows",
+            vec![doubt(&sda)],
+            Some("carries perhaps a finished installation (EIO)"),
+        ),
         ("nobody knows of another disk", vec![doubt(&sdb)], None),
         (
             "this build on another disk",
             vec![on(&sdb, &["aa"])],
             Some("/dev/sdb carries the finished installation of this very build"),
         ),
-        ("another build on another disk", vec![on(&sdb, &["bb"])], None),
+        (
+            "another build on another disk",
+            vec![on(&sdb, &["bb"])],
+            None,
+        ),
     ] {
         let refused = guard_installation(&sda, &found, "aa", false).map_err(|error| {
             assert_eq!(Class::of(&error), Class::Refused);
@@ -189,6 +275,9 @@ fn a_finished_installation_needs_the_word() {
             None => assert_eq!(refused, Ok(()), "{what}"),
             Some(wanted) => assert!(refused.unwrap_err().contains(wanted), "{what}"),
         }
-        assert!(guard_installation(&sda, &found, "aa", true).is_ok(), "{what}");
+        assert!(
+            guard_installation(&sda, &found, "aa", true).is_ok(),
+            "{what}"
+        );
     }
 }

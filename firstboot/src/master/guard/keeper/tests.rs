@@ -9,11 +9,18 @@ const PINNED: u32 = 103;
 
 fn terms() -> Terms {
     let guests = [(LOCAL, Handling::Local), (PINNED, Handling::Pinned)].into();
-    Terms { guests, local_grace: AT(600), is_exempt: false }
+    Terms {
+        guests,
+        local_grace: AT(600),
+        is_exempt: false,
+    }
 }
 
 fn exempt() -> Terms {
-    Terms { is_exempt: true, ..terms() }
+    Terms {
+        is_exempt: true,
+        ..terms()
+    }
 }
 
 /// A node whose heartbeat with [`terms`] was last answered at 100 s.
@@ -32,7 +39,10 @@ fn answer(kept: &mut Kept, at: u64) {
 }
 
 fn running(kept: &Kept, quorate_at: Duration, now: u64) -> Vec<u32> {
-    [SHARED, LOCAL, PINNED].into_iter().filter(|id| kept.may_run(*id, quorate_at, AT(now))).collect()
+    [SHARED, LOCAL, PINNED]
+        .into_iter()
+        .filter(|id| kept.may_run(*id, quorate_at, AT(now)))
+        .collect()
 }
 
 #[test]
@@ -75,7 +85,14 @@ fn freezing_stops_once_a_master_has_heard_of_it_and_resumes_at_once() {
 #[test]
 fn a_guest_that_was_never_to_be_frozen_gets_its_whole_grace_when_that_changes() {
     let mut kept = leased();
-    kept.announce(Terms { guests: [(LOCAL, Handling::Pinned)].into(), ..Terms::default() }, NEVER, AT(101));
+    kept.announce(
+        Terms {
+            guests: [(LOCAL, Handling::Pinned)].into(),
+            ..Terms::default()
+        },
+        NEVER,
+        AT(101),
+    );
     answer(&mut kept, 102);
 
     kept.announce(terms(), NEVER, AT(103));

@@ -56,7 +56,11 @@ fn start(node: &Node) -> Result<Process<'_, Machine<'_>>> {
     // A watchdog that the last guard has left armed still protects the guests, and must keep its driver.
     let is_armed = last.as_ref().is_some_and(|last| last.guests.is_armed);
     if root.is_machine() && node.site.master.wants_watchdog() && !is_armed {
-        watchdog::load_driver(root, &Host::new(|_| ()), node.site.guests.wants_hardware_watchdog());
+        watchdog::load_driver(
+            root,
+            &Host::new(|_| ()),
+            node.site.guests.wants_hardware_watchdog(),
+        );
     }
 
     let mut process = Process::new(&node.site, &node.place, machine, seat, last)?;

@@ -52,31 +52,57 @@ impl<P: Platform> Process<'_, P> {
     /// Makes the founder the first voter, once every member has an election daemon.
     fn begin_voting(&mut self) -> Result<()> {
         let members = self.report.members.as_ref();
-        let are_all_heard = members.is_some_and(|all| all.len() > 1 && all.is_subset(&self.those(|_| true)));
+        let are_all_heard =
+            members.is_some_and(|all| all.len() > 1 && all.is_subset(&self.those(|_| true)));
         if !(are_all_heard && self.report.may_begin && self.has_address) {
             return Ok(());
         }
 
         let me = self.seat.me;
         self.serves = Some(FIRST);
-        self.seat.guard.begin_at(Ballot { reign: FIRST, to: Some(me) }, self.serves);
+        self.seat.guard.begin_at(
+            Ballot {
+                reign: FIRST,
+                to: Some(me),
+            },
+            self.serves,
+        );
         self.publish()?;
 
         let cluster = u32::try_from(self.platform.draw().0 >> 32)?;
         let voters = Voters::new([me], me);
-        self.seat.adopt(Roster { cluster, version: (FIRST, 1), founder: me, voters, is_forced: false })
+        self.seat.adopt(Roster {
+            cluster,
+            version: (FIRST, 1),
+            founder: me,
+            voters,
+            is_forced: false,
+        })
     }
 
     fn is_site_shutdown(&self, now: Duration) -> bool {
-        let Some(roster) = &self.seat.roster else { return false };
+        let Some(roster) = &self.seat.roster else {
+            return false;
+        };
         let own = self.card();
-        let others = self.seat.peers.iter().filter(|(id, peer)| peer.lives(now) && roster.voters.has(**id));
+        let others = self
+            .seat
+            .peers
+            .iter()
+            .filter(|(id, peer)| peer.lives(now) && roster.voters.has(**id));
         halt::is_site_shutdown(others.map(|(_, peer)| &peer.card).chain([&own]))
     }
 
     /// Tells the sender of a heartbeat that this node votes for no Master, if that is so.
-    pub(super) fn answer_without_master(&mut self, from: MachineId, heartbeat: Nonce) -> Result<()> {
-        match self.seat.answer_heartbeat(from, heartbeat, self.platform.now()) {
+    pub(super) fn answer_without_master(
+        &mut self,
+        from: MachineId,
+        heartbeat: Nonce,
+    ) -> Result<()> {
+        match self
+            .seat
+            .answer_heartbeat(from, heartbeat, self.platform.now())
+        {
             Some(answer) => self.send(Some(from), answer),
             None => Ok(()),
         }
@@ -85,7 +111,10 @@ impl<P: Platform> Process<'_, P> {
     /// Prolongs the guests' lease if a majority has confirmed that there is no Master that could take them.
     pub(super) fn prolong_lease_without_master(&mut self) {
         if let Some(heartbeat) = self.seat.leaderless_heartbeat() {
-            self.keeper.kept.life.prolong(heartbeat, self.platform.now());
+            self.keeper
+                .kept
+                .life
+                .prolong(heartbeat, self.platform.now());
         }
     }
 
@@ -93,9 +122,9 @@ impl<P: Platform> Process<'_, P> {
     pub(super) fn forget_removed(&mut self) {
         if let (Some(members), Some(roster)) = (&self.report.members, &self.seat.roster) {
             let now = self.platform.now();
-            self.seat
-                .peers
-                .retain(|id, peer| peer.lives(now) || members.contains(id) || roster.voters.has(*id));
+            self.seat.peers.retain(|id, peer| {
+                peer.lives(now) || members.contains(id) || roster.voters.has(*id)
+            });
         }
     }
 }

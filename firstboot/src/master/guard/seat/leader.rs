@@ -42,20 +42,35 @@ impl Seat {
         }
 
         let keeps_voters = membership.is_site_shutdown && !is_left_out("keep-voters");
-        let keeps_vote =
-            |id: &MachineId| !self.has_left(*id, now) || keeps_voters && memory.roster.voters.has(*id);
-        let followers =
-            self.peers.iter().filter(|(_, peer)| peer.lives(now) && peer.card.ballot == memory.ballot);
+        let keeps_vote = |id: &MachineId| {
+            !self.has_left(*id, now) || keeps_voters && memory.roster.voters.has(*id)
+        };
+        let followers = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.lives(now) && peer.card.ballot == memory.ballot);
         let present = membership.members.map(|members| Present {
             members: members.iter().copied().filter(keeps_vote).collect(),
             is_founder_removed: !members.contains(&memory.roster.founder),
             witness: membership.has_witness.then_some(witness::ID),
             followers: followers.map(|(id, _)| *id).chain([self.me]).collect(),
         });
-        let Some(next) = memory.roster.next(self.me, memory.ballot.reign, present.as_ref()) else { return };
+        let Some(next) = memory
+            .roster
+            .next(self.me, memory.ballot.reign, present.as_ref())
+        else {
+            return;
+        };
 
         // The Master counts its own vote under the new set, so it must not be able to forget that set.
-        if self.disk.write(Memory { roster: next.clone(), ..memory }).is_ok() {
+        if self
+            .disk
+            .write(Memory {
+                roster: next.clone(),
+                ..memory
+            })
+            .is_ok()
+        {
             self.guard.set_voters(next.voters.clone());
             self.roster = Some(next);
         }
@@ -64,7 +79,11 @@ impl Seat {
     /// Has this node been shutting down for longer than [`LEAVING_GRACE`]?
     fn has_left(&self, id: MachineId, now: Duration) -> bool {
         let is_leaving = self.peers.get(&id).is_some_and(|peer| peer.card.is_leaving);
-        is_leaving && self.leaving_since.get(&id).is_none_or(|since| now >= *since + LEAVING_GRACE)
+        is_leaving
+            && self
+                .leaving_since
+                .get(&id)
+                .is_none_or(|since| now >= *since + LEAVING_GRACE)
     }
 
     /// On the Master: must it resign and win a later term, because a node has voted beyond this one?
@@ -74,8 +93,12 @@ impl Seat {
     pub fn is_new_term_due(&mut self, membership: Membership, now: Duration) -> bool {
         let ballot = self.guard.ballot();
         let should_vote = |id: &MachineId| {
-            self.roster.as_ref().is_some_and(|roster| roster.voters.has(*id))
-                || membership.members.is_some_and(|members| members.contains(id))
+            self.roster
+                .as_ref()
+                .is_some_and(|roster| roster.voters.has(*id))
+                || membership
+                    .members
+                    .is_some_and(|members| members.contains(id))
                 || membership.has_witness && *id == witness::ID
         };
         let is_refused = self.peers.iter().any(|(id, peer)| {
@@ -102,11 +125,19 @@ impl Seat {
 
     /// `cias promote --alone`: makes this node the only voter. The caller has resigned.
     pub fn promote_alone(&mut self) -> Result<()> {
-        let Some(roster) = &self.roster else { return Ok(()) };
+        let Some(roster) = &self.roster else {
+            return Ok(());
+        };
         let forced = roster.forced(self.me, self.guard.ballot().reign);
 
         self.waits_for_peer = false;
-        self.guard.begin_at(Ballot { reign: forced.version.0, to: Some(self.me) }, None);
+        self.guard.begin_at(
+            Ballot {
+                reign: forced.version.0,
+                to: Some(self.me),
+            },
+            None,
+        );
         self.adopt(forced)
     }
 }

@@ -29,20 +29,37 @@ impl Seat {
     pub fn count_answers_to(&mut self, heartbeat: Nonce, now: Duration) {
         let is_free = self.guard.has_been_free_for(Duration::ZERO, now) && !self.waits_for_peer;
         let voters = BTreeSet::from([self.me]);
-        self.free_votes = is_free.then_some(FreeVotes { heartbeat, sent: now, voters });
+        self.free_votes = is_free.then_some(FreeVotes {
+            heartbeat,
+            sent: now,
+            voters,
+        });
     }
 
     /// The answer to another node's heartbeat, if this node has not voted for a while.
-    pub fn answer_heartbeat(&self, from: MachineId, heartbeat: Nonce, now: Duration) -> Option<Message> {
-        let is_known = self.roster.is_some() && self.peers.get(&from).is_some_and(|peer| peer.lives(now));
+    pub fn answer_heartbeat(
+        &self,
+        from: MachineId,
+        heartbeat: Nonce,
+        now: Duration,
+    ) -> Option<Message> {
+        let is_known =
+            self.roster.is_some() && self.peers.get(&from).is_some_and(|peer| peer.lives(now));
         let is_free = self.guard.has_been_free_for(FREE_FOR, now);
-        (is_known && is_free).then_some(Message::Vote { reign: NO_TERM, round: heartbeat })
+        (is_known && is_free).then_some(Message::Vote {
+            reign: NO_TERM,
+            round: heartbeat,
+        })
     }
 
     /// Counts a message if it answers the last heartbeat in time.
     pub(super) fn count_free_vote(&mut self, from: MachineId, message: Message, now: Duration) {
         if let Some(free) = &mut self.free_votes
-            && message == (Message::Vote { reign: NO_TERM, round: free.heartbeat })
+            && message
+                == (Message::Vote {
+                    reign: NO_TERM,
+                    round: free.heartbeat,
+                })
             && now < free.sent + ANSWER_TIMEOUT
         {
             free.voters.insert(from);
@@ -52,6 +69,9 @@ impl Seat {
     /// The last heartbeat, if a majority has confirmed that there was no Master when it was sent.
     pub fn leaderless_heartbeat(&self) -> Option<Nonce> {
         let (free, roster) = (self.free_votes.as_ref()?, self.roster.as_ref()?);
-        roster.voters.is_majority(&free.voters).then_some(free.heartbeat)
+        roster
+            .voters
+            .is_majority(&free.voters)
+            .then_some(free.heartbeat)
     }
 }

@@ -13,7 +13,11 @@ pub(super) const SERVERS: usize = WITNESS + 1;
 
 /// The machine id of the server with this number.
 pub(super) fn id(server: usize) -> MachineId {
-    if server == WITNESS { witness::ID } else { MachineId([u8::try_from(server).unwrap_or_default(); 16]) }
+    if server == WITNESS {
+        witness::ID
+    } else {
+        MachineId([u8::try_from(server).unwrap_or_default(); 16])
+    }
 }
 
 /// The number of the server with this machine id.
@@ -75,6 +79,8 @@ impl Group {
 
     /// All its subsets but the empty one.
     pub fn subsets(self) -> impl Iterator<Item = Self> {
-        (1..=self.0).map(Self).filter(move |subset| self.includes(*subset))
+        (1..=self.0)
+            .map(Self)
+            .filter(move |subset| self.includes(*subset))
     }
 }

@@ -191,7 +191,10 @@ impl Platform for SimulatedMachine {
 
     /// A guest's process has the guest's number.
     fn running_guests(&self) -> BTreeMap<u32, Pid> {
-        self.guests.keys().map(|guest| (*guest, Pid::from_raw(guest.cast_signed()))).collect()
+        self.guests
+            .keys()
+            .map(|guest| (*guest, Pid::from_raw(guest.cast_signed())))
+            .collect()
     }
 
     fn signal(&mut self, process: Pid, signal: Signal) {

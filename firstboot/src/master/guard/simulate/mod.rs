@@ -42,7 +42,12 @@ impl Request {
 /// Does all runs. `progress` hears how many are done.
 pub fn simulate(request: &Request, progress: impl Fn(u64) + Sync) -> Result<Report> {
     let run = |index| world::run(&request.plan(index), false);
-    let outcomes = runs::all(request.runs, run, |outcome| outcome.broken.is_some(), progress)?;
+    let outcomes = runs::all(
+        request.runs,
+        run,
+        |outcome| outcome.broken.is_some(),
+        progress,
+    )?;
     Ok(Report::of(request, &outcomes))
 }
 

@@ -110,11 +110,21 @@ pub(super) struct Step {
 
 impl Step {
     pub fn fault(from: Duration, until: Duration, target: Target, fault: Fault) -> Self {
-        Self { from, until, target, action: Action::Fault(fault) }
+        Self {
+            from,
+            until,
+            target,
+            action: Action::Fault(fault),
+        }
     }
 
     pub fn command(from: Duration, target: Target, command: Command) -> Self {
-        Self { from, until: from + Duration::from_secs(40), target, action: Action::Command(command) }
+        Self {
+            from,
+            until: from + Duration::from_secs(40),
+            target,
+            action: Action::Command(command),
+        }
     }
 }
 
@@ -187,12 +197,26 @@ impl Plan {
         let drawn = [2, 2, 3, 3, 3, 4, 5][rng.usize(..7)];
         let nodes = nodes.map_or(drawn, usize::from);
         let has_witness = rng.u8(..5) < 2;
-        let mut dice = Dice { rng, nodes, has_witness };
-        let mut plan = Self { seed, has_witness, defect, ..Self::scripted(nodes, Vec::new()) };
+        let mut dice = Dice {
+            rng,
+            nodes,
+            has_witness,
+        };
+        let mut plan = Self {
+            seed,
+            has_witness,
+            defect,
+            ..Self::scripted(nodes, Vec::new())
+        };
 
         match dice.rng.u8(..18) {
             0 if nodes > 2 => {
-                plan.steps.push(Step::fault(dice.start(), NEVER, Target::Master, Fault::PowerCut));
+                plan.steps.push(Step::fault(
+                    dice.start(),
+                    NEVER,
+                    Target::Master,
+                    Fault::PowerCut,
+                ));
                 plan.is_measured = true;
                 return plan;
             }
@@ -231,7 +255,13 @@ impl Plan {
 
     /// When the last fault is over, or begins if it never ends.
     pub(super) fn calm_after(&self) -> Duration {
-        let ends = self.steps.iter().map(|step| if step.until == NEVER { step.from } else { step.until });
+        let ends = self.steps.iter().map(|step| {
+            if step.until == NEVER {
+                step.from
+            } else {
+                step.until
+            }
+        });
         ends.max().unwrap_or(FORMED)
     }
 

@@ -65,7 +65,8 @@ impl Kernel {
             Some(Defect::LongGate) => Duration::from_secs(10),
             _ => Timing::default().gate,
         };
-        let is_young = |stamp: Option<Duration>| stamp.is_some_and(|at| clock.saturating_sub(at) < term);
+        let is_young =
+            |stamp: Option<Duration>| stamp.is_some_and(|at| clock.saturating_sub(at) < term);
         (0..SLOTS).any(|slot| self.grants[slot] && is_young(self.stamps[slot]))
     }
 
@@ -142,12 +143,18 @@ impl<'s> Server<'s> {
 
     /// The daemon's view, unless the daemon is silent.
     pub fn fresh_view(&self, now: Duration) -> Option<Rc<View>> {
-        self.boot.view.clone().filter(|view| self.clock(now).saturating_sub(view.at) < FRESH)
+        self.boot
+            .view
+            .clone()
+            .filter(|view| self.clock(now).saturating_sub(view.at) < FRESH)
     }
 
     pub fn power_on(&mut self, now: Duration, rng: &mut fastrand::Rng) {
         self.boot.is_on = true;
-        self.boot.machine.clock = Clock { booted: now, speed: rng.u32(990..=1010) };
+        self.boot.machine.clock = Clock {
+            booted: now,
+            speed: rng.u32(990..=1010),
+        };
         self.boot.machine.timeline.borrow_mut().rng = rng.fork();
         self.boot.respawn = Some(now);
     }
@@ -159,7 +166,12 @@ impl<'s> Server<'s> {
         self.boot.machine.timeline.borrow_mut().effects.clear();
     }
 
-    pub fn start_daemon(&mut self, site: &'s Site, now: Duration, defect: Option<Defect>) -> Result<()> {
+    pub fn start_daemon(
+        &mut self,
+        site: &'s Site,
+        now: Duration,
+        defect: Option<Defect>,
+    ) -> Result<()> {
         let machine = &mut self.boot.machine;
         machine.timeline.borrow_mut().now = now;
         self.boot.inbox = Inbox::new(now);
@@ -176,7 +188,15 @@ impl<'s> Server<'s> {
         let serves = last.as_ref().and_then(|last| last.serves);
         let is_boot = last.is_none() && self.number != WITNESS;
         let votes = self.disk.votes.clone();
-        let seat = Seat::new(id(self.number), votes, machine.disk(), serves, is_boot, draw, started);
+        let seat = Seat::new(
+            id(self.number),
+            votes,
+            machine.disk(),
+            serves,
+            is_boot,
+            draw,
+            started,
+        );
         if self.number == WITNESS {
             self.boot.daemon = Some(Daemon::Witness(Box::new(seat)));
             return Ok(());
@@ -189,8 +209,13 @@ impl<'s> Server<'s> {
     }
 
     /// Lends the machine to the node's daemon for one call. Between calls the stand-ins change it.
-    pub fn call<T>(&mut self, call: impl FnOnce(&mut Process<'s, SimulatedMachine>) -> T) -> Option<T> {
-        let Some(Daemon::Node(process)) = &mut self.boot.daemon else { return None };
+    pub fn call<T>(
+        &mut self,
+        call: impl FnOnce(&mut Process<'s, SimulatedMachine>) -> T,
+    ) -> Option<T> {
+        let Some(Daemon::Node(process)) = &mut self.boot.daemon else {
+            return None;
+        };
         std::mem::swap(&mut self.boot.machine, &mut process.platform);
         let result = call(process);
         std::mem::swap(&mut self.boot.machine, &mut process.platform);
@@ -202,9 +227,12 @@ impl<'s> Server<'s> {
         if let Some(Daemon::Witness(seat)) = &mut self.boot.daemon {
             let machine = &self.boot.machine;
             let reply = match body {
-                Body::Letter(letter) => {
-                    Some(witness::answer(seat, from, Rc::unwrap_or_clone(letter), machine.now())?)
-                }
+                Body::Letter(letter) => Some(witness::answer(
+                    seat,
+                    from,
+                    Rc::unwrap_or_clone(letter),
+                    machine.now(),
+                )?),
                 Body::Word(word) => match *word {
                     Word::Pulse(heartbeat, _) => {
                         witness::answer_heartbeat(seat, from, heartbeat, machine.now())
@@ -221,7 +249,9 @@ impl<'s> Server<'s> {
 
         let heard = self.call(|process| match body {
             Body::Letter(letter) => process.hear_letter(from, Rc::unwrap_or_clone(letter)),
-            Body::Word(word) => process.hear_word(from, Rc::unwrap_or_clone(word)).map(|()| false),
+            Body::Word(word) => process
+                .hear_word(from, Rc::unwrap_or_clone(word))
+                .map(|()| false),
             Body::Challenge(_) | Body::Proof(_) => Ok(false),
         });
         heard.unwrap_or(Ok(false))

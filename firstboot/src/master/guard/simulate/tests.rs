@@ -13,7 +13,16 @@ const TWO_MASTERS: &str = "have their ports open at the same time";
 const LOST_WRITES: &str = "serves without what was written in term 2";
 
 fn report(seed: u64, runs: u64, defect: Option<Defect>) -> Report {
-    simulate(&Request { runs, seed, nodes: None, defect }, |_| ()).unwrap()
+    simulate(
+        &Request {
+            runs,
+            seed,
+            nodes: None,
+            defect,
+        },
+        |_| (),
+    )
+    .unwrap()
 }
 
 fn second(number: u64) -> Duration {
@@ -22,7 +31,12 @@ fn second(number: u64) -> Duration {
 
 /// A fault of one node, from one second to another or for ever.
 fn fault(node: usize, fault: Fault, from: u64, until: Option<u64>) -> Step {
-    Step::fault(second(from), until.map_or(NEVER, second), Target::Server(node), fault)
+    Step::fault(
+        second(from),
+        until.map_or(NEVER, second),
+        Target::Server(node),
+        fault,
+    )
 }
 
 fn assert_keeps_all_promises(plan: &Plan) {
@@ -35,7 +49,11 @@ fn assert_needs(precaution: &'static [&'static str], plan: &Plan, wanted: &str) 
     assert_keeps_all_promises(plan);
 
     let outcome = leaving_out(precaution, || world::run(plan, true));
-    assert!(outcome.broken.is_some_and(|broken| broken.contains(wanted)), "{}", outcome.events.join("\n"));
+    assert!(
+        outcome.broken.is_some_and(|broken| broken.contains(wanted)),
+        "{}",
+        outcome.events.join("\n")
+    );
 }
 
 #[test]
@@ -52,7 +70,11 @@ fn a_repaired_founder_that_boots_without_network_needs_the_wait_after_a_boot() {
 #[test]
 fn a_master_that_sends_but_does_not_receive_needs_check_quorum() {
     let plan = Plan::scripted(3, vec![fault(0, Fault::Deaf, 20, None)]);
-    assert_needs(&["check-quorum"], &plan, "no Master, although node1, node2 were connected for 15 s");
+    assert_needs(
+        &["check-quorum"],
+        &plan,
+        "no Master, although node1, node2 were connected for 15 s",
+    );
 }
 
 #[test]
@@ -69,16 +91,25 @@ fn a_node_that_is_cut_off_needs_to_freeze_its_guests() {
 
 #[test]
 fn a_frozen_node_that_is_told_to_leave_its_guests_alone_needs_the_ownership_check() {
-    let steps = vec![fault(2, Fault::Cut, 20, Some(90)), fault(2, Fault::TakeoverLeave, 80, None)];
+    let steps = vec![
+        fault(2, Fault::Cut, 20, Some(90)),
+        fault(2, Fault::TakeoverLeave, 80, None),
+    ];
     // While a local guest still runs there, the daemon would not restart to read the new site file.
-    let plan = Plan { restore: RestoreTime::Minutes(0), ..Plan::scripted(3, steps) };
+    let plan = Plan {
+        restore: RestoreTime::Minutes(0),
+        ..Plan::scripted(3, steps)
+    };
     assert_needs(&["ownership-check"], &plan, "runs twice");
 }
 
 #[test]
 fn candidates_that_asked_in_vain_are_back_in_time_when_the_switch_is() {
     let switch_is_down = Step::fault(second(20), second(29), Target::All, Fault::Cut);
-    assert_keeps_all_promises(&Plan::scripted(3, vec![fault(0, Fault::PowerCut, 20, None), switch_is_down]));
+    assert_keeps_all_promises(&Plan::scripted(
+        3,
+        vec![fault(0, Fault::PowerCut, 20, None), switch_is_down],
+    ));
 }
 
 /// The three nodes that return reach the Master, but are a majority of Proxmox VE without it, with its old files.
@@ -90,7 +121,11 @@ fn nodes_that_return_with_outdated_files_get_no_lease() {
     ];
     for (node, back) in [(0, 110), (1, 120), (2, 130)] {
         steps.push(fault(node, Fault::PowerCut, 20, Some(back)));
-        steps.push(Step::command(second(30), Target::Server(node), Command::Dead));
+        steps.push(Step::command(
+            second(30),
+            Target::Server(node),
+            Command::Dead,
+        ));
     }
     assert_keeps_all_promises(&Plan::scripted(4, steps));
 }
@@ -98,19 +133,33 @@ fn nodes_that_return_with_outdated_files_get_no_lease() {
 /// In a site of two, local guests are never restored. The third node changes that, and must not get them frozen.
 #[test]
 fn a_local_guest_runs_on_when_its_node_is_cut_off_right_after_a_third_one_has_joined() {
-    let steps =
-        vec![Step::command(second(20), Target::Server(2), Command::Join), fault(1, Fault::Cut, 21, None)];
-    assert_keeps_all_promises(&Plan { first_nodes: 2, ..Plan::scripted(3, steps) });
+    let steps = vec![
+        Step::command(second(20), Target::Server(2), Command::Join),
+        fault(1, Fault::Cut, 21, None),
+    ];
+    assert_keeps_all_promises(&Plan {
+        first_nodes: 2,
+        ..Plan::scripted(3, steps)
+    });
 }
 
 /// Nobody has to know a fault to find it: the drawn schedules come upon each one.
 #[test]
 fn drawn_schedules_miss_each_precaution_of_the_election() {
-    let precautions: [(&'static [&'static str], u64); 3] =
-        [(&["wait-after-boot"], 4), (&["check-quorum"], 7), (&["pre-vote"], 5)];
+    let precautions: [(&'static [&'static str], u64); 3] = [
+        (&["wait-after-boot"], 4),
+        (&["check-quorum"], 7),
+        (&["pre-vote"], 5),
+    ];
     for (precaution, first_seed) in precautions {
-        let breaks = |seed: &u64| world::run(&Plan::draw(*seed, None, None), false).broken.is_some();
-        let found = leaving_out(precaution, || (first_seed..first_seed + SEARCHED_SEEDS).find(breaks));
+        let breaks = |seed: &u64| {
+            world::run(&Plan::draw(*seed, None, None), false)
+                .broken
+                .is_some()
+        };
+        let found = leaving_out(precaution, || {
+            (first_seed..first_seed + SEARCHED_SEEDS).find(breaks)
+        });
 
         let seed = found.unwrap_or_else(|| panic!("{precaution:?} is not missed"));
         assert_keeps_all_promises(&Plan::draw(seed, None, None));
@@ -121,12 +170,25 @@ fn drawn_schedules_miss_each_precaution_of_the_election() {
 fn each_defect_is_found() {
     let master_is_cut_off = Plan::scripted(3, vec![fault(0, Fault::Cut, 20, None)]);
     let daemons_stall = Plan {
-        noise: Noise { stall: second(9), ..Noise::default() },
-        ..Plan::scripted(3, vec![Step::command(second(300), Target::Server(0), Command::Release)])
+        noise: Noise {
+            stall: second(9),
+            ..Noise::default()
+        },
+        ..Plan::scripted(
+            3,
+            vec![Step::command(
+                second(300),
+                Target::Server(0),
+                Command::Release,
+            )],
+        )
     };
     let voter_restarts = Plan::scripted(
         3,
-        vec![fault(0, Fault::ApartFrom(1), 20, Some(200)), fault(2, Fault::DaemonKilled, 20, Some(200))],
+        vec![
+            fault(0, Fault::ApartFrom(1), 20, Some(200)),
+            fault(2, Fault::DaemonKilled, 20, Some(200)),
+        ],
     );
     let former_master_returns = Plan::scripted(
         3,
@@ -136,8 +198,13 @@ fn each_defect_is_found() {
             fault(2, Fault::PowerCut, 40, Some(45)),
         ],
     );
-    let two_masters_fail =
-        Plan::scripted(3, vec![fault(0, Fault::Cut, 20, Some(40)), fault(1, Fault::PowerCut, 60, None)]);
+    let two_masters_fail = Plan::scripted(
+        3,
+        vec![
+            fault(0, Fault::Cut, 20, Some(40)),
+            fault(1, Fault::PowerCut, 60, None),
+        ],
+    );
 
     for (defect, plan, wanted) in [
         (Defect::NoLease, &master_is_cut_off, TWO_MASTERS),
@@ -148,11 +215,23 @@ fn each_defect_is_found() {
         (Defect::NoCopy, &two_masters_fail, LOST_WRITES),
     ] {
         let breaks = |seed: &u64| {
-            let outcome = world::run(&Plan { seed: *seed, defect: Some(defect), ..plan.clone() }, false);
+            let outcome = world::run(
+                &Plan {
+                    seed: *seed,
+                    defect: Some(defect),
+                    ..plan.clone()
+                },
+                false,
+            );
             outcome.broken.is_some_and(|broken| broken.contains(wanted))
         };
-        let seed = (0..SEARCHED_SEEDS).find(breaks).unwrap_or_else(|| panic!("{defect:?} is not found"));
-        assert_keeps_all_promises(&Plan { seed, ..plan.clone() });
+        let seed = (0..SEARCHED_SEEDS)
+            .find(breaks)
+            .unwrap_or_else(|| panic!("{defect:?} is not found"));
+        assert_keeps_all_promises(&Plan {
+            seed,
+            ..plan.clone()
+        });
     }
 }
 
@@ -162,9 +241,21 @@ fn a_failure_is_shown_with_its_seed_and_schedule() {
     let found = failed.counter_example.as_ref().unwrap();
 
     let shown = failed.show();
-    assert!(shown.contains(&format!("--runs 1 --seed {} --defect no-lease", found.seed)), "{shown}");
-    assert!(found.schedule.len() > 1 && found.schedule.iter().all(|step| shown.contains(step)), "{shown}");
-    assert!(found.events.last().is_some_and(|last| last.ends_with(&found.broken)), "{shown}");
+    assert!(
+        shown.contains(&format!("--runs 1 --seed {} --defect no-lease", found.seed)),
+        "{shown}"
+    );
+    assert!(
+        found.schedule.len() > 1 && found.schedule.iter().all(|step| shown.contains(step)),
+        "{shown}"
+    );
+    assert!(
+        found
+            .events
+            .last()
+            .is_some_and(|last| last.ends_with(&found.broken)),
+        "{shown}"
+    );
 }
 
 #[test]

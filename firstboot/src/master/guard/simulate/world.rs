@@ -98,7 +98,12 @@ pub(super) fn run(plan: &Plan, traced: bool) -> Outcome {
         fqdn: name(server).to_owned(),
     };
     let places: Vec<NodeAddress> = (0..SERVERS).zip(1..).map(place).collect();
-    let server = |(number, place)| Server { number, place, disk: Disk::default(), boot: Boot::default() };
+    let server = |(number, place)| Server {
+        number,
+        place,
+        disk: Disk::default(),
+        boot: Boot::default(),
+    };
 
     let mut world = World {
         plan,
@@ -127,7 +132,13 @@ pub(super) fn run(plan: &Plan, traced: bool) -> Outcome {
 
     let gap = plan.is_measured.then_some(world.longest_gap);
     let World { broken, events, .. } = world;
-    Outcome { seed: plan.seed, nodes: plan.nodes, gap, broken, events: events.unwrap_or_default() }
+    Outcome {
+        seed: plan.seed,
+        nodes: plan.nodes,
+        gap,
+        broken,
+        events: events.unwrap_or_default(),
+    }
 }
 
 impl<'s> World<'s> {
@@ -154,7 +165,12 @@ impl<'s> World<'s> {
     fn run_server(&mut self, at: usize) {
         self.apply_effects(at);
         let server = &self.servers[at];
-        if server.boot.kernel.reset_at.is_some_and(|due| server.clock(self.now) >= due) {
+        if server
+            .boot
+            .kernel
+            .reset_at
+            .is_some_and(|due| server.clock(self.now) >= due)
+        {
             self.power_off(at, "is reset by its watchdog");
             return;
         }
@@ -181,7 +197,10 @@ impl<'s> World<'s> {
     fn follow_schedule(&mut self) {
         let now = self.now;
         if self.faults.iter().any(|(_, _, until)| *until <= now) {
-            let over: Vec<_> = self.faults.extract_if(.., |(_, _, until)| *until <= now).collect();
+            let over: Vec<_> = self
+                .faults
+                .extract_if(.., |(_, _, until)| *until <= now)
+                .collect();
             for (fault, victims, _) in over {
                 for at in victims.servers() {
                     self.note(at, format_args!("{fault:?} is over"));
@@ -226,12 +245,18 @@ impl<'s> World<'s> {
     }
 
     fn suffers(&self, at: usize, fault: Fault) -> bool {
-        self.faults.iter().any(|(found, victims, _)| *found == fault && victims.has(at))
+        self.faults
+            .iter()
+            .any(|(found, victims, _)| *found == fault && victims.has(at))
     }
 
     /// The site file of this node.
     fn site_of(&self, at: usize) -> &'s Site {
-        if self.suffers(at, Fault::TakeoverLeave) { self.leaving_site } else { self.site }
+        if self.suffers(at, Fault::TakeoverLeave) {
+            self.leaving_site
+        } else {
+            self.site
+        }
     }
 
     /// Upon a change of the site file the daemon ends, and init starts it again.
@@ -242,7 +267,11 @@ impl<'s> World<'s> {
 
     /// What goes wrong in the background now.
     fn noise(&self) -> Noise {
-        if self.now > FORMED && self.now < self.calm { self.plan.noise } else { Noise::default() }
+        if self.now > FORMED && self.now < self.calm {
+            self.plan.noise
+        } else {
+            Noise::default()
+        }
     }
 
     fn power_off(&mut self, at: usize, why: &str) {
@@ -278,7 +307,11 @@ impl<'s> World<'s> {
 
     fn note(&mut self, at: usize, what: fmt::Arguments) {
         if let Some(events) = &mut self.events {
-            events.push(format!("{:>8.2} {} {what}", self.now.as_secs_f64(), name(at)));
+            events.push(format!(
+                "{:>8.2} {} {what}",
+                self.now.as_secs_f64(),
+                name(at)
+            ));
         }
     }
 

@@ -39,11 +39,21 @@ impl Guard {
         }
 
         let draw = &mut self.start.draw;
-        let pre_vote =
-            self.pre_vote.get_or_insert_with(|| PreVote { round: draw(), granted: BTreeMap::new() });
+        let pre_vote = self.pre_vote.get_or_insert_with(|| PreVote {
+            round: draw(),
+            granted: BTreeMap::new(),
+        });
         // Candidates give way to a higher priority, which a Master that hears nobody must not make them do.
-        let priority = if self.phase == Phase::Lapsed { 0 } else { self.start.priority };
-        out.push(Output::Tell(Message::Ask(Ask { reign: NO_TERM, round: pre_vote.round, priority })));
+        let priority = if self.phase == Phase::Lapsed {
+            0
+        } else {
+            self.start.priority
+        };
+        out.push(Output::Tell(Message::Ask(Ask {
+            reign: NO_TERM,
+            round: pre_vote.round,
+            priority,
+        })));
         self.next_ask = now + self.start.timing.ask;
     }
 
@@ -57,7 +67,13 @@ impl Guard {
     }
 
     /// Grants a pre-vote if the sender would get this node's vote.
-    pub(super) fn answer_pre_vote(&self, from: MachineId, ask: Ask, now: Duration, out: &mut Vec<Output>) {
+    pub(super) fn answer_pre_vote(
+        &self,
+        from: MachineId,
+        ask: Ask,
+        now: Duration,
+        out: &mut Vec<Output>,
+    ) {
         let would_vote = if now < self.bound {
             self.ballot.to == Some(from)
         } else {
@@ -65,7 +81,13 @@ impl Guard {
             self.phase != Phase::Candidate || self.gives_way_to(from, ask)
         };
         if would_vote {
-            out.push(Output::Answer(from, Message::Vote { reign: NO_TERM, round: ask.round }));
+            out.push(Output::Answer(
+                from,
+                Message::Vote {
+                    reign: NO_TERM,
+                    round: ask.round,
+                },
+            ));
         }
     }
 
@@ -76,18 +98,31 @@ impl Guard {
     pub(super) fn grants_pre_vote(&self, message: Message) -> bool {
         self.pre_vote.as_ref().is_some_and(|pre_vote| {
             matches!(message, Message::Later(_))
-                || message == Message::Vote { reign: NO_TERM, round: pre_vote.round }
+                || message
+                    == Message::Vote {
+                        reign: NO_TERM,
+                        round: pre_vote.round,
+                    }
         })
     }
 
     /// Counts a voter's pre-vote. With a majority the real request follows at once.
     pub(super) fn count_pre_vote(&mut self, from: MachineId, now: Duration, out: &mut Vec<Output>) {
-        let Some(pre_vote) = &mut self.pre_vote else { return };
+        let Some(pre_vote) = &mut self.pre_vote else {
+            return;
+        };
         let valid_for = self.start.timing.ask * 2;
         pre_vote.granted.insert(from, now);
-        pre_vote.granted.retain(|_, at| now.saturating_sub(*at) < valid_for);
+        pre_vote
+            .granted
+            .retain(|_, at| now.saturating_sub(*at) < valid_for);
 
-        let supporters = pre_vote.granted.keys().copied().chain([self.start.me]).collect();
+        let supporters = pre_vote
+            .granted
+            .keys()
+            .copied()
+            .chain([self.start.me])
+            .collect();
         if self.start.voters.is_majority(&supporters) && self.may_request_votes(now) {
             self.request_votes(now, out);
         }

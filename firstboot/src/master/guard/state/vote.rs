@@ -43,13 +43,25 @@ impl Guard {
         heard.1 = now;
         match message {
             _ if self.grants_pre_vote(message) => self.count_pre_vote(from, now, &mut out),
-            Message::Resign(reign) if self.ballot == (Ballot { reign, to: Some(from) }) => self.bound = now,
+            Message::Resign(reign)
+                if self.ballot
+                    == (Ballot {
+                        reign,
+                        to: Some(from),
+                    }) =>
+            {
+                self.bound = now
+            }
             Message::Hello | Message::Resign(_) => {}
-            Message::Ask(ask) if ask.reign == NO_TERM => self.answer_pre_vote(from, ask, now, &mut out),
+            Message::Ask(ask) if ask.reign == NO_TERM => {
+                self.answer_pre_vote(from, ask, now, &mut out)
+            }
             Message::Ask(ask) => self.answer(from, ask, now, &mut out),
             Message::Vote { reign, round } => {
-                if let Some(found) =
-                    self.rounds.iter_mut().find(|found| found.number == round && found.reign == reign)
+                if let Some(found) = self
+                    .rounds
+                    .iter_mut()
+                    .find(|found| found.number == round && found.reign == reign)
                 {
                     found.votes.insert(from);
                     self.count(round, now, &mut out);
@@ -70,7 +82,10 @@ impl Guard {
             self.pauses = now + self.start.timing.vote;
         }
         let Ballot { reign, to } = self.ballot;
-        let wanted = Ballot { reign: ask.reign, to: Some(from) };
+        let wanted = Ballot {
+            reign: ask.reign,
+            to: Some(from),
+        };
         // A term has only one winner, so those that voted for a loser may follow the winner in the same term.
         let follows_winner = ask.reign == reign && wanted == self.winner;
         if self.ballot.excludes(wanted) && !follows_winner {
@@ -85,7 +100,13 @@ impl Guard {
         self.campaign = None;
         self.start.is_boot = false;
         self.vote(wanted, now, out);
-        out.push(Output::Answer(from, Message::Vote { reign: ask.reign, round: ask.round }));
+        out.push(Output::Answer(
+            from,
+            Message::Vote {
+                reign: ask.reign,
+                round: ask.round,
+            },
+        ));
     }
 
     /// Gives its vote. The disk has it before anybody hears of it. Late answers to questions for another reign
@@ -104,8 +125,13 @@ impl Guard {
     pub(super) fn count(&mut self, number: Nonce, now: Duration, out: &mut Vec<Output>) {
         let Timing { gate, .. } = self.start.timing;
         let voters = &self.start.voters;
-        let won = self.rounds.iter_mut().find(|round| round.number == number && !round.is_won);
-        let Some(round) = won.filter(|round| voters.is_majority(&round.votes)) else { return };
+        let won = self
+            .rounds
+            .iter_mut()
+            .find(|round| round.number == number && !round.is_won);
+        let Some(round) = won.filter(|round| voters.is_majority(&round.votes)) else {
+            return;
+        };
         round.is_won = true;
         // It may have been about to give this reign up.
         self.late = None;

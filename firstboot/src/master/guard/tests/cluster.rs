@@ -71,7 +71,12 @@ impl Cluster {
                 };
                 Election::Released(Box::new(released::guard::Guard::new(start, Duration::ZERO)))
             };
-            Node { election, has_vip: number == 0, last_advert: Duration::ZERO, rests_until: Duration::ZERO }
+            Node {
+                election,
+                has_vip: number == 0,
+                last_advert: Duration::ZERO,
+                rests_until: Duration::ZERO,
+            }
         };
 
         let mut cluster = Self {
@@ -83,7 +88,11 @@ impl Cluster {
             winners: BTreeMap::from([(1, 0)]),
         };
         cluster.run(SECONDS(10));
-        assert_eq!((cluster.master(), cluster.ballot(0).reign), (Some(0), 1), "{releases}");
+        assert_eq!(
+            (cluster.master(), cluster.ballot(0).reign),
+            (Some(0), 1),
+            "{releases}"
+        );
         cluster
     }
 
@@ -108,22 +117,30 @@ impl Cluster {
     }
 
     pub fn master(&self) -> Option<u8> {
-        self.numbers().find(|at| self.leads(*at) && call!(self.election(*at), phase()) == Phase::Master)
+        self.numbers()
+            .find(|at| self.leads(*at) && call!(self.election(*at), phase()) == Phase::Master)
     }
 
     /// Is there a Master for which all nodes vote?
     pub fn is_unanimous(&self) -> bool {
-        self.master().is_some_and(|master| self.numbers().all(|at| self.ballot(at) == self.ballot(master)))
+        self.master().is_some_and(|master| {
+            self.numbers()
+                .all(|at| self.ballot(at) == self.ballot(master))
+        })
     }
 
     /// Nothing reaches this node any more.
     pub fn deafen(&mut self, number: u8) {
-        self.blocked.extend(self.numbers().map(|other| (other, number)));
+        self.blocked
+            .extend(self.numbers().map(|other| (other, number)));
     }
 
     /// Nothing passes this node's cable any more.
     pub fn cut_off(&mut self, number: u8) {
-        self.blocked.extend(self.numbers().flat_map(|other| [(other, number), (number, other)]));
+        self.blocked.extend(
+            self.numbers()
+                .flat_map(|other| [(other, number), (number, other)]),
+        );
     }
 
     /// Lets time pass. Panics if two nodes have a majority at once, or win the same term.
@@ -140,14 +157,21 @@ impl Cluster {
             }
 
             let leaders: Vec<u8> = self.numbers().filter(|at| self.leads(*at)).collect();
-            assert!(leaders.len() <= 1, "the nodes {leaders:?} lead at {:?}", self.now);
+            assert!(
+                leaders.len() <= 1,
+                "the nodes {leaders:?} lead at {:?}",
+                self.now
+            );
         }
     }
 
     fn keepalived(&mut self, number: u8) {
         let now = self.now;
         let is_heard = |other: &u8| *other != number && !self.blocked.contains(&(*other, number));
-        let best_holder = self.numbers().filter(is_heard).find(|at| self.nodes[usize::from(*at)].has_vip);
+        let best_holder = self
+            .numbers()
+            .filter(is_heard)
+            .find(|at| self.nodes[usize::from(*at)].has_vip);
         let must_yield = best_holder.is_some_and(|holder| holder < number) && !self.leads(number);
         let may_have_vip = call!(self.election(number), may_have_address(now));
 
@@ -165,8 +189,11 @@ impl Cluster {
         let now = self.now;
         let members: BTreeSet<MachineId> = self.numbers().map(id).collect();
         if let Election::Current(seat) = &mut self.node(number).election {
-            let membership =
-                Membership { members: Some(&members), has_witness: false, is_site_shutdown: false };
+            let membership = Membership {
+                members: Some(&members),
+                has_witness: false,
+                is_site_shutdown: false,
+            };
             if seat.is_new_term_due(membership, now) {
                 let out = seat.guard.resign(now);
                 self.carry_out(number, out);
@@ -189,9 +216,11 @@ impl Cluster {
         let now = self.now;
         let out = match &mut self.node(to).election {
             Election::Current(seat) => seat.hear(id(from), letter, true, now).unwrap(),
-            Election::Released(guard) => {
-                guard.hear(id(from), released::pass_through::<released::Letter, _>(&letter).message, now)
-            }
+            Election::Released(guard) => guard.hear(
+                id(from),
+                released::pass_through::<released::Letter, _>(&letter).message,
+                now,
+            ),
         };
         self.carry_out(to, out);
     }
@@ -211,10 +240,14 @@ impl Cluster {
                 }
                 Output::Tell(message) => self.send(number, None, message),
                 Output::Answer(to, message) => self.send(number, Some(to), message),
-                Output::TakeOver(term) => assert_eq!(self.winners.insert(term, number), None, "term {term}"),
+                Output::TakeOver(term) => {
+                    assert_eq!(self.winners.insert(term, number), None, "term {term}")
+                }
                 Output::StopAddress => self.node(number).rests_until = Duration::MAX,
                 Output::StartAddress => self.node(number).rests_until = Duration::ZERO,
-                Output::RestAddress => self.node(number).rests_until = now + Timing::default().candidate_rest,
+                Output::RestAddress => {
+                    self.node(number).rests_until = now + Timing::default().candidate_rest
+                }
                 Output::Open(_) | Output::Close | Output::Admit(_) | Output::End => {}
             }
         }
@@ -230,7 +263,9 @@ impl Cluster {
             }
         };
         for other in self.numbers() {
-            if other != from && to.is_none_or(|to| to == id(other)) && !self.blocked.contains(&(from, other))
+            if other != from
+                && to.is_none_or(|to| to == id(other))
+                && !self.blocked.contains(&(from, other))
             {
                 self.wire.push_back((from, other, letter.clone()));
             }

@@ -10,7 +10,10 @@ const MIXES_OF_THREE: [&str; 8] = ["ooo", "oon", "ono", "onn", "noo", "non", "nn
 
 #[test]
 fn every_mix_replaces_a_master_that_is_cut_off_and_takes_it_back() {
-    for mix in MIXES_OF_THREE.into_iter().chain(["onono", "nonon", "nnooo", "oonnn"]) {
+    for mix in MIXES_OF_THREE
+        .into_iter()
+        .chain(["onono", "nonon", "nnooo", "oonnn"])
+    {
         let mut cluster = Cluster::new(mix);
         cluster.cut_off(0);
         cluster.run(SECONDS(5));
@@ -19,16 +22,28 @@ fn every_mix_replaces_a_master_that_is_cut_off_and_takes_it_back() {
         cluster.blocked.clear();
         cluster.run(SECONDS(7));
         assert!(cluster.is_unanimous(), "{mix}");
-        assert_eq!(cluster.ballot(0), Ballot { reign: 2, to: Some(id(1)) }, "{mix}");
+        assert_eq!(
+            cluster.ballot(0),
+            Ballot {
+                reign: 2,
+                to: Some(id(1))
+            },
+            "{mix}"
+        );
     }
 }
 
 #[test]
 fn a_master_that_sends_but_does_not_receive_is_replaced() {
     // An old voter stays bound to an old Master, so those mixes have no successor.
-    for (mix, is_replaced) in
-        [("nnn", true), ("noo", true), ("non", true), ("nno", true), ("onn", true), ("ooo", false)]
-    {
+    for (mix, is_replaced) in [
+        ("nnn", true),
+        ("noo", true),
+        ("non", true),
+        ("nno", true),
+        ("onn", true),
+        ("ooo", false),
+    ] {
         let mut cluster = Cluster::new(mix);
         cluster.deafen(0);
         // An old Master's requests are ignored only once keepalived has named a candidate.
@@ -43,7 +58,12 @@ fn a_master_that_sends_but_does_not_receive_is_replaced() {
 #[test]
 fn a_node_that_was_cut_off_votes_for_the_master_again() {
     // The term afterwards: an old node raises its own, and only a new Master moves past that.
-    for (mix, term) in [("nnn", Some(1)), ("ono", Some(1)), ("non", Some(3)), ("ooo", None)] {
+    for (mix, term) in [
+        ("nnn", Some(1)),
+        ("ono", Some(1)),
+        ("non", Some(3)),
+        ("ooo", None),
+    ] {
         let mut cluster = Cluster::new(mix);
         // It hears the other voter, so keepalived makes it a candidate.
         cluster.blocked.extend([(0, 1), (1, 0), (1, 2)]);
@@ -52,7 +72,11 @@ fn a_node_that_was_cut_off_votes_for_the_master_again() {
         cluster.run(SECONDS(30));
 
         assert_eq!(cluster.master(), Some(0), "{mix}");
-        assert_eq!(cluster.is_unanimous().then(|| cluster.ballot(0).reign), term, "{mix}");
+        assert_eq!(
+            cluster.is_unanimous().then(|| cluster.ballot(0).reign),
+            term,
+            "{mix}"
+        );
     }
 }
 
@@ -66,7 +90,11 @@ fn a_master_goes_on_in_its_term_after_an_outage_of_the_switch() {
 
         cluster.blocked.clear();
         cluster.run(SECONDS(5));
-        assert_eq!((cluster.master(), cluster.ballot(0).reign), (Some(0), 1), "{mix}");
+        assert_eq!(
+            (cluster.master(), cluster.ballot(0).reign),
+            (Some(0), 1),
+            "{mix}"
+        );
     }
 }
 
@@ -77,7 +105,9 @@ fn no_mix_has_two_masters_under_random_one_way_faults() {
         for seed in 0..2 {
             let (mut cluster, mut rng) = (Cluster::new(mix), fastrand::Rng::with_seed(seed));
             for _ in 0..12 {
-                let links = cluster.numbers().flat_map(|from| cluster.numbers().map(move |to| (from, to)));
+                let links = cluster
+                    .numbers()
+                    .flat_map(|from| cluster.numbers().map(move |to| (from, to)));
                 let share = rng.f64() * 0.7;
                 cluster.blocked = links.filter(|_| rng.f64() < share).collect();
                 cluster.run(SECONDS(rng.u64(1..12)));
@@ -102,13 +132,25 @@ fn an_old_node_reads_a_status_with_the_new_fields() {
 fn each_release_reads_the_votes_file_of_the_other() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("votes");
-    let new = Memory { has_peers: true, ..memory(2) };
+    let new = Memory {
+        has_peers: true,
+        ..memory(2)
+    };
     Store::open(path.clone()).unwrap().0.save(&new).unwrap();
     assert_eq!(Store::open(path.clone()).unwrap().1, Some(new));
 
     let file = std::fs::read_to_string(&path).unwrap();
-    let (_checksum, slot) = file.lines().next().unwrap().trim_end().split_once(' ').unwrap();
+    let (_checksum, slot) = file
+        .lines()
+        .next()
+        .unwrap()
+        .trim_end()
+        .split_once(' ')
+        .unwrap();
     let (_, as_old): (usize, released::Memory) = serde_json::from_str(slot).unwrap();
     let rewritten = serde_json::to_string(&as_old).unwrap();
-    assert_eq!(serde_json::from_str::<Memory>(&rewritten).unwrap(), memory(2));
+    assert_eq!(
+        serde_json::from_str::<Memory>(&rewritten).unwrap(),
+        memory(2)
+    );
 }

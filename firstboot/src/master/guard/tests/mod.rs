@@ -36,8 +36,17 @@ fn counter() -> Draw {
 fn memory(voters: u8) -> Memory {
     let voters = Voters::new((0..voters).map(id), id(0));
     Memory {
-        ballot: Ballot { reign: 1, to: Some(id(0)) },
-        roster: Roster { cluster: 7, version: (1, 5), founder: id(0), voters, is_forced: false },
+        ballot: Ballot {
+            reign: 1,
+            to: Some(id(0)),
+        },
+        roster: Roster {
+            cluster: 7,
+            version: (1, 5),
+            founder: id(0),
+            voters,
+            is_forced: false,
+        },
         mark: Mark::default(),
         has_peers: false,
     }
@@ -46,11 +55,27 @@ fn memory(voters: u8) -> Memory {
 /// A node whose election daemon starts at the time 0, with a disk that works.
 fn seat(number: u8, memory: Memory, is_boot: bool) -> Seat {
     let serves = (number == 0 && !is_boot).then_some(1);
-    Seat::new(id(number), Some(memory), Box::new(|_| Ok(())), serves, is_boot, counter(), Duration::ZERO)
+    Seat::new(
+        id(number),
+        Some(memory),
+        Box::new(|_| Ok(())),
+        serves,
+        is_boot,
+        counter(),
+        Duration::ZERO,
+    )
 }
 
 /// A message from a node with this votes file.
 fn letter(memory: &Memory, message: Message) -> Letter {
-    let card = Card { address: Some(Ipv4Addr::LOCALHOST), ballot: memory.ballot, ..Card::default() };
-    Letter { card, roster: Some(memory.roster.clone()), message }
+    let card = Card {
+        address: Some(Ipv4Addr::LOCALHOST),
+        ballot: memory.ballot,
+        ..Card::default()
+    };
+    Letter {
+        card,
+        roster: Some(memory.roster.clone()),
+        message,
+    }
 }

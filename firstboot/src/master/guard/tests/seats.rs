@@ -31,22 +31,51 @@ fn reply(seat: &mut Seat, from: u8, letter: Letter, now: Duration) -> Option<Mes
 }
 
 fn request(reign: u64) -> Message {
-    Message::Ask(Ask { reign, round: Nonce(9), priority: 1 })
+    Message::Ask(Ask {
+        reign,
+        round: Nonce(9),
+        priority: 1,
+    })
 }
 
 #[test]
 fn after_a_boot_only_a_node_that_is_a_majority_by_itself_and_has_peers_waits() {
     for (what, number, voters, has_peers, is_boot, waits) in [
         ("the founder of two", 0, 2, true, true, true),
-        ("the same with a votes file of ca2d6a9", 0, 2, false, true, true),
-        ("the only voter after the others were shut down", 0, 1, true, true, true),
+        (
+            "the same with a votes file of ca2d6a9",
+            0,
+            2,
+            false,
+            true,
+            true,
+        ),
+        (
+            "the only voter after the others were shut down",
+            0,
+            1,
+            true,
+            true,
+            true,
+        ),
         ("a site of one node", 0, 1, false, true, false),
         ("the second of two", 1, 2, true, true, false),
         ("the founder of three", 0, 3, true, true, false),
         ("a restart of the daemon alone", 0, 2, true, false, false),
     ] {
-        let seat = seat(number, Memory { has_peers, ..memory(voters) }, is_boot);
-        assert_eq!(seat.obstacle(), waits.then_some(Obstacle::WaitsForPeer), "{what}");
+        let seat = seat(
+            number,
+            Memory {
+                has_peers,
+                ..memory(voters)
+            },
+            is_boot,
+        );
+        assert_eq!(
+            seat.obstacle(),
+            waits.then_some(Obstacle::WaitsForPeer),
+            "{what}"
+        );
     }
 }
 
@@ -57,16 +86,36 @@ fn the_wait_after_a_boot_outlasts_a_restart_of_the_daemon_and_a_stranger() {
 
     let mut stranger = memory(2);
     stranger.roster.cluster += 1;
-    reply(&mut restarted, 1, letter(&stranger, Message::Hello), SECONDS(1));
-    reply(&mut restarted, 1, Letter { roster: None, ..letter(&stranger, Message::Hello) }, SECONDS(2));
-    restarted.note_members(&BTreeSet::from([id(0), id(1)])).unwrap();
+    reply(
+        &mut restarted,
+        1,
+        letter(&stranger, Message::Hello),
+        SECONDS(1),
+    );
+    reply(
+        &mut restarted,
+        1,
+        Letter {
+            roster: None,
+            ..letter(&stranger, Message::Hello)
+        },
+        SECONDS(2),
+    );
+    restarted
+        .note_members(&BTreeSet::from([id(0), id(1)]))
+        .unwrap();
     assert_eq!(restarted.obstacle(), Some(Obstacle::WaitsForPeer));
 }
 
 #[test]
 fn the_wait_after_a_boot_ends_with_a_peer_a_promotion_or_the_removal_of_the_peer() {
     let endings: [fn(&mut Seat); 3] = [
-        |seat| assert_eq!(reply(seat, 1, letter(&memory(2), Message::Hello), SECONDS(1)), None),
+        |seat| {
+            assert_eq!(
+                reply(seat, 1, letter(&memory(2), Message::Hello), SECONDS(1)),
+                None
+            )
+        },
         |seat| seat.promote_alone().unwrap(),
         |seat| seat.note_members(&BTreeSet::from([id(0)])).unwrap(),
     ];
@@ -96,9 +145,18 @@ fn a_master_resigns_when_it_learns_that_another_node_was_promoted() {
         founder.guard.stamped(SECONDS(1));
         assert!(founder.guard.leads(SECONDS(1)));
 
-        let news = letter(&Memory { roster: roster.clone(), ..memory(2) }, Message::Hello);
+        let news = letter(
+            &Memory {
+                roster: roster.clone(),
+                ..memory(2)
+            },
+            Message::Hello,
+        );
         let out = founder.hear(id(1), news, true, SECONDS(1)).unwrap();
-        assert!(out.contains(&Output::Close) && out.contains(&Output::End), "{out:?}");
+        assert!(
+            out.contains(&Output::Close) && out.contains(&Output::End),
+            "{out:?}"
+        );
         assert!(founder.take_overruled() && !founder.take_overruled());
     }
 }
@@ -116,7 +174,10 @@ fn an_ordinary_change_of_the_voters_overrules_nobody() {
 #[test]
 fn two_promoted_nodes_get_different_terms() {
     let roster = memory(3).roster;
-    assert_ne!(roster.forced(id(1), 1).version, roster.forced(id(2), 1).version);
+    assert_ne!(
+        roster.forced(id(1), 1).version,
+        roster.forced(id(2), 1).version
+    );
 }
 
 #[test]
@@ -124,7 +185,12 @@ fn a_removed_founder_that_joins_again_counts_once() {
     let settle = |mut roster: Roster, members: &[u8]| {
         let members: BTreeSet<_> = members.iter().copied().map(id).collect();
         let is_founder_removed = !members.contains(&roster.founder);
-        let present = Present { followers: members.clone(), members, is_founder_removed, witness: None };
+        let present = Present {
+            followers: members.clone(),
+            members,
+            is_founder_removed,
+            witness: None,
+        };
         while let Some(next) = roster.next(id(1), 200_000, Some(&present)) {
             roster = next;
         }
@@ -141,14 +207,29 @@ fn a_removed_founder_that_joins_again_counts_once() {
 
 #[test]
 fn the_loser_of_a_term_votes_for_its_winner_and_for_no_other_candidate() {
-    let of = |number| Memory { ballot: Ballot { reign: 2, to: Some(id(number)) }, ..memory(3) };
+    let of = |number| Memory {
+        ballot: Ballot {
+            reign: 2,
+            to: Some(id(number)),
+        },
+        ..memory(3)
+    };
     let mut loser = seat(1, of(1), false);
     let mut asking = letter(&of(2), request(2));
 
     asking.card.phase = Phase::Candidate;
-    assert_eq!(reply(&mut loser, 2, asking.clone(), SECONDS(5)), Some(Message::Later(2)));
+    assert_eq!(
+        reply(&mut loser, 2, asking.clone(), SECONDS(5)),
+        Some(Message::Later(2))
+    );
     asking.card.phase = Phase::Master;
-    assert_eq!(reply(&mut loser, 2, asking, SECONDS(6)), Some(Message::Vote { reign: 2, round: Nonce(9) }));
+    assert_eq!(
+        reply(&mut loser, 2, asking, SECONDS(6)),
+        Some(Message::Vote {
+            reign: 2,
+            round: Nonce(9)
+        })
+    );
 }
 
 #[test]
@@ -159,8 +240,21 @@ fn a_node_with_a_read_only_disk_stays_up_and_votes_again_once_it_can_write() {
         ensure!(disk.get(), "read-only file system");
         Ok(())
     });
-    let mut voter = Seat::new(id(1), Some(memory(3)), save, None, false, counter(), Duration::ZERO);
-    let vote = |reign| Some(Message::Vote { reign, round: Nonce(9) });
+    let mut voter = Seat::new(
+        id(1),
+        Some(memory(3)),
+        save,
+        None,
+        false,
+        counter(),
+        Duration::ZERO,
+    );
+    let vote = |reign| {
+        Some(Message::Vote {
+            reign,
+            round: Nonce(9),
+        })
+    };
 
     voter.check_disk(SECONDS(0)).unwrap();
     assert_eq!(voter.obstacle(), Some(Obstacle::CannotSave));
@@ -169,21 +263,38 @@ fn a_node_with_a_read_only_disk_stays_up_and_votes_again_once_it_can_write() {
         vote(1),
         "a vote that is saved"
     );
-    assert_eq!(reply(&mut voter, 2, letter(&memory(3), request(2)), SECONDS(5)), None);
+    assert_eq!(
+        reply(&mut voter, 2, letter(&memory(3), request(2)), SECONDS(5)),
+        None
+    );
     assert_eq!(voter.card().ballot, memory(3).ballot);
 
     is_writable.set(true);
     voter.check_disk(SECONDS(6)).unwrap();
     assert_eq!(voter.obstacle(), None);
-    assert_eq!(reply(&mut voter, 2, letter(&memory(3), request(2)), SECONDS(6)), vote(2));
+    assert_eq!(
+        reply(&mut voter, 2, letter(&memory(3), request(2)), SECONDS(6)),
+        vote(2)
+    );
 }
 
 #[test]
 fn a_candidate_stops_at_a_vote_for_itself_that_it_cannot_save() {
     let save = Box::new(|_: &Memory| anyhow::bail!("read-only file system"));
-    let mut founder = Seat::new(id(0), Some(memory(2)), save, None, false, counter(), Duration::ZERO);
+    let mut founder = Seat::new(
+        id(0),
+        Some(memory(2)),
+        save,
+        None,
+        false,
+        counter(),
+        Duration::ZERO,
+    );
     founder.guard.tick(SECONDS(1), true);
-    assert!(matches!(founder.guard.stamped(SECONDS(1))[0], Output::Save(_)));
+    assert!(matches!(
+        founder.guard.stamped(SECONDS(1))[0],
+        Output::Save(_)
+    ));
     assert!(founder.save().is_err());
 }
 
@@ -194,7 +305,12 @@ fn a_heartbeat_counts_without_a_master_only_if_a_majority_of_votes_was_free_when
     for (what, sent, answered, is_confirmed) in [
         ("both votes are free", 5000, 5100, true),
         ("the sender's own vote is bound", 3400, 4600, false),
-        ("the other vote has only just become free", 4000, 4100, false),
+        (
+            "the other vote has only just become free",
+            4000,
+            4100,
+            false,
+        ),
         ("the answer is late", 5000, 6000, false),
     ] {
         let (mut sender, mut other) = (seat(1, memory(3), false), seat(2, memory(3), false));
@@ -202,11 +318,20 @@ fn a_heartbeat_counts_without_a_master_only_if_a_majority_of_votes_was_free_when
         sender.count_answers_to(heartbeat, millis(sent));
         assert_eq!(sender.leaderless_heartbeat(), None, "{what}");
 
-        reply(&mut other, 1, letter(&memory(3), Message::Hello), millis(sent));
+        reply(
+            &mut other,
+            1,
+            letter(&memory(3), Message::Hello),
+            millis(sent),
+        );
         if let Some(answer) = other.answer_heartbeat(id(1), heartbeat, millis(answered)) {
             reply(&mut sender, 2, letter(&memory(3), answer), millis(answered));
         }
-        assert_eq!(sender.leaderless_heartbeat(), is_confirmed.then_some(heartbeat), "{what}");
+        assert_eq!(
+            sender.leaderless_heartbeat(),
+            is_confirmed.then_some(heartbeat),
+            "{what}"
+        );
     }
 }
 
@@ -214,6 +339,17 @@ fn a_heartbeat_counts_without_a_master_only_if_a_majority_of_votes_was_free_when
 fn a_granted_pre_vote_is_no_answer_to_a_heartbeat() {
     let mut sender = seat(1, memory(3), false);
     sender.count_answers_to(Nonce(77), SECONDS(5));
-    reply(&mut sender, 2, letter(&memory(3), Message::Vote { reign: NO_TERM, round: Nonce(1) }), SECONDS(5));
+    reply(
+        &mut sender,
+        2,
+        letter(
+            &memory(3),
+            Message::Vote {
+                reign: NO_TERM,
+                round: Nonce(1),
+            },
+        ),
+        SECONDS(5),
+    );
     assert_eq!(sender.leaderless_heartbeat(), None);
 }

@@ -33,7 +33,14 @@ fn view(nodes: &str) -> View {
     view.roster = Some(memory(u8::try_from(nodes.len()).unwrap()).roster);
     view.card = cards.next().unwrap();
     for (number, card) in (1..).zip(cards) {
-        view.peers.insert(id(number), Peer { card, heard: view.at, pulse: None });
+        view.peers.insert(
+            id(number),
+            Peer {
+                card,
+                heard: view.at,
+                pulse: None,
+            },
+        );
     }
     view
 }
@@ -61,10 +68,17 @@ fn the_master_takes_a_leaving_nodes_vote_back_unless_the_site_shuts_down() {
         let mut master = seat(0, memory(3), false);
         for now in (1..=seconds).map(SECONDS) {
             master.guard.tick(now, true);
-            let asked = master.guard.stamped(now).into_iter().find_map(|output| match output {
-                Output::Tell(Message::Ask(ask)) => Some(Message::Vote { reign: ask.reign, round: ask.round }),
-                _ => None,
-            });
+            let asked = master
+                .guard
+                .stamped(now)
+                .into_iter()
+                .find_map(|output| match output {
+                    Output::Tell(Message::Ask(ask)) => Some(Message::Vote {
+                        reign: ask.reign,
+                        round: ask.round,
+                    }),
+                    _ => None,
+                });
             for voter in [1, 2] {
                 let mut vote = letter(&memory(3), asked.unwrap());
                 vote.card.is_leaving = voter == 2;
@@ -72,11 +86,19 @@ fn the_master_takes_a_leaving_nodes_vote_back_unless_the_site_shuts_down() {
             }
             assert!(master.guard.may_change_voters());
             master.update_voters(
-                Membership { members: Some(&members), has_witness: false, is_site_shutdown },
+                Membership {
+                    members: Some(&members),
+                    has_witness: false,
+                    is_site_shutdown,
+                },
                 now,
             );
         }
-        assert_eq!(master.roster.unwrap().voters.count(), voters, "{is_site_shutdown}, {seconds} s");
+        assert_eq!(
+            master.roster.unwrap().voters.count(),
+            voters,
+            "{is_site_shutdown}, {seconds} s"
+        );
     }
 }
 
@@ -88,9 +110,16 @@ fn a_shutdown_is_read_from_the_runlevel_the_end_of_the_services_and_the_announce
     let root = tree.root();
     assert_eq!(halt::read(&root), None);
 
-    for (runlevel, wanted) in [(b'2', None), (b'0', Some(Halt::Node)), (b'6', Some(Halt::Node))] {
+    for (runlevel, wanted) in [
+        (b'2', None),
+        (b'0', Some(Halt::Node)),
+        (b'6', Some(Halt::Node)),
+    ] {
         let (boot, login) = (record(&[2]), record(&[7, 0, 0, 0, b'0']));
-        put(&root.path("/run/utmp"), [boot, login, record(&[1, 0, 0, 0, runlevel, b'2'])].concat());
+        put(
+            &root.path("/run/utmp"),
+            [boot, login, record(&[1, 0, 0, 0, runlevel, b'2'])].concat(),
+        );
         assert_eq!(halt::read(&root), wanted);
     }
 

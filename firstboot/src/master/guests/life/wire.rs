@@ -33,8 +33,14 @@ pub(super) struct Pulse {
 
 impl From<super::Pulse> for Pulse {
     fn from(pulse: super::Pulse) -> Self {
-        let with =
-            |handling| pulse.guests.iter().copied().filter(|id| pulse.handling(*id) == handling).collect();
+        let with = |handling| {
+            pulse
+                .guests
+                .iter()
+                .copied()
+                .filter(|id| pulse.handling(*id) == handling)
+                .collect()
+        };
         Self {
             guests: with(Handling::Movable),
             has_life: pulse.has_life,
@@ -58,7 +64,11 @@ impl From<Pulse> for super::Pulse {
             has_life: sent.has_life,
             is_guarded: sent.is_guarded,
             is_suspended: sent.suspended,
-            frozen: sent.frozen.unwrap_or(if sent.has_life { Frozen::None } else { Frozen::Movable }),
+            frozen: sent.frozen.unwrap_or(if sent.has_life {
+                Frozen::None
+            } else {
+                Frozen::Movable
+            }),
             memory: sent.memory,
             ..Self::default()
         };
@@ -70,7 +80,9 @@ impl From<Pulse> for super::Pulse {
         ];
         for (ids, handling) in lists {
             pulse.guests.extend(&ids);
-            pulse.handling.extend(ids.into_iter().map(|id| (id, handling)));
+            pulse
+                .handling
+                .extend(ids.into_iter().map(|id| (id, handling)));
         }
         pulse
     }
@@ -85,7 +97,12 @@ mod tests {
     fn an_earlier_master_is_told_only_of_guests_that_are_frozen_at_once() {
         let pulse = Pulse {
             guests: [101, 102, 103, 104].into(),
-            handling: [(102, Handling::Local), (103, Handling::Pinned), (104, Handling::BackupOnly)].into(),
+            handling: [
+                (102, Handling::Local),
+                (103, Handling::Pinned),
+                (104, Handling::BackupOnly),
+            ]
+            .into(),
             local_grace: Duration::from_secs(1674),
             is_guarded: true,
             ..Pulse::default()

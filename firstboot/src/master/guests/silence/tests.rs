@@ -10,13 +10,25 @@ use crate::site::tests::{example_site, example_with};
 const AT: fn(u64) -> Duration = Duration::from_secs;
 
 fn members(others: &[(&str, u8)]) -> Members {
-    serde_json::from_str(&crate::tree::cluster::members("a", 1, &[&[("a", 1)], others].concat())).unwrap()
+    serde_json::from_str(&crate::tree::cluster::members(
+        "a",
+        1,
+        &[&[("a", 1)], others].concat(),
+    ))
+    .unwrap()
 }
 
 /// The view at the time `now` of a node that last `heard` this heartbeat of the node b.
 fn view_at(now: u64, leads: Option<u64>, heard: u64, pulse: Pulse) -> View {
-    let card = Card { name: "b".to_owned(), ..Card::default() };
-    let peer = Peer { card, heard: AT(heard), pulse: Some((AT(heard), pulse)) };
+    let card = Card {
+        name: "b".to_owned(),
+        ..Card::default()
+    };
+    let peer = Peer {
+        card,
+        heard: AT(heard),
+        pulse: Some((AT(heard), pulse)),
+    };
     View {
         at: AT(now),
         peers: [(MachineId([1; 16]), peer)].into(),
@@ -26,7 +38,15 @@ fn view_at(now: u64, leads: Option<u64>, heard: u64, pulse: Pulse) -> View {
 }
 
 fn view(leads: Option<u64>, heard: u64, is_guarded: bool) -> View {
-    view_at(200, leads, heard, Pulse { is_guarded, ..Pulse::default() })
+    view_at(
+        200,
+        leads,
+        heard,
+        Pulse {
+            is_guarded,
+            ..Pulse::default()
+        },
+    )
 }
 
 /// The heartbeat of a node with one local guest, whose own site file restores after so many `minutes`.
@@ -44,21 +64,56 @@ fn with_local_guest(minutes: u64) -> Pulse {
 fn guests_are_taken_only_from_a_node_that_is_known_to_have_stopped_them() {
     let site = example_site();
     for (what, view, online, declared, wanted) in [
-        ("silent for 45 s", view(Some(0), 155, true), 177, 0, Some(true)),
+        (
+            "silent for 45 s",
+            view(Some(0), 155, true),
+            177,
+            0,
+            Some(true),
+        ),
         ("for 44 s", view(Some(0), 156, true), 177, 190, None),
         ("a new Master", view(Some(156), 100, true), 100, 0, None),
         ("no Master", view(None, 100, true), 100, 0, None),
         ("still online", view(Some(0), 100, true), 200, 0, None),
-        ("it ran without a guard", view(Some(0), 100, true), 190, 0, Some(false)),
-        ("no watchdog", view(Some(0), 100, false), 100, 0, Some(false)),
-        ("a person's word", view(Some(0), 100, false), 100, 150, Some(true)),
-        ("it was back since", view(Some(0), 100, false), 160, 150, Some(false)),
+        (
+            "it ran without a guard",
+            view(Some(0), 100, true),
+            190,
+            0,
+            Some(false),
+        ),
+        (
+            "no watchdog",
+            view(Some(0), 100, false),
+            100,
+            0,
+            Some(false),
+        ),
+        (
+            "a person's word",
+            view(Some(0), 100, false),
+            100,
+            150,
+            Some(true),
+        ),
+        (
+            "it was back since",
+            view(Some(0), 100, false),
+            160,
+            150,
+            Some(false),
+        ),
     ] {
         let mut silence = Silence::default();
         silence.see(&site, &members(&[("b", 1)]), AT(online));
         silence.declare("b", AT(declared));
         let gone = silence.gone(&site, &view, &members(&[("b", u8::from(online == 200))]));
-        assert_eq!(gone.get("b").map(|gone| gone.is_guarded || gone.declared.is_some()), wanted, "{what}");
+        assert_eq!(
+            gone.get("b")
+                .map(|gone| gone.is_guarded || gone.declared.is_some()),
+            wanted,
+            "{what}"
+        );
     }
 }
 
@@ -66,7 +121,8 @@ fn guests_are_taken_only_from_a_node_that_is_known_to_have_stopped_them() {
 fn the_site_sets_how_long_the_master_waits() {
     let site = example_with("[guests]\ntakeover_seconds = 100\n");
     for (heard, is_gone) in [(100, true), (101, false)] {
-        let gone = Silence::default().gone(&site, &view(Some(0), heard, true), &members(&[("b", 0)]));
+        let gone =
+            Silence::default().gone(&site, &view(Some(0), heard, true), &members(&[("b", 0)]));
         assert_eq!(gone.contains_key("b"), is_gone);
     }
 }
@@ -80,13 +136,58 @@ fn local_guests_are_restored_only_after_both_sides_times() {
     for (what, keys, own_minutes, now, leads, requested, c_online, wanted) in [
         ("a pulled cable", "", 30, 120, 0, false, 1, MayRun),
         ("the watcher is early", "", 30, 1700, 0, true, 1, MayRun),
-        ("the watcher has a reason to wait", "", 30, 1800, 0, false, 1, Overdue),
+        (
+            "the watcher has a reason to wait",
+            "",
+            30,
+            1800,
+            0,
+            false,
+            1,
+            Overdue,
+        ),
         ("the watcher asks", "", 30, 1800, 0, true, 1, ToRestore),
-        ("a new Master waits again", "", 30, 1800, 900, true, 1, MayRun),
+        (
+            "a new Master waits again",
+            "",
+            30,
+            1800,
+            900,
+            true,
+            1,
+            MayRun,
+        ),
         ("sooner", SOONER, 5, 300, 0, false, 1, ToRestore),
-        ("sooner only by the Master's file", SOONER, 30, 300, 0, false, 1, MayRun),
-        ("sooner only by the node's file", "", 5, 300, 0, true, 1, Frozen),
-        ("several nodes are unreachable", SOONER, 5, 300, 0, false, 0, Overdue),
+        (
+            "sooner only by the Master's file",
+            SOONER,
+            30,
+            300,
+            0,
+            false,
+            1,
+            MayRun,
+        ),
+        (
+            "sooner only by the node's file",
+            "",
+            5,
+            300,
+            0,
+            true,
+            1,
+            Frozen,
+        ),
+        (
+            "several nodes are unreachable",
+            SOONER,
+            5,
+            300,
+            0,
+            false,
+            0,
+            Overdue,
+        ),
         ("never", NEVER, 30, 9000, 0, true, 1, Frozen),
     ] {
         let site = example_with(keys);
@@ -105,7 +206,12 @@ fn local_guests_are_restored_only_after_both_sides_times() {
 #[test]
 fn a_guest_that_is_never_frozen_leaves_the_master_unsure_and_one_in_a_backup_has_not_run() {
     let handling = [(103, Handling::Pinned), (104, Handling::BackupOnly)].into();
-    let pulse = Pulse { guests: [103, 104].into(), handling, is_guarded: true, ..Pulse::default() };
+    let pulse = Pulse {
+        guests: [103, 104].into(),
+        handling,
+        is_guarded: true,
+        ..Pulse::default()
+    };
     let view = view_at(200, Some(0), 0, pulse);
     let gone = Silence::default().gone(&example_site(), &view, &members(&[("b", 0)]));
 
@@ -116,9 +222,12 @@ fn a_guest_that_is_never_frozen_leaves_the_master_unsure_and_one_in_a_backup_has
 #[test]
 fn the_quorum_is_not_lowered_against_nodes_that_may_have_one() {
     let (two, three) = (members(&[("b", 0)]), members(&[("b", 0), ("c", 0)]));
-    for (members, heard, declared, wanted) in
-        [(&two, 100, 0, true), (&two, 199, 0, false), (&three, 100, 0, false), (&three, 100, 150, true)]
-    {
+    for (members, heard, declared, wanted) in [
+        (&two, 100, 0, true),
+        (&two, 199, 0, false),
+        (&three, 100, 0, false),
+        (&three, 100, 150, true),
+    ] {
         let mut silence = Silence::default();
         silence.declare("c", AT(declared));
         let gone = silence.gone(&example_site(), &view(Some(0), heard, true), members);

@@ -19,18 +19,36 @@ const SERVER: &str = r"use Fcntl; open my $lock, '>', '.mfsmaster.lock' or die;
 fn a_server_of_1_6_that_waits_is_killed_with_a_complete_log_and_one_that_saves_is_left_to_it() {
     // One that saves has closed its log. Each outlasts the second after which one that waits is killed.
     for (what, dialect, changes, seconds, is_killed) in [
-        ("1.6.27 waits", &V1_6 as &dyn Dialect, "changelog.0.mfs", "30", true),
+        (
+            "1.6.27 waits",
+            &V1_6 as &dyn Dialect,
+            "changelog.0.mfs",
+            "30",
+            true,
+        ),
         ("1.6.27 saves", &V1_6, "changelog.1.mfs", "2", false),
-        ("the log of 3.0 may lack changes", &V3_0, "changelog.0.mfs", "2", false),
+        (
+            "the log of 3.0 may lack changes",
+            &V3_0,
+            "changelog.0.mfs",
+            "2",
+            false,
+        ),
     ] {
         let tree = Tree::from_text(&format!("{DATA}/\n"));
         let (runner, log) = (Host::new(|_| ()), Log::silent());
-        let system = System { root: tree.root(), runner: &runner, log: &log };
+        let system = System {
+            root: tree.root(),
+            runner: &runner,
+            log: &log,
+        };
         let folder = system.root.path(DATA);
         put(&folder.join("metadata.mfs.back"), history::tests::file(5));
         put(&folder.join(changes), "5: a\n");
         let mut perl = Command::new("perl");
-        perl.args(["-e", SERVER, seconds]).current_dir(&folder).stdout(Stdio::piped());
+        perl.args(["-e", SERVER, seconds])
+            .current_dir(&folder)
+            .stdout(Stdio::piped());
         let mut server = perl.spawn().unwrap();
         server.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
 
@@ -39,6 +57,9 @@ fn a_server_of_1_6_that_waits_is_killed_with_a_complete_log_and_one_that_saves_i
         let is_complete = || history::holding(&system.root).unwrap().summary.is_complete;
         assert_eq!(is_complete(), is_killed, "{what}");
         put(&folder.join("changelog.0.mfs"), "5: a\n6: b\n");
-        assert!(!is_complete(), "{what}: the note is about an earlier version");
+        assert!(
+            !is_complete(),
+            "{what}: the note is about an earlier version"
+        );
     }
 }

@@ -44,7 +44,8 @@ impl Classifier {
         }
 
         // `pvecm expected 1` gives a node a quorum that proves nothing.
-        let has_majority = members.is_some_and(|members| members.online().len() * 2 > members.nodes.len());
+        let has_majority =
+            members.is_some_and(|members| members.online().len() * 2 > members.nodes.len());
         let terms = read_terms(steward, &view.card.name)?;
         self.running.clone_from(&view.guests.pulse.guests);
         self.next_refresh = now + REFRESH;
@@ -64,9 +65,12 @@ fn read_terms(steward: &Steward, me: &str) -> Result<Terms> {
     let previous = locked(&steward.report).hosted.terms.clone();
 
     let is_in_maintenance = root.has(&peers::maintenance(me));
-    let restore_delay = terms::automatic_restore_delay(site, conf::nodes(root).len(), is_in_maintenance);
+    let restore_delay =
+        terms::automatic_restore_delay(site, conf::nodes(root).len(), is_in_maintenance);
     // No Master restores the guests of a node without a watchdog by itself.
-    let local_grace = restore_delay.filter(|_| site.master.wants_watchdog()).map(terms::local_grace);
+    let local_grace = restore_delay
+        .filter(|_| site.master.wants_watchdog())
+        .map(terms::local_grace);
 
     let managed = conf::managed_guests(root);
     let running = processes::running(root);
@@ -77,7 +81,8 @@ fn read_terms(steward: &Steward, me: &str) -> Result<Terms> {
             // rgmanager fences this node before it starts its guests elsewhere.
             Ok(_) if managed.contains(&id) => Handling::Pinned,
             Ok(guest) => {
-                let was_started_paused = |process: &_| processes::was_started_paused(root, *process);
+                let was_started_paused =
+                    |process: &_| processes::was_started_paused(root, *process);
                 if guest.lock == "backup" && running.get(&id).is_some_and(was_started_paused) {
                     Handling::BackupOnly
                 } else {
@@ -92,5 +97,9 @@ fn read_terms(steward: &Steward, me: &str) -> Result<Terms> {
 
     // Otherwise the files were not missing, but pmxcfs has ended meanwhile.
     members::needs_mounted(root)?;
-    Ok(Terms { guests, local_grace: local_grace.unwrap_or_default(), ..Terms::default() })
+    Ok(Terms {
+        guests,
+        local_grace: local_grace.unwrap_or_default(),
+        ..Terms::default()
+    })
 }

@@ -26,11 +26,17 @@ struct Worker {
 impl Workers {
     /// Starts a thread for each part that is due. An error of a finished one is returned, and its part is repeated.
     pub fn keep(&mut self, steward: &Arc<Steward>, view: &View) -> Result<()> {
-        let finished: Vec<_> = self.0.extract_if(.., |_, worker| worker.thread.is_finished()).collect();
+        let finished: Vec<_> = self
+            .0
+            .extract_if(.., |_, worker| worker.thread.is_finished())
+            .collect();
         if view.guests.pulse.has_life && !view.card.is_leaving {
             self.start_due(steward, view)?;
         }
-        finished.into_iter().filter_map(|(_, worker)| worker.thread.join().ok()).collect()
+        finished
+            .into_iter()
+            .filter_map(|(_, worker)| worker.thread.join().ok())
+            .collect()
     }
 
     fn start_due(&mut self, steward: &Arc<Steward>, view: &View) -> Result<()> {
@@ -39,11 +45,15 @@ impl Workers {
 
         for open in moves::open(root) {
             // The other end of a live migration may have outlived the dead node.
-            let runs_elsewhere = view.hosts().any(|(card, pulse)| card.name != *me && pulse.runs(open.id));
+            let runs_elsewhere = view
+                .hosts()
+                .any(|(card, pulse)| card.name != *me && pulse.runs(open.id));
             if runs_elsewhere || self.0.contains_key(&open.id) {
                 continue;
             }
-            let Some(part) = carry::part(root, me, &open) else { continue };
+            let Some(part) = carry::part(root, me, &open) else {
+                continue;
+            };
 
             let is_restore = matches!(part, Part::Restore(..)) && gateway != Some(open.id);
             let restores = self.0.values().filter(|worker| worker.is_restore).count();

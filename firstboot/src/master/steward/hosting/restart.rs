@@ -58,8 +58,11 @@ impl Record {
 
 /// The guests that run here, without those that only vzdump has started.
 fn running(root: &Sysroot, view: &View) -> BTreeSet<u32> {
-    let all = Kind::ALL.into_iter().flat_map(|kind| own::alive(root, kind));
-    all.filter(|id| view.guests.announced.handling(*id) != Handling::BackupOnly).collect()
+    let all = Kind::ALL
+        .into_iter()
+        .flat_map(|kind| own::alive(root, kind));
+    all.filter(|id| view.guests.announced.handling(*id) != Handling::BackupOnly)
+        .collect()
 }
 
 /// Once after a boot, starts what its end has stopped. From then on it keeps the record up to date.
@@ -81,11 +84,19 @@ pub(super) fn keep(steward: &Arc<Steward>, view: &View) -> Result<()> {
     let _recording = locked(&RECORDING);
     let record = Record::read(root);
     // A clean shutdown disarms the watchdog.
-    let guests = if view.guests.is_armed { running(root, view) } else { BTreeSet::new() };
+    let guests = if view.guests.is_armed {
+        running(root, view)
+    } else {
+        BTreeSet::new()
+    };
     if record.reset_reason.is_some() || record.guests == guests {
         return Ok(());
     }
-    Record { guests, reset_reason: None }.write(root)
+    Record {
+        guests,
+        reset_reason: None,
+    }
+    .write(root)
 }
 
 /// Resets this node because `taken` run elsewhere. Its mounts may hold writes of theirs, which a clean shutdown
@@ -99,7 +110,9 @@ pub(super) fn reset(
 ) -> Result<()> {
     let root = &system.root;
     let reason = format!("the guests {taken:?} run elsewhere by now");
-    system.log.say(&format!("guests: {reason}: this machine restarts"));
+    system
+        .log
+        .say(&format!("guests: {reason}: this machine restarts"));
 
     let guests = running(root, view);
     let recording = locked(&RECORDING);
@@ -107,7 +120,9 @@ pub(super) fn reset(
     record.guests.extend(&guests);
     record.reset_reason = Some(reason);
     if let Err(error) = record.write(root) {
-        system.log.note(&format!("warning: the other guests will not be started again: {error:#}"));
+        system.log.note(&format!(
+            "warning: the other guests will not be started again: {error:#}"
+        ));
     }
     drop(recording);
 
@@ -116,9 +131,15 @@ pub(super) fn reset(
     std::thread::scope(|scope| {
         for id in old_copies {
             // The reset ends one that does not shut down.
-            scope.spawn(move || drop(steward.logged(|system| superseded::shut_down_local_vm(system, id))));
+            scope.spawn(move || {
+                drop(steward.logged(|system| superseded::shut_down_local_vm(system, id)))
+            });
         }
-        for id in guests.difference(taken).copied().filter(|id| !view.guests.frozen.contains(id)) {
+        for id in guests
+            .difference(taken)
+            .copied()
+            .filter(|id| !view.guests.frozen.contains(id))
+        {
             if containers.contains(&id) {
                 scope.spawn(move || shut_down(Kind::Container, id));
             } else if ownership.owned.contains(&id) {
@@ -129,7 +150,9 @@ pub(super) fn reset(
 
     let _ = steward.tell(|report| report.hosted.shutting_down.clear());
     system.log.sync();
-    system.runner.run(&Command::new("reboot").args(["-f", "-n"]))?;
+    system
+        .runner
+        .run(&Command::new("reboot").args(["-f", "-n"]))?;
     bail!("this machine must be reset, and `reboot` has not done it")
 }
 
@@ -141,12 +164,18 @@ fn thaw_old_copies(steward: &Steward, system: &System, ownership: &Ownership) ->
     old_copies.retain(|id| superseded::disconnect(system, *id).is_ok());
 
     let told = steward.tell(|report| report.hosted.shutting_down.clone_from(&old_copies));
-    if told.is_ok() { old_copies } else { BTreeSet::new() }
+    if told.is_ok() {
+        old_copies
+    } else {
+        BTreeSet::new()
+    }
 }
 
 fn shut_down(kind: Kind, id: u32) {
     let timeout = SHUTDOWN_TIMEOUT.as_secs().to_string();
-    let command = kind.program().args(["shutdown", &id.to_string(), "-timeout", &timeout]);
+    let command = kind
+        .program()
+        .args(["shutdown", &id.to_string(), "-timeout", &timeout]);
     // The reset ends a guest that does not shut down.
     let _ = Host::new(|_| ()).output(&command.limit(SHUTDOWN_TIMEOUT * 3 / 2));
 }
@@ -159,9 +188,13 @@ fn start_again(steward: &Arc<Steward>, me: &str, record: &Record) {
 
     let mut guests = Vec::new();
     for id in record.guests.difference(&moving) {
-        let file =
-            config::find(root, *id).filter(|(owner, _)| owner == me).map(|(_, kind)| kind.file(me, *id));
-        guests.extend(file.and_then(|file| Config::read(root, &file).ok()).map(|guest| (*id, guest)));
+        let file = config::find(root, *id)
+            .filter(|(owner, _)| owner == me)
+            .map(|(_, kind)| kind.file(me, *id));
+        guests.extend(
+            file.and_then(|file| Config::read(root, &file).ok())
+                .map(|guest| (*id, guest)),
+        );
     }
     if record.reset_reason.is_none() && guests.iter().all(|(_, guest)| guest.starts_at_boot) {
         return;
@@ -173,7 +206,11 @@ fn start_again(steward: &Arc<Steward>, me: &str, record: &Record) {
         }
         let started = steward.logged(|system| {
             let has_disks = || guest.files.iter().all(|file| root.has(file)).then_some(());
-            await_until(system.runner, deadline.saturating_sub(clock::monotonic()), has_disks)?;
+            await_until(
+                system.runner,
+                deadline.saturating_sub(clock::monotonic()),
+                has_disks,
+            )?;
             carry::start(system, me, id)
         });
         match started {
@@ -182,13 +219,20 @@ fn start_again(steward: &Arc<Steward>, me: &str, record: &Record) {
         }
     };
     let lines: Vec<String> = std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            guests.iter().map(|(id, guest)| scope.spawn(move || restart(*id, guest))).collect();
-        threads.into_iter().filter_map(|thread| thread.join().ok()).collect()
+        let threads: Vec<_> = guests
+            .iter()
+            .map(|(id, guest)| scope.spawn(move || restart(*id, guest)))
+            .collect();
+        threads
+            .into_iter()
+            .filter_map(|thread| thread.join().ok())
+            .collect()
     });
 
     let reason = match &record.reset_reason {
-        Some(reason) => format!("{me} has reset itself, because {reason} and its mounts held old writes."),
+        Some(reason) => {
+            format!("{me} has reset itself, because {reason} and its mounts held old writes.")
+        }
         None => format!("{me} was reset by its watchdog, has crashed, or has lost power."),
     };
     let subject = format!("a reset of {me} has ended its guests");

@@ -48,8 +48,11 @@ impl Revival {
             return revived;
         }
 
-        self.duplicate_since = has_duplicate(steward, view).then(|| self.duplicate_since.unwrap_or(view.at));
-        let is_duplicate = self.duplicate_since.is_some_and(|since| view.at >= since + DUPLICATE_TIMEOUT);
+        self.duplicate_since =
+            has_duplicate(steward, view).then(|| self.duplicate_since.unwrap_or(view.at));
+        let is_duplicate = self
+            .duplicate_since
+            .is_some_and(|since| view.at >= since + DUPLICATE_TIMEOUT);
         if (is_duplicate || self.owes_comparison) && steward.quorate_members().is_ok() {
             let answer = ask_master(steward, view)?;
             self.act_on(steward, view, &answer)?;
@@ -80,7 +83,10 @@ impl Revival {
         steward.tell(|report| report.revived = Some(asked))?;
         // The lease matters more than the line about it, which a full disk would refuse.
         let _ = steward.logged(|system| {
-            system.log.note(&format!("guests: may run, says {source}; frozen were {:?}", view.guests.frozen));
+            system.log.note(&format!(
+                "guests: may run, says {source}; frozen were {:?}",
+                view.guests.frozen
+            ));
             Ok(())
         });
         Ok(())
@@ -94,7 +100,9 @@ impl Revival {
             frozen: view.guests.frozen.clone(),
             containers: own::alive(root, Kind::Container),
         };
-        let may_wait = self.waits_since.is_none_or(|since| clock::since(since) < START_TIMEOUT);
+        let may_wait = self
+            .waits_since
+            .is_none_or(|since| clock::since(since) < START_TIMEOUT);
 
         match comparison::compare(answer, &present, may_wait) {
             Action::Wait(ids) => {
@@ -134,12 +142,16 @@ fn has_duplicate(steward: &Steward, view: &View) -> bool {
     };
 
     let others = view.hosts().filter(|(card, _)| card.name != *me);
-    others.flat_map(|(_, pulse)| pulse.guests.intersection(&view.guests.pulse.guests)).any(belongs_elsewhere)
+    others
+        .flat_map(|(_, pulse)| pulse.guests.intersection(&view.guests.pulse.guests))
+        .any(belongs_elsewhere)
 }
 
 fn ask_master(steward: &Steward, view: &View) -> Result<Answer> {
     let master = view.leader().context("no Master is heard")?;
-    sources::talk(steward, master, Duration::ZERO, |channel| ask(channel, &Request::Guests(view.me)))
+    sources::talk(steward, master, Duration::ZERO, |channel| {
+        ask(channel, &Request::Guests(view.me))
+    })
 }
 
 /// Succeeds if every node that could have been the Master says that it has taken no guest from this one.
@@ -152,10 +164,20 @@ fn ask_all_members(steward: &Steward) -> Result<()> {
     members.remove(&witness::ID);
 
     let unheard = members.iter().filter(|id| !living.contains_key(id)).count();
-    ensure!(unheard == 0, "{unheard} of the {} nodes cannot be asked", members.len());
-    let known_voters = members.iter().chain([&witness::ID]).filter(|id| view.is_voter(**id)).count();
     ensure!(
-        view.roster.as_ref().is_some_and(|set| set.voters.count() == known_voters),
+        unheard == 0,
+        "{unheard} of the {} nodes cannot be asked",
+        members.len()
+    );
+    let known_voters = members
+        .iter()
+        .chain([&witness::ID])
+        .filter(|id| view.is_voter(**id))
+        .count();
+    ensure!(
+        view.roster
+            .as_ref()
+            .is_some_and(|set| set.voters.count() == known_voters),
         "a voter cannot be asked"
     );
 
@@ -166,11 +188,18 @@ fn ask_all_members(steward: &Steward) -> Result<()> {
 
     let request = Request::Untouched(view.me);
     let ask_member = &|id: MachineId| {
-        sources::talk(steward, (id, living[&id]), Duration::ZERO, |channel| ask::<()>(channel, &request))
+        sources::talk(steward, (id, living[&id]), Duration::ZERO, |channel| {
+            ask::<()>(channel, &request)
+        })
     };
     std::thread::scope(|scope| {
-        let threads: Vec<_> = members.into_iter().map(|id| scope.spawn(move || ask_member(id))).collect();
-        threads.into_iter().try_for_each(|thread| thread.join().ok().context("asking a member")?)
+        let threads: Vec<_> = members
+            .into_iter()
+            .map(|id| scope.spawn(move || ask_member(id)))
+            .collect();
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().ok().context("asking a member")?)
     })
 }
 
@@ -188,11 +217,17 @@ fn end_strangers(system: &System, kill: &BTreeSet<u32>, disconnect: &BTreeSet<u3
     }
 
     for id in kill {
-        system.log.say(&format!("guests: {id} is no longer this node's, and is ended"));
+        system.log.say(&format!(
+            "guests: {id} is no longer this node's, and is ended"
+        ));
     }
     signal_all(system, kill, Signal::SIGKILL);
 
-    let have_ended = || own::alive(&system.root, Kind::Machine).is_disjoint(kill).then_some(());
+    let have_ended = || {
+        own::alive(&system.root, Kind::Machine)
+            .is_disjoint(kill)
+            .then_some(())
+    };
     await_soon(system.runner, LIFE, have_ended)?
         .context("a guest that is no longer this node's does not end: reset this machine")
 }

@@ -33,10 +33,13 @@ impl Probes {
 
         for id in guests.frozen.iter().copied() {
             let steward = steward.clone();
-            self.0.entry(id).or_insert_with(|| std::thread::spawn(move || probe(&steward, id)));
+            self.0
+                .entry(id)
+                .or_insert_with(|| std::thread::spawn(move || probe(&steward, id)));
         }
 
-        let reason = (!guests.frozen.is_empty()).then(|| "their storage does not answer yet".to_owned());
+        let reason =
+            (!guests.frozen.is_empty()).then(|| "their storage does not answer yet".to_owned());
         if locked(&steward.report).stays_frozen == reason {
             return Ok(());
         }
@@ -47,7 +50,9 @@ impl Probes {
 fn probe(steward: &Steward, id: u32) {
     let root = &steward.node.root;
     let began = clock::monotonic();
-    let Some(process) = processes::running(root).remove(&id) else { return };
+    let Some(process) = processes::running(root).remove(&id) else {
+        return;
+    };
 
     let files = processes::mounted_files(root, process);
     if files.iter().all(|file| read_first_byte(root, file).is_ok()) {
@@ -60,10 +65,15 @@ fn probe(steward: &Steward, id: u32) {
 
 /// A mount finishes its pending writes to a file before it reads from it, so this also shows that those have arrived.
 fn read_first_byte(root: &Sysroot, file: &str) -> Result<()> {
-    let read = Command::new("od").args(["-N", "1"]).arg(root.path(file).display().to_string());
+    let read = Command::new("od")
+        .args(["-N", "1"])
+        .arg(root.path(file).display().to_string());
     let output = Host::new(|_| ()).output(&read.limit(READ_TIMEOUT))?;
 
     // That a file is missing is an answer, too.
-    ensure!(output.code == 0 || output.stderr.contains("No such file"), "{file} cannot be read");
+    ensure!(
+        output.code == 0 || output.stderr.contains("No such file"),
+        "{file} cannot be read"
+    );
     Ok(())
 }

@@ -26,7 +26,8 @@ const RESTORE_BEGINS: Duration = Duration::from_mins(1);
 fn await_heartbeat(steward: &Steward, node: MachineId, must_lead: bool) -> Result<Option<String>> {
     let asked = clock::monotonic();
     await_soon(&Host::new(|_| ()), LIFE / 2, || {
-        let view = View::read(&steward.node.root).filter(|view| view.leads.is_some() || !must_lead)?;
+        let view =
+            View::read(&steward.node.root).filter(|view| view.leads.is_some() || !must_lead)?;
         let (heard, card) = if node == view.me {
             (view.at, &view.card)
         } else {
@@ -45,22 +46,37 @@ pub(in crate::master::steward) fn ownership(steward: &Steward, node: MachineId) 
         .context("it is no longer the Master, or does not hear this node")?;
 
     // No caller queues up behind a hanging `/etc/pve`.
-    let owners = await_soon(&Host::new(|_| ()), LIFE / 2, || steward.owners.try_lock().ok())?;
+    let owners = await_soon(&Host::new(|_| ()), LIFE / 2, || {
+        steward.owners.try_lock().ok()
+    })?;
     let _owners = owners.context("its /etc/pve is busy")?;
     steward.proven_members()?;
     moves::give_back(root, &name)?;
 
     let is_starting = |open: &Move| open.from == name && open.way == Way::Shared;
-    let starting = moves::open(root).into_iter().filter(is_starting).map(|open| open.id).collect();
-    Ok(Answer { ownership: Ownership::read(root, &name)?, starting })
+    let starting = moves::open(root)
+        .into_iter()
+        .filter(is_starting)
+        .map(|open| open.id)
+        .collect();
+    Ok(Answer {
+        ownership: Ownership::read(root, &name)?,
+        starting,
+    })
 }
 
 /// Succeeds if this node has taken no guest from `node` since that last compared ownership. It needs no `/etc/pve`.
-pub(in crate::master::steward) fn confirm_untouched(steward: &Steward, node: MachineId) -> Result<()> {
+pub(in crate::master::steward) fn confirm_untouched(
+    steward: &Steward,
+    node: MachineId,
+) -> Result<()> {
     let name = await_heartbeat(steward, node, false)?.context("it does not hear this node")?;
 
     let _silence = locked(&steward.silence);
-    ensure!(!taken_from::has(&steward.node.root, &name), "it has taken guests of {name}");
+    ensure!(
+        !taken_from::has(&steward.node.root, &name),
+        "it has taken guests of {name}"
+    );
     Ok(())
 }
 
@@ -68,7 +84,9 @@ pub(in crate::master::steward) fn confirm_untouched(steward: &Steward, node: Mac
 fn require_silence(steward: &Steward, name: &str) -> Result<(View, Members)> {
     let root = &steward.node.root;
     let members = Members::read(root)?.context("/etc/pve is not mounted on the Master")?;
-    let view = View::read(root).filter(|view| view.is_master).context("the Master changes just now")?;
+    let view = View::read(root)
+        .filter(|view| view.is_master)
+        .context("the Master changes just now")?;
     ensure!(
         view.hears(name) || !cman::has_ended(root),
         "cman has ended on the Master, so it cannot tell who is online: `cias doctor`"
@@ -101,7 +119,9 @@ pub(in crate::master::steward) fn request_restore(steward: &Steward, name: &str)
     let mut silence = locked(&steward.silence);
     let gone = silence.gone(site, &view, &members);
     match gone.get(name).map(|gone| gone.local_guests) {
-        None | Some(LocalGuests::MayRun) => bail!("guests have their disks on it, and may still run"),
+        None | Some(LocalGuests::MayRun) => {
+            bail!("guests have their disks on it, and may still run")
+        }
         Some(LocalGuests::Frozen) => bail!(
             "guests have their disks on it, and this Master restores them only after {} minutes",
             delay.as_secs() / 60
@@ -112,7 +132,11 @@ pub(in crate::master::steward) fn request_restore(steward: &Steward, name: &str)
     }
     drop(silence);
 
-    let has_begun = || locked(&steward.silence).has_restore_begun(name).then_some(());
+    let has_begun = || {
+        locked(&steward.silence)
+            .has_restore_begun(name)
+            .then_some(())
+    };
     await_soon(&Host::new(|_| ()), RESTORE_BEGINS, has_begun)?
         .context("the restore of its guests has not begun")
 }
@@ -140,8 +164,16 @@ mod tests {
         put(&root.path(&config::file("a", 101)), "memory: 32\n");
         // The Master must have heard the node after its question.
         let at = clock::monotonic() + Duration::from_mins(10);
-        view::publish(&root, VIEW, &View { at, leads: Some(Duration::ZERO), ..alone(Phase::Master) })
-            .unwrap();
+        view::publish(
+            &root,
+            VIEW,
+            &View {
+                at,
+                leads: Some(Duration::ZERO),
+                ..alone(Phase::Master)
+            },
+        )
+        .unwrap();
         Steward::new(Node::example(root), &V3_0, Report::default())
     }
 
@@ -149,11 +181,17 @@ mod tests {
     fn a_master_whose_pmxcfs_is_frozen_tells_nobody_which_guests_are_theirs() {
         let tree = member();
         let steward = master(&tree);
-        assert_eq!(ownership(&steward, ME).unwrap().ownership.owned, [101].into());
+        assert_eq!(
+            ownership(&steward, ME).unwrap().ownership.owned,
+            [101].into()
+        );
 
         freeze(&tree.root());
         let refusal = ownership(&steward, ME).err().unwrap();
-        assert!(refusal.to_string().contains("takes no writes"), "{refusal:#}");
+        assert!(
+            refusal.to_string().contains("takes no writes"),
+            "{refusal:#}"
+        );
     }
 
     #[test]

@@ -48,9 +48,11 @@ impl Outbox {
     /// Sends the mail if it is due, and removes the moves that have ended from the journal.
     pub fn send_if_due(&mut self, steward: &Arc<Steward>, view: &View) -> Result<()> {
         let root = &steward.node.root;
-        let (ended, open): (Vec<_>, Vec<_>) =
-            moves::all(root).into_iter().partition(|each| each.outcome.is_some());
-        self.named_open.retain(|id| open.iter().any(|each| each.id == *id));
+        let (ended, open): (Vec<_>, Vec<_>) = moves::all(root)
+            .into_iter()
+            .partition(|each| each.outcome.is_some());
+        self.named_open
+            .retain(|id| open.iter().any(|each| each.id == *id));
         let mut unnamed = in_progress(root, view, open)?;
         unnamed.retain(|each| !self.named_open.contains(&each.id));
 
@@ -65,7 +67,11 @@ impl Outbox {
 
         let mut lines = std::mem::take(&mut self.lines);
         lines.extend(ended.iter().filter_map(|each| each.outcome.clone()));
-        lines.extend(unnamed.iter().map(|each| line(each.id, &each.from, &progress(view, each))));
+        lines.extend(
+            unnamed
+                .iter()
+                .map(|each| line(each.id, &each.from, &progress(view, each))),
+        );
         lines.sort();
         self.named_open.extend(unnamed.iter().map(|each| each.id));
         self.waits_since = None;
@@ -82,14 +88,19 @@ impl Outbox {
 
 /// The `open` moves in which a living node has a part. Those that have become pointless are removed.
 fn in_progress(root: &Sysroot, view: &View, open: Vec<Move>) -> Result<Vec<Move>> {
-    let is_up = |name: &str| view.hosts().any(|(card, pulse)| card.name == name && pulse.has_life);
+    let is_up = |name: &str| {
+        view.hosts()
+            .any(|(card, pulse)| card.name == name && pulse.has_life)
+    };
 
     let mut in_progress = Vec::new();
     for each in open {
         let has_part = |node: &str| is_up(node) && part(root, node, &each).is_some();
         if has_part(&each.from) || has_part(&each.to) {
             in_progress.push(each);
-        } else if config::find(root, each.id).is_some_and(|(owner, _)| owner != each.to && is_up(&owner)) {
+        } else if config::find(root, each.id)
+            .is_some_and(|(owner, _)| owner != each.to && is_up(&owner))
+        {
             // Its old node came back before it was taken, or a person has moved it.
             each.remove(root)?;
         }
@@ -100,7 +111,9 @@ fn in_progress(root: &Sysroot, view: &View, open: Vec<Move>) -> Result<Vec<Move>
 /// Why a move has not ended yet.
 fn progress(view: &View, open: &Move) -> String {
     let Move { id, from, to, .. } = open;
-    let other = view.hosts().find(|(card, pulse)| card.name != *to && card.name != *from && pulse.runs(*id));
+    let other = view
+        .hosts()
+        .find(|(card, pulse)| card.name != *to && card.name != *from && pulse.runs(*id));
 
     match (other, &open.way) {
         (Some((card, _)), _) => format!(
@@ -108,7 +121,9 @@ fn progress(view: &View, open: &Move) -> String {
              `kill $(cat /var/run/qemu-server/{id}.pid)` there",
             card.name
         ),
-        (None, Way::Restore(..)) => format!("is still being restored on {to}; another mail follows"),
+        (None, Way::Restore(..)) => {
+            format!("is still being restored on {to}; another mail follows")
+        }
         (None, _) => format!("is still on its way to {to}; another mail follows"),
     }
 }
@@ -118,7 +133,9 @@ fn send(steward: &Arc<Steward>, lines: &[String]) {
     let (site, here) = (&steward.node.site, notify::here(&steward.node.root));
     let untold = locked(&steward.untold).take();
     let event = match untold {
-        Some((reign, timeline)) => Event::master_moved(site, &here, reign, &[&timeline[..], lines].concat()),
+        Some((reign, timeline)) => {
+            Event::master_moved(site, &here, reign, &[&timeline[..], lines].concat())
+        }
         None => Event::guests_moved(site, &here, lines),
     };
     steward.notify(notify::tell, event);

@@ -34,17 +34,29 @@ impl Takeover<'_> {
             ));
         }
         let is_forced = view.roster.as_ref().is_some_and(|roster| roster.is_forced);
-        let freshest = sources::choose(sources, if is_forced { Mark::default() } else { view.card.mark })?;
+        let freshest = sources::choose(
+            sources,
+            if is_forced {
+                Mark::default()
+            } else {
+                view.card.mark
+            },
+        )?;
         let label_after =
             |summary: &Summary| quarantine::next_label(&system.root, view, sources, summary, term);
         self.view()?;
         restore::hide_emergency_files(&system.root)?;
 
-        if let Some(source) = freshest.first().filter(|_| steward.dialect.restores_itself()) {
+        if let Some(source) = freshest
+            .first()
+            .filter(|_| steward.dialect.restores_itself())
+        {
             match self.load_directly(source, label_after) {
                 Ok(summary) => return Ok(summary),
                 Err(error) if Label::read(&system.root)?.reign == term => return Err(error),
-                Err(error) => self.note(&format!("the metadata is restored before it is loaded: {error:#}")),
+                Err(error) => self.note(&format!(
+                    "the metadata is restored before it is loaded: {error:#}"
+                )),
             }
         }
 
@@ -58,9 +70,15 @@ impl Takeover<'_> {
     }
 
     /// Has the server load the metadata of `source` and replay its log. After a failure the old files are back.
-    fn load_directly(&mut self, source: &Source, label_after: impl Fn(&Summary) -> Label) -> Result<Summary> {
+    fn load_directly(
+        &mut self,
+        source: &Source,
+        label_after: impl Fn(&Summary) -> Label,
+    ) -> Result<Summary> {
         let (steward, system) = (self.steward, self.system);
-        let Fetched { summary, changes, .. } = self.fetch(source)?;
+        let Fetched {
+            summary, changes, ..
+        } = self.fetch(source)?;
         let mut log = changes.log;
         let mut unlocked = 0;
         if !is_left_out("unlock") {
@@ -99,7 +117,10 @@ impl Takeover<'_> {
             found.is_some()
         })?;
         let found = found.ok_or_else(|| anyhow!("the metadata server logs no changes"))?;
-        ensure!(found == wanted, "the metadata server has loaded version {found}, wanted {wanted}");
+        ensure!(
+            found == wanted,
+            "the metadata server has loaded version {found}, wanted {wanted}"
+        );
         Ok(())
     }
 
@@ -129,8 +150,13 @@ impl Takeover<'_> {
         if !fetched.sessions.is_empty() {
             files::write(&folder.join(SESSIONS[0]), &fetched.sessions, 0o640)?;
         }
-        let (base_size, log_size) = (std::fs::metadata(&base)?.len() >> 10, fetched.changes.log.len() >> 10);
-        self.note(&format!("{base_size} KiB of metadata and {log_size} KiB of changes are here"));
+        let (base_size, log_size) = (
+            std::fs::metadata(&base)?.len() >> 10,
+            fetched.changes.log.len() >> 10,
+        );
+        self.note(&format!(
+            "{base_size} KiB of metadata and {log_size} KiB of changes are here"
+        ));
         Ok(fetched)
     }
 
@@ -142,7 +168,9 @@ impl Takeover<'_> {
             self.view()?;
             match self.restore(source) {
                 Ok(summary) => return Ok(summary),
-                Err(error) => failures.push(format!("the metadata of {}: {error:#}", source.card.name)),
+                Err(error) => {
+                    failures.push(format!("the metadata of {}: {error:#}", source.card.name))
+                }
             }
         }
         Err(anyhow!(failures.join("; ")))
@@ -150,7 +178,9 @@ impl Takeover<'_> {
 
     /// Leaves the files of the new history in [`history::INCOMING`].
     fn restore(&mut self, source: &Source) -> Result<Summary> {
-        let Fetched { summary, changes, .. } = self.fetch(source)?;
+        let Fetched {
+            summary, changes, ..
+        } = self.fetch(source)?;
         let folder = self.system.root.path(history::INCOMING);
         let mut unlocked = changes::lines(&changes.unlocks).count() as u64;
         let whole = [&changes.log[..], &changes.unlocks].concat();
@@ -176,7 +206,9 @@ impl Takeover<'_> {
         files::make_folder(&stage, 0o750)?;
         files::link(&folder.join(FETCHED), &stage.join(RUNNING))?;
         files::write(&stage.join(LOG), log, 0o640)?;
-        ["", RUNNING, LOG].iter().try_for_each(|name| files::set_owner(&stage.join(name), account))?;
+        ["", RUNNING, LOG]
+            .iter()
+            .try_for_each(|name| files::set_owner(&stage.join(name), account))?;
         let logs = if log.is_empty() { &[][..] } else { &[LOG] };
         restore::replay(self.system, self.steward.dialect, &stage, logs, wanted)?
             .map_err(|why| anyhow!(why))?;

@@ -8,8 +8,17 @@ const ABSENT: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 1);
 
 /// The history after `promote --alone` left history 3 at change 50, and after one more takeover.
 fn forced() -> Label {
-    let mut label = Label { reign: 3, ..Label::default() }.followed_by(100_004, 50);
-    label.forks.push(Fork { term: 100_004, left: label.after[0], time: 1000, absent: [ABSENT].into() });
+    let mut label = Label {
+        reign: 3,
+        ..Label::default()
+    }
+    .followed_by(100_004, 50);
+    label.forks.push(Fork {
+        term: 100_004,
+        left: label.after[0],
+        time: 1000,
+        absent: [ABSENT].into(),
+    });
     label.followed_by(100_005, 90)
 }
 
@@ -19,23 +28,85 @@ fn only_a_node_whose_history_went_on_after_the_fork_is_kept_out() {
     let idle = format!("{last_moment}52: 1900|SESDISCONNECTED(2)\n");
     let written = format!("{last_moment}52: 1020|WRITE(1,0,1):7\n");
     for (what, own, log, text, wanted) in [
-        ("a Master that lost power", 3, "changelog.0.mfs", last_moment, false),
-        ("a Master that was cut off and lost its majority", 3, "changelog.0.mfs", &idle, false),
-        ("a Master that served on", 3, "changelog.0.mfs", &written, true),
-        ("another node on its side", 3, "changelog_ml.0.mfs", &written, true),
-        ("a Master that served on for hours", 3, "changelog.5.mfs", "900: 9000|FREEINODES():0\n", true),
-        ("a founder that booted alone and took over", 4, "changelog.0.mfs", "", true),
-        ("a node that was promoted, too", 100_003, "changelog.0.mfs", "", true),
-        ("a node that was off long before", 2, "changelog.0.mfs", &written, false),
-        ("a node that has come over already", 100_004, "changelog_ml.0.mfs", &written, false),
+        (
+            "a Master that lost power",
+            3,
+            "changelog.0.mfs",
+            last_moment,
+            false,
+        ),
+        (
+            "a Master that was cut off and lost its majority",
+            3,
+            "changelog.0.mfs",
+            &idle,
+            false,
+        ),
+        (
+            "a Master that served on",
+            3,
+            "changelog.0.mfs",
+            &written,
+            true,
+        ),
+        (
+            "another node on its side",
+            3,
+            "changelog_ml.0.mfs",
+            &written,
+            true,
+        ),
+        (
+            "a Master that served on for hours",
+            3,
+            "changelog.5.mfs",
+            "900: 9000|FREEINODES():0\n",
+            true,
+        ),
+        (
+            "a founder that booted alone and took over",
+            4,
+            "changelog.0.mfs",
+            "",
+            true,
+        ),
+        (
+            "a node that was promoted, too",
+            100_003,
+            "changelog.0.mfs",
+            "",
+            true,
+        ),
+        (
+            "a node that was off long before",
+            2,
+            "changelog.0.mfs",
+            &written,
+            false,
+        ),
+        (
+            "a node that has come over already",
+            100_004,
+            "changelog_ml.0.mfs",
+            &written,
+            false,
+        ),
     ] {
         // The label as earlier releases write it.
         let label = format!(r#"{{"reign":{own},"after":[]}}"#);
         let tree = node(&[("history.json", label.as_bytes()), (log, text.as_bytes())]);
 
         let found = Quarantine::needed(&tree.root(), ABSENT, &forced()).unwrap();
-        assert_eq!(found, wanted.then_some(Quarantine { term: 100_005, since: 940 }), "{what}");
-        let newcomer = Quarantine::needed(&tree.root(), Ipv4Addr::new(10, 254, 1, 9), &forced()).unwrap();
+        assert_eq!(
+            found,
+            wanted.then_some(Quarantine {
+                term: 100_005,
+                since: 940
+            }),
+            "{what}"
+        );
+        let newcomer =
+            Quarantine::needed(&tree.root(), Ipv4Addr::new(10, 254, 1, 9), &forced()).unwrap();
         assert_eq!(newcomer, None, "{what}");
     }
 }
@@ -44,16 +115,33 @@ fn only_a_node_whose_history_went_on_after_the_fork_is_kept_out() {
 fn chunks_that_were_changed_since_the_fork_are_moved_and_none_is_deleted() {
     let tree = node(&[]);
     let root = tree.root();
-    put(&root.path(&File::Disks.path()), "# Written by cias\n/data/a -64MiB\n*/data/b\n");
+    put(
+        &root.path(&File::Disks.path()),
+        "# Written by cias\n/data/a -64MiB\n*/data/b\n",
+    );
     assert_eq!(disks(&root), ["/data/a", "/data/b"]);
-    let (old, new) = ("00/chunk_0000000000000001_00000001.mfs", "0A/chunk_000000000000000A_00000002.mfs");
+    let (old, new) = (
+        "00/chunk_0000000000000001_00000001.mfs",
+        "0A/chunk_000000000000000A_00000002.mfs",
+    );
     for (name, time) in [(old, 939), (new, 940), (".chunkdb", 2000)] {
         let path = root.path("/data/a").join(name);
         put(&path, name);
-        std::fs::File::open(path).unwrap().set_modified(UNIX_EPOCH + Duration::from_secs(time)).unwrap();
+        std::fs::File::open(path)
+            .unwrap()
+            .set_modified(UNIX_EPOCH + Duration::from_secs(time))
+            .unwrap();
     }
 
-    assert_eq!(Quarantine { term: 7, since: 940 }.set_aside(&root, "/data/a").unwrap(), 1);
+    assert_eq!(
+        Quarantine {
+            term: 7,
+            since: 940
+        }
+        .set_aside(&root, "/data/a")
+        .unwrap(),
+        1
+    );
     assert_eq!(root.text(&format!("/data/a/rival-7/{new}")).unwrap(), new);
     let left = [old, new, ".chunkdb"].map(|name| root.has(&format!("/data/a/{name}")));
     assert_eq!(left, [true, false, false]);
@@ -63,9 +151,25 @@ fn chunks_that_were_changed_since_the_fork_are_moved_and_none_is_deleted() {
 fn a_second_quarantine_covers_the_chunks_of_the_first() {
     let tree = crate::tree::Tree::from_text("/var/lib/cias/\n");
     let root = tree.root();
-    Quarantine { term: 7, since: 940 }.begin(&root).unwrap();
-    Quarantine { term: 9, since: 5000 }.begin(&root).unwrap();
-    assert_eq!(Quarantine::read(&root).unwrap(), Some(Quarantine { term: 9, since: 940 }));
+    Quarantine {
+        term: 7,
+        since: 940,
+    }
+    .begin(&root)
+    .unwrap();
+    Quarantine {
+        term: 9,
+        since: 5000,
+    }
+    .begin(&root)
+    .unwrap();
+    assert_eq!(
+        Quarantine::read(&root).unwrap(),
+        Some(Quarantine {
+            term: 9,
+            since: 940
+        })
+    );
 
     Quarantine::end(&root).unwrap();
     assert_eq!(kept_out(&root), None);

@@ -38,7 +38,11 @@ fn a_new_cluster_authenticates_if_its_version_can() {
 
         // The second run finds a file system, and must keep the setting.
         assert_eq!(go(&world, true), [""; 0]);
-        assert_eq!(has_code(&world), [dialect.version() != "1.6.27"; 2], "{dialect:?}");
+        assert_eq!(
+            has_code(&world),
+            [dialect.version() != "1.6.27"; 2],
+            "{dialect:?}"
+        );
     }
 }
 
@@ -49,7 +53,11 @@ fn in_an_existing_cluster_only_the_chunkservers_get_the_code_until_it_is_turned_
 
     for is_required in [true, false] {
         auth::set_required(&world.tree.root(), is_required).unwrap();
-        assert_eq!(go(&world, false), [""; 0], "the chunkserver stays connected");
+        assert_eq!(
+            go(&world, false),
+            [""; 0],
+            "the chunkserver stays connected"
+        );
         assert_eq!(has_code(&world), [is_required, true]);
     }
 }
@@ -95,10 +103,21 @@ fn the_code_is_in_no_plan_and_in_no_file_that_everybody_may_read() {
     let world = world(&V4);
     let (root, site) = (world.tree.root(), example_site());
     let code = auth::code(&site).unwrap();
-    let node = Node { place: site.founder_place(None), site, office: Office::Founder, net: world.clone() };
+    let node = Node {
+        place: site.founder_place(None),
+        site,
+        office: Office::Founder,
+        net: world.clone(),
+    };
 
-    let plan = files::Files.check(&node, &V4, &fake(&world).on(root.clone())).unwrap().todo;
-    assert!(!plan.is_empty() && !plan.concat().contains(&code), "{plan:?}");
+    let plan = files::Files
+        .check(&node, &V4, &fake(&world).on(root.clone()))
+        .unwrap()
+        .todo;
+    assert!(
+        !plan.is_empty() && !plan.concat().contains(&code),
+        "{plan:?}"
+    );
     assert!(!go(&world, true).concat().contains(&code));
 
     for file in [File::Master, File::Chunkserver] {

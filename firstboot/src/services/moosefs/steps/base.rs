@@ -34,10 +34,17 @@ impl Part for FirstChanges {
 
     fn check(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Finding> {
         let restart = (!has_changes(system)?).then(|| {
-            "restart mfsmaster once, so that its metalogger has something to restore from".to_owned()
+            "restart mfsmaster once, so that its metalogger has something to restore from"
+                .to_owned()
         });
-        let end = system.root.has(found::BEGUN).then(|| format!("remove {}", found::BEGUN));
-        Ok(Finding { todo: restart.into_iter().chain(end).collect(), warnings: Vec::new() })
+        let end = system
+            .root
+            .has(found::BEGUN)
+            .then(|| format!("remove {}", found::BEGUN));
+        Ok(Finding {
+            todo: restart.into_iter().chain(end).collect(),
+            warnings: Vec::new(),
+        })
     }
 
     fn apply(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Vec<String>> {
@@ -51,7 +58,8 @@ impl Part for FirstChanges {
             Daemon::Master.has_it(system, "stop", false)?;
             let version = version_of(&system.root, metadata::ENDED)?;
             if !is_a_base(version) {
-                let shown = version.map_or("no file".to_owned(), |version| format!("version {version}"));
+                let shown =
+                    version.map_or("no file".to_owned(), |version| format!("version {version}"));
                 return Err(Class::Failed.error(format!(
                     "{DATA}/{}: found {shown} after mfsmaster has ended, wanted the first changes in it: /var/log/syslog tells why",
                     metadata::ENDED
@@ -75,13 +83,21 @@ impl Part for Fetched {
     fn check(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Finding> {
         let is_there = is_a_base(version_of(&system.root, metadata::FETCHED)?);
         let sentence = "have mfsmetalogger fetch the metadata, and wait for it";
-        Ok(if is_there { Finding::done() } else { Finding::todo(sentence) })
+        Ok(if is_there {
+            Finding::done()
+        } else {
+            Finding::todo(sentence)
+        })
     }
 
     fn apply(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Vec<String>> {
         // It fetches when it connects, and then only every hour.
         Daemon::Metalogger.has_it(system, "restart", true)?;
-        let look = || version_of(&system.root, metadata::FETCHED).ok().filter(|version| is_a_base(*version));
+        let look = || {
+            version_of(&system.root, metadata::FETCHED)
+                .ok()
+                .filter(|version| is_a_base(*version))
+        };
         await_until(system.runner, FETCH, look)?.map(|_| Vec::new()).ok_or_else(|| {
             Class::TryLater.error(format!(
                 "{DATA}/{}: found none with a change in it within {} s, wanted what mfsmetalogger fetches from {MASTER}: the Master may not be there, or its file system be too new; it is tried again",

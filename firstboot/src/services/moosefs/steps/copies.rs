@@ -45,10 +45,15 @@ impl Action {
         match self {
             Self::Folder(name) => format!("make {POINT}/{name}"),
             Self::Goal(goal) => {
-                format!("have {goal} {} of each chunk", if *goal == 1 { "copy" } else { "copies" })
+                format!(
+                    "have {goal} {} of each chunk",
+                    if *goal == 1 { "copy" } else { "copies" }
+                )
             }
             Self::TrashTime(seconds) => format!("keep deleted files for {seconds} s"),
-            Self::Await => "wait until the metadata server knows this node's chunkserver".to_owned(),
+            Self::Await => {
+                "wait until the metadata server knows this node's chunkserver".to_owned()
+            }
         }
     }
 }
@@ -58,13 +63,21 @@ fn servers(node: &Node, dialect: &dyn Dialect) -> Result<Vec<Chunkserver>> {
 }
 
 fn is_known(node: &Node, servers: &[Chunkserver]) -> bool {
-    servers.iter().any(|server| server.address == node.place.address && server.is_connected)
+    servers
+        .iter()
+        .any(|server| server.address == node.place.address && server.is_connected)
 }
 
 /// The value in the answer of `mfsgettrashtime`: `/mnt/mfs: 3600`. In version 4 a notice comes before that line.
 fn told(runner: &dyn Runner, call: Command) -> Result<String> {
     let output = runner.run(&call.limit(LIMIT))?;
-    Ok(output.stdout.trim().rsplit(": ").next().unwrap_or_default().to_owned())
+    Ok(output
+        .stdout
+        .trim()
+        .rsplit(": ")
+        .next()
+        .unwrap_or_default()
+        .to_owned())
 }
 
 fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Action>> {
@@ -75,7 +88,9 @@ fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Acti
         deeds.push(Action::Await);
     }
     if node.office.is_master() {
-        let missing = FOLDERS.into_iter().filter(|name| !system.root.has(&format!("{POINT}/{name}")));
+        let missing = FOLDERS
+            .into_iter()
+            .filter(|name| !system.root.has(&format!("{POINT}/{name}")));
         deeds.extend(missing.map(Action::Folder));
         let wanted = trash_time(node.site.moosefs.trash_time, dialect.trash_unit());
         let now = told(system.runner, Command::new("mfsgettrashtime").arg(&point))?;
@@ -107,8 +122,14 @@ impl Part for Copies {
                 "see how many copies of each chunk are possible, once MooseFS is mounted and its metadata server answers",
             ));
         }
-        let todo = deeds(node, dialect, system)?.iter().map(Action::sentence).collect();
-        Ok(Finding { todo, warnings: Vec::new() })
+        let todo = deeds(node, dialect, system)?
+            .iter()
+            .map(Action::sentence)
+            .collect();
+        Ok(Finding {
+            todo,
+            warnings: Vec::new(),
+        })
     }
 
     fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>> {
@@ -141,7 +162,11 @@ impl Part for Copies {
 fn marked(system: &System) -> String {
     let disks = data_disks(system).unwrap_or_default();
     let has_mark = |disk: &DataDisk| system.root.has(&format!("{}/.metaid", disk.point));
-    let points: Vec<String> = disks.into_iter().filter(has_mark).map(|disk| disk.point).collect();
+    let points: Vec<String> = disks
+        .into_iter()
+        .filter(has_mark)
+        .map(|disk| disk.point)
+        .collect();
     if points.is_empty() {
         return String::new();
     }
@@ -152,13 +177,17 @@ fn marked(system: &System) -> String {
 }
 
 fn gone() -> anyhow::Error {
-    Class::TryLater.error(format!("MooseFS is no longer mounted at {POINT}: `cias run` mounts it again"))
+    Class::TryLater.error(format!(
+        "MooseFS is no longer mounted at {POINT}: `cias run` mounts it again"
+    ))
 }
 
 fn apply_one(deed: &Action, dialect: &dyn Dialect, system: &System) -> Result<()> {
     let point = system.root.path(POINT).display().to_string();
     match deed {
-        Action::Folder(name) => files::make_folder(&system.root.path(&format!("{POINT}/{name}")), 0o755),
+        Action::Folder(name) => {
+            files::make_folder(&system.root.path(&format!("{POINT}/{name}")), 0o755)
+        }
         Action::Goal(copies) => goal::set(system.runner, dialect, &point, *copies),
         Action::TrashTime(seconds) => {
             let call = Command::new("mfssettrashtime").args(["-r", &seconds.to_string(), &point]);

@@ -31,7 +31,12 @@ fn look(system: &System, disks: &[DataDisk]) -> Result<Missing> {
     // 1.6.27's packages leave this folder to root. Only their boot scripts change that, and they are
     // disabled.
     let mut folders = vec![DATA.to_owned()];
-    folders.extend(disks.iter().filter(|disk| disk.state == State::Good).map(|disk| disk.point.clone()));
+    folders.extend(
+        disks
+            .iter()
+            .filter(|disk| disk.state == State::Good)
+            .map(|disk| disk.point.clone()),
+    );
     folders.retain(|folder| !is_owned(&system.root, folder, account));
     let wanted = wants_chunkserver(system, disks).then_some(Daemon::Chunkserver);
     let mut daemons = Vec::new();
@@ -49,12 +54,14 @@ fn warnings(disks: &[DataDisk]) -> Vec<String> {
     let sentence = |disk: &DataDisk| {
         let (found, so) = match disk.state {
             State::Good => return None,
-            State::ReadOnly => {
-                ("read-only", "takes no more chunks, and those on it are copied to other disks")
-            }
-            State::Unreadable => {
-                ("unreadable", "is left out, and its chunks are made anew from their other copies")
-            }
+            State::ReadOnly => (
+                "read-only",
+                "takes no more chunks, and those on it are copied to other disks",
+            ),
+            State::Unreadable => (
+                "unreadable",
+                "is left out, and its chunks are made anew from their other copies",
+            ),
         };
         Some(format!(
             "MooseFS: found {} {found}, wanted it writable: it {so}; `dmesg` tells why, replace the disk if it is broken",
@@ -72,11 +79,20 @@ impl Part for Daemons {
     fn check(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Finding> {
         let disks = data_disks(system)?;
         let missing = look(system, &disks)?;
-        let owning = missing.folders.iter().map(|folder| format!("give {folder} to {USER}"));
-        let running = missing.daemons.iter().map(|(daemon, word)| daemon.sentence(word));
+        let owning = missing
+            .folders
+            .iter()
+            .map(|folder| format!("give {folder} to {USER}"));
+        let running = missing
+            .daemons
+            .iter()
+            .map(|(daemon, word)| daemon.sentence(word));
         let mut warnings = warnings(&disks);
         warnings.extend(rival::kept_out(&system.root).map(|why| format!("MooseFS: {why}")));
-        Ok(Finding { todo: owning.chain(running).collect(), warnings })
+        Ok(Finding {
+            todo: owning.chain(running).collect(),
+            warnings,
+        })
     }
 
     fn apply(&self, node: &Node, _: &dyn Dialect, system: &System) -> Result<Vec<String>> {

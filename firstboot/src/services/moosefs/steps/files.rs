@@ -38,7 +38,9 @@ impl Action {
             Self::Disable(script) => {
                 format!("keep {script} from starting at boot: `cias run` starts what is needed")
             }
-            Self::SetAside(file) => format!("rename {0}, which is not ours, to {0}.before", file.path()),
+            Self::SetAside(file) => {
+                format!("rename {0}, which is not ours, to {0}.before", file.path())
+            }
             Self::Write(file, _) => format!("write {}", file.path()),
         }
     }
@@ -46,12 +48,14 @@ impl Action {
     fn apply(&self, system: &System) -> Result<()> {
         let root = &system.root;
         match self {
-            Self::Disable(script) => {
-                system.runner.run(&Command::new("update-rc.d").args([*script, "disable"])).map(drop)
-            }
-            Self::SetAside(file) => {
-                files::rename(&root.path(&file.path()), &root.path(&format!("{}.before", file.path())))
-            }
+            Self::Disable(script) => system
+                .runner
+                .run(&Command::new("update-rc.d").args([*script, "disable"]))
+                .map(drop),
+            Self::SetAside(file) => files::rename(
+                &root.path(&file.path()),
+                &root.path(&format!("{}.before", file.path())),
+            ),
             Self::Write(file, text) => {
                 reader(*file).will_be_unread(root)?;
                 if !root.has(FOLDER) {
@@ -79,7 +83,8 @@ fn has_right_access(root: &Sysroot, file: File, text: &str) -> Result<bool> {
         return Ok(true);
     }
     let path = file.path();
-    let has_mode = std::fs::metadata(root.path(&path)).is_ok_and(|found| found.mode() & 0o777 == SECRET_MODE);
+    let has_mode =
+        std::fs::metadata(root.path(&path)).is_ok_and(|found| found.mode() & 0o777 == SECRET_MODE);
     Ok(has_mode && is_owned(root, &path, secret_owner(root)?))
 }
 
@@ -97,13 +102,27 @@ fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Acti
     let started = scripts.filter(|script| service::starts(&system.root, script));
     let mut deeds: Vec<Action> = started.map(Action::Disable).collect();
     let mut disks = data_disks(system)?;
-    for disk in disks.iter_mut().filter(|disk| disk.is_usable() && system.root.has(DRAINING)) {
+    for disk in disks
+        .iter_mut()
+        .filter(|disk| disk.is_usable() && system.root.has(DRAINING))
+    {
         disk.state = State::ReadOnly;
     }
     let requires_auth = auth::is_required(&system.root);
     for file in File::ALL {
-        let wanted = conf(dialect, file, &node.site, &node.place, &disks, requires_auth)?;
-        let found = system.root.has(&file.path()).then(|| system.root.text(&file.path())).transpose()?;
+        let wanted = conf(
+            dialect,
+            file,
+            &node.site,
+            &node.place,
+            &disks,
+            requires_auth,
+        )?;
+        let found = system
+            .root
+            .has(&file.path())
+            .then(|| system.root.text(&file.path()))
+            .transpose()?;
         let is_ours = found.as_ref().is_some_and(|found| found.starts_with(MARK));
         let is_current = is_ours && found.as_deref().map(parse) == Some(parse(&wanted));
         if is_current && has_right_access(&system.root, file, &wanted)? {
@@ -123,8 +142,14 @@ impl Part for Files {
     }
 
     fn check(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Finding> {
-        let todo = deeds(node, dialect, system)?.iter().map(Action::sentence).collect();
-        Ok(Finding { todo, warnings: Vec::new() })
+        let todo = deeds(node, dialect, system)?
+            .iter()
+            .map(Action::sentence)
+            .collect();
+        Ok(Finding {
+            todo,
+            warnings: Vec::new(),
+        })
     }
 
     fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>> {

@@ -28,8 +28,15 @@ fn refused(change: impl Fn(&Sysroot), other: (i32, &str, &str)) -> (Class, Strin
     };
     let error = run(&world, true, &fake).unwrap_err();
     let said = format!("{error:#}");
-    assert!(!fake.lines().contains(&"mfsmaster start".to_owned()), "{said}");
-    assert_eq!(root.has(&format!("{DATA}/{}", metadata::ENDED)), had, "{said}");
+    assert!(
+        !fake.lines().contains(&"mfsmaster start".to_owned()),
+        "{said}"
+    );
+    assert_eq!(
+        root.has(&format!("{DATA}/{}", metadata::ENDED)),
+        had,
+        "{said}"
+    );
     // A refused founding leaves no note.
     assert!(!root.has(found::BEGUN), "{said}");
     (Class::of(&error), said)
@@ -43,16 +50,27 @@ fn write(root: &Sysroot, path: &str, text: &str) {
 fn no_empty_metadata_is_made_where_there_is_or_was_some() {
     for (path, text, part) in [
         (RECORD, "by another", "one was made (by another)"),
-        ("/var/lib/mfs/changelog_ml.0.mfs", "1", "found changelog_ml.0.mfs in /var/lib/mfs"),
+        (
+            "/var/lib/mfs/changelog_ml.0.mfs",
+            "1",
+            "found changelog_ml.0.mfs in /var/lib/mfs",
+        ),
         (
             "/data/disk1/7F/chunk_000000000000007F_00000001.mfs",
             "x",
             "found chunks of an earlier file system on /data/disk1",
         ),
-        ("/var/lib/mfs/metadata.mfs", "MFSM NEW", "found metadata.mfs in /var/lib/mfs"),
+        (
+            "/var/lib/mfs/metadata.mfs",
+            "MFSM NEW",
+            "found metadata.mfs in /var/lib/mfs",
+        ),
     ] {
         let (class, said) = refused(|root| write(root, path, text), (0, "", ""));
-        assert!(class == Class::Refused && said.contains(part), "{path}: {said}");
+        assert!(
+            class == Class::Refused && said.contains(part),
+            "{path}: {said}"
+        );
     }
 }
 
@@ -66,7 +84,10 @@ fn the_record_is_on_a_disk_before_there_is_metadata() {
     symlink("/dev/null", &journal).unwrap();
     for _ in 0..2 {
         let error = run(&world, true, &fake(&world)).unwrap_err();
-        assert!(format!("{error:#}").contains("syncing /var/lib/pve-cluster/config.db"), "{error:#}");
+        assert!(
+            format!("{error:#}").contains("syncing /var/lib/pve-cluster/config.db"),
+            "{error:#}"
+        );
         assert!(root.has(RECORD) && !root.has(&format!("{DATA}/{}", metadata::ENDED)));
     }
     fs::remove_file(journal).unwrap();
@@ -79,12 +100,18 @@ fn a_disk_that_cannot_be_read_or_mounted_may_have_chunks() {
     let is_unreadable = |root: &Sysroot| fs::remove_dir(root.path("/data/disk2")).unwrap();
     let is_away = |root: &Sysroot| {
         let mounts = root.text(MOUNTS).unwrap();
-        let left: String = mounts.split_inclusive('\n').filter(|line| !line.contains("disk2")).collect();
+        let left: String = mounts
+            .split_inclusive('\n')
+            .filter(|line| !line.contains("disk2"))
+            .collect();
         write(root, MOUNTS, &left);
     };
     for change in [&is_unreadable as &dyn Fn(&Sysroot), &is_away] {
         let (class, said) = refused(change, (0, "", ""));
-        assert!(class == Class::Refused && said.contains("found /data/disk2 unreadable"), "{said}");
+        assert!(
+            class == Class::Refused && said.contains("found /data/disk2 unreadable"),
+            "{said}"
+        );
     }
 }
 
@@ -98,37 +125,68 @@ fn what_cannot_be_looked_at_does_not_count_as_nothing() {
             symlink(path.file_name().unwrap(), &path).unwrap();
         };
         let (class, said) = refused(link, (0, "", ""));
-        assert!(class == Class::Failed && said.contains(&format!("{path}: found it unreadable")), "{said}");
+        assert!(
+            class == Class::Failed && said.contains(&format!("{path}: found it unreadable")),
+            "{said}"
+        );
     }
     let nobody = |root: &Sysroot| join(&root.path("/"), "pve-rack-a-0-1", 1, &[]);
     let (class, said) = refused(nobody, (0, "", ""));
-    assert!(class == Class::TryLater && said.contains("not among the nodes"), "{said}");
+    assert!(
+        class == Class::TryLater && said.contains("not among the nodes"),
+        "{said}"
+    );
 }
 
 #[test]
 fn other_nodes_are_asked_and_only_a_plain_no_is_one() {
-    let second =
-        |root: &Sysroot| join(&root.path("/"), "pve-rack-a-0-1", 1, &[("pve-rack-a-0-1", 1), ("n2", 1)]);
+    let second = |root: &Sysroot| {
+        join(
+            &root.path("/"),
+            "pve-rack-a-0-1",
+            1,
+            &[("pve-rack-a-0-1", 1), ("n2", 1)],
+        )
+    };
     for (answer, class, part) in [
-        ((0, "metadata_ml.mfs.back", ""), Class::Refused, "found metadata on n2"),
+        (
+            (0, "metadata_ml.mfs.back", ""),
+            Class::Refused,
+            "found metadata on n2",
+        ),
         ((255, "", "no route"), Class::TryLater, "n2 cannot be asked"),
         (
-            (2, "", "ls: reading directory '/var/lib/mfs': Input/output error"),
+            (
+                2,
+                "",
+                "ls: reading directory '/var/lib/mfs': Input/output error",
+            ),
             Class::TryLater,
             "n2 cannot be asked",
         ),
     ] {
         let found = refused(second, answer);
-        assert!(found.0 == class && found.1.contains(part), "{answer:?}: {found:?}");
+        assert!(
+            found.0 == class && found.1.contains(part),
+            "{answer:?}: {found:?}"
+        );
     }
     for (code, names, said) in [
         (0, "metadata.mfs.empty\n", ""),
-        (2, "", "ls: cannot access '/var/lib/mfs': No such file or directory"),
+        (
+            2,
+            "",
+            "ls: cannot access '/var/lib/mfs': No such file or directory",
+        ),
     ] {
         let world = world(&V3_0);
         second(&world.tree.root());
         let fake = fake(&world);
-        let fake = if code == 0 { fake.prints("ssh -T", names) } else { fake.fails("ssh -T", code, said) };
+        let fake = if code == 0 {
+            fake.prints("ssh -T", names)
+        } else {
+            fake.fails("ssh -T", code, said)
+        };
         run(&world, true, &fake).unwrap();
     }
 }
@@ -138,10 +196,17 @@ fn without_the_role_address_or_quorum_nothing_is_founded() {
     let world = world(&V3_0);
     world.state.lock().unwrap().has_address = false;
     let error = run(&world, true, &fake(&world)).unwrap_err();
-    assert!(format!("{error:#}").contains("10.254.0.254 is not on this node"), "{error:#}");
+    assert!(
+        format!("{error:#}").contains("10.254.0.254 is not on this node"),
+        "{error:#}"
+    );
     world.state.lock().unwrap().has_address = true;
     fs::remove_file(world.tree.root().path("/etc/pve/local")).unwrap();
-    assert_fails(run(&world, true, &fake(&world)), Class::TryLater, "not mounted at /etc/pve");
+    assert_fails(
+        run(&world, true, &fake(&world)),
+        Class::TryLater,
+        "not mounted at /etc/pve",
+    );
     assert!(!world.state.lock().unwrap().running.contains("mfsmaster"));
 }
 
@@ -153,7 +218,10 @@ fn wherever_the_power_goes_the_next_boot_ends_the_same() {
         run(&first, true, &undisturbed).unwrap();
         // A power cut before and after each command that changes something.
         let lines = undisturbed.lines();
-        let acts = lines.iter().enumerate().filter(|(_, line)| !is_question(line));
+        let acts = lines
+            .iter()
+            .enumerate()
+            .filter(|(_, line)| !is_question(line));
         let points: Vec<usize> = acts.flat_map(|(at, _)| [2 * at, 2 * at + 1]).collect();
         assert!(points.len() > 20, "{lines:?}");
         for at in points {
@@ -162,7 +230,10 @@ fn wherever_the_power_goes_the_next_boot_ends_the_same() {
             let root = world.tree.root();
             let has = |name: &str| root.has(&format!("{DATA}/{name}"));
             // There is no metadata without the cluster's record.
-            assert!(!has(metadata::ENDED) && !has(metadata::RUNNING) || root.has(&found::record()), "{at}");
+            assert!(
+                !has(metadata::ENDED) && !has(metadata::RUNNING) || root.has(&found::record()),
+                "{at}"
+            );
             // A power cut kills the metadata server, which then leaves no file to start from.
             boot(&world, false);
             let next = fake(&world);

@@ -79,7 +79,10 @@ fn start(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
         Origin::Empty => make_empty(node, dialect, system)?,
     }
     // After a power cut, or if a person put it there, the file may belong to root.
-    let (ended, account) = (format!("{DATA}/{}", metadata::ENDED), account(&system.root)?);
+    let (ended, account) = (
+        format!("{DATA}/{}", metadata::ENDED),
+        account(&system.root)?,
+    );
     if !is_owned(&system.root, &ended, account) {
         files::set_owner(&system.root.path(&ended), account)?;
     }
@@ -95,7 +98,11 @@ fn make_empty(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()>
     }
     found::begin(root, &node.place)?;
     set_aside(system)?;
-    files::write(&root.path(&format!("{DATA}/{}", metadata::ENDED)), metadata::EMPTY, 0o640)?;
+    files::write(
+        &root.path(&format!("{DATA}/{}", metadata::ENDED)),
+        metadata::EMPTY,
+        0o640,
+    )?;
     system.log.say("MooseFS: a new, empty file system is made");
     Ok(())
 }
@@ -108,7 +115,9 @@ fn set_aside(system: &System) -> Result<()> {
     if known.is_empty() {
         return Ok(());
     }
-    let at = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
+    let at = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |time| time.as_secs());
     let folder = format!("{DATA}/cut-off.{at}");
     files::make_folder(&system.root.path(&folder), 0o750)?;
     for name in known {
@@ -126,7 +135,9 @@ impl Part for Master {
     }
 
     fn check(&self, node: &Node, _: &dyn Dialect, system: &System) -> Result<Finding> {
-        let server = Daemon::Master.missing(system)?.map(|word| Daemon::Master.sentence(word));
+        let server = Daemon::Master
+            .missing(system)?
+            .map(|word| Daemon::Master.sentence(word));
         let lacks_python = web::lacks_python(&system.root);
         let web = (!lacks_python && !serves_web(node))
             .then(|| format!("start mfscgiserv, the web view on port {}", web::PORT));
@@ -137,9 +148,12 @@ impl Part for Master {
             )
         }));
         let vip = node.site.network.vip;
-        let address =
-            (!node.net.has(vip)?).then(|| format!("wait until this node has the Master's address {vip}"));
-        Ok(Finding { todo: address.into_iter().chain(server).chain(web).collect(), warnings })
+        let address = (!node.net.has(vip)?)
+            .then(|| format!("wait until this node has the Master's address {vip}"));
+        Ok(Finding {
+            todo: address.into_iter().chain(server).chain(web).collect(),
+            warnings,
+        })
     }
 
     fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>> {

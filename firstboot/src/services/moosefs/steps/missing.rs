@@ -14,19 +14,37 @@ use crate::state::role::Office;
 /// stopped on purpose or `MooseFS` is not installed. The metadata server counts only on the node with the
 /// role address, and the mount only while a metadata server answers: otherwise they could not be restored
 /// now.
-pub fn missing(site: &Site, place: &NodeAddress, office: Office, system: &System) -> Result<Vec<String>> {
+pub fn missing(
+    site: &Site,
+    place: &NodeAddress,
+    office: Office,
+    system: &System,
+) -> Result<Vec<String>> {
     let (site, place) = (site.clone(), place.clone());
-    of(&Node { site, place, office, net: std::sync::Arc::new(Own) }, system)
+    of(
+        &Node {
+            site,
+            place,
+            office,
+            net: std::sync::Arc::new(Own),
+        },
+        system,
+    )
 }
 
 pub(super) fn of(node: &Node, system: &System) -> Result<Vec<String>> {
-    let Some(dialect) = detect::dialect(&system.root)? else { return Ok(Vec::new()) };
+    let Some(dialect) = detect::dialect(&system.root)? else {
+        return Ok(Vec::new());
+    };
     if shutdown::were_ended(&system.root) {
         return Ok(Vec::new());
     }
     let mut lost = daemons::Daemons.check(node, dialect, system)?.todo;
     let vip = node.site.network.vip;
-    if node.office == Office::Founder && node.net.has(vip)? && !Daemon::Master.runs(system.runner)? {
+    if node.office == Office::Founder
+        && node.net.has(vip)?
+        && !Daemon::Master.runs(system.runner)?
+    {
         lost.push(Daemon::Master.sentence("start"));
     }
     if node.net.answers(vip, ask::PORT) {

@@ -124,7 +124,10 @@ impl<P: Part> Step for Whole<P> {
             "MooseFS: found none of its packages, so that this node neither gives nor takes shared space: install the version that the cluster runs (the package cias-moosefs, unless the site has its own), and `cias run` sets it up"
                 .to_owned()
         });
-        Ok(Finding { todo: Vec::new(), warnings: warnings.into_iter().collect() })
+        Ok(Finding {
+            todo: Vec::new(),
+            warnings: warnings.into_iter().collect(),
+        })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
@@ -138,11 +141,19 @@ impl<P: Part> Step for Whole<P> {
 /// The steps of the node at `place`, in their order.
 pub fn steps(site: &Site, place: &NodeAddress, office: Office) -> Vec<Box<dyn Step>> {
     let (site, place) = (site.clone(), place.clone());
-    of(&Node { site, place, office, net: Arc::new(Own) })
+    of(&Node {
+        site,
+        place,
+        office,
+        net: Arc::new(Own),
+    })
 }
 
 fn of(node: &Node) -> Vec<Box<dyn Step>> {
-    let mut steps = vec![whole(node, files::Files, true), whole(node, daemons::Daemons, false)];
+    let mut steps = vec![
+        whole(node, files::Files, true),
+        whole(node, daemons::Daemons, false),
+    ];
     if node.office.is_master() {
         steps.push(whole(node, master::Master, false));
     }
@@ -156,19 +167,31 @@ fn of(node: &Node) -> Vec<Box<dyn Step>> {
 }
 
 fn whole(node: &Node, part: impl Part + 'static, is_first: bool) -> Box<dyn Step> {
-    Box::new(Whole { node: node.clone(), part, is_first })
+    Box::new(Whole {
+        node: node.clone(),
+        part,
+        is_first,
+    })
 }
 
 /// The data disks that are mounted now, in the order of their names.
 pub fn data_disks(system: &System) -> Result<Vec<DataDisk>> {
     let disks = Source::machine(system.runner).below(&system.root).disks()?;
-    let named = disks.iter().flat_map(|disk| disk.mounts.iter().map(move |point| (point, disk.size)));
+    let named = disks
+        .iter()
+        .flat_map(|disk| disk.mounts.iter().map(move |point| (point, disk.size)));
     let mut found: Vec<DataDisk> = named
         .filter(|(point, _)| {
-            let name = point.strip_prefix(FOLDER).and_then(|rest| rest.strip_prefix('/'));
+            let name = point
+                .strip_prefix(FOLDER)
+                .and_then(|rest| rest.strip_prefix('/'));
             name.is_some_and(|name| !name.is_empty() && !name.contains('/'))
         })
-        .map(|(point, size)| DataDisk { point: point.clone(), size, state: state(&system.root, point) })
+        .map(|(point, size)| DataDisk {
+            point: point.clone(),
+            size,
+            state: state(&system.root, point),
+        })
         .collect();
     found.sort_by(|one, other| one.point.cmp(&other.point));
     found.dedup_by(|one, other| one.point == other.point);
@@ -178,20 +201,31 @@ pub fn data_disks(system: &System) -> Result<Vec<DataDisk>> {
 /// What a chunkserver can do with the disk mounted there: it lists the folder and locks a file in it.
 fn state(root: &Sysroot, point: &str) -> State {
     let path = root.path(point);
-    let names = std::fs::read_dir(&path).and_then(|mut names| names.try_for_each(|name| name.map(drop)));
+    let names =
+        std::fs::read_dir(&path).and_then(|mut names| names.try_for_each(|name| name.map(drop)));
     let lock = std::fs::symlink_metadata(path.join(".lock")).map(drop);
-    let is_missing = lock.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound);
+    let is_missing = lock
+        .as_ref()
+        .is_err_and(|error| error.kind() == ErrorKind::NotFound);
     if names.is_err() || lock.is_err() && !is_missing {
         return State::Unreadable;
     }
-    if mount::is_read_only(root, point) { State::ReadOnly } else { State::Good }
+    if mount::is_read_only(root, point) {
+        State::ReadOnly
+    } else {
+        State::Good
+    }
 }
 
 /// User and group id of the daemons' account.
 pub fn account(root: &Sysroot) -> Result<(u32, u32)> {
     let passwd = root.text("/etc/passwd")?;
     let numbers = passwd.lines().find_map(|line| {
-        let mut fields = line.strip_prefix(USER)?.strip_prefix(':')?.split(':').skip(1);
+        let mut fields = line
+            .strip_prefix(USER)?
+            .strip_prefix(':')?
+            .split(':')
+            .skip(1);
         Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
     });
     numbers.ok_or_else(|| {
@@ -203,7 +237,8 @@ pub fn account(root: &Sysroot) -> Result<(u32, u32)> {
 
 /// Does `path` belong to the account?
 pub(super) fn is_owned(root: &Sysroot, path: &str, (user, group): (u32, u32)) -> bool {
-    std::fs::metadata(root.path(path)).is_ok_and(|found| (found.uid(), found.gid()) == (user, group))
+    std::fs::metadata(root.path(path))
+        .is_ok_and(|found| (found.uid(), found.gid()) == (user, group))
 }
 
 /// Checks that the metadata server's name leads to the role address. All daemons look it up in `/etc/hosts`

@@ -41,18 +41,30 @@ pub enum Mounted {
 
 /// What the kernel says is mounted at [`POINT`]. The last mount counts, because it hides the others.
 pub fn mounted(root: &Sysroot) -> Mounted {
-    let Some(mount) = mounts::all(root).into_iter().rfind(|mount| mount.point == POINT) else {
+    let Some(mount) = mounts::all(root)
+        .into_iter()
+        .rfind(|mount| mount.point == POINT)
+    else {
         return Mounted::Nothing;
     };
     // 3.0 and 4 put `mfs#` before the source. Kernel 2.6.32 shows it so, and current ones escape the `#`.
-    let has_prefix = ["mfs#", "mfs\\043"].iter().any(|prefix| mount.source.starts_with(prefix));
+    let has_prefix = ["mfs#", "mfs\\043"]
+        .iter()
+        .any(|prefix| mount.source.starts_with(prefix));
     let is_ours = mount.kind == "fuse.mfs" || mount.kind == "fuse" && has_prefix;
-    if is_ours { Mounted::MooseFs } else { Mounted::Other(mount.kind) }
+    if is_ours {
+        Mounted::MooseFs
+    } else {
+        Mounted::Other(mount.kind)
+    }
 }
 
 /// Is this mount point read-only? The kernel remounts a file system so when it finds errors.
 pub(super) fn is_read_only(root: &Sysroot, point: &str) -> bool {
-    mounts::all(root).iter().rfind(|mount| mount.point == point).is_some_and(|mount| mount.is_read_only)
+    mounts::all(root)
+        .iter()
+        .rfind(|mount| mount.point == point)
+        .is_some_and(|mount| mount.is_read_only)
 }
 
 /// Has the process behind the mount ended? Asked only while a metadata server answers: otherwise an intact
@@ -85,7 +97,11 @@ pub(super) fn await_server(node: &Node, system: &System) -> Result<()> {
 
 fn mount(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
     // From the node's own address, on the Master too: connections from the role address break when it moves.
-    let common = format!("mfsmaster={MASTER},mfsport={},mfsbind={}", ask::PORT, node.place.address);
+    let common = format!(
+        "mfsmaster={MASTER},mfsport={},mfsbind={}",
+        ask::PORT,
+        node.place.address
+    );
     let mut options = vec![common.as_str(), soft_mount::RETRY_FOREVER];
     options.extend(dialect.mount_options());
     options.extend(direct_io::mount_option(&system.root, dialect));
@@ -95,7 +111,9 @@ fn mount(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
     let path = system.root.path(POINT).display().to_string();
     let mut said = String::new();
     let mut try_it = || -> Result<bool> {
-        let output = system.runner.output(&Command::new("mfsmount").args([&path, "-o", &options]))?;
+        let output = system
+            .runner
+            .output(&Command::new("mfsmount").args([&path, "-o", &options]))?;
         said = output.failure();
         Ok(output.code == 0)
     };
@@ -131,7 +149,10 @@ impl Part for Mount {
             }
             Mounted::MooseFs => {
                 let warnings = Vec::from_iter(soft_mount::warning(&system.root));
-                return Ok(Finding { todo: Vec::new(), warnings });
+                return Ok(Finding {
+                    todo: Vec::new(),
+                    warnings,
+                });
             }
             Mounted::Other(kind) => return Err(refuse_other(&kind)),
             Mounted::Nothing => {}
@@ -141,7 +162,10 @@ impl Part for Mount {
             todo.push(point::CLOSE.to_owned());
         }
         todo.push(format!("mount MooseFS at {POINT}"));
-        Ok(Finding { todo, warnings: Vec::new() })
+        Ok(Finding {
+            todo,
+            warnings: Vec::new(),
+        })
     }
 
     fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>> {

@@ -26,8 +26,14 @@ pub(super) fn is_closed(system: &System) -> Result<bool> {
         return Ok(false);
     }
     let path = system.root.path(POINT).display().to_string();
-    let output = system.runner.run(&Command::new("lsattr").args(["-d", &path]))?;
-    Ok(output.stdout.split_whitespace().next().is_some_and(|flags| flags.contains('i')))
+    let output = system
+        .runner
+        .run(&Command::new("lsattr").args(["-d", &path]))?;
+    Ok(output
+        .stdout
+        .split_whitespace()
+        .next()
+        .is_some_and(|flags| flags.contains('i')))
 }
 
 /// Makes the folder immutable. It must be empty.
@@ -42,7 +48,9 @@ pub(super) fn close(system: &System) -> Result<()> {
     if !is_closed(system)? {
         let path = system.root.path(POINT);
         files::make_folder(&path, 0o755)?;
-        system.runner.run(&Command::new("chattr").args(["+i", &path.display().to_string()]))?;
+        system
+            .runner
+            .run(&Command::new("chattr").args(["+i", &path.display().to_string()]))?;
     }
     Ok(())
 }
@@ -95,9 +103,15 @@ mod tests {
             Point.apply(&system)?;
             assert_eq!(Point.check(&system)?, Finding::done());
         }
-        let acts = fake.lines().into_iter().filter(|line| !line.starts_with("lsattr"));
+        let acts = fake
+            .lines()
+            .into_iter()
+            .filter(|line| !line.starts_with("lsattr"));
         let root = world.tree.path().display().to_string();
-        Ok(todo.into_iter().chain(acts.map(|line| line.replace(&root, ""))).collect())
+        Ok(todo
+            .into_iter()
+            .chain(acts.map(|line| line.replace(&root, "")))
+            .collect())
     }
 
     #[test]
@@ -117,7 +131,10 @@ mod tests {
         fs::create_dir_all(root.path("/mnt/mfs/a")).unwrap();
         let error = run(&world).unwrap_err();
         let said = format!("{error:#}");
-        assert!(Class::of(&error) == Class::Refused && said.contains("/mnt/mfs: found a in it"), "{said}");
+        assert!(
+            Class::of(&error) == Class::Refused && said.contains("/mnt/mfs: found a in it"),
+            "{said}"
+        );
         assert!(!world.state.lock().unwrap().is_immutable);
         fs::remove_dir(root.path("/mnt/mfs/a")).unwrap();
         assert_eq!(run(&world).unwrap(), [CLOSE, "chattr +i /mnt/mfs"]);
@@ -147,12 +164,24 @@ mod tests {
         let world = world(&V1_6);
         let site = example_site();
         let place = site.founder_place(None);
-        let node = Node { site, place, office: crate::state::role::Office::Founder, net: world.clone() };
+        let node = Node {
+            site,
+            place,
+            office: crate::state::role::Office::Founder,
+            net: world.clone(),
+        };
         fs::create_dir_all(world.tree.root().path("/mnt/mfs/a")).unwrap();
         let fake = fake(&world);
         let system = fake.on(world.tree.root());
-        assert_eq!(Mount.check(&node, &V1_6, &system).unwrap().todo, [CLOSE, "mount MooseFS at /mnt/mfs"]);
-        assert_fails(Mount.apply(&node, &V1_6, &system), Class::Refused, "a in it");
+        assert_eq!(
+            Mount.check(&node, &V1_6, &system).unwrap().todo,
+            [CLOSE, "mount MooseFS at /mnt/mfs"]
+        );
+        assert_fails(
+            Mount.apply(&node, &V1_6, &system),
+            Class::Refused,
+            "a in it",
+        );
     }
 
     #[test]

@@ -23,7 +23,10 @@ pub(super) const VIP: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 254);
 const VIEW: &str = "77";
 
 #[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "each is an independent fact of the machine")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is an independent fact of the machine"
+)]
 pub(super) struct State {
     pub(super) running: BTreeSet<&'static str>,
     pub(super) is_immutable: bool,
@@ -55,7 +58,11 @@ pub(super) struct World {
 }
 
 fn output(code: i32, stdout: &str, stderr: &str) -> Output {
-    Output { code, stdout: stdout.into(), stderr: stderr.into() }
+    Output {
+        code,
+        stdout: stdout.into(),
+        stderr: stderr.into(),
+    }
 }
 
 impl World {
@@ -114,7 +121,13 @@ impl World {
         match (self.is_old(), version) {
             (true, _) => [b"MFSM 1.5\0\0\0\x01", &version.to_be_bytes()[..], &[0; 75]].concat(),
             (false, 0) => metadata::EMPTY.to_vec(),
-            (false, _) => [b"MFSM 2.0", &version.to_be_bytes()[..], &[0; 59], b"[MFS EOF MARKER]"].concat(),
+            (false, _) => [
+                b"MFSM 2.0",
+                &version.to_be_bytes()[..],
+                &[0; 59],
+                b"[MFS EOF MARKER]",
+            ]
+            .concat(),
         }
     }
 
@@ -130,9 +143,15 @@ impl World {
             ));
         }
         let disks = root.text("/etc/mfs/mfshdd.cfg").unwrap_or_default();
-        let cannot = parse(&disks).iter().any(|disk| mount::is_read_only(&root, disk));
+        let cannot = parse(&disks)
+            .iter()
+            .any(|disk| mount::is_read_only(&root, disk));
         (self.is_old() && name == "mfschunkserver" && cannot).then(|| {
-            output(1, "", "hdd space manager: can't create lock file: EROFS (Read-only file system)")
+            output(
+                1,
+                "",
+                "hdd space manager: can't create lock file: EROFS (Read-only file system)",
+            )
         })
     }
 
@@ -163,9 +182,16 @@ impl World {
     /// It fetches when it connects. 3.0 does not keep an empty file system as a base.
     fn metalogger(&self, state: &mut State) {
         state.running.insert("mfsmetalogger");
-        let running = self.tree.root().path(&format!("{DATA}/{}", metadata::RUNNING));
+        let running = self
+            .tree
+            .root()
+            .path(&format!("{DATA}/{}", metadata::RUNNING));
         let is_here = state.running.contains("mfsmaster");
-        let base = if is_here { fs::read(running).ok() } else { None };
+        let base = if is_here {
+            fs::read(running).ok()
+        } else {
+            None
+        };
         let base = base.or_else(|| state.remote_base.then(|| self.of_version(7)));
         if let Some(base) = base.filter(|base| self.is_old() || base != metadata::EMPTY) {
             self.write(metadata::FETCHED, &base);
@@ -177,7 +203,8 @@ impl World {
         let state = &mut *state;
         let words: Vec<&str> = line.split(' ').collect();
         let last = *words.last().unwrap();
-        if let ("mfsmaster" | "mfsmetalogger" | "mfschunkserver", "start" | "restart") = (words[0], last)
+        if let ("mfsmaster" | "mfsmetalogger" | "mfschunkserver", "start" | "restart") =
+            (words[0], last)
             && let Some(refusal) = self.refusal(words[0])
         {
             return refusal;
@@ -190,7 +217,11 @@ impl World {
         match (words[0], last) {
             (name @ ("mfsmaster" | "mfsmetalogger" | "mfschunkserver"), "test") => {
                 let runs = state.running.contains(name);
-                let said = if runs { format!("{name} pid: 77") } else { format!("{name} is not running") };
+                let said = if runs {
+                    format!("{name} pid: 77")
+                } else {
+                    format!("{name} is not running")
+                };
                 return output(i32::from(runs == self.is_old()), "", &said);
             }
             ("mfsmaster", word) => return self.master(word, state),
@@ -198,7 +229,11 @@ impl World {
             ("mfschunkserver", "start") => drop(state.running.insert("mfschunkserver")),
             ("chattr", _) => state.is_immutable = true,
             ("lsattr", path) => {
-                let flags = if state.is_immutable { "----i--------e--" } else { "-------------e--" };
+                let flags = if state.is_immutable {
+                    "----i--------e--"
+                } else {
+                    "-------------e--"
+                };
                 return output(0, &format!("{flags} {path}\n"), "");
             }
             ("mfsmount", _) if state.refusals > 0 => {
@@ -212,16 +247,22 @@ impl World {
                 fs::write(self.tree.root().path("/proc/mounts"), new).unwrap();
             }
             ("mfsgetgoal", path) => return output(0, &format!("{path}: {}\n", state.goal), ""),
-            ("mfsgettrashtime", path) => return output(0, &format!("{path}: {}\n", state.trash), ""),
-            ("mfssetgoal", _) => (state.goal, state.changes) = (words[2].parse().unwrap(), state.changes + 1),
+            ("mfsgettrashtime", path) => {
+                return output(0, &format!("{path}: {}\n", state.trash), "");
+            }
+            ("mfssetgoal", _) => {
+                (state.goal, state.changes) = (words[2].parse().unwrap(), state.changes + 1)
+            }
             ("mfssettrashtime", _) => {
                 (state.trash, state.changes) = (words[2].parse().unwrap(), state.changes + 1);
             }
             ("umount", _) => {
                 state.is_dead = false;
                 let mounts = self.tree.root().text("/proc/mounts").unwrap();
-                let left: String =
-                    mounts.split_inclusive('\n').filter(|line| !line.contains(" /mnt/mfs ")).collect();
+                let left: String = mounts
+                    .split_inclusive('\n')
+                    .filter(|line| !line.contains(" /mnt/mfs "))
+                    .collect();
                 fs::write(self.tree.root().path("/proc/mounts"), left).unwrap();
             }
             ("kill", VIEW) => {
@@ -263,21 +304,28 @@ impl Net for World {
         let state = self.state.lock().unwrap();
         let mut all = state.others.clone();
         if state.running.contains("mfschunkserver") && !state.is_refused {
-            all.push(Chunkserver { address: [10, 254, 0, 1].into(), is_connected: true });
+            all.push(Chunkserver {
+                address: [10, 254, 0, 1].into(),
+                is_connected: true,
+            });
         }
         Ok(all)
     }
 }
 
 /// The mounts before `MooseFS` is mounted: the data disks.
-pub(super) const DISKS: &str = "/dev/vdb /data/disk1 ext3 rw 0 0\n/dev/vdc /data/disk2 ext3 rw 0 0\n";
+pub(super) const DISKS: &str =
+    "/dev/vdb /data/disk1 ext3 rw 0 0\n/dev/vdc /data/disk2 ext3 rw 0 0\n";
 
 /// A machine with the packages of a dialect and two data disks, in a cluster.
 pub(super) fn world(dialect: &'static dyn Dialect) -> Arc<World> {
     let (user, group) = (nix::unistd::getuid(), nix::unistd::getgid());
-    let boot_script = dialect.scripts().first().map_or_else(String::new, |script| {
-        format!("/etc/init.d/{script} = x\n/etc/rc2.d/S20{script} -> ../init.d/{script}\n")
-    });
+    let boot_script = dialect
+        .scripts()
+        .first()
+        .map_or_else(String::new, |script| {
+            format!("/etc/init.d/{script} = x\n/etc/rc2.d/S20{script} -> ../init.d/{script}\n")
+        });
     let tree = Tree::from_text(&format!(
         "/etc/passwd = root:x:0:0:::\\nmfs:x:{user}:{group}::/var/lib/mfs:/bin/false\n\
          /etc/hosts = 127.0.0.1 localhost\\n10.254.0.254 cias-pve-master\n\
@@ -303,8 +351,17 @@ pub(super) fn world(dialect: &'static dyn Dialect) -> Arc<World> {
     fs::write(tree.root().path("/proc/mounts"), DISKS).unwrap();
     // The goal of a new file system. The trash time differs from the site's, so that the step must set it.
     let goal = if dialect.version() == "1.6.27" { 1 } else { 2 };
-    let state = State { goal, trash: 604_800, has_address: true, ..State::default() };
-    Arc::new(World { tree, dialect, state: Mutex::new(state) })
+    let state = State {
+        goal,
+        trash: 604_800,
+        has_address: true,
+        ..State::default()
+    };
+    Arc::new(World {
+        tree,
+        dialect,
+        state: Mutex::new(state),
+    })
 }
 
 pub(super) fn fake(world: &Arc<World>) -> Fake {
@@ -325,8 +382,17 @@ pub(super) fn run(world: &Arc<World>, is_master: bool, fake: &Fake) -> Result<Ve
     let net: Arc<dyn Net> = world.clone();
     let system = fake.on(world.tree.root());
     let point: Box<dyn Step> = Box::new(Point);
-    let office = if is_master { Office::Founder } else { Office::None };
-    for step in [point].into_iter().chain(of(&Node { site, place, office, net })) {
+    let office = if is_master {
+        Office::Founder
+    } else {
+        Office::None
+    };
+    for step in [point].into_iter().chain(of(&Node {
+        site,
+        place,
+        office,
+        net,
+    })) {
         step::tests::run(step.as_ref(), &system)?;
     }
     Ok(deeds(world, fake))
@@ -334,7 +400,9 @@ pub(super) fn run(world: &Arc<World>, is_master: bool, fake: &Fake) -> Result<Ve
 
 pub(super) fn is_question(line: &str) -> bool {
     line.ends_with(" test")
-        || ["lsattr", "mfsget", "mfslist", "udevadm"].iter().any(|word| line.starts_with(word))
+        || ["lsattr", "mfsget", "mfslist", "udevadm"]
+            .iter()
+            .any(|word| line.starts_with(word))
 }
 
 pub(super) fn deeds(world: &World, fake: &Fake) -> Vec<String> {
@@ -371,10 +439,17 @@ pub(crate) fn list_lock(root: &Sysroot, process: Option<u32>) {
     let line = process.map(|process| {
         let path = root.path(web::LOCK);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::OpenOptions::new().append(true).create(true).open(&path).unwrap();
+        fs::OpenOptions::new()
+            .append(true)
+            .create(true)
+            .open(&path)
+            .unwrap();
         let file = fs::metadata(path).unwrap();
         let (major, minor) = (major(file.dev()), minor(file.dev()));
-        format!("1: FLOCK  ADVISORY  WRITE {process} {major:02x}:{minor:02x}:{} 0 EOF\n", file.ino())
+        format!(
+            "1: FLOCK  ADVISORY  WRITE {process} {major:02x}:{minor:02x}:{} 0 EOF\n",
+            file.ino()
+        )
     });
     fs::write(root.path("/proc/locks"), line.unwrap_or_default()).unwrap();
 }

@@ -14,8 +14,7 @@ use crate::host::runner::fake::Fake;
 use crate::site::tests::example_site;
 use crate::tree::cluster::put;
 
-const MOUNT: &str =
-    "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000";
+const MOUNT: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000";
 /// 3.0 and 4 have an option for when files are written back.
 const NEW_MOUNT: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000,mfsfsyncmintime=0,mfserroronnospace";
 
@@ -28,8 +27,14 @@ fn where_it_is_not_installed_one_warning_says_so_and_nothing_is_done() {
     let site = example_site();
     let system = fake.on(world.tree.root());
     let steps = steps(&site, &site.founder_place(None), Office::Founder);
-    let warnings: Vec<String> = steps.iter().flat_map(|step| step.check(&system).unwrap().warnings).collect();
-    assert!(warnings.len() == 1 && warnings[0].contains("found none of its packages"), "{warnings:?}");
+    let warnings: Vec<String> = steps
+        .iter()
+        .flat_map(|step| step.check(&system).unwrap().warnings)
+        .collect();
+    assert!(
+        warnings.len() == 1 && warnings[0].contains("found none of its packages"),
+        "{warnings:?}"
+    );
 }
 
 #[test]
@@ -40,7 +45,10 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
         let is_new = dialect.version() != "1.6.27";
         // With one chunkserver only one copy is possible.
         let goal: &[&str] = match dialect.version() {
-            "4." => &["mfscreatesclass -M /mnt/mfs -K '*' 1CP", "mfssetsclass -r 1CP /mnt/mfs"],
+            "4." => &[
+                "mfscreatesclass -M /mnt/mfs -K '*' 1CP",
+                "mfssetsclass -r 1CP /mnt/mfs",
+            ],
             "3.0." => &["mfssetgoal -r 1 /mnt/mfs"],
             _ => &[],
         };
@@ -48,7 +56,10 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
             "start-stop-daemon --start --oknodo --chuid mfs:mfs --exec /usr/sbin/mfscgiserv -- -P 9425 -R {} start",
             dialect.pages()
         );
-        let disable = dialect.scripts().first().map(|script| format!("update-rc.d {script} disable"));
+        let disable = dialect
+            .scripts()
+            .first()
+            .map(|script| format!("update-rc.d {script} disable"));
         let mut wanted = vec!["chattr +i /mnt/mfs"];
         wanted.extend(disable.as_deref());
         wanted.extend([
@@ -85,7 +96,11 @@ fn what_the_daemons_write_to_is_given_to_their_account() {
     for dialect in ALL {
         let world = world(dialect);
         let root = world.tree.root();
-        fs::write(root.path("/etc/passwd"), "mfs:x:420:421::/var/lib/mfs:/bin/false\n").unwrap();
+        fs::write(
+            root.path("/etc/passwd"),
+            "mfs:x:420:421::/var/lib/mfs:/bin/false\n",
+        )
+        .unwrap();
         go(&world, true);
         for folder in [DATA, "/data/disk1", "/data/disk2"] {
             assert!(is_owned(&root, folder, (420, 421)), "{folder}");
@@ -97,7 +112,11 @@ fn what_the_daemons_write_to_is_given_to_their_account() {
 fn a_broken_disk_does_not_keep_the_others_away() {
     for dialect in ALL {
         for (is_there, wanted, said) in [
-            (true, &["/data/disk1", "*/data/disk2"][..], "disk2 read-only"),
+            (
+                true,
+                &["/data/disk1", "*/data/disk2"][..],
+                "disk2 read-only",
+            ),
             (false, &["/data/disk1"], "disk2 unreadable"),
         ] {
             let world = world(dialect);
@@ -111,14 +130,20 @@ fn a_broken_disk_does_not_keep_the_others_away() {
             }
             assert!(go(&world, true).contains(&"mfschunkserver start".to_owned()));
             let disks = super::super::parse::parse(&root.text("/etc/mfs/mfshdd.cfg").unwrap());
-            let points: Vec<&str> = disks.iter().map(|line| line.split(' ').next().unwrap()).collect();
+            let points: Vec<&str> = disks
+                .iter()
+                .map(|line| line.split(' ').next().unwrap())
+                .collect();
             assert_eq!(points, wanted, "{dialect:?}");
             let fake = fake(&world);
             let system = fake.on(root);
             let site = example_site();
             let steps = steps(&site, &site.founder_place(None), Office::Founder);
             let warnings = steps[1].check(&system).unwrap().warnings;
-            assert!(warnings.len() == 1 && warnings[0].contains(said), "{warnings:?}");
+            assert!(
+                warnings.len() == 1 && warnings[0].contains(said),
+                "{warnings:?}"
+            );
         }
     }
 }
@@ -130,7 +155,10 @@ fn every_later_boot_starts_all_in_the_right_order() {
         go(&world, true);
         boot(&world, true);
         let done = go(&world, true);
-        let short: Vec<&str> = done.iter().map(|line| line.split(" -").next().unwrap()).collect();
+        let short: Vec<&str> = done
+            .iter()
+            .map(|line| line.split(" -").next().unwrap())
+            .collect();
         let wanted = [
             "mfschunkserver start",
             "mfsmetalogger start",
@@ -152,7 +180,10 @@ fn a_mount_whose_process_has_ended_is_taken_away_and_mounted_again() {
     for name in root.names("/mnt/mfs") {
         fs::remove_dir(root.path(&format!("/mnt/mfs/{name}"))).unwrap();
     }
-    assert_eq!(go(&world, true)[..2], ["umount --no-canonicalize -l /mnt/mfs", MOUNT]);
+    assert_eq!(
+        go(&world, true)[..2],
+        ["umount --no-canonicalize -l /mnt/mfs", MOUNT]
+    );
     assert_eq!(go(&world, true), [""; 0]);
 }
 
@@ -165,8 +196,15 @@ fn a_disk_that_may_be_another_file_systems_is_named_when_its_chunkserver_is_not_
         // The chunkserver runs but is refused.
         world.state.lock().unwrap().is_refused = true;
         let error = format!("{:#}", run(&world, true, &fake(&world)).unwrap_err());
-        assert!(error.contains("does not know the chunkserver of 10.254.0.1"), "{error}");
-        assert_eq!(error.contains("its .metaid, which is on /data/disk1)"), is_named, "{error}");
+        assert!(
+            error.contains("does not know the chunkserver of 10.254.0.1"),
+            "{error}"
+        );
+        assert_eq!(
+            error.contains("its .metaid, which is on /data/disk1)"),
+            is_named,
+            "{error}"
+        );
     }
 }
 
@@ -200,18 +238,32 @@ fn a_metadata_server_that_somebody_else_starts_meanwhile_is_left_alone() {
         let fake = Fake::default().answers("mfsmaster test", move |_| {
             let mut state = agent.state.lock().unwrap();
             if state.running.contains("mfsmaster") {
-                return Output { stderr: "mfsmaster pid: 77".into(), ..Output::default() };
+                return Output {
+                    stderr: "mfsmaster pid: 77".into(),
+                    ..Output::default()
+                };
             }
             agent.master("start", &mut state);
-            Output { stderr: "mfsmaster is not running".into(), ..Output::default() }
+            Output {
+                stderr: "mfsmaster is not running".into(),
+                ..Output::default()
+            }
         });
         let (site, root) = (example_site(), world.tree.root());
         let (place, net) = (site.founder_place(None), world.clone());
         let system = fake.on(root.clone());
-        let node = Node { site, place, office: Office::Founder, net };
+        let node = Node {
+            site,
+            place,
+            office: Office::Founder,
+            net,
+        };
         master::Master.apply(&node, dialect, &system).unwrap();
         assert_eq!(deeds(&world, &fake), [""; 0], "{}", dialect.version());
-        assert!(!root.has(&format!("{DATA}/{}", metadata::ENDED)), "nothing is restored beside it");
+        assert!(
+            !root.has(&format!("{DATA}/{}", metadata::ENDED)),
+            "nothing is restored beside it"
+        );
     }
 }
 
@@ -220,13 +272,22 @@ fn a_node_waits_for_its_master_and_for_a_base_and_raises_the_copies() {
     for dialect in ALL {
         let world = world(dialect);
         world.state.lock().unwrap().goal = 1;
-        world.state.lock().unwrap().others =
-            vec![Chunkserver { address: [10, 254, 1, 1].into(), is_connected: true }];
+        world.state.lock().unwrap().others = vec![Chunkserver {
+            address: [10, 254, 1, 1].into(),
+            is_connected: true,
+        }];
         let wait = |part: &str| {
             assert_fails(run(&world, false, &fake(&world)), Class::TryLater, part);
         };
         wait("does not answer at cias-pve-master (10.254.0.254) port 9421");
-        assert!(world.state.lock().unwrap().running.contains("mfsmetalogger"));
+        assert!(
+            world
+                .state
+                .lock()
+                .unwrap()
+                .running
+                .contains("mfsmetalogger")
+        );
         // The Master is there, but was not restarted after its first change.
         world.state.lock().unwrap().has_remote = true;
         wait("found none with a change in it");
@@ -237,7 +298,12 @@ fn a_node_waits_for_its_master_and_for_a_base_and_raises_the_copies() {
         // A chunkserver that is away for a while does not lower the number of copies.
         world.state.lock().unwrap().others.clear();
         assert_eq!(go(&world, false), [""; 0], "{dialect:?}");
-        assert!(!world.tree.root().has(&format!("{DATA}/{}", metadata::ENDED)));
+        assert!(
+            !world
+                .tree
+                .root()
+                .has(&format!("{DATA}/{}", metadata::ENDED))
+        );
     }
 }
 
@@ -246,10 +312,18 @@ fn what_was_written_past_the_mount_is_not_hidden_below_it() {
     let world = world(&V3_0);
     let root = world.tree.root();
     fs::create_dir_all(root.path("/mnt/mfs/dump")).unwrap();
-    assert_fails(run(&world, true, &fake(&world)), Class::Refused, "found dump in it");
+    assert_fails(
+        run(&world, true, &fake(&world)),
+        Class::Refused,
+        "found dump in it",
+    );
     fs::remove_dir(root.path("/mnt/mfs/dump")).unwrap();
     let mounts = root.text("/proc/mounts").unwrap();
-    fs::write(root.path("/proc/mounts"), format!("{mounts}nas:/x /mnt/mfs nfs rw 0 0\n")).unwrap();
+    fs::write(
+        root.path("/proc/mounts"),
+        format!("{mounts}nas:/x /mnt/mfs nfs rw 0 0\n"),
+    )
+    .unwrap();
     assert_fails(run(&world, true, &fake(&world)), Class::Refused, "type nfs");
 }
 
@@ -258,8 +332,10 @@ fn a_storage_class_that_a_person_has_set_stays() {
     for (dialect, tool) in [(&V3_0 as &dyn Dialect, "mfsgetgoal"), (&V4, "mfsgetsclass")] {
         let world = world(dialect);
         go(&world, true);
-        world.state.lock().unwrap().others =
-            vec![Chunkserver { address: [10, 254, 1, 1].into(), is_connected: true }];
+        world.state.lock().unwrap().others = vec![Chunkserver {
+            address: [10, 254, 1, 1].into(),
+            is_connected: true,
+        }];
         let fake = fake(&world).prints(tool, "/mnt/mfs: threefold\n");
         assert_eq!(run(&world, true, &fake).unwrap(), [""; 0]);
     }
@@ -272,9 +348,15 @@ fn only_the_shipped_version_on_openvz_is_mounted_with_direct_enable() {
             let world = world(dialect);
             fs::create_dir(world.tree.root().path(kernel)).unwrap();
 
-            let has_option = go(&world, true).iter().any(|line| line.ends_with(",direct_enable"));
+            let has_option = go(&world, true)
+                .iter()
+                .any(|line| line.ends_with(",direct_enable"));
 
-            assert_eq!(has_option, kernel == "/proc/vz" && dialect.version() == "4.", "{dialect:?} {kernel}");
+            assert_eq!(
+                has_option,
+                kernel == "/proc/vz" && dialect.version() == "4.",
+                "{dialect:?} {kernel}"
+            );
         }
     }
 }
@@ -284,13 +366,27 @@ fn a_master_without_python_warns_and_goes_on_without_the_web_view() {
     let world = world(&V4);
     let root = world.tree.root();
     put(&root.path("/usr/lib/cias-moosefs/python"), "x");
-    let starts_web_view = || go(&world, true).iter().any(|line| line.contains("mfscgiserv"));
+    let starts_web_view = || {
+        go(&world, true)
+            .iter()
+            .any(|line| line.contains("mfscgiserv"))
+    };
     let site = example_site();
-    let node = Node { place: site.founder_place(None), site, office: Office::Founder, net: world.clone() };
+    let node = Node {
+        place: site.founder_place(None),
+        site,
+        office: Office::Founder,
+        net: world.clone(),
+    };
 
     assert!(!starts_web_view());
-    let finding = master::Master.check(&node, &V4, &fake(&world).on(root.clone())).unwrap();
-    assert!(finding.todo.is_empty() && finding.warnings[0].contains("found no Python"), "{finding:?}");
+    let finding = master::Master
+        .check(&node, &V4, &fake(&world).on(root.clone()))
+        .unwrap();
+    assert!(
+        finding.todo.is_empty() && finding.warnings[0].contains("found no Python"),
+        "{finding:?}"
+    );
 
     put(&root.path("/usr/bin/python2.7"), "x");
     assert!(starts_web_view());
@@ -300,11 +396,18 @@ fn a_master_without_python_warns_and_goes_on_without_the_web_view() {
 fn a_metadata_server_that_has_just_started_is_asked_again() {
     let world = world(&V1_6);
     world.state.lock().unwrap().refusals = 12;
-    let mounts = go(&world, true).iter().filter(|line| *line == MOUNT).count();
+    let mounts = go(&world, true)
+        .iter()
+        .filter(|line| *line == MOUNT)
+        .count();
     assert_eq!(mounts, 13);
     boot(&world, true);
     world.state.lock().unwrap().refusals = u32::MAX;
-    assert_fails(run(&world, true, &fake(&world)), Class::TryLater, "error receiving data");
+    assert_fails(
+        run(&world, true, &fake(&world)),
+        Class::TryLater,
+        "error receiving data",
+    );
 }
 
 #[test]
@@ -314,7 +417,10 @@ fn a_change_of_the_site_is_read_anew_and_foreign_files_are_kept() {
     fs::create_dir_all(root.path("/etc/mfs")).unwrap();
     fs::write(root.path("/etc/mfs/mfsexports.cfg"), "* / rw\n").unwrap();
     go(&world, true);
-    assert_eq!(root.text("/etc/mfs/mfsexports.cfg.before").unwrap(), "* / rw\n");
+    assert_eq!(
+        root.text("/etc/mfs/mfsexports.cfg.before").unwrap(),
+        "* / rw\n"
+    );
     // Changed blanks do not matter, changed words do.
     let path = root.path("/etc/mfs/mfsexports.cfg");
     let text = fs::read_to_string(&path).unwrap();
@@ -325,17 +431,30 @@ fn a_change_of_the_site_is_read_anew_and_foreign_files_are_kept() {
     assert_eq!(fs::read_to_string(&path).unwrap(), text);
     // A change of the disks concerns only the chunkserver.
     let disks = root.path("/etc/mfs/mfshdd.cfg");
-    fs::write(&disks, fs::read_to_string(&disks).unwrap().replace("/data/disk1", "/data/disk7")).unwrap();
+    fs::write(
+        &disks,
+        fs::read_to_string(&disks)
+            .unwrap()
+            .replace("/data/disk1", "/data/disk7"),
+    )
+    .unwrap();
     assert_eq!(go(&world, true), ["mfschunkserver reload"]);
 }
 
 #[test]
 fn a_master_that_is_known_by_another_address_is_not_served() {
     let world = world(&V1_6);
-    fs::write(world.tree.root().path("/etc/hosts"), "10.254.0.9 cias-pve-master\n").unwrap();
+    fs::write(
+        world.tree.root().path("/etc/hosts"),
+        "10.254.0.9 cias-pve-master\n",
+    )
+    .unwrap();
     let fake = fake(&world);
     let error = run(&world, false, &fake).unwrap_err();
-    assert!(format!("{error:#}").contains("found 10.254.0.9, wanted 10.254.0.254"), "{error:#}");
+    assert!(
+        format!("{error:#}").contains("found 10.254.0.9, wanted 10.254.0.254"),
+        "{error:#}"
+    );
     assert!(!fake.lines().iter().any(|line| line.ends_with(" start")));
 }
 
@@ -347,7 +466,12 @@ fn what_has_ended_since_is_seen_and_what_was_ended_on_purpose_is_not() {
         let site = example_site();
         let place = site.founder_place(None);
         let net: Arc<dyn Net> = world.clone();
-        let node = Node { site, place, office: Office::Founder, net };
+        let node = Node {
+            site,
+            place,
+            office: Office::Founder,
+            net,
+        };
         let lost = || {
             let fake = fake(&world);
             missing::of(&node, &fake.on(world.tree.root())).unwrap()
@@ -358,9 +482,17 @@ fn what_has_ended_since_is_seen_and_what_was_ended_on_purpose_is_not() {
         assert_eq!(lost(), [mount]);
         boot(&world, true);
         let daemons = ["start mfschunkserver", "start mfsmetalogger"];
-        assert_eq!(lost(), [&daemons[..], &["start mfsmaster"]].concat(), "a mount waits for its server");
+        assert_eq!(
+            lost(),
+            [&daemons[..], &["start mfsmaster"]].concat(),
+            "a mount waits for its server"
+        );
         world.state.lock().unwrap().has_address = false;
-        assert_eq!(lost(), daemons, "the metadata server belongs to the address");
+        assert_eq!(
+            lost(),
+            daemons,
+            "the metadata server belongs to the address"
+        );
         let root = world.tree.root();
         fs::create_dir_all(root.path("/run/cias")).unwrap();
         fs::write(root.path("/run/cias/services-ended"), "").unwrap();
@@ -368,6 +500,9 @@ fn what_has_ended_since_is_seen_and_what_was_ended_on_purpose_is_not() {
         world.state.lock().unwrap().has_address = true;
         go(&world, true);
         assert_eq!(lost(), [""; 0]);
-        assert!(!root.has("/run/cias/services-ended"), "what was started anew is watched again");
+        assert!(
+            !root.has("/run/cias/services-ended"),
+            "what was started anew is watched again"
+        );
     }
 }

@@ -15,7 +15,11 @@ fn a_mount_that_gives_up_is_replaced_but_never_under_a_guest() {
         go(&world, true);
         fs::remove_file(root.path("/run/cias/mount-is-hard")).unwrap();
         fs::create_dir_all(root.path("/proc/4711/fd")).unwrap();
-        std::os::unix::fs::symlink("/mnt/mfs/a/images/101/disk.raw", root.path("/proc/4711/fd/4")).unwrap();
+        std::os::unix::fs::symlink(
+            "/mnt/mfs/a/images/101/disk.raw",
+            root.path("/proc/4711/fd/4"),
+        )
+        .unwrap();
 
         assert_eq!(go(&world, true), [""; 0]);
         assert!(soft_mount::warning(&root).is_some());
@@ -26,7 +30,10 @@ fn a_mount_that_gives_up_is_replaced_but_never_under_a_guest() {
         fs::create_dir(root.path("/mnt/mfs")).unwrap();
         let done = go(&world, true);
         assert_eq!(done[0], "umount --no-canonicalize /mnt/mfs");
-        assert!(done[1].starts_with("mfsmount") && done[1].contains(RETRY_FOREVER), "{done:?}");
+        assert!(
+            done[1].starts_with("mfsmount") && done[1].contains(RETRY_FOREVER),
+            "{done:?}"
+        );
         assert_eq!(go(&world, true), [""; 0]);
     }
 }

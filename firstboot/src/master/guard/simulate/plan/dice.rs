@@ -27,7 +27,11 @@ impl Dice {
     }
 
     fn server(&mut self) -> usize {
-        if self.has_witness && self.rng.u8(..5) == 0 { WITNESS } else { self.node() }
+        if self.has_witness && self.rng.u8(..5) == 0 {
+            WITNESS
+        } else {
+            self.node()
+        }
     }
 
     fn network_fault(&mut self) -> Fault {
@@ -66,7 +70,11 @@ impl Dice {
                     Command::Dead,
                     Command::PromoteAlone,
                 ];
-                return Step::command(from, Target::Server(self.node()), commands[self.rng.usize(..5)]);
+                return Step::command(
+                    from,
+                    Target::Server(self.node()),
+                    commands[self.rng.usize(..5)],
+                );
             }
         };
         let until = match self.rng.u8(..4) {
@@ -82,18 +90,34 @@ impl Dice {
         let last = self.node();
         let failure = self.start();
         let promotion = failure + self.seconds(5..30);
-        let mut steps = vec![Step::command(promotion, Target::Server(last), Command::PromoteAlone)];
+        let mut steps = vec![Step::command(
+            promotion,
+            Target::Server(last),
+            Command::PromoteAlone,
+        )];
 
         let witness = self.has_witness.then_some(WITNESS);
-        for server in (0..self.nodes).chain(witness).filter(|server| *server != last) {
+        for server in (0..self.nodes)
+            .chain(witness)
+            .filter(|server| *server != last)
+        {
             let target = Target::Server(server);
             let back = promotion + self.seconds(10..100);
             steps.push(Step::fault(failure, back, target, Fault::PowerCut));
             if server != WITNESS {
-                steps.push(Step::command(promotion + self.seconds(0..20), target, Command::Dead));
+                steps.push(Step::command(
+                    promotion + self.seconds(0..20),
+                    target,
+                    Command::Dead,
+                ));
             }
             if self.rng.bool() {
-                steps.push(Step::fault(back, back + self.seconds(10..160), target, self.network_fault()));
+                steps.push(Step::fault(
+                    back,
+                    back + self.seconds(10..160),
+                    target,
+                    self.network_fault(),
+                ));
             }
         }
         steps
@@ -104,14 +128,22 @@ impl Dice {
         let target = Target::Server(self.node());
         let failure = self.start();
         let removal = failure + self.seconds(20..60);
-        let fault = if self.rng.bool() { Fault::PowerCut } else { Fault::Shutdown };
+        let fault = if self.rng.bool() {
+            Fault::PowerCut
+        } else {
+            Fault::Shutdown
+        };
         let mut steps = vec![
             Step::fault(failure, NEVER, target, fault),
             Step::command(removal, target, Command::Dead),
             Step::command(removal + self.seconds(10..30), target, Command::Remove),
         ];
         if self.rng.bool() {
-            steps.push(Step::command(removal + self.seconds(30..60), target, Command::Join));
+            steps.push(Step::command(
+                removal + self.seconds(30..60),
+                target,
+                Command::Join,
+            ));
         }
         steps
     }
@@ -122,7 +154,12 @@ impl Dice {
         let until = from + self.seconds(15..30);
         vec![
             Step::fault(from, until, Target::Master, Fault::ApartFrom(1)),
-            Step::fault(from, until, Target::Server(self.nodes - 1), Fault::DaemonKilled),
+            Step::fault(
+                from,
+                until,
+                Target::Server(self.nodes - 1),
+                Fault::DaemonKilled,
+            ),
         ]
     }
 
@@ -130,10 +167,19 @@ impl Dice {
     pub fn disturbed_election(&mut self) -> Vec<Step> {
         let failure = self.start();
         let from = failure + self.seconds(0..6);
-        let target = if self.rng.bool() { Target::All } else { Target::Server(self.server()) };
+        let target = if self.rng.bool() {
+            Target::All
+        } else {
+            Target::Server(self.server())
+        };
         let fault = self.network_fault();
         vec![
-            Step::fault(failure, failure + self.seconds(5..90), Target::Master, Fault::PowerCut),
+            Step::fault(
+                failure,
+                failure + self.seconds(5..90),
+                Target::Master,
+                Fault::PowerCut,
+            ),
             Step::fault(from, from + self.seconds(1..15), target, fault),
         ]
     }
@@ -162,10 +208,20 @@ impl Dice {
         for _ in 0..self.nodes {
             let from = first + self.seconds(0..15);
             let until = from + self.seconds(10..60);
-            steps.push(Step::fault(from, until, Target::Server(self.node()), Fault::Shutdown));
+            steps.push(Step::fault(
+                from,
+                until,
+                Target::Server(self.node()),
+                Fault::Shutdown,
+            ));
         }
         let from = first + self.seconds(0..15);
-        steps.push(Step::fault(from, from + self.seconds(2..30), Target::Master, self.network_fault()));
+        steps.push(Step::fault(
+            from,
+            from + self.seconds(2..30),
+            Target::Master,
+            self.network_fault(),
+        ));
         steps
     }
 }

@@ -43,14 +43,19 @@ impl World<'_> {
     /// Does the kernel of this node let packets through to its metadata server?
     fn is_open(&self, at: usize) -> bool {
         let server = &self.servers[at];
-        server.boot.is_on && server.boot.kernel.is_open(server.clock(self.now), self.plan.defect)
+        server.boot.is_on
+            && server
+                .boot
+                .kernel
+                .is_open(server.clock(self.now), self.plan.defect)
     }
 
     /// Does the metadata server of this node let clients write?
     fn serves(&self, at: usize) -> bool {
         let boot = &self.servers[at].boot;
-        let is_ready =
-            boot.metadata.runs && boot.machine.has_vip && boot.kernel.admitted == Some(Admitted::All);
+        let is_ready = boot.metadata.runs
+            && boot.machine.has_vip
+            && boot.kernel.admitted == Some(Admitted::All);
         is_ready && self.is_open(at) && !self.suffers(at, Fault::Hang)
     }
 
@@ -99,12 +104,19 @@ impl World<'_> {
         let mut hosts = [None; GUEST_SLOTS];
         for at in (0..WITNESS).filter(|at| !self.suffers(*at, Fault::Hang)) {
             let guests = &self.servers[at].boot.machine.guests;
-            for (guest, _) in guests.iter().filter(|(_, state)| **state == GuestState::Running) {
+            for (guest, _) in guests
+                .iter()
+                .filter(|(_, state)| **state == GuestState::Running)
+            {
                 if let Some(other) = hosts[*guest as usize % GUEST_SLOTS].replace(at)
                     && !self.is_starting(at, *guest)
                     && !self.is_starting(other, *guest)
                 {
-                    return Some(format!("guest {guest} runs twice: on {} and on {}", name(other), name(at)));
+                    return Some(format!(
+                        "guest {guest} runs twice: on {} and on {}",
+                        name(other),
+                        name(at)
+                    ));
                 }
             }
         }
@@ -116,7 +128,11 @@ impl World<'_> {
         if self.now < FORMED {
             return;
         }
-        let majorities = if self.master().is_some() { Vec::new() } else { self.connected_majorities() };
+        let majorities = if self.master().is_some() {
+            Vec::new()
+        } else {
+            self.connected_majorities()
+        };
         self.check_election_time(&majorities);
         if self.now + STEADY < self.calm + AFTERMATH + self.plan.restore_time() {
             self.progress.amiss = self.now;
@@ -137,7 +153,9 @@ impl World<'_> {
     }
 
     fn check_election_time(&mut self, majorities: &[Group]) {
-        self.progress.waits.retain(|group, _| majorities.contains(group));
+        self.progress
+            .waits
+            .retain(|group, _| majorities.contains(group));
         if self.noise() != Noise::default() {
             self.progress.waits.clear();
             return;
@@ -167,7 +185,12 @@ impl World<'_> {
     /// Does all run on this server, apart from its network?
     pub(super) fn is_healthy(&self, at: usize) -> bool {
         let boot = &self.servers[at].boot;
-        let faults = [Fault::Hang, Fault::DaemonStalls, Fault::DaemonKilled, Fault::ReadOnlyDisk];
+        let faults = [
+            Fault::Hang,
+            Fault::DaemonStalls,
+            Fault::DaemonKilled,
+            Fault::ReadOnlyDisk,
+        ];
         boot.daemon.is_some()
             && boot.shutdown.is_none()
             && !faults.iter().any(|fault| self.suffers(at, *fault))
@@ -176,17 +199,29 @@ impl World<'_> {
     /// The groups of healthy servers that hear each other and have what it takes to elect a Master.
     fn connected_majorities(&self) -> Vec<Group> {
         let healthy = Group::of(|at| self.is_healthy(at) && self.servers[at].disk.votes.is_some());
-        healthy.subsets().filter(|group| self.is_connected(*group) && self.can_elect(*group)).collect()
+        healthy
+            .subsets()
+            .filter(|group| self.is_connected(*group) && self.can_elect(*group))
+            .collect()
     }
 
     fn can_elect(&self, group: Group) -> bool {
         // The group also learns of newer voter sets and metadata from the servers that one of it hears.
         let heard = Group::of(|at| group.servers().any(|member| self.receivers[at].has(member)));
-        let memories = || heard.servers().filter_map(|at| self.servers[at].disk.votes.as_ref());
-        let Some(roster) = memories().map(|votes| &votes.roster).max_by_key(|roster| roster.version) else {
+        let memories = || {
+            heard
+                .servers()
+                .filter_map(|at| self.servers[at].disk.votes.as_ref())
+        };
+        let Some(roster) = memories()
+            .map(|votes| &votes.roster)
+            .max_by_key(|roster| roster.version)
+        else {
             return false;
         };
-        let is_known = group.servers().any(|at| self.servers[at].disk.roster() == Some(roster));
+        let is_known = group
+            .servers()
+            .any(|at| self.servers[at].disk.roster() == Some(roster));
         if !is_known
             || !roster.voters.is_majority(&group.ids())
             || !group.servers().all(|at| roster.voters.has(id(at)))
@@ -200,14 +235,21 @@ impl World<'_> {
                 other != at && self.is_healthy(other) && self.servers[other].disk.votes.is_some()
             };
             self.servers[at].boot.has_taken_part
-                || heard.servers().any(|other| is_peer(other) && self.can_talk(at, other))
+                || heard
+                    .servers()
+                    .any(|other| is_peer(other) && self.can_talk(at, other))
         };
         if group.count() == 1 && !group.nodes().any(is_awake) {
             return false;
         }
 
-        let known = memories().map(|votes| votes.mark.history).max().unwrap_or_default();
-        group.nodes().any(|at| self.servers[at].disk.history() >= known)
+        let known = memories()
+            .map(|votes| votes.mark.history)
+            .max()
+            .unwrap_or_default();
+        group
+            .nodes()
+            .any(|at| self.servers[at].disk.history() >= known)
     }
 
     /// After a boot, a node waits for the last Master, whose disk knows most.
@@ -221,7 +263,11 @@ impl World<'_> {
 
     /// Names a healthy member that the Master reaches, and whose vote it cannot count on.
     fn lacking_vote(&self, master: usize) -> Option<String> {
-        let votes = self.servers[master].disk.votes.as_ref().filter(|_| self.is_healthy(master))?;
+        let votes = self.servers[master]
+            .disk
+            .votes
+            .as_ref()
+            .filter(|_| self.is_healthy(master))?;
         let members = self.servers[master].boot.machine.report.members.as_ref()?;
         let lacks_vote = |at: &usize| {
             let ballot = self.servers[*at].disk.votes.as_ref().map(|own| own.ballot);

@@ -29,7 +29,11 @@ impl World<'_> {
             server.boot.respawn = Some(now + SECOND);
         }
         let site = self.site_of(at);
-        if self.servers[at].boot.respawn.take_if(|due| *due <= now).is_some()
+        if self.servers[at]
+            .boot
+            .respawn
+            .take_if(|due| *due <= now)
+            .is_some()
             && let Err(error) = self.servers[at].start_daemon(site, now, self.plan.defect)
         {
             self.restart_daemon(at, &error);
@@ -75,8 +79,13 @@ impl World<'_> {
     pub(super) fn apply_effects(&mut self, at: usize) {
         loop {
             let server = &mut self.servers[at];
-            let next =
-                server.boot.machine.timeline.borrow_mut().effects.pop_front_if(|(due, _)| *due <= self.now);
+            let next = server
+                .boot
+                .machine
+                .timeline
+                .borrow_mut()
+                .effects
+                .pop_front_if(|(due, _)| *due <= self.now);
             let Some((time, effect)) = next else { return };
             match effect {
                 Effect::Save(votes) => self.save_votes(at, *votes),
@@ -90,7 +99,9 @@ impl World<'_> {
                     server.boot.kernel.apply(change, clock, self.plan.defect);
                 }
                 Effect::Signal(guest, signal) => self.signal_guest(at, guest, signal),
-                Effect::FeedWatchdog => server.boot.kernel.reset_at = Some(server.clock(time) + WATCHDOG),
+                Effect::FeedWatchdog => {
+                    server.boot.kernel.reset_at = Some(server.clock(time) + WATCHDOG)
+                }
                 Effect::DisarmWatchdog => server.boot.kernel.reset_at = None,
             }
         }
@@ -98,10 +109,20 @@ impl World<'_> {
 
     fn save_votes(&mut self, at: usize, memory: Memory) {
         let last = self.servers[at].disk.votes.take();
-        if last.as_ref().is_none_or(|last| last.roster != memory.roster) {
-            let voters: Vec<usize> =
-                (0..SERVERS).filter(|server| memory.roster.voters.has(id(*server))).collect();
-            self.note(at, format_args!("has the voters {voters:?} of version {:?}", memory.roster.version));
+        if last
+            .as_ref()
+            .is_none_or(|last| last.roster != memory.roster)
+        {
+            let voters: Vec<usize> = (0..SERVERS)
+                .filter(|server| memory.roster.voters.has(id(*server)))
+                .collect();
+            self.note(
+                at,
+                format_args!(
+                    "has the voters {voters:?} of version {:?}",
+                    memory.roster.version
+                ),
+            );
         }
 
         let ballot = memory.ballot;
@@ -109,19 +130,31 @@ impl World<'_> {
         if let Some(to) = self.servers[at].voted_for()
             && last.is_none_or(|last| last.ballot != ballot)
         {
-            self.note(at, format_args!("votes for {} in term {}", name(to), ballot.reign));
+            self.note(
+                at,
+                format_args!("votes for {} in term {}", name(to), ballot.reign),
+            );
         }
     }
 
     fn note_view(&mut self, at: usize, view: &View) {
         let phase = view.card.phase;
-        if self.servers[at].boot.view.as_ref().is_some_and(|last| last.card.phase != phase) {
+        if self.servers[at]
+            .boot
+            .view
+            .as_ref()
+            .is_some_and(|last| last.card.phase != phase)
+        {
             self.note(at, format_args!("is {phase:?}"));
         }
     }
 
     fn signal_guest(&mut self, at: usize, guest: u32, signal: Signal) {
-        let wanted = if signal == Signal::SIGCONT { GuestState::Running } else { GuestState::Frozen };
+        let wanted = if signal == Signal::SIGCONT {
+            GuestState::Running
+        } else {
+            GuestState::Frozen
+        };
         if let Some(state) = self.servers[at].boot.machine.guests.get_mut(&guest)
             && *state != wanted
         {

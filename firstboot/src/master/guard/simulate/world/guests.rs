@@ -40,13 +40,25 @@ fn is_local(guest: u32) -> bool {
 }
 
 fn config(guest: u32) -> Config {
-    let disks = if is_local(guest) { Disks::Local } else { Disks::Shared };
-    Config { id: guest, disks, starts_at_boot: true, ..Config::default() }
+    let disks = if is_local(guest) {
+        Disks::Local
+    } else {
+        Disks::Shared
+    };
+    Config {
+        id: guest,
+        disks,
+        starts_at_boot: true,
+        ..Config::default()
+    }
 }
 
 /// The node of each guest when a run begins.
 pub(super) fn first_owners(members: Group) -> BTreeMap<u32, usize> {
-    (FIRST_SHARED..).zip(members.nodes()).chain((FIRST_LOCAL..).zip(members.nodes())).collect()
+    (FIRST_SHARED..)
+        .zip(members.nodes())
+        .chain((FIRST_LOCAL..).zip(members.nodes()))
+        .collect()
 }
 
 impl World<'_> {
@@ -60,7 +72,10 @@ impl World<'_> {
             self.start_at_boot(at);
         }
 
-        let Some(view) = self.servers[at].fresh_view(self.now).filter(|view| view.roster.is_some()) else {
+        let Some(view) = self.servers[at]
+            .fresh_view(self.now)
+            .filter(|view| view.roster.is_some())
+        else {
             return;
         };
         self.rehome(at, &view);
@@ -69,13 +84,25 @@ impl World<'_> {
 
     /// Does the storage of this guest answer on this node?
     fn has_storage(&self, at: usize, guest: u32) -> bool {
-        is_local(guest) || self.master().is_some_and(|master| self.can_talk(at, master))
+        is_local(guest)
+            || self
+                .master()
+                .is_some_and(|master| self.can_talk(at, master))
     }
 
     fn start_guest(&mut self, at: usize, guest: u32) {
         self.note(at, format_args!("starts guest {guest}"));
-        self.servers[at].boot.machine.guests.entry(guest).or_insert(GuestState::Running);
-        self.servers[at].boot.guest_manager.started.insert(guest, self.now);
+        self.servers[at]
+            .boot
+            .machine
+            .guests
+            .entry(guest)
+            .or_insert(GuestState::Running);
+        self.servers[at]
+            .boot
+            .guest_manager
+            .started
+            .insert(guest, self.now);
     }
 
     /// Has this guest been started so recently that it cannot have done anything yet?
@@ -91,8 +118,14 @@ impl World<'_> {
     /// Proxmox VE waits for quorum, and then starts one guest after the other. It knows nothing of leases.
     fn start_at_boot(&mut self, at: usize) {
         let server = &self.servers[at];
-        let mut rest = server.disk.cluster_files.owners.range(server.boot.guest_manager.started_up_to..);
-        let next = rest.find(|(_, owner)| **owner == at).map(|(guest, _)| *guest);
+        let mut rest = server
+            .disk
+            .cluster_files
+            .owners
+            .range(server.boot.guest_manager.started_up_to..);
+        let next = rest
+            .find(|(_, owner)| **owner == at)
+            .map(|(guest, _)| *guest);
         if server.boot.guest_manager.started_up_to == u32::MAX || !self.has_quorum(at) {
             return;
         }
@@ -109,15 +142,25 @@ impl World<'_> {
 
     /// What `steward::rehome` does.
     fn rehome(&mut self, at: usize, view: &View) {
-        let Some(members) = self.members(at) else { return };
+        let Some(members) = self.members(at) else {
+            return;
+        };
         let site = self.site_of(at);
-        self.servers[at].boot.guest_manager.silence.see(site, &members, view.at);
+        self.servers[at]
+            .boot
+            .guest_manager
+            .silence
+            .see(site, &members, view.at);
         self.forget_taken(at, view);
         if !view.is_master {
             return;
         }
 
-        let gone = self.servers[at].boot.guest_manager.silence.gone(site, view, &members);
+        let gone = self.servers[at]
+            .boot
+            .guest_manager
+            .silence
+            .gone(site, view, &members);
         if !self.claims_quorum(at) && silence::may_lower_quorum(&members, &gone) {
             self.note(at, format_args!("runs `pvecm expected 1`"));
             self.servers[at].boot.corosync.expects_one = true;
@@ -139,20 +182,29 @@ impl World<'_> {
         let restore_delay = automatic_restore_delay(site, files.members.count(), false);
         let may_take = |guest: &u32| {
             let config = config(*guest);
-            let candidate =
-                Candidate { id: *guest, config: &config, was_arriving: files.open_moves.contains(guest) };
+            let candidate = Candidate {
+                id: *guest,
+                config: &config,
+                was_arriving: files.open_moves.contains(guest),
+            };
             takeover::decide(site, gone, restore_delay, &candidate) == Decision::Take
         };
         let due: Vec<u32> = files.guests_of(node).filter(may_take).collect();
 
         let has_room = |node: &usize| {
-            view.hosts().any(|(card, pulse)| card.name == name(*node) && pulse.has_life && !card.is_leaving)
+            view.hosts()
+                .any(|(card, pulse)| card.name == name(*node) && pulse.has_life && !card.is_leaving)
         };
         for guest in due {
             let hosts: Vec<usize> = (0..WITNESS).filter(has_room).collect();
-            let Some(to) = self.rng.choice(hosts) else { return };
+            let Some(to) = self.rng.choice(hosts) else {
+                return;
+            };
 
-            self.note(at, format_args!("gives guest {guest} of {} to {}", name(node), name(to)));
+            self.note(
+                at,
+                format_args!("gives guest {guest} of {} to {}", name(node), name(to)),
+            );
             self.servers[at].disk.taken_from.set(node, true);
             self.change_files(at, |files| {
                 files.owners.insert(guest, to);
@@ -165,7 +217,9 @@ impl World<'_> {
     /// Forgets what was taken from each node that has a lease again, and only guests of its own.
     fn forget_taken(&mut self, at: usize, view: &View) {
         let disk = &self.servers[at].disk;
-        if disk.taken_from.count() == 0 && disk.cluster_files.taken.is_empty() || !self.has_quorum(at) {
+        if disk.taken_from.count() == 0 && disk.cluster_files.taken.is_empty()
+            || !self.has_quorum(at)
+        {
             return;
         }
 
@@ -175,19 +229,31 @@ impl World<'_> {
                 card.name == name(node) && pulse.has_life && pulse.guests.iter().all(is_own)
             })
         });
-        let has_news = disk.cluster_files.taken.iter().any(|(node, _)| caught_up.has(*node));
+        let has_news = disk
+            .cluster_files
+            .taken
+            .iter()
+            .any(|(node, _)| caught_up.has(*node));
         self.servers[at].disk.taken_from = disk.taken_from.without(caught_up);
         if has_news && view.is_master {
-            self.change_files(at, |files| files.taken.retain(|(node, _)| !caught_up.has(*node)));
+            self.change_files(at, |files| {
+                files.taken.retain(|(node, _)| !caught_up.has(*node))
+            });
         }
     }
 
     /// `cias dead`. Returns false if the Master refuses it.
     pub(super) fn declare_dead(&mut self, node: usize) -> bool {
-        let Some(master) = self.master() else { return false };
-        let Some(members) = self.members(master) else { return false };
+        let Some(master) = self.master() else {
+            return false;
+        };
+        let Some(members) = self.members(master) else {
+            return false;
+        };
         let server = &mut self.servers[master];
-        let Some(view) = server.fresh_view(self.now) else { return false };
+        let Some(view) = server.fresh_view(self.now) else {
+            return false;
+        };
         if silence::refuse_living(&view, &members, name(node)).is_err() {
             return false;
         }
@@ -200,24 +266,32 @@ impl World<'_> {
 
     /// Names a guest that is frozen although nothing speaks against its running.
     pub(super) fn needlessly_frozen(&self, master: Option<usize>) -> Option<String> {
-        let is_in_touch = |one: usize, other: usize| self.is_healthy(other) && self.can_talk(one, other);
+        let is_in_touch =
+            |one: usize, other: usize| self.is_healthy(other) && self.can_talk(one, other);
         let can_ask = |at: usize, master: usize| {
             let members = self.servers[master].disk.cluster_files.members;
-            let vouches = |node: usize| is_in_touch(at, node) && !self.servers[node].disk.taken_from.has(at);
+            let vouches =
+                |node: usize| is_in_touch(at, node) && !self.servers[node].disk.taken_from.has(at);
             is_in_touch(at, master)
-                && (self.has_quorum(master) || members.nodes().all(vouches) && self.was_never_removed())
+                && (self.has_quorum(master)
+                    || members.nodes().all(vouches) && self.was_never_removed())
         };
         let is_never_restored = |at: usize, guest: u32| {
-            let is_at_home = (FIRST_LOCAL..).zip(0..WITNESS).any(|home| home == (guest, at));
-            let was_taken =
-                self.servers.iter().any(|server| server.disk.cluster_files.taken.contains(&(at, guest)));
+            let is_at_home = (FIRST_LOCAL..)
+                .zip(0..WITNESS)
+                .any(|home| home == (guest, at));
+            let was_taken = self
+                .servers
+                .iter()
+                .any(|server| server.disk.cluster_files.taken.contains(&(at, guest)));
             is_at_home && !was_taken && self.plan.restore == RestoreTime::Auto
         };
 
         for at in (0..WITNESS).filter(|at| self.is_healthy(*at)) {
             for (guest, state) in &self.servers[at].boot.machine.guests {
                 if *state == GuestState::Frozen
-                    && (master.is_some_and(|master| can_ask(at, master)) || is_never_restored(at, *guest))
+                    && (master.is_some_and(|master| can_ask(at, master))
+                        || is_never_restored(at, *guest))
                 {
                     return Some(format!("guest {guest} stays frozen on {}", name(at)));
                 }

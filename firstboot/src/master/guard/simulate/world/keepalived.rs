@@ -26,7 +26,11 @@ pub(in crate::master::guard::simulate) struct Keepalived {
 
 impl World<'_> {
     pub(super) fn priority(&self, at: usize) -> u8 {
-        if self.servers[at].disk.is_manual { MANUAL } else { [100, 90, 80, 70, 60][at] }
+        if self.servers[at].disk.is_manual {
+            MANUAL
+        } else {
+            [100, 90, 80, 70, 60][at]
+        }
     }
 
     pub(super) fn stop_keepalived(&mut self, at: usize) {
@@ -37,7 +41,10 @@ impl World<'_> {
     fn set_vip(&mut self, at: usize, has_vip: bool) {
         if self.servers[at].boot.machine.has_vip != has_vip {
             self.servers[at].boot.machine.has_vip = has_vip;
-            self.note(at, format_args!("{} the VIP", if has_vip { "takes" } else { "gives up" }));
+            self.note(
+                at,
+                format_args!("{} the VIP", if has_vip { "takes" } else { "gives up" }),
+            );
         }
     }
 
@@ -72,7 +79,9 @@ impl World<'_> {
     fn check_health(&mut self, at: usize) {
         let server = &mut self.servers[at];
         let passes = if server.disk.votes.is_some() {
-            server.fresh_view(self.now).is_some_and(|view| view.against.is_none())
+            server
+                .fresh_view(self.now)
+                .is_some_and(|view| view.against.is_none())
         } else {
             server.boot.metadata.runs
         };
@@ -97,8 +106,10 @@ impl World<'_> {
     /// Of two nodes with the VIP the better one keeps it. Only a node that was chosen by hand takes it from another.
     fn hear_advert(&mut self, at: usize, sender: usize) {
         let server = &self.servers[at];
-        let is_dropped =
-            server.boot.kernel.drops_adverts_of(self.servers[sender].place.address, server.clock(self.now));
+        let is_dropped = server
+            .boot
+            .kernel
+            .drops_adverts_of(self.servers[sender].place.address, server.clock(self.now));
         if is_dropped || self.suffers(at, Fault::Hang) {
             return;
         }

@@ -49,9 +49,13 @@ impl World<'_> {
             self.reach(at, term, Stage::Lost);
         }
 
-        let Some(view) = view.filter(|view| view.roster.is_some()) else { return };
+        let Some(view) = view.filter(|view| view.roster.is_some()) else {
+            return;
+        };
         match wanted {
-            Some(term) if !self.servers[at].boot.machine.report.is_leaving => self.lead(at, &view, term),
+            Some(term) if !self.servers[at].boot.machine.report.is_leaving => {
+                self.lead(at, &view, term)
+            }
             _ => {
                 self.servers[at].boot.metadata.runs = false;
                 self.follow(at, &view);
@@ -76,7 +80,10 @@ impl World<'_> {
     /// Takes the role over, or keeps it.
     fn lead(&mut self, at: usize, view: &View, term: Reign) {
         let boot = &mut self.servers[at].boot;
-        let is_due = boot.metadata.takeover.is_some_and(|(_, until)| self.now >= until);
+        let is_due = boot
+            .metadata
+            .takeover
+            .is_some_and(|(_, until)| self.now >= until);
         match boot.machine.report.stage_of(term) {
             None if view.card.phase == Phase::Taker => {
                 boot.metadata.runs = false;
@@ -84,37 +91,64 @@ impl World<'_> {
             }
             None | Some(Stage::Ready) if !boot.metadata.runs => self.reach(at, term, Stage::Lost),
             Some(Stage::Begun) if is_due => {
-                let stage = if self.restore(at, view, term) { Stage::Started } else { Stage::Failed };
+                let stage = if self.restore(at, view, term) {
+                    Stage::Started
+                } else {
+                    Stage::Failed
+                };
                 self.reach(at, term, stage);
             }
             Some(Stage::Started) => {
                 let mut others = view.living().filter(|(_, card)| {
                     card.address.is_some() && card.ballot.to.is_some() && !card.is_leaving
                 });
-                if is_due || others.all(|(id, card)| card.history >= term || !self.can_talk(at, number(id))) {
-                    self.servers[at].boot.machine.report.mark = Mark { history: term, version: 0 };
+                if is_due
+                    || others
+                        .all(|(id, card)| card.history >= term || !self.can_talk(at, number(id)))
+                {
+                    self.servers[at].boot.machine.report.mark = Mark {
+                        history: term,
+                        version: 0,
+                    };
                     self.reach(at, term, Stage::Ready);
                 }
             }
             Some(Stage::Ready) if view.serves == Some(term) => boot.metadata.takeover = None,
             Some(Stage::Ready) if is_due => self.reach(at, term, Stage::Failed),
-            None if term == FIRST => boot.machine.report.mark = Mark { history: FIRST, version: 0 },
+            None if term == FIRST => {
+                boot.machine.report.mark = Mark {
+                    history: FIRST,
+                    version: 0,
+                }
+            }
             _ => {}
         }
     }
 
     /// Begins a new history with the newest metadata of a majority. Returns false if that cannot be had.
     fn restore(&mut self, at: usize, view: &View, term: Reign) -> bool {
-        let Some(roster) = &view.roster else { return false };
+        let Some(roster) = &view.roster else {
+            return false;
+        };
         let answered = Group::of(|other| {
-            let card = view.living().find(|(living, _)| *living == id(other)).map(|(_, card)| card);
-            let was_master = view.peers.get(&id(other)).is_some_and(|peer| peer.card.phase == Phase::Master);
+            let card = view
+                .living()
+                .find(|(living, _)| *living == id(other))
+                .map(|(_, card)| card);
+            let was_master = view
+                .peers
+                .get(&id(other))
+                .is_some_and(|peer| peer.card.phase == Phase::Master);
             if other == WITNESS {
                 return card.is_some();
             }
-            self.can_talk(at, other) && (was_master || card.is_some_and(|card| card.ballot.to.is_some()))
+            self.can_talk(at, other)
+                && (was_master || card.is_some_and(|card| card.ballot.to.is_some()))
         });
-        let Some(source) = answered.nodes().max_by_key(|node| self.servers[*node].disk.history()) else {
+        let Some(source) = answered
+            .nodes()
+            .max_by_key(|node| self.servers[*node].disk.history())
+        else {
             return false;
         };
 
@@ -125,7 +159,13 @@ impl World<'_> {
             return false;
         }
 
-        self.note(at, format_args!("restores the metadata of term {newest} from {}", name(source)));
+        self.note(
+            at,
+            format_args!(
+                "restores the metadata of term {newest} from {}",
+                name(source)
+            ),
+        );
         let mut histories = self.servers[source].disk.histories.clone();
         histories.push(term);
         if roster.is_forced {
@@ -139,7 +179,9 @@ impl World<'_> {
 
     /// Fetches the leader's history if this node has an older one. That takes a second on average.
     fn follow(&mut self, at: usize, view: &View) {
-        let Some((leader, card)) = view.leader() else { return };
+        let Some((leader, card)) = view.leader() else {
+            return;
+        };
         let leader = number(leader);
         if card.history <= self.servers[at].disk.history() || card.history != card.ballot.reign {
             return;

@@ -35,7 +35,10 @@ pub(in crate::master::guard::simulate) struct Inbox {
 
 impl Inbox {
     pub fn new(started: Duration) -> Self {
-        Self { started, ..Self::default() }
+        Self {
+            started,
+            ..Self::default()
+        }
     }
 }
 
@@ -52,7 +55,12 @@ impl World<'_> {
 
     fn is_blocked(&self, from: usize, to: usize) -> bool {
         let of_sender = [Fault::Cut, Fault::Mute, Fault::ApartFrom(to)];
-        let of_receiver = [Fault::Cut, Fault::Deaf, Fault::ApartFrom(from), Fault::DeafTo(from)];
+        let of_receiver = [
+            Fault::Cut,
+            Fault::Deaf,
+            Fault::ApartFrom(from),
+            Fault::DeafTo(from),
+        ];
         of_sender.iter().any(|fault| self.suffers(from, *fault))
             || of_receiver.iter().any(|fault| self.suffers(to, *fault))
     }
@@ -65,7 +73,9 @@ impl World<'_> {
 
     /// Does each server of the group hear each other one?
     pub(super) fn is_connected(&self, group: Group) -> bool {
-        group.servers().all(|server| self.receivers[server].includes(group))
+        group
+            .servers()
+            .all(|server| self.receivers[server].includes(group))
     }
 
     pub(super) fn send(&mut self, from: usize, to: Option<MachineId>, body: &Body) {
@@ -79,13 +89,21 @@ impl World<'_> {
         let noise = self.noise();
         let run = self.servers[from].boot.inbox.started;
         for receiver in self.receivers[from].servers() {
-            if receiver == from || to.is_some_and(|to| to != id(receiver)) || self.rng.f64() < noise.loss {
+            if receiver == from
+                || to.is_some_and(|to| to != id(receiver))
+                || self.rng.f64() < noise.loss
+            {
                 continue;
             }
             let arrival = self.now + noise.delay * self.rng.u32(..=100) / 100;
             let frames = &mut self.servers[receiver].boot.inbox.frames;
             if frames.len() < SOCKET_FRAMES {
-                frames.push_back(Frame { arrival, from, run, body: body.clone() });
+                frames.push_back(Frame {
+                    arrival,
+                    from,
+                    run,
+                    body: body.clone(),
+                });
             }
         }
     }
@@ -96,14 +114,21 @@ impl World<'_> {
         let is_recent = |then: Duration| now.saturating_sub(then) < Timing::default().silent;
         let mut is_news = false;
 
-        while let Some(frame) = self.servers[at].boot.inbox.frames.pop_front_if(|frame| frame.arrival <= now)
+        while let Some(frame) = self.servers[at]
+            .boot
+            .inbox
+            .frames
+            .pop_front_if(|frame| frame.arrival <= now)
         {
             let server = &mut self.servers[at];
             let sender = id(frame.from);
             let believed = &mut server.boot.inbox.believed[frame.from];
             match frame.body {
                 Body::Challenge(time) => {
-                    server.boot.machine.add(Effect::Send(Some(sender), Body::Proof(time)));
+                    server
+                        .boot
+                        .machine
+                        .add(Effect::Send(Some(sender), Body::Proof(time)));
                 }
                 Body::Proof(time) if is_recent(time) => *believed = Some((frame.run, now)),
                 Body::Proof(_) => {}
@@ -114,7 +139,10 @@ impl World<'_> {
                         Err(error) => self.restart_daemon(at, &error),
                     }
                 }
-                _ => server.boot.machine.add(Effect::Send(Some(sender), Body::Challenge(now))),
+                _ => server
+                    .boot
+                    .machine
+                    .add(Effect::Send(Some(sender), Body::Challenge(now))),
             }
         }
         is_news

@@ -29,7 +29,11 @@ impl World<'_> {
         for at in members.nodes() {
             let disk = &mut self.servers[at].disk;
             disk.histories = vec![FIRST];
-            disk.cluster_files = ClusterFiles { members, owners: owners.clone(), ..ClusterFiles::default() };
+            disk.cluster_files = ClusterFiles {
+                members,
+                owners: owners.clone(),
+                ..ClusterFiles::default()
+            };
         }
         self.installed = members;
         self.installed.set(WITNESS, self.plan.has_witness);
@@ -68,9 +72,12 @@ impl World<'_> {
     }
 
     fn switch(&mut self, at: usize) -> bool {
-        let Some(view) = self.servers[at].fresh_view(self.now) else { return false };
-        let has_other_master =
-            view.leader().is_some_and(|(id, card)| id != view.me && card.phase == Phase::Master);
+        let Some(view) = self.servers[at].fresh_view(self.now) else {
+            return false;
+        };
+        let has_other_master = view
+            .leader()
+            .is_some_and(|(id, card)| id != view.me && card.phase == Phase::Master);
         if !has_other_master || refusal_of_switch(&view, view.me).is_some() {
             return false;
         }
@@ -89,7 +96,9 @@ impl World<'_> {
     }
 
     fn promote_alone(&mut self, at: usize) -> bool {
-        let Some(view) = self.servers[at].fresh_view(self.now) else { return false };
+        let Some(view) = self.servers[at].fresh_view(self.now) else {
+            return false;
+        };
         let is_off_or_heard = |other: usize| {
             let is_heard = view.living().any(|(living, _)| living == id(other));
             !self.servers[other].boot.is_on || is_heard && self.can_talk(at, other)
@@ -104,18 +113,26 @@ impl World<'_> {
 
         // Servers that run and are a majority need no promotion, and could elect a rival at the same moment.
         let running = Group::of(|other| self.servers[other].boot.is_on);
-        if running.servers().any(|other| self.could_outvote(other, running)) {
+        if running
+            .servers()
+            .any(|other| self.could_outvote(other, running))
+        {
             return false;
         }
         self.servers[at].boot.machine.requests.insert(ALONE);
-        self.progress.promotion = Some((at, self.servers[at].disk.roster().map(|roster| roster.version)));
+        self.progress.promotion = Some((
+            at,
+            self.servers[at].disk.roster().map(|roster| roster.version),
+        ));
         true
     }
 
     /// Are the servers of the group more than half of the voters that this server knows?
     fn could_outvote(&self, at: usize, group: Group) -> bool {
         self.servers[at].disk.roster().is_some_and(|roster| {
-            let voters = group.servers().filter(|server| roster.voters.has(id(*server)));
+            let voters = group
+                .servers()
+                .filter(|server| roster.voters.has(id(*server)));
             voters.count() * 2 > roster.voters.count()
         })
     }
@@ -123,17 +140,28 @@ impl World<'_> {
     /// After `cias promote --alone`, servers that know nothing of it must not return in such numbers that they
     /// are a majority among themselves. No program could keep them from electing a second Master.
     pub(super) fn must_stay_off(&self, at: usize) -> bool {
-        let Some((promoted, before)) = self.progress.promotion else { return false };
-        let version = |server: usize| self.servers[server].disk.roster().map(|roster| roster.version);
+        let Some((promoted, before)) = self.progress.promotion else {
+            return false;
+        };
+        let version = |server: usize| {
+            self.servers[server]
+                .disk
+                .roster()
+                .map(|roster| roster.version)
+        };
         let term = |server: usize| version(server).map_or(0, |(term, _)| term);
-        let is_unaware =
-            |server: usize| version(promoted) == before || is_forced_between(term(server), term(promoted));
+        let is_unaware = |server: usize| {
+            version(promoted) == before || is_forced_between(term(server), term(promoted))
+        };
 
-        let unaware =
-            Group::of(|server| is_unaware(server) && (server == at || self.servers[server].boot.is_on));
+        let unaware = Group::of(|server| {
+            is_unaware(server) && (server == at || self.servers[server].boot.is_on)
+        });
         at != promoted
             && unaware.has(at)
-            && unaware.servers().any(|server| self.could_outvote(server, unaware))
+            && unaware
+                .servers()
+                .any(|server| self.could_outvote(server, unaware))
     }
 
     /// The Master, if it can change `/etc/pve`.
@@ -143,8 +171,15 @@ impl World<'_> {
 
     /// `cias remove` of a node that is off and has no guest left.
     fn remove(&mut self, at: usize) -> bool {
-        let Some(master) = self.quorate_master() else { return false };
-        let has_guests = self.servers[master].disk.cluster_files.guests_of(at).next().is_some();
+        let Some(master) = self.quorate_master() else {
+            return false;
+        };
+        let has_guests = self.servers[master]
+            .disk
+            .cluster_files
+            .guests_of(at)
+            .next()
+            .is_some();
         if self.servers[at].boot.is_on || !self.installed.has(at) || has_guests {
             return false;
         }
@@ -155,16 +190,28 @@ impl World<'_> {
 
     /// An installation takes far longer than the Master needs to take the vote of a removed node.
     fn join(&mut self, at: usize) -> bool {
-        let Some(master) = self.quorate_master() else { return false };
-        let was_voter = self.servers[master].disk.roster().is_some_and(|roster| roster.voters.has(id(at)));
+        let Some(master) = self.quorate_master() else {
+            return false;
+        };
+        let was_voter = self.servers[master]
+            .disk
+            .roster()
+            .is_some_and(|roster| roster.voters.has(id(at)));
         if self.installed.has(at) || was_voter {
             return false;
         }
 
         self.change_files(master, |files| files.members.set(at, true));
-        let Disk { histories, cluster_files, .. } = &self.servers[master].disk;
-        let disk =
-            Disk { histories: histories.clone(), cluster_files: cluster_files.clone(), ..Disk::default() };
+        let Disk {
+            histories,
+            cluster_files,
+            ..
+        } = &self.servers[master].disk;
+        let disk = Disk {
+            histories: histories.clone(),
+            cluster_files: cluster_files.clone(),
+            ..Disk::default()
+        };
         self.servers[at].disk = disk;
         self.installed.set(at, true);
         for (fault, victims, _) in &mut self.faults {
@@ -187,7 +234,13 @@ impl World<'_> {
     /// Ends the services, upon which the daemon gives the node's vote back, and then powers off.
     pub(super) fn continue_shutdown(&mut self, at: usize) {
         let server = &mut self.servers[at];
-        let Some(waited) = server.boot.shutdown.and_then(|ended| self.now.checked_sub(ended)) else { return };
+        let Some(waited) = server
+            .boot
+            .shutdown
+            .and_then(|ended| self.now.checked_sub(ended))
+        else {
+            return;
+        };
         if !server.boot.machine.report.is_leaving {
             server.boot.machine.guests.clear();
             server.boot.metadata.runs = false;
@@ -197,7 +250,11 @@ impl World<'_> {
         }
 
         let is_needed = server.fresh_view(self.now).is_some_and(|view| {
-            let timeout = if view.is_site_shutdown() { SITE_SHUTDOWN_TIMEOUT } else { LEAVE_TIMEOUT };
+            let timeout = if view.is_site_shutdown() {
+                SITE_SHUTDOWN_TIMEOUT
+            } else {
+                LEAVE_TIMEOUT
+            };
             waited < timeout && must_wait_before_power_off(&view)
         });
         if !is_needed {

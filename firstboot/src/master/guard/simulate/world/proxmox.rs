@@ -33,7 +33,10 @@ pub(in crate::master::guard::simulate) struct ClusterFiles {
 
 impl ClusterFiles {
     pub fn guests_of(&self, node: usize) -> impl Iterator<Item = u32> {
-        self.owners.iter().filter(move |(_, owner)| **owner == node).map(|(guest, _)| *guest)
+        self.owners
+            .iter()
+            .filter(move |(_, owner)| **owner == node)
+            .map(|(guest, _)| *guest)
     }
 }
 
@@ -52,16 +55,19 @@ pub(in crate::master::guard::simulate) struct Corosync {
 impl World<'_> {
     /// Divides the nodes into rings in which each hears all others, the largest one first.
     pub(super) fn form_rings(&mut self) {
-        let mut rest =
-            Group::of(|at| at != WITNESS && self.servers[at].boot.is_on && !self.suffers(at, Fault::Hang));
+        let mut rest = Group::of(|at| {
+            at != WITNESS && self.servers[at].boot.is_on && !self.suffers(at, Fault::Hang)
+        });
         let cut_off = Group::of(|at| self.suffers(at, Fault::CorosyncCut));
         while rest.count() > 0 {
             let is_ring = |ring: &Group| {
                 ring.count() == 1 || self.is_connected(*ring) && ring.without(cut_off) == *ring
             };
-            let ring = Some(rest)
-                .filter(is_ring)
-                .or_else(|| rest.subsets().filter(is_ring).max_by_key(|ring| ring.count()));
+            let ring = Some(rest).filter(is_ring).or_else(|| {
+                rest.subsets()
+                    .filter(is_ring)
+                    .max_by_key(|ring| ring.count())
+            });
             let Some(ring) = ring else { return };
             self.form_ring(ring);
             rest = rest.without(ring);
@@ -77,7 +83,11 @@ impl World<'_> {
                 corosync.unsettled_since = None;
                 continue;
             }
-            let wait = if ring.includes(corosync.ring) { JOIN_TIME } else { LOSS_TIME };
+            let wait = if ring.includes(corosync.ring) {
+                JOIN_TIME
+            } else {
+                LOSS_TIME
+            };
             due = due.max(*corosync.unsettled_since.get_or_insert(now) + wait);
         }
         if due > now {
@@ -90,14 +100,19 @@ impl World<'_> {
             corosync.ring = ring;
             corosync.unsettled_since = None;
         }
-        if let Some(newest) = ring.nodes().max_by_key(|at| self.servers[*at].disk.cluster_files.changed) {
+        if let Some(newest) = ring
+            .nodes()
+            .max_by_key(|at| self.servers[*at].disk.cluster_files.changed)
+        {
             self.spread_files(newest);
         }
     }
 
     fn spread_files(&mut self, from: usize) {
         for at in self.servers[from].boot.corosync.ring.nodes() {
-            if self.servers[at].disk.cluster_files.changed < self.servers[from].disk.cluster_files.changed {
+            if self.servers[at].disk.cluster_files.changed
+                < self.servers[from].disk.cluster_files.changed
+            {
                 self.servers[at].disk.cluster_files = self.servers[from].disk.cluster_files.clone();
             }
         }
@@ -107,7 +122,9 @@ impl World<'_> {
     pub(super) fn claims_quorum(&self, at: usize) -> bool {
         let ring = self.servers[at].boot.corosync.ring;
         ring.count() * 2 > self.servers[at].disk.cluster_files.members.count()
-            || ring.nodes().any(|node| self.servers[node].boot.corosync.expects_one)
+            || ring
+                .nodes()
+                .any(|node| self.servers[node].boot.corosync.expects_one)
     }
 
     /// Does `/etc/pve` take writes on this node?
@@ -135,8 +152,17 @@ impl World<'_> {
         let corosync = &mut self.servers[at].boot.corosync;
         let state = (members, corosync.ring, is_quorate);
 
-        if corosync.members.as_ref().is_none_or(|(made_for, _)| *made_for != state) {
-            let entry = |node| (name(node), json!({ "online": u8::from(corosync.ring.has(node)) }));
+        if corosync
+            .members
+            .as_ref()
+            .is_none_or(|(made_for, _)| *made_for != state)
+        {
+            let entry = |node| {
+                (
+                    name(node),
+                    json!({ "online": u8::from(corosync.ring.has(node)) }),
+                )
+            };
             let file = json!({
                 "nodename": name(at),
                 "cluster": { "name": self.site.site.cluster_name, "quorate": u8::from(is_quorate) },
@@ -144,6 +170,9 @@ impl World<'_> {
             });
             corosync.members = Some((state, Rc::new(serde_json::from_value(file).ok()?)));
         }
-        corosync.members.as_ref().map(|(_, members)| members.clone())
+        corosync
+            .members
+            .as_ref()
+            .map(|(_, members)| members.clone())
     }
 }

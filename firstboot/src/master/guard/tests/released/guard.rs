@@ -74,7 +74,12 @@ impl Guard {
     }
 
     pub fn may_have_address(&self, now: Duration) -> bool {
-        let Timing { steady, silent, returns, .. } = self.start.timing;
+        let Timing {
+            steady,
+            silent,
+            returns,
+            ..
+        } = self.start.timing;
         let was_master = self.ballot.to == Some(self.start.me);
         let hears = |for_so_long: Duration| {
             let steady = self.heard.iter().filter(|(_, (since, last))| {
@@ -89,16 +94,28 @@ impl Guard {
             Phase::Candidate | Phase::Taker | Phase::Master => true,
             Phase::Voter if was_master => hears(Duration::ZERO),
             Phase::Voter => {
-                hears(steady) && (!self.start.is_boot || now.saturating_sub(self.started) >= returns)
+                hears(steady)
+                    && (!self.start.is_boot || now.saturating_sub(self.started) >= returns)
             }
         }
     }
 
     pub fn tick(&mut self, now: Duration, has_address: bool) -> Vec<Output> {
         let mut out = Vec::new();
-        let Timing { ask, candidate, homeless, .. } = self.start.timing;
-        self.homeless = if has_address { None } else { self.homeless.or(Some(now)) };
-        let is_homeless = self.homeless.is_some_and(|since| now.saturating_sub(since) >= homeless);
+        let Timing {
+            ask,
+            candidate,
+            homeless,
+            ..
+        } = self.start.timing;
+        self.homeless = if has_address {
+            None
+        } else {
+            self.homeless.or(Some(now))
+        };
+        let is_homeless = self
+            .homeless
+            .is_some_and(|since| now.saturating_sub(since) >= homeless);
         match self.phase {
             Phase::Voter if has_address => self.enter(Phase::Candidate, now),
             Phase::Candidate if !has_address => self.enter(Phase::Voter, now),
@@ -143,11 +160,29 @@ impl Guard {
         let mut out = Vec::new();
         let me = self.start.me;
         let reign = self.wanted();
-        self.vote(Ballot { reign, to: Some(me) }, now, &mut out);
+        self.vote(
+            Ballot {
+                reign,
+                to: Some(me),
+            },
+            now,
+            &mut out,
+        );
         let number = (self.start.draw)();
         let (votes, slot) = (BTreeSet::from([me]), self.other_slot());
-        self.rounds.push(Round { number, slot, reign, stamped: now, votes, is_won: false });
-        out.push(Output::Tell(Message::Ask(Ask { reign, round: number, priority: self.start.priority })));
+        self.rounds.push(Round {
+            number,
+            slot,
+            reign,
+            stamped: now,
+            votes,
+            is_won: false,
+        });
+        out.push(Output::Tell(Message::Ask(Ask {
+            reign,
+            round: number,
+            priority: self.start.priority,
+        })));
         self.count(number, now, &mut out);
         out
     }
@@ -158,11 +193,18 @@ impl Guard {
         if is_own && self.serves == Some(reign) {
             return reign;
         }
-        let asked = self.campaign.filter(|asked| *asked > reign || is_own && *asked == reign);
+        let asked = self
+            .campaign
+            .filter(|asked| *asked > reign || is_own && *asked == reign);
         *self.campaign.insert(asked.unwrap_or(reign + 1))
     }
 
-    pub fn restored(&mut self, reign: Reign, copies: &BTreeSet<MachineId>, now: Duration) -> Vec<Output> {
+    pub fn restored(
+        &mut self,
+        reign: Reign,
+        copies: &BTreeSet<MachineId>,
+        now: Duration,
+    ) -> Vec<Output> {
         if self.phase != Phase::Taker || self.ballot.reign != reign || now >= self.open {
             return Vec::new();
         }
@@ -183,8 +225,9 @@ impl Guard {
 
     fn give_up(&mut self, now: Duration, out: &mut Vec<Output>) {
         let patience = self.start.timing.ask * 2;
-        let is_due =
-            |(_, since): &mut (Reign, Duration)| now >= self.open && now.saturating_sub(*since) >= patience;
+        let is_due = |(_, since): &mut (Reign, Duration)| {
+            now >= self.open && now.saturating_sub(*since) >= patience
+        };
         if let Some((reign, _)) = self.late.take_if(is_due) {
             self.end(now, out);
             self.campaign = Some(reign.max(self.ballot.reign) + 1);
@@ -222,12 +265,22 @@ impl Guard {
         }
         heard.1 = now;
         match message {
-            Message::Resign(reign) if self.ballot == (Ballot { reign, to: Some(from) }) => self.bound = now,
+            Message::Resign(reign)
+                if self.ballot
+                    == (Ballot {
+                        reign,
+                        to: Some(from),
+                    }) =>
+            {
+                self.bound = now
+            }
             Message::Hello | Message::Resign(_) => {}
             Message::Ask(ask) => self.answer(from, ask, now, &mut out),
             Message::Vote { reign, round } => {
-                if let Some(found) =
-                    self.rounds.iter_mut().find(|found| found.number == round && found.reign == reign)
+                if let Some(found) = self
+                    .rounds
+                    .iter_mut()
+                    .find(|found| found.number == round && found.reign == reign)
                 {
                     found.votes.insert(from);
                     self.count(round, now, &mut out);
@@ -254,8 +307,21 @@ impl Guard {
         self.end(now, out);
         self.campaign = None;
         self.start.is_boot = false;
-        self.vote(Ballot { reign: ask.reign, to: Some(from) }, now, out);
-        out.push(Output::Answer(from, Message::Vote { reign: ask.reign, round: ask.round }));
+        self.vote(
+            Ballot {
+                reign: ask.reign,
+                to: Some(from),
+            },
+            now,
+            out,
+        );
+        out.push(Output::Answer(
+            from,
+            Message::Vote {
+                reign: ask.reign,
+                round: ask.round,
+            },
+        ));
     }
 
     fn vote(&mut self, ballot: Ballot, now: Duration, out: &mut Vec<Output>) {
@@ -271,8 +337,13 @@ impl Guard {
     fn count(&mut self, number: Nonce, now: Duration, out: &mut Vec<Output>) {
         let Timing { gate, .. } = self.start.timing;
         let voters = &self.start.voters;
-        let won = self.rounds.iter_mut().find(|round| round.number == number && !round.is_won);
-        let Some(round) = won.filter(|round| voters.is_majority(&round.votes)) else { return };
+        let won = self
+            .rounds
+            .iter_mut()
+            .find(|round| round.number == number && !round.is_won);
+        let Some(round) = won.filter(|round| voters.is_majority(&round.votes)) else {
+            return;
+        };
         round.is_won = true;
         self.late = None;
         self.campaign = Some(round.reign);

@@ -12,7 +12,9 @@ use crate::election::{MachineId, Nonce};
 
 /// What is left of `value` after a released node has read it as a `Released` and written it again.
 /// Panics if either release cannot read what the other one has written.
-pub fn pass_through<Released: Serialize + DeserializeOwned, T: Serialize + DeserializeOwned>(value: &T) -> T {
+pub fn pass_through<Released: Serialize + DeserializeOwned, T: Serialize + DeserializeOwned>(
+    value: &T,
+) -> T {
     let released: Released = serde_json::from_slice(&serde_json::to_vec(value).unwrap()).unwrap();
     serde_json::from_slice(&serde_json::to_vec(&released).unwrap()).unwrap()
 }
@@ -78,8 +80,15 @@ struct Roster {
 #[derive(Serialize, Deserialize)]
 enum Message {
     Hello,
-    Ask { reign: u64, round: Nonce, priority: u8 },
-    Vote { reign: u64, round: Nonce },
+    Ask {
+        reign: u64,
+        round: Nonce,
+        priority: u8,
+    },
+    Vote {
+        reign: u64,
+        round: Nonce,
+    },
     Later(u64),
     Resign(u64),
 }

@@ -24,7 +24,13 @@ impl World<'_> {
         for guest in &view.guests.frozen {
             if self.has_storage(at, *guest) {
                 let clock = self.servers[at].clock(self.now);
-                self.servers[at].boot.machine.report.hosted.storage_answered.insert(*guest, clock);
+                self.servers[at]
+                    .boot
+                    .machine
+                    .report
+                    .hosted
+                    .storage_answered
+                    .insert(*guest, clock);
             }
         }
         if !view.card.is_leaving {
@@ -41,7 +47,8 @@ impl World<'_> {
         }
 
         let files = &self.servers[at].disk.cluster_files;
-        let restore_delay = terms::automatic_restore_delay(self.site_of(at), files.members.count(), false);
+        let restore_delay =
+            terms::automatic_restore_delay(self.site_of(at), files.members.count(), false);
         let local_grace = restore_delay.map(terms::local_grace);
         let handling = |guest| (guest, Handling::of(&config(guest), false, local_grace));
         let guests = files
@@ -49,12 +56,17 @@ impl World<'_> {
             .map(handling)
             .filter(|(_, handling)| *handling != Handling::Movable)
             .collect();
-        let has_majority = self.has_quorum(at) && boot.corosync.ring.count() * 2 > files.members.count();
+        let has_majority =
+            self.has_quorum(at) && boot.corosync.ring.count() * 2 > files.members.count();
 
         let server = &mut self.servers[at];
         let clock = server.clock(self.now);
         let hosted = &mut server.boot.machine.report.hosted;
-        hosted.terms = Terms { guests, local_grace: local_grace.unwrap_or_default(), ..Terms::default() };
+        hosted.terms = Terms {
+            guests,
+            local_grace: local_grace.unwrap_or_default(),
+            ..Terms::default()
+        };
         if has_majority {
             hosted.quorate_at = clock;
         }
@@ -63,12 +75,22 @@ impl World<'_> {
 
     /// Gets the node's lease back, once it has no guest of another node.
     fn revive(&mut self, at: usize, view: &View) {
-        let Some(master) = view.leader().map(|(id, _)| number(id)) else { return };
-        let leads = self.servers[master].fresh_view(self.now).is_some_and(|own| own.leads.is_some());
+        let Some(master) = view.leader().map(|(id, _)| number(id)) else {
+            return;
+        };
+        let leads = self.servers[master]
+            .fresh_view(self.now)
+            .is_some_and(|own| own.leads.is_some());
 
         if leads && self.answers_requests(master, at) && self.has_quorum(master) {
             let present = Present {
-                machines: self.servers[at].boot.machine.guests.keys().copied().collect(),
+                machines: self.servers[at]
+                    .boot
+                    .machine
+                    .guests
+                    .keys()
+                    .copied()
+                    .collect(),
                 frozen: view.guests.frozen.clone(),
                 ..Present::default()
             };
@@ -99,16 +121,30 @@ impl World<'_> {
 
     /// A failover manager answers a request about a node once its daemon has heard that node again.
     fn answers_requests(&self, server: usize, asker: usize) -> bool {
-        let hears = self.servers[server].fresh_view(self.now).is_some_and(|view| view.hears(name(asker)));
+        let hears = self.servers[server]
+            .fresh_view(self.now)
+            .is_some_and(|view| view.hears(name(asker)));
         hears && self.can_talk(server, asker)
     }
 
     fn ownership(&self, master: usize, node: usize) -> Answer {
         let files = &self.servers[master].disk.cluster_files;
         let owned: BTreeSet<u32> = files.guests_of(node).collect();
-        let lost = files.taken.iter().filter(|(from, guest)| *from == node && !owned.contains(guest));
-        let (superseded, taken) = lost.map(|(_, guest)| *guest).partition(|guest| is_local(*guest));
-        Answer { ownership: Ownership { owned, taken, superseded }, starting: BTreeSet::new() }
+        let lost = files
+            .taken
+            .iter()
+            .filter(|(from, guest)| *from == node && !owned.contains(guest));
+        let (superseded, taken) = lost
+            .map(|(_, guest)| *guest)
+            .partition(|guest| is_local(*guest));
+        Answer {
+            ownership: Ownership {
+                owned,
+                taken,
+                superseded,
+            },
+            starting: BTreeSet::new(),
+        }
     }
 
     /// Does every node that could have been the Master say that it has taken no guest from this one?
@@ -118,8 +154,10 @@ impl World<'_> {
             let is_member = members.is_some_and(|members| members.contains(&id(node)));
             node == at || is_member || view.peers.contains_key(&id(node)) || view.is_voter(id(node))
         });
-        let runs_elsewhere =
-            view.hosts().skip(1).any(|(_, pulse)| !pulse.guests.is_disjoint(&view.guests.frozen));
+        let runs_elsewhere = view
+            .hosts()
+            .skip(1)
+            .any(|(_, pulse)| !pulse.guests.is_disjoint(&view.guests.frozen));
 
         let vouches = |node: usize| {
             view.hears(name(node))
@@ -132,8 +170,12 @@ impl World<'_> {
     /// Starts the guests that the Master has given to this node.
     fn start_arrivals(&mut self, at: usize, view: &View) {
         let files = &self.servers[at].disk.cluster_files;
-        let arrivals: Vec<u32> =
-            files.open_moves.iter().copied().filter(|guest| files.owners[guest] == at).collect();
+        let arrivals: Vec<u32> = files
+            .open_moves
+            .iter()
+            .copied()
+            .filter(|guest| files.owners[guest] == at)
+            .collect();
 
         for guest in arrivals {
             let runs_elsewhere = view.hosts().skip(1).any(|(_, pulse)| pulse.runs(guest));
