@@ -71,7 +71,8 @@ pub fn audit_source(
     let mut phase = progress.phase("verify", made.image.size());
     let mut findings = made.added(&plan, &manifest.files, interrupt, &mut phase)?;
     findings.extend(made.of_site(&payload, &manifest, &text)?);
-    let (mut originals, mut vendor_files) = (0, 0);
+    let mut originals = 0;
+    let mut vendor_files = 0;
     // If a file that describes the vendor's image was changed, there is nothing to compare with.
     if ![manifest::VENDOR_SECTORS, sums::PATH]
         .iter()
@@ -82,7 +83,8 @@ pub fn audit_source(
     }
     phase.done();
     if findings.is_empty() {
-        let (builder, source_sha256) = (manifest.builder, manifest.source.sha256);
+        let builder = manifest.builder;
+        let source_sha256 = manifest.source.sha256;
         let added = plan.added.len();
         let build_id = payload.build_id;
         return Ok(Report {

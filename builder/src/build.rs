@@ -99,7 +99,8 @@ fn steps(
     interrupt: &Interrupt,
 ) -> Result<Report> {
     let shared = prepared.original.taken_out.is_none() && copy::share(&request.iso, &work.file)?;
-    let (size, kept) = (prepared.original.image.size(), prepared.kept.clone());
+    let size = prepared.original.image.size();
+    let kept = prepared.kept.clone();
     let overwritten = prepared.checked.overwritten.clone();
     // Ends the other threads if this one fails.
     let others = interrupt.nested();
@@ -346,7 +347,8 @@ impl<'a> Ready<'a> {
             work,
             ..
         } = self;
-        let (source, shadow) = (&original.image, self.grown?);
+        let source = &original.image;
+        let shadow = self.grown?;
         let mut phase = progress.phase("write", plan.bytes());
         shadow.carry_over(&work.file)?;
 

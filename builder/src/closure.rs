@@ -108,7 +108,8 @@ fn harm(
             .map(|package| package.control.field("Package").to_owned())
             .collect()
     };
-    let (new, unpacked) = (names(added), names(image));
+    let new = names(added);
+    let unpacked = names(image);
     let stays = |package: &&Paragraph| {
         let name = package.field("Package");
         !new.contains(name) && !unpacked.contains(name)
@@ -301,7 +302,8 @@ mod tests {
             check(&parse(BASE), &[], &[], &added).unwrap();
             READ.get() - before
         };
-        let (few, many) = (work(50), work(500));
+        let few = work(50);
+        let many = work(500);
         assert!(
             few >= 50 && many <= few * 10,
             "{few} fields were read for 50 packages, {many} for 500"

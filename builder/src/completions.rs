@@ -46,7 +46,8 @@ pub fn completions(args: &CompletionsArgs) -> Result<()> {
 
 fn script(shell: impl Generator) -> Result<String> {
     let mut command = Cli::command();
-    let (name, mut script) = (command.get_name().to_owned(), Vec::new());
+    let name = command.get_name().to_owned();
+    let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, name, &mut script);
     String::from_utf8(script).context("reading the script")
 }

@@ -50,7 +50,8 @@ pub fn copy_and_hash(
         let hasher = scope.spawn(move || Hasher::large().of_parts(target, written));
         let (to_sync, due) = mpsc::sync_channel(1);
         let syncer = scope.spawn(move || due.iter().try_for_each(|written| flush(target, written)));
-        let (mut buffer, mut at) = (vec![0; STEP], 0);
+        let mut buffer = vec![0; STEP];
+        let mut at = 0;
         loop {
             interrupt.check()?;
             let count = fill(input, &mut buffer).context(READING)?;
@@ -156,7 +157,8 @@ fn consume(
             }
             hasher.finish()
         });
-        let (mut total, mut buffers) = (0, 0);
+        let mut total = 0;
+        let mut buffers = 0;
         loop {
             interrupt.check()?;
             let mut buffer = if buffers < AHEAD {
@@ -227,7 +229,8 @@ mod tests {
             STEP + 1,
             bytes.len(),
         ] {
-            let (interrupt, mut phase) = (Interrupt::default(), Phase::silent());
+            let interrupt = Interrupt::default();
+            let mut phase = Phase::silent();
             let found = hash(&mut &bytes[..length], &interrupt, &mut phase).unwrap();
             let wanted = hex(&Sha256::digest(&bytes[..length]));
             assert_eq!(found, (wanted.clone(), length as u64), "{length} bytes");

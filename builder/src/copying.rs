@@ -85,7 +85,8 @@ impl Copying<'_> {
         read: impl FnOnce(&mut dyn FnMut(&[u8]), &mut Phase) -> Result<T>,
     ) -> Result<(T, Sums)> {
         let image = &original.image;
-        let (mut sums, mut zeros) = (Sums::new(sums::stretches(image)?), Zeros::default());
+        let mut sums = Sums::new(sums::stretches(image)?);
+        let mut zeros = Zeros::default();
         let mut see = |bytes: &[u8]| {
             sums.update(bytes);
             zeros.update(bytes);

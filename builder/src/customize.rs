@@ -180,7 +180,8 @@ fn can_read_site(builder: &str, site_toml: &str) -> bool {
 }
 
 fn of_another_version(args: &CustomizeArgs, builder: &str) -> anyhow::Error {
-    let (iso, site) = (quote::path(&args.iso), quote::path(&args.site));
+    let iso = quote::path(&args.iso);
+    let site = quote::path(&args.site);
     Class::BadInput.error(format!(
         "{} was built by another version ({builder}), whose programs may not understand this site; nothing was written. Build \
          it again from itself: `{} build --iso {iso} --site {site} --out new.iso`",
@@ -289,7 +290,8 @@ impl Medium {
             .metadata()
             .ok()
             .filter(|found| found.is_file() && found.mode() & 0o077 != 0)?;
-        let (shown, way_out) = (self.path.display(), modes::way_out(&self.path));
+        let shown = self.path.display();
+        let way_out = modes::way_out(&self.path);
         Some(format!(
             "{shown} holds secrets, and others can read it (mode {:04o}): {way_out}",
             found.mode() & 0o777

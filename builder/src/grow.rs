@@ -57,8 +57,12 @@ fn epoch(digits: &str) -> Option<u64> {
         return None;
     }
     let field = |from: usize, to: usize| digits[from..to].parse::<u64>().ok();
-    let (year, month, day) = (field(0, 4)?, field(4, 6)?, field(6, 8)?);
-    let (hour, minute, second) = (field(8, 10)?, field(10, 12)?, field(12, 14)?);
+    let year = field(0, 4)?;
+    let month = field(4, 6)?;
+    let day = field(6, 8)?;
+    let hour = field(8, 10)?;
+    let minute = field(10, 12)?;
+    let second = field(12, 14)?;
     let fits =
         (1970..=2105).contains(&year) && (1..=12).contains(&month) && (1..=31).contains(&day);
     if !fits || hour > 23 || minute > 59 || second > 59 {

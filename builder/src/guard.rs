@@ -173,7 +173,8 @@ pub fn image(
     let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir_in(folder));
     let scratch = scratch.with_context(|| format!("making a folder in {}", folder.display()))?;
     let folder = scratch.path();
-    let (memdisk, core) = (folder.join("guard.tar"), folder.join("guard.img"));
+    let memdisk = folder.join("guard.tar");
+    let core = folder.join("guard.img");
     let archive = archive(&config).context("packing GRUB's configuration")?;
     // Not `files::write`: its syncs would wait for the copy of the image, too.
     std::fs::write(&memdisk, archive).with_context(|| format!("writing {}", memdisk.display()))?;

@@ -143,7 +143,8 @@ fn may_write(file: &Path, force: bool) -> Result<()> {
         Err(_) => {
             let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
             let Some(folder) = folder.filter(|folder| !folder.is_dir()) else { return Ok(()) };
-            let (shown, quoted) = (site::visible(&folder.display().to_string()), quote::path(folder));
+            let shown = site::visible(&folder.display().to_string());
+let quoted = quote::path(folder);
             Err(Class::BadInput.error(format!(
                 "--out: found no folder {shown}, wanted one that exists: make it with `mkdir -p {quoted}`, or name another"
             )))

@@ -41,9 +41,11 @@ impl Original {
     /// Opens the image at `path`.
     pub fn open(path: &Path) -> Result<Self> {
         let image = Image::open(path)?;
-        let (path, file) = (path.to_owned(), image.source());
+        let path = path.to_owned();
+        let file = image.source();
         if image.get(manifest::PATH).is_none() {
-            let (added, kernel_args) = (Vec::new(), Vec::new());
+            let added = Vec::new();
+            let kernel_args = Vec::new();
             return Ok(Self {
                 image,
                 taken_out: None,
@@ -108,7 +110,8 @@ impl Original {
 
     /// Refuses a file that has grown or shrunk since it was opened.
     pub fn same_length(&self) -> Result<()> {
-        let (before, now) = (self.file.size(), FileSource::open(&self.path)?.size());
+        let before = self.file.size();
+        let now = FileSource::open(&self.path)?.size();
         if before == now {
             return Ok(());
         }

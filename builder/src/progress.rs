@@ -60,7 +60,8 @@ pub struct Phase {
 impl Phase {
     /// A phase that shows nothing, for work that runs during another one.
     pub fn silent() -> Self {
-        let (name, bar) = ("", ProgressBar::hidden());
+        let name = "";
+        let bar = ProgressBar::hidden();
         Self {
             name,
             bar,

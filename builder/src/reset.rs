@@ -44,11 +44,9 @@ struct Report {
 /// Writes the vendor's image. Whatever is there already stays until all of it is written and compared.
 pub fn reset(args: &ResetArgs) -> Result<()> {
     let out = args.out.as_deref().unwrap_or(&args.iso);
-    let (is_stream, progress, interrupt) = (
-        stream::is_meant(out),
-        Progress::new(),
-        Interrupt::install()?,
-    );
+    let is_stream = stream::is_meant(out);
+    let progress = Progress::new();
+    let interrupt = Interrupt::install()?;
     // Without --out the image itself is what is replaced.
     let replaces = args.force || args.out.is_none();
     let original = interrupt.at_once(|| {

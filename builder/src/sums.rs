@@ -152,7 +152,8 @@ impl Sums {
     /// Paths of the files of `image` in stretches whose sums differ from those in `wanted`.
     pub fn changed<'a>(&self, image: &'a Image, wanted: &[u8]) -> Vec<&'a str> {
         let found = self.to_bytes();
-        let (found, wanted) = (found.chunks(4), wanted.chunks(4));
+        let found = found.chunks(4);
+        let wanted = wanted.chunks(4);
         let stretches: Vec<&Range<usize>> = found
             .zip(wanted)
             .zip(&self.stretches)

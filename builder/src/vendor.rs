@@ -77,10 +77,8 @@ impl Source for Vendor {
         buffer[inside..].fill(0);
         let end = offset + buffer.len() as u64;
         for (range, bytes) in self.kept.iter() {
-            let (from, to) = (
-                range.offset.max(offset),
-                (range.offset + range.bytes).min(end),
-            );
+            let from = range.offset.max(offset);
+            let to = (range.offset + range.bytes).min(end);
             if from < to {
                 let at = place(from - range.offset)?;
                 let target = &mut buffer[place(from - offset)?..place(to - offset)?];

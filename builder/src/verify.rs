@@ -35,7 +35,8 @@ pub fn compare(
         ensure!(equal, "{} reads back otherwise", added.path);
     }
     for moved in &plan.moved {
-        let (from, to) = (source.get(&moved.from), made.get(&moved.to));
+        let from = source.get(&moved.from);
+        let to = made.get(&moved.to);
         let (from, to) = from
             .zip(to)
             .with_context(|| format!("finding {}", moved.to))?;
@@ -53,7 +54,8 @@ fn same(
     interrupt: &Interrupt,
     phase: &mut Phase,
 ) -> Result<bool> {
-    let (mut left, mut right) = (Vec::new(), Vec::new());
+    let mut left = Vec::new();
+    let mut right = Vec::new();
     loop {
         interrupt.check()?;
         left.clear();
@@ -164,10 +166,8 @@ pub fn boots(source: &Image, made: &Image, boot: &BootFiles) -> Result<()> {
     let before = source.get(&boot.loader).with_context(missing)?;
     let after = made.get(&boot.loader).with_context(missing)?;
     let block = first_block(after)?;
-    let (mut old, mut new) = (
-        source.read(before, MAX_LOADER)?,
-        made.read(after, MAX_LOADER)?,
-    );
+    let mut old = source.read(before, MAX_LOADER)?;
+    let mut new = made.read(after, MAX_LOADER)?;
     let table = boot_info(made, &new, block);
     ensure!(
         table.is_some() && table.as_deref() == new.get(BOOT_INFO),
@@ -282,7 +282,8 @@ fn is_plain_catalog(source: &Image, made: &Image) -> Result<bool> {
             .block;
         image.raw(u64::from(block) * BLOCK, BLOCK, BLOCK)
     };
-    let (old, new) = (raw(source)?, raw(made)?);
+    let old = raw(source)?;
+    let new = raw(made)?;
     let words = new[..32]
         .chunks(2)
         .map(|word| u16::from_le_bytes([word[0], word[1]]));

@@ -69,10 +69,8 @@ pub fn check(args: &CheckArgs) -> Result<()> {
         }
         Err(findings) if args.json => {
             output::json(&json!({"findings": findings}))?;
-            let (shown, number) = (
-                site::visible(&args.site.display().to_string()),
-                findings.len(),
-            );
+            let shown = site::visible(&args.site.display().to_string());
+            let number = findings.len();
             Err(Class::BadInput.error(format!(
                 "{shown}: {number} finding(s), mend them and run this again"
             )))

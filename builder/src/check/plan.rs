@@ -87,12 +87,15 @@ pub struct Server {
 impl Plan {
     /// The plan that follows from `site`.
     pub fn new(site: &Site) -> Self {
-        let (mac, serial) = (&site.role.founder_mac, &site.role.founder_serial);
+        let mac = &site.role.founder_mac;
+        let serial = &site.role.founder_serial;
         let founds = |machine: &&Machine| {
             mac.is_some() && machine.mac == *mac || serial.is_some() && machine.serial == *serial
         };
-        let (rows, positions) = (site.nodes.rows, site.nodes.positions);
-        let (first, last) = ((rows.0, positions.0), (rows.1, positions.1));
+        let rows = site.nodes.rows;
+        let positions = site.nodes.positions;
+        let first = (rows.0, positions.0);
+        let last = (rows.1, positions.1);
         let number = |range: (u8, u8)| u32::from(range.1 - range.0) + 1;
         let server = |machine: &Machine| {
             let founder = founds(&machine);
@@ -146,7 +149,9 @@ impl Plan {
 
     /// The plan for a person, for an ISO with the programs of `selection`.
     pub fn text(&self, site: &Site, selection: &Selection) -> String {
-        let (founder, pool, net) = (&self.founder, &self.pool, &site.network);
+        let founder = &self.founder;
+        let pool = &self.pool;
+        let net = &site.network;
         let outside = net.wan_address.zip(net.wan_gateway).map(|(wan, gateway)| {
             format!(
                 "outside   {}/{}, gateway {gateway}\n",
@@ -217,7 +222,8 @@ impl Plan {
         text += &self.guests_line(site, selection);
         text.extend(site.gateway.as_ref().map(outside_of));
         for nas in &self.nas {
-            let (name, content) = (&nas.name, nas.content.join(", "));
+            let name = &nas.name;
+            let content = nas.content.join(", ");
             let _ = writeln!(
                 text,
                 "NAS       {name} at {}, its export /{name}: {content}",

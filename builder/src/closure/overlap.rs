@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn packages_on_the_image_are_judged_in_the_order_in_which_they_are_unpacked() {
-        let (a, b) = ("Package: a\nVersion: 1\n", "Package: b\nVersion: 1\n");
+        let a = "Package: a\nVersion: 1\n";
+        let b = "Package: b\nVersion: 1\n";
         let diverts = "dpkg-divert --package b --rename --add /bin/tool";
         for (cases, wanted) in [
             (

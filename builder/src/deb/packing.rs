@@ -68,10 +68,8 @@ fn zstd(mut content: &[u8], plain: &mut Bounded) -> Result<()> {
         let mut frame = StreamingDecoder::new(&mut content).map_err(|error| anyhow!("{error}"))?;
         io::copy(&mut frame, plain)?;
         let decoder = frame.into_frame_decoder();
-        let (wanted, found) = (
-            decoder.get_checksum_from_data(),
-            decoder.get_calculated_checksum(),
-        );
+        let wanted = decoder.get_checksum_from_data();
+        let found = decoder.get_calculated_checksum();
         ensure!(wanted.is_none() || wanted == found, "its sum does not fit");
     }
     Ok(())

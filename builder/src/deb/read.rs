@@ -144,7 +144,8 @@ impl<'a> Parts<'a> {
                 .position(|(member, _)| member.starts_with(start));
             found.ok_or_else(|| bad(name, &format!("found no {start} in it")))
         };
-        let (control, data) = (find("control.tar")?, find("data.tar")?);
+        let control = find("control.tar")?;
+        let data = find("data.tar")?;
         let is_old = (control, data) == (1, 2)
             && members[control].0 == "control.tar.gz"
             && packing::OLD.contains(&ending(members[data].0));
@@ -209,10 +210,8 @@ fn read_scripts(mut archive: impl Read) -> Result<Scripts> {
         .into_iter()
         .next()
         .context("found an empty control file")?;
-    let (preinst, triggers) = (
-        text("preinst").unwrap_or_default(),
-        text("triggers").unwrap_or_default(),
-    );
+    let preinst = text("preinst").unwrap_or_default();
+    let triggers = text("triggers").unwrap_or_default();
     Ok(Scripts {
         control,
         preinst,

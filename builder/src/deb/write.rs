@@ -100,7 +100,8 @@ impl Package {
     /// The bytes of the .deb; the same package always gives the same ones.
     pub fn write(&self) -> Result<Vec<u8>> {
         let mut data = Archive::new(self.epoch, self.level);
-        let (mut sums, mut size) = (String::new(), 0);
+        let mut sums = String::new();
+        let mut size = 0;
         for path in self.folders() {
             data.add(&path, 0o755, tar::EntryType::Directory, &[])?;
         }
@@ -145,7 +146,8 @@ impl Package {
                 text.as_bytes(),
             )?;
         }
-        let (control, data) = (control.finish()?, data.finish()?);
+        let control = control.finish()?;
+        let data = data.finish()?;
         let members = [
             ("debian-binary", &b"2.0\n"[..]),
             ("control.tar.gz", &control),

@@ -76,7 +76,8 @@ fn facts(image: &Image) -> Result<Vec<(String, String)>> {
     };
     for (at, entry) in sector[TABLE..TABLE + 4 * ENTRY].chunks(ENTRY).enumerate() {
         if entry[4] != 0 {
-            let (start, length) = (number(&entry[8..12]), number(&entry[12..16]));
+            let start = number(&entry[8..12]);
+            let length = number(&entry[12..16]);
             let value = format!("{length} sectors from {start} on, type {:02x}", entry[4]);
             facts.push((format!("partition {}", at + 1), value));
         }

@@ -153,7 +153,8 @@ impl Pair<'_> {
         let reading = || format!("comparing {} with {}", old.path, new.path);
         // Most compressed files are stored in the same way on both, which spares unpacking them.
         if old.zisofs == new.zisofs && old.stored_size() == new.stored_size() {
-            let (mut old_bytes, mut new_bytes) = (self.before.stored(old), self.after.stored(new));
+            let mut old_bytes = self.before.stored(old);
+            let mut new_bytes = self.after.stored(new);
             let loader = self.is_loader(old, new).then_some(BOOT_INFO);
             let same =
                 equal(&mut old_bytes, &mut new_bytes, loader, self.count).with_context(reading)?;
@@ -161,7 +162,8 @@ impl Pair<'_> {
                 return Ok(same);
             }
         }
-        let (mut old_bytes, mut new_bytes) = (self.before.reader(old)?, self.after.reader(new)?);
+        let mut old_bytes = self.before.reader(old)?;
+        let mut new_bytes = self.after.reader(new)?;
         equal(&mut old_bytes, &mut new_bytes, None, self.count).with_context(reading)
     }
 
@@ -217,7 +219,8 @@ fn equal(
     ignored: Option<std::ops::Range<usize>>,
     count: &mut dyn FnMut(u64),
 ) -> std::io::Result<bool> {
-    let (mut one, mut other) = (vec![0; STEP], vec![0; STEP]);
+    let mut one = vec![0; STEP];
+    let mut other = vec![0; STEP];
     let mut ignored = ignored;
     loop {
         let lengths = (fill(old, &mut one)?, fill(new, &mut other)?);

@@ -56,14 +56,13 @@ struct Change {
 /// Compares the images. That they differ is no failure.
 pub fn diff(args: &DiffArgs) -> Result<()> {
     let report = Interrupt::install()?.at_once(|| {
-        let (before, after) = (Image::open(&args.before)?, Image::open(&args.after)?);
+        let before = Image::open(&args.before)?;
+        let after = Image::open(&args.after)?;
         let mut phase = Progress::new().phase("compare", before.size());
         let files = files::compare(&before, &after, |bytes| phase.add(bytes))?;
         phase.done();
-        let (boot, site) = (
-            boot::compare(&before, &after)?,
-            site::compare(&before, &after)?,
-        );
+        let boot = boot::compare(&before, &after)?;
+        let site = site::compare(&before, &after)?;
         let differences = files.count() + boot.len() + site.len();
         anyhow::Ok(Report {
             differences,

@@ -101,6 +101,7 @@ fn major_and_minor(version: &str) -> Option<String> {
     let mut numbers = version
         .split(|c: char| !c.is_ascii_digit())
         .map(str::parse::<u8>);
-    let (major, minor) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
+    let major = numbers.next()?.ok()?;
+    let minor = numbers.next()?.ok()?;
     Some(format!("{major}.{minor}"))
 }

@@ -61,7 +61,8 @@ pub fn forecast(args: &MatchArgs) -> Result<()> {
             args.reinstall,
         )
     });
-    let (mut machines, mut unusable) = (Vec::new(), Vec::new());
+    let mut machines = Vec::new();
+    let mut unusable = Vec::new();
     for result in judged {
         match result {
             Ok(machine) => machines.push(machine),

@@ -87,10 +87,8 @@ pub fn content(
         head.resize(head.len().next_multiple_of(MIB), 0);
         sectors
     };
-    let (kernel, initrd) = (
-        append(system.read("vmlinuz")?),
-        append(initrd(system, program)?),
-    );
+    let kernel = append(system.read("vmlinuz")?);
+    let initrd = append(initrd(system, program)?);
     let loader = loader(
         runner,
         &format!("linux {kernel} {KERNEL_ARGS}\ninitrd {initrd}\nboot\n"),
@@ -103,10 +101,8 @@ pub fn content(
     );
     head[..loader.len()].copy_from_slice(&loader);
     let root = system.root()?;
-    let (first, used) = (
-        head.len() as u64,
-        head.len() as u64 + root.metadata()?.len(),
-    );
+    let first = head.len() as u64;
+    let used = head.len() as u64 + root.metadata()?.len();
     let second = used.next_multiple_of(MIB as u64);
     let table = [
         partition(0x80, first, second)?,
@@ -132,7 +128,8 @@ fn partition(flag: u8, start: u64, end: u64) -> Result<Vec<u8>> {
 
 /// GRUB with these commands. Unless it is told otherwise, its first sector loads the rest from the second one on.
 fn loader(runner: &dyn Runner, commands: &str, scratch: &Path) -> Result<Vec<u8>> {
-    let (config, core) = (scratch.join("grub.cfg"), scratch.join("core.img"));
+    let config = scratch.join("grub.cfg");
+    let core = scratch.join("core.img");
     fs::write(&config, commands).with_context(|| format!("writing {}", config.display()))?;
     let call = Command::new("grub-mkimage")
         .args([

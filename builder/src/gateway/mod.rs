@@ -98,10 +98,8 @@ pub fn gateway_image(args: &GatewayImageArgs) -> Result<()> {
 
 /// Makes the image with this `program` in it. After an error no image is left behind.
 pub fn make(args: &GatewayImageArgs, program: &[u8], interrupt: &Interrupt) -> Result<Report> {
-    let (runner, progress) = (
-        Host::unchecked(|_| ()).stopped_by(interrupt.stop()),
-        Progress::new(),
-    );
+    let runner = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
+    let progress = Progress::new();
     guard::version(&runner)?;
     workplace::within(&args.out, interrupt, |work| {
         let folder = args

@@ -53,7 +53,8 @@ impl System {
                 .concat()
                 .as_bytes(),
         );
-        let (system, shown) = (Self(folder.to_owned()), folder.display());
+        let system = Self(folder.to_owned());
+        let shown = folder.display();
         if fs::read_to_string(folder.join(RECIPE)).is_ok_and(|found| found == recipe) {
             return Ok(system);
         }
@@ -132,7 +133,8 @@ impl System {
 }
 
 fn install(runner: &dyn Runner, folder: &Path, sources: Option<&Path>) -> Result<()> {
-    let (tar, root) = (folder.join("root.tar"), folder.join(ROOT));
+    let tar = folder.join("root.tar");
+    let root = folder.join(ROOT);
     let shown = |path: &Path| path.display().to_string();
     let unwanted = ["doc", "info", "locale", "man"]
         .map(|name| format!("--dpkgopt=path-exclude=/usr/share/{name}/*"));

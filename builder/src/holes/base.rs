@@ -27,7 +27,8 @@ pub fn check(
     if magic == GZIP {
         return read_all(MultiGzDecoder::new(content));
     }
-    let (mut end, mut doubtful) = (0, dpkg::Files::default());
+    let mut end = 0;
+    let mut doubtful = dpkg::Files::default();
     for entry in tar::Archive::new(content.clone()).entries_with_seek()? {
         interrupt.check()?;
         let mut entry = entry?;

@@ -50,7 +50,8 @@ impl Zeros {
 
     /// The runs inside a file, as offsets in the file.
     fn inside(&self, entry: &Entry) -> Vec<Range<u64>> {
-        let (mut found, mut before) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut before = 0;
         for extent in &entry.extents {
             let start = u64::from(extent.block) * BLOCK;
             let from = self.runs.partition_point(|run| run.end <= start);

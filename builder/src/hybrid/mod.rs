@@ -76,7 +76,8 @@ pub fn is_there(source: &Image, made: &Image) -> Result<()> {
 /// right, too, where the vendor's has none: earlier builds added none.
 pub fn is_unchanged(source: &Image, made: &Image) -> Result<()> {
     let code = |image: &Image| image.raw(0, LOADER, LOADER);
-    let (before, after) = (code(source)?, code(made)?);
+    let before = code(source)?;
+    let after = code(made)?;
     let start = Start::of(source)?;
     if start != Start::Own && before == after {
         return Ok(());

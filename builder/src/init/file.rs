@@ -20,8 +20,10 @@ const TRASH_TIME: u32 = 3600;
 
 /// The site file and, if its secrets go to a file of that name, the second one.
 pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<String>)> {
-    let (join, host) = (keys::pair("cias-join")?, keys::pair("cias-enrol")?);
-    let (key, vrrp) = (keys::hexadecimal()?, keys::word()?);
+    let join = keys::pair("cias-join")?;
+    let host = keys::pair("cias-enrol")?;
+    let key = keys::hexadecimal()?;
+    let vrrp = keys::word()?;
     let secrets = fill(
         include_str!("../../../overlay/templates/secrets.toml"),
         &[
@@ -110,7 +112,8 @@ pub fn replace_line(text: &str, start: &str, line: &str) -> String {
 
 /// A template with its values, in one pass: what looks like a placeholder in a value stays as it is.
 fn fill(template: &str, values: &[(&str, &str)]) -> String {
-    let (mut text, mut rest) = (String::new(), template);
+    let mut text = String::new();
+    let mut rest = template;
     loop {
         let found = values.iter().filter_map(|(name, value)| {
             let mark = format!("@{name}@");

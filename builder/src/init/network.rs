@@ -110,7 +110,9 @@ impl Servers {
         let mut free = (1..=254)
             .rev()
             .filter(|pos| *pos != own && gateway.network.holds(address(*pos)));
-        let (master, founder, last) = (free.next()?, free.next()?, free.next()?);
+        let master = free.next()?;
+        let founder = free.next()?;
+        let last = free.next()?;
         // The pool is one range without a gap, and the gateway must not be in it.
         let first = free
             .take(usize::from(POOL) - 1)

@@ -24,7 +24,9 @@ impl Asking {
     pub fn begin(interrupt: &Interrupt) -> Result<Self> {
         let asking = Arc::new(Mutex::new(true));
         let before = tcgetattr(std::io::stdin()).context("looking at the terminal")?;
-        let (heard, own, restored) = (interrupt.clone(), Arc::clone(&asking), before.clone());
+        let heard = interrupt.clone();
+        let own = Arc::clone(&asking);
+        let restored = before.clone();
         interrupt.stop().when_asked(move || {
             // Locked until the program ends, so that the terminal stays as it is restored here.
             let asking = own.lock().unwrap_or_else(PoisonError::into_inner);

@@ -85,7 +85,8 @@ fn partitions(source: &dyn Source) -> Result<Vec<Partition>> {
     }
     if head[512..].starts_with(b"EFI PART") {
         let head = &head[512..];
-        let (table, count) = (field(head, 72), field(head, 80).min(MAX_PARTITIONS));
+        let table = field(head, 72);
+        let count = field(head, 80).min(MAX_PARTITIONS);
         let size = field(head, 84).clamp(128, 4096);
         let bytes = read_range(
             source,
@@ -98,7 +99,8 @@ fn partitions(source: &dyn Source) -> Result<Vec<Partition>> {
             .chunks(usize::try_from(size)?)
             .filter(|record| record[..16] != [0; 16]);
         found.extend(records.map(|record| {
-            let (start, last) = (field(record, 32), field(record, 40));
+            let start = field(record, 32);
+            let last = field(record, 40);
             Partition {
                 start,
                 sectors: (last + 1).saturating_sub(start),

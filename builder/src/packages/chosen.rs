@@ -103,7 +103,8 @@ pub fn choose(
             .map(|one| one.package.file)
             .collect::<Vec<_>>()
     };
-    let (outdated, refused) = (files(outdated), files(refused));
+    let outdated = files(outdated);
+    let refused = files(refused);
     let notes = [
         (
             "packed anew, because the installer's dpkg 1.16 could not read them",
@@ -171,7 +172,8 @@ fn readable(
     knows_all: bool,
     interrupt: &Interrupt,
 ) -> Result<(Vec<Candidate>, Vec<String>)> {
-    let (mut all, mut anew) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut anew = Vec::new();
     for Found {
         file,
         path,

@@ -176,10 +176,8 @@ struct Shop<'a> {
 impl Shop<'_> {
     /// Puts `package` into the folder, if it is not there yet; a download is written to `part` first.
     fn fetch(&mut self, apt: &Apt, package: &Locked, part: &Path) -> Result<()> {
-        let (kept, target) = (
-            self.cache.join(format!("{}.deb", package.sha256)),
-            self.out.join(&package.file),
-        );
+        let kept = self.cache.join(format!("{}.deb", package.sha256));
+        let target = self.out.join(&package.file);
         if self.is(&target, package)? {
             return Ok(());
         }

@@ -102,7 +102,8 @@ fn read(root: &Section<'_, '_>, folder: &Path) -> Request {
         .iter()
         .map(|section| source(section, folder))
         .collect::<Vec<_>>();
-    let (mut names, mut places) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut places = BTreeSet::new();
     for (source, section) in sources.iter().zip(&sections) {
         if !source.name.is_empty() && !names.insert(&source.name) {
             section.note(
@@ -160,7 +161,8 @@ fn source(section: &Section<'_, '_>, folder: &Path) -> Source {
         section.note("keys", "no key", wanted);
     }
     let allow = |key| section.flag(key).unwrap_or(false);
-    let (allow_expired, allow_sha1) = (allow("allow_expired"), allow("allow_sha1"));
+    let allow_expired = allow("allow_expired");
+    let allow_sha1 = allow("allow_sha1");
     section.finish();
     Source {
         name: name.unwrap_or_default(),

@@ -140,7 +140,8 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
     if output.code == 0 {
         return Ok(());
     }
-    let (name, complaint) = (&source.name, output.complaint());
+    let name = &source.name;
+    let complaint = output.complaint();
     if !apt.reaches(source)? {
         return Err(Class::Failed.error(format!(
             "source {name}: found no archive at {} with the suite {} ({complaint}), wanted one: mend uri or suite, or try again when the mirror answers",
@@ -211,8 +212,11 @@ impl World<'_> {
 
     /// The packages that apt has to install, and those that the image has already.
     fn wanted(&self) -> Result<(Vec<String>, Vec<String>)> {
-        let (installed, names) = (self.system.installed(), self.index.names());
-        let (mut wanted, mut present, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
+        let installed = self.system.installed();
+        let names = self.index.names();
+        let mut wanted = Vec::new();
+        let mut present = Vec::new();
+        let mut unknown = Vec::new();
         for package in self.request.wanted() {
             let name = name_of(&package);
             let found = installed.get(name).map(|found| found.field("Version"));
@@ -305,12 +309,11 @@ impl World<'_> {
             name: source, uri, ..
         } = &self.request.sources[*source];
         let field = |name: &str| paragraph.field(name).to_owned();
-        let (name, version, architecture) =
-            (field("Package"), field("Version"), field("Architecture"));
-        let (size, sha256) = (
-            field("Size").parse().ok(),
-            field("SHA256").to_ascii_lowercase(),
-        );
+        let name = field("Package");
+        let version = field("Version");
+        let architecture = field("Architecture");
+        let size = field("Size").parse().ok();
+        let sha256 = field("SHA256").to_ascii_lowercase();
         let Some((size, sha256)) = size.zip(Some(sha256).filter(|sum| sum.len() == 64)) else {
             return Err(self.bad(&format!(
                 "source {source}: its list gives {name} {version} without size and SHA256, wanted both: use another source"

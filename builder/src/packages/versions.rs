@@ -55,10 +55,8 @@ impl Candidate {
     /// versions the vendor's.
     fn rank(&self) -> impl Ord + use<> {
         let version: Option<Version> = self.package.control.field("Version").parse().ok();
-        let (is_ours, is_vendors) = (
-            self.origin == Origin::Builder,
-            self.origin == Origin::Vendor,
-        );
+        let is_ours = self.origin == Origin::Builder;
+        let is_vendors = self.origin == Origin::Vendor;
         (
             is_ours,
             version,

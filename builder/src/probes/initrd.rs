@@ -156,7 +156,8 @@ fn archive(input: &mut impl BufRead, found: &mut Scan) -> Result<()> {
                 .and_then(|digits| u64::from_str_radix(digits, 16).ok())
                 .context("a cpio number is broken")
         };
-        let (size, name_length) = (number(6)?, number(11)?);
+        let size = number(6)?;
+        let name_length = number(11)?;
         ensure!(name_length <= 4096, "a cpio name has {name_length} bytes");
         position += HEADER as u64 + name_length;
         let mut name = vec![0; usize::try_from(name_length)?];

@@ -9,10 +9,8 @@ use anyhow::Result;
 
 pub fn zisofs(image: &Image) -> Finding {
     let files = || image.entries().filter(|entry| entry.kind == Kind::File);
-    let (total, packed) = (
-        files().count(),
-        files().filter(|entry| entry.zisofs.is_some()).count(),
-    );
+    let total = files().count();
+    let packed = files().filter(|entry| entry.zisofs.is_some()).count();
     Finding::new(
         2,
         "compression",

@@ -156,7 +156,8 @@ mod tests {
 
     fn text(range: Option<(Ipv4Addr, Ipv4Addr)>) -> String {
         let address = (Ipv4Addr::new(10, 0, 0, 1), Ipv4Addr::new(255, 0, 0, 0));
-        let (files, leases) = (Path::new("/d/tftp"), Path::new("/d/private/leases"));
+        let files = Path::new("/d/tftp");
+        let leases = Path::new("/d/private/leases");
         let menu = "http://10.0.0.1/boot.ipxe".to_owned();
         let without_ipxe = &["52:54:00:00:00:01".to_owned()];
         Config {

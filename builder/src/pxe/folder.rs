@@ -128,7 +128,8 @@ pub fn make(request: &Request, progress: Progress, interrupt: &Interrupt) -> Res
     } = *request;
     replaceable(out, force)?;
     let program = binary::load(firstboot)?;
-    let (image, file) = (Image::open(iso)?, File::open(iso)?);
+    let image = Image::open(iso)?;
+    let file = File::open(iso)?;
     let content = Content::of(&image, iso)?;
     let parent = match out.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,

@@ -63,10 +63,8 @@ fn config(build_id: &str, values: &Values) -> Result<String> {
         #[serde(flatten)]
         values: &'a Values<'a>,
     }
-    let (marker, least) = (
-        format!("{}{build_id}", marker::PREFIX),
-        memory::counted(values.memory),
-    );
+    let marker = format!("{}{build_id}", marker::PREFIX);
+    let least = memory::counted(values.memory);
     let all = All {
         marker,
         installed: INSTALLED,

@@ -48,7 +48,8 @@ pub fn serve(listener: &TcpListener, desk: &Arc<impl Desk>) {
         if enter.send(()).is_err() {
             return;
         }
-        let (desk, leave) = (Arc::clone(desk), Arc::clone(&leave));
+        let desk = Arc::clone(desk);
+        let leave = Arc::clone(&leave);
         thread::spawn(move || {
             // What goes wrong here is the client's end of the line, and it asks again.
             let _ = talk(&stream, desk.as_ref());
@@ -113,7 +114,8 @@ fn talk(mut stream: &TcpStream, desk: &dyn Desk) -> Result<()> {
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.set_write_timeout(Some(PATIENCE))?;
     stream.set_nodelay(true)?;
-    let (mut head, mut buffer) = (Vec::new(), [0; 1024]);
+    let mut head = Vec::new();
+    let mut buffer = [0; 1024];
     let request = loop {
         let count = stream.read(&mut buffer)?;
         head.extend(&buffer[..count]);
@@ -209,10 +211,8 @@ mod tests {
     fn files_parts_and_errors_are_answered() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(b"0123456789").unwrap();
-        let (listener, desk) = (
-            TcpListener::bind("127.0.0.1:0").unwrap(),
-            Arc::new(Shelf(file)),
-        );
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let desk = Arc::new(Shelf(file));
         let address = listener.local_addr().unwrap();
         thread::spawn(move || serve(&listener, &desk));
         for (request, status, body) in [

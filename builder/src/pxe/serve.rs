@@ -85,7 +85,8 @@ pub fn serve(request: &Request, interrupt: &Interrupt) -> Result<()> {
     medium::version(&runner)?;
     for loader in [IPXE, PXELINUX, MODULES] {
         if !loader.path().exists() {
-            let (path, package) = (loader.path(), loader.2);
+            let path = loader.path();
+            let package = loader.2;
             return Err(Class::MissingTool.error(format!(
                 "found no {}; install it with `apt-get install {package}`",
                 path.display()

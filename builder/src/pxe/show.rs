@@ -85,7 +85,9 @@ impl Show {
 
     /// Follows a download of the image: call the result with the bytes that are gone and their total.
     pub fn download(&self, mac: &str, address: &str) -> impl FnMut(u64, u64) + Send + 'static {
-        let (show, mac, address) = (self.clone(), mac.to_owned(), address.to_owned());
+        let show = self.clone();
+        let mac = mac.to_owned();
+        let address = address.to_owned();
         let bar = self.bars.as_ref().map(|bars| {
             let bar = bars.add(ProgressBar::no_length());
             if let Ok(style) =

@@ -87,7 +87,8 @@ fn make(
     interrupt: &Interrupt,
 ) -> Result<Vec<u8>> {
     let runner = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
-    let (name, sources) = (package.name(), package.definition().sources);
+    let name = package.name();
+    let sources = package.definition().sources;
     eprintln!(
         "{name}: compiling it from Debian's sources, once; it is kept in {}",
         cache.display()

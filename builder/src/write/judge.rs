@@ -212,7 +212,9 @@ mod tests {
         let mut bytes = vec![0; 1 << 20];
         bytes[..mark.len()].copy_from_slice(mark);
         let contents = Contents::Read(scan(&mut Cursor::new(bytes), 1 << 20).unwrap());
-        let (name, path, number) = ("sdb1".into(), "/dev/sdb1".into(), "8:17".into());
+        let name = "sdb1".into();
+        let path = "/dev/sdb1".into();
+        let number = "8:17".into();
         disk.partitions.push(Partition {
             name,
             path,

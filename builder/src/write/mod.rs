@@ -108,9 +108,11 @@ pub fn write(args: &WriteArgs) -> Result<()> {
         eprintln!("note: {warning}");
         warnings.push(warning);
     }
-    let (path, bytes) = (chosen.disk.path.clone(), iso.bytes());
+    let path = chosen.disk.path.clone();
+    let bytes = iso.bytes();
     if args.json {
-        let (model, serial) = (chosen.disk.model.clone(), chosen.disk.serial.clone());
+        let model = chosen.disk.model.clone();
+        let serial = chosen.disk.serial.clone();
         return output::json(&Report {
             iso: iso.shown(),
             device: path,

@@ -318,7 +318,8 @@ mod tests {
             fault,
             interrupt: interrupt.clone(),
         };
-        let (name, iso) = (Path::new("/dev/sdx"), iso());
+        let name = Path::new("/dev/sdx");
+        let iso = iso();
         let transfer = Transfer {
             disk: &stick,
             name,

@@ -84,7 +84,8 @@ fn a_new_image_a_stream_and_a_change_in_place_are_the_same_bytes() {
         streamed.status.success() && told.contains("bytes, packages added: 1, build "),
         "{told}"
     );
-    let (old, new) = (bench.bytes("old.iso"), bench.bytes("new.iso"));
+    let old = bench.bytes("old.iso");
+    let new = bench.bytes("new.iso");
     assert!(streamed.stdout == new, "the stream differs from the file");
     assert!(old != new && old.len() == new.len());
     for (site, wanted) in [("new.toml", &new), ("new.toml", &new), ("site.toml", &old)] {
@@ -120,7 +121,8 @@ fn wherever_the_power_goes_the_old_or_the_new_site_is_there_and_a_second_run_com
     let bench = Bench::new();
     another_site(&bench);
     let image = bench.built();
-    let (old, text) = (bench.bytes("out.iso"), read(&image, "/cias/manifest.json"));
+    let old = bench.bytes("out.iso");
+    let text = read(&image, "/cias/manifest.json");
     let screen = Screen::of(&image, &Manifest::from_bytes(&text).unwrap())
         .unwrap()
         .unwrap();

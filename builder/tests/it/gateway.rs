@@ -161,7 +161,8 @@ fn an_archive_gets_the_ending_of_its_content_whatever_its_name() {
 
 #[test]
 fn a_site_is_not_built_without_the_machine_that_it_names() {
-    let (appliance, zentyal) = (bench("appliance"), bench("zentyal3"));
+    let appliance = bench("appliance");
+    let zentyal = bench("zentyal3");
     succeeded(&image(&appliance, &[], ""));
     let ours = appliance.bytes("gateway.vma.gz");
     for (bench, content, wanted) in [

@@ -132,7 +132,8 @@ fn no_broken_image_makes_the_reader_panic() {
                 .map(|extent| extent.block.into()),
         )
         .collect();
-    let (mut opened, mut refused) = (0, 0);
+    let mut opened = 0;
+    let mut refused = 0;
     for seed in 1..=800 {
         let mut dice = Dice(0x9E37_79B9_7F4A_7C15 ^ (seed << 20));
         let mut broken = bytes.clone();

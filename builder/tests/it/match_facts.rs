@@ -91,7 +91,8 @@ fn wants(code: i32, folder: &Path, args: &[&str], input: &str) -> (String, Strin
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     let output = child.wait_with_output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    let (stdout, stderr) = (text(output.stdout), text(output.stderr));
+    let stdout = text(output.stdout);
+    let stderr = text(output.stderr);
     assert_eq!(
         output.status.code(),
         Some(code),

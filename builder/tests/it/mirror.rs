@@ -128,7 +128,8 @@ impl Mirror {
         for (name, value) in fields {
             writeln!(self.list, "{name}: {value}").unwrap();
         }
-        let (size, sum) = (deb.len(), hash_bytes(&deb));
+        let size = deb.len();
+        let sum = hash_bytes(&deb);
         let path = path.replace("%3a", "%253a");
         writeln!(self.list, "Filename: {path}\nSize: {size}\nSHA256: {sum}\n").unwrap();
         self
@@ -144,7 +145,8 @@ impl Mirror {
         let lists = self.dist().join("main/binary-amd64");
         fs::create_dir_all(&lists).unwrap();
         fs::write(lists.join("Packages"), &self.list).unwrap();
-        let (sum, size) = (hash_bytes(self.list.as_bytes()), self.list.len());
+        let sum = hash_bytes(self.list.as_bytes());
+        let size = self.list.len();
         let text = format!(
             "Suite: {SUITE}\nCodename: {SUITE}\nArchitectures: amd64\nComponents: main\nDate: Mon, 10 Mar 2014 12:00:00 UTC\n\
              {more}SHA256:\n {sum} {size} main/binary-amd64/Packages\n"

@@ -24,13 +24,15 @@ impl Server {
         let uri = format!("http://{}", listener.local_addr().unwrap());
         let (told, halves) = channel();
         let over = Arc::new(AtomicBool::new(false));
-        let (root, ended) = (root.to_owned(), Arc::clone(&over));
+        let root = root.to_owned();
+        let ended = Arc::clone(&over);
         let thread = std::thread::spawn(move || {
             for stream in listener.incoming() {
                 if ended.load(Ordering::SeqCst) {
                     break;
                 }
-                let (root, told) = (root.clone(), told.clone());
+                let root = root.clone();
+                let told = told.clone();
                 std::thread::spawn(move || serve(stream.unwrap(), &root, halting, &told));
             }
         });

@@ -43,7 +43,8 @@ fn every_command_that_takes_an_iso_names_its_version() {
             ("pve-base.squashfs", "x"),
         ],
     );
-    let (sentence, before) = (sentence("Proxmox VE 9.2"), bench.names());
+    let sentence = sentence("Proxmox VE 9.2");
+    let before = bench.names();
 
     for line in [
         "check --iso in.iso site.toml",

@@ -90,7 +90,8 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_end_is_gone() {
         "no progress: {errors}"
     );
     assert!(out.contains("of out.iso written and compared"), "{out}");
-    let (bytes, iso) = (disk.bytes(), bench.bytes("out.iso"));
+    let bytes = disk.bytes();
+    let iso = bench.bytes("out.iso");
     assert!(
         bytes[..iso.len()] == iso,
         "the disk has other bytes than the ISO"

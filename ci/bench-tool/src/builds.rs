@@ -79,11 +79,10 @@ impl Ring<'_> {
         files::remove(&self.out)?;
         let folder = self.out.parent().unwrap_or(Path::new("."));
         run("sync", &["--file-system", &folder.to_string_lossy()])?;
-        let (source, out) = (self.image.iso.to_string_lossy(), self.out.to_string_lossy());
-        let (site, node) = (
-            self.programs.site.to_string_lossy(),
-            self.programs.node.to_string_lossy(),
-        );
+        let source = self.image.iso.to_string_lossy();
+        let out = self.out.to_string_lossy();
+        let site = self.programs.site.to_string_lossy();
+        let node = self.programs.node.to_string_lossy();
         let builder = self.programs.builder.to_string_lossy();
         let (on, args) = match kind {
             Kind::Copy => {
@@ -172,10 +171,8 @@ fn limited(ring: &Ring, on: Processor, rounds: usize) -> Result<Vec<Line>> {
         "without SHA extensions: "
     };
     let named = |what: &str, runs: &[measure::Run]| line(format!("{place}{what}"), runs);
-    let (copy, hash) = (
-        named("plain copy (cp, fsync)", &copy)?,
-        named("SHA-256 by OpenSSL", &hash)?,
-    );
+    let copy = named("plain copy (cp, fsync)", &copy)?;
+    let hash = named("SHA-256 by OpenSSL", &hash)?;
     let limit = copy
         .figure
         .unwrap_or_default()
@@ -353,7 +350,8 @@ pub fn on(
         let line = line(format!("{place}: {how}, the source's hash {what}"), runs)?;
         Ok::<_, anyhow::Error>(line.against(base).goal(Goal::Ratio(goal)))
     };
-    let (unknown, known) = (compared("unknown", &unknown)?, compared("known", &known)?);
+    let unknown = compared("unknown", &unknown)?;
+    let known = compared("known", &known)?;
     Ok(vec![copy, unknown, known])
 }
 

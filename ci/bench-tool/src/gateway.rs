@@ -79,7 +79,9 @@ fn applied(programs: &Programs, file: &Path) -> Result<[Run; 2]> {
 
 /// All lines of this part.
 pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
-    let (file, out, mut lines) = (work.join("router.toml"), work.join("rendered"), Vec::new());
+    let file = work.join("router.toml");
+    let out = work.join("rendered");
+    let mut lines = Vec::new();
     for addresses in [1, 10, 250] {
         files::write(&file, text(addresses)?, 0o644)?;
         let words = [

@@ -50,7 +50,8 @@ pub struct Line {
 impl Line {
     /// A figure.
     pub fn new(part: &'static str, what: impl Into<String>, figure: f64, unit: Unit) -> Self {
-        let (what, note) = (what.into(), String::new());
+        let what = what.into();
+        let note = String::new();
         Self {
             part,
             what,
@@ -172,10 +173,8 @@ fn shown(figure: f64, unit: Unit) -> String {
 pub fn median(figures: &[f64]) -> Option<f64> {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);
-    let (low, high) = (
-        sorted.get(sorted.len().checked_sub(1)? / 2)?,
-        sorted.get(sorted.len() / 2)?,
-    );
+    let low = sorted.get(sorted.len().checked_sub(1)? / 2)?;
+    let high = sorted.get(sorted.len() / 2)?;
     Some(f64::midpoint(*low, *high))
 }
 

@@ -63,10 +63,8 @@ pub fn lines(site: &Site, work: &Path) -> Result<Vec<Line>> {
         .note(shown),
     ];
     let words: Vec<&str> = options.iter().map(String::as_str).collect();
-    let (large, own) = (
-        calculated(work, CALCULATED, &[])?,
-        calculated(work, CALCULATED, &words)?,
-    );
+    let large = calculated(work, CALCULATED, &[])?;
+    let own = calculated(work, CALCULATED, &words)?;
     let own = own + count(u64::from(site.disks.journal_mib) << 20);
     let remark = "not written: from `mke2fs -n`, without its journal";
     lines.push(

@@ -31,7 +31,8 @@ pub fn lines(site: &Site, work: &Path) -> Vec<Line> {
 }
 
 fn measured(site: &Site, work: &Path, what: &str) -> Result<Vec<Line>> {
-    let (mut one, mut all) = (Vec::new(), Vec::new());
+    let mut one = Vec::new();
+    let mut all = Vec::new();
     for _ in 0..ROUNDS {
         one.push(once(site, work, 1)?);
         all.push(once(site, work, DISKS)?);

@@ -26,7 +26,8 @@ pub struct Report {
 
 /// What the results depend on.
 pub fn machine(work: &Path) -> Result<Vec<(&'static str, String)>> {
-    let (cpu, memory) = (read("/proc/cpuinfo")?, read("/proc/meminfo")?);
+    let cpu = read("/proc/cpuinfo")?;
+    let memory = read("/proc/meminfo")?;
     let cores = cpu
         .lines()
         .filter(|line| line.starts_with("processor"))

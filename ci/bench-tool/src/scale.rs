@@ -34,10 +34,8 @@ const ROUNDS: usize = 5;
 /// All of it.
 pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
     let mut lines = Vec::new();
-    let (few, many) = (
-        node(programs, work, DISKS.0)?,
-        node(programs, work, DISKS.1)?,
-    );
+    let few = node(programs, work, DISKS.0)?;
+    let many = node(programs, work, DISKS.1)?;
     for command in ["facts", "plan"] {
         let run = |root: &Path| {
             measured(|| {
@@ -47,7 +45,8 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
                 )
             })
         };
-        let (small, large) = (run(&few)?, run(&many)?);
+        let small = run(&few)?;
+        let large = run(&many)?;
         let what = |disks: usize| format!("processor time of `cias {command}` with {disks} disks");
         lines.extend(compared(
             what(DISKS.0),
@@ -71,10 +70,8 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
     }
     // This node has no disks, because `cias support` would look at them, too.
     let bare = node(programs, work, 0)?;
-    let (log, bundle) = (
-        bare.join("var/log/cias/firstboot.log"),
-        work.join("bundle.tar.gz"),
-    );
+    let log = bare.join("var/log/cias/firstboot.log");
+    let bundle = work.join("bundle.tar.gz");
     write_log(&log)?;
     let packed = measured(|| measure::run(Path::new("gzip"), &["-c", &log.to_string_lossy()]))?;
     let support = [

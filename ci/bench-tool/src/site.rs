@@ -39,10 +39,8 @@ impl Programs {
             site: work.join("site.toml"),
         };
         files::remove(&programs.site)?;
-        let (builder, site) = (
-            programs.builder.to_string_lossy(),
-            programs.site.to_string_lossy(),
-        );
+        let builder = programs.builder.to_string_lossy();
+        let site = programs.site.to_string_lossy();
         let init = [
             "init",
             "--out",

@@ -119,7 +119,9 @@ fn write(path: &Path, line: &str) -> Result<()> {
 fn controller(mounts: &str, offers: impl Fn(&Path) -> String) -> Option<Controller> {
     mounts.lines().find_map(|line| {
         let mut words = line.split(' ').skip(1);
-        let (point, kind, options) = (Path::new(words.next()?), words.next()?, words.next()?);
+        let point = Path::new(words.next()?);
+        let kind = words.next()?;
+        let options = words.next()?;
         match kind {
             "cgroup" if options.split(',').any(|option| option == "blkio") => {
                 Some(Controller::Blkio(point.to_owned()))

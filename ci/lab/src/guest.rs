@@ -74,7 +74,8 @@ impl<'n> Guest<'n> {
         }
         command.arg("qemu-system-x86_64");
         command.args(machine.words());
-        let (tty, log) = (file("tty"), file("console"));
+        let tty = file("tty");
+        let log = file("console");
         command.arg("-chardev").arg(format!(
             "socket,id=tty,path={},server=on,wait=off,logfile={}",
             tty.display(),
@@ -137,7 +138,8 @@ impl<'n> Guest<'n> {
             .processor
             .map(|percent| Share::hold(qemu.id(), percent))
             .transpose()?;
-        let (folder, name) = (folder.to_owned(), machine.name.clone());
+        let folder = folder.to_owned();
+        let name = machine.name.clone();
         let guest = Self {
             net,
             taps,

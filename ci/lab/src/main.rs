@@ -121,7 +121,8 @@ fn main() -> ExitCode {
             installer,
             services,
         } => {
-            let (standins, variant) = (cli.standins, variant(services));
+            let standins = cli.standins;
+            let variant = variant(services);
             base::ensure(&base::Options {
                 work: cli.work,
                 installer,
@@ -231,7 +232,8 @@ impl Bench {
             builder: std::path::absolute(with.builder).context("finding the builder")?,
             firstboot: std::path::absolute(with.firstboot).context("finding the node's program")?,
         };
-        let (installer, standins) = (with.installer, standins.to_owned());
+        let installer = with.installer;
+        let standins = standins.to_owned();
         let options = base::Options {
             work,
             installer,

@@ -37,7 +37,8 @@ impl<'n> Nas<'n> {
         }
         std::fs::write(folder.join(CONFIG), text(name, &folder))
             .context("writing the NAS's configuration")?;
-        let (name, address) = (name.to_owned(), address.to_owned());
+        let name = name.to_owned();
+        let address = address.to_owned();
         let mut nas = Self {
             net,
             folder,

@@ -48,11 +48,9 @@ impl Sibling {
             listener: listener.clone(),
             starts: Arc::default(),
         };
-        let (system, folder, starts) = (
-            base::sibling(base)?,
-            folder.to_owned(),
-            Arc::downgrade(&sibling.starts),
-        );
+        let system = base::sibling(base)?;
+        let folder = folder.to_owned();
+        let starts = Arc::downgrade(&sibling.starts);
         std::thread::spawn(move || {
             // `accept` fails once the listener is shut down by `drop`.
             for (number, disk) in listener.incoming().map_while(Result::ok).enumerate() {
@@ -153,7 +151,8 @@ fn acknowledged(console: &str) -> impl Iterator<Item = &str> {
 
 /// Starts the `system` on a connection that brings a line with the node's name, and then the disk.
 fn start(system: &Path, mut disk: TcpStream, console: PathBuf) -> Result<Started> {
-    let (mut node, mut byte) = (String::new(), [0]);
+    let mut node = String::new();
+    let mut byte = [0];
     while disk
         .read_exact(&mut byte)
         .map(|()| byte != *b"\n")

@@ -50,7 +50,8 @@ impl<'a> Inside<'a> {
     pub fn write(&self, text: &str) -> Result<()> {
         let beside = PathBuf::from(format!("{}.file", self.image.display()));
         cias_firstboot::host::files::write(&beside, text, 0o600)?;
-        let (path, shown) = (self.path, beside.display());
+        let path = self.path;
+        let shown = beside.display();
         for line in [
             format!("rm {path}"),
             format!("write {shown} {path}"),

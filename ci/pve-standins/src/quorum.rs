@@ -25,7 +25,8 @@ pub struct Settings {
 
 /// The quorum that `expected` votes need while `present` are there.
 pub const fn needed(expected: u32, present: u32) -> u32 {
-    let (by_expected, by_present) = (u32::midpoint(expected, 2), u32::midpoint(present, 2));
+    let by_expected = u32::midpoint(expected, 2);
+    let by_present = u32::midpoint(present, 2);
     if by_expected > by_present {
         by_expected
     } else {

@@ -56,7 +56,8 @@ fn a_death_lowers_nothing() {
         (5, 3, false),
     ] {
         let mut quorum = cluster(nodes);
-        let (before, expected) = (quorum.quorum(), quorum.expected());
+        let before = quorum.quorum();
+        let expected = quorum.expected();
         for id in 0..deaths {
             quorum.die(nodes - id);
         }

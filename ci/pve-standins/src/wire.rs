@@ -115,10 +115,12 @@ pub fn serve<Q: DeserializeOwned, A: Serialize>(
     secret: Secret,
     answer: impl Fn(SocketAddr, Q) -> A + Send + Sync + 'static,
 ) {
-    let (secret, answer) = (Arc::new(secret), Arc::new(answer));
+    let secret = Arc::new(secret);
+    let answer = Arc::new(answer);
     std::thread::spawn(move || {
         for stream in listener.incoming().filter_map(Result::ok) {
-            let (secret, answer) = (Arc::clone(&secret), Arc::clone(&answer));
+            let secret = Arc::clone(&secret);
+            let answer = Arc::clone(&answer);
             std::thread::spawn(move || {
                 // A peer that breaks off or can't prove itself gets no answer; it asks again if it wants one.
                 let _ = one(stream, &secret, &*answer);

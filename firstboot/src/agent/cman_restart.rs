@@ -93,7 +93,8 @@ mod tests {
             (KEEP_STOPPED, KEEP_STOPPED),
             ("/run/cias/services-ended", "shutting down"),
         ] {
-            let (tree, fake) = (member(), Fake::default());
+            let tree = member();
+            let fake = Fake::default();
             put(&tree.root().path(marker), "a");
             assert_fails(restart(&fake.on(tree.root())), Class::TryLater, wanted);
             assert_eq!(fake.lines(), [""; 0], "{marker}");

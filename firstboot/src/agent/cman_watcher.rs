@@ -22,7 +22,8 @@ const PAUSE_AFTER_TRY: Duration = Duration::from_secs(20);
 
 /// Starts the thread, which ends with the process.
 pub fn start(root: &Sysroot, log: &Arc<Log>) {
-    let (root, log) = (root.clone(), log.clone());
+    let root = root.clone();
+    let log = log.clone();
     std::thread::spawn(move || {
         let host = Host::new(|line| log.note(line));
         watch(&System {

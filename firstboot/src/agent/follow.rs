@@ -34,7 +34,9 @@ impl Master {
         if !is_free || !std::mem::take(&mut self.follow.resumes) {
             return;
         }
-        let (root, log, address) = (root.clone(), log.clone(), self.address);
+        let root = root.clone();
+        let log = log.clone();
+        let address = self.address;
         self.resuming = Some(std::thread::spawn(move || {
             let host = Host::new(|line| log.note(line));
             let system = System {

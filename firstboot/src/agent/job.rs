@@ -46,7 +46,8 @@ impl Job {
         log: &Arc<Log>,
         wake: UnixStream,
     ) -> Self {
-        let (log, root) = (log.clone(), root.clone());
+        let log = log.clone();
+        let root = root.clone();
         Self::begin(before, wake, move |asked| {
             let host = Host::new(|line| log.note(line)).stopped_by(asked);
             let system = System {

@@ -36,7 +36,8 @@ fn keep_fresh(root: Sysroot, log: Arc<Log>, time_scale: u32) -> Sender<()> {
 }
 
 fn keep_well(root: Sysroot, log: Arc<Log>, time_scale: u32) -> Sender<()> {
-    let (begin, mut keeper) = (Instant::now(), Keeper::default());
+    let begin = Instant::now();
+    let mut keeper = Keeper::default();
     repeat(time_scale, move || {
         let may = role::expects_addresses(&root);
         let Some(trouble) = keeper.due(mend::trouble(&root, may), begin.elapsed() * time_scale)
@@ -139,7 +140,8 @@ mod tests {
         let pipe = root.path(conf::FILE);
         mkfifo(&pipe, Mode::S_IRUSR | Mode::S_IWUSR).unwrap();
         let end = start(&root, &Arc::new(Log::silent()), 100);
-        let (host, limit) = (Host::new(|_| ()), Duration::from_secs(20));
+        let host = Host::new(|_| ());
+        let limit = Duration::from_secs(20);
         // Opening a pipe for writing without blocking succeeds only once it has a reader.
         let open = || {
             File::options()
@@ -187,7 +189,8 @@ mod tests {
 
     #[test]
     fn a_trouble_is_mended_when_it_has_lasted_and_again_after_growing_pauses() {
-        let (missing, crashed) = (Some(Trouble::Missing), Some(Trouble::Crashed));
+        let missing = Some(Trouble::Missing);
+        let crashed = Some(Trouble::Crashed);
         let mut keeper = Keeper::default();
         let mut at = |seconds, trouble| keeper.due(trouble, Duration::from_secs(seconds));
         for (seconds, trouble, wanted) in [

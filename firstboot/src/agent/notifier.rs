@@ -76,7 +76,8 @@ impl Notifier {
     }
 
     fn tell(&self, system: &System, news: News) -> Vec<notify::Way> {
-        let (site, here) = (&self.site, notify::here(&self.root));
+        let site = &self.site;
+        let here = notify::here(&self.root);
         let event = match news {
             News::Founded => {
                 let place = journal::read(&self.root)
@@ -133,7 +134,8 @@ mod tests {
     #[test]
     fn what_cias_run_has_told_is_not_told_again() {
         let tree = Tree::from_text("/etc/hostname = n\n");
-        let (fake, log) = (Fake::default(), Arc::new(Log::silent()));
+        let fake = Fake::default();
+        let log = Arc::new(Log::silent());
         let system = fake.on(tree.root());
         let site = example_site();
         let notifier = Notifier {

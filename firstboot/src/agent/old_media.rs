@@ -31,7 +31,10 @@ const LOOK: (Duration, usize) = (Duration::from_millis(200), 1000);
 
 /// Starts the thread, which ends with the process. `own` is the present key.
 pub fn start(root: &Sysroot, log: &Arc<Log>, me: &Me, own: &str) {
-    let (root, log, me, own) = (root.clone(), log.clone(), me.clone(), own.to_owned());
+    let root = root.clone();
+    let log = log.clone();
+    let me = me.clone();
+    let own = own.to_owned();
     std::thread::spawn(move || {
         loop {
             std::thread::sleep(IDLE);

@@ -72,7 +72,8 @@ fn follow_package_changes(root: &Sysroot) -> Result<()> {
         return Ok(());
     }
 
-    let (host, log) = (Host::new(|_| ()), Log::silent());
+    let host = Host::new(|_| ());
+    let log = Log::silent();
     let system = System {
         root: root.clone(),
         runner: &host,
@@ -113,7 +114,8 @@ fn start_for_gateway(root: &Sysroot, log: &Arc<Log>) {
         .as_ref()
         .is_some_and(|gateway| gateway.kind == Kind::Appliance)
     {
-        let (vip, own) = (site.network.vip, log.clone());
+        let vip = site.network.vip;
+        let own = log.clone();
         each(root, log, SERVE, move |root| {
             serve::run(root, vip, &own, &Cancel::default())
         });
@@ -128,7 +130,8 @@ fn each(
     interval: Duration,
     work: impl Fn(&Sysroot) -> Result<()> + Send + 'static,
 ) {
-    let (root, log) = (root.clone(), log.clone());
+    let root = root.clone();
+    let log = log.clone();
     std::thread::spawn(move || {
         let mut last = None;
         loop {

@@ -54,7 +54,8 @@ impl Supervisor {
         let (end, ended) = channel();
         let (tell, seen) = channel();
         std::thread::spawn(move || {
-            let (time_scale, log) = (self.time_scale, self.log.clone());
+            let time_scale = self.time_scale;
+            let log = self.log.clone();
             watch(&ended, &tell, time_scale, &log, || self.look());
         });
         Watch { seen, _end: end }
@@ -212,7 +213,8 @@ mod tests {
             known.steps = steps.iter().map(step).collect();
             state
         };
-        let (done, failed) = (Progress::Done, Progress::Failed);
+        let done = Progress::Done;
+        let failed = Progress::Failed;
         for (boot, progress, steps, wanted) in [
             (
                 "now",
@@ -272,7 +274,8 @@ mod tests {
     #[test]
     fn before_cias_run_is_done_nothing_counts_as_gone() {
         let tree = Tree::from_text("/etc/hostname = n\n");
-        let (site, log) = (example_site(), Arc::new(Log::silent()));
+        let site = example_site();
+        let log = Arc::new(Log::silent());
         let supervisor = Supervisor {
             root: tree.root(),
             site,

@@ -35,7 +35,8 @@ pub struct Ear {
 impl Ear {
     /// Starts to listen.
     pub fn start(site: &Site, log: &Arc<Log>) -> Result<Self> {
-        let (own, log) = (Own::of(site)?, log.clone());
+        let own = Own::of(site)?;
+        let log = log.clone();
         let (tell, heard) = channel();
         let (end, ended) = channel();
         std::thread::spawn(move || {
@@ -76,7 +77,9 @@ impl Ear {
 /// Listens on one socket for `RENEW`.
 fn listen(own: &Own, tell: &Sender<String>, ended: &Receiver<()>) -> Result<()> {
     let socket = open()?;
-    let (begin, mut buffer, mut told) = (Instant::now(), [0; 256], None::<Instant>);
+    let begin = Instant::now();
+    let mut buffer = [0; 256];
+    let mut told = None::<Instant>;
     while begin.elapsed() < RENEW && ended.try_recv() == Err(TryRecvError::Empty) {
         match rustix::net::recv(&socket, &mut buffer, RecvFlags::empty()) {
             Ok((count, _)) => {

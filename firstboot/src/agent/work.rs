@@ -422,7 +422,8 @@ impl<'a> Agent<'a> {
     /// Publishes the status if it has changed; `counters` updates the counters of dropped frames, too.
     fn publish(&mut self, counters: bool) {
         let now = self.clock.elapsed();
-        let (rank, heard) = (self.machine.rank(), self.machine.counters());
+        let rank = self.machine.rank();
+        let heard = self.machine.counters();
         rank.phase.name().clone_into(&mut self.shown.phase);
         let role = match (
             self.memory.offer.is_some(),
@@ -445,7 +446,9 @@ impl<'a> Agent<'a> {
             phase: leader.phase.name().to_owned(),
         });
         if counters {
-            let (stale, own, twins) = (heard.stale, heard.own, heard.twins);
+            let stale = heard.stale;
+            let own = heard.own;
+            let twins = heard.twins;
             self.shown.dropped = Counts {
                 stale,
                 own,

@@ -278,7 +278,8 @@ pub fn words(name: &OsStr) -> Option<Vec<OsString>> {
 /// Does what the command line says.
 pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
     // Only the gateway runs programs for these commands, and it is no wheezy.
-    let (log, host) = (Log::stderr(), Host::unchecked(|_| ()));
+    let log = Log::stderr();
+    let host = Host::unchecked(|_| ());
     let system = &System {
         root: root.clone(),
         runner: &host,
@@ -403,7 +404,8 @@ pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
 }
 
 fn check(system: &System, reading: &Reading) -> Result<()> {
-    let (path, json) = (reading.path(&system.root), reading.output.json);
+    let path = reading.path(&system.root);
+    let json = reading.output.json;
     let file = path.display().to_string();
     let Loaded { router, warnings } = match load::examine(&file, &load::text(&path)?) {
         Ok(loaded) => loaded,
@@ -419,7 +421,8 @@ fn check(system: &System, reading: &Reading) -> Result<()> {
     for warning in &warnings {
         system.log.say(&format!("warning: {warning}"));
     }
-    let (machines, ports) = (router.machines.len(), Table::of(&router).forwards.len());
+    let machines = router.machines.len();
+    let ports = Table::of(&router).forwards.len();
     let names = names::outside(&router).len();
     let result = json!({"ok": true, "findings": [], "warnings": warnings, "machines": machines, "ports": ports, "names": names});
     print(json, &result, || {

@@ -63,7 +63,9 @@ fn sender(packet: &[u8]) -> Option<Mac> {
 fn claims(packet: &[u8], address: Ipv4Addr) -> Option<Mac> {
     let wanted = address.octets();
     let mac = sender(packet)?;
-    let (kind, sender, target) = (packet[7], &packet[14..18], &packet[24..28]);
+    let kind = packet[7];
+    let sender = &packet[14..18];
+    let target = &packet[24..28];
     let is_probe = kind == 1 && sender == [0; 4] && target == wanted && packet[18..24] != KNOCK;
     (sender == wanted || is_probe).then_some(mac)
 }
@@ -339,7 +341,8 @@ mod tests {
             ]
             .concat()
         };
-        let (ours, theirs) = (address.octets(), [10, 254, 0, 2]);
+        let ours = address.octets();
+        let theirs = [10, 254, 0, 2];
         for (what, bytes, wanted) in [
             ("an answer", packet(2, other, ours, [0; 4]), Some(other)),
             ("an announcement", packet(1, other, ours, ours), Some(other)),

@@ -178,7 +178,8 @@ mod tests {
     #[test]
     fn a_member_gets_what_pvecm_did_not_come_to_at_the_next_run() {
         let step = |node: &Node| Found::new(&node.site, &node.place);
-        let (updates, restart) = ("pvecm updatecerts", "service pveproxy restart");
+        let updates = "pvecm updatecerts";
+        let restart = "service pveproxy restart";
         for (path, left, lacking, wanted) in [
             (KEY, None, &[KEY][..], &[updates, restart][..]),
             // The write was cut off.

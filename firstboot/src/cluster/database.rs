@@ -173,7 +173,8 @@ pub fn set_aside(root: &Sysroot, folder: &str) -> Result<()> {
 
 /// Starts with an empty database: alone, or as a member, which then gets that of the others. Returns where the old one is.
 pub fn renew(system: &System, occasion: &str, membership: Option<&Membership>) -> Result<String> {
-    let (root, _turn) = (&system.root, turn(system)?);
+    let root = &system.root;
+    let _turn = turn(system)?;
     stop(system)?;
     let folder = new_folder(root, occasion)?;
     set_aside(root, &folder)?;

@@ -62,7 +62,8 @@ pub fn not_root() -> anyhow::Error {
 /// Writes what changed since `before`. When this returns, the cluster has it; without quorum it is
 /// [`Class::TryLater`].
 fn write(root: &Sysroot, before: &Ledger, after: &Ledger) -> Result<()> {
-    let (old, new) = (before.files()?, after.files()?);
+    let old = before.files()?;
+    let new = after.files()?;
     for (row, text) in new.iter().filter(|(row, text)| old.get(row) != Some(text)) {
         files::write_shared(&root.path(&format!("{}/{row}", folder())), text)?;
     }
@@ -129,10 +130,12 @@ mod tests {
     #[test]
     fn changes_at_once_lose_nothing_and_one_that_fails_writes_nothing() {
         let tree = Tree::from_text("/etc/pve/local -> nodes/a\n");
-        let (root, site) = (tree.root(), example_site());
+        let root = tree.root();
+        let site = example_site();
         std::thread::scope(|scope| {
             for byte in 1..=8 {
-                let (root, site) = (&root, &site);
+                let root = &root;
+                let site = &site;
                 scope.spawn(move || {
                     let who = HardwareId {
                         macs: vec![format!("52:54:00:00:00:{byte:02x}")],
@@ -159,7 +162,8 @@ mod tests {
         let tree = Tree::from_text(
             "/etc/pve/local -> nodes/a\n/var/lib/pve-cluster/config.db-wal -> /dev/null\n",
         );
-        let (root, site) = (tree.root(), example_site());
+        let root = tree.root();
+        let site = example_site();
         let who = HardwareId {
             macs: vec!["52:54:00:00:00:01".into()],
             serial: None,

@@ -130,7 +130,9 @@ pub fn show(rows: &[Row], now: u64, out: &mut fmt::Formatter<'_>) -> fmt::Result
             .package_mismatch
             .map(|lacks| format!("; {lacks}"))
             .unwrap_or_default();
-        let (address, name, role) = (row.address.to_string(), &row.name, &row.role);
+        let address = row.address.to_string();
+        let name = &row.name;
+        let role = &row.role;
         write_line(
             out,
             format_args!("  {address:<15} {name:<28} {role:<7} {state:<8} {told}{lacks}"),

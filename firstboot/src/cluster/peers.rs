@@ -108,7 +108,9 @@ pub fn refresh(root: &Sysroot, me: &str) -> Result<bool> {
     if !members::is_writable(root) {
         return Ok(false);
     }
-    let (ledger, names, known) = (ledger_store::read(root)?, conf::nodes(root), all(root));
+    let ledger = ledger_store::read(root)?;
+    let names = conf::nodes(root);
+    let known = all(root);
     let both = ledger
         .entries()
         .filter(|entry| entry.state == State::Member && names.contains(&entry.place.name));

@@ -28,7 +28,8 @@ pub struct Snapshot(pub BTreeMap<String, File>);
 impl Snapshot {
     /// Reads them, without the links and the files with a dot, which pmxcfs makes up.
     pub fn take(root: &Sysroot) -> Result<Self> {
-        let (mut all, mut folders) = (BTreeMap::new(), vec![String::new()]);
+        let mut all = BTreeMap::new();
+        let mut folders = vec![String::new()];
         while let Some(folder) = folders.pop() {
             let whole = format!("{MOUNT}/{folder}");
             for entry in

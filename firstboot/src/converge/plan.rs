@@ -165,7 +165,8 @@ pub fn show(plan: &Planned) -> String {
             } else {
                 ""
             };
-            let (number, count) = (index + 1, stage.steps.len());
+            let number = index + 1;
+            let count = stage.steps.len();
             append(
                 &mut text,
                 format_args!("  step {number} of {count}: {}{done}", step.name),

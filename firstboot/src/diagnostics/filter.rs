@@ -108,7 +108,8 @@ impl Filter {
     fn secrets(&self, line: &[u8], pem: &mut Pem) -> Vec<Range<usize>> {
         let mut hidden: Vec<Range<usize>> = self.known(line).collect();
         hidden.extend(marks::hashes(line));
-        let (mut words, mut in_pem) = (0, pem.is_open());
+        let mut words = 0;
+        let mut in_pem = pem.is_open();
         for found in self.searcher.find_overlapping_iter(line) {
             match &self.sought[found.pattern().as_usize()] {
                 Sought::Secret(secret) if line[found.range()] == **secret => {
@@ -153,7 +154,9 @@ impl Filter {
     /// but they are not copied, nor is the line in which they end.
     pub fn copy(&self, from: impl Read, mut to: impl Write, skip: u64) -> Result<()> {
         let mut from = BufReader::with_capacity(LINE, from);
-        let (mut pem, mut read, mut line) = (Pem::default(), 0, Vec::new());
+        let mut pem = Pem::default();
+        let mut read = 0;
+        let mut line = Vec::new();
         loop {
             line.clear();
             let count = (&mut from)

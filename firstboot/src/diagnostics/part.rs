@@ -93,7 +93,8 @@ impl Part<'static> {
 
 /// The length of a text, as far as it can be read.
 fn length(mut text: impl Read) -> u64 {
-    let (mut length, mut chunk) = (0, vec![0; 64 << 10]);
+    let mut length = 0;
+    let mut chunk = vec![0; 64 << 10];
     while let Ok(count @ 1..) = text.read(&mut chunk) {
         length += count as u64;
     }

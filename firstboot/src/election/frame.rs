@@ -241,12 +241,12 @@ fn split(bytes: &[u8]) -> Option<(Head, &[u8], &[u8])> {
     if reader.take(MAGIC.len())? != MAGIC {
         return None;
     }
-    let (version, kind, total) = (reader.byte()?, reader.byte()?, usize::from(reader.short()?));
-    let (tag, from, nonce) = (
-        reader.array()?,
-        MachineId(reader.array()?),
-        Nonce(reader.long()?),
-    );
+    let version = reader.byte()?;
+    let kind = reader.byte()?;
+    let total = usize::from(reader.short()?);
+    let tag = reader.array()?;
+    let from = MachineId(reader.array()?);
+    let nonce = Nonce(reader.long()?);
     if !(HEAD + SEAL..=MOST).contains(&total) {
         return None;
     }

@@ -75,7 +75,8 @@ mod tests {
 
     #[test]
     fn only_nonces_of_the_last_moment_prove_anything() {
-        let (mut asked, good) = (Asked::default(), Duration::from_secs(5));
+        let mut asked = Asked::default();
+        let good = Duration::from_secs(5);
         asked.sent(Nonce(7), Duration::from_secs(10), good);
         assert!(asked.proves(&[Nonce(1), Nonce(7)], Duration::from_secs(15), good));
         assert!(!asked.proves(&[Nonce(1)], Duration::from_secs(15), good));

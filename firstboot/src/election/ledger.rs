@@ -85,7 +85,8 @@ impl Places for Site {
 
     /// Positions with a block of ports come first.
     fn positions(&self) -> Vec<(u8, u8)> {
-        let ((first, last), (from, to)) = (self.nodes.rows, self.nodes.positions);
+        let (first, last) = self.nodes.rows;
+        let (from, to) = self.nodes.positions;
         let part = |from: u8, to: u8| {
             (first..=last).flat_map(move |row| (from..=to).map(move |pos| (row, pos)))
         };

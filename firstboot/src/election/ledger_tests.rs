@@ -27,7 +27,8 @@ fn address(ledger: &mut Ledger, number: u16, site: &Site) -> Result<String> {
 
 #[test]
 fn places_with_a_block_of_ports_come_first_and_past_the_last_is_a_refusal() {
-    let (site, mut ledger) = (site("[nodes]\npositions = \"1..254\"\n"), Ledger::default());
+    let site = site("[nodes]\npositions = \"1..254\"\n");
+    let mut ledger = Ledger::default();
     for number in 0..1270 {
         let found = address(&mut ledger, number, &site).unwrap();
         let wanted = match number {
@@ -57,7 +58,8 @@ fn places_with_a_block_of_ports_come_first_and_past_the_last_is_a_refusal() {
 
 #[test]
 fn the_same_machine_gets_its_own_until_it_is_removed_and_then_never_again() {
-    let (site, mut ledger) = (site(""), Ledger::default());
+    let site = site("");
+    let mut ledger = Ledger::default();
     let first = address(&mut ledger, 1, &site).unwrap();
     assert_eq!(address(&mut ledger, 2, &site).unwrap(), "10.254.1.2");
     assert_eq!(address(&mut ledger, 1, &site).unwrap(), first);
@@ -72,7 +74,8 @@ fn the_same_machine_gets_its_own_until_it_is_removed_and_then_never_again() {
 #[test]
 fn a_place_that_the_site_fixes_is_nobody_elses() {
     let text = "[[nodes.machine]]\nserial = \"A\"\nposition = \"1-1\"\n";
-    let (site, mut ledger) = (site(text), Ledger::default());
+    let site = site(text);
+    let mut ledger = Ledger::default();
     assert_eq!(address(&mut ledger, 1, &site).unwrap(), "10.254.1.2");
     let (place, is_new) = ledger.grant(machine(2), &who("A"), &site).unwrap();
     assert_eq!(
@@ -96,7 +99,8 @@ fn a_place_that_the_site_fixes_is_nobody_elses() {
 
 #[test]
 fn it_comes_back_from_its_files_and_a_damaged_line_gives_no_places() {
-    let (site, mut ledger) = (site("[nodes]\npositions = \"98..99\"\n"), Ledger::default());
+    let site = site("[nodes]\npositions = \"98..99\"\n");
+    let mut ledger = Ledger::default();
     for number in 1..=4 {
         address(&mut ledger, number, &site).unwrap();
     }
@@ -128,7 +132,8 @@ const APART: &str =
 
 #[test]
 fn the_pool_gives_no_position_or_name_that_the_site_gives_to_a_machine_at_another_address() {
-    let (site, mut ledger) = (site(APART), Ledger::default());
+    let site = site(APART);
+    let mut ledger = Ledger::default();
     assert_eq!(address(&mut ledger, 1, &site).unwrap(), "10.254.1.2");
     let (place, _) = ledger.grant(machine(2), &who("A"), &site).unwrap();
     assert_eq!(

@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn nonces_do_not_repeat_nor_follow_from_each_other() {
-        let (mut one, mut two) = (nonces().unwrap(), nonces().unwrap());
+        let mut one = nonces().unwrap();
+        let mut two = nonces().unwrap();
         let drawn: std::collections::HashSet<Nonce> =
             (0..1000).flat_map(|_| [one(), two()]).collect();
         assert_eq!(drawn.len(), 2000);

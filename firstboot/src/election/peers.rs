@@ -49,7 +49,8 @@ impl Count {
     fn add(&mut self, id: MachineId) {
         // The id is a hash already.
         let bit = usize::from(u16::from_be_bytes([id.0[0], id.0[1]])) % BITS;
-        let (word, mask) = (&mut self.bits[bit / 64], 1 << (bit % 64));
+        let word = &mut self.bits[bit / 64];
+        let mask = 1 << (bit % 64);
         self.set += usize::from(*word & mask == 0);
         *word |= mask;
     }
@@ -62,7 +63,8 @@ impl Count {
         reason = "at most BITS * ln(BITS)"
     )]
     fn estimate(&self) -> usize {
-        let (all, empty) = (BITS as f64, (BITS - self.set).max(1) as f64);
+        let all = BITS as f64;
+        let empty = (BITS - self.set).max(1) as f64;
         (all * (all / empty).ln()).round() as usize
     }
 }

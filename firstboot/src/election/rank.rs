@@ -177,10 +177,8 @@ mod tests {
 
     #[test]
     fn two_that_serve_leave_each_other_alone() {
-        let (a, b) = (
-            rank(Phase::Serving, Progress::Founded, 9, 9),
-            rank(Phase::Serving, Progress::Founded, 1, 1),
-        );
+        let a = rank(Phase::Serving, Progress::Founded, 9, 9);
+        let b = rank(Phase::Serving, Progress::Founded, 1, 1);
         assert!(!a.is_before(&b) && !b.is_before(&a));
     }
 }

@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn a_port_is_used_if_it_leads_to_the_lan_or_the_site_file_says_so() {
-        let (mac, path) = ("52:54:00:00:00:01", "0000:02:00.0");
+        let mac = "52:54:00:00:00:01";
+        let path = "0000:02:00.0";
         let table: [(&str, &str, Kind, PortRules, Option<&str>); 20] = [
             ("eth0", "bnx2", Kind::Ethernet, rules(&[], &[]), None),
             ("usb0", "asix", Kind::Ethernet, rules(&[], &[]), None),

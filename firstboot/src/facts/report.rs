@@ -89,7 +89,8 @@ impl Report {
         }
         for disk in &self.disks {
             let gib = disk.size >> 30;
-            let (model, serial) = (known(&disk.model), known(&disk.serial));
+            let model = known(&disk.model);
+            let serial = known(&disk.serial);
             let use_ = if disk.system { " system" } else { "" };
             line(
                 &mut text,

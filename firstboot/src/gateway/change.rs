@@ -89,7 +89,8 @@ pub fn edit_file(
 
 /// Makes the file at `path` the newest version, and waits until it is in force.
 pub fn apply(system: &System, path: &Path) -> Result<Done> {
-    let (file, whole) = (path.display().to_string(), load::text(path)?);
+    let file = path.display().to_string();
+    let whole = load::text(path)?;
     tell(system, &load::load(&file, &whole)?.warnings);
     let (made_from, text) = copy::unmarked(&whole);
     let done = change(system, |base| {
@@ -204,7 +205,8 @@ fn by_master(system: &System, master: &Master, base: &Version, version: Version)
 }
 
 fn await_in_force(system: &System, master: &Master, number: u64) -> Result<()> {
-    let (began, mut has_told) = (Instant::now(), false);
+    let began = Instant::now();
+    let mut has_told = false;
     loop {
         let progress = master.ask::<Progress>(&Ask::Progress).unwrap_or_default();
         match progress.report {

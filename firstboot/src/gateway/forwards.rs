@@ -65,9 +65,11 @@ impl<'r> Table<'r> {
             service,
             log: false,
         });
-        let (mut forwards, mut direct) = (Vec::from(of_the_master), Vec::new());
+        let mut forwards = Vec::from(of_the_master);
+        let mut direct = Vec::new();
         for row in router.machines.iter().filter(|row| row.publish) {
-            let (inside, machine) = (row.address, &*row.name);
+            let inside = row.address;
+            let machine = &*row.name;
             direct.extend(row.direct.map(|outside| Direct {
                 outside,
                 inside,

@@ -57,7 +57,8 @@ impl<'f, T: Ord + Display> Owners<'f, T> {
         match self.taken.entry(thing) {
             Entry::Vacant(free) => drop(free.insert(path)),
             Entry::Occupied(taken) => {
-                let (other, line) = (shown(taken.get()), self.findings.line_of(taken.get()));
+                let other = shown(taken.get());
+                let line = self.findings.line_of(taken.get());
                 let found = format!("{}, which {other} (line {line}) has too", taken.key());
                 self.findings.note(&path, found, self.wanted);
             }
@@ -136,7 +137,8 @@ fn inside(router: &Router, findings: &Findings) {
 }
 
 fn outside(router: &Router, findings: &Findings) {
-    let (external, prefix) = (&router.external, router.wan.prefix);
+    let external = &router.external;
+    let prefix = router.wan.prefix;
     let wan = Network {
         base: external.pve & values::mask(prefix),
         prefix,
@@ -297,7 +299,8 @@ fn names(router: &Router, findings: &Findings) {
     names.claim(whole(MASTER_NAME), "lan.master_vip".into());
     names.claim(whole(&router.site.hostname), "site.hostname".into());
     names.claim(whole(&router.dns.nameserver), "dns.nameserver".into());
-    let (mut guests, mut shared) = (BTreeSet::new(), BTreeSet::new());
+    let mut guests = BTreeSet::new();
+    let mut shared = BTreeSet::new();
     for machine in &router.machines {
         let path = |key: &str| format!("{}.{key}", machine.path);
         let is_guest = matches!(machine.kind, Kind::Vm(_));

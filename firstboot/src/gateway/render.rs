@@ -188,14 +188,16 @@ fn nftables(router: &Router, table: &Table, values: &Value) -> Result<String> {
             forward.outside.ip(),
             forward.outside.port()
         );
-        let (set, to) = (format!("ports_{}", forward.level.name()), forward.inside);
+        let set = format!("ports_{}", forward.level.name());
+        let to = forward.inside;
         add(&set, &format_args!("{key} : {} . {}", to.ip(), to.port()))?;
         if forward.log {
             add("logged", &key)?;
         }
     }
     for direct in &table.direct {
-        let (outside, inside) = (direct.outside, direct.inside);
+        let outside = direct.outside;
+        let inside = direct.inside;
         add(
             &format!("direct_{}", direct.level.name()),
             &format_args!("{outside} : {inside}"),
@@ -227,7 +229,9 @@ fn nftables(router: &Router, table: &Table, values: &Value) -> Result<String> {
 /// `haproxy`'s file with its maps and lists. A name with one machine has no backend of its own, but a line in a
 /// map: so the proxy needs little memory for it, and never holds a machine for dead that has just come back.
 fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String); 5]> {
-    let (mut sites, mut urls, mut shared) = (String::new(), String::new(), Vec::new());
+    let mut sites = String::new();
+    let mut urls = String::new();
+    let mut shared = Vec::new();
     for (name, mut machines) in names::published(router) {
         machines.retain(|machine| machine.scheme != Scheme::None);
         let Some(level) = machines.iter().map(|machine| machine.level).max() else {

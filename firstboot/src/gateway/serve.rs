@@ -64,7 +64,8 @@ pub fn run(root: &Sysroot, role: Ipv4Addr, log: &Log, stop: &Cancel) -> Result<(
         role,
         state: Mutex::default(),
     });
-    let (complaints, mut said) = (follow(root, stop), String::new());
+    let complaints = follow(root, stop);
+    let mut said = String::new();
     while !stop.asked() {
         for complaint in complaints.try_iter() {
             if complaint != said && !complaint.is_empty() {
@@ -97,7 +98,9 @@ pub fn run(root: &Sysroot, role: Ipv4Addr, log: &Log, stop: &Cancel) -> Result<(
 /// Keeps the node's copy fresh, in a thread that nobody waits for: `/etc/pve` may hang. Each round sends what
 /// has gone wrong, or an empty text.
 fn follow(root: &Sysroot, stop: &Cancel) -> Receiver<String> {
-    let (root, stop, (tell, complaints)) = (root.clone(), stop.clone(), channel());
+    let root = root.clone();
+    let stop = stop.clone();
+    let (tell, complaints) = channel();
     std::thread::spawn(move || {
         let round = || {
             store::follow(&root)

@@ -97,7 +97,8 @@ impl Line {
 
     /// Reads `length` bytes before the deadline, however slowly they come.
     fn read(&mut self, length: usize) -> Result<Vec<u8>> {
-        let (mut bytes, mut filled) = (vec![0; length], 0);
+        let mut bytes = vec![0; length];
+        let mut filled = 0;
         while filled < length {
             let left = self
                 .end
@@ -134,7 +135,8 @@ impl Line {
     }
 
     fn signed(&mut self, length: usize) -> Result<Vec<u8>> {
-        let (part, signature) = (self.read(length)?, self.read(32)?);
+        let part = self.read(length)?;
+        let signature = self.read(32)?;
         self.received.update(&part);
         ensure!(
             self.received.clone().verify_slice(&signature).is_ok(),

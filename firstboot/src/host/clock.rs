@@ -95,7 +95,8 @@ mod tests {
                 vec!["hwclock --systohc --utc", "invoke-rc.d ntp restart"],
             ),
         ] {
-            let (tree, fake) = (Tree::from_text(text), Fake::default());
+            let tree = Tree::from_text(text);
+            let fake = Fake::default();
             keep(&fake.on(tree.root()));
             assert_eq!(fake.lines(), wanted);
         }

@@ -39,7 +39,9 @@ mod tests {
 
     #[test]
     fn as_many_as_may_are_at_work_at_a_time_and_the_results_keep_the_order_of_the_items() {
-        let (working, changed, most) = (Mutex::new((0, 0)), Condvar::new(), 4);
+        let working = Mutex::new((0, 0));
+        let changed = Condvar::new();
+        let most = 4;
         let items: Vec<u32> = (0..100).collect();
         let doubled = each(&items, most, |item| {
             let mut state = working.lock().unwrap();

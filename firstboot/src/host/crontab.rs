@@ -217,7 +217,8 @@ mod tests {
     /// The file's text after a correction, or nothing if it was right already.
     fn written(text: Option<&str>) -> Option<String> {
         let tree = Tree::from_text("/etc/cron.d/\n");
-        let (root, path) = (tree.root(), tree.root().path(TABLE.path));
+        let root = tree.root();
+        let path = tree.root().path(TABLE.path);
         if let Some(text) = text {
             files::write(&path, text, MODE).unwrap();
         }
@@ -241,10 +242,8 @@ mod tests {
 
     #[test]
     fn in_a_file_of_cron_added_lines_stay_and_ours_is_corrected_or_added() {
-        let (ours, others) = (
-            TABLE.line,
-            "# mine\nPATH=/opt\n5 5 * * * root cias-firstboot export-vms\n",
-        );
+        let ours = TABLE.line;
+        let others = "# mine\nPATH=/opt\n5 5 * * * root cias-firstboot export-vms\n";
         for text in [format!("{others}{ours}\n"), format!("{ours}\n{others}")] {
             assert_eq!(written(Some(&text)), None);
             assert_eq!(written(Some(&text.replace("0 4 *", "0 5 *"))), Some(text));

@@ -57,7 +57,8 @@ impl Interrupt {
     /// nothing behind, wherever it is cut off.
     pub fn at_once<T>(&self, work: impl FnOnce() -> T) -> T {
         let is_over = Arc::new(Mutex::new(false));
-        let (heard, seen) = (self.clone(), Arc::clone(&is_over));
+        let heard = self.clone();
+        let seen = Arc::clone(&is_over);
         self.0.when_asked(move || {
             // Locked until the exit, so that the thread that did the work does not go on meanwhile.
             let is_over = seen.lock().unwrap_or_else(PoisonError::into_inner);

@@ -24,7 +24,9 @@ pub struct Mount {
 pub fn all(root: &Sysroot) -> Vec<Mount> {
     let mount = |line: &str| {
         let mut words = line.split(' ').map(str::to_owned);
-        let (source, point, kind) = (words.next()?, words.next()?, words.next()?);
+        let source = words.next()?;
+        let point = words.next()?;
+        let kind = words.next()?;
         let options: Vec<String> = words
             .next()
             .unwrap_or_default()

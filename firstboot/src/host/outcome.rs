@@ -114,7 +114,8 @@ pub fn conclude(result: anyhow::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let (class, message) = (Class::of(&error), format!("{error:#}"));
+            let class = Class::of(&error);
+            let message = format!("{error:#}");
             eprintln!("error: {}", text::lines(&message));
             // Not filtered: JSON has its own escapes.
             answer(class, &message);

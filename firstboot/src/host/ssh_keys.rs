@@ -93,7 +93,8 @@ impl<'t> Key<'t> {
 
 /// The first word and what follows it. Blanks between quotes belong to the word, as in options.
 fn first_word(text: &str) -> (&str, &str) {
-    let (mut is_quoted, mut last) = (false, ' ');
+    let mut is_quoted = false;
+    let mut last = ' ';
     let end = text.find(|c: char| {
         is_quoted ^= c == '"' && last != '\\';
         last = c;

@@ -51,7 +51,8 @@ mod tests {
     #[test]
     fn a_program_that_was_replaced_is_noticed() {
         let folder = tempfile::tempdir().unwrap();
-        let (old, new) = (folder.path().join("program"), folder.path().join("new"));
+        let old = folder.path().join("program");
+        let new = folder.path().join("new");
         for path in [&old, &new] {
             std::fs::copy("/bin/sleep", path).unwrap();
         }

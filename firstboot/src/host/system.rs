@@ -116,10 +116,8 @@ impl Sysroot {
     /// The processes whose command line `fits`.
     pub fn processes(&self, fits: impl Fn(&[&str]) -> bool) -> Vec<nix::unistd::Pid> {
         let process = |name: &String| {
-            let (id, line) = (
-                name.parse().ok()?,
-                self.attribute(&format!("/proc/{name}/cmdline"))?,
-            );
+            let id = name.parse().ok()?;
+            let line = self.attribute(&format!("/proc/{name}/cmdline"))?;
             fits(&line.split('\0').collect::<Vec<_>>()).then_some(nix::unistd::Pid::from_raw(id))
         };
         self.names("/proc").iter().filter_map(process).collect()
@@ -179,7 +177,8 @@ mod tests {
     #[test]
     fn a_hidden_folder_has_nothing_in_it() {
         let tree = Tree::from_text("/etc/pve/.members = x\n/etc/pve-manager = y\n");
-        let (whole, part) = (tree.root(), tree.root().without("/etc/pve"));
+        let whole = tree.root();
+        let part = tree.root().without("/etc/pve");
         assert_eq!(whole.attribute("/etc/pve/.members").as_deref(), Some("x"));
         assert!(
             !part.has("/etc/pve/.members")

@@ -81,7 +81,8 @@ mod tests {
             (4, true, 1700),
             (5, false, 1700),
         ] {
-            let (fake, mut looks) = (Fake::default(), 0..);
+            let fake = Fake::default();
+            let mut looks = 0..;
             let result = await_until(&fake, limit, || {
                 looks.next().filter(|look| *look >= there_at)
             })

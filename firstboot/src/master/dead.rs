@@ -18,7 +18,8 @@ use crate::site::{Site, installed};
 /// Tells the Master, once the node's name was read from `answer` again.
 pub fn run(root: &Sysroot, node: &str, mut answer: impl BufRead) -> Result<String> {
     command::logged(root, "cias dead", LOG, |_| {
-        let (site, nodes) = (installed::load(root)?, conf::nodes(root));
+        let site = installed::load(root)?;
+        let nodes = conf::nodes(root);
         let is_named = |name: &str, typed: &str| {
             typed
                 .trim()

@@ -110,7 +110,8 @@ fn route_changes(
 ) -> Result<Vec<Command>> {
     let main = runner.run(&ip(["route", "show"]))?.stdout;
     let own = routes(runner, TABLE)?;
-    let (wanted, found) = (destinations(&main), destinations(&own));
+    let wanted = destinations(&main);
+    let found = destinations(&own);
 
     let mut commands = Vec::new();
     for destination in wanted.difference(&found) {
@@ -127,7 +128,8 @@ fn route_changes(
         commands.push(ip(["route", "del", "throw", destination, "table", TABLE]));
     }
 
-    let (router, source) = (router.to_string(), wan_address.to_string());
+    let router = router.to_string();
+    let source = wan_address.to_string();
     let default = ["default", "via", &router, "dev", BRIDGE, "src", &source];
     if !has_route(&own, &default) {
         commands.push(

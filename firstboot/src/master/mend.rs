@@ -185,7 +185,8 @@ mod tests {
                 "/sys/class/net/vmbr0/carrier = {bridge}\n/sys/class/net/bond0/carrier = {bond}\n"
             )
         };
-        let (crashed, missing) = (Some(Trouble::Crashed), Some(Trouble::Missing));
+        let crashed = Some(Trouble::Crashed);
+        let missing = Some(Trouble::Missing);
         for (ports, killed, runs) in [
             (String::new(), None, None),
             ("/sys/class/net/bond0/carrier = 1\n".to_owned(), None, None),

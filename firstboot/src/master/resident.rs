@@ -75,7 +75,8 @@ impl Node {
 
     /// Watches in a thread, as it reads the disk. A site file that is wrong may still be edited, and ends nothing.
     fn watch(&self, before: Option<(u64, i64, i64)>) {
-        let (root, flag) = (self.root.clone(), Arc::downgrade(&self.is_outdated));
+        let root = self.root.clone();
+        let flag = Arc::downgrade(&self.is_outdated);
         std::thread::spawn(move || {
             while let Some(flag) = flag.upgrade() {
                 let has_changed = stamp(&root) != before && installed::load(&root).is_ok();
@@ -99,7 +100,8 @@ impl Node {
             name: "a".into(),
             fqdn: "a.example.com".into(),
         };
-        let (site, id) = (crate::site::tests::example_site(), MachineId([0; 16]));
+        let site = crate::site::tests::example_site();
+        let id = MachineId([0; 16]);
         Self {
             root,
             site,

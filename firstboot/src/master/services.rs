@@ -113,10 +113,8 @@ pub(super) mod tests {
         let tree = Tree::from_text(
             "/etc/init.d/pve-cluster = x\n/etc/init.d/cman = x\n/etc/init.d/pveproxy = x\n/usr/sbin/mfsmaster = x\n",
         );
-        let (fake, log) = (
-            Fake::default().fails("invoke-rc.d cman stop", 1, "busy"),
-            Log::silent(),
-        );
+        let fake = Fake::default().fails("invoke-rc.d cman stop", 1, "busy");
+        let log = Log::silent();
         let system = System {
             root: tree.root(),
             runner: &fake,

@@ -154,7 +154,8 @@ mod tests {
     #[test]
     fn what_was_written_is_read_and_a_broken_file_is_an_error() {
         let tree = Tree::from_text("/run/cias/\n");
-        let (root, now) = (tree.root(), Moment::now().unwrap());
+        let root = tree.root();
+        let now = Moment::now().unwrap();
         assert_eq!(read(&root).unwrap(), None);
         write(&root, &now, None).unwrap();
         assert_eq!(read(&root).unwrap(), Some(Verdict::Yes));

@@ -186,7 +186,8 @@ impl Courier {
                 return true;
             }
         };
-        let (way, event) = (item.way, &item.event);
+        let way = item.way;
+        let event = &item.event;
         if item.since >= SANE && now().saturating_sub(item.since) > AGE {
             note(
                 system,

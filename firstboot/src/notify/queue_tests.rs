@@ -142,7 +142,8 @@ fn it_is_bounded_in_count_and_in_age_and_what_is_refused_for_good_is_dropped() {
 #[test]
 fn a_kept_message_is_roots_alone_and_holds_no_url() {
     use std::os::unix::fs::PermissionsExt;
-    let (tree, fake) = (Tree::from_text("/etc/hostname = n\n"), Fake::default());
+    let tree = Tree::from_text("/etc/hostname = n\n");
+    let fake = Fake::default();
     let site = example_with(HOOK);
     let system = fake.on(tree.root());
     keep(
@@ -177,8 +178,10 @@ fn a_kept_message_is_roots_alone_and_holds_no_url() {
 
 #[test]
 fn a_message_whose_file_cannot_be_removed_is_sent_once_and_keeps_no_other_waiting() {
-    let (tree, log) = (Tree::from_text("/etc/hostname = n\n"), Log::silent());
-    let (root, site) = (tree.root(), example_site());
+    let tree = Tree::from_text("/etc/hostname = n\n");
+    let log = Log::silent();
+    let root = tree.root();
+    let site = example_site();
     for since in [now() - 1, now()] {
         let system = System {
             root: root.clone(),

@@ -63,7 +63,8 @@ fn without_a_relay_there_is_no_step() {
 
 #[test]
 fn the_relay_is_set_and_all_else_stays_and_a_second_run_does_nothing() {
-    let (tree, fake) = (node(), Fake::default());
+    let tree = node();
+    let fake = Fake::default();
     let todo = settle(&tree, &fake, &site(false));
     assert_eq!(
         todo,
@@ -87,7 +88,8 @@ fn the_relay_is_set_and_all_else_stays_and_a_second_run_does_nothing() {
 
 #[test]
 fn a_comment_in_another_encoding_stays_byte_for_byte() {
-    let (tree, fake) = (node(), Fake::default());
+    let tree = node();
+    let fake = Fake::default();
     let path = tree.root().path(MAIN);
     std::fs::write(&path, b"# M\xfcller\r\nrelayhost =\n").unwrap();
     settle(&tree, &fake, &site(false));
@@ -98,7 +100,8 @@ fn a_comment_in_another_encoding_stays_byte_for_byte() {
 
 #[test]
 fn the_password_is_in_a_file_of_roots_and_nowhere_else_and_goes_with_its_user() {
-    let (tree, fake) = (node(), Fake::default());
+    let tree = node();
+    let fake = Fake::default();
     let log = Log::to_file(&tree.path().join("log")).unwrap();
     let system = System {
         log: &log,
@@ -146,7 +149,8 @@ fn the_password_is_in_a_file_of_roots_and_nowhere_else_and_goes_with_its_user() 
 
 #[test]
 fn a_table_of_somebody_elses_stays_in_use() {
-    let (tree, fake) = (node(), Fake::default());
+    let tree = node();
+    let fake = Fake::default();
     let own = format!(
         "{BEFORE}smtp_sasl_auth_enable = yes\nsmtp_sasl_password_maps = hash:/etc/postfix/sasl\n"
     );

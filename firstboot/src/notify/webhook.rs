@@ -173,7 +173,8 @@ mod tests {
         let root = tree.root();
         let log = Log::to_file(&tree.path().join("log")).unwrap();
         let (body, said) = names();
-        let (seen, told) = (root.path(&body), root.path(&said));
+        let seen = root.path(&body);
+        let told = root.path(&said);
         let fake = Fake::default().fails("wget", 8, "").does("wget", move || {
             let json: serde_json::Value =
                 serde_json::from_slice(&std::fs::read(&seen).unwrap()).unwrap();

@@ -64,7 +64,8 @@ pub(super) fn all(member: &Member, from: &str) -> Result<Outcome> {
 
 /// Gives a guest that no node has back to the dead node.
 fn put_back(member: &Member, kind: Kind, from: &str, id: u32) -> Result<()> {
-    let (root, aside) = (member.root, config::aside_of(kind, from, id));
+    let root = member.root;
+    let aside = config::aside_of(kind, from, id);
     if root.has(&aside) && config::find(root, id).is_none() {
         files::rename(&root.path(&aside), &root.path(&kind.file(from, id)))?;
     }
@@ -72,7 +73,8 @@ fn put_back(member: &Member, kind: Kind, from: &str, id: u32) -> Result<()> {
 }
 
 fn adopt(member: &Member, nodes: &mut Room, from: &str, guest: &Config) -> Result<String> {
-    let (root, &Config { id, kind, .. }) = (member.root, guest);
+    let root = member.root;
+    let &Config { id, kind, .. } = guest;
     let archive = if guest.disks == Disks::Shared {
         None
     } else {
@@ -132,7 +134,8 @@ fn is_older_version(error: &anyhow::Error) -> bool {
 
 /// On the new node: restores and starts a guest as told, and returns a sentence about it.
 pub(super) fn receive(member: &Member, adoption: Adoption) -> Result<String> {
-    let (me, Adoption { from, mut arrival }) = (&member.place.name, adoption);
+    let me = &member.place.name;
+    let Adoption { from, mut arrival } = adoption;
     let Arrival {
         id, kind, starts, ..
     } = arrival;

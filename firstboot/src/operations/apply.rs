@@ -71,11 +71,11 @@ pub(super) struct Difference {
 /// Applies the site file at `path`.
 pub fn run(member: &Member, path: &Path, manner: Manner) -> Result<Outcome> {
     let text = site::load_of_node(path)?.text;
-    let (text, _lock) = (
-        site_copy::without_key(&text).unwrap_or(text),
-        member.lock()?,
-    );
-    let (members, mut plan, mut changed) = (member.members()?, Outcome::default(), Vec::new());
+    let text = site_copy::without_key(&text).unwrap_or(text);
+    let _lock = member.lock()?;
+    let members = member.members()?;
+    let mut plan = Outcome::default();
+    let mut changed = Vec::new();
     for peer in &members {
         let Difference { keys, todo } = member.order(peer, Order::Compare(text.clone()))?;
         plan.steps.push(format!(
@@ -197,7 +197,8 @@ fn values(site: &Site) -> Result<BTreeMap<String, String>> {
 
 /// The keys that differ; refused if one of them cannot be changed.
 fn changes(old: &Site, new: &Site) -> Result<Vec<String>> {
-    let (old, new) = (values(old)?, values(new)?);
+    let old = values(old)?;
+    let new = values(new)?;
     let both = old
         .keys()
         .chain(new.keys().filter(|key| !old.contains_key(*key)));
@@ -236,14 +237,10 @@ fn parse(member: &Member, text: &str) -> Result<Site> {
 /// What this text would change here; refused if it changes what cannot be changed.
 pub(super) fn compare(member: &Member, text: &str) -> Result<Difference> {
     let site = parse(member, text)?;
-    let (root, before) = (
-        member.root,
-        site::load_of_node(&member.root.path(installed::FILE))?.site,
-    );
-    let (mut keys, state) = (
-        changes(&before, &site)?,
-        journal::read(root)?.unwrap_or_default(),
-    );
+    let root = member.root;
+    let before = site::load_of_node(&member.root.path(installed::FILE))?.site;
+    let mut keys = changes(&before, &site)?;
+    let state = journal::read(root)?.unwrap_or_default();
     let who = Facts::gather(root, member.system.runner).who();
     let place = |site: &Site| Ok::<_, anyhow::Error>(site.founder_place(site.machine(&who)?));
     if before.is_founder(&who) != site.is_founder(&who) {

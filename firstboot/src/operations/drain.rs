@@ -101,7 +101,9 @@ pub fn run(member: &Member) -> Result<()> {
     files::write(&member.root.path(DRAINING), "", 0o644)?;
     member.converge()?;
     let server = Server::of(member.root, &member.site)?;
-    let (mut last, mut changed, mut sure) = (None, clock::monotonic(), 0);
+    let mut last = None;
+    let mut changed = clock::monotonic();
+    let mut sure = 0;
     let mut told = None;
     while sure < SURE {
         member.system.runner.sleep(LOOK)?;

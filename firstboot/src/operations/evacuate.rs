@@ -84,7 +84,9 @@ fn heir(view: &View, nodes: &Room) -> Result<String> {
 impl Evacuation {
     /// Finds a node for each guest that runs, the largest first, and for the others if it `takes_all`.
     pub fn plan(member: &Member, takes_all: bool) -> Result<Self> {
-        let (root, me, view) = (member.root, &member.place.name, member.view()?);
+        let root = member.root;
+        let me = &member.place.name;
+        let view = member.view()?;
         if let Some(old) = peers::all(root)
             .iter()
             .find(|peer| peer.keys.is_none() && view.hears(&peer.name))
@@ -101,7 +103,8 @@ impl Evacuation {
             .transpose()?;
         nodes.master = heir.clone().unwrap_or(nodes.master);
 
-        let (mut trips, mut plan) = (Vec::new(), Outcome::default());
+        let mut trips = Vec::new();
+        let mut plan = Outcome::default();
         let (guests, strays) = own_guests(member)?;
         for id in strays {
             plan.left.push(format!(
@@ -109,7 +112,8 @@ impl Evacuation {
             ));
         }
         for guest in guests.iter().filter(|guest| takes_all || guest.is_running) {
-            let (id, migration) = (guest.id, guest.inspect(member)?);
+            let id = guest.id;
+            let migration = guest.inspect(member)?;
             let target = if migration.obstacles.is_empty() {
                 choose_target(member, &mut nodes, guest, &migration)?
             } else {
@@ -208,22 +212,22 @@ impl OwnGuest {
 
 /// This node's guests, the gateway first and then the largest; and those that run here without being its own.
 fn own_guests(member: &Member) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
-    let (root, me) = (member.root, &member.place.name);
+    let root = member.root;
+    let me = &member.place.name;
     let resumed = root.json::<Trip>(UNDER_WAY).map(|trip| trip.id);
-    let (mut guests, mut strays) = (Vec::new(), BTreeSet::new());
+    let mut guests = Vec::new();
+    let mut strays = BTreeSet::new();
     for kind in Kind::ALL {
-        let (running, owned) = (
-            own::running(member.system, kind)?,
-            config::owned_of(root, me, kind)?,
-        );
+        let running = own::running(member.system, kind)?;
+        let owned = config::owned_of(root, me, kind)?;
         strays.extend(
             running
                 .difference(&owned)
                 .filter(|id| resumed != Some(**id)),
         );
         for id in owned {
-            let (config, is_resumed) =
-                (Config::read(root, &kind.file(me, id))?, resumed == Some(id));
+            let config = Config::read(root, &kind.file(me, id))?;
+            let is_resumed = resumed == Some(id);
             guests.push(OwnGuest {
                 id,
                 config,
@@ -250,7 +254,8 @@ fn choose_target(
     } else {
         0
     };
-    let (mut candidates, mut reasons) = (nodes.clone(), Vec::new());
+    let mut candidates = nodes.clone();
+    let mut reasons = Vec::new();
     loop {
         let to = match candidates.choose(guest.id, memory) {
             Ok(to) => to,
@@ -365,7 +370,9 @@ pub fn shutdown(kind: Kind, id: u32) -> Command {
 
 /// Migrates a guest of this node. One that ran runs afterwards: here again, if it could not go.
 pub fn send(member: &Member, trip: &Trip) -> Result<()> {
-    let (root, runner, Trip { id, kind, to }) = (member.root, member.system.runner, trip);
+    let root = member.root;
+    let runner = member.system.runner;
+    let Trip { id, kind, to } = trip;
     resume(member)?;
     if root.has(&kind.file(to, *id)) {
         return Ok(());
@@ -414,16 +421,14 @@ pub fn send(member: &Member, trip: &Trip) -> Result<()> {
 
 /// Restores or starts a guest on this node.
 pub fn receive(member: &Member, arrival: &Arrival) -> Result<()> {
-    let (
-        system,
-        me,
-        Arrival {
-            id,
-            kind,
-            archive,
-            starts,
-        },
-    ) = (member.system, &member.place.name, arrival);
+    let system = member.system;
+    let me = &member.place.name;
+    let Arrival {
+        id,
+        kind,
+        archive,
+        starts,
+    } = arrival;
     if let Some(archive) = archive
         .as_ref()
         .filter(|_| config::owner(member.root, *id).is_none())

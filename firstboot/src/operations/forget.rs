@@ -90,7 +90,9 @@ pub(super) fn departed(member: &Member, farewell: Farewell) -> Result<Outcome> {
 
 /// Finishes what was cut short. A silent node that still has its place is judged anew.
 pub(super) fn resume(member: &Member) -> Result<Outcome> {
-    let (root, _turn, mut done) = (member.root, turn(member)?, Outcome::default());
+    let root = member.root;
+    let _turn = turn(member)?;
+    let mut done = Outcome::default();
     for file in root
         .names(&records())
         .iter()
@@ -119,11 +121,11 @@ pub(super) fn run(
     farewell: Farewell,
     has_left: bool,
 ) -> Result<Outcome> {
-    let (root, name, address) = (member.root, &entry.place.name, entry.place.address);
-    let (file, folder) = (
-        format!("{}/{name}", records()),
-        format!("/etc/pve/nodes/{name}"),
-    );
+    let root = member.root;
+    let name = &entry.place.name;
+    let address = entry.place.address;
+    let file = format!("{}/{name}", records());
+    let folder = format!("/etc/pve/nodes/{name}");
     member.until("a quorum", SETTLE, || member.quorum())?;
     let joined_with = store::key_of(root, entry.machine)?.map(|key| Keys {
         root: key,
@@ -212,7 +214,9 @@ pub(super) fn forget_keys(member: &Member, file: &str, keys: &Keys) -> Result<()
 
 /// Cleans what a node leaves behind, and returns what it does not clean.
 fn clean(member: &Member, entry: &Entry, folder: &str) -> Result<Vec<String>> {
-    let (root, name, mut left) = (member.root, &entry.place.name, Vec::new());
+    let root = member.root;
+    let name = &entry.place.name;
+    let mut left = Vec::new();
     let kept = format!("{FOLDER}/removed/{name}");
     for kind in Kind::ALL.map(Kind::folder) {
         for file in root.names(&format!("{folder}/{kind}")) {

@@ -33,7 +33,8 @@ struct Others {
 
 impl Others {
     fn of(me: &str, peers: &[peers::Peer], servers: &[Usage]) -> Self {
-        let (mut others, mut can_take_chunks) = (Self::default(), false);
+        let mut others = Self::default();
+        let mut can_take_chunks = false;
         for peer in peers.iter().filter(|peer| peer.name != me) {
             let Some(server) = servers.iter().find(|server| server.address == peer.address) else {
                 continue;
@@ -106,7 +107,9 @@ pub fn ensure_copied(member: &Member) -> Result<bool> {
 
 /// Waits until no chunk depends on this node's draining disks, and returns whether any did.
 fn wait_for_copies(member: &Member, server: &Server, others: &Others) -> Result<bool> {
-    let (mut last, mut changed, mut repeats) = (None, clock::monotonic(), 0);
+    let mut last = None;
+    let mut changed = clock::monotonic();
+    let mut repeats = 0;
     let mut told = None;
     loop {
         member.system.runner.sleep(LOOK)?;
@@ -158,7 +161,8 @@ fn dependent_chunks(member: &Member, server: &Server, unreliable: usize) -> Opti
     let (own, _) = drain::servers(member, server).ok()?;
     own.filter(|own| own.size == 0)?;
 
-    let (regular, all) = (server.matrix(false).ok()?, server.matrix(true).ok()?);
+    let regular = server.matrix(false).ok()?;
+    let all = server.matrix(true).ok()?;
     let dependent = |copies| {
         regular
             .with_at_most(copies)
@@ -201,7 +205,8 @@ mod tests {
 
     /// The other nodes `b`, `c`, ... by words, as `a` judges them.
     fn others(nodes: &[&str]) -> Others {
-        let (mut peers, mut servers) = (Vec::new(), Vec::new());
+        let mut peers = Vec::new();
+        let mut servers = Vec::new();
         for (name, words) in (b'a'..).zip([""].iter().chain(nodes)) {
             let address = [10, 254, 1, name].into();
             let in_maintenance = words.contains("maintenance");

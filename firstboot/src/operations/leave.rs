@@ -20,7 +20,9 @@ use crate::state::pause::LEFT;
 
 /// Leaves, and switches the machine off unless it `stays`.
 pub fn run(member: &Member, mail: Option<String>, stays: bool, manner: Manner) -> Result<Outcome> {
-    let (root, name, _lock) = (member.root, &member.place.name, member.lock()?);
+    let root = member.root;
+    let name = &member.place.name;
+    let _lock = member.lock()?;
     let end = if stays {
         "runs on alone"
     } else {
@@ -36,7 +38,8 @@ pub fn run(member: &Member, mail: Option<String>, stays: bool, manner: Manner) -
                 "the nodes that stay would have no majority: first switch on or remove {silent}"
             )));
         }
-        let (evacuation, chunks) = (Evacuation::plan(member, true)?, drain::plan(member)?);
+        let evacuation = Evacuation::plan(member, true)?;
+        let chunks = drain::plan(member)?;
         let mut plan = evacuation.plan.clone();
         plan.add(chunks.clone());
         plan.add(last);
@@ -77,7 +80,8 @@ pub fn run(member: &Member, mail: Option<String>, stays: bool, manner: Manner) -
 
 /// Ends all that votes, has the Master forget this node, and gives it an empty database.
 fn depart(member: &Member, farewell: &Farewell) -> Result<Outcome> {
-    let (root, system) = (member.root, member.system);
+    let root = member.root;
+    let system = member.system;
     system
         .runner
         .run(&Command::new("update-rc.d").args([keepalived::service::SERVICE, "disable"]))?;

@@ -91,9 +91,12 @@ pub fn on(member: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcom
 
 /// Ends it, and calls a `cias leave` off that was cut short. The guests come back, but for the gateway.
 pub fn off(member: &Member, node: Option<&str>) -> Result<Outcome> {
-    let (root, _lock, members) = (member.root, member.lock()?, member.members()?);
+    let root = member.root;
+    let _lock = member.lock()?;
+    let members = member.members()?;
     let name = peers::find(root, node.unwrap_or(&member.place.name))?.name;
-    let (file, mut done) = (peers::maintenance(&name), Outcome::default());
+    let file = peers::maintenance(&name);
+    let mut done = Outcome::default();
     if name == member.place.name && root.has(DRAINING) {
         last_copies::end_drain(member)?;
     }

@@ -202,7 +202,8 @@ impl Inspection<'_> {
 
     /// Every image with the guest's number on this node's local directories. A migration copies them all, used or not.
     fn local_images(&mut self) -> BTreeMap<String, String> {
-        let (mut images, mut holders) = (BTreeMap::new(), BTreeSet::new());
+        let mut images = BTreeMap::new();
+        let mut holders = BTreeSet::new();
         for (storage_name, storage) in &self.storages {
             let is_usable = !is_set(storage, "disable") && is_available_on(storage, self.me);
             let is_local = Location::of(storage) == Location::Local;
@@ -337,7 +338,8 @@ fn has_backing_file(image: &Path) -> bool {
 
 /// The size of a file, or of all files below a directory. Links are not followed.
 fn size_of(path: &Path) -> u64 {
-    let (mut pending, mut bytes) = (vec![path.to_owned()], 0);
+    let mut pending = vec![path.to_owned()];
+    let mut bytes = 0;
     while let Some(path) = pending.pop() {
         let Ok(metadata) = path.symlink_metadata() else {
             continue;

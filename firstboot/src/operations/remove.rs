@@ -91,7 +91,9 @@ fn plan(member: &Member, name: &str) -> Result<Outcome> {
 
 /// On the Master: removes a node that is off.
 pub(super) fn dead(member: &Member, name: &str) -> Result<Outcome> {
-    let (root, _turn, entry) = (member.root, forget::turn(member)?, entry(member, name)?);
+    let root = member.root;
+    let _turn = forget::turn(member)?;
+    let entry = entry(member, name)?;
     let is_retired = entry.state == State::Retired;
     // Guests may take hours to move, so this is asked before each step that cannot be undone.
     let require_silence = || {

@@ -43,7 +43,8 @@ pub fn run(member: &Member, name: &str, manner: Manner) -> Result<Outcome> {
     let _lock = member.lock()?;
     member.members()?;
     let copy = find(member, name)?;
-    let (id, keeper) = (copy.id, peers::find(member.root, &copy.node)?);
+    let id = copy.id;
+    let keeper = peers::find(member.root, &copy.node)?;
     let owner = present_owner(member, &copy)?;
     let mut plan: Outcome = member.order(&keeper, Order::Revert(Step::Check(copy.name.clone())))?;
 
@@ -90,7 +91,8 @@ fn find(member: &Member, name: &str) -> Result<SetAsideCopy> {
 
 /// The node that has the guest now, if any. Refuses if the guest must not be touched.
 fn present_owner(member: &Member, copy: &SetAsideCopy) -> Result<Option<String>> {
-    let (root, id) = (member.root, copy.id);
+    let root = member.root;
+    let id = copy.id;
     if moves::open(root).iter().any(|each| each.id == id) {
         return Err(Class::TryLater.error(format!("guest {id} is being moved just now")));
     }
@@ -98,10 +100,8 @@ fn present_owner(member: &Member, copy: &SetAsideCopy) -> Result<Option<String>>
         return Ok(None);
     };
 
-    let (present, kept) = (
-        Config::read(root, &kind.file(&owner, id))?,
-        copy.guest(root)?,
-    );
+    let present = Config::read(root, &kind.file(&owner, id))?;
+    let kept = copy.guest(root)?;
     if !archive::is_same_guest(&present, &kept) {
         return Err(refused(format!(
             "another guest has the number {id} now: found {}, wanted {}",
@@ -148,11 +148,13 @@ fn check(member: &Member, copy: &SetAsideCopy) -> Result<Outcome> {
 }
 
 fn set_present_copy_aside(member: &Member, id: u32) -> Result<Outcome> {
-    let (root, me) = (member.root, &member.place.name);
+    let root = member.root;
+    let me = &member.place.name;
     let Some((_, kind)) = config::find(root, id).filter(|(owner, _)| owner == me) else {
         return Err(Class::TryLater.error(format!("guest {id} has left this node just now")));
     };
-    let (file, aside) = (kind.file(me, id), config::aside_of(kind, me, id));
+    let file = kind.file(me, id);
+    let aside = config::aside_of(kind, me, id);
     if root.has(&aside) {
         return Err(Class::TryLater.error(format!(
             "an earlier copy is not set aside yet: {aside} exists"
@@ -174,7 +176,9 @@ fn set_present_copy_aside(member: &Member, id: u32) -> Result<Outcome> {
 }
 
 fn reinstate(member: &Member, copy: &SetAsideCopy) -> Result<Outcome> {
-    let (root, me, id) = (member.root, &member.place.name, copy.id);
+    let root = member.root;
+    let me = &member.place.name;
+    let id = copy.id;
     let lock = set_aside::lock(root)?;
     copy.reinstate(root)?;
     drop(lock);

@@ -65,7 +65,9 @@ pub fn former_keys(root: &Sysroot) -> Vec<String> {
 
 /// Rotates, and writes the site file for new media to `out`.
 pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
-    let (root, _lock, members) = (member.root, member.lock()?, member.members()?);
+    let root = member.root;
+    let _lock = member.lock()?;
+    let members = member.members()?;
     // Another node may have rotated since.
     let begun = root
         .json::<Keys>(UNDER_WAY)
@@ -198,12 +200,10 @@ fn draw(member: &Member) -> Result<Keys> {
     files::remove_folder(&folder)?;
     files::make_folder(&folder, 0o700)?;
     for name in ["join_key", "enrol_host_key"] {
-        let (file, options) = (
-            folder.join(name),
-            [
-                "-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", "", "-C", name, "-f",
-            ],
-        );
+        let file = folder.join(name);
+        let options = [
+            "-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", "", "-C", name, "-f",
+        ];
         member.system.runner.run(
             &Command::new("ssh-keygen")
                 .args(options)

@@ -49,7 +49,9 @@ fn replace_keys(system: &System) -> Result<()> {
             .display()
             .to_string()
     };
-    let (private, public, csrf) = (scratch("private"), scratch("public"), scratch("csrf"));
+    let private = scratch("private");
+    let public = scratch("public");
+    let csrf = scratch("csrf");
     for key in [&private, &csrf] {
         system
             .runner
@@ -98,7 +100,8 @@ mod tests {
         let tree = Tree::from_text(
             "/etc/pve/local -> nodes/a\n/etc/pve/pve-www.key = old\n/etc/pve/ticket = PVE:root@pam\n",
         );
-        let (host, log) = (Host::new(|_| ()), Log::silent());
+        let host = Host::new(|_| ());
+        let log = Log::silent();
         let system = System {
             root: tree.root(),
             runner: &host,

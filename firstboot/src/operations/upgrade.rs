@@ -45,7 +45,9 @@ pub(super) struct Versions {
 /// Installs the package at `path`; without one, takes the last upgrade back.
 pub fn run(member: &Member, path: Option<&Path>, manner: Manner) -> Result<Outcome> {
     let (new, package) = path.map(|path| read(member, path)).transpose()?.unzip();
-    let (_lock, members, mut plan) = (member.lock()?, member.members()?, Outcome::default());
+    let _lock = member.lock()?;
+    let members = member.members()?;
+    let mut plan = Outcome::default();
     let mut due = Vec::new();
     for peer in &members {
         let Versions { installed, before } = member.order(peer, Order::Version)?;
@@ -67,10 +69,8 @@ pub fn run(member: &Member, path: Option<&Path>, manner: Manner) -> Result<Outco
         files::write_shared(&member.root.path(LAST), checksum(package))?;
         disk::sync(member.root)?;
     }
-    let (text, mut done) = (
-        package.map(|package| STANDARD.encode(package)),
-        Outcome::default(),
-    );
+    let text = package.map(|package| STANDARD.encode(package));
+    let mut done = Outcome::default();
     for peer in due {
         member.say(&format!("{} installs", peer.name));
         let version = member
@@ -139,7 +139,8 @@ fn record(member: &Member) -> String {
 
 /// This node's versions.
 pub(super) fn version(member: &Member) -> Versions {
-    let (root, last) = (member.root, member.root.attribute(LAST));
+    let root = member.root;
+    let last = member.root.attribute(LAST);
     let is_last = |file: &&str| {
         std::fs::read(root.path(file)).is_ok_and(|package| Some(checksum(&package)) == last)
     };
@@ -227,7 +228,8 @@ fn dpkg(member: &Member, file: &str) -> Result<()> {
 
 /// Makes [`PREVIOUS`] from the installed files: the vendor's installer keeps no package.
 fn repack(member: &Member) -> Result<()> {
-    let (root, info) = (member.root, format!("/var/lib/dpkg/info/{PACKAGE}"));
+    let root = member.root;
+    let info = format!("/var/lib/dpkg/info/{PACKAGE}");
     let tree = root.path("/var/lib/cias/repack");
     files::remove_folder(&tree)?;
     files::make_folder(&tree.join("DEBIAN"), 0o755)?;
@@ -236,7 +238,8 @@ fn repack(member: &Member) -> Result<()> {
         .lines()
         .filter(|path| *path != "/.")
     {
-        let (from, to) = (root.path(path), tree.join(path.trim_start_matches('/')));
+        let from = root.path(path);
+        let to = tree.join(path.trim_start_matches('/'));
         files::make_folder(to.parent().unwrap_or(&tree), 0o755)?;
         match std::fs::read_link(&from) {
             _ if from.is_dir() => files::make_folder(&to, 0o755)?,

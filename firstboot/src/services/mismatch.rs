@@ -60,7 +60,8 @@ impl ComparePackages {
     /// What is to be done, and the warnings.
     fn plan(&self, system: &System) -> Result<(Vec<Action>, Vec<String>)> {
         let root = &system.root;
-        let (mut actions, mut warnings) = (Vec::new(), Vec::from_iter(mismatch::explanation(root)));
+        let mut actions = Vec::new();
+        let mut warnings = Vec::from_iter(mismatch::explanation(root));
 
         let mut current = mismatch::read(root);
         if mismatch::excludes_failover(root) {

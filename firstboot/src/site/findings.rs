@@ -251,7 +251,8 @@ impl Findings {
 
     /// Returns everything in the order of the file.
     pub(super) fn finish(self) -> Judged {
-        let (mut findings, mut warnings) = (self.list.into_inner(), self.warnings.into_inner());
+        let mut findings = self.list.into_inner();
+        let mut warnings = self.warnings.into_inner();
         findings.sort_by_key(|finding| (finding.line, finding.column));
         warnings.sort_by_key(|(place, _)| *place);
         let warnings = warnings.into_iter().map(|(_, line)| line).collect();

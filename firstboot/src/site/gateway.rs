@@ -113,10 +113,8 @@ pub(super) fn read(section: &Section, net: &Net) -> Option<Gateway> {
         .or(net.wan_address.map(|wan| wan.network.mask()));
     let gateway = section.text("gateway", judge::address).or(net.wan_gateway);
     let isolated = section.flag("isolated").unwrap_or(false);
-    let (url, sha256) = (
-        section.shown_text("url", Show::Nothing, judge::url),
-        section.text("sha256", sum),
-    );
+    let url = section.shown_text("url", Show::Nothing, judge::url);
+    let sha256 = section.text("sha256", sum);
     section.finish();
     if vm_addresses.len() > INDEXES {
         section.note(

@@ -129,7 +129,8 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
         - line[value..]
             .trim_start_matches([' ', '\t', '[', '{'])
             .len();
-    let (at, value) = (start + value, statement[value..].trim_end());
+    let at = start + value;
+    let value = statement[value..].trim_end();
     if line[at - start..].is_empty() {
         cause(at, "no value", LINE)
     } else if FLAGS.contains(&value.to_lowercase().as_str()) {

@@ -230,7 +230,8 @@ mod tests {
                 }) as Box<dyn Step>
             })
             .collect();
-        let (log, runner) = (Log::to_file(&root.path("log")).unwrap(), Fake::default());
+        let log = Log::to_file(&root.path("log")).unwrap();
+        let runner = Fake::default();
         let system = System {
             root: root.clone(),
             runner: &runner,

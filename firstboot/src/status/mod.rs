@@ -406,10 +406,8 @@ pub(crate) fn at_work(root: &Sysroot) -> bool {
     let Ok(lock) = std::fs::metadata(root.path(journal::LOCK)) else {
         return false;
     };
-    let (major, minor) = (
-        nix::sys::stat::major(lock.dev()),
-        nix::sys::stat::minor(lock.dev()),
-    );
+    let major = nix::sys::stat::major(lock.dev());
+    let minor = nix::sys::stat::minor(lock.dev());
     let wanted = format!("{major:02x}:{minor:02x}:{}", lock.ino());
     let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
     locks

@@ -209,10 +209,8 @@ fn the_status_and_the_final_message_show_the_addresses_in_the_wan() {
         ..journal_of(Progress::Done, Some(Progress::Done))
     };
 
-    let (runner, log) = (
-        crate::host::runner::Host::unchecked(|_| ()),
-        crate::host::log::Log::to_file(&root.path("/log")).unwrap(),
-    );
+    let runner = crate::host::runner::Host::unchecked(|_| ());
+    let log = crate::host::log::Log::to_file(&root.path("/log")).unwrap();
     let system = crate::host::system::System {
         root: root.clone(),
         runner: &runner,

@@ -268,10 +268,8 @@ impl Votes {
                  heard,
                  votes,
              }| {
-                let (heard, votes) = (
-                    if heard { "answers" } else { "is silent" },
-                    if votes { "a" } else { "no" },
-                );
+                let heard = if heard { "answers" } else { "is silent" };
+                let votes = if votes { "a" } else { "no" };
                 format!("votes: the witness at {address} {heard}, and has {votes} vote")
             },
         ));

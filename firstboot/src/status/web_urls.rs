@@ -74,11 +74,9 @@ mod tests {
     #[test]
     fn each_address_once_and_what_is_not_known_left_out() {
         let site = example_site();
-        let (founder, vip, own) = (
-            [10, 254, 0, 1].into(),
-            [10, 254, 0, 254].into(),
-            [10, 254, 1, 1].into(),
-        );
+        let founder = [10, 254, 0, 1].into();
+        let vip = [10, 254, 0, 254].into();
+        let own = [10, 254, 1, 1].into();
         for (site, role, own, wanted) in [
             (Some(&site), None, None, vec![founder, vip]),
             (Some(&site), Some(vip), Some(founder), vec![founder, vip]),

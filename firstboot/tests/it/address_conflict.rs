@@ -55,7 +55,8 @@ fn an_elected_founder_does_not_take_an_address_that_is_answered() {
 #[test]
 fn a_founder_whose_address_is_answered_takes_it_down_and_stops() {
     let Some(mut wire) = Wire::new() else { return };
-    let (other, _gateway) = (holder(&mut wire), gateway(&mut wire));
+    let other = holder(&mut wire);
+    let _gateway = gateway(&mut wire);
     let mut server = pinned(&mut wire);
     assert_eq!(server.cias(&["run"]), 5);
     let said = server.node.read("stderr");

@@ -56,7 +56,8 @@ fn fstab(machine: &Machine) -> String {
 #[test]
 fn blank_disks_are_formatted_and_mounted_and_foreign_ones_stay_as_they_are() {
     needs_root!();
-    let (mut machine, site) = (node(), site_with(""));
+    let mut machine = node();
+    let site = site_with("");
     machine.add("eda", GIB, |_| ());
     machine.add("edb", GIB, |file| put_signature(file, "xfs"));
     machine.add("edc", 2 * GIB, |_| ());
@@ -102,7 +103,8 @@ fn blank_disks_are_formatted_and_mounted_and_foreign_ones_stay_as_they_are() {
 #[test]
 fn a_second_boot_changes_nothing_and_one_without_the_mounts_only_mounts() {
     needs_root!();
-    let (mut machine, site) = (node(), site_with("[disks]\nwipe = \"all\"\n"));
+    let mut machine = node();
+    let site = site_with("[disks]\nwipe = \"all\"\n");
     machine.add("eda", GIB, |file| put_signature(file, "lvm_free"));
     machine.add("edb", GIB, |_| ());
     boot(&machine, &site);
@@ -131,7 +133,8 @@ fn a_second_boot_changes_nothing_and_one_without_the_mounts_only_mounts() {
 #[test]
 fn a_disk_of_another_site_is_refused_and_one_of_the_same_site_is_used() {
     needs_root!();
-    let (mut machine, site) = (node(), site_with(""));
+    let mut machine = node();
+    let site = site_with("");
     machine.add("eda", GIB, |_| ());
     boot(&machine, &site);
     fs::write(machine.root().join("data/disk1/kept"), "data").unwrap();
@@ -163,7 +166,8 @@ fn a_disk_of_another_site_is_refused_and_one_of_the_same_site_is_used() {
 fn a_disk_with_an_installed_system_is_never_a_data_disk() {
     needs_root!();
     for (name, kept) in [("cias-installed-ffff", true), ("vmlinuz", false)] {
-        let (mut machine, site) = (node(), site_with("[disks]\nwipe = \"all\"\n"));
+        let mut machine = node();
+        let site = site_with("[disks]\nwipe = \"all\"\n");
         machine.add("eda", GIB, |_| ());
         let device = machine.device("eda").to_owned();
         let folder = machine.root().join("prepare");
@@ -200,7 +204,8 @@ fn a_disk_with_an_installed_system_is_never_a_data_disk() {
 #[test]
 fn a_disk_whose_partition_carries_an_iso_image_or_cannot_be_read_is_never_a_data_disk() {
     needs_root!();
-    let (mut machine, site) = (node(), site_with("[disks]\nwipe = \"all\"\n"));
+    let mut machine = node();
+    let site = site_with("[disks]\nwipe = \"all\"\n");
     machine.add("eda", GIB, |file| {
         put_table(file, PARTITION);
         put(file, (1 << 20) + 32769, b"CD001");
@@ -259,16 +264,15 @@ fn a_name_that_comes_to_mean_another_disk_is_not_formatted() {
     needs_root!();
     // Before the disk is opened, and between the wipe, which works on what was opened, and mkfs.
     for call in ["udevadm settle", "blockdev --rereadpt"] {
-        let (mut machine, site) = (node(), site_with(""));
+        let mut machine = node();
+        let site = site_with("");
         machine.add("eda", GIB, |_| ());
         machine.add("edb", GIB, |file| {
             put(file, 600 << 20, b"data in its middle")
         });
         let before = machine.fingerprint("edb");
-        let (name, other) = (
-            machine.root().join("dev/eda"),
-            machine.device("edb").to_owned(),
-        );
+        let name = machine.root().join("dev/eda");
+        let other = machine.device("edb").to_owned();
         let warnings = format_while(&machine, &site, call, move || {
             fs::remove_file(&name).unwrap();
             std::os::unix::fs::symlink(&other, &name).unwrap();
@@ -286,7 +290,8 @@ fn a_name_that_comes_to_mean_another_disk_is_not_formatted() {
 fn a_disk_that_is_written_to_after_the_look_is_not_formatted() {
     needs_root!();
     for call in ["udevadm settle", "blockdev --rereadpt"] {
-        let (mut machine, site) = (node(), site_with(""));
+        let mut machine = node();
+        let site = site_with("");
         machine.add("eda", GIB, |_| ());
         let device = machine.device("eda").to_owned();
         let warnings = format_while(&machine, &site, call, move || {
@@ -311,7 +316,8 @@ fn a_disk_that_is_written_to_after_the_look_is_not_formatted() {
 #[test]
 fn a_half_made_file_system_that_is_refused_for_a_moment_is_formatted_later() {
     needs_root!();
-    let (mut machine, site) = (node(), site_with(""));
+    let mut machine = node();
+    let site = site_with("");
     machine.add("eda", GIB, |_| ());
     machine
         .answers
@@ -338,7 +344,8 @@ fn a_half_made_file_system_that_is_refused_for_a_moment_is_formatted_later() {
 #[test]
 fn a_disk_that_cannot_be_formatted_is_a_warning_and_is_tried_again_at_the_next_boot() {
     needs_root!();
-    let (mut machine, site) = (node(), site_with(""));
+    let mut machine = node();
+    let site = site_with("");
     machine.add("eda", GIB, |_| ());
     machine.add("edb", GIB, |_| ());
     machine.answers.push((
@@ -369,7 +376,8 @@ fn a_disk_that_cannot_be_formatted_is_a_warning_and_is_tried_again_at_the_next_b
 #[test]
 fn after_an_interruption_nothing_is_written_any_more_and_the_next_run_goes_on() {
     needs_root!();
-    let (mut machine, site) = (node(), site_with("[disks]\nwipe = \"all\"\n"));
+    let mut machine = node();
+    let site = site_with("[disks]\nwipe = \"all\"\n");
     machine.add("eda", GIB, |file| put_signature(file, "xfs"));
     let before = machine.fingerprint("eda");
     for (command, written) in [("udevadm", false), ("mkfs.ext3", true), ("mount ", true)] {
@@ -393,7 +401,8 @@ fn after_an_interruption_nothing_is_written_any_more_and_the_next_run_goes_on() 
 #[test]
 fn a_disk_that_cannot_be_mounted_is_a_warning() {
     needs_root!();
-    let (mut machine, site) = (node(), site_with(""));
+    let mut machine = node();
+    let site = site_with("");
     machine.add("eda", GIB, |_| ());
     machine
         .answers
@@ -409,7 +418,8 @@ fn a_disk_that_cannot_be_mounted_is_a_warning() {
 #[test]
 fn all_disks_are_formatted_at_the_same_time() {
     needs_root!();
-    let (mut machine, site) = (node(), site_with(""));
+    let mut machine = node();
+    let site = site_with("");
     for name in ["eda", "edb", "edc"] {
         machine.add(name, GIB, |_| ());
     }

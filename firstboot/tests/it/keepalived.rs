@@ -172,7 +172,8 @@ impl Machine {
 
     fn has_addresses(&mut self) -> bool {
         let all = self.sees("ip -o -4 addr show dev vmbr0");
-        let (vip, wan) = (all.contains(VIP), all.contains("192.168.56.101/24"));
+        let vip = all.contains(VIP);
+        let wan = all.contains("192.168.56.101/24");
         vip && wan
     }
 

@@ -63,7 +63,9 @@ fn a_new_main_board_gives_the_node_new_ports_at_each_boot_and_all_else_stays() {
 
 #[test]
 fn a_disk_in_another_server_brings_no_name_along() {
-    let (shared, other, larger) = ("C91S000", "is another machine's", Some("419430400"));
+    let shared = "C91S000";
+    let other = "is another machine's";
+    let larger = Some("419430400");
     for (what, site, serial, next, size, wanted) in [
         (
             "another server",
@@ -160,7 +162,8 @@ fn a_refused_node_goes_on_as_it_was_once_the_reason_is_gone() {
         let node = Node::new("fresh-node", MAC);
         node.wants(0, &["run"]);
         let place = || node.read_json("var/lib/cias/journal.json")["place"].clone();
-        let (network, settled) = (node.read("etc/network/interfaces"), place());
+        let network = node.read("etc/network/interfaces");
+        let settled = place();
         change(&node);
         for _ in 0..2 {
             node.wants(5, args);

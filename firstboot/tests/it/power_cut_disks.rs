@@ -220,7 +220,9 @@ fn server() -> Machine {
 
 /// Chooses and clears the disk; nothing if this build is installed already.
 fn clear(machine: &Machine) -> Option<Turn> {
-    let (system, source, options) = (machine.system(), machine.source(), options(machine));
+    let system = machine.system();
+    let source = machine.source();
+    let options = options(machine);
     // A power cut leaves nothing open; a killed process does, for a moment.
     let end = Instant::now() + Duration::from_secs(30);
     loop {
@@ -395,10 +397,8 @@ fn an_installation_ends_up_the_same_wherever_the_power_goes() {
 #[test]
 fn the_answers_go_also_when_the_installer_fails_or_cannot_be_started() {
     let folder = tempfile::tempdir().unwrap();
-    let (program, answers) = (
-        folder.path().join("proxinstall"),
-        folder.path().join("answers.json"),
-    );
+    let program = folder.path().join("proxinstall");
+    let answers = folder.path().join("answers.json");
     let console = Console::open(folder.path(), "");
     fs::write(&answers, "secret").unwrap();
     let error = unattended::run_installer(&console, &program, &answers).unwrap_err();

@@ -204,7 +204,9 @@ fn a_server_without_a_network_port_is_refused_before_anything_is_written() {
     machine.add("eda", 4 * GIB, |_| ());
     let decision = installer::decide(&machine).unwrap();
     let before = machine.fingerprints();
-    let (system, source, options) = (machine.system(), machine.source(), options(&machine));
+    let system = machine.system();
+    let source = machine.source();
+    let options = options(&machine);
     let mut console = cias_firstboot::host::console::Console::open(machine.root(), "");
     let taken_out = Nic {
         unused: Some("network.ports.except has driver e1000".into()),
@@ -340,7 +342,8 @@ fn a_disk_that_another_process_writes_to_is_refused_and_one_that_it_reads_is_not
     ] {
         // Its own child is the one that counts: what we start ourselves does not.
         let script = format!("sh -c 'exec 3{how}{device}; echo $$; read line'; true");
-        let (input, output) = (Stdio::piped(), Stdio::piped());
+        let input = Stdio::piped();
+        let output = Stdio::piped();
         let mut other = Command::new("sh")
             .args(["-c", &script])
             .stdin(input)

@@ -26,7 +26,9 @@ const LIMIT: Duration = Duration::from_mins(2);
 fn shown(machine: Machine, disk: &str) -> String {
     let (tell, hear) = mpsc::channel();
     let looking = thread::spawn(move || {
-        let (system, source, options) = (machine.system(), machine.source(), options(&machine));
+        let system = machine.system();
+        let source = machine.source();
+        let options = options(&machine);
         let decision = cias_firstboot::install::preinstall::decide(
             &system,
             &source,

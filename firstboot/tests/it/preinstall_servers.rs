@@ -157,7 +157,8 @@ impl Server {
     }
 
     fn decide(&self) -> Result<Decision> {
-        let (root, log) = (Sysroot::new(self.tree.path()), Log::silent());
+        let root = Sysroot::new(self.tree.path());
+        let log = Log::silent();
         let system = System {
             root: root.clone(),
             runner: self,

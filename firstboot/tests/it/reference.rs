@@ -127,7 +127,8 @@ fn walk(headers: &str, path: &str, rows: &mut Vec<(String, Vec<(String, String)>
 fn the_reference_names_every_key_that_the_reader_knows() {
     let mut tables = Vec::new();
     walk("", "", &mut tables);
-    let (defaults, mut meanings) = (defaults(), meanings());
+    let defaults = defaults();
+    let mut meanings = meanings();
     let mut text = HEAD.to_owned();
     for (path, rows) in tables
         .iter()

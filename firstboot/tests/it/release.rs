@@ -40,7 +40,9 @@ fn it_is_small_and_needs_no_loader() {
             .rev()
             .fold(0, |sum, byte| sum << 8 | usize::from(*byte))
     };
-    let (start, size, count) = (number(32, 8), number(54, 2), number(56, 2));
+    let start = number(32, 8);
+    let size = number(54, 2);
+    let count = number(56, 2);
     for index in 0..count {
         let kind = u32::try_from(number(start + index * size, 4)).unwrap();
         assert!(

@@ -57,7 +57,8 @@ pub fn left_by_the_release(name: &str) -> Node {
 fn lay_over(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         if from.is_symlink() {
             symlink(fs::read_link(from).unwrap(), to).unwrap();
         } else if from.is_dir() {
@@ -174,7 +175,8 @@ fn a_server_that_the_release_installed_is_not_installed_again() {
 fn frames_of_the_release_are_understood_and_sent_as_they_were() {
     let codec = Codec::new(&"5a".repeat(32)).unwrap();
     let machine = |(_, macs): (&str, [&str; 2])| MachineId::of(&macs.map(str::to_owned)).unwrap();
-    let (founder, node) = (machine(FOUNDER), machine(NODE));
+    let founder = machine(FOUNDER);
+    let node = machine(NODE);
     assert_eq!(
         [founder, node].map(|id| id.to_string()),
         [FOUNDER.0, NODE.0]

@@ -112,7 +112,8 @@ fn a_server_becomes_the_founder_in_the_order_that_its_database_needs() {
 #[test]
 fn the_file_of_roots_keys_stays_as_it_was_written() {
     let theirs = "# Anna\n\nssh-rsa AAAAone anna\n# ---\nssh-rsa AAAAold root@byhand\n# ---\n";
-    let (own, shared) = ("root/.ssh/authorized_keys", "etc/pve/priv/authorized_keys");
+    let own = "root/.ssh/authorized_keys";
+    let shared = "etc/pve/priv/authorized_keys";
     for is_in_the_cluster in [true, false] {
         let node = by_hand(PIN);
         if is_in_the_cluster {

@@ -301,7 +301,8 @@ fn every_site_is_listed_once_and_no_file_is_left_over() {
 
 #[test]
 fn each_bad_site_shows_something_of_its_own() {
-    let (text, mut seen) = (read("bad.txt"), BTreeMap::new());
+    let text = read("bad.txt");
+    let mut seen = BTreeMap::new();
     for (case, place) in bad(&text) {
         if let Some(other) = seen.insert(text[place].to_owned(), case.name.clone()) {
             panic!("{} and {other} give the same findings", case.name);

@@ -175,10 +175,8 @@ fn said(path: &Path) -> (bool, String) {
 #[test]
 fn a_secret_in_the_wrong_place_or_form_is_never_shown() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, beside) = (
-        folder.path().join("site.toml"),
-        folder.path().join("secrets.toml"),
-    );
+    let path = folder.path().join("site.toml");
+    let beside = folder.path().join("secrets.toml");
     let one = [main_lines(), secrets()].concat();
     let mut two = main_lines();
     two.push(("site".into(), "secrets_file = \"secrets.toml\"".into()));

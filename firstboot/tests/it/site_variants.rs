@@ -176,7 +176,8 @@ fn a_site_is_the_same_however_it_was_saved_or_the_cause_is_named() {
         (0..SERVERS).map(|number| format!("\n[[nodes.machine]]\nserial = \"LARGE{number}\"\n"));
     let large = fixture("good/everything.toml")
         .replace("\n[role]", &(servers.collect::<String>() + "\n[role]"));
-    let (one, secrets) = (fixture("good/one-file-rsa.toml"), fixture("secrets.toml"));
+    let one = fixture("good/one-file-rsa.toml");
+    let secrets = fixture("secrets.toml");
     // Each file of a sample is saved in each way, the others stay as they are.
     for (sample, files) in [
         ("one file", vec![("site.toml", &one)]),

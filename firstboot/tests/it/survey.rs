@@ -46,7 +46,8 @@ fn compare(machine: &Machine, survey: &Survey, more: &str) -> String {
                 .unwrap()
         }
         (Err(decided), Err(refusal)) => {
-            let (decided, refusal) = (decided.to_string(), refusal.to_string());
+            let decided = decided.to_string();
+            let refusal = refusal.to_string();
             assert!(
                 decided.starts_with(&refusal),
                 "foreseen: {refusal}\ndecided: {decided}"

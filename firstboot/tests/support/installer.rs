@@ -87,7 +87,9 @@ pub fn decide(machine: &Machine) -> Result<Decision> {
 }
 
 pub fn apply(machine: &Machine, terminals: &Path, decision: &Decision) -> Result<()> {
-    let (system, source, options) = (machine.system(), machine.source(), options(machine));
+    let system = machine.system();
+    let source = machine.source();
+    let options = options(machine);
     let mut console = Console::open(terminals, "");
     preinstall::apply(&system, &source, &facts(), &mut console, decision, &options).map(drop)
 }

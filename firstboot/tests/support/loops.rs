@@ -202,10 +202,8 @@ impl Machine {
             fs::write(path, text).unwrap();
         }
         for disk in disks {
-            let (entry, slave) = (
-                block.join(disk),
-                block.join(device).join("slaves").join(disk),
-            );
+            let entry = block.join(disk);
+            let slave = block.join(device).join("slaves").join(disk);
             fs::create_dir_all(slave).unwrap();
             if let Ok(kernel) = fs::read_link(&entry) {
                 fs::remove_file(&entry).unwrap();
@@ -267,7 +265,8 @@ impl Machine {
         const BLOCK: usize = 1 << 16;
         File::open(self.device(name)).unwrap().sync_all().unwrap();
         let mut file = File::open(&self.loops[name].image).unwrap();
-        let (size, mut at) = (file.metadata().unwrap().len(), 0);
+        let size = file.metadata().unwrap().len();
+        let mut at = 0;
         let mut hash = Sha256::new();
         // Blocks of zeroes count as holes, wherever they are kept.
         while let Ok(data) = lseek(&file, at, Whence::SeekData) {

@@ -313,10 +313,8 @@ impl Master {
             .stdin(Stdio::piped())
             .spawn()
             .unwrap();
-        let (input, output) = (
-            child.stdin.take(),
-            BufReader::new(child.stdout.take().unwrap()),
-        );
+        let input = child.stdin.take();
+        let output = BufReader::new(child.stdout.take().unwrap());
         Session {
             child,
             input,

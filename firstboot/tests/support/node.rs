@@ -162,7 +162,8 @@ impl Node {
     pub fn wants(&self, code: i32, args: &[&str]) -> (String, String) {
         let output = self.cias(args, &[]);
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        let (stdout, stderr) = (text(output.stdout), text(output.stderr));
+        let stdout = text(output.stdout);
+        let stderr = text(output.stderr);
         assert_eq!(
             output.status.code(),
             Some(code),

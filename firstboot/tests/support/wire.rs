@@ -57,7 +57,8 @@ impl Space {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let (input, output) = (shell.stdin.take().unwrap(), shell.stdout.take().unwrap());
+        let input = shell.stdin.take().unwrap();
+        let output = shell.stdout.take().unwrap();
         let mut space = Self {
             shell,
             input,

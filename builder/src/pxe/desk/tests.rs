@@ -39,7 +39,8 @@ impl Site {
         register
             .change(|machines| machines.insert(MAC.into(), Machine::allowed()))
             .unwrap();
-        let (build_id, neighbours) = (String::new(), path.join("arp"));
+        let build_id = String::new();
+        let neighbours = path.join("arp");
         let folder_of = Folder {
             format: 1,
             build_id,

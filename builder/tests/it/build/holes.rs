@@ -38,7 +38,8 @@ fn enlarge(path: &Path) {
         archive.append_data(&mut header, name, bytes).unwrap();
     };
     for entry in tar::Archive::new(&old[..]).entries().unwrap() {
-        let (mut entry, mut bytes) = (entry.unwrap(), Vec::new());
+        let mut entry = entry.unwrap();
+        let mut bytes = Vec::new();
         entry.read_to_end(&mut bytes).unwrap();
         add(&format!("./{}", entry.path().unwrap().display()), &bytes);
     }

@@ -36,10 +36,8 @@ fn the_new_image_carries_ours_and_keeps_the_vendors() {
         "/etc/network/interfaces",
         "/boot/isolinux/isolinux.cfg",
     ] {
-        let (old, moved) = (
-            before.get(path).unwrap(),
-            image.get(&format!("{path}.vendor")).unwrap(),
-        );
+        let old = before.get(path).unwrap();
+        let moved = image.get(&format!("{path}.vendor")).unwrap();
         assert_eq!(
             old.extents, moved.extents,
             "{path}: the vendor's blocks were copied instead of kept"
@@ -136,7 +134,8 @@ fn all_bytes_but_the_kept_sectors_stay_where_they_were() {
 fn the_hybrid_boot_record_covers_the_whole_new_volume() {
     let bench = Bench::new();
     let volume = u64::from(bench.built().volume().blocks) * BLOCK;
-    let (made, source) = (bench.bytes("out.iso"), bench.bytes("in.iso"));
+    let made = bench.bytes("out.iso");
+    let source = bench.bytes("in.iso");
     assert_eq!(made[510..512], [0x55, 0xaa]);
     let end = |image: &[u8]| {
         let number =

@@ -114,7 +114,8 @@ fn a_signal_while_xorriso_runs_kills_it_and_leaves_nothing_also_when_a_second_on
         &["INT", "HUP", "TERM"],
     ] {
         for (before, after) in [("meet", ""), ("", "meet")] {
-            let (bench, tools) = (Bench::new(), Tools::new(before, after));
+            let bench = Bench::new();
+            let tools = Tools::new(before, after);
             let before = bench.names();
             let child = tools.start(&bench, "out.iso");
             let xorriso = tools.met();
@@ -134,7 +135,8 @@ fn a_signal_while_xorriso_runs_kills_it_and_leaves_nothing_also_when_a_second_on
 
 #[test]
 fn a_lost_terminal_is_no_reason_to_stop_under_nohup() {
-    let (bench, tools) = (Bench::new(), Tools::new("meet", ""));
+    let bench = Bench::new();
+    let tools = Tools::new("meet", "");
     let path = format!(
         "{}:{}",
         tools.folder.path().display(),
@@ -174,7 +176,8 @@ fn a_killed_or_failing_xorriso_is_an_error_and_leaves_nothing() {
         ),
     ];
     for (before, after, wanted) in cases {
-        let (bench, tools) = (Bench::new(), Tools::new(before, after));
+        let bench = Bench::new();
+        let tools = Tools::new(before, after);
         let before = bench.names();
         let output = tools.start(&bench, "out.iso").wait_with_output().unwrap();
         refused(&bench, &output, 1, wanted, &before);
@@ -183,7 +186,8 @@ fn a_killed_or_failing_xorriso_is_an_error_and_leaves_nothing() {
 
 #[test]
 fn builds_into_one_folder_do_not_clash() {
-    let (bench, tools) = (Bench::new(), Tools::new("meet", ""));
+    let bench = Bench::new();
+    let tools = Tools::new("meet", "");
     let mut children = [
         tools.start(&bench, "one.iso"),
         tools.start(&bench, "two.iso"),
@@ -210,7 +214,8 @@ fn builds_into_one_folder_do_not_clash() {
 
 #[test]
 fn of_two_builds_of_one_file_one_wins_and_the_other_is_refused() {
-    let (bench, tools) = (Bench::new(), Tools::new("meet", ""));
+    let bench = Bench::new();
+    let tools = Tools::new("meet", "");
     let children = [
         tools.start(&bench, "out.iso"),
         tools.start(&bench, "out.iso"),
@@ -248,7 +253,8 @@ fn what_is_read_is_never_the_output() {
     let bench = Bench::new();
     std::os::unix::fs::symlink("in.iso", bench.path().join("link.iso")).unwrap();
     fs::hard_link(bench.path().join("in.iso"), bench.path().join("hard.iso")).unwrap();
-    let (before, bytes) = (bench.names(), bench.bytes("in.iso"));
+    let before = bench.names();
+    let bytes = bench.bytes("in.iso");
     for (out, wanted) in [
         ("in.iso", "the same file as in.iso"),
         ("hard.iso", "the same file as in.iso"),
@@ -267,7 +273,8 @@ fn what_is_read_is_never_the_output() {
 fn what_is_staged_is_for_us_alone() {
     let list = "for each; do case $each in stdio:*/shadow.iso) at=${each#stdio:}; at=${at%/*}; for file in \"$at\"/stage/*; do \
                 stat -c %a \"$file\" \"$at/stage\" \"$at\" \"$at/image.iso\" \"$at/shadow.iso\"; done;; esac; done >\"$TOOLS/modes\"";
-    let (bench, tools) = (Bench::new(), Tools::new(list, ""));
+    let bench = Bench::new();
+    let tools = Tools::new(list, "");
     let output = tools.start(&bench, "out.iso").wait_with_output().unwrap();
     assert!(
         output.status.success(),
@@ -348,7 +355,8 @@ fn a_full_disk_is_named_and_nothing_is_left_on_it() {
     let ext4 = "truncate -s $((KIB + 200))K disk.img\nmke2fs -q -t ext4 -m 0 -O ^has_journal disk.img\nmount -o loop disk.img disk";
     for (name, mount) in [("tmpfs", tmpfs), ("ext4", ext4)] {
         // From no room for the copy to room for all: the copy, the staged files and the growth fail in turn.
-        let (mut codes, mut phases) = (Vec::new(), BTreeSet::new());
+        let mut codes = Vec::new();
+        let mut phases = BTreeSet::new();
         for kib in (need / 4..need * 3).step_by(usize::try_from(need / 8).unwrap()) {
             let (code, rest) = on_small_disk(&bench, mount, kib);
             codes.push(code);
@@ -393,7 +401,8 @@ fn the_source_is_never_opened_for_writing() {
     }
     let bench = Bench::new();
     let source = bench.path().join("in.iso");
-    let (bytes, before) = (bench.bytes("in.iso"), fs::metadata(&source).unwrap());
+    let bytes = bench.bytes("in.iso");
+    let before = fs::metadata(&source).unwrap();
     // The read-only mount refuses what the mode bits would not refuse root.
     let text = in_namespace(
         &bench,

@@ -247,7 +247,8 @@ impl Source for Counted {
 #[test]
 fn the_image_is_read_once() {
     let (_bench, bytes, image) = built();
-    let (size, read) = (bytes.len(), Rc::new(Cell::new(0)));
+    let size = bytes.len();
+    let read = Rc::new(Cell::new(0));
     let source = Rc::new(Counted {
         bytes,
         read: Rc::clone(&read),

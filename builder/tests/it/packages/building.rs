@@ -343,7 +343,8 @@ fn a_newer_package_takes_the_place_of_the_images_own() {
 #[test]
 fn what_an_image_lacks_may_come_from_a_folder_in_every_command_and_stays_on_what_is_built() {
     let stall = Stall::new();
-    let (folder, tree) = (stall.bench.path(), stall.bench.path().join("tree"));
+    let folder = stall.bench.path();
+    let tree = stall.bench.path().join("tree");
     fs::remove_file(tree.join("proxmox/packages/pve-manager_3.2-1_amd64.deb")).unwrap();
     fs::remove_file(folder.join("in.iso")).unwrap();
     crate::common::master(folder, &tree);

@@ -76,7 +76,8 @@ fn an_archive_in_one_folder_is_taken() {
     fs::remove_dir_all(shop.mirror.dist()).unwrap();
     fs::create_dir_all(shop.mirror.dist()).unwrap();
     fs::write(root.join("Packages"), &list).unwrap();
-    let (sum, size) = (cias_builder::copy::hash_bytes(list.as_bytes()), list.len());
+    let sum = cias_builder::copy::hash_bytes(list.as_bytes());
+    let size = list.len();
     let text = format!("Date: Mon, 10 Mar 2014 12:00:00 UTC\nSHA256:\n {sum} {size} Packages\n");
     fs::write(shop.mirror.dist().join("Release"), text).unwrap();
     shop.mirror.sign(&shop.signer, "SHA256");

@@ -16,7 +16,8 @@ struct Wire(String);
 impl Wire {
     fn new(name: &str) -> Self {
         let wire = Self(format!("cias-{name}-{}", std::process::id()));
-        let (server, client) = (wire.name("s"), wire.name("c"));
+        let server = wire.name("s");
+        let client = wire.name("c");
         for line in [
             format!("netns add {server}"),
             format!("netns add {client}"),
@@ -108,7 +109,8 @@ fn line(said: &mut impl BufRead) -> String {
 
 #[test]
 fn a_listed_server_gets_menu_image_and_site_and_the_end_is_clean() {
-    let (bench, wire) = (super::made(), Wire::new("get"));
+    let bench = super::made();
+    let wire = Wire::new("get");
     let (mut child, mut said) = wire.serve(&bench, "net", &["--allow", MAC]);
     assert!(line(&mut said).contains("on the list: 1,"));
     let menu = String::from_utf8(wire.get("boot.ipxe?memory=").stdout).unwrap();
@@ -168,7 +170,8 @@ fn a_listed_server_gets_menu_image_and_site_and_the_end_is_clean() {
 
 #[test]
 fn dnsmasq_does_not_outlive_a_program_that_was_killed() {
-    let (bench, wire) = (super::made(), Wire::new("kill"));
+    let bench = super::made();
+    let wire = Wire::new("kill");
     let (mut child, mut said) = wire.serve(&bench, "net", &[]);
     assert!(line(&mut said).contains("on the list: 0,"));
     child.kill().unwrap();
@@ -183,7 +186,8 @@ fn dnsmasq_does_not_outlive_a_program_that_was_killed() {
 
 #[test]
 fn a_second_one_and_a_port_that_is_taken_are_told() {
-    let (bench, wire) = (super::made(), Wire::new("port"));
+    let bench = super::made();
+    let wire = Wire::new("port");
     let copied = Command::new("cp")
         .args(["-a", "net", "other"])
         .current_dir(bench.path())
@@ -209,7 +213,8 @@ fn a_second_one_and_a_port_that_is_taken_are_told() {
 
 #[test]
 fn addresses_are_given_only_where_that_was_asked_for() {
-    let (bench, wire) = (super::made(), Wire::new("dhcp"));
+    let bench = super::made();
+    let wire = Wire::new("dhcp");
     // dnsmasq asks for three seconds whether an address is taken.
     for (more, tries, given) in [
         (&[][..], "2", false),

@@ -67,10 +67,8 @@ fn site_files_of_the_release_mean_what_they_meant() {
             folder.path(),
             &["check", "--json", &format!("{name}.toml")],
         ));
-        let (said, today) = (
-            release::said(&format!("check-{name}")),
-            serde_json::from_str(&json).unwrap(),
-        );
+        let said = release::said(&format!("check-{name}"));
+        let today = serde_json::from_str(&json).unwrap();
         assert!(
             said["site"]["network"]["vip"].is_string() && said["plan"]["pool"]["nodes"].is_u64()
         );

@@ -93,7 +93,8 @@ impl Daemons {
     }
 
     fn spawn(&mut self, program: &str, args: &[&str]) -> Result<()> {
-        let (path, libraries) = (self.programs.join(program), self.programs.join(LIBRARIES));
+        let path = self.programs.join(program);
+        let libraries = self.programs.join(LIBRARIES);
         let loader = libraries.join("ld-linux-x86-64.so.2");
         let mut command = if loader.exists() {
             let mut through_loader = Command::new(loader);

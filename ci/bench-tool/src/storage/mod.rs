@@ -33,7 +33,8 @@ pub fn lines(work: &Path, other_build: Option<&Path>, rounds: usize) -> Result<V
     let version =
         std::fs::read_to_string(debian.join("version")).context("reading Debian's version")?;
 
-    let (mut ours, mut theirs) = (Rounds::new(), Rounds::new());
+    let mut ours = Rounds::new();
+    let mut theirs = Rounds::new();
     for number in 0..rounds {
         // They take turns at going first, so that a drift in the machine's load hits both alike.
         let mut turns = [(&shipped, &mut ours), (&debian, &mut theirs)];
@@ -114,7 +115,8 @@ fn compare(ours: &Rounds, theirs: &Rounds, debian_version: &str) -> Vec<Line> {
                     .map(|round| figure(&round[index]))
                     .collect::<Vec<_>>()
             };
-            let (shipped, debian) = (column(ours), column(theirs));
+            let shipped = column(ours);
+            let debian = column(theirs);
             let (Some(median), Some(base)) = (line::median(&shipped), line::median(&debian)) else {
                 continue;
             };

@@ -63,7 +63,8 @@ pub fn print(programs: &Path) -> Result<()> {
 
     let mut samples = Vec::new();
     for workload in &WORKLOADS {
-        let (cpu_before, start) = (daemons.cpu_seconds()?, Instant::now());
+        let cpu_before = daemons.cpu_seconds()?;
+        let start = Instant::now();
         (workload.run)(&data).context(workload.name)?;
         let seconds = start.elapsed().as_secs_f64();
         samples.push(Sample {
@@ -114,10 +115,8 @@ fn write_small_blocks(data: &[u8]) -> Result<()> {
 
 fn change_metadata(_data: &[u8]) -> Result<()> {
     for number in 0..EMPTY_FILES {
-        let (first, second) = (
-            format!("{MOUNT}/new-{number}"),
-            format!("{MOUNT}/renamed-{number}"),
-        );
+        let first = format!("{MOUNT}/new-{number}");
+        let second = format!("{MOUNT}/renamed-{number}");
         File::create(&first)?;
         fs::rename(&first, &second)?;
         fs::metadata(&second)?;

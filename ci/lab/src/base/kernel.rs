@@ -74,13 +74,15 @@ pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
         "apt knows no {package}: run `apt-get update`"
     );
     let versions = key::versions(shop, &[&format!("linux-image-{release}")])?;
-    let (recipe, more_key) = (include_bytes!("kernel.rs"), more.join(" "));
+    let recipe = include_bytes!("kernel.rs");
+    let more_key = more.join(" ");
     let folder = shop.cache.join(format!(
         "kernel-{}",
         cache::key(&[versions.as_bytes(), recipe, more_key.as_bytes()])
     ));
     make(&folder, |part| {
-        let (raw, shown) = (part.join("raw"), part.display());
+        let raw = part.join("raw");
+        let shown = part.display();
         std::fs::create_dir_all(&raw).context("making a folder")?;
         shop.shell(&format!("cd {shown} && apt-get -q download linux-image-{release} >&2 && dpkg-deb -x *.deb raw && rm -f *.deb"))?;
         std::fs::copy(
@@ -126,7 +128,8 @@ pub fn with_needs(modules: &Path, names: &[&str]) -> Result<Vec<String>> {
     let table = modules.join("modules.dep");
     let table =
         std::fs::read_to_string(&table).with_context(|| format!("reading {}", table.display()))?;
-    let (mut seen, mut ordered) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut ordered = Vec::new();
     for name in names {
         let file = |path: &str| {
             path.rsplit('/')

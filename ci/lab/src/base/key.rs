@@ -19,7 +19,8 @@ const RECIPE: [&str; 7] = [
 
 /// The key of the whole image.
 pub(super) fn of_image(shop: &Shop, options: &Options) -> Result<String> {
-    let (standins, more) = (&options.standins, options.variant.packages());
+    let standins = &options.standins;
+    let more = options.variant.packages();
     let mut parts: Vec<Vec<u8>> = RECIPE.iter().map(|text| text.as_bytes().to_vec()).collect();
     let placed = [image::STANDINS, strict::INSTALLER, strict::NODE].concat();
     parts.extend(placed.iter().map(|(_, text)| text.as_bytes().to_vec()));

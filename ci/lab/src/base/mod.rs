@@ -115,7 +115,8 @@ pub fn debian(base: &Base) -> Result<PathBuf> {
 
 /// A folder with `vmlinuz` and `initrd.img` of a node's guest ([`crate::sibling`]); it lies beside the image.
 pub fn sibling(base: &Base) -> Result<PathBuf> {
-    let (shop, init) = (Shop::of(base)?, include_str!("../../standins/sibling"));
+    let shop = Shop::of(base)?;
+    let init = include_str!("../../standins/sibling");
     let kernel = kernel::ensure(
         &shop,
         Variant::Services.kernel(),

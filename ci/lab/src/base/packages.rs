@@ -230,7 +230,8 @@ pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<Option<PathBuf
     ));
     make(&folder, |part| {
         put(part, "packages.toml", 0o644, &request)?;
-        let (file, interrupt) = (part.join("packages.toml"), Interrupt::default());
+        let file = part.join("packages.toml");
+        let interrupt = Interrupt::default();
         let present = resolve::resolve(&file, iso, &interrupt)?.present;
         // The scenarios are to show that the vendor's own loop installs added packages.
         anyhow::ensure!(

@@ -66,7 +66,8 @@ fn line(text: &str) -> Option<Source> {
         .split_whitespace()
         .find_map(|option| option.strip_prefix("signed-by="));
     let mut words = rest.split_whitespace().map(str::to_owned);
-    let (uri, suite) = (words.next()?, words.next()?);
+    let uri = words.next()?;
+    let suite = words.next()?;
     let components: Vec<String> = words.collect();
     let key = key.map(str::to_owned);
     (!components.is_empty()).then_some(Source {

@@ -25,10 +25,8 @@ pub fn ensure(folder: &Path, parts: &[Vec<u8>], make: impl FnOnce() -> Result<()
         std::fs::create_dir_all(above).with_context(|| format!("making {}", above.display()))?;
     }
     let _locked = lock(folder)?;
-    let (file, wanted) = (
-        folder.join(KEY),
-        key(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>()),
-    );
+    let file = folder.join(KEY);
+    let wanted = key(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>());
     if std::fs::read_to_string(&file).is_ok_and(|found| found == wanted) {
         return Ok(());
     }

@@ -56,8 +56,10 @@ pub fn run(budget: Duration) -> Result<()> {
     let slower = prepare(&lab)?;
     eprintln!("lab: this machine takes {slower:.1} times as long as a quick one");
     let (tell, told) = mpsc::channel();
-    let (mut waiting, mut running) = (LIST.to_vec(), Vec::<(Job, Instant)>::new());
-    let (mut ended, mut failures) = (Vec::new(), Vec::new());
+    let mut waiting = LIST.to_vec();
+    let mut running = Vec::<(Job, Instant)>::new();
+    let mut ended = Vec::new();
+    let mut failures = Vec::new();
     loop {
         let left = budget.saturating_sub(start.elapsed());
         let beside: Vec<Running> = running
@@ -172,7 +174,8 @@ fn conclude(ended: &[(Job, End)], waiting: &[Job]) -> Result<()> {
             .map(|(job, _)| job.name)
             .collect()
     };
-    let (failed, cut) = (names(End::Failed), names(End::Cut));
+    let failed = names(End::Failed);
+    let cut = names(End::Cut);
     let not_begun: Vec<&str> = waiting.iter().map(|job| job.name).collect();
     for (what, jobs) in [
         ("not run", &not_begun),

@@ -135,9 +135,11 @@ mod tests {
 
     /// Simulates CI's own list with the expected times: which jobs run, and when the last one ends.
     fn run(slower: f64, seconds: u64) -> (Vec<&'static str>, Duration) {
-        let (budget, mut now) = (Duration::from_secs(seconds), Duration::ZERO);
-        let (mut waiting, mut running, mut ran) =
-            (LIST.to_vec(), Vec::<Running>::new(), Vec::new());
+        let budget = Duration::from_secs(seconds);
+        let mut now = Duration::ZERO;
+        let mut waiting = LIST.to_vec();
+        let mut running = Vec::<Running>::new();
+        let mut ran = Vec::new();
         loop {
             while let Some(index) = next(&waiting, &running, budget.saturating_sub(now), slower) {
                 let job = waiting.remove(index);

@@ -21,7 +21,8 @@ pub fn run(command: &mut Command) -> io::Result<(ExitStatus, String)> {
         .ok_or_else(|| io::Error::other("it has no error output"))?;
     let last = Arc::new(Mutex::new(VecDeque::new()));
 
-    let (kept, (reading, end_of_output)) = (last.clone(), mpsc::channel::<()>());
+    let kept = last.clone();
+    let (reading, end_of_output) = mpsc::channel::<()>();
     std::thread::spawn(move || {
         for line in BufReader::new(errors).split(b'\n').map_while(Result::ok) {
             let line = String::from_utf8_lossy(&line).into_owned();

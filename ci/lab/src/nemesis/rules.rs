@@ -224,7 +224,8 @@ impl Rules {
                 continue;
             }
             run.silent_for += elapsed;
-            let (node, silent_for) = (run.node, run.silent_for);
+            let node = run.node;
+            let silent_for = run.silent_for;
 
             if let Some(reason) = run.failure.as_ref().filter(|_| silent_for > FAILURE_GRACE) {
                 bail!("rule 3: guest {id} has ended with an I/O error on server {node}: {reason}");
@@ -336,13 +337,15 @@ impl Guest {
         let id = record.guest;
         let mut runs: Vec<(&RunId, &mut Run)> = self.runs.iter_mut().collect();
         for index in 1..runs.len() {
-            let (start, new_node) = (*runs[index].0, runs[index].1.node);
+            let start = *runs[index].0;
+            let new_node = runs[index].1.node;
             let (old_id, old) = &mut runs[index - 1];
             if old.last_alive <= start {
                 continue;
             }
 
-            let (old_node, overlap) = (old.node, old.last_alive - start);
+            let old_node = old.node;
+            let overlap = old.last_alive - start;
             ensure!(
                 old.is_local && old_node != new_node,
                 "rule 2: guest {id} ran on server {old_node} {overlap} ms after its start on server {new_node}"

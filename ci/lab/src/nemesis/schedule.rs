@@ -303,7 +303,8 @@ mod tests {
 
     #[test]
     fn a_schedule_fills_its_time_and_begins_like_a_shorter_one() {
-        let (short, long) = (generate(3, 5, 10), generate(3, 5, 60));
+        let short = generate(3, 5, 10);
+        let long = generate(3, 5, 60);
         assert!(long.starts_with(&short));
 
         let planned = |rounds: &[Round]| {

@@ -131,7 +131,8 @@ impl RunningStep {
     }
 
     fn begin(&mut self, observer: &mut Observer) -> Result<Phase> {
-        let (rack, action) = (observer.rack, self.step.action);
+        let rack = observer.rack;
+        let action = self.step.action;
         observer.log(&format!("BEGIN {action:?}"));
         excuse(&mut observer.rules.excuses, action, rack.servers.len());
 
@@ -158,7 +159,8 @@ impl RunningStep {
     }
 
     fn end(&self, observer: &mut Observer) -> Result<Phase> {
-        let (rack, action) = (observer.rack, self.step.action);
+        let rack = observer.rack;
+        let action = self.step.action;
         let power_on = |node: usize| {
             if rack.servers[node].is_on()? {
                 Ok(())

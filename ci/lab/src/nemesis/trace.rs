@@ -52,7 +52,9 @@ impl Record {
     }
 
     fn parse_words<'a>(node: usize, words: &mut impl Iterator<Item = &'a str>) -> Result<Self> {
-        let (time, guest, run) = (next(words)?, next(words)?, next(words)?);
+        let time = next(words)?;
+        let guest = next(words)?;
+        let run = next(words)?;
         let event = match words.next() {
             Some("alive") => Event::Alive,
             Some("wrote") => Event::Wrote {
@@ -61,7 +63,8 @@ impl Record {
             },
             Some("failed") => Event::Failed(words.collect::<Vec<_>>().join(" ")),
             Some("opened") => {
-                let (disk, path) = (next(words)?, next(words)?);
+                let disk = next(words)?;
+                let path = next(words)?;
                 let mut writers = Vec::new();
                 for stretch in words {
                     let mut parts = stretch.split(':');

@@ -16,10 +16,8 @@ const WATCHDOG: &str = include_str!("../soak/watchdog.sh");
 
 /// The folder with the disk `system`, a blank disk `data`, the site file and our package `cias.deb`.
 pub fn ensure(lab: &Lab) -> Result<PathBuf> {
-    let (folder, mut parts) = (
-        lab.folder.join("container"),
-        install_run::of_installation(lab)?,
-    );
+    let folder = lab.folder.join("container");
+    let mut parts = install_run::of_installation(lab)?;
     parts.extend([INSTALL, WATCHDOG, include_str!("image.rs")].map(Vec::from));
     cache::ensure(&folder, &parts, || {
         let iso = folder.join("cluster.iso");

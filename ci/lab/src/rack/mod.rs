@@ -116,7 +116,8 @@ impl<'n> Rack<'n> {
 
     /// One more server that was installed and never started.
     pub fn add(&mut self) -> Result<&Server<'n>> {
-        let (disks, site) = (self.image.clone(), self.site.to_string());
+        let disks = self.image.clone();
+        let site = self.site.to_string();
         let server = self.add_with(&disks)?;
         server
             .put("/etc/cias/site.toml", 0o600, site)
@@ -292,7 +293,8 @@ impl<'n> Rack<'n> {
 
     /// Runs a line as an administrator does, and prints what it says and how long it takes. It must say each of `parts`.
     pub fn show(&self, at: usize, line: &str, parts: &[&str]) -> Result<()> {
-        let (begin, said) = (Instant::now(), self.servers[at].ends(line, 0, parts)?);
+        let begin = Instant::now();
+        let said = self.servers[at].ends(line, 0, parts)?;
         self.note(&format!(
             "`{line}` took {:.1} s\n    {}",
             begin.elapsed().as_secs_f32(),

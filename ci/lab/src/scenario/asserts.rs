@@ -104,7 +104,8 @@ pub fn password_login(guest: &mut Guest) -> Result<()> {
 /// offsets. Holes of a sparse image count as zeroes and are not read.
 pub fn fingerprint(path: &Path) -> Result<String> {
     let read = || -> Result<String> {
-        let (mut hash, mut file) = (Sha256::new(), File::open(path)?);
+        let mut hash = Sha256::new();
+        let mut file = File::open(path)?;
         let size = i64::try_from(file.metadata()?.len())?;
         let mut piece = vec![0; PIECE];
         let mut at = 0;

@@ -179,10 +179,8 @@ mod tests {
 
     #[test]
     fn a_burst_has_every_kind_that_is_dropped_and_the_recorded_frame() {
-        let (site, wrong) = (
-            Codec::new(&"11".repeat(32)).unwrap(),
-            Codec::new(&"5a".repeat(32)).unwrap(),
-        );
+        let site = Codec::new(&"11".repeat(32)).unwrap();
+        let wrong = Codec::new(&"5a".repeat(32)).unwrap();
         let body = Body::Versions(1);
         let frame = Frame {
             from: MachineId([1; 16]),

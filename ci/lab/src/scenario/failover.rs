@@ -138,7 +138,8 @@ fn fail_over<'f>(
             .map(|_| sibling)
     };
     // The site has no gateway, so VM 100 is an ordinary guest.
-    let (local, shared) = (create(100, "local")?, create(101, "a_mfs")?);
+    let local = create(100, "local")?;
+    let shared = create(101, "a_mfs")?;
     for address in &NODES[1..] {
         snapshots::holds(
             fleet,
@@ -170,10 +171,8 @@ fn fail_over<'f>(
     }
 
     let index = fleet.at(NODES[0])?;
-    let (old, begin) = (
-        Some(guests.remove(index)).filter(|_| fault != Fault::Killed),
-        Instant::now(),
-    );
+    let old = Some(guests.remove(index)).filter(|_| fault != Fault::Killed);
+    let begin = Instant::now();
     let lasts = |lasts: bool| match &old {
         Some(old) if fault == Fault::Hung => old.hang(lasts),
         _ => old

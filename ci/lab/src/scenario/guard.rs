@@ -15,7 +15,8 @@ pub const FOUND: &str = "carries the system that this build installed";
 /// Boots with the CD and twice with a stick, which the firmware makes its first disk; then both overrides.
 pub fn medium_left_in(lab: &Lab) -> Result<()> {
     let run = InstallRun::installed(lab, "medium-left-in")?;
-    let (cd, stick) = (Medium::Cd(&run.iso), Medium::Stick(&run.iso));
+    let cd = Medium::Cd(&run.iso);
+    let stick = Medium::Stick(&run.iso);
     let first = settle(&run, cd)?;
     drop(boots(&run, stick)?);
     ensure!(

@@ -209,7 +209,8 @@ impl<'l> InstallRun<'l> {
                 fault: Fault::None,
             });
         }
-        let (site, iso) = (LabSite::in_folder(&shared), shared.join(ISO));
+        let site = LabSite::in_folder(&shared);
+        let iso = shared.join(ISO);
         Ok(Self {
             lab,
             folder,

@@ -60,7 +60,8 @@ pub fn join_key(lab: &Lab) -> Result<String> {
 
 /// Tries everything at the enrolment's port at `address`, and the join key at port 22; all of it must fail.
 pub fn is_kept_out(fleet: &Fleet, keys: &Keys, address: &str) -> Result<()> {
-    let (join, wrong) = (&keys.join, &keys.wrong);
+    let join = &keys.join;
+    let wrong = &keys.wrong;
     // The enrolment must run and accept the join key, or the attempts below would show nothing.
     let door = attempt(fleet, join, PORT, &[], address, &["true"], "")?;
     ensure!(

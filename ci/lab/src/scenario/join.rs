@@ -118,7 +118,8 @@ pub fn late_joiner(lab: &Lab) -> Result<()> {
                 .parse()
                 .context("reading a clock")
         };
-        let (theirs, mine) = (clock(NODES[0])?, clock(NODES[count])?);
+        let theirs = clock(NODES[0])?;
+        let mine = clock(NODES[count])?;
         ensure!(
             (theirs - mine).abs() < APART,
             "found the clocks {theirs} and {mine}, wanted the Master's"
@@ -151,7 +152,8 @@ pub fn rejoin(lab: &Lab) -> Result<()> {
     let fleet = snapshots::three(lab, "rejoin")?;
     let mut guests = fleet.start(0..3)?;
     let mut phases = Phases::begin();
-    let (index, node) = (fleet.at(NODES[2])?, fleet.node(NODES[0]));
+    let index = fleet.at(NODES[2])?;
+    let node = fleet.node(NODES[0]);
     drop(guests.remove(index));
     fleet.renew(index, &template)?;
     guests.insert(index, fleet.boot(index)?);

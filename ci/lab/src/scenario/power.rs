@@ -172,7 +172,8 @@ fn cut_once(lab: &Lab, name: &str, stage: &Stage, wanted: &str, moment: Duration
         found == wanted,
         "after the cut found:\n{found}\nwanted:\n{wanted}"
     );
-    let (console, status) = (guest.console(), node.ask("cias status")?);
+    let console = guest.console();
+    let status = node.ask("cias status")?;
     drop(guest);
     ensure!(
         asserts::fingerprint(run.disk("FOREIGN")?)? == foreign,
@@ -228,7 +229,8 @@ impl Usual {
             guest.slow_disks(run.machine.disks.len(), 0)?;
             Ok(start.elapsed().as_secs_f64())
         };
-        let (identity, provision) = (window(&IDENTITY)?, window(&PROVISION)?);
+        let identity = window(&IDENTITY)?;
+        let provision = window(&PROVISION)?;
         asserts::settled(&run, &mut guest)?;
         Ok(Self {
             state: run.node().ask(STATE)?,
@@ -271,7 +273,8 @@ pub fn install(lab: &Lab) -> Result<()> {
     let usual = Phases::length(&install_run::installation(lab)?.join(PHASES))?;
     let run = InstallRun::prepare(lab, NAME, FOUNDER, |_| ())?;
     run.put_foreign_data()?;
-    let (mut before, mut rounds) = (String::new(), 0..ROUNDS);
+    let mut before = String::new();
+    let mut rounds = 0..ROUNDS;
     loop {
         let mut guest = run.boot_image()?;
         let is_found = guest.wait("installer or installed system", BOOT, |guest| {

@@ -181,10 +181,8 @@ struct Serve {
 
 impl Serve {
     fn start(lab: &Lab, run: &InstallRun, folder: &Path, macs: &[String; 2]) -> Result<Self> {
-        let (events, errors) = (
-            run.folder.join("serve.events"),
-            run.folder.join("serve.errors"),
-        );
+        let events = run.folder.join("serve.events");
+        let errors = run.folder.join("serve.errors");
         let create =
             |path: &Path| File::create(path).with_context(|| format!("making {}", path.display()));
         let [first, rest @ ..] = run.net.inside();

@@ -21,7 +21,8 @@ pub fn arrives(
     guests: &mut [Guest],
     environment: &Environment,
 ) -> Result<()> {
-    let (master, node) = (fleet.node(NODES[0]), fleet.node(NODES[1]));
+    let master = fleet.node(NODES[0]);
+    let node = fleet.node(NODES[1]);
     node.ask("cias notify test")?;
     told(
         guests,

@@ -90,7 +90,8 @@ pub fn cold_boot(lab: &Lab) -> Result<()> {
         phases.end(&fleet.folder.join(PHASES))?;
         snapshots::whole(&fleet, &NODES)?;
         // The role moves if the Master shuts down before the others, or comes late.
-        let (master, mut master_first) = (fleet.at(VIP)?, NODES);
+        let master = fleet.at(VIP)?;
+        let mut master_first = NODES;
         master_first.rotate_left(
             servers
                 .iter()

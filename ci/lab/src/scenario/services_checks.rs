@@ -153,7 +153,8 @@ pub fn folders(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
 /// A file that one node writes is read by every other one, and has its copies.
 pub fn files(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], copies: usize) -> Result<()> {
     for (number, address) in addresses.iter().enumerate() {
-        let (path, node) = (format!("/mnt/mfs/a/probe-{number}"), fleet.node(address));
+        let path = format!("/mnt/mfs/a/probe-{number}");
+        let node = fleet.node(address);
         let sum = node.ask(&format!(
             "head -c 300000 /dev/urandom >{path} && sync {path} && sha256sum <{path}"
         ))?;

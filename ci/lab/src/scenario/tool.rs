@@ -64,7 +64,8 @@ pub fn tool(lab: &Lab) -> Result<()> {
         format!("file://{}", shown(&clone)),
         shown(&clone.join("builder")),
     );
-    let (git, path) = (["--git", &repository, "cias-builder"], ["--path", &path]);
+    let git = ["--git", &repository, "cias-builder"];
+    let path = ["--path", &path];
     // The first one has to build the program of the nodes, the second is given it.
     let ways = [
         ("git", git.as_slice(), None),

@@ -37,8 +37,10 @@ impl<T: Clone + Send + 'static> Sink<T> {
     }
 
     fn of(listener: TcpListener, talk: Talk<T>) -> Self {
-        let (listener, received) = (Arc::new(listener), Arc::new(Mutex::new(Vec::new())));
-        let (source, kept) = (Arc::clone(&listener), Arc::clone(&received));
+        let listener = Arc::new(listener);
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let source = Arc::clone(&listener);
+        let kept = Arc::clone(&received);
         std::thread::spawn(move || {
             // `accept` fails once the listener is shut down by `drop`.
             while let Ok((client, from)) = source.accept() {

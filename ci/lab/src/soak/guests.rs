@@ -116,7 +116,8 @@ fn journal(round: &Round, id: u32) -> String {
 
 /// Waits until a guest has written some more blocks on this node, and all nodes that hear it know that it runs.
 fn writes_on(round: &Round, at: usize, id: u32) -> Result<()> {
-    let (node, name) = (&round.nodes[at], &round.nodes[at].place.name);
+    let node = &round.nodes[at];
+    let name = &round.nodes[at].place.name;
     let before = journal(round, id).matches(name).count();
     round.until(&format!("the guest {id} on {name}"), |round| {
         let mut views = round

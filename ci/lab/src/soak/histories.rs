@@ -184,7 +184,8 @@ fn print_phases(log: &str, died: SystemTime) -> Result<()> {
         else {
             continue;
         };
-        let (total, phase) = (time.duration_since(died)?, time.duration_since(last)?);
+        let total = time.duration_since(died)?;
+        let phase = time.duration_since(last)?;
         eprintln!(
             "lab: soak: {:13.1} s | {:8.1} s | {event}",
             total.as_secs_f64(),

@@ -57,7 +57,8 @@ impl Writer {
             // A program that the lab starts would inherit the open file, and wait for the Master when it closes that.
             let _ = tell.send(unshare(CloneFlags::CLONE_FILES));
             for number in 0..u32::MAX {
-                let (name, begun) = (format!("{prefix}-{number}"), Instant::now());
+                let name = format!("{prefix}-{number}");
+                let begun = Instant::now();
                 let write = |mut file: File| {
                     file.write_all(content(&name).as_bytes())
                         .and_then(|()| file.sync_all())

@@ -103,10 +103,8 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
         {
             continue;
         }
-        let (folder, begin) = (
-            std::path::absolute(work.join(format!("soak/{}-{seed}", fault.name)))?,
-            Instant::now(),
-        );
+        let folder = std::path::absolute(work.join(format!("soak/{}-{seed}", fault.name)))?;
+        let begin = Instant::now();
         let figures = one(fault, seed, &folder, &storage, options).with_context(|| {
             format!(
                 "`lab soak {} --seed {seed}`, whose nodes are below {}",

@@ -79,7 +79,8 @@ fn place(number: u8) -> NodeAddress {
 impl<'n> Node<'n> {
     /// A node with the files that `cias run` leaves on a member of the cluster; number 0 is the founder.
     pub fn install(net: &'n Net, recipe: &Recipe, number: u8) -> Result<Self> {
-        let (own, folder) = (place(number), recipe.folder.join(format!("node-{number}")));
+        let own = place(number);
+        let folder = recipe.folder.join(format!("node-{number}"));
         let paths = [&folder, recipe.firstboot].map(|path| path.display().to_string());
         Host::unchecked(|_| ()).run(&Command::new("sh").args(["-c", COPY, "sh"]).args(paths))?;
         let root = Sysroot::new(&folder);
@@ -122,7 +123,8 @@ impl<'n> Node<'n> {
                 &moosefs::conf(dialect, file, &site, &own, &disks, requires_auth)?,
             )?;
         }
-        let (mut ledger, mut nodes) = (Ledger::default(), Vec::new());
+        let mut ledger = Ledger::default();
+        let mut nodes = Vec::new();
         for other in 0..recipe.count {
             ledger.enter(Entry {
                 machine: MachineId([other; 16]),
@@ -196,16 +198,15 @@ impl<'n> Node<'n> {
             .stderr(console)
             .spawn()
             .context("starting unshare")?;
-        let (children, cable) = (
-            format!("/proc/{0}/task/{0}/children", child.id()),
-            child.stdin.take(),
-        );
+        let children = format!("/proc/{0}/task/{0}/children", child.id());
+        let cable = child.stdin.take();
         let first = wait::until(Duration::from_secs(30), || {
             Ok(fs::read_to_string(&children)?.trim().parse().ok())
         })?;
         let first = Pid::from_raw(first.context("the node has no first process")?);
         self.running = Some((child, first));
-        let (port, number) = (self.port(), self.number);
+        let port = self.port();
+        let number = self.number;
         let add = format!(
             "link add {port} type veth peer name bond0 address 52:54:00:cc:00:{number:02x} netns {first}"
         );

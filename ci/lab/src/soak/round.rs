@@ -137,7 +137,8 @@ impl<'n> Round<'n> {
 
     /// The product must read the real metadata server's counters rightly: the doctor and a drain rely on them.
     fn check_counters(&self) -> Result<()> {
-        let (founder, count) = (&self.nodes[0], self.nodes.len());
+        let founder = &self.nodes[0];
+        let count = self.nodes.len();
         let root = founder.root()?;
         let server = Server::of(&root, &installed::load(&root)?)?;
 
@@ -335,7 +336,8 @@ impl<'n> Round<'n> {
                 .map(Duration::as_secs_f64)
                 .context("no writer is left")
         };
-        let (quickest, slowest) = (seconds(pauses.iter().min())?, seconds(pauses.iter().max())?);
+        let quickest = seconds(pauses.iter().min())?;
+        let slowest = seconds(pauses.iter().max())?;
         Ok(Figures {
             quickest,
             slowest,

@@ -118,7 +118,8 @@ fn blocks_and_markers_are_seen() {
 fn the_documented_commands_do_what_they_are_documented_for() {
     let folder = tempfile::tempdir().unwrap();
     let iso = look_alike::live_root(folder.path());
-    let (mut run, mut marked) = (0, Vec::new());
+    let mut run = 0;
+    let mut marked = Vec::new();
     for (_, blocks) in blocks::of_all_documents() {
         let place = Place::new(&iso);
         for block in blocks {
@@ -162,7 +163,8 @@ impl Place {
             folder: tempfile::tempdir().unwrap(),
             node,
         };
-        let (here, bin) = (place.folder.path(), place.folder.path().join("bin"));
+        let here = place.folder.path();
+        let bin = place.folder.path().join("bin");
         fs::create_dir_all(bin.join("node")).unwrap();
         standins::write(&bin.join("node"));
         fs::copy(iso, here.join("proxmox-ve_3.2.iso")).unwrap();

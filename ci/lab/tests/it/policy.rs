@@ -36,10 +36,8 @@ fn every_licence_is_one_that_we_may_ship() {
         .map(|text| spdx::Licensee::parse(text).unwrap())
         .collect();
     for package in packages() {
-        let (name, licence) = (
-            package["name"].as_str().unwrap(),
-            package["license"].as_str().unwrap_or(""),
-        );
+        let name = package["name"].as_str().unwrap();
+        let licence = package["license"].as_str().unwrap_or("");
         let expression = spdx::Expression::parse_mode(licence, spdx::ParseMode::LAX)
             .unwrap_or_else(|error| panic!("{name}: {licence:?}: {error}"));
         let fine =

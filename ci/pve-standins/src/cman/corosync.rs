@@ -121,10 +121,8 @@ fn members(text: &str, addresses: &BTreeMap<u32, IpAddr>) -> BTreeMap<u32, Reach
                 .and_then(|text| text.split("ip(").nth(1)?.split(')').next()?.parse().ok())
         };
         if let Some(ip) = addresses.get(&id).copied().or_else(printed) {
-            let (cman, pmxcfs) = (
-                SocketAddr::new(ip, PORT),
-                SocketAddr::new(ip, crate::wire::PORT),
-            );
+            let cman = SocketAddr::new(ip, PORT);
+            let pmxcfs = SocketAddr::new(ip, crate::wire::PORT);
             found.insert(id, Reach { cman, pmxcfs });
         }
     }
@@ -133,7 +131,9 @@ fn members(text: &str, addresses: &BTreeMap<u32, IpAddr>) -> BTreeMap<u32, Reach
 
 /// corosync.conf for today's corosync. Its own quorum is only for people to look at; cman's rules decide.
 fn text(conf: &ClusterConf) -> Result<String> {
-    let (name, version, token) = (&conf.name, conf.version, conf.token.unwrap_or(TOKEN));
+    let name = &conf.name;
+    let version = conf.version;
+    let token = conf.token.unwrap_or(TOKEN);
     let mut text = format!(
         "# Written by a stand-in for cman from cluster.conf.\ntotem {{\n    version: 2\n    cluster_name: {name}\n    \
          config_version: {version}\n    transport: knet\n    token: {token}\n    crypto_cipher: aes256\n    \
@@ -146,7 +146,9 @@ fn text(conf: &ClusterConf) -> Result<String> {
                 node.name
             );
         };
-        let (name, id, votes) = (&node.name, node.id, node.votes);
+        let name = &node.name;
+        let id = node.id;
+        let votes = node.votes;
         let _ = write!(
             text,
             "    node {{\n        name: {name}\n        nodeid: {id}\n        quorum_votes: {votes}\n        \

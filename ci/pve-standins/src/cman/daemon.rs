@@ -31,10 +31,8 @@ pub fn run(mut args: Args) -> Result<u8> {
     let path = |value: Option<String>, default: &str| {
         PathBuf::from(value.unwrap_or_else(|| default.to_owned()))
     };
-    let (conf, key) = (
-        path(args.value("--conf"), CONF),
-        path(args.value("--key"), KEY),
-    );
+    let conf = path(args.value("--conf"), CONF);
+    let key = path(args.value("--key"), KEY);
     let socket = path(args.value("--socket"), SOCKET);
     let name = args.value("--name").unwrap_or_else(crate::node_name);
     let listen = args

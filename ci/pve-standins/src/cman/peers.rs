@@ -174,7 +174,8 @@ impl Cman {
 
     /// Follows corosync until it ends, or this node leaves.
     pub fn follow(&self, engine: &mut dyn Engine, pause: Duration) -> Result<()> {
-        let (mut old_since, mut told) = (None, self.lock().conf.version);
+        let mut old_since = None;
+        let mut told = self.lock().conf.version;
         while !self.lock().leaving {
             let Some(members) = engine.members() else {
                 anyhow::bail!("corosync has ended")

@@ -122,7 +122,8 @@ fn status_text(status: &Status) -> String {
     let error = if status.config_error { "Error " } else { "" };
     // fenced is only started once there is quorum.
     let subsystems = if status.quorate { 3 } else { 2 };
-    let (high, low) = (status.cluster_id >> 8, status.cluster_id % 255);
+    let high = status.cluster_id >> 8;
+    let low = status.cluster_id % 255;
     let members = status.nodes.iter().filter(|node| node.member).count();
     let lines = [
         ("Version", VERSION.to_owned()),

@@ -83,7 +83,8 @@ impl Tree {
     }
 
     fn create(&mut self, path: &str, content: Content, stamp: Stamp) -> Result<(), Errno> {
-        let (parent, name) = (self.parent(path)?, split(path).1);
+        let parent = self.parent(path)?;
+        let name = split(path).1;
         if matches!(name, "" | "." | "..") {
             return Err(Errno::EACCES);
         }
@@ -124,7 +125,8 @@ impl Tree {
         stamp: Stamp,
         plan: impl FnOnce(&[u8]) -> (usize, F),
     ) -> Result<(), Errno> {
-        let (inode, total) = (self.find(path).ok_or(Errno::ENOENT)?, self.bytes);
+        let inode = self.find(path).ok_or(Errno::ENOENT)?;
+        let total = self.bytes;
         let version = self.version + 1;
         let entry = self.entries.get_mut(&inode).ok_or(Errno::EISDIR)?;
         let Content::File(bytes) = &mut entry.content else {
@@ -150,7 +152,8 @@ impl Tree {
     }
 
     fn touch(&mut self, path: &str, time: u64, stamp: Stamp) -> Result<(), Errno> {
-        let (inode, version) = (self.find(path).ok_or(Errno::ENOENT)?, self.version + 1);
+        let inode = self.find(path).ok_or(Errno::ENOENT)?;
+        let version = self.version + 1;
         // The root's time is that of the last write.
         if let Some(entry) = self.entries.get_mut(&inode) {
             (entry.version, entry.writer, entry.mtime) = (version, stamp.writer, time);
@@ -205,7 +208,8 @@ impl Tree {
         if entry.is_folder() && self.list(inode).next().is_some() {
             return Err(Errno::ENOTEMPTY);
         }
-        let (parent, name) = (self.parent(to)?, split(to).1);
+        let parent = self.parent(to)?;
+        let name = split(to).1;
         if parent == inode {
             return Err(Errno::EINVAL);
         }

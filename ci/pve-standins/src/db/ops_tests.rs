@@ -118,10 +118,8 @@ fn the_table_of_guests_numbers() {
 #[test]
 fn an_own_file_is_replaced_by_rename() {
     let mut tree = tree();
-    let (aside, file) = (
-        "nodes/dead/qemu-server/100.conf.tmp.1",
-        "nodes/dead/qemu-server/100.conf",
-    );
+    let aside = "nodes/dead/qemu-server/100.conf.tmp.1";
+    let file = "nodes/dead/qemu-server/100.conf";
     tree.apply(&create(aside), STAMP).unwrap();
     tree.apply(&Op::Write(aside.to_owned(), 0, b"new".to_vec()), STAMP)
         .unwrap();

@@ -51,7 +51,8 @@ fn recover(path: &Path) -> Result<Option<Tree>> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => read.with_context(|| format!("reading {shown}"))?,
     };
-    let (mut last, mut whole) = (None, 0);
+    let mut last = None;
+    let mut whole = 0;
     for line in bytes
         .split_inclusive(|byte| *byte == b'\n')
         .filter(|line| line.ends_with(b"\n"))
@@ -199,7 +200,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("config.db");
         assert!(load(&path).unwrap().is_none());
-        let (mut tree, stamp) = (Tree::default(), Stamp { writer: 1, time: 5 });
+        let mut tree = Tree::default();
+        let stamp = Stamp { writer: 1, time: 5 };
         for name in ["nodes", "nodes/a", "nodes/a/qemu-server"] {
             tree.apply(&Op::Mkdir(name.into()), stamp).unwrap();
         }

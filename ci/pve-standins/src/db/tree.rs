@@ -143,7 +143,8 @@ impl From<Stored> for Tree {
 
 impl Default for Tree {
     fn default() -> Self {
-        let (entries, digest) = (BTreeMap::new(), String::new());
+        let entries = BTreeMap::new();
+        let digest = String::new();
         Stored {
             version: 0,
             writer: 0,

@@ -270,14 +270,10 @@ impl Filesystem for Fs {
             let state = self.state();
             (state.tree.used() as u64, state.tree.count() as u64)
         };
-        let (blocks, free) = (
-            MAX_BYTES as u64 / 4096,
-            (MAX_BYTES as u64).saturating_sub(used) / 4096,
-        );
-        let (files, left) = (
-            MAX_INODES as u64,
-            (MAX_INODES as u64).saturating_sub(inodes),
-        );
+        let blocks = MAX_BYTES as u64 / 4096;
+        let free = (MAX_BYTES as u64).saturating_sub(used) / 4096;
+        let files = MAX_INODES as u64;
+        let left = (MAX_INODES as u64).saturating_sub(inodes);
         reply.statfs(blocks, free, free, files, left, 4096, 255, 4096);
     }
 

@@ -120,7 +120,9 @@ fn vmlist(state: &State) -> String {
 
     let mut guests = Vec::new();
     for (id, guest) in &list.ids {
-        let (node, kind, version) = (&guest.node, json!(guest.kind), guest.version);
+        let node = &guest.node;
+        let kind = json!(guest.kind);
+        let version = guest.version;
         guests.push(format!(
             "\"{id}\": {{ \"node\": \"{node}\", \"type\": {kind}, \"version\": {version} }}"
         ));

@@ -39,13 +39,11 @@ impl Group {
     /// Makes a change as the leader: its error number, 0 if it was made, or `None` if it must be tried again.
     pub(super) fn lead(&self, id: Id, op: &Op, writer: u32) -> Option<i32> {
         let _one = self.leading.lock().unwrap_or_else(PoisonError::into_inner);
-        let (deadline, stamp) = (
-            Instant::now() + REACH,
-            Stamp {
-                writer,
-                time: now(),
-            },
-        );
+        let deadline = Instant::now() + REACH;
+        let stamp = Stamp {
+            writer,
+            time: now(),
+        };
         while Instant::now() < deadline {
             let (view, online, whole, op) = {
                 let state = self.lock();

@@ -47,7 +47,9 @@ mod tests {
 
     #[test]
     fn a_lock_expires_when_nobody_renews_it() {
-        let (mut tree, mut locks, start) = (Tree::default(), Locks::default(), Instant::now());
+        let mut tree = Tree::default();
+        let mut locks = Locks::default();
+        let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         for (time, op) in ["priv", LOCKS, "priv/lock/x"]
             .map(|path| Op::Mkdir(path.into()))

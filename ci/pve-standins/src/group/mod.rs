@@ -115,7 +115,8 @@ impl Group {
         if getrandom::fill(&mut run).is_err() {
             run = now().to_be_bytes();
         }
-        let (state, run) = (Mutex::new(state), u64::from_be_bytes(run));
+        let state = Mutex::new(state);
+        let run = u64::from_be_bytes(run);
         let group = Arc::new(Self {
             config,
             secret,

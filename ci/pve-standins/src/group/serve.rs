@@ -25,7 +25,8 @@ impl Group {
         if state.frozen || !state.view.members.contains_key(&from) {
             return Reply::Refused;
         }
-        let (leads, from_leader) = (state.view.leads(), state.view.leader() == Some(from));
+        let leads = state.view.leads();
+        let from_leader = state.view.leader() == Some(from);
         match body {
             Request::Submit(id, op) if leads => {
                 drop(state);

@@ -75,7 +75,8 @@ impl Guest {
         if self.real_disk(host).is_none() || self.pid(host).is_none() {
             return Ok(());
         }
-        let (mut monitor, begin) = (UnixStream::connect(self.monitor(host))?, Instant::now());
+        let mut monitor = UnixStream::connect(self.monitor(host))?;
+        let begin = Instant::now();
         monitor.write_all(b"system_powerdown\n")?;
         while self.pid(host).is_some() {
             ensure!(

@@ -66,10 +66,8 @@ pub fn run(mut args: Args) -> Result<u8> {
             std::thread::park();
         }
     };
-    let (mut journal, disk) = (
-        File::options().create(true).append(true).open(journal)?,
-        File::options().write(true).open(disk)?,
-    );
+    let mut journal = File::options().create(true).append(true).open(journal)?;
+    let disk = File::options().write(true).open(disk)?;
     for number in disk.metadata()?.len() / BLOCK..u64::MAX {
         let block = format!("{number:08} {node:22.22}\n");
         journal.write_all(block.as_bytes())?;

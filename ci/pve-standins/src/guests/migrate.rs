@@ -114,7 +114,8 @@ fn address_of(host: &Host, target: &str) -> Result<String> {
 
 impl Migration<'_> {
     fn move_vm(&self) -> Result<()> {
-        let (id, config) = (self.guest.id, self.guest.config());
+        let id = self.guest.id;
+        let config = self.guest.config();
         let mut devices = config.numbered(&["usb", "hostpci", "serial", "parallel"]);
         ensure!(
             devices.all(|(_, value)| value == "spice"),

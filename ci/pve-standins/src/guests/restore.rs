@@ -42,7 +42,8 @@ struct NewDisk {
 
 /// Like the real program, it notices only at its end that another node has the guest's number.
 pub fn run(mut args: Args) -> Result<u8> {
-    let (host, storage) = (Host::new(), args.value("-storage"));
+    let host = Host::new();
+    let storage = args.value("-storage");
     let [is_forced, is_unique] = ["-force", "-unique"].map(|option| args.value(option).is_some());
     let (archive, id) = args
         .next()

@@ -55,7 +55,8 @@ pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
         ("resume", Kind::Qemu) => guest()?.resume(&host)?,
         ("stop", _) => guest()?.stop(&host)?,
         ("shutdown", _) => {
-            let (guest, limit) = (guest()?, timeout.map_or(Ok(60), |seconds| seconds.parse())?);
+            let guest = guest()?;
+            let limit = timeout.map_or(Ok(60), |seconds| seconds.parse())?;
             guest.require_unlocked()?;
             guest
                 .shut_down(&host, Duration::from_secs(limit))
@@ -63,7 +64,8 @@ pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
             guest.stop(&host)?;
         }
         ("set", Kind::Qemu) => {
-            let (guest, onboot) = (guest()?, onboot.context("no options specified")?);
+            let guest = guest()?;
+            let onboot = onboot.context("no options specified")?;
             guest.require_unlocked()?;
             println!("update VM {id}: -onboot {onboot}");
             if guest.value("onboot:") != onboot {
@@ -105,14 +107,16 @@ fn list(host: &Host, kind: Kind) {
         }
     }
     for guest in guests {
-        let (id, status) = (guest.id, status(host, &guest));
+        let id = guest.id;
+        let status = status(host, &guest);
         match kind {
             Kind::Qemu => {
                 let name = match guest.value("name:") {
                     "" => format!("VM {id}"),
                     name => name.to_owned(),
                 };
-                let (memory, pid) = (guest.value("memory:"), guest.pid(host).unwrap_or_default());
+                let memory = guest.value("memory:");
+                let pid = guest.pid(host).unwrap_or_default();
                 let config = guest.config();
                 let boot_disk = config
                     .drives()

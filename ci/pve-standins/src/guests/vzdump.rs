@@ -119,7 +119,8 @@ pub fn run(args: &Args) -> Result<u8> {
         "INFO: starting new backup job: vzdump {}",
         words.join(" ")
     ));
-    let (mut report, mut is_good) = (String::new(), true);
+    let mut report = String::new();
+    let mut is_good = true;
     for id in ids {
         is_good &= job.back_up(&id)?;
         report += &std::mem::take(&mut job.guest_log);
@@ -141,7 +142,8 @@ pub fn run(args: &Args) -> Result<u8> {
 
 /// The guests, and the options with their values.
 fn words(words: &[String]) -> Result<(Vec<String>, BTreeMap<String, String>)> {
-    let (mut ids, mut options) = (Vec::new(), BTreeMap::new());
+    let mut ids = Vec::new();
+    let mut options = BTreeMap::new();
     let mut words = words.iter().peekable();
     while let Some(word) = words.next() {
         let Some(name) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else {
@@ -196,10 +198,8 @@ impl Job<'_> {
         } else {
             "openvz"
         };
-        let (begun, name) = (
-            Instant::now(),
-            format!("vzdump-{kind}-{id}-{}", clock::file_stamp()),
-        );
+        let begun = Instant::now();
+        let name = format!("vzdump-{kind}-{id}-{}", clock::file_stamp());
         let result = match guest.kind {
             Kind::Qemu => self.back_up_locked(&guest, &name),
             Kind::OpenVz => self.back_up_container(&guest, &name),
@@ -217,7 +217,8 @@ impl Job<'_> {
     }
 
     fn back_up_locked(&mut self, guest: &Guest, name: &str) -> Result<()> {
-        let (id, is_running) = (guest.id, guest.pid(self.host).is_some());
+        let id = guest.id;
+        let is_running = guest.pid(self.host).is_some();
         self.log(&format!("INFO: Starting Backup of VM {id} (qemu)"));
         self.log(if is_running {
             "INFO: status = running"
@@ -318,7 +319,8 @@ impl Job<'_> {
 fn pack(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
     let config = guest.config().without_snapshots();
     let mut text = config.to_string();
-    let (mut devices, mut disks) = (Vec::new(), Vec::new());
+    let mut devices = Vec::new();
+    let mut disks = Vec::new();
     for drive in config
         .drives()
         .filter(|drive| !drive.is_cdrom() && !drive.is_excluded_from_backup())

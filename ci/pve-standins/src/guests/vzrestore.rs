@@ -33,10 +33,8 @@ pub fn run(mut args: Args) -> Result<u8> {
     ensure!(!file.exists(), "CT {id} already exists");
     etc_pve::require_quorum(&host)?;
 
-    let (private, root) = (
-        format!("{directory}/{id}"),
-        format!("/var/lib/vz/root/{id}"),
-    );
+    let private = format!("{directory}/{id}");
+    let root = format!("/var/lib/vz/root/{id}");
     for directory in [&private, &root] {
         ensure!(
             !host.path(directory).is_dir(),

@@ -74,10 +74,8 @@ impl Run {
 
     /// Steps 2 and 3. Only ssh-copy-id may ask something at the terminal.
     fn reach(&self) -> Result<()> {
-        let (target, identity) = (
-            format!("root@{}", self.given.word),
-            self.host.path("/root/.ssh/id_rsa"),
-        );
+        let target = format!("root@{}", self.given.word);
+        let identity = self.host.path("/root/.ssh/id_rsa");
         let copied = self
             .host
             .quietly("ssh-copy-id", &["-i", &identity.to_string_lossy(), &target]);
@@ -119,9 +117,11 @@ impl Run {
             .path(&format!("/tmp/pvecm-{}", std::process::id()));
         std::fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
         std::fs::set_permissions(&folder, std::fs::Permissions::from_mode(0o700))?;
-        let (host, shown) = (&self.given.word, folder.to_string_lossy().into_owned());
+        let host = &self.given.word;
+        let shown = folder.to_string_lossy().into_owned();
         // The real one names both files in one word, which today's rsync no longer splits.
-        let (key, conf) = (format!("{host}:{KEY}"), format!(":{CONF}"));
+        let key = format!("{host}:{KEY}");
+        let conf = format!(":{CONF}");
         let copied = self.host.run(
             "rsync",
             &[

@@ -62,10 +62,8 @@ impl Run {
     }
 
     fn prepare_client(&self) -> Result<()> {
-        let (folder, key) = (
-            self.host.path("/root/.ssh"),
-            self.host.path("/root/.ssh/id_rsa"),
-        );
+        let folder = self.host.path("/root/.ssh");
+        let key = self.host.path("/root/.ssh/id_rsa");
         std::fs::create_dir_all(&folder).context("making /root/.ssh")?;
         if !key.exists() {
             let words = [
@@ -220,8 +218,10 @@ impl Run {
             ])?;
             self.write("/etc/pve/authkey.pub", &public)?;
         }
-        let (ca_key, ca) = (at("priv/pve-root-ca.key"), at("pve-root-ca.pem"));
-        let (ca_key, shown) = (ca_key.to_string_lossy(), ca.to_string_lossy());
+        let ca_key = at("priv/pve-root-ca.key");
+        let ca = at("pve-root-ca.pem");
+        let ca_key = ca_key.to_string_lossy();
+        let shown = ca.to_string_lossy();
         if !ca.exists() {
             std::thread::sleep(KEY_MAKING);
             let subject = "/CN=Proxmox Virtual Environment/O=PVE Cluster Manager CA (stand-in)";
@@ -239,10 +239,8 @@ impl Run {
                 "subjectAltName=IP:127.0.0.1,DNS:localhost,IP:{address},DNS:{}",
                 self.me
             );
-            let (key, subject) = (
-                at(&own("pve-ssl.key")),
-                format!("/O=PVE Cluster Node/CN={}", self.me),
-            );
+            let key = at(&own("pve-ssl.key"));
+            let subject = format!("/O=PVE Cluster Node/CN={}", self.me);
             let made = self.openssl(&[
                 "req",
                 "-batch",

@@ -24,10 +24,8 @@ impl Run {
         if !self.key_exists() {
             Self::keygen(&self.host.path(KEY))?;
         }
-        let (id, votes) = (
-            self.given.nodeid.unwrap_or(1),
-            self.given.votes.unwrap_or(1),
-        );
+        let id = self.given.nodeid.unwrap_or(1);
+        let votes = self.given.votes.unwrap_or(1);
         let node = Node {
             name: self.me.clone(),
             votes,

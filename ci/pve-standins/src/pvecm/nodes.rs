@@ -10,7 +10,8 @@ use crate::etc_pve;
 impl Run {
     pub(super) fn addnode(&self) -> Result<u8> {
         etc_pve::require_quorum(&self.host)?;
-        let (conf, name) = (self.conf()?, &self.given.word);
+        let conf = self.conf()?;
+        let name = &self.given.word;
         let address = sender().or_else(|| self.host.address(name).ok());
         if let Some(found) = conf.node(name) {
             let same = self.given.nodeid.is_none_or(|id| id == found.id)
@@ -34,10 +35,8 @@ impl Run {
                 )?;
             }
         } else {
-            let (id, votes) = (
-                self.given.nodeid.unwrap_or_else(|| conf.free_id()),
-                self.given.votes.unwrap_or(1),
-            );
+            let id = self.given.nodeid.unwrap_or_else(|| conf.free_id());
+            let votes = self.given.votes.unwrap_or(1);
             self.edit(
                 None,
                 Some(&Node {
@@ -55,7 +54,8 @@ impl Run {
 
     pub(super) fn delnode(&self) -> Result<u8> {
         etc_pve::require_quorum(&self.host)?;
-        let (conf, name) = (self.conf()?, &self.given.word);
+        let conf = self.conf()?;
+        let name = &self.given.word;
         if conf.node(name).is_none() {
             eprintln!("node {name} does not exist in {CONF}");
             return Ok(1);

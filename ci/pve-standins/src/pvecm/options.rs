@@ -107,7 +107,8 @@ pub fn form(word: &str) -> Option<&'static Form> {
 
 /// Reads the words of a command.
 pub fn read(form: &Form, words: &[String]) -> Result<Given> {
-    let (mut given, mut plain) = (Given::default(), Vec::new());
+    let mut given = Given::default();
+    let mut plain = Vec::new();
     let mut words = words.iter().peekable();
     while let Some(word) = words.next() {
         let Some(option) = word

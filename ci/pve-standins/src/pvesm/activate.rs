@@ -83,7 +83,8 @@ pub fn space(host: &Host, storage: &Storage) -> Result<Option<[u64; 3]>> {
 /// Makes a directory and its parents.
 pub fn folder(path: &Path) -> Result<()> {
     std::fs::create_dir_all(path).map_err(|error| {
-        let (path, reason) = (path.display(), strerror(&error));
+        let path = path.display();
+        let reason = strerror(&error);
         anyhow!("mkdir {path}: {reason} at /usr/share/perl5/PVE/Storage/DirPlugin.pm line 52.")
     })
 }
@@ -114,10 +115,8 @@ fn is_mounted(host: &Host, storage: &Storage) -> bool {
     let mounts = std::fs::read_to_string(host.path("/proc/mounts")).unwrap_or_default();
     mounts.lines().any(|line| {
         let mut words = line.split(' ');
-        let (from, to) = (
-            words.next().unwrap_or_default(),
-            words.next().unwrap_or_default(),
-        );
+        let from = words.next().unwrap_or_default();
+        let to = words.next().unwrap_or_default();
         let kind = words.next().unwrap_or_default();
         from.trim_end_matches('/') == source
             && to == storage.value("path")

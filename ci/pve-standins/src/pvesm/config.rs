@@ -72,7 +72,8 @@ impl Config {
 
     /// Reads the file, and returns the warnings with it.
     pub fn parse(text: &str) -> (Self, Vec<String>) {
-        let (mut config, mut warnings) = (Self::default(), Vec::new());
+        let mut config = Self::default();
+        let mut warnings = Vec::new();
         let mut lines = text
             .lines()
             .zip(1..)

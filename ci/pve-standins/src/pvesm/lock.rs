@@ -18,7 +18,8 @@ const LIMIT: Duration = Duration::from_secs(10);
 /// Runs `job` with the lock, and returns its result or why the lock was not to be had. The outer error is the lack of
 /// quorum, of which the real program dies before its caller can add to the message.
 pub fn held(host: &Host, job: impl FnOnce() -> Result<()>) -> Result<Result<()>> {
-    let (folder, lock) = (host.path(LOCKS), host.path(&format!("{LOCKS}/{NAME}")));
+    let folder = host.path(LOCKS);
+    let lock = host.path(&format!("{LOCKS}/{NAME}"));
     let message = format!("can't aquire cfs lock '{NAME}'");
     // Fails if the folder exists, as it does after the first lock.
     let _ = std::fs::create_dir(&folder);

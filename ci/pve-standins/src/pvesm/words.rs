@@ -55,7 +55,8 @@ pub fn form(word: &str) -> Option<&'static Form> {
 
 /// Reads the words of a command.
 pub fn read(form: &Form, words: &[String]) -> Result<Given> {
-    let (mut plain, mut values) = (Vec::new(), BTreeMap::<String, String>::new());
+    let mut plain = Vec::new();
+    let mut values = BTreeMap::<String, String>::new();
     let mut words = words.iter().peekable();
     while let Some(word) = words.next() {
         let option = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));

@@ -36,7 +36,9 @@ pub fn read(
     while let Some((head, data)) = next_extent(input, header)? {
         let mut blocks = data.chunks(BLOCK);
         for entry in head[40..].chunks(8).filter(|entry| entry[3] != 0) {
-            let (mask, id, cluster) = (big_endian(&entry[..2]), entry[3], big_endian(&entry[4..]));
+            let mask = big_endian(&entry[..2]);
+            let id = entry[3];
+            let cluster = big_endian(&entry[4..]);
             let clusters = seen
                 .get_mut(&id)
                 .with_context(|| format!("got wrong dev id {id}"))?;
@@ -114,7 +116,8 @@ fn read_at_most(input: &mut impl Read, size: usize) -> Result<Vec<u8>> {
 pub fn write(output: &mut impl Write, device: &Device, disk: &File) -> Result<()> {
     let clusters: Vec<u64> = (0..device.size.div_ceil(CLUSTER)).collect();
     for clusters in clusters.chunks(CLUSTERS) {
-        let (mut entries, mut data) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut data = Vec::new();
         for cluster in clusters {
             let mask = append_blocks(&mut data, disk, cluster * CLUSTER, device.size)?;
             entries.extend((mask << 48 | u64::from(device.id) << 32 | cluster).to_be_bytes());

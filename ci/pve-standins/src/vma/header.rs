@@ -114,7 +114,8 @@ fn checked_blobs(header: &[u8]) -> Result<&[u8]> {
         "wrong vma version {}",
         number(header, 4)?
     );
-    let (at, size) = (number(header, BLOBS_AT)?, number(header, BLOBS_SIZE)?);
+    let at = number(header, BLOBS_AT)?;
+    let size = number(header, BLOBS_SIZE)?;
     ensure!(at >= HEADER, "wrong vma blob buffer offset {at}");
     ensure!(
         at + size <= header.len(),
@@ -126,10 +127,8 @@ fn checked_blobs(header: &[u8]) -> Result<&[u8]> {
 fn configs(header: &[u8], blobs: &[u8]) -> Result<Vec<(String, Vec<u8>)>> {
     let mut found = Vec::new();
     for index in 0..MOST {
-        let (name, data) = (
-            number(header, NAMES + 4 * index)?,
-            number(header, DATA + 4 * index)?,
-        );
+        let name = number(header, NAMES + 4 * index)?;
+        let data = number(header, DATA + 4 * index)?;
         if name == 0 || data == 0 {
             continue;
         }
@@ -190,7 +189,8 @@ pub fn encode(configs: &[(&str, &[u8])], devices: &[Device]) -> Result<Vec<u8>> 
         Ok(at.to_be_bytes())
     };
     for (index, (name, data)) in configs.iter().enumerate() {
-        let (name, data) = (add(&[name.as_bytes(), b"\0"].concat())?, add(data)?);
+        let name = add(&[name.as_bytes(), b"\0"].concat())?;
+        let data = add(data)?;
         header[NAMES + 4 * index..][..4].copy_from_slice(&name);
         header[DATA + 4 * index..][..4].copy_from_slice(&data);
     }

@@ -247,7 +247,8 @@ fn expected_votes() {
 /// It has its old cluster.conf, in which there are two.
 #[test]
 fn a_deleted_node_that_boots_votes_and_takes_the_quorum_with_it_when_it_goes() {
-    let (mut master, mut deleted) = (Node::new(1, &conf(1)), Node::new(2, &conf(2)));
+    let mut master = Node::new(1, &conf(1));
+    let mut deleted = Node::new(2, &conf(2));
     let newer = conf(1).replace("config_version=\"1\"", "config_version=\"3\"");
     std::fs::write(master.at("conf"), newer).unwrap();
     master.sees(&[&master]);
@@ -282,7 +283,8 @@ fn a_deleted_node_that_boots_votes_and_takes_the_quorum_with_it_when_it_goes() {
 
 #[test]
 fn a_node_with_an_older_file_than_another_member_has_the_flag_error() {
-    let (mut old, mut new) = (Node::new(1, &conf(2)), Node::new(2, &conf(3)));
+    let mut old = Node::new(1, &conf(2));
+    let mut new = Node::new(2, &conf(3));
     meet(&[&old, &new]);
     new.start();
     old.start();
@@ -375,7 +377,8 @@ fn it_does_not_start_with_a_wrong_file_and_ends_with_corosync() {
 /// Without the cluster's key a node is seen by corosync and still is no member.
 #[test]
 fn a_wrong_key_is_no_member() {
-    let (mut one, mut two) = (Node::new(1, &conf(2)), Node::new(2, &conf(2)));
+    let mut one = Node::new(1, &conf(2));
+    let mut two = Node::new(2, &conf(2));
     std::fs::write(two.at("key"), [8; 128]).unwrap();
     meet(&[&one, &two]);
     one.start();

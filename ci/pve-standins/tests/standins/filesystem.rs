@@ -33,10 +33,8 @@ fn the_number_of_a_guest_has_one_owner() {
         return;
     }
     let node = standalone();
-    let (dead, mine) = (
-        node.pve("nodes/dead/qemu-server/100.conf"),
-        node.pve("nodes/pve1/qemu-server/100.conf"),
-    );
+    let dead = node.pve("nodes/dead/qemu-server/100.conf");
+    let mine = node.pve("nodes/pve1/qemu-server/100.conf");
     fs::write(&dead, "memory: 512\n").unwrap();
     assert_eq!(errno(fs::write(&mine, "x")), Some(EEXIST));
     assert_eq!(
@@ -328,10 +326,8 @@ fn options_and_fatal_errors() {
 #[test]
 fn the_installers_database() {
     let folder = tempfile::tempdir().unwrap();
-    let (files, database) = (
-        folder.path().join("files"),
-        folder.path().join("lib/config.db"),
-    );
+    let files = folder.path().join("files");
+    let database = folder.path().join("lib/config.db");
     fs::create_dir_all(files.join("folder")).unwrap();
     fs::write(files.join("datacenter.cfg"), "keyboard: de\n").unwrap();
     fs::write(

@@ -215,10 +215,8 @@ fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
 #[test]
 fn a_container_comes_back_from_its_archive_but_never_into_an_existing_directory() {
     let root = Root::new();
-    let (config, private) = (
-        root.at("etc/pve/local/openvz/102.conf"),
-        root.at("var/lib/vz/private/102"),
-    );
+    let config = root.at("etc/pve/local/openvz/102.conf");
+    let private = root.at("var/lib/vz/private/102");
     fs::write(
         &config,
         "HOSTNAME=\"web\"\nVE_PRIVATE=\"/var/lib/vz/private/$VEID\"\n",

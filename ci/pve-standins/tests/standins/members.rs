@@ -97,7 +97,8 @@ fn exactly_one_gets_the_lock() {
     let nodes = cluster(3);
     fs::create_dir_all(nodes[0].pve("priv/lock")).unwrap();
     for round in 0..20 {
-        let (name, start) = (format!("priv/lock/{round}"), Barrier::new(nodes.len()));
+        let name = format!("priv/lock/{round}");
+        let start = Barrier::new(nodes.len());
         let race = |node: &Node| {
             start.wait();
             errno(fs::create_dir(node.pve(&name)))
@@ -291,7 +292,8 @@ fn a_wrong_key_gets_nobody_in() {
     if !may_mount() {
         return;
     }
-    let (mut one, mut two) = (Node::new(1, Some(&conf(2))), Node::new(2, Some(&conf(2))));
+    let mut one = Node::new(1, Some(&conf(2)));
+    let mut two = Node::new(2, Some(&conf(2)));
     fs::write(two.at("lib/corosync.authkey"), [8; 128]).unwrap();
     one.start(&[]);
     two.start(&[]);

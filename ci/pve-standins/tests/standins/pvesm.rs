@@ -212,10 +212,8 @@ fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
     root.does("set nas-1 -disable 0");
     let status = |wanted: &str| {
         let output = root.run("status");
-        let (said, told) = (
-            String::from_utf8(output.stdout).unwrap(),
-            String::from_utf8(output.stderr).unwrap(),
-        );
+        let said = String::from_utf8(output.stdout).unwrap();
+        let told = String::from_utf8(output.stderr).unwrap();
         let line = said
             .lines()
             .find(|line| line.starts_with("nas-1 "))

@@ -82,7 +82,8 @@ impl PublicKey {
 
     /// The text of the file with this key for the node `name`, and without other keys of that node.
     pub fn added_to(&self, text: &str, name: &str) -> String {
-        let (line, comment) = (self.line(name), format!("root@{name}"));
+        let line = self.line(name);
+        let comment = format!("root@{name}");
         let is_it = |other: &str| other.trim_end() == line;
         let stays =
             |other: &&str| is_it(other) || !(self.is_on(other) || has_comment(other, &comment));
@@ -176,7 +177,8 @@ mod tests {
 
     #[test]
     fn a_node_has_one_key_and_all_other_lines_stay() {
-        let (old, new) = (rsa(0x81, 256), rsa(0x82, 256));
+        let old = rsa(0x81, 256);
+        let new = rsa(0x82, 256);
         let key = PublicKey::read(&format!("ssh-rsa {new} whatever")).unwrap();
         let kept = format!(
             "# of admins\r\nssh-rsa {} root@pve-a-1-10\n\nfrom=\"10.0.0.1\" ssh-rsa AAAA admin\n",

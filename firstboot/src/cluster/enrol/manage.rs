@@ -46,7 +46,8 @@ fn needs_window(site: &Site) -> Result<()> {
 /// Approves or denies the one machine that `who` means; returns a sentence for people.
 pub fn decide(root: &Sysroot, who: &str, standing: Standing) -> Result<String> {
     let site = installed::load(root)?;
-    let (ledger, admissions) = (ledger_store::read(root)?, store::read(root)?);
+    let ledger = ledger_store::read(root)?;
+    let admissions = store::read(root)?;
     let machine = find(&machines(&ledger, &admissions), who)?.clone();
     let Machine {
         id,
@@ -120,7 +121,8 @@ pub struct Machine {
 /// Reads the list.
 pub fn list(root: &Sysroot) -> Result<List> {
     let site = installed::load(root)?;
-    let (ledger, admissions) = (ledger_store::read(root)?, store::read(root)?);
+    let ledger = ledger_store::read(root)?;
+    let admissions = store::read(root)?;
     let open_until = (site.enrol.mode == "window" && admissions.is_open(store::now()))
         .then_some(admissions.until);
     Ok(List {
@@ -153,7 +155,8 @@ impl fmt::Display for List {
                 place,
                 ..
             } = machine;
-            let (address, marks) = (address.to_string(), marks.join(" "));
+            let address = address.to_string();
+            let marks = marks.join(" ");
             write_line(
                 out,
                 format_args!("{address:<15} {name:<24} {place:<8} {standing:<8} {id} {marks}"),

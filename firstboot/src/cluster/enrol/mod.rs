@@ -108,7 +108,8 @@ mod tests {
         ] {
             let tree = Tree::from_text("/etc/cias/\n/var/lib/cias/\n/root/\n");
             let root = tree.root();
-            let (installed, given) = (root.path(installed::FILE), root.path("/root/site.toml"));
+            let installed = root.path(installed::FILE);
+            let given = root.path("/root/site.toml");
             for path in [&installed, &given] {
                 files::write(path, &bytes, 0o600).unwrap();
                 assert!(site_copy::holds_key(path), "{what}");

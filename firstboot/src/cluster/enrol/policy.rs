@@ -166,11 +166,9 @@ mod tests {
             macs: vec!["52:54:00:00:00:02".into()],
             serial: None,
         };
-        let (approved, denied, pending) = (
-            Some(Standing::Approved),
-            Some(Standing::Denied),
-            Some(Standing::Pending),
-        );
+        let approved = Some(Standing::Approved);
+        let denied = Some(Standing::Denied);
+        let pending = Some(Standing::Pending);
         for (mode, until, standing, who, wanted) in [
             ("open", 0, None, &other, "passes"),
             ("open", 0, denied, &other, "denied"),

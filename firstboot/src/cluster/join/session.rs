@@ -46,7 +46,8 @@ impl Session {
     /// Opens it to the Master at `master`.
     pub fn open(system: &System, site: &Site, master: Ipv4Addr) -> Result<Self> {
         let path = |name: &str| system.root.path(&format!("{FOLDER}/{name}"));
-        let (key, known) = (path("key"), path("known_hosts"));
+        let key = path("key");
+        let known = path("known_hosts");
         files::make_folder(&system.root.path(FOLDER), 0o700)?;
         // A node that was removed has no join key any more, and the Master knows its own.
         let has_none = site.secrets.join_key == FORGOTTEN;

@@ -123,7 +123,8 @@ impl Mismatch {
 
     /// What differs, what follows from it, and the remedy.
     pub fn explanation(&self) -> String {
-        let (mut here, mut there) = (Vec::new(), Vec::new());
+        let mut here = Vec::new();
+        let mut there = Vec::new();
         if self.excludes_storage() {
             here.push(self.node.moosefs_in_words());
             there.push(self.cluster.moosefs_in_words());

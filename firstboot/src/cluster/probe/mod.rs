@@ -126,8 +126,11 @@ pub fn probe(key: &str, cluster: &str, own: Ipv4Addr) -> Result<Outcome> {
 /// The same for at most `limit`.
 pub fn probe_within(key: &str, cluster: &str, own: Ipv4Addr, limit: Duration) -> Result<Outcome> {
     let ends = Ends::open(cluster, own, PAUSE / 4)?;
-    let (begin, mut asked) = (Instant::now(), BTreeSet::<Nonce>::new());
-    let (mut answered, mut sent, mut next) = (BTreeSet::new(), 0, Duration::ZERO);
+    let begin = Instant::now();
+    let mut asked = BTreeSet::<Nonce>::new();
+    let mut answered = BTreeSet::new();
+    let mut sent = 0;
+    let mut next = Duration::ZERO;
     while begin.elapsed() < limit && answered.len() < WANTED {
         if begin.elapsed() >= next {
             next += PAUSE;
@@ -160,7 +163,8 @@ impl Responder {
     pub fn start(key: &str, cluster: &str, own: Ipv4Addr) -> Result<Self> {
         let ends = Ends::open(cluster, own, LOOK)?;
         let stop = Arc::new(AtomicBool::new(false));
-        let (asked, key) = (stop.clone(), key.to_owned());
+        let asked = stop.clone();
+        let key = key.to_owned();
         let thread = std::thread::spawn(move || {
             while !asked.load(Ordering::SeqCst) {
                 // Errors are ignored: if an answer is lost, the node asks again.

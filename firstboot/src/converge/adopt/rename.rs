@@ -265,7 +265,8 @@ impl Step for Renew {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        let (laid, fresh) = (root.path(LAID), root.path(FRESH));
+        let laid = root.path(LAID);
+        let fresh = root.path(FRESH);
         files::make_folder(&laid, 0o700)?;
         for (name, text) in kept(root)?.files {
             files::write(&laid.join(name), files::encoded(&text), 0o600)?;

@@ -131,7 +131,8 @@ impl<'a> Setting<'a> {
 
     /// All name servers of a text, and the domains of each line that has any.
     fn all(text: &'a str) -> (Vec<&'a str>, Vec<Vec<&'a str>>) {
-        let (mut servers, mut domains) = (Vec::new(), Vec::new());
+        let mut servers = Vec::new();
+        let mut domains = Vec::new();
         for setting in text.lines().filter_map(Self::parse) {
             match setting {
                 Self::Server(server) => servers.push(server),
@@ -144,7 +145,8 @@ impl<'a> Setting<'a> {
 
 /// Returns `/etc/resolv.conf` with the name servers and the domain of `wanted` before those that are there.
 pub(super) fn resolvers(found: &str, wanted: &str) -> String {
-    let ((ours, own), (servers, there)) = (Setting::all(wanted), Setting::all(found));
+    let (ours, own) = Setting::all(wanted);
+    let (servers, there) = Setting::all(found);
     let mut domains: Vec<&str> = Vec::new();
     for domain in own.iter().chain(&there).flatten() {
         if !domains.contains(domain) {
@@ -196,10 +198,8 @@ mod tests {
             merged(&format!("{HOSTS}{others}")),
             format!("{HOSTS}{others}")
         );
-        let (local, own) = (
-            "127.0.0.1 localhost.localdomain localhost\n",
-            "10.254.0.1 n.example.com n pvelocalhost\n",
-        );
+        let local = "127.0.0.1 localhost.localdomain localhost\n";
+        let own = "10.254.0.1 n.example.com n pvelocalhost\n";
         let rest = "10.254.0.254 cias-pve-master\n::1 ip6-localhost ip6-loopback\n";
         // As the vendor's installer writes it.
         let vendors = "127.0.0.1 localhost.localdomain localhost\n10.254.0.1 proxmox.example.com proxmox pvelocalhost\n";

@@ -133,7 +133,8 @@ pub fn bonded(text: &str) -> Option<Vec<&str>> {
 /// The number of the line that lists the ports of the LAN's bond, and these ports. A person may have added
 /// other bonds besides `bond0`.
 fn bond(text: &str) -> Option<(usize, Vec<&str>)> {
-    let (mut stanza, mut found) = ("", None);
+    let mut stanza = "";
+    let mut found = None;
     for (at, line) in text.lines().enumerate() {
         let mut words = line.split_whitespace();
         match words.next() {

@@ -104,7 +104,8 @@ pub fn compare(known: &State, marks: &Marks) -> Server {
             .cloned()
             .collect()
     };
-    let (before, now) = (of(&known.machine, NIC), of(&marks.machine, NIC));
+    let before = of(&known.machine, NIC);
+    let now = of(&marks.machine, NIC);
     if known.place.is_none() || known.machine.is_empty() || marks.machine.is_empty() {
         return Server::Same;
     }
@@ -197,7 +198,8 @@ pub fn take_ports(system: &System, journal: &mut Journal, marks: Marks) -> Resul
     let state = journal.state();
     let fresh = plan.content(INTERFACES).unwrap_or_default();
     let there = ports::bonded(fresh).unwrap_or_default();
-    let (before, now) = (state.macs().join(", "), shown(&there));
+    let before = state.macs().join(", ");
+    let now = shown(&there);
     let Some(place) = state
         .place
         .clone()

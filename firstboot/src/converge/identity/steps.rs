@@ -77,7 +77,8 @@ const MARK: &[u8] = b"# Written by cias-firstboot";
 /// Writes a file. If the file is one of `WHOLE`, the old one is kept beside it: as `.last` if we wrote it and
 /// a person may have changed it, otherwise as `.before`.
 pub(super) fn replace(root: &Sysroot, path: &str, content: &[u8]) -> Result<()> {
-    let (file, mode) = (root.path(path), mode(root, path));
+    let file = root.path(path);
+    let mode = mode(root, path);
     if WHOLE.contains(&path) && !files::is(&file, content, mode) {
         let is_ours = std::fs::read(&file).is_ok_and(|found| found.starts_with(MARK));
         let ending = if is_ours { "last" } else { "before" };

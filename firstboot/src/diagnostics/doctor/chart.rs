@@ -144,7 +144,9 @@ impl Chart {
             pace,
         };
         let start = |(what, test): (&'static str, Test)| {
-            let ((tell, told), root, node) = (channel(), root.clone(), node.clone());
+            let (tell, told) = channel();
+            let root = root.clone();
+            let node = node.clone();
             std::thread::spawn(move || {
                 let system = System {
                     root,
@@ -264,7 +266,8 @@ fn strangers(_: &System, node: &Node) -> Result<Vec<Finding>> {
 }
 
 fn host_name(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    let (root, NodeAddress { name, address, .. }) = (&system.root, &node.place);
+    let root = &system.root;
+    let NodeAddress { name, address, .. } = &node.place;
     let names = [
         root.text("/etc/hostname")?,
         root.text("/proc/sys/kernel/hostname")?,

@@ -30,7 +30,8 @@ pub const TESTS: [(&str, Test); 6] = [
 ];
 
 fn cluster_conf(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    let (root, mut all) = (&system.root, Vec::new());
+    let root = &system.root;
+    let mut all = Vec::new();
     if !root.has(CONF) {
         all.push(
             node.finding(
@@ -48,7 +49,8 @@ fn cluster_conf(system: &System, node: &Node) -> Result<Vec<Finding>> {
                 .fixed_by(Fix::ClusterConf),
         );
     }
-    let (ledger, names) = (ledger_store::read(root)?, conf::nodes(root));
+    let ledger = ledger_store::read(root)?;
+    let names = conf::nodes(root);
     for entry in ledger
         .entries()
         .filter(|_| node.is_master && root.has(CONF))
@@ -94,7 +96,8 @@ pub fn is_of_another_cluster(system: &System, certificate: &str) -> bool {
 }
 
 fn keys(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    let (root, certificate) = (&system.root, certificate(&node.place.name));
+    let root = &system.root;
+    let certificate = certificate(&node.place.name);
     let mut wrong = credentials::missing(root)?;
     wrong.extend(is_of_another_cluster(system, &certificate).then_some(certificate));
     let is_listed = Keys::own(root).is_some_and(|own| {
@@ -197,7 +200,9 @@ fn schedule(system: &System, node: &Node) -> Result<Vec<Finding>> {
 }
 
 fn locks(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    let (root, me, mut all) = (&system.root, &node.place.name, Vec::new());
+    let root = &system.root;
+    let me = &node.place.name;
+    let mut all = Vec::new();
     for id in config::owned(root, me)? {
         let lock = Config::read(root, &config::file(me, id))?.lock;
         // A task of Proxmox VE has its kind and its guest in its title.

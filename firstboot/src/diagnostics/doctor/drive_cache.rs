@@ -115,12 +115,14 @@ fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
 
 /// A finding for each VM of this node that cannot start because of its cache mode.
 pub(super) fn findings(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    let (root, name) = (&system.root, &node.place.name);
+    let root = &system.root;
+    let name = &node.place.name;
     if detect::dialect(root)?.is_none() || direct_io::is_supported(root)? {
         return Ok(Vec::new());
     }
 
-    let (storages, mut findings) = (moosefs_storages(root), Vec::new());
+    let storages = moosefs_storages(root);
+    let mut findings = Vec::new();
     for id in config::owned(root, name)? {
         let Repair { drives, lock, .. } = repair(&root.text(&config::file(name, id))?, &storages);
         if drives.is_empty() {

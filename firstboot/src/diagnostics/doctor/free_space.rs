@@ -40,10 +40,8 @@ impl Space {
     /// How bad it is and how to say so; nothing if there is enough.
     fn shortage(self) -> Option<(Kind, String)> {
         let percent = |used: u64, free: u64| (used * 100).div_ceil((used + free).max(1));
-        let (bytes, inodes) = (
-            percent(self.used_bytes, self.free_bytes),
-            percent(self.used_inodes, self.free_inodes),
-        );
+        let bytes = percent(self.used_bytes, self.free_bytes);
+        let inodes = percent(self.used_inodes, self.free_inodes);
 
         if bytes > WARNING_PERCENT {
             let kind = if self.free_bytes < EXHAUSTED_BYTES {
@@ -69,7 +67,8 @@ impl Space {
 }
 
 pub fn findings(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    let (mounts, mut findings) = (mounts::all(&system.root), Vec::new());
+    let mounts = mounts::all(&system.root);
+    let mut findings = Vec::new();
     for (point, effect) in FILE_SYSTEMS {
         if mounts.iter().all(|mount| mount.point != point) {
             continue;

@@ -51,7 +51,8 @@ impl RunningGuests {
 
 /// Leaves out the VMs that have the lock of a migration. All stay in if `/etc/pve` does not answer.
 fn without_migrating(root: &Sysroot, vms: BTreeSet<u32>) -> BTreeSet<u32> {
-    let (root, mut settled) = (root.clone(), vms.clone());
+    let root = root.clone();
+    let mut settled = vms.clone();
     let filter = move || {
         let nodes = root.names("/etc/pve/nodes");
         settled.retain(|id| {

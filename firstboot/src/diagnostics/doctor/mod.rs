@@ -111,7 +111,8 @@ pub fn consult(root: &Sysroot) -> Result<()> {
 
 /// All members. A node whose join was never complete knows only itself.
 fn members(root: &Sysroot) -> Result<Vec<Peer>> {
-    let (place, all) = (journal::place(root)?, peers::all(root));
+    let place = journal::place(root)?;
+    let all = peers::all(root);
     Ok(if all.is_empty() {
         vec![Peer {
             name: place.name,
@@ -142,7 +143,8 @@ fn examine_at(system: &System, pace: Pace, by_hand: bool) -> Result<Vec<Finding>
         runner: &Host::new(|_| ()),
         log: system.log,
     };
-    let (site, me) = (installed::load(root)?, journal::place(root)?);
+    let site = installed::load(root)?;
+    let me = journal::place(root)?;
     let responder = by_hand
         .then(|| Responder::start(&site.secrets.key, &site.site.cluster_name, me.address).ok())
         .flatten();
@@ -264,13 +266,11 @@ pub fn run(root: &Sysroot, fixes: bool, is_patient: bool) -> Result<Report> {
                 true,
             )
         };
-        let (mut report, mut tried) = (
-            Report {
-                fixed: Vec::new(),
-                findings: look()?,
-            },
-            Vec::new(),
-        );
+        let mut report = Report {
+            fixed: Vec::new(),
+            findings: look()?,
+        };
+        let mut tried = Vec::new();
         let due = |finding: &Finding| Some((finding.node.clone(), finding.fix.clone()?));
         let is_new = |next: &(String, Fix), tried: &[_]| fixes && !tried.contains(next);
         while let Some((found, next)) = report.findings.iter().find_map(|finding| {

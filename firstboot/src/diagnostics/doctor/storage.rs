@@ -48,7 +48,8 @@ fn package_mismatch(system: &System, node: &Node) -> Result<Vec<Finding>> {
 }
 
 fn data_disks(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    let (root, mounts) = (&system.root, mounts::all(&system.root));
+    let root = &system.root;
+    let mounts = mounts::all(&system.root);
     let finding = |point: &String| match mounts.iter().rfind(|mount| mount.point == *point) {
         None => {
             let found = format!(
@@ -185,7 +186,8 @@ fn chunks(system: &System, node: &Node) -> Result<Vec<Finding>> {
                 .any(|each| each.address == peer.address && !each.is_connected)
         })
         .collect();
-    let (short, missing) = (matrix.short(usize::MAX), matrix.missing());
+    let short = matrix.short(usize::MAX);
+    let missing = matrix.missing();
     let count = format!("{short} chunks have too few copies, {missing} of them none");
     let finding = |peer: &&peers::Peer| {
         Finding::new(

@@ -224,7 +224,8 @@ impl World<'_> {
         let Some(machine) = &mut self.nodes[at].machine else {
             return;
         };
-        let (to, echo) = (asking.from, asking.nonce);
+        let to = asking.from;
+        let echo = asking.nonce;
         let frame = match granted {
             Ok(place) => {
                 let offer = Offer {

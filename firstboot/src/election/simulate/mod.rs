@@ -99,7 +99,8 @@ mod tests {
     #[test]
     fn a_run_is_its_seed() {
         let plan = Plan::draw(7, None, None);
-        let (a, b) = (world::run(&plan, true), world::run(&plan, true));
+        let a = world::run(&plan, true);
+        let b = world::run(&plan, true);
         assert!(a.events.len() > 10);
         assert_eq!(a.events, b.events);
     }
@@ -130,7 +131,8 @@ mod tests {
         )
         .unwrap();
         let found = report.counter_example.as_ref().unwrap();
-        let (seed, nodes) = (found.seed, found.nodes);
+        let seed = found.seed;
+        let nodes = found.nodes;
         let again =
             format!("cias simulate --runs 1 --seed {seed} --nodes {nodes} --defect reused-nonce");
         assert!(report.show().contains(&again), "{}", report.show());

@@ -15,7 +15,9 @@ pub fn all<T: Send>(
     is_broken: impl Fn(&T) -> bool + Sync,
     progress: impl Fn(u64) + Sync,
 ) -> Result<Vec<T>> {
-    let (next, done, stop) = (AtomicU64::new(0), AtomicU64::new(0), AtomicBool::new(false));
+    let next = AtomicU64::new(0);
+    let done = AtomicU64::new(0);
+    let stop = AtomicBool::new(false);
     let outcomes = Mutex::new(Vec::new());
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     std::thread::scope(|scope| {

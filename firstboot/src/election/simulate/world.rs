@@ -233,7 +233,8 @@ impl<'a> World<'a> {
     }
 
     fn tick(&mut self, at: usize, boot: u32) {
-        let (now, node) = (self.now, &mut self.nodes[at]);
+        let now = self.now;
+        let node = &mut self.nodes[at];
         if node.boot != boot || node.ticks != Some(now) {
             return;
         }
@@ -245,7 +246,8 @@ impl<'a> World<'a> {
 
     /// Schedules the machine's next tick, unless an earlier one is scheduled.
     pub(super) fn wake(&mut self, at: usize) {
-        let (now, node) = (self.now, &mut self.nodes[at]);
+        let now = self.now;
+        let node = &mut self.nodes[at];
         let Some(due) = node.machine.as_ref().map(|machine| machine.due().max(now)) else {
             return;
         };

@@ -291,7 +291,8 @@ impl ElectionState {
     }
 
     fn hear(&mut self, frame: &Frame, hello: &Hello, now: Duration, out: &mut Vec<Output>) {
-        let (mine, theirs) = (self.rank(), hello.rank);
+        let mine = self.rank();
+        let theirs = hello.rank;
         let is_proof = self.asked.proves(&hello.echoes, now, self.timing.fresh);
         let counts = theirs.is_before(&mine) || theirs.is_founder();
         self.peers.heard(theirs, frame.nonce, is_proof, counts, now);

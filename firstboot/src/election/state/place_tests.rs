@@ -6,7 +6,8 @@ fn refusals_are_told_and_asked_again_after_growing_pauses() {
     wire.add(50, |_| ());
     wire.serve(0);
     wire.add(90, |_| ());
-    let (mut times, mut told) = (Vec::new(), Vec::new());
+    let mut times = Vec::new();
+    let mut told = Vec::new();
     while wire.now < 600 * SECOND {
         wire.run(SECOND / 10);
         for (_, output) in std::mem::take(&mut wire.said) {
@@ -55,7 +56,8 @@ fn a_doubt_about_a_place_is_told_and_so_are_its_end_and_another_master() {
             let Output::Asked(asking) = output else {
                 continue;
             };
-            let (to, echo) = (asking.from, asking.nonce);
+            let to = asking.from;
+            let echo = asking.nonce;
             let frame = if wire.now < 300 * SECOND {
                 let refusal = Refusal {
                     to,

@@ -12,7 +12,8 @@ impl ElectionState {
     pub(super) fn speak(&mut self, now: Duration) -> Frame {
         if let (true, Some(echo)) = (self.may_ask(now), self.number_of_master(now)) {
             self.asked_at = Some(now);
-            let (who, release) = (self.me.who.clone(), self.me.release.clone());
+            let who = self.me.who.clone();
+            let release = self.me.release.clone();
             return self.frame(
                 Body::Request(Request {
                     echo,

@@ -374,7 +374,8 @@ fn when_two_founders_meet_who_has_nothing_to_lose_yields_and_else_the_other_stop
             [Phase::Serving, Phase::Serving],
         ),
     ] {
-        let (mut a, mut b) = (Wire::new(), Wire::new());
+        let mut a = Wire::new();
+        let mut b = Wire::new();
         a.add(50, |_| ());
         b.add(50, |me| me.id = MachineId([2; 16]));
         let mut wire = Wire::new();

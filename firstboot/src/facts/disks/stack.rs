@@ -169,7 +169,8 @@ impl Stack {
 
     /// The lowest devices that `names` are built on; a device that is built on nothing counts itself.
     fn disks_below<'a>(&'a self, names: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
-        let (mut bottom, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut bottom = Vec::new();
+        let mut seen = BTreeSet::new();
         let mut open: Vec<&str> = names.into_iter().collect();
         while let Some(name) = open.pop() {
             if !seen.insert(name) {
@@ -200,7 +201,8 @@ struct Names<'a> {
 
 impl<'a> Names<'a> {
     fn of(devices: &'a BTreeMap<String, Device>, source: &'a Source) -> Self {
-        let (mut by_number, mut by_mapped) = (BTreeMap::new(), BTreeMap::new());
+        let mut by_number = BTreeMap::new();
+        let mut by_mapped = BTreeMap::new();
         // Of two with the same number the first one counts.
         for (name, device) in devices {
             by_number
@@ -309,7 +311,9 @@ fn names(folder: &Path) -> std::io::Result<Vec<String>> {
 fn mount(line: &str) -> Option<Mount> {
     let (left, right) = line.split_once(" - ")?;
     let mut left = left.split(' ').skip(2);
-    let (number, _root, point) = (left.next()?, left.next()?, left.next()?);
+    let number = left.next()?;
+    let _root = left.next()?;
+    let point = left.next()?;
     let mut right = right.split(' ');
     Some(Mount {
         number: number.to_owned(),

@@ -234,10 +234,8 @@ fn contents(source: &Source, name: &str, number: &str, size: u64) -> Contents {
 /// `MAJOR:MINOR` of an open block device; nothing for any other file.
 pub(crate) fn device_number(file: &File) -> std::io::Result<Option<String>> {
     let found = file.metadata()?;
-    let (major, minor) = (
-        nix::sys::stat::major(found.rdev()),
-        nix::sys::stat::minor(found.rdev()),
-    );
+    let major = nix::sys::stat::major(found.rdev());
+    let minor = nix::sys::stat::minor(found.rdev());
     Ok(found
         .file_type()
         .is_block_device()

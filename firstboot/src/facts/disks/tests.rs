@@ -323,7 +323,8 @@ fn disks_on_a_network_are_told_from_those_in_the_server() {
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             copy(&from, &to);
         } else {

@@ -72,7 +72,8 @@ impl<D: Read + Seek> Ext<D> {
         let mut bytes = [0; 1024];
         device.seek(SeekFrom::Start(SUPERBLOCK))?;
         device.read_exact(&mut bytes)?;
-        let (magic, features) = (u16_at(&bytes, 0x38), u32_at(&bytes, 0x60));
+        let magic = u16_at(&bytes, 0x38);
+        let features = u32_at(&bytes, 0x60);
         if magic != 0xef53 {
             return Err(broken("it has no superblock"));
         }
@@ -85,7 +86,8 @@ impl<D: Read + Seek> Ext<D> {
                 features & !UNDERSTOOD
             )));
         }
-        let (scale, revision) = (u32_at(&bytes, 0x18), u32_at(&bytes, 0x4c));
+        let scale = u32_at(&bytes, 0x18);
+        let revision = u32_at(&bytes, 0x4c);
         let inode = if revision == 0 {
             128
         } else {
@@ -173,7 +175,8 @@ impl<D: Read + Seek> Ext<D> {
         if number == 0 || number > self.inodes {
             return Err(broken(format!("it has no inode {number}")));
         }
-        let (group, index) = ((number - 1) / self.per_group, (number - 1) % self.per_group);
+        let group = (number - 1) / self.per_group;
+        let index = (number - 1) % self.per_group;
         let descriptor = self.read(
             self.descriptors + u64::from(group) * self.descriptor,
             usize::try_from(self.descriptor).map_err(io::Error::other)?,
@@ -209,7 +212,8 @@ impl<D: Read + Seek> Ext<D> {
         for block in bytes.chunks(usize::try_from(self.block).map_err(io::Error::other)?) {
             let mut at = 0;
             while at + 8 <= block.len() {
-                let (number, length) = (u32_at(block, at), usize::from(u16_at(block, at + 4)));
+                let number = u32_at(block, at);
+                let length = usize::from(u16_at(block, at + 4));
                 let name = block.get(at + 8..at + 8 + usize::from(block[at + 6]));
                 if length < 8 || at + length > block.len() {
                     return Err(broken("an entry of a folder makes no sense"));
@@ -304,11 +308,9 @@ impl<D: Read + Seek> Ext<D> {
         left: &mut Range<u64>,
         runs: &mut Vec<Run>,
     ) -> io::Result<()> {
-        let (magic, count, depth) = (
-            u16_at(node, 0),
-            usize::from(u16_at(node, 2)),
-            u16_at(node, 6),
-        );
+        let magic = u16_at(node, 0);
+        let count = usize::from(u16_at(node, 2));
+        let depth = u16_at(node, 6);
         let fits = above.map_or(depth <= DEEPEST, |above| {
             count > 0 && above.checked_sub(1) == Some(depth)
         });
@@ -328,10 +330,8 @@ impl<D: Read + Seek> Ext<D> {
                 }
                 continue;
             }
-            let (length, place) = (
-                u64::from(u16_at(entry, 4)),
-                wide(u32::from(u16_at(entry, 6)), u32_at(entry, 8)),
-            );
+            let length = u64::from(u16_at(entry, 4));
+            let place = wide(u32::from(u16_at(entry, 6)), u32_at(entry, 8));
             if first < left.start || length == 0 {
                 return Err(broken("its extents are in disorder"));
             }

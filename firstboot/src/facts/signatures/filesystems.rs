@@ -27,7 +27,8 @@ fn ext(ends: &Ends) -> Option<Signature> {
     if !ends.holds(AT + 0x38, &[0x53, 0xef]) {
         return None;
     }
-    let (compatible, incompatible) = (ends.u32(AT + 0x5c)?, ends.u32(AT + 0x60)?);
+    let compatible = ends.u32(AT + 0x5c)?;
+    let incompatible = ends.u32(AT + 0x60)?;
     let read_only = ends.u32(AT + 0x64)?;
     let kind = if incompatible & NOT_EXT3_INCOMPATIBLE != 0 || read_only & NOT_EXT3_READ_ONLY != 0 {
         Kind::Ext4

@@ -82,7 +82,8 @@ fn metadata_text(ends: &Ends, area: u64) -> Membership {
         if !ends.holds(area.checked_add(4)?, b" LVM2 x[5A%r0N*>") {
             return None;
         }
-        let (size, offset) = (ends.u64(area + 32)?, ends.u64(area + 40)?);
+        let size = ends.u64(area + 32)?;
+        let offset = ends.u64(area + 40)?;
         if !(HEADER..size).contains(&offset) {
             return None;
         }

@@ -45,7 +45,9 @@ pub fn top<D: Read + Seek>(device: &mut D) -> io::Result<Vec<String>> {
     let table = wide(u32_at(&boot, 0x34), u32_at(&boot, 0x30));
     let size = usize::try_from(record).map_err(io::Error::other)?;
     let folder = whole(read(device, place(table, TOP * record)?, size)?, b"FILE")?;
-    let (mut found, mut runs, mut block) = (Vec::new(), Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut runs = Vec::new();
+    let mut block = 0;
     let mut at = usize::from(u16_at(&folder, 0x14));
     while u32_at(&folder, at) != u32::MAX && u32_at(&folder, at) != 0 {
         let length = usize::try_from(u32_at(&folder, at + 4)).map_err(io::Error::other)?;
@@ -102,10 +104,8 @@ fn read<D: Read + Seek>(device: &mut D, at: u64, length: usize) -> io::Result<Ve
 
 /// Checks a record and restores the last two bytes of each sector.
 fn whole(mut bytes: Vec<u8>, magic: &[u8]) -> io::Result<Vec<u8>> {
-    let (list, count) = (
-        usize::from(u16_at(&bytes, 4)),
-        usize::from(u16_at(&bytes, 6)),
-    );
+    let list = usize::from(u16_at(&bytes, 4));
+    let count = usize::from(u16_at(&bytes, 6));
     let kept = bytes
         .get(list..list + 2 * count)
         .unwrap_or_default()
@@ -132,7 +132,8 @@ fn names(index: &[u8], found: &mut Vec<String>) -> io::Result<()> {
         .map_err(io::Error::other)?
         .min(index.len());
     while at + 16 <= end {
-        let (length, flags) = (usize::from(u16_at(index, at + 8)), u16_at(index, at + 12));
+        let length = usize::from(u16_at(index, at + 8));
+        let flags = u16_at(index, at + 12);
         if flags & 2 != 0 {
             return Ok(());
         }
@@ -158,7 +159,8 @@ fn runs_of(mut list: &[u8]) -> io::Result<Vec<(u64, u64)>> {
     let mut runs = Vec::new();
     let mut place = 0_i64;
     while let Some((sizes, rest)) = list.split_first().filter(|(sizes, _)| **sizes != 0) {
-        let (length, distance) = (usize::from(sizes & 15), usize::from(sizes >> 4));
+        let length = usize::from(sizes & 15);
+        let distance = usize::from(sizes >> 4);
         let numbers = rest
             .get(..length + distance)
             .filter(|_| (1..=8).contains(&length) && distance <= 8);

@@ -35,10 +35,8 @@ fn gpt_entries(ends: &Ends, header: u64, sector: u64) -> Table {
     ];
     let entries = || {
         let at = ends.u64(header + 72)?.checked_mul(sector)?;
-        let (count, size) = (
-            ends.u32(header + 80)?.min(1024),
-            u64::from(ends.u32(header + 84)?.min(4096)),
-        );
+        let count = ends.u32(header + 80)?.min(1024);
+        let size = u64::from(ends.u32(header + 84)?.min(4096));
         (0..u64::from(count))
             .map(|number| ends.at(at.checked_add(number * size)?, 16))
             .collect::<Option<Vec<_>>>()

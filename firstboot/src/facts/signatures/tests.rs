@@ -211,11 +211,9 @@ fn a_volume_group_whose_text_wraps_is_still_named() {
     let number = |image: &[u8], at: usize| {
         usize::try_from(u64::from_le_bytes(image[at..at + 8].try_into().unwrap())).unwrap()
     };
-    let (ring, offset, length) = (
-        number(&image, area + 32),
-        number(&image, area + 40),
-        number(&image, area + 48),
-    );
+    let ring = number(&image, area + 32);
+    let offset = number(&image, area + 40);
+    let length = number(&image, area + 48);
     let text = image[area + offset..area + offset + length].to_vec();
     image[area + 512..area + ring].fill(0);
     image[area + ring - 100..area + ring].copy_from_slice(&text[..100]);

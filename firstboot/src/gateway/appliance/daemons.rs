@@ -79,10 +79,8 @@ pub fn is_missing(root: &Sysroot) -> bool {
 pub fn reload(system: &System, folder: &str) -> Result<()> {
     let root = &system.root;
     // dnsmasq reads its file only when it starts. It runs with a copy, which so tells what it has read.
-    let (wanted, copy) = (
-        root.text(&format!("{folder}/{DNSMASQ}"))?,
-        format!("{RUN}/{DNSMASQ}"),
-    );
+    let wanted = root.text(&format!("{folder}/{DNSMASQ}"))?;
+    let copy = format!("{RUN}/{DNSMASQ}");
     if !files::is(&root.path(&copy), &wanted, 0o644) {
         end(system, NAMES)?;
         files::write(&root.path(&copy), wanted, 0o644)?;

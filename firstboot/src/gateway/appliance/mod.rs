@@ -104,7 +104,8 @@ pub fn adopt(system: &System, input: impl Read) -> Result<u64> {
             )
         })?;
     let _turn = turn(&system.root, "apply")?;
-    let (shelf, has) = (Shelf::own(&system.root), stamp(&system.root));
+    let shelf = Shelf::own(&system.root);
+    let has = stamp(&system.root);
     if shelf.key().as_ref() != Some(&key) || has.number < version.number {
         switch(system, &version, None)?;
         shelf.set_key(&key)?;

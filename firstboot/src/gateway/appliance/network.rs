@@ -62,7 +62,8 @@ pub fn route(system: &System, network: &Network) -> Result<()> {
 /// Gives each card just its addresses, without touching those that it has already, and brings it up. `then`
 /// is a further line for `ip`.
 pub fn raise(system: &System, cards: &[&Card], then: &str) -> Result<()> {
-    let (found, mut lines) = (port::addresses(), String::new());
+    let found = port::addresses();
+    let mut lines = String::new();
     for device in cards.iter().map(|card| &*card.device).chain(["all"]) {
         for (name, value) in OF_CARDS {
             files::tell_kernel(

@@ -50,7 +50,9 @@ pub fn run(system: &System, lan: Interface, master: Ipv4Addr) -> Result<()> {
     let _only = files::lock(&system.root.path(&format!("{RUN}/run.lock")), || {
         "it runs already".into()
     })?;
-    let (mut failed, mut broken, mut silence) = (None, None::<Failure>, String::new());
+    let mut failed = None;
+    let mut broken = None::<Failure>;
+    let mut silence = String::new();
     loop {
         if broken
             .as_ref()

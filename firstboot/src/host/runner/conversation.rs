@@ -92,7 +92,8 @@ pub(super) fn hold(mut child: Child, call: &Command, stop: &Cancel) -> Result<Di
     hear_stops(call, stop, &report);
     let ended = report.clone();
     thread::spawn(move || drop(ended.send(Event::Ended(child.wait()))));
-    let (line, limit) = (call.line(), call.limit);
+    let line = call.line();
+    let limit = call.limit;
     let gone = Cancel::default();
     let tell = gone.clone();
     let guard = thread::spawn(move || {
@@ -123,7 +124,9 @@ pub(super) fn hold(mut child: Child, call: &Command, stop: &Cancel) -> Result<Di
 
 /// Waits for the command's end, and kills it if it takes too long or must stop.
 fn guard(group: Pid, events: &mpsc::Receiver<Event>, limit: Duration) -> Result<i32> {
-    let (mut end, mut is_over, mut is_closed) = (Instant::now() + limit, false, false);
+    let mut end = Instant::now() + limit;
+    let mut is_over = false;
+    let mut is_closed = false;
     loop {
         match events.recv_timeout(end.saturating_duration_since(Instant::now())) {
             Ok(Event::Ended(status)) => {

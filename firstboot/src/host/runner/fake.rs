@@ -193,7 +193,8 @@ impl Runner for Fake {
             tell.ask();
             said
         });
-        let (output, answer) = (BufReader::new(ours.try_clone()?), self.answer(&line));
+        let output = BufReader::new(ours.try_clone()?);
+        let answer = self.answer(&line);
         Ok(Dialog::new(ours.try_clone()?, output, gone, move || {
             ours.shutdown(std::net::Shutdown::Both)?;
             speaking

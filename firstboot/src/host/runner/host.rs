@@ -193,7 +193,8 @@ fn collect(mut child: Child, call: &Command, stop: &Cancel) -> Result<Output> {
     thread::spawn(move || drop(report.send(Event::Ended(child.wait()))));
 
     let end = Instant::now() + call.limit;
-    let (mut status, mut open) = (None, 2);
+    let mut status = None;
+    let mut open = 2;
     while status.is_none() {
         match events.recv_timeout(end.saturating_duration_since(Instant::now())) {
             Ok(Event::Ended(ended)) => status = Some(ended?),

@@ -149,10 +149,8 @@ fn is_as_told(
     contents: &Contents,
 ) -> Result<()> {
     let reading = || format!("reading {}", path.display());
-    let (found, end) = (
-        device_number(file).with_context(reading)?,
-        file.seek(SeekFrom::End(0)).with_context(reading)?,
-    );
+    let found = device_number(file).with_context(reading)?;
+    let end = file.seek(SeekFrom::End(0)).with_context(reading)?;
     let what = if found.as_deref() != Some(number) {
         format!(
             "it is the device {}, wanted {number}",

@@ -82,7 +82,8 @@ pub fn find(system: &System, disk: &Disk) -> Result<Look> {
             Kind::Ntfs => |device| Ok(into_ntfs(device)),
             _ => continue,
         };
-        let (path, number) = (system.root.path(&device.to_string_lossy()), number.clone());
+        let path = system.root.path(&device.to_string_lossy());
+        let number = number.clone();
         let look = in_time(system.runner, LIMIT, move || into(open(&path, &number)?))?;
         let doubt = match look {
             Some(Ok(found)) => {

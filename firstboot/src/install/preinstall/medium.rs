@@ -75,7 +75,8 @@ pub fn compare(root: &Sysroot, payload: &Payload, mut tell: impl FnMut(u64)) -> 
         .map(|(file, _)| file.bytes)
         .chain(manifest.installed.iter().map(|file| file.bytes))
         .sum::<u64>();
-    let (mut done, mut told) = (0, 0);
+    let mut done = 0;
+    let mut told = 0;
     let mut count = |bytes: &[u8]| {
         done += bytes.len() as u64;
         let percent = done * 100 / total.max(1);

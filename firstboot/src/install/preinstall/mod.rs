@@ -166,7 +166,8 @@ fn decide_in(
         system.log.note(line);
     }
     let disk = choice.disk()?.clone();
-    let (content, table) = (choice.content, choice.table);
+    let content = choice.content;
+    let table = choice.table;
     let mapped = |name: &str| mapped(&system.root, name);
     let groups = || Ok(system.runner.run(&volume_groups())?.stdout);
     let groups = guards::guard_all(&disk, &seen, &payload.build_id, mapped, groups)

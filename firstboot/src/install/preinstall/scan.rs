@@ -41,7 +41,8 @@ pub(super) fn wait(
     }
     // A disk counts as late only once its driver is loaded, which udev does.
     clear::settle(system)?;
-    let (mut late, mut has_changed) = (source.late()?, true);
+    let mut late = source.late()?;
+    let mut has_changed = true;
     for round in 0..LIMIT.as_millis() / PAUSE.as_millis() {
         if late.iter().all(|disk| known.contains(disk)) || has_changed && is_enough()? {
             break;
@@ -84,7 +85,8 @@ mod tests {
             (&late, false, Duration::ZERO),
             (&[], true, Duration::ZERO),
         ] {
-            let (runner, log) = (Fake::default(), Log::silent());
+            let runner = Fake::default();
+            let log = Log::silent();
             let system = System {
                 root: Sysroot::new(tree.path()),
                 runner: &runner,

@@ -39,8 +39,10 @@ fn source_for(destination: &str) -> String {
 #[test]
 fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarded_clients_do_not() {
     in_new_network(|| {
-        let (tree, site) = (Tree::from_text("/etc/\n"), site_with_gateway());
-        let (host, log) = (Host::new(|_| ()), Log::silent());
+        let tree = Tree::from_text("/etc/\n");
+        let site = site_with_gateway();
+        let host = Host::new(|_| ());
+        let log = Log::silent();
         let system = System {
             root: tree.root(),
             runner: &host,

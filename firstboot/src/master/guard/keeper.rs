@@ -215,7 +215,8 @@ impl Keeper {
 
     /// Arms, feeds or disarms the watchdog. While guests run it is disarmed only after a Master has heard that.
     pub fn keep_watchdog(&mut self, platform: &mut impl Platform, is_wanted: bool) -> Result<()> {
-        let (kept, now) = (&mut self.kept, platform.now());
+        let kept = &mut self.kept;
+        let now = platform.now();
         if !self.has_watchdog && (is_wanted || kept.is_armed) && now >= self.next_arming {
             self.next_arming = now + WATCHDOG / 2;
             let armed = platform.arm_watchdog();

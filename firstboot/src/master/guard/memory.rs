@@ -140,7 +140,8 @@ mod tests {
         let reign =
             || Store::open(path.clone()).map(|(_, found)| found.map(|found| found.ballot.reign));
         assert_eq!(reign().unwrap(), None);
-        let (founder, voters) = (MachineId([0; 16]), Voters::default());
+        let founder = MachineId([0; 16]);
+        let voters = Voters::default();
         let roster = Roster {
             cluster: 1,
             version: (1, 1),

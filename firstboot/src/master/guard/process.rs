@@ -145,7 +145,8 @@ impl<'n, P: Platform> Process<'n, P> {
         if self.seat.roster.is_none() {
             return Ok(());
         }
-        let (now, peers) = (self.platform.now(), &self.seat.peers);
+        let now = self.platform.now();
+        let peers = &self.seat.peers;
         let others = peers
             .values()
             .filter(|peer| self.seat.guard.leads(now) && peer.card.priority != MANUAL);
@@ -157,7 +158,8 @@ impl<'n, P: Platform> Process<'n, P> {
 
     /// Freezes or thaws the guests, feeds the watchdog, and sends this node's pulse.
     fn keep_guests(&mut self) -> Result<()> {
-        let (site, is_voting) = (self.site, self.seat.roster.is_some());
+        let site = self.site;
+        let is_voting = self.seat.roster.is_some();
         let is_unchecked = !site.guests.restart() && is_left_out("ownership-check");
         if !is_voting || is_unchecked {
             self.keeper.kept.life.revive(self.platform.now());
@@ -181,7 +183,8 @@ impl<'n, P: Platform> Process<'n, P> {
             .keep_watchdog(&mut self.platform, stays && site.master.wants_watchdog())?;
 
         let number = self.keeper.pulse(&mut self.platform).filter(|_| is_voting);
-        let (now, reign) = (self.platform.now(), self.seat.guard.ballot().reign);
+        let now = self.platform.now();
+        let reign = self.seat.guard.ballot().reign;
         // A guard that has stalled has heard nobody meanwhile.
         let unbroken = self
             .leads
@@ -237,7 +240,8 @@ impl<'n, P: Platform> Process<'n, P> {
 
     /// Lets clients in once the steward is ready, or gives the role up.
     fn follow_steward(&mut self) -> Result<()> {
-        let (now, reign) = (self.platform.now(), self.seat.guard.ballot().reign);
+        let now = self.platform.now();
+        let reign = self.seat.guard.ballot().reign;
         if self.serves.is_none() && self.seat.guard.phase() != Phase::Taker {
             return Ok(());
         }
@@ -350,7 +354,8 @@ impl<'n, P: Platform> Process<'n, P> {
             is_leaving,
             ..
         } = self.report;
-        let (name, address) = (self.place.name.clone(), Some(self.place.address));
+        let name = self.place.name.clone();
+        let address = Some(self.place.address);
         let defect = if self.is_steward_dead() {
             Some(Defect::Unavailable)
         } else {
@@ -377,7 +382,8 @@ impl<'n, P: Platform> Process<'n, P> {
     }
 
     fn publish(&mut self) -> Result<View> {
-        let (at, guard) = (self.platform.now(), &self.seat.guard);
+        let at = self.platform.now();
+        let guard = &self.seat.guard;
         let outvoted =
             "it hears no majority of the voters, or waits for the last Master after a boot";
         let view = View {

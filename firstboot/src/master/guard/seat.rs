@@ -372,7 +372,8 @@ impl Seat {
             Some(saved) if self.disk.error().is_some() => (saved.ballot, saved.mark),
             _ => (self.guard.ballot(), self.mark),
         };
-        let (phase, obstacle) = (self.guard.phase(), self.obstacle());
+        let phase = self.guard.phase();
+        let obstacle = self.obstacle();
         Card {
             phase,
             ballot,
@@ -408,7 +409,8 @@ mod tests {
     #[test]
     fn a_vote_goes_only_to_a_member_with_the_newest_list_also_after_a_restart() {
         let folder = tempfile::tempdir().unwrap();
-        let (me, founder) = (MachineId([1; 16]), MachineId([0; 16]));
+        let me = MachineId([1; 16]);
+        let founder = MachineId([0; 16]);
         for (what, cluster, number, is_member, votes) in [
             ("no member", 8, 2, false, false),
             ("the first list", 7, 2, true, true),

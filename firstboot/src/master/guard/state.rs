@@ -322,7 +322,8 @@ impl Guard {
             &mut out,
         );
         let number = (self.start.draw)();
-        let (votes, slot) = (BTreeSet::from([me]), self.other_slot());
+        let votes = BTreeSet::from([me]);
+        let slot = self.other_slot();
         self.rounds.push(Round {
             number,
             slot,

@@ -167,7 +167,8 @@ pub struct Wire {
 impl Wire {
     /// For the machine `me`, with the [`key`] of the guards.
     pub fn new(key: &str, me: MachineId, mut draw: Draw) -> Result<Self> {
-        let (codec, sent) = (Codec::new(key)?, draw().0);
+        let codec = Codec::new(key)?;
+        let sent = draw().0;
         Ok(Self {
             codec,
             me,
@@ -285,14 +286,16 @@ mod tests {
 
     #[test]
     fn a_recording_is_not_believed() {
-        let (mut master, mut voter) = (wire(1, "a"), wire(2, "a"));
+        let mut master = wire(1, "a");
+        let mut voter = wire(2, "a");
         let believes = |wire: &mut Wire, frame: &[u8], now| {
             matches!(wire.read(frame, now).unwrap(), Heard::Letter(..))
         };
         let challenge = reply(&mut voter, &hello(&mut master));
         let proof = reply(&mut master, &challenge);
         voter.read(&proof, NOW).unwrap();
-        let (first, held_back) = (hello(&mut master), hello(&mut master));
+        let first = hello(&mut master);
+        let held_back = hello(&mut master);
         assert!(believes(&mut voter, &first, NOW));
         for listener in [&mut voter, &mut wire(2, "a")] {
             assert!(
@@ -314,7 +317,8 @@ mod tests {
 
     #[test]
     fn the_longest_letter_fits_into_one_packet() {
-        let (id, most) = (MachineId([0; 16]), u64::MAX);
+        let id = MachineId([0; 16]);
+        let most = u64::MAX;
         let voters = Voters::new(
             (0..)
                 .take(roster::MOST + 1)

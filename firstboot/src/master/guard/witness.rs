@@ -49,7 +49,8 @@ pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
     ));
     let mut seat = Seat::open(ID, memory, None, false)?;
     let mut wire = Wire::new(&key, ID, nonces()?)?;
-    let (mut buffer, mut saved) = ([0; frame::MOST], clock::monotonic());
+    let mut buffer = [0; frame::MOST];
+    let mut saved = clock::monotonic();
     loop {
         let (length, sender) = socket.recv_from(&mut buffer).context("receiving")?;
         if let Some(reply) = answer_frame(&mut seat, &mut wire, &buffer[..length], &log)? {

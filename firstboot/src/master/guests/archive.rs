@@ -51,7 +51,8 @@ pub struct Archive {
 /// The finished archives with a guest's number on `MooseFS` and on each NAS that answers, the newest first. For the
 /// site's `gateway` this node's own copy comes before them. Only names are read.
 pub fn candidates(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Vec<String> {
-    let (host, log) = (Host::new(|_| ()), Log::silent());
+    let host = Host::new(|_| ());
+    let log = Log::silent();
     let system = System {
         root: root.clone(),
         runner: &host,
@@ -182,7 +183,8 @@ impl Chooser<'_> {
         planned: Option<&str>,
         check: impl Fn(&str) -> Result<Archive>,
     ) -> Result<Archive> {
-        let (root, Config { kind, id, .. }) = (&self.system.root, self.guest);
+        let root = &self.system.root;
+        let Config { kind, id, .. } = self.guest;
         let mut rejected = Vec::new();
         let mut accept = |path: &str| match check(path) {
             Ok(mut archive) => {

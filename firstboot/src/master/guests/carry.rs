@@ -87,12 +87,10 @@ pub fn out(system: &System, open: &Move, part: Part, gateway: Option<u32>) -> Re
 
 /// Ends a move that has failed. The guest goes back to its old node, where it may still run or be frozen.
 fn fail(system: &System, open: &Move, part: Part, error: &anyhow::Error) -> Result<()> {
-    let (
-        root,
-        Move {
-            id, kind, from, to, ..
-        },
-    ) = (&system.root, open);
+    let root = &system.root;
+    let Move {
+        id, kind, from, to, ..
+    } = open;
 
     // A person who has declared the old node dead wants the guest here, even if it needs a repair to start.
     let stays_here = part == Part::Start && (open.is_requested || is_running(system, *kind, *id)?);
@@ -118,17 +116,15 @@ pub fn line(id: u32, node: &str, what: &str) -> String {
 
 /// Starts the guest of a move on its new node, and returns the outcome.
 fn start_moved(system: &System, open: &Move, restore: &Restore) -> Result<String> {
-    let (
-        root,
-        Move {
-            id,
-            kind,
-            from,
-            to,
-            way,
-            ..
-        },
-    ) = (&system.root, open);
+    let root = &system.root;
+    let Move {
+        id,
+        kind,
+        from,
+        to,
+        way,
+        ..
+    } = open;
     let mut notes = open.notes.clone().unwrap_or_default();
 
     if !is_running(system, *kind, *id)? {

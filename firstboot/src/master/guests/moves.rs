@@ -84,7 +84,8 @@ pub fn open(root: &Sysroot) -> Vec<Move> {
 impl Move {
     /// An automatic move of a VM.
     pub fn new(id: u32, from: &str, to: &str, way: Way) -> Self {
-        let (from, to) = (from.to_owned(), to.to_owned());
+        let from = from.to_owned();
+        let to = to.to_owned();
         Self {
             id,
             from,
@@ -146,7 +147,8 @@ impl Move {
         let Self {
             id, kind, from, to, ..
         } = self;
-        let (arrived, previous) = (kind.file(to, *id), config::aside_of(*kind, from, *id));
+        let arrived = kind.file(to, *id);
+        let previous = config::aside_of(*kind, from, *id);
 
         if self.way == Way::Shared && root.has(&arrived) {
             reassign(root, *kind, *id, to, from)?;
@@ -244,7 +246,8 @@ pub struct Ownership {
 impl Ownership {
     /// That of this node.
     pub fn read(root: &Sysroot, node: &str) -> Result<Self> {
-        let (names, owned) = (root.names(TAKEN), config::owned(root, node)?);
+        let names = root.names(TAKEN);
+        let owned = config::owned(root, node)?;
         let taken = names
             .iter()
             .filter_map(|name| name.strip_prefix(node)?.strip_prefix('.')?.parse().ok());

@@ -114,7 +114,8 @@ impl Restore<'_> {
     }
 
     fn unpack_container(&self, guest: &Config, archive: &str) -> Result<()> {
-        let (root, id) = (&self.system.root, guest.id);
+        let root = &self.system.root;
+        let id = guest.id;
         let storages = config::storages(root)?;
         let own_storage = guest.with_role(Role::Disk).find_map(|directory| {
             let name = directory.storage.as_deref()?;

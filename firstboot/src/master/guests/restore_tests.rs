@@ -48,7 +48,9 @@ fn restore_move() -> Move {
 
 /// Programs for which an archive is the text of its configuration, and that restore it as `restored`.
 fn programs(root: &Sysroot, restored: &str) -> Fake {
-    let (reader, writer, restored) = (root.clone(), root.clone(), restored.to_owned());
+    let reader = root.clone();
+    let writer = root.clone();
+    let restored = restored.to_owned();
     Fake::default()
         .answers("vma config", move |line| Output {
             stdout: reader.text(line.rsplit(' ').next().unwrap()).unwrap(),
@@ -308,7 +310,8 @@ fn a_node_that_returns_during_the_copy_keeps_its_guest() {
         &format!("{WEB}virtio1: a_mfs:101/1.raw\n"),
         &restore_move(),
     );
-    let (shared, temporary) = (root.clone(), format!("{}.4160.tmp", config::file("b", 101)));
+    let shared = root.clone();
+    let temporary = format!("{}.4160.tmp", config::file("b", 101));
     let leftovers = [DISK.to_owned(), temporary.clone()];
     let fake = Fake::default()
         .prints("vma config", WEB)

@@ -76,15 +76,13 @@ pub fn leftovers(root: &Sysroot, me: &str, former_names: &[String]) -> Vec<Lefto
 /// Shuts the old copy of a guest down and sets it aside, as far as that is safe now. Returns the copy once it is done.
 /// The caller has proven that `/etc/pve` is current.
 pub fn settle(system: &System, me: &str, leftover: &Leftover) -> Result<Option<SetAsideCopy>> {
-    let (
-        root,
-        Leftover {
-            id,
-            kind,
-            file,
-            former_name,
-        },
-    ) = (&system.root, leftover);
+    let root = &system.root;
+    let Leftover {
+        id,
+        kind,
+        file,
+        former_name,
+    } = leftover;
     let is_moving = || moves::open(root).iter().any(|each| each.id == *id);
     let owner = config::find(root, *id);
 

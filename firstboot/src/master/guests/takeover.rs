@@ -193,7 +193,8 @@ mod tests {
             (ISCSI, Handling::Pinned, unfenceable, unfenceable),
             ("hostpci0: 01:00.0", Handling::Pinned, device, device),
         ] {
-            let (site, config) = (example_site(), read(text));
+            let site = example_site();
+            let config = read(text);
             assert_eq!(Handling::of(&config, false, DELAY), handling, "{text}");
             assert_eq!(
                 decision(&site, &gone(handling, LocalGuests::MayRun), &config),
@@ -214,7 +215,8 @@ mod tests {
             "[gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n\
              netmask = \"255.255.255.0\"\ngateway = \"192.168.56.1\"\n",
         );
-        let (config, frozen) = (read(LOCAL), gone(Handling::Movable, LocalGuests::Frozen));
+        let config = read(LOCAL);
+        let frozen = gone(Handling::Movable, LocalGuests::Frozen);
 
         assert_eq!(Handling::of(&config, true, DELAY), Handling::Movable);
         assert_eq!(decision(&with_gateway, &frozen, &config), Decision::Take);

@@ -24,7 +24,9 @@ const ANNOUNCE: Duration = Duration::from_secs(5);
 /// Runs until the process must end, and logs each change of the guard's state.
 pub(super) fn keep(steward: &Steward) {
     let root = &steward.node.root;
-    let (mut announced, mut is_contested, mut told) = (Duration::ZERO, false, String::new());
+    let mut announced = Duration::ZERO;
+    let mut is_contested = false;
+    let mut told = String::new();
     let mut favoured = Duration::ZERO;
     steward.repeat(|view| {
         let must_rest = view.rests || !view.is_fresh();

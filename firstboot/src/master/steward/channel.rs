@@ -69,7 +69,8 @@ impl<'a> Channel<'a> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(LOOK))?;
         stream.set_write_timeout(Some(SILENCE))?;
-        let (own, mut theirs) = (nonces()?().0.to_be_bytes(), [0; 8]);
+        let own = nonces()?().0.to_be_bytes();
+        let mut theirs = [0; 8];
         stream.write_all(&own)?;
         let mut channel = Self {
             stream,
@@ -143,7 +144,8 @@ impl<'a> Channel<'a> {
     }
 
     fn read(&mut self) -> Result<Vec<u8>> {
-        let (mut length, mut seal) = ([0; 4], [0; 32]);
+        let mut length = [0; 4];
+        let mut seal = [0; 32];
         self.fill(&mut length)?;
         let length = usize::try_from(u32::from_be_bytes(length))?;
         ensure!(

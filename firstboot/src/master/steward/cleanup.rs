@@ -43,7 +43,8 @@ fn clean(steward: &Steward, system: &System) -> Result<()> {
     };
 
     for term in surplus {
-        let (directory, list) = (history::aside(term), follow::lost_list(term));
+        let directory = history::aside(term);
+        let list = follow::lost_list(term);
         if root.has(&list) {
             let here = notify::here(root);
             let subject = format!("{} deletes old metadata with lost changes", here.node);

@@ -60,7 +60,8 @@ pub(super) fn take_history_of(
 
     prepare_for(steward, system, &label)?;
     steward.replace_files(system, |root| history::replace(root, &label))?;
-    let (reign, aside) = (label.reign, history::aside(label.reign));
+    let reign = label.reign;
+    let aside = history::aside(label.reign);
     system.log.note(&format!(
         "follows {} in reign {reign}; the metadata of before is in {aside}",
         card.name

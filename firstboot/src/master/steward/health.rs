@@ -58,7 +58,8 @@ pub(super) fn start(steward: &Arc<Steward>) {
         etc_pve_at: clock::monotonic(),
         hang: None,
     }));
-    let (for_etc_pve, for_server) = (probed.clone(), probed.clone());
+    let for_etc_pve = probed.clone();
+    let for_server = probed.clone();
     steward.beside(move |steward| probe_etc_pve(steward, &for_etc_pve));
     steward.beside(move |steward| probe_server(steward, &for_server));
     steward.beside(move |steward| {

@@ -273,7 +273,8 @@ impl Steward {
         system: &System,
         change: impl FnOnce(&Sysroot) -> Result<()>,
     ) -> Result<()> {
-        let (root, _files) = (&system.root, locked(&self.files));
+        let root = &system.root;
+        let _files = locked(&self.files);
         let held = root.path(&Daemon::Metalogger.held());
         files::write(&held, "", 0o644)?;
         // It writes out each second what it got, and its Master has been silent for longer.

@@ -24,7 +24,8 @@ pub(super) struct OldCopies {
 impl OldCopies {
     /// Begins what is due, and returns an error of the work that has ended since the last call.
     pub fn poll(&mut self, steward: &Arc<Steward>, view: &View) -> Result<()> {
-        let (root, me) = (&steward.node.root, &view.card.name);
+        let root = &steward.node.root;
+        let me = &view.card.name;
         if !view.guests.pulse.has_life || view.card.is_leaving {
             return Ok(());
         }
@@ -46,7 +47,8 @@ impl OldCopies {
             returned::leftovers(root, me, self.former_names.as_deref().unwrap_or_default())
         {
             self.workers.entry(leftover.id).or_insert_with(|| {
-                let (steward, me) = (steward.clone(), me.clone());
+                let steward = steward.clone();
+                let me = me.clone();
                 std::thread::spawn(move || settle(&steward, &me, &leftover))
             });
         }
@@ -57,7 +59,8 @@ impl OldCopies {
 }
 
 fn settle(steward: &Steward, me: &str, leftover: &Leftover) -> Result<()> {
-    let (root, site) = (&steward.node.root, &steward.node.site);
+    let root = &steward.node.root;
+    let site = &steward.node.site;
     steward.proven_members()?;
 
     steward.logged(|system| {

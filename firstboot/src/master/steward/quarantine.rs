@@ -139,7 +139,8 @@ pub(super) fn refuse_absent_nodes(
 /// Keeps the rules current, and this node's chunkserver out if it has to. Runs until the process must end.
 pub(super) fn keep(steward: &Steward) {
     let root = &steward.node.root;
-    let (mut refused, mut checked) = (None, Duration::ZERO);
+    let mut refused = None;
+    let mut checked = Duration::ZERO;
     let mut unheard_since = BTreeMap::new();
     steward.repeat(|view| {
         if rival::is_kept_out(root) && Daemon::Chunkserver.process(root).is_some() {

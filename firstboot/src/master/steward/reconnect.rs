@@ -18,7 +18,8 @@ use crate::services::moosefs::{CHUNKS, LOGGERS, SERVERS};
 /// sleeps for 2 s.
 pub(super) fn keep(steward: &Steward) {
     let node = &steward.node;
-    let (mut seen, mut tickled) = (None, Duration::ZERO);
+    let mut seen = None;
+    let mut tickled = Duration::ZERO;
     steward.repeat(|view| {
         let leader = view.leader().map(|(_, card)| (card.ballot, card.phase));
         let mut ends = Vec::new();

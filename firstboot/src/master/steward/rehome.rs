@@ -52,7 +52,8 @@ struct Stranded {
 impl Rehoming {
     /// Does what is due.
     pub fn keep(&mut self, steward: &Arc<Steward>, view: &View) -> Result<()> {
-        let (root, site) = (&steward.node.root, &steward.node.site);
+        let root = &steward.node.root;
+        let site = &steward.node.site;
         let Some(members) = Members::read(root)? else {
             return Ok(());
         };
@@ -119,7 +120,8 @@ impl Rehoming {
         name: &str,
         gone: &Gone,
     ) -> Result<Certainty> {
-        let (root, site) = (&steward.node.root, &steward.node.site);
+        let root = &steward.node.root;
+        let site = &steward.node.site;
         let open = moves::open(root);
         let is_in_maintenance = root.has(&peers::maintenance(name));
         let restore_delay =
@@ -173,7 +175,8 @@ impl Rehoming {
 
     /// Has a living node hand the gateway over, once in each term but the first.
     fn fetch_gateway(&mut self, steward: &Steward, view: &View) -> Result<()> {
-        let (root, reign) = (&steward.node.root, view.card.ballot.reign);
+        let root = &steward.node.root;
+        let reign = view.card.ballot.reign;
         let Some((id, from)) =
             gateway_at(steward, view).filter(|_| reign > self.gateway.max(FIRST))
         else {
@@ -234,7 +237,8 @@ fn take(
     to: &str,
     way: Way,
 ) -> Result<()> {
-    let (root, site) = (&steward.node.root, &steward.node.site);
+    let root = &steward.node.root;
+    let site = &steward.node.site;
     let _owners = locked(&steward.owners);
     let members = steward.proven_members()?;
     let has_opted_out = opt_out::has(root, name);
@@ -262,7 +266,8 @@ fn take(
 
 /// The nodes that are gone by the guard's present view: reading `/etc/pve` may have taken long.
 fn gone(steward: &Steward, members: &Members) -> BTreeMap<String, Gone> {
-    let (root, site) = (&steward.node.root, &steward.node.site);
+    let root = &steward.node.root;
+    let site = &steward.node.site;
     let Some(view) = View::read(root) else {
         return BTreeMap::new();
     };
@@ -284,7 +289,8 @@ fn has_caught_up(root: &Sysroot, view: &View, name: &str) -> bool {
 
 /// The gateway VM and the living node on which it runs, if it goes with the role.
 fn gateway_at<'v>(steward: &Steward, view: &'v View) -> Option<(u32, &'v str)> {
-    let (root, site) = (&steward.node.root, &steward.node.site);
+    let root = &steward.node.root;
+    let site = &steward.node.site;
     let id = site.gateway_vm()?;
     let (card, _) = view
         .hosts()

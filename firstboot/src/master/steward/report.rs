@@ -40,10 +40,8 @@ pub(super) fn keep_fresh(steward: &Steward) {
 /// `marks` has where the metadata server was within the last [`LAG`].
 fn refresh(steward: &Steward, marks: &mut VecDeque<(Duration, Mark)>) -> Result<()> {
     let root = &steward.node.root;
-    let (history, runs) = (
-        proven_history(steward)?,
-        Daemon::Master.process(root).is_some(),
-    );
+    let history = proven_history(steward)?;
+    let runs = Daemon::Master.process(root).is_some();
     // What a Master writes that is cut off reaches nobody, and its lease ends before that is old enough to count.
     if View::read(root).is_some_and(|view| view.is_master) {
         marks.extend(
@@ -110,7 +108,8 @@ pub(super) fn keep_members(steward: &Steward) {
 ///
 /// A node whose packages differ from the cluster's is left out: it never votes, so nobody may wait for it.
 fn read_members(root: &Sysroot) -> Option<BTreeSet<MachineId>> {
-    let (ledger, names) = (ledger_store::read(root).ok()?, conf::nodes(root));
+    let ledger = ledger_store::read(root).ok()?;
+    let names = conf::nodes(root);
     let both = ledger
         .entries()
         .filter(|entry| entry.state == State::Member && names.contains(&entry.place.name));

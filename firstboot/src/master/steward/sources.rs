@@ -93,7 +93,8 @@ pub(super) fn ask_all<'v>(steward: &Steward, view: &'v View) -> (Vec<Source<'v>>
             .filter_map(|thread| thread.join().ok())
             .collect()
     });
-    let (mut sources, mut failures) = (Vec::new(), Vec::new());
+    let mut sources = Vec::new();
+    let mut failures = Vec::new();
     for answer in answers {
         match answer {
             Ok(source) => sources.push(source),
@@ -198,7 +199,8 @@ pub(super) fn fetch(steward: &Steward, from: (MachineId, &Card), base: &Path) ->
 
 /// The same for this node's own metadata, whose file need not be copied: `base` becomes a hard link to it.
 pub(super) fn link_own(steward: &Steward, base: &Path) -> Result<Fetched> {
-    let (root, _files) = (&steward.node.root, locked(&steward.files));
+    let root = &steward.node.root;
+    let _files = locked(&steward.files);
     ensure!(
         !history::is_unfinished(root),
         "its metadata is half replaced"

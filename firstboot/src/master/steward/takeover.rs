@@ -71,7 +71,8 @@ pub(super) fn run(
         timeline: Vec::new(),
     };
     let result = takeover.steps(view);
-    let (site, here) = (&steward.node.site, notify::here(&system.root));
+    let site = &steward.node.site;
+    let here = notify::here(&system.root);
     let failure = result.as_ref().err().map(|error| format!("{error:#}"));
     steward.tell(|report| report.failure.clone_from(&failure))?;
     match failure {
@@ -120,7 +121,9 @@ fn tell_timeline(steward: &Arc<Steward>, is_meant: impl Fn(Reign) -> bool) {
 
 impl Takeover<'_> {
     fn steps(&mut self, view: &View) -> Result<()> {
-        let (steward, system, reign) = (self.steward, self.system, self.reign);
+        let steward = self.steward;
+        let system = self.system;
+        let reign = self.reign;
         steward.reach(reign, Stage::Begun)?;
         for peer in view
             .peers
@@ -206,7 +209,8 @@ impl Takeover<'_> {
 
     /// Has the guard let clients in.
     fn open(&mut self, sources: &[sources::Source]) -> Result<()> {
-        let (steward, reign) = (self.steward, self.reign);
+        let steward = self.steward;
+        let reign = self.reign;
         if !is_left_out("gate") {
             self.await_chunkservers(sources)?;
         }
@@ -376,7 +380,9 @@ mod tests {
     fn a_node_that_has_lost_its_majority_begins_no_restore() {
         for (phase, begins) in [(Phase::Taker, true), (Phase::Voter, false)] {
             let tree = Tree::from_text("/var/lib/mfs/\n/run/cias/\n");
-            let (runner, log, elected) = (Fake::default(), Log::silent(), alone(Phase::Taker));
+            let runner = Fake::default();
+            let log = Log::silent();
+            let elected = alone(Phase::Taker);
             let system = System {
                 root: tree.root(),
                 runner: &runner,

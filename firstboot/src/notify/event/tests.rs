@@ -92,7 +92,8 @@ fn what_a_machine_says_of_itself_makes_no_line_of_its_own() {
 fn each_event_says_what_is_to_be_done_and_when_it_is_tried_again() {
     let site = example_site();
     let place = site.founder_place(None);
-    let (here, machine) = (here(), &["Machine 1".to_owned()]);
+    let here = here();
+    let machine = &["Machine 1".to_owned()];
     for (event, subject, tries) in [
         (
             Event::founded(&site, &place),

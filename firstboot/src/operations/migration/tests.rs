@@ -15,7 +15,8 @@ const LOCAL_DISK: &str = "/var/lib/vz/images/101/vm-101-disk-2.raw";
 /// Inspects guest 101 of the node `a`, which has these files besides a disk on `MooseFS`.
 fn inspect(kind: Kind, config: &str, files: &[(&str, &[u8])], is_running: bool) -> Migration {
     let tree = Tree::from_text("/proc/mounts = mfs#master:9421 /mnt/mfs fuse.mfs rw 0 0\n");
-    let (root, file) = (tree.root(), kind.file("a", 101));
+    let root = tree.root();
+    let file = kind.file("a", 101);
     put(&root.path("/etc/pve/storage.cfg"), STORAGES);
     put(&root.path(SHARED_DISK), "data");
     put(&root.path(&file), config);

@@ -21,7 +21,9 @@ const ASIDE: &str = ".gone";
 
 /// Restores those of this node's guests whose disks are gone, and starts those that start at boot.
 pub fn revive(member: &Member) -> Result<Outcome> {
-    let (root, me, mut done) = (member.root, &member.place.name, Outcome::default());
+    let root = member.root;
+    let me = &member.place.name;
+    let mut done = Outcome::default();
     // The restore of an earlier try may have been cut short.
     put_back(member)?;
     // It mounts each NAS, which nothing has done after a boot without the cluster's files.
@@ -48,16 +50,14 @@ pub fn revive(member: &Member) -> Result<Outcome> {
 }
 
 fn revive_one(member: &Member, guest: &Guest) -> Result<Option<String>> {
-    let (
-        root,
-        me,
-        &Guest {
-            id,
-            kind,
-            starts_at_boot: starts,
-            ..
-        },
-    ) = (member.root, &member.place.name, guest);
+    let root = member.root;
+    let me = &member.place.name;
+    let &Guest {
+        id,
+        kind,
+        starts_at_boot: starts,
+        ..
+    } = guest;
     anyhow::ensure!(
         !guest.is_on_moosefs || mounted(root) == Mounted::MooseFs,
         "it stays off, as MooseFS is not mounted: `cias doctor` tells why"
@@ -80,7 +80,9 @@ fn revive_one(member: &Member, guest: &Guest) -> Result<Option<String>> {
 
 /// Restores the disks of a guest that are gone, and returns a sentence about it. The others stay attached.
 fn restore(member: &Member, guest: &Config) -> Result<String> {
-    let (root, me, &Config { id, kind, .. }) = (member.root, &member.place.name, guest);
+    let root = member.root;
+    let me = &member.place.name;
+    let &Config { id, kind, .. } = guest;
     let gateway = member.site.gateway_vm();
     let planned = archive::newest(root, kind, id, gateway)
         .context("no archive of it was found on MooseFS or a NAS")?;
@@ -111,7 +113,8 @@ fn restore(member: &Member, guest: &Config) -> Result<String> {
 
 /// Gives each guest that was not restored its configuration back.
 fn put_back(member: &Member) -> Result<()> {
-    let (root, me) = (member.root, &member.place.name);
+    let root = member.root;
+    let me = &member.place.name;
     for kind in Kind::ALL {
         let names = root.names(&format!("{MOUNT}/nodes/{me}/{}", kind.folder()));
         let aside = names.iter().filter_map(|name| {

@@ -85,7 +85,9 @@ impl Journal {
 
 /// Rebuilds, or goes on with that. The nodes `without` are off for good.
 pub fn run(member: &Member, without: &[String], manner: Manner) -> Result<Outcome> {
-    let (root, me, _lock) = (member.root, &member.place.name, member.lock()?);
+    let root = member.root;
+    let me = &member.place.name;
+    let _lock = member.lock()?;
     let mut journal = root.json(JOURNAL).unwrap_or_else(|| Journal {
         members: peers::all(root),
         ..Journal::default()
@@ -242,7 +244,8 @@ fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holding
 
 /// Takes the old cluster apart, founds the new one here, and returns what is left to a person.
 fn found(member: &Member, journal: &Journal) -> Result<Vec<String>> {
-    let (root, me) = (member.root, &member.place.name);
+    let root = member.root;
+    let me = &member.place.name;
     member.say("each node sets its database aside");
     let dissolved = crew::each(&journal.members, CREW, |peer| {
         member.order(peer, Order::Dissolve(me.clone()))
@@ -250,12 +253,10 @@ fn found(member: &Member, journal: &Journal) -> Result<Vec<String>> {
     dissolved.into_iter().collect::<Result<()>>()?;
     // Asked anew, because the old cluster has taken writes since the plan was shown.
     let all = gather(member, journal)?;
-    let (
-        archive,
-        Merged {
-            files, mut doubts, ..
-        },
-    ) = (save(member, &all)?, merge::merge(&all).map_err(refused)?);
+    let archive = save(member, &all)?;
+    let Merged {
+        files, mut doubts, ..
+    } = merge::merge(&all).map_err(refused)?;
     member.say("this node founds the cluster");
     // Before it is a cluster, so that nobody ever sees one without its ledger and its guests.
     for (path, text) in &files {
@@ -283,7 +284,8 @@ fn save(member: &Member, all: &BTreeMap<String, Holdings>) -> Result<String> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, holdings) in all {
         for (path, file) in &holdings.files.0 {
-            let (bytes, mut header) = (files::encoded(&file.text), tar::Header::new_gnu());
+            let bytes = files::encoded(&file.text);
+            let mut header = tar::Header::new_gnu();
             header.set_size(bytes.len() as u64);
             header.set_mode(0o600);
             header.set_uid(0);

@@ -31,7 +31,8 @@ pub fn holdings(member: &Member) -> Holdings {
     let obstacle = database::require_stoppable(root)
         .err()
         .map(|error| error.to_string());
-    let (rebuilder, running) = (root.attribute(REBUILDING), running(root));
+    let rebuilder = root.attribute(REBUILDING);
+    let running = running(root);
     if let Some(had) = rebuilder.as_ref().and_then(|_| root.json(HAD)) {
         return Holdings {
             running,

@@ -21,7 +21,8 @@ const LOOKS: u32 = 2;
 const CHECKS_UNTIL_REMINDER: u32 = 144;
 
 pub(super) fn look(look: &Look) -> Result<Outcome> {
-    let (member, root) = (look.member, look.member.root);
+    let member = look.member;
+    let root = look.member.root;
     let is_master = Office::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
     if !is_master
         && (!is_voting(root) || View::read(root).is_some_and(|view| view.leader().is_some()))

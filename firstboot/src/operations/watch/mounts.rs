@@ -32,7 +32,8 @@ pub(in crate::operations) fn reads(member: &Member, point: &str) -> bool {
 }
 
 pub(super) fn look(look: &Look) -> Result<Outcome> {
-    let (member, mut done) = (look.member, Outcome::default());
+    let member = look.member;
+    let mut done = Outcome::default();
     if View::last(member.root).is_some_and(|view| !view.guests.frozen.is_empty()) {
         look.note(&())?;
         return Ok(Outcome::of([
@@ -62,10 +63,8 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
         if reads(member, point) {
             continue;
         }
-        let (since, reader) = (
-            before.get(point).copied().unwrap_or(look.begin()),
-            reader.name,
-        );
+        let since = before.get(point).copied().unwrap_or(look.begin());
+        let reader = reader.name;
         if look.now < since + TERM {
             after.insert(point.clone(), since);
             done.steps.push(format!(

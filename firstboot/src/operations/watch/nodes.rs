@@ -37,7 +37,8 @@ struct Silence {
 }
 
 pub(super) fn look(look: &Look) -> Result<Outcome> {
-    let (member, mut done) = (look.member, Outcome::default());
+    let member = look.member;
+    let mut done = Outcome::default();
     if look.acts && last_copies::end_leftover_drain(member)? {
         member.say("this node's disks take chunks again, as it is not in maintenance");
     }

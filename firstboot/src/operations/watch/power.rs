@@ -183,7 +183,8 @@ pub(in crate::operations) fn is_on_mains(member: &Member) -> bool {
 
 /// Shuts all guests of this node down at once, also without pmxcfs.
 pub(in crate::operations) fn stop_guests(member: &Member) -> Result<()> {
-    let (system, mut guests) = (member.system, Vec::new());
+    let system = member.system;
+    let mut guests = Vec::new();
     for kind in Kind::ALL {
         let running = own::running(system, kind).unwrap_or_else(|_| own::alive(member.root, kind));
         guests.extend(running.into_iter().map(|id| (kind, id)));

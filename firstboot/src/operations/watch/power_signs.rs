@@ -89,7 +89,9 @@ impl Signs {
 
     /// The signs now, after these.
     pub fn look(self, member: &Member) -> Self {
-        let (root, network, all) = (member.root, &member.site.network, peers::all(member.root));
+        let root = member.root;
+        let network = &member.site.network;
+        let all = peers::all(member.root);
         let is_master = Office::of(
             root,
             journal::read(root)
@@ -180,7 +182,8 @@ fn independent_guests(root: &Sysroot) -> usize {
 
 /// The Ethernet address that the kernel has for a neighbour.
 fn neighbour(root: &Sysroot, address: Ipv4Addr) -> Option<String> {
-    let (table, beginning) = (root.attribute("/proc/net/arp")?, format!("{address} "));
+    let table = root.attribute("/proc/net/arp")?;
+    let beginning = format!("{address} ");
     table
         .lines()
         .find_map(|line| line.strip_prefix(&beginning)?.split_whitespace().nth(2))
@@ -189,7 +192,8 @@ fn neighbour(root: &Sysroot, address: Ipv4Addr) -> Option<String> {
 
 /// Is it a guest of any node that has answered for this address, with this Ethernet address?
 fn is_a_guests(root: &Sysroot, address: Ipv4Addr, mac: Option<String>) -> bool {
-    let (address, mac) = (address.to_string(), mac.map(|mac| mac.to_lowercase()));
+    let address = address.to_string();
+    let mac = mac.map(|mac| mac.to_lowercase());
     let has_it = |text: String| {
         let mut addresses = text.lines().filter(|line| line.starts_with("IP_ADDRESS="));
         mac.as_ref()

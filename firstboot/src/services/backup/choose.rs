@@ -56,7 +56,8 @@ pub fn finished(names: &[String], kind: Kind, id: u32) -> Vec<&str> {
 pub fn time_as_utc(archive: &str) -> Option<SystemTime> {
     let stem = archive.rsplit('/').next()?.split('.').next()?;
     let mut parts = stem.rsplit('-');
-    let (time, date) = (parts.next()?, parts.next()?);
+    let time = parts.next()?;
+    let date = parts.next()?;
     humantime::parse_rfc3339(&format!(
         "{}T{}Z",
         date.replace('_', "-"),
@@ -85,10 +86,8 @@ mod tests {
 
     #[test]
     fn the_newest_that_is_finished_is_taken() {
-        let (old, new) = (
-            "vzdump-qemu-100-2014_03_03-02_00_01.vma",
-            "vzdump-qemu-100-2014_03_10-02_00_01.vma",
-        );
+        let old = "vzdump-qemu-100-2014_03_03-02_00_01.vma";
+        let new = "vzdump-qemu-100-2014_03_10-02_00_01.vma";
         let stem = "vzdump-qemu-100-2014_03_10-02_00_01";
         for (names, wanted) in [
             (format!("{new} {old}"), Some(new)),

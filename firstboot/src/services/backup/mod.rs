@@ -243,7 +243,8 @@ mod tests {
 
     #[test]
     fn the_newest_archive_is_taken_once() {
-        let (tree, fake) = (node("memory: 512"), vma());
+        let tree = node("memory: 512");
+        let fake = vma();
         assert_eq!(take(&tree, &fake).unwrap(), Outcome::Taken(NAME.into()));
         assert_eq!(tree.root().text(KEPT).unwrap(), "an archive\n");
         assert_eq!(take(&tree, &fake).unwrap(), Outcome::Same(NAME.into()));

@@ -248,7 +248,9 @@ mod tests {
     #[test]
     fn a_site_without_a_gateway_copies_nothing_and_keeps_what_is_there() {
         let tree = node(&[MOUNTED, ARCHIVE].concat());
-        let (root, fake, step) = (tree.root(), Fake::default(), Keep { has_gateway: false });
+        let root = tree.root();
+        let fake = Fake::default();
+        let step = Keep { has_gateway: false };
         let system = fake.on(root.clone());
         assert_eq!(step.check(&system).unwrap(), Finding::done());
 

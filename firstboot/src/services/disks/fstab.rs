@@ -72,7 +72,8 @@ impl Fstab {
 /// Decodes a field: it may have any encoding, loses its quotes, and has a byte for each `\040`.
 fn plain(field: &str) -> String {
     let bytes = files::encoded(&field.replace('"', ""));
-    let (mut plain, mut rest) = (Vec::new(), bytes.as_slice());
+    let mut plain = Vec::new();
+    let mut rest = bytes.as_slice();
     while let Some((first, tail)) = rest.split_first() {
         let digits = tail
             .get(..3)

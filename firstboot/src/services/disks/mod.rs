@@ -211,7 +211,8 @@ impl DataDisks {
             ..Source::machine(system.runner).below(&system.root)
         };
         let fstab = Fstab::parse(&system.root.text("/etc/fstab")?);
-        let (names, mut listed) = (fstab.names(), fstab.listed());
+        let names = fstab.names();
+        let mut listed = fstab.listed();
         // Links, such as those in /dev/disk/by-id, are resolved.
         let real = listed.iter().filter(|field| field.starts_with("/dev/"));
         let real: Vec<_> = real
@@ -281,7 +282,8 @@ impl Step for DataDisks {
         let failed = self.failed();
         let mut finding = Finding::default();
         for item in self.look(system, &Self::turn(system)?)? {
-            let (shown, point) = (item.disk.describe(), item.point().unwrap_or_default());
+            let shown = item.disk.describe();
+            let point = item.point().unwrap_or_default();
             if let Some(failure) = failed.get(&item.disk.path) {
                 finding.warnings.push(failure.clone());
                 continue;

@@ -35,7 +35,8 @@ mod tests {
 
     #[test]
     fn only_the_sites_own_key_makes_a_uuid_ours() {
-        let (key, other) = ("5a".repeat(32), "5b".repeat(32));
+        let key = "5a".repeat(32);
+        let other = "5b".repeat(32);
         let made = new_uuid(&key, [1, 2, 3, 4, 5, 6, 7, 255]).unwrap();
         assert!(
             made.starts_with("01020304-0506-07ff-") && made.len() == 36,

@@ -132,7 +132,8 @@ impl Import {
 
 /// Fetches the archive, and returns its path. It gets its name only when it is what the site says.
 fn fetch(system: &System, Download { url, sha256 }: &Download) -> Result<String> {
-    let (part, host) = (system.root.path(&format!("{ON_NODE}.part")), host_of(url));
+    let part = system.root.path(&format!("{ON_NODE}.part"));
+    let host = host_of(url);
     files::write(&part, "", 0o600)?;
     // wget's messages have the URL, which may be a secret.
     let call = Command::new("wget").args([
@@ -161,7 +162,9 @@ fn fetch(system: &System, Download { url, sha256 }: &Download) -> Result<String>
         };
         return Err(Class::Failed.error(format!("gateway.url: found no archive at {host}: {why}")));
     }
-    let (mut file, mut hasher, mut head) = (File::open(&part)?, Sha256::new(), Vec::new());
+    let mut file = File::open(&part)?;
+    let mut hasher = Sha256::new();
+    let mut head = Vec::new();
     file.by_ref().take(8).read_to_end(&mut head)?;
     std::io::copy(&mut head.chain(&file), &mut hasher).context("reading the archive")?;
     let found = format!("{:x}", hasher.finalize());

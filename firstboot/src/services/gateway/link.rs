@@ -141,7 +141,8 @@ impl Machine {
             ));
             machine::qm(system, "start", &[])?;
         }
-        let (begin, mut tries) = (Instant::now(), 0..LIMIT.as_secs() / PAUSE.as_secs());
+        let begin = Instant::now();
+        let mut tries = 0..LIMIT.as_secs() / PAUSE.as_secs();
         loop {
             let output = system.runner.output(&self.ssh(&system.root, "true"))?;
             if output.code != SSH_FAILED {

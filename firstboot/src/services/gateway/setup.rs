@@ -112,7 +112,8 @@ impl Setup {
         }
         let key = Key::ensure(system, link::MASTER)?;
         if let Err(why) = self.machine.reach(system)? {
-            let (address, vip) = (self.machine.lan().address, site.network.vip);
+            let address = self.machine.lan().address;
+            let vip = site.network.vip;
             let found = format!("the guest {GATEWAY} does not let {vip} in at {address} ({why})");
             return match gateway.kind {
                 Kind::Appliance => {
@@ -167,7 +168,8 @@ impl Setup {
     fn equip(&self, system: &System) -> Result<()> {
         let program = std::fs::read(system.root.path(PROGRAM))
             .with_context(|| format!("reading {PROGRAM}"))?;
-        let (new, folder) = (format!("{PROGRAM}.new"), script::FOLDER);
+        let new = format!("{PROGRAM}.new");
+        let folder = script::FOLDER;
         let links = script::NAMES
             .map(|name| format!("ln -sf {PROGRAM} {folder}/{name}"))
             .join(" && ");
@@ -186,7 +188,8 @@ impl Setup {
             .context("finding router.toml")?
             .text;
         let router = load::load(FILE, &text)?.router;
-        let (lan, vip) = (self.machine.lan().address, self.machine.site.network.vip);
+        let lan = self.machine.lan().address;
+        let vip = self.machine.site.network.vip;
         let once = || -> Result<()> {
             let name = format!("{}.{}", probe::OWN_NAME, router.site.domain);
             let found = probe::dns(lan, &name).context("DNS")?;

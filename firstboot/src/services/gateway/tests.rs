@@ -62,7 +62,8 @@ fn restore(root: &crate::host::system::Sysroot, is_ours: bool) {
 }
 
 fn programs(tree: &Tree, is_ours: bool) -> Fake {
-    let (root, key) = (tree.root(), tree.root().path("/run/cias/gateway-key/key"));
+    let root = tree.root();
+    let key = tree.root().path("/run/cias/gateway-key/key");
     Fake::default()
         .does("qmrestore", move || restore(&root, is_ours))
         .does("ssh-keygen", move || {
@@ -73,7 +74,8 @@ fn programs(tree: &Tree, is_ours: bool) -> Fake {
 
 /// Runs the steps as the engine does, and returns their warnings.
 fn run(site: &Site, tree: &Tree, fake: &Fake) -> Result<Vec<String>> {
-    let (system, mut warnings) = (fake.on(tree.root()), Vec::new());
+    let system = fake.on(tree.root());
+    let mut warnings = Vec::new();
     for step in steps(site)
         .iter()
         .filter(|step| !step.name().starts_with("try"))
@@ -98,7 +100,9 @@ fn wherever_the_power_goes_the_next_run_ends_with_one_gateway_and_its_backup() {
         for point in 0.. {
             let tree = master();
             let programs = || programs(&tree, kind == "appliance");
-            let (first, second, third) = (programs().cut_at(point), programs(), programs());
+            let first = programs().cut_at(point);
+            let second = programs();
+            let third = programs();
             let is_whole = run(&site, &tree, &first).is_ok();
             assert_eq!(run(&site, &tree, &second).unwrap(), [""; 0]);
             let lines = [first.lines(), second.lines()].concat();
@@ -127,7 +131,8 @@ fn wherever_the_power_goes_the_next_run_ends_with_one_gateway_and_its_backup() {
 
 #[test]
 fn only_the_leftovers_of_an_own_import_are_removed() {
-    let (site, left) = (site("appliance", "a", ""), DISK.replace("disk-1", "disk-7"));
+    let site = site("appliance", "a", "");
+    let left = DISK.replace("disk-1", "disk-7");
     for is_own in [true, false] {
         let tree = master();
         if is_own {
@@ -170,7 +175,8 @@ fn what_a_person_has_to_decide_is_left_alone_with_a_warning() {
         ),
     ];
     for (change, wanted) in cases {
-        let (tree, fake) = (master(), Fake::default());
+        let tree = master();
+        let fake = Fake::default();
         change(&tree);
         let warnings = run(&site("appliance", "a", ""), &tree, &fake).unwrap();
         assert!(
@@ -259,7 +265,8 @@ fn a_rotation_gives_the_gateway_three_new_keys_wherever_the_power_goes() {
                 put(&key.with_extension("pub"), "new public\n");
             })
         };
-        let (first, second) = (new_keys().cut_at(point), new_keys());
+        let first = new_keys().cut_at(point);
+        let second = new_keys();
         let is_whole = run(&site, &tree, &first).is_ok();
         run(&site, &tree, &second).unwrap();
 
@@ -288,7 +295,8 @@ fn a_rotation_gives_the_gateway_three_new_keys_wherever_the_power_goes() {
 
 #[test]
 fn a_rotation_leaves_the_settings_of_a_zentyal_alone() {
-    let (site, tree) = (site("zentyal3", "a", ""), master());
+    let site = site("zentyal3", "a", "");
+    let tree = master();
     run(&site, &tree, &programs(&tree, false)).unwrap();
     put(&tree.root().path(&format!("{FOLDER}/key")), "stolen\n");
 

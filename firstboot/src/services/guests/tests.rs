@@ -72,11 +72,9 @@ impl Node {
 
     /// Fakes of `qm` and `pvectl`.
     fn programs(&self) -> Fake {
-        let (root, runs, broken) = (
-            self.tree.root(),
-            Arc::clone(&self.runs),
-            Arc::clone(&self.broken),
-        );
+        let root = self.tree.root();
+        let runs = Arc::clone(&self.runs);
+        let broken = Arc::clone(&self.broken);
         let answer = move |line: &str| {
             let mut runs = runs.lock().unwrap();
             let no = |said: &str| Output {
@@ -130,7 +128,8 @@ impl Node {
         let system = fake.on(self.tree.root());
         let site = example_site();
         let steps: [Box<dyn Step>; 2] = [Box::new(Early::new(&site)), Box::new(Guests::new(&site))];
-        let (mut warnings, mut stopped) = (Vec::new(), None);
+        let mut warnings = Vec::new();
+        let mut stopped = None;
         for step in steps {
             if step.check(&system).unwrap().todo.is_empty() {
                 continue;

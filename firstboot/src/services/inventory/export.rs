@@ -88,7 +88,8 @@ pub(super) fn export(system: &System, site: &Site, is_master: IsMaster) -> Resul
     let copies = crew::each(&others, AT_ONCE, |row| {
         copy::copy(system, Way::To(row.address))
     });
-    let (mut failed, mut count) = (Vec::new(), 0);
+    let mut failed = Vec::new();
+    let mut count = 0;
     for (row, copied) in others.into_iter().zip(copies) {
         match copied {
             Ok(names) if names.is_empty() => count += 1,

@@ -188,7 +188,8 @@ fn the_founder_writes_both_folders_and_a_node_gets_its_own_from_it() {
 
 #[test]
 fn before_the_cluster_is_there_it_is_planned_and_too_early() {
-    let (tree, fake) = (Tree::from_text("/etc/pve/\n"), Fake::default());
+    let tree = Tree::from_text("/etc/pve/\n");
+    let fake = Fake::default();
     let system = fake.on(tree.root());
     // Two files, and cron's lines.
     for role in [Office::Founder, Office::None] {
@@ -290,7 +291,8 @@ fn a_node_that_does_not_answer_keeps_no_other_waiting_and_what_failed_is_told_in
         .map(|last| (format!("n{last}"), Ipv4Addr::new(10, 254, 1, last)))
         .collect();
     add_others(&root, &others);
-    let (served, all) = (Arc::new((Mutex::new(0), Condvar::new())), others.len() - 1);
+    let served = Arc::new((Mutex::new(0), Condvar::new()));
+    let all = others.len() - 1;
     let fake = Fake::default()
         .fails("ethtool", 71, "no")
         .answers("rsync", move |line| {
@@ -352,10 +354,8 @@ fn the_gateways_backup_is_scheduled_when_it_is_there_and_a_change_of_it_by_hand_
     .unwrap();
     let fake = rsync(root.clone(), &Arc::new(Mutex::new(Tree::from_text(""))));
     let system = fake.on(root.clone());
-    let (list, table) = (
-        root.path("/etc/pve/.vmlist"),
-        root.path("/etc/pve/vzdump.cron"),
-    );
+    let list = root.path("/etc/pve/.vmlist");
+    let table = root.path("/etc/pve/vzdump.cron");
     let there = std::fs::read_to_string(&list).unwrap();
     let scheduled = |guests: &str| {
         std::fs::write(&list, guests).unwrap();

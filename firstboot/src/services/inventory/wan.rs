@@ -238,7 +238,8 @@ mod tests {
     fn the_conf_file_has_the_gateway_and_follows_router_toml() {
         let tree = Tree::from_text("/data/cias/\n/run/cias/\n/etc/pve/priv/\n");
         crate::tree::cluster::join(tree.path(), "m", 1, &[("m", 1)]);
-        let (root, site) = (tree.root(), example_with(&format!("{WAN}{GATEWAY}")));
+        let root = tree.root();
+        let site = example_with(&format!("{WAN}{GATEWAY}"));
         let conf = || network::corrected(None, &with_current_gateway(&root, &site)).unwrap();
         for line in [
             "GATEWAY_WAN_NODES=\"192.168.56.102\"",

@@ -186,10 +186,8 @@ mod tests {
 
     #[test]
     fn the_addresses_that_a_file_gives_are_those_of_its_site() {
-        let (vip, wan) = (
-            ([10, 254, 0, 254].into(), 32),
-            ([192, 168, 56, 101].into(), 24),
-        );
+        let vip = ([10, 254, 0, 254].into(), 32);
+        let wan = ([192, 168, 56, 101].into(), 24);
         let found: Vec<_> = rendered().iter().map(|(_, text)| addresses(text)).collect();
         assert_eq!(found, [vec![vip, wan], vec![vip, wan], vec![vip]]);
         assert_eq!(addresses("vrrp_instance CIAS {\n"), []);

@@ -43,7 +43,9 @@ fn block(lines: &mut Lines<'_>, is_inner: bool) -> Option<Vec<Entry>> {
 
 /// The words of a line up to a comment. Text in quotes is one word and keeps its quotes.
 fn words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut is_quoted) = (Vec::new(), String::new(), false);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut is_quoted = false;
     for c in line.chars() {
         match c {
             '"' => {

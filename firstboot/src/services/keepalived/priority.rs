@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn the_entry_counts_then_the_role_then_the_hardware() {
-        let (founder, first) = ([10, 254, 0, 1], [10, 254, 1, 1]);
+        let founder = [10, 254, 0, 1];
+        let first = [10, 254, 1, 1];
         let entry = "[[nodes.machine]]\nserial = \"S\"\npriority = 70\n";
         for (more, serial, address, is_weak, wanted) in [
             ("", "S", founder, false, 50),

@@ -218,10 +218,8 @@ fn one_that_does_not_come_up_is_an_error_with_what_its_script_said() {
 fn the_configuration_of_a_manual_switch_lies_ready_where_the_node_takes_part() {
     let tree = installed();
     run(&tree, SHARED, &commands(&tree)).unwrap();
-    let (text, mode) = (
-        tree.root().text(MANUAL_FILE).unwrap(),
-        tree.root().path(MANUAL_FILE),
-    );
+    let text = tree.root().text(MANUAL_FILE).unwrap();
+    let mode = tree.root().path(MANUAL_FILE);
     assert!(
         text.contains("priority 254") && files::is(&mode, &text, 0o600),
         "{text}"
@@ -263,7 +261,8 @@ fn it_is_neither_started_nor_reloaded_before_its_port_is_there() {
     let tree = installed();
     let port = tree.root().path("/sys/class/net/vmbr0");
     let warnings = |tree: &Tree| {
-        let (site, fake) = (example_with(SHARED), commands(tree));
+        let site = example_with(SHARED);
+        let fake = commands(tree);
         let system = fake.on(tree.root());
         Keepalived::new(&site, &site.founder_place(None))
             .check(&system)

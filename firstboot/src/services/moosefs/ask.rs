@@ -88,7 +88,8 @@ fn answer(wanted: u32, stream: &mut impl Read) -> Result<Vec<u8>> {
 
 fn read(dialect: &dyn Dialect, stream: &mut impl Read) -> Result<Vec<Chunkserver>> {
     let records = answer(LIST + 1, stream)?;
-    let (length, size) = (records.len(), dialect.record());
+    let length = records.len();
+    let size = dialect.record();
     ensure!(
         length % size == 0,
         "found a list of {length} bytes, wanted records of {size} as version {} has them",

@@ -96,7 +96,8 @@ pub fn join<'a>(logs: impl IntoIterator<Item = &'a [u8]>, base: u64) -> Result<J
         joined.log.extend(*line);
         joined.next += 1;
     }
-    let (mut locked, mut now) = (BTreeMap::new(), 0);
+    let mut locked = BTreeMap::new();
+    let mut now = 0;
     for (time, operation, rest) in all.range(..joined.next).filter_map(|(_, line)| parts(line)) {
         now = time;
         match operation {

@@ -113,7 +113,8 @@ impl Server {
     pub fn usage(&self) -> Result<Vec<Usage>> {
         const CHUNK: u64 = 64 << 20;
         let usage = |record: &[u8]| {
-            let (known, figures) = (ask::chunkserver(record), &record[self.dialect.figures()..]);
+            let known = ask::chunkserver(record);
+            let figures = &record[self.dialect.figures()..];
             let [used, size, chunks, drained, _, drained_chunks] =
                 [0..8, 8..16, 16..20, 20..28, 28..36, 36..40].map(|at| number(&figures[at]));
             // What is kept free on each disk counts as used.
@@ -215,7 +216,8 @@ mod tests {
                 .collect()
         });
 
-        let (held, size) = (20_480, 12_569_657_344);
+        let held = 20_480;
+        let size = 12_569_657_344;
         let wanted = Usage {
             address: [10, 254, 0, 1].into(),
             is_connected: true,

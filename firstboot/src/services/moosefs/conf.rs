@@ -270,7 +270,8 @@ mod tests {
                 true,
             )
             .unwrap();
-            let (one, other) = ("10.254.0.0/16", "192.0.2.0/24");
+            let one = "10.254.0.0/16";
+            let other = "192.0.2.0/24";
             let line = |network: &str| format!("{network} / {}", dialect.export());
             let trash = |network: &str| format!("{network} . rw");
             assert_eq!(

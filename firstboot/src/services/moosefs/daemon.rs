@@ -128,7 +128,9 @@ impl Daemon {
         if is_right && (output.code == 0 || !should_run) {
             return files::remove(&system.root.path(&self.unread()));
         }
-        let (name, word, said) = (self.name(), arguments.join(" "), output.failure());
+        let name = self.name();
+        let word = arguments.join(" ");
+        let said = output.failure();
         Err(Class::Failed.error(format!(
             "{name}: `{name} {word}` did not succeed (it said: {}), wanted it to {}: /var/log/syslog tells more",
             if said.is_empty() { "no error" } else { &said },

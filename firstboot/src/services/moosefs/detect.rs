@@ -101,7 +101,8 @@ pub(crate) mod tests {
     #[test]
     fn one_dialect_is_taken_and_nothing_is_guessed() {
         let [old, new, shipped] = ALL;
-        let (whole, other) = (status(old, "1.6.27-5"), status(new, "3.0.117-1"));
+        let whole = status(old, "1.6.27-5");
+        let other = status(new, "3.0.117-1");
         for (text, wanted) in [
             (String::new(), "none"),
             (

@@ -3,7 +3,8 @@ use crate::tree::Tree;
 
 /// A node with these files in its data directory.
 pub(crate) fn node(files: &[(&str, &[u8])]) -> Tree {
-    let (user, group) = (nix::unistd::getuid(), nix::unistd::getgid());
+    let user = nix::unistd::getuid();
+    let group = nix::unistd::getgid();
     let tree = Tree::from_text(&format!(
         "/etc/passwd = mfs:x:{user}:{group}::/:\n{DATA}/\n"
     ));
@@ -26,7 +27,8 @@ pub(crate) fn file(version: u64) -> Vec<u8> {
 
 #[test]
 fn a_node_offers_its_newest_whole_file_with_all_its_logs() {
-    let (five, nine) = (&file(5)[..], &file(9)[..]);
+    let five = &file(5)[..];
+    let nine = &file(9)[..];
     for (files, wanted) in [
         (
             vec![
@@ -86,8 +88,11 @@ fn a_former_master_lists_what_users_changed_after_the_takeover() {
 
 #[test]
 fn a_replacement_that_was_cut_short_anywhere_ends_with_the_new_files_and_keeps_the_old_ones() {
-    let (log, label) = ("changelog_ml.0.mfs", &br#"{"reign":2,"after":[]}"#[..]);
-    let (complete, cleared, aside) = ("incoming.complete", "incoming.cleared", "before-reign-2");
+    let log = "changelog_ml.0.mfs";
+    let label = &br#"{"reign":2,"after":[]}"#[..];
+    let complete = "incoming.complete";
+    let cleared = "incoming.cleared";
+    let aside = "before-reign-2";
     for places in [
         [".", ".", complete, complete],
         [aside, ".", complete, complete],

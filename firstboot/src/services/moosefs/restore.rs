@@ -227,7 +227,8 @@ const END: &[u8; 16] = b"[MFS EOF MARKER]";
 
 /// The version of a whole file of metadata, which is rewound; the error says what else it is.
 pub(super) fn whole_version(file: &mut fs::File) -> Result<u64, String> {
-    let (mut bytes, mut end) = ([0; 24], [0; 16]);
+    let mut bytes = [0; 24];
+    let mut end = [0; 16];
     file.read_exact(&mut bytes)
         .and_then(|()| file.seek(SeekFrom::End(-16)))
         .and_then(|_| file.read_exact(&mut end))
@@ -399,7 +400,8 @@ mod tests {
             ),
             ("0: 1|A\n4: 1|A\n", "0: 1|A\n4: 1|A\n", "", Some(4)),
         ] {
-            let (whole, rest) = (whole.as_bytes(), rest.as_bytes());
+            let whole = whole.as_bytes();
+            let rest = rest.as_bytes();
             assert_eq!(
                 read(text.as_bytes(), 5),
                 Log { whole, rest, last },

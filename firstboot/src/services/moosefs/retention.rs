@@ -32,7 +32,8 @@ pub fn trim(root: &Sysroot) -> Result<Vec<u64>> {
         .collect();
     terms.sort_unstable_by(|one, other| other.cmp(one));
 
-    let (mut bytes, mut surplus) = (0, Vec::new());
+    let mut bytes = 0;
+    let mut surplus = Vec::new();
     for (newer_copies, term) in terms.into_iter().enumerate() {
         let directory = history::aside(term);
         trim_copy(root, &directory)?;

@@ -122,7 +122,8 @@ fn what_fails_keeps_nothing_else_running() {
 
 #[test]
 fn where_it_is_not_installed_nothing_is_done() {
-    let (tree, fake) = (Tree::from_text("/proc/mounts = x\n"), Fake::default());
+    let tree = Tree::from_text("/proc/mounts = x\n");
+    let fake = Fake::default();
     let (result, lines) = ended(&tree, &fake, true);
     result.unwrap();
     assert_eq!((lines, fake.lines().len()), (vec![], 0));

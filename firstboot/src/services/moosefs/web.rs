@@ -178,7 +178,8 @@ mod tests {
             .spawn()
             .unwrap();
         fs::write(&lock, other.id().to_string()).unwrap();
-        let (host, log) = (Host::new(|_| ()), Log::silent());
+        let host = Host::new(|_| ());
+        let log = Log::silent();
         let system = System {
             root: tree.root(),
             runner: &host,
@@ -212,7 +213,8 @@ mod tests {
             (true, false, &["kill 77", "start-stop-daemon"]),
         ] {
             let tree = Tree::from_text(&format!("{LOCK} = 12345\n/proc/\n"));
-            let (root, started) = (tree.root(), tree.root());
+            let root = tree.root();
+            let started = tree.root();
             if held {
                 list_lock(&root, Some(77));
             }

@@ -45,7 +45,8 @@ pub fn parse(text: &str) -> BTreeMap<String, Storage> {
 
 fn header(line: &str) -> Option<(String, Storage)> {
     let (kind, id) = line.split_once(':')?;
-    let (kind, id) = (kind.trim(), id.trim());
+    let kind = kind.trim();
+    let id = id.trim();
     let is_word = |text: &str| {
         !text.is_empty() && !text.starts_with('#') && !text.contains(char::is_whitespace)
     };
@@ -161,7 +162,8 @@ impl Action {
                 if wanted.kind != NFS {
                     return vec![add];
                 }
-                let (off, on) = (["-disable", "1"], ["set", &wanted.id, "-disable", "0"]);
+                let off = ["-disable", "1"];
+                let on = ["set", &wanted.id, "-disable", "0"];
                 vec![
                     [add, off.map(str::to_owned).to_vec()].concat(),
                     on.map(str::to_owned).to_vec(),
@@ -176,7 +178,8 @@ impl Action {
 
 /// What to do so that all of `wanted` are defined, and a warning for each that only a person can correct.
 pub fn deeds(found: &BTreeMap<String, Storage>, wanted: Vec<Wanted>) -> (Vec<Action>, Vec<String>) {
-    let (mut deeds, mut warnings) = (Vec::new(), Vec::new());
+    let mut deeds = Vec::new();
+    let mut warnings = Vec::new();
     for wanted in wanted {
         let Some(storage) = found.get(&wanted.id) else {
             deeds.push(Action::Add(wanted));
@@ -230,10 +233,8 @@ pub fn disabled(found: &BTreeMap<String, Storage>, site: &Site) -> Vec<String> {
 }
 
 fn misfit(storage: &Storage, wanted: &Wanted) -> Option<String> {
-    let (id, way) = (
-        &wanted.id,
-        "it is left alone; `pvesm remove` takes it away without any data, and then `cias run` defines it",
-    );
+    let id = &wanted.id;
+    let way = "it is left alone; `pvesm remove` takes it away without any data, and then `cias run` defines it";
     if storage.kind != wanted.kind {
         return Some(format!(
             "/etc/pve/storage.cfg: {id}: found the type {}, wanted {}: {way}",

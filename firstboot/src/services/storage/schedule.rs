@@ -47,7 +47,8 @@ fn job(line: &str) -> Option<Job> {
     if time[0].starts_with('#') {
         return None;
     }
-    let (mut guests, mut options) = (BTreeSet::new(), BTreeMap::new());
+    let mut guests = BTreeSet::new();
+    let mut options = BTreeMap::new();
     let mut rest = rest.iter().peekable();
     while let Some(word) = rest.next() {
         if !word.starts_with('-') {

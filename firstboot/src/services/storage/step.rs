@@ -265,12 +265,11 @@ mod tests {
 
     #[test]
     fn a_gateway_that_comes_later_gets_its_backup_and_other_lines_wait_for_a_boot() {
-        let (tree, site) = (node(), storages().site);
+        let tree = node();
+        let site = storages().site;
         let root = tree.root();
-        let (list, own) = (
-            root.path("/etc/pve/.vmlist"),
-            "0 3 * * 7 root vzdump --all 1 --exclude 100 --storage a_mfs\n",
-        );
+        let list = root.path("/etc/pve/.vmlist");
+        let own = "0 3 * * 7 root vzdump --all 1 --exclude 100 --storage a_mfs\n";
         std::fs::write(root.path(SCHEDULE), own).unwrap();
         let whole = std::fs::read_to_string(&list).unwrap();
         for (text, is_due, lines) in [
@@ -354,7 +353,8 @@ mod tests {
 
     #[test]
     fn before_the_clusters_file_system_is_there_it_is_planned_and_too_early() {
-        let (tree, fake) = (Tree::from_text("/etc/pve/\n"), Fake::default());
+        let tree = Tree::from_text("/etc/pve/\n");
+        let fake = Fake::default();
         let system = fake.on(tree.root());
         let todo = storages().check(&system).unwrap().todo;
         assert_eq!(

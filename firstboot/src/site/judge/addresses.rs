@@ -142,7 +142,8 @@ impl Judge<'_> {
     /// The upstream network is complete, and does not overlap the LAN.
     pub(super) fn outside(&self) {
         let net = &self.site.network;
-        let (address, gateway) = ("network.wan_address", "network.wan_gateway");
+        let address = "network.wan_address";
+        let gateway = "network.wan_gateway";
         if self.findings.is_bad(address) || self.findings.is_bad(gateway) {
             return;
         }

@@ -39,7 +39,8 @@ impl Judge<'_> {
     }
 
     fn outside_addresses(&self, gateway: &Gateway) {
-        let (net, outside) = (&self.site.network, gateway.outside());
+        let net = &self.site.network;
+        let outside = gateway.outside();
         let inside = format!("an address inside {}/{}", outside.base, outside.prefix);
         if !outside.holds(gateway.gateway) && !self.findings.is_bad("gateway.gateway") {
             // Then it was taken from network.wan_gateway, and the address is more likely to be wrong.

@@ -57,10 +57,8 @@ impl Lan<'_> {
             self.is_founder_stray(),
             is_stray("network.vip", self.site.network.vip),
         ];
-        let (first, last) = (
-            u32::from(lan.base) + 1,
-            u32::from(lan.base) + !u32::from(lan.mask()) - 1,
-        );
+        let first = u32::from(lan.base) + 1;
+        let last = u32::from(lan.base) + !u32::from(lan.mask()) - 1;
         let found = [
             self.site.network.gateway,
             self.site.network.founder,
@@ -108,7 +106,8 @@ impl Lan<'_> {
     /// If an entry gives the founder another address, `network.founder` only has to begin like one of the
     /// LAN.
     fn is_founder_stray(&self) -> bool {
-        let (lan, founder) = (self.site.network.lan, self.site.network.founder);
+        let lan = self.site.network.lan;
+        let founder = self.site.network.founder;
         let judge = Judge {
             site: &self.site,
             findings: self.findings,
@@ -177,7 +176,8 @@ impl Lan<'_> {
     /// Moves the pool into the LAN. `None` if it has no room for one.
     fn pool(&mut self) -> Option<()> {
         let keys = ["nodes.rows", "nodes.positions", "network.founder"];
-        let (rows, positions) = (self.site.nodes.rows, self.site.nodes.positions);
+        let rows = self.site.nodes.rows;
+        let positions = self.site.nodes.positions;
         let Some((which, address)) = self.stray_end(rows, positions) else {
             return Some(());
         };

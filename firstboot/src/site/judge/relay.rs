@@ -6,7 +6,8 @@ impl Judge<'_> {
     /// A user needs a relay, a password and TLS.
     pub(super) fn relay(&self) {
         let notify = &self.site.notify;
-        let (user, tls) = ("notify.relay_user", "notify.relay_tls");
+        let user = "notify.relay_user";
+        let tls = "notify.relay_tls";
         if self.findings.is_bad(user) {
             return;
         }

@@ -54,7 +54,8 @@ pub(super) struct Second {
 impl Second {
     /// Stands for a file that could not be read: nothing in it counts as missing.
     pub(super) fn unread() -> Self {
-        let (relay_password, gateway_password_hash) = (Some(String::new()), Some(String::new()));
+        let relay_password = Some(String::new());
+        let gateway_password_hash = Some(String::new());
         let secrets = Secrets {
             relay_password,
             gateway_password_hash,
@@ -326,10 +327,8 @@ fn ports(section: &Section) -> PortRules {
 
 fn role(section: &Section) -> Role {
     let founder = section.section("founder");
-    let (founder_mac, founder_serial) = (
-        founder.text("mac", judge::mac),
-        founder.text("serial", judge::serial),
-    );
+    let founder_mac = founder.text("mac", judge::mac);
+    let founder_serial = founder.text("serial", judge::serial);
     if founder.has("mac") && founder.has("serial") {
         founder.note("serial", "mac and serial", "only one of them");
     } else if section.has("founder") && !founder.has("mac") && !founder.has("serial") {

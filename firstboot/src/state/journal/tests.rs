@@ -17,10 +17,8 @@ fn what_was_written_is_read_again() {
 
 #[test]
 fn a_node_with_a_place_is_known_on_the_wire_by_the_ports_that_it_had_first() {
-    let (old, new) = (
-        ["52:54:00:00:00:01".to_owned()],
-        ["52:54:00:00:00:02".to_owned()],
-    );
+    let old = ["52:54:00:00:00:01".to_owned()];
+    let new = ["52:54:00:00:00:02".to_owned()];
     let marks = |macs: &[String]| {
         macs.iter()
             .map(|mac| format!("{NIC}{mac}"))

@@ -173,7 +173,8 @@ fn killed_anywhere_the_old_or_the_new_version_is_whole() {
         let is_one_of_many = name.contains("/rendered/") && !name.contains("haproxy.cfg");
         name.ends_with(" after") && !name.starts_with("mkdir") && !is_one_of_many
     };
-    let (mut was_newer, mut outcomes) = (true, std::collections::BTreeSet::new());
+    let mut was_newer = true;
+    let mut outcomes = std::collections::BTreeSet::new();
     for (number, name) in (1..).zip(points.lines()).filter(|(_, name)| matters(name)) {
         let killed = world.gate(&format!(
             "CIAS_FAILPOINT='#{number}' cias gateway apply /run/{}.toml",

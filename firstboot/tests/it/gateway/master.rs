@@ -115,18 +115,17 @@ fn a_new_site_gets_its_nodes_and_a_guest_from_any_node() {
         vm: vec![(0, ip("192.168.56.104"))],
     };
     let site = Site::new(&first.text());
-    let (world, root) = (&site.world, site.root("founder"));
+    let world = &site.world;
+    let root = site.root("founder");
     let member = |name: &str, address| Member {
         name: name.into(),
         address: ip(address),
     };
-    let (nodes, nas) = (
-        [
-            member("pve-a-0-1", "10.254.0.1"),
-            member("pve-a-1-2", "10.254.1.2"),
-        ],
-        [member("store", "10.253.1.1")],
-    );
+    let nodes = [
+        member("pve-a-0-1", "10.254.0.1"),
+        member("pve-a-1-2", "10.254.1.2"),
+    ];
+    let nas = [member("store", "10.253.1.1")];
     site.with_agents(&["founder", "node"], || {
         assert!(
             store::enlist(&root, &nodes, &nas).unwrap()
@@ -337,7 +336,8 @@ fn what_fails_in_the_gateway_or_cuts_it_off_is_taken_back_on_the_master() {
 fn an_edited_copy_is_never_overwritten_and_undoes_no_newer_change() {
     needs_root!();
     let site = Site::new(EXAMPLE);
-    let (world, copy) = (&site.world, "/run/founder/etc/cias-router/router.toml");
+    let world = &site.world;
+    let copy = "/run/founder/etc/cias-router/router.toml";
     site.with_agents(&["founder"], || {
         let edited = site.copy_of("founder") + "[[vm]]\nvmid = 104\n";
         world.write(copy, &edited);

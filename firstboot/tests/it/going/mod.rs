@@ -42,14 +42,12 @@ fn id(at: u8) -> MachineId {
 }
 
 fn place(at: u8) -> NodeAddress {
-    let (name, address) = (
-        NAMES[usize::from(at)],
-        if at == 0 {
-            [10, 254, 0, 1]
-        } else {
-            [10, 254, 1, at]
-        },
-    );
+    let name = NAMES[usize::from(at)];
+    let address = if at == 0 {
+        [10, 254, 0, 1]
+    } else {
+        [10, 254, 1, at]
+    };
     NodeAddress {
         address: address.into(),
         name: name.to_owned(),

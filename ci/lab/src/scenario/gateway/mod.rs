@@ -204,7 +204,8 @@ fn publish(rack: &Rack) -> Result<()> {
         let call = Command::new("dig").args(["-b", INTERNET, &format!("@{NODES}"), name]);
         rack.net.run(&call).map(|output| output.stdout)
     };
-    let (own, foreign) = (dig("www.example.com")?, dig("www.example.org")?);
+    let own = dig("www.example.com")?;
+    let foreign = dig("www.example.org")?;
     ensure!(
         own.contains(GUESTS) && foreign.contains("REFUSED"),
         "{own}{foreign}"

@@ -175,18 +175,15 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
         processor: None,
         unpacked: None,
     };
-    let (net, package) = (
-        Net::new()?,
-        std::fs::read(image::ensure(lab)?.join("cias.deb"))?,
-    );
+    let net = Net::new()?;
+    let package = std::fs::read(image::ensure(lab)?.join("cias.deb"))?;
     let mut rack = Rack::new(&old, &net, "upgrade")?;
     rack.has_old_mounts = true;
     rack.fill(3)?;
-    let (founder, server) = (&rack.servers[0], "pgrep -xo mfsmaster");
-    let (mut before, has_guard) = (
-        founder.run(server)?,
-        founder.run("cias guard --help").is_ok(),
-    );
+    let founder = &rack.servers[0];
+    let server = "pgrep -xo mfsmaster";
+    let mut before = founder.run(server)?;
+    let has_guard = founder.run("cias guard --help").is_ok();
     start_writer(&rack)?;
     for at in [1, 0, 2] {
         ensure!(

@@ -107,7 +107,8 @@ pub fn loss(rack: &mut Rack) -> Result<()> {
             })
             .collect()
     };
-    let (guests, off) = (times("qm shutdown")?, times("poweroff")?);
+    let guests = times("qm shutdown")?;
+    let off = times("poweroff")?;
     ensure!(
         guests.iter().max() <= off.iter().min() && off[1..].iter().all(|node| *node <= off[0]),
         "guests ended at {guests:?}, nodes at {off:?}"

@@ -57,7 +57,8 @@ fn each_recorded_command_is_replayed_or_listed() {
 
     let mut problems = ledger.differences();
     for record in &ledger.records {
-        let (file, line) = (&record.file, record.line);
+        let file = &record.file;
+        let line = record.line;
         let listed = NOT_REPLAYED
             .iter()
             .find(|entry| (entry.0, entry.1) == (file, line));

@@ -165,7 +165,8 @@ fn origin(ask: &Ask, knows: &Knows) -> Result<(), Refusal> {
 
 /// Checks that the ledger gives the machine the place that it claims.
 fn place(ask: &Ask, ledger: &Ledger) -> Result<Entry, Refusal> {
-    let (address, name) = (ask.address, shown_value(&ask.name));
+    let address = ask.address;
+    let name = shown_value(&ask.name);
     let at = ledger
         .entries()
         .find(|entry| entry.place.address == address);

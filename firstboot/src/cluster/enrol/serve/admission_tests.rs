@@ -117,11 +117,9 @@ fn each_reason_has_its_word_and_only_what_never_changes_is_final() {
             case.site.enrol.mode = "window".into()
         }),
         ("denied", false, |case| {
-            let (who, address, name) = (
-                HardwareId::default(),
-                case.ask.address,
-                case.ask.name.clone(),
-            );
+            let who = HardwareId::default();
+            let address = case.ask.address;
+            let name = case.ask.name.clone();
             let denied = Application {
                 machine: ID,
                 standing: Standing::Denied,
@@ -195,7 +193,8 @@ fn each_reason_has_its_word_and_only_what_never_changes_is_final() {
 fn what_is_not_approved_yet_is_kept_and_what_is_wrong_otherwise_is_not() {
     let (mut site, ledger) = known();
     site.enrol.mode = "approve".into();
-    let (members, admissions) = (members("DLLL-CIAS", 1, 0), Admissions::default());
+    let members = members("DLLL-CIAS", 1, 0);
+    let admissions = Admissions::default();
     let knows = Knows {
         site: &site,
         release: Some("3.2-4"),

@@ -77,8 +77,11 @@ impl Session<'_> {
         if store::read(root)?.applications.contains_key(&ask.machine) {
             return Ok(());
         }
-        let (machine, address) = (ask.machine, ask.address);
-        let (name, who, since) = (ask.name.clone(), ask.who.clone(), store::now());
+        let machine = ask.machine;
+        let address = ask.address;
+        let name = ask.name.clone();
+        let who = ask.who.clone();
+        let since = store::now();
         store::set(
             root,
             &Application {
@@ -119,7 +122,8 @@ pub(super) fn about(ask: &Ask) -> Vec<String> {
         .chain(&ask.who.serial)
         .map(String::as_str)
         .collect();
-    let (machine, marks) = (ask.machine, marks.join(", "));
+    let machine = ask.machine;
+    let marks = marks.join(", ");
     vec![
         format!("Machine {machine} ({marks})"),
         format!("Name {}, address {}", ask.name, ask.address),

@@ -57,13 +57,11 @@ mod tests {
 
     #[test]
     fn each_slot_is_taken_once_and_free_when_its_holder_is_gone() {
-        let (tree, slots) = (
-            Tree::from_text(""),
-            Slots {
-                folder: "/run/cias/slots",
-                count: 3,
-            },
-        );
+        let tree = Tree::from_text("");
+        let slots = Slots {
+            folder: "/run/cias/slots",
+            count: 3,
+        };
         let root = tree.root();
         let mut held: Vec<_> = (0..3).map(|_| slots.take(&root).unwrap()).collect();
         let error = slots.take(&root).unwrap_err();

@@ -352,10 +352,8 @@ fn an_old_system_is_not_taken_because_the_servers_own_is_not_known() {
             &filter(pick),
         );
         let text = choice.disk().expect_err(pick).to_string();
-        let (start, end) = (
-            "/dev/sda (a machine starts from it, and it holds no system that is known here: xfs, 1.0 GB) may be the",
-            "or take that disk out or, if nobody needs what is on it, overwrite its first and last 2 MiB with zeroes. Seen",
-        );
+        let start = "/dev/sda (a machine starts from it, and it holds no system that is known here: xfs, 1.0 GB) may be the";
+        let end = "or take that disk out or, if nobody needs what is on it, overwrite its first and last 2 MiB with zeroes. Seen";
         assert!(text.starts_with(start) && text.contains(end), "{text}");
     }
 }
@@ -417,10 +415,9 @@ fn no_disk_is_chosen_while_one_of_the_servers_own_is_in_doubt() {
         assert_eq!(choice.disk.is_none(), doubt, "{what}: {choice:?}");
         if doubt {
             let text = choice.disk().unwrap_err().to_string();
-            let (start, way) = (
-                "/dev/sda (",
-                "name the system disk by its own serial number (install.disk.serial) or world",
-            );
+            let start = "/dev/sda (";
+            let way =
+                "name the system disk by its own serial number (install.disk.serial) or world";
             assert!(
                 text.starts_with(start) && text.contains(way),
                 "{what}: {text}"
@@ -441,10 +438,8 @@ fn a_look_that_failed_and_a_disk_that_is_late_are_doubt_too() {
         doubt: Some("/dev/sda1 can't be looked into: EIO".into()),
         ..Look::default()
     };
-    let (looks, late) = (
-        [(disks[0].clone(), look)],
-        ["0:0:0:0 (\"LOGICAL VOLUME\")".to_owned()],
-    );
+    let looks = [(disks[0].clone(), look)];
+    let late = ["0:0:0:0 (\"LOGICAL VOLUME\")".to_owned()];
     for (seen, wanted) in [
         (
             Seen {
@@ -534,10 +529,8 @@ fn the_controllers_serial_number_takes_neither_data_nor_a_disk_beside_one_in_dou
         contents: Contents::Unreadable("EIO".into()),
         ..disk("sdb", 20)
     };
-    let (data, blank) = (
-        vec![volume(ntfs("sda"))],
-        vec![volume(disk("sda", 20)), broken],
-    );
+    let data = vec![volume(ntfs("sda"))];
+    let blank = vec![volume(disk("sda", 20)), broken];
     let networked = vec![Disk {
         networked: true,
         ..volume(disk("sda", 20))

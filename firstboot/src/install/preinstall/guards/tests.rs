@@ -222,7 +222,8 @@ fn a_group_that_lvm_must_see_and_does_not_stops_it() {
 
 #[test]
 fn a_finished_installation_needs_the_word() {
-    let (sda, sdb) = (disk("sda", 10), disk("sdb", 10));
+    let sda = disk("sda", 10);
+    let sdb = disk("sdb", 10);
     let look = |builds: &[&str], doubt: Option<&str>| {
         let installed = |build: &&str| Installation {
             build: Some((*build).into()),

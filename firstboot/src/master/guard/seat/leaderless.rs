@@ -68,7 +68,8 @@ impl Seat {
 
     /// The last heartbeat, if a majority has confirmed that there was no Master when it was sent.
     pub fn leaderless_heartbeat(&self) -> Option<Nonce> {
-        let (free, roster) = (self.free_votes.as_ref()?, self.roster.as_ref()?);
+        let free = self.free_votes.as_ref()?;
+        let roster = self.roster.as_ref()?;
         roster
             .voters
             .is_majority(&free.voters)

@@ -136,7 +136,9 @@ impl Guard {
         // It may have been about to give this reign up.
         self.late = None;
         self.campaign = Some(round.reign);
-        let (slot, reign, until) = (round.slot, round.reign, round.stamped + gate);
+        let slot = round.slot;
+        let reign = round.reign;
+        let until = round.stamped + gate;
         if until <= now {
             return;
         }

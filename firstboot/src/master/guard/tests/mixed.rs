@@ -103,7 +103,8 @@ fn no_mix_has_two_masters_under_random_one_way_faults() {
     let larger = ["on", "no", "nnoo", "onon", "ononn", "nonoo", "nnnnn"];
     for mix in MIXES_OF_THREE.into_iter().chain(larger) {
         for seed in 0..2 {
-            let (mut cluster, mut rng) = (Cluster::new(mix), fastrand::Rng::with_seed(seed));
+            let mut cluster = Cluster::new(mix);
+            let mut rng = fastrand::Rng::with_seed(seed);
             for _ in 0..12 {
                 let links = cluster
                     .numbers()

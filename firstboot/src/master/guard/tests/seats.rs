@@ -313,7 +313,8 @@ fn a_heartbeat_counts_without_a_master_only_if_a_majority_of_votes_was_free_when
         ),
         ("the answer is late", 5000, 6000, false),
     ] {
-        let (mut sender, mut other) = (seat(1, memory(3), false), seat(2, memory(3), false));
+        let mut sender = seat(1, memory(3), false);
+        let mut other = seat(2, memory(3), false);
         let heartbeat = Nonce(77);
         sender.count_answers_to(heartbeat, millis(sent));
         assert_eq!(sender.leaderless_heartbeat(), None, "{what}");

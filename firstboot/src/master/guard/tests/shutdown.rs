@@ -115,7 +115,8 @@ fn a_shutdown_is_read_from_the_runlevel_the_end_of_the_services_and_the_announce
         (b'0', Some(Halt::Node)),
         (b'6', Some(Halt::Node)),
     ] {
-        let (boot, login) = (record(&[2]), record(&[7, 0, 0, 0, b'0']));
+        let boot = record(&[2]);
+        let login = record(&[7, 0, 0, 0, b'0']);
         put(
             &root.path("/run/utmp"),
             [boot, login, record(&[1, 0, 0, 0, runlevel, b'2'])].concat(),

@@ -221,7 +221,8 @@ fn a_guest_that_is_never_frozen_leaves_the_master_unsure_and_one_in_a_backup_has
 
 #[test]
 fn the_quorum_is_not_lowered_against_nodes_that_may_have_one() {
-    let (two, three) = (members(&[("b", 0)]), members(&[("b", 0), ("c", 0)]));
+    let two = members(&[("b", 0)]);
+    let three = members(&[("b", 0), ("c", 0)]);
     for (members, heard, declared, wanted) in [
         (&two, 100, 0, true),
         (&two, 199, 0, false),

@@ -36,7 +36,8 @@ fn a_server_of_1_6_that_waits_is_killed_with_a_complete_log_and_one_that_saves_i
         ),
     ] {
         let tree = Tree::from_text(&format!("{DATA}/\n"));
-        let (runner, log) = (Host::new(|_| ()), Log::silent());
+        let runner = Host::new(|_| ());
+        let log = Log::silent();
         let system = System {
             root: tree.root(),
             runner: &runner,

@@ -61,7 +61,8 @@ impl Classifier {
 
 /// The terms for all virtual machines of this node, `me`. Stopped ones count, so that they are known when they start.
 fn read_terms(steward: &Steward, me: &str) -> Result<Terms> {
-    let (root, site) = (&steward.node.root, &steward.node.site);
+    let root = &steward.node.root;
+    let site = &steward.node.site;
     let previous = locked(&steward.report).hosted.terms.clone();
 
     let is_in_maintenance = root.has(&peers::maintenance(me));

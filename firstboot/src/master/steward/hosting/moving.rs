@@ -40,7 +40,8 @@ impl Workers {
     }
 
     fn start_due(&mut self, steward: &Arc<Steward>, view: &View) -> Result<()> {
-        let (root, me) = (&steward.node.root, &view.card.name);
+        let root = &steward.node.root;
+        let me = &view.card.name;
         let gateway = steward.node.site.gateway_vm();
 
         for open in moves::open(root) {
@@ -62,7 +63,9 @@ impl Workers {
             }
 
             steward.proven_members()?;
-            let (id, steward, me) = (open.id, steward.clone(), me.clone());
+            let id = open.id;
+            let steward = steward.clone();
+            let me = me.clone();
             let thread = std::thread::spawn(move || work(&steward, &me, &open));
             self.0.insert(id, Worker { is_restore, thread });
         }

@@ -236,7 +236,8 @@ fn start_again(steward: &Arc<Steward>, me: &str, record: &Record) {
         None => format!("{me} was reset by its watchdog, has crashed, or has lost power."),
     };
     let subject = format!("a reset of {me} has ended its guests");
-    let (site, here) = (&steward.node.site, notify::here(root));
+    let site = &steward.node.site;
+    let here = notify::here(root);
     let lines = [&[reason][..], &lines].concat();
     let event = Event::report(
         event::Kind::GuestsMoved,

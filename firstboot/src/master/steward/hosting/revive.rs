@@ -134,7 +134,8 @@ impl Revival {
 
 /// Does a guest that is not this node's run both here and elsewhere, outside of a migration?
 fn has_duplicate(steward: &Steward, view: &View) -> bool {
-    let (root, me) = (&steward.node.root, &view.card.name);
+    let root = &steward.node.root;
+    let me = &view.card.name;
     let belongs_elsewhere = |id: &u32| {
         let owner = config::owner(root, *id).filter(|owner| owner != me);
         let guest = owner.and_then(|owner| Config::read(root, &config::file(&owner, *id)).ok());

@@ -130,7 +130,8 @@ fn progress(view: &View, open: &Move) -> String {
 
 /// Sends the lines, together with the timeline of a takeover that waits for them.
 fn send(steward: &Arc<Steward>, lines: &[String]) {
-    let (site, here) = (&steward.node.site, notify::here(&steward.node.root));
+    let site = &steward.node.site;
+    let here = notify::here(&steward.node.root);
     let untold = locked(&steward.untold).take();
     let event = match untold {
         Some((reign, timeline)) => {

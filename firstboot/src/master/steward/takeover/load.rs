@@ -26,7 +26,9 @@ const FIRST_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 impl Takeover<'_> {
     /// Replaces this node's metadata by the freshest of the `sources`, and starts the metadata server with it.
     pub(super) fn load_freshest(&mut self, view: &View, sources: &[Source]) -> Result<Summary> {
-        let (steward, system, term) = (self.steward, self.system, self.reign);
+        let steward = self.steward;
+        let system = self.system;
+        let term = self.reign;
         for Source { card, summary, .. } in sources {
             self.note(&format!(
                 "{} has version {} of reign {}",
@@ -75,7 +77,8 @@ impl Takeover<'_> {
         source: &Source,
         label_after: impl Fn(&Summary) -> Label,
     ) -> Result<Summary> {
-        let (steward, system) = (self.steward, self.system);
+        let steward = self.steward;
+        let system = self.system;
         let Fetched {
             summary, changes, ..
         } = self.fetch(source)?;
@@ -142,7 +145,8 @@ impl Takeover<'_> {
             sources::fetch(self.steward, (source.id, source.card), &base)?
         };
 
-        let (mark, wanted) = (fetched.summary.mark(), source.summary.mark());
+        let mark = fetched.summary.mark();
+        let wanted = source.summary.mark();
         ensure!(
             mark >= wanted && mark.history < self.reign,
             "found {mark:?}, wanted {wanted:?} as it had said"
@@ -150,10 +154,8 @@ impl Takeover<'_> {
         if !fetched.sessions.is_empty() {
             files::write(&folder.join(SESSIONS[0]), &fetched.sessions, 0o640)?;
         }
-        let (base_size, log_size) = (
-            std::fs::metadata(&base)?.len() >> 10,
-            fetched.changes.log.len() >> 10,
-        );
+        let base_size = std::fs::metadata(&base)?.len() >> 10;
+        let log_size = fetched.changes.log.len() >> 10;
         self.note(&format!(
             "{base_size} KiB of metadata and {log_size} KiB of changes are here"
         ));
@@ -201,7 +203,8 @@ impl Takeover<'_> {
     /// Makes [`ENDED`] of the version `wanted` in `folder`, from [`FETCHED`] there and `log`.
     fn replay(&self, folder: &Path, log: &[u8], wanted: u64) -> Result<()> {
         const LOG: &str = "changelog.0.mfs";
-        let (stage, account) = (folder.join("restore"), steps::account(&self.system.root)?);
+        let stage = folder.join("restore");
+        let account = steps::account(&self.system.root)?;
         files::remove_folder(&stage)?;
         files::make_folder(&stage, 0o750)?;
         files::link(&folder.join(FETCHED), &stage.join(RUNNING))?;
@@ -222,7 +225,8 @@ impl Takeover<'_> {
         } else {
             "the last Master's last changes may be missing"
         };
-        let (name, version) = (&source.card.name, summary.version);
+        let name = &source.card.name;
+        let version = summary.version;
         self.note(&format!(
             "metadata restored from {name} at version {version}, {unlocked} chunks unlocked; {gap}"
         ));

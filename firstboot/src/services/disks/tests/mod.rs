@@ -100,7 +100,8 @@ fn models_narrow_what_is_formatted_but_not_what_is_used() {
             models: vec![pattern.into()],
             ..policy(Wipe::All)
         };
-        let (blank, ours) = (model(disk("sdb", 8)), model(with(vec![own("cias-disk1")])));
+        let blank = model(disk("sdb", 8));
+        let ours = model(with(vec![own("cias-disk1")]));
         assert_eq!(
             word(&decide(
                 &blank,
@@ -229,7 +230,8 @@ fn what_was_being_formatted_is_formatted_again_and_nothing_else() {
             "refuse",
         ),
     ] {
-        let (disk, mut policy) = (with(found), policy(Wipe::Blank));
+        let disk = with(found);
+        let mut policy = policy(Wipe::Blank);
         policy.known.extend(known.then(|| fstab.clone()));
         assert_eq!(
             word(&decide(&disk, std::slice::from_ref(&disk), &policy, true)),

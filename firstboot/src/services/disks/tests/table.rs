@@ -27,10 +27,8 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
         ..disk
     };
     let [format, keep, refuse] = [["format"; 3], ["use"; 3], ["refuse"; 3]];
-    let (data, part) = (
-        ["refuse", "format", "format"],
-        ["refuse", "refuse", "format"],
-    );
+    let data = ["refuse", "format", "format"];
+    let part = ["refuse", "refuse", "format"];
     let unreadable = Partition {
         contents: Contents::Unreadable("EIO".into()),
         ..partition("sdb1", Vec::new())

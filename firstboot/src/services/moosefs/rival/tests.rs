@@ -120,10 +120,8 @@ fn chunks_that_were_changed_since_the_fork_are_moved_and_none_is_deleted() {
         "# Written by cias\n/data/a -64MiB\n*/data/b\n",
     );
     assert_eq!(disks(&root), ["/data/a", "/data/b"]);
-    let (old, new) = (
-        "00/chunk_0000000000000001_00000001.mfs",
-        "0A/chunk_000000000000000A_00000002.mfs",
-    );
+    let old = "00/chunk_0000000000000001_00000001.mfs";
+    let new = "0A/chunk_000000000000000A_00000002.mfs";
     for (name, time) in [(old, 939), (new, 940), (".chunkdb", 2000)] {
         let path = root.path("/data/a").join(name);
         put(&path, name);

@@ -101,7 +101,8 @@ fn the_code_survives_a_rotation_and_differs_between_sites() {
 #[test]
 fn the_code_is_in_no_plan_and_in_no_file_that_everybody_may_read() {
     let world = world(&V4);
-    let (root, site) = (world.tree.root(), example_site());
+    let root = world.tree.root();
+    let site = example_site();
     let code = auth::code(&site).unwrap();
     let node = Node {
         place: site.founder_place(None),

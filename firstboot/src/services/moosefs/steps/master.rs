@@ -79,10 +79,8 @@ fn start(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
         Origin::Empty => make_empty(node, dialect, system)?,
     }
     // After a power cut, or if a person put it there, the file may belong to root.
-    let (ended, account) = (
-        format!("{DATA}/{}", metadata::ENDED),
-        account(&system.root)?,
-    );
+    let ended = format!("{DATA}/{}", metadata::ENDED);
+    let account = account(&system.root)?;
     if !is_owned(&system.root, &ended, account) {
         files::set_owner(&system.root.path(&ended), account)?;
     }

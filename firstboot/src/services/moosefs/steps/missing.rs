@@ -20,7 +20,8 @@ pub fn missing(
     office: Office,
     system: &System,
 ) -> Result<Vec<String>> {
-    let (site, place) = (site.clone(), place.clone());
+    let site = site.clone();
+    let place = place.clone();
     of(
         &Node {
             site,

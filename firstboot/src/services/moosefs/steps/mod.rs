@@ -140,7 +140,8 @@ impl<P: Part> Step for Whole<P> {
 
 /// The steps of the node at `place`, in their order.
 pub fn steps(site: &Site, place: &NodeAddress, office: Office) -> Vec<Box<dyn Step>> {
-    let (site, place) = (site.clone(), place.clone());
+    let site = site.clone();
+    let place = place.clone();
     of(&Node {
         site,
         place,

@@ -319,7 +319,8 @@ pub(super) const DISKS: &str =
 
 /// A machine with the packages of a dialect and two data disks, in a cluster.
 pub(super) fn world(dialect: &'static dyn Dialect) -> Arc<World> {
-    let (user, group) = (nix::unistd::getuid(), nix::unistd::getgid());
+    let user = nix::unistd::getuid();
+    let group = nix::unistd::getgid();
     let boot_script = dialect
         .scripts()
         .first()
@@ -365,7 +366,8 @@ pub(super) fn world(dialect: &'static dyn Dialect) -> Arc<World> {
 }
 
 pub(super) fn fake(world: &Arc<World>) -> Fake {
-    let (all, root) = (world.clone(), world.tree.root());
+    let all = world.clone();
+    let root = world.tree.root();
     let script = world.dialect.scripts().first().copied().unwrap_or_default();
     Fake::default()
         .does("update-rc.d", move || {
@@ -445,7 +447,8 @@ pub(crate) fn list_lock(root: &Sysroot, process: Option<u32>) {
             .open(&path)
             .unwrap();
         let file = fs::metadata(path).unwrap();
-        let (major, minor) = (major(file.dev()), minor(file.dev()));
+        let major = major(file.dev());
+        let minor = minor(file.dev());
         format!(
             "1: FLOCK  ADVISORY  WRITE {process} {major:02x}:{minor:02x}:{} 0 EOF\n",
             file.ino()

@@ -249,8 +249,10 @@ fn a_metadata_server_that_somebody_else_starts_meanwhile_is_left_alone() {
                 ..Output::default()
             }
         });
-        let (site, root) = (example_site(), world.tree.root());
-        let (place, net) = (site.founder_place(None), world.clone());
+        let site = example_site();
+        let root = world.tree.root();
+        let place = site.founder_place(None);
+        let net = world.clone();
         let system = fake.on(root.clone());
         let node = Node {
             site,
