@@ -1,0 +1,3 @@
+//! The election of the Master.
+
+pub mod metadata;
