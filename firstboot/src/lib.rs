@@ -24,22 +24,22 @@ pub mod services; // What a node does for the site: disks, file system, storages
 
 pub mod cluster; // The cluster of Proxmox VE: founding, joining, members.
 
-pub mod gateway; // VM 100: `router.toml`, what is rendered from it, and its way into force.
+pub use cias_gateway as gateway; // shim
 
 pub mod notify; // Mail and webhook.
 
-pub mod install; // The installation of a server, from the medium to the first boot.
+pub use cias_machine::install; // shim
 
 pub mod state; // What a node remembers: journal, steps, the agent's memory.
 
-pub mod election; // Who founds the cluster, and who gets which place: discovery and ledger.
+pub use cias_election::founder as election; // shim
 
-pub mod facts; // What the machine is: disks, network ports, hardware, packages.
+pub use cias_machine::facts; // shim
 
-pub mod site; // The schema of `site.toml`, and the site's region on the medium.
+pub use cias_site as site; // shim
 
-pub mod host; // The ground: files, commands, services, clock, console and network ports of the machine.
+pub use cias_host as host; // shim
 
+pub use cias_platform as platform; // shim
 #[cfg(test)]
-#[path = "../tests/support/tree.rs"]
-mod tree;
+use cias_host::testing as tree; // shim

@@ -2,7 +2,7 @@
 //! the functions by which the installer and the node themselves decide.
 
 use anyhow::{Context, Result};
-use cias_firstboot::election::eligibility::{PINNED, standing};
+use cias_machine::eligibility::{PINNED, standing};
 use cias_firstboot::facts::disks::{Contents, Disk};
 use cias_firstboot::facts::{Facts, Hardware, Nic, minimum};
 use cias_firstboot::install::preinstall::{self, guards};

@@ -80,7 +80,7 @@ fn left_stopped(reason: &str) -> anyhow::Error {
 mod tests {
     use super::*;
     use crate::cluster::liveness::tests::member;
-    use crate::host::outcome::tests::assert_fails;
+    use crate::host::testing::assert_fails;
     use crate::host::runner::fake::Fake;
     use crate::tree::cluster::put;
 

@@ -5,7 +5,7 @@ use super::*;
 use crate::election::Nonce;
 use crate::election::frame::Request;
 use crate::site::HardwareId;
-use crate::site::tests::example_site;
+use crate::site::testing::example_site;
 use crate::tree::Tree;
 
 const ME: MachineId = MachineId([1; 16]);

@@ -32,7 +32,7 @@ use crate::converge::identity::server;
 use crate::election::frame::Codec;
 use crate::election::rank::Progress;
 use crate::election::state::Me;
-use crate::election::{eligibility, nonces};
+use crate::election::nonces; use cias_machine::eligibility;
 use crate::facts::{Facts, minimum};
 use crate::host::files;
 use crate::host::interrupt::Interrupt;
@@ -223,7 +223,7 @@ fn lock(root: &Sysroot) -> Result<Flock<File>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::outcome::tests::assert_fails;
+    use crate::host::testing::assert_fails;
 
     #[test]
     fn a_machine_is_not_hurried() {

@@ -128,7 +128,7 @@ impl Notifier {
 mod tests {
     use super::*;
     use crate::host::runner::fake::Fake;
-    use crate::site::tests::example_site;
+    use crate::site::testing::example_site;
     use crate::tree::Tree;
 
     #[test]

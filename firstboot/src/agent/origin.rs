@@ -63,7 +63,7 @@ mod tests {
 
     use super::*;
     use crate::host::files;
-    use crate::site::tests::example;
+    use crate::site::testing::example;
     use crate::tree::Tree;
 
     #[test]

@@ -161,7 +161,7 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-    use crate::site::tests::example_site;
+    use crate::site::testing::example_site;
     use crate::state::journal::Progress;
     use crate::tree::Tree;
 

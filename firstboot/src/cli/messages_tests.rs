@@ -1,12 +1,11 @@
 //! A person types what a message says, so that each command in one is there, on the node or where the message says it is.
 
-use std::path::{Path, PathBuf};
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
 
 use super::Cli;
-use crate::host::runner::table::tests::{shipped, sources};
+use cias_host::testing::sources::product_sources;
 
 /// What the boot scripts of the target know, of those that messages name (docs/facts.md 16, 17).
 const ACTIONS: [(&str, &[&str]); 6] = [
@@ -89,23 +88,10 @@ fn a_command_that_is_not_there_is_seen() {
 
 #[test]
 fn messages_name_just_what_is_there() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut files = Vec::new();
-    sources(&root, &mut files);
-    let is_shipped = |path: &PathBuf| !path.to_string_lossy().ends_with("_tests.rs");
-    let all: Vec<String> = files
-        .into_iter()
-        .filter(is_shipped)
-        .flat_map(|path| {
-            let text = shipped(&path);
-            let lines = text
-                .lines()
-                .filter(|line| !line.trim_start().starts_with("//"));
-            let text: Vec<&str> = lines.collect();
-            faults(&text.join("\n"))
-                .into_iter()
-                .map(move |fault| format!("{}: {fault}", path.display()))
-        })
-        .collect();
-    assert!(all.is_empty(), "{}", all.join("\n"));
+let mut all = Vec::new();
+for file in product_sources() {
+let code: Vec<&str> = file.text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+for fault in faults(&code.join("\n")) { all.push(format!("{}: {fault}", file.path)); }
+}
+assert!(all.is_empty(), "{}", all.join("\n"));
 }

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
     use crate::cluster::liveness::tests::{freeze, member};
     use crate::cluster::members;
-    use crate::host::outcome::tests::assert_fails;
+    use crate::host::testing::assert_fails;
     use crate::host::runner::fake::Fake;
     use crate::tree::cluster::put;
 

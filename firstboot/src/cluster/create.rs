@@ -131,7 +131,7 @@ pub fn pvecm(
 mod tests {
     use super::super::testing::Node;
     use super::*;
-    use crate::host::outcome::tests::assert_fails;
+    use crate::host::testing::assert_fails;
     use crate::tree::cluster::NAME;
 
     fn step(node: &Node) -> Box<dyn Step> {

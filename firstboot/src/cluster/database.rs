@@ -203,7 +203,7 @@ pub fn start(system: &System) -> Result<()> {
 mod tests {
     use super::*;
     use crate::cluster::liveness::tests::{freeze, member};
-    use crate::host::outcome::tests::assert_fails;
+    use crate::host::testing::assert_fails;
 
     #[test]
     fn only_a_live_node_offers_its_database() {

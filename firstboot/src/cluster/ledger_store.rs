@@ -95,9 +95,9 @@ mod tests {
     use super::*;
     use crate::election::MachineId;
     use crate::election::ledger::State;
-    use crate::host::outcome::tests::assert_fails;
+    use crate::host::testing::assert_fails;
     use crate::site::HardwareId;
-    use crate::site::tests::example_site;
+    use crate::site::testing::example_site;
     use crate::tree::Tree;
 
     #[test]

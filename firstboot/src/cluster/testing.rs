@@ -9,7 +9,7 @@ use crate::election::MachineId;
 use crate::election::ledger::{Entry, State};
 use crate::host::runner::fake::Fake;
 use crate::host::system::Sysroot;
-use crate::site::tests::example_site;
+use crate::site::testing::example_site;
 use crate::site::{NodeAddress, Site};
 use crate::state::journal::{Journal, Role};
 use crate::state::step::Step;

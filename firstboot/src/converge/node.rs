@@ -58,7 +58,7 @@ pub fn plan_identity(site: &Site, system: &System) -> Result<Plan> {
 mod tests {
     use super::*;
     use crate::host::runner::fake::Fake;
-    use crate::site::tests::example_site;
+    use crate::site::testing::example_site;
     use crate::tree::Tree;
 
     #[test]

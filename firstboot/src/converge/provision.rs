@@ -94,7 +94,7 @@ impl Step for Minimum {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::site::tests::example_site;
+    use crate::site::testing::example_site;
 
     fn names(role: Option<Role>) -> Vec<String> {
         let site = example_site();

@@ -100,7 +100,7 @@ impl Node {
             name: "a".into(),
             fqdn: "a.example.com".into(),
         };
-        let site = crate::site::tests::example_site();
+        let site = crate::site::testing::example_site();
         let id = MachineId([0; 16]);
         Self {
             root,

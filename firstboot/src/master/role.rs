@@ -200,7 +200,7 @@ mod tests {
     use super::*;
     use crate::cluster::testing::{enter, master, write_members};
     use crate::host::runner::fake::Fake;
-    use crate::site::tests::example;
+    use crate::site::testing::example;
     use crate::state::journal::{Journal, Role};
     use crate::tree::Tree;
 

@@ -138,7 +138,7 @@ fn sources(rules: &str) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::host::runner::fake::Fake;
-    use crate::site::tests::example_with;
+    use crate::site::testing::example_with;
 
     const KERNEL: &str = "0:\tfrom all lookup local \n32766:\tfrom all lookup main \n32767:\tfrom all lookup default \n";
 

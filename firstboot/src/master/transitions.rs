@@ -125,7 +125,7 @@ mod tests {
     use super::*;
     use crate::host::runner::fake::Fake;
     use crate::master::services::tests::with_metadata_server;
-    use crate::site::tests::{example_site, example_with};
+    use crate::site::testing::{example_site, example_with};
     use crate::tree::Tree;
     use std::cell::RefCell;
 

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
     use crate::host::runner::fake::Fake;
     use crate::host::system::Sysroot;
-    use crate::site::tests::{example_site, example_with};
+    use crate::site::testing::{example_site, example_with};
 
     #[test]
     fn a_mail_in_full() {

@@ -230,7 +230,7 @@ mod tests {
     use super::*;
     use crate::host::log::Log;
     use crate::host::runner::fake::Fake;
-    use crate::site::tests::{example_site, example_with};
+    use crate::site::testing::{example_site, example_with};
     use crate::tree::Tree;
 
     #[test]

@@ -3,7 +3,7 @@ use crate::host::log::Log;
 use crate::host::runner::Output;
 use crate::host::runner::fake::Fake;
 use crate::notify::here;
-use crate::site::tests::{example_site, example_with};
+use crate::site::testing::{example_site, example_with};
 use crate::tree::Tree;
 
 const HOOK: &str = "[notify]\nwebhook = \"http://10.0.0.9/T0KEN\"\n";

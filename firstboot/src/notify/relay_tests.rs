@@ -4,7 +4,7 @@ use super::*;
 use crate::host::log::Log;
 use crate::host::runner::fake::Fake;
 use crate::site::from_text;
-use crate::site::tests::{example, example_site};
+use crate::site::testing::{example, example_site};
 use crate::tree::Tree;
 
 /// `main.cf` as the vendor's installer writes it, and one setting that a person added.

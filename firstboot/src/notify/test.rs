@@ -121,7 +121,7 @@ impl Tested {
 mod tests {
     use super::*;
     use crate::host::runner::fake::Fake;
-    use crate::site::tests::example_with;
+    use crate::site::testing::example_with;
     use crate::tree::Tree;
 
     #[test]

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
     use crate::host::log::Log;
     use crate::host::runner::fake::Fake;
-    use crate::site::tests::example_site;
+    use crate::site::testing::example_site;
     use crate::tree::Tree;
 
     const URL: &str = "https://alarm.example.com/T0KEN";

@@ -246,7 +246,7 @@ pub fn open(root: &Sysroot, who: &HardwareId, say: impl Fn(&str)) -> Result<Agen
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::outcome::tests::assert_fails;
+    use crate::host::testing::assert_fails;
     use crate::tree::Tree;
 
     fn who(mac: &str, serial: &str) -> HardwareId {

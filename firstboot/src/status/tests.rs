@@ -134,7 +134,7 @@ fn a_page_is_named_whether_the_cluster_can_be_seen_or_not() {
     let pages = || Status::read(&root).unwrap().pages;
     assert_eq!(pages(), [""; 0]);
     let path = root.path(crate::site::installed::FILE);
-    crate::host::files::write(&path, crate::site::tests::example(), 0o600).unwrap();
+    crate::host::files::write(&path, crate::site::testing::example(), 0o600).unwrap();
     let promised = ["https://10.254.0.1:8006/", "https://10.254.0.254:8006/"];
     assert_eq!(pages(), promised, "it waits for its place");
     let mut journal = journal::Journal::open(&root).unwrap();
@@ -195,7 +195,7 @@ fn what_is_waited_for_is_told_while_something_is_at_work() {
 fn the_status_and_the_final_message_show_the_addresses_in_the_wan() {
     let tree = crate::tree::Tree::from_text("/etc/cias/\n/var/lib/cias/\n/run/cias/\n/dev/\n");
     let root = tree.root();
-    let site = crate::site::tests::example()
+    let site = crate::site::testing::example()
         + "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n\
            [gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n";
     crate::host::files::write(&root.path(crate::site::installed::FILE), site, 0o600).unwrap();

@@ -56,7 +56,7 @@ fn promised(site: Option<&Site>, role: Option<Ipv4Addr>, own: Option<Ipv4Addr>) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::site::tests::example_site;
+    use crate::site::testing::example_site;
     use crate::tree::Tree;
 
     #[test]

@@ -24,6 +24,4 @@ mod shipped;
 mod standins;
 mod strict;
 mod target;
-#[path = "../../../../firstboot/tests/support/tree.rs"]
-#[allow(dead_code, reason = "the node's tests use the rest")]
-mod tree;
+use cias_host::testing as tree; // shim

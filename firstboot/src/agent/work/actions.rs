@@ -11,7 +11,7 @@ use crate::agent::notifier::News;
 use crate::agent::supervisor::waits_for_guests_alone;
 use crate::cluster::enrol::returning::INVITATION;
 use crate::election::MachineId;
-use crate::election::eligibility::PINNED;
+use cias_machine::eligibility::PINNED;
 use crate::election::output::Output;
 use crate::election::rank::Phase;
 use crate::host::{clock, port};

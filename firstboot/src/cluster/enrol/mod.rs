@@ -45,7 +45,7 @@ pub fn forget_join_key(system: &System) -> Result<()> {
 mod tests {
     use super::*;
     use crate::host::runner::fake::Fake;
-    use crate::site::tests::example;
+    use crate::site::testing::example;
     use crate::site::{from_text, keys as keys_of_site};
     use crate::tree::Tree;
 

@@ -131,7 +131,7 @@ pub fn judge(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::site::{from_text, tests::example};
+    use crate::site::{from_text, testing::example};
 
     const ID: MachineId = MachineId([7; 16]);
     const NOW: u64 = 1_400_000_000;

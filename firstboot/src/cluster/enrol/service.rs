@@ -164,7 +164,7 @@ fn items(root: &Sysroot, site: &Site, listen: Ipv4Addr, command: &str) -> Result
 mod tests {
     use super::*;
     use crate::host::runner::fake::Fake;
-    use crate::site::tests::example_site;
+    use crate::site::testing::example_site;
     use crate::tree::Tree;
     use std::os::unix::fs::PermissionsExt;
 

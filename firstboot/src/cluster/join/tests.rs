@@ -6,7 +6,7 @@ use super::super::credentials;
 use super::super::testing::Node;
 use super::*;
 use crate::cluster::enrol::protocol::{FromMaster, Refused, hear, tell};
-use crate::host::outcome::tests::assert_fails;
+use crate::host::testing::assert_fails;
 use crate::host::runner::fake::Fake;
 
 const PASSES: Probe = |_, _, own| {

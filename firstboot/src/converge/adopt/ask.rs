@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn answers_complete_a_file_and_change_nothing_else() {
-        let whole = site::tests::example();
+        let whole = site::testing::example();
         let lacking = whole
             .replace("domain = \"example.com\"\n", "# the domain\n")
             .replace("admin@example.com", "")
@@ -178,10 +178,10 @@ mod tests {
     #[test]
     fn secrets_and_wrong_values_are_not_asked_for() {
         let findings =
-            from_text(&site::tests::example().replace("key = \"5a", "kay = \"5a")).unwrap_err();
+            from_text(&site::testing::example().replace("key = \"5a", "kay = \"5a")).unwrap_err();
         assert!(!findings.iter().any(is_asked), "{findings:?}");
         let findings =
-            from_text(&site::tests::example().replace("admin@example.com", "admin")).unwrap_err();
+            from_text(&site::testing::example().replace("admin@example.com", "admin")).unwrap_err();
         assert!(!findings.iter().any(is_asked), "{findings:?}");
         assert!(judge("mail", "x").is_err() && judge("accept_eula", "y").is_err());
     }

@@ -136,7 +136,7 @@ pub fn is_node(journal: &State) -> Option<String> {
 mod tests {
     use super::*;
     use crate::site::NodeAddress;
-    use crate::site::tests::example_site;
+    use crate::site::testing::example_site;
 
     fn good() -> Seen {
         let nic = |name: &str, carrier| Nic {

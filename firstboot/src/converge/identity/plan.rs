@@ -149,7 +149,7 @@ mod tests {
     use super::super::settle::settle;
     use super::super::settle::tests::facts;
     use super::*;
-    use crate::site::tests::example_with;
+    use crate::site::testing::example_with;
     use crate::state::agent::Decision;
 
     fn plan(more: &str, macs: &[&str]) -> Plan {

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 
-use crate::election::eligibility::standing;
+use cias_machine::eligibility::standing;
 use crate::facts::Facts;
 use crate::host::outcome::Class;
 use crate::site::{NodeAddress, Site, values};
@@ -99,7 +99,7 @@ fn offered(site: &Site, address: Ipv4Addr, name: &str) -> Result<NodeAddress> {
 pub(in crate::converge::identity) mod tests {
     use super::*;
     use crate::facts::{Hardware, Nic};
-    use crate::site::tests::{example_site, example_with};
+    use crate::site::testing::{example_site, example_with};
 
     pub(in crate::converge::identity) fn facts(macs: &[&str], serial: Option<&str>) -> Facts {
         let nic = |(index, mac): (usize, &&str)| Nic {

@@ -13,7 +13,7 @@ use crate::host::iptables::testing::{in_new_network, shell};
 use crate::host::log::Log;
 use crate::host::runner::Host;
 use crate::host::system::System;
-use crate::site::tests::example_with;
+use crate::site::testing::example_with;
 use crate::tree::Tree;
 
 const PORTS: RangeInclusive<u16> = 9418..=9426;

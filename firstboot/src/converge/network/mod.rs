@@ -190,7 +190,7 @@ pub fn maintain(root: &Sysroot) -> Result<()> {
 mod tests {
     use super::*;
     use crate::host::runner::fake::Fake;
-    use crate::site::tests::example_site;
+    use crate::site::testing::example_site;
     use crate::state::step::tests::run;
     use crate::tree::Tree;
 

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
     use crate::host::runner::fake::Fake;
     use crate::master::default_route::tests::{WAN, site_with_gateway};
-    use crate::site::tests::example_with;
+    use crate::site::testing::example_with;
     use crate::tree::Tree;
 
     #[test]

@@ -59,7 +59,7 @@ fn sets_use_dns(config: &str) -> bool {
 mod tests {
     use super::*;
     use crate::host::runner::fake::Fake;
-    use crate::site::tests::example_site;
+    use crate::site::testing::example_site;
     use crate::tree::Tree;
 
     fn node(config: &str) -> Tree {

@@ -8,7 +8,7 @@ use crate::host::log::Log;
 use crate::host::runner::Host;
 use crate::host::system::System;
 use crate::master::route::{self, Way};
-use crate::site::tests::{example, example_with};
+use crate::site::testing::{example, example_with};
 use crate::site::{self, Site};
 use crate::tree::Tree;
 

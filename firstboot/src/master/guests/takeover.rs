@@ -139,7 +139,7 @@ pub fn decide(
 mod tests {
     use super::*;
     use crate::master::guests::config;
-    use crate::site::tests::{example_site, example_with};
+    use crate::site::testing::{example_site, example_with};
     use crate::tree::Tree;
 
     const DELAY: Option<Duration> = Some(Duration::from_mins(30));

@@ -109,7 +109,7 @@ mod tests {
     use crate::host::runner::Host;
     use crate::host::wait::await_soon;
     use crate::master::default_route::tests::WAN;
-    use crate::site::tests::example_with;
+    use crate::site::testing::example_with;
 
     #[test]
     fn a_router_that_knows_the_former_master_learns_the_new_one_for_both_addresses() {

@@ -369,7 +369,7 @@ mod tests {
     use crate::master::guests::life::Pulse;
     use crate::master::resident::Node;
     use crate::services::moosefs::dialect::V3_0;
-    use crate::site::tests::{example_site, example_with};
+    use crate::site::testing::{example_site, example_with};
     use crate::state::role::VIEW;
     use crate::tree::{Tree, cluster};
 

@@ -1,5 +1,5 @@
 use super::*;
-use crate::site::tests::example_site;
+use crate::site::testing::example_site;
 
 fn here() -> Here {
     Here {

@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_small_disk_has_inodes_for_a_chunkserver_and_a_large_one_what_the_site_wants() {
-        let site = crate::site::tests::example_site();
+        let site = crate::site::testing::example_site();
         let inodes = |size: u64| size / bytes_per_inode(size, &site.disks);
         assert_eq!(
             [1 << 30, 1 << 35, 1 << 40].map(inodes),

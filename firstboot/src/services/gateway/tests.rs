@@ -12,7 +12,7 @@ use crate::host::outcome::Class;
 use crate::host::runner::fake::Fake;
 use crate::services::moosefs::detect::tests::status;
 use crate::services::moosefs::dialect::ALL;
-use crate::site::tests::example;
+use crate::site::testing::example;
 use crate::site::{self, Site};
 use crate::tree::Tree;
 use crate::tree::cluster::{join, put};

@@ -9,7 +9,7 @@ use crate::host::runner::Output;
 use crate::host::runner::fake::Fake;
 use crate::services::moosefs::detect::tests::status;
 use crate::services::moosefs::dialect::ALL;
-use crate::site::tests::example_site;
+use crate::site::testing::example_site;
 use crate::tree::Tree;
 
 const MOUNTS: &str = "mfs#cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n";

@@ -105,7 +105,7 @@ pub fn named(text: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::site::tests::example_with;
+    use crate::site::testing::example_with;
 
     fn site(more: &str) -> Site {
         example_with(more)

@@ -344,7 +344,7 @@ fn the_gateways_backup_is_scheduled_when_it_is_there_and_a_change_of_it_by_hand_
     let with_gateway = "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n\
                         [gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n";
     let mut whole = master();
-    whole.1.gateway = crate::site::tests::example_with(with_gateway).gateway;
+    whole.1.gateway = crate::site::testing::example_with(with_gateway).gateway;
     let root = with_guest(&whole);
     std::fs::create_dir_all(root.path("/var/lib/dpkg")).unwrap();
     std::fs::write(

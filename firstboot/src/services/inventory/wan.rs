@@ -177,7 +177,7 @@ fn collect(url_of: impl Fn(&Service) -> Option<String>) -> Vec<WanUrl> {
 mod tests {
     use super::*;
     use crate::gateway::forwards::Table;
-    use crate::site::tests::example_with;
+    use crate::site::testing::example_with;
     use crate::tree::Tree;
 
     const WAN: &str =

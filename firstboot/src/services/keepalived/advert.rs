@@ -105,7 +105,7 @@ impl Own {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::site::tests::example_with;
+    use crate::site::testing::example_with;
 
     const NUMBER: u8 = 51;
 

@@ -113,7 +113,7 @@ mod tests {
     use super::super::keywords::TABLE;
     use super::*;
     use crate::site::from_text;
-    use crate::site::tests::{example, example_site, example_with};
+    use crate::site::testing::{example, example_site, example_with};
 
     const WAN: &str =
         "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";

@@ -75,7 +75,7 @@ fn turn(site: &Site, address: Ipv4Addr) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::site::tests::example_with;
+    use crate::site::testing::example_with;
 
     fn of(more: &str, serial: &str, address: [u8; 4], is_weak: bool) -> u8 {
         let site = example_with(more);

@@ -5,7 +5,7 @@ use std::fs;
 use super::super::service::PID_FILE;
 use super::*;
 use crate::host::runner::fake::Fake;
-use crate::site::tests::{example_site, example_with};
+use crate::site::testing::{example_site, example_with};
 use crate::state::step;
 use crate::tree::Tree;
 

@@ -175,7 +175,7 @@ mod tests {
     use super::super::parse::{parse, setting};
     use super::*;
     use crate::site::from_text;
-    use crate::site::tests::{example, example_site};
+    use crate::site::testing::{example, example_site};
 
     fn rendered(dialect: &dyn Dialect, file: File) -> String {
         let site = example_site();

@@ -247,7 +247,7 @@ pub(super) fn whole_version(file: &mut fs::File) -> Result<u64, String> {
 mod tests {
     use super::super::dialect::{ALL, V1_6, V3_0, V4};
     use super::*;
-    use crate::host::outcome::tests::assert_fails;
+    use crate::host::testing::assert_fails;
     use crate::host::runner::fake::Fake;
     use crate::tree::Tree;
 

@@ -264,7 +264,7 @@ fn is_same(found: Option<&String>, wanted: &str) -> bool {
 mod tests {
     use super::*;
     use crate::site::from_text;
-    use crate::site::tests::example;
+    use crate::site::testing::example;
 
     const FOUND: &str = "dir: local\n\tpath /var/lib/vz\n\tcontent images,iso,vztmpl,rootdir\n\tmaxfiles 0\n\n\
                          dir: a_mfs\n\tmaxfiles 1\n\tshared\n\tpath /mnt/mfs/a\n\tcontent iso,images,backup,vztmpl\n\n\

@@ -177,7 +177,7 @@ mod tests {
     use crate::services::moosefs::detect::tests::status;
     use crate::services::moosefs::dialect::ALL;
     use crate::site::from_text;
-    use crate::site::tests::example;
+    use crate::site::testing::example;
     use crate::tree::Tree;
 
     /// A member of a cluster with a storage of its own, on which `MooseFS` is installed and mounted.

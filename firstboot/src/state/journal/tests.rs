@@ -1,5 +1,5 @@
 use super::*;
-use crate::host::outcome::tests::assert_fails;
+use crate::host::testing::assert_fails;
 use crate::tree::Tree;
 
 #[test]

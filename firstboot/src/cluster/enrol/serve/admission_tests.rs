@@ -6,7 +6,7 @@ use crate::cluster::members::Node;
 use crate::election::MachineId;
 use crate::election::ledger::State;
 use crate::site::HardwareId;
-use crate::site::tests::example_site;
+use crate::site::testing::example_site;
 
 const ID: MachineId = MachineId([7; 16]);
 

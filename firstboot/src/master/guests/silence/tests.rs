@@ -5,7 +5,7 @@ use crate::master::guard::state::Phase;
 use crate::master::guard::view::tests::alone;
 use crate::master::guard::wire::Card;
 use crate::master::guests::terms::local_grace;
-use crate::site::tests::{example_site, example_with};
+use crate::site::testing::{example_site, example_with};
 
 const AT: fn(u64) -> Duration = Duration::from_secs;
 

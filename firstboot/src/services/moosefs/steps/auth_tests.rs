@@ -8,7 +8,7 @@ use super::super::dialect::{ALL, V4};
 use super::super::{auth, found};
 use super::testing::{World, fake, go, world};
 use super::*;
-use crate::site::tests::example_site;
+use crate::site::testing::example_site;
 use crate::tree::cluster::put;
 
 /// Do the files of the metadata server and of the chunkserver have the site's code?

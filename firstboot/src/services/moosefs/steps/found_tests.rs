@@ -8,7 +8,7 @@ use super::super::{DATA, found, metadata};
 use super::testing::{boot, fake, is_question, run, world};
 use super::*;
 use crate::host::outcome::Class;
-use crate::host::outcome::tests::assert_fails;
+use crate::host::testing::assert_fails;
 use crate::tree::cluster::{join, put};
 
 const RECORD: &str = "/etc/pve/priv/cias/moosefs-founded";

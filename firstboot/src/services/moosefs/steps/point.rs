@@ -91,8 +91,8 @@ mod tests {
     use super::super::testing::{World, fake, world};
     use super::super::{Node, Part};
     use super::*;
-    use crate::host::outcome::tests::assert_fails;
-    use crate::site::tests::example_site;
+    use crate::host::testing::assert_fails;
+    use crate::site::testing::example_site;
 
     /// Runs the step as the engine does. Returns what it planned and the commands.
     fn run(world: &Arc<World>) -> Result<Vec<String>> {

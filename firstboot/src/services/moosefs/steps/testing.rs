@@ -11,7 +11,7 @@ use super::super::{DATA, detect, metadata, web};
 use super::*;
 use crate::host::runner::Output;
 use crate::host::runner::fake::Fake;
-use crate::site::tests::example_site;
+use crate::site::testing::example_site;
 use crate::state::role::Office;
 use crate::state::step;
 use crate::tree::Tree;

@@ -8,10 +8,10 @@ use super::super::{DATA, found, metadata};
 use super::testing::{DISKS, boot, deeds, fake, go, run, world};
 use super::*;
 use crate::host::outcome::Class;
-use crate::host::outcome::tests::assert_fails;
+use crate::host::testing::assert_fails;
 use crate::host::runner::Output;
 use crate::host::runner::fake::Fake;
-use crate::site::tests::example_site;
+use crate::site::testing::example_site;
 use crate::tree::cluster::put;
 
 const MOUNT: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000";

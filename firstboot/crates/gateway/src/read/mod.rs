@@ -1,0 +1,274 @@
+//! Reads `router.toml` key by key. A wrong value is noted and replaced by a default, so that one run finds all.
+
+mod rows;
+
+use std::net::Ipv4Addr;
+
+use super::schema::{
+    Dhcp, Dns, ErrorPage, External, General, Lan, Lists, OWN_NAME, Proxy, Router, Tls, Wan,
+};
+use super::values;
+use cias_site::reader::Section;
+use cias_site::values::{address, interface, mac};
+use cias_site::{Interface, Network, Show};
+
+/// The gateway's address in the plan.
+pub const LAN: Interface = Interface {
+    address: Ipv4Addr::new(10, 0, 0, 254),
+    network: Network::LAN,
+};
+
+/// The Master's role address in the plan.
+pub const MASTER: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 254);
+
+/// The plan's addresses for unknown cards.
+const POOL: (Ipv4Addr, Ipv4Addr) = (
+    Ipv4Addr::new(10, 251, 0, 1),
+    Ipv4Addr::new(10, 251, 254, 254),
+);
+
+const AN_ADDRESS: &str = "an address outside, such as 192.168.56.102";
+
+/// The file, with its rows in the order in which they stand.
+pub fn router(root: &Section) -> Router {
+    if !root.has("schema") {
+        root.note_missing("schema", "schema = 1 as the first line");
+    }
+    root.number("schema", 1..=1);
+    let site = table(root, "site", general);
+    let lan = table(root, "lan", lan);
+    let wan = table(root, "wan", wan);
+    let external = table(root, "external", external);
+    Router {
+        lists: table(root, "lists", |section| {
+            lists(section, external.pve, wan.prefix)
+        }),
+        dhcp: table(root, "dhcp", |section| dhcp(section, &lan)),
+        dns: table(root, "dns", |section| dns(section, &site.domain)),
+        proxy: table(root, "proxy", proxy),
+        error_page: table(root, "error_page", error_page),
+        machines: rows::machines(root),
+        redirects: rows::redirects(root),
+        site,
+        lan,
+        wan,
+        external,
+    }
+}
+
+/// Reads the table `key`, and notes its unknown keys.
+fn table<T>(outer: &Section, key: &'static str, read: impl FnOnce(&Section) -> T) -> T {
+    let section = outer.section(key);
+    let value = read(&section);
+    section.finish();
+    value
+}
+
+/// A whole number from `least` to `most`.
+fn number<T: Into<i64> + TryFrom<i64>>(
+    section: &Section,
+    key: &'static str,
+    least: T,
+    most: T,
+) -> Option<T> {
+    T::try_from(section.number(key, least.into()..=most.into())?).ok()
+}
+
+/// A list of strings in which the order means nothing.
+fn set<T: Ord>(
+    section: &Section,
+    key: &'static str,
+    accept: impl Fn(&str) -> Result<T, String>,
+) -> Option<Vec<T>> {
+    let mut all = section.texts(key, Show::Value, accept)?;
+    all.sort();
+    all.dedup();
+    Some(all)
+}
+
+fn general(section: &Section) -> General {
+    let domain = section.needed(
+        "domain",
+        "the site's domain, such as example.com",
+        values::domain,
+    );
+    let is_zentyal = section.text(
+        "mode",
+        values::one_of(&[("appliance", false), ("zentyal3", true)]),
+    );
+    section.number("vmid", 100..=100);
+    General {
+        domain: domain.unwrap_or_default(),
+        is_zentyal: is_zentyal.unwrap_or_default(),
+        hostname: section
+            .text("hostname", values::host)
+            .unwrap_or_else(|| OWN_NAME.into()),
+    }
+}
+
+fn lan(section: &Section) -> Lan {
+    let master_vip = section.text("master_vip", address).unwrap_or(MASTER);
+    Lan {
+        device: section
+            .text("device", values::device)
+            .unwrap_or_else(|| "lan0".into()),
+        address: section.text("address", interface).unwrap_or(LAN),
+        isolated: section.flag("isolated").unwrap_or_default(),
+        master_vip,
+        mgmt_ssh: set(section, "mgmt_ssh", address).unwrap_or_else(|| vec![master_vip]),
+        mgmt_macs: set(section, "mgmt_macs", mac).unwrap_or_default(),
+    }
+}
+
+fn wan(section: &Section) -> Wan {
+    let gateway = section.needed(
+        "gateway",
+        "the upstream router, such as 192.168.56.1",
+        address,
+    );
+    let gateway = gateway.unwrap_or(Ipv4Addr::UNSPECIFIED);
+    if let Some(tag @ 1..) = section.number("vlan", 0..=4094) {
+        let sentence =
+            format!("the gateway sends no tags: give its card net1 tag={tag} in Proxmox VE");
+        section.findings().warn(&section.path_of("vlan"), &sentence);
+    }
+    Wan {
+        device: section
+            .text("device", values::device)
+            .unwrap_or_else(|| "wan0".into()),
+        prefix: section
+            .needed(
+                "netmask",
+                "a netmask such as 255.255.255.0",
+                values::netmask,
+            )
+            .unwrap_or(24),
+        gateway,
+        forwarders: section
+            .texts("forwarders", Show::Value, address)
+            .unwrap_or_else(|| vec![gateway]),
+    }
+}
+
+fn external(section: &Section) -> External {
+    External {
+        pve: section
+            .needed("pve", AN_ADDRESS, address)
+            .unwrap_or(Ipv4Addr::UNSPECIFIED),
+        nas: section.text("nas", address),
+        vm: section
+            .section("vm")
+            .pairs(values::index, address)
+            .into_iter()
+            .collect(),
+    }
+}
+
+fn lists(section: &Section, own: Ipv4Addr, prefix: u8) -> Lists {
+    let outside = || vec![format!("{}/{prefix}", own & values::mask(prefix))];
+    Lists {
+        admin: set(section, "admin", values::sources).unwrap_or_else(outside),
+        workplace: set(section, "workplace", values::sources).unwrap_or_default(),
+        blacklist: set(section, "blacklist", values::sources).unwrap_or_default(),
+    }
+}
+
+fn dhcp(section: &Section, lan: &Lan) -> Dhcp {
+    let holds = |(first, last): &(Ipv4Addr, Ipv4Addr)| {
+        lan.address.network.holds(*first) && lan.address.network.holds(*last)
+    };
+    let range = section.text("range", values::range);
+    if let Some((first, last)) = range.filter(|range| !holds(range)) {
+        section.note(
+            "range",
+            format!("{first}-{last}"),
+            "addresses in the network of lan.address",
+        );
+    }
+    let range = range.or(Some(POOL).filter(holds));
+    let wants_pool = section.text(
+        "unknown",
+        values::one_of(&[("pool", true), ("ignore", false)]),
+    );
+    if wants_pool == Some(true) && range.is_none() && !section.has("range") {
+        section.note_missing("range", "FIRST-LAST in the network of lan.address");
+    }
+    let authoritative = section.flag("authoritative").unwrap_or_default();
+    for (key, is_set, harm) in [
+        ("unknown", wants_pool == Some(true), "get leases"),
+        (
+            "authoritative",
+            authoritative,
+            "lose the leases of their own network",
+        ),
+    ] {
+        if is_set && !lan.isolated {
+            let sentence =
+                format!("strangers on the same wire {harm}, since lan.isolated is false");
+            section.findings().warn(&section.path_of(key), &sentence);
+        }
+    }
+    Dhcp {
+        enable: section.flag("enable").unwrap_or(true),
+        pool: range.filter(|_| wants_pool.unwrap_or(lan.isolated)),
+        lease: section
+            .text("lease", values::lease)
+            .unwrap_or_else(|| "1h".into()),
+        authoritative,
+    }
+}
+
+fn dns(section: &Section, domain: &str) -> Dns {
+    let further = set(section, "zones", values::domain).unwrap_or_default();
+    Dns {
+        authoritative_on_wan: section.flag("authoritative_on_wan").unwrap_or(true),
+        nameserver: section
+            .text("nameserver", values::host)
+            .unwrap_or_else(|| "ns".into()),
+        ttl: number(section, "ttl", 1, 604_800).unwrap_or(300),
+        zones: [domain.to_owned()]
+            .into_iter()
+            .chain(further.into_iter().filter(|zone| zone != domain))
+            .collect(),
+        records: rows::records(section),
+    }
+}
+
+fn proxy(section: &Section) -> Proxy {
+    let words = [
+        ("off", Tls::Off),
+        ("selfsigned", Tls::Selfsigned),
+        ("dir", Tls::Dir),
+    ];
+    Proxy {
+        http_port: number(section, "http_port", 1, u16::MAX).unwrap_or(80),
+        https_port: number(section, "https_port", 1, u16::MAX).unwrap_or(443),
+        alive: number(section, "alive", 1, 3600).unwrap_or(30),
+        timeout: number(section, "timeout", 1, 86_400).unwrap_or(300),
+        tls: section
+            .text("tls", values::one_of(&words))
+            .unwrap_or(Tls::Off),
+    }
+}
+
+/// The limits keep the page within one buffer of `haproxy`, even if each character needs an entity.
+fn error_page(section: &Section) -> ErrorPage {
+    let links = [
+        ("Home", section.text("home", values::link)),
+        ("About", section.text("about", values::link)),
+        ("Contact", section.text("contact", values::contact)),
+    ];
+    ErrorPage {
+        title: section
+            .text("title", values::text(100))
+            .unwrap_or_else(|| "Service not available".into()),
+        message: section
+            .text("message", values::text(1000))
+            .unwrap_or_else(|| "Nothing answers under this name at the moment.".into()),
+        html: section.flag("html").unwrap_or_default(),
+        links: links
+            .into_iter()
+            .filter_map(|(label, url)| Some((label, url?)))
+            .collect(),
+    }
+}

@@ -1,0 +1,362 @@
+//! Renders the files of nftables, `haproxy` and dnsmasq. The same `router.toml` gives the same bytes, in whatever
+//! order its rows stand. What grows with the rows is written here; the rest is in `overlay/templates`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::forwards::Table;
+use super::names;
+use super::schema::{ErrorPage, Kind, Machine, Router, Scheme, Tls};
+use cias_host::files;
+use cias_host::render::render;
+use cias_site::Interface;
+
+/// The rules of nftables.
+pub const NFTABLES: &str = "nftables.conf";
+
+/// `haproxy`'s file, which names the others that it needs.
+pub const HAPROXY: &str = "haproxy.cfg";
+
+/// The file of dnsmasq.
+pub const DNSMASQ: &str = "dnsmasq.conf";
+
+/// The file of [`Network`].
+pub const NETWORK: &str = "network.json";
+
+const RULES: &str = include_str!("../../../../overlay/templates/gateway-nftables.conf.j2");
+const CLOSED: &str = include_str!("../../../../overlay/templates/gateway-closed.conf.j2");
+const PROXY: &str = include_str!("../../../../overlay/templates/gateway-haproxy.cfg.j2");
+const NAMES: &str = include_str!("../../../../overlay/templates/gateway-dnsmasq.conf.j2");
+
+/// A network card with its addresses.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Card {
+    /// Its name.
+    pub device: String,
+    /// The length of its network's prefix.
+    pub prefix: u8,
+    /// Its addresses, the gateway's own first.
+    pub addresses: Vec<Ipv4Addr>,
+}
+
+impl Card {
+    /// The card `device` with one address.
+    pub fn with(device: &str, own: Interface) -> Self {
+        Self {
+            device: device.to_owned(),
+            prefix: own.network.prefix,
+            addresses: vec![own.address],
+        }
+    }
+}
+
+/// What the gateway itself has to know to put the files in force, and to test them.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Network {
+    /// The card inside.
+    pub lan: Card,
+    /// The card outside.
+    pub wan: Card,
+    /// The default route.
+    pub gateway: Ipv4Addr,
+    /// The Master's role address.
+    pub master: Ipv4Addr,
+    /// The gateway's whole name.
+    pub name: String,
+    /// The proxy's port.
+    pub http_port: u16,
+    /// Where its certificates come from.
+    pub tls: Tls,
+}
+
+/// The text of each file, by its name.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Rendered(pub BTreeMap<&'static str, String>);
+
+impl Rendered {
+    /// What follows from the file.
+    pub fn of(router: &Router) -> Result<Self> {
+        let table = Table::of(router);
+        let lan = router.lan.address.network;
+        let mut values = serde_json::to_value(router)?;
+        values["own"] = json!(router.lan.address.address);
+        values["inside"] = json!(lan);
+        values["base"] = json!(lan.base);
+        values["mask"] = json!(lan.mask());
+        values["cache"] = json!((16 * router.machines.len()).max(10_000));
+        values["lan"]["has_macs"] = json!(!router.lan.mgmt_macs.is_empty());
+        let mut all = BTreeMap::from([
+            (NFTABLES, nftables(router, &table, &values)?),
+            (DNSMASQ, dnsmasq(router, &values)?),
+            (
+                NETWORK,
+                serde_json::to_string_pretty(&network(router, &table))? + "\n",
+            ),
+            ("error.html", error_page(&router.error_page)),
+            ("hosts.export", names::show(&names::outside(router))),
+            ("vmid-map.json", vmid_map(router)?),
+        ]);
+        all.extend(haproxy(router, values)?);
+        Ok(Self(all))
+    }
+
+    /// Writes the files into `folder`, which is made if it is missing.
+    pub fn write(&self, folder: &Path) -> Result<()> {
+        if !folder.is_dir() {
+            files::make_folder(folder, 0o755)?;
+        }
+        self.0
+            .iter()
+            .try_for_each(|(name, text)| files::write(&folder.join(name), text, 0o644))
+    }
+}
+
+/// The rules of a gateway that has no `router.toml` yet.
+pub fn closed(device: &str, master: Ipv4Addr) -> Result<String> {
+    render(
+        NFTABLES,
+        CLOSED,
+        json!({"device": device, "master": master}),
+    )
+}
+
+fn network(router: &Router, table: &Table) -> Network {
+    let addresses = router
+        .external
+        .all()
+        .chain(table.direct.iter().map(|direct| direct.outside))
+        .collect();
+    Network {
+        lan: Card::with(&router.lan.device, router.lan.address),
+        wan: Card {
+            device: router.wan.device.clone(),
+            prefix: router.wan.prefix,
+            addresses,
+        },
+        gateway: router.wan.gateway,
+        master: router.lan.master_vip,
+        name: format!("{}.{}", router.site.hostname, router.site.domain),
+        http_port: router.proxy.http_port,
+        tls: router.proxy.tls,
+    }
+}
+
+fn nftables(router: &Router, table: &Table, values: &Value) -> Result<String> {
+    let mut sets = BTreeMap::<String, String>::new();
+    let mut add = |set: &str, element: &dyn std::fmt::Display| {
+        writeln!(sets.entry(set.to_owned()).or_default(), "    {element},")
+    };
+    let Router {
+        lists,
+        lan,
+        external,
+        ..
+    } = router;
+    // Who may do everything may also do what the workplace may.
+    let workplace: BTreeSet<_> = lists.workplace.iter().chain(&lists.admin).collect();
+    workplace
+        .iter()
+        .try_for_each(|network| add("workplace", network))?;
+    lists
+        .admin
+        .iter()
+        .try_for_each(|network| add("admin", network))?;
+    lists
+        .blacklist
+        .iter()
+        .try_for_each(|network| add("blacklist", network))?;
+    lan.mgmt_ssh
+        .iter()
+        .try_for_each(|address| add("mgmt_ssh", address))?;
+    lan.mgmt_macs
+        .iter()
+        .try_for_each(|mac| add("mgmt_macs", mac))?;
+    external
+        .all()
+        .chain([lan.address.address])
+        .try_for_each(|address| add("proxied", &address))?;
+    for forward in &table.forwards {
+        let key = format!(
+            "{} . {} . {}",
+            forward.protocol,
+            forward.outside.ip(),
+            forward.outside.port()
+        );
+        let set = format!("ports_{}", forward.level.name());
+        let to = forward.inside;
+        add(&set, &format_args!("{key} : {} . {}", to.ip(), to.port()))?;
+        if forward.log {
+            add("logged", &key)?;
+        }
+    }
+    for direct in &table.direct {
+        let outside = direct.outside;
+        let inside = direct.inside;
+        add(
+            &format!("direct_{}", direct.level.name()),
+            &format_args!("{outside} : {inside}"),
+        )?;
+        add("egress_of_machine", &format_args!("{inside} : {outside}"))?;
+    }
+    for machine in router
+        .machines
+        .iter()
+        .filter(|machine| machine.kind == Kind::Nas)
+    {
+        external.nas.iter().try_for_each(|to| {
+            add(
+                "egress_of_machine",
+                &format_args!("{} : {to}", machine.address),
+            )
+        })?;
+    }
+    for (index, to) in &external.vm {
+        add("egress_of_index", &format_args!("10.{index}.0.0/16 : {to}"))?;
+    }
+    let mut text = render(NFTABLES, RULES, values)?;
+    for (set, elements) in sets {
+        writeln!(text, "add element ip cias {set} {{\n{elements}}}")?;
+    }
+    Ok(text)
+}
+
+/// `haproxy`'s file with its maps and lists. A name with one machine has no backend of its own, but a line in a
+/// map: so the proxy needs little memory for it, and never holds a machine for dead that has just come back.
+fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String); 5]> {
+    let mut sites = String::new();
+    let mut urls = String::new();
+    let mut shared = Vec::new();
+    for (name, mut machines) in names::published(router) {
+        machines.retain(|machine| machine.scheme != Scheme::None);
+        let Some(level) = machines.iter().map(|machine| machine.level).max() else {
+            continue;
+        };
+        if let [one] = machines[..] {
+            let backend = if one.scheme == Scheme::Https {
+                "tls"
+            } else {
+                "plain"
+            };
+            writeln!(
+                sites,
+                "{name} {backend}|{}|{}|{}",
+                level.name(),
+                one.address,
+                one.port
+            )?;
+        } else {
+            writeln!(sites, "{name} shared:{name}|{}", level.name())?;
+            shared
+                .push(json!({"name": name, "servers": machines.into_iter().map(server).collect::<Vec<_>>()}));
+        }
+    }
+    let mut redirects = BTreeSet::new();
+    for row in &router.redirects {
+        let (how, url) = if row.append_path {
+            ("prefix", row.url.trim_end_matches('/'))
+        } else {
+            ("location", &*row.url)
+        };
+        writeln!(sites, "{} {how}{}|public", row.domain, row.code)?;
+        writeln!(urls, "{} {url}", row.domain)?;
+        redirects.insert((how, row.code));
+    }
+    values["shared"] = json!(shared);
+    values["redirects"] = json!(redirects);
+    let lan = router.lan.address.network;
+    let list = |networks: &[String]| {
+        networks
+            .iter()
+            .flat_map(|network| [network, "\n"])
+            .collect::<String>()
+    };
+    let admin = format!("{}/{}\n{}", lan.base, lan.prefix, list(&router.lists.admin));
+    Ok([
+        (HAPROXY, render(HAPROXY, PROXY, values)?),
+        ("sites.map", sites),
+        ("redirects.map", urls),
+        (
+            "workplace.lst",
+            admin.clone() + &list(&router.lists.workplace),
+        ),
+        ("admin.lst", admin),
+    ])
+}
+
+/// A guest that shares a name. Its number keeps its clients with it when others are added.
+fn server(machine: &Machine) -> Value {
+    let id = vmid(machine);
+    json!({"id": id, "address": machine.address, "port": machine.port, "tls": machine.scheme == Scheme::Https})
+}
+
+fn vmid(machine: &Machine) -> Option<u32> {
+    if let Kind::Vm(vmid) = machine.kind {
+        Some(vmid.number())
+    } else {
+        None
+    }
+}
+
+/// The guests behind each name, for the scripts of administrators.
+fn vmid_map(router: &Router) -> Result<String> {
+    let mut all = BTreeMap::new();
+    for (name, machines) in names::published(router) {
+        let guests: Vec<u32> = machines.into_iter().filter_map(vmid).collect();
+        if !guests.is_empty() {
+            all.insert(name, guests);
+        }
+    }
+    Ok(serde_json::to_string(&all)? + "\n")
+}
+
+fn dnsmasq(router: &Router, values: &Value) -> Result<String> {
+    let mut text = render(DNSMASQ, NAMES, values)?;
+    for host in names::inside(router)
+        .into_iter()
+        .chain(names::outside(router))
+    {
+        writeln!(
+            text,
+            "host-record={},{}",
+            host.names.join(","),
+            host.address
+        )?;
+    }
+    for machine in router.machines.iter().filter(|_| router.dhcp.enable) {
+        if let Some(mac) = &machine.mac {
+            writeln!(
+                text,
+                "dhcp-host={mac},{},{}",
+                machine.address, router.dhcp.lease
+            )?;
+        }
+    }
+    Ok(text)
+}
+
+fn error_page(page: &ErrorPage) -> String {
+    let escaped = |text: &str| {
+        text.replace('&', "&amp;")
+            .replace('<', "&lt;")
+            .replace('>', "&gt;")
+            .replace('"', "&quot;")
+    };
+    let title = escaped(&page.title);
+    let message = if page.html {
+        page.message.clone()
+    } else {
+        format!("<p>{}</p>", escaped(&page.message))
+    };
+    let link = |(label, url): &(&str, String)| format!("<a href=\"{}\">{label}</a>", escaped(url));
+    let links: Vec<String> = page.links.iter().map(link).collect();
+    format!(
+        "<!DOCTYPE html>\n<meta charset=\"utf-8\">\n<title>{title}</title>\n<h1>{title}</h1>\n{message}\n<nav>{}</nav>\n",
+        links.join(" | ")
+    )
+}

@@ -1,0 +1,208 @@
+//! A folder with the last versions of `router.toml` and the key that signs them.
+
+use std::io::{Read, Write};
+
+use anyhow::{Context, Result};
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::FILE;
+use cias_host::files;
+use cias_host::outcome::Class;
+use cias_host::system::Sysroot;
+
+/// So many versions are kept.
+const KEPT: usize = 10;
+
+/// The largest file that Proxmox VE's cluster file system takes (docs/facts.md 15).
+const SHARED_LIMIT: usize = 128 << 10;
+
+/// One state of `router.toml`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Version {
+    /// It rises with each change, also with one that goes back.
+    pub number: u64,
+    /// When it was made.
+    pub time: String,
+    /// What made it.
+    pub note: String,
+    /// The earlier version whose text it brings back.
+    pub restores: Option<u64>,
+    /// The file.
+    pub text: String,
+}
+
+impl Version {
+    /// One that is made now.
+    pub(super) fn new(number: u64, note: &str, text: &str) -> Self {
+        let time = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
+        Self {
+            number,
+            time,
+            note: note.to_owned(),
+            restores: None,
+            text: text.to_owned(),
+        }
+    }
+
+    /// The version that first had this text.
+    pub(super) fn origin(&self) -> u64 {
+        self.restores.unwrap_or(self.number)
+    }
+
+    /// What tells it from all others.
+    pub(super) fn stamp(&self) -> Stamp {
+        Stamp {
+            number: self.number,
+            digest: format!("{:x}", Sha256::digest(&self.text)),
+        }
+    }
+}
+
+/// A version without its text. Number 0 stands for none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stamp {
+    /// Its number.
+    pub number: u64,
+    /// SHA-256 of its text.
+    pub digest: String,
+}
+
+/// One of the two folders.
+#[derive(Clone, Copy)]
+pub struct Shelf<'r> {
+    root: &'r Sysroot,
+    folder: &'static str,
+    is_shared: bool,
+}
+
+impl<'r> Shelf<'r> {
+    /// The one on this machine's own disk.
+    pub fn own(root: &'r Sysroot) -> Self {
+        Self {
+            root,
+            folder: "/etc/cias-router",
+            is_shared: false,
+        }
+    }
+
+    /// The cluster's, while its file system is mounted (docs/facts.md 15).
+    pub fn shared(root: &'r Sysroot) -> Result<Self> {
+        if root.link_name("/etc/pve/local").is_none() {
+            return Err(Class::TryLater
+                .error("/etc/pve is not mounted: `service pve-cluster status` tells why"));
+        }
+        Ok(Self {
+            root,
+            folder: "/etc/pve/priv/cias/gateway",
+            is_shared: true,
+        })
+    }
+
+    /// The cluster's if that has a version, else this machine's.
+    pub fn best(root: &'r Sysroot) -> Self {
+        Self::shared(root)
+            .ok()
+            .filter(|shelf| shelf.last() > 0)
+            .unwrap_or_else(|| Self::own(root))
+    }
+
+    /// The numbers of its versions, rising.
+    pub fn numbers(&self) -> Vec<u64> {
+        let names = self.root.names(&format!("{}/versions", self.folder));
+        let mut all: Vec<u64> = names
+            .iter()
+            .filter_map(|name| name.strip_suffix(".gz")?.parse().ok())
+            .collect();
+        all.sort_unstable();
+        all
+    }
+
+    /// The highest number, or 0.
+    pub fn last(&self) -> u64 {
+        self.numbers().pop().unwrap_or_default()
+    }
+
+    /// The version with this number.
+    pub fn get(&self, number: u64) -> Result<Version> {
+        let path = self.root.path(&self.file(number));
+        let read = || -> Result<Version> {
+            let mut json = Vec::new();
+            GzDecoder::new(&*std::fs::read(&path)?).read_to_end(&mut json)?;
+            Ok(serde_json::from_slice(&json)?)
+        };
+        read().with_context(|| format!("reading {}", self.file(number)))
+    }
+
+    /// The version with the highest number.
+    pub fn newest(&self) -> Result<Option<Version>> {
+        self.numbers()
+            .pop()
+            .map(|number| self.get(number))
+            .transpose()
+    }
+
+    /// Adds a version, and drops the oldest beyond ten.
+    pub fn put(&self, version: &Version) -> Result<()> {
+        let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
+        gzip.write_all(&serde_json::to_vec(version)?)?;
+        let packed = gzip.finish()?;
+        if self.is_shared && packed.len() > SHARED_LIMIT {
+            return Err(Class::BadInput.error(format!(
+                "router.toml: found {} bytes when packed, wanted at most {SHARED_LIMIT}, which is all that \
+                 /etc/pve takes: remove rows or notes",
+                packed.len()
+            )));
+        }
+        self.write(&self.file(version.number), &packed)?;
+        let numbers = self.numbers();
+        let old = &numbers[..numbers.len().saturating_sub(KEPT)];
+        old.iter()
+            .try_for_each(|number| files::remove(&self.root.path(&self.file(*number))))
+    }
+
+    /// The key.
+    pub fn key(&self) -> Option<String> {
+        self.root
+            .attribute(&format!("{}/key", self.folder))
+            .filter(|key| !key.is_empty())
+    }
+
+    /// Makes this the key. The versions of another key are those of another site, and go; the copy
+    /// that was made from them is moved aside.
+    pub fn set_key(&self, key: &str) -> Result<()> {
+        if self.key().is_some_and(|known| known == key) {
+            return Ok(());
+        }
+        if !self.is_shared {
+            files::remove_folder(&self.root.path(&format!("{}/versions", self.folder)))?;
+            if self.root.has(FILE) {
+                files::rename(
+                    &self.root.path(FILE),
+                    &self.root.path(FILE).with_extension("toml.old"),
+                )?;
+            }
+        }
+        self.write(
+            &format!("{}/key", self.folder),
+            format!("{key}\n").as_bytes(),
+        )
+    }
+
+    fn file(&self, number: u64) -> String {
+        format!("{}/versions/{number}.gz", self.folder)
+    }
+
+    fn write(&self, file: &str, bytes: &[u8]) -> Result<()> {
+        let path = self.root.path(file);
+        if self.is_shared {
+            return files::write_shared(&path, bytes);
+        }
+        files::make_folder(&self.root.path(self.folder), 0o755)?;
+        files::make_folder(&self.root.path(&format!("{}/versions", self.folder)), 0o755)?;
+        files::write(&path, bytes, 0o600)
+    }
+}

@@ -1,0 +1,100 @@
+//! Points at which a test can cut the power: before and after every write and every command.
+//!
+//! They exist only with the cargo feature `failpoints`; in a release [`hit`] is empty. `CIAS_FAILPOINT=NAME`
+//! kills the process at the point of that name, `CIAS_FAILPOINT=#N` at the N-th point reached (from 1), and
+//! `CIAS_FAILPOINT_LIST=FILE` appends the name of each point reached to FILE. `CIAS_FAILPOINT_EACH=FILE`
+//! kills it after the first write to a disk that FILE does not have yet, and adds that.
+#![cfg_attr(
+    feature = "failpoints",
+    expect(
+        clippy::disallowed_methods,
+        reason = "the list of points, in tests alone"
+    )
+)]
+
+use std::sync::LazyLock;
+
+/// Passes the point `name`; with the feature `failpoints` the process may end here as if the power went.
+#[cfg(feature = "failpoints")]
+pub fn hit(name: &str) {
+    use std::io::Write;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    static COUNT: AtomicUsize = AtomicUsize::new(0);
+
+    let count = COUNT.fetch_add(1, Ordering::SeqCst) + 1;
+    if let Some(list) = std::env::var_os("CIAS_FAILPOINT_LIST") {
+        // One write for each line: disks are formatted at the same time.
+        let opened = std::fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&list);
+        if let Err(error) =
+            opened.and_then(|mut file| file.write_all(format!("{name}\n").as_bytes()))
+        {
+            // A test that counts points must not go on with a short list.
+            eprintln!("error: listing failpoints in {}: {error}", list.display());
+            std::process::abort();
+        }
+    }
+    let wanted = std::env::var("CIAS_FAILPOINT").unwrap_or_default();
+    if wanted == name || wanted == format!("#{count}") || is_next_write(name) {
+        // No destructor and no flush runs after this: that is what a power cut looks like to a process.
+        let _ = nix::sys::signal::kill(nix::unistd::Pid::this(), nix::sys::signal::Signal::SIGKILL);
+    }
+}
+
+#[cfg(feature = "failpoints")]
+fn is_next_write(name: &str) -> bool {
+    let Some(list) = std::env::var_os("CIAS_FAILPOINT_EACH") else {
+        return false;
+    };
+    let is_write = ["write /", "rename /", "remove /", "sync /"]
+        .iter()
+        .any(|verb| name.starts_with(verb));
+    // Names with the time in them are new at each run.
+    let line = name
+        .split('/')
+        .filter(|part| part.matches(char::is_numeric).count() < 9)
+        .collect::<Vec<_>>()
+        .join("/")
+        + "\n";
+    let known = std::fs::read_to_string(&list).unwrap_or_default();
+    is_write
+        && name.ends_with(" after")
+        && !name.contains(" /run/")
+        && !known.contains(&line)
+        && std::fs::write(list, known + &line).is_ok()
+}
+
+/// Passes the point `name`; without the feature `failpoints` nothing happens.
+#[cfg(not(feature = "failpoints"))]
+pub fn hit(_name: &str) {}
+
+/// Is this precaution left out, so that `lab soak --without` or a simulation shows what it prevents? Never in a
+/// release. `CIAS_WITHOUT` names the precautions, separated by commas.
+pub fn is_left_out(precaution: &str) -> bool {
+    static NAMES: LazyLock<String> =
+        LazyLock::new(|| std::env::var("CIAS_WITHOUT").unwrap_or_default());
+
+    #[cfg(any(test, feature = "testing"))]
+    if LEFT_OUT.get().contains(&precaution) {
+        return true;
+    }
+    cfg!(feature = "failpoints")
+        && !NAMES.is_empty()
+        && NAMES.split(',').any(|name| name == precaution)
+}
+
+#[cfg(any(test, feature = "testing"))]
+thread_local! {
+    static LEFT_OUT: std::cell::Cell<&'static [&'static str]> = const { std::cell::Cell::new(&[]) };
+}
+
+/// Does `work` without these precautions. Tests on other threads keep them.
+#[cfg(any(test, feature = "testing"))]
+pub fn leaving_out<T>(precautions: &'static [&'static str], work: impl FnOnce() -> T) -> T {
+    let before = LEFT_OUT.replace(precautions);
+    let result = work();
+    LEFT_OUT.set(before);
+    result
+}

@@ -1,0 +1,41 @@
+//! Reads and changes the kernel's packet filter.
+
+use anyhow::Result;
+
+use super::runner::{Command, Runner};
+use super::system::Sysroot;
+
+/// Does this machine have iptables?
+pub fn is_installed(root: &Sysroot) -> bool {
+    root.has("/sbin/iptables-restore") || root.has("/usr/sbin/iptables-restore")
+}
+
+/// All rules of the table `filter`, each as a line that begins with `-A`.
+pub fn rules(runner: &dyn Runner) -> Result<Vec<String>> {
+    let saved = runner
+        .run(&Command::new("iptables-save").args(["-t", "filter"]))?
+        .stdout;
+    Ok(saved
+        .lines()
+        .filter(|line| line.starts_with("-A "))
+        .map(|line| line.trim().to_owned())
+        .collect())
+}
+
+/// Applies all `lines` at once, and leaves the rules of others alone.
+pub fn restore(runner: &dyn Runner, lines: &[String]) -> Result<()> {
+    let text = format!("*filter\n{}\nCOMMIT\n", lines.join("\n"));
+    let call = Command::new("iptables-restore")
+        .arg("--noflush")
+        .stdin(text);
+
+    // iptables 1.4.14 takes no lock. Of two processes that change the table at once, one fails and changes nothing.
+    if runner.output(&call)?.code == 0 {
+        return Ok(());
+    }
+    runner.run(&call).map(drop)
+}
+
+/// A network namespace for tests of real rules and routes.
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;

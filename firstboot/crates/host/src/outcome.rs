@@ -1,0 +1,202 @@
+//! How a command ends: classes of errors and the exit codes that go with them.
+//!
+//! Errors travel as [`anyhow::Error`]; the one that decides the exit code carries a [`Class`]. Whatever
+//! carries none is [`Class::Failed`].
+
+use std::ffi::OsString;
+use std::fmt;
+use std::io::Write;
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde_json::{Value, json};
+
+use super::text;
+
+/// The exit codes, as the help tells them.
+pub const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed, 2 usage, 3 bad input, 4 missing tool,\n\
+                              5 refused for safety, 6 try later, 130 interrupted.\n\
+                              With --json an error is {\"error\": {\"class\", \"code\", \"message\"}}.";
+
+/// Whether standard output has its JSON document already, such as a report with findings.
+static HAS_ANSWERED: AtomicBool = AtomicBool::new(false);
+
+/// Why a command did not succeed. The numbers are the documented exit codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Class {
+    /// Something that should have worked did not.
+    Failed = 1,
+    /// The command line was wrong.
+    Usage = 2,
+    /// The site file, the ISO or a package is not usable.
+    BadInput = 3,
+    /// A program that is needed is not there.
+    MissingTool = 4,
+    /// Going on could destroy data or split the cluster.
+    Refused = 5,
+    /// Nothing is wrong, but it is too early: no quorum, no Master.
+    TryLater = 6,
+    /// The user pressed Ctrl-C.
+    Interrupted = 130,
+}
+
+impl Class {
+    /// Classes for which a retry would fail in the same way until a person acts.
+    pub const FINAL: [Self; 4] = [
+        Self::Usage,
+        Self::BadInput,
+        Self::MissingTool,
+        Self::Refused,
+    ];
+
+    /// The class as JSON names it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Failed => "failed",
+            Self::Usage => "usage",
+            Self::BadInput => "bad-input",
+            Self::MissingTool => "missing-tool",
+            Self::Refused => "refused",
+            Self::TryLater => "try-later",
+            Self::Interrupted => "interrupted",
+        }
+    }
+
+    /// An error of this class. `message` is one sentence that says what was found, what was wanted and the
+    /// way out.
+    pub fn error(self, message: impl Into<String>) -> anyhow::Error {
+        anyhow::Error::new(Classified {
+            class: self,
+            message: message.into(),
+        })
+    }
+
+    /// The class of the innermost [`Class::error`] that `error` wraps.
+    pub fn of(error: &anyhow::Error) -> Self {
+        error
+            .chain()
+            .find_map(|cause| cause.downcast_ref::<Classified>())
+            .map_or(Class::Failed, |found| found.class)
+    }
+}
+
+/// Joins the errors of several attempts, none of which depends on another, into one of [`Class::Failed`].
+pub fn all(results: impl IntoIterator<Item = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let failed: Vec<String> = results
+        .into_iter()
+        .filter_map(|result| result.err().map(|error| format!("{error:#}")))
+        .collect();
+    if failed.is_empty() {
+        Ok(())
+    } else {
+        Err(Class::Failed.error(failed.join("; ")))
+    }
+}
+
+#[derive(Debug)]
+struct Classified {
+    class: Class,
+    message: String,
+}
+
+impl fmt::Display for Classified {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Classified {}
+
+/// Ends a command: prints the error, if there is one, on one line of stderr and returns its exit code. With
+/// `--json` the error goes to standard output, too, unless a document is there already.
+pub fn conclude(result: anyhow::Result<()>) -> ExitCode {
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            let class = Class::of(&error);
+            let message = format!("{error:#}");
+            eprintln!("error: {}", text::lines(&message));
+            // Not filtered: JSON has its own escapes.
+            answer(class, &message);
+            ExitCode::from(class as u8)
+        }
+    }
+}
+
+/// The parsed command line. A wrong one ends the program as clap would, and with `--json` is also reported as
+/// JSON.
+pub fn parsed<T>(line: Result<T, clap::Error>) -> T {
+    line.unwrap_or_else(|error| {
+        if error.use_stderr() {
+            let text = error.render().to_string();
+            let words: Vec<&str> = text
+                .lines()
+                .take_while(|line| !line.is_empty())
+                .map(str::trim)
+                .collect();
+            answer(Class::Usage, words.join(" ").trim_start_matches("error: "));
+        }
+        error.exit()
+    })
+}
+
+/// Notes that a JSON document was printed: an error after it adds no second one.
+pub fn has_answered() {
+    HAS_ANSWERED.store(true, Ordering::Relaxed);
+}
+
+fn answer(class: Class, message: &str) {
+    if asks_for_json(std::env::args_os()) && !HAS_ANSWERED.swap(true, Ordering::Relaxed) {
+        // If this fails, there are still the exit code and standard error.
+        let _ = writeln!(std::io::stdout(), "{:#}", document(class, message));
+    }
+}
+
+fn document(class: Class, message: &str) -> Value {
+    json!({"error": {"class": class.name(), "code": class as u8, "message": message}})
+}
+
+/// Whether `--json` is among the options. The words are read as typed, since a wrong command line has no
+/// parsed form.
+fn asks_for_json(words: impl IntoIterator<Item = OsString>) -> bool {
+    words
+        .into_iter()
+        .skip(1)
+        .take_while(|word| word != "--")
+        .any(|word| word == "--json")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use anyhow::Context;
+
+    #[test]
+    fn json_is_asked_for_by_the_option_alone() {
+        for (line, wanted) in [
+            ("cias status --json", true),
+            ("cias --json", true),
+            ("cias status", false),
+            ("--json status", false),
+            ("cias check -- --json", false),
+            ("cias check --out=--json", false),
+        ] {
+            assert_eq!(
+                asks_for_json(line.split(' ').map(OsString::from)),
+                wanted,
+                "{line}"
+            );
+        }
+    }
+
+    #[test]
+    fn context_keeps_the_class() {
+        let wrapped = Err::<(), _>(Class::Refused.error("disk in use"))
+            .context("choosing a disk")
+            .unwrap_err();
+        assert_eq!(Class::of(&wrapped), Class::Refused);
+        assert_eq!(format!("{wrapped:#}"), "choosing a disk: disk in use");
+        assert_eq!(Class::of(&anyhow::anyhow!("plain")), Class::Failed);
+    }
+}

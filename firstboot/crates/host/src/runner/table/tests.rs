@@ -1,0 +1,107 @@
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use super::*;
+use crate::runner::Command;
+
+#[test]
+fn the_table_is_sorted_and_has_no_double() {
+    for table in [TABLE, SCRIPTED] {
+        assert!(
+            table
+                .windows(2)
+                .all(|pair| pair[0].program < pair[1].program)
+        );
+    }
+}
+
+/// A source file without its tests.
+pub fn shipped(path: &Path) -> String {
+    let text = std::fs::read_to_string(path).unwrap();
+    text.split("#[cfg(test)]\nmod tests")
+        .next()
+        .unwrap()
+        .to_owned()
+}
+
+pub fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
+    for entry in std::fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            sources(&path, found);
+        } else if !["tests.rs", "testing.rs", "fake.rs"]
+            .iter()
+            .any(|skip| path.ends_with(skip))
+        {
+            found.push(path);
+        }
+    }
+}
+
+#[test]
+fn the_sources_call_just_what_the_table_lists() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = Vec::new();
+    sources(&root, &mut files);
+    let mut called = BTreeSet::new();
+    for file in files {
+        let text = shipped(&file);
+        let word = "Command::new(\"";
+        // The standard library's own type is for the few that may do without the runner.
+        let ours = text
+            .match_indices(word)
+            .filter(|(at, _)| !text[..*at].ends_with("process::"));
+        for (at, _) in ours {
+            let program = text[at + word.len()..].split('"').next().unwrap();
+            called.insert(program.rsplit('/').next().unwrap().to_owned());
+        }
+    }
+    let listed: BTreeSet<String> = TABLE.iter().map(|row| row.program.to_owned()).collect();
+    assert_eq!(called, listed);
+}
+
+#[test]
+fn only_listed_programs_and_options_pass() {
+    for (call, passes) in [
+        (
+            Command::new("/sbin/mkfs.ext3").args(["-F", "-L", "data", "/dev/sdb"]),
+            true,
+        ),
+        (
+            Command::new("udevadm").args(["settle", "--timeout=10"]),
+            true,
+        ),
+        (
+            Command::new("udevadm").args(["monitor", "--timeout=10"]),
+            false,
+        ),
+        (Command::new("lsblk").arg("--json"), false),
+        (Command::new("ip").args(["-j", "link"]), false),
+        (
+            Command::new("mkfs.ext3").args(["-O", "metadata_csum"]),
+            false,
+        ),
+        (
+            Command::new("mkfs.ext3").args(["-J", "size=64", "-E", "nodiscard"]),
+            true,
+        ),
+        (
+            Command::new("mkfs.ext3").args(["-E", "nodiscard,packed_meta_blocks=1"]),
+            false,
+        ),
+        (
+            Command::new("vgs").args(["--noheadings", "-o", "vg_name,pv_name"]),
+            true,
+        ),
+        (
+            Command::new("vgs").args(["--noheadings", "-o", "vg_lock_type"]),
+            false,
+        ),
+        (
+            Command::new("udevadm").args(["info", "--query=symlink"]),
+            false,
+        ),
+    ] {
+        assert_eq!(check(TABLE, &call).is_ok(), passes, "{}", call.line());
+    }
+}

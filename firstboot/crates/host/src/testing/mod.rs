@@ -1,0 +1,20 @@
+//! Support for the tests of all crates. Only the feature `testing` compiles it.
+#![allow(clippy::unwrap_used, clippy::missing_panics_doc, clippy::disallowed_methods, reason = "a test sets up its own files, and must stop if it cannot")]
+
+pub mod cluster;
+pub mod sources;
+mod tree;
+
+pub use tree::Tree;
+
+use crate::outcome::Class;
+
+    /// Asserts that `result` is an error of `class` whose message contains `part`.
+    #[track_caller]
+    pub fn assert_fails<T>(result: Result<T, anyhow::Error>, class: Class, part: &str) {
+        let error = result.err().expect("it fails");
+        assert!(
+            Class::of(&error) == class && format!("{error:#}").contains(part),
+            "{error:#}"
+        );
+    }

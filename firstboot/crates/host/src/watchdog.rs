@@ -1,0 +1,163 @@
+//! The kernel's watchdog, which restarts the machine unless it is fed.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "a device, of which a power cut leaves nothing"
+)]
+
+mod driver;
+
+use std::ffi::c_int;
+use std::fs::File;
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+
+pub use self::driver::load_driver;
+use super::system::Sysroot;
+use super::{files, syscalls};
+
+const DEVICE: &str = "/dev/watchdog";
+
+/// What kernels since 4.5 say of it.
+const SYSFS: &str = "/sys/class/watchdog/watchdog0";
+
+/// After how many seconds a kernel that has panicked restarts the machine; with 0 it hangs.
+const PANIC: &str = "/proc/sys/kernel/panic";
+
+/// How many seconds before its timeout the watchdog of an HP server raises an NMI, at which `hpwdt` panics. The driver
+/// of kernel 2.6.32 neither reports that nor lets it be switched off.
+const ILO_PRETIMEOUT: c_int = 9;
+
+/// The longest pretimeout that is added to the timeout. The Master's wait for a silent node has no room for more.
+const MAX_PRETIMEOUT: c_int = ILO_PRETIMEOUT;
+
+/// What the machine has, found without opening the device, which would arm it.
+pub fn name(root: &Sysroot) -> Option<String> {
+    let driver = || {
+        ["softdog", "iTCO_wdt", "hpwdt", "ipmi_watchdog"]
+            .into_iter()
+            .find(|name| root.has(&format!("/sys/module/{name}")))
+    };
+    root.has(DEVICE).then(|| {
+        root.attribute(&format!("{SYSFS}/identity"))
+            .unwrap_or_else(|| driver().unwrap_or(DEVICE).to_owned())
+    })
+}
+
+/// An armed watchdog. It stays armed when this is dropped, or the process dies.
+pub struct Watchdog(File);
+
+impl Watchdog {
+    /// Arms it, so that it stops the machine when it was not fed for `term`. One that cannot do that is disarmed again.
+    pub fn arm(root: &Sysroot, term: Duration) -> Result<Self> {
+        let term = c_int::try_from(term.as_secs())?;
+        if root.attribute(PANIC).is_some_and(|seconds| seconds == "0") {
+            files::tell_kernel(&root.path(PANIC), "10\n")?;
+        }
+        let file = File::options()
+            .write(true)
+            .open(root.path(DEVICE))
+            .with_context(|| format!("opening {DEVICE}"))?;
+        let watchdog = Self(file);
+
+        let pretimeout = watchdog.pretimeout(root);
+        if pretimeout > MAX_PRETIMEOUT {
+            watchdog.disarm()?;
+            bail!(
+                "{DEVICE} has a pretimeout of {pretimeout} s, wanted at most {MAX_PRETIMEOUT} s: shorten it, or set guests.watchdog = \"softdog\""
+            );
+        }
+
+        let timeout = term + pretimeout;
+        if watchdog.set_timeout(root, timeout) != Some(timeout) {
+            watchdog.disarm()?;
+            bail!("{DEVICE} does not take a term of {timeout} s");
+        }
+        Ok(watchdog)
+    }
+
+    /// Asks for this timeout, and returns the one that is in force.
+    fn set_timeout(&self, root: &Sysroot, seconds: c_int) -> Option<c_int> {
+        syscalls::set_watchdog_timeout(&self.0, seconds)
+            .ok()
+            .or_else(|| sysfs_seconds(root, "timeout"))
+    }
+
+    /// How many seconds before its timeout it panics the kernel.
+    fn pretimeout(&self, root: &Sysroot) -> c_int {
+        if let Ok(seconds) = syscalls::watchdog_pretimeout(&self.0) {
+            return seconds;
+        }
+        let unreported = if self.identity(root).contains("iLO") {
+            ILO_PRETIMEOUT
+        } else {
+            0
+        };
+        sysfs_seconds(root, "pretimeout").unwrap_or(unreported)
+    }
+
+    /// What its driver calls it.
+    fn identity(&self, root: &Sysroot) -> String {
+        let identity = syscalls::watchdog_identity(&self.0).ok();
+        identity
+            .or_else(|| root.attribute(&format!("{SYSFS}/identity")))
+            .unwrap_or_default()
+    }
+
+    /// Has its term begin anew.
+    pub fn feed(&mut self) -> Result<()> {
+        self.0.write_all(b".").context("feeding the watchdog")
+    }
+
+    /// Switches it off.
+    pub fn disarm(mut self) -> Result<()> {
+        self.0.write_all(b"V").context("disarming the watchdog")
+    }
+}
+
+fn sysfs_seconds(root: &Sysroot, attribute: &str) -> Option<c_int> {
+    root.attribute(&format!("{SYSFS}/{attribute}"))?
+        .parse()
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Tree;
+
+    #[test]
+    fn one_with_another_term_is_switched_off_again() {
+        for (term, is_armed, written) in [(10, true, "."), (60, false, "V")] {
+            let tree = Tree::from_text(&format!(
+                "{DEVICE} = x\n{SYSFS}/timeout = {term}\n{PANIC} = 0\n"
+            ));
+            let fed = Watchdog::arm(&tree.root(), Duration::from_secs(10))
+                .and_then(|mut armed| armed.feed());
+            assert_eq!(fed.is_ok(), is_armed, "{fed:?}");
+            assert_eq!(
+                [DEVICE, PANIC].map(|file| tree.root().attribute(file).unwrap()),
+                [written, "10"]
+            );
+        }
+    }
+
+    #[test]
+    fn a_watchdog_that_panics_before_its_timeout_gets_a_longer_one() {
+        for (attribute, timeout, is_armed) in [
+            ("identity = HP iLO2+ HW Watchdog Timer", 10, false),
+            ("identity = HP iLO2+ HW Watchdog Timer", 19, true),
+            ("identity = Software Watchdog", 19, false),
+            ("pretimeout = 4", 14, true),
+            ("pretimeout = 30", 40, false),
+        ] {
+            let tree = Tree::from_text(&format!(
+                "{DEVICE} = x\n{SYSFS}/timeout = {timeout}\n{SYSFS}/{attribute}\n"
+            ));
+            let armed = Watchdog::arm(&tree.root(), Duration::from_secs(10));
+            assert_eq!(armed.is_ok(), is_armed, "{attribute}, {timeout} s");
+            assert_eq!(tree.root().attribute(DEVICE).unwrap() == "V", !is_armed);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Chooses the driver behind `/dev/watchdog`.
+//!
+//! Kernel 2.6.32 has one such device, and the first driver that is loaded gets it. udev loads that of the hardware at
+//! each boot, so `softdog` has to take its place.
+
+use super::DEVICE;
+use crate::files;
+use crate::runner::{Command, Runner};
+use crate::system::Sysroot;
+
+const SOFTDOG: &str = "softdog";
+
+/// The hardware drivers that were unloaded since the boot, one on each line.
+const UNLOADED: &str = "/run/cias/watchdog-drivers";
+
+/// Gives the device to the hardware's driver or to `softdog`. The watchdog must not be armed.
+///
+/// Nothing fails here. A driver that is in use stays, and its watchdog is used; without any, `Watchdog::arm` says so.
+pub fn load_driver(root: &Sysroot, runner: &dyn Runner, wants_hardware: bool) {
+    let modprobe = |words: &[&str]| {
+        let _ = runner.output(
+            &Command::new("modprobe")
+                .arg("-q")
+                .args(words.iter().copied()),
+        );
+    };
+    let unload_softdog = || {
+        if is_loaded(root, SOFTDOG) {
+            modprobe(&["-r", SOFTDOG]);
+        }
+    };
+
+    if wants_hardware {
+        if let Some(unloaded) = root.attribute(UNLOADED) {
+            unload_softdog();
+            for driver in unloaded.lines() {
+                modprobe(&[driver]);
+            }
+            let _ = files::remove(&root.path(UNLOADED));
+        }
+    } else {
+        let drivers = loaded_hardware_drivers(root);
+        if !drivers.is_empty() {
+            let _ = files::write(&root.path(UNLOADED), drivers.join("\n"), 0o644);
+            // Newer kernels may have both, and then `softdog` has the second device.
+            unload_softdog();
+            for driver in &drivers {
+                modprobe(&["-r", driver]);
+            }
+        }
+    }
+
+    // udev may remove the device of an unloaded driver only later.
+    let is_vacated = root.has(UNLOADED) && !is_loaded(root, SOFTDOG);
+    if is_vacated || !root.has(DEVICE) {
+        modprobe(&[SOFTDOG]);
+    }
+}
+
+/// Of all watchdog modules that the running kernel comes with, those that are loaded, except `softdog`.
+fn loaded_hardware_drivers(root: &Sysroot) -> Vec<String> {
+    let release = root
+        .attribute("/proc/sys/kernel/osrelease")
+        .unwrap_or_default();
+    let files = root.names(&format!("/lib/modules/{release}/kernel/drivers/watchdog"));
+    let modules = files
+        .iter()
+        .filter_map(|file| Some(file.split_once(".ko")?.0.replace('-', "_")));
+
+    // The module `watchdog` of newer kernels is their common part, and that of IPMI lies in another directory.
+    modules
+        .chain(["ipmi_watchdog".to_owned()])
+        .filter(|module| {
+            ![SOFTDOG, "watchdog"].contains(&module.as_str()) && is_loaded(root, module)
+        })
+        .collect()
+}
+
+/// Is this module loaded? One that is built into the kernel has no such file, and cannot be unloaded.
+fn is_loaded(root: &Sysroot, module: &str) -> bool {
+    root.has(&format!("/sys/module/{module}/initstate"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runner::fake::Fake;
+    use crate::testing::Tree;
+    use crate::testing::cluster::put;
+
+    const DRIVERS: [&str; 2] = ["hpwdt", SOFTDOG];
+
+    /// A server whose device belongs to this driver.
+    fn server(driver: Option<&str>) -> Tree {
+        let tree = Tree::from_text("/proc/sys/kernel/osrelease = 2.6.32-27-pve\n/run/cias/\n");
+        for module in ["hpwdt", "iTCO_wdt", SOFTDOG] {
+            put(
+                &tree.root().path(&format!(
+                    "/lib/modules/2.6.32-27-pve/kernel/drivers/watchdog/{module}.ko"
+                )),
+                "",
+            );
+        }
+        if let Some(driver) = driver {
+            load(&tree.root(), driver);
+        }
+        tree
+    }
+
+    fn load(root: &Sysroot, driver: &str) {
+        if !root.has(DEVICE) {
+            put(&root.path(DEVICE), driver);
+            put(
+                &root.path(&format!("/sys/module/{driver}/initstate")),
+                "live",
+            );
+        }
+    }
+
+    /// A stand-in for modprobe on kernel 2.6.32, where a second driver does not load.
+    fn modprobe(tree: &Tree) -> Fake {
+        let mut fake = Fake::default();
+        for driver in DRIVERS {
+            let root = tree.root();
+            fake = fake.does(&format!("modprobe -q {driver}"), move || {
+                load(&root, driver)
+            });
+            let root = tree.root();
+            fake = fake.does(&format!("modprobe -q -r {driver}"), move || {
+                files::remove_folder(&root.path(&format!("/sys/module/{driver}"))).unwrap();
+                files::remove(&root.path(DEVICE)).unwrap();
+            });
+        }
+        fake
+    }
+
+    #[test]
+    fn softdog_has_the_device_unless_the_site_asks_for_hardware_that_is_there() {
+        for (at_boot, hardware) in [(Some("hpwdt"), "hpwdt"), (None, SOFTDOG)] {
+            let tree = server(at_boot);
+            for (wants_hardware, wanted) in [
+                (true, hardware),
+                (false, SOFTDOG),
+                (false, SOFTDOG),
+                (true, hardware),
+            ] {
+                load_driver(&tree.root(), &modprobe(&tree), wants_hardware);
+                assert_eq!(
+                    tree.root().attribute(DEVICE).as_deref(),
+                    Some(wanted),
+                    "{at_boot:?}, {wants_hardware}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_device_that_needs_no_change_is_left_alone() {
+        for tree in [
+            server(Some(SOFTDOG)),
+            Tree::from_text(&format!("{DEVICE} = of no module\n")),
+        ] {
+            let fake = Fake::default();
+            load_driver(&tree.root(), &fake, false);
+            assert_eq!(fake.lines(), [""; 0]);
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Reads disks from sysfs (kernel 2.6.32: no `diskseq`, no `wwid`, a serial number only for virtio).
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::Path;
+
+use anyhow::{Context, Result};
+
+use super::stack::Stack;
+use super::{Contents, Disk, Partition, Source};
+use crate::facts::signatures::{self, Kind};
+use cias_host::crew;
+use cias_host::outcome::Class;
+
+/// SCSI device type of CD and DVD drives.
+const CD: &str = "5";
+
+/// How many disks are read at a time. Each reader needs 4 MiB for both ends of a disk. There are enough of
+/// them that a dying disk, which may block its reader for minutes, does not hold up the others.
+const READERS: usize = 24;
+
+pub(super) fn disks(source: &Source) -> Result<Vec<Disk>> {
+    let stack = Stack::read(source)?;
+    let names: Vec<String> = stack
+        .block_names()
+        .filter(|name| source.also.iter().any(|also| also == name) || is_disk(source, name))
+        .map(ToOwned::to_owned)
+        .collect();
+    let read = crew::each(&names, READERS, |name| disk(source, &stack, name));
+    let mut disks = read.into_iter().collect::<Result<Vec<Disk>>>()?;
+    // Without a size, a removable drive has no medium and is left out. A fixed disk only hides its size and
+    // stays.
+    disks.retain(|disk| disk.size > 0 || !disk.removable);
+    disks.sort_by(|a, b| natural(&a.name).cmp(&natural(&b.name)));
+    Ok(disks)
+}
+
+/// The size of the largest disk that the system is on. None is opened: a dying one would block its reader.
+pub(super) fn system_size(source: &Source) -> Result<Option<u64>> {
+    let stack = Stack::read(source)?;
+    let sizes = stack
+        .block_names()
+        .filter(|name| is_disk(source, name) && stack.usage(name).system)
+        .map(|name| {
+            size_of(&source.at("/sys/block").join(name))
+                .with_context(|| format!("reading the size of {name}"))
+        })
+        .collect::<Result<Vec<u64>>>()?;
+    Ok(sizes.into_iter().max().filter(|size| *size > 0))
+}
+
+/// `sdb` before `sdaa`: the kernel counts with letters.
+fn natural(name: &str) -> (usize, &str) {
+    (name.len(), name)
+}
+
+/// RAM disks, loops, md, dm and their like have no `device`; CD drives and floppies are no disks.
+fn is_disk(source: &Source, name: &str) -> bool {
+    let base = source.at("/sys/block").join(name);
+    base.join("device").exists()
+        && !["sr", "scd", "fd", "mtdblock"].iter().any(|prefix| {
+            name.strip_prefix(prefix)
+                .is_some_and(|rest| rest.chars().all(|c| c.is_ascii_digit()))
+        })
+        && !name.contains("boot")
+        && attribute(&base, "device/type").as_deref() != Some(CD)
+        && !(name.starts_with("cciss!") && is_bare_controller(&base))
+}
+
+/// The driver cciss shows a controller that has no volume as a first disk without a size, and its number is
+/// all zeroes (`cciss_add_controller_node` in the kernel's cciss.c, read). A volume has a number of its own.
+fn is_bare_controller(base: &Path) -> bool {
+    let number = attribute(base, "device/unique_id");
+    attribute(base, "size").as_deref() == Some("0") && number.is_some_and(|number| is_zero(&number))
+}
+
+/// Why a disk without a size can't be used.
+const NO_SIZE: &str = "it shows no size: its sectors may have 520 bytes, as those of disks from a storage array have (format \
+                       it with 512), or it is broken";
+
+/// Serial number and world wide name of the disk at `base`, of which udev says `udev`.
+pub(super) fn numbers(
+    base: &Path,
+    udev: &BTreeMap<String, String>,
+) -> (Option<String>, Option<String>) {
+    let told = |key: &str| udev.get(key).filter(|value| !value.is_empty()).cloned();
+    // `ID_SCSI_SERIAL` is not the first choice: behind a RAID controller it is the controller's number.
+    let serial = attribute(base, "serial")
+        .or_else(|| attribute(base, "device/serial"))
+        .or_else(|| {
+            ["ID_SERIAL_SHORT", "ID_SCSI_SERIAL", "ID_SERIAL"]
+                .into_iter()
+                .find_map(told)
+        });
+    let wwn = ["ID_WWN_WITH_EXTENSION", "ID_WWN"]
+        .into_iter()
+        .filter_map(told)
+        .find(|name| !is_zero(name));
+    (serial, wwn)
+}
+
+fn disk(source: &Source, stack: &Stack, name: &str) -> Result<Disk> {
+    let base = source.at("/sys/block").join(name);
+    let (udev, unasked) = match (source.udev)(name) {
+        Ok(udev) => (udev, None),
+        Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+        Err(error) => (BTreeMap::new(), Some(format!("{error:#}"))),
+    };
+    let told = |key: &str| udev.get(key).filter(|value| !value.is_empty()).cloned();
+    let size = size_of(&base).with_context(|| format!("reading the size of {name}"))?;
+    let number = stack.number(name);
+    let contents = if size == 0 {
+        Contents::Unreadable(NO_SIZE.into())
+    } else {
+        contents(source, name, &number, size)
+    };
+    let usage = stack.usage(name);
+    let partitions: Vec<Partition> = stack
+        .partitions(name)
+        .iter()
+        .map(|part| partition(source, stack, name, part))
+        .collect::<Result<_>>()?;
+    let on_partitions = partitions
+        .iter()
+        .flat_map(|part| part.contents.signatures());
+    let iso = contents
+        .signatures()
+        .iter()
+        .chain(on_partitions)
+        .any(|found| found.kind == Kind::Iso9660);
+    let way = Way::to(&base);
+    let locked = |base: &Path| attribute(base, "ro").as_deref() == Some("1");
+    let (serial, wwn) = numbers(&base, &udev);
+    Ok(Disk {
+        name: name.replace('!', "/"),
+        path: node(name),
+        number,
+        size,
+        scsi_serial: told("ID_SCSI_SERIAL").filter(|other| Some(other) != serial.as_ref()),
+        serial,
+        wwn,
+        unasked,
+        model: attribute(&base, "device/model").or_else(|| told("ID_MODEL")),
+        rotational: attribute(&base, "queue/rotational").as_deref() != Some("0"),
+        removable: way.external || attribute(&base, "removable").as_deref() == Some("1"),
+        networked: way.networked,
+        read_only: locked(&base)
+            || stack
+                .partitions(name)
+                .iter()
+                .any(|part| locked(&base.join(part))),
+        system: usage.system,
+        boot_medium: usage.iso || iso,
+        mounts: usage.mounts,
+        swap: usage.swap,
+        holders: usage.holders,
+        together: usage.together,
+        partitions,
+        contents,
+    })
+}
+
+/// Firmware and drivers write zeroes if they know no name.
+fn is_zero(name: &str) -> bool {
+    name.trim_start_matches("0x")
+        .chars()
+        .all(|digit| digit == '0')
+}
+
+/// How a device is reached, by its place below `/sys/devices`.
+pub(super) struct Way {
+    /// Over USB or `FireWire`.
+    external: bool,
+    /// Over iSCSI or Fibre Channel.
+    networked: bool,
+}
+
+impl Way {
+    pub(super) fn to(device: &Path) -> Self {
+        let path = std::fs::canonicalize(device).unwrap_or_else(|_| device.to_owned());
+        let parts = || {
+            path.components()
+                .filter_map(|part| part.as_os_str().to_str())
+        };
+        Self {
+            external: parts().any(|part| numbered(part, "usb") || numbered(part, "fw")),
+            networked: parts().any(|part| numbered(part, "session") || part.starts_with("rport-")),
+        }
+    }
+
+    /// Is it a part of the server?
+    pub(super) fn is_inside(&self) -> bool {
+        !self.external && !self.networked
+    }
+}
+
+fn partition(source: &Source, stack: &Stack, disk: &str, name: &str) -> Result<Partition> {
+    let base = source.at("/sys/block").join(disk).join(name);
+    let size = size_of(&base).with_context(|| format!("reading the size of {name}"))?;
+    let number = stack.number(name);
+    let contents = contents(source, name, &number, size);
+    // The kernel counts in units of 512 bytes here, too.
+    let start = attribute(&base, "start")
+        .and_then(|units| units.parse::<u64>().ok())
+        .unwrap_or(0)
+        * 512;
+    Ok(Partition {
+        name: name.replace('!', "/"),
+        path: node(name),
+        number,
+        start,
+        size,
+        contents,
+    })
+}
+
+fn contents(source: &Source, name: &str, number: &str, size: u64) -> Contents {
+    let read = File::open(source.at(node(name))).and_then(|mut file| {
+        if let Some(found) = device_number(&file)?.filter(|found| found != number) {
+            let text = format!(
+                "it is another device than the kernel says: found {found}, wanted {number}"
+            );
+            return Err(std::io::Error::other(text));
+        }
+        signatures::scan(&mut file, size)
+    });
+    match read {
+        Ok(found) => Contents::Read(found),
+        Err(error) => Contents::Unreadable(error.to_string()),
+    }
+}
+
+/// `MAJOR:MINOR` of an open block device; nothing for any other file.
+pub fn device_number(file: &File) -> std::io::Result<Option<String>> {
+    let found = file.metadata()?;
+    let major = nix::sys::stat::major(found.rdev());
+    let minor = nix::sys::stat::minor(found.rdev());
+    Ok(found
+        .file_type()
+        .is_block_device()
+        .then(|| format!("{major}:{minor}")))
+}
+
+/// The device node of a kernel name, which has `!` for `/`.
+fn node(name: &str) -> std::path::PathBuf {
+    Path::new("/dev").join(name.replace('!', "/"))
+}
+
+/// sysfs counts in units of 512 bytes whatever the sector size is.
+fn size_of(base: &Path) -> Result<u64> {
+    let path = base.join("size");
+    let text =
+        std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
+    let units: u64 = text
+        .trim()
+        .parse()
+        .with_context(|| format!("reading {}", path.display()))?;
+    Ok(units * 512)
+}
+
+/// An attribute without blanks around it; an empty one, or one that this kernel does not have, is nothing.
+pub(super) fn attribute(base: &Path, name: &str) -> Option<String> {
+    let text = std::fs::read(base.join(name)).ok()?;
+    let text: String = String::from_utf8_lossy(&text)
+        .chars()
+        .filter(|c| !c.is_control())
+        .collect();
+    Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+fn numbered(text: &str, prefix: &str) -> bool {
+    text.strip_prefix(prefix)
+        .is_some_and(|rest| !rest.is_empty() && rest.chars().all(|c| c.is_ascii_digit()))
+}

@@ -1,0 +1,67 @@
+//! Disks for the tests of decisions.
+
+use super::{Contents, Disk, Partition};
+use crate::facts::signatures::{Group, Kind, Signature};
+
+/// A blank disk of so many GiB that nothing uses.
+pub fn disk(name: &str, gib: u64) -> Disk {
+    Disk {
+        name: name.into(),
+        path: format!("/dev/{name}").into(),
+        number: "8:0".into(),
+        size: gib << 30,
+        serial: None,
+        scsi_serial: None,
+        wwn: None,
+        unasked: None,
+        model: None,
+        rotational: true,
+        removable: false,
+        networked: false,
+        read_only: false,
+        system: false,
+        boot_medium: false,
+        mounts: Vec::new(),
+        swap: false,
+        holders: Vec::new(),
+        together: Vec::new(),
+        partitions: Vec::new(),
+        contents: Contents::Read(Vec::new()),
+    }
+}
+
+/// A signature without anything but its kind.
+pub fn signature(kind: Kind) -> Signature {
+    Signature {
+        kind,
+        offset: 0,
+        label: None,
+        uuid: None,
+        group: None,
+        table: None,
+    }
+}
+
+/// A member of a group.
+pub fn member(kind: Kind, name: &str, id: &str) -> Signature {
+    Signature {
+        group: Some(Group {
+            name: name.into(),
+            id: id.into(),
+            of: None,
+        }),
+        ..signature(kind)
+    }
+}
+
+/// A partition with that on it.
+pub fn partition(name: &str, found: Vec<Signature>) -> Partition {
+    Partition {
+        name: name.into(),
+        path: format!("/dev/{name}").into(),
+        number: "8:1".into(),
+        start: 1 << 20,
+        size: 1 << 30,
+        contents: Contents::Read(found),
+    }
+}

@@ -1,0 +1,86 @@
+//! What this machine is. Everything here only reads, below a root that tests can set.
+
+pub mod disks;
+mod hardware;
+pub mod minimum;
+mod nics;
+pub mod packages;
+pub mod ports;
+pub mod report;
+pub mod signatures;
+
+use serde::{Deserialize, Serialize};
+
+use cias_host::outcome::Class;
+use cias_host::runner::Runner;
+use cias_host::system::Sysroot;
+use cias_site::{HardwareId, PortRules, installed};
+
+pub use hardware::Hardware;
+pub use nics::{Kind, Nic};
+
+/// All facts about the machine but its disks.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Facts {
+    /// Processor, memory, firmware and software.
+    #[serde(flatten)]
+    pub hardware: Hardware,
+    /// Ports with hardware behind them, sorted by name. Each tells why it is not used, if it is not.
+    pub nics: Vec<Nic>,
+}
+
+impl Facts {
+    /// Reads them. Which ports are used also depends on the node's site file; without one, the defaults
+    /// apply.
+    pub fn gather(root: &Sysroot, runner: &dyn Runner) -> Self {
+        let facts = Self {
+            hardware: Hardware::read(root),
+            nics: nics::read(root, runner),
+        };
+        let site = cias_site::load_of_node(&root.path(installed::FILE)).ok();
+        facts.under(
+            &site
+                .map(|loaded| loaded.site.network.ports)
+                .unwrap_or_default(),
+        )
+    }
+
+    /// The same machine under the `network.ports` of another site file.
+    #[must_use]
+    pub fn under(mut self, rules: &PortRules) -> Self {
+        ports::judge(&mut self.nics, rules);
+        self
+    }
+
+    /// The ports that this machine uses.
+    pub fn ports(&self) -> impl Iterator<Item = &Nic> {
+        self.nics.iter().filter(|nic| nic.unused.is_none())
+    }
+
+    /// Refuses a machine that has no port to use.
+    pub fn need_port(&self) -> anyhow::Result<()> {
+        if self.ports().next().is_some() {
+            return Ok(());
+        }
+        if self.nics.is_empty() {
+            let kernel = self.hardware.kernel.as_deref().unwrap_or("unknown");
+            return Err(Class::Failed.error(format!(
+                "found no physical Ethernet port in /sys/class/net, wanted at least one: look whether kernel {kernel} has a driver for it"
+            )));
+        }
+        Err(Class::Failed.error(format!(
+            "found no network port to use, wanted at least one: {}; network.ports.also in site.toml takes one in",
+            ports::sentence(&self.nics)
+        )))
+    }
+
+    /// What identifies this machine in the site file.
+    pub fn who(&self) -> HardwareId {
+        let macs = self.ports().map(|nic| nic.mac.clone()).collect();
+        // As it is shown, so that people can copy it into the site file.
+        HardwareId {
+            macs,
+            serial: self.hardware.serial.as_deref().map(cias_site::visible),
+        }
+    }
+}

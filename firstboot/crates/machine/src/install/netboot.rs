@@ -1,0 +1,243 @@
+//! A server that was started over the network. The boot loader has put the image into its memory, with the
+//! site's region blank, and beside it the region that this one server was given. The kernel starts this
+//! program instead of the vendor's `/init`; it joins the two, and the vendor's `/init` goes on as with a
+//! CD.
+//!
+//! At that time nothing is mounted, so this needs no `/proc`, and its messages go through the kernel, which
+//! shows them on every console.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "it changes a file in place, in the memory of this boot"
+)]
+
+use std::ffi::{CString, OsStr};
+use std::fs::{File, OpenOptions};
+use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
+
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+
+use cias_host::files;
+use cias_host::outcome::Class;
+use cias_host::system::Sysroot;
+use cias_host::text;
+use cias_site::region;
+
+/// Where this program lies, for the kernel's `rdinit=`.
+pub const PROGRAM: &str = "/cias-netboot";
+/// What the builder says of the image.
+pub const ABOUT: &str = "/cias-netboot.json";
+/// The image; the vendor's `/init` looks for this name.
+pub const IMAGE: &str = "/proxmox.iso";
+/// The site's region.
+pub const SITE: &str = "/cias-site.bin";
+
+/// What starts the vendor's installer.
+const INIT: &str = "/init";
+/// The kernel's log. Priority 0 is shown whatever `quiet` says.
+const KERNEL_LOG: &str = "/dev/kmsg";
+/// The firmware and the kernel keep some memory, so a kernel may count up to a sixteenth less.
+const KEPT: u64 = 16;
+
+/// What the builder says of the image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct About {
+    /// Where the site's region lies in it.
+    pub region: u64,
+    /// The memory that a server needs, in MiB.
+    pub memory: u64,
+}
+
+/// Was this program started by the kernel of a network boot?
+pub fn is_called(name: Option<&OsStr>) -> bool {
+    name == Some(OsStr::new(PROGRAM)) && std::process::id() == 1
+}
+
+/// Puts the site into the image and goes on with the vendor's `/init`. If that can't be, says why and waits
+/// for somebody: the kernel would not survive the end of its first process.
+pub fn start() -> ! {
+    let failed = match prepare(&Sysroot::default(), memory()).and_then(|()| go_on()) {
+        Ok(never) => match never {},
+        Err(error) => error,
+    };
+    say(&format!(
+        "the installation over the network stopped: {failed:#}. Ctrl-Alt-Del restarts this server."
+    ));
+    loop {
+        std::thread::park();
+    }
+}
+
+/// Joins the image and the site's region, if both have arrived whole and the memory, in MiB, is enough.
+pub fn prepare(root: &Sysroot, memory: u64) -> Result<()> {
+    let about = std::fs::read(root.path(ABOUT)).with_context(|| format!("reading {ABOUT}"))?;
+    let about: About = serde_json::from_slice(&about).map_err(|_| {
+        Class::BadInput.error(format!("{ABOUT} is damaged; start this server again"))
+    })?;
+    let short = |what: &str| {
+        Class::Refused.error(format!(
+            "{what}: this server has {memory} MiB of memory, and an installation over the network needs {} MiB; \
+             install it from a CD or a stick, or add memory",
+            about.memory
+        ))
+    };
+    if memory < about.memory - about.memory / KEPT {
+        return Err(short("the memory is too small"));
+    }
+    // The boot loader brought the site last, so without room for all it is the first that is missing. The
+    // image's length says nothing: a kernel gives a file its length before it fills it.
+    let site = std::fs::read(root.path(SITE)).unwrap_or_default();
+    if site.len() != region::SIZE {
+        return Err(short(
+            "the image and the site's data have not arrived whole",
+        ));
+    }
+    let image = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .open(root.path(IMAGE))
+        .context("opening the image")?;
+    put(&image, about.region, &site).context("putting the site's data into the image")?;
+    // The program itself stays usable until it ends, also without its name.
+    [SITE, ABOUT, PROGRAM]
+        .iter()
+        .try_for_each(|path| files::remove(&root.path(path)))
+}
+
+/// Writes the region where the image has room for it. Room that is not blank would mean another image.
+fn put(image: &File, at: u64, site: &[u8]) -> Result<()> {
+    let mut room = vec![0; site.len()];
+    image.read_exact_at(&mut room, at)?;
+    if room.iter().any(|byte| *byte != 0) {
+        return Err(Class::BadInput.error(
+            "its place is taken; make the folder again with `cias-builder pxe` on your workstation",
+        ));
+    }
+    image.write_all_at(site, at)?;
+    Ok(())
+}
+
+/// Becomes the vendor's `/init`, with the arguments that the kernel gave.
+fn go_on() -> Result<std::convert::Infallible> {
+    let given = std::env::args_os()
+        .skip(1)
+        .map(|word| CString::new(word.as_bytes()));
+    let words: Vec<CString> = std::iter::once(CString::new(INIT))
+        .chain(given)
+        .collect::<Result<_, _>>()?;
+    nix::unistd::execv(&words[0], &words).with_context(|| format!("starting {INIT}"))
+}
+
+/// The memory that the kernel counts, in MiB.
+pub fn memory() -> u64 {
+    nix::sys::sysinfo::sysinfo().map_or(0, |info| info.ram_total() >> 20)
+}
+
+/// Shows a message on all consoles.
+fn say(message: &str) {
+    let line = text::line(message);
+    let told = OpenOptions::new()
+        .write(true)
+        .open(KERNEL_LOG)
+        .and_then(|mut log| {
+            // The kernel cuts long lines.
+            words_of(&line, 200)
+                .iter()
+                .try_for_each(|part| log.write_all(format!("<0>cias: {part}\n").as_bytes()))
+        });
+    if told.is_err() {
+        eprintln!("cias: {line}");
+    }
+}
+
+/// Breaks a line between words, so that each part but one long word has at most `most` bytes.
+fn words_of(line: &str, most: usize) -> Vec<String> {
+    let mut parts = vec![String::new()];
+    for word in line.split(' ') {
+        match parts.last_mut() {
+            Some(part) if part.is_empty() => part.push_str(word),
+            Some(part) if part.len() + word.len() < most => {
+                part.push(' ');
+                part.push_str(word);
+            }
+            _ => parts.push(word.to_owned()),
+        }
+    }
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use super::*;
+
+    const AT: u64 = 4096;
+    const BYTES: u64 = AT + region::SIZE as u64 + 100;
+
+    /// What the kernel unpacked on a server.
+    fn arrived(site: usize) -> (tempfile::TempDir, Sysroot) {
+        let folder = tempfile::tempdir().unwrap();
+        let root = Sysroot::new(folder.path());
+        let about = About {
+            region: AT,
+            memory: 1600,
+        };
+        std::fs::write(root.path(ABOUT), serde_json::to_vec(&about).unwrap()).unwrap();
+        File::create(root.path(IMAGE))
+            .unwrap()
+            .set_len(BYTES)
+            .unwrap();
+        std::fs::write(root.path(SITE), vec![7; site]).unwrap();
+        std::fs::write(root.path(PROGRAM), "").unwrap();
+        (folder, root)
+    }
+
+    #[test]
+    fn the_site_comes_to_its_place_and_nothing_is_left_beside_the_image() {
+        let (folder, root) = arrived(region::SIZE);
+        prepare(&root, 1536).unwrap();
+        let mut image = Vec::new();
+        File::open(root.path(IMAGE))
+            .unwrap()
+            .read_to_end(&mut image)
+            .unwrap();
+        let (before, rest) = image.split_at(4096);
+        let (site, after) = rest.split_at(region::SIZE);
+        assert!(
+            before.iter().chain(after).all(|byte| *byte == 0) && site.iter().all(|byte| *byte == 7)
+        );
+        assert_eq!(
+            (
+                image.len() as u64,
+                std::fs::read_dir(folder.path()).unwrap().count()
+            ),
+            (BYTES, 1)
+        );
+    }
+
+    #[test]
+    fn a_server_that_lacks_something_is_told_what() {
+        for (site, memory, wanted) in [
+            (
+                region::SIZE,
+                1499,
+                "too small: this server has 1499 MiB of memory, and an installation over the network needs 1600 MiB",
+            ),
+            (0, 4000, "have not arrived whole: this server has 4000 MiB"),
+        ] {
+            let (_folder, root) = arrived(site);
+            let error = format!("{:#}", prepare(&root, memory).unwrap_err());
+            assert!(error.contains(wanted), "{error}");
+            assert!(root.has(SITE), "something was removed");
+        }
+    }
+
+    #[test]
+    fn a_long_message_is_broken_between_words() {
+        assert_eq!(words_of("ab cd efghijk l", 6), ["ab cd", "efghijk", "l"]);
+        assert_eq!(words_of("", 6), [""]);
+    }
+}

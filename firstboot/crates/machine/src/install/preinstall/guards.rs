@@ -1,0 +1,285 @@
+//! What stops the installation although the disk itself is fit: damage beyond it, or an installation on it.
+//! Pure.
+
+use anyhow::Result;
+
+use super::choose::Seen;
+use super::look::Look;
+use crate::facts::Facts;
+use crate::facts::disks::Disk;
+use crate::facts::signatures::{Kind, Signature};
+use cias_host::outcome::Class;
+
+/// The volume group that the vendor's installer creates; there can't be a second one of that name.
+const VENDORS_GROUP: &str = "pve";
+
+/// Applies all guards to the chosen disk, in their order. Returns the volume groups to stop before it is
+/// cleared; all of them lie on that disk alone.
+///
+/// `mapped` returns the UUID of a device mapper device, and `groups` what `vgs` prints for [`guard_groups`].
+pub fn guard_all(
+    disk: &Disk,
+    seen: &Seen,
+    build_id: &str,
+    mapped: impl Fn(&str) -> Option<String>,
+    groups: impl FnOnce() -> Result<String>,
+) -> Result<Vec<String>> {
+    guard(disk, seen.disks)?;
+    guard_holders(disk, mapped)?;
+    let groups = guard_groups(disk, &groups()?)?;
+    guard_installation(disk, seen.looks, build_id, seen.reinstall)?;
+    Ok(groups)
+}
+
+/// Refuses a server without a network port: nobody could ever reach what is installed on it.
+pub fn guard_ports(facts: &Facts) -> Result<()> {
+    facts
+        .need_port()
+        .map_err(|error| Class::Refused.error(format!("{error:#}; nothing was written")))
+}
+
+/// Refuses if clearing `disk` would damage something on another disk, or if the vendor's installer would fail
+/// later.
+pub fn guard(disk: &Disk, all: &[Disk]) -> Result<()> {
+    let here = disk.path.display();
+    if !disk.together.is_empty() {
+        let lie = if disk.holders.len() == 1 {
+            "lies"
+        } else {
+            "lie"
+        };
+        return Err(Class::Refused.error(format!(
+            "{here} is in use by {}, which {lie} on {}, too: nothing was stopped or written; take those out or stop it by \
+             hand, then start again",
+            disk.holders.join(", "),
+            disk.together.join(", ")
+        )));
+    }
+    for other in all.iter().filter(|other| other.name != disk.name) {
+        let there = other.path.display();
+        for (mine, theirs) in disk
+            .signatures()
+            .flat_map(|mine| other.signatures().map(move |it| (mine, it)))
+        {
+            if let Some(name) = shared(mine, theirs) {
+                return Err(Class::Refused.error(format!(
+                    "{here} carries {mine} of {name}, which has another member on {there}: nothing was written; \
+                     take {there} out or clear both by hand, then start again"
+                )));
+            }
+        }
+        if let Some(found) = other
+            .signatures()
+            .find(|found| found.kind == Kind::LvmPv && of_vendor(found))
+        {
+            return Err(Class::Refused.error(format!(
+                "{there} carries {found}, and the system's own volume group must have that name: nothing was \
+                 written; take {there} out or clear it by hand, then start again"
+            )));
+        }
+    }
+    missing_members(disk)
+}
+
+/// Refuses a disk with a part of a file system whose other disks are missing: they may lie in a drawer, and
+/// would be worth nothing without this one.
+fn missing_members(disk: &Disk) -> Result<()> {
+    let here = |id: &str| {
+        let same = |found: &&Signature| found.group.as_ref().is_some_and(|group| group.id == id);
+        disk.signatures().filter(same).count()
+    };
+    for found in disk.signatures() {
+        let Some((group, wanted)) = found
+            .group
+            .as_ref()
+            .and_then(|group| Some((group, group.of?)))
+        else {
+            continue;
+        };
+        let count = here(&group.id);
+        if wanted > count as u64 {
+            return Err(Class::Refused.error(format!(
+                "{} carries {found}, which lies on {wanted} disks or partitions, and only {count} of them is here: nothing \
+                 was written; clear it by hand if nobody needs it, then start again",
+                disk.path.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Can the installer stop this holder of a disk? Only arrays and LVM's volumes. `mapped` returns the UUID of a
+/// device mapper device, which begins with its kind.
+pub fn can_be_stopped(holder: &str, mapped: impl Fn(&str) -> Option<String>) -> bool {
+    let array = holder.strip_prefix("md");
+    array.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit() || c == '_'))
+        || mapped(holder).is_some_and(|uuid| uuid.starts_with("LVM-"))
+}
+
+/// Refuses a disk that is in use by something that can't be stopped.
+pub fn guard_holders(disk: &Disk, mapped: impl Fn(&str) -> Option<String>) -> Result<()> {
+    let Some(holder) = disk
+        .holders
+        .iter()
+        .find(|name| !can_be_stopped(name, &mapped))
+    else {
+        return Ok(());
+    };
+    Err(Class::Refused.error(format!(
+        "{} is in use by {holder}, which this installer can't stop (it is neither an array nor a volume of LVM): nothing was \
+         stopped or written; stop it by hand, then start again",
+        disk.path.display()
+    )))
+}
+
+fn of_vendor(found: &Signature) -> bool {
+    found
+        .group
+        .as_ref()
+        .is_some_and(|group| group.name == VENDORS_GROUP)
+}
+
+/// The group that both belong to, if it is the same. Pools and firmware arrays whose id is not read count as
+/// one.
+pub fn shared(mine: &Signature, theirs: &Signature) -> Option<String> {
+    if mine.kind != theirs.kind {
+        return None;
+    }
+    match (&mine.group, &theirs.group) {
+        (Some(a), Some(b)) if mine.kind == Kind::LvmPv && (a.id.is_empty() || b.id.is_empty()) => {
+            Some("a volume group that cannot be read".into())
+        }
+        (Some(a), Some(b)) if a.id == b.id => Some(if a.name.is_empty() {
+            a.id.clone()
+        } else {
+            a.name.clone()
+        }),
+        (None, None) if matches!(mine.kind, Kind::Zfs | Kind::FirmwareRaid | Kind::Bcache) => {
+            Some("a set".into())
+        }
+        _ => None,
+    }
+}
+
+/// Judges the output of `vgs -o vg_name,pv_name` (one `GROUP,DEVICE` in each line), which also lists groups
+/// on RAID, where no signature shows. Returns the groups on the disk, which must be stopped before it is
+/// cleared.
+///
+/// Refuses groups that lie on this disk and elsewhere, and one of the vendor's name elsewhere.
+pub fn guard_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
+    let held = disk.holders.iter().map(|name| format!("/dev/{name}"));
+    let own: Vec<String> = std::iter::once(disk.path.to_string_lossy().into_owned())
+        .chain(
+            disk.partitions
+                .iter()
+                .map(|part| part.path.to_string_lossy().into_owned()),
+        )
+        .chain(held)
+        .collect();
+    let unread = |what: &str| {
+        Class::Refused.error(format!(
+            "vgs {what}, so nobody knows on which disks the volume groups lie: nothing was written; run vgs by hand and \
+             mend what it says, then start again"
+        ))
+    };
+    let lines = vgs.lines().map(str::trim).filter(|line| !line.is_empty());
+    let rows: Vec<(&str, &str)> = lines
+        .map(|line| {
+            line.split_once(',')
+                .ok_or_else(|| unread(&format!("says {line:?}")))
+        })
+        .collect::<Result<_>>()?;
+    let hidden = grouped(disk).find(|group| !rows.iter().any(|(name, _)| name == group));
+    if let Some(group) = hidden {
+        return Err(unread(&format!(
+            "does not list the group {group:?}, which is on {}",
+            disk.path.display()
+        )));
+    }
+    let (here, elsewhere): (Vec<_>, Vec<_>) = rows
+        .into_iter()
+        .partition(|(_, device)| own.iter().any(|path| path == device));
+    for (group, device) in elsewhere {
+        let advice = "nothing was written; take its disks out or rename it by hand (vgrename), then start again";
+        if group == VENDORS_GROUP {
+            return Err(Class::Refused.error(format!(
+                "{device} belongs to a volume group {group:?}, and the system's own must have that name: {advice}"
+            )));
+        }
+        // A missing physical volume has no device; what is not there can't be damaged.
+        if device.starts_with('/') && here.iter().any(|(name, _)| *name == group) {
+            return Err(Class::Refused.error(format!(
+                "the volume group {group:?} lies on {} and on {device}: {advice}",
+                disk.path.display()
+            )));
+        }
+    }
+    let mut groups: Vec<String> = here.into_iter().map(|(name, _)| name.to_owned()).collect();
+    groups.dedup();
+    Ok(groups)
+}
+
+/// The volume groups that the disk's signatures name and that LVM must list. LVM ignores members of an array,
+/// and labels that an earlier use left in front of partitions.
+pub fn grouped(disk: &Disk) -> impl Iterator<Item = &str> {
+    let whole = disk.contents.signatures();
+    let parts = disk
+        .partitions
+        .iter()
+        .map(|part| part.contents.signatures());
+    let hides = |it: &Signature| it.kind == Kind::MdRaid || it.table.is_some();
+    let plain = std::iter::once(whole)
+        .chain(parts)
+        .filter(move |found| !found.iter().any(hides));
+    let groups = plain
+        .flatten()
+        .filter(|found| found.kind == Kind::LvmPv)
+        .filter_map(|found| found.group.as_ref());
+    groups
+        .map(|group| group.name.as_str())
+        .filter(|name| !name.is_empty())
+}
+
+/// Refuses, unless the kernel line has `cias.reinstall`, a disk that has or may have a finished installation
+/// of this product, and any disk if this very build was already installed on the server. `found` is what was
+/// found on each disk.
+pub fn guard_installation(
+    disk: &Disk,
+    found: &[(Disk, Look)],
+    build_id: &str,
+    reinstall: bool,
+) -> Result<()> {
+    let is_this = |look: &Look| {
+        look.installed
+            .iter()
+            .any(|it| it.build.as_deref() == Some(build_id))
+    };
+    let same = found.iter().find(|(_, look)| is_this(look));
+    let here = || {
+        found
+            .iter()
+            .find(|(carrier, _)| carrier.name == disk.name)?
+            .1
+            .describe()
+    };
+    let (carrier, what) = match (same, here()) {
+        (Some((carrier, _)), _) => (
+            carrier,
+            "the finished installation of this very build".to_owned(),
+        ),
+        (None, Some(what)) => (disk, what),
+        (None, None) => return Ok(()),
+    };
+    if reinstall {
+        return Ok(());
+    }
+    Err(Class::Refused.error(format!(
+        "{} carries {what}: nothing was written; take the medium out to start it, or type cias-reinstall at the prompt \
+         \"boot:\" (the kernel word cias.reinstall) to install {} all the same",
+        carrier.path.display(),
+        disk.path.display()
+    )))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,262 @@
+//! Is the medium what was built? A bad burn, a read error or a file changed by mistake is found before a disk
+//! is touched.
+//!
+//! The site's region, which is sealed with the site key, has the hash of the manifest. The manifest has
+//! checksums of all added files, and of the vendor's files that are started or installed. All of them are
+//! read, some hundred MiB: from a CD that takes a minute or two, which the installation saves again, as they
+//! stay in memory. The vendor's have a CRC-32, which takes seconds where a SHA-256 would take half a minute
+//! on a slow processor.
+//!
+//! This does not help against somebody who replaces the programs on a medium, since this program would not
+//! run then. Only a check from outside does: `cias-builder inspect --verify`.
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::io::{self, Read};
+
+use anyhow::Result;
+use flate2::Crc;
+use serde::Deserialize;
+use sha2::{Digest, Sha256};
+
+use cias_host::outcome::Class;
+use cias_host::system::Sysroot;
+use cias_site::region::Payload;
+
+/// Where the manifest lies on the medium, and so in the installer's root.
+const MANIFEST: &str = "/cias/manifest.json";
+/// Bytes that are read at once.
+const STEP: usize = 1 << 18;
+
+/// What is read of the manifest; it has more.
+#[derive(Deserialize)]
+struct Manifest {
+    files: Vec<Added>,
+    #[serde(default)]
+    installed: Vec<Installed>,
+    moved: Vec<Moved>,
+}
+
+/// A file that the build added.
+#[derive(Deserialize)]
+struct Added {
+    path: String,
+    bytes: u64,
+    /// The region has none: its own seal covers it.
+    sha256: Option<String>,
+}
+
+/// A file of the vendor's.
+#[derive(Deserialize)]
+struct Installed {
+    path: String,
+    bytes: u64,
+    crc32: String,
+}
+
+/// A file of the vendor's that was replaced by one of ours, such as an older package: the installer does not
+/// read it any more.
+#[derive(Deserialize)]
+struct Moved {
+    from: String,
+}
+
+/// Refuses a medium on which a file is not as `payload` says; returns how many were compared. `tell` is
+/// called for each percent.
+pub fn compare(root: &Sysroot, payload: &Payload, mut tell: impl FnMut(u64)) -> Result<usize> {
+    let manifest = manifest(root, payload)?;
+    let added = || {
+        manifest
+            .files
+            .iter()
+            .filter_map(|file| Some((file, file.sha256.as_ref()?)))
+    };
+    let total = added()
+        .map(|(file, _)| file.bytes)
+        .chain(manifest.installed.iter().map(|file| file.bytes))
+        .sum::<u64>();
+    let mut done = 0;
+    let mut told = 0;
+    let mut count = |bytes: &[u8]| {
+        done += bytes.len() as u64;
+        let percent = done * 100 / total.max(1);
+        if percent > told {
+            told = percent;
+            tell(percent);
+        }
+    };
+    for (file, wanted) in added() {
+        let mut hasher = Sha256::new();
+        read(root, &file.path, |bytes| {
+            hasher.update(bytes);
+            count(bytes);
+        })?;
+        same(&file.path, wanted, &format!("{:x}", hasher.finalize()))?;
+    }
+    for file in &manifest.installed {
+        let mut crc = Crc::new();
+        read(root, &file.path, |bytes| {
+            crc.update(bytes);
+            count(bytes);
+        })?;
+        same(&file.path, &file.crc32, &format!("{:08x}", crc.sum()))?;
+    }
+    Ok(added().count() + manifest.installed.len())
+}
+
+fn manifest(root: &Sysroot, payload: &Payload) -> Result<Manifest> {
+    let mut bytes = Vec::new();
+    read(root, MANIFEST, |more| bytes.extend(more))?;
+    same(
+        MANIFEST,
+        &payload.manifest_sha256,
+        &format!("{:x}", Sha256::digest(&bytes)),
+    )?;
+    let mut manifest: Manifest =
+        serde_json::from_slice(&bytes).map_err(|_| refusal(MANIFEST, "is of another version"))?;
+    let moved: HashSet<String> = manifest.moved.drain(..).map(|moved| moved.from).collect();
+    manifest
+        .installed
+        .retain(|file| !moved.contains(&file.path));
+    Ok(manifest)
+}
+
+/// Shows all bytes of a file to `see`.
+fn read(root: &Sysroot, path: &str, mut see: impl FnMut(&[u8])) -> Result<()> {
+    let mut read = || -> io::Result<()> {
+        let mut file = File::open(root.path(path))?;
+        let mut buffer = vec![0; STEP];
+        loop {
+            match file.read(&mut buffer)? {
+                0 => return Ok(()),
+                count => see(&buffer[..count]),
+            }
+        }
+    };
+    read().map_err(|error| refusal(path, &format!("can't be read ({error})")))
+}
+
+fn same(path: &str, wanted: &str, found: &str) -> Result<()> {
+    if found == wanted {
+        Ok(())
+    } else {
+        Err(refusal(path, "is not what was built"))
+    }
+}
+
+fn refusal(path: &str, what: &str) -> anyhow::Error {
+    Class::Refused.error(format!(
+        "{path} on the medium {what}: no disk was touched; write the medium again, and if that does not help build the ISO \
+         again"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// A medium with one file of ours and one package of the vendor's, and what its region says.
+    fn medium() -> (tempfile::TempDir, Sysroot, Payload) {
+        let folder = tempfile::tempdir().unwrap();
+        let root = Sysroot::new(folder.path());
+        for (path, bytes) in [
+            ("/cias/cias-firstboot", "abc"),
+            ("/proxmox/packages/a.deb", "123456789"),
+        ] {
+            fs::create_dir_all(root.path(path).parent().unwrap()).unwrap();
+            fs::write(root.path(path), bytes).unwrap();
+        }
+        let payload = with_manifest(&root, &manifest());
+        (folder, root, payload)
+    }
+
+    fn manifest() -> Value {
+        json!({
+            "files": [
+                {"path": "/cias/cias-firstboot", "bytes": 3, "mode": "0755",
+                 "sha256": "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"},
+                {"path": "/cias/site.bin", "bytes": 9, "mode": "0600"},
+            ],
+            "installed": [{"path": "/proxmox/packages/a.deb", "bytes": 9, "crc32": "cbf43926"}],
+            "moved": [{"from": "/usr/bin/xinit", "to": "/usr/bin/xinit.vendor"}],
+        })
+    }
+
+    /// Puts a manifest on the medium; returns what the region says then.
+    fn with_manifest(root: &Sysroot, manifest: &Value) -> Payload {
+        let manifest = manifest.to_string();
+        fs::write(root.path(MANIFEST), &manifest).unwrap();
+        Payload {
+            build_id: "0123456789abcdef".into(),
+            manifest_sha256: format!("{:x}", Sha256::digest(manifest)),
+            site_toml: String::new(),
+        }
+    }
+
+    #[test]
+    fn a_medium_as_it_was_built_passes_and_tells_how_far_it_is() {
+        let (_folder, root, payload) = medium();
+        let mut told = Vec::new();
+        assert_eq!(
+            compare(&root, &payload, |percent| told.push(percent)).unwrap(),
+            2
+        );
+        assert_eq!(told, [25, 100]);
+    }
+
+    #[test]
+    fn a_changed_or_missing_file_is_refused_and_named() {
+        for path in [MANIFEST, "/cias/cias-firstboot", "/proxmox/packages/a.deb"] {
+            let (_folder, root, payload) = medium();
+            let mut bytes = fs::read(root.path(path)).unwrap();
+            bytes[1] ^= 1;
+            fs::write(root.path(path), bytes).unwrap();
+            let changed = compare(&root, &payload, |_| ()).unwrap_err();
+            fs::remove_file(root.path(path)).unwrap();
+            let missing = compare(&root, &payload, |_| ()).unwrap_err();
+            for (error, what) in [
+                (changed, "is not what was built"),
+                (missing, "can't be read"),
+            ] {
+                assert_eq!(Class::of(&error), Class::Refused);
+                let text = error.to_string();
+                assert!(
+                    text.starts_with(&format!("{path} on the medium {what}")),
+                    "{text}"
+                );
+                assert!(text.contains("write the medium again"), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_package_that_gave_way_to_a_newer_one_is_not_looked_for() {
+        let (_folder, root, _) = medium();
+        let old = json!({"path": "/proxmox/packages/old.deb", "bytes": 9, "crc32": "cbf43926"});
+        let mut manifest = manifest();
+        manifest["installed"].as_array_mut().unwrap().push(old);
+        let aside =
+            json!({"from": "/proxmox/packages/old.deb", "to": "/proxmox/packages/old.deb.vendor"});
+        manifest["moved"].as_array_mut().unwrap().push(aside);
+        let payload = with_manifest(&root, &manifest);
+        let mut told = Vec::new();
+        assert_eq!(
+            compare(&root, &payload, |percent| told.push(percent)).unwrap(),
+            2
+        );
+        assert_eq!(told, [25, 100]);
+    }
+
+    #[test]
+    fn a_manifest_without_files_of_the_vendors_is_enough() {
+        let (_folder, root, _) = medium();
+        let mut manifest = manifest();
+        manifest.as_object_mut().unwrap().remove("installed");
+        let payload = with_manifest(&root, &manifest);
+        assert_eq!(compare(&root, &payload, |_| ()).unwrap(), 1);
+    }
+}

@@ -1,0 +1,176 @@
+//! The unattended installation: choose and clear the disk, run the vendor's installer headless, and wait for
+//! a person if that fails.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the vendor's installer is watched while it runs, with failpoints of its own"
+)]
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, ExitStatus, Stdio};
+
+use anyhow::{Context, Result};
+
+use super::kernel_line;
+use super::preinstall::turn::Turn;
+use super::preinstall::{self, Options, WORK, medium};
+use crate::facts::disks::Source;
+use crate::facts::{Facts, ports};
+use cias_host::console::Console;
+use cias_host::log::Log;
+use cias_host::outcome::Class;
+use cias_host::runner::Host;
+use cias_host::system::{Sysroot, System};
+use cias_host::{failpoint, files, text};
+use cias_site::region;
+
+/// The vendor's installer.
+const INSTALLER: &str = "/usr/bin/proxinstall";
+
+/// Where our `Gtk3` module is, which answers the vendor's installer.
+const FRONT_END: &str = "/cias/perl";
+
+/// Decides, and unless it is a dry run clears the disk and writes the answers. The returned lock keeps other
+/// processes off the disks.
+pub fn preinstall(options: &Options) -> Result<Option<Turn>> {
+    let root = Sysroot::default();
+    files::make_folder(Path::new(WORK), 0o700)?;
+    let log = Log::to_file(&Path::new(WORK).join("preinstall.log"))?;
+    let host = Host::new(|line| log.note(line));
+    let system = System {
+        root: root.clone(),
+        runner: &host,
+        log: &log,
+    };
+    let source = Source::machine(&host).below(&root);
+    let (payload, site) = preinstall::payload(&options.region)?;
+    let facts = Facts::gather(&root, &host).under(&site.network.ports);
+    log.say(&format!("network ports: {}", ports::sentence(&facts.nics)));
+    let decision = preinstall::decide(&system, &source, &facts.who(), options)?;
+    if options.dry_run {
+        print!("{}", text::lines(&preinstall::show(&decision)));
+    }
+    // Checked before the medium, which takes minutes to read.
+    preinstall::guards::guard_ports(&facts)?;
+    if options.dry_run {
+        return Ok(None);
+    }
+    let mut console = open_console(&root);
+    // A region from another path says nothing about this medium.
+    if options.region == Path::new(region::PATH) {
+        let tell =
+            |percent| console.progress("cias: comparing the medium with what was built", percent);
+        let count = medium::compare(&root, &payload, tell)?;
+        log.say(&format!("medium: {count} files are as they were built"));
+    }
+    preinstall::apply(&system, &source, &facts, &mut console, &decision, options).map(Some)
+}
+
+/// The whole installation. It returns only when all is installed, or when a person has read why it is not.
+pub fn install() -> Result<()> {
+    let mut console = open_console(&Sysroot::default());
+    console.say("\ncias: unattended installation");
+    let options = Options::default();
+    let result = preinstall(&options).and_then(|turn| {
+        let (_, site) = preinstall::payload(&options.region)?;
+        let host = Host::new(|_| ());
+        kernel_line::extend(&host, &site.install)?;
+        let result = run_installer(&console, Path::new(INSTALLER), &options.answers);
+        if let Err(error) = kernel_line::give_back(&host) {
+            console.say(&format!("cias: {error:#}"));
+        }
+        drop(turn);
+        result
+    });
+    if let Err(error) = &result {
+        console.say(&stopped(error));
+        console.offer_shell()?;
+    }
+    result
+}
+
+/// The last message on the screen. The error itself says what to mend.
+fn stopped(error: &anyhow::Error) -> String {
+    let again = match Class::of(error) {
+        Class::Refused => "Mend what it says.",
+        Class::Interrupted => "Restart the server to begin anew.",
+        _ => "Read the logs, then restart the server to begin anew.",
+    };
+    format!(
+        "\n*** The installation stopped: {error:#}\n*** {again}\n*** Logs: {WORK}/preinstall.log, /tmp/install.log. This server does not reboot by itself."
+    )
+}
+
+fn open_console(root: &Sysroot) -> Console {
+    Console::open(
+        Path::new("/dev"),
+        &root.text("/proc/cmdline").unwrap_or_default(),
+    )
+}
+
+/// Runs the vendor's installer `program`, shows the front end's lines as they come, and removes the answers
+/// however that ends. It is the one long command that a person watches, so it does not go through the runner,
+/// which shows nothing until the end.
+pub fn run_installer(console: &Console, program: &Path, answers: &Path) -> Result<()> {
+    let outcome = watch_installer(console, program, answers);
+    // The password in them was for the installer's page only, but must not stay around.
+    let removed = files::remove(answers);
+    let (status, last) = outcome?;
+    removed?;
+    if status.success() {
+        return Ok(());
+    }
+    let reason = last
+        .strip_prefix("cias: installation failed: ")
+        .unwrap_or("the vendor's installer ended without a reason");
+    Err(Class::Failed.error(format!("{reason} ({status})")))
+}
+
+/// How the installer ended, and the front end's last line.
+fn watch_installer(
+    console: &Console,
+    program: &Path,
+    answers: &Path,
+) -> Result<(ExitStatus, String)> {
+    failpoint::hit("command proxinstall before");
+    let mut child = Command::new(program)
+        .env("PERL5LIB", FRONT_END)
+        .env("CIAS_ANSWERS", answers)
+        .env("G_SLICE", "always-malloc")
+        .env("HOME", "/")
+        .stdin(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .with_context(|| format!("starting {}", program.display()))?;
+    let mut last = String::new();
+    if let Some(lines) = child.stderr.take() {
+        // A read error ends the loop like the end of the output: the exit code tells how the installer ended.
+        for line in BufReader::new(lines)
+            .split(b'\n')
+            .map_while(std::io::Result::ok)
+        {
+            let line = String::from_utf8_lossy(&line).into_owned();
+            if line.starts_with("cias: ") {
+                console.say(&line);
+                last = line;
+            }
+        }
+    }
+    let status = child.wait().context("waiting for the installer")?;
+    failpoint::hit("command proxinstall after");
+    Ok((status, last))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_medium_that_is_refused_is_not_mended_by_another_disk() {
+        let text = stopped(&Class::Refused.error("/cias/x on the medium is not what was built"));
+        assert!(
+            text.contains("not what was built\n*** Mend what it says.\n"),
+            "{text}"
+        );
+    }
+}

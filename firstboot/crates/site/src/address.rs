@@ -1,0 +1,293 @@
+//! Which entry of the site is a server's, and which address and names it gets (docs/facts.md 12).
+
+use std::net::Ipv4Addr;
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+
+use super::{Machine, Site};
+use cias_host::outcome::Class;
+
+/// What firmware writes where nobody filled in a serial number, as lower-case letters and digits. Many
+/// machines share these, so they identify none.
+const PLACEHOLDERS: [&str; 18] = [
+    "none",
+    "null",
+    "na",
+    "oem",
+    "empty",
+    "default",
+    "unknown",
+    "invalid",
+    "undefined",
+    "notset",
+    "notspecified",
+    "notapplicable",
+    "notavailable",
+    "noserial",
+    "sernum0",
+    "mb1234567890",
+    "0123456789abcdef",
+    "123456789abcdef",
+];
+
+/// Parts of sentences that stand for a value, as in "To Be Filled By O.E.M." and "Chassis Serial Number".
+const SENTENCES: [&str; 3] = ["filledby", "serialnum", "defaultstring"];
+
+/// From this length on, a single repeated character is a placeholder.
+const REPEATED: usize = 4;
+/// From this length on, digits in their order are one too.
+const COUNTED: usize = 6;
+
+/// Is this what firmware writes where nobody filled in a value?
+pub fn is_placeholder(text: &str) -> bool {
+    let text: String = text
+        .to_lowercase()
+        .chars()
+        .filter(|c| c.is_alphanumeric())
+        .collect();
+    let length = text.chars().count();
+    let repeats = length >= REPEATED && text.chars().all(|c| text.starts_with(c));
+    // Such digits begin with 0 or 1, and 0 follows 9.
+    let counts =
+        length >= COUNTED && text.starts_with(['0', '1']) && "0123456789".repeat(8).contains(&text);
+    text.is_empty()
+        || text == "0"
+        || repeats
+        || counts
+        || PLACEHOLDERS.contains(&text.as_str())
+        || SENTENCES.iter().any(|part| text.contains(part))
+}
+
+/// What identifies a server before it has a name: its NICs' permanent MAC addresses and its serial number.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HardwareId {
+    /// In lower case.
+    pub macs: Vec<String>,
+    /// As the firmware reports it.
+    pub serial: Option<String>,
+}
+
+impl HardwareId {
+    /// Has the server this serial number? One that many servers share never matches.
+    fn has_serial(&self, serial: Option<&String>) -> bool {
+        serial.is_some_and(|serial| self.serial.as_ref() == Some(serial) && !is_placeholder(serial))
+    }
+}
+
+/// Who a node is: address and names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeAddress {
+    /// In the LAN.
+    pub address: Ipv4Addr,
+    /// Host name, without the domain.
+    pub name: String,
+    /// Host name with the domain.
+    pub fqdn: String,
+}
+
+impl Site {
+    /// The entry of `[[nodes.machine]]` that matches, if any. Two matches are bad input.
+    pub fn machine(&self, who: &HardwareId) -> Result<Option<&Machine>> {
+        let matches = |machine: &&Machine| {
+            machine
+                .mac
+                .as_ref()
+                .is_some_and(|mac| who.macs.contains(mac))
+                || who.has_serial(machine.serial.as_ref())
+        };
+        let mut found = self.nodes.machine.iter().filter(matches);
+        let first = found.next();
+        if let (Some(a), Some(b)) = (first, found.next()) {
+            let name = |machine: &Machine| {
+                machine
+                    .mac
+                    .clone()
+                    .or_else(|| machine.serial.clone())
+                    .unwrap_or_default()
+            };
+            return Err(Class::BadInput.error(format!(
+                "site.toml: nodes.machine: found two entries for this server ({} and {}), wanted one: remove the other",
+                name(a),
+                name(b)
+            )));
+        }
+        Ok(first)
+    }
+
+    /// Is this server the one that `role.founder` pins?
+    pub fn is_founder(&self, who: &HardwareId) -> bool {
+        self.role
+            .founder_mac
+            .as_ref()
+            .is_some_and(|mac| who.macs.contains(mac))
+            || who.has_serial(self.role.founder_serial.as_ref())
+    }
+
+    /// Every serial number by which a server is meant, with the path of its key.
+    pub(super) fn serials(&self) -> impl Iterator<Item = (String, &str)> {
+        let entries = self.nodes.machine.iter().enumerate();
+        let entries =
+            entries.map(|(at, entry)| (format!("nodes.machine[{at}].serial"), &entry.serial));
+        std::iter::once(("role.founder.serial".to_owned(), &self.role.founder_serial))
+            .chain(entries)
+            .filter_map(|(path, serial)| Some((path, serial.as_deref()?)))
+    }
+
+    /// Address and names of the founder, which keeps them for good.
+    pub fn founder_place(&self, machine: Option<&Machine>) -> NodeAddress {
+        let octets = self.network.founder.octets();
+        let position = machine
+            .and_then(|machine| machine.position)
+            .unwrap_or((octets[2], octets[3]));
+        self.place(
+            machine,
+            position,
+            machine
+                .and_then(|machine| machine.address)
+                .unwrap_or(self.network.founder),
+        )
+    }
+
+    /// Address and names that an entry of `[[nodes.machine]]` fixes; nothing, if it leaves them to the pool.
+    pub fn entry_place(&self, machine: &Machine) -> Option<NodeAddress> {
+        let [_, _, row, pos] = machine
+            .address
+            .map(|address| address.octets())
+            .unwrap_or_default();
+        let beside = machine
+            .address
+            .filter(|address| *address == self.address_of((row, pos)));
+        let position = machine.position.or(beside.map(|_| (row, pos)))?;
+        Some(self.place(
+            Some(machine),
+            position,
+            machine.address.unwrap_or(self.address_of(position)),
+        ))
+    }
+
+    /// Address and names that the pool has for a row and position, on the server of this entry.
+    pub fn pool_place(&self, machine: Option<&Machine>, position: (u8, u8)) -> NodeAddress {
+        self.place(machine, position, self.address_of(position))
+    }
+
+    /// The address that belongs to a row and position.
+    pub fn address_of(&self, (row, pos): (u8, u8)) -> Ipv4Addr {
+        let [a, b, _, _] = self.network.founder.octets();
+        Ipv4Addr::new(a, b, row, pos)
+    }
+
+    /// Is `address` one that the pool hands out?
+    pub fn in_pool(&self, address: Ipv4Addr) -> bool {
+        let [_, _, row, pos] = address.octets();
+        let inside = |range: (u8, u8), number: u8| (range.0..=range.1).contains(&number);
+        address == self.address_of((row, pos))
+            && inside(self.nodes.rows, row)
+            && inside(self.nodes.positions, pos)
+    }
+
+    /// Names of the node at a position, with an address that is given.
+    pub(super) fn place(
+        &self,
+        machine: Option<&Machine>,
+        (row, pos): (u8, u8),
+        address: Ipv4Addr,
+    ) -> NodeAddress {
+        let rack = machine
+            .and_then(|machine| machine.rack.as_deref())
+            .unwrap_or(&self.site.rack);
+        let name = self.nodes.name_pattern.replace("{rack}", rack);
+        let name = name
+            .replace("{row}", &row.to_string())
+            .replace("{pos}", &pos.to_string());
+        NodeAddress {
+            address,
+            fqdn: format!("{name}.{}", self.site.domain),
+            name,
+        }
+    }
+}
+
+/// The port of Proxmox VE's web console (docs/facts.md 16).
+const PORT: u16 = 8006;
+
+/// The web console of the node with this address.
+pub fn web_page(address: Ipv4Addr) -> String {
+    format!("https://{address}:{PORT}/")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::from_text;
+    use crate::testing::example;
+
+    #[test]
+    fn what_many_machines_have_is_no_value_and_a_real_one_is() {
+        for (text, wanted) in [
+            ("", true),
+            (" ", true),
+            ("............", true),
+            ("-", true),
+            ("0", true),
+            ("00000000", true),
+            ("XXXXXXXXXX", true),
+            ("0123456789", true),
+            ("1234567890", true),
+            ("123456789", true),
+            ("01234567890123456789", true),
+            ("0123456789ABCDEF", true),
+            ("MB-1234567890", true),
+            ("System Serial Number", true),
+            ("SystemSerialNumb", true),
+            ("Chassis Serial Number", true),
+            ("To be filled by O.E.M.", true),
+            ("Default string", true),
+            ("Not Specified", true),
+            ("N/A", true),
+            ("None", true),
+            ("CZ3104ABCD", false),
+            ("C91S000", false),
+            ("S", false),
+            ("111", false),
+            ("LAB-0001", false),
+            ("2345678", false),
+            ("VMware-56 4d 12", false),
+        ] {
+            assert_eq!(is_placeholder(text), wanted, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_serial_number_that_many_have_is_refused_and_on_a_node_that_has_it_already_it_is_nobodys() {
+        let text = example()
+            + "[role]\nfounder = { serial = \"0123456789\" }\n[[nodes.machine]]\nserial = \"............\"\nrack = \"b\"\n";
+        let findings = from_text(&text).unwrap_err();
+        let keys: Vec<_> = findings
+            .iter()
+            .map(|finding| finding.key.as_str())
+            .collect();
+        assert_eq!(keys, ["role.founder.serial", "nodes.machine.serial"]);
+        assert!(
+            findings
+                .iter()
+                .all(|finding| finding.wanted.contains("MAC address")),
+            "{findings:?}"
+        );
+
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("site.toml");
+        cias_host::files::write(&path, text, 0o600).unwrap();
+        let site = crate::load_of_node(&path).unwrap().site;
+        for serial in ["0123456789", "............"] {
+            let who = HardwareId {
+                macs: Vec::new(),
+                serial: Some(serial.into()),
+            };
+            assert!(
+                !site.is_founder(&who) && site.machine(&who).unwrap().is_none(),
+                "{serial}"
+            );
+        }
+    }
+}

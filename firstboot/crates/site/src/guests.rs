@@ -1,0 +1,149 @@
+//! `[guests]`: what happens to the virtual machines of an unreachable node, and when.
+
+use std::time::Duration;
+
+use serde::{Serialize, Serializer};
+
+use super::Site;
+use super::reader::Section;
+use super::values::word;
+
+/// The shortest time after which an unreachable node is sure to have stopped its guests, even if its election
+/// daemon hangs and its watchdog must reset it.
+pub const MIN_TAKEOVER_SECONDS: u16 = 41;
+
+const DEFAULT_TAKEOVER_SECONDS: u16 = 45;
+
+/// The number of the gateway VM, in a site that has one.
+const GATEWAY_VM: u32 = 100;
+
+/// `[guests]`
+#[derive(Clone, Debug, Serialize)]
+pub struct Guests {
+    /// `restart` or `leave`.
+    pub takeover: String,
+    /// After how many seconds the guests on shared storage start elsewhere.
+    pub takeover_seconds: u16,
+    /// When the guests with a local disk are restored from a backup.
+    pub restore_minutes: RestoreTime,
+    /// The watchdog that resets a hung node: `softdog` or `hardware`.
+    pub watchdog: String,
+}
+
+/// When a guest with a local disk on an unreachable node is restored without a person.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoreTime {
+    /// After `watch.minutes`, when the node watcher is about to remove the node.
+    Auto,
+    /// After so many minutes.
+    Minutes(u16),
+    /// Only by `cias dead` or `cias remove`.
+    Never,
+}
+
+impl Serialize for RestoreTime {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Auto => serializer.serialize_str("auto"),
+            Self::Minutes(minutes) => serializer.serialize_u16(*minutes),
+            Self::Never => serializer.serialize_str("never"),
+        }
+    }
+}
+
+impl Guests {
+    /// Are the guests of an unreachable node frozen there, and started elsewhere?
+    pub fn restart(&self) -> bool {
+        self.takeover == "restart"
+    }
+
+    /// How long a node must be unreachable before the Master takes any of its guests.
+    pub fn takeover_delay(&self) -> Duration {
+        Duration::from_secs(self.takeover_seconds.into())
+    }
+
+    /// Does the site ask for the server's hardware watchdog instead of the kernel's softdog?
+    pub fn wants_hardware_watchdog(&self) -> bool {
+        self.watchdog == "hardware"
+    }
+}
+
+impl Site {
+    /// The number of the gateway VM. In a site without a gateway, VM 100 is an ordinary guest.
+    pub fn gateway_vm(&self) -> Option<u32> {
+        self.gateway.as_ref().map(|_| GATEWAY_VM)
+    }
+
+    /// How long a node must be unreachable before its guests with a local disk are restored without a person;
+    /// `None` if they never are.
+    pub fn local_restore_delay(&self) -> Option<Duration> {
+        if !self.guests.restart() {
+            return None;
+        }
+
+        let minutes = match self.guests.restore_minutes {
+            RestoreTime::Auto if self.watch.minutes > 0 => self.watch.minutes,
+            RestoreTime::Minutes(minutes) => minutes,
+            RestoreTime::Auto | RestoreTime::Never => return None,
+        };
+        Some(Duration::from_mins(minutes.into()))
+    }
+}
+
+pub(super) fn read(section: &Section) -> Guests {
+    let takeover = section.text("takeover", word(&["restart", "leave"]));
+    let seconds = section.number("takeover_seconds", MIN_TAKEOVER_SECONDS.into()..=3600);
+
+    let minutes = section.words_or_number("restore_minutes", &["auto", "never"], 0..=43_200);
+    let restore_minutes = match minutes.and_then(|minutes| u16::try_from(minutes).ok()) {
+        Some(minutes) => RestoreTime::Minutes(minutes),
+        None if section.is_word("restore_minutes", "never") => RestoreTime::Never,
+        None => RestoreTime::Auto,
+    };
+
+    let watchdog = section.text("watchdog", word(&["softdog", "hardware"]));
+    section.finish();
+
+    Guests {
+        takeover: takeover.unwrap_or_else(|| "restart".to_owned()),
+        takeover_seconds: seconds
+            .and_then(|seconds| seconds.try_into().ok())
+            .unwrap_or(DEFAULT_TAKEOVER_SECONDS),
+        restore_minutes,
+        watchdog: watchdog.unwrap_or_else(|| "softdog".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{example_site, example_with};
+
+    #[test]
+    fn local_guests_are_restored_after_the_watchers_time_unless_the_site_says_otherwise() {
+        for (keys, wanted) in [
+            ("", Some(30)),
+            ("[watch]\nminutes = 90\n", Some(90)),
+            ("[watch]\nminutes = 0\n", None),
+            (
+                "[watch]\nminutes = 0\n[guests]\nrestore_minutes = 0\n",
+                Some(0),
+            ),
+            ("[guests]\nrestore_minutes = \"never\"\n", None),
+            (
+                "[guests]\nrestore_minutes = 5\ntakeover = \"leave\"\n",
+                None,
+            ),
+        ] {
+            let delay = example_with(keys).local_restore_delay();
+            assert_eq!(delay.map(|delay| delay.as_secs() / 60), wanted, "{keys}");
+        }
+    }
+
+    #[test]
+    fn vm_100_is_the_gateway_only_in_a_site_that_has_one() {
+        let gateway = "[gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n\
+            netmask = \"255.255.255.0\"\ngateway = \"192.168.56.1\"\n";
+        assert_eq!(example_site().gateway_vm(), None);
+        assert_eq!(example_with(gateway).gateway_vm(), Some(100));
+    }
+}

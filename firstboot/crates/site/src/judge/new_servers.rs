@@ -1,0 +1,154 @@
+//! Checks for a site with which servers are still to become nodes. A running node skips them, so that it goes
+//! on with the site file that it has.
+
+use super::super::findings::Findings;
+use super::super::shown::Show;
+use super::super::{DiskFilter, Site, keys, values};
+
+/// What a site file is read for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// A node that runs goes on with it.
+    Running,
+    /// A server on which Proxmox VE is installed becomes a node.
+    Setup,
+    /// Servers are installed.
+    Installation,
+}
+
+/// Notes what the installer, or a node after it, could not use.
+pub fn judge_for(purpose: Purpose, site: &Site, findings: &Findings) {
+    if purpose == Purpose::Running {
+        return;
+    }
+    want_join_key(site, findings);
+    let note = |path: &str, found: &str, judged: Result<&str, String>| {
+        if let Err(wanted) = judged {
+            findings.note(path, Show::Value.text(found), wanted);
+        }
+    };
+    // A serial number that many servers share identifies none of them.
+    for (path, serial) in site.serials() {
+        note(&path, serial, values::own_serial(serial));
+    }
+    for (path, disk) in disks(site).filter(|_| purpose == Purpose::Installation) {
+        if let Some(name) = &disk.path {
+            note(&format!("{path}.path"), name, values::installable(name));
+        }
+        if let Some(serial) = &disk.serial {
+            note(
+                &format!("{path}.serial"),
+                serial,
+                values::whole_serial(serial),
+            );
+        }
+    }
+    for key in &site.site.ssh_keys {
+        if let Err(wanted) = keys::alone(key) {
+            findings.note("site.ssh_keys", Show::KeyKind.text(key), wanted);
+        }
+    }
+}
+
+/// An image without the join key would make servers that cannot join.
+fn want_join_key(site: &Site, findings: &Findings) {
+    if site.secrets.join_key == keys::FORGOTTEN {
+        findings.note(
+            "site.secrets.join_key",
+            "what a node has in its place once it has joined",
+            "the key: take the site file that the image was built from",
+        );
+    }
+}
+
+/// All filters for system disks, with the paths of their tables.
+fn disks(site: &Site) -> impl Iterator<Item = (String, &DiskFilter)> {
+    let machines = site.nodes.machine.iter().enumerate();
+    let machines = machines.filter_map(|(at, machine)| {
+        Some((
+            format!("nodes.machine[{at}].install.disk"),
+            machine.disk.as_ref()?,
+        ))
+    });
+    std::iter::once(("install.disk".to_owned(), &site.install.disk)).chain(machines)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{example, example_site};
+    use crate::{examine, examine_for_setup, from_text, load_of_node};
+
+    #[test]
+    fn a_running_node_goes_on_with_what_no_new_server_could_use() {
+        let key = example_site().secrets.join_key_public;
+        let text = example().replace(
+            "[site.secrets]",
+            &format!("ssh_keys = [\"{key} anna {key} bob\"]\n[site.secrets]"),
+        ) + "disk.path = \"/dev/sda1\"\n[[nodes.machine]]\nserial = \"S1\"\ninstall.disk.serial = \"S3Z1*\"\n";
+        let findings = from_text(&text).unwrap_err();
+        let keys: Vec<_> = findings
+            .iter()
+            .map(|finding| finding.key.as_str())
+            .collect();
+        assert_eq!(
+            keys,
+            [
+                "site.ssh_keys",
+                "install.disk.path",
+                "nodes.machine.install.disk.serial"
+            ]
+        );
+
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("site.toml");
+        cias_host::files::write(&path, &text, 0o600).unwrap();
+        assert_eq!(
+            load_of_node(&path)
+                .unwrap()
+                .site
+                .install
+                .disk
+                .path
+                .as_deref(),
+            Some("/dev/sda1")
+        );
+    }
+
+    #[test]
+    fn where_nothing_is_installed_no_disk_is_judged() {
+        let whole = example() + "disk.path = \"/dev/sda1\"\n";
+        let (head, rest) = whole.split_once("root_password_hash").unwrap();
+        let (secrets, tail) = rest.split_once("[install]").unwrap();
+        let parted = format!("{head}secrets_file = \"secrets.toml\"\n[install]{tail}");
+        let folder = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            let path = folder.path().join(name);
+            cias_host::files::write(&path, text, 0o600).unwrap();
+            path
+        };
+        write(
+            "secrets.toml",
+            &format!("[site]\nroot_password_hash{secrets}"),
+        );
+        for text in [&whole, &parted] {
+            let path = write("site.toml", text);
+            assert_eq!(
+                examine(&path).unwrap().unwrap_err()[0].key,
+                "install.disk.path"
+            );
+            examine_for_setup(&path, str::to_owned).unwrap().unwrap();
+            let path = write(
+                "site.toml",
+                &format!("{text}[[nodes.machine]]\nserial = \"Default string\"\n"),
+            );
+            let findings = examine_for_setup(&path, str::to_owned)
+                .unwrap()
+                .unwrap_err();
+            assert_eq!(
+                (findings.len(), findings[0].key.as_str()),
+                (1, "nodes.machine.serial"),
+                "{findings:?}"
+            );
+        }
+    }
+}

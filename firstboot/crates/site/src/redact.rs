@@ -1,0 +1,162 @@
+//! Removes the secrets from the text of a site file. Everything else stays as it was written.
+
+use std::ops::Range;
+
+use anyhow::{Result, anyhow};
+use toml_edit::{DocumentMut, TableLike};
+
+/// The text that replaces a secret.
+pub const REDACTED: &str = "[redacted]";
+
+/// The keys of a site file whose values are secrets.
+pub const SECRET_KEYS: [&str; 10] = [
+    "key",
+    "disk_key",
+    "join_key",
+    "enrol_host_key",
+    "vrrp_password",
+    "relay_password",
+    "gateway_password_hash",
+    "root_password_hash",
+    "webhook",
+    "url",
+];
+
+pub const PEM_BEGIN: &[u8] = b"-----BEGIN ";
+
+/// No key has more lines. After this many, a block without an end counts as ended.
+pub const MAX_PEM_LINES: usize = 512;
+
+pub fn is_secret_key(key: &str) -> bool {
+    SECRET_KEYS.contains(&key)
+}
+
+/// Whether `word` is long enough to be part of a secret key. Public SSH keys begin with `AAAA`.
+pub fn looks_like_key_material(word: &str) -> bool {
+    word.len() >= 32 && !word.starts_with("AAAA")
+}
+
+/// The text of a site file without its secrets, including those in comments.
+pub fn without_secrets(text: &str) -> Result<String> {
+    // The full error would quote a line, which may hold a secret.
+    let mut document: DocumentMut = text
+        .parse()
+        .map_err(|error: toml_edit::TomlError| anyhow!("{}", error.message()))?;
+    redact_values(document.as_table_mut());
+
+    // Any remaining secrets are in comments.
+    let mut pem = PemScanner::default();
+    Ok(document
+        .to_string()
+        .split_inclusive('\n')
+        .map(|line| redact_line(line, &mut pem))
+        .collect())
+}
+
+fn redact_values(table: &mut dyn TableLike) {
+    for (key, item) in table.iter_mut() {
+        if is_secret_key(&key)
+            && let Some(value) = item.as_value_mut()
+        {
+            let decor = value.decor().clone();
+            *value = REDACTED.into();
+            *value.decor_mut() = decor;
+        } else if let Some(inner) = item.as_table_like_mut() {
+            redact_values(inner);
+        }
+    }
+}
+
+fn redact_line(line: &str, pem: &mut PemScanner) -> String {
+    let pem_ranges = pem.scan_line(line.as_bytes());
+    if !pem_ranges.is_empty() {
+        return format!("# {REDACTED}\n");
+    }
+
+    // A secret that was commented out: `# key = "value"`.
+    let is_comment = line.trim_start().starts_with('#');
+    if is_comment && let Some((before_value, _)) = line.split_once('=') {
+        let key = before_value.trim_matches(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        if is_secret_key(key.rsplit(['.', ' ']).next().unwrap_or(key)) {
+            return format!("{before_value}= \"{REDACTED}\"\n");
+        }
+    }
+
+    line.split(|c: char| !(c.is_ascii_alphanumeric() || "+/=".contains(c)))
+        .filter(|word| looks_like_key_material(word))
+        .fold(line.to_owned(), |line, word| line.replace(word, REDACTED))
+}
+
+/// Follows PEM blocks that begin in one line and end in a later one.
+#[derive(Debug, Default)]
+pub struct PemScanner {
+    /// How many more lines the open block may have; 0 outside a block.
+    lines_left: usize,
+}
+
+impl PemScanner {
+    /// Whether the next line begins inside a block.
+    pub fn is_open(&self) -> bool {
+        self.lines_left > 0
+    }
+
+    /// Takes the next line, and returns those parts of it that are in PEM blocks of any kind.
+    pub fn scan_line(&mut self, line: &[u8]) -> Vec<Range<usize>> {
+        let mut ranges = Vec::new();
+        let mut start = 0;
+        loop {
+            if self.lines_left == 0 {
+                let Some(begin) = find(line, PEM_BEGIN, start) else {
+                    return ranges;
+                };
+                self.lines_left = MAX_PEM_LINES;
+                start = begin;
+            }
+
+            let Some(end_marker) = find(line, b"-----END ", start) else {
+                ranges.push(start..line.len());
+                self.lines_left -= 1;
+                return ranges;
+            };
+
+            let end = find(line, b"-----", end_marker + 5).map_or(line.len(), |dashes| dashes + 5);
+            ranges.push(start..end);
+            self.lines_left = 0;
+            start = end;
+        }
+    }
+}
+
+/// Where `part` begins in `line`, from `from` on.
+fn find(line: &[u8], part: &[u8], from: usize) -> Option<usize> {
+    let found = line
+        .get(from..)?
+        .windows(part.len())
+        .position(|window| window == part)?;
+    Some(from + found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_hidden_wherever_they_stand_and_nothing_else_is() {
+        let key = "5a".repeat(32);
+        let text = format!(
+            "# Its password is a secret: keep it\n[site]\nmail = \"a@b.c\" # the boss\nroot_password_hash = '$6$s$h'\n\
+             secrets = {{ key = \"{key}\", vrrp_password = \"abcd1234\", join_key_public = \"ecdsa AAAA{key}\" }}\n\
+             #~ relay_password = \"p4ss\"\n# old key {key}\n# -----BEGIN EC PRIVATE KEY-----\n# MHcC\n# -----END EC PRIVATE KEY-----\n\
+             [notify]\nwebhook = \"https://h.example/token\"\n"
+        );
+        let wanted = format!(
+            "# Its password is a secret: keep it\n[site]\nmail = \"a@b.c\" # the boss\nroot_password_hash = \"[redacted]\"\n\
+             secrets = {{ key = \"[redacted]\", vrrp_password = \"[redacted]\", join_key_public = \"ecdsa AAAA{key}\" }}\n\
+             #~ relay_password = \"[redacted]\"\n# old key [redacted]\n# [redacted]\n# [redacted]\n# [redacted]\n\
+             [notify]\nwebhook = \"[redacted]\"\n"
+        );
+        assert_eq!(without_secrets(&text).unwrap(), wanted);
+        let error = without_secrets("key = 'abc").unwrap_err().to_string();
+        assert!(!error.contains("abc"), "{error}");
+    }
+}

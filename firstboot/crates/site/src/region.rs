@@ -1,0 +1,248 @@
+//! The site's region on the ISO: a file of fixed size, so that the site can be changed in place.
+//!
+//! It has two equal copies, and the first intact one counts. So a site that is changed in place is always
+//! there, the old or the new one, whenever the power goes.
+//!
+//! Layout of a copy: 16 bytes magic; length of the payload, u32 little endian; the payload, JSON; zeroes; and
+//! in the last 32 bytes an HMAC-SHA256 of all that stands before, under a key that is derived from the site
+//! key. It reveals damage, but no forgery, as the payload itself carries the key.
+
+use std::fmt;
+
+use anyhow::{Context, Result};
+use hmac::{Hmac, Mac};
+use serde::{Deserialize, Serialize};
+use sha2::Sha256;
+
+use cias_host::outcome::Class;
+use crate::{Site};
+
+/// Size of one copy in bytes.
+pub const COPY: usize = 256 << 10;
+
+/// Size of the region in bytes.
+pub const SIZE: usize = 2 * COPY;
+
+/// Where the region lies on the ISO, and so in the installer's root.
+pub const PATH: &str = "/cias/site.bin";
+
+const MAGIC: &[u8; 16] = b"CIAS-SITE-v1\n\0\0\0";
+const HEAD: usize = MAGIC.len() + 4;
+const SEAL: usize = 32;
+const ROOM: usize = COPY - HEAD - SEAL;
+
+/// What the region carries.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Payload {
+    /// 16 hexadecimal digits that name the build; a disk that it installed carries them in its marker.
+    pub build_id: String,
+    /// SHA-256 of the manifest, so that the HMAC protects it too.
+    pub manifest_sha256: String,
+    /// The whole site file with its secrets.
+    pub site_toml: String,
+}
+
+impl fmt::Debug for Payload {
+    /// Without the site file, which holds secrets.
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            build_id,
+            manifest_sha256,
+            ..
+        } = self;
+        let mut shown = out.debug_struct("Payload");
+        shown
+            .field("build_id", build_id)
+            .field("manifest_sha256", manifest_sha256)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Payload {
+    /// The site itself. It was checked when the ISO was built; findings now mean another version of the
+    /// schema.
+    pub fn site(&self) -> Result<Site> {
+        crate::from_text(&self.site_toml).map_err(|findings| {
+            let first = findings
+                .first()
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            Class::BadInput.error(format!(
+                "{PATH}: {first}: build the ISO again with this version of cias-builder"
+            ))
+        })
+    }
+}
+
+/// The HMAC-SHA256 of `message` under the site key `key` (64 hexadecimal digits) for one `purpose`.
+pub fn keyed_hash(key: &str, purpose: &str, message: &[u8]) -> Result<[u8; 32]> {
+    let digits: Option<Vec<u32>> = key.chars().map(|digit| digit.to_digit(16)).collect();
+    let byte = |pair: &[u32]| {
+        pair.iter().try_fold(0_u8, |sum, digit| {
+            Some(sum << 4 | u8::try_from(*digit).ok()?)
+        })
+    };
+    let bytes: Option<Vec<u8>> = digits.and_then(|digits| digits.chunks(2).map(byte).collect());
+    let bytes = bytes
+        .filter(|bytes| key.len() == 64 && bytes.len() == 32)
+        .context("reading the site key")?;
+    let derived = mac(&bytes, purpose.as_bytes())?;
+    mac(&derived, message)
+}
+
+fn mac(key: &[u8], message: &[u8]) -> Result<[u8; 32]> {
+    let mut mac = Hmac::<Sha256>::new_from_slice(key).context("keying the HMAC")?;
+    mac.update(message);
+    Ok(mac.finalize().into_bytes().into())
+}
+
+/// Has a region room for this site file? The error is what was found, and what is wanted.
+pub fn fits(site_toml: &str) -> Result<(), (String, String)> {
+    // The id and the checksum of every build are as long as these.
+    let payload = Payload {
+        build_id: "0".repeat(16),
+        manifest_sha256: "0".repeat(64),
+        site_toml: site_toml.to_owned(),
+    };
+    // It is written as JSON, in which line ends and quotes take two bytes.
+    let taken = serde_json::to_vec(&payload).map_or(usize::MAX, |json| json.len());
+    if taken <= ROOM {
+        return Ok(());
+    }
+    let wanted = format!("at most {ROOM}, for which the ISO has room: shorten comments and lists");
+    Err((
+        format!("a site that takes {taken} bytes on the ISO"),
+        wanted,
+    ))
+}
+
+/// The bytes of a region.
+pub fn encode(payload: &Payload) -> Result<Vec<u8>> {
+    fits(&payload.site_toml).map_err(|(found, wanted)| {
+        Class::BadInput.error(format!("the site file: found {found}, wanted {wanted}"))
+    })?;
+    let json = serde_json::to_vec(payload).context("writing the site's region")?;
+    let mut region = MAGIC.to_vec();
+    region.extend(
+        u32::try_from(json.len())
+            .context("measuring the site")?
+            .to_le_bytes(),
+    );
+    region.extend(json);
+    region.resize(COPY - SEAL, 0);
+    let key = payload.site()?.secrets.key;
+    region.extend(keyed_hash(&key, "cias site region", &region)?);
+    Ok(region.repeat(SIZE / COPY))
+}
+
+/// Reads a region. One without an intact copy is bad input.
+pub fn decode(region: &[u8]) -> Result<Payload> {
+    decode_at(region).map(|(_, payload)| payload)
+}
+
+/// As [`decode`], with the number of the copy that counts.
+pub fn decode_at(region: &[u8]) -> Result<(usize, Payload)> {
+    // Earlier versions wrote one copy.
+    if region.len() != SIZE && region.len() != COPY {
+        return Err(bad("found no site's region"));
+    }
+    let (first, second) = region.split_at(COPY);
+    decode_copy(first)
+        .map(|payload| (0, payload))
+        .or_else(|error| {
+            let second = (!second.is_empty())
+                .then(|| decode_copy(second).ok())
+                .flatten();
+            second.map(|payload| (1, payload)).ok_or(error)
+        })
+}
+
+fn bad(what: &str) -> anyhow::Error {
+    Class::BadInput.error(format!(
+        "{PATH}: {what}: the medium is damaged or not ours, write it again"
+    ))
+}
+
+fn decode_copy(copy: &[u8]) -> Result<Payload> {
+    if !copy.starts_with(MAGIC) {
+        return Err(bad("found no site's region"));
+    }
+    let (body, seal) = copy.split_at(COPY - SEAL);
+    let length = body[MAGIC.len()..HEAD]
+        .iter()
+        .rev()
+        .fold(0_usize, |sum, byte| sum << 8 | usize::from(*byte));
+    let json = body
+        .get(HEAD..HEAD.saturating_add(length))
+        .ok_or_else(|| bad("its length is wrong"))?;
+    let payload: Payload =
+        serde_json::from_slice(json).map_err(|_| bad("its content is damaged"))?;
+    let key = payload.site()?.secrets.key;
+    // A plain comparison is enough: whoever can time this already has the medium.
+    if keyed_hash(&key, "cias site region", body)? != seal {
+        return Err(bad("its seal does not fit its content"));
+    }
+    Ok(payload)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cias_host::testing::assert_fails;
+
+    fn payload() -> Payload {
+        Payload {
+            build_id: "0123456789abcdef".into(),
+            manifest_sha256: "0".repeat(64),
+            site_toml: crate::testing::example(),
+        }
+    }
+
+    #[test]
+    fn what_was_encoded_is_decoded() {
+        let region = encode(&payload()).unwrap();
+        assert_eq!(region.len(), SIZE);
+        assert_eq!(decode(&region).unwrap(), payload());
+    }
+
+    #[test]
+    fn every_changed_byte_is_found_and_the_other_copy_counts() {
+        let region = encode(&payload()).unwrap();
+        for at in (0..64)
+            .chain((64..COPY).step_by(4099))
+            .chain(COPY - SEAL..COPY)
+        {
+            let mut changed = region.clone();
+            changed[at] ^= 1;
+            assert!(decode(&changed[..COPY]).is_err(), "byte {at}");
+            assert_eq!(decode_at(&changed).unwrap(), (1, payload()), "byte {at}");
+            changed[COPY + at] ^= 1;
+            assert!(decode(&changed).is_err(), "byte {at} of both");
+        }
+        assert_eq!(decode_at(&region).unwrap().0, 0);
+        assert!(decode(&region[..SIZE - 1]).is_err());
+        assert!(decode(&[]).is_err());
+    }
+
+    #[test]
+    fn a_region_of_one_copy_is_read() {
+        let region = encode(&payload()).unwrap();
+        assert_eq!(decode(&region[..COPY]).unwrap(), payload());
+    }
+
+    #[test]
+    fn a_site_fits_to_the_last_byte_and_not_one_more() {
+        let taken = serde_json::to_vec(&payload()).unwrap().len();
+        let with = |more: usize| Payload {
+            site_toml: payload().site_toml + &"#".repeat(more),
+            ..payload()
+        };
+        let full = with(ROOM - taken);
+        assert_eq!(decode(&encode(&full).unwrap()).unwrap(), full);
+        assert_fails(
+            encode(&with(ROOM - taken + 1)),
+            Class::BadInput,
+            &format!("takes {} bytes", ROOM + 1),
+        );
+    }
+}
