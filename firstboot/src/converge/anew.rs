@@ -15,19 +15,21 @@ use crate::site::installed;
 use crate::state::journal::{Journal, State};
 use crate::state::{agent, pause, port_delay, role, runtime};
 
-/// How long a boot waits for a Master once it hears another node. After a power cut of the whole site there is none.
+/// How long a boot waits for a Master once it hears another node. After a site-wide power cut there is none.
 const MASTER: Duration = Duration::from_secs(20);
 
-/// How long it waits for the restart of a removed node.
+/// How long the boot scripts are held back for the reboot of a removed node.
 const RESTART: Duration = Duration::from_mins(2);
 
 /// Holds the boot scripts back until it is known that this node is still a member, or nobody can tell.
 pub fn await_verdict(root: &Sysroot) -> Result<()> {
     // Only nodes that vote are ever removed.
-    let is_open = role::is_voting(root) && peers::all(root).len() > 1 && pause::check(root).is_ok();
-    if !is_open || members::is_mounted(root) {
+    let may_be_removed =
+        role::is_voting(root) && peers::all(root).len() > 1 && pause::check(root).is_ok();
+    if !may_be_removed || members::is_mounted(root) {
         return Ok(());
     }
+
     command::logged(root, "cias await-verdict", log::FILE, |system| {
         let is_told = || root.has(runtime::CONFIRMED) || root.has(pause::ANEW);
         let company = || View::read(root).filter(|view| view.living().count() > 1);
@@ -45,7 +47,7 @@ pub fn await_verdict(root: &Sysroot) -> Result<()> {
     })
 }
 
-/// Is this node on the newest list of voters? Each majority has that list, and a removed node is not on it.
+/// Is this node in the newest voter set? Every majority knows that set, and a removed node is not in it.
 fn has_vote(view: &View) -> bool {
     let living = view.living().map(|(id, _)| id).collect();
     view.is_voter(view.me)
@@ -55,28 +57,33 @@ fn has_vote(view: &View) -> bool {
             .is_some_and(|roster| roster.voters.is_majority(&living))
 }
 
-/// Sets aside all that made this server the removed node, at the start of a boot, when nothing uses it. Its data disks stay.
+/// Sets aside everything that made this server the removed node; only its data disks stay. Runs at the
+/// start of a boot, before anything uses those files.
 pub(super) fn forget_the_past(system: &System, journal: &mut Journal) -> Result<()> {
     let root = &system.root;
-    let Some(name) = root
-        .attribute(pause::ANEW)
-        .filter(|_| !root.has(runtime::FILE))
-    else {
+    let Some(name) = root.attribute(pause::ANEW) else {
         return Ok(());
     };
+    if root.has(runtime::FILE) {
+        // The agent has already run in this boot, so the reboot is still to come.
+        return Ok(());
+    }
+
     files::write(&root.path(installed::NEVER_FOUNDS), "", 0o644)?;
     adopt::hold_services(system)?;
-    let saved = database::new_folder(root, "removed")?;
-    database::set_aside(root, &saved)?;
-    let guests = format!("/var/lib/vz/removed-{name}");
+
+    let backup_dir = database::new_folder(root, "removed")?;
+    database::set_aside(root, &backup_dir)?;
+    let guest_disks_dir = format!("/var/lib/vz/removed-{name}");
     for kind in ["images", "private"] {
         move_all(
             root,
             &format!("/var/lib/vz/{kind}"),
-            &format!("{guests}/{kind}"),
+            &format!("{guest_disks_dir}/{kind}"),
         )?;
     }
-    move_all(root, moosefs::DATA, &format!("{saved}/mfs"))?;
+    move_all(root, moosefs::DATA, &format!("{backup_dir}/mfs"))?;
+
     peers::keep(root, &[])?;
     for path in [
         keepalived::conf::FILE,
@@ -90,17 +97,18 @@ pub(super) fn forget_the_past(system: &System, journal: &mut Journal) -> Result<
     }
     journal.update(|state| *state = State::default())?;
     system.log.say(&format!(
-        "this server is no longer {name}: its guests' disks are in {guests}, its database in {saved}"
+        "this server is no longer {name}: its guests' disks are in {guest_disks_dir}, its database in {backup_dir}"
     ));
     files::remove(&root.path(pause::ANEW))
 }
 
 fn move_all(root: &Sysroot, from: &str, to: &str) -> Result<()> {
-    root.names(from).iter().try_for_each(|name| {
+    for name in root.names(from) {
         files::make_folder(&root.path(to), 0o700)?;
         files::rename(
             &root.path(&format!("{from}/{name}")),
             &root.path(&format!("{to}/{name}")),
-        )
-    })
+        )?;
+    }
+    Ok(())
 }

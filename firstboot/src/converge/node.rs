@@ -24,7 +24,7 @@ impl Stage {
     /// All stages, in their order.
     pub const ALL: [Self; 2] = [Self::Identity, Self::Provision];
 
-    /// As in the journal.
+    /// The stage's name in the journal.
     pub fn name(self) -> &'static str {
         match self {
             Self::Identity => journal::IDENTITY,
@@ -36,22 +36,24 @@ impl Stage {
 /// Plans the stage *identity* from the machine's facts and the agent's decision.
 pub fn plan_identity(site: &Site, system: &System) -> Result<Plan> {
     let facts = Facts::gather(&system.root, system.runner).under(&site.network.ports);
-    let found = |path| files::edited(&system.root.path(path));
-    let present = Present {
-        postfix: found("/etc/postfix/main.cf")?,
-        hosts: found("/etc/hosts")?,
-        resolvers: found("/etc/resolv.conf")?,
+    let read = |path| files::edited(&system.root.path(path));
+    let existing = Present {
+        postfix: read("/etc/postfix/main.cf")?,
+        hosts: read("/etc/hosts")?,
+        resolvers: read("/etc/resolv.conf")?,
     };
+
     // An unusable file counts as none here; only the agent renames it.
     let decision = match agent::read(&system.root, &facts.who())? {
-        Found::Mine(memory) => memory.decision(engine::boot(&system.root).as_deref()),
+        Found::Mine(state) => state.decision(engine::boot(&system.root).as_deref()),
         Found::Nothing | Found::Unusable(_) => None,
     };
-    // If the disk cannot be identified, the machine waits all the same.
-    let misses =
+
+    // If the disk cannot be identified, the server waits all the same.
+    let shortfalls =
         || minimum::look_or_say(&system.root, &facts.hardware, |line| system.log.note(line));
-    let settled = identity::settle(site, &facts, decision.as_ref(), misses)?;
-    Plan::new(site, &facts, settled, &present)
+    let settled = identity::settle(site, &facts, decision.as_ref(), shortfalls)?;
+    Plan::new(site, &facts, settled, &existing)
 }
 
 #[cfg(test)]

@@ -15,38 +15,32 @@ use crate::state::journal;
 use crate::state::role::Office;
 use crate::state::step::{Finding, Step};
 
-/// What would be done.
 #[derive(Clone, Debug, Serialize)]
 pub struct Planned {
     /// `founder`, `node` or `waiting`.
     pub role: &'static str,
-    /// Host name with the domain, unless it waits.
+    /// Host name with the domain; `None` while the server waits.
     pub fqdn: Option<String>,
-    /// Address, unless it waits.
+    /// `None` while the server waits.
     pub address: Option<std::net::Ipv4Addr>,
-    /// Why it waits.
+    /// Why the server waits.
     pub reason: Option<String>,
-    /// Which network ports are used, and why not the rest.
+    /// Which NICs are used, and why not the rest.
     pub ports: String,
-    /// The stages.
     pub stages: Vec<PlannedStage>,
 }
 
-/// What a stage would do.
 #[derive(Clone, Debug, Serialize)]
 pub struct PlannedStage {
     /// `identity` or `provision`.
     pub name: &'static str,
-    /// It was done before and is left alone unless `--again` is given.
+    /// The stage was done before, and is skipped unless `--again` is given.
     pub settled: bool,
-    /// Its steps.
     pub steps: Vec<PlannedStep>,
 }
 
-/// What a step would do.
 #[derive(Clone, Debug, Serialize)]
 pub struct PlannedStep {
-    /// Its name.
     pub name: String,
     /// One sentence for each thing to do; none if it is done.
     pub todo: Vec<String>,
@@ -59,7 +53,7 @@ pub fn plan(root: &Sysroot) -> Result<Planned> {
     plan_for(root, &installed::load(root)?)
 }
 
-/// Plans what `cias setup` does with `site`: the steps that make room for a new name, then the same.
+/// Plans what `cias setup` does with `site`: the steps that prepare the renaming, then both stages.
 pub fn with_setup(root: &Sysroot, site: &Site) -> Result<Planned> {
     let mut planned = plan_for(root, site)?;
     let log = Log::silent();
@@ -89,21 +83,25 @@ fn plan_for(root: &Sysroot, site: &Site) -> Result<Planned> {
         runner: &host,
         log: &log,
     };
+
     let plan = node::plan_identity(site, &system)?;
     let state = journal::read(root)?.unwrap_or_default();
     let settled = identity::server::is_left_alone(&state);
     // The state once the identity is settled.
-    let to_be = journal::State {
+    let settled_state = journal::State {
         role: Some(plan.role),
         place: plan.place.clone(),
         ..state
     };
+
     let stages = Stage::ALL
         .into_iter()
         .map(|stage| {
             let steps = match stage {
                 Stage::Identity => plan.steps(),
-                Stage::Provision => provision::steps(site, &to_be, Office::of(root, to_be.role)),
+                Stage::Provision => {
+                    provision::steps(site, &settled_state, Office::of(root, settled_state.role))
+                }
             };
             let settled = settled && stage == Stage::Identity;
             Ok(PlannedStage {
@@ -113,10 +111,11 @@ fn plan_for(root: &Sysroot, site: &Site) -> Result<Planned> {
             })
         })
         .collect::<Result<_>>()?;
+
     Ok(Planned {
         role: plan.role.word(),
-        fqdn: plan.place.as_ref().map(|place| place.fqdn.clone()),
-        address: plan.place.as_ref().map(|place| place.address),
+        fqdn: plan.place.as_ref().map(|identity| identity.fqdn.clone()),
+        address: plan.place.as_ref().map(|identity| identity.address),
         reason: plan.reason,
         ports: plan.ports,
         stages,
@@ -149,6 +148,7 @@ pub fn show(plan: &Planned) -> String {
         .as_ref()
         .map_or(String::new(), |reason| format!(": {reason}"));
     append(&mut text, format_args!("{}{who}{reason}", plan.role));
+
     for stage in &plan.stages {
         let settled = if stage.settled {
             " (settled: left alone without --again)"

@@ -23,9 +23,9 @@ use crate::state::journal::{Role, State};
 use crate::state::role::Office;
 use crate::state::step::{Finding, Step};
 
-/// The stage's steps for `site` on the node that `state` describes, in their order. A node that is not
-/// settled has no cluster steps yet.
-pub fn steps(site: &Site, state: &State, office: Office) -> Vec<Box<dyn Step>> {
+/// The stage's steps for `site` on the node that `state` describes, in order. A server without an
+/// identity has no cluster steps yet.
+pub fn steps(site: &Site, state: &State, master_role: Office) -> Vec<Box<dyn Step>> {
     let mut steps: Vec<Box<dyn Step>> = vec![Box::new(Alone)];
     // Early, so that failures of later steps can be mailed.
     if let Some(relay) = Relay::new(site) {
@@ -33,40 +33,44 @@ pub fn steps(site: &Site, state: &State, office: Office) -> Vec<Box<dyn Step>> {
     }
     steps.push(Box::new(Minimum));
     steps.push(Box::new(DataDisks::new(site)));
-    let Some(place) = &state.place else {
+
+    let Some(identity) = &state.place else {
         return steps;
     };
     let Some(role @ (Role::Founder | Role::Node)) = state.role else {
         return steps;
     };
+
     // Before MooseFS starts, so that its ports are never open to strangers.
     steps.push(Box::new(NetworkSettings::new(site)));
-    // Before the cluster: once a node is in one, Proxmox VE creates the folders of the cluster's storages,
-    // and without a mount they would be on the system disk.
+    // Before the cluster: once a node is in one, Proxmox VE creates the directories of the cluster's
+    // storages, and without a mount they would be on the system disk.
     steps.push(Box::new(moosefs::steps::Point));
     steps.push(match role {
-        Role::Founder => Box::new(Found::new(site, place)),
-        _ => Box::new(Join::new(site, place, mismatch::protect_mount_point)),
+        Role::Founder => Box::new(Found::new(site, identity)),
+        _ => Box::new(Join::new(site, identity, mismatch::protect_mount_point)),
     });
     // Starts guests on the node's own disks as soon as there is quorum, even if a later step fails.
     steps.push(Box::new(Early::new(site)));
+
     // The founder's packages are the cluster's by definition.
     if role == Role::Node {
-        steps.push(Box::new(ComparePackages::new(place)));
+        steps.push(Box::new(ComparePackages::new(identity)));
     }
-    steps.push(Box::new(Keepalived::new(site, place)));
-    steps.extend(moosefs::steps::steps(site, place, office));
-    if office.is_master() {
+    steps.push(Box::new(Keepalived::new(site, identity)));
+    steps.extend(moosefs::steps::steps(site, identity, master_role));
+    if master_role.is_master() {
         steps.push(Box::new(Storages::new(site)));
         steps.extend(gateway::steps(site));
     }
+
     steps.push(Box::new(Keep::new(site)));
-    steps.push(Box::new(Folders::new(site, office)));
+    steps.push(Box::new(Folders::new(site, master_role)));
     steps.push(Box::new(Guests::new(site)));
     steps
 }
 
-/// Warns about what the machine lacks to be a Master. That stops nothing: it can still be a node.
+/// Warns about what the server lacks to be a Master. That stops nothing: it can still be a node.
 struct Minimum;
 
 impl Step for Minimum {
@@ -75,10 +79,10 @@ impl Step for Minimum {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let misses = minimum::look(&system.root, &Hardware::read(&system.root))?;
-        let warnings = misses
+        let shortfalls = minimum::look(&system.root, &Hardware::read(&system.root))?;
+        let warnings = shortfalls
             .into_iter()
-            .map(|miss| format!("below the hardware minimum of a Master: {miss}"))
+            .map(|shortfall| format!("below the hardware minimum of a Master: {shortfall}"))
             .collect();
         Ok(Finding {
             todo: Vec::new(),

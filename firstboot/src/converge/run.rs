@@ -25,7 +25,7 @@ use crate::state::role::Office;
 use crate::state::{engine, pause};
 use crate::status::{self, Status, banner};
 
-/// How long to wait for the drivers of the network ports.
+/// How long to wait for the NICs' drivers.
 const SETTLE: Duration = Duration::from_mins(1);
 
 /// What `cias run` was asked for.
@@ -42,12 +42,12 @@ pub struct Request {
 /// Runs the stages asked for. Even after an error, the console then shows how far the node is.
 pub fn run(request: &Request) -> Result<()> {
     request.root.needs_root("cias run")?;
-    let path = request.root.path(log::FILE);
+    let log_path = request.root.path(log::FILE);
     let mut journal = Journal::open(&request.root)?;
-    if let Some(folder) = path.parent() {
-        files::make_folder(folder, 0o755)?;
+    if let Some(directory) = log_path.parent() {
+        files::make_folder(directory, 0o755)?;
     }
-    let log = Log::to_file(&path)?;
+    let log = Log::to_file(&log_path)?;
     let interrupt = Interrupt::install()?;
     let host = Host::new(|line| log.note(line)).stopped_by(interrupt.stop());
     let system = System {
@@ -55,12 +55,14 @@ pub fn run(request: &Request) -> Result<()> {
         runner: &host,
         log: &log,
     };
+
     anew::forget_the_past(&system, &mut journal)?;
     let stopped = agent::stopped(&system.root, system.runner)?;
     let result = match &stopped {
         Some(stopped) => refuse_a_stopped_one(&system, stopped),
         None => stages(request, &system, &mut journal),
     };
+
     if let Err(error) = &result {
         log.note(&format!("error: {error:#}"));
         // The agent has already reported the stop.
@@ -68,6 +70,7 @@ pub fn run(request: &Request) -> Result<()> {
             tell(&system, journal.state(), error);
         }
     }
+
     let status = Status::of(journal.state(), false);
     let reason = stopped.map(|stopped| stopped.reason);
     banner::show(&system, &status.stopped(reason.as_deref()))?;
@@ -75,36 +78,33 @@ pub fn run(request: &Request) -> Result<()> {
 }
 
 fn stages(request: &Request, system: &System, journal: &mut Journal) -> Result<()> {
-    for stage in Stage::ALL
-        .into_iter()
-        .filter(|stage| request.stage.is_none_or(|only| only == *stage))
-    {
+    for stage in Stage::ALL {
+        if request.stage.is_some_and(|only| only != stage) {
+            continue;
+        }
         let result = match stage {
             Stage::Identity => settle_identity(request.again, system, journal),
             Stage::Provision => provision(system, journal),
         };
-        if let Err(error) = result {
-            // Interrupted: the next run resumes from the journal.
-            if Class::of(&error) == Class::Interrupted {
-                return Err(error);
-            }
-            let waits = Class::of(&error) == Class::TryLater;
-            journal.update(|state| {
-                let known = state.stage_mut(stage.name());
-                known.progress = if waits {
-                    Progress::Waiting
-                } else {
-                    Progress::Failed
-                };
-                known.reason = Some(format!("{error:#}"));
-            })?;
-            return Err(error);
-        }
+        let Err(error) = result else { continue };
+
+        let progress = match Class::of(&error) {
+            // The next run resumes from the journal.
+            Class::Interrupted => return Err(error),
+            Class::TryLater => Progress::Waiting,
+            _ => Progress::Failed,
+        };
+        journal.update(|state| {
+            let record = state.stage_mut(stage.name());
+            record.progress = progress;
+            record.reason = Some(format!("{error:#}"));
+        })?;
+        return Err(error);
     }
     Ok(())
 }
 
-/// Tells the administrator about a failure, unless the node only waits or was interrupted.
+/// Notifies the administrator of a failure, unless the node only waits or was interrupted.
 fn tell(system: &System, state: &State, error: &anyhow::Error) {
     if matches!(Class::of(error), Class::TryLater | Class::Interrupted) {
         return;
@@ -113,78 +113,82 @@ fn tell(system: &System, state: &State, error: &anyhow::Error) {
     let Ok(site) = installed::load(&system.root) else {
         return;
     };
+
     let reason = format!("{error:#}");
-    let step = failed_step(state, &reason);
-    let event = Event::step_failed(&site, &notify::here(&system.root), step, &reason);
-    let is_final = Class::FINAL.contains(&Class::of(error));
-    notify::tell_once(
-        system,
-        &site,
-        if is_final { event } else { event.tried_again() },
-    );
+    let step = failed_step(state, error);
+    let mut event = Event::step_failed(&site, &notify::here(&system.root), step, &reason);
+    if !Class::FINAL.contains(&Class::of(error)) {
+        event = event.tried_again();
+    }
+    notify::tell_once(system, &site, event);
 }
 
-/// The step that the reason names, or else its stage.
-fn failed_step<'s>(state: &'s State, reason: &str) -> &'s str {
-    let has_failed = |stage: &&journal::Stage| stage.progress == Progress::Failed;
-    let Some(failed) = state.stages.iter().rfind(has_failed) else {
-        return journal::IDENTITY;
-    };
-    let count = failed.steps.len();
-    let named = |(at, step): &(usize, &journal::Step)| {
-        reason.starts_with(&format!("step {} of {count}: {}: ", at + 1, step.name))
-    };
-    failed
-        .steps
+/// The name of the step that raised `error`, or else of the stage that failed.
+fn failed_step<'a>(state: &'a State, error: &'a anyhow::Error) -> &'a str {
+    if let Some(step) = error.downcast_ref::<engine::StepPosition>() {
+        return &step.name;
+    }
+    let failed_stage = state
+        .stages
         .iter()
-        .enumerate()
-        .find(named)
-        .map_or(&failed.name, |(_, step)| &step.name)
+        .rfind(|stage| stage.progress == Progress::Failed);
+    failed_stage.map_or(journal::IDENTITY, |stage| &stage.name)
 }
 
-/// Settles the identity. A settled one is left alone: a person may have changed the network since.
+/// Runs the stage *identity*. A complete identity is left alone unless `again` is set, because an
+/// administrator may have changed the network since.
 fn settle_identity(again: bool, system: &System, journal: &mut Journal) -> Result<()> {
-    let mut marks = marks(system);
-    if server::compare(journal.state(), &marks) != Server::Same {
-        // The drivers of the known ports may still be loading.
+    let mut ids = marks(system);
+    if server::compare(journal.state(), &ids) != Server::Same {
+        // The drivers of the known NICs may still be loading.
         settle_devices(system);
-        marks = self::marks(system);
+        ids = marks(system);
     }
+
     if !again {
-        server::refuse_another(&marks, journal.state())?;
-    }
-    let has_run = server::has_run(journal.state());
-    if let (true, false, Some(place)) = (
-        server::is_left_alone(journal.state()),
-        again,
-        &journal.state().place,
-    ) {
-        system.log.say(&format!(
-            "identity: settled as {} with {}",
-            place.fqdn, place.address
-        ));
-        let found = server::compare(journal.state(), &marks);
-        if found != Server::Same {
-            match server::take_ports(system, journal, marks) {
-                // The unchanged ports prove that this is the same server, and they carry its address.
-                Err(error)
-                    if found == Server::SomePorts && Class::of(&error) != Class::Interrupted =>
-                {
-                    let left = "some network ports were replaced, and the node is left as it is";
-                    system.log.say(&format!("warning: {left}: {error:#}"));
-                }
-                result => result?,
-            }
-        } else if journal.state().disk.is_empty() {
-            // Earlier versions did not record the disk.
-            journal.update(|state| state.disk = marks.disk)?;
+        server::refuse_another(&ids, journal.state())?;
+        if server::is_left_alone(journal.state())
+            && let Some(identity) = &journal.state().place
+        {
+            system.log.say(&format!(
+                "identity: settled as {} with {}",
+                identity.fqdn, identity.address
+            ));
+            return keep_identity(system, journal, ids);
         }
-        // The stage may have failed when an earlier run was refused.
-        return journal.update(|state| engine::finish(state.stage_mut(journal::IDENTITY)));
     }
+    write_identity(system, journal)
+}
+
+/// Keeps a complete identity, and only follows changes of the hardware.
+fn keep_identity(system: &System, journal: &mut Journal, ids: Marks) -> Result<()> {
+    let hardware = server::compare(journal.state(), &ids);
+    if hardware != Server::Same {
+        match server::take_ports(system, journal, ids) {
+            // The unchanged NICs prove that this is the same server, and they carry its address.
+            Err(error)
+                if hardware == Server::SomePorts && Class::of(&error) != Class::Interrupted =>
+            {
+                system.log.say(&format!("warning: some network ports were replaced, and the node is left as it is: {error:#}"));
+            }
+            result => result?,
+        }
+    } else if journal.state().disk.is_empty() {
+        // Earlier versions did not record the disk.
+        journal.update(|state| state.disk = ids.disk)?;
+    }
+
+    // The stage may be marked as failed because an earlier run was refused.
+    journal.update(|state| engine::finish(state.stage_mut(journal::IDENTITY)))
+}
+
+/// Plans the identity, records it in the journal and writes its files.
+fn write_identity(system: &System, journal: &mut Journal) -> Result<()> {
+    let has_run = server::has_run(journal.state());
     if let Some(obstacle) = adopt::obstacle(&system.root, journal.state()) {
         return Err(Class::Refused.error(obstacle));
     }
+
     settle_devices(system);
     let site = installed::load(&system.root)?;
     identity::names::mend(system);
@@ -196,14 +200,16 @@ fn settle_identity(again: bool, system: &System, journal: &mut Journal) -> Resul
             &Facts::gather(&system.root, system.runner).who(),
         )?;
     }
+
     let plan = node::plan_identity(&site, system)?;
     system.log.say(&format!("network ports: {}", plan.ports));
     if has_run {
         refuse_another_place(&plan, journal)?;
     }
-    let marks = self::marks(system);
+
+    let ids = marks(system);
     journal.update(|state| {
-        state.recognise(marks.machine, marks.disk);
+        state.recognise(ids.machine, ids.disk);
         state.role = Some(plan.role);
         state.place.clone_from(&plan.place);
         state.ports = Some(plan.ports.clone());
@@ -219,7 +225,7 @@ fn marks(system: &System) -> Marks {
     Marks::read(system, &Facts::gather(&system.root, system.runner))
 }
 
-/// Waits for the drivers of the network ports.
+/// Waits for the NICs' drivers.
 fn settle_devices(system: &System) {
     let settling = Command::new("udevadm")
         .arg("settle")
@@ -231,15 +237,16 @@ fn settle_devices(system: &System) {
     }
 }
 
-/// A machine that met another founder, or was removed from its cluster, does nothing more by itself. What a
-/// founder had given up may be back after a boot, so it is given up again.
+/// A server that met another founder, or was removed from its cluster, does nothing more by itself. A
+/// reboot may have restored what a founder had given up, so the founder withdraws again.
 fn refuse_a_stopped_one(system: &System, stopped: &Stopped) -> Result<()> {
-    if !stopped.is_retired
-        && let Ended::Failed(reason) = withdraw(system)
-    {
-        system
-            .log
-            .say(&format!("warning: not all was given up: {reason}"));
+    if !stopped.is_retired {
+        let withdrawal = withdraw(system);
+        if let Ended::Failed(reason) = withdrawal {
+            system
+                .log
+                .say(&format!("warning: not all was given up: {reason}"));
+        }
     }
     Err(Class::Refused.error(format!("{}; {}", stopped.reason, status::out_of_a_stop())))
 }
@@ -250,13 +257,13 @@ fn refuse_another_place(plan: &Plan, journal: &Journal) -> Result<()> {
     if plan.place.as_ref() == settled {
         return Ok(());
     }
-    let show = |place: Option<&crate::site::NodeAddress>| {
-        place.map_or("no place".to_owned(), |place| {
-            format!("{} with {}", place.fqdn, place.address)
-        })
+
+    let show = |identity: Option<&crate::site::NodeAddress>| match identity {
+        Some(identity) => format!("{} with {}", identity.fqdn, identity.address),
+        None => "no identity".to_owned(),
     };
     Err(Class::Refused.error(format!(
-        "this node is settled as {} and {} now gives it {}: a node that has run keeps its place; undo the change, or install the node anew",
+        "this node is settled as {} and {} now gives it {}: a node that has run keeps its identity; undo the change, or install the node anew",
         show(settled),
         installed::FILE,
         show(plan.place.as_ref())
@@ -270,6 +277,7 @@ fn provision(system: &System, journal: &mut Journal) -> Result<()> {
             "who this node is must be settled first: `cias status` tells why it is not, `cias run --stage identity` tries again",
         ));
     }
+
     let site = installed::load(&system.root)?;
     let steps = provision::steps(
         &site,

@@ -1,4 +1,4 @@
-//! What the administrator is told, and in which words. Pure.
+//! The events of which the administrator is notified, and their texts. No I/O.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use crate::site::{NodeAddress, Site};
 /// What a person can do about another site that uses the same VRRP number.
 pub const OTHER_VRRP_WAY_OUT: &str = "`network.vrid` in /etc/cias/site.toml gives this site another number: set the same one on every node and start `cias run` there";
 
-/// What happened.
+/// The variants' names are stored in `told.json`, and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
@@ -18,7 +18,7 @@ pub enum Kind {
     Joined,
     /// The Master let a node in, but its join failed.
     NotJoined,
-    /// The Master refused a server a place, or did not let it join.
+    /// The Master refused a server an identity, or did not let it join.
     Refused,
     /// A step failed on this node's way into the cluster.
     StepFailed,
@@ -28,7 +28,7 @@ pub enum Kind {
     Rival,
     /// Another site sends VRRP messages with this site's number.
     ForeignVrrp,
-    /// This machine does nothing more until a person has looked.
+    /// This server does nothing more until an administrator steps in.
     Stopped,
     /// A node has taken the Master's role over.
     MasterMoved,
@@ -40,32 +40,31 @@ pub enum Kind {
     GuestsMoved,
     /// A node has left the cluster.
     Left,
-    /// A silent node was removed.
+    /// An unreachable node was removed.
     Removed,
-    /// Nodes are silent, and a person must decide about them.
+    /// Nodes are unreachable, and an administrator must decide about them.
     NodesSilent,
     /// `cias doctor` has found something new.
     Findings,
-    /// The cluster was founded anew.
+    /// The cluster was created again.
     Rebuilt,
     /// The power seems to be off, or is back.
     Power,
-    /// A mount that hung was made anew.
+    /// A mount that hung was mounted again.
     Remounted,
     /// A test message, sent by `cias notify test`.
     Test,
 }
 
-/// One event. A webhook gets all of it but the subject.
+/// One notification. A webhook gets every field but the subject.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// What happened.
     pub event: Kind,
     /// The event in one line.
     pub subject: String,
     /// The site's cluster.
     pub cluster: String,
-    /// The node that it is about.
+    /// The node that the event is about.
     pub node: String,
     /// That node's role in the cluster.
     pub role: String,
@@ -84,7 +83,7 @@ pub struct Event {
     pub time: String,
 }
 
-/// What a webhook gets.
+/// The JSON body that a webhook gets.
 #[derive(Serialize)]
 struct Posted<'e> {
     event: Kind,
@@ -99,10 +98,10 @@ struct Posted<'e> {
     time: &'e str,
 }
 
-/// The most characters of a subject: with the rest of its line, mail programs accept it.
+/// In characters. Mail programs accept a header line with a subject of this length.
 const SUBJECT: usize = 200;
 
-/// The way out of a refused or failed join: where to see who may join, and who tried.
+/// The remedy for a refused or failed join: where to see who may join, and who tried.
 const ENROL: &str =
     "`cias enrol list` on the Master shows who may join, /var/log/cias/enrol.log what was";
 
@@ -129,19 +128,19 @@ impl Event {
         }
     }
 
-    /// The cluster was created, with its founder at `place`.
-    pub fn founded(site: &Site, place: &NodeAddress) -> Self {
+    /// The cluster was created by the node `founder`.
+    pub fn founded(site: &Site, founder: &NodeAddress) -> Self {
         let cluster = &site.site.cluster_name;
         let reason = format!(
-            "The cluster {cluster} was founded at {}, and gives places from now on.",
-            place.address
+            "The cluster {cluster} was created at {}, and assigns addresses from now on.",
+            founder.address
         );
         let way_out = "nothing is to be done: servers installed from the same image join by themselves, `cias status` shows them";
-        let subject = format!("the cluster {cluster} was founded");
+        let subject = format!("the cluster {cluster} was created");
         let event = Self::new(
             Kind::Founded,
             site,
-            (&place.fqdn, "founder"),
+            (&founder.fqdn, "founder"),
             subject,
             &reason,
         );
@@ -203,7 +202,7 @@ impl Event {
         }
     }
 
-    /// The Master had no place for a server, which has no name yet.
+    /// The Master refused an identity to a server, which therefore has no name yet.
     pub fn no_place(
         site: &Site,
         id: &str,
@@ -211,7 +210,7 @@ impl Event {
         is_final: bool,
         machine: &[String],
     ) -> Self {
-        let subject = "a server was refused a place".to_owned();
+        let subject = "a server was refused an address".to_owned();
         let event = Self::new(
             Kind::Refused,
             site,
@@ -242,7 +241,7 @@ impl Event {
         }
     }
 
-    /// The same event for a step that the agent retries by itself.
+    /// Marks the failed step as one that the agent retries by itself.
     #[must_use]
     pub fn tried_again(self) -> Self {
         Self {
@@ -273,7 +272,7 @@ impl Event {
             subject.clone(),
             &format!("{subject}: {other}"),
         );
-        let way_out = "a serving Master goes on, and of two neither touches the other: a person decides which cluster is to stay, docs/cluster.md tells what happens then";
+        let way_out = "a serving Master goes on, and of two neither touches the other: a person decides which cluster is to stay, and installs the servers of the other one again";
         Self {
             way_out: way_out.to_owned(),
             ..event
@@ -290,7 +289,7 @@ impl Event {
         }
     }
 
-    /// This node, `here`, has stopped; `way_out` is how it goes on.
+    /// This node, `here`, has stopped; `way_out` says how it can continue.
     pub fn stopped(site: &Site, here: &Here, reason: &str, way_out: &str) -> Self {
         let subject = "this machine has stopped".to_owned();
         let event = Self::new(Kind::Stopped, site, here.pair(), subject, reason);
@@ -300,10 +299,10 @@ impl Event {
         }
     }
 
-    /// This node, `here`, has become the Master in `reign`.
-    pub fn master_moved(site: &Site, here: &Here, reign: u64, timeline: &[String]) -> Self {
+    /// This node, `here`, has become the Master in `term`.
+    pub fn master_moved(site: &Site, here: &Here, term: u64, timeline: &[String]) -> Self {
         let reason = format!(
-            "{} has the Master's addresses and the metadata server, in reign {reign}.",
+            "{} has the Master's addresses and the metadata server, in term {term}.",
             here.node
         );
         let event = Self::new(
@@ -313,7 +312,7 @@ impl Event {
             format!("{} is the Master", here.node),
             &reason,
         );
-        let way_out = "`cias status` shows which nodes are silent";
+        let way_out = "`cias status` shows which nodes are unreachable";
         Self {
             way_out: way_out.to_owned(),
             machine: Some(about(timeline)),
@@ -321,7 +320,7 @@ impl Event {
         }
     }
 
-    /// This Master, `here`, has seen to the guests of another node; `lines` has one for each.
+    /// This Master, `here`, has failed over another node's guests; `lines` has one line for each guest.
     pub fn guests_moved(site: &Site, here: &Here, lines: &[String]) -> Self {
         let subject = "guests have changed their node, or stay down".to_owned();
         let event = Self::new(
@@ -329,9 +328,10 @@ impl Event {
             site,
             here.pair(),
             subject,
-            "Their node is silent, or no longer the Master.",
+            "Their node is unreachable, or no longer the Master.",
         );
-        let way_out = "check each guest that is named; `cias status` shows which nodes are silent";
+        let way_out =
+            "check each guest that is named; `cias status` shows which nodes are unreachable";
         Self {
             way_out: way_out.to_owned(),
             machine: Some(about(lines)),
@@ -342,7 +342,7 @@ impl Event {
     /// This node, `here`, had a majority and could not take over.
     pub fn takeover_failed(site: &Site, here: &Here, reason: &str, timeline: &[String]) -> Self {
         let subject = format!("{} cannot take over as the Master", here.node);
-        let way_out = "switch the last Master on; if it is gone for good, `cias promote --alone` goes on with what is there";
+        let way_out = "power on the last Master; if it is gone for good, `cias promote --alone` goes on with what is there";
         Self {
             next_try: Some("the nodes try in turn".to_owned()),
             way_out: way_out.to_owned(),
@@ -399,49 +399,36 @@ impl Event {
         }
     }
 
-    /// The event for a mail. Control characters from others are escaped, and only the reason and the
+    /// The event made safe for a mail: control characters are escaped, and only the reason and the
     /// machine's details may have several lines.
     pub(super) fn plain(&self) -> Self {
-        let [subject, cluster, node, role, way_out] = [
-            &self.subject,
-            &self.cluster,
-            &self.node,
-            &self.role,
-            &self.way_out,
-        ]
-        .map(|text| line(text));
-        let reason = message(&self.reason);
-        let [step, next_try] = [&self.step, &self.next_try].map(|text| text.as_deref().map(line));
-        let subject = at_most(subject, SUBJECT);
-        let machine = self.machine.as_deref().map(lines);
-        let time = self.time.clone();
         Self {
             event: self.event,
-            subject,
-            cluster,
-            node,
-            role,
-            step,
-            reason,
-            next_try,
-            way_out,
-            machine,
-            time,
+            subject: at_most(line(&self.subject), SUBJECT),
+            cluster: line(&self.cluster),
+            node: line(&self.node),
+            role: line(&self.role),
+            step: self.step.as_deref().map(line),
+            reason: message(&self.reason),
+            next_try: self.next_try.as_deref().map(line),
+            way_out: line(&self.way_out),
+            machine: self.machine.as_deref().map(lines),
+            time: self.time.clone(),
         }
     }
 
     /// The mail's text.
     pub fn body(&self) -> String {
-        let line = |name: &str, value: &str| format!("{name:<10}{value}\n");
+        let field = |name: &str, value: &str| format!("{name:<10}{value}\n");
         let mut text = format!("{}\n\n", self.reason);
-        text.push_str(&line("Node", &format!("{} ({})", self.node, self.role)));
-        text.extend(self.step.as_deref().map(|step| line("Step", step)));
-        text.push_str(&line(
+        text.push_str(&field("Node", &format!("{} ({})", self.node, self.role)));
+        text.extend(self.step.as_deref().map(|step| field("Step", step)));
+        text.push_str(&field(
             "Next try",
             self.next_try.as_deref().unwrap_or("none"),
         ));
-        text.push_str(&line("Way out", &self.way_out));
-        text.push_str(&line("Time", &self.time));
+        text.push_str(&field("Way out", &self.way_out));
+        text.push_str(&field("Time", &self.time));
         text.extend(
             self.machine
                 .as_deref()
@@ -450,7 +437,7 @@ impl Event {
         text
     }
 
-    /// What a webhook gets.
+    /// The JSON body for a webhook.
     pub fn posted(&self) -> serde_json::Result<Vec<u8>> {
         let Self {
             event,
@@ -489,12 +476,11 @@ fn about(machine: &[String]) -> String {
         .join("\n")
 }
 
-/// This node.
+/// The node that sends an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Here {
-    /// Its full name (FQDN); before it has one, the machine's host name.
+    /// The node's FQDN; before it has one, the server's host name.
     pub node: String,
-    /// Its role in the cluster.
     pub role: String,
 }
 

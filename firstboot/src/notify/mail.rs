@@ -9,13 +9,12 @@ use crate::host::system::System;
 use crate::host::text::{line, lines};
 use crate::site::Site;
 
-/// sendmail only queues the mail, which is quick: nobody waits longer than this.
+/// sendmail only queues the mail, which is quick.
 const LIMIT: Duration = Duration::from_secs(20);
 
 /// Exit codes that a retry would not change (sysexits.h): usage, data, no such user.
 const NEVER: [i32; 3] = [64, 65, 67];
 
-/// Where mails go.
 pub fn to(site: &Site) -> &str {
     site.notify.mail.as_ref().unwrap_or(&site.site.mail)
 }
@@ -23,11 +22,12 @@ pub fn to(site: &Site) -> &str {
 /// Sends the event as a mail of the node `from`.
 pub fn send(system: &System, site: &Site, from: &str, event: &Event) -> Sent {
     let message = message(site, from, &event.subject, &event.body());
-    let call = Command::new("sendmail")
+    let command = Command::new("sendmail")
         .args(["-t", "-oi"])
         .stdin(message)
         .limit(LIMIT);
-    match system.runner.output(&call) {
+
+    match system.runner.output(&command) {
         Ok(output) if output.code == 0 => Sent::Taken,
         Ok(output) => {
             let reason = format!(
@@ -59,8 +59,8 @@ fn message(site: &Site, from: &str, subject: &str, body: &str) -> String {
     )
 }
 
-/// `text` for a mail's header: without line breaks, and without characters that old mail programs would show
-/// wrong.
+/// Makes `text` safe for a mail header: no line breaks, and no characters that old mail programs would
+/// garble.
 fn plain(text: &str) -> String {
     line(text)
         .chars()

@@ -1,5 +1,5 @@
-//! postfix's `main.cf`: read as postconf(5) says, and changed in single settings; all else stays as it is.
-//! Pure.
+//! Reads postfix's `main.cf` as postconf(5) says, and changes single settings while leaving the rest
+//! untouched. No I/O.
 
 use crate::host::files;
 
@@ -13,29 +13,29 @@ struct Setting {
 /// All settings in order. A line that starts with white space continues the setting before it, even after
 /// comments and empty lines.
 fn settings(text: &str) -> Vec<Setting> {
-    let mut all: Vec<Setting> = Vec::new();
-    for (at, line) in text.lines().enumerate() {
-        let bare = line.trim();
-        if bare.is_empty() || bare.starts_with('#') {
+    let mut settings: Vec<Setting> = Vec::new();
+    for (index, line) in text.lines().enumerate() {
+        let trimmed = line.trim();
+        if trimmed.is_empty() || trimmed.starts_with('#') {
             continue;
         }
         if line.starts_with(char::is_whitespace) {
-            if let Some(setting) = all.last_mut() {
+            if let Some(setting) = settings.last_mut() {
                 setting.value.push(' ');
-                setting.value.push_str(bare);
-                setting.lines.push(at);
+                setting.value.push_str(trimmed);
+                setting.lines.push(index);
             }
             continue;
         }
         // A line without `=` is for postfix to report. It is kept, since later lines may continue it.
         let (name, value) = line.split_once('=').unwrap_or(("", line));
-        all.push(Setting {
+        settings.push(Setting {
             name: name.trim().to_owned(),
             value: value.to_owned(),
-            lines: vec![at],
+            lines: vec![index],
         });
     }
-    all
+    settings
 }
 
 /// The value of `name`, with single blanks for runs of white space. The last of several settings counts.
@@ -52,33 +52,36 @@ pub fn value(text: &str, name: &str) -> Option<String> {
     )
 }
 
-/// The text with `name` set to `wanted`, where it is set first or else at the end; unchanged if it has that
-/// value already.
+/// Returns `text` with `name` set to `wanted`. The new line replaces the first setting of that name, or
+/// is appended. A text that already has the value is returned unchanged.
 pub fn with(text: &str, name: &str, wanted: &str) -> String {
     if value(text, name).as_deref() == Some(wanted) {
         return text.to_owned();
     }
+
     let found = settings(text)
         .into_iter()
         .filter(|setting| setting.name == name);
-    let own: Vec<usize> = found.flat_map(|setting| setting.lines).collect();
+    let setting_lines: Vec<usize> = found.flat_map(|setting| setting.lines).collect();
+
     let mut changed = String::new();
-    for (at, line) in text.split_inclusive('\n').enumerate() {
-        match own.iter().position(|own| *own == at) {
+    for (index, line) in text.split_inclusive('\n').enumerate() {
+        match setting_lines.iter().position(|other| *other == index) {
             Some(0) => {
-                // Keep the line's style: the vendor's installer writes `name=`, postconf `name = `.
-                let sign = if line.starts_with(&format!("{name}=")) {
+                // Keep the line's style: Proxmox's installer writes `name=`, postconf `name = `.
+                let separator = if line.starts_with(&format!("{name}=")) {
                     "="
                 } else {
                     " = "
                 };
-                changed.extend([name, sign, wanted, "\n"]);
+                changed.extend([name, separator, wanted, "\n"]);
             }
             Some(_) => {}
             None => changed.push_str(line),
         }
     }
-    if own.is_empty() {
+
+    if setting_lines.is_empty() {
         files::end_line(&mut changed);
         changed.extend([name, " = ", wanted, "\n"]);
     }

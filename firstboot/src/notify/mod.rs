@@ -1,5 +1,5 @@
-//! Tells the administrator what happened: by mail, and by a webhook if the site has one. A message that fails
-//! is kept, and the agent retries it; nothing waits for that, and a failure stops nothing.
+//! Notifies the administrator by mail, and by a webhook if the site has one. A message that cannot be
+//! sent is queued, and the agent retries it. Nothing waits for that, and a failure stops nothing.
 
 pub mod event;
 pub mod mail;
@@ -29,17 +29,17 @@ use event::Here;
 /// The same news about the same machine is mailed once in this many seconds.
 const HOUR: u64 = 3600;
 
-/// The most different messages in an hour: whoever has a key of the site can make up machines without end.
+/// Limits the distinct messages, because whoever has a site key can invent any number of machines.
 const MOST: usize = 200;
 
-/// What was mailed within the hour, and when.
+/// A rate limiter: what was mailed within the hour, and when.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Mailed(BTreeMap<String, u64>);
 
 impl Mailed {
-    /// Should `key` be mailed at `now`? If so, it is recorded as mailed. `now` is in seconds, always of the
-    /// same clock.
+    /// Records `key` as mailed at `now` and returns true, unless it was mailed within the hour or the
+    /// hourly limit is reached. `now` is in seconds, always by the same clock.
     pub fn is_new(&mut self, key: &str, now: u64) -> bool {
         self.0.retain(|_, at| now.abs_diff(*at) < HOUR);
         let is_new = !self.0.contains_key(key) && self.0.len() < MOST;
@@ -58,10 +58,10 @@ pub fn gist(reason: &str) -> String {
         .collect()
 }
 
-/// Which failures of this node were told, and when, in seconds since 1970. The file survives a boot.
+/// Which failures of this node were reported, and when, in Unix time. The file survives a reboot.
 const TOLD: &str = "/var/lib/cias/notify/told.json";
 
-/// A way to the administrator.
+/// A channel to the administrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Way {
@@ -76,20 +76,23 @@ pub enum Way {
 pub enum Sent {
     /// The message was accepted.
     Taken,
-    /// It failed for this reason; a retry may help.
+    /// Sending failed for this reason; a retry may help.
     Later(String),
-    /// It failed for this reason, and a retry would not help.
+    /// Sending failed for this reason, and a retry would not help.
     Never(String),
 }
 
 impl Way {
-    /// The ways that the site has.
+    /// The channels that the site has configured.
     pub fn all(site: &Site) -> Vec<Self> {
-        let webhook = site.notify.webhook.as_ref().map(|_| Self::Webhook);
-        std::iter::once(Self::Mail).chain(webhook).collect()
+        let mut channels = vec![Self::Mail];
+        if site.notify.webhook.is_some() {
+            channels.push(Self::Webhook);
+        }
+        channels
     }
 
-    /// Its name in a sentence.
+    /// The channel's name in messages and in the names of queued files.
     pub fn word(self) -> &'static str {
         match self {
             Self::Mail => "mail",
@@ -97,7 +100,7 @@ impl Way {
         }
     }
 
-    /// Sends the event as the node `from`; `None` if the site does not have this way.
+    /// Sends the event as the node `from`; `None` if the site does not have this channel.
     fn send(self, system: &System, site: &Site, from: &str, event: &Event) -> Option<Sent> {
         match self {
             Self::Mail => Some(mail::send(system, site, from, &event.plain())),
@@ -110,38 +113,39 @@ impl Way {
     }
 }
 
-/// Tells the administrator now, by every way. Returns the ways that failed and are to be retried; the event
-/// is kept for them.
+/// Sends the event now, on every channel. Returns the channels that failed and for which the event was
+/// queued.
 pub fn tell(system: &System, site: &Site, event: Event) -> Vec<Way> {
     let event = stamped(event);
     let from = host(&system.root);
-    let mut later = Vec::new();
-    for way in Way::all(site) {
-        match way.send(system, site, &from, &event) {
+
+    let mut queued = Vec::new();
+    for channel in Way::all(site) {
+        match channel.send(system, site, &from, &event) {
             None | Some(Sent::Taken) => {}
             Some(Sent::Never(reason)) => {
-                note(system, way, &event, &format!("was not taken: {reason}"))
+                note(system, channel, &event, &format!("was not taken: {reason}"))
             }
             Some(Sent::Later(reason)) => {
                 note(
                     system,
-                    way,
+                    channel,
                     &event,
                     &format!("was not sent and is kept: {reason}"),
                 );
-                if let Err(error) = queue::keep(system, way, &from, &event, now()) {
+                if let Err(error) = queue::keep(system, channel, &from, &event, now()) {
                     note(
                         system,
-                        way,
+                        channel,
                         &event,
                         &format!("could not be kept and is lost: {error:#}"),
                     );
                 }
-                later.push(way);
+                queued.push(channel);
             }
         }
     }
-    later
+    queued
 }
 
 /// Mails the event to another `address`, once. Returns a sentence if that fails.
@@ -156,16 +160,16 @@ pub fn mail_to(system: &System, site: &Site, address: String, event: Event) -> O
     }
 }
 
-/// As [`tell`] for a failure of this node, but only if none with the same [`gist`] was told within the hour.
+/// Like [`tell`], for a failure of this node, unless one with the same [`gist`] was sent within the hour.
 pub fn tell_once(system: &System, site: &Site, event: Event) -> Vec<Way> {
     let key = format!("{:?} {}", event.event, gist(&event.reason));
-    let folder = files::make_folder(&system.root.path(queue::FOLDER), 0o700);
-    match folder.and_then(|()| is_new(&system.root.path(TOLD), &key, now())) {
+    let created = files::make_folder(&system.root.path(queue::FOLDER), 0o700);
+    match created.and_then(|()| is_new(&system.root.path(TOLD), &key, now())) {
         Ok(true) => tell(system, site, event),
         Ok(false) => Vec::new(),
         Err(error) => {
             system.log.note(&format!(
-                "warning: {:?} is not told, because it cannot be noted: {error:#}",
+                "warning: {:?} is not sent, because it cannot be recorded: {error:#}",
                 event.subject
             ));
             Vec::new()
@@ -173,8 +177,7 @@ pub fn tell_once(system: &System, site: &Site, event: Event) -> Vec<Way> {
     }
 }
 
-/// Was `key` not told within the hour, according to the file at `path`? If so, it is recorded there as told
-/// now.
+/// Applies [`Mailed::is_new`] to the rate limiter that is stored at `path`.
 pub fn is_new(path: &Path, key: &str, now: u64) -> Result<bool> {
     // A file that cannot be read counts as empty: it holds nothing but times.
     let text = std::fs::read_to_string(path).unwrap_or_default();
@@ -182,15 +185,18 @@ pub fn is_new(path: &Path, key: &str, now: u64) -> Result<bool> {
     if !mailed.is_new(key, now) {
         return Ok(false);
     }
+
     files::write(path, serde_json::to_string(&mailed)?, 0o600)?;
     Ok(true)
 }
 
-/// Who this node is, as far as it knows.
+/// This node's name and role, as far as they are known.
 pub fn here(root: &Sysroot) -> Here {
     // An unreadable journal is reported elsewhere.
     let state = journal::read(root).ok().flatten().unwrap_or_default();
-    let node = state.place.map_or_else(|| host(root), |place| place.fqdn);
+    let node = state
+        .place
+        .map_or_else(|| host(root), |identity| identity.fqdn);
     Here {
         node,
         role: state.role.map_or("server", journal::Role::word).to_owned(),
@@ -216,11 +222,11 @@ fn now() -> u64 {
         .map_or(0, |time| time.as_secs())
 }
 
-/// Logs as a warning what became of a message.
-fn note(system: &System, way: Way, event: &Event, what: &str) {
+/// Logs a warning about a message that was not delivered.
+fn note(system: &System, channel: Way, event: &Event, outcome: &str) {
     system.log.note(&format!(
-        "warning: the {} {:?} {what}",
-        way.word(),
+        "warning: the {} {:?} {outcome}",
+        channel.word(),
         event.subject
     ));
 }

@@ -1,5 +1,5 @@
-//! Messages that could not be sent: one file for each message and way. The agent retries them with growing
-//! pauses, also after a boot.
+//! Messages that could not be sent: one file for each message and channel. The agent retries them with
+//! exponential backoff, even after a reboot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime};
@@ -12,26 +12,25 @@ use crate::host::files;
 use crate::host::system::{Sysroot, System};
 use crate::site::Site;
 
-/// The folder of the kept messages, for root alone.
+/// Only root may read this directory.
 pub(super) const FOLDER: &str = "/var/lib/cias/notify";
 
-/// The most messages that are kept; the oldest are dropped for new ones.
+/// Beyond this, the oldest messages are dropped for new ones.
 const MOST: usize = 100;
 
-/// How long a message is kept, in seconds.
 const AGE: u64 = 3 * 24 * 3600;
 
-/// The start of 2025. A machine whose battery is dead starts with an earlier clock, so a message from before
-/// has no known age.
+/// The start of 2025, in Unix time. A server with a dead battery boots with an earlier clock, so the
+/// age of a message from before then is unknown.
 const SANE: u64 = 1_735_689_600;
 
-/// How often the agent looks for messages that other processes have kept.
+/// How often the agent checks for messages that other processes have queued.
 pub const LOOK: Duration = Duration::from_secs(30);
 
-/// The pause before the next try by one way, at first and at most.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_hours(1));
+const INITIAL_BACKOFF: Duration = Duration::from_secs(30);
+const MAX_BACKOFF: Duration = Duration::from_hours(1);
 
-/// One message for one way.
+/// One message for one channel.
 #[derive(Debug, Serialize, Deserialize)]
 struct Item {
     way: Way,
@@ -40,11 +39,18 @@ struct Item {
     event: Event,
 }
 
-/// Keeps a message for a retry; its age counts from `since`. If there are too many, the oldest are dropped
-/// and logged.
-pub(super) fn keep(system: &System, way: Way, from: &str, event: &Event, since: u64) -> Result<()> {
+/// Queues a message for a retry; its age counts from `since`. If the queue is full, the oldest messages
+/// are dropped and logged.
+pub(super) fn keep(
+    system: &System,
+    channel: Way,
+    from: &str,
+    event: &Event,
+    since: u64,
+) -> Result<()> {
     let root = &system.root;
     files::make_folder(&root.path(FOLDER), 0o700)?;
+
     let names = names(root);
     let excess = (names.len() + 1).saturating_sub(MOST);
     for name in &names[..excess] {
@@ -54,8 +60,9 @@ pub(super) fn keep(system: &System, way: Way, from: &str, event: &Event, since: 
         ));
         files::remove(&root.path(&path(name)))?;
     }
+
     let item = Item {
-        way,
+        way: channel,
         from: from.to_owned(),
         since,
         event: event.clone(),
@@ -67,7 +74,7 @@ pub(super) fn keep(system: &System, way: Way, from: &str, event: &Event, since: 
     let name = format!(
         "{since:012}-{nanos:09}-{}-{}.json",
         std::process::id(),
-        way.word()
+        channel.word()
     );
     files::write(&root.path(&path(&name)), serde_json::to_vec(&item)?, 0o600)
 }
@@ -76,7 +83,7 @@ fn path(name: &str) -> String {
     format!("{FOLDER}/{name}")
 }
 
-/// The files, the oldest first.
+/// The names of the queued files, the oldest first.
 fn names(root: &Sysroot) -> Vec<String> {
     let is_ours = |name: &String| {
         !name.starts_with('.') && (name.ends_with("-mail.json") || name.ends_with("-webhook.json"))
@@ -89,16 +96,16 @@ fn read(root: &Sysroot, name: &str) -> Result<Item> {
     serde_json::from_str(&root.text(&path)?).with_context(|| format!("reading {path}"))
 }
 
-/// Retries the kept messages.
+/// Retries the queued messages.
 pub struct Courier {
     clock: Instant,
     time_scale: u32,
     rests: BTreeMap<Way, Rest>,
-    /// Messages that are done with, and whose files could not be removed: they must not be sent again.
+    /// Finished messages whose files could not be removed. They must not be sent again.
     done: BTreeSet<String>,
 }
 
-/// The pause of a way that failed last time.
+/// The backoff of a channel that failed last time.
 struct Rest {
     pause: Duration,
     until: Duration,
@@ -115,24 +122,23 @@ impl Courier {
         }
     }
 
-    /// Starts the pause of a way by which a message has just failed.
-    pub fn failed(&mut self, way: Way) {
-        self.rest(way, self.clock.elapsed());
+    /// Starts the backoff of a channel on which a message has just failed.
+    pub fn failed(&mut self, channel: Way) {
+        self.rest(channel, self.clock.elapsed());
     }
 
-    /// Retries the kept messages, by each way whose pause is over.
+    /// Retries the queued messages of each channel whose backoff is over.
     pub fn pass(&mut self, system: &System, site: &Site) {
         self.pass_at(system, site, self.clock.elapsed());
     }
 
-    fn rest(&mut self, way: Way, at: Duration) -> Duration {
-        let next = self
-            .rests
-            .get(&way)
-            .map_or(PAUSE.0, |rest| (rest.pause * 2).min(PAUSE.1));
+    fn rest(&mut self, channel: Way, at: Duration) -> Duration {
+        let next = self.rests.get(&channel).map_or(INITIAL_BACKOFF, |backoff| {
+            (backoff.pause * 2).min(MAX_BACKOFF)
+        });
         let pause = next / self.time_scale;
         self.rests.insert(
-            way,
+            channel,
             Rest {
                 pause: next,
                 until: at + pause,
@@ -142,37 +148,42 @@ impl Courier {
     }
 
     fn pass_at(&mut self, system: &System, site: &Site, at: Duration) {
-        for way in [Way::Mail, Way::Webhook] {
-            if self.rests.get(&way).is_some_and(|rest| rest.until > at) {
+        for channel in [Way::Mail, Way::Webhook] {
+            if self
+                .rests
+                .get(&channel)
+                .is_some_and(|backoff| backoff.until > at)
+            {
                 continue;
             }
-            let ending = format!("-{}.json", way.word());
+            let suffix = format!("-{}.json", channel.word());
             for name in names(&system.root)
                 .iter()
-                .filter(|name| name.ends_with(&ending))
+                .filter(|name| name.ends_with(&suffix))
             {
-                // If one message fails, the next one by the same way would fail, too.
-                if !self.try_one(system, site, name, at) {
+                // If one message fails, the next one on the same channel would fail too.
+                let is_finished = self.done.contains(name) || self.send(system, site, name, at);
+                if !is_finished {
                     break;
                 }
+                self.remove_finished(system, name);
             }
         }
     }
 
-    /// Retries one message; returns whether the next one is worth a try.
-    fn try_one(&mut self, system: &System, site: &Site, name: &str, at: Duration) -> bool {
-        if !self.done.contains(name) && !self.send(system, site, name, at) {
-            return false;
-        }
+    fn remove_finished(&mut self, system: &System, name: &str) {
         match files::remove(&system.root.path(&path(name))) {
-            Ok(()) => drop(self.done.remove(name)),
-            // One line for each message, and not one for each pass.
-            Err(error) if self.done.insert(name.to_owned()) => {
-                system.log.note(&format!("warning: {error:#}"));
+            Ok(()) => {
+                self.done.remove(name);
             }
-            Err(_) => {}
+            Err(error) => {
+                // Warn once for each message, not once for each pass.
+                let is_first_failure = self.done.insert(name.to_owned());
+                if is_first_failure {
+                    system.log.note(&format!("warning: {error:#}"));
+                }
+            }
         }
-        true
     }
 
     /// Sends one message; returns false if it must be tried again.
@@ -186,40 +197,44 @@ impl Courier {
                 return true;
             }
         };
-        let way = item.way;
+
+        let channel = item.way;
         let event = &item.event;
         if item.since >= SANE && now().saturating_sub(item.since) > AGE {
             note(
                 system,
-                way,
+                channel,
                 event,
                 &format!("is dropped: it waited for {} days", AGE / 86400),
             );
             return true;
         }
-        match way.send(system, site, &item.from, event) {
+
+        match channel.send(system, site, &item.from, event) {
             Some(Sent::Taken) => {
-                self.rests.remove(&way);
+                self.rests.remove(&channel);
                 system.log.note(&format!(
                     "the {} {:?} was sent after all",
-                    way.word(),
+                    channel.word(),
                     event.subject
                 ));
             }
             Some(Sent::Later(reason)) => {
-                let pause = self.rest(way, at).as_secs();
+                let pause = self.rest(channel, at).as_secs();
                 note(
                     system,
-                    way,
+                    channel,
                     event,
                     &format!("was not sent and is tried again in {pause} s: {reason}"),
                 );
                 return false;
             }
-            Some(Sent::Never(reason)) => note(system, way, event, &format!("is dropped: {reason}")),
+            Some(Sent::Never(reason)) => {
+                note(system, channel, event, &format!("is dropped: {reason}"))
+            }
             None => note(
                 system,
-                way,
+                channel,
                 event,
                 "is dropped: the site has no webhook any more",
             ),

@@ -32,11 +32,11 @@ fn the_pauses_grow_and_what_is_taken_is_gone() {
         )
         .unwrap();
     }
-    let mut courier = Courier::new(1);
+    let mut sender = Courier::new(1);
     let tries: Vec<u64> = (0..20_000)
         .filter(|at| {
             let before = fails.lines().len();
-            courier.pass_at(&system, &site, seconds(*at));
+            sender.pass_at(&system, &site, seconds(*at));
             fails.lines().len() > before
         })
         .collect();
@@ -50,7 +50,7 @@ fn the_pauses_grow_and_what_is_taken_is_gone() {
     );
     let takes = Fake::default();
     let system = takes.on(tree.root());
-    courier.pass_at(&system, &site, seconds(18_300));
+    sender.pass_at(&system, &site, seconds(18_300));
     assert!(takes.lines().is_empty(), "its pause is not over");
     // After a boot no pause is known.
     Courier::new(1).pass_at(&system, &site, seconds(0));
@@ -67,15 +67,15 @@ fn each_way_rests_on_its_own() {
     for way in [Way::Webhook, Way::Mail] {
         keep(&system, way, "n", &event(&site, &system.root, "why"), now()).unwrap();
     }
-    let mut courier = Courier::new(1);
-    courier.failed(Way::Webhook);
-    courier.pass_at(&system, &site, seconds(1));
+    let mut sender = Courier::new(1);
+    sender.failed(Way::Webhook);
+    sender.pass_at(&system, &site, seconds(1));
     assert_eq!(
         fake.lines(),
         ["sendmail -t -oi"],
         "the webhook has failed a moment ago"
     );
-    courier.pass_at(&system, &site, seconds(31));
+    sender.pass_at(&system, &site, seconds(31));
     assert!(fake.lines().len() == 2 && fake.lines()[1].starts_with("wget "));
     assert_eq!(names(&system.root).len(), 1);
 }
@@ -192,7 +192,7 @@ fn a_message_whose_file_cannot_be_removed_is_sent_once_and_keeps_no_other_waitin
     }
     let file = root.path(&path(&names(&root)[0]));
     let kept = std::fs::read(&file).unwrap();
-    // A folder in its place is not removed as a file is.
+    // A directory in its place makes the removal fail.
     let in_the_way = file.clone();
     let fake = Fake::default().answers("sendmail", move |_| {
         if in_the_way.is_file() {
@@ -202,11 +202,11 @@ fn a_message_whose_file_cannot_be_removed_is_sent_once_and_keeps_no_other_waitin
         Output::default()
     });
     let system = fake.on(root.clone());
-    let mut courier = Courier::new(1);
-    courier.pass_at(&system, &site, seconds(0));
+    let mut sender = Courier::new(1);
+    sender.pass_at(&system, &site, seconds(0));
     assert_eq!((fake.lines().len(), names(&root).len()), (2, 1));
     std::fs::remove_dir(&file).unwrap();
     std::fs::write(&file, kept).unwrap();
-    courier.pass_at(&system, &site, seconds(60));
+    sender.pass_at(&system, &site, seconds(60));
     assert_eq!((fake.lines().len(), names(&root).len()), (2, 0));
 }

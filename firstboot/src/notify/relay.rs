@@ -24,24 +24,21 @@ const TABLE: &str = "/etc/postfix/cias-relay";
 /// The table's name in `main.cf`.
 const MAP: &str = "texthash:/etc/postfix/cias-relay";
 
-/// Where postfix writes the number of its process.
 const PID_FILE: &str = "/var/spool/postfix/pid/master.pid";
 
-/// Exists while the running postfix may not have read its new configuration. A boot removes it, and starts
-/// postfix anew.
+/// Exists while the running postfix may not have read its new configuration. A reboot removes the
+/// marker and restarts postfix.
 const UNREAD: &str = "/run/cias/postfix-unread";
 
-/// Where SASL's mechanism PLAIN (`libplain.so`) is: with and without wheezy's folder for each architecture.
+/// Where SASL's mechanism PLAIN (`libplain.so`) is, with and without wheezy's multiarch directory.
 const SASL: [&str; 2] = ["/usr/lib/x86_64-linux-gnu/sasl2", "/usr/lib/sasl2"];
 
-/// The step.
 pub struct Relay {
     settings: Vec<(&'static str, String)>,
     /// The table's text, if the relay wants a password.
     table: Option<String>,
 }
 
-/// One thing to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     WriteTable,
@@ -62,10 +59,10 @@ impl Action {
 }
 
 impl Relay {
-    /// For a site that has a relay.
+    /// `None` if the site has no relay.
     pub fn new(site: &Site) -> Option<Self> {
         let notify = &site.notify;
-        // The brackets keep postfix from asking the DNS who takes mail for that name.
+        // The brackets keep postfix from looking up MX records.
         let relay = format!("[{}]:{}", notify.relay.as_ref()?, notify.relay_port);
         let level = if notify.relay_tls == "required" {
             "encrypt"
@@ -76,19 +73,19 @@ impl Relay {
             ("relayhost", relay.clone()),
             ("smtp_tls_security_level", level.to_owned()),
         ];
-        let table = notify
-            .relay_user
-            .as_ref()
-            .zip(site.secrets.relay_password.as_ref());
-        if table.is_some() {
+
+        let mut table = None;
+        if let Some(user) = &notify.relay_user
+            && let Some(password) = &site.secrets.relay_password
+        {
             settings.extend([
                 ("smtp_sasl_auth_enable", "yes".to_owned()),
                 ("smtp_sasl_password_maps", MAP.to_owned()),
                 // The default also forbids plaintext passwords, which most relays want; TLS protects them.
                 ("smtp_sasl_security_options", "noanonymous".to_owned()),
             ]);
+            table = Some(format!("{relay} {user}:{password}\n"));
         }
-        let table = table.map(|(user, password)| format!("{relay} {user}:{password}\n"));
         Some(Self { settings, table })
     }
 
@@ -105,6 +102,7 @@ impl Relay {
             ];
             settings.extend(off.map(|(name, value)| (name, value.to_owned())));
         }
+
         settings
             .iter()
             .fold(text.to_owned(), |text, (name, value)| {
@@ -113,34 +111,35 @@ impl Relay {
     }
 
     fn deeds(&self, root: &Sysroot, text: &str) -> Vec<Action> {
-        let mut deeds = Vec::new();
+        let mut actions = Vec::new();
         if self
             .table
             .as_ref()
             .is_some_and(|table| !files::is(&root.path(TABLE), table, 0o600))
         {
-            deeds.push(Action::WriteTable);
+            actions.push(Action::WriteTable);
         }
         if self.wanted(text) != text {
-            deeds.push(Action::WriteMain);
+            actions.push(Action::WriteMain);
         }
         if self.table.is_none() && root.has(TABLE) {
-            deeds.push(Action::RemoveTable);
+            actions.push(Action::RemoveTable);
         }
         // A postfix that does not run reads the files when it starts.
-        if (!deeds.is_empty() || root.has(UNREAD)) && root.runs(PID_FILE, "master") {
-            deeds.push(Action::Reload);
+        if (!actions.is_empty() || root.has(UNREAD)) && root.runs(PID_FILE, "master") {
+            actions.push(Action::Reload);
         }
-        deeds
+        actions
     }
 
-    fn apply_one(&self, system: &System, deed: Action) -> Result<()> {
+    fn apply_one(&self, system: &System, action: Action) -> Result<()> {
         let root = &system.root;
-        if deed != Action::Reload {
+        if action != Action::Reload {
             files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
             files::write(&root.path(UNREAD), "", 0o644)?;
         }
-        match deed {
+
+        match action {
             Action::WriteTable => files::write(
                 &root.path(TABLE),
                 self.table.as_deref().unwrap_or_default(),
@@ -165,12 +164,13 @@ impl Relay {
                 "postfix: found no process by {PID_FILE}, so that mails wait in its queue: `service postfix start`, and /var/log/mail.log tells why it ended"
             ));
         }
-        let is_there = |folder: &str| {
-            root.names(folder)
+
+        let has_plain_mechanism = |directory: &str| {
+            root.names(directory)
                 .iter()
                 .any(|name| name.starts_with("libplain.so"))
         };
-        if self.table.is_some() && !SASL.iter().any(|folder| is_there(folder)) {
+        if self.table.is_some() && !SASL.iter().any(|directory| has_plain_mechanism(directory)) {
             warnings.push(format!(
                 "notify.relay_user: found no libplain.so in {}, without which postfix tells the relay no password: install the package libsasl2-modules (in packages.toml: packages = [\"libsasl2-modules\"])",
                 SASL[0]
@@ -195,17 +195,18 @@ impl Step for Relay {
                 )],
             });
         }
-        let deeds = self.deeds(root, &root.text(MAIN)?);
+
+        let actions = self.deeds(root, &root.text(MAIN)?);
         Ok(Finding {
-            todo: deeds.into_iter().map(Action::sentence).collect(),
+            todo: actions.into_iter().map(Action::sentence).collect(),
             warnings: self.warnings(root),
         })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        for deed in self.deeds(&system.root, &system.root.text(MAIN)?) {
-            self.apply_one(system, deed)
-                .with_context(|| deed.sentence())?;
+        for action in self.deeds(&system.root, &system.root.text(MAIN)?) {
+            self.apply_one(system, action)
+                .with_context(|| action.sentence())?;
         }
         Ok(Vec::new())
     }

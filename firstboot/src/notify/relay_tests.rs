@@ -7,7 +7,7 @@ use crate::site::from_text;
 use crate::site::testing::{example, example_site};
 use crate::tree::Tree;
 
-/// `main.cf` as the vendor's installer writes it, and one setting that a person added.
+/// `main.cf` as Proxmox's installer writes it, and one setting that an administrator added.
 const BEFORE: &str = "myhostname=n.example.com\nmydestination = $myhostname, localhost\nrelayhost =\ninet_interfaces = loopback-only\nmessage_size_limit = 7\n";
 
 /// A node on which postfix runs and SASL's mechanism PLAIN is installed.

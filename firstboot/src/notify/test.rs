@@ -1,4 +1,4 @@
-//! `cias notify test`: one message by every way that the site has.
+//! `cias notify test`: sends one message on every channel that the site has.
 
 use anyhow::Result;
 use serde::Serialize;
@@ -12,29 +12,25 @@ use crate::host::text::write_line;
 use crate::site::values::host_of;
 use crate::site::{Site, installed};
 
-/// The result of the test.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Tested {
-    /// One for each way.
     pub ways: Vec<Tried>,
 }
 
-/// The result for one way.
+/// The result for one channel.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Tried {
-    /// Which one.
     pub way: Way,
     /// The mail address, or the webhook's host without the rest of its URL.
     pub to: String,
-    /// Was it taken?
     pub taken: bool,
     /// May a retry succeed?
     pub later: bool,
-    /// Why it was not taken.
+    /// Why the message was not accepted.
     pub reason: Option<String>,
 }
 
-/// Sends the test. A message that fails is not kept: a test that arrives tomorrow tells nobody anything.
+/// Sends the test message. A failed one is not queued: a test that arrives tomorrow proves nothing.
 pub fn test(root: &Sysroot) -> Result<Tested> {
     let site = installed::load(root)?;
     let log = Log::silent();
@@ -50,47 +46,49 @@ pub fn test(root: &Sysroot) -> Result<Tested> {
 fn send(system: &System, site: &Site) -> Tested {
     let event = stamped(Event::test(site, &here(&system.root)));
     let from = host(&system.root);
-    let tried = |way: Way| {
-        let to = match way {
+
+    let mut results = Vec::new();
+    for channel in Way::all(site) {
+        let to = match channel {
             Way::Mail => mail::to(site).to_owned(),
             Way::Webhook => host_of(site.notify.webhook.as_deref().unwrap_or_default()),
         };
-        let (taken, later, reason) = match way.send(system, site, &from, &event)? {
-            Sent::Taken => (true, false, None),
-            Sent::Later(reason) => (false, true, Some(reason)),
-            Sent::Never(reason) => (false, false, Some(reason)),
+        let Some(outcome) = channel.send(system, site, &from, &event) else {
+            continue;
         };
-        Some(Tried {
-            way,
+        results.push(Tried {
+            way: channel,
             to,
-            taken,
-            later,
-            reason,
-        })
-    };
-    Tested {
-        ways: Way::all(site).into_iter().filter_map(tried).collect(),
+            taken: outcome == Sent::Taken,
+            later: matches!(outcome, Sent::Later(_)),
+            reason: match outcome {
+                Sent::Taken => None,
+                Sent::Later(reason) | Sent::Never(reason) => Some(reason),
+            },
+        });
     }
+    Tested { ways: results }
 }
 
 impl Tested {
-    /// Fails unless every way took the message: with `TryLater` only if a retry may help for each way that
-    /// failed.
+    /// Fails unless every channel accepted the message. The class is `TryLater` only if a retry may help
+    /// on every channel that failed.
     pub fn judge(&self) -> Result<()> {
-        let missed: Vec<&Tried> = self.ways.iter().filter(|tried| !tried.taken).collect();
-        if missed.is_empty() {
+        let failed: Vec<&Tried> = self.ways.iter().filter(|result| !result.taken).collect();
+        if failed.is_empty() {
             return Ok(());
         }
-        let class = if missed.iter().all(|tried| tried.later) {
+
+        let class = if failed.iter().all(|result| result.later) {
             Class::TryLater
         } else {
             Class::Failed
         };
-        let words: Vec<&str> = missed.iter().map(|tried| tried.way.word()).collect();
-        Err(class.error(format!("not taken by: {}", words.join(", "))))
+        let names: Vec<&str> = failed.iter().map(|result| result.way.word()).collect();
+        Err(class.error(format!("not taken by: {}", names.join(", "))))
     }
 
-    /// For people.
+    /// The report as text.
     pub fn show(&self) -> String {
         let mut text = String::new();
         for Tried {

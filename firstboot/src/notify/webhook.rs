@@ -20,16 +20,17 @@ const LIMIT: Duration = Duration::from_secs(25);
 
 /// Posts the event to `url`.
 pub fn post(system: &System, url: &str, event: &Event) -> Sent {
-    let (body, said) = names();
-    let result = try_post(system, url, event, &body, &said);
-    let left = [&body, &said].map(|name| files::remove(&system.root.path(name)));
-    if let Err(error) = outcome::all(left) {
+    let (body, wget_log) = names();
+    let result = try_post(system, url, event, &body, &wget_log);
+
+    let removals = [&body, &wget_log].map(|name| files::remove(&system.root.path(name)));
+    if let Err(error) = outcome::all(removals) {
         system.log.note(&format!("warning: {error:#}"));
     }
     result.unwrap_or_else(|error| Sent::Later(format!("{error:#}")))
 }
 
-/// The files for the body and for wget's messages, in a folder that does not survive a boot.
+/// The files for the request body and for wget's log, in a directory that does not survive a reboot.
 fn names() -> (String, String) {
     let name = |what: &str| format!("{}/webhook-{}.{what}", runtime::FOLDER, std::process::id());
     (name("json"), name("said"))
@@ -40,16 +41,17 @@ fn try_post(
     url: &str,
     event: &Event,
     body: &str,
-    said: &str,
+    wget_log: &str,
 ) -> anyhow::Result<Sent> {
     let root = &system.root;
     files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
     files::write(&root.path(body), event.posted()?, 0o600)?;
     // Created here with mode 0600, which wget keeps, so that nobody else can read it.
-    files::write(&root.path(said), "", 0o600)?;
-    let call = Command::new("wget")
+    files::write(&root.path(wget_log), "", 0o600)?;
+
+    let command = Command::new("wget")
         .args(["-i", "-", "-S", "-O", "/dev/null", "-o"])
-        .arg(root.path(said).display().to_string())
+        .arg(root.path(wget_log).display().to_string())
         .arg(format!("--post-file={}", root.path(body).display()))
         .arg("--header=Content-Type: application/json")
         .args([
@@ -61,45 +63,41 @@ fn try_post(
         .arg(format!("--timeout={WAIT}"))
         .stdin(format!("{url}\n"))
         .limit(LIMIT);
-    let ended = system.runner.output(&call);
-    match (ended, status(&root.text(said)?)) {
+
+    let output = system.runner.output(&command);
+    match (output, status(&root.text(wget_log)?)) {
         // With a 2xx status it was posted, even if wget then waited in vain for the body.
         (_, Some(200..300)) => Ok(Sent::Taken),
-        (ended, status) => Ok(judge(&ended?, status)),
+        (output, status) => Ok(judge(&output?, status)),
     }
 }
 
 /// The last HTTP status in wget's messages.
-fn status(said: &str) -> Option<u16> {
-    let word = |line: &str| {
-        line.trim_start()
-            .strip_prefix("HTTP/")?
-            .split(' ')
-            .nth(1)?
-            .parse()
-            .ok()
-    };
-    said.lines().rev().find_map(word)
+fn status(wget_log: &str) -> Option<u16> {
+    wget_log.lines().rev().find_map(|line| {
+        let status_line = line.trim_start().strip_prefix("HTTP/")?;
+        status_line.split(' ').nth(1)?.parse().ok()
+    })
 }
 
 /// Decides by wget's exit code and the HTTP status whether a retry may help.
 fn judge(output: &Output, status: Option<u16>) -> Sent {
-    let never = |status: u16| (400..500).contains(&status) && ![408, 429].contains(&status);
+    let is_permanent = |status: u16| (400..500).contains(&status) && ![408, 429].contains(&status);
     match (output.code, status) {
         (0, _) => Sent::Taken,
         (_, Some(status @ 300..400)) => Sent::Later(format!(
             "the webhook answered {status}, which leads elsewhere: name the place that it leads to in notify.webhook, as nothing is posted twice"
         )),
-        (_, Some(status)) if never(status) => Sent::Never(format!(
+        (_, Some(status)) if is_permanent(status) => Sent::Never(format!(
             "the webhook answered {status}: look whether notify.webhook is what its service gave you"
         )),
         (_, Some(status @ 300..)) => Sent::Later(format!("the webhook answered {status}")),
         (4, _) => Sent::Later(
-            "the webhook's host was not reached: its name is not known, or it takes no connection, or no TLS of 2013 (docs/services.md)"
+            "the webhook's host was not reached: its name is not known, or it takes no connection, or no TLS of 2013"
                 .to_owned(),
         ),
         (5, _) => Sent::Later(
-            "the webhook's certificate does not pass: this system knows the authorities of 2013 (docs/services.md)".to_owned(),
+            "the webhook's certificate does not pass: this system knows the authorities of 2013".to_owned(),
         ),
         (code, _) => Sent::Later(format!("wget ended with exit code {code} and no answer of the webhook")),
     }

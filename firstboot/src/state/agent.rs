@@ -1,5 +1,5 @@
-//! What the agent must remember across restarts: whether it was elected, and the place (name and address)
-//! that a Master offered it. It is written before the agent acts on it.
+//! What the agent must remember across restarts: whether this server was elected founder, and the
+//! identity (name and address) that a Master offered. The agent saves a decision before acting on it.
 
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
@@ -16,78 +16,74 @@ use crate::host::runner::Runner;
 use crate::host::system::Sysroot;
 use crate::site::HardwareId;
 
-/// Where it is stored; only root may read it.
+/// Only root may read this file.
 pub const FILE: &str = "/var/lib/cias/agent.json";
 const SCHEMA: u32 = 1;
 
-/// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentState {
     /// Version of this file's layout.
     schema: u32,
-    /// MAC addresses of the machine that the file belongs to.
+    /// MAC addresses of the server that the file belongs to.
     macs: Vec<String>,
-    /// Its serial number.
+    /// That server's serial number.
     serial: Option<String>,
-    /// It was elected and founds the cluster.
+    /// This server was elected to create the cluster.
     pub elected: bool,
-    /// The kernel's id of the boot in which it was elected.
+    /// The kernel's id of the boot in which this server was elected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<String>,
-    /// How far the founding got.
+    /// How far the creation of the cluster got.
     pub progress: Progress,
-    /// The place that a Master gave it.
+    /// The identity that a Master gave this server.
     pub offer: Option<Kept>,
     /// The system clock was set, and the hardware clock still has to be.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stepped: bool,
-    /// Why this machine has stopped, if it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<Stopped>,
 }
 
-/// What `cias agent` learned on the wire. It is already saved to the disk.
+/// The result of the bootstrap election, as `cias agent` has saved it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// The candidates elected this machine.
+    /// The candidates elected this server as founder.
     Elected,
-    /// A Master gave it a place.
+    /// A Master gave this server an identity.
     Offered {
         /// The node's own address.
         address: Ipv4Addr,
-        /// Its host name.
         name: String,
         /// Where the Master is reached.
         master: Ipv4Addr,
     },
 }
 
-/// Why a machine has stopped.
+/// Why a server does nothing more until an administrator steps in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stopped {
-    /// For people.
     pub reason: String,
-    /// It was removed from its cluster.
+    /// The server was removed from its cluster.
     pub is_retired: bool,
 }
 
-/// Why this machine has stopped, if it has.
+/// Why this server has stopped, if it has.
 pub fn stopped(root: &Sysroot, runner: &dyn Runner) -> Result<Option<Stopped>> {
     if !root.has(FILE) {
         return Ok(None);
     }
+
     Ok(match read(root, &Facts::gather(root, runner).who())? {
-        Found::Mine(memory) => memory.stopped,
+        Found::Mine(state) => state.stopped,
         Found::Nothing | Found::Unusable(_) => None,
     })
 }
 
-/// A place that was offered.
+/// An identity that a Master offered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
     /// The node's own address.
     pub address: Ipv4Addr,
-    /// Its host name.
     pub name: String,
     /// Where the Master is reached.
     pub master: Ipv4Addr,
@@ -106,19 +102,18 @@ impl From<&Offer> for Kept {
     }
 }
 
-/// The result of reading the file.
+/// The result of reading the agent's state file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// There is none.
     Nothing,
-    /// This machine's.
+    /// The file is intact and belongs to this server.
     Mine(AgentState),
-    /// It is ignored, for this reason.
+    /// The file is ignored, for this reason.
     Unusable(String),
 }
 
 impl AgentState {
-    /// The state of a machine that has nothing to remember yet.
+    /// The state of a server that has nothing to remember yet.
     pub fn of(who: &HardwareId) -> Self {
         Self {
             schema: SCHEMA,
@@ -133,41 +128,43 @@ impl AgentState {
         }
     }
 
-    /// What the identity stage has to do in this `boot`. If nothing was begun after an election, it is only
-    /// valid in its own boot: another machine may have been elected since, and at a boot `cias run` starts
-    /// before any other machine is heard.
+    /// The decision that the identity stage acts on in this `boot`.
+    ///
+    /// An election after which nothing was begun is valid only in its own boot: another server may have
+    /// been elected since, and `cias run` starts at boot before any other server is heard.
     pub fn decision(&self, boot: Option<&str>) -> Option<Decision> {
-        let counts = self.progress > Progress::Nothing || self.boot.as_deref() == boot;
+        let is_still_valid = self.progress > Progress::Nothing || self.boot.as_deref() == boot;
         match &self.offer {
-            Some(kept) => Some(Decision::Offered {
-                address: kept.address,
-                name: kept.name.clone(),
-                master: kept.master,
+            Some(offer) => Some(Decision::Offered {
+                address: offer.address,
+                name: offer.name.clone(),
+                master: offer.master,
             }),
-            None => (self.elected && counts).then_some(Decision::Elected),
+            None => (self.elected && is_still_valid).then_some(Decision::Elected),
         }
     }
 
-    /// Saves it; it is on the disk when this returns.
+    /// Saves the state durably.
     pub fn write(&self, root: &Sysroot) -> Result<()> {
         let path = root.path(FILE);
-        if let Some(folder) = path.parent() {
-            files::make_folder(folder, 0o755)?;
+        if let Some(directory) = path.parent() {
+            files::make_folder(directory, 0o755)?;
         }
+
         let mut text =
             serde_json::to_vec_pretty(self).context("writing the agent's state as JSON")?;
         text.push(b'\n');
         files::write(&path, text, 0o600)
     }
 
-    /// A new NIC or a new main board is still the same machine, as for the journal.
+    /// A server with a new NIC or a new main board is still the same server, as in the journal.
     fn is_of(&self, who: &HardwareId) -> bool {
         self.macs.iter().any(|mac| who.macs.contains(mac))
-            || self.serial.is_some() && self.serial == who.serial
+            || (self.serial.is_some() && self.serial == who.serial)
     }
 }
 
-/// Reads the file. Another version's file is an error, and not replaced: that version knows more.
+/// Reads the state file. A file of another version is an error, so that it is never overwritten.
 pub fn read(root: &Sysroot, who: &HardwareId) -> Result<Found> {
     let bytes = match std::fs::read(root.path(FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Found::Nothing),
@@ -181,6 +178,7 @@ fn judge(bytes: &[u8], who: &HardwareId) -> Result<Found> {
     struct Head {
         schema: u32,
     }
+
     if let Ok(Head { schema }) = serde_json::from_slice(bytes)
         && schema != SCHEMA
     {
@@ -188,26 +186,21 @@ fn judge(bytes: &[u8], who: &HardwareId) -> Result<Found> {
             "{FILE}: schema: found {schema}, wanted {SCHEMA}: it is another version's, use that version of cias-firstboot"
         )));
     }
+
     Ok(match serde_json::from_slice::<AgentState>(bytes) {
         Err(error) => Found::Unusable(format!("{FILE} is damaged ({error})")),
-        Ok(memory) if !memory.is_of(who) => Found::Unusable(format!(
+        Ok(state) if !state.is_of(who) => Found::Unusable(format!(
             "{FILE} is another machine's: found {}, wanted one of {}",
-            memory
-                .macs
-                .iter()
-                .chain(&memory.serial)
-                .map(String::as_str)
-                .collect::<Vec<_>>()
-                .join(", "),
-            who.macs
-                .iter()
-                .chain(&who.serial)
-                .map(String::as_str)
-                .collect::<Vec<_>>()
-                .join(", ")
+            list_hardware_ids(&state.macs, state.serial.as_ref()),
+            list_hardware_ids(&who.macs, who.serial.as_ref())
         )),
-        Ok(memory) => Found::Mine(memory),
+        Ok(state) => Found::Mine(state),
     })
+}
+
+fn list_hardware_ids(macs: &[String], serial: Option<&String>) -> String {
+    let ids: Vec<&str> = macs.iter().chain(serial).map(String::as_str).collect();
+    ids.join(", ")
 }
 
 /// Accepts another server's file, after a person confirmed that its system disk moved here for good.
@@ -215,28 +208,29 @@ pub fn adopt(root: &Sysroot, who: &HardwareId) -> Result<()> {
     let Ok(bytes) = std::fs::read(root.path(FILE)) else {
         return Ok(());
     };
+
     match serde_json::from_slice::<AgentState>(&bytes) {
-        Ok(memory) if memory.schema == SCHEMA && !memory.is_of(who) => AgentState {
+        Ok(state) if state.schema == SCHEMA && !state.is_of(who) => AgentState {
             macs: who.macs.clone(),
             serial: who.serial.clone(),
-            ..memory
+            ..state
         }
         .write(root),
         _ => Ok(()),
     }
 }
 
-/// Reads the file for the agent. An unusable file is renamed and reported to `say`, and the machine starts
-/// anew. Whether it founded a cluster is in the journal.
-pub fn open(root: &Sysroot, who: &HardwareId, say: impl Fn(&str)) -> Result<AgentState> {
+/// Reads the state file for the agent. An unusable file is renamed and reported to `warn`, and the
+/// server starts afresh. The journal still knows whether it has created a cluster.
+pub fn open(root: &Sysroot, who: &HardwareId, warn: impl Fn(&str)) -> Result<AgentState> {
     match read(root, who)? {
         Found::Nothing => {}
-        Found::Mine(memory) => return Ok(memory),
+        Found::Mine(state) => return Ok(state),
         Found::Unusable(reason) => {
-            let aside = format!("{FILE}.damaged");
-            files::rename(&root.path(FILE), &root.path(&aside))?;
-            say(&format!(
-                "{reason}: it was renamed to {aside}, and this machine listens as a new one"
+            let damaged_path = format!("{FILE}.damaged");
+            files::rename(&root.path(FILE), &root.path(&damaged_path))?;
+            warn(&format!(
+                "{reason}: it was renamed to {damaged_path}, and this machine listens as a new one"
             ));
         }
     }
@@ -275,15 +269,15 @@ mod tests {
         let tree = Tree::from_text("");
         let me = who("a", "S");
         assert_eq!(read(&tree.root(), &me).unwrap(), Found::Nothing);
-        let memory = AgentState {
+        let state = AgentState {
             elected: true,
             progress: Progress::Settled,
             ..offered()
         };
-        memory.write(&tree.root()).unwrap();
+        state.write(&tree.root()).unwrap();
         assert_eq!(
             open(&tree.root(), &me, |line| panic!("{line}")).unwrap(),
-            memory
+            state
         );
         let mode = std::fs::metadata(tree.root().path(FILE))
             .unwrap()
@@ -312,8 +306,8 @@ mod tests {
             let tree = Tree::from_text("/var/lib/cias/agent.json = x\n");
             std::fs::write(tree.root().path(FILE), bytes).unwrap();
             let said = std::cell::RefCell::new(String::new());
-            let memory = open(&tree.root(), &me, |line| said.borrow_mut().push_str(line)).unwrap();
-            assert_eq!(memory.offer.is_some(), mine, "{what}");
+            let state = open(&tree.root(), &me, |line| said.borrow_mut().push_str(line)).unwrap();
+            assert_eq!(state.offer.is_some(), mine, "{what}");
             assert_eq!(
                 said.borrow().contains("was renamed to"),
                 !mine,
@@ -337,10 +331,10 @@ mod tests {
             Found::Unusable(_)
         ));
         adopt(&tree.root(), &me).unwrap();
-        let Found::Mine(memory) = read(&tree.root(), &me).unwrap() else {
+        let Found::Mine(state) = read(&tree.root(), &me).unwrap() else {
             panic!("it is still another machine's")
         };
-        assert_eq!(memory.offer, offered().offer);
+        assert_eq!(state.offer, offered().offer);
     }
 
     #[test]
@@ -378,15 +372,15 @@ mod tests {
             progress: Progress::Settled,
             ..elected.clone()
         };
-        for (memory, boot, counts) in [
+        for (state, boot, counts) in [
             (&elected, "1", true),
             (&elected, "2", false),
             (&begun, "2", true),
         ] {
             assert_eq!(
-                memory.decision(Some(boot)).is_some(),
+                state.decision(Some(boot)).is_some(),
                 counts,
-                "{memory:?} in {boot}"
+                "{state:?} in {boot}"
             );
         }
     }

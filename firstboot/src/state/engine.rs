@@ -1,6 +1,8 @@
 //! Runs the steps of a stage. Each step is checked, applied, checked again and recorded in the journal, so
 //! that the next boot resumes there after a power loss.
 
+use std::fmt;
+
 use anyhow::{Context, Result, bail};
 
 use super::journal::{self, Cause, Journal, Progress, Resumed};
@@ -9,15 +11,30 @@ use crate::host::failpoint;
 use crate::host::outcome::Class;
 use crate::host::system::{Sysroot, System};
 
-/// An id that the kernel draws at each boot.
+/// A random id that the kernel generates at each boot.
 const BOOT: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The id of the current boot.
 pub fn boot(root: &Sysroot) -> Option<String> {
     root.text(BOOT).ok().map(|id| id.trim().to_owned())
 }
 
-/// Runs `steps` as the stage `stage`. Steps found done change nothing, so a second run changes nothing.
+/// A step and its position in its stage. [`run`] attaches this to a step's error as context, so that
+/// callers can find the failed step with [`anyhow::Error::downcast_ref`].
+#[derive(Clone, Debug)]
+pub struct StepPosition {
+    index: usize,
+    step_count: usize,
+    pub name: String,
+}
+
+impl fmt::Display for StepPosition {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let number = self.index + 1;
+        write!(out, "step {number} of {}: {}", self.step_count, self.name)
+    }
+}
+
+/// Runs `steps` as the stage `stage`. A step that is already done is skipped, so this is idempotent.
 ///
 /// A failed step ends the stage with its error; warnings do not.
 pub fn run(
@@ -31,44 +48,52 @@ pub fn run(
     if let Some(resumed) = &resumed {
         system.log.say(&format!("{stage}: {resumed}"));
     }
+
     journal.update(|state| {
         state.boot = boot;
-        let known = state.stage_mut(stage);
-        known.resumed = resumed.or(known.resumed.take());
-        known.steps = steps
+        let record = state.stage_mut(stage);
+        record.resumed = resumed.or(record.resumed.take());
+        record.steps = steps
             .iter()
-            .map(|step| recorded(known, step.name()))
+            .map(|step| recorded(record, step.name()))
             .collect();
     })?;
+
     for (index, step) in steps.iter().enumerate() {
-        let place = format!("step {} of {}: {}", index + 1, steps.len(), step.name());
-        if let Err(error) = run_step(stage, index, step.as_ref(), &place, system, journal) {
-            let error = error.context(place);
+        let position = StepPosition {
+            index,
+            step_count: steps.len(),
+            name: step.name().to_owned(),
+        };
+        if let Err(error) = run_step(stage, step.as_ref(), &position, system, journal) {
+            let error = error.context(position);
             if Class::of(&error) == Class::Interrupted {
                 // Somebody ended this run. Clear the boot id, or the next run would report a power loss.
                 journal.update(|state| state.boot = None)?;
                 return Err(error);
             }
+
             system.log.say(&format!("{stage} failed at {error:#}"));
             journal.update(|state| {
-                let known = state.stage_mut(stage);
-                known.steps[index].progress = Progress::Failed;
-                known.progress = Progress::Failed;
-                known.reason = Some(format!("{error:#}"));
+                let record = state.stage_mut(stage);
+                record.steps[index].progress = Progress::Failed;
+                record.progress = Progress::Failed;
+                record.reason = Some(format!("{error:#}"));
             })?;
             return Err(error);
         }
     }
+
     journal.update(|state| finish(state.stage_mut(stage)))
 }
 
 /// Marks a stage as done after its last step.
 pub fn finish(stage: &mut journal::Stage) {
-    let warned = stage
+    let has_warnings = stage
         .steps
         .iter()
         .any(|step| step.progress == Progress::Warning);
-    stage.progress = if warned {
+    stage.progress = if has_warnings {
         Progress::Warning
     } else {
         Progress::Done
@@ -76,7 +101,7 @@ pub fn finish(stage: &mut journal::Stage) {
     stage.reason = None;
 }
 
-/// The step as the journal knows it, or a new one.
+/// The journal's record of the step, or a new one.
 fn recorded(stage: &journal::Stage, name: &str) -> journal::Step {
     stage
         .steps
@@ -90,7 +115,7 @@ fn recorded(stage: &journal::Stage, name: &str) -> journal::Step {
         })
 }
 
-/// Where this run resumes an unfinished one, if there is one; `boot` is the current boot.
+/// Where this run resumes an unfinished stage; `None` if it resumes nothing. `boot` is the current boot.
 fn resumed(
     stage: &str,
     steps: &[Box<dyn Step + '_>],
@@ -98,21 +123,25 @@ fn resumed(
     journal: &journal::State,
 ) -> Option<Resumed> {
     // A stage that was only waiting starts again without being reported as resumed.
-    let known = journal
+    let record = journal
         .stage(stage)
-        .filter(|known| !known.progress.is_done() && known.progress != Progress::Waiting)?;
+        .filter(|record| !record.progress.is_done() && record.progress != Progress::Waiting)?;
     let is_done = |name: &str| {
-        known
+        record
             .steps
             .iter()
             .any(|step| step.name == name && step.progress.is_done())
     };
-    known
+    if record
         .steps
         .iter()
-        .find(|step| step.progress != Progress::Pending)?;
+        .all(|step| step.progress == Progress::Pending)
+    {
+        return None;
+    }
+
     let next = steps.iter().position(|step| !is_done(step.name()))?;
-    let cause = match (known.progress, boot, journal.boot.as_deref()) {
+    let cause = match (record.progress, boot, journal.boot.as_deref()) {
         (Progress::Failed, ..) => Cause::Failure,
         (_, Some(now), Some(then)) if now != then => Cause::PowerLoss,
         _ => Cause::Interruption,
@@ -126,47 +155,51 @@ fn resumed(
 
 fn run_step(
     stage: &str,
-    index: usize,
     step: &dyn Step,
-    place: &str,
+    position: &StepPosition,
     system: &System,
     journal: &mut Journal,
 ) -> Result<()> {
+    let index = position.index;
     failpoint::hit(&format!("step {} before", step.name()));
+
     let mut finding = step.check(system).context("looking what is to be done")?;
     if !finding.todo.is_empty() {
-        system.log.say(place);
+        system.log.say(&position.to_string());
         for sentence in &finding.todo {
             system.log.note(&format!("to do: {sentence}"));
         }
         journal.update(|state| {
-            let known = state.stage_mut(stage);
-            known.progress = Progress::Working;
-            known.reason = None;
-            known.steps[index].progress = Progress::Working;
+            let record = state.stage_mut(stage);
+            record.progress = Progress::Working;
+            record.reason = None;
+            record.steps[index].progress = Progress::Working;
         })?;
+
         let warnings = step.apply(system)?;
         finding = confirm(step, system)?;
         finding.warnings.extend(warnings);
         finding.warnings.dedup();
     }
+
     for warning in &finding.warnings {
         system.log.say(&format!("warning: {warning}"));
     }
+
     journal.update(|state| {
-        let known = &mut state.stage_mut(stage).steps[index];
-        known.progress = if finding.warnings.is_empty() {
+        let record = &mut state.stage_mut(stage).steps[index];
+        record.progress = if finding.warnings.is_empty() {
             Progress::Done
         } else {
             Progress::Warning
         };
-        known.warnings = finding.warnings;
+        record.warnings = finding.warnings;
     })?;
     failpoint::hit(&format!("step {} after", step.name()));
     Ok(())
 }
 
-/// A step that was applied must be found done: what a command's exit code says is not enough.
+/// Checks a step again after it was applied, because a command's exit code proves too little.
 fn confirm(step: &dyn Step, system: &System) -> Result<Finding> {
     let finding = step.check(system).context("looking whether it is done")?;
     if let Some(first) = finding.todo.first() {
@@ -305,9 +338,9 @@ mod tests {
         })];
         for (progress, is_resumed) in [(Progress::Failed, true), (Progress::Waiting, false)] {
             let mut journal = journal::State::default();
-            let known = journal.stage_mut("identity");
-            known.progress = progress;
-            known.steps = vec![journal::Step {
+            let record = journal.stage_mut("identity");
+            record.progress = progress;
+            record.steps = vec![journal::Step {
                 name: "a".into(),
                 progress: Progress::Working,
                 warnings: vec![],

@@ -1,6 +1,6 @@
 //! What this node has done so far: one file, replaced as a whole, and changed only under its lock.
 //!
-//! It lives in `/var/lib/cias`. Anybody may read it (`cias status` needs no root); it holds no secret.
+//! Anybody may read the journal (`cias status` needs no root), because it holds no secret.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -15,7 +15,6 @@ use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
 use crate::site::NodeAddress;
 
-/// Where the journal is.
 pub const FILE: &str = "/var/lib/cias/journal.json";
 const FOLDER: &str = "/var/lib/cias";
 /// A process must hold the lock on this file to change the journal.
@@ -34,40 +33,39 @@ pub struct State {
     pub schema: u32,
     /// This node's name and address; `None` until they are settled.
     pub place: Option<NodeAddress>,
-    /// Its role in the cluster; `None` until that is settled.
+    /// This node's role in the cluster; `None` until that is settled.
     pub role: Option<Role>,
     /// The stages that were begun, in the order in which they run.
     pub stages: Vec<Stage>,
     /// The kernel's id of the boot in which a stage last began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<String>,
-    /// Identifies the machine by serial number and MAC addresses. A journal without them fits every machine.
+    /// Identifies the server by serial number and MAC addresses. A journal without them fits any server.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub machine: Vec<String>,
-    /// Identifies its system disk.
+    /// Identifies the system disk.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disk: Vec<String>,
-    /// The machine's id on the wire and in the ledger, if it no longer follows from its network ports.
+    /// The server's id in election frames and in the ledger, if it no longer follows from its NICs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<MachineId>,
-    /// The network ports in its bond, and why the others are not used.
+    /// A sentence that names the NICs in the bond, and says why the others are not used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ports: Option<String>,
 }
 
-/// Prefix of the serial number in `State::machine`.
+/// Prefix of the serial number in [`State::machine`].
 pub const SERIAL: &str = "serial number ";
-/// Prefix of a MAC address there.
+/// Prefix of a MAC address in [`State::machine`].
 pub const NIC: &str = "NIC ";
 
 /// Where an unfinished stage was resumed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resumed {
-    /// The step, from 1.
+    /// The step's number, counted from 1.
     pub step: usize,
     /// How many steps the stage has.
     pub of: usize,
-    /// Why the stage was unfinished.
     pub cause: Cause,
 }
 
@@ -77,7 +75,7 @@ pub struct Resumed {
 pub enum Cause {
     /// The machine stopped: the power failed, or somebody pressed reset.
     PowerLoss,
-    /// The process was killed while the machine went on.
+    /// The process was killed while the server kept running.
     Interruption,
     /// A step failed.
     Failure,
@@ -102,16 +100,16 @@ impl std::fmt::Display for Resumed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// It founds the cluster.
+    /// The node creates the cluster.
     Founder,
-    /// A Master gave it a name and address, and it joins that Master's cluster.
+    /// The node got its name and address from a Master, and joins that Master's cluster.
     Node,
-    /// It has no identity yet and waits for a Master.
+    /// The server has no identity yet and waits for a Master.
     Waiting,
 }
 
 impl Role {
-    /// As in messages.
+    /// The role's name in messages.
     pub fn word(self) -> &'static str {
         match self {
             Self::Founder => "founder",
@@ -121,30 +119,25 @@ impl Role {
     }
 }
 
-/// One stage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stage {
     /// `identity` or `provision`.
     pub name: String,
-    /// How far it is.
     pub progress: Progress,
-    /// Why it failed or waits, in one sentence.
+    /// Why the stage failed or waits, in one sentence.
     pub reason: Option<String>,
-    /// Its steps, in their order.
     pub steps: Vec<Step>,
-    /// Where it was last resumed; `None` if it was never interrupted.
+    /// Where the stage was last resumed; `None` if it was never interrupted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resumed: Option<Resumed>,
 }
 
-/// One step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
-    /// As in `step::Step::name`.
+    /// See [`super::step::Step::name`].
     pub name: String,
-    /// How far it is.
     pub progress: Progress,
-    /// Problems that did not stop it.
+    /// Problems that did not stop the step.
     pub warnings: Vec<String>,
 }
 
@@ -156,13 +149,11 @@ pub enum Progress {
     Pending,
     /// Begun. If no process runs now, it was interrupted.
     Working,
-    /// Done.
     Done,
     /// Done, with warnings.
     Warning,
-    /// It failed.
     Failed,
-    /// Nothing is wrong, but it cannot go on yet.
+    /// Nothing is wrong, but the work cannot continue yet.
     Waiting,
 }
 
@@ -199,60 +190,59 @@ impl State {
                 .is_some_and(|stage| stage.progress.is_done())
     }
 
-    /// Has it begun to take the founder's identity? The journal says so before anything on the machine is
-    /// changed.
+    /// Has this server begun to take the founder's identity? The journal records that before anything
+    /// on the server is changed.
     pub fn is_founders(&self) -> bool {
         self.place.is_some() && self.role == Some(Role::Founder)
     }
 
-    /// The MAC addresses that it had when its identity was settled.
+    /// The MAC addresses that this server had when its identity was settled.
     pub fn macs(&self) -> Vec<String> {
         self.machine
             .iter()
-            .filter_map(|mark| mark.strip_prefix(NIC))
+            .filter_map(|id| id.strip_prefix(NIC))
             .map(ToOwned::to_owned)
             .collect()
     }
 
-    /// The machine's id on the wire and in the ledger. A node with an address keeps its id even if its
-    /// network ports change. `macs` are those that it has now.
+    /// The server's id in election frames and in the ledger. A node with an identity keeps its id even
+    /// if its NICs change. `macs` are the MAC addresses that it has now.
     pub fn id(&self, macs: &[String]) -> Option<MachineId> {
-        let settled = self
-            .place
-            .as_ref()
-            .and_then(|_| MachineId::of(&self.macs()));
+        let settled = if self.place.is_some() {
+            MachineId::of(&self.macs())
+        } else {
+            None
+        };
         self.id.or(settled).or_else(|| MachineId::of(macs))
     }
 
-    /// Replaces the marks of machine and system disk. A node with an address keeps its id.
+    /// Replaces the hardware ids of server and system disk. A node with an identity keeps its machine id.
     pub fn recognise(&mut self, machine: Vec<String>, disk: Vec<String>) {
         let id = self.id(&[]);
-        (self.machine, self.disk) = (machine, disk);
+        self.machine = machine;
+        self.disk = disk;
         self.id = id.filter(|id| self.place.is_some() && MachineId::of(&self.macs()) != Some(*id));
     }
 
-    /// The stage of that name.
     pub fn stage(&self, name: &str) -> Option<&Stage> {
         self.stages.iter().find(|stage| stage.name == name)
     }
 
     /// The stage of that name, added if it is missing.
     pub fn stage_mut(&mut self, name: &str) -> &mut Stage {
-        let at = self
-            .stages
-            .iter()
-            .position(|stage| stage.name == name)
-            .unwrap_or_else(|| {
-                self.stages.push(Stage {
-                    name: name.to_owned(),
-                    progress: Progress::Pending,
-                    reason: None,
-                    steps: Vec::new(),
-                    resumed: None,
-                });
-                self.stages.len() - 1
-            });
-        &mut self.stages[at]
+        if let Some(index) = self.stages.iter().position(|stage| stage.name == name) {
+            return &mut self.stages[index];
+        }
+
+        let index = self.stages.len();
+        self.stages.push(Stage {
+            name: name.to_owned(),
+            progress: Progress::Pending,
+            reason: None,
+            steps: Vec::new(),
+            resumed: None,
+        });
+        &mut self.stages[index]
     }
 }
 
@@ -265,6 +255,7 @@ fn read_only(root: &Sysroot, error: anyhow::Error) -> anyhow::Error {
     if !is_read_only {
         return error;
     }
+
     Class::Failed.error(format!(
         "{} is on a read-only file system, where nothing can be remembered, so nothing was begun: `dmesg` tells whether the disk is failing; \
          after `mount -o remount,rw /` start `cias run` again",
@@ -289,7 +280,6 @@ pub fn place(root: &Sysroot) -> Result<NodeAddress> {
     })
 }
 
-/// Parses the journal.
 pub fn parse(bytes: &[u8]) -> Result<State> {
     let state: State = serde_json::from_slice(bytes).with_context(|| format!("reading {FILE}"))?;
     if state.schema != SCHEMA {
@@ -301,7 +291,7 @@ pub fn parse(bytes: &[u8]) -> Result<State> {
     Ok(state)
 }
 
-/// The journal, open for changes. It is locked until this is dropped.
+/// The journal, open for changes. Holds the journal's lock until it is dropped.
 pub struct Journal {
     root: Sysroot,
     state: State,
@@ -320,16 +310,18 @@ impl Journal {
                 "another cias is at work on this node (it holds {LOCK}): wait until it is done, `cias status` shows how far it is"
             )
         })?;
+
         let state = match read(root) {
-            Ok(found) => found.unwrap_or_default(),
+            Ok(state) => state.unwrap_or_default(),
             Err(error) if error.downcast_ref::<serde_json::Error>().is_some() => {
-                let aside = format!("{FILE}.damaged");
-                files::rename(&root.path(FILE), &root.path(&aside))
+                let damaged_path = format!("{FILE}.damaged");
+                files::rename(&root.path(FILE), &root.path(&damaged_path))
                     .with_context(|| format!("putting aside the damaged {FILE}"))?;
                 State::default()
             }
             Err(error) => return Err(error),
         };
+
         Ok(Self {
             root: root.clone(),
             state,
@@ -337,7 +329,6 @@ impl Journal {
         })
     }
 
-    /// The current content.
     pub fn state(&self) -> &State {
         &self.state
     }

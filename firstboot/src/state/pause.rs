@@ -1,20 +1,21 @@
-//! The marks by which a long operation keeps a node from mending what it has taken apart. They outlive a boot.
+//! Marker files with which a long operation keeps a node from repairing what the operation has taken
+//! apart. They survive a reboot.
 
 use anyhow::Result;
 
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
 
-/// This node has left its cluster. The file has what `cias leave` has still to do.
+/// This node has left its cluster. The file lists what `cias leave` still has to do.
 pub const LEFT: &str = "/var/lib/cias/left";
 
-/// The cluster is being founded anew. The file names the node that does it.
+/// The cluster is being created again. The file names the node that rebuilds it.
 pub const REBUILDING: &str = "/var/lib/cias/rebuilding";
 
-/// This node was removed, and its next boot makes a new one of it.
+/// This node was removed, and its next boot turns it into a new node.
 pub const ANEW: &str = "/var/lib/cias/anew";
 
-/// Fails with the reason while one of them is there.
+/// Fails with the reason while one of the markers exists.
 pub fn check(root: &Sysroot) -> Result<()> {
     let reason = if root.has(LEFT) {
         "this server has left its cluster: install it anew to have it join again".to_owned()

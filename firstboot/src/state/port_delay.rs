@@ -1,5 +1,5 @@
-//! How long a switch port may pass nothing after its link came up: with classic spanning tree it first
-//! listens and learns, 15 s each. Until then, silence does not mean that nobody is there.
+//! The forwarding delay of a switch port. With classic spanning tree, a port whose link has come up
+//! first listens and learns, 15 s each, and passes nothing. Until then, silence proves nothing.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::host::port;
 use crate::host::system::Sysroot;
 use crate::state::runtime;
 
-/// After this time the port counts as open.
+/// After this time the switch port is assumed to forward.
 pub const LONGEST: Duration = Duration::from_secs(45);
 
 /// The time since the boot, by a clock that all processes share and nobody can set.
@@ -20,16 +20,18 @@ pub fn now() -> Duration {
         .unwrap_or_default()
 }
 
-/// The end of that time as the agent publishes it, in seconds since the boot; `None` without a link. A value
-/// that was published `before` stays. `time_scale` divides the time.
-pub fn told(root: &Sysroot, before: Option<u64>, time_scale: u32) -> Option<u64> {
+/// The end of the forwarding delay as the agent publishes it, in seconds since the boot; `None`
+/// without a link. A value that was already `published` stays. `time_scale` divides the delay.
+pub fn told(root: &Sysroot, published: Option<u64>, time_scale: u32) -> Option<u64> {
     // Check the bond and not the bridge, whose link comes and goes without a change at the switch.
-    let opens = || (now() + LONGEST / time_scale).as_secs() + 1;
-    port::has_carrier(root, port::BOND).then(|| before.unwrap_or_else(opens))
+    if !port::has_carrier(root, port::BOND) {
+        return None;
+    }
+    Some(published.unwrap_or_else(|| (now() + LONGEST / time_scale).as_secs() + 1))
 }
 
-/// Until when the port may be closed, by the same clock. Only a running agent knows when the link came up;
-/// without one, assume that it was just now.
+/// Until when the switch port may block, as time since the boot. Only a running agent knows when the
+/// link came up; without a readable status of one, assume that it was just now.
 pub fn until(root: &Sysroot) -> Duration {
     let agent = runtime::read(root)
         .ok()

@@ -1,5 +1,5 @@
-//! The one answer to "does this node do the Master's work?". Until the nodes vote, the founder does. From then
-//! on the node does whose guard says so.
+//! The one answer to "does this node do the Master's work?". Until the nodes begin to vote, the founder
+//! does. From then on, the election daemon decides.
 
 use std::time::Duration;
 
@@ -9,27 +9,27 @@ use super::journal::Role;
 use crate::host::clock;
 use crate::host::system::Sysroot;
 
-/// The guard's memory. It exists from the moment at which the nodes begin to vote.
+/// The election daemon's persistent state. The file exists once the nodes have begun to vote.
 pub const VOTES: &str = "/var/lib/cias/votes";
 
-/// What the guard knows now; every user may read it.
+/// The election daemon's current view; every user may read it.
 pub const VIEW: &str = "/run/cias/guard.json";
 
-/// For how long [`VIEW`] counts: as long as the kernel keeps the metadata server's ports open without the guard.
+/// For how long [`VIEW`] is valid: as long as the kernel keeps the metadata server's ports open
+/// without the election daemon.
 pub const FRESH: Duration = Duration::from_secs(3);
 
 /// Whether a node is the Master, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Office {
-    /// It is not.
     None,
-    /// It has founded the cluster, and the nodes do not vote. `cias run` starts its metadata server.
+    /// The node has created the cluster, and the nodes do not vote. `cias run` starts its metadata server.
     Founder,
-    /// A majority votes for it. The steward starts its metadata server.
+    /// A majority votes for the node. The failover manager starts its metadata server.
     Elected,
 }
 
-/// The part of [`VIEW`] that the lower rooms need.
+/// The part of [`VIEW`] that the layers below `master` need.
 #[derive(Deserialize)]
 struct Said {
     at: Duration,
@@ -37,7 +37,7 @@ struct Said {
 }
 
 impl Office {
-    /// The office of the node whose journal has this `role`.
+    /// The Master role of the node whose journal has this `role`.
     pub fn of(root: &Sysroot, role: Option<Role>) -> Self {
         if !is_voting(root) {
             return if role == Some(Role::Founder) {
@@ -46,17 +46,18 @@ impl Office {
                 Self::None
             };
         }
-        let said = root
+
+        let view = root
             .json::<Said>(VIEW)
-            .filter(|said| clock::since(said.at) < FRESH);
-        if said.is_some_and(|said| said.is_master) {
+            .filter(|view| clock::since(view.at) < FRESH);
+        if view.is_some_and(|view| view.is_master) {
             Self::Elected
         } else {
             Self::None
         }
     }
 
-    /// Does it do the Master's work?
+    /// Does the node do the Master's work?
     pub fn is_master(self) -> bool {
         self != Self::None
     }

@@ -1,4 +1,4 @@
-//! The agent's status, which anybody may read in `/run/cias/agent.json`. It holds no secret.
+//! The agent's status. Anybody may read it in `/run/cias/agent.json`, because it holds no secret.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -11,55 +11,52 @@ use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
 use crate::host::text::write_line;
 
-/// Where it is.
 pub const FILE: &str = "/run/cias/agent.json";
-/// The folder of that file.
 pub const FOLDER: &str = "/run/cias";
 const SCHEMA: u32 = 1;
 
 /// While a step runs, this file says in one sentence what it waits for; the step removes it.
 pub const MEANWHILE: &str = "/run/cias/waits-for";
 
-/// The agent's state.
+/// What the agent publishes about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuntimeStatus {
     /// Version of this file's layout.
     pub schema: u32,
     /// Version of the program.
     pub version: String,
-    /// The process.
     pub pid: u32,
     /// When the process started. Together with `pid` this identifies it, since pids are used again.
     pub started: String,
-    /// This machine's id on the wire.
+    /// This server's id in election frames.
     pub id: String,
     /// As in docs/cluster.md: `listening` to `stopped`.
     pub phase: String,
     /// `founder`, `node` or `waiting`.
     pub role: String,
-    /// 0 to 100, 101 if it is pinned.
+    /// 0 to 100, or 101 for a pinned founder.
     pub priority: u8,
-    /// The port on which it sends and receives.
+    /// The interface on which the agent sends and receives.
     pub port: Option<String>,
-    /// Why it uses none.
+    /// Why the agent uses no interface.
     pub silent: Option<String>,
-    /// Does the port have a link?
+    /// Does the interface have a link?
     pub carrier: bool,
-    /// Until when the switch port may pass nothing, in seconds since the boot. It is 0 once a frame came
+    /// Until when the switch port may block, in seconds since the boot. 0 once a frame has come
     /// through, and `None` without a link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deaf_until: Option<u64>,
     /// The Master or founder that is there now.
     pub leader: Option<Leader>,
-    /// How many other machines of the site it hears.
+    /// How many other servers of the site the agent hears.
     pub heard: usize,
-    /// Why a Master last refused to give a place, and when it is asked again; `None` once it gave one.
+    /// Why a Master last refused an identity, and when it is asked again; `None` once it gave one.
     pub refused: Option<String>,
-    /// Other founders or Masters that it heard.
+    /// Other founders or Masters that the agent has heard.
     pub rivals: Vec<String>,
     /// Another machine uses this one's id.
     pub twin: bool,
-    /// If no machine may found a cluster: why this one may not.
+    /// If no server may create a cluster: why this one may not.
     pub hopeless: Vec<String>,
     /// Why this machine has stopped.
     #[serde(default)]
@@ -79,11 +76,9 @@ pub struct RuntimeStatus {
 /// The Master or founder that this machine hears.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leader {
-    /// Its id on the wire.
+    /// The leader's id in election frames.
     pub id: String,
-    /// Its priority.
     pub priority: u8,
-    /// Its phase.
     pub phase: String,
 }
 
@@ -121,9 +116,9 @@ impl Dropped {
 /// The agent's status, and whether it still runs.
 #[derive(Clone, Debug, Serialize)]
 pub struct Agent {
-    /// Its process exists.
+    /// The agent's process exists.
     pub running: bool,
-    /// What it published last.
+    /// What the agent published last.
     #[serde(flatten)]
     pub published: RuntimeStatus,
 }
@@ -141,20 +136,38 @@ impl RuntimeStatus {
         }
     }
 
-    /// Publishes it.
+    /// Publishes this status.
     pub fn write(&self, root: &Sysroot) -> Result<()> {
         let mut text =
             serde_json::to_vec_pretty(self).context("writing the agent's state as JSON")?;
         text.push(b'\n');
         files::write(&root.path(FILE), text, 0o644)
     }
+
+    /// One sentence for each problem of the bootstrap election.
+    pub fn election_problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        if let Some(reason) = &self.refused {
+            problems.push(format!("a Master refused this server: {reason}"));
+        }
+        for id in &self.rivals {
+            problems.push(format!("another founder or Master is there: {id}"));
+        }
+        for reason in &self.hopeless {
+            problems.push(format!("no server here may create a cluster: {reason}"));
+        }
+        if self.twin {
+            problems.push("another machine claims to be this one".to_owned());
+        }
+        problems
+    }
 }
 
-/// When a process began, in ticks since the boot; nothing, if there is none. Source: proc(5), field 22 of
-/// `stat`.
+/// When a process started, in ticks since the boot; `None` if there is no such process. Source:
+/// proc(5), field 22 of `stat`.
 fn started(pid: u32) -> Option<String> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The process name before it may contain blanks and brackets.
+    // The process name, which comes first, may contain blanks and brackets.
     let (_, rest) = stat.rsplit_once(") ")?;
     rest.split_whitespace().nth(19).map(ToOwned::to_owned)
 }
@@ -165,6 +178,7 @@ pub fn read(root: &Sysroot) -> Result<Option<Agent>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         result => result.with_context(|| format!("reading {FILE}"))?,
     };
+
     let published: RuntimeStatus =
         serde_json::from_slice(&bytes).with_context(|| format!("reading {FILE}"))?;
     if published.schema != SCHEMA {
@@ -173,36 +187,42 @@ pub fn read(root: &Sysroot) -> Result<Option<Agent>> {
             published.schema
         )));
     }
+
     let running = started(published.pid).is_some_and(|started| started == published.started);
     Ok(Some(Agent { running, published }))
 }
 
 impl fmt::Display for Agent {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let it = &self.published;
+        let status = &self.published;
         if !self.running {
             return writeln!(
                 out,
                 "agent: not running; process {} is gone, and {FILE} is what it last said ({})",
-                it.pid, it.phase
+                status.pid, status.phase
             );
         }
-        let port = it.port.as_ref().map_or(String::new(), |port| {
+
+        let interface = status.port.as_ref().map_or(String::new(), |interface| {
             format!(
-                " on {port}{}",
-                if it.carrier { "" } else { " without a link" }
+                " on {interface}{}",
+                if status.carrier {
+                    ""
+                } else {
+                    " without a link"
+                }
             )
         });
         writeln!(
             out,
-            "agent: {} ({}, priority {}){port}, hears {} other machines of the site, dropped {} frames",
-            it.phase,
-            it.role,
-            it.priority,
-            it.heard,
-            it.dropped.total()
+            "agent: {} ({}, priority {}){interface}, hears {} other machines of the site, dropped {} frames",
+            status.phase,
+            status.role,
+            status.priority,
+            status.heard,
+            status.dropped.total()
         )?;
-        if let Some(leader) = &it.leader {
+        if let Some(leader) = &status.leader {
             let Leader {
                 id,
                 priority,
@@ -213,39 +233,23 @@ impl fmt::Display for Agent {
                 format_args!("agent: the {phase} is {id} (priority {priority})"),
             )?;
         }
-        let hopeless = it
-            .hopeless
-            .iter()
-            .map(|why| format!("nobody here may found: {why}"));
-        let rivals = it
-            .rivals
-            .iter()
-            .map(|id| format!("another founder or Master is there: {id}"));
-        let refused = it
-            .refused
-            .iter()
-            .map(|reason| format!("a Master refused this server: {reason}"));
-        let twin = it
-            .twin
-            .then(|| "another machine says to be this one".to_owned());
-        let more = it
+
+        let election_problems = status.election_problems();
+        let sentences = status
             .silent
             .iter()
-            .chain(&it.cluster)
-            .chain(&it.vrrp)
-            .cloned()
-            .chain(refused)
-            .chain(rivals)
-            .chain(hopeless)
-            .chain(twin);
-        for sentence in more.chain(it.run.iter().cloned()) {
+            .chain(&status.cluster)
+            .chain(&status.vrrp)
+            .chain(&election_problems)
+            .chain(&status.run);
+        for sentence in sentences {
             write_line(out, format_args!("agent: {sentence}"))?;
         }
         Ok(())
     }
 }
 
-/// This file exists once a Master has said in this boot that this node still has its place.
+/// This file exists once a Master has confirmed, in this boot, that this node's identity is still valid.
 pub const CONFIRMED: &str = "/run/cias/place-confirmed";
 
 #[cfg(test)]
@@ -321,7 +325,7 @@ mod tests {
             "has our number",
             "refused this server: full",
             "is there: cd",
-            "says to be this one",
+            "claims to be this one",
             "the memory is 4.2 GB",
             "it ran",
         ] {

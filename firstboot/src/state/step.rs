@@ -28,7 +28,7 @@ impl Finding {
     }
 }
 
-/// One step of a stage. It carries its part of the plan and makes no decisions while it applies it.
+/// One step of a stage. A step carries its part of the plan, and makes no decisions while applying it.
 ///
 /// The power may fail at any moment: wherever [`Step::apply`] was interrupted, `check` must find what is left
 /// to do. After a complete `apply` it must find nothing.
@@ -49,7 +49,7 @@ pub trait Step {
 pub(crate) mod tests {
     use super::*;
 
-    /// Runs a step as the engine does, and wants nothing to be left to do. Returns what there was to do.
+    /// Runs a step as the engine does, and asserts that nothing is left. Returns what there was to do.
     pub(crate) fn run(step: &dyn Step, system: &System) -> Result<Vec<String>> {
         let todo = step.check(system)?.todo;
         if !todo.is_empty() {

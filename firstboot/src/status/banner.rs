@@ -30,13 +30,13 @@ const FILE: &str = "/etc/issue";
 /// Locked while the file is written, because both `cias run` and the agent do that.
 const LOCK: &str = "/var/lib/cias/issue.lock";
 
-/// How our text begins, to tell it from others.
+/// How our text begins, which tells it apart from that of other programs.
 const MARK: &str = "\nCIAS ";
 
-/// How long init may delay the login for the banner.
+/// How long the banner may delay the login prompt.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Warnings shown; `cias status` has them all.
+/// How many warnings the banner shows; `cias status` shows them all.
 const WARNINGS: usize = 3;
 
 /// Writes the banner of `status`, and prints it on the console.
@@ -45,10 +45,11 @@ pub fn show(system: &System, status: &Status) -> Result<()> {
         wan: wan::read(&system.root),
         ..status.clone()
     };
-    let told = lines(status);
+    let details = lines(status);
+
     {
-        let _turn = files::lock_in_turn(&system.root.path(LOCK))?;
-        // If the agent's status cannot be read, the banner goes without it.
+        let _lock = files::lock_in_turn(&system.root.path(LOCK))?;
+        // An unreadable agent status is left out of the banner; `cias status` reports the error.
         let agent = runtime::read(&system.root).unwrap_or_default();
         write(
             &system.root,
@@ -58,34 +59,37 @@ pub fn show(system: &System, status: &Status) -> Result<()> {
             },
         )?;
     }
+
     system.log.say(&status.headline());
-    // In a terminal the state has just been read; a boot's output may be on one console only, or on none.
+    // A terminal has just shown the log. During a boot, stderr may be on one console only, or on none.
     if !std::io::stderr().is_terminal() {
-        let kernel_line = system.root.text("/proc/cmdline").unwrap_or_default();
+        let kernel_cmdline = system.root.text("/proc/cmdline").unwrap_or_default();
         let mut text = format!("\ncias: {}", line(&status.headline()));
-        for told in &told {
-            text.extend(["\ncias:   ", &line(told)]);
+        for detail in &details {
+            text.extend(["\ncias:   ", &line(detail)]);
         }
-        Console::open(&system.root.path("/dev"), &kernel_line).say(&text);
+        Console::open(&system.root.path("/dev"), &kernel_cmdline).say(&text);
     }
     Ok(())
 }
 
-/// A refresh is waiting for the lock, and will see what is published until it has it.
+/// True while a refresh waits for the lock. It reads the status afterwards, so no second one is needed.
 static WAITS: AtomicBool = AtomicBool::new(false);
 
-/// Updates the banner from the journal and the agent's status, in a thread of its own, because the disk may
-/// be slow and an agent that falls silent is replaced. Call this whenever the agent has published a change; a
-/// banner that cannot be written stops nothing.
+/// Updates the banner from the journal and the agent's status. Call this whenever the agent has
+/// published a change.
+///
+/// The work runs in its own thread, because the disk may be slow and an unresponsive agent is replaced.
+/// A banner that cannot be written stops nothing.
 pub fn refresh(root: &Sysroot) -> Option<JoinHandle<Result<()>>> {
     let root = root.clone();
     if WAITS.swap(true, Ordering::SeqCst) {
         return None;
     }
     Some(thread::spawn(move || {
-        let turn = files::lock_in_turn(&root.path(LOCK));
+        let lock = files::lock_in_turn(&root.path(LOCK));
         WAITS.store(false, Ordering::SeqCst);
-        let _turn = turn?;
+        let _lock = lock?;
         write(&root, &Status::read(&root)?)
     }))
 }
@@ -95,14 +99,16 @@ pub fn is_lost(root: &Sysroot) -> bool {
     !root.text(FILE).is_ok_and(|text| text.starts_with(MARK))
 }
 
-/// Restores the text for init, which starts no login before this has ended. It does nothing without a site.
+/// Restores the banner for init, which starts no login until this returns. Does nothing without a site.
 pub fn restore(root: &Sysroot) -> Result<()> {
     if !root.has(installed::FILE) {
         return Ok(());
     }
+
     let root = root.clone();
     let work = move || {
-        files::lock_in_turn(&root.path(LOCK)).and_then(|_turn| write(&root, &Status::read(&root)?))
+        let _lock = files::lock_in_turn(&root.path(LOCK))?;
+        write(&root, &Status::read(&root)?)
     };
     within(PATIENCE, work).unwrap_or_else(|| {
         Err(Class::Failed.error(format!(
@@ -121,34 +127,41 @@ fn write(root: &Sysroot, status: &Status) -> Result<()> {
             .filter(|votes| votes.active)
             .flat_map(Votes::lines),
     );
-    files::write_if_changed(&root.path(FILE), text(status, &lines)?, 0o644).map(drop)
+
+    files::write_if_changed(&root.path(FILE), text(status, &lines)?, 0o644)?;
+    Ok(())
 }
 
 fn text(status: &Status, lines: &[String]) -> Result<String> {
     // agetty takes a backslash for the beginning of an escape.
-    let plain = |text: &str| line(text).replace('\\', "\\\\");
-    let lines: Vec<String> = lines.iter().map(|line| plain(line)).collect();
+    let escape = |text: &str| line(text).replace('\\', "\\\\");
+    let lines: Vec<String> = lines.iter().map(|line| escape(line)).collect();
     render(
         "issue",
         include_str!("../../../overlay/templates/issue.j2"),
-        context! { headline => plain(&status.headline()), lines => lines },
+        context! { headline => escape(&status.headline()), lines => lines },
     )
 }
 
 fn lines(status: &Status) -> Vec<String> {
     let mut lines = Vec::new();
-    if let (Some(address), Overall::Done) = (status.address, status.state) {
+    if let Some(address) = status.address
+        && status.state == Overall::Done
+    {
         lines.push(format!("web interface: https://{address}:8006/"));
         lines.extend(status.wan.iter().map(ToString::to_string));
     }
-    lines.extend(
-        status
-            .ports
-            .iter()
-            .map(|ports| format!("network ports: {ports}")),
-    );
-    if let (Some(at), false) = (&status.step, status.state == Overall::Waiting) {
-        lines.push(format!("step {} of {}: {}", at.number, at.of, at.name));
+    if let Some(nics) = &status.ports {
+        lines.push(format!("network ports: {nics}"));
+    }
+
+    if let Some(step) = &status.step
+        && status.state != Overall::Waiting
+    {
+        lines.push(format!(
+            "step {} of {}: {}",
+            step.number, step.of, step.name
+        ));
     }
     if let Some(error) = &status.error {
         lines.extend(
@@ -157,77 +170,56 @@ fn lines(status: &Status) -> Vec<String> {
                 .map(ToOwned::to_owned),
         );
     }
-    lines.extend(
-        status
-            .warnings
-            .iter()
-            .take(WARNINGS)
-            .map(|warning| format!("warning: {warning}")),
-    );
+
+    for warning in status.warnings.iter().take(WARNINGS) {
+        lines.push(format!("warning: {warning}"));
+    }
     if status.warnings.len() > WARNINGS {
         lines.push(format!(
             "{} more warnings: `cias status`",
             status.warnings.len() - WARNINGS
         ));
     }
-    lines.extend(
-        status
-            .way_out
-            .iter()
-            .map(|way_out| format!("way out: {way_out}")),
-    );
+    if let Some(way_out) = &status.way_out {
+        lines.push(format!("way out: {way_out}"));
+    }
     lines
 }
 
-/// The lines about the agent. They have no counters of frames, because each change writes the file again.
+/// The lines about the agent. They leave out the frame counters, whose changes would rewrite the file.
 fn agent_lines(agent: &Agent) -> Vec<String> {
-    let it = &agent.published;
+    let status = &agent.published;
     if !agent.running {
-        return vec![format!("agent: not running; it last said {}", it.phase)];
+        return vec![format!("agent: not running; it last said {}", status.phase)];
     }
-    let link = if it.carrier { "" } else { " without a link" };
-    let port = it
+
+    let link = if status.carrier {
+        ""
+    } else {
+        " without a link"
+    };
+    let interface = status
         .port
         .as_ref()
-        .map_or("no port yet".to_owned(), |port| format!("{port}{link}"));
+        .map_or("no port yet".to_owned(), |interface| {
+            format!("{interface}{link}")
+        });
     let mut lines = vec![format!(
-        "agent: {} on {port}, hears {} other servers of the site",
-        it.phase, it.heard
+        "agent: {} on {interface}, hears {} other servers of the site",
+        status.phase, status.heard
     )];
-    lines.push(match &it.leader {
-        _ if it.phase == "serving" => "Master: this server".to_owned(),
+    lines.push(match &status.leader {
+        _ if status.phase == "serving" => "Master: this server".to_owned(),
         Some(leader) => format!(
             "Master: {} ({}, priority {})",
             leader.id, leader.phase, leader.priority
         ),
         None => "Master: none is heard".to_owned(),
     });
-    let refused = it
-        .refused
-        .iter()
-        .map(|reason| format!("a Master refused this server: {reason}"));
-    let rivals = it
-        .rivals
-        .iter()
-        .map(|id| format!("another founder or Master is there: {id}"));
-    let hopeless = it
-        .hopeless
-        .iter()
-        .map(|why| format!("nobody here may found: {why}"));
-    let twin = it
-        .twin
-        .then(|| "another machine says to be this one".to_owned());
-    lines.extend(
-        it.silent
-            .iter()
-            .chain(&it.cluster)
-            .cloned()
-            .chain(refused)
-            .chain(rivals)
-            .chain(hopeless)
-            .chain(twin),
-    );
-    lines.extend(it.run.iter().cloned());
+
+    lines.extend(status.silent.iter().chain(&status.cluster).cloned());
+    lines.extend(status.election_problems());
+    lines.extend(status.run.iter().cloned());
     lines
 }
 
@@ -326,7 +318,7 @@ mod tests {
   agent: candidate on bond0, hears 2 other servers of the site
   Master: ab12 (serving, priority 9)
   a Master refused this server: all places are given; tried again in 15 s
-  nobody here may found: the memory is 4.2 GB
+  no server here may create a cluster: the memory is 4.2 GB
 
 "
         );

@@ -22,7 +22,7 @@ use crate::state::journal::{self, Progress, Stage, State};
 use crate::state::{agent, runtime};
 use votes::Votes;
 
-/// How far a node is.
+/// What `cias status` shows.
 #[derive(Clone, Debug, Serialize)]
 pub struct Status {
     /// Version of this layout.
@@ -43,19 +43,19 @@ pub struct Status {
     pub stage: Option<String>,
     /// The step of that stage that is not done.
     pub step: Option<At>,
-    /// Why it failed or waits, in one sentence.
+    /// Why that stage failed or waits, in one sentence.
     pub error: Option<String>,
     /// Problems that stopped nothing.
     pub warnings: Vec<String>,
-    /// What to do now; nothing if all is well.
+    /// What the administrator should do now; `None` if all is well.
     pub way_out: Option<String>,
     /// The stages, as the journal has them.
     pub stages: Vec<Stage>,
-    /// Which network ports this node uses, and why not the others; noted when its identity was settled.
+    /// Which NICs this node uses, and why not the others; recorded when its identity was settled.
     pub ports: Option<String>,
-    /// The Master's role address; `None` before keepalived ran.
+    /// The Master's VIP; `None` before keepalived has run.
     pub role_address: Option<RoleAddress>,
-    /// The vote for the Master; `None` if no guard has run since the boot.
+    /// The Master election; `None` if the election daemon has not run since the boot.
     pub votes: Option<Votes>,
     /// Whether `cias maintenance on --site` has suspended failover.
     pub site_maintenance: bool,
@@ -65,13 +65,13 @@ pub struct Status {
     pub nodes: Vec<Row>,
     /// Why the nodes cannot be listed.
     pub nodes_hidden: Option<String>,
-    /// The management pages of the nodes that are online; if none is, those that the site file promises.
+    /// The web interfaces of the nodes that are online; if none is, those that follow from the site file.
     pub pages: Vec<String>,
     /// The addresses that an administrator can reach from the WAN.
     pub wan: Vec<WanUrl>,
 }
 
-/// How a machine that has stopped can go on.
+/// Tells the administrator how a server that has stopped can continue.
 pub fn out_of_a_stop() -> String {
     format!(
         "whoever has looked and wants this server to go on as it is removes {} and reboots",
@@ -79,18 +79,17 @@ pub fn out_of_a_stop() -> String {
     )
 }
 
-/// The Master's role address.
+/// The state of the Master's VIP.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RoleAddress {
-    /// The address.
     pub address: Ipv4Addr,
-    /// This node has it now.
+    /// This node holds the VIP now.
     pub here: bool,
-    /// Why this founder may not have it; nothing if it may, and on other nodes.
+    /// Why this founder may not hold the VIP; `None` if it may, and on other nodes.
     pub against: Option<String>,
 }
 
-/// All stages together.
+/// The state of all stages together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Overall {
@@ -98,20 +97,20 @@ pub enum Overall {
     Pending,
     /// At work now.
     Working,
-    /// Begun, but nothing is at work now: the power failed, or somebody ended it.
+    /// Begun, but no process is working on it: the power failed, or somebody ended the run.
     Interrupted,
     /// All done, perhaps with warnings.
     Done,
     /// A step failed.
     Failed,
-    /// It cannot go on yet.
+    /// The node cannot continue yet.
     Waiting,
-    /// It does nothing until a person has looked at it.
+    /// The node does nothing until an administrator steps in.
     Stopped,
 }
 
 impl Overall {
-    /// As in messages.
+    /// The state's name in messages.
     pub fn word(self) -> &'static str {
         match self {
             Self::Pending => "pending",
@@ -125,14 +124,13 @@ impl Overall {
     }
 }
 
-/// A step in a stage.
+/// The step at which an unfinished stage stands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct At {
-    /// From 1.
+    /// Counted from 1.
     pub number: usize,
     /// How many steps the stage has.
     pub of: usize,
-    /// The step's name.
     pub name: String,
 }
 
@@ -140,39 +138,34 @@ impl Status {
     /// The status of the node below `root`.
     pub fn read(root: &Sysroot) -> Result<Self> {
         let status = Self::of(&journal::read(root)?.unwrap_or_default(), at_work(root));
-        let meanwhile = root
-            .attribute(runtime::MEANWHILE)
-            .filter(|_| status.state == Overall::Working);
+        let waiting_for = if status.state == Overall::Working {
+            root.attribute(runtime::MEANWHILE)
+        } else {
+            None
+        };
         let agent = runtime::read(root)?;
         let status = status.stopped(
             agent
                 .as_ref()
                 .and_then(|agent| agent.published.stopped.as_deref()),
         );
+
         let (mut nodes, nodes_hidden) = match nodes::read(root) {
             Ok(nodes) => (nodes, None),
             Err(error) => (Vec::new(), Some(format!("{error:#}"))),
         };
         let votes = Votes::read(root);
-        let active = votes.as_ref().filter(|votes| votes.active);
-        // The last word of a dead Master still says that it is one.
-        for (row, votes) in nodes.iter_mut().filter_map(|row| Some((row, active?))) {
-            nodes::role(votes.master.as_ref() == Some(&row.name)).clone_into(&mut row.role);
+        let active_votes = votes.as_ref().filter(|votes| votes.active);
+        if let Some(votes) = active_votes {
+            // A dead Master's last status still claims the role, so the election decides.
+            for row in &mut nodes {
+                let is_master = votes.master.as_ref() == Some(&row.name);
+                nodes::role(is_master).clone_into(&mut row.role);
+            }
         }
-        let is_founder = active.is_none() && status.role == journal::Role::Founder.word();
-        // A user who may not read the verdict is told nothing about it.
-        let against = || {
-            verdict::read(root)
-                .ok()
-                .flatten()
-                .filter(|_| is_founder)?
-                .against()
-        };
-        let role_address = transitions::role_address(root).map(|(address, here)| RoleAddress {
-            address,
-            here,
-            against: against(),
-        });
+
+        let is_founder = active_votes.is_none() && status.role == journal::Role::Founder.word();
+        let role_address = RoleAddress::read(root, is_founder);
         let pages = web_urls::read(
             root,
             &nodes,
@@ -184,7 +177,7 @@ impl Status {
             votes,
             site_maintenance: site_maintenance::is_on(root),
             role_address,
-            error: status.error.clone().or(meanwhile),
+            error: status.error.clone().or(waiting_for),
             pages,
             wan: wan::read(root),
             nodes,
@@ -193,34 +186,35 @@ impl Status {
         })
     }
 
-    /// The status that follows from a journal; `at_work` tells whether a process holds its lock.
-    pub fn of(journal: &State, at_work: bool) -> Self {
-        let open = [journal::IDENTITY, journal::PROVISION]
+    /// The status that follows from a journal. `is_running` tells whether a process holds the journal's lock.
+    pub fn of(journal: &State, is_running: bool) -> Self {
+        let unfinished = [journal::IDENTITY, journal::PROVISION]
             .into_iter()
             .find(|name| {
                 !journal
                     .stage(name)
                     .is_some_and(|stage| stage.progress.is_done())
             });
-        let stage = open.and_then(|name| journal.stage(name));
-        let overall = match (open, stage.map(|stage| stage.progress)) {
+        let stage = unfinished.and_then(|name| journal.stage(name));
+        let overall = match (unfinished, stage.map(|stage| stage.progress)) {
             (None, _) => Overall::Done,
             (_, Some(Progress::Failed)) => Overall::Failed,
             (_, Some(Progress::Waiting)) => Overall::Waiting,
-            _ if at_work => Overall::Working,
+            _ if is_running => Overall::Working,
             (_, Some(Progress::Working)) => Overall::Interrupted,
             _ => Overall::Pending,
         };
-        let place = journal.place.as_ref();
+
+        let identity = journal.place.as_ref();
         Self {
             schema: 1,
             version: env!("CARGO_PKG_VERSION"),
             role: journal.role.map_or("unsettled", journal::Role::word),
-            name: place.map(|place| place.name.clone()),
-            fqdn: place.map(|place| place.fqdn.clone()),
-            address: place.map(|place| place.address),
+            name: identity.map(|identity| identity.name.clone()),
+            fqdn: identity.map(|identity| identity.fqdn.clone()),
+            address: identity.map(|identity| identity.address),
             state: overall,
-            stage: open.map(ToOwned::to_owned),
+            stage: unfinished.map(ToOwned::to_owned),
             step: stage.and_then(at),
             error: stage.and_then(|stage| stage.reason.clone()),
             warnings: warnings(journal),
@@ -238,7 +232,7 @@ impl Status {
         }
     }
 
-    /// The same status, but stopped if there is a `reason`.
+    /// Marks the status as stopped if there is a `reason`.
     #[must_use]
     pub fn stopped(self, reason: Option<&str>) -> Self {
         let Some(reason) = reason else { return self };
@@ -251,30 +245,43 @@ impl Status {
         }
     }
 
-    /// The first line of what a person reads.
+    /// The first line of `cias status` and of the banner.
     pub fn headline(&self) -> String {
         let name = self.fqdn.as_deref().unwrap_or("a node without a name");
         let address = self
             .address
             .map_or(String::new(), |address| format!(", {address}"));
-        let step = self
-            .step
-            .as_ref()
-            .filter(|_| self.state != Overall::Waiting)
-            .map_or(String::new(), |at| {
-                format!(
-                    " at step {} of {} of {}",
-                    at.number,
-                    at.of,
-                    self.stage.as_deref().unwrap_or("a stage")
-                )
-            });
+        let step = match &self.step {
+            Some(step) if self.state != Overall::Waiting => {
+                let stage = self.stage.as_deref().unwrap_or("a stage");
+                format!(" at step {} of {} of {stage}", step.number, step.of)
+            }
+            _ => String::new(),
+        };
+
         format!(
             "CIAS {}: {name} ({}{address}): {}{step}",
             self.version,
             self.role,
             self.state.word()
         )
+    }
+}
+
+impl RoleAddress {
+    fn read(root: &Sysroot, is_founder: bool) -> Option<Self> {
+        let (address, here) = transitions::role_address(root)?;
+        // Only root may read the verdict. Other users see no objection.
+        let against = if is_founder && let Ok(Some(verdict)) = verdict::read(root) {
+            verdict.against()
+        } else {
+            None
+        };
+        Some(Self {
+            address,
+            here,
+            against,
+        })
     }
 }
 
@@ -300,6 +307,7 @@ impl fmt::Display for Status {
                 ),
             )?;
         }
+
         for warning in &self.warnings {
             write_line(out, format_args!("warning: {warning}"))?;
         }
@@ -312,6 +320,7 @@ impl fmt::Display for Status {
         if let Some(ports) = &self.ports {
             write_line(out, format_args!("network ports: {ports}"))?;
         }
+
         if let Some(RoleAddress {
             address,
             here,
@@ -339,6 +348,7 @@ impl fmt::Display for Status {
         if let Some(agent) = &self.agent {
             write!(out, "{agent}")?;
         }
+
         if !self.nodes.is_empty() {
             write_line(out, format_args!("nodes of the cluster:"))?;
             let now = SystemTime::now()
@@ -352,8 +362,9 @@ impl fmt::Display for Status {
                 format_args!("nodes of the cluster: not to be seen: {why}"),
             )?;
         }
-        let is_in_lan = |page: &&String| self.wan.iter().all(|wan| wan.url != **page);
-        for page in self.pages.iter().filter(is_in_lan) {
+
+        let is_lan_url = |page: &&String| self.wan.iter().all(|wan| wan.url != **page);
+        for page in self.pages.iter().filter(is_lan_url) {
             write_line(out, format_args!("{page}"))?;
         }
         for wan in &self.wan {

@@ -79,14 +79,15 @@ fn a_machine_that_has_stopped_is_not_done_whatever_its_journal_says() {
         let status = Status::read(&tree.root()).unwrap();
         assert_eq!(status.state, wanted);
         let text = status.to_string();
-        let told = [
+        let expected = [
             "STOPPED\n",
             "reason: it was removed\n",
             "way out: whoever has looked",
         ];
         assert!(
-            told.iter()
-                .all(|told| text.contains(told) == stopped.is_some()),
+            expected
+                .iter()
+                .all(|expected| text.contains(expected) == stopped.is_some()),
             "{text}"
         );
     }
@@ -185,8 +186,11 @@ fn what_is_waited_for_is_told_while_something_is_at_work() {
     journal
         .update(|state| *state = journal_of(Progress::Done, Some(Progress::Working)))
         .unwrap();
-    let told = Status::read(&tree.root()).unwrap().to_string();
-    assert!(told.contains("\nreason: another node joins\n"), "{told}");
+    let expected = Status::read(&tree.root()).unwrap().to_string();
+    assert!(
+        expected.contains("\nreason: another node joins\n"),
+        "{expected}"
+    );
     drop(journal);
     assert_eq!(Status::read(&tree.root()).unwrap().error, None);
 }

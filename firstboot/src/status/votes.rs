@@ -1,4 +1,4 @@
-//! What a person sees of the vote for the Master.
+//! The Master election, as `cias status` and the banner show it.
 
 use std::net::Ipv4Addr;
 
@@ -13,54 +13,50 @@ use crate::master::guard::{roster, witness};
 use crate::services::keepalived::conf::MANUAL;
 use crate::state::role::VOTES;
 
-/// The vote, as this node sees it.
+/// The election as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Votes {
     /// The nodes vote. Until then the founder is the Master.
     pub active: bool,
     /// The node that serves as Master.
     pub master: Option<String>,
-    /// The number of its term.
+    /// The current term.
     pub reign: u64,
-    /// It was made Master by `cias switch`, and not released yet.
+    /// The Master was chosen with `cias switch`, and has not been released yet.
     pub by_hand: bool,
     /// How many voters there are.
     pub voters: usize,
-    /// The names of those that are heard now.
+    /// The names of the voters that are heard now.
     pub heard: Vec<String>,
     /// The members whose vote is missing.
     pub missing: Vec<MissingVote>,
-    /// The site's witness.
     pub witness: Option<Witness>,
     /// This node's watchdog is armed.
     pub watchdog: bool,
     /// The guests that are frozen on this node.
     pub frozen: Vec<u32>,
-    /// What keeps the role from moving.
+    /// What keeps the Master role from moving.
     pub warnings: Vec<String>,
 }
 
-/// The site's witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Witness {
-    /// Its address.
     pub address: Ipv4Addr,
-    /// It answers.
+    /// The witness answers.
     pub heard: bool,
-    /// It has a vote.
+    /// The witness is a voter.
     pub votes: bool,
 }
 
 /// A member of the cluster that has no vote, or cannot give it to the Master.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MissingVote {
-    /// Its name, or its machine id if it was not heard since this node's boot.
+    /// The node's name, or its machine id if it was not heard since this node's boot.
     pub node: String,
-    /// Its election daemon is heard now.
+    /// The node's election daemon is heard now.
     pub is_heard: bool,
-    /// Why its vote is missing.
     pub reason: String,
-    /// What brings it back.
+    /// What brings the vote back.
     pub remedy: String,
 }
 
@@ -68,7 +64,7 @@ pub struct MissingVote {
 pub fn missing_votes(view: &View, report: &Report) -> Vec<MissingVote> {
     let heard_voters = view
         .living()
-        .filter(|(id, card)| view.is_voter(*id) && card.address.is_some());
+        .filter(|(id, peer_status)| view.is_voter(*id) && peer_status.address.is_some());
     let mut members = report.members.clone().unwrap_or_default();
     members.extend(heard_voters.map(|(id, _)| id));
     members
@@ -82,27 +78,27 @@ fn missing_vote(view: &View, id: MachineId) -> Option<MissingVote> {
     let should_get_vote = !voters.has(id) && voters.count() < roster::MOST;
     let master = view
         .leader()
-        .map(|(_, card)| card)
-        .filter(|card| card.phase == Phase::Master);
+        .map(|(_, peer_status)| peer_status)
+        .filter(|peer_status| peer_status.phase == Phase::Master);
     let heard = view
         .living()
         .find(|(other, _)| *other == id)
-        .map(|(_, card)| card);
+        .map(|(_, peer_status)| peer_status);
 
     let (reason, remedy) = match (heard, master) {
-        (Some(card), _) if card.obstacle == Some(Obstacle::CannotSave) => (
+        (Some(peer_status), _) if peer_status.obstacle == Some(Obstacle::CannotSave) => (
             format!("it cannot write {VOTES}"),
             "check whether its system disk is read-only or failing",
         ),
-        (Some(card), Some(master)) if card.ballot.excludes(master.ballot) => (
+        (Some(peer_status), Some(master)) if peer_status.ballot.excludes(master.ballot) => (
             format!(
                 "it has voted in term {}, and the Master's term is {}",
-                card.ballot.reign, master.ballot.reign
+                peer_status.ballot.reign, master.ballot.reign
             ),
             "if the Master does not begin a later term within a minute, move the role with `cias switch`",
         ),
         _ if !should_get_vote => return None,
-        (Some(card), _) if !card.is_leaving => (
+        (Some(peer_status), _) if !peer_status.is_leaving => (
             "no Master has given it one yet".to_owned(),
             "the Master does so within seconds if it hears this node and /etc/pve has a quorum",
         ),
@@ -112,8 +108,11 @@ fn missing_vote(view: &View, id: MachineId) -> Option<MissingVote> {
         ),
     };
 
-    let last_card = heard.or_else(|| view.peers.get(&id).map(|peer| &peer.card));
-    let node = last_card.map_or_else(|| format!("the machine {id}"), |card| card.name.clone());
+    let last_status = heard.or_else(|| view.peers.get(&id).map(|peer| &peer.card));
+    let node = last_status.map_or_else(
+        || format!("the machine {id}"),
+        |peer_status| peer_status.name.clone(),
+    );
     Some(MissingVote {
         node,
         is_heard: heard.is_some(),
@@ -127,15 +126,16 @@ fn role_warning(view: &View, report: &Report) -> Option<String> {
     let voters = &view.roster.as_ref()?.voters;
     let master = view
         .leader()
-        .filter(|(_, card)| card.phase == Phase::Master)
+        .filter(|(_, peer_status)| peer_status.phase == Phase::Master)
         .map(|(id, _)| id);
-    let can_vote = |card: &Card| card.obstacle != Some(Obstacle::CannotSave);
+    let can_vote = |peer_status: &Card| peer_status.obstacle != Some(Obstacle::CannotSave);
     let others = || {
-        view.living()
-            .filter(|(id, card)| Some(*id) != master && voters.has(*id) && can_vote(card))
+        view.living().filter(|(id, peer_status)| {
+            Some(*id) != master && voters.has(*id) && can_vote(peer_status)
+        })
     };
     let are_majority = voters.is_majority(&others().map(|(id, _)| id).collect());
-    let has_successor = others().any(|(_, card)| card.priority > 0);
+    let has_successor = others().any(|(_, peer_status)| peer_status.priority > 0);
 
     if master.is_some() {
         let reason = match (are_majority, has_successor) {
@@ -154,7 +154,7 @@ fn role_warning(view: &View, report: &Report) -> Option<String> {
             obstacle.explanation()
         ))
     } else if !are_majority {
-        Some("no majority is heard: switch more nodes on, or see `cias promote --help`".to_owned())
+        Some("no majority is heard: power on more nodes, or see `cias promote --help`".to_owned())
     } else if !has_successor {
         Some("all voters that are heard have the priority 0: power on another node, or see `cias switch --help`".to_owned())
     } else {
@@ -166,7 +166,7 @@ fn role_warning(view: &View, report: &Report) -> Option<String> {
 }
 
 impl Votes {
-    /// Nothing if no guard has run since the boot.
+    /// `None` if the election daemon has not run since the boot.
     pub fn read(root: &Sysroot) -> Option<Self> {
         let Some(view) = View::read(root) else {
             let last = View::last(root);
@@ -177,14 +177,17 @@ impl Votes {
                 || last.is_some_and(|last| last.roster.is_some());
             return Some(Self {
                 active,
-                warnings: vec![format!("this node's guard takes no part: {trouble}")],
+                warnings: vec![format!(
+                    "this node's election daemon takes no part: {trouble}"
+                )],
                 ..Self::default()
             });
         };
+
         let mut votes = Self::of(&view, &Report::last(root));
         votes.warnings.extend(
             root.attribute(STEWARD_TROUBLE)
-                .map(|why| format!("this node's steward waits: {why}")),
+                .map(|why| format!("this node's failover manager waits: {why}")),
         );
         Some(votes)
     }
@@ -192,43 +195,55 @@ impl Votes {
     fn of(view: &View, report: &Report) -> Self {
         let is_living = |id| view.living().any(|(other, _)| other == id);
         let Some(roster) = &view.roster else {
-            let silent = report
+            let unheard = report
                 .members
                 .iter()
                 .flatten()
                 .filter(|id| !is_living(**id))
                 .count();
-            let warning = format!(
-                "no guard is heard of {silent} of the nodes: `cias status` there tells why"
-            );
+            let mut warnings = Vec::new();
+            if unheard > 0 {
+                warnings.push(format!("no election daemon is heard of {unheard} of the nodes: `cias status` there tells why"));
+            }
             return Self {
-                warnings: (silent > 0).then_some(warning).into_iter().collect(),
+                warnings,
                 ..Self::default()
             };
         };
+
         let master = view
             .leader()
-            .filter(|(_, card)| card.phase == Phase::Master);
-        let warning = role_warning(view, report);
-        let unarmed = view
-            .guests
-            .trouble
-            .as_ref()
-            .map(|why| format!("if this node dies, its guests wait for `cias dead`: {why}"));
+            .filter(|(_, peer_status)| peer_status.phase == Phase::Master);
         let frozen: Vec<u32> = view.guests.frozen.iter().copied().collect();
-        let why = report
-            .stays_frozen
-            .as_deref()
-            .unwrap_or("the Master is being asked");
-        let stay = (!frozen.is_empty()).then(|| format!("the guests {frozen:?} are FROZEN: {why}"));
+
+        let mut warnings = Vec::new();
+        warnings.extend(role_warning(view, report));
+        if let Some(why) = &view.guests.trouble {
+            warnings.push(format!(
+                "if this node dies, its guests wait for `cias dead`: {why}"
+            ));
+        }
+        if !frozen.is_empty() {
+            let why = report
+                .stays_frozen
+                .as_deref()
+                .unwrap_or("the Master is being asked");
+            warnings.push(format!("the guests {frozen:?} are FROZEN: {why}"));
+        }
+
         let heard = view.living().filter(|(id, _)| view.is_voter(*id));
         Self {
             active: true,
-            master: master.map(|(_, card)| card.name.clone()),
-            reign: master.map_or(&view.card, |(_, card)| card).ballot.reign,
-            by_hand: master.is_some_and(|(_, card)| card.priority == MANUAL),
+            master: master.map(|(_, peer_status)| peer_status.name.clone()),
+            reign: master
+                .map_or(&view.card, |(_, peer_status)| peer_status)
+                .ballot
+                .reign,
+            by_hand: master.is_some_and(|(_, peer_status)| peer_status.priority == MANUAL),
             voters: roster.voters.count(),
-            heard: heard.map(|(_, card)| card.name.clone()).collect(),
+            heard: heard
+                .map(|(_, peer_status)| peer_status.name.clone())
+                .collect(),
             missing: missing_votes(view, report),
             witness: view.witness.map(|address| Witness {
                 address,
@@ -236,12 +251,12 @@ impl Votes {
                 votes: view.is_voter(witness::ID),
             }),
             watchdog: view.guests.is_armed,
-            warnings: warning.into_iter().chain(unarmed).chain(stay).collect(),
+            warnings,
             frozen,
         }
     }
 
-    /// The lines for a person.
+    /// The lines of `cias status` and the banner.
     pub fn lines(&self) -> Vec<String> {
         let watchdog = if self.watchdog { "armed" } else { "off" };
         let heard = format!(
@@ -256,23 +271,24 @@ impl Votes {
         };
         let mut lines = vec![match &self.master {
             Some(master) => {
-                format!("votes: {master} is the Master in reign {}{by_hand}; {heard}", self.reign)
+format!("votes: {master} is the Master in term {}{by_hand}; {heard}", self.reign)
             }
             None if self.active => format!("votes: no Master is known; {heard}"),
-            None => "votes: none, the founder is the Master until there are two nodes and each has a guard"
-                .to_owned(),
-        }];
-        lines.extend(self.witness.map(
-            |Witness {
-                 address,
-                 heard,
-                 votes,
-             }| {
-                let heard = if heard { "answers" } else { "is silent" };
-                let votes = if votes { "a" } else { "no" };
-                format!("votes: the witness at {address} {heard}, and has {votes} vote")
-            },
-        ));
+None => "votes: none, the founder is the Master until there are two nodes and each has an election daemon".to_owned(),
+}];
+
+        if let Some(witness) = self.witness {
+            let address = witness.address;
+            let heard = if witness.heard {
+                "answers"
+            } else {
+                "is unreachable"
+            };
+            let votes = if witness.votes { "a" } else { "no" };
+            lines.push(format!(
+                "votes: the witness at {address} {heard}, and has {votes} vote"
+            ));
+        }
         for MissingVote {
             node,
             reason,

@@ -1,4 +1,4 @@
-//! The addresses of the management pages of Proxmox VE. Each node has them, and each shows the whole cluster.
+//! The URLs of Proxmox VE's web interface. Every node serves one, and each shows the whole cluster.
 
 use std::net::Ipv4Addr;
 
@@ -7,13 +7,14 @@ use crate::host::system::Sysroot;
 use crate::services::inventory::{self, network};
 use crate::site::{Site, installed, web_page};
 
-/// The pages of the nodes that are online, then those that cias-network.conf in the management folder names.
-/// If no node is known to be online, a person needs a page all the more: then those of the site file's
-/// addresses and of this node. `role` is the Master's role address as any user can read it.
+/// The URLs of the nodes that are online, followed by those in `cias-network.conf`.
+///
+/// If no node is known to be online, an administrator needs a URL all the more, so the addresses in the
+/// site file and this node's own are used. `vip` is given for users who may not read the site file.
 pub fn read(
     root: &Sysroot,
     nodes: &[Row],
-    role: Option<Ipv4Addr>,
+    vip: Option<Ipv4Addr>,
     own: Option<Ipv4Addr>,
 ) -> Vec<String> {
     let online: Vec<Ipv4Addr> = nodes
@@ -22,35 +23,36 @@ pub fn read(
         .map(|row| row.address)
         .collect();
     let addresses = if online.is_empty() {
-        promised(installed::load(root).ok().as_ref(), role, own)
+        promised(installed::load(root).ok().as_ref(), vip, own)
     } else {
         online
     };
-    let mut pages: Vec<String> = addresses.into_iter().map(web_page).collect();
+
+    let mut urls: Vec<String> = addresses.into_iter().map(web_page).collect();
     let text = root
         .text(&format!("{}/{}", inventory::OWN, network::NAME))
         .unwrap_or_default();
-    for page in network::named(&text) {
-        if !pages.contains(&page) {
-            pages.push(page);
+    for url in network::named(&text) {
+        if !urls.contains(&url) {
+            urls.push(url);
         }
     }
-    pages
+    urls
 }
 
-/// The founder's address, the Master's and this node's own, each once.
-fn promised(site: Option<&Site>, role: Option<Ipv4Addr>, own: Option<Ipv4Addr>) -> Vec<Ipv4Addr> {
+/// The founder's address, the VIP and this node's address, without duplicates.
+fn promised(site: Option<&Site>, vip: Option<Ipv4Addr>, own: Option<Ipv4Addr>) -> Vec<Ipv4Addr> {
     let founder = site.map(|site| site.network.founder);
-    let mut all = Vec::new();
-    for address in [founder, site.map(|site| site.network.vip).or(role), own]
+    let mut addresses = Vec::new();
+    for address in [founder, site.map(|site| site.network.vip).or(vip), own]
         .into_iter()
         .flatten()
     {
-        if !all.contains(&address) {
-            all.push(address);
+        if !addresses.contains(&address) {
+            addresses.push(address);
         }
     }
-    all
+    addresses
 }
 
 #[cfg(test)]

@@ -11,15 +11,36 @@ use crate::host::outcome::Class;
 use crate::host::text;
 use crate::site::{self, Finding, Loaded, document, values};
 
-/// Values that a person can enter: (table, key, question). Not secrets: all nodes must have the same ones.
-const ASKED: [(&str, &str, &str); 3] = [
-    ("site", "domain", "The DNS domain of the nodes"),
-    ("site", "mail", "The administrator's mail address"),
-    (
-        "install",
-        "accept_eula",
-        "Have you read and accepted the licence of Proxmox VE? (yes)",
-    ),
+/// A value of the site file that can be entered at the terminal.
+struct Prompt {
+    table: &'static str,
+    key: &'static str,
+    question: &'static str,
+}
+
+impl Prompt {
+    fn answers(&self, finding: &Finding) -> bool {
+        finding.key == format!("{}.{}", self.table, self.key)
+    }
+}
+
+/// Secrets are never asked for, because all nodes must have the same ones.
+const PROMPTS: [Prompt; 3] = [
+    Prompt {
+        table: "site",
+        key: "domain",
+        question: "The DNS domain of the nodes",
+    },
+    Prompt {
+        table: "site",
+        key: "mail",
+        question: "The administrator's mail address",
+    },
+    Prompt {
+        table: "install",
+        key: "accept_eula",
+        question: "Have you read and accepted the licence of Proxmox VE? (yes)",
+    },
 ];
 
 /// Is there a terminal, so that somebody can be asked?
@@ -36,17 +57,16 @@ pub fn load(path: &Path) -> Result<Loaded> {
     if !can_ask() || !findings.iter().all(is_asked) {
         return Err(refusal(path, &findings));
     }
+
     let ctrl_c = CtrlC::ends()?;
     let mut answers = Vec::new();
-    for (table, key, question) in ASKED {
-        if findings
-            .iter()
-            .any(|finding| finding.key == format!("{table}.{key}"))
-        {
-            answers.push((table, key, ask(key, question)?));
+    for prompt in &PROMPTS {
+        if findings.iter().any(|finding| prompt.answers(finding)) {
+            answers.push((prompt.table, prompt.key, ask(prompt.key, prompt.question)?));
         }
     }
     drop(ctrl_c);
+
     let completed = site::examine_for_setup(path, |text| complete(text, &answers))?;
     completed.map_err(|findings| refusal(path, &findings))
 }
@@ -60,6 +80,7 @@ pub fn confirm() -> Result<()> {
     let ctrl_c = CtrlC::ends()?;
     let answer = line("Press Enter to do all this, or Ctrl-C to leave everything as it is: ")?;
     drop(ctrl_c);
+
     if answer.as_deref() == Some("") {
         return Ok(());
     }
@@ -68,19 +89,22 @@ pub fn confirm() -> Result<()> {
 
 /// Is the value missing or empty, and one that can be asked for?
 fn is_asked(finding: &Finding) -> bool {
-    ASKED
-        .iter()
-        .any(|(table, key, _)| finding.key == format!("{table}.{key}"))
+    PROMPTS.iter().any(|prompt| prompt.answers(finding))
         && ["nothing", "\"\"", "false"].contains(&finding.found.as_str())
 }
 
 fn judge(key: &str, answer: &str) -> Result<(), String> {
     match key {
-        "domain" => values::domain(answer).map(drop),
-        "mail" => values::mail(answer).map(drop),
-        _ if answer == "yes" => Ok(()),
-        _ => Err("yes, or Ctrl-C".to_owned()),
+        "domain" => {
+            values::domain(answer)?;
+        }
+        "mail" => {
+            values::mail(answer)?;
+        }
+        _ if answer == "yes" => {}
+        _ => return Err("yes, or Ctrl-C".to_owned()),
     }
+    Ok(())
 }
 
 fn ask(key: &str, question: &str) -> Result<String> {

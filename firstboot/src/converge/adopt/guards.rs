@@ -1,5 +1,5 @@
-//! The conditions that a server must meet before `cias setup` changes it. Pure functions, except
-//! [`Seen::look`], which only reads.
+//! The preconditions that a server must meet before `cias setup` changes it. Only [`Seen::look`] does
+//! I/O, and it only reads.
 
 use std::net::Ipv4Addr;
 
@@ -22,27 +22,26 @@ const OF_A_CLUSTER: [&str; 3] = [
     "/var/lib/pve-cluster/corosync.authkey",
 ];
 
-/// What was found on the server.
+/// What the preconditions are checked against.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
     /// Version of pve-manager.
     pub pve: Option<String>,
     /// Is `/etc/pve` mounted?
     pub mounted: bool,
-    /// Files of a cluster.
+    /// Files that show that the server is, or was, in a cluster.
     pub of_a_cluster: Vec<&'static str>,
-    /// Numbers of guests; nothing, if they cannot be read.
+    /// The guests' ids; `None` if they cannot be read, which is itself a reason to refuse.
     pub guests: Option<Vec<String>>,
     /// What earlier runs did.
     pub journal: State,
-    /// Physical ports.
+    /// The usable physical NICs.
     pub nics: Vec<Nic>,
     /// Addresses in `/etc/network/interfaces`.
     pub addresses: Vec<Ipv4Addr>,
 }
 
 impl Seen {
-    /// Looks at the server below `root`.
     pub fn look(root: &Sysroot, facts: &Facts) -> Result<Self> {
         Ok(Self {
             pve: facts.hardware.pve_version.clone(),
@@ -60,39 +59,43 @@ impl Seen {
         })
     }
 
-    /// All reasons to refuse, each with its way out.
+    /// All reasons to refuse the setup, each with its remedy.
     pub fn refusals(&self, site: &Site) -> Vec<String> {
-        let mut all = Vec::new();
+        let mut refusals = Vec::new();
         match &self.pve {
-            None => all.push(format!("Proxmox VE: found no installed pve-manager, wanted version {RELEASE}: install Proxmox VE {RELEASE} first")),
+            None => refusals.push(format!("Proxmox VE: found no installed pve-manager, wanted version {RELEASE}: install Proxmox VE {RELEASE} first")),
             Some(version) if !version.starts_with(&format!("{RELEASE}-")) && version != RELEASE => {
-                all.push(format!("Proxmox VE: found {version}, wanted {RELEASE}: this version of cias knows no other"));
+                refusals.push(format!("Proxmox VE: found {version}, wanted {RELEASE}: this version of cias knows no other"));
             }
             Some(_) => {}
         }
-        all.extend(is_node(&self.journal));
+
+        refusals.extend(is_node(&self.journal));
         for path in &self.of_a_cluster {
-            all.push(format!("{path}: found it, wanted a node that is in no cluster: take it out of its cluster, or install it anew"));
+            refusals.push(format!("{path}: found it, wanted a node that is in no cluster: take it out of its cluster, or install it anew"));
         }
+
         match &self.guests {
-            _ if !self.mounted => all.push("/etc/pve is not mounted, so nobody can tell whether guests are here: `service pve-cluster start`".to_owned()),
-            None => all.push("/etc/pve/.vmlist can't be read, so nobody can tell whether guests are here: `service pve-cluster restart`".to_owned()),
-            Some(guests) if !guests.is_empty() => all.push(format!("guests: found {}, wanted none: back them up and remove them; their configuration would be lost", guests.join(", "))),
+            _ if !self.mounted => refusals.push("/etc/pve is not mounted, so nobody can tell whether guests are here: `service pve-cluster start`".to_owned()),
+            None => refusals.push("/etc/pve/.vmlist can't be read, so nobody can tell whether guests are here: `service pve-cluster restart`".to_owned()),
+            Some(guests) if !guests.is_empty() => refusals.push(format!("guests: found {}, wanted none: back them up and remove them; their configuration would be lost", guests.join(", "))),
             Some(_) => {}
         }
+
         if self.nics.is_empty() {
-            all.push("network: found no physical Ethernet port to use, wanted at least one: `cias facts` shows what there is".to_owned());
+            refusals.push("network: found no physical Ethernet port to use, wanted at least one: `cias facts` shows what there is".to_owned());
         } else if !self.nics.iter().any(|nic| nic.carrier == Some(true)) {
             let names: Vec<&str> = self.nics.iter().map(|nic| nic.name.as_str()).collect();
-            all.push(format!(
+            refusals.push(format!(
                 "network: found no link on {}, wanted one on at least one port: plug the cable in",
                 names.join(", ")
             ));
         }
+
         let lan = site.network.lan;
         if !self.addresses.is_empty() && !self.addresses.iter().any(|address| lan.holds(*address)) {
             let list: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
-            all.push(format!(
+            refusals.push(format!(
                 "network: found {} in /etc/network/interfaces, wanted an address in network.lan, {}/{}: this server is on another network than its site, or the site file \
                  is another site's",
                 list.join(", "),
@@ -100,13 +103,13 @@ impl Seen {
                 lan.prefix
             ));
         }
-        all
+        refusals
     }
 
     /// What a person should know before the setup begins.
     pub fn warnings(&self) -> Vec<String> {
-        let without = self.nics.iter().filter(|nic| nic.carrier != Some(true));
-        without
+        let unlinked = self.nics.iter().filter(|nic| nic.carrier != Some(true));
+        unlinked
             .map(|nic| format!("{} has no link", nic.name))
             .collect()
     }
@@ -114,21 +117,21 @@ impl Seen {
 
 /// The addresses in an interfaces file, without those of the loopback.
 fn addresses(text: &str) -> Vec<Ipv4Addr> {
-    let words = text
+    let values = text
         .lines()
         .filter_map(|line| line.trim().strip_prefix("address"));
-    let parsed = words.filter_map(|rest| rest.trim().split('/').next()?.parse().ok());
+    let parsed = values.filter_map(|rest| rest.trim().split('/').next()?.parse().ok());
     parsed
         .filter(|address: &Ipv4Addr| !address.is_loopback())
         .collect()
 }
 
-/// The sentence for a server that is a node already.
+/// The refusal for a server that is already a node.
 pub fn is_node(journal: &State) -> Option<String> {
-    let place = journal.place.as_ref()?;
+    let identity = journal.place.as_ref()?;
     Some(format!(
         "this server is already {} with {}: `cias status` tells how far it is, and `cias run` goes on",
-        place.fqdn, place.address
+        identity.fqdn, identity.address
     ))
 }
 

@@ -1,6 +1,7 @@
 //! `cias setup`: turns a server on which a person installed Proxmox VE by hand into a node.
 //!
-//! It checks, asks and shows the plan, and enters it in the journal; `cias run` then does the work.
+//! The command checks the preconditions, asks for missing values, shows the plan and records it in the
+//! journal. `cias run` then does the work.
 
 mod ask;
 mod guards;
@@ -34,7 +35,7 @@ use crate::state::journal::{self, Journal, Progress, State};
 pub struct Request {
     /// Where the files are; `/` except in tests.
     pub root: Sysroot,
-    /// The site file; by default the installed one, or `site.toml` in this folder.
+    /// The site file; by default the installed one, or `site.toml` in the current directory.
     pub site: Option<PathBuf>,
     /// Begins without waiting for Enter.
     pub yes: bool,
@@ -55,42 +56,18 @@ pub fn setup(request: &Request) -> Result<()> {
         log: &log,
     };
     let state = journal::read(root)?.unwrap_or_default();
-    let given;
-    if is_begun(&state) {
-        given = Given::noted(root);
+
+    let given = if is_begun(&state) {
+        let given = Given::noted(root);
         if request.keep_file {
             Given::default().note(root)?;
         }
         log.say("setup: it was begun before and is gone on with");
+        given
     } else {
-        // Checked before the site file is read, which has no join key on a node that has joined.
-        if let Some(sentence) = guards::is_node(&state) {
-            return Err(Class::Refused.error(sentence));
-        }
-        let path = file(request)?;
-        let loaded = ask::load(&path)?;
-        look(&system, &loaded.site)?;
-        given = Given::look(root, &path);
-        let mut plan = plan::show(&plan::with_setup(root, &loaded.site)?);
-        plan.push_str(&secrets::planned(&given, request.keep_file));
-        std::io::stdout()
-            .write_all(plan.as_bytes())
-            .context("writing to standard output")?;
-        if !request.yes {
-            if !ask::can_ask() {
-                return Err(Class::Refused.error(
-                    "there is no terminal to press Enter at: look at the plan above, then give --yes to begin without being asked",
-                ));
-            }
-            ask::confirm()?;
-        }
-        let forgets = if request.keep_file {
-            Given::default()
-        } else {
-            given.clone()
-        };
-        begin(root, &loaded, &forgets)?;
-    }
+        confirm_and_begin(&system, request, &state)?
+    };
+
     let result = go_on(&system);
     for sentence in secrets::left(root, &given) {
         log.say(&format!("setup: {sentence}"));
@@ -98,7 +75,43 @@ pub fn setup(request: &Request) -> Result<()> {
     result
 }
 
-/// Does what was begun, as far as possible.
+/// Checks the server, shows the plan and, once that is confirmed, records the setup in the journal.
+/// Returns the site files that the administrator gave.
+fn confirm_and_begin(system: &System, request: &Request, state: &State) -> Result<Given> {
+    let root = &system.root;
+    // Checked before the site file is read, which has no join key on a node that has joined.
+    if let Some(refusal) = guards::is_node(state) {
+        return Err(Class::Refused.error(refusal));
+    }
+    let path = file(request)?;
+    let loaded = ask::load(&path)?;
+    look(system, &loaded.site)?;
+
+    let given = Given::look(root, &path);
+    let mut plan = plan::show(&plan::with_setup(root, &loaded.site)?);
+    plan.push_str(&secrets::planned(&given, request.keep_file));
+    std::io::stdout()
+        .write_all(plan.as_bytes())
+        .context("writing to standard output")?;
+    if !request.yes {
+        if !ask::can_ask() {
+            return Err(Class::Refused.error(
+"there is no terminal to press Enter at: look at the plan above, then give --yes to begin without being asked",
+));
+        }
+        ask::confirm()?;
+    }
+
+    let files_to_redact = if request.keep_file {
+        Given::default()
+    } else {
+        given.clone()
+    };
+    begin(root, &loaded, &files_to_redact)?;
+    Ok(given)
+}
+
+/// Carries out the setup that the journal records, as far as possible.
 fn go_on(system: &System) -> Result<()> {
     let root = &system.root;
     let identity = run::run(&run::Request {
@@ -113,6 +126,7 @@ fn go_on(system: &System) -> Result<()> {
         bring_up(system)?;
     }
     identity?;
+
     system.log.say(
         "setup: services and data disks follow, which may take minutes; /var/log/cias/firstboot.log tells",
     );
@@ -155,10 +169,10 @@ fn file(request: &Request) -> Result<PathBuf> {
     if let Some(given) = &request.site {
         return Ok(given.clone());
     }
-    let places = [request.root.path(SITE), PathBuf::from("site.toml")];
-    places.into_iter().find(|path| path.exists()).ok_or_else(|| {
+    let candidates = [request.root.path(SITE), PathBuf::from("site.toml")];
+    candidates.into_iter().find(|path| path.exists()).ok_or_else(|| {
         Class::BadInput.error(format!(
-            "found no site file, neither {SITE} nor site.toml in this folder: make one with `cias-builder init` on your workstation, the same for all \
+            "found no site file, neither {SITE} nor site.toml in this directory: make one with `cias-builder init` on your workstation, the same for all \
              nodes, copy it here (mode 0600, as it holds secrets), and name it with --site"
         ))
     })
@@ -166,8 +180,8 @@ fn file(request: &Request) -> Result<PathBuf> {
 
 fn look(system: &System, site: &Site) -> Result<()> {
     let facts = Facts::gather(&system.root, system.runner).under(&site.network.ports);
-    let seen = guards::Seen::look(&system.root, &facts)?;
-    let refusals = seen.refusals(site);
+    let survey = guards::Seen::look(&system.root, &facts)?;
+    let refusals = survey.refusals(site);
     if !refusals.is_empty() {
         return Err(Class::Refused.error(format!(
             "this server is not set up, and nothing was changed, for {} reason(s):\n{}",
@@ -175,9 +189,11 @@ fn look(system: &System, site: &Site) -> Result<()> {
             refusals.join("\n")
         )));
     }
-    for warning in seen.warnings() {
+
+    for warning in survey.warnings() {
         system.log.say(&format!("warning: {warning}"));
     }
+
     let gateway = site.network.gateway.to_string();
     let ping = Command::new("ping").args(["-n", "-c", "1", "-w", "3", &gateway]);
     if let Err(error) = system.runner.run(&ping) {
@@ -206,10 +222,11 @@ fn bring_up(system: &System) -> Result<()> {
     system
         .log
         .say("setup: the network changes now: what came in by the old address is cut off, and all goes on");
+
     // `vmbr0` may be down already; what counts is that it comes up by the new file.
     system.runner.output(&Command::new("ifdown").arg("vmbr0"))?;
-    for port in ["bond0", "vmbr0"] {
-        system.runner.run(&Command::new("ifup").arg(port))?;
+    for interface in ["bond0", "vmbr0"] {
+        system.runner.run(&Command::new("ifup").arg(interface))?;
     }
     Ok(())
 }

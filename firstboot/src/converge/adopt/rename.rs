@@ -20,7 +20,6 @@ use crate::host::system::{Sysroot, System};
 use crate::site::Site;
 use crate::state::step::{Finding, Step};
 
-/// The stage's name.
 pub const STAGE: &str = "setup";
 
 /// Files of the old database that are copied into the new one, if they exist; none of them names the node.
@@ -33,7 +32,7 @@ const KEPT: [&str; 5] = [
 ];
 const KEYS: &str = "priv/authorized_keys";
 /// Everything that is kept, in one file, so that it is there as a whole or not at all.
-const KEEP: &str = "/var/lib/cias/kept.json";
+/// Holds everything that is carried over. One file is written completely or not at all.
 /// Where the new database's files are laid out for `create_pmxcfs_db` (docs/facts.md 10).
 const LAID: &str = "/var/lib/cias/fresh";
 /// This file exists once the new database is in place.
@@ -82,12 +81,13 @@ impl Step for Keep {
                 "{MOUNT} is not mounted, and users and settings are still to be kept from it: `service pve-cluster start`, then `cias run`"
             )));
         }
-        let there = KEPT
+
+        let existing = KEPT
             .into_iter()
             .chain([KEYS])
             .filter(|name| system.root.has(&format!("{MOUNT}/{name}")));
         Ok(Finding {
-            todo: there
+            todo: existing
                 .map(|name| format!("keep {MOUNT}/{name}"))
                 .chain([format!("write {KEEP}")])
                 .collect(),
@@ -98,20 +98,22 @@ impl Step for Keep {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let read = |name: &str| {
             let path = format!("{MOUNT}/{name}");
-            system
-                .root
-                .has(&path)
-                .then(|| system.root.text(&path))
-                .transpose()
+            if system.root.has(&path) {
+                system.root.text(&path).map(Some)
+            } else {
+                Ok(None)
+            }
         };
         let mut kept = Kept {
             keys: read(KEYS)?.unwrap_or_default(),
             ..Kept::default()
         };
         for name in KEPT {
-            kept.files
-                .extend(read(name)?.map(|text| (name.to_owned(), text)));
+            if let Some(text) = read(name)? {
+                kept.files.insert(name.to_owned(), text);
+            }
         }
+
         let text = serde_json::to_string_pretty(&kept).context("writing JSON")? + "\n";
         files::write(&system.root.path(KEEP), text, 0o600)?;
         Ok(Vec::new())
@@ -120,7 +122,8 @@ impl Step for Keep {
 
 /// Keeps the services of Proxmox VE from starting until the identity is settled.
 pub fn hold_services(system: &System) -> Result<()> {
-    Hold.apply(system).map(drop)
+    Hold.apply(system)?;
+    Ok(())
 }
 
 /// Keeps the services from starting, as the package does under the installer; *identity* releases them.
@@ -132,11 +135,11 @@ impl Step for Hold {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let started = service::installed(&system.root)
+        let enabled = service::installed(&system.root)
             .rev()
             .filter(|service| starts(&system.root, service));
         Ok(Finding {
-            todo: started
+            todo: enabled
                 .map(|service| format!("keep {service} from starting in its runlevels"))
                 .collect(),
             warnings: Vec::new(),
@@ -145,10 +148,13 @@ impl Step for Hold {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        let there: Vec<&str> = service::installed(root).rev().collect();
-        files::write(&root.path(HELD_LIST), there.join("\n") + "\n", 0o644)?;
+        let installed: Vec<&str> = service::installed(root).rev().collect();
+        files::write(&root.path(HELD_LIST), installed.join("\n") + "\n", 0o644)?;
         // Dependent services first: insserv does not disable one that an enabled script requires.
-        for service in there.into_iter().filter(|service| starts(root, service)) {
+        for service in installed
+            .into_iter()
+            .filter(|service| starts(root, service))
+        {
             system
                 .runner
                 .run(&Command::new("update-rc.d").args([service, "disable"]))?;
@@ -177,34 +183,34 @@ impl Step for Stop {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let mut warnings = Vec::new();
         for name in service::installed(&system.root).rev() {
-            if let Some(complaint) = service::invoke(system, name, "stop")? {
+            if let Some(stderr) = service::invoke(system, name, "stop")? {
                 // What counts is that the file system is unmounted, and the next check finds that out.
-                warnings.push(format!("{name} did not stop: {complaint}"));
+                warnings.push(format!("{name} did not stop: {stderr}"));
             }
         }
         Ok(warnings)
     }
 }
 
-/// Gives root a plain file of keys again instead of a link into the old database. Proxmox VE imports the file
-/// when it creates the link anew (docs/facts.md 16).
+/// Gives root a plain `authorized_keys` again, instead of a link into the old database. Proxmox VE
+/// imports the file when it recreates the link (docs/facts.md 16).
 struct Keys(Vec<String>);
 
 impl Keys {
     fn wanted(&self, root: &Sysroot) -> Result<Vec<u8>> {
-        let there = if is_link(root) {
+        let existing = if is_link(root) {
             None
         } else {
             files::edited(&root.path(ROOT_KEYS))?
         };
         let kept = kept(root)?.keys;
-        let more = self
+        let required = self
             .0
             .iter()
             .fold(kept, |keys, key| ssh_keys::with_lines_of(&keys, key));
         Ok(files::encoded(&ssh_keys::with_lines_of(
-            &there.unwrap_or_default(),
-            &more,
+            &existing.unwrap_or_default(),
+            &required,
         )))
     }
 }
@@ -265,29 +271,31 @@ impl Step for Renew {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        let laid = root.path(LAID);
-        let fresh = root.path(FRESH);
-        files::make_folder(&laid, 0o700)?;
+        let staging_dir = root.path(LAID);
+        let new_database = root.path(FRESH);
+        files::make_folder(&staging_dir, 0o700)?;
         for (name, text) in kept(root)?.files {
-            files::write(&laid.join(name), files::encoded(&text), 0o600)?;
+            files::write(&staging_dir.join(name), files::encoded(&text), 0o600)?;
         }
-        files::remove(&fresh)?;
-        let call = Command::new("create_pmxcfs_db")
-            .arg(laid.display().to_string())
-            .arg(fresh.display().to_string());
-        system.runner.run(&call)?;
-        // SQLite's own files belong to the database beside them, and must be renamed first.
+
+        files::remove(&new_database)?;
+        let command = Command::new("create_pmxcfs_db")
+            .arg(staging_dir.display().to_string())
+            .arg(new_database.display().to_string());
+        system.runner.run(&command)?;
+
+        // SQLite's WAL and shared-memory files belong to the old database, and must be renamed first.
         if !root.has(BEFORE) {
-            for end in ["-wal", "-shm", ""] {
-                if root.has(&format!("{DATABASE}{end}")) {
+            for suffix in ["-wal", "-shm", ""] {
+                if root.has(&format!("{DATABASE}{suffix}")) {
                     files::rename(
-                        &root.path(&format!("{DATABASE}{end}")),
-                        &root.path(&format!("{BEFORE}{end}")),
+                        &root.path(&format!("{DATABASE}{suffix}")),
+                        &root.path(&format!("{BEFORE}{suffix}")),
                     )?;
                 }
             }
         }
-        files::rename(&fresh, &root.path(DATABASE))?;
+        files::rename(&new_database, &root.path(DATABASE))?;
         files::write(&root.path(RENEWED), "", 0o644)?;
         Ok(Vec::new())
     }

@@ -26,7 +26,7 @@ impl Entry {
         self.names.iter().any(|own| own == name)
     }
 
-    /// Was it the node's name when its own line was written?
+    /// Is this the node's own line, and was `name` the node's name when the line was written?
     fn is_old_name(&self, name: &str) -> bool {
         let short = |name: &str| name.split('.').next().map(ToOwned::to_owned);
         self.has(OWN)
@@ -60,50 +60,56 @@ pub(super) fn hosts(found: &str, wanted: &str) -> String {
         .split_inclusive('\n')
         .map(|line| (line, Entry::parse(line)))
         .collect();
-    let met = |entry: &Entry| {
+    let overlapping = |entry: &Entry| -> Vec<&Entry> {
         wanted
             .iter()
-            .filter(|(_, ours)| ours.is_met_by(entry))
-            .count()
+            .map(|(_, ours)| ours)
+            .filter(|ours| ours.is_met_by(entry))
+            .collect()
     };
-    let says = |ours: &Entry| {
-        lines.iter().position(|(_, entry)| {
+
+    // An existing line can stay if it covers one wanted entry and overlaps no other.
+    let mut text = String::new();
+    let mut covering_lines = Vec::new();
+    for (wanted_line, ours) in &wanted {
+        let covering = lines.iter().position(|(_, entry)| {
             entry
                 .as_ref()
-                .is_some_and(|entry| ours.is_said_by(entry) && met(entry) == 1)
-        })
-    };
-    let said: Vec<Option<usize>> = wanted.iter().map(|(_, ours)| says(ours)).collect();
-    let mut text = String::new();
-    for ((line, _), _) in wanted.iter().zip(&said).filter(|(_, said)| said.is_none()) {
-        text.extend([line, "\n"]);
+                .is_some_and(|entry| ours.is_said_by(entry) && overlapping(entry).len() == 1)
+        });
+        match covering {
+            Some(index) => covering_lines.push(index),
+            None => text.extend([wanted_line, "\n"]),
+        }
     }
-    for (at, (line, entry)) in lines.iter().enumerate() {
-        match entry
-            .as_ref()
-            .filter(|entry| met(entry) > 0 && !said.contains(&Some(at)))
-        {
-            None => text.push_str(line),
-            Some(entry) => {
-                let is_ours = |name: &str| {
-                    wanted
-                        .iter()
-                        .any(|(_, ours)| ours.is_met_by(entry) && ours.has(name))
-                };
-                let names = entry.names.iter().map(String::as_str);
-                let theirs: Vec<&str> = names
-                    .filter(|name| !is_ours(name) && !entry.is_old_name(name))
-                    .collect();
-                let comment = comment(line, &['#']);
-                if !theirs.is_empty() {
-                    let end = if comment.is_empty() { "\n" } else { " " };
-                    text.extend([&entry.address.to_string(), " ", &theirs.join(" "), end]);
-                }
-                text.push_str(comment);
+
+    for (index, (line, entry)) in lines.iter().enumerate() {
+        match entry {
+            Some(entry) if !covering_lines.contains(&index) && !overlapping(entry).is_empty() => {
+                text.push_str(&without_our_names(line, entry, &overlapping(entry)));
             }
+            _ => text.push_str(line),
         }
     }
     text
+}
+
+/// Rewrites a `line` of `/etc/hosts`, which parses as `entry`, without the names in `ours` and without
+/// the node's former name. The line's comment stays.
+fn without_our_names(line: &str, entry: &Entry, ours: &[&Entry]) -> String {
+    let other_names: Vec<&str> = entry
+        .names
+        .iter()
+        .map(String::as_str)
+        .filter(|name| !ours.iter().any(|ours| ours.has(name)) && !entry.is_old_name(name))
+        .collect();
+    let comment = comment(line, &['#']);
+    if other_names.is_empty() {
+        return comment.to_owned();
+    }
+
+    let end = if comment.is_empty() { "\n" } else { " " };
+    format!("{} {}{end}{comment}", entry.address, other_names.join(" "))
 }
 
 /// A setting in `/etc/resolv.conf`.
@@ -145,29 +151,35 @@ impl<'a> Setting<'a> {
 
 /// Returns `/etc/resolv.conf` with the name servers and the domain of `wanted` before those that are there.
 pub(super) fn resolvers(found: &str, wanted: &str) -> String {
-    let (ours, own) = Setting::all(wanted);
-    let (servers, there) = Setting::all(found);
+    let (wanted_servers, wanted_domains) = Setting::all(wanted);
+    let (found_servers, found_domains) = Setting::all(found);
     let mut domains: Vec<&str> = Vec::new();
-    for domain in own.iter().chain(&there).flatten() {
+    for domain in wanted_domains.iter().chain(&found_domains).flatten() {
         if !domains.contains(domain) {
             domains.push(domain);
         }
     }
+
     // If there were several such lines, only the last one would count.
-    if there == [domains.as_slice()] && servers.starts_with(&ours) {
+    if found_domains == [domains.as_slice()] && found_servers.starts_with(&wanted_servers) {
         return found.to_owned();
     }
+
     let mut text = format!("search {}\n", domains.join(" "));
-    for server in &ours {
+    for server in &wanted_servers {
         text.extend(["nameserver ", server, "\n"]);
     }
     for line in found.split_inclusive('\n') {
-        let is_said = match Setting::parse(line) {
-            Some(Setting::Server(server)) => ours.contains(&server),
+        let is_superseded = match Setting::parse(line) {
+            Some(Setting::Server(server)) => wanted_servers.contains(&server),
             Some(Setting::Domains(_)) => true,
             None => false,
         };
-        text.push_str(if is_said { comment(line, &MARKS) } else { line });
+        text.push_str(if is_superseded {
+            comment(line, &MARKS)
+        } else {
+            line
+        });
     }
     text
 }
@@ -201,10 +213,10 @@ mod tests {
         let local = "127.0.0.1 localhost.localdomain localhost\n";
         let own = "10.254.0.1 n.example.com n pvelocalhost\n";
         let rest = "10.254.0.254 cias-pve-master\n::1 ip6-localhost ip6-loopback\n";
-        // As the vendor's installer writes it.
-        let vendors = "127.0.0.1 localhost.localdomain localhost\n10.254.0.1 proxmox.example.com proxmox pvelocalhost\n";
+        // As Proxmox's installer writes it.
+        let stock = "127.0.0.1 localhost.localdomain localhost\n10.254.0.1 proxmox.example.com proxmox pvelocalhost\n";
         assert_eq!(
-            merged(&format!("{vendors}{others}")),
+            merged(&format!("{stock}{others}")),
             format!("{own}{rest}{local}{others}")
         );
     }

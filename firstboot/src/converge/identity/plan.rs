@@ -1,4 +1,4 @@
-//! Plans the stage *identity*: files with all their content, host name, services to release. Pure.
+//! Plans the stage *identity*: the files with their content, the host name, the services to release. No I/O.
 
 use anyhow::Result;
 use minijinja::context;
@@ -25,29 +25,29 @@ pub struct Present {
     pub resolvers: Option<String>,
 }
 
-/// The plan. `cias plan` prints it and `cias run` applies it.
+/// `cias plan` prints this plan and `cias run` applies it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// What this node is.
     pub role: Role,
-    /// Its name and address; `None` while it waits.
+    /// The node's name and address; `None` while it waits.
     pub place: Option<NodeAddress>,
-    /// Why it waits.
+    /// Why the server waits.
     pub reason: Option<String>,
-    /// Which network ports are used, and why not the rest.
+    /// Which NICs are used, and why not the rest.
     pub ports: String,
     files: Vec<(&'static str, Vec<u8>)>,
 }
 
 impl Plan {
-    /// Plans for a machine. While it waits, its bridge gets no address, because the one from the vendor's
-    /// installer is the founder's.
+    /// Plans for a server. The bridge of a waiting server gets no address, because the address that
+    /// Proxmox's installer has set is the founder's.
     pub fn new(site: &Site, facts: &Facts, settled: Settled, present: &Present) -> Result<Self> {
-        let (role, place, reason) = match settled {
-            Settled::Founder(place) => (Role::Founder, Some(place), None),
-            Settled::Node(place, _) => (Role::Node, Some(place), None),
+        let (role, identity, reason) = match settled {
+            Settled::Founder(identity) => (Role::Founder, Some(identity), None),
+            Settled::Node(identity, _) => (Role::Node, Some(identity), None),
             Settled::Waiting(reason) => (Role::Waiting, None, Some(reason)),
         };
+
         let mut files = vec![
             (
                 "/etc/udev/rules.d/70-persistent-net.rules",
@@ -55,19 +55,20 @@ impl Plan {
             ),
             (
                 "/etc/network/interfaces",
-                interfaces(site, facts, place.as_ref())?.into(),
+                interfaces(site, facts, identity.as_ref())?.into(),
             ),
         ];
-        if let Some(place) = &place {
-            files.extend(named(site, place, present)?);
+        if let Some(identity) = &identity {
+            files.extend(named(site, identity, present)?);
             if let Some(text) = &present.postfix {
-                let text = maincf::with(text, "myhostname", &place.fqdn);
+                let text = maincf::with(text, "myhostname", &identity.fqdn);
                 files.push(("/etc/postfix/main.cf", files::encoded(&text)));
             }
         }
+
         Ok(Self {
             role,
-            place,
+            place: identity,
             reason,
             ports: ports::sentence(&facts.nics),
             files,
@@ -87,15 +88,15 @@ impl Plan {
             steps.push(Box::new(WriteFile::new(path, content.clone())));
         }
         steps.push(Box::new(Remove::new("/etc/network/interfaces.new")));
-        if let Some(place) = &self.place {
-            steps.push(Box::new(HostName(place.name.clone())));
+        if let Some(identity) = &self.place {
+            steps.push(Box::new(HostName(identity.name.clone())));
             steps.push(Box::new(Release));
         }
         steps
     }
 }
 
-fn interfaces(site: &Site, facts: &Facts, place: Option<&NodeAddress>) -> Result<String> {
+fn interfaces(site: &Site, facts: &Facts, identity: Option<&NodeAddress>) -> Result<String> {
     let net = &site.network;
     render(
         "interfaces",
@@ -104,43 +105,43 @@ fn interfaces(site: &Site, facts: &Facts, place: Option<&NodeAddress>) -> Result
             nics => facts.ports().collect::<Vec<_>>(),
             miimon => net.bond_miimon,
             mode => net.bond_mode,
-            address => place.map(|place| place.address),
+            address => identity.map(|identity| identity.address),
             netmask => net.lan.mask(),
             gateway => net.gateway,
         },
     )
 }
 
-/// The files that hold the node's name. They know the Master by its role address, which moves with the role.
+/// The files that hold the node's name. They know the Master by the VIP, which moves with the role.
 fn named(
     site: &Site,
-    place: &NodeAddress,
+    identity: &NodeAddress,
     present: &Present,
 ) -> Result<[(&'static str, Vec<u8>); 4]> {
     let hosts = render(
         "hosts",
         include_str!("../../../../overlay/templates/hosts.j2"),
-        context! { address => place.address, fqdn => place.fqdn, name => place.name, master => site.network.vip },
+        context! { address => identity.address, fqdn => identity.fqdn, name => identity.name, master => site.network.vip },
     )?;
     let resolvers = render(
         "resolv.conf",
         include_str!("../../../../overlay/templates/resolv.conf.j2"),
         context! { domain => site.site.domain, dns => site.network.dns },
     )?;
-    let merged = |found: &Option<String>, merge: fn(&str, &str) -> String, wanted: String| {
-        found.as_ref().map_or_else(
-            || wanted.clone().into(),
-            |found| files::encoded(&merge(found, &wanted)),
-        )
-    };
+
+    let merged =
+        |found: &Option<String>, merge: fn(&str, &str) -> String, wanted: String| match found {
+            Some(found) => files::encoded(&merge(found, &wanted)),
+            None => wanted.into_bytes(),
+        };
     Ok([
-        ("/etc/hostname", format!("{}\n", place.name).into()),
+        ("/etc/hostname", format!("{}\n", identity.name).into()),
         ("/etc/hosts", merged(&present.hosts, merge::hosts, hosts)),
         (
             "/etc/resolv.conf",
             merged(&present.resolvers, merge::resolvers, resolvers),
         ),
-        ("/etc/mailname", format!("{}\n", place.fqdn).into()),
+        ("/etc/mailname", format!("{}\n", identity.fqdn).into()),
     ])
 }
 

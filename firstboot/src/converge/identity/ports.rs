@@ -1,148 +1,164 @@
-//! Replaces network ports in an ifupdown file that a person may have edited.
+//! Replaces NICs in an ifupdown file that an administrator may have edited.
 
 use std::collections::BTreeMap;
 
 /// The configuration of ifupdown.
 pub const INTERFACES: &str = "/etc/network/interfaces";
-/// The udev rules that name the ports.
+/// The udev rules that name the NICs.
 pub const RULES: &str = "/etc/udev/rules.d/70-persistent-net.rules";
 
-/// The keywords of the line that lists a bond's ports.
+/// The keywords of the line that lists a bond's NICs.
 const PORTS: [&str; 3] = ["slaves", "bond-slaves", "bond_slaves"];
 
-/// Returns `text` with the bond's missing ports replaced by those that are there now; `fresh` is the file as
-/// it would be written anew. Everything else stays, and a port that the file uses for something else is not
-/// taken. If `all` ports are new, the surplus ones join the bond, too, since nobody can tell where the cables
-/// are. Otherwise the ports in `unused`, which exist but are not used, do not count as missing.
-pub fn replaced(text: &str, fresh: &str, unused: &[&str], all: bool) -> String {
-    let new = bonded(fresh).unwrap_or_default();
-    // The web interface writes such a line for every port, even if the port has no use.
-    let is_use = |line: &str, name: &str| names(line, name) && !(all && is_single(line, name));
-    let Some((at, old)) = bond(text) else {
-        // Without a bond there is nothing to replace, and a person's own configuration may well work.
-        let is_left = !all
-            || new
+/// Returns `text` with the bond's missing NICs replaced by those that exist now. `fresh` is the file as
+/// it would be generated today.
+///
+/// Everything else stays, and a NIC that the file uses for something else is not taken. If `all_new`,
+/// surplus NICs join the bond too, since nobody can tell where the cables are. Otherwise the NICs in
+/// `unused`, which exist but are not used, do not count as missing.
+pub fn replaced(text: &str, fresh: &str, unused: &[&str], all_new: bool) -> String {
+    let present = bonded(fresh).unwrap_or_default();
+    // The web interface writes a manual stanza for every NIC, even for one that has no use.
+    let uses_nic =
+        |line: &str, name: &str| names(line, name) && !(all_new && is_single(line, name));
+    let Some((bond_line, old_nics)) = bond(text) else {
+        // Without a bond there is nothing to replace, and an administrator's own setup may well work.
+        let keep_file = !all_new
+            || present
                 .iter()
-                .any(|name| text.lines().any(|line| is_use(line, name)));
-        return if is_left { text } else { fresh }.to_owned();
+                .any(|name| text.lines().any(|line| uses_nic(line, name)));
+        return if keep_file { text } else { fresh }.to_owned();
     };
+
     let is_free = |name: &&str| {
         text.lines()
             .enumerate()
-            .all(|(n, line)| n == at || !is_use(line, name))
+            .all(|(index, line)| index == bond_line || !uses_nic(line, name))
     };
-    let come: Vec<&str> = new
+    let mut spares = present
         .iter()
         .copied()
-        .filter(|name| !old.contains(name))
-        .filter(is_free)
-        .collect();
-    let is_gone = |name: &&str| !new.contains(name) && (all || !unused.contains(name));
-    let mut next = come.into_iter();
-    let places: BTreeMap<&str, Option<&str>> = old
-        .iter()
-        .copied()
-        .filter(is_gone)
-        .map(|name| (name, next.next()))
-        .collect();
-    let more: Vec<&str> = next.filter(|_| all).collect();
-    let ports: Vec<&str> = old
-        .iter()
-        .filter_map(|name| {
-            places
-                .get(name)
-                .copied()
-                .unwrap_or(Some(name))
-                .or((!all).then_some(name))
-        })
-        .chain(more.iter().copied())
-        .collect();
-    if ports.is_empty() {
+        .filter(|name| !old_nics.contains(name))
+        .filter(is_free);
+    let mut change = BondChange::default();
+    for &name in &old_nics {
+        let is_gone = !present.contains(&name) && (all_new || !unused.contains(&name));
+        if is_gone {
+            change.replacements.insert(name, spares.next());
+        }
+    }
+    if all_new {
+        change.surplus.extend(spares);
+    }
+
+    for name in old_nics {
+        match change.replacements.get(name) {
+            Some(Some(replacement)) => change.members.push(replacement),
+            Some(None) if all_new => {}
+            Some(None) | None => change.members.push(name),
+        }
+    }
+    change.members.extend(&change.surplus);
+    if change.members.is_empty() {
         return text.to_owned();
     }
-    let renamed = |word: &str| {
-        // The word still has the blank after it.
-        let name = word.trim_end();
-        places
-            .get(name)
-            .copied()
-            .flatten()
-            .map_or(word.to_owned(), |new| word.replacen(name, new, 1))
-    };
-    let has_single = |name: &str| text.lines().any(|line| is_single(line, name));
-    let mut found: Vec<String> = Vec::new();
-    for (n, line) in text.split_inclusive('\n').enumerate() {
-        if n == at {
-            let first = line.split_whitespace().next().unwrap_or_default();
-            let indent = &line[..line.len() - line.trim_start().len()];
-            found.extend([indent, first, " ", &ports.join(" "), "\n"].map(ToOwned::to_owned));
-            continue;
-        }
-        if places
-            .iter()
-            .any(|(old, new)| is_single(line, old) && new.is_some_and(has_single))
-        {
-            // The new port already has such a line, and there must not be two.
-            found.push(line.to_owned());
-            continue;
-        }
-        if line.split_whitespace().eq(["auto", "bond0"]) {
-            found.extend(
-                more.iter()
-                    .filter(|name| !has_single(name))
-                    .map(|name| single(name)),
-            );
-        }
-        if is_comment(line) {
-            found.push(line.to_owned());
-        } else {
-            found.extend(line.split_inclusive(char::is_whitespace).map(renamed));
-        }
-    }
-    found.concat()
+    change.apply(text, bond_line)
 }
 
-/// Does the line name the port, or a VLAN or a second address on it?
-fn names(line: &str, port: &str) -> bool {
+#[derive(Default)]
+struct BondChange<'a> {
+    /// Each NIC that is gone, and its replacement if there is one.
+    replacements: BTreeMap<&'a str, Option<&'a str>>,
+    /// New NICs that join the bond without replacing one.
+    surplus: Vec<&'a str>,
+    /// The bond's NICs after the change.
+    members: Vec<&'a str>,
+}
+
+impl BondChange<'_> {
+    /// Rewrites `text`, whose line with the index `bond_line` lists the bond's NICs.
+    fn apply(&self, text: &str, bond_line: usize) -> String {
+        let has_stanza = |name: &str| text.lines().any(|line| is_single(line, name));
+        let mut output = String::new();
+        for (index, line) in text.split_inclusive('\n').enumerate() {
+            if index == bond_line {
+                let keyword = line.split_whitespace().next().unwrap_or_default();
+                let indent = &line[..line.len() - line.trim_start().len()];
+                output.extend([indent, keyword, " ", &self.members.join(" "), "\n"]);
+                continue;
+            }
+
+            if line.split_whitespace().eq(["auto", "bond0"]) {
+                let without_stanza = self.surplus.iter().filter(|name| !has_stanza(name));
+                output.extend(without_stanza.map(|name| single(name)));
+            }
+            // A replacement that already has a manual stanza must not get a second one.
+            let would_duplicate_stanza = self
+                .replacements
+                .iter()
+                .any(|(old, new)| is_single(line, old) && new.is_some_and(has_stanza));
+            if would_duplicate_stanza || is_comment(line) {
+                output.push_str(line);
+            } else {
+                output.extend(
+                    line.split_inclusive(char::is_whitespace)
+                        .map(|word| self.rename(word)),
+                );
+            }
+        }
+        output
+    }
+
+    /// Replaces `word` if it names a replaced NIC. The blank after the word stays.
+    fn rename(&self, word: &str) -> String {
+        let name = word.trim_end();
+        match self.replacements.get(name) {
+            Some(Some(replacement)) => word.replacen(name, replacement, 1),
+            _ => word.to_owned(),
+        }
+    }
+}
+
+/// Does the line name the NIC, or a VLAN or a second address on it?
+fn names(line: &str, nic: &str) -> bool {
     !is_comment(line)
         && line
             .split_whitespace()
-            .any(|word| word.split(['.', ':']).next() == Some(port))
+            .any(|word| word.split(['.', ':']).next() == Some(nic))
 }
 
 fn is_comment(line: &str) -> bool {
     line.trim_start().starts_with('#')
 }
 
-/// The lines that the file has for each port of the bond.
+/// The stanza that the file has for each NIC of the bond.
 fn single(name: &str) -> String {
     format!("iface {name} inet manual\n\n")
 }
 
-/// Is it the line of [`single`]?
 fn is_single(line: &str, name: &str) -> bool {
     line.split_whitespace()
         .eq(["iface", name, "inet", "manual"])
 }
 
-/// The ports of the bond.
+/// The NICs of the LAN's bond.
 pub fn bonded(text: &str) -> Option<Vec<&str>> {
     bond(text).map(|(_, ports)| ports)
 }
 
-/// The number of the line that lists the ports of the LAN's bond, and these ports. A person may have added
-/// other bonds besides `bond0`.
+/// The index of the line that lists the NICs of the LAN's bond, and those NICs. An administrator may
+/// have added other bonds besides `bond0`.
 fn bond(text: &str) -> Option<(usize, Vec<&str>)> {
     let mut stanza = "";
     let mut found = None;
-    for (at, line) in text.lines().enumerate() {
+    for (index, line) in text.lines().enumerate() {
         let mut words = line.split_whitespace();
         match words.next() {
             Some("iface") => stanza = words.next().unwrap_or_default(),
             // A list that goes on in the next line is left to the person who wrote it.
             Some(_) if line.ends_with('\\') => {}
             Some(first) if PORTS.contains(&first) && (found.is_none() || stanza == "bond0") => {
-                found = Some((at, words.collect()));
+                found = Some((index, words.collect()));
             }
             _ => {}
         }

@@ -1,7 +1,8 @@
-//! Is this still the server that the journal was written on? Serial number, ports and system disk tell.
+//! Decides from serial number, NICs and system disk whether this is still the server on which the
+//! journal was written.
 //!
-//! A new main board has other ports, and some boards have new MAC addresses at each boot. The serial number
-//! alone proves nothing, because the servers of one chassis may share it.
+//! A new main board has other NICs, and some boards have new MAC addresses at each boot. The serial
+//! number alone proves nothing, because the servers of one chassis may share it.
 
 use std::collections::BTreeSet;
 
@@ -25,33 +26,35 @@ use crate::state::journal::{self, Journal, NIC, Progress, SERIAL, State};
 pub enum Server {
     /// The same server, or nothing was settled yet.
     Same,
-    /// The same server, with some of its network ports replaced.
+    /// The same server, with some of its NICs replaced.
     SomePorts,
-    /// The same server, but all of its network ports are new.
+    /// The same server, but all of its NICs are new.
     OtherPorts,
-    /// Another server.
     Other,
 }
 
 /// What identifies a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marks {
-    /// Serial number and MAC addresses, as in `State::machine`.
+    /// Serial number and MAC addresses, as in [`State::machine`].
     pub machine: Vec<String>,
-    /// MAC addresses of ports that exist but are not used, in the same form.
+    /// MAC addresses of NICs that exist but are not used, in the same form.
     pub unused: Vec<String>,
-    /// As in `State::disk`.
+    /// As in [`State::disk`].
     pub disk: Vec<String>,
 }
 
 impl Marks {
-    /// Reads the marks of this server. If the system disk cannot be identified, it counts as another one.
+    /// Reads this server's ids. A system disk that cannot be identified counts as another disk.
     pub fn read(system: &System, facts: &Facts) -> Self {
-        let who = facts.who();
+        let hardware = facts.who();
         let unused = facts.nics.iter().filter(|nic| nic.unused.is_some());
         let unused = unused.map(|nic| format!("{NIC}{}", nic.mac)).collect();
-        let serial = who.serial.iter().map(|serial| format!("{SERIAL}{serial}"));
-        let macs = who.macs.iter().map(|mac| format!("{NIC}{mac}"));
+        let serial = hardware
+            .serial
+            .iter()
+            .map(|serial| format!("{SERIAL}{serial}"));
+        let macs = hardware.macs.iter().map(|mac| format!("{NIC}{mac}"));
         let disk = Source::machine(system.runner)
             .below(&system.root)
             .system_marks()
@@ -69,8 +72,8 @@ impl Marks {
     }
 }
 
-/// Has this node run under its name and address? That stays true even if the node is refused later. A server
-/// that waits for a place never has the step that releases the services.
+/// Has this node run under its name and address? That stays true even if the node is refused later. A
+/// server that waits for an identity never has the step that releases the services.
 pub fn has_run(state: &State) -> bool {
     let released = |stage: &journal::Stage| {
         stage
@@ -79,93 +82,92 @@ pub fn has_run(state: &State) -> bool {
             .any(|step| step.name == RELEASE && step.progress.is_done())
     };
     state.is_settled()
-        || state.place.is_some()
-            && state
-                .stage(crate::state::journal::IDENTITY)
-                .is_some_and(released)
+        || (state.place.is_some() && state.stage(journal::IDENTITY).is_some_and(released))
 }
 
-/// Is its identity complete? It is on a node that was refused later, but not after an interrupted `--again`.
+/// Is the identity complete? It is on a node that was refused later, but not after an interrupted `--again`.
 pub fn is_left_alone(state: &State) -> bool {
-    let is_whole = |stage: &journal::Stage| stage.steps.iter().all(|step| step.progress.is_done());
-    has_run(state)
-        && state
-            .stage(crate::state::journal::IDENTITY)
-            .is_some_and(is_whole)
+    let is_complete =
+        |stage: &journal::Stage| stage.steps.iter().all(|step| step.progress.is_done());
+    has_run(state) && state.stage(journal::IDENTITY).is_some_and(is_complete)
 }
 
-/// Compares this server with the one in the journal. After a repair the same server may have another serial
-/// number or some other ports.
-pub fn compare(known: &State, marks: &Marks) -> Server {
-    let of = |machine: &[String], kind: &str| -> BTreeSet<String> {
+/// Compares this server with the one in the journal. After a repair the same server may have another
+/// serial number or some other NICs.
+pub fn compare(known: &State, ids: &Marks) -> Server {
+    let with_prefix = |machine: &[String], prefix: &str| -> BTreeSet<String> {
         machine
             .iter()
-            .filter(|mark| mark.starts_with(kind))
+            .filter(|id| id.starts_with(prefix))
             .cloned()
             .collect()
     };
-    let before = of(&known.machine, NIC);
-    let now = of(&marks.machine, NIC);
-    if known.place.is_none() || known.machine.is_empty() || marks.machine.is_empty() {
+    let old_macs = with_prefix(&known.machine, NIC);
+    let new_macs = with_prefix(&ids.machine, NIC);
+    if known.place.is_none() || known.machine.is_empty() || ids.machine.is_empty() {
         return Server::Same;
     }
-    let has_serial = !of(&known.machine, SERIAL).is_disjoint(&of(&marks.machine, SERIAL));
-    let is_proved = has_serial && own::is_same(&known.disk, &marks.disk);
-    // A port that still exists but is not used any more is not gone.
-    let is_gone = before
+
+    let has_same_serial =
+        !with_prefix(&known.machine, SERIAL).is_disjoint(&with_prefix(&ids.machine, SERIAL));
+    let has_same_serial_and_disk = has_same_serial && own::is_same(&known.disk, &ids.disk);
+    // A NIC that still exists but is no longer used is not gone.
+    let is_nic_gone = old_macs
         .iter()
-        .any(|mac| !now.contains(mac) && !marks.unused.contains(mac));
-    if !before.is_disjoint(&now) {
-        let is_replaced = is_gone && !now.is_subset(&before);
-        return if is_replaced && is_proved {
+        .any(|mac| !new_macs.contains(mac) && !ids.unused.contains(mac));
+
+    if !old_macs.is_disjoint(&new_macs) {
+        let is_replaced = is_nic_gone && !new_macs.is_subset(&old_macs);
+        return if is_replaced && has_same_serial_and_disk {
             Server::SomePorts
         } else {
             Server::Same
         };
     }
-    match (has_serial, is_proved) {
-        // Without any port there is none to switch to.
-        (true, _) if now.is_empty() => Server::Same,
-        (_, true) if !is_gone => Server::Same,
+
+    match (has_same_serial, has_same_serial_and_disk) {
+        // Without any NIC there is none to switch to.
+        (true, _) if new_macs.is_empty() => Server::Same,
+        (_, true) if !is_nic_gone => Server::Same,
         (_, true) => Server::OtherPorts,
         _ => Server::Other,
     }
 }
 
 /// Refuses a system disk that was copied or moved here: the first server may still use its name and address.
-pub fn refuse_another(marks: &Marks, known: &State) -> Result<()> {
-    let Some(place) = known
-        .place
-        .as_ref()
-        .filter(|_| compare(known, marks) == Server::Other)
-    else {
+pub fn refuse_another(ids: &Marks, known: &State) -> Result<()> {
+    let Some(identity) = &known.place else {
         return Ok(());
     };
-    let both = if marks
+    if compare(known, ids) != Server::Other {
+        return Ok(());
+    }
+
+    let serial_hint = if ids
         .machine
         .iter()
-        .any(|mark| mark.starts_with(SERIAL) && known.machine.contains(mark))
+        .any(|id| id.starts_with(SERIAL) && known.machine.contains(id))
     {
         "; servers of one chassis may share their serial number, and the system disk is not known to be the same"
     } else {
         ""
     };
     Err(Class::Refused.error(format!(
-        "{} is another machine's: found {}, wanted one of {}{both}; two servers as {} would fight over {}: if this disk moved here for good, \
+        "{} is another machine's: found {}, wanted one of {}{serial_hint}; two servers as {} would fight over {}: if this disk moved here for good, \
          `cias run --again` keeps its name and address, else install this server anew",
         journal::FILE,
-        marks.machine.join(", "),
+        ids.machine.join(", "),
         known.machine.join(", "),
-        place.fqdn,
-        place.address
+        identity.fqdn,
+        identity.address
     )))
 }
 
 /// Refuses to start the agent under a node's name if the disk may have come from another server.
 pub fn require_same(system: &System, facts: &Facts, known: &State) -> Result<()> {
-    let marks = Marks::read(system, facts);
-    refuse_another(&marks, known)?;
-    if compare(known, &marks) == Server::OtherPorts {
+    let ids = Marks::read(system, facts);
+    refuse_another(&ids, known)?;
+    if compare(known, &ids) == Server::OtherPorts {
         return Err(Class::TryLater.error(format!(
             "this server has other network ports than {} knows: `cias run --stage identity`, which each boot begins with, takes them or tells why not",
             journal::FILE
@@ -174,57 +176,30 @@ pub fn require_same(system: &System, facts: &Facts, known: &State) -> Result<()>
     Ok(())
 }
 
-/// Switches a settled node to the network ports that it has now. No other file of its identity is written,
-/// since a person may have changed it. The site must still give the node the same name and address.
-pub fn take_ports(system: &System, journal: &mut Journal, marks: Marks) -> Result<()> {
-    let all = compare(journal.state(), &marks) == Server::OtherPorts;
+/// Switches a settled node to the NICs that it has now. No other file of its identity is written, since
+/// an administrator may have changed it. The site must still give the node the same name and address.
+pub fn take_ports(system: &System, journal: &mut Journal, ids: Marks) -> Result<()> {
+    let all_new = compare(journal.state(), &ids) == Server::OtherPorts;
     let site = installed::load(&system.root)?;
     names::mend(system);
     let plan = node::plan_identity(&site, system)?;
     let facts = Facts::gather(&system.root, system.runner);
-    let shown = |names: &[&str]| {
-        let nics = facts
-            .nics
-            .iter()
-            .filter(|nic| names.contains(&nic.name.as_str()));
-        format!(
-            "{} ({})",
-            names.join(", "),
-            nics.map(|nic| nic.mac.as_str())
-                .collect::<Vec<_>>()
-                .join(", ")
-        )
-    };
+
     let state = journal.state();
     let fresh = plan.content(INTERFACES).unwrap_or_default();
-    let there = ports::bonded(fresh).unwrap_or_default();
+    let present_nics = ports::bonded(fresh).unwrap_or_default();
     let before = state.macs().join(", ");
-    let now = shown(&there);
-    let Some(place) = state
-        .place
-        .clone()
-        .filter(|place| plan.place.as_ref() == Some(place))
-    else {
-        if !all {
-            return Err(Class::Refused.error(format!(
-                "found {now}, before {before}; with these {} does not give this server the place that it has: put one of the new addresses where the \
-                 file names an old one, and run `cias run` again",
-                installed::FILE
-            )));
-        }
-        return Err(Class::Refused.error(format!(
-            "this server has the serial number and the system disk that {} knows, and other network ports: found {now}, before {before}; with these \
-             {} does not give it the place that it has: if its main board was replaced, put one of the new addresses where the file names an old one, \
-             and run `cias run` again; if the disk came out of another server of the same chassis, install this server anew",
-            journal::FILE,
-            installed::FILE
-        )));
+    let now = describe_nics(&facts, &present_nics);
+    let identity = match &state.place {
+        Some(identity) if plan.place.as_ref() == Some(identity) => identity.clone(),
+        _ => return Err(identity_lost_error(all_new, &now, &before)),
     };
+
     let unused = facts.nics.iter().filter(|nic| nic.unused.is_some());
     let unused: Vec<&str> = unused.map(|nic| nic.name.as_str()).collect();
     let present = files::edited(&system.root.path(INTERFACES))?;
     let text = present.map_or(fresh.to_owned(), |present| {
-        ports::replaced(&present, fresh, &unused, all)
+        ports::replaced(&present, fresh, &unused, all_new)
     });
     replace(
         &system.root,
@@ -232,26 +207,21 @@ pub fn take_ports(system: &System, journal: &mut Journal, marks: Marks) -> Resul
         plan.content(RULES).unwrap_or_default().as_bytes(),
     )?;
     replace(&system.root, INTERFACES, &files::encoded(&text))?;
+
     // Last, so that all of this is repeated after a power cut.
     journal.update(|state| {
-        state.recognise(marks.machine, marks.disk);
+        state.recognise(ids.machine, ids.disk);
         state.ports = Some(plan.ports.clone());
         // The address may now belong to the server that this disk came from, so that is checked again.
-        let steps = state
-            .stages
-            .iter_mut()
-            .filter(|stage| stage.name == journal::PROVISION);
-        for step in steps
-            .flat_map(|stage| &mut stage.steps)
-            .filter(|step| all && step.name == address_conflict::STEP)
-        {
-            step.progress = Progress::Pending;
+        if all_new {
+            repeat_address_check(state);
         }
     })?;
+
     let has = "has other network ports, with the serial number and the system disk that it had";
     let taken = match ports::bonded(&text) {
-        Some(names) if names.iter().any(|name| there.contains(name)) => {
-            format!("takes {}", shown(&names))
+        Some(names) if names.iter().any(|name| present_nics.contains(name)) => {
+            format!("takes {}", describe_nics(&facts, &names))
         }
         _ => format!(
             "found {now}, and {INTERFACES} has them for something else than a bond: see to it that vmbr0 has one"
@@ -259,9 +229,50 @@ pub fn take_ports(system: &System, journal: &mut Journal, marks: Marks) -> Resul
     };
     system.log.say(&format!(
         "identity: {} {has}: {taken}, before {before}",
-        place.fqdn
+        identity.fqdn
     ));
     Ok(())
+}
+
+/// Formats NICs as `eth0, eth1 (MAC, MAC)`.
+fn describe_nics(facts: &Facts, names: &[&str]) -> String {
+    let macs: Vec<&str> = facts
+        .nics
+        .iter()
+        .filter(|nic| names.contains(&nic.name.as_str()))
+        .map(|nic| nic.mac.as_str())
+        .collect();
+    format!("{} ({})", names.join(", "), macs.join(", "))
+}
+
+/// The refusal for a server to which, with its new NICs, the site file gives another identity.
+fn identity_lost_error(all_new: bool, now: &str, before: &str) -> anyhow::Error {
+    let site_file = installed::FILE;
+    if !all_new {
+        return Class::Refused.error(format!(
+            "found {now}, before {before}; with these {site_file} does not give this server the identity that it has: put one of the new \
+             addresses where the file names an old one, and run `cias run` again"
+));
+    }
+    Class::Refused.error(format!(
+        "this server has the serial number and the system disk that {} knows, and other network ports: found {now}, before {before}; with these \
+         {site_file} does not give it the identity that it has: if its main board was replaced, put one of the new addresses where the file names an \
+         old one, and run `cias run` again; if the disk came out of another server of the same chassis, install this server anew",
+        journal::FILE
+))
+}
+
+/// Marks the check for an address conflict as not yet done.
+fn repeat_address_check(state: &mut State) {
+    let stages = state
+        .stages
+        .iter_mut()
+        .filter(|stage| stage.name == journal::PROVISION);
+    for step in stages.flat_map(|stage| &mut stage.steps) {
+        if step.name == address_conflict::STEP {
+            step.progress = Progress::Pending;
+        }
+    }
 }
 
 #[cfg(test)]

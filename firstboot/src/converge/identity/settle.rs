@@ -1,59 +1,61 @@
-//! Decides what a server is, from the site file, the facts and the agent's decision. Pure functions.
+//! Decides a server's role and identity from the site file, the facts and the agent's decision. No I/O.
 
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
 
-use cias_machine::eligibility::standing;
 use crate::facts::Facts;
 use crate::host::outcome::Class;
 use crate::site::{NodeAddress, Site, values};
 use crate::state::agent::Decision;
+use cias_machine::eligibility::standing;
 
-/// What a server is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Settled {
-    /// It founds the cluster, and this is its place.
+    /// The server creates the cluster, with this identity.
     Founder(NodeAddress),
-    /// It joins the cluster of the Master at that address, and this is its place.
+    /// The server has this identity, and joins the cluster of the Master at that address.
     Node(NodeAddress, Ipv4Addr),
-    /// It has no place yet, for this reason.
+    /// The server has no identity yet, for this reason.
     Waiting(String),
 }
 
-/// Decides what the machine of `facts` is: by the pin in `role.founder`, otherwise by the agent's `decision`.
-/// Without either it waits, because two servers that both believed to be first would found two clusters.
-/// `misses` lists what the hardware lacks to be a Master; it is only called if nothing else decides.
+/// Decides the role of the server with these `facts`: by the pin in `role.founder`, otherwise by the
+/// agent's `decision`. Without either the server waits, because two servers that both believed to be the
+/// first would create two clusters.
+///
+/// `shortfalls` lists what the hardware lacks to be a Master, and is only called if nothing else decides.
 pub fn settle(
     site: &Site,
     facts: &Facts,
     decision: Option<&Decision>,
-    misses: impl FnOnce() -> Vec<String>,
+    shortfalls: impl FnOnce() -> Vec<String>,
 ) -> Result<Settled> {
     facts.need_port()?;
-    let who = facts.who();
-    let machine = site.machine(&who)?;
-    if site.is_founder(&who) {
+    let hardware = facts.who();
+    let machine = site.machine(&hardware)?;
+    if site.is_founder(&hardware) {
         return Ok(Settled::Founder(site.founder_place(machine)));
     }
+
     match (decision, pin(site)) {
         (Some(Decision::Offered { address, name, master }), _) => {
             Ok(Settled::Node(offered(site, *address, name)?, *master))
         }
         (Some(Decision::Elected), None) => Ok(Settled::Founder(site.founder_place(machine))),
         (_, Some(pinned)) if pinned == crate::site::installed::NEVER_FOUNDS => Ok(Settled::Waiting(
-            "this server was removed from its cluster, and waits for a new place from its Master".to_owned(),
+            "this server was removed from its cluster, and waits for a new address from its Master".to_owned(),
         )),
         // The pin was written after the election, and a person's decision counts.
         (_, Some(pinned)) => Ok(Settled::Waiting(format!(
             "/etc/cias/site.toml pins the founder by {pinned}, and this server has {}: this server waits for a Master, and `cias agent` goes on \
              looking for one; to make it the founder, set role.founder to one of its own and run `cias run`",
-            who.macs.iter().chain(&who.serial).map(String::as_str).collect::<Vec<_>>().join(", ")
+            hardware.macs.iter().chain(&hardware.serial).map(String::as_str).collect::<Vec<_>>().join(", ")
         ))),
         (None, None) => {
-            let obstacles = standing(site, &who, &misses())?.obstacles.join("; ");
+            let obstacles = standing(site, &hardware, &shortfalls())?.obstacles.join("; ");
             let may_not =
-                if obstacles.is_empty() { "" } else { "; this server may not found a cluster by election: " };
+                if obstacles.is_empty() { "" } else { "; this server may not create a cluster by election: " };
             Ok(Settled::Waiting(format!(
                 "/etc/cias/site.toml pins no founder (role.founder): this server waits for a Master or an election, and `cias agent` goes on \
                  looking for them; to make it the founder, set role.founder to one of its own and run `cias run`{may_not}{obstacles}"
@@ -64,15 +66,15 @@ pub fn settle(
 
 /// The values that `role.founder` pins, if any.
 fn pin(site: &Site) -> Option<String> {
-    let words: Vec<&str> = [&site.role.founder_mac, &site.role.founder_serial]
+    let values: Vec<&str> = [&site.role.founder_mac, &site.role.founder_serial]
         .into_iter()
         .flatten()
         .map(String::as_str)
         .collect();
-    (!words.is_empty()).then(|| words.join(" or "))
+    (!values.is_empty()).then(|| values.join(" or "))
 }
 
-/// The place that a Master offered. It is refused if it does not fit this site.
+/// Validates the identity that a Master offered against this site.
 fn offered(site: &Site, address: Ipv4Addr, name: &str) -> Result<NodeAddress> {
     let net = &site.network;
     let refuse = |found: String, wanted: String| {

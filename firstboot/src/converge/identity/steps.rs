@@ -30,17 +30,17 @@ impl WriteFile {
 
 const MODE: u32 = 0o644;
 
-/// Files that nobody but root has to read, and in which a person may have a password: they keep their mode.
+/// Files that only root needs to read, and into which an administrator may put a password. They keep their mode.
 const CLOSED: [&str; 2] = [INTERFACES, "/etc/postfix/main.cf"];
 
-/// The mode that a file is to have.
 fn mode(root: &Sysroot, path: &str) -> u32 {
-    let found = || {
-        std::fs::metadata(root.path(path))
-            .ok()
-            .map(|found| found.mode() & 0o7777)
-    };
-    CLOSED.contains(&path).then(found).flatten().unwrap_or(MODE)
+    if CLOSED.contains(&path)
+        && let Ok(metadata) = std::fs::metadata(root.path(path))
+    {
+        metadata.mode() & 0o7777
+    } else {
+        MODE
+    }
 }
 
 /// Files that are replaced as a whole; in the others a person's lines stay ([`super::merge`]).
@@ -63,15 +63,14 @@ impl Step for WriteFile {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let path = system.root.path(self.path);
-        if let Some(folder) = path.parent().filter(|folder| !folder.exists()) {
-            files::make_folder(folder, 0o755)?;
+        if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
+            files::make_folder(directory, 0o755)?;
         }
         replace(&system.root, self.path, &self.content)?;
         Ok(Vec::new())
     }
 }
 
-/// How our files begin.
 const MARK: &[u8] = b"# Written by cias-firstboot";
 
 /// Writes a file. If the file is one of `WHOLE`, the old one is kept beside it: as `.last` if we wrote it and
@@ -80,9 +79,9 @@ pub(super) fn replace(root: &Sysroot, path: &str, content: &[u8]) -> Result<()> 
     let file = root.path(path);
     let mode = mode(root, path);
     if WHOLE.contains(&path) && !files::is(&file, content, mode) {
-        let is_ours = std::fs::read(&file).is_ok_and(|found| found.starts_with(MARK));
-        let ending = if is_ours { "last" } else { "before" };
-        files::copy(&file, &root.path(&format!("{path}.{ending}")))?;
+        let is_ours = std::fs::read(&file).is_ok_and(|old| old.starts_with(MARK));
+        let suffix = if is_ours { "last" } else { "before" };
+        files::copy(&file, &root.path(&format!("{path}.{suffix}")))?;
     }
     files::write(&file, content, mode)
 }
@@ -109,9 +108,9 @@ impl Step for Remove {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let there = system.root.has(self.path);
+        let exists = system.root.has(self.path);
         let sentence = format!("rename {0} to {0}.before", self.path);
-        Ok(if there {
+        Ok(if exists {
             Finding::todo(sentence)
         } else {
             Finding::done()

@@ -1,6 +1,8 @@
-//! Keeps strangers from the TCP ports of `MooseFS`, which ask for no login, and from the failover manager's.
+//! Blocks outsiders from the TCP ports of `MooseFS`, which ask for no login, and from the failover
+//! manager's port.
 //!
-//! The rules only ever reject. What they let pass goes on to the election daemon's rules and the administrator's.
+//! The rules only ever reject. What they let pass goes on to the election daemon's rules and the
+//! administrator's.
 
 use std::net::Ipv4Addr;
 

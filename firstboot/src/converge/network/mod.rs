@@ -31,7 +31,6 @@ pub const INTERVAL: Duration = Duration::from_secs(30);
 /// Keeps the agent and `cias run` from applying a setting at the same time.
 const LOCK: &str = "/run/cias/network.lock";
 
-/// One setting.
 struct Setting {
     /// What applying it does, for `cias plan` and for warnings.
     action: &'static str,
@@ -62,7 +61,7 @@ const SETTINGS: [Setting; 4] = [
     },
 ];
 
-/// The step. A setting that fails is a warning: the cluster and its guests work without it.
+/// A setting that fails is only a warning: the cluster and its guests work without it.
 pub struct NetworkSettings {
     site: Site,
     /// The actions that have failed in this run, each with its warning.
@@ -70,7 +69,6 @@ pub struct NetworkSettings {
 }
 
 impl NetworkSettings {
-    /// For a node of this site.
     pub fn new(site: &Site) -> Self {
         Self {
             site: site.clone(),
@@ -151,13 +149,11 @@ impl Step for NetworkSettings {
 
 /// Configures sshd before its first start, which spares it a reload. After a failure [`NetworkSettings`] tries again.
 pub fn prepare_sshd(system: &System, site: &Site) {
-    let configured = sshd::is_due(system, site).and_then(|is_due| {
-        if is_due {
-            sshd::apply(system, site)
-        } else {
-            Ok(())
-        }
-    });
+    let configured = match sshd::is_due(system, site) {
+        Ok(true) => sshd::apply(system, site),
+        Ok(false) => Ok(()),
+        Err(error) => Err(error),
+    };
     if let Err(error) = configured {
         system
             .log

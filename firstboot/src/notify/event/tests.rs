@@ -97,7 +97,7 @@ fn each_event_says_what_is_to_be_done_and_when_it_is_tried_again() {
     for (event, subject, tries) in [
         (
             Event::founded(&site, &place),
-            "the cluster DLLL-CIAS was founded",
+            "the cluster DLLL-CIAS was created",
             false,
         ),
         (Event::joined(&site, "n", machine), "n has joined", false),
@@ -118,12 +118,12 @@ fn each_event_says_what_is_to_be_done_and_when_it_is_tried_again() {
         ),
         (
             Event::no_place(&site, "1", "why", false, machine),
-            "a server was refused a place",
+            "a server was refused an address",
             true,
         ),
         (
             Event::no_place(&site, "1", "why", true, machine),
-            "a server was refused a place",
+            "a server was refused an address",
             false,
         ),
         (

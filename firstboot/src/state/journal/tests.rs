@@ -19,7 +19,7 @@ fn what_was_written_is_read_again() {
 fn a_node_with_a_place_is_known_on_the_wire_by_the_ports_that_it_had_first() {
     let old = ["52:54:00:00:00:01".to_owned()];
     let new = ["52:54:00:00:00:02".to_owned()];
-    let marks = |macs: &[String]| {
+    let hardware_ids = |macs: &[String]| {
         macs.iter()
             .map(|mac| format!("{NIC}{mac}"))
             .collect::<Vec<_>>()
@@ -32,7 +32,7 @@ fn a_node_with_a_place_is_known_on_the_wire_by_the_ports_that_it_had_first() {
     for (place, wanted) in [(Some(place), &old), (None, &new)] {
         let mut state = State {
             place,
-            machine: marks(&old),
+            machine: hardware_ids(&old),
             ..State::default()
         };
         assert_eq!(
@@ -41,10 +41,10 @@ fn a_node_with_a_place_is_known_on_the_wire_by_the_ports_that_it_had_first() {
             "before the journal knows of them"
         );
         for _ in 0..2 {
-            state.recognise(marks(&new), Vec::new());
+            state.recognise(hardware_ids(&new), Vec::new());
             assert_eq!(state.id(&new), MachineId::of(wanted));
         }
-        state.recognise(marks(&old), Vec::new());
+        state.recognise(hardware_ids(&old), Vec::new());
         assert_eq!(state.id, None, "it follows from its ports again");
     }
 }
