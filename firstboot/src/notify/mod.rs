@@ -124,7 +124,7 @@ pub fn tell(system: &System, site: &Site, event: Event) -> Vec<Way> {
         match channel.send(system, site, &from, &event) {
             None | Some(Sent::Taken) => {}
             Some(Sent::Never(reason)) => {
-                note(system, channel, &event, &format!("was not taken: {reason}"))
+                note(system, channel, &event, &format!("was not taken: {reason}"));
             }
             Some(Sent::Later(reason)) => {
                 note(

@@ -151,7 +151,7 @@ mod tests {
         let root = tree.root();
         let said = root.path(&names().1);
         let fake = Fake::default().fails("wget", 4, "").does("wget", move || {
-            std::fs::write(&said, "  HTTP/1.1 204 No Content\n").unwrap()
+            std::fs::write(&said, "  HTTP/1.1 204 No Content\n").unwrap();
         });
         let system = fake.on(root);
         let site = example_site();

@@ -31,8 +31,8 @@ const KEPT: [&str; 5] = [
     "vzdump.cron",
 ];
 const KEYS: &str = "priv/authorized_keys";
-/// Everything that is kept, in one file, so that it is there as a whole or not at all.
 /// Holds everything that is carried over. One file is written completely or not at all.
+const KEEP: &str = "/var/lib/cias/kept.json";
 /// Where the new database's files are laid out for `create_pmxcfs_db` (docs/facts.md 10).
 const LAID: &str = "/var/lib/cias/fresh";
 /// This file exists once the new database is in place.
