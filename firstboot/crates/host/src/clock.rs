@@ -46,6 +46,21 @@ pub fn keep(system: &System) {
     }
 }
 
+/// Seconds since 1970, or 0 if the clock is set to before that.
+pub fn unix_now() -> u64 {
+    to_unix(SystemTime::now())
+}
+
+/// Seconds since 1970, or 0 for an earlier time.
+pub fn to_unix(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH)
+        .map_or(0, |elapsed| elapsed.as_secs())
+}
+
+pub fn from_unix(seconds: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_secs(seconds)
+}
+
 /// The time by a clock that nobody sets, and that all processes of this boot share.
 pub fn monotonic() -> Duration {
     // Every Linux has this clock.

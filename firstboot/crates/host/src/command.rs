@@ -1,48 +1,45 @@
-//! How a command of root begins on a node: its folders, its log and its runner.
+//! Sets up the runtime directory, the log and the runner for a command that needs root.
 
 use std::path::Path;
 
 use anyhow::{Context, Result};
 
 use super::files;
-use super::log::Log;
+use super::logging::{self, LogScope};
 use super::runner::Host;
 use super::system::{Sysroot, System};
 
-/// The folder of locks and other files that end with the boot.
+/// Locks and other files that do not survive a reboot.
 const RUN: &str = "/run/cias";
 
-/// Does `work` as root, with a log in `file`, which also gets the error if there is one. `command` is what a
-/// person types.
+/// Runs `work` as root, logging to `log_file`, which also records the error if it fails. `command` is
+/// what the user typed.
 pub fn logged<T>(
     root: &Sysroot,
     command: &str,
-    file: &str,
+    log_file: &str,
     work: impl FnOnce(&System) -> Result<T>,
 ) -> Result<T> {
     root.needs_root(command)?;
     files::make_folder(&root.path(RUN), 0o755)?;
-    // Services must end also where the disk is read-only after an error.
-    let log = open(&root.path(file)).unwrap_or_else(|error| {
-        let log = Log::stderr();
-        log.say(&format!("warning: {error:#}"));
-        log
-    });
-    let host = Host::new(|line| log.note(line));
-    let result = work(&System {
-        root: root.clone(),
-        runner: &host,
-        log: &log,
-    });
+
+    // Go on without a log: services must stop even if an error has made the disk read-only.
+    let _log = open_log(&root.path(log_file)).inspect_err(|error| log::warn!("{error:#}"));
+
+    let result = work(&System::new(root.clone(), &Host::logged()));
     if let Err(error) = &result {
-        log.note(&format!("error: {command}: {error:#}"));
+        logging::record_error(&format!("{command}: {error:#}"));
     }
     result
 }
 
-fn open(path: &Path) -> Result<Log> {
-    files::make_folder(path.parent().context("a log has a folder")?, 0o755)?;
-    Log::to_file(path)
+/// As [`logging::to_file`], but creates the file's directory first.
+pub fn open_log(path: &Path) -> Result<LogScope> {
+    files::make_folder(
+        path.parent().context("a log file needs a directory")?,
+        0o755,
+    )?;
+    logging::to_file(path)
 }
 
 #[cfg(test)]

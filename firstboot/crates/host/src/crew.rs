@@ -1,34 +1,43 @@
-//! Does the same work on many items, with a bounded number of threads.
+//! Maps over a slice with a bounded number of threads.
 
 use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-/// Does `work` on each of `items`, on at most `most` of them at a time. The results are in the order of the
-/// items.
-pub fn each<I: Sync, T: Send>(items: &[I], most: usize, work: impl Fn(&I) -> T + Sync) -> Vec<T> {
-    let next = AtomicUsize::new(0);
-    let take = || {
-        let mut done = Vec::new();
+use crate::logging::Destination;
+
+/// Applies `work` to each item on up to `max_threads` threads. The results keep the items' order.
+pub fn each<I: Sync, T: Send>(
+    items: &[I],
+    max_threads: usize,
+    work: impl Fn(&I) -> T + Sync,
+) -> Vec<T> {
+    let next_index = AtomicUsize::new(0);
+    let log_destination = Destination::current();
+    let worker = || {
+        let _log = log_destination.clone().enter();
+        let mut results = Vec::new();
         loop {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            let Some(item) = items.get(at) else {
-                return done;
+            let index = next_index.fetch_add(1, Ordering::Relaxed);
+            let Some(item) = items.get(index) else {
+                return results;
             };
-            done.push((at, work(item)));
+            results.push((index, work(item)));
         }
     };
-    let mut done = thread::scope(|scope| {
-        let threads: Vec<_> = (0..most.min(items.len()))
-            .map(|_| scope.spawn(take))
+
+    let mut results = Vec::new();
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..max_threads.min(items.len()))
+            .map(|_| scope.spawn(worker))
             .collect();
-        let ended = threads
-            .into_iter()
-            .map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
-        ended.flatten().collect::<Vec<_>>()
+        for handle in workers {
+            results.extend(handle.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        }
     });
-    done.sort_by_key(|(at, _)| *at);
-    done.into_iter().map(|(_, result)| result).collect()
+
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
 }
 
 #[cfg(test)]

@@ -70,30 +70,90 @@ fn is_next_write(name: &str) -> bool {
 #[cfg(not(feature = "failpoints"))]
 pub fn hit(_name: &str) {}
 
-/// Is this precaution left out, so that `lab soak --without` or a simulation shows what it prevents? Never in a
-/// release. `CIAS_WITHOUT` names the precautions, separated by commas.
-pub fn is_left_out(precaution: &str) -> bool {
+/// A safety measure that `lab soak --without` or a simulation can turn off, to show what it prevents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Precaution {
+    /// A Master whose lease has expired makes way for a candidate.
+    CheckQuorum,
+    /// In a site shutdown, every node gets the final metadata.
+    FinalCopy,
+    /// Guests are frozen when their lease expires.
+    Freeze,
+    /// A takeover admits clients only after the chunkservers have connected.
+    Gate,
+    /// An unhealthy Master hands its role over.
+    Handover,
+    /// A node with frozen guests is cut off from shared storage.
+    HoldWrites,
+    /// Nodes keep their votes during a site shutdown.
+    KeepVoters,
+    /// The firewall shuts clients out when the Master's lease expires.
+    Lease,
+    /// A node that may have lost its guests checks who owns them before they run on.
+    OwnershipCheck,
+    /// A candidate asks for pre-votes before it starts a new term.
+    PreVote,
+    /// After a forced promotion, the chunkservers of absent nodes are refused.
+    Quarantine,
+    /// A takeover prefers metadata of the newest term to the highest version.
+    NewestTerm,
+    /// A takeover with an incomplete change log skips inode numbers.
+    SkipInodes,
+    /// A takeover unlocks the chunks that were being written.
+    UnlockChunks,
+    /// A node that is a majority by itself waits for its peer after a boot.
+    WaitAfterBoot,
+}
+
+impl AsRef<str> for Precaution {
+    /// The name in `CIAS_WITHOUT`.
+    fn as_ref(&self) -> &str {
+        match self {
+            Self::CheckQuorum => "check-quorum",
+            Self::FinalCopy => "final-copy",
+            Self::Freeze => "freeze",
+            Self::Gate => "gate",
+            Self::Handover => "handover",
+            Self::HoldWrites => "hold",
+            Self::KeepVoters => "keep-voters",
+            Self::Lease => "lease",
+            Self::OwnershipCheck => "ownership-check",
+            Self::PreVote => "pre-vote",
+            Self::Quarantine => "quarantine",
+            Self::NewestTerm => "reign",
+            Self::SkipInodes => "skip",
+            Self::UnlockChunks => "unlock",
+            Self::WaitAfterBoot => "wait-after-boot",
+        }
+    }
+}
+
+/// Whether `CIAS_WITHOUT`, a comma-separated list, turns this precaution off. Never true in a release.
+pub fn is_left_out(precaution: impl AsRef<str>) -> bool {
     static NAMES: LazyLock<String> =
         LazyLock::new(|| std::env::var("CIAS_WITHOUT").unwrap_or_default());
 
     #[cfg(any(test, feature = "testing"))]
-    if LEFT_OUT.get().contains(&precaution) {
+    if LEFT_OUT.with_borrow(|left_out| left_out.iter().any(|name| name == precaution.as_ref())) {
         return true;
     }
-    cfg!(feature = "failpoints")
-        && !NAMES.is_empty()
-        && NAMES.split(',').any(|name| name == precaution)
+    cfg!(feature = "failpoints") && NAMES.split(',').any(|name| name == precaution.as_ref())
 }
 
 #[cfg(any(test, feature = "testing"))]
 thread_local! {
-    static LEFT_OUT: std::cell::Cell<&'static [&'static str]> = const { std::cell::Cell::new(&[]) };
+    static LEFT_OUT: std::cell::RefCell<Vec<String>> = const { std::cell::RefCell::new(Vec::new()) };
 }
 
-/// Does `work` without these precautions. Tests on other threads keep them.
+/// Runs `work` without these precautions. Tests on other threads keep them.
 #[cfg(any(test, feature = "testing"))]
-pub fn leaving_out<T>(precautions: &'static [&'static str], work: impl FnOnce() -> T) -> T {
-    let before = LEFT_OUT.replace(precautions);
+pub fn leaving_out<T>(precautions: &[impl AsRef<str>], work: impl FnOnce() -> T) -> T {
+    let before = LEFT_OUT.replace(
+        precautions
+            .iter()
+            .map(|name| name.as_ref().to_owned())
+            .collect(),
+    );
     let result = work();
     LEFT_OUT.set(before);
     result

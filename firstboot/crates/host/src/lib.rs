@@ -1,25 +1,34 @@
 //! Access to the machine: its files, commands, clock, console and network ports.
-#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up their own files"))]
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "tests set up their own files")
+)]
 
 pub mod clock;
+pub mod colour;
 pub mod command;
 pub mod console;
 pub mod crew;
 pub mod crontab;
 pub mod failpoint;
 pub mod files;
+pub mod hex;
 pub mod hosts;
 pub mod interrupt;
 pub mod iptables;
-pub mod log;
+pub mod log; // obsolete
+pub mod logging;
+pub mod mac;
 pub mod modes;
 pub mod mounts;
 pub mod outcome;
 pub mod port;
 pub mod quote;
+pub mod random;
 pub mod render;
 pub mod runner;
 pub mod service;
+pub mod signed_channel;
 pub mod ssh_keys;
 pub mod startup;
 pub mod syscalls;

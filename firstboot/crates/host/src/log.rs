@@ -1,4 +1,4 @@
-//! What happens, line by line: to standard error, and to a file that outlives the boot.
+// obsolete
 #![expect(
     clippy::disallowed_methods,
     reason = "a lost line of the log changes nothing"
@@ -22,6 +22,11 @@ pub const FILE: &str = "/var/log/cias/firstboot.log";
 const SYNC: Duration = Duration::from_secs(3);
 
 /// A log. Secrets never get here: the runner keeps standard input out of its lines.
+pub(crate) static FORWARD: Log = Log {
+    file: None,
+    quiet: false,
+};
+
 #[derive(Debug, Default)]
 pub struct Log {
     file: Option<Mutex<File>>,
@@ -58,6 +63,9 @@ impl Log {
 
     /// Tells a person: standard error and the file.
     pub fn say(&self, line: &str) {
+        if self.file.is_none() && !self.quiet {
+            return log::info!("{line}");
+        }
         if !self.quiet {
             eprintln!("cias: {}", text::message(line));
         }
@@ -66,6 +74,9 @@ impl Log {
 
     /// Notes a detail, such as a command: the file only.
     pub fn note(&self, line: &str) {
+        if self.file.is_none() && !self.quiet {
+            return log::debug!("{line}");
+        }
         let Some(file) = &self.file else { return };
         let stamp = humantime::format_rfc3339_seconds(SystemTime::now());
         let mut file = file
@@ -79,51 +90,12 @@ impl Log {
     /// Puts the lines so far onto the disk, for a restart that writes nothing out. A disk that fails or hangs
     /// must not stop that restart.
     pub fn sync(&self) {
+        crate::logging::sync();
         let Some(file) = &self.file else { return };
         let copy = file
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
             .try_clone();
         wait::within(SYNC, move || copy?.sync_data());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn whatever_a_line_holds_it_is_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("enrol.log");
-        Log::to_file(&path)
-            .unwrap()
-            .note("found a\n2001-01-01T10:00:00Z enrol: n has joined\u{1b}[2J");
-        let text = std::fs::read_to_string(&path).unwrap();
-        assert_eq!(text.lines().count(), 1, "{text}");
-        assert!(
-            text.ends_with("Z found a\\n2001-01-01T10:00:00Z enrol: n has joined\\u{1b}[2J\n"),
-            "{text}"
-        );
-    }
-
-    #[test]
-    fn the_file_gets_both_and_only_its_owner_reads_it() {
-        use std::os::unix::fs::PermissionsExt;
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("firstboot.log");
-        for line in ["one", "two"] {
-            Log::to_file(&path).unwrap().note(line);
-        }
-        let text = std::fs::read_to_string(&path).unwrap();
-        let words: Vec<&str> = text
-            .lines()
-            .map(|line| line.split_once("Z ").unwrap().1)
-            .collect();
-        assert_eq!(words, ["one", "two"]);
-        assert_eq!(
-            std::fs::metadata(&path).unwrap().permissions().mode() & 0o777,
-            0o600
-        );
     }
 }

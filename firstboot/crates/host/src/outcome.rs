@@ -9,8 +9,10 @@ use std::io::Write;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::colour::Palette;
 use super::text;
 
 /// The exit codes, as the help tells them.
@@ -94,6 +96,39 @@ pub fn all(results: impl IntoIterator<Item = anyhow::Result<()>>) -> anyhow::Res
     }
 }
 
+/// The reply to a request from another machine.
+pub type RemoteResult<T> = Result<T, RemoteError>;
+
+/// An error on the wire: `[exit code, message]`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RemoteError(i32, String);
+
+impl From<anyhow::Error> for RemoteError {
+    fn from(error: anyhow::Error) -> Self {
+        Self(Class::of(&error) as i32, format!("{error:#}"))
+    }
+}
+
+impl RemoteError {
+    pub fn into_error(self) -> anyhow::Error {
+        self.class().error(self.1)
+    }
+
+    /// As [`Self::into_error`], with the name of the `peer` in front of the message.
+    pub fn into_error_from(self, peer: &str) -> anyhow::Error {
+        self.class().error(format!("{peer}: {}", self.1))
+    }
+
+    /// An interruption on the other machine is a plain failure here, as is an unknown code.
+    fn class(&self) -> Class {
+        Class::FINAL
+            .into_iter()
+            .chain([Class::TryLater])
+            .find(|class| *class as i32 == self.0)
+            .unwrap_or(Class::Failed)
+    }
+}
+
 #[derive(Debug)]
 struct Classified {
     class: Class,
@@ -116,7 +151,11 @@ pub fn conclude(result: anyhow::Result<()>) -> ExitCode {
         Err(error) => {
             let class = Class::of(&error);
             let message = format!("{error:#}");
-            eprintln!("error: {}", text::lines(&message));
+            eprintln!(
+                "{} {}",
+                Palette::stderr().error("error:"),
+                text::lines(&message)
+            );
             // Not filtered: JSON has its own escapes.
             answer(class, &message);
             ExitCode::from(class as u8)
@@ -187,6 +226,26 @@ mod tests {
                 wanted,
                 "{line}"
             );
+        }
+    }
+
+    #[test]
+    fn a_remote_error_keeps_its_released_form_and_its_class() {
+        let reply: RemoteResult<()> = Err(Class::Refused.error("in use").into());
+        assert_eq!(
+            serde_json::to_string(&reply).unwrap(),
+            r#"{"Err":[5,"in use"]}"#
+        );
+
+        for (code, class) in [
+            (5, Class::Refused),
+            (6, Class::TryLater),
+            (130, Class::Failed),
+            (-1, Class::Failed),
+        ] {
+            let error = RemoteError(code, "no".into()).into_error_from("node2");
+            assert_eq!(Class::of(&error), class);
+            assert_eq!(error.to_string(), "node2: no");
         }
     }
 

@@ -135,14 +135,21 @@ impl Default for Sysroot {
     }
 }
 
-/// What a step may touch.
+/// The machine that code acts on: its files and its commands.
 pub struct System<'a> {
-    /// Where files are.
     pub root: Sysroot,
-    /// What runs commands.
     pub runner: &'a dyn Runner,
-    /// Where to tell what happens.
-    pub log: &'a Log,
+    pub log: &'a Log, // obsolete
+}
+
+impl<'a> System<'a> {
+    pub fn new(root: Sysroot, runner: &'a dyn Runner) -> Self {
+        Self {
+            root,
+            runner,
+            log: &crate::log::FORWARD,
+        }
+    }
 }
 
 #[cfg(any(test, feature = "testing"))]

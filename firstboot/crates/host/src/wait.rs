@@ -7,9 +7,69 @@ use anyhow::Result;
 
 use super::runner::Runner;
 
-/// How often to look.
-pub const LOOK: Duration = Duration::from_millis(500);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// For waits that clients notice, such as the steps of a failover.
+pub const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Polls a condition until it holds or a timeout expires, by the runner's clock.
+///
+/// The condition is checked at once, and a last time after the deadline, so that a slow check or a
+/// stalled process never causes a timeout by itself. An error from the condition, or a request to
+/// stop, ends the wait.
+#[derive(Clone, Copy)]
+#[must_use]
+pub struct Wait<'a> {
+    runner: &'a dyn Runner,
+    timeout: Duration,
+    interval: Duration,
+}
+
+impl<'a> Wait<'a> {
+    /// Polls every [`POLL_INTERVAL`].
+    pub fn new(runner: &'a dyn Runner, timeout: Duration) -> Self {
+        Self {
+            runner,
+            timeout,
+            interval: POLL_INTERVAL,
+        }
+    }
+
+    /// Polls every [`FAST_POLL_INTERVAL`].
+    pub fn fast(runner: &'a dyn Runner, timeout: Duration) -> Self {
+        Self::new(runner, timeout).every(FAST_POLL_INTERVAL)
+    }
+
+    pub fn every(self, interval: Duration) -> Self {
+        Self { interval, ..self }
+    }
+
+    /// Returns whether the condition came true in time.
+    pub fn until(self, mut condition: impl FnMut() -> Result<bool>) -> Result<bool> {
+        let found = self.until_some(|| Ok(condition()?.then_some(())))?;
+        Ok(found.is_some())
+    }
+
+    /// Returns the first value that `poll` finds, or `None` after the timeout.
+    pub fn until_some<T>(self, mut poll: impl FnMut() -> Result<Option<T>>) -> Result<Option<T>> {
+        let deadline = self.runner.now().saturating_add(self.timeout);
+        loop {
+            let is_last_poll = self.runner.now() >= deadline;
+            let found = poll()?;
+            if found.is_some() || is_last_poll {
+                return Ok(found);
+            }
+
+            let remaining = deadline.saturating_sub(self.runner.now());
+            self.runner.sleep(self.interval.min(remaining))?;
+        }
+    }
+}
+
+// obsolete
+pub const LOOK: Duration = POLL_INTERVAL;
+
+// obsolete
 /// Calls `look` now and then every [`LOOK`], until it finds something or `limit` is over, which returns
 /// `None`.
 pub fn await_until<T>(
@@ -20,7 +80,7 @@ pub fn await_until<T>(
     await_each(runner, LOOK, limit, look)
 }
 
-/// The same with ten times as many looks, for what clients wait for.
+// obsolete
 pub fn await_soon<T>(
     runner: &dyn Runner,
     limit: Duration,
@@ -29,6 +89,7 @@ pub fn await_soon<T>(
     await_each(runner, LOOK / 10, limit, look)
 }
 
+// obsolete
 fn await_each<T>(
     runner: &dyn Runner,
     each: Duration,
@@ -47,14 +108,20 @@ fn await_each<T>(
     }
 }
 
-/// Does `work` in a thread, and returns its result if that comes within `limit`. A later result is dropped.
+/// Runs `work` in a thread and returns its result, or `None` if that takes longer than `timeout`. The
+/// thread is then left behind.
 pub fn within<T: Send + 'static>(
-    limit: Duration,
+    timeout: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    let (tell, told) = mpsc::channel();
-    std::thread::spawn(move || drop(tell.send(work())));
-    told.recv_timeout(limit).ok()
+    let (sender, receiver) = mpsc::channel();
+    let log_destination = crate::logging::Destination::current();
+    std::thread::spawn(move || {
+        let _log = log_destination.enter();
+        // Nobody receives a late result.
+        let _ = sender.send(work());
+    });
+    receiver.recv_timeout(timeout).ok()
 }
 
 #[cfg(test)]
@@ -73,25 +140,39 @@ mod tests {
     }
 
     #[test]
-    fn it_looks_at_once_and_for_the_last_time_when_the_limit_is_over() {
-        let limit = Duration::from_millis(1700);
-        for (there_at, found, rested) in [
+    fn the_condition_is_checked_at_once_and_again_at_the_deadline() {
+        for (true_from_ms, succeeds, waited_ms) in [
             (0, true, 0),
-            (2, true, 1000),
-            (4, true, 1700),
-            (5, false, 1700),
+            (900, true, 1000),
+            (1700, true, 1700),
+            (1701, false, 1700),
         ] {
             let fake = Fake::default();
-            let mut looks = 0..;
-            let result = await_until(&fake, limit, || {
-                looks.next().filter(|look| *look >= there_at)
-            })
-            .unwrap();
+            let result = Wait::new(&fake, Duration::from_millis(1700))
+                .until(|| Ok(fake.now().as_millis() >= true_from_ms));
             assert_eq!(
-                (result.is_some(), fake.rested().as_millis()),
-                (found, rested),
-                "{there_at}"
+                (result.unwrap(), fake.rested().as_millis()),
+                (succeeds, waited_ms)
             );
         }
+    }
+
+    #[test]
+    fn slow_checks_count_towards_the_timeout() {
+        let fake = Fake::default();
+        let mut checks = 0;
+        let result = Wait::fast(&fake, Duration::from_secs(10)).until(|| {
+            checks += 1;
+            fake.sleep(Duration::from_secs(6))?;
+            Ok(false)
+        });
+        assert_eq!((result.unwrap(), checks), (false, 3));
+    }
+
+    #[test]
+    fn an_error_ends_the_wait() {
+        let fake = Fake::default();
+        let result = Wait::new(&fake, Duration::MAX).until(|| anyhow::bail!("gone"));
+        assert!(result.is_err() && fake.rested().is_zero());
     }
 }

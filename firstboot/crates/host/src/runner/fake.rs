@@ -3,22 +3,18 @@
 use std::io::BufReader;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Result;
 
 use super::host::needless;
 use super::{Cancel, Command, Dialog, Output, Runner, table};
-use crate::log::Log;
 use crate::outcome::Class;
 use crate::system::{Sysroot, System};
 
 type Action = Box<dyn Fn() + Send + Sync>;
 type Answer = Box<dyn Fn(&str) -> Output + Send + Sync>;
-/// The log of every step that a test runs.
-static LOG: LazyLock<Log> = LazyLock::new(Log::silent);
-
 type Speaker = Arc<dyn Fn(UnixStream) + Send + Sync>;
 
 /// Answers each call by the first rule whose beginning fits its line; calls without a rule succeed in
@@ -40,11 +36,7 @@ pub struct Fake {
 impl Fake {
     /// What a step may touch: these files, and these commands.
     pub fn on(&self, root: Sysroot) -> System<'_> {
-        System {
-            root,
-            runner: self,
-            log: &LOG,
-        }
+        System::new(root, self)
     }
 
     /// Calls whose line begins with `line` print `stdout`.
@@ -202,6 +194,10 @@ impl Runner for Fake {
                 .map_err(|_| anyhow::anyhow!("the other side panicked"))?;
             Ok(answer)
         }))
+    }
+
+    fn now(&self) -> Duration {
+        self.rested()
     }
 
     fn sleep(&self, pause: Duration) -> Result<()> {

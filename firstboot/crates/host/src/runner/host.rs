@@ -35,6 +35,23 @@ pub struct Host<'a> {
 }
 
 impl<'a> Host<'a> {
+    /// A runner for a node, which logs each command at debug level. Commands outside the table of
+    /// the target's programs are errors.
+    pub fn logged() -> Self {
+        Self::new(|line| log::debug!("{line}"))
+    }
+
+    /// As [`Host::logged`], for commands that are polled and would flood the log.
+    pub fn unlogged() -> Self {
+        Self::new(|_| ())
+    }
+
+    /// A logging runner for the build machine, where any program may be run.
+    pub fn unrestricted() -> Self {
+        Self::unchecked(|line| log::debug!("{line}"))
+    }
+
+    // obsolete
     /// A runner for the node side: calls outside [`table::TABLE`] are errors. `log` gets a line when a
     /// command starts and one when it ends.
     pub fn new(log: impl Fn(&str) + Sync + Send + 'a) -> Self {
@@ -64,7 +81,7 @@ impl<'a> Host<'a> {
         Ok(op)
     }
 
-    /// A runner for the build machine, where any program may be called.
+    // obsolete
     pub fn unchecked(log: impl Fn(&str) + Sync + Send + 'a) -> Self {
         Self {
             table: None,

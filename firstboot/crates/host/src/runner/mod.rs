@@ -227,6 +227,11 @@ pub trait Runner: Sync {
         anyhow::bail!("`{}` cannot be spoken with here", call.line())
     }
 
+    /// The monotonic clock that [`Runner::sleep`] advances. Override both or neither.
+    fn now(&self) -> Duration {
+        crate::clock::monotonic()
+    }
+
     /// Waits for `pause`. An error means that we were asked to stop.
     fn sleep(&self, pause: Duration) -> Result<()> {
         std::thread::sleep(pause);

@@ -1,20 +1,29 @@
 //! Support for the tests of all crates. Only the feature `testing` compiles it.
-#![allow(clippy::unwrap_used, clippy::missing_panics_doc, clippy::disallowed_methods, reason = "a test sets up its own files, and must stop if it cannot")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::missing_panics_doc,
+    clippy::disallowed_methods,
+    reason = "a test sets up its own files, and must stop if it cannot"
+)]
 
+mod captured_log;
 pub mod cluster;
+mod skip;
 pub mod sources;
 mod tree;
 
+pub use captured_log::CapturedLog;
+pub use skip::{has_program, is_root, skip};
 pub use tree::Tree;
 
 use crate::outcome::Class;
 
-    /// Asserts that `result` is an error of `class` whose message contains `part`.
-    #[track_caller]
-    pub fn assert_fails<T>(result: Result<T, anyhow::Error>, class: Class, part: &str) {
-        let error = result.err().expect("it fails");
-        assert!(
-            Class::of(&error) == class && format!("{error:#}").contains(part),
-            "{error:#}"
-        );
-    }
+/// Asserts that `result` is an error of `class` whose message contains `part`.
+#[track_caller]
+pub fn assert_fails<T>(result: Result<T, anyhow::Error>, class: Class, part: &str) {
+    let error = result.err().expect("it fails");
+    assert!(
+        Class::of(&error) == class && format!("{error:#}").contains(part),
+        "{error:#}"
+    );
+}
