@@ -38,8 +38,66 @@ pub use cias_machine::facts; // shim
 
 pub use cias_site as site; // shim
 
-pub use cias_host as host; // shim
+// shim: `cias_host`, with what has moved from it to `cias_platform`.
+pub mod host {
+    pub use cias_host::*;
+    pub use cias_platform::command; // shim
+    pub use cias_platform::init as service; // shim
 
-pub use cias_platform as platform; // shim
+    pub mod clock {
+        pub use cias_host::clock::*;
+        pub use cias_platform::clock::keep; // shim
+    }
+
+    pub mod files {
+        pub use cias_host::files::*;
+        pub use cias_platform::pmxcfs::probe_shared; // shim
+        pub use cias_platform::pmxcfs::write_shared; // shim
+    }
+
+    pub mod runner {
+        pub use cias_host::runner::*;
+
+        #[cfg(test)]
+        pub mod fake {
+            pub use cias_platform::programs::Fake; // shim
+        }
+
+        pub mod table {
+            pub use cias_host::runner::table::*;
+            pub use cias_platform::programs::SCRIPTED; // shim
+            pub use cias_platform::programs::TABLE; // shim
+        }
+
+        pub struct Host; // obsolete
+
+        #[allow(clippy::new_ret_no_self)]
+        impl Host {
+            pub fn new<'a>(log: impl Fn(&str) + Sync + Send + 'a) -> cias_host::runner::Host<'a> {
+                cias_host::runner::Host::checked(cias_platform::programs::TABLE, log)
+            }
+
+            pub fn logged() -> cias_host::runner::Host<'static> {
+                cias_platform::programs::runner()
+            }
+
+            pub fn unlogged() -> cias_host::runner::Host<'static> {
+                cias_platform::programs::quiet_runner()
+            }
+
+            pub fn unrestricted() -> cias_host::runner::Host<'static> {
+                cias_host::runner::Host::unrestricted()
+            }
+
+            pub fn unchecked<'a>(
+                log: impl Fn(&str) + Sync + Send + 'a,
+            ) -> cias_host::runner::Host<'a> {
+                cias_host::runner::Host::unchecked(log)
+            }
+        }
+    }
+}
+
 #[cfg(test)]
-use cias_host::testing as tree; // shim
+use cias_host::testing as tree;
+pub use cias_platform as platform; // shim // shim

@@ -3,7 +3,7 @@
 
 pub mod address_conflict;
 pub mod cman;
-pub mod conf;
+pub use cias_platform::cluster::conf; // shim
 pub mod create;
 pub mod credentials;
 pub mod daemons;

@@ -7,7 +7,7 @@
 //! at what really runs.
 
 mod memory;
-pub mod own;
+pub use cias_platform::guests::own; // shim
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -199,7 +199,7 @@ impl<'r> Shelf<'r> {
     fn write(&self, file: &str, bytes: &[u8]) -> Result<()> {
         let path = self.root.path(file);
         if self.is_shared {
-            return files::write_shared(&path, bytes);
+            return cias_platform::pmxcfs::write_shared(&path, bytes);
         }
         files::make_folder(&self.root.path(self.folder), 0o755)?;
         files::make_folder(&self.root.path(&format!("{}/versions", self.folder)), 0o755)?;

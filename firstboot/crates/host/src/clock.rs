@@ -7,8 +7,7 @@ use anyhow::{Context, Result};
 use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, clock_settime};
 
-use super::runner::Command;
-use super::system::{Sysroot, System};
+use super::system::Sysroot;
 
 /// Differences up to this many seconds are left to ntp; the Master's frame may have taken as long.
 const FINE: u64 = 1;
@@ -31,34 +30,6 @@ pub fn set(root: &Sysroot, time: u64) -> Result<Option<i64>> {
             .context("setting the clock")?;
     }
     Ok(Some(off))
-}
-
-/// Copies the time to the hardware clock and restarts ntp, which exits when the time has jumped.
-pub fn keep(system: &System) {
-    let mut calls = vec![Command::new("hwclock").args(["--systohc", "--utc"])];
-    if system.root.has("/etc/init.d/ntp") {
-        calls.push(Command::new("invoke-rc.d").args(["ntp", "restart"]));
-    }
-    for call in calls {
-        if let Err(error) = system.runner.run(&call) {
-            system.log.say(&format!("agent: warning: {error:#}"));
-        }
-    }
-}
-
-/// Seconds since 1970, or 0 if the clock is set to before that.
-pub fn unix_now() -> u64 {
-    to_unix(SystemTime::now())
-}
-
-/// Seconds since 1970, or 0 for an earlier time.
-pub fn to_unix(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH)
-        .map_or(0, |elapsed| elapsed.as_secs())
-}
-
-pub fn from_unix(seconds: u64) -> SystemTime {
-    UNIX_EPOCH + Duration::from_secs(seconds)
 }
 
 /// The time by a clock that nobody sets, and that all processes of this boot share.
@@ -85,7 +56,6 @@ pub fn since(then: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runner::fake::Fake;
     use crate::testing::Tree;
 
     #[test]
@@ -99,21 +69,5 @@ mod tests {
         let off = set(&tree.root(), 946_684_800).unwrap().unwrap();
         assert!(off < -800_000_000, "{off}");
         assert!(set(&tree.root(), now + 3600).unwrap().unwrap() >= 3598);
-    }
-
-    #[test]
-    fn the_hardwares_clock_and_ntp_follow() {
-        for (text, wanted) in [
-            ("", vec!["hwclock --systohc --utc"]),
-            (
-                "/etc/init.d/ntp = x\n",
-                vec!["hwclock --systohc --utc", "invoke-rc.d ntp restart"],
-            ),
-        ] {
-            let tree = Tree::from_text(text);
-            let fake = Fake::default();
-            keep(&fake.on(tree.root()));
-            assert_eq!(fake.lines(), wanted);
-        }
     }
 }

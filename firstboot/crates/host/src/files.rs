@@ -19,8 +19,7 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::Pid;
 use rustix::process::{FlockType, fcntl_getlk};
 
-use self::shared::classify;
-pub use self::shared::{NO_QUORUM, probe_shared, write_shared};
+pub use self::shared::{NO_QUORUM, classify};
 use super::outcome::Class;
 use super::{failpoint, modes};
 

@@ -6,7 +6,6 @@
 
 pub mod clock;
 pub mod colour;
-pub mod command;
 pub mod console;
 pub mod crew;
 pub mod crontab;
@@ -27,7 +26,6 @@ pub mod quote;
 pub mod random;
 pub mod render;
 pub mod runner;
-pub mod service;
 pub mod signed_channel;
 pub mod ssh_keys;
 pub mod startup;

@@ -1,2 +1,17 @@
 //! All that CIAS knows of Proxmox VE 3.2 and Debian 7.
-#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up their own files"))]
+//!
+//! No code above this crate names an init tool, a Proxmox program or a path below `/etc/pve`.
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "tests set up their own files")
+)]
+
+pub mod clock;
+pub mod cluster;
+pub mod command;
+pub mod guests;
+pub mod init;
+pub mod packages;
+pub mod pmxcfs;
+pub mod programs;
+pub mod storage;

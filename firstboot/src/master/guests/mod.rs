@@ -10,7 +10,7 @@ pub mod acpi;
 pub mod archive;
 pub mod carry;
 pub mod comparison;
-pub mod config;
+pub use cias_platform::guests::config; // shim
 pub mod life;
 pub mod migration_target;
 pub mod moves;
@@ -33,4 +33,4 @@ pub mod takeover;
 pub mod terms;
 #[cfg(test)]
 mod tests;
-pub mod volume;
+pub use cias_platform::guests::volume; // shim

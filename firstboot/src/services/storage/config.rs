@@ -3,63 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cias_host::runner::Command;
+use cias_platform::pmxcfs::STORAGE_CFG;
+pub use cias_platform::storage::Storage; // shim
+pub use cias_platform::storage::parse; // shim
+use cias_platform::storage::{self, NFS_TYPE};
+
 use crate::site::Site;
-
-/// The type of a NAS.
-const NFS: &str = "nfs";
-
-/// A storage as the file has it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Storage {
-    /// `dir`, `nfs` and others.
-    pub kind: String,
-    /// Its properties; one without a value has an empty one.
-    pub values: BTreeMap<String, String>,
-}
-
-/// All storages by id. Lines that Proxmox VE skips with a warning are skipped; of two storages with one id
-/// the last counts.
-pub fn parse(text: &str) -> BTreeMap<String, Storage> {
-    let mut found = BTreeMap::new();
-    let mut open: Option<(String, Storage)> = None;
-    for line in text.lines() {
-        let is_inside = line.starts_with([' ', '\t']);
-        let line = line.trim();
-        match (&mut open, is_inside && !line.is_empty()) {
-            (Some((_, storage)), true) => {
-                let (name, value) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-                storage
-                    .values
-                    .insert(name.to_owned(), value.trim().to_owned());
-            }
-            (_, true) => {}
-            (_, false) => {
-                found.extend(open.take());
-                open = header(line);
-            }
-        }
-    }
-    found.extend(open);
-    found
-}
-
-fn header(line: &str) -> Option<(String, Storage)> {
-    let (kind, id) = line.split_once(':')?;
-    let kind = kind.trim();
-    let id = id.trim();
-    let is_word = |text: &str| {
-        !text.is_empty() && !text.starts_with('#') && !text.contains(char::is_whitespace)
-    };
-    (is_word(kind) && is_word(id)).then(|| {
-        (
-            id.to_owned(),
-            Storage {
-                kind: kind.to_owned(),
-                values: BTreeMap::new(),
-            },
-        )
-    })
-}
 
 /// A storage that the site wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,7 +44,7 @@ pub fn wanted(site: &Site, has_moosefs: bool) -> Vec<Wanted> {
     }
     wanted.extend(site.nas.iter().map(|nas| Wanted {
         id: nas.name.clone(),
-        kind: NFS,
+        kind: NFS_TYPE,
         fixed: vec![
             ("server", nas.address.to_string()),
             ("export", format!("/{}", nas.name)),
@@ -140,39 +90,23 @@ impl Action {
         }
     }
 
-    /// The arguments of each call of `pvesm`. The type is an option in 3.2. A new storage is mounted at once
-    /// unless it is disabled (docs/facts.md 19): a dead NAS would block that, so that a NAS is enabled only
-    /// afterwards.
-    pub fn words(&self) -> Vec<Vec<String>> {
-        let options = |values: &[(&'static str, String)]| -> Vec<String> {
-            values
-                .iter()
-                .flat_map(|(name, value)| [format!("-{name}"), value.clone()])
-                .collect()
-        };
+    /// The calls of `pvesm` that carry this action out.
+    pub fn commands(&self) -> Vec<Command> {
         match self {
             Self::Add(wanted) => {
-                let words = ["add", &wanted.id, "-type", wanted.kind].map(str::to_owned);
-                let add = [
-                    words.to_vec(),
-                    options(&wanted.fixed),
-                    options(&wanted.changing),
-                ]
-                .concat();
-                if wanted.kind != NFS {
-                    return vec![add];
-                }
-                let off = ["-disable", "1"];
-                let on = ["set", &wanted.id, "-disable", "0"];
-                vec![
-                    [add, off.map(str::to_owned).to_vec()].concat(),
-                    on.map(str::to_owned).to_vec(),
-                ]
+                let properties = [wanted.fixed.as_slice(), &wanted.changing].concat();
+                storage::add(&wanted.id, wanted.kind, &properties)
             }
-            Self::Set(id, values) => {
-                vec![[vec!["set".to_owned(), id.clone()], options(values)].concat()]
-            }
+            Self::Set(id, values) => vec![storage::set(id, values)],
         }
+    }
+
+    pub fn words(&self) -> Vec<Vec<String>> {
+        // obsolete
+        self.commands()
+            .iter()
+            .map(|command| command.arguments().to_vec())
+            .collect()
     }
 }
 
@@ -237,15 +171,14 @@ fn misfit(storage: &Storage, wanted: &Wanted) -> Option<String> {
     let way = "it is left alone; `pvesm remove` takes it away without any data, and then `cias run` defines it";
     if storage.kind != wanted.kind {
         return Some(format!(
-            "/etc/pve/storage.cfg: {id}: found the type {}, wanted {}: {way}",
+            "{STORAGE_CFG}: {id}: found the type {}, wanted {}: {way}",
             storage.kind, wanted.kind
         ));
     }
     wanted.fixed.iter().find_map(|(name, value)| {
         let found = storage.values.get(*name).map_or("nothing", String::as_str);
-        (found != value).then(|| {
-            format!("/etc/pve/storage.cfg: {id}: {name}: found {found}, wanted {value}: {way}")
-        })
+        (found != value)
+            .then(|| format!("{STORAGE_CFG}: {id}: {name}: found {found}, wanted {value}: {way}"))
     })
 }
 
@@ -283,8 +216,8 @@ mod tests {
         (
             deeds
                 .iter()
-                .flat_map(Action::words)
-                .map(|words| words.join(" "))
+                .flat_map(Action::commands)
+                .map(|command| command.arguments().join(" "))
                 .collect(),
             warnings,
         )

@@ -1,6 +1,7 @@
 //! Stand-in: records calls and answers from a script instead of running anything. For tests only.
 
 use std::io::BufReader;
+use std::marker::PhantomData;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,10 +18,44 @@ type Action = Box<dyn Fn() + Send + Sync>;
 type Answer = Box<dyn Fn(&str) -> Output + Send + Sync>;
 type Speaker = Arc<dyn Fn(UnixStream) + Send + Sync>;
 
+/// Names the table against which a [`FakeRunner`] checks calls.
+pub trait ProgramTable: Sync {
+    const ROWS: &'static [table::Row];
+}
+
+/// The few programs that the tests of this crate call through a fake.
+#[cfg(test)]
+#[derive(Default)]
+pub struct TestPrograms;
+
+#[cfg(test)]
+impl ProgramTable for TestPrograms {
+    const ROWS: &'static [table::Row] = &[
+        test_row("ethtool", &["-P"]),
+        test_row("modprobe", &["-q", "-r"]),
+    ];
+}
+
+#[cfg(test)]
+const fn test_row(program: &'static str, options: &'static [&'static str]) -> table::Row {
+    table::Row {
+        program,
+        package: "",
+        version: "",
+        options,
+        values: &[],
+        source: "",
+    }
+}
+
+#[cfg(test)]
+pub type Fake = FakeRunner<TestPrograms>;
+
 /// Answers each call by the first rule whose beginning fits its line; calls without a rule succeed in
 /// silence. Calls outside the table are errors, as on the real machine. No time passes.
 #[derive(Default)]
-pub struct Fake {
+pub struct FakeRunner<T> {
+    table: PhantomData<T>,
     rules: Vec<(String, i32, String, String)>,
     deeds: Vec<(String, Action)>,
     answers: Vec<(String, Answer)>,
@@ -33,7 +68,7 @@ pub struct Fake {
     hangs: Option<String>,
 }
 
-impl Fake {
+impl<T: ProgramTable> FakeRunner<T> {
     /// What a step may touch: these files, and these commands.
     pub fn on(&self, root: Sysroot) -> System<'_> {
         System::new(root, self)
@@ -113,7 +148,7 @@ impl Fake {
     }
 
     fn record(&self, call: &Command) -> Result<String> {
-        table::check(table::TABLE, call)?;
+        table::check(T::ROWS, call)?;
         let line = call.line();
         let count = {
             let mut lines = self.lines.lock().unwrap();
@@ -156,7 +191,7 @@ impl Fake {
     }
 }
 
-impl Runner for Fake {
+impl<T: ProgramTable> Runner for FakeRunner<T> {
     fn output(&self, call: &Command) -> Result<Output> {
         let line = self.record(call)?;
         if self

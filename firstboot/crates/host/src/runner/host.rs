@@ -35,15 +35,15 @@ pub struct Host<'a> {
 }
 
 impl<'a> Host<'a> {
-    /// A runner for a node, which logs each command at debug level. Commands outside the table of
-    /// the target's programs are errors.
-    pub fn logged() -> Self {
-        Self::new(|line| log::debug!("{line}"))
+    /// A runner for a node, which logs each command at debug level. Commands outside `table` are
+    /// errors. Callers get one from `cias_platform::programs`.
+    pub fn logged(table: &'a [Row]) -> Self {
+        Self::checked(table, |line| log::debug!("{line}"))
     }
 
     /// As [`Host::logged`], for commands that are polled and would flood the log.
-    pub fn unlogged() -> Self {
-        Self::new(|_| ())
+    pub fn unlogged(table: &'a [Row]) -> Self {
+        Self::checked(table, |_| ())
     }
 
     /// A logging runner for the build machine, where any program may be run.
@@ -52,11 +52,11 @@ impl<'a> Host<'a> {
     }
 
     // obsolete
-    /// A runner for the node side: calls outside [`table::TABLE`] are errors. `log` gets a line when a
+    /// A runner for the node side: calls outside `table` are errors. `log` gets a line when a
     /// command starts and one when it ends.
-    pub fn new(log: impl Fn(&str) + Sync + Send + 'a) -> Self {
+    pub fn checked(table: &'a [Row], log: impl Fn(&str) + Sync + Send + 'a) -> Self {
         Self {
-            table: Some(table::TABLE),
+            table: Some(table),
             log: Box::new(log),
             count: AtomicUsize::new(0),
             stop: Cancel::default(),
@@ -431,7 +431,7 @@ mod tests {
 
     #[test]
     fn a_call_outside_the_table_is_not_run() {
-        let error = Host::new(|_| ())
+        let error = Host::logged(&[])
             .run(&Command::new("lsblk").arg("--json"))
             .unwrap_err();
         assert!(error.to_string().contains("lsblk"), "{error:#}");

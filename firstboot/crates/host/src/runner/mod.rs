@@ -9,7 +9,6 @@ mod conversation;
 pub mod fake;
 mod host;
 pub mod table;
-mod task_log;
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -38,6 +37,7 @@ pub struct Command {
     env: Vec<(String, OsString)>,
     folder: Option<&'static str>,
     until: Option<(Cancel, &'static str)>,
+    find_reasons: fn(&str) -> Vec<String>,
 }
 
 impl Command {
@@ -52,6 +52,7 @@ impl Command {
             env: Vec::new(),
             folder: None,
             until: None,
+            find_reasons: |_| Vec::new(),
         }
     }
 
@@ -127,6 +128,14 @@ impl Command {
         self
     }
 
+    /// For a program that explains a failure on standard output: `find_reasons` picks the lines
+    /// that an error quotes.
+    #[must_use]
+    pub fn explained_by(mut self, find_reasons: fn(&str) -> Vec<String>) -> Self {
+        self.find_reasons = find_reasons;
+        self
+    }
+
     /// The program's name without its folder.
     pub fn program(&self) -> &str {
         self.program.rsplit('/').next().unwrap_or(&self.program)
@@ -157,16 +166,16 @@ impl Command {
         line
     }
 
-    /// Why this call failed, on one line. That is [`Output::complaint`], after the reason that the programs
-    /// of Proxmox VE print on standard output.
+    /// Why this call failed, on one line. That is [`Output::complaint`], after the reasons that
+    /// [`Command::explained_by`] finds on standard output.
     fn complaint(&self, output: &Output) -> String {
-        let mut parts = task_log::reasons(self.program(), &output.stdout);
+        let mut parts = (self.find_reasons)(&output.stdout);
         parts.push(output.complaint());
         parts.retain(|part| !part.is_empty());
         parts.join("; ")
     }
 
-    /// As [`Output::failure`], and also right for `qm`, `qmrestore`, `pvectl` and `vzdump`.
+    /// As [`Output::failure`], with the reasons from standard output.
     pub fn failure(&self, output: &Output) -> String {
         let complaint = self.complaint(output);
         if output.code == 0 || complaint.is_empty() {

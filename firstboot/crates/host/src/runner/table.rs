@@ -1,24 +1,16 @@
-//! Every program and option that the node side uses, with the version that wheezy has.
-//!
-//! The target is Debian 7 with Proxmox VE 3.2 (docs/facts.md 1.1 and 3.5), and the installer's live root is
-//! made of the same packages; versions are those of the last Debian 7 release. What is not in here cannot be
-//! called: the tests run on a much newer userland, which would otherwise accept options that the target does
-//! not know.
+//! Checks a command against a table of the programs and options that the target system has.
+//! The table itself is in `cias_platform::programs`.
 
-mod check;
-mod moosefs;
-mod proxmox;
-mod scripted;
+use anyhow::Result;
 
-pub use check::check;
-pub use scripted::SCRIPTED;
+use crate::runner::Command;
 
 /// One program of the target.
 #[derive(Debug)]
 pub struct Row {
-    /// Its name, without a folder.
+    /// The name, without a directory.
     pub program: &'static str,
-    /// The Debian package that has it.
+    /// The Debian package that has the program.
     pub package: &'static str,
     /// The package's upstream version in wheezy.
     pub version: &'static str,
@@ -33,472 +25,62 @@ pub struct Row {
     pub source: &'static str,
 }
 
-/// What goes through the runner, sorted by program.
-pub const TABLE: &[Row] = &[
-    Row {
-        program: "apcaccess",
-        package: "apcupsd",
-        version: "3.14.10",
-        options: &["status"],
-        values: &[],
-        source: "apcupsd's manual, inferred",
-    },
-    Row {
-        program: "bash",
-        package: "bash",
-        version: "4.2",
-        options: &["-c"],
-        values: &[],
-        source: "POSIX; `set -o pipefail`: bash's manual since 3.0, inferred; gzip and lzop in its pipes as qmrestore calls them",
-    },
-    Row {
-        program: "blockdev",
-        package: "util-linux",
-        version: "2.20.1",
-        options: &["--rereadpt"],
-        values: &[],
-        source: "UL disk-utils/blockdev.c, read",
-    },
-    Row {
-        program: "cat",
-        package: "coreutils",
-        version: "8.13",
-        options: &[],
-        values: &[],
-        source: "POSIX",
-    },
-    Row {
-        program: "chattr",
-        package: "e2fsprogs",
-        version: "1.42.5",
-        options: &["+i"],
-        values: &[],
-        source: "e2fsprogs' manual since 1.02, inferred",
-    },
-    Row {
-        program: "chroot",
-        package: "coreutils",
-        version: "8.13",
-        options: &[],
-        values: &[],
-        source: "CU src/chroot.c, inferred: NEWROOT and a command since 1992",
-    },
-    Row {
-        program: "chrt",
-        package: "util-linux",
-        version: "2.20.1",
-        options: &["-r", "-p"],
-        values: &[],
-        source: "schedutils' manual since 1.0, inferred",
-    },
-    Row {
-        program: "cias-firstboot",
-        package: "cias-firstboot",
-        version: env!("CARGO_PKG_VERSION"),
-        options: &[
-            "run",
-            "--stage",
-            "--root",
-            "check-master",
-            "--look",
-            "--keep",
-            "watch",
-            "status",
-            "backup-gateway",
-        ],
-        values: &[],
-        source: "this repository",
-    },
-    proxmox::CREATE_PMXCFS_DB,
-    Row {
-        program: "date",
-        package: "coreutils",
-        version: "8.13",
-        options: &[],
-        values: &[],
-        source: "POSIX; `+%s`: coreutils' manual since 5.0, inferred",
-    },
-    Row {
-        program: "dpkg",
-        package: "dpkg",
-        version: "1.16.18",
-        options: &["-i", "--force-confold"],
-        values: &[],
-        source: "dpkg's manual since 1.10, inferred",
-    },
-    Row {
-        program: "dpkg-deb",
-        package: "dpkg",
-        version: "1.16.18",
-        options: &["-f", "-b", "-Zgzip"],
-        values: &[],
-        source: "dpkg's manual since 1.14, inferred",
-    },
-    Row {
-        program: "ethtool",
-        package: "ethtool",
-        version: "3.4.2",
-        options: &["-P"],
-        values: &[],
-        source: "ET ethtool.c, read",
-    },
-    Row {
-        program: "hostname",
-        package: "hostname",
-        version: "3.11",
-        options: &["-F"],
-        values: &[],
-        source: "the option is in netbase 2.13 of Debian 1.3 and in hostname 3.23 of Debian 12; inferred",
-    },
-    Row {
-        program: "hwclock",
-        package: "util-linux",
-        version: "2.20.1",
-        options: &["--systohc", "--utc"],
-        values: &[],
-        source: "hwclock's manual since 2.4, inferred",
-    },
-    Row {
-        program: "ifdown",
-        package: "ifupdown",
-        version: "0.7",
-        options: &[],
-        values: &[],
-        source: "ifupdown's manual since 0.6, inferred",
-    },
-    Row {
-        program: "ifup",
-        package: "ifupdown",
-        version: "0.7",
-        options: &[],
-        values: &[],
-        source: "ifupdown's manual since 0.6, inferred",
-    },
-    Row {
-        program: "invoke-rc.d",
-        package: "sysv-rc",
-        version: "2.88dsf",
-        options: &["start", "stop", "restart", "reload"],
-        values: &[],
-        source: "Debian Policy 9.3.3, inferred",
-    },
-    Row {
-        program: "ip",
-        package: "iproute",
-        version: "20120521",
-        options: &["addr", "link", "route", "rule"],
-        values: &[],
-        source: "IP ip/ip.c, ip/iproute.c and ip/iprule.c, read; `link`: ip/iplink.c of a public copy of 2012, read",
-    },
-    Row {
-        program: "iptables-restore",
-        package: "iptables",
-        version: "1.4.14",
-        options: &["--noflush"],
-        values: &[],
-        source: "iptables' manual since 1.2, inferred",
-    },
-    Row {
-        program: "iptables-save",
-        package: "iptables",
-        version: "1.4.14",
-        options: &["-t"],
-        values: &[("-t", &["filter"])],
-        source: "iptables' manual since 1.2, inferred",
-    },
-    Row {
-        program: "kill",
-        package: "procps",
-        version: "3.3.3",
-        options: &[],
-        values: &[],
-        source: "POSIX",
-    },
-    Row {
-        program: "lsattr",
-        package: "e2fsprogs",
-        version: "1.42.5",
-        options: &["-d"],
-        values: &[],
-        source: "e2fsprogs' manual since 1.02, inferred",
-    },
-    moosefs::MFSCHUNKSERVER,
-    moosefs::MFSCREATESCLASS,
-    moosefs::MFSGETGOAL,
-    moosefs::MFSGETSCLASS,
-    moosefs::MFSGETTRASHTIME,
-    moosefs::MFSLISTSCLASS,
-    moosefs::MFSMASTER,
-    moosefs::MFSMETALOGGER,
-    moosefs::MFSMETARESTORE,
-    moosefs::MFSMOUNT,
-    moosefs::MFSSETGOAL,
-    moosefs::MFSSETSCLASS,
-    moosefs::MFSSETTRASHTIME,
-    Row {
-        program: "mkfs.ext3",
-        package: "e2fsprogs",
-        version: "1.42.5",
-        options: &["-F", "-q", "-m", "-L", "-U", "-i", "-J", "-E"],
-        values: &[("-J", &["size"]), ("-E", &["nodiscard"])],
-        source: "E2 misc/mke2fs.c, read",
-    },
-    Row {
-        program: "modprobe",
-        package: "kmod",
-        version: "9",
-        options: &["-q", "-r"],
-        values: &[],
-        source: "module-init-tools' manual since 3.0, which kmod follows; inferred",
-    },
-    Row {
-        program: "mount",
-        package: "mount",
-        version: "2.20.1",
-        options: &["-t", "-o", "--bind"],
-        values: &[("-t", &["ext3"]), ("-o", &["noatime"])],
-        source: "UL mount/mount.c, read",
-    },
-    Row {
-        program: "od",
-        package: "coreutils",
-        version: "8.13",
-        options: &["-N"],
-        values: &[],
-        source: "POSIX",
-    },
-    Row {
-        program: "openssl",
-        package: "openssl",
-        version: "1.0.1e",
-        options: &[
-            "verify", "-CAfile", "genrsa", "rsa", "-in", "-out", "-pubout",
-        ],
-        values: &[],
-        source: "OpenSSL's manual since 0.9, inferred",
-    },
-    Row {
-        program: "ping",
-        package: "iputils-ping",
-        version: "20101006",
-        options: &["-n", "-c", "-w"],
-        values: &[],
-        source: "iputils's manual since 20020927, inferred",
-    },
-    Row {
-        program: "postfix",
-        package: "postfix",
-        version: "2.9.6",
-        options: &["reload"],
-        values: &[],
-        source: "postfix's manual since 1.0, inferred",
-    },
-    Row {
-        program: "poweroff",
-        package: "sysvinit",
-        version: "2.88",
-        options: &[],
-        values: &[],
-        source: "sysvinit's manual, inferred",
-    },
-    proxmox::PVECM,
-    proxmox::PVECTL,
-    proxmox::PVESM,
-    proxmox::QM,
-    proxmox::QMRESTORE,
-    Row {
-        program: "reboot",
-        package: "sysvinit",
-        version: "2.88",
-        options: &["-f", "-n"],
-        values: &[],
-        source: "sysvinit's manual, inferred",
-    },
-    Row {
-        program: "rmdir",
-        package: "coreutils",
-        version: "8.13",
-        options: &[],
-        values: &[],
-        source: "POSIX",
-    },
-    Row {
-        program: "rsync",
-        package: "rsync",
-        version: "3.0.9",
-        options: &["-a", "--checksum", "--itemize-changes", "--dry-run", "-e"],
-        values: &[],
-        source: "rsync's manual since 2.6.7, inferred; pve-manager and pve-cluster of 3.2 use it (facts.md 16)",
-    },
-    Row {
-        program: "sendmail",
-        package: "postfix",
-        version: "2.9.6",
-        options: &["-t", "-oi"],
-        values: &[],
-        source: "postfix's manual since 1.0, inferred",
-    },
-    Row {
-        program: "service",
-        package: "sysvinit-utils",
-        version: "2.88dsf",
-        options: &["start", "stop", "restart", "reload"],
-        values: &[],
-        source: "SV debian/service/service, inferred: it hands all further words to the script",
-    },
-    Row {
-        program: "ssh",
-        package: "openssh-client",
-        version: "6.0p1",
-        options: &["-T", "-p", "-i", "-o"],
-        values: &[(
-            "-o",
-            &[
-                "BatchMode",
-                "BindAddress",
-                "IdentitiesOnly",
-                "StrictHostKeyChecking",
-                "UserKnownHostsFile",
-                "GlobalKnownHostsFile",
-                "HostKeyAlias",
-                "ConnectTimeout",
-                "ServerAliveInterval",
-                "ServerAliveCountMax",
-            ],
-        )],
-        source: "ssh_config's manual of OpenSSH 5 and 9, inferred",
-    },
-    Row {
-        program: "ssh-keygen",
-        package: "openssh-client",
-        version: "6.0p1",
-        options: &["-q", "-t", "-b", "-N", "-f", "-R", "-y", "-m", "-C"],
-        values: &[("-t", &["rsa", "ecdsa"])],
-        source: "ssh-keygen's manual of OpenSSH 5 and 9, inferred",
-    },
-    Row {
-        program: "sshd",
-        package: "openssh-server",
-        version: "6.0p1",
-        options: &["-t", "-f"],
-        values: &[],
-        source: "OpenSSH's manual since 2.9, inferred",
-    },
-    Row {
-        program: "start-stop-daemon",
-        package: "dpkg",
-        version: "1.16.18",
-        options: &[
-            "--start",
-            "--stop",
-            "--oknodo",
-            "--retry",
-            "--pidfile",
-            "--exec",
-            "--chuid",
-            "--background",
-            "--make-pidfile",
-        ],
-        values: &[],
-        source: "dpkg's manual since 1.10, inferred",
-    },
-    Row {
-        program: "stat",
-        package: "coreutils",
-        version: "8.13",
-        options: &["-f"],
-        values: &[],
-        source: "coreutils' manual since 5.0, inferred",
-    },
-    Row {
-        program: "sync",
-        package: "coreutils",
-        version: "8.13",
-        options: &[],
-        values: &[],
-        source: "CU src/sync.c, read: it ignores all arguments",
-    },
-    Row {
-        program: "tar",
-        package: "tar",
-        version: "1.26",
-        options: &["-x", "-O", "-f"],
-        values: &[],
-        source: "GNU tar's manual since 1.21, which detects gzip and lzop; inferred",
-    },
-    Row {
-        program: "udevadm",
-        package: "udev",
-        version: "175",
-        options: &["info", "--query", "--path", "settle", "--timeout"],
-        values: &[("--query", &["property"])],
-        source: "UD udev/udevadm-info.c and udev/udevadm-settle.c, read",
-    },
-    Row {
-        program: "umount",
-        package: "mount",
-        version: "2.20.1",
-        options: &["-f", "-l", "--no-canonicalize"],
-        values: &[],
-        source: "UL mount/umount.c, read in 2.17's, whose options 2.20 has",
-    },
-    Row {
-        program: "update-rc.d",
-        package: "sysv-rc",
-        version: "2.88dsf",
-        options: &["disable", "enable"],
-        values: &[],
-        source: "SV debian/src/sysv-rc/sbin/update-rc.d, read in a public copy",
-    },
-    Row {
-        program: "upsc",
-        package: "nut-client",
-        version: "2.6.4",
-        options: &["-l"],
-        values: &[],
-        source: "NUT's manual since 2.2, inferred",
-    },
-    Row {
-        program: "vgchange",
-        package: "lvm2",
-        version: "2.02.95",
-        options: &["-an"],
-        values: &[],
-        source: "LV tools/commands.h and tools/args.h, read",
-    },
-    Row {
-        program: "vgs",
-        package: "lvm2",
-        version: "2.02.95",
-        options: &["--noheadings", "--separator", "-o"],
-        values: &[("-o", &["vg_name", "pv_name"])],
-        source: "LV tools/commands.h, tools/args.h and lib/report/columns.h, read",
-    },
-    proxmox::VMA,
-    proxmox::VZCTL,
-    proxmox::VZDUMP,
-    proxmox::VZRESTORE,
-    Row {
-        program: "wget",
-        package: "wget",
-        version: "1.13.4",
-        options: &[
-            "-i",
-            "-S",
-            "-O",
-            "-o",
-            "--post-file",
-            "--header",
-            "--tries",
-            "--timeout",
-            "--max-redirect",
-            "--no-proxy",
-            "--no-http-keep-alive",
-        ],
-        values: &[],
-        source: "wget's NEWS up to 1.11, inferred",
-    },
-];
+/// Fails unless `rows` allow `call`. Such an error is a bug in CIAS, not a fault of the machine.
+pub fn check(rows: &[Row], call: &Command) -> Result<()> {
+    let Some(row) = rows.iter().find(|row| row.program == call.program()) else {
+        anyhow::bail!(
+            "the program {} is not in the table of what the target has (programs/table.rs)",
+            call.program()
+        );
+    };
+    for arg in call.arguments().iter().take_while(|arg| *arg != "--") {
+        let name = arg.split('=').next().unwrap_or(arg);
+        if name.starts_with('-') && name.len() > 1 && !row.options.contains(&name) {
+            anyhow::bail!(
+                "the option {name} of {} is not in the table of what {} {} has (programs/table.rs)",
+                row.program,
+                row.package,
+                row.version
+            );
+        }
+    }
+    check_values(row, call)?;
+    let mut words = row
+        .options
+        .iter()
+        .filter(|option| !option.starts_with('-'))
+        .peekable();
+    if words.peek().is_some() && !words.any(|word| call.arguments().iter().any(|arg| arg == word)) {
+        anyhow::bail!(
+            "`{}` has no sub-command that is in the table (programs/table.rs)",
+            call.line()
+        );
+    }
+    Ok(())
+}
 
-#[cfg(test)]
-pub mod tests;
+/// Checks the values of each option that has a list of them.
+fn check_values(row: &Row, call: &Command) -> Result<()> {
+    let arguments = call.arguments();
+    for (at, arg) in arguments.iter().enumerate() {
+        let next = arguments.get(at + 1).map_or("", String::as_str);
+        let (name, value) = arg.split_once('=').unwrap_or((arg, next));
+        let Some((_, allowed)) = row.values.iter().find(|(option, _)| *option == name) else {
+            continue;
+        };
+        let word = |part: &str| part.split('=').next().unwrap_or(part).to_owned();
+        if let Some(word) = value
+            .split(',')
+            .map(word)
+            .find(|word| !allowed.contains(&&**word))
+        {
+            anyhow::bail!(
+                "the value {word:?} of {name} of {} is not in the table of what {} {} has (programs/table.rs)",
+                row.program,
+                row.package,
+                row.version
+            );
+        }
+    }
+    Ok(())
+}

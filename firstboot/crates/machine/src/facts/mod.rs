@@ -4,7 +4,7 @@ pub mod disks;
 mod hardware;
 pub mod minimum;
 mod nics;
-pub mod packages;
+pub use cias_platform::packages; // shim
 pub mod ports;
 pub mod report;
 pub mod signatures;

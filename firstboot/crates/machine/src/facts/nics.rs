@@ -159,8 +159,8 @@ fn burnt_in(runner: &dyn Runner, name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cias_host::runner::fake::Fake;
     use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn ports_with_hardware_are_found_in_their_natural_order_with_their_kind_and_place() {

@@ -172,7 +172,7 @@ fn with_hash(shadow: &str, hash: &str) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cias_host::runner::fake::Fake;
+    use cias_platform::programs::Fake;
     use cias_site::region::Payload;
     use std::os::unix::fs::PermissionsExt;
 

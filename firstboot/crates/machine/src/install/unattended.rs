@@ -36,7 +36,7 @@ pub fn preinstall(options: &Options) -> Result<Option<Turn>> {
     let root = Sysroot::default();
     files::make_folder(Path::new(WORK), 0o700)?;
     let log = Log::to_file(&Path::new(WORK).join("preinstall.log"))?;
-    let host = Host::new(|line| log.note(line));
+    let host = Host::checked(cias_platform::programs::TABLE, |line| log.note(line));
     let system = System {
         root: root.clone(),
         runner: &host,
@@ -73,7 +73,7 @@ pub fn install() -> Result<()> {
     let options = Options::default();
     let result = preinstall(&options).and_then(|turn| {
         let (_, site) = preinstall::payload(&options.region)?;
-        let host = Host::new(|_| ());
+        let host = cias_platform::programs::quiet_runner();
         kernel_line::extend(&host, &site.install)?;
         let result = run_installer(&console, Path::new(INSTALLER), &options.answers);
         if let Err(error) = kernel_line::give_back(&host) {

@@ -168,7 +168,7 @@ fn in_time<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cias_host::runner::fake::Fake;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn a_look_that_takes_too_long_is_given_up() {

@@ -70,9 +70,9 @@ pub(super) fn wait(
 mod tests {
     use super::*;
     use cias_host::log::Log;
-    use cias_host::runner::fake::Fake;
     use cias_host::system::Sysroot;
     use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn it_is_waited_once_for_a_disk_that_never_comes() {

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::services::moosefs::steps::POINT;
-use crate::services::storage::config::Storage;
+use crate::storage::{MOOSEFS_MOUNT_POINT, Storage};
 
 /// Where Proxmox VE mounts each NAS.
 pub const NAS: &str = "/mnt/pve/";
@@ -58,7 +57,7 @@ impl Location {
         let is_on_moosefs = storage
             .values
             .get("path")
-            .is_some_and(|path| Path::new(path).starts_with(POINT));
+            .is_some_and(|path| Path::new(path).starts_with(MOOSEFS_MOUNT_POINT));
 
         if !is_marked_shared && !SHARED_TYPES.contains(&storage.kind.as_str()) {
             Self::Local
@@ -147,7 +146,7 @@ impl Volume {
     fn at_path(key: &str, role: Role, path: &str, storages: &Storages) -> Self {
         let of_storage = storage_around(path, storages).map(|(_, storage)| Location::of(storage));
         let location = match of_storage {
-            _ if Path::new(path).starts_with(POINT) => Location::Shared,
+            _ if Path::new(path).starts_with(MOOSEFS_MOUNT_POINT) => Location::Shared,
             Some(Location::Local) | None if path.starts_with(NAS) => Location::Unfenceable,
             Some(location) => location,
             None => Location::Local,

@@ -2,30 +2,33 @@
 
 use std::collections::BTreeSet;
 
-use crate::host::system::Sysroot;
+use cias_host::system::Sysroot;
 
-use super::members::{CONF, COPY};
+use crate::pmxcfs::CLUSTER_CONF;
+
+/// This node's copy outside pmxcfs, which is what cman reads.
+pub const LOCAL_COPY: &str = "/etc/cluster/cluster.conf";
 
 /// The names of all nodes that the cluster counts; none without a cluster.
 pub fn nodes(root: &Sysroot) -> Vec<String> {
-    names(&root.attribute(CONF).unwrap_or_default())
+    names(&root.attribute(CLUSTER_CONF).unwrap_or_default())
 }
 
 /// The same by this node's own copy, which cman reads.
 pub fn copied_nodes(root: &Sysroot) -> Vec<String> {
-    names(&root.attribute(COPY).unwrap_or_default())
+    names(&root.attribute(LOCAL_COPY).unwrap_or_default())
 }
 
 /// The guests that rgmanager starts.
 pub fn managed_guests(root: &Sysroot) -> BTreeSet<u32> {
-    let text = root.attribute(CONF).unwrap_or_default();
+    let text = root.attribute(CLUSTER_CONF).unwrap_or_default();
     elements(&text, "pvevm")
         .filter_map(|element| value(element, "vmid")?.parse().ok())
         .collect()
 }
 
 /// The name of the cluster; empty if there is none.
-pub(super) fn cluster(text: &str) -> String {
+pub fn cluster(text: &str) -> String {
     elements(text, "cluster")
         .find_map(|element| value(element, "name"))
         .unwrap_or_default()
@@ -33,7 +36,7 @@ pub(super) fn cluster(text: &str) -> String {
 }
 
 /// The `name` of each `clusternode` element.
-pub(super) fn names(text: &str) -> Vec<String> {
+pub fn names(text: &str) -> Vec<String> {
     elements(text, "clusternode")
         .filter_map(|element| value(element, "name"))
         .map(ToOwned::to_owned)

@@ -4,10 +4,11 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::files;
-use super::logging::{self, LogScope};
-use super::runner::Host;
-use super::system::{Sysroot, System};
+use cias_host::files;
+use cias_host::logging::{self, LogScope};
+use cias_host::system::{Sysroot, System};
+
+use crate::programs;
 
 /// Locks and other files that do not survive a reboot.
 const RUN: &str = "/run/cias";
@@ -26,7 +27,7 @@ pub fn logged<T>(
     // Go on without a log: services must stop even if an error has made the disk read-only.
     let _log = open_log(&root.path(log_file)).inspect_err(|error| log::warn!("{error:#}"));
 
-    let result = work(&System::new(root.clone(), &Host::logged()));
+    let result = work(&System::new(root.clone(), &programs::runner()));
     if let Err(error) = &result {
         logging::record_error(&format!("{command}: {error:#}"));
     }
@@ -45,7 +46,7 @@ pub fn open_log(path: &Path) -> Result<LogScope> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Tree;
+    use cias_host::testing::Tree;
 
     #[test]
     fn what_went_wrong_stands_in_the_log() {

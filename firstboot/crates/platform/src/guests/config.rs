@@ -5,14 +5,15 @@ use std::io::ErrorKind;
 
 use anyhow::{Context, Result};
 
-pub use super::volume::NAS;
+use super::Kind;
+use super::settings::GuestSettings;
+pub use super::settings::current_lines; // shim
+pub use super::settings::setting; // shim
+pub use super::volume::NAS; // shim
 use super::volume::{Location, Role, Storages, Volume};
-use crate::host::system::Sysroot;
-use crate::services::guests::own::Kind;
-use crate::services::storage::config;
-
-/// The directories of all nodes.
-const NODES: &str = "/etc/pve/nodes";
+use crate::pmxcfs::{self, NODES_DIR, STORAGE_CFG};
+use crate::storage;
+use cias_host::system::Sysroot;
 
 /// The memory of a guest whose configuration does not say, in MiB.
 const DEFAULT_MEMORY: u64 = 512;
@@ -34,14 +35,14 @@ pub fn aside_of(kind: Kind, node: &str, id: u32) -> String {
 
 /// The node that a VM belongs to.
 pub fn owner(root: &Sysroot, id: u32) -> Option<String> {
-    root.names(NODES)
+    pmxcfs::node_names(root)
         .into_iter()
         .find(|node| root.has(&file(node, id)))
 }
 
 /// The node that a guest of either kind belongs to, and its kind.
 pub fn find(root: &Sysroot, id: u32) -> Option<(String, Kind)> {
-    root.names(NODES).into_iter().find_map(|node| {
+    pmxcfs::node_names(root).into_iter().find_map(|node| {
         let kind = Kind::ALL
             .into_iter()
             .find(|kind| root.has(&kind.file(&node, id)))?;
@@ -56,9 +57,9 @@ pub fn owned(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
 
 /// The same for either kind of guest.
 pub fn owned_of(root: &Sysroot, node: &str, kind: Kind) -> Result<BTreeSet<u32>> {
-    let folder = format!("{NODES}/{node}/{}", kind.folder());
+    let folder = kind.config_dir(node);
     let entries: Vec<_> = match std::fs::read_dir(root.path(&folder)).and_then(Iterator::collect) {
-        Err(error) if error.kind() == ErrorKind::NotFound && root.has(NODES) => Vec::new(),
+        Err(error) if error.kind() == ErrorKind::NotFound && root.has(NODES_DIR) => Vec::new(),
         entries => entries.with_context(|| format!("reading {folder}"))?,
     };
     Ok(entries
@@ -76,7 +77,7 @@ pub fn owned_of(root: &Sysroot, node: &str, kind: Kind) -> Result<BTreeSet<u32>>
 
 /// The guests whose configuration lies [aside](aside_of) in a node's directory.
 pub fn put_aside(root: &Sysroot, node: &str, kind: Kind) -> BTreeSet<u32> {
-    let names = root.names(&format!("{NODES}/{node}/{}", kind.folder()));
+    let names = root.names(&kind.config_dir(node));
     names
         .iter()
         .filter_map(|name| name.strip_suffix(".conf.dead")?.parse().ok())
@@ -85,8 +86,7 @@ pub fn put_aside(root: &Sysroot, node: &str, kind: Kind) -> BTreeSet<u32> {
 
 /// The storages of the cluster.
 pub fn storages(root: &Sysroot) -> Result<Storages> {
-    root.text("/etc/pve/storage.cfg")
-        .map(|text| config::parse(&text))
+    root.text(STORAGE_CFG).map(|text| storage::parse(&text))
 }
 
 /// Where the attached disks of a guest are.
@@ -191,25 +191,19 @@ impl Config {
     }
 
     fn of_vm(id: u32, text: &str, storages: &Storages) -> Self {
-        let settings: Vec<_> = current_lines(text).filter_map(setting).collect();
-        let value = |wanted| {
-            settings
-                .iter()
-                .find(|(key, _)| *key == wanted)
-                .map_or("", |(_, value)| *value)
-        };
+        let settings = GuestSettings::parse(Kind::Machine, text);
+        let value = |key| settings.get(key).unwrap_or_default();
         let numbered = |names: &'static [&str]| {
             settings
-                .iter()
+                .entries()
                 .filter(move |(key, _)| names.contains(&key.trim_end_matches(char::is_numeric)))
         };
         let volume = |(key, value)| Volume::of_setting(key, value, storages);
 
-        let volumes: Vec<_> = settings.iter().copied().filter_map(volume).collect();
+        let volumes: Vec<_> = settings.entries().filter_map(volume).collect();
         let snapshot_lines = text.lines().skip(current_lines(text).count());
         let disks = || volumes.iter().filter(|volume| volume.role == Role::Disk);
         let devices = numbered(&["hostpci", "hostusb", "usb", "serial", "parallel"]);
-        let is_template = value("template") == "1";
 
         Self {
             id,
@@ -235,23 +229,18 @@ impl Config {
                 .collect(),
             has_devices: numbered(&["hostpci"]).next().is_some()
                 || disks().any(|disk| disk.name.starts_with("/dev/")),
-            starts_at_boot: ["1", "yes"].contains(&value("onboot")) && !is_template,
-            is_template,
+            starts_at_boot: settings.starts_at_boot(),
+            is_template: settings.is_template(),
             lock: value("lock").to_owned(),
             volumes,
         }
     }
 
     fn of_container(id: u32, text: &str, storages: &Storages) -> Self {
-        let value = |key: &str| {
-            text.lines()
-                .find_map(|line| line.strip_prefix(key))
-                .unwrap_or_default()
-                .trim()
-                .trim_matches('"')
-        };
+        let settings = GuestSettings::parse(Kind::Container, text);
+        let value = |key| settings.get(key).unwrap_or_default();
 
-        let private = match value("VE_PRIVATE=") {
+        let private = match value("VE_PRIVATE") {
             "" => "/var/lib/vz/private/$VEID",
             directory => directory,
         };
@@ -259,41 +248,30 @@ impl Config {
         let volumes = vec![Volume::of_container(&private, storages)];
 
         // The limit is behind the colon, in pages of 4 KiB or with a unit.
-        let limit = value("PHYSPAGES=").rsplit(':').next().unwrap_or_default();
+        let limit = value("PHYSPAGES").rsplit(':').next().unwrap_or_default();
         let number = |unit: &str| limit.strip_suffix(unit)?.parse::<u64>().ok();
         let memory = number("M")
             .or(number("G").map(|gib| gib << 10))
             .or(number("").map(|pages| pages >> 8));
 
         // `host_mac` is the address of the node's end, which is often the same for all containers.
-        let own_ends = value("NETIF=")
+        let own_ends = value("NETIF")
             .split([';', ','])
             .filter(|option| option.starts_with("mac="));
 
         Self {
             id,
             kind: Kind::Container,
-            name: value("HOSTNAME=").to_owned(),
+            name: value("HOSTNAME").to_owned(),
             macs: own_ends.flat_map(mac_addresses).collect(),
             memory: memory.unwrap_or(DEFAULT_MEMORY),
             disks: Disks::of(&volumes),
             files: vec![private],
-            starts_at_boot: value("ONBOOT=") == "yes",
+            starts_at_boot: settings.starts_at_boot(),
             volumes,
             ..Self::default()
         }
     }
-}
-
-/// The lines of a VM's configuration before its snapshots.
-pub fn current_lines(text: &str) -> impl Iterator<Item = &str> {
-    text.lines().take_while(|line| !line.starts_with('['))
-}
-
-/// The key and the value in a line of a VM's configuration.
-pub fn setting(line: &str) -> Option<(&str, &str)> {
-    let (key, value) = line.split_once(':').filter(|_| !line.starts_with('#'))?;
-    Some((key, value.trim()))
 }
 
 fn mac_addresses(options: &str) -> impl Iterator<Item = String> {

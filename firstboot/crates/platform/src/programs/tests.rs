@@ -1,8 +1,10 @@
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+
+use cias_host::runner::table::check;
+use cias_host::runner::{Command, Runner};
+use cias_host::testing::sources::product_sources;
 
 use super::*;
-use crate::runner::Command;
 
 #[test]
 fn the_table_is_sorted_and_has_no_double() {
@@ -15,37 +17,11 @@ fn the_table_is_sorted_and_has_no_double() {
     }
 }
 
-/// A source file without its tests.
-pub fn shipped(path: &Path) -> String {
-    let text = std::fs::read_to_string(path).unwrap();
-    text.split("#[cfg(test)]\nmod tests")
-        .next()
-        .unwrap()
-        .to_owned()
-}
-
-pub fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            sources(&path, found);
-        } else if !["tests.rs", "testing.rs", "fake.rs"]
-            .iter()
-            .any(|skip| path.ends_with(skip))
-        {
-            found.push(path);
-        }
-    }
-}
-
 #[test]
 fn the_sources_call_just_what_the_table_lists() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut files = Vec::new();
-    sources(&root, &mut files);
     let mut called = BTreeSet::new();
-    for file in files {
-        let text = shipped(&file);
+    for file in product_sources() {
+        let text = file.text;
         let word = "Command::new(\"";
         // The standard library's own type is for the few that may do without the runner.
         let ours = text
@@ -103,5 +79,17 @@ fn only_listed_programs_and_options_pass() {
         ),
     ] {
         assert_eq!(check(TABLE, &call).is_ok(), passes, "{}", call.line());
+    }
+}
+
+#[test]
+fn every_runner_refuses_a_call_outside_the_table() {
+    let command = Command::new("lsblk").arg("--json");
+    for result in [
+        runner().run(&command),
+        quiet_runner().run(&command),
+        Fake::default().run(&command),
+    ] {
+        assert!(result.unwrap_err().to_string().contains("not in the table"));
     }
 }

@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::cluster::{conf, members};
-use crate::host::files;
-use crate::host::outcome::Class;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
-use crate::services::moosefs::steps::POINT;
-use crate::services::storage::config;
+use cias_host::files;
+use cias_host::outcome::Class;
+use cias_host::system::{Sysroot, System};
+
+pub use super::Kind; // shim
+use super::commands;
+use super::settings::GuestSettings;
+use crate::cluster::conf;
+use crate::pmxcfs::{self, STORAGE_CFG};
+use crate::storage::{self, MOOSEFS_MOUNT_POINT};
 
 /// How long `list` may take on a busy node.
 const LIST: Duration = Duration::from_mins(2);
@@ -32,50 +35,11 @@ pub const PID_FILES: &str = "/var/run/qemu-server";
 /// The kernel's table of running containers, which `pvectl` reads too.
 const RUNNING_CONTAINERS: &str = "/proc/vz/vestat";
 
-/// What sort of guest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Kind {
-    /// A virtual machine of KVM.
-    Machine,
-    /// A container of `OpenVZ`.
-    Container,
-}
+/// The script that starts all guests at boot, and shuts them down.
+pub const GUESTS_SERVICE: &str = "pve-manager";
 
-impl Kind {
-    /// Both.
-    pub const ALL: [Self; 2] = [Self::Machine, Self::Container];
-
-    /// The program that lists and starts them.
-    pub fn program(self) -> Command {
-        match self {
-            Self::Machine => Command::new("qm"),
-            Self::Container => Command::new("pvectl"),
-        }
-    }
-
-    /// The folder of their configurations, in that of each node.
-    pub const fn folder(self) -> &'static str {
-        match self {
-            Self::Machine => "qemu-server",
-            Self::Container => "openvz",
-        }
-    }
-
-    /// The configuration of such a guest while it belongs to this node.
-    pub fn file(self, node: &str, id: u32) -> String {
-        format!("/etc/pve/nodes/{node}/{}/{id}.conf", self.folder())
-    }
-
-    /// How many columns follow the status in the output of `list`. It is counted from the end, because the
-    /// name before it may be missing.
-    const fn behind_status(self) -> usize {
-        match self {
-            Self::Machine => 3,
-            Self::Container => 2,
-        }
-    }
-}
+/// vzdump holds a lock on this file while it runs.
+pub const BACKUP_LOCK: &str = "/var/run/vzdump.lock";
 
 /// A guest of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,87 +60,75 @@ pub struct Guest {
     pub is_in_backup: bool,
 }
 
-/// All of them, in the order in which Proxmox VE starts them.
+/// This node's guests, in the order in which Proxmox VE starts them.
 pub fn all(root: &Sysroot) -> Result<Vec<Guest>> {
-    let storages = config::parse(&root.attribute("/etc/pve/storage.cfg").unwrap_or_default());
-    let is_on_it = |path: &String| path == POINT || path.starts_with(&format!("{POINT}/"));
-    let on_moosefs = storages
-        .into_iter()
-        .filter(|(_, storage)| storage.values.get("path").is_some_and(is_on_it));
-    let on_moosefs: BTreeSet<String> = on_moosefs.map(|(id, _)| id).collect();
-    let managed = conf::managed_guests(root);
+    let moosefs_storages = moosefs_storages(root);
+    let managed_by_rgmanager = conf::managed_guests(root);
+
     let mut guests = Vec::new();
     for kind in Kind::ALL {
-        let folder = format!("/etc/pve/local/{}", kind.folder());
-        for name in root.names(&folder) {
+        let directory = kind.local_config_dir();
+        for name in root.names(&directory) {
             let Some(id) = name.strip_suffix(".conf").and_then(|id| id.parse().ok()) else {
                 continue;
             };
-            let mut guest = guest(
+            let settings = GuestSettings::read(root, kind, &format!("{directory}/{name}"))?;
+            let startup = settings.startup();
+            let default_delay = match kind {
+                Kind::Machine => PAUSE,
+                Kind::Container => Duration::ZERO,
+            };
+            guests.push(Guest {
                 id,
                 kind,
-                &root.text(&format!("{folder}/{name}"))?,
-                &on_moosefs,
-            );
-            guest.starts_at_boot &= !managed.contains(&id);
-            guests.push(guest);
+                starts_at_boot: settings.starts_at_boot() && !managed_by_rgmanager.contains(&id),
+                order: startup.order.unwrap_or(u32::MAX),
+                pause: startup.delay.unwrap_or(default_delay),
+                is_on_moosefs: needs_moosefs(&settings, &moosefs_storages),
+                is_in_backup: settings.lock() == Some("backup"),
+            });
         }
     }
+
     guests.sort_by_key(|guest| (guest.order, guest.id));
     Ok(guests)
 }
 
-/// The guest of a configuration. The first section and all that follows belong to snapshots.
-fn guest(id: u32, kind: Kind, text: &str, on_moosefs: &BTreeSet<String>) -> Guest {
-    let lines = || {
-        text.lines()
-            .take_while(|line| !line.starts_with('['))
-            .filter(|line| !line.starts_with('#'))
-    };
-    let value = |key: &str| {
-        lines()
-            .find_map(|line| line.trim().strip_prefix(key))
-            .unwrap_or_default()
-    };
-    let value = |key: &str| value(key).trim().trim_matches('"');
-    let is_on = |key: &str| ["1", "yes"].contains(&value(key));
-    let leads_there = |word: &str| {
-        word.starts_with(&format!("{POINT}/"))
-            || word
-                .split_once(':')
-                .is_some_and(|(storage, _)| on_moosefs.contains(storage))
-    };
-    // Images that the guest no longer uses do not count.
-    let used = || lines().filter(|line| !line.starts_with("unused"));
-    let is_on_moosefs = used().any(|line| line.split([' ', ',', '=', '"']).any(leads_there));
-    let (starts_at_boot, order, pause) = match kind {
-        Kind::Machine => {
-            let startup: Vec<&str> = value("startup:").split(',').map(str::trim).collect();
-            let number = |key: &str| {
-                startup
-                    .iter()
-                    .find_map(|word| word.strip_prefix(key)?.parse::<u32>().ok())
-            };
-            let pause = number("up=").map_or(PAUSE, |seconds| Duration::from_secs(seconds.into()));
-            // The order may stand without its key.
-            let starts = is_on("onboot:") && !is_on("template:");
-            (starts, number("order=").or_else(|| number("")), pause)
-        }
-        Kind::Container => (
-            is_on("ONBOOT="),
-            value("BOOTORDER=").parse().ok(),
-            Duration::ZERO,
-        ),
-    };
-    Guest {
-        id,
-        kind,
-        starts_at_boot,
-        order: order.unwrap_or(u32::MAX),
-        pause,
-        is_on_moosefs,
-        is_in_backup: kind == Kind::Machine && value("lock:") == "backup",
-    }
+/// The ids of the storages whose directory is on MooseFS.
+fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
+    storage::parse(&root.attribute(STORAGE_CFG).unwrap_or_default())
+        .into_iter()
+        .filter(|(_, storage)| {
+            storage.directory().is_some_and(|directory| {
+                directory == MOOSEFS_MOUNT_POINT || is_below_moosefs(directory)
+            })
+        })
+        .map(|(id, _)| id)
+        .collect()
+}
+
+/// Whether any setting, `args` included, names a file on MooseFS. Detached disks do not count.
+fn needs_moosefs(settings: &GuestSettings, moosefs_storages: &BTreeSet<String>) -> bool {
+    settings
+        .entries()
+        .filter(|(key, _)| !key.starts_with("unused"))
+        .flat_map(|(_, value)| value.split([' ', ',', '=', '"']))
+        .any(|word| {
+            is_below_moosefs(word)
+                || word
+                    .split_once(':')
+                    .is_some_and(|(storage, _)| moosefs_storages.contains(storage))
+        })
+}
+
+fn is_below_moosefs(path: &str) -> bool {
+    path.strip_prefix(MOOSEFS_MOUNT_POINT)
+        .is_some_and(|rest| rest.starts_with('/'))
+}
+
+/// The pid file of VM `id`, on which QEMU holds a lock for as long as it lives.
+pub fn vm_pid_file(id: u32) -> String {
+    format!("{PID_FILES}/{id}.pid")
 }
 
 /// Is Proxmox VE still starting guests? It may pause for minutes between two, and nobody else may start the
@@ -191,13 +143,13 @@ pub fn are_being_started(root: &Sysroot) -> bool {
 /// The guests of that kind that run on this node. `qm list` and `pvectl list` alone cannot be trusted: without pmxcfs
 /// they succeed and list nothing, and they leave out a guest whose configuration is on another node.
 pub fn running(system: &System, kind: Kind) -> Result<BTreeSet<u32>> {
-    let output = system.runner.run(&kind.program().arg("list").limit(LIST))?;
+    let output = system.runner.run(&commands::list(kind).limit(LIST))?;
     if output.stderr.contains(NO_PMXCFS) {
         return Err(Class::TryLater.error(
             "Proxmox VE cannot list the guests, because pmxcfs does not answer: `cias doctor` tells why",
         ));
     }
-    members::needs_mounted(&system.root)?;
+    pmxcfs::needs_mounted(&system.root)?;
 
     let mut guests = running_of(&output.stdout, kind);
     guests.extend(alive(&system.root, kind));
@@ -231,9 +183,14 @@ pub fn alive(root: &Sysroot, kind: Kind) -> BTreeSet<u32> {
 }
 
 fn running_of(list: &str, kind: Kind) -> BTreeSet<u32> {
+    // The status is counted from the end of the line, because the name before it may be missing.
+    let columns_after_status = match kind {
+        Kind::Machine => 3,
+        Kind::Container => 2,
+    };
     let runs = |line: &str| {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let status = words.get(words.len().checked_sub(kind.behind_status() + 1)?)?;
+        let status = words.get(words.len().checked_sub(columns_after_status + 1)?)?;
         (*status == "running").then(|| words[0].parse().ok())?
     };
     list.lines().filter_map(runs).collect()
@@ -242,9 +199,9 @@ fn running_of(list: &str, kind: Kind) -> BTreeSet<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::Output;
-    use crate::host::runner::fake::Fake;
-    use crate::tree::Tree;
+    use crate::programs::Fake;
+    use cias_host::runner::Output;
+    use cias_host::testing::Tree;
 
     const STORAGES: &str = "/etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\\n\\ndir: disk\\n\\tpath /mnt/mfs2\n";
 

@@ -1,6 +1,6 @@
 //! The rows of the programs of Proxmox VE.
 
-use super::Row;
+use cias_host::runner::table::Row;
 
 pub(super) const CREATE_PMXCFS_DB: Row = Row {
     program: "create_pmxcfs_db",

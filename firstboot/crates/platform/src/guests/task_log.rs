@@ -3,21 +3,14 @@
 //! `qm`, `qmrestore`, `pvectl`, `vzdump` and `vzrestore` do their work as a task. All that a task and its children print goes
 //! to standard output; standard error gets only a summary such as "migration aborted" or "job errors".
 
-/// The programs that run tasks.
-const PROGRAMS: [&str; 5] = ["qm", "qmrestore", "pvectl", "vzdump", "vzrestore"];
-
 /// How many lines of the log are shown at most.
 const MAX_LINES: usize = 3;
 
 /// How many characters of each line are shown at most.
 const MAX_LINE_LENGTH: usize = 400;
 
-/// The lines of `stdout` that say why `program` failed. There are none for a program that runs no tasks.
-pub(super) fn reasons(program: &str, stdout: &str) -> Vec<String> {
-    if !PROGRAMS.contains(&program) {
-        return Vec::new();
-    }
-
+/// The lines of a task's log that say why it failed.
+pub(super) fn reasons(stdout: &str) -> Vec<String> {
     let lines: Vec<&str> = stdout
         .split(['\n', '\r'])
         .map(str::trim)
@@ -52,8 +45,10 @@ fn error_message(line: &str) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use crate::runner::fake::Fake;
-    use crate::runner::{Command, Output, Runner};
+    use cias_host::runner::{Command, Output, Runner};
+
+    use crate::guests::{Kind, commands};
+    use crate::programs::Fake;
 
     /// The command, its standard output and its standard error as Proxmox VE 3.2 printed them, and what is shown.
     const RECORDED: [(&str, &str, &str, &str); 6] = [
@@ -112,7 +107,10 @@ INFO: Backup job finished with errors
             stderr: stderr.into(),
         };
         let words: Vec<&str> = line.split(' ').collect();
-        let call = Command::new(words[0]).args(words[1..].iter().copied());
+        let mut call = Command::new(words[0]).args(words[1..].iter().copied());
+        if words[0] != "pvesm" {
+            call = commands::as_task(call);
+        }
         let failure = call.failure(&output);
 
         let error = Fake::default()
@@ -152,6 +150,6 @@ INFO: Backup job finished with errors
             stdout: "ERROR: of no account\n".into(),
             stderr: String::new(),
         };
-        assert_eq!(Command::new("qm").failure(&success), "");
+        assert_eq!(commands::start(Kind::Machine, 101).failure(&success), "");
     }
 }

@@ -1,6 +1,6 @@
 //! The rows of `MooseFS`'s programs.
 
-use super::Row;
+use cias_host::runner::table::Row;
 
 pub(super) const MFSCHUNKSERVER: Row = Row {
     program: "mfschunkserver",

@@ -6,7 +6,7 @@
 use anyhow::Result;
 
 use crate::facts::signatures::uuid;
-use crate::site::region::keyed_hash;
+use cias_site::region::keyed_hash;
 
 /// Half a UUID, in bytes.
 const HALF: usize = 8;

@@ -8,7 +8,7 @@ use crate::facts::disks::{Contents, Disk, human};
 use crate::facts::signatures::{Kind, Signature};
 use crate::install::preinstall::choose::matches;
 use crate::install::preinstall::guards::shared;
-use crate::site;
+use cias_site as site;
 
 /// What the label of our file systems begins with; the name below `/data` follows.
 pub const LABEL: &str = "cias-";
@@ -41,7 +41,7 @@ pub struct Policy {
     pub key: String,
     /// UUIDs of the file systems that this node mounts below `/data`; they stay ours when the key changes.
     pub known: Vec<String>,
-    /// What the node's fstab mounts elsewhere, as [`super::fstab::Fstab::elsewhere`] tells it.
+    /// What the node's fstab mounts elsewhere: device paths, `UUID=…` and `LABEL=…`.
     pub listed: Vec<String>,
 }
 

@@ -1,6 +1,6 @@
 //! Programs that are started without the runner.
 
-use super::Row;
+use cias_host::runner::table::Row;
 
 /// Programs that are started without the runner: by our scripts on the target, and a person's shell. A test
 /// of the lab compares the scripts with this list.

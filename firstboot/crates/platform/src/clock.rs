@@ -1,0 +1,44 @@
+//! What must follow when the system clock has been set.
+
+use cias_host::runner::Command;
+use cias_host::system::System;
+
+use crate::init::{self, ServiceAction};
+
+/// Copies the time to the hardware clock and restarts ntp, which exits when the time has jumped.
+pub fn keep(system: &System) {
+    let mut commands = vec![Command::new("hwclock").args(["--systohc", "--utc"])];
+    if init::is_installed(&system.root, "ntp") {
+        commands.push(init::invoke_rc("ntp", ServiceAction::Restart.as_str()));
+    }
+
+    for command in commands {
+        if let Err(error) = system.runner.run(&command) {
+            log::warn!("agent: {error:#}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+
+    use super::*;
+    use crate::programs::Fake;
+
+    #[test]
+    fn the_hardwares_clock_and_ntp_follow() {
+        for (text, wanted) in [
+            ("", vec!["hwclock --systohc --utc"]),
+            (
+                "/etc/init.d/ntp = x\n",
+                vec!["hwclock --systohc --utc", "invoke-rc.d ntp restart"],
+            ),
+        ] {
+            let tree = Tree::from_text(text);
+            let fake = Fake::default();
+            keep(&fake.on(tree.root()));
+            assert_eq!(fake.lines(), wanted);
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The calls of `qm`, `pvectl`, `vzctl`, `vzdump`, `qmrestore` and `vzrestore` (docs/facts.md 8, 19).
+//!
+//! Each function only builds a command. It has the default time limit unless the function says
+//! otherwise, because only the caller knows how long it can wait.
+
+use std::time::Duration;
+
+use cias_host::runner::Command;
+
+use super::{Kind, task_log};
+
+pub(super) fn list(kind: Kind) -> Command {
+    guest_tool(kind).arg("list")
+}
+
+pub fn start(kind: Kind, id: u32) -> Command {
+    on_guest(kind, "start", id)
+}
+
+/// Asks a guest to shut down, and fails if it still runs after `timeout`.
+pub fn shut_down_within(kind: Kind, id: u32, timeout: Duration) -> Command {
+    on_guest(kind, "shutdown", id).args(["-timeout", &timeout.as_secs().to_string()])
+}
+
+/// Asks a guest to shut down, and kills it after two minutes. The command's time limit is four.
+pub fn shut_down_or_kill(kind: Kind, id: u32) -> Command {
+    shut_down_within(kind, id, Duration::from_mins(2))
+        .args(["-forceStop", "1"])
+        .limit(Duration::from_mins(4))
+}
+
+/// Stops a container even if its configuration belongs to another node, which `pvectl` refuses.
+pub fn stop_container(id: u32) -> Command {
+    Command::new("vzctl").args(["stop", &id.to_string()])
+}
+
+/// Migrates a stopped guest to the node `target`.
+pub fn migrate(kind: Kind, id: u32, target: &str) -> Command {
+    on_guest(kind, "migrate", id).arg(target)
+}
+
+/// Migrates a running guest to the node `target` without stopping it.
+pub fn migrate_live(kind: Kind, id: u32, target: &str) -> Command {
+    migrate(kind, id, target).args(["-online", "1"])
+}
+
+/// Removes the lock from a VM's configuration.
+pub fn unlock_vm(id: u32) -> Command {
+    on_guest(Kind::Machine, "unlock", id)
+}
+
+/// Makes a VM start whenever its node boots.
+pub fn enable_start_at_boot(id: u32) -> Command {
+    on_guest(Kind::Machine, "set", id).args(["-onboot", "1"])
+}
+
+/// Writes an uncompressed archive of a guest to `storage`, without stopping the guest.
+pub fn back_up(id: u32, storage: &str) -> Command {
+    as_task(Command::new("vzdump")).arg(id.to_string()).args([
+        "-mode",
+        "snapshot",
+        "-compress",
+        "0",
+        "-storage",
+        storage,
+    ])
+}
+
+/// How [`restore_vm`] departs from what the archive says.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RestoreOptions<'a> {
+    /// Puts all disks on this storage, instead of on those that they came from.
+    pub storage: Option<&'a str>,
+    /// Gives the NICs new MAC addresses.
+    pub new_macs: bool,
+}
+
+/// Creates VM `id` from `archive`.
+pub fn restore_vm(archive: &str, id: u32, options: RestoreOptions) -> Command {
+    let mut command = as_task(Command::new("qmrestore")).args([archive, &id.to_string()]);
+    if let Some(storage) = options.storage {
+        command = command.args(["-storage", storage]);
+    }
+    if options.new_macs {
+        command = command.args(["-unique", "1"]);
+    }
+    command
+}
+
+/// Creates container `id` on `storage` from `archive`.
+pub fn restore_container(archive: &str, id: u32, storage: &str) -> Command {
+    as_task(Command::new("vzrestore")).args([archive, &id.to_string(), "-storage", storage])
+}
+
+fn on_guest(kind: Kind, action: &str, id: u32) -> Command {
+    guest_tool(kind).args([action, &id.to_string()])
+}
+
+pub(super) fn guest_tool(kind: Kind) -> Command {
+    as_task(match kind {
+        Kind::Machine => Command::new("qm"),
+        Kind::Container => Command::new("pvectl"),
+    })
+}
+
+/// Marks a program that works as a Proxmox VE task, so that its errors quote the task's log.
+pub(super) fn as_task(command: Command) -> Command {
+    command.explained_by(task_log::reasons)
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::runner::Runner;
+
+    use super::*;
+    use crate::programs::Fake;
+
+    #[test]
+    fn command_lines_are_those_of_proxmox_ve_3_2() {
+        let as_gateway = RestoreOptions {
+            storage: Some("local"),
+            new_macs: true,
+        };
+        for (command, line) in [
+            (start(Kind::Container, 110), "pvectl start 110"),
+            (
+                shut_down_or_kill(Kind::Machine, 101),
+                "qm shutdown 101 -timeout 120 -forceStop 1",
+            ),
+            (stop_container(110), "vzctl stop 110"),
+            (
+                migrate_live(Kind::Machine, 101, "b"),
+                "qm migrate 101 b -online 1",
+            ),
+            (unlock_vm(101), "qm unlock 101"),
+            (enable_start_at_boot(100), "qm set 100 -onboot 1"),
+            (
+                back_up(100, "s"),
+                "vzdump 100 -mode snapshot -compress 0 -storage s",
+            ),
+            (
+                restore_vm("/a", 101, RestoreOptions::default()),
+                "qmrestore /a 101",
+            ),
+            (
+                restore_vm("/a", 100, as_gateway),
+                "qmrestore /a 100 -storage local -unique 1",
+            ),
+            (
+                restore_container("/a", 110, "s"),
+                "vzrestore /a 110 -storage s",
+            ),
+        ] {
+            let fake = Fake::default();
+            fake.run(&command).unwrap();
+            assert_eq!(fake.lines(), [line]);
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! VMs and containers: their configurations, and the programs that act on them.
+
+pub mod commands;
+pub mod config;
+pub mod list;
+pub mod own;
+pub mod settings;
+mod task_log;
+pub mod volume;
+
+use cias_host::runner::Command;
+use serde::{Deserialize, Serialize};
+
+use crate::pmxcfs;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Kind {
+    /// A KVM virtual machine.
+    Machine,
+    /// An `OpenVZ` container.
+    Container,
+}
+
+impl Kind {
+    pub const ALL: [Self; 2] = [Self::Machine, Self::Container];
+
+    pub fn program(self) -> Command {
+        // obsolete
+        commands::guest_tool(self)
+    }
+
+    /// The name of the directory in which each node keeps the configurations of such guests.
+    pub const fn folder(self) -> &'static str {
+        match self {
+            Self::Machine => "qemu-server",
+            Self::Container => "openvz",
+        }
+    }
+
+    /// The directory with the configurations of such guests that belong to `node`.
+    pub fn config_dir(self, node: &str) -> String {
+        format!("{}/{}", pmxcfs::node_dir(node), self.folder())
+    }
+
+    /// The directory with the configurations of such guests that belong to this node.
+    pub fn local_config_dir(self) -> String {
+        format!("{}/{}", pmxcfs::LOCAL_NODE_LINK, self.folder())
+    }
+
+    /// The configuration file of guest `id` while it belongs to `node`.
+    pub fn file(self, node: &str, id: u32) -> String {
+        format!("{}/{id}.conf", self.config_dir(node))
+    }
+
+    /// The configuration file of guest `id` while it belongs to this node.
+    pub fn local_config_file(self, id: u32) -> String {
+        format!("{}/{id}.conf", self.local_config_dir())
+    }
+}

@@ -1,0 +1,147 @@
+//! sysvinit: starts, stops, enables and disables services, and knows which of Proxmox's are held
+//! back until a node has its identity.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_host::runner::{Command, Runner};
+use cias_host::system::{Sysroot, System};
+
+/// The longest that a script may take under [`control`].
+const CONTROL_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// The longest that a script may take under [`force`].
+const FORCE_TIMEOUT: Duration = Duration::from_mins(3);
+
+/// The services that the package holds back until the node has its identity, each after those that
+/// it needs (docs/facts.md 8).
+pub const HELD: [&str; 11] = [
+    "pve-cluster",
+    "cman",
+    "clvm",
+    "pvedaemon",
+    "pvestatd",
+    "pveproxy",
+    "spiceproxy",
+    "qemu-server",
+    "vz",
+    "pve-manager",
+    "rgmanager",
+];
+
+/// Lists the services that the package has held back (overlay/debian/postinst), so that removing the
+/// package can release them.
+pub const HELD_LIST: &str = "/var/lib/cias/held";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServiceAction {
+    Start,
+    Stop,
+    Restart,
+    Reload,
+}
+
+impl ServiceAction {
+    /// The argument that an init script takes for this action.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Stop => "stop",
+            Self::Restart => "restart",
+            Self::Reload => "reload",
+        }
+    }
+}
+
+/// The init script of `service`.
+pub fn script_path(service: &str) -> String {
+    format!("/etc/init.d/{service}")
+}
+
+pub fn is_installed(root: &Sysroot, service: &str) -> bool {
+    root.has(&script_path(service))
+}
+
+/// Runs the script of `service` as a boot would, so a disabled service is not started. Returns the
+/// script's error text if it failed.
+pub fn control(system: &System, service: &str, action: ServiceAction) -> Result<Option<String>> {
+    invoke(system, service, action.as_str())
+}
+
+pub fn invoke(system: &System, service: &str, word: &str) -> Result<Option<String>> {
+    // obsolete
+    let command = invoke_rc(service, word).limit(CONTROL_TIMEOUT);
+    let output = system.runner.output(&command)?;
+    if output.code == 0 {
+        return Ok(None);
+    }
+    Ok(Some(output.complaint()))
+}
+
+pub(crate) fn invoke_rc(service: &str, action: &str) -> Command {
+    Command::new("invoke-rc.d").args([service, action])
+}
+
+/// Runs the script of `service` even if the service is disabled. Returns the script's error text,
+/// which is empty after a success. The caller checks whether the action had its effect.
+pub fn force(system: &System, service: &str, action: ServiceAction) -> Result<String> {
+    run_script(system, &[service, action.as_str()])
+}
+
+/// As [`force`], for a script that takes further arguments. `args` begins with the service.
+pub(crate) fn run_script(system: &System, args: &[&str]) -> Result<String> {
+    let command = Command::new("service")
+        .args(args.iter().copied())
+        .limit(FORCE_TIMEOUT);
+    Ok(system.runner.output(&command)?.failure())
+}
+
+/// Makes `service` start at boot, without starting it now.
+pub fn enable(runner: &dyn Runner, service: &str) -> Result<()> {
+    runner.run(&Command::new("update-rc.d").args([service, "enable"]))?;
+    Ok(())
+}
+
+/// Keeps `service` from starting at boot, without stopping it now.
+pub fn disable(runner: &dyn Runner, service: &str) -> Result<()> {
+    runner.run(&Command::new("update-rc.d").args([service, "disable"]))?;
+    Ok(())
+}
+
+/// As [`disable`], in the system that is mounted at `target`.
+pub fn disable_in_chroot(runner: &dyn Runner, target: &str, service: &str) -> Result<()> {
+    runner.run(&Command::new("chroot").args([target, "update-rc.d", service, "disable"]))?;
+    Ok(())
+}
+
+/// The services of [`HELD`] that are installed, in that order.
+pub fn installed(root: &Sysroot) -> impl DoubleEndedIterator<Item = &'static str> {
+    HELD.into_iter()
+        .filter(|service| is_installed(root, service))
+}
+
+/// The services of [`HELD`] that are disabled now.
+pub fn held(root: &Sysroot) -> impl Iterator<Item = &'static str> {
+    HELD.into_iter().filter(|service| is_held(root, service))
+}
+
+/// Whether `service` is installed but disabled: [`disable`] turns each start link into a stop link.
+pub fn is_held(root: &Sysroot, service: &str) -> bool {
+    is_installed(root, service) && has_runlevel_link(root, 'K', service) && !starts(root, service)
+}
+
+/// Whether `service` is installed and starts at boot.
+pub fn starts(root: &Sysroot, service: &str) -> bool {
+    is_installed(root, service) && has_runlevel_link(root, 'S', service)
+}
+
+/// Whether a multi-user runlevel has a link such as `S20service`, where `S` is the `prefix`.
+fn has_runlevel_link(root: &Sysroot, prefix: char, service: &str) -> bool {
+    (2..=5)
+        .flat_map(|level| root.names(&format!("/etc/rc{level}.d")))
+        .any(|link| {
+            link.strip_prefix(prefix).is_some_and(|rest| {
+                rest.trim_start_matches(|c: char| c.is_ascii_digit()) == service
+            })
+        })
+}

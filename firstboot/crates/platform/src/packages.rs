@@ -1,0 +1,66 @@
+//! dpkg: the packages in its status file, and the commands that install and build one.
+
+use std::path::Path;
+use std::time::Duration;
+
+use cias_host::runner::Command;
+
+/// dpkg's status file.
+pub const FILE: &str = "/var/lib/dpkg/status";
+
+/// Where dpkg keeps the file list and the maintainer scripts of each installed package.
+pub const DPKG_INFO_DIR: &str = "/var/lib/dpkg/info";
+
+/// One paragraph of the status file. A missing field is `unknown`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Package<'a> {
+    pub name: &'a str,
+    pub version: &'a str,
+    /// The `Status` field, such as `install ok installed`.
+    pub state: &'a str,
+}
+
+impl Package<'_> {
+    /// Whether the package is unpacked and configured.
+    pub fn is_installed(&self) -> bool {
+        self.state == "install ok installed"
+    }
+}
+
+/// All packages in the text of a status file.
+pub fn packages(status: &str) -> impl Iterator<Item = Package<'_>> {
+    status
+        .split("\n\n")
+        .filter(|paragraph| !paragraph.trim().is_empty())
+        .map(|paragraph| Package {
+            name: field(paragraph, "Package"),
+            version: field(paragraph, "Version"),
+            state: field(paragraph, "Status"),
+        })
+}
+
+fn field<'a>(paragraph: &'a str, key: &str) -> &'a str {
+    paragraph
+        .lines()
+        .find_map(|line| line.strip_prefix(key)?.strip_prefix(": "))
+        .unwrap_or("unknown")
+}
+
+/// The command that installs `deb` within ten minutes, keeping edited configuration files.
+pub fn install(deb: &Path) -> Command {
+    Command::new("dpkg")
+        .args(["--force-confold", "-i", &deb.display().to_string()])
+        .limit(Duration::from_mins(10))
+}
+
+/// The command that prints the control field `name` of `deb`.
+pub fn print_field(deb: &Path, name: &str) -> Command {
+    Command::new("dpkg-deb").args(["-f", &deb.display().to_string(), name])
+}
+
+/// The command that packs the directory `tree` as the package `deb`.
+pub fn build(tree: &Path, deb: &Path) -> Command {
+    Command::new("dpkg-deb")
+        .args(["-Zgzip", "-b"])
+        .args([tree, deb].map(|path| path.display().to_string()))
+}

@@ -1,0 +1,267 @@
+//! `/etc/pve`, the file system that pmxcfs replicates to all nodes: every path on it, whether it is
+//! mounted, and how it is changed (docs/facts.md 15).
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the one place that writes to pmxcfs"
+)]
+
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use cias_host::failpoint;
+pub use cias_host::files::NO_QUORUM;
+use cias_host::files::classify;
+use cias_host::outcome::Class;
+use cias_host::system::Sysroot;
+
+pub const MOUNT_POINT: &str = "/etc/pve";
+
+/// A link to this node's own directory. It exists only while pmxcfs is mounted.
+pub const LOCAL_NODE_LINK: &str = "/etc/pve/local";
+
+/// Holds one directory for each node.
+pub const NODES_DIR: &str = "/etc/pve/nodes";
+
+/// pmxcfs's report of who is online, and of the quorum.
+pub const MEMBERS_FILE: &str = "/etc/pve/.members";
+
+/// pmxcfs's report of which node owns which guest.
+pub const GUEST_LIST_FILE: &str = "/etc/pve/.vmlist";
+
+/// The cluster's name and its list of nodes.
+pub const CLUSTER_CONF: &str = "/etc/pve/cluster.conf";
+
+/// Where `pvecm addnode` and `pvecm delnode` put the previous [`CLUSTER_CONF`].
+pub const CLUSTER_CONF_OLD: &str = "/etc/pve/cluster.conf.old";
+
+/// Where `pvecm addnode` and `pvecm delnode` prepare the next [`CLUSTER_CONF`].
+pub const CLUSTER_CONF_TMP: &str = "/etc/pve/cluster.conf.tmp";
+
+pub const STORAGE_CFG: &str = "/etc/pve/storage.cfg";
+
+/// The crontab of all backup jobs.
+pub const BACKUP_SCHEDULE: &str = "/etc/pve/vzdump.cron";
+
+/// The link through which each node's cron finds [`BACKUP_SCHEDULE`].
+pub const BACKUP_SCHEDULE_LINK: &str = "/etc/cron.d/vzdump";
+
+/// The ssh keys that may log in as root on every node.
+pub const AUTHORIZED_KEYS: &str = "/etc/pve/priv/authorized_keys";
+
+pub const KNOWN_HOSTS: &str = "/etc/pve/priv/known_hosts";
+
+pub const ROOT_CA_CERTIFICATE: &str = "/etc/pve/pve-root-ca.pem";
+pub const ROOT_CA_KEY: &str = "/etc/pve/priv/pve-root-ca.key";
+
+/// Signs the login tickets of the web interface.
+pub const TICKET_KEY: &str = "/etc/pve/priv/authkey.key";
+
+/// Signs the web interface's tokens against cross-site requests.
+pub const CSRF_KEY: &str = "/etc/pve/pve-www.key";
+
+/// The key of this node's TLS certificate.
+pub const LOCAL_TLS_KEY: &str = "/etc/pve/local/pve-ssl.key";
+
+/// What CIAS keeps on pmxcfs. Only root may read below `priv`.
+pub mod cias {
+    pub const DIR: &str = "/etc/pve/priv/cias";
+
+    pub const LEDGER_DIR: &str = "/etc/pve/priv/cias/ledger";
+    pub const ENROL_WINDOW: &str = "/etc/pve/priv/cias/enrol/window";
+    pub const ENROL_SERVERS_DIR: &str = "/etc/pve/priv/cias/enrol/machines";
+    pub const ENROL_KEYS_DIR: &str = "/etc/pve/priv/cias/enrol/keys";
+    pub const RETURNING_DIR: &str = "/etc/pve/priv/cias/returning";
+    pub const MAINTENANCE_DIR: &str = "/etc/pve/priv/cias/maintenance";
+    pub const PENDING_REMOVALS: &str = "/etc/pve/priv/cias/going";
+    pub const REMOVED_NODES_DIR: &str = "/etc/pve/priv/cias/removed";
+    pub const LIVENESS_PROBE: &str = "/etc/pve/priv/cias/liveness/probe";
+
+    pub const MOVES_DIR: &str = "/etc/pve/priv/cias/moves";
+    pub const TAKEN_DIR: &str = "/etc/pve/priv/cias/taken";
+    pub const NO_TAKEOVER_DIR: &str = "/etc/pve/priv/cias/no-takeover";
+    pub const SET_ASIDE_DIR: &str = "/etc/pve/priv/cias/set-aside";
+
+    pub const GATEWAY_VERSIONS_DIR: &str = "/etc/pve/priv/cias/gateway";
+    pub const GATEWAY_VM_DIR: &str = "/etc/pve/priv/cias/gateway-machine";
+    pub const CHUNKSERVER_AUTH: &str = "/etc/pve/priv/cias/chunkserver-auth";
+    pub const MOOSEFS_CREATED: &str = "/etc/pve/priv/cias/moosefs-founded";
+
+    pub const FORMER_KEYS: &str = "/etc/pve/priv/cias/former-keys";
+    pub const LAST_UPGRADE: &str = "/etc/pve/priv/cias/upgrade";
+
+    /// The status that `node` publishes.
+    pub fn node_status(node: &str) -> String {
+        super::node_file(node, "cias.json")
+    }
+
+    /// The public keys that `node` publishes.
+    pub fn node_keys(node: &str) -> String {
+        super::node_file(node, "cias-keys.json")
+    }
+
+    /// How the packages of `node` differ from the Master's.
+    pub fn package_mismatch(node: &str) -> String {
+        super::node_file(node, "cias-package-mismatch.json")
+    }
+}
+
+/// The absolute form of a path that is relative to the mount point.
+pub fn path(relative: &str) -> String {
+    format!("{MOUNT_POINT}/{relative}")
+}
+
+pub fn node_dir(node: &str) -> String {
+    format!("{NODES_DIR}/{node}")
+}
+
+fn node_file(node: &str, name: &str) -> String {
+    format!("{NODES_DIR}/{node}/{name}")
+}
+
+pub fn node_tls_certificate(node: &str) -> String {
+    node_file(node, "pve-ssl.pem")
+}
+
+pub fn node_tls_key(node: &str) -> String {
+    node_file(node, "pve-ssl.key")
+}
+
+/// The nodes that have a directory, sorted by name. A removed node may still have one.
+pub fn node_names(root: &Sysroot) -> Vec<String> {
+    root.names(NODES_DIR)
+}
+
+/// Whether pmxcfs is mounted. If it is not, a write below `/etc/pve` would end up on the root file
+/// system.
+pub fn is_mounted(root: &Sysroot) -> bool {
+    root.link_name(LOCAL_NODE_LINK).is_some()
+}
+
+/// Fails with [`Class::TryLater`] while pmxcfs is not mounted.
+pub fn needs_mounted(root: &Sysroot) -> Result<()> {
+    if is_mounted(root) {
+        return Ok(());
+    }
+    Err(Class::TryLater.error(
+        "/etc/pve: found it not mounted, wanted the cluster's file system: `service pve-cluster status` tells why",
+    ))
+}
+
+/// Whether pmxcfs says that it takes writes, which it keeps saying after cman has ended. Every file
+/// looks writable to root, so the mode of the link is what tells (docs/facts.md 15).
+pub fn claims_writable(root: &Sysroot) -> bool {
+    const OWNER_MAY_WRITE: u32 = 0o200;
+
+    let mode = std::fs::symlink_metadata(root.path(LOCAL_NODE_LINK)).map_or(0, |link| link.mode());
+    is_mounted(root) && mode & OWNER_MAY_WRITE != 0
+}
+
+/// Replaces a file on the cluster's file system, which has neither owners nor modes, by way of a temporary
+/// file beside it. Missing folders are made. When this returns, the cluster has the file; while pmxcfs has
+/// no quorum or no contact with the cluster, the error is [`Class::TryLater`].
+pub fn write_shared(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
+    let shown = path.display();
+    failpoint::hit(&format!("write {shown} before"));
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let temporary = path.with_file_name(format!("{name}.tmp.{}", std::process::id()));
+    let folder = path.parent().map_or(Ok(()), create_while_mounted);
+    let written = folder
+        .and_then(|()| std::fs::write(&temporary, bytes))
+        .and_then(|()| std::fs::rename(&temporary, path))
+        .map_err(|error| classify(path, error));
+    if written.is_err() {
+        // The first error is the one to report; the leftover may not even exist.
+        let _ = std::fs::remove_file(&temporary);
+    }
+    written.with_context(|| format!("writing {shown}"))?;
+    failpoint::hit(&format!("write {shown} after"));
+    Ok(())
+}
+
+/// Sends a change through the cluster that changes nothing: the removal of `directory`, which is not empty.
+///
+/// pmxcfs passes every change through corosync before it looks at it, so "not empty" is the cluster's answer.
+/// A real write would cost a disk write on every node, and would raise the version by which pmxcfs decides
+/// whose database survives when two sides meet.
+pub fn probe_shared(directory: &Path) -> io::Result<()> {
+    let answer = match std::fs::remove_dir(directory) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        // The first probe in a cluster creates the directory, which is a write, too.
+        _ => create_while_mounted(&directory.join("keep")),
+    };
+
+    match answer {
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::DirectoryNotEmpty | ErrorKind::StorageFull
+            ) =>
+        {
+            Ok(())
+        }
+        other => other,
+    }
+}
+
+/// Creates `directory` and its parents, but nothing on the bare mount point: pmxcfs may have been stopped just
+/// now, and would not mount again over a directory that is not empty.
+fn create_while_mounted(directory: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = directory
+        .ancestors()
+        .take_while(|each| !each.exists())
+        .collect();
+    for each in missing.into_iter().rev() {
+        let mount_point = each.parent().filter(|parent| parent.ends_with("etc/pve"));
+        if mount_point.is_some_and(|mount_point| !mount_point.join("local").is_symlink()) {
+            return Err(ErrorKind::NotConnected.into());
+        }
+
+        match std::fs::create_dir(each) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_leaves_nothing_on_the_bare_mount_point() {
+        let root = tempfile::tempdir().unwrap();
+        let mount_point = root.path().join("etc/pve");
+        std::fs::create_dir_all(&mount_point).unwrap();
+        assert!(probe_shared(&mount_point.join("priv/cias/liveness/probe")).is_err());
+        assert_eq!(std::fs::read_dir(mount_point).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_write_creates_no_directory_on_the_bare_mount_point() {
+        let root = tempfile::tempdir().unwrap();
+        let mount_point = root.path().join("etc/pve");
+        std::fs::create_dir_all(&mount_point).unwrap();
+
+        let error = write_shared(&mount_point.join("nodes/a/cias.json"), "{}").unwrap_err();
+        assert_eq!(Class::of(&error), Class::TryLater);
+        assert_eq!(std::fs::read_dir(mount_point).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn only_the_first_probe_changes_anything() {
+        let parent = tempfile::tempdir().unwrap();
+        let directory = parent.path().join("liveness/probe");
+        probe_shared(&directory).unwrap();
+        let modified = || std::fs::metadata(&directory).unwrap().modified().unwrap();
+        std::fs::File::open(&directory)
+            .unwrap()
+            .set_modified(std::time::UNIX_EPOCH)
+            .unwrap();
+
+        probe_shared(&directory).unwrap();
+        assert_eq!(modified(), std::time::UNIX_EPOCH);
+    }
+}

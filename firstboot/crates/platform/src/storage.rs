@@ -1,0 +1,111 @@
+//! The storages of the cluster: `storage.cfg`, and the calls of `pvesm` that change it
+//! (docs/facts.md 19).
+
+use std::collections::BTreeMap;
+
+use cias_host::runner::Command;
+
+/// Where CIAS mounts MooseFS on every node.
+pub const MOOSEFS_MOUNT_POINT: &str = "/mnt/mfs";
+
+/// The storage type of a NAS.
+pub const NFS_TYPE: &str = "nfs";
+
+/// One section of `storage.cfg`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Storage {
+    /// The type: `dir`, `nfs` and others.
+    pub kind: String,
+    /// The properties. One that stands without a value has an empty one.
+    pub values: BTreeMap<String, String>,
+}
+
+impl Storage {
+    /// Whether a boolean property, such as `shared` or `disable`, is set.
+    pub fn has_flag(&self, property: &str) -> bool {
+        self.values.get(property).is_some_and(|value| value != "0")
+    }
+
+    /// The directory, for the types of storage that have one.
+    pub fn directory(&self) -> Option<&str> {
+        self.values.get("path").map(String::as_str)
+    }
+}
+
+/// All storages by id. Like Proxmox VE, this skips malformed lines, and takes the last of two
+/// sections with one id.
+pub fn parse(text: &str) -> BTreeMap<String, Storage> {
+    let mut storages = BTreeMap::new();
+    let mut section: Option<(String, Storage)> = None;
+    for line in text.lines() {
+        let is_indented = line.starts_with([' ', '\t']);
+        let line = line.trim();
+
+        if !is_indented || line.is_empty() {
+            storages.extend(section.take());
+            section = parse_section_header(line);
+        } else if let Some((_, storage)) = &mut section {
+            let (name, value) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+            storage
+                .values
+                .insert(name.to_owned(), value.trim().to_owned());
+        }
+    }
+    storages.extend(section);
+    storages
+}
+
+/// Reads `type: id`.
+fn parse_section_header(line: &str) -> Option<(String, Storage)> {
+    let (kind, id) = line.split_once(':')?;
+    let kind = kind.trim();
+    let id = id.trim();
+    if !is_word(kind) || !is_word(id) {
+        return None;
+    }
+
+    let storage = Storage {
+        kind: kind.to_owned(),
+        values: BTreeMap::new(),
+    };
+    Some((id.to_owned(), storage))
+}
+
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && !text.starts_with('#') && !text.contains(char::is_whitespace)
+}
+
+/// The commands that define a new storage.
+///
+/// `pvesm add` mounts a storage at once unless it is disabled, and a dead NAS would block that. So a
+/// NAS is added disabled, and enabled by a second command.
+pub fn add(id: &str, kind: &str, properties: &[(&str, String)]) -> Vec<Command> {
+    let add = Command::new("pvesm")
+        .args(["add", id, "-type", kind])
+        .args(as_options(properties));
+    if kind != NFS_TYPE {
+        return vec![add];
+    }
+
+    let enable = set(id, &[("disable", "0".to_owned())]);
+    vec![add.args(["-disable", "1"]), enable]
+}
+
+/// The command that changes properties of a storage.
+pub fn set(id: &str, properties: &[(&str, String)]) -> Command {
+    Command::new("pvesm")
+        .args(["set", id])
+        .args(as_options(properties))
+}
+
+/// The command that mounts every NAS, as a side effect of reporting on it.
+pub fn mount_all() -> Command {
+    Command::new("pvesm").arg("status")
+}
+
+fn as_options(properties: &[(&str, String)]) -> Vec<String> {
+    properties
+        .iter()
+        .flat_map(|(name, value)| [format!("-{name}"), value.clone()])
+        .collect()
+}
