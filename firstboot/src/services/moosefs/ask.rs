@@ -1,5 +1,5 @@
-//! Asks the metadata server for its chunkservers, as its own web view does (docs/facts.md 18). All dialects
-//! answer without a login. Their records begin alike but differ in length.
+//! A minimal client for the metadata server's protocol, which the `MooseFS` web view uses too
+//! (docs/facts.md 18). Every version answers these requests without a login.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
@@ -10,27 +10,28 @@ use anyhow::{Context, Result, bail, ensure};
 use super::decide::Chunkserver;
 use super::dialect::Dialect;
 
-/// The port of the metadata server for mounts and questions.
+/// The metadata server's port for mounts and queries.
 pub const PORT: u16 = 9421;
 
-/// How long it may take to answer.
+/// The timeout for connecting, and for each read or write.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// The question for the chunkservers. Each answer has the number after that of its question.
+/// The message type that requests the chunkserver list. A reply's type is its request's plus one.
 pub(super) const LIST: u32 = 500;
 
-/// An empty message, which may come at any time.
+/// The message type of a keep-alive, which may arrive at any time.
 const NOTHING: u32 = 0;
 
-/// Longer than any list of chunkservers.
+/// An upper bound on the size of a reply, well above any chunkserver list.
 const LONGEST: usize = 1 << 20;
 
-/// Does something listen there?
+/// Whether the TCP port accepts connections.
 pub fn answers(address: Ipv4Addr, port: u16) -> bool {
     connect(SocketAddrV4::new(address, port)).is_ok()
 }
 
-/// Does the metadata server at `server` answer a question? The kernel accepts connections also for one that hangs.
+/// Whether the metadata server answers a request. An open port does not prove that, because the
+/// kernel accepts connections for a server that hangs.
 pub fn responds(server: SocketAddrV4) -> bool {
     question(server, LIST, &[]).is_ok()
 }
@@ -39,16 +40,18 @@ fn connect(server: SocketAddrV4) -> Result<TcpStream> {
     Ok(TcpStream::connect_timeout(&SocketAddr::V4(server), LIMIT)?)
 }
 
-/// All chunkservers that the metadata server at `server` knows, also those that are away.
+/// Lists all chunkservers that the metadata server knows, including disconnected ones.
 pub fn chunkservers(dialect: &dyn Dialect, server: SocketAddrV4) -> Result<Vec<Chunkserver>> {
-    let ask = || read(dialect, &mut send(server, LIST, &[])?);
-    ask().with_context(|| format!("asking mfsmaster at {server} for its chunkservers"))
+    send(server, LIST, &[])
+        .and_then(|mut stream| read(dialect, &mut stream))
+        .with_context(|| format!("asking mfsmaster at {server} for its chunkservers"))
 }
 
-/// The answer to any question.
+/// Sends a request and returns the body of the reply.
 pub(super) fn question(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<Vec<u8>> {
-    let ask = || answer(kind + 1, &mut send(server, kind, body)?);
-    ask().with_context(|| format!("asking mfsmaster at {server}"))
+    send(server, kind, body)
+        .and_then(|mut stream| answer(kind + 1, &mut stream))
+        .with_context(|| format!("asking mfsmaster at {server}"))
 }
 
 /// Sends a message on a new connection.
@@ -56,34 +59,36 @@ pub(super) fn send(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<TcpSt
     let mut stream = connect(server)?;
     stream.set_read_timeout(Some(LIMIT))?;
     stream.set_write_timeout(Some(LIMIT))?;
-    stream.write_all(
-        &[
-            &kind.to_be_bytes(),
-            &u32::try_from(body.len())?.to_be_bytes(),
-            body,
-        ]
-        .concat(),
-    )?;
+
+    let length = u32::try_from(body.len())?;
+    stream.write_all(&[&kind.to_be_bytes(), &length.to_be_bytes(), body].concat())?;
     Ok(stream)
 }
 
+fn read_u32(stream: &mut impl Read) -> Result<u32> {
+    let mut bytes = [0; 4];
+    stream.read_exact(&mut bytes)?;
+    Ok(u32::from_be_bytes(bytes))
+}
+
+/// Reads the body of the next message, which must be of the `wanted` type. Skips keep-alives.
 fn answer(wanted: u32, stream: &mut impl Read) -> Result<Vec<u8>> {
-    let mut word = || -> Result<u32> {
-        let mut bytes = [0; 4];
-        stream.read_exact(&mut bytes)?;
-        Ok(u32::from_be_bytes(bytes))
-    };
     let length = loop {
-        match (word()?, usize::try_from(word()?)?) {
-            (kind, length) if kind == wanted && length <= LONGEST => break length,
+        let kind = read_u32(stream)?;
+        let length = usize::try_from(read_u32(stream)?)?;
+        match (kind, length) {
+            _ if kind == wanted && length <= LONGEST => break length,
             (NOTHING, 0) => {}
-            (NOTHING, 4) => drop(word()?),
-            (other, length) => bail!("found message {other} of {length} bytes, wanted {wanted}"),
+            (NOTHING, 4) => {
+                read_u32(stream)?;
+            }
+            _ => bail!("found message {kind} of {length} bytes, wanted {wanted}"),
         }
     };
-    let mut records = vec![0; length];
-    stream.read_exact(&mut records)?;
-    Ok(records)
+
+    let mut body = vec![0; length];
+    stream.read_exact(&mut body)?;
+    Ok(body)
 }
 
 fn read(dialect: &dyn Dialect, stream: &mut impl Read) -> Result<Vec<Chunkserver>> {
@@ -95,10 +100,12 @@ fn read(dialect: &dyn Dialect, stream: &mut impl Read) -> Result<Vec<Chunkserver
         "found a list of {length} bytes, wanted records of {size} as version {} has them",
         dialect.version().trim_end_matches('.')
     );
+
     Ok(records.chunks_exact(size).map(chunkserver).collect())
 }
 
-/// One record: a byte whose lowest bit means disconnected, three bytes of version, and the address.
+/// Parses the start of a chunkserver record, which is the same in every version: a flag byte whose
+/// lowest bit means "disconnected", three bytes of version, and the address.
 pub(super) fn chunkserver(record: &[u8]) -> Chunkserver {
     let mut address = [0; 4];
     address.copy_from_slice(&record[4..8]);
@@ -113,7 +120,7 @@ mod tests {
     use super::super::dialect::{V1_6, V3_0};
     use super::*;
 
-    /// The record of a chunkserver that 3.0.117 answered with.
+    /// A chunkserver record captured from 3.0.117.
     const RECORDED: &str = "000300ea0afe000124ce0001000000000400f00000000000384000000000000000000000000000000000000000000000000000000000000000000000000000000000000000";
 
     fn bytes(hex: &str) -> Vec<u8> {
@@ -131,28 +138,36 @@ mod tests {
     #[test]
     fn each_dialects_list_is_read_and_what_is_none_is_an_error() {
         let recorded = bytes(RECORDED);
-        let mut away = recorded.clone();
-        (away[0], away[7]) = (5, 2);
-        let there = Chunkserver {
+        let mut disconnected_record = recorded.clone();
+        (disconnected_record[0], disconnected_record[7]) = (5, 2);
+        let connected = Chunkserver {
             address: [10, 254, 0, 1].into(),
             is_connected: true,
         };
-        let gone = Chunkserver {
+        let disconnected = Chunkserver {
             address: [10, 254, 0, 2].into(),
             is_connected: false,
         };
-        let list = message(LIST + 1, &[recorded.clone(), away].concat());
-        assert_eq!(read(&V3_0, &mut &list[..]).unwrap(), [there, gone]);
+
+        let list = message(LIST + 1, &[recorded.clone(), disconnected_record].concat());
+        assert_eq!(
+            read(&V3_0, &mut &list[..]).unwrap(),
+            [connected, disconnected]
+        );
         assert_eq!(read(&V3_0, &mut &message(LIST + 1, b"")[..]).unwrap(), []);
         let one = message(LIST + 1, &recorded[..54]);
-        assert_eq!(read(&V1_6, &mut &one[..]).unwrap(), [there]);
-        let quiet = [
+        assert_eq!(read(&V1_6, &mut &one[..]).unwrap(), [connected]);
+        let with_keep_alives = [
             message(NOTHING, b""),
             message(NOTHING, &[0; 4]),
             one.clone(),
         ]
         .concat();
-        assert_eq!(read(&V1_6, &mut &quiet[..]).unwrap(), [there]);
+        assert_eq!(
+            read(&V1_6, &mut &with_keep_alives[..]).unwrap(),
+            [connected]
+        );
+
         for (answer, wanted) in [
             (one.clone(), "records of 69 as version 3.0"),
             (message(777, b"xx"), "message 777 of 2 bytes"),
@@ -162,8 +177,8 @@ mod tests {
                 "message 501 of 4294967295",
             ),
         ] {
-            let said = format!("{:#}", read(&V3_0, &mut &answer[..]).unwrap_err());
-            assert!(said.contains(wanted), "{said}");
+            let error = format!("{:#}", read(&V3_0, &mut &answer[..]).unwrap_err());
+            assert!(error.contains(wanted), "{error}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Logs of changes to the metadata, whose lines are `NUMBER: TIME|OPERATION(ARGUMENTS):RESULT`
-//! (docs/facts.md 18). Pure.
+//! Parses and merges metadata change logs, whose lines are
+//! `NUMBER: TIME|OPERATION(ARGUMENTS):RESULT` (docs/facts.md 18). Does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -14,21 +14,24 @@ pub fn number(line: &[u8]) -> Option<u64> {
     std::str::from_utf8(word).ok()?.parse().ok()
 }
 
-/// The complete lines of a log, with their numbers. A power cut leaves a line without an end, or zeros.
+/// The intact lines of a log, with their change numbers. A power cut can leave zeros, or a line
+/// without a newline.
 pub fn lines(log: &[u8]) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
     let all = log.split_inclusive(|byte| *byte == b'\n');
     all.filter(|line| line.ends_with(b"\n") && !line.contains(&0) && !is_torn(line))
         .filter_map(|line| Some((number(line)?, line)))
 }
 
-/// Has a restarted metalogger appended a change to a line that it had not finished? The last `|OPERATION(` then has
-/// two change numbers before it. A file name cannot look like that, because its brackets are escaped.
+/// Whether a restarted metalogger has appended a change to a line that it had not finished. The last
+/// `|OPERATION(` then has two change numbers before it. A file name cannot look like that, because
+/// its parentheses are escaped.
 fn is_torn(line: &[u8]) -> bool {
     let begins_operation = |at: &usize| {
         let mut name = line[at + 1..].iter();
         line[*at] == b'|'
             && name.find(|byte| !byte.is_ascii_alphanumeric() && **byte != b'_') == Some(&b'(')
     };
+
     let last_operation = (0..line.len()).rfind(begins_operation).unwrap_or(0);
     line[..last_operation]
         .splitn(3, |byte| *byte == b':')
@@ -36,85 +39,109 @@ fn is_torn(line: &[u8]) -> bool {
         > 2
 }
 
-/// The time of a change, its operation, and the rest of its line.
-fn parts(line: &[u8]) -> Option<(u64, &str, &str)> {
-    let (time, change) = std::str::from_utf8(line)
-        .ok()?
-        .split_once(": ")?
-        .1
-        .split_once('|')?;
-    let (operation, rest) = change.split_once('(')?;
-    Some((time.parse().ok()?, operation, rest.trim_end()))
+/// One parsed line of a change log.
+struct Change<'a> {
+    /// Unix time in seconds.
+    time: u64,
+    operation: &'a str,
+    /// Everything after the opening parenthesis: `ARGUMENTS):RESULT`.
+    rest: &'a str,
 }
 
-/// Does the line change what a user sees? A metadata server without clients writes the others by itself.
+fn parts(line: &[u8]) -> Option<Change<'_>> {
+    let (_number, entry) = std::str::from_utf8(line).ok()?.split_once(": ")?;
+    let (time, call) = entry.split_once('|')?;
+    let (operation, rest) = call.split_once('(')?;
+    Some(Change {
+        time: time.parse().ok()?,
+        operation,
+        rest: rest.trim_end(),
+    })
+}
+
+/// Whether the line changes something that a user can see. A metadata server logs the other
+/// operations by itself, even without clients.
 pub fn is_by_a_user(line: &[u8]) -> bool {
     const OPERATIONS: [&str; 11] = [
         "APPEND", "ATTR", "CREATE", "LENGTH", "LINK", "MOVE", "SNAPSHOT", "SYMLINK", "TRUNC",
         "UNLINK", "WRITE",
     ];
-    parts(line).is_some_and(|(_, operation, _)| OPERATIONS.contains(&operation))
+    parts(line).is_some_and(|change| OPERATIONS.contains(&change.operation))
 }
 
-/// When the change in a line was made, in seconds since 1970.
+/// The Unix time of the change in a line.
 pub fn time(line: &[u8]) -> Option<u64> {
-    parts(line).map(|(time, ..)| time)
+    parts(line).map(|change| change.time)
 }
 
-/// Does the line begin a write to a chunk?
+/// Whether the line begins a write to a chunk.
 pub fn changes_a_chunk(line: &[u8]) -> bool {
-    parts(line).is_some_and(|(_, operation, _)| matches!(operation, "WRITE" | "TRUNC"))
+    parts(line).is_some_and(|change| matches!(change.operation, "WRITE" | "TRUNC"))
 }
 
-/// What several logs know beyond a file of metadata.
+/// The changes that several logs together add to a metadata file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Joined {
     /// The changes that the file lacks, each once, up to the first one that no log has.
     pub log: Vec<u8>,
     /// The number of the next change, which is the version of the metadata after `log`.
     pub next: u64,
-    /// Lines to follow `log`, which unlock each chunk that was being written. Its writer may never have heard
-    /// that it has the lock, and would wait for it for two minutes.
+    /// Lines to append to `log` that unlock every chunk that was being written. The writer may never
+    /// have learned that it got the lock, and would wait two minutes for it.
     pub unlocks: Vec<u8>,
 }
 
-/// Joins `logs` for a file of the version `base`. Two texts for one number are two histories, and an error.
+/// Merges `logs` for a metadata file of version `base`. Two different lines with the same number
+/// come from two histories, which is an error.
 pub fn join<'a>(logs: impl IntoIterator<Item = &'a [u8]>, base: u64) -> Result<Joined> {
-    let mut all = BTreeMap::new();
+    let mut by_number = BTreeMap::new();
     for (number, line) in logs.into_iter().flat_map(lines) {
-        let is_same = *all.entry(number).or_insert(line) == line;
+        let is_same = *by_number.entry(number).or_insert(line) == line;
         ensure!(
             is_same || number < base,
             "found two texts for change {number}, wanted one history"
         );
     }
+
     let mut joined = Joined {
         next: base,
         ..Joined::default()
     };
-    while let Some(line) = all.get(&joined.next) {
+    while let Some(line) = by_number.get(&joined.next) {
         joined.log.extend(*line);
         joined.next += 1;
     }
-    let mut locked = BTreeMap::new();
+
+    let applied = by_number.range(..joined.next).map(|(_, line)| *line);
+    joined.unlocks = unlock_lines(applied, joined.next);
+    Ok(joined)
+}
+
+/// Log lines, numbered from `first_number`, that unlock the chunks that `applied` leaves locked.
+fn unlock_lines<'a>(applied: impl Iterator<Item = &'a [u8]>, first_number: u64) -> Vec<u8> {
+    let mut locked_since = BTreeMap::new();
     let mut now = 0;
-    for (time, operation, rest) in all.range(..joined.next).filter_map(|(_, line)| parts(line)) {
-        now = time;
-        match operation {
+    for change in applied.filter_map(parts) {
+        now = change.time;
+        match change.operation {
             "WRITE" | "TRUNC" => {
-                locked.extend(rest.rsplit_once("):").map(|(_, chunk)| (chunk, time)))
+                if let Some((_, chunk)) = change.rest.rsplit_once("):") {
+                    locked_since.insert(chunk, change.time);
+                }
             }
-            "UNLOCK" => drop(locked.remove(rest.trim_end_matches(')'))),
+            "UNLOCK" => {
+                locked_since.remove(change.rest.trim_end_matches(')'));
+            }
             _ => {}
         }
     }
-    locked.retain(|_, since| *since + LOCKED > now);
-    for (number, chunk) in (joined.next..).zip(locked.keys()) {
-        joined
-            .unlocks
-            .extend(format!("{number}: {now}|UNLOCK({chunk})\n").bytes());
+    locked_since.retain(|_, since| *since + LOCKED > now);
+
+    let mut unlocks = Vec::new();
+    for (number, chunk) in (first_number..).zip(locked_since.keys()) {
+        unlocks.extend(format!("{number}: {now}|UNLOCK({chunk})\n").bytes());
     }
-    Ok(joined)
+    unlocks
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! How many copies the chunks have and how full the chunkservers are, as the metadata server counts it.
+//! Queries the metadata server for the replication state of chunks and the usage of chunkservers.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -10,6 +10,7 @@ use super::{CHUNKS, SERVERS, detect};
 use crate::host::system::Sysroot;
 use crate::site::Site;
 
+// Message types of the metadata server's protocol.
 const SPACE: u32 = 101;
 const MATRIX: u32 = 516;
 const REMOVE: u32 = 524;
@@ -23,28 +24,26 @@ const TABLE_BYTES: usize = SIDE * SIDE * 4;
 /// How many tables version 4 has. The first two are those of the earlier versions.
 const TABLES: usize = 8;
 
-/// The metadata server.
+/// A client for the metadata server's statistics.
 pub struct Server {
     address: SocketAddrV4,
     dialect: &'static dyn Dialect,
 }
 
-/// A chunkserver. Sizes are in bytes.
+/// The disk usage of a chunkserver. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// Its node.
     pub address: Ipv4Addr,
-    /// Is it there now?
     pub is_connected: bool,
-    /// What it holds, at most.
+    /// An upper bound on the data that the chunkserver stores.
     pub held: u64,
-    /// The size of its disks, without those that are being drained.
+    /// The total size of its disks, excluding those that are being drained.
     pub size: u64,
-    /// What is free on those.
+    /// The free space on the disks that count towards `size`.
     pub free: u64,
 }
 
-/// The number of chunks for each goal and each number of copies.
+/// Chunk counts, with a row for each goal and a column for each actual number of copies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Matrix(Vec<u64>);
 
@@ -58,12 +57,12 @@ impl Matrix {
             .sum()
     }
 
-    /// How many have no copy.
+    /// How many chunks have no copy at all.
     pub fn missing(&self) -> u64 {
         self.short(1)
     }
 
-    /// How many chunks that are in use have at most so many copies, whatever their goal.
+    /// How many chunks in use have at most `copies` copies, whatever their goal.
     pub fn with_at_most(&self, copies: usize) -> u64 {
         self.0
             .chunks(SIDE)
@@ -80,7 +79,7 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 impl Server {
-    /// That of the site.
+    /// The site's metadata server, reached at the VIP.
     pub fn of(root: &Sysroot, site: &Site) -> Result<Self> {
         let dialect = detect::dialect(root)?.context("MooseFS is not installed")?;
         Ok(Self {
@@ -89,7 +88,7 @@ impl Server {
         })
     }
 
-    /// That on this node, which is reached before clients are let in.
+    /// The metadata server on this node, reached over loopback even before clients are let in.
     pub fn here(dialect: &'static dyn Dialect) -> Self {
         Self {
             address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::PORT),
@@ -97,43 +96,57 @@ impl Server {
         }
     }
 
-    /// Repeats to it the size of its largest chunkserver, as that of a full one; returns whether it has one yet.
-    /// After its start 1.6.27 makes no chunk until some chunkserver reports its size a second time, which takes up
-    /// to a minute (docs/facts.md 18).
+    /// Reports the size of the largest chunkserver once more, posing as a full chunkserver. Returns
+    /// `false` if no chunkserver has a size yet.
+    ///
+    /// After a start, 1.6.27 creates no chunk until some chunkserver reports its size a second time,
+    /// which takes up to a minute (docs/facts.md 18).
     pub fn repeat_size(&self) -> Result<bool> {
-        let sizes = self.usage()?.into_iter().map(|each| each.size);
+        let sizes = self
+            .usage()?
+            .into_iter()
+            .map(|chunkserver| chunkserver.size);
         let Some(size) = sizes.max().filter(|size| *size > 0) else {
             return Ok(false);
         };
-        let port = SocketAddrV4::new(*self.address.ip(), SERVERS);
-        ask::send(port, SPACE, &size.to_be_bytes().repeat(2)).map(|_| true)
+
+        let address = SocketAddrV4::new(*self.address.ip(), SERVERS);
+        let used_and_total = size.to_be_bytes().repeat(2);
+        ask::send(address, SPACE, &used_and_total)?;
+        Ok(true)
     }
 
-    /// All chunkservers, also those that are away.
+    /// The usage of all chunkservers, including disconnected ones.
     pub fn usage(&self) -> Result<Vec<Usage>> {
-        const CHUNK: u64 = 64 << 20;
-        let usage = |record: &[u8]| {
-            let known = ask::chunkserver(record);
-            let figures = &record[self.dialect.figures()..];
-            let [used, size, chunks, drained, _, drained_chunks] =
-                [0..8, 8..16, 16..20, 20..28, 28..36, 36..40].map(|at| number(&figures[at]));
-            // What is kept free on each disk counts as used.
-            let held = (used + drained).min((chunks + drained_chunks) * CHUNK);
-            Usage {
-                address: known.address,
-                is_connected: known.is_connected,
-                held,
-                size,
-                free: size.saturating_sub(used),
-            }
-        };
-        Ok(ask::question(self.address, LIST, &[])?
-            .chunks_exact(self.dialect.record())
-            .map(usage)
-            .collect())
+        let reply = ask::question(self.address, LIST, &[])?;
+        let records = reply.chunks_exact(self.dialect.record());
+        Ok(records.map(|record| self.parse_usage(record)).collect())
     }
 
-    /// The chunks. Unless `counts_drained`, a copy on a disk that is being drained is none.
+    fn parse_usage(&self, record: &[u8]) -> Usage {
+        const CHUNK_BYTES: u64 = 64 << 20;
+
+        let sizes = &record[self.dialect.figures()..];
+        let used = number(&sizes[0..8]);
+        let size = number(&sizes[8..16]);
+        let chunks = number(&sizes[16..20]);
+        let used_on_draining_disks = number(&sizes[20..28]);
+        let chunks_on_draining_disks = number(&sizes[36..40]);
+
+        // The reserve on each disk counts as used, so the chunk count may give the tighter bound.
+        let held =
+            (used + used_on_draining_disks).min((chunks + chunks_on_draining_disks) * CHUNK_BYTES);
+        let chunkserver = ask::chunkserver(record);
+        Usage {
+            address: chunkserver.address,
+            is_connected: chunkserver.is_connected,
+            held,
+            size,
+            free: size.saturating_sub(used),
+        }
+    }
+
+    /// Counts the chunks. Copies on disks that are being drained count only with `counts_drained`.
     pub fn matrix(&self, counts_drained: bool) -> Result<Matrix> {
         let index = u8::from(!counts_drained);
         let (request, start, length) = if self.dialect.needs_all_chunk_tables() {
@@ -147,28 +160,27 @@ impl Server {
             (vec![index], 0, TABLE_BYTES)
         };
 
-        let answer = ask::question(self.address, MATRIX, &request)?;
+        let reply = ask::question(self.address, MATRIX, &request)?;
         ensure!(
-            answer.len() == length,
+            reply.len() == length,
             "found a table of chunks of {} bytes, wanted {length}",
-            answer.len()
+            reply.len()
         );
+
         Ok(Matrix(
-            answer[start..start + TABLE_BYTES]
+            reply[start..start + TABLE_BYTES]
                 .chunks(4)
                 .map(number)
                 .collect(),
         ))
     }
 
-    /// Takes a chunkserver that is away off the list. 3.0 and 4 then no longer wait for it before they make new copies.
+    /// Removes a disconnected chunkserver from the list, so that 3.0 and 4 stop waiting for it before
+    /// they replicate its chunks.
     pub fn forget(&self, node: Ipv4Addr) -> Result<()> {
-        ask::question(
-            self.address,
-            REMOVE,
-            &[&node.octets()[..], &CHUNKS.to_be_bytes()].concat(),
-        )
-        .map(drop)
+        let address_and_port = [&node.octets()[..], &CHUNKS.to_be_bytes()].concat();
+        ask::question(self.address, REMOVE, &address_and_port)?;
+        Ok(())
     }
 }
 
@@ -180,7 +192,7 @@ mod tests {
     use super::super::dialect::V4;
     use super::*;
 
-    /// A stand-in for a metadata server of 4.57.5, which answers one request by what `answer` makes of its body.
+    /// A stand-in for a 4.57.5 metadata server that replies to one request with `answer(body)`.
     fn version_4(answer: fn(&[u8]) -> Vec<u8>) -> Server {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, listener.local_addr().unwrap().port());

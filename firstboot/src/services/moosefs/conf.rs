@@ -1,4 +1,4 @@
-//! The five files below `/etc/mfs`, from the site file and the node's place and disks. Pure.
+//! Renders the five configuration files in `/etc/mfs`. Does no I/O.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -8,164 +8,100 @@ use super::{DATA, MASTER, USER, auth, retention};
 use crate::host::render::render;
 use crate::site::{NodeAddress, Site};
 
-/// Where they are.
-pub const FOLDER: &str = "/etc/mfs";
+pub use super::config_file::FOLDER; // shim
+pub use super::config_file::File; // shim
+pub use super::config_file::MARK; // shim
+pub use super::data_disks::DataDisk; // shim
+pub use super::data_disks::State; // shim
 
 /// While this file exists, the chunks of all disks of this node are copied to other nodes.
 pub const DRAINING: &str = "/var/lib/cias/draining";
 
-/// Every file that this program wrote begins with this.
-pub const MARK: &str = "# Written by cias ";
-
-/// One of the files.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum File {
-    /// The metadata server.
-    Master,
-    /// Who may mount.
-    Exports,
-    /// The metalogger.
-    Metalogger,
-    /// The chunkserver.
-    Chunkserver,
-    /// The chunkserver's disks.
-    Disks,
-}
-
-impl File {
-    /// All of them.
-    pub const ALL: [Self; 5] = [
-        Self::Master,
-        Self::Exports,
-        Self::Metalogger,
-        Self::Chunkserver,
-        Self::Disks,
-    ];
-
-    /// Its name.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Master => "mfsmaster.cfg",
-            Self::Exports => "mfsexports.cfg",
-            Self::Metalogger => "mfsmetalogger.cfg",
-            Self::Chunkserver => "mfschunkserver.cfg",
-            Self::Disks => "mfshdd.cfg",
-        }
-    }
-
-    /// Where it is.
-    pub fn path(self) -> String {
-        format!("{FOLDER}/{}", self.name())
-    }
-
-    fn template(self) -> &'static str {
-        match self {
-            Self::Master => include_str!("../../../../overlay/templates/mfsmaster.cfg.j2"),
-            Self::Exports => include_str!("../../../../overlay/templates/mfsexports.cfg.j2"),
-            Self::Metalogger => include_str!("../../../../overlay/templates/mfsmetalogger.cfg.j2"),
-            Self::Chunkserver => {
-                include_str!("../../../../overlay/templates/mfschunkserver.cfg.j2")
-            }
-            Self::Disks => include_str!("../../../../overlay/templates/mfshdd.cfg.j2"),
-        }
-    }
-}
-
-/// A data disk of the chunkserver.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DataDisk {
-    /// Where it is mounted.
-    pub point: String,
-    /// Its size in bytes.
-    pub size: u64,
-    /// What the chunkserver can do with it.
-    pub state: State,
-}
-
-impl DataDisk {
-    /// Can a chunkserver use it?
-    pub fn is_usable(&self) -> bool {
-        self.state != State::Unreadable
-    }
-}
-
-/// What a chunkserver can do with a data disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
-    /// Read and write.
-    Good,
-    /// Only read its chunks.
-    ReadOnly,
-    /// Nothing.
-    Unreadable,
-}
-
-/// One MiB in bytes.
 const MIB: u64 = 1 << 20;
 
-/// The size of a chunk, in MiB: the least that is kept free.
+/// The smallest reserve on a disk is one chunk.
 const CHUNK: u64 = 64;
 
-/// The most that is kept free of a large disk, in MiB.
 const MOST: u64 = 16 * 1024;
 
-/// What the chunkserver leaves free on a disk of `size` bytes, in MiB: a twentieth, at least a chunk, at most
-/// 16 GiB.
+/// The space in MiB that the chunkserver leaves free on a disk of `size` bytes: 5 %, but at least
+/// one chunk and at most 16 GiB.
 pub fn room(size: u64) -> u64 {
     (size / MIB / 20).clamp(CHUNK, MOST)
 }
 
-/// The text of `file` on the node at `place` with these data disks. With `requires_auth` the metadata server
-/// refuses chunkservers that lack the site's code.
+fn template(file: File) -> &'static str {
+    match file {
+        File::Master => include_str!("../../../../overlay/templates/mfsmaster.cfg.j2"),
+        File::Exports => include_str!("../../../../overlay/templates/mfsexports.cfg.j2"),
+        File::Metalogger => include_str!("../../../../overlay/templates/mfsmetalogger.cfg.j2"),
+        File::Chunkserver => {
+            include_str!("../../../../overlay/templates/mfschunkserver.cfg.j2")
+        }
+        File::Disks => include_str!("../../../../overlay/templates/mfshdd.cfg.j2"),
+    }
+}
+
+/// The line for `disk` in `mfshdd.cfg`.
+fn disk_line(dialect: &dyn Dialect, disk: &DataDisk) -> String {
+    // `*` makes MooseFS copy the disk's chunks to other disks.
+    let drain_flag = if disk.state == State::ReadOnly {
+        "*"
+    } else {
+        ""
+    };
+    if dialect.limits_each_disk() {
+        format!("{drain_flag}{} -{}MiB", disk.point, room(disk.size))
+    } else {
+        format!("{drain_flag}{}", disk.point)
+    }
+}
+
+/// Renders `file` for one node. With `requires_auth` the metadata server refuses chunkservers that
+/// lack the site's code.
 pub fn conf(
     dialect: &dyn Dialect,
     file: File,
     site: &Site,
-    place: &NodeAddress,
+    identity: &NodeAddress,
     disks: &[DataDisk],
     requires_auth: bool,
 ) -> Result<String> {
-    let each = dialect.limits_each_disk();
-    // 1.6.27 has one limit for all disks, which must fit the smallest.
-    let room_of_all = disks
-        .iter()
-        .map(|disk| room(disk.size))
-        .min()
-        .filter(|_| !each);
-    let line = |disk: &DataDisk| {
-        // `*` has the disk's chunks copied to others.
-        let sign = if disk.state == State::ReadOnly {
-            "*"
-        } else {
-            ""
-        };
-        let limit = if each {
-            format!(" -{}MiB", room(disk.size))
-        } else {
-            String::new()
-        };
-        format!("{sign}{}{limit}", disk.point)
+    let common_reserve = if dialect.limits_each_disk() {
+        None
+    } else {
+        // 1.6.27 has one reserve for all disks, which must fit the smallest.
+        disks.iter().map(|disk| room(disk.size)).min()
     };
+
     // 1.6.27's chunkserver does not start if it cannot lock one of its disks.
     let usable = disks.iter().filter(|disk| disk.is_usable());
-    let disks: Vec<String> = usable.map(line).collect();
+    let disk_lines: Vec<String> = usable.map(|disk| disk_line(dialect, disk)).collect();
 
-    let mut own: Vec<Value> = dialect
+    let mut settings: Vec<Value> = dialect
         .own(file)
         .iter()
         .map(|(key, value)| json!({"key": key, "value": value}))
         .collect();
-    let has_code = file == File::Chunkserver || file == File::Master && requires_auth;
+    let has_code = file == File::Chunkserver || (file == File::Master && requires_auth);
     if has_code && dialect.can_authenticate() {
-        own.push(json!({"key": auth::KEY, "value": auth::code(site)?}));
+        settings.push(json!({"key": auth::KEY, "value": auth::code(site)?}));
     }
 
     let values = json!({
-        "user": USER, "data": DATA, "folder": FOLDER, "master": MASTER, "address": place.address, "own": own,
-        "networks": site.moosefs.networks, "export": dialect.export(), "disks": disks, "room": room_of_all,
+        "user": USER,
+        "data": DATA,
+        "folder": FOLDER,
+        "master": MASTER,
+        "address": identity.address,
+        "own": settings,
+        "networks": site.moosefs.networks,
+        "export": dialect.export(),
+        "disks": disk_lines,
+        "room": common_reserve,
         "back_logs": retention::BACK_LOGS,
     });
-    render(file.name(), file.template(), values)
+    render(file.name(), template(file), values)
 }
 
 #[cfg(test)]
@@ -200,15 +136,15 @@ mod tests {
         .unwrap()
     }
 
-    /// With `CIAS_WRITE_FIXTURES=1` the expected files are written anew: review the difference.
+    /// With `CIAS_WRITE_FIXTURES=1` the expected files are rewritten: review the difference.
     #[test]
     fn files_are_rendered_as_they_were() {
         for dialect in ALL {
             for file in File::ALL {
                 let text = rendered(dialect, file);
-                let folder = format!("moosefs-{}", dialect.version().trim_end_matches('.'));
+                let directory = format!("moosefs-{}", dialect.version().trim_end_matches('.'));
                 let path = format!(
-                    "{}/tests/fixtures/rendered/{folder}/{}",
+                    "{}/tests/fixtures/rendered/{directory}/{}",
                     env!("CARGO_MANIFEST_DIR"),
                     file.name()
                 );
@@ -216,6 +152,7 @@ mod tests {
                     std::fs::create_dir_all(std::path::Path::new(&path).parent().unwrap()).unwrap();
                     std::fs::write(&path, &text).unwrap();
                 }
+
                 assert_eq!(
                     text,
                     std::fs::read_to_string(&path).unwrap_or_default(),
@@ -248,6 +185,7 @@ mod tests {
                 }
             }
         }
+
         for row in TABLE {
             assert!(
                 used.contains(&(row.file, row.key.to_owned())),

@@ -1,11 +1,11 @@
-//! Decisions about `MooseFS`, as pure functions.
+//! Pure decisions about `MooseFS`: what the metadata server starts from, and how many copies to keep.
 
 use std::net::Ipv4Addr;
 
 use super::metadata;
 use crate::host::outcome::Class;
 
-/// What is known about existing metadata, on the node that founded the cluster.
+/// Every sign of existing metadata that the founder could collect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Known {
     /// Version of [`metadata::ENDED`], if there is such a file.
@@ -22,102 +22,114 @@ pub struct Known {
     pub elsewhere: Vec<String>,
     /// Nodes that could not be asked.
     pub silent: Vec<String>,
-    /// The cluster's record of who began to make a new file system.
+    /// The cluster's record of who began to create a file system.
     pub record: Option<String>,
-    /// This node's note of a founding that is not complete. It is written before the record.
+    /// This node's marker of a creation that it has not completed. Written before `record`.
     pub begun: Option<String>,
 }
 
 /// What the metadata server starts from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// The file that it wrote when it stopped.
+    /// The file that the server saved at a clean stop.
     Ended,
-    /// The file that it kept while it ran: it did not stop cleanly.
+    /// The file that the server keeps while running, left behind by a crash.
     Running,
     /// Nothing: a new file system.
     Empty,
 }
 
-/// Decides what the founder's metadata server starts from. Chunkservers delete all chunks that the metadata
-/// does not know. An empty start while there is metadata anywhere would lose all data, so that in doubt this
-/// is an error.
+/// Decides what the founder's metadata server starts from.
+///
+/// Chunkservers delete every chunk that the metadata does not know, so an empty start while
+/// metadata exists anywhere would lose all data. Any doubt is therefore an error.
 pub fn origin(known: &Known) -> anyhow::Result<Origin> {
-    // A founding that this node began and that has no change yet has nothing to lose.
-    let is_mine = known.begun.is_some() && known.begun == known.record;
-    let is_first = is_mine && !metadata::is_a_base(known.running);
-    // An empty file counts only if this node's own founding made it.
-    if metadata::is_a_base(known.ended) || is_mine && known.ended.is_some() {
+    // A file system that this node began to create and that has no change yet has nothing to lose.
+    let is_own_creation = known.begun.is_some() && known.begun == known.record;
+    let is_own_and_unchanged = is_own_creation && !metadata::is_a_base(known.running);
+
+    // An empty file counts only if this node's own creation wrote it.
+    if metadata::is_a_base(known.ended) || (is_own_creation && known.ended.is_some()) {
         return Ok(Origin::Ended);
     }
-    if known.ended.is_none() && known.running.is_some() && !is_first {
+    if known.ended.is_none() && known.running.is_some() && !is_own_and_unchanged {
         return Ok(Origin::Running);
     }
+
     let refuse = |why: String| {
         Err(Class::Refused.error(format!(
-            "no metadata to start mfsmaster from: {why}; a new file system would have the chunkservers delete all that is stored: restore the freshest metadata as /var/lib/mfs/metadata.mfs, then `cias run` goes on (or format the disks, if nothing on them is wanted)"
+            "no metadata to start mfsmaster from: {why}; a new file system would have the \
+             chunkservers delete all that is stored: restore the freshest metadata as \
+             /var/lib/mfs/metadata.mfs, then `cias run` goes on (or format the disks, if nothing \
+             on them is wanted)"
         )))
     };
+
     if !known.elsewhere.is_empty() {
         return refuse(format!("found metadata on {}", known.elsewhere.join(", ")));
     }
-    if !is_first && !known.here.is_empty() {
+    if !is_own_and_unchanged && !known.here.is_empty() {
         return refuse(format!(
             "found {} in {}",
             known.here.join(", "),
             super::DATA
         ));
     }
-    // Chunks are a sign of earlier metadata: none is written before that.
-    if !is_mine && !known.chunks.is_empty() {
+    // Chunks prove that there was metadata once, because none is written without it.
+    if !is_own_creation && !known.chunks.is_empty() {
         return refuse(format!(
             "found chunks of an earlier file system on {}",
             known.chunks.join(", ")
         ));
     }
-    // Their chunks would be deleted as soon as these disks can be read again.
-    if !is_mine && !known.unreadable.is_empty() {
+
+    // Chunks on these disks would be deleted as soon as the disks can be read again.
+    if !is_own_creation && !known.unreadable.is_empty() {
         return Err(Class::Refused.error(format!(
-            "no metadata to start mfsmaster from: found {} unreadable or not mounted, wanted to know whether chunks are on it, which a new file system would have deleted later: mend it, or take out the disk and its line in /etc/fstab, then `cias run` goes on",
+            "no metadata to start mfsmaster from: found {} unreadable or not mounted, wanted to \
+             know whether chunks are on it, which a new file system would have deleted later: \
+             repair it, or take out the disk and its line in /etc/fstab, then `cias run` goes on",
             known.unreadable.join(", ")
         )));
     }
-    if let Some(record) = known.record.as_ref().filter(|_| !is_mine) {
+
+    if !is_own_creation && let Some(record) = &known.record {
         return refuse(format!(
             "the cluster's file system knows that one was made ({record}), and it is not here"
         ));
     }
     if !known.silent.is_empty() {
         return Err(Class::TryLater.error(format!(
-            "{} cannot be asked whether there is metadata: switch on every node, or remove those that are gone for good",
+            "{} cannot be asked whether there is metadata: power on every node, or remove those \
+             that are gone for good",
             known.silent.join(", ")
         )));
     }
+
     Ok(Origin::Empty)
 }
 
 /// A chunkserver as the metadata server knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chunkserver {
-    /// The address that identifies it.
     pub address: Ipv4Addr,
-    /// Is it connected now?
     pub is_connected: bool,
 }
 
 /// How many of the `wanted` copies are possible now: one for each connected chunkserver, but at least one.
 pub fn possible(wanted: u8, servers: &[Chunkserver]) -> u8 {
-    let there = servers.iter().filter(|server| server.is_connected).count();
-    u8::try_from(there)
+    let connected = servers.iter().filter(|server| server.is_connected).count();
+    u8::try_from(connected)
         .unwrap_or(u8::MAX)
         .clamp(1, wanted.max(1))
 }
 
-/// The number of copies to set; nothing if `now` can stay. It is lowered only in a new, empty file system: a
-/// chunkserver may be away for a while, and a person may have raised it.
-pub fn goal(wanted: u8, now: u8, servers: &[Chunkserver], is_first: bool) -> Option<u8> {
+/// The goal to set, or `None` if `current` can stay. The goal is lowered only in a new, empty file
+/// system: a chunkserver may be down for a while, and an administrator may have raised the goal.
+pub fn goal(wanted: u8, current: u8, servers: &[Chunkserver], is_new: bool) -> Option<u8> {
     let possible = possible(wanted, servers);
-    (possible > now || is_first && possible != now).then_some(possible)
+    let must_change = possible > current || (is_new && possible != current);
+    must_change.then_some(possible)
 }
 
 /// The trash time in seconds, rounded up to the dialect's `unit`.
@@ -131,15 +143,15 @@ mod tests {
 
     #[test]
     fn an_empty_one_is_made_only_where_nothing_is_known_anywhere() {
-        let word = |text: &str| Some(text.to_owned());
+        let text_of = |text: &str| Some(text.to_owned());
         let names = |text: &str| vec![text.to_owned()];
         let none = Known::default;
-        let mine = || Known {
-            record: word("a"),
-            begun: word("a"),
+        let own_creation = || Known {
+            record: text_of("a"),
+            begun: text_of("a"),
             ..none()
         };
-        let no = |part: &'static str| Err((Class::Refused, part));
+        let refused = |part: &'static str| Err((Class::Refused, part));
         for (known, wanted) in [
             (none(), Ok(Origin::Empty)),
             (
@@ -154,7 +166,7 @@ mod tests {
             (
                 Known {
                     ended: Some(0),
-                    ..mine()
+                    ..own_creation()
                 },
                 Ok(Origin::Ended),
             ),
@@ -165,7 +177,7 @@ mod tests {
                     here: names("metadata.mfs"),
                     ..none()
                 },
-                no("found metadata.mfs in"),
+                refused("found metadata.mfs in"),
             ),
             (
                 Known {
@@ -174,13 +186,13 @@ mod tests {
                     here: names("metadata.mfs"),
                     ..none()
                 },
-                no("found metadata.mfs in"),
+                refused("found metadata.mfs in"),
             ),
             (
                 Known {
                     running: Some(7),
                     here: names("x"),
-                    record: word("a"),
+                    record: text_of("a"),
                     ..none()
                 },
                 Ok(Origin::Running),
@@ -189,7 +201,7 @@ mod tests {
                 Known {
                     running: Some(0),
                     here: names("x"),
-                    record: word("a"),
+                    record: text_of("a"),
                     ..none()
                 },
                 Ok(Origin::Running),
@@ -199,14 +211,14 @@ mod tests {
                     here: names("changelog.0.mfs"),
                     ..none()
                 },
-                no("found changelog.0.mfs in"),
+                refused("found changelog.0.mfs in"),
             ),
             (
                 Known {
                     chunks: names("/data/disk1"),
                     ..none()
                 },
-                no("found chunks of an earlier file system on /data/disk1"),
+                refused("found chunks of an earlier file system on /data/disk1"),
             ),
             (
                 Known {
@@ -219,7 +231,7 @@ mod tests {
             (
                 Known {
                     chunks: names("/data/disk1"),
-                    ..mine()
+                    ..own_creation()
                 },
                 Ok(Origin::Empty),
             ),
@@ -228,7 +240,7 @@ mod tests {
                     unreadable: names("/data/disk1"),
                     ..none()
                 },
-                no("found /data/disk1 unreadable"),
+                refused("found /data/disk1 unreadable"),
             ),
             (
                 Known {
@@ -241,7 +253,7 @@ mod tests {
             (
                 Known {
                     unreadable: names("/data/disk1"),
-                    ..mine()
+                    ..own_creation()
                 },
                 Ok(Origin::Empty),
             ),
@@ -250,29 +262,29 @@ mod tests {
                     elsewhere: names("n2"),
                     ..none()
                 },
-                no("metadata on n2"),
+                refused("metadata on n2"),
             ),
             (
                 Known {
                     elsewhere: names("n2"),
-                    ..mine()
+                    ..own_creation()
                 },
-                no("metadata on n2"),
+                refused("metadata on n2"),
             ),
             (
                 Known {
-                    record: word("a"),
+                    record: text_of("a"),
                     ..none()
                 },
-                no("one was made (a)"),
+                refused("one was made (a)"),
             ),
             (
                 Known {
-                    record: word("a"),
-                    begun: word("b"),
+                    record: text_of("a"),
+                    begun: text_of("b"),
                     ..none()
                 },
-                no("one was made (a)"),
+                refused("one was made (a)"),
             ),
             (
                 Known {
@@ -281,20 +293,20 @@ mod tests {
                 },
                 Err((Class::TryLater, "n3 cannot be asked")),
             ),
-            // The power failed between the note, the record, the file and its first change.
+            // The power failed between the marker, the record, the file and its first change.
             (
                 Known {
-                    begun: word("a"),
+                    begun: text_of("a"),
                     ..none()
                 },
                 Ok(Origin::Empty),
             ),
-            (mine(), Ok(Origin::Empty)),
+            (own_creation(), Ok(Origin::Empty)),
             (
                 Known {
                     running: Some(0),
                     here: names("changelog.0.mfs"),
-                    ..mine()
+                    ..own_creation()
                 },
                 Ok(Origin::Empty),
             ),
@@ -302,7 +314,7 @@ mod tests {
                 Known {
                     running: Some(2),
                     here: names("changelog.0.mfs"),
-                    ..mine()
+                    ..own_creation()
                 },
                 Ok(Origin::Running),
             ),
@@ -310,8 +322,11 @@ mod tests {
             let found = origin(&known).map_err(|error| (Class::of(&error), error.to_string()));
             match (&found, wanted) {
                 (Ok(found), Ok(wanted)) => assert_eq!(*found, wanted, "{known:?}"),
-                (Err((class, said)), Err((wanted, part))) => {
-                    assert!(*class == wanted && said.contains(part), "{known:?}: {said}");
+                (Err((class, message)), Err((wanted, part))) => {
+                    assert!(
+                        *class == wanted && message.contains(part),
+                        "{known:?}: {message}"
+                    );
                 }
                 _ => panic!("{known:?}: {found:?}"),
             }

@@ -8,8 +8,9 @@ use crate::facts::packages::{self, Package, packages};
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
 
-/// The installed dialect; nothing if there is none. Several at once, an incomplete one and any other version are
-/// errors. A node whose `MooseFS` is not the cluster's counts as having none, so that nothing starts it.
+/// The installed dialect, if any. Several at once, an incomplete one or an unknown version is an
+/// error. A node whose `MooseFS` differs from the cluster's counts as having none, so that nothing
+/// starts it.
 pub fn dialect(root: &Sysroot) -> Result<Option<&'static dyn Dialect>> {
     if mismatch::excludes_storage(root) {
         return Ok(None);
@@ -25,7 +26,8 @@ fn detect(status: &str) -> Result<Option<&'static dyn Dialect>> {
             .find(|found| found.name == package)
             .map(|found| found.version)
     };
-    let found: Vec<&'static dyn Dialect> = ALL
+
+    let candidates: Vec<&'static dyn Dialect> = ALL
         .into_iter()
         .filter(|dialect| {
             dialect
@@ -34,28 +36,33 @@ fn detect(status: &str) -> Result<Option<&'static dyn Dialect>> {
                 .any(|package| version(package).is_some())
         })
         .collect();
-    let dialect = match found[..] {
+    let dialect = match candidates[..] {
         [] => return Ok(None),
         [dialect] => dialect,
         _ => {
-            let all = found.iter().flat_map(|dialect| dialect.packages()).copied();
-            let there: Vec<&str> = all.filter(|package| version(package).is_some()).collect();
-            let versions: Vec<&str> = found
+            let all = candidates
+                .iter()
+                .flat_map(|dialect| dialect.packages())
+                .copied();
+            let present: Vec<&str> = all.filter(|package| version(package).is_some()).collect();
+            let versions: Vec<&str> = candidates
                 .iter()
                 .map(|dialect| dialect.version().trim_end_matches('.'))
                 .collect();
             return Err(Class::Refused.error(format!(
                 "MooseFS: found packages of {} ({}), wanted those of one: remove the others",
                 versions.join(" and of "),
-                there.join(", ")
+                present.join(", ")
             )));
         }
     };
+
     for package in dialect.packages() {
         match version(package) {
             None => {
                 return Err(Class::MissingTool.error(format!(
-                    "MooseFS: the package {package} is not installed, and others of its kind are: install it, or remove those"
+                    "MooseFS: the package {package} is not installed, and others of its kind are: \
+                     install it, or remove those"
                 )));
             }
             Some(version) if !is_of(version, dialect) => {
@@ -70,7 +77,7 @@ fn detect(status: &str) -> Result<Option<&'static dyn Dialect>> {
     Ok(Some(dialect))
 }
 
-/// Is this version, with Debian's epoch and revision, one of the dialect's?
+/// Whether a Debian package `version`, with epoch and revision, belongs to the dialect.
 fn is_of(version: &str, dialect: &dyn Dialect) -> bool {
     let upstream = version.split_once(':').map_or(version, |(_, rest)| rest);
     let rest = upstream.strip_prefix(dialect.version());
@@ -101,8 +108,8 @@ pub(crate) mod tests {
     #[test]
     fn one_dialect_is_taken_and_nothing_is_guessed() {
         let [old, new, shipped] = ALL;
-        let whole = status(old, "1.6.27-5");
-        let other = status(new, "3.0.117-1");
+        let complete_1_6 = status(old, "1.6.27-5");
+        let complete_3_0 = status(new, "3.0.117-1");
         for (text, wanted) in [
             (String::new(), "none"),
             (
@@ -110,23 +117,23 @@ pub(crate) mod tests {
                 "none",
             ),
             (
-                whole.replace("install ok installed", "deinstall ok config-files"),
+                complete_1_6.replace("install ok installed", "deinstall ok config-files"),
                 "none",
             ),
-            (whole.clone(), "1.6.27"),
+            (complete_1_6.clone(), "1.6.27"),
             (status(old, "1:1.6.27-5"), "1.6.27"),
-            (other.clone(), "3.0."),
+            (complete_3_0.clone(), "3.0."),
             (status(shipped, "4.57.5-1+cias1"), "4."),
             (
                 status(shipped, "5.0.1"),
                 "Refused MooseFS: found cias-moosefs 5.0.1, wanted version 4:",
             ),
             (
-                other.clone() + &status(shipped, "4.57.5"),
+                complete_3_0.clone() + &status(shipped, "4.57.5"),
                 "Refused MooseFS: found packages of 3.0 and of 4 (",
             ),
             (
-                whole.clone() + &other,
+                complete_1_6.clone() + &complete_3_0,
                 "Refused MooseFS: found packages of 1.6.27 and of 3.0 (mfs-master, ",
             ),
             (
@@ -139,14 +146,14 @@ pub(crate) mod tests {
                 "Refused MooseFS: found moosefs-master 4.56.6, wanted version 3.0:",
             ),
             (
-                other.replace("Package: moosefs-client", "Package: x"),
+                complete_3_0.replace("Package: moosefs-client", "Package: x"),
                 "MissingTool MooseFS: the package moosefs-client is not",
             ),
         ] {
-            let said = said(&text);
+            let outcome = said(&text);
             assert!(
-                said.starts_with(wanted),
-                "{said}, wanted {wanted}, of {text}"
+                outcome.starts_with(wanted),
+                "{outcome}, wanted {wanted}, of {text}"
             );
         }
     }

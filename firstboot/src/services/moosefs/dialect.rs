@@ -2,27 +2,27 @@
 
 use std::fmt::Debug;
 
-use super::conf::File;
+use super::config_file::File;
 
 /// What differs between the dialects.
 pub trait Dialect: Debug + Sync {
-    /// What its version numbers begin with.
+    /// The prefix of the dialect's version numbers.
     fn version(&self) -> &'static str;
 
-    /// The packages of a node; all of them are needed.
+    /// The packages that a node needs.
     fn packages(&self) -> &'static [&'static str];
 
-    /// Boot scripts of these packages. All are disabled: the daemons must start in order, and the metadata
-    /// server on one node only.
+    /// The init scripts of these packages. All are disabled, because the daemons must start in order,
+    /// and the metadata server on one node only.
     fn scripts(&self) -> &'static [&'static str];
 
     /// Settings of `file` that not all dialects know, or whose default differs.
     fn own(&self, file: File) -> &'static [(&'static str, &'static str)];
 
-    /// Can a disk have its own limit in `mfshdd.cfg`? 1.6.27 takes the limit for a part of the path.
+    /// Whether a disk can have its own reserve in `mfshdd.cfg`. 1.6.27 reads it as part of the path.
     fn limits_each_disk(&self) -> bool;
 
-    /// Options of an export with which root stays root.
+    /// The export options under which a client's root user keeps its rights.
     fn export(&self) -> &'static str;
 
     /// Options of a mount that not all dialects know.
@@ -34,37 +34,39 @@ pub trait Dialect: Debug + Sync {
     /// Where the sizes begin in that record.
     fn figures(&self) -> usize;
 
-    /// The pages of the web view.
+    /// The directory with the web view's pages.
     fn pages(&self) -> &'static str;
 
-    /// Does its metadata server also restore metadata? Otherwise `mfsmetarestore` does.
+    /// Whether `mfsmaster` can restore metadata. Otherwise `mfsmetarestore` does.
     fn restores_itself(&self) -> bool;
 
-    /// Does its metadata server take no notice of the size with which a chunkserver registers?
+    /// Whether the metadata server ignores the size that a chunkserver reports when it registers.
     fn overlooks_sizes(&self) -> bool;
 
-    /// Does its metadata server write each change to its log before it goes on? Otherwise another process does.
+    /// Whether the metadata server logs each change before it continues. Otherwise a background
+    /// process writes the log.
     fn logs_at_once(&self) -> bool;
 
     /// The unit in which a trash time is kept, in seconds.
     fn trash_unit(&self) -> u32;
 
-    /// Can its chunkservers authenticate at the metadata server?
+    /// Whether chunkservers can authenticate to the metadata server.
     fn can_authenticate(&self) -> bool {
         true
     }
 
-    /// Is the number of copies set by a named storage class, which may have to be created first?
+    /// Whether the number of copies is set by a named storage class, which may have to be created.
     fn needs_storage_classes(&self) -> bool {
         false
     }
 
-    /// Must all tables of chunks be requested at once? Asked for a single one, 4 answers with zeros.
+    /// Whether all chunk tables must be requested at once. Asked for one, version 4 returns zeros.
     fn needs_all_chunk_tables(&self) -> bool {
         false
     }
 
-    /// Does its `mfsmount` pass the option `direct_enable` to the kernel? Only the shipped libfuse knows it.
+    /// Whether `mfsmount` passes the option `direct_enable` to the kernel. Only the shipped libfuse
+    /// knows that option.
     fn passes_direct_enable(&self) -> bool {
         false
     }
@@ -82,7 +84,7 @@ pub struct V3_0;
 #[derive(Debug)]
 pub struct V4;
 
-/// All of them, the oldest first.
+/// All dialects, oldest first.
 pub const ALL: [&dyn Dialect; 3] = [&V1_6, &V3_0, &V4];
 
 impl Dialect for V1_6 {
@@ -210,9 +212,9 @@ impl Dialect for V3_0 {
     }
 
     fn mount_options(&self) -> &'static [&'static str] {
-        // Every closed file is on the chunkservers, however short it was open. This is the default, but
-        // another version may change it.
-        // A full file system is reported at once, as 1.6.27 does: the mount would otherwise retry for ever.
+        // The first option flushes every file to the chunkservers on close, however briefly it was open.
+        // That is the default, but another version may change it. The second reports a full file system at
+        // once, as 1.6.27 does, instead of retrying forever.
         &["mfsfsyncmintime=0", "mfserroronnospace"]
     }
 

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use super::detect;
 use super::dialect::Dialect;
-use super::steps::POINT;
+use super::mount_point::POINT;
 use crate::host::mounts;
 use crate::host::system::Sysroot;
 
@@ -25,8 +25,8 @@ pub fn mount_option(root: &Sysroot, dialect: &dyn Dialect) -> Option<&'static st
     (is_openvz(root) && dialect.passes_direct_enable()).then_some(OPTION)
 }
 
-/// Does `O_DIRECT` work on this node's mount? While nothing is mounted, the answer is for the next mount. The
-/// mount itself is not touched, because it may hang.
+/// Whether `O_DIRECT` works on this node's mount, or on the next one if nothing is mounted. Does not
+/// touch the mount, which may hang.
 pub fn is_supported(root: &Sysroot) -> Result<bool> {
     if !is_openvz(root) {
         return Ok(true);

@@ -1,17 +1,17 @@
-//! Founding the file system: which node may do it, and how the cluster knows that it was begun.
+//! Creating the file system: the evidence that decides whether that is safe, and the record that it
+//! was begun.
 //!
-//! Before the first, empty metadata is made, this node writes a note to its own disk and then a record to
-//! `/etc/pve`. If both agree, the power failed here during the founding. A record without the same note means
-//! that there is metadata somewhere.
+//! Before the first, empty metadata is written, this node writes a marker to its own disk and then
+//! a record to `/etc/pve`. If both exist and agree, this node lost power during the creation. A
+//! record without a matching marker means that there is metadata somewhere.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 
-use super::conf::DataDisk;
+use super::data_disks::{DataDisk, data_disks};
 use super::decide::Known;
-use super::steps::data_disks;
 use super::{DATA, metadata};
 use crate::cluster::members::{self, Members};
 use crate::cluster::{self, disk};
@@ -22,7 +22,7 @@ use crate::host::system::{Sysroot, System};
 use crate::services::disks;
 use crate::site::NodeAddress;
 
-/// This node's note of a founding that is not complete.
+/// This node's marker of a creation that it has not completed.
 pub const BEGUN: &str = "/var/lib/cias/moosefs-begun";
 
 /// How long another node may take to answer.
@@ -33,8 +33,9 @@ pub fn record() -> String {
     format!("{}/moosefs-founded", cluster::FOLDER)
 }
 
-/// Collects what is known about metadata. Other nodes are asked only if this one has none to start from.
-pub fn look(system: &System, me: &NodeAddress) -> Result<Known> {
+/// Collects every sign of existing metadata. Other nodes are asked only if this one has no usable
+/// metadata of its own.
+pub fn look(system: &System, identity: &NodeAddress) -> Result<Known> {
     let root = &system.root;
     let names = metadata::names(root, DATA)?;
     let known = Known {
@@ -46,27 +47,27 @@ pub fn look(system: &System, me: &NodeAddress) -> Result<Known> {
             .collect(),
         ..Known::default()
     };
-    let is_enough = if known.ended.is_some() {
-        known.ended
-    } else {
-        known.running
-    };
-    if metadata::is_a_base(is_enough) {
+    if metadata::is_a_base(known.ended.or(known.running)) {
         return Ok(known);
     }
+
     if !members::is_mounted(root) {
         return Err(Class::TryLater.error(
-            "the cluster's file system is not mounted at /etc/pve, so that nobody knows whether there is metadata: `service pve-cluster status` tells why",
+            "the cluster's file system is not mounted at /etc/pve, so that nobody knows whether \
+             there is metadata: `service pve-cluster status` tells why",
         ));
     }
+
     let (readable, broken): (Vec<_>, Vec<_>) = data_disks(system)?
         .into_iter()
         .partition(DataDisk::is_usable);
-    // A disk with errors may not be mounted, so that those in fstab count too.
-    let listed = disks::points(root)?.into_iter();
-    let unreadable = broken.into_iter().map(|disk| disk.point).chain(listed);
-    let unreadable: BTreeSet<String> = unreadable
-        .filter(|point| readable.iter().all(|disk| disk.point != *point))
+    // A disk with errors may have failed to mount, so the disks in fstab count too.
+    let in_fstab = disks::points(root)?;
+    let unreadable: BTreeSet<String> = broken
+        .into_iter()
+        .map(|disk| disk.point)
+        .chain(in_fstab)
+        .filter(|mount_point| readable.iter().all(|disk| disk.point != *mount_point))
         .collect();
     let mut known = Known {
         record: note(root, &record())?,
@@ -75,77 +76,88 @@ pub fn look(system: &System, me: &NodeAddress) -> Result<Known> {
         unreadable: unreadable.into_iter().collect(),
         ..known
     };
-    let nodes = Members::read(root)?.unwrap_or_default().nodes;
+
+    add_other_nodes(system, identity, &mut known)?;
+    Ok(known)
+}
+
+/// Asks every other node whether it has metadata, and adds the answers to `known`.
+fn add_other_nodes(system: &System, identity: &NodeAddress, known: &mut Known) -> Result<()> {
+    let nodes = Members::read(&system.root)?.unwrap_or_default().nodes;
     // Shortly after a restart the cluster's file system lists no nodes.
-    if !nodes.contains_key(&me.name) {
+    if !nodes.contains_key(&identity.name) {
         return Err(Class::TryLater.error(format!(
-            "{}: found {} not among the nodes, wanted to know all that may have metadata: `pvecm status` tells why",
+            "{}: found {} not among the nodes, wanted to know all that may have metadata: \
+             `pvecm status` tells why",
             members::FILE,
-            me.name
+            identity.name
         )));
     }
+
     for (name, node) in nodes {
-        if name == me.name {
+        if name == identity.name {
             continue;
         }
-        match node
-            .ip
-            .map(|address| ask(system, &address.to_string()))
-            .transpose()?
-            .flatten()
-        {
+        let has_metadata = match node.ip {
+            Some(address) => ask(system, &address.to_string())?,
+            None => None,
+        };
+        match has_metadata {
             None => known.silent.push(name),
             Some(true) => known.elsewhere.push(name),
             Some(false) => {}
         }
     }
-    Ok(known)
+    Ok(())
 }
 
-/// The text of a note; nothing if there is none.
+/// The text of the marker or record at `path`, if it exists.
 fn note(root: &Sysroot, path: &str) -> Result<Option<String>> {
     let text = metadata::found(path, std::fs::read_to_string(root.path(path)))?;
     Ok(text.map(|text| text.trim().to_owned()))
 }
 
-/// Those of `disks` that have chunks. This site's data disks keep theirs when the system disk is installed
-/// anew.
+/// The mount points of those `disks` that hold chunks. A site's data disks keep their chunks when
+/// the system is reinstalled.
 fn chunks(system: &System, disks: Vec<DataDisk>) -> Result<Vec<String>> {
-    let holds = |point: &str| -> Result<bool> {
-        // The chunkserver makes 256 folders, 00 to FF, before it has any chunk.
-        for folder in metadata::names(&system.root, point)?
-            .iter()
-            .filter(|folder| folder.len() == 2)
-        {
-            let names = metadata::names(&system.root, &format!("{point}/{folder}"))?;
-            if names.iter().any(|name| name.starts_with("chunk_")) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    };
-    let mut found = Vec::new();
+    let mut mount_points = Vec::new();
     for disk in disks {
-        if holds(&disk.point)? {
-            found.push(disk.point);
+        if has_chunks(&system.root, &disk.point)? {
+            mount_points.push(disk.point);
         }
     }
-    Ok(found)
+    Ok(mount_points)
 }
 
-/// Does the node at `address` have metadata? Nothing if it does not answer.
+fn has_chunks(root: &Sysroot, mount_point: &str) -> Result<bool> {
+    // The chunkserver creates 256 directories, 00 to FF, before it has any chunk.
+    let directories = metadata::names(root, mount_point)?;
+    for directory in directories.iter().filter(|name| name.len() == 2) {
+        let names = metadata::names(root, &format!("{mount_point}/{directory}"))?;
+        if names.iter().any(|name| name.starts_with("chunk_")) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether the node at `address` has metadata, or `None` if it gives no clear answer.
 fn ask(system: &System, address: &str) -> Result<Option<bool>> {
-    let call = Command::new("ssh")
+    let command = Command::new("ssh")
         .args(["-T", "-o", "BatchMode=yes", "-o", "ConnectTimeout=10"])
         .args([&format!("root@{address}"), "LC_ALL=C", "ls", DATA])
         .env("HOME", "/root")
         .limit(ASK);
-    let output = match system.runner.output(&call) {
+    let output = match system.runner.output(&command) {
         Ok(output) => output,
         Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
-        Err(_) => return Ok(None),
+        Err(error) => {
+            log::warn!("MooseFS: cannot ask {address} for metadata: {error:#}");
+            return Ok(None);
+        }
     };
-    // `ls` exits with 2 for a missing and for an unreadable folder, ssh with 255 if it cannot connect.
+
+    // `ls` exits with 2 for both a missing and an unreadable directory; ssh with 255 if it cannot connect.
     Ok(match output.code {
         0 => Some(!metadata::known(output.stdout.lines()).is_empty()),
         2 if output.stderr.contains("No such file or directory") => Some(false),
@@ -153,30 +165,32 @@ fn ask(system: &System, address: &str) -> Result<Option<bool>> {
     })
 }
 
-/// Writes this node's note, then the cluster's record. Both are synced when this returns.
-pub fn begin(root: &Sysroot, me: &NodeAddress) -> Result<()> {
+/// Writes this node's marker, then the cluster's record. Both are on disk when this returns.
+pub fn begin(root: &Sysroot, identity: &NodeAddress) -> Result<()> {
     let record = record();
-    let begun = note(root, BEGUN)?.filter(|text| !text.is_empty());
-    let text = begun.unwrap_or_else(|| {
-        let at = SystemTime::now()
+    let existing_marker = note(root, BEGUN)?.filter(|text| !text.is_empty());
+    let text = existing_marker.unwrap_or_else(|| {
+        let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |time| time.as_secs());
         format!(
-            "by {} with {} at {at}, number {:016x}",
-            me.name,
-            me.address,
+            "by {} with {} at {now}, number {:016x}",
+            identity.name,
+            identity.address,
             fastrand::u64(..)
         )
     });
+
     files::write_if_changed(&root.path(BEGUN), format!("{text}\n"), 0o644)?;
     if note(root, &record)?.as_deref() != Some(&text) {
         files::write_shared(&root.path(&record), format!("{text}\n"))?;
     }
-    // Also if the record was there already: the run that wrote it may have ended before its sync.
+
+    // Sync even if the record existed: the run that wrote it may have died before its own sync.
     disk::sync(root)
 }
 
-/// Completes the founding. The file system's first changes must be on the disk by then.
+/// Marks the creation as complete. The file system's first changes must be on disk by then.
 pub fn end(root: &Sysroot) -> Result<()> {
     files::remove(&root.path(BEGUN))
 }

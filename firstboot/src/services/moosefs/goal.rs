@@ -10,23 +10,23 @@ use anyhow::Result;
 use super::dialect::Dialect;
 use crate::host::runner::{Command, Runner};
 
-/// How long a question to the mounted file system may take.
+/// How long a query of the mounted file system may take.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a change of all its files may take.
+/// How long a recursive change of all files may take.
 const CHANGE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// What follows the number of copies in the name of a storage class.
 const CLASS_SUFFIX: &str = "CP";
 
-/// The goal of `directory`. It has none if a person has given it a storage class of their own.
+/// The goal of `directory`, or `None` if an administrator has given it a custom storage class.
 pub fn get(runner: &dyn Runner, dialect: &dyn Dialect, directory: &str) -> Result<Option<u8>> {
-    let call = if dialect.needs_storage_classes() {
+    let command = if dialect.needs_storage_classes() {
         Command::new("mfsgetsclass")
     } else {
         Command::new("mfsgetgoal")
     };
-    let output = runner.run(&call.arg(directory).limit(QUERY_TIMEOUT))?;
+    let output = runner.run(&command.arg(directory).limit(QUERY_TIMEOUT))?;
 
     // The answer is `/mnt/mfs: 2` or `/mnt/mfs: 2CP`.
     let name = output.stdout.trim().rsplit(": ").next().unwrap_or_default();
@@ -35,15 +35,14 @@ pub fn get(runner: &dyn Runner, dialect: &dyn Dialect, directory: &str) -> Resul
 
 /// Sets the goal of all files below `mount_point`.
 pub fn set(runner: &dyn Runner, dialect: &dyn Dialect, mount_point: &str, goal: u8) -> Result<()> {
-    let call = if dialect.needs_storage_classes() {
+    let command = if dialect.needs_storage_classes() {
         let class = provide_class(runner, mount_point, goal)?;
         Command::new("mfssetsclass").args(["-r", &class])
     } else {
         Command::new("mfssetgoal").args(["-r", &goal.to_string()])
     };
-    runner
-        .run(&call.arg(mount_point).limit(CHANGE_TIMEOUT))
-        .map(drop)
+    runner.run(&command.arg(mount_point).limit(CHANGE_TIMEOUT))?;
+    Ok(())
 }
 
 /// Returns the name of the storage class with `goal` copies, and creates the class if it is missing.

@@ -14,7 +14,7 @@ pub(crate) fn node(files: &[(&str, &[u8])]) -> Tree {
     tree
 }
 
-/// A whole file of metadata.
+/// A complete metadata file of this version.
 pub(crate) fn file(version: u64) -> Vec<u8> {
     [
         &b"MFSM 2.0"[..],
@@ -65,7 +65,7 @@ fn a_node_offers_its_newest_whole_file_with_all_its_logs() {
             .ok()
             .map(|found| found.summary);
         assert_eq!(
-            found.map(|it| (it.version, it.is_origin, it.is_complete)),
+            found.map(|summary| (summary.version, summary.is_origin, summary.is_complete)),
             wanted,
             "{files:?}"
         );
@@ -93,17 +93,17 @@ fn a_replacement_that_was_cut_short_anywhere_ends_with_the_new_files_and_keeps_t
     let complete = "incoming.complete";
     let cleared = "incoming.cleared";
     let aside = "before-reign-2";
-    for places in [
+    for directories in [
         [".", ".", complete, complete],
         [aside, ".", complete, complete],
         [aside, aside, complete, complete],
         [aside, aside, cleared, cleared],
         [aside, aside, ".", cleared],
     ] {
-        let names: Vec<_> = places
+        let names: Vec<_> = directories
             .iter()
             .zip([log, FETCHED, LABEL, FETCHED])
-            .map(|(at, name)| format!("{at}/{name}"))
+            .map(|(directory, name)| format!("{directory}/{name}"))
             .collect();
         let contents = [&b"log"[..], b"old", label, b"new"];
         let tree = node(
@@ -114,9 +114,11 @@ fn a_replacement_that_was_cut_short_anywhere_ends_with_the_new_files_and_keeps_t
                 .collect::<Vec<_>>(),
         );
         let root = tree.root();
+
         assert!(is_unfinished(&root));
         finish(&root).unwrap();
-        assert_eq!(root.names(DATA), [aside, LABEL, FETCHED], "{places:?}");
+
+        assert_eq!(root.names(DATA), [aside, LABEL, FETCHED], "{directories:?}");
         assert_eq!(fs::read(path(&root, FETCHED)).unwrap(), b"new");
         assert_eq!(fs::read(path(&root, aside).join(FETCHED)).unwrap(), b"old");
     }
@@ -133,8 +135,7 @@ fn lost_changes_are_listed_although_the_log_with_the_first_of_them_is_gone() {
 }
 
 #[test]
-fn a_label_and_a_summary_of_an_earlier_release_are_read_and_a_label_without_forks_is_written_as_before()
- {
+fn labels_and_summaries_stay_compatible_with_earlier_releases() {
     let label = r#"{"reign":2,"after":[{"history":1,"version":6}]}"#;
     let text = format!(r#"{{"label":{label},"version":9,"is_origin":true,"is_complete":false}}"#);
     let summary: Summary = serde_json::from_str(&text).unwrap();

@@ -1,20 +1,20 @@
-//! The settings that may be written, with the dialects that know them (docs/facts.md 18). Daemons silently
-//! ignore unknown settings, so that a test checks every rendered file against this table.
+//! The settings that may be written, and the dialects that know them (docs/facts.md 18). The daemons
+//! silently ignore unknown settings, so a test checks every rendered file against this table.
 
-use super::conf::File;
+use super::config_file::File;
 
-/// A setting.
 #[derive(Debug)]
 pub struct Row {
-    /// The file that it belongs to.
     pub file: File,
-    /// Its name.
     pub key: &'static str,
     /// 1.6.27 knows it.
     pub old: bool,
     /// 3.0 and 4 know it.
     pub new: bool,
-    /// Why it is set.
+    #[expect(
+        dead_code,
+        reason = "documents the table, and is shown when a test fails"
+    )]
     pub why: &'static str,
 }
 
@@ -48,7 +48,6 @@ const fn new(file: File, key: &'static str, why: &'static str) -> Row {
     }
 }
 
-/// All of them, by file.
 pub const TABLE: &[Row] = &[
     both(
         File::Master,
@@ -66,7 +65,7 @@ pub const TABLE: &[Row] = &[
     both(
         File::Master,
         "MATOML_LISTEN_HOST",
-        "all addresses, as the role address comes and goes",
+        "all addresses, as the VIP comes and goes",
     ),
     both(File::Master, "MATOCS_LISTEN_HOST", "as above"),
     both(File::Master, "MATOCL_LISTEN_HOST", "as above"),
@@ -105,14 +104,18 @@ pub const TABLE: &[Row] = &[
     both(
         File::Metalogger,
         "META_DOWNLOAD_FREQ",
-        "every hour, as a restore is the longer the older its base",
+        "every hour, because a restore from an older base takes longer",
     ),
     both(
         File::Metalogger,
         "BIND_HOST",
-        "the node's own address, on the Master too: the role address goes with its next Master",
+        "the node's own address, on the Master too: the VIP moves to the next Master",
     ),
-    both(File::Metalogger, "MASTER_HOST", "the one name"),
+    both(
+        File::Metalogger,
+        "MASTER_HOST",
+        "the name that resolves to the VIP",
+    ),
     both(
         File::Metalogger,
         "MASTER_PORT",
@@ -141,7 +144,11 @@ pub const TABLE: &[Row] = &[
         "BIND_HOST",
         "what it is known by, so the node's own address",
     ),
-    both(File::Chunkserver, "MASTER_HOST", "the one name"),
+    both(
+        File::Chunkserver,
+        "MASTER_HOST",
+        "the name that resolves to the VIP",
+    ),
     both(
         File::Chunkserver,
         "MASTER_PORT",

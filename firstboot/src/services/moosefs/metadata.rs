@@ -1,4 +1,4 @@
-//! Files of metadata. The first bytes of each contain its version (docs/facts.md 18).
+//! Metadata files and the version in their header (docs/facts.md 18).
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -9,7 +9,7 @@ use super::DATA;
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
 
-/// The whole file of a new file system.
+/// The complete metadata file of a new file system.
 pub const EMPTY: &[u8] = b"MFSM NEW";
 
 /// The file that the metadata server keeps while it runs. It remains if the server did not stop cleanly.
@@ -21,7 +21,7 @@ pub const ENDED: &str = "metadata.mfs";
 /// The metalogger's copy.
 pub const FETCHED: &str = "metadata_ml.mfs.back";
 
-/// How many bytes contain the version.
+/// How many leading bytes of a file suffice to find its version.
 const HEADER: usize = 24;
 
 /// The version in a file's first bytes: the number of changes in it, 0 for a new file system.
@@ -29,17 +29,18 @@ pub fn version(bytes: &[u8]) -> Result<u64> {
     if bytes == EMPTY {
         return Ok(0);
     }
-    let number = |at: usize| {
+
+    let u64_at = |offset: usize| {
         let field = bytes
-            .get(at..at + 8)
+            .get(offset..offset + 8)
             .and_then(|field| <[u8; 8]>::try_from(field).ok());
         field
             .map(u64::from_be_bytes)
             .context("it ends within its header")
     };
     match bytes.get(..8).unwrap_or(bytes) {
-        b"MFSM 1.5" | b"MFSM 1.6" | b"MFSM 1.7" => number(12),
-        [b'M', b'F', b'S', b'M', b' ', b'2'..=b'4', b'.', b'0'..=b'9'] => number(8),
+        b"MFSM 1.5" | b"MFSM 1.6" | b"MFSM 1.7" => u64_at(12),
+        [b'M', b'F', b'S', b'M', b' ', b'2'..=b'4', b'.', b'0'..=b'9'] => u64_at(8),
         other => {
             bail!(
                 "found {:?} as its first bytes, wanted MFSM and a version",
@@ -49,36 +50,40 @@ pub fn version(bytes: &[u8]) -> Result<u64> {
     }
 }
 
-/// The result of an access to `path`; nothing if it does not exist. Any other failure is an error, because
-/// there may be metadata that cannot be read.
-pub(super) fn found<T>(path: &str, looked: io::Result<T>) -> Result<Option<T>> {
-    match looked {
+/// Turns "does not exist" into `None`. Any other failure to access `path` stays an error, because
+/// it may hide metadata.
+pub(super) fn found<T>(path: &str, result: io::Result<T>) -> Result<Option<T>> {
+    match result {
         Ok(found) => Ok(Some(found)),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(None)
+        }
         Err(error) => Err(Class::Failed.error(format!(
-            "{path}: found it unreadable ({error}), wanted to know whether there is metadata or a chunk: see `dmesg`, and mend or take out that disk, then `cias run` goes on"
+            "{path}: found it unreadable ({error}), wanted to know whether there is metadata or a \
+             chunk: see `dmesg`, and repair or take out that disk, then `cias run` goes on"
         ))),
     }
 }
 
-/// The sorted names in a folder; none if it is not there.
+/// The sorted names in a directory. A missing directory counts as empty.
 pub(super) fn names(root: &Sysroot, path: &str) -> Result<Vec<String>> {
-    let looked = std::fs::read_dir(root.path(path)).and_then(|entries| {
+    let result = std::fs::read_dir(root.path(path)).and_then(|entries| {
         entries
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
             .collect()
     });
-    let mut names: Vec<String> = found(path, looked)?.unwrap_or_default();
+    let mut names: Vec<String> = found(path, result)?.unwrap_or_default();
     names.sort();
     Ok(names)
 }
 
-/// The version of a file in [`DATA`]; nothing if it is not there.
+/// The version of a file in [`DATA`], or `None` if the file does not exist.
 pub fn version_of(root: &Sysroot, name: &str) -> Result<Option<u64>> {
     let path = format!("{DATA}/{name}");
     let Some(file) = found(&path, File::open(root.path(&path)))? else {
         return Ok(None);
     };
+
     let mut bytes = Vec::new();
     file.take(HEADER as u64)
         .read_to_end(&mut bytes)
@@ -88,19 +93,19 @@ pub fn version_of(root: &Sysroot, name: &str) -> Result<Option<u64>> {
         .with_context(|| format!("reading {path}"))
 }
 
-/// Can metadata be restored from a file of this version? 1.6.27 skips the log of version 0, and the first
-/// file of 3.0 is unusable: both would make an empty file system without an error.
+/// Whether a restore can start from a file of this version. 1.6.27 skips the log of version 0, and
+/// the first file of 3.0 is unusable: both would silently yield an empty file system.
 pub fn is_a_base(version: Option<u64>) -> bool {
     version.is_some_and(|version| version > 1)
 }
 
-/// Those of a folder's `names` that are a sign of metadata, usable or not. The package's own sample is none.
+/// Those of `names` that are a sign of metadata, usable or not. The package's sample file is not.
 pub fn known<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
-    let is_known = |name: &&str| {
-        name.starts_with("metadata") && !["metadata.mfs.empty", "metadata.crc"].contains(name)
-            || name.starts_with("changelog")
+    let is_metadata = |name: &&str| {
+        let is_harmless = ["metadata.mfs.empty", "metadata.crc"].contains(name);
+        (name.starts_with("metadata") && !is_harmless) || name.starts_with("changelog")
     };
-    names.into_iter().filter(is_known).collect()
+    names.into_iter().filter(is_metadata).collect()
 }
 
 #[cfg(test)]

@@ -2,14 +2,17 @@
 //! node runs a chunkserver, a metalogger and the mount.
 //!
 //! The supported dialects differ in names, settings and answers ([`dialect`]). Decisions are pure
-//! functions ([`decide`]); the steps ([`steps`]) only look and act.
+//! functions ([`decide`]); the [`steps`] only inspect the node and act on it.
 
+pub mod account;
 pub mod ask;
 pub mod auth;
 pub mod changes;
 pub mod chunks;
 pub mod conf;
+pub mod config_file;
 pub mod daemon;
+pub mod data_disks;
 pub mod decide;
 pub mod detect;
 pub mod dialect;
@@ -17,8 +20,10 @@ pub mod direct_io;
 pub mod found;
 pub mod goal;
 pub mod history;
-pub mod keys;
+#[cfg(test)]
+mod keys;
 pub mod metadata;
+pub mod mount_point;
 pub mod parse;
 pub mod restore;
 pub mod resume;
@@ -30,7 +35,7 @@ pub mod steps;
 pub mod trial;
 pub mod web;
 
-/// The only name by which the metadata server is found. `/etc/hosts` resolves it to the role address.
+/// The only name by which the metadata server is reached. `/etc/hosts` resolves it to the VIP.
 pub const MASTER: &str = "cias-pve-master";
 
 /// Where all daemons keep their data.
@@ -42,7 +47,7 @@ pub const USER: &str = "mfs";
 /// The port of the metadata server for metaloggers.
 pub const LOGGERS: u16 = 9419;
 
-/// Its port for chunkservers.
+/// The port of the metadata server for chunkservers.
 pub const SERVERS: u16 = 9420;
 
 /// The port of a chunkserver.

@@ -1,16 +1,16 @@
 //! Reads configuration files of `MooseFS` as its daemons do, so that files with the same meaning are equal.
 
-/// The lines of `text` without comments and with single blanks. `A=1` stays different from `A = 1`, because
-/// 1.6.27 rejects a whole file that has no blanks around the sign (docs/facts.md 18).
+/// The lines of `text` without comments and with whitespace collapsed. `A=1` stays different from
+/// `A = 1`, because 1.6.27 rejects a whole file that lacks the spaces (docs/facts.md 18).
 pub fn parse(text: &str) -> Vec<String> {
     let lines = text
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'));
-    let words = lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
-    words.filter(|line| !line.is_empty()).collect()
+    let collapsed = lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
+    collapsed.filter(|line| !line.is_empty()).collect()
 }
 
-/// Key and value of a setting.
+/// Splits a normalised line into key and value.
 pub fn setting(line: &str) -> Option<(&str, &str)> {
     line.split_once(" = ")
 }

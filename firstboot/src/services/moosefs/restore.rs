@@ -1,9 +1,10 @@
-//! Restores metadata after the metadata server did not stop cleanly, from its last file and the logs of later
+//! Restores metadata after a crash of the metadata server, from its last file and the logs of later
 //! changes.
 //!
-//! This happens in a separate folder, because all dialects use whatever other files they find. They also
-//! skip without an error what they cannot read, so that the result must prove to have every change
-//! (docs/facts.md 18). Until it is in place, only a cut-off last line is removed from the originals.
+//! The restore runs in a staging directory, because every dialect uses whatever other files it
+//! finds. They also silently skip what they cannot read, so the result must be checked to contain
+//! every change (docs/facts.md 18). Until the result is in place, the originals lose nothing but a
+//! truncated last line.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom};
@@ -21,35 +22,36 @@ use crate::host::outcome::Class;
 use crate::host::runner::{Command, Output};
 use crate::host::system::{Sysroot, System};
 
-/// The folder in which it is restored.
 const STAGE: &str = "/var/lib/mfs/restore";
 
-/// How long the tool may take.
+/// How long the restore tool may take.
 const LIMIT: Duration = Duration::from_mins(30);
 
 /// A log of changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Log<'a> {
-    /// Its complete lines.
+    /// The log without a truncated last line.
     whole: &'a [u8],
-    /// Those of them with changes that the base does not have.
+    /// The part of `whole` with the changes that the base file lacks.
     rest: &'a [u8],
-    /// The number of its last change.
+    /// The number of the last change.
     last: Option<u64>,
 }
 
-/// Reads a log for a base of this version. A last line without an end was cut off by a power failure: with it
-/// no dialect accepts the log. `rest` begins after the changes that the base already has: with `-f`
-/// 1.6.27 applies nothing after one of these.
+/// Splits a log for a base file of version `base`.
+///
+/// A last line without a newline was truncated by a power failure, and no dialect accepts a log with
+/// one. Changes that the base already has are skipped, because with `-f` 1.6.27 applies nothing after
+/// such a change.
 fn read(bytes: &[u8], base: u64) -> Log<'_> {
-    let whole = &bytes[..bytes
-        .iter()
-        .rposition(|byte| *byte == b'\n')
-        .map_or(0, |at| at + 1)];
+    let last_newline = bytes.iter().rposition(|byte| *byte == b'\n');
+    let whole = &bytes[..last_newline.map_or(0, |index| index + 1)];
     let lines = || whole.split_inclusive(|byte| *byte == b'\n');
+
     // A line without a number is kept: the tool decides about it.
-    let known = lines().take_while(|line| number(line).is_some_and(|number| number < base));
-    let rest = &whole[known.map(<[u8]>::len).sum()..];
+    let already_in_base =
+        lines().take_while(|line| number(line).is_some_and(|number| number < base));
+    let rest = &whole[already_in_base.map(<[u8]>::len).sum()..];
     Log {
         whole,
         rest,
@@ -72,57 +74,60 @@ fn logs<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {
         .collect()
 }
 
-/// Restores [`metadata::ENDED`] from the files that are there, and gives it to `account`.
+/// Restores [`metadata::ENDED`] from the server's files, and makes `account` its owner.
 pub fn restore(system: &System, dialect: &dyn Dialect, account: (u32, u32)) -> Result<()> {
     let root = &system.root;
-    let at = |name: &str| root.path(&format!("{DATA}/{name}"));
-    let stage = root.path(STAGE);
-    let base = version_of(root, metadata::RUNNING)?;
-    let Some(base) = base.filter(|base| metadata::is_a_base(Some(*base))) else {
+    let data_path = |name: &str| root.path(&format!("{DATA}/{name}"));
+    let base = version_of(root, metadata::RUNNING)?.unwrap_or_default();
+    if !metadata::is_a_base(Some(base)) {
         return Err(refuse(&format!(
-            "its version is {}, wanted more than 1",
-            base.unwrap_or_default()
+            "its version is {base}, wanted more than 1"
         )));
-    };
-    // Left by an interrupted attempt.
+    }
+
+    // An interrupted attempt may have left the staging directory behind.
+    let stage = root.path(STAGE);
     files::remove_folder(&stage)?;
     files::make_folder(&stage, 0o750)?;
     files::set_owner(&stage, account)?;
-    files::link(&at(metadata::RUNNING), &stage.join(metadata::RUNNING))?;
+    files::link(
+        &data_path(metadata::RUNNING),
+        &stage.join(metadata::RUNNING),
+    )?;
+
     let names = metadata::names(root, DATA)?;
-    let mut used = Vec::new();
+    let mut staged_logs = Vec::new();
     let mut wanted = base;
     for name in logs(&names) {
-        let bytes = fs::read(at(name)).with_context(|| format!("reading {DATA}/{name}"))?;
+        let bytes = fs::read(data_path(name)).with_context(|| format!("reading {DATA}/{name}"))?;
         let log = read(&bytes, base);
         wanted = wanted.max(log.last.map_or(0, |last| last + 1));
+
         if log.whole.len() < bytes.len() {
             system.log.say(&format!(
                 "MooseFS: the last {} bytes of {DATA}/{name} are no whole line and are left out",
                 bytes.len() - log.whole.len()
             ));
-            // Otherwise the next change would be appended to this line.
-            files::rewrite(&at(name), log.whole)?;
+            // Otherwise the next change would be appended to the truncated line.
+            files::rewrite(&data_path(name), log.whole)?;
         }
-        if log.rest.is_empty() {
-            continue;
+
+        if !log.rest.is_empty() {
+            staged_logs.push(name);
+            let copy = stage.join(name);
+            files::write(&copy, log.rest, 0o640)?;
+            files::set_owner(&copy, account)?;
         }
-        used.push(name);
-        let copy = stage.join(name);
-        files::write(&copy, log.rest, 0o640)?;
-        files::set_owner(&copy, account)?;
     }
-    let result = stage.join(metadata::ENDED);
-    replay(
-        system,
-        dialect,
-        &stage,
-        if wanted == base { &[] } else { &used },
-        wanted,
-    )?
-    .map_err(|why| refuse(&why))?;
-    files::set_owner(&result, account)?;
-    files::rename(&result, &at(metadata::ENDED))?;
+    if wanted == base {
+        staged_logs.clear();
+    }
+
+    replay(system, dialect, &stage, &staged_logs, wanted)?.map_err(|why| refuse(&why))?;
+
+    let restored = stage.join(metadata::ENDED);
+    files::set_owner(&restored, account)?;
+    files::rename(&restored, &data_path(metadata::ENDED))?;
     system.log.say(&format!(
         "MooseFS: the metadata is restored to version {wanted}, {} changes after its last file",
         wanted - base
@@ -130,8 +135,8 @@ pub fn restore(system: &System, dialect: &dyn Dialect, account: (u32, u32)) -> R
     files::remove_folder(&stage)
 }
 
-/// Makes [`metadata::ENDED`] of the version `wanted` in `stage`, from [`metadata::RUNNING`] and the `logs` there.
-/// The inner error says why these files do not give that.
+/// Replays `logs` onto [`metadata::RUNNING`] in `stage`, giving [`metadata::ENDED`] of version
+/// `wanted`. The inner error says why these files do not yield that; the outer one is an I/O failure.
 pub fn replay(
     system: &System,
     dialect: &dyn Dialect,
@@ -139,21 +144,24 @@ pub fn replay(
     logs: &[&str],
     wanted: u64,
 ) -> Result<Result<(), String>> {
-    let result = stage.join(metadata::ENDED);
+    let restored = stage.join(metadata::ENDED);
     if logs.is_empty() {
         let mut from = open(&stage.join(metadata::RUNNING))?;
-        files::write_by(&result, 0o640, |to| {
-            std::io::copy(&mut from, to).map(drop).context("copying it")
+        files::write_by(&restored, 0o640, |to| {
+            std::io::copy(&mut from, to).context("copying it")?;
+            Ok(())
         })?;
     } else {
         let output = run(system, dialect, stage, logs)?;
-        if output.code != 0 || !result.exists() {
+        if output.code != 0 || !restored.exists() {
             return Ok(Err(format!("it cannot be restored: {}", output.failure())));
         }
     }
-    let mut file = open(&result)?;
+
+    let mut file = open(&restored)?;
     file.sync_all()
-        .with_context(|| format!("syncing {}", result.display()))?;
+        .with_context(|| format!("syncing {}", restored.display()))?;
+
     let found = match whole_version(&mut file) {
         Ok(found) if found == wanted => return Ok(Ok(())),
         Ok(found) => format!("has version {found}"),
@@ -164,8 +172,8 @@ pub fn replay(
     )))
 }
 
-/// Renames the files that a server of 3.0 or 4 has saved outside its directory when its disk was full. A restore
-/// would prefer them to its own base, whichever history they are of (docs/facts.md 18).
+/// Renames the files that a server of 3.0 or 4 saved outside its directory when its disk was full. A
+/// restore would prefer them to its own base, whichever history they belong to (docs/facts.md 18).
 pub fn hide_emergency_files(root: &Sysroot) -> Result<()> {
     for directory in [
         "",
@@ -191,7 +199,9 @@ fn open(path: &Path) -> Result<fs::File> {
 
 fn refuse(why: &str) -> anyhow::Error {
     Class::Refused.error(format!(
-        "{DATA}/{}: mfsmaster did not end by itself, and {why}; nothing but a cut-off line was changed ({STAGE} has what was tried): restore the metadata of a metalogger as {DATA}/{}, then `cias run` goes on",
+        "{DATA}/{}: mfsmaster did not end by itself, and {why}; nothing but a cut-off line was \
+         changed ({STAGE} has what was tried): restore the metadata of a metalogger as \
+         {DATA}/{}, then `cias run` goes on",
         metadata::RUNNING,
         metadata::ENDED
     ))
@@ -199,17 +209,17 @@ fn refuse(why: &str) -> anyhow::Error {
 
 fn run(system: &System, dialect: &dyn Dialect, stage: &Path, logs: &[&str]) -> Result<Output> {
     let path = |name: &str| stage.join(name).display().to_string();
-    let call = if dialect.restores_itself() {
-        let conf = stage.join("restore.cfg");
+    let command = if dialect.restores_itself() {
+        let config = stage.join("restore.cfg");
         let text = format!(
             "WORKING_USER = {USER}\nWORKING_GROUP = {USER}\nDATA_PATH = {}\n",
             stage.display()
         );
-        files::write(&conf, text, 0o644)?;
-        Command::new("mfsmaster").args(["-c", &conf.display().to_string(), "-a", "-x", "restore"])
+        files::write(&config, text, 0o644)?;
+        Command::new("mfsmaster").args(["-c", &config.display().to_string(), "-a", "-x", "restore"])
     } else {
-        // Without `-f` it ignores a log of one line.
-        let call = Command::new("mfsmetarestore").args([
+        // Without `-f` the tool ignores a log of one line.
+        let command = Command::new("mfsmetarestore").args([
             "-f",
             "-x",
             "-m",
@@ -217,29 +227,31 @@ fn run(system: &System, dialect: &dyn Dialect, stage: &Path, logs: &[&str]) -> R
             "-o",
             &path(metadata::ENDED),
         ]);
-        call.args(logs.iter().map(|name| path(name)))
+        command.args(logs.iter().map(|name| path(name)))
     };
-    system.runner.output(&call.limit(LIMIT))
+    system.runner.output(&command.limit(LIMIT))
 }
 
-/// The end of a complete file of metadata; version 1.5 has 16 zeros instead.
+/// The end of a complete metadata file. Format 1.5 has 16 zeros instead.
 const END: &[u8; 16] = b"[MFS EOF MARKER]";
 
-/// The version of a whole file of metadata, which is rewound; the error says what else it is.
+/// The version of a complete metadata `file`, which is left rewound. An error describes the defect.
 pub(super) fn whole_version(file: &mut fs::File) -> Result<u64, String> {
-    let mut bytes = [0; 24];
-    let mut end = [0; 16];
-    file.read_exact(&mut bytes)
+    let mut header = [0; 24];
+    let mut trailer = [0; 16];
+    file.read_exact(&mut header)
         .and_then(|()| file.seek(SeekFrom::End(-16)))
-        .and_then(|_| file.read_exact(&mut end))
+        .and_then(|_| file.read_exact(&mut trailer))
         .and_then(|()| file.rewind())
         .map_err(|_| "is shorter than its header")?;
-    let found = metadata::version(&bytes).map_err(|error| format!("is no metadata ({error})"))?;
-    let is_whole = end == *END || bytes.starts_with(b"MFSM 1.5") && end == [0; 16];
+
+    let version =
+        metadata::version(&header).map_err(|error| format!("is no metadata ({error})"))?;
+    let is_whole = trailer == *END || (header.starts_with(b"MFSM 1.5") && trailer == [0; 16]);
     if is_whole {
-        Ok(found)
+        Ok(version)
     } else {
-        Err(format!("has version {found}, and it is not whole"))
+        Err(format!("has version {version}, and it is not whole"))
     }
 }
 
@@ -247,8 +259,8 @@ pub(super) fn whole_version(file: &mut fs::File) -> Result<u64, String> {
 mod tests {
     use super::super::dialect::{ALL, V1_6, V3_0, V4};
     use super::*;
-    use crate::host::testing::assert_fails;
     use crate::host::runner::fake::Fake;
+    use crate::host::testing::assert_fails;
     use crate::tree::Tree;
 
     fn base(version: u64) -> Vec<u8> {

@@ -10,14 +10,14 @@ use super::{DATA, restore};
 use crate::host::files;
 use crate::host::system::Sysroot;
 
-/// How many hourly logs the server and the metalogger each keep beside the current one. The metalogger of every
-/// dialect refuses fewer.
+/// How many hourly logs the server and the metalogger each keep in addition to the current one. The
+/// metalogger of every dialect refuses fewer.
 pub const BACK_LOGS: u32 = 5;
 
-/// The most directories with set-aside metadata.
+/// How many directories with set-aside metadata are kept.
 const MOST_COPIES: usize = 5;
 
-/// The most bytes in all of them together. The newest one stays whatever its size.
+/// The limit on their total size. The newest directory is kept whatever its size.
 const MOST_BYTES: u64 = 2 << 30;
 
 /// Removes the files that no restore needs, and returns the terms whose set-aside directories exceed the bound.
@@ -38,18 +38,20 @@ pub fn trim(root: &Sysroot) -> Result<Vec<u64>> {
         let directory = history::aside(term);
         trim_copy(root, &directory)?;
         bytes += size(root, &directory);
-        if newer_copies >= MOST_COPIES || newer_copies > 0 && bytes > MOST_BYTES {
+        if newer_copies >= MOST_COPIES || (newer_copies > 0 && bytes > MOST_BYTES) {
             surplus.push(term);
         }
     }
     Ok(surplus)
 }
 
-/// `MooseFS` never touches a log or a copy again whose number is above its present setting.
+/// Removes logs and copies left by an earlier, higher setting. `MooseFS` never touches a file whose
+/// number is above the current one.
 fn remove_abandoned_logs(root: &Sysroot) -> Result<()> {
     let Some((version, _)) = newest_base(root, DATA) else {
         return Ok(());
     };
+
     for name in metadata::names(root, DATA)? {
         let path = history::path(root, &name);
         let log_number = name
@@ -67,11 +69,12 @@ fn remove_abandoned_logs(root: &Sysroot) -> Result<()> {
     Ok(())
 }
 
-/// Leaves one file of metadata in a set-aside `directory`, and the logs with later changes.
+/// Reduces a set-aside `directory` to one metadata file and the logs with later changes.
 fn trim_copy(root: &Sysroot, directory: &str) -> Result<()> {
     let Some((version, base)) = newest_base(root, directory) else {
         return Ok(());
     };
+
     for name in metadata::names(root, directory)? {
         let path = root.path(directory).join(&name);
         let is_needless = if name.starts_with("changelog") {
@@ -87,14 +90,16 @@ fn trim_copy(root: &Sysroot, directory: &str) -> Result<()> {
     Ok(())
 }
 
-/// The version and name of the newest whole file of metadata in `directory`. The server's own files come first,
-/// because the metalogger may already have fetched one of the next history.
+/// The version and name of the newest complete metadata file in `directory`. The server's own files
+/// take precedence, because the metalogger may already have fetched a file of the next history.
 fn newest_base(root: &Sysroot, directory: &str) -> Option<(u64, &'static str)> {
-    let whole = |name: &'static str| {
+    let if_complete = |name: &'static str| {
         let mut file = File::open(root.path(directory).join(name)).ok()?;
         Some((restore::whole_version(&mut file).ok()?, name))
     };
-    whole(ENDED).max(whole(RUNNING)).or_else(|| whole(FETCHED))
+    if_complete(ENDED)
+        .max(if_complete(RUNNING))
+        .or_else(|| if_complete(FETCHED))
 }
 
 fn size(root: &Sysroot, directory: &str) -> u64 {

@@ -1,9 +1,11 @@
-//! The shutdown of all services, on a fake machine.
+//! The shutdown of all services, on a fake node.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::sync::{Arc, Mutex};
 
 use super::super::dialect::ALL;
+use super::super::mount_point::POINT;
 use super::super::steps::testing::list_lock;
 use super::*;
 use crate::host::runner::Output;
@@ -14,14 +16,15 @@ const MOUNTS: &str = "/dev/vda1 / ext3 rw 0 0\n";
 const MOUNTED: &str =
     "/dev/vda1 / ext3 rw 0 0\nmfs#cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n";
 
-/// A machine with everything mounted and running, where `umount` succeeds only with one of these options.
-fn machine(helps: &'static [&'static str]) -> (Tree, Fake) {
+/// A node with everything mounted and running, where `umount` succeeds only with `working_options`.
+fn machine(working_options: &'static [&'static str]) -> (Tree, Fake) {
     let tree = Tree::from_text(
         "/usr/sbin/mfsmaster = x\n/usr/sbin/mfschunkserver = x\n/usr/sbin/mfsmetalogger = x\n/proc/\n",
     );
     fs::write(tree.root().path("/proc/mounts"), MOUNTED).unwrap();
     list_lock(&tree.root(), Some(77));
-    let runs = Arc::new(Mutex::new(vec![
+
+    let running = Arc::new(Mutex::new(vec![
         "mfsmaster",
         "mfschunkserver",
         "mfsmetalogger",
@@ -29,7 +32,7 @@ fn machine(helps: &'static [&'static str]) -> (Tree, Fake) {
     let root = tree.root();
     let answer = move |line: &str| {
         let words: Vec<&str> = line.split(' ').collect();
-        let mut runs = runs.lock().unwrap();
+        let mut running = running.lock().unwrap();
         let output = |code, text: &str| Output {
             code,
             stdout: String::new(),
@@ -37,26 +40,29 @@ fn machine(helps: &'static [&'static str]) -> (Tree, Fake) {
         };
         match words[..] {
             ["umount", "--no-canonicalize", ref rest @ ..] => {
-                let word = if rest.len() == 2 { rest[0] } else { "" };
-                if !helps.contains(&word) {
+                let option = if rest.len() == 2 { rest[0] } else { "" };
+                if !working_options.contains(&option) {
                     return output(1, "umount: /mnt/mfs: device is busy");
                 }
                 fs::write(root.path("/proc/mounts"), MOUNTS).unwrap();
             }
-            [name, "test"] if runs.contains(&name) => return output(0, &format!("{name} pid: 7")),
-            [name, "stop"] => runs.retain(|one| *one != name),
+            [name, "test"] if running.contains(&name) => {
+                return output(0, &format!("{name} pid: 7"));
+            }
+            [name, "stop"] => running.retain(|one| *one != name),
             ["kill", "77"] => list_lock(&root, None),
             _ => {}
         }
         Output::default()
     };
+
     (tree, Fake::default().answers("", answer))
 }
 
-/// Shuts down; returns the result and the commands, without those that only ask.
-fn ended(tree: &Tree, fake: &Fake, answers: bool) -> (Result<()>, Vec<String>) {
+/// Shuts down. Returns the result and the commands, leaving out status queries.
+fn ended(tree: &Tree, fake: &Fake, is_master_reachable: bool) -> (Result<()>, Vec<String>) {
     let system = fake.on(tree.root());
-    let result = end_all(&system, || answers);
+    let result = end_all(&system, || is_master_reachable);
     let path = tree.root().path(POINT).display().to_string();
     let lines = fake
         .lines()
@@ -82,7 +88,7 @@ const DAEMONS: [&str; 4] = [
 
 #[test]
 fn the_mount_goes_before_what_it_needs() {
-    for (helps, answers, unmounts) in [
+    for (working_options, is_master_reachable, unmounts) in [
         (&["", "-l"][..], true, &["umount /mnt/mfs"][..]),
         // The mount is in use.
         (&["-l"], true, &["umount /mnt/mfs", "umount -l /mnt/mfs"]),
@@ -94,15 +100,15 @@ fn the_mount_goes_before_what_it_needs() {
             &["umount -f /mnt/mfs", "umount -l /mnt/mfs"],
         ),
     ] {
-        let (tree, fake) = machine(helps);
-        let (result, lines) = ended(&tree, &fake, answers);
+        let (tree, fake) = machine(working_options);
+        let (result, lines) = ended(&tree, &fake, is_master_reachable);
         result.unwrap();
         assert_eq!(
             lines,
             [unmounts, &DAEMONS[..]].concat(),
-            "{helps:?} {answers}"
+            "{working_options:?} {is_master_reachable}"
         );
-        let again = ended(&tree, &fake, answers).1;
+        let again = ended(&tree, &fake, is_master_reachable).1;
         assert_eq!(again[lines.len()..], [""; 0], "what is gone is left alone");
     }
 }
@@ -112,10 +118,10 @@ fn what_fails_keeps_nothing_else_running() {
     let (tree, fake) = machine(&[]);
     let fake = fake.fails("mfschunkserver stop", 1, "no");
     let (result, lines) = ended(&tree, &fake, true);
-    let said = result.unwrap_err().to_string();
+    let message = result.unwrap_err().to_string();
     assert!(
-        said.contains("device is busy") && said.contains("mfschunkserver stop"),
-        "{said}"
+        message.contains("device is busy") && message.contains("mfschunkserver stop"),
+        "{message}"
     );
     assert_eq!(lines[2..], DAEMONS);
 }
@@ -129,37 +135,71 @@ fn where_it_is_not_installed_nothing_is_done() {
     assert_eq!((lines, fake.lines().len()), (vec![], 0));
 }
 
-/// insserv stops a script before those in `Should-Stop`, and after those in `X-Stop-After`.
+const INIT_SCRIPT: &str = include_str!("../../../../overlay/init.d/cias-provision");
+
+/// Runs the init script with `stop`. The only program on its `PATH` is `stand_in`, which has the name
+/// `cias-firstboot` there.
+fn run_init_script_stop(stand_in: &str) -> std::process::Output {
+    let tree = Tree::from_text("/bin/\n");
+    let bin = tree.root().path("/bin");
+    symlink(stand_in, bin.join("cias-firstboot")).unwrap();
+
+    let path_line = INIT_SCRIPT
+        .lines()
+        .find(|line| line.starts_with("PATH="))
+        .unwrap();
+    let script = INIT_SCRIPT.replace(path_line, &format!("PATH='{}'", bin.display()));
+    std::process::Command::new("/bin/sh")
+        .args(["-c", &script, "cias-provision", "stop"])
+        .output()
+        .unwrap()
+}
+
 #[test]
-fn the_boot_script_ends_it_after_the_guests_and_before_the_address_and_the_network() {
-    let script = include_str!("../../../../overlay/init.d/cias-provision");
-    let names = |key: &str| -> Vec<&str> {
-        let line = script.lines().find_map(|line| {
-            line.strip_prefix("# ")?
-                .strip_prefix(key)?
-                .strip_prefix(':')
-        });
-        line.unwrap_or_else(|| panic!("no {key}"))
-            .split_whitespace()
-            .collect()
-    };
-    assert_eq!(
-        names("X-Stop-After"),
-        ["pve-manager", "rgmanager", "qemu-server", "vz"]
-    );
-    // 3.0's boot scripts stop their daemons at shutdown even if they are disabled.
-    let scripts = ALL.iter().flat_map(|dialect| dialect.scripts()).copied();
-    let wanted: Vec<&str> = ["keepalived", "pve-cluster"]
-        .into_iter()
-        .chain(scripts)
-        .collect();
-    assert_eq!(names("Should-Stop"), wanted);
-    assert_eq!(
-        names("Required-Stop"),
-        ["$remote_fs", "$network", "$syslog"]
-    );
-    assert_eq!(names("Default-Stop"), ["0", "1", "6"]);
-    assert!(
-        script.contains("    stop)\n") && script.contains("cias-firstboot end-services || true")
-    );
+fn the_init_script_stops_the_services_and_never_holds_up_the_shutdown() {
+    let echoed = run_init_script_stop("/bin/echo");
+    assert!(echoed.status.success(), "{echoed:?}");
+    assert_eq!(String::from_utf8_lossy(&echoed.stdout), "end-services\n");
+
+    let failed = run_init_script_stop("/bin/false");
+    assert!(failed.status.success(), "{failed:?}");
+}
+
+/// The values of one field of the init script's LSB header.
+fn header_field(key: &str) -> Vec<&'static str> {
+    let prefix = format!("# {key}:");
+    let value = INIT_SCRIPT
+        .lines()
+        .find_map(|line| line.strip_prefix(&prefix));
+    value.unwrap_or_default().split_whitespace().collect()
+}
+
+/// insserv stops a script after those in `X-Stop-After`, and before those in `Required-Stop` and
+/// `Should-Stop`.
+#[test]
+fn the_init_script_stops_after_the_guests_and_before_all_that_moosefs_needs() {
+    let stopped_earlier = header_field("X-Stop-After");
+    let stopped_later = [header_field("Required-Stop"), header_field("Should-Stop")].concat();
+
+    for guest_service in ["pve-manager", "rgmanager", "qemu-server", "vz"] {
+        assert!(stopped_earlier.contains(&guest_service), "{guest_service}");
+        assert!(!stopped_later.contains(&guest_service), "{guest_service}");
+    }
+
+    // The init scripts of 3.0 stop their daemons at shutdown even when they are disabled.
+    let moosefs_scripts = ALL.iter().flat_map(|dialect| dialect.scripts()).copied();
+    let needed = [
+        "$remote_fs",
+        "$network",
+        "$syslog",
+        "keepalived",
+        "pve-cluster",
+    ];
+    for service in moosefs_scripts.chain(needed) {
+        assert!(stopped_later.contains(&service), "{service}");
+        assert!(!stopped_earlier.contains(&service), "{service}");
+    }
+
+    // Halt, single-user mode and reboot.
+    assert_eq!(header_field("Default-Stop"), ["0", "1", "6"]);
 }

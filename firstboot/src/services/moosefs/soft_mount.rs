@@ -1,17 +1,17 @@
-//! Mounts that give up: earlier releases mounted `MooseFS` so that a read or write fails after about three minutes
-//! without a metadata server. That cannot be changed while it is mounted.
+//! Soft mounts. Earlier releases mounted `MooseFS` so that a read or write fails after about three
+//! minutes without a metadata server. That can only be changed by mounting again.
 
 use std::collections::BTreeSet;
 
 use anyhow::Result;
 
-use super::steps::{Mounted, POINT, mounted};
+use super::mount_point::{Mounted, POINT, mounted};
 use crate::host::system::Sysroot;
 use crate::host::{files, mounts};
 use crate::state::runtime;
 
-/// The option with which a mount waits like a hard NFS mount. Tries are up to 10 s apart, and all dialects count
-/// those for the metadata server in 32 bits (docs/facts.md 18).
+/// The option that makes a mount wait like a hard NFS mount. Retries are up to 10 s apart, and every
+/// dialect counts them in 32 bits (docs/facts.md 18).
 pub const RETRY_FOREVER: &str = "mfsioretries=1000000000";
 
 /// This file exists if `MooseFS` was mounted with [`RETRY_FOREVER`] in this boot. The kernel does not list that
@@ -23,7 +23,6 @@ const BUSY: &str = "/run/cias/soft-mount-is-busy";
 
 const VM_PID_FILES: &str = "/var/run/qemu-server";
 
-/// Is `MooseFS` mounted so that it gives up?
 fn is_soft(root: &Sysroot) -> bool {
     !root.has(HARD) && mounted(root) == Mounted::MooseFs
 }
@@ -33,72 +32,69 @@ fn note(root: &Sysroot, file: &str) -> Result<()> {
     files::write(&root.path(file), "", 0o644)
 }
 
-/// Notes that the next mount has [`RETRY_FOREVER`]. Nothing is mounted now.
+/// Records that the next mount uses [`RETRY_FOREVER`]. Call this while nothing is mounted.
 pub(super) fn note_hard(root: &Sysroot) -> Result<()> {
     note(root, HARD)
 }
 
-/// Notes that the soft mount is in use by something that has no open file there.
+/// Records that the soft mount is in use by something that has no open file there.
 pub(super) fn note_busy(root: &Sysroot) -> Result<()> {
     note(root, BUSY)
 }
 
-/// Is the mount soft, and can it be replaced without disturbing anybody?
+/// Whether the mount is soft and can be replaced without disturbing anybody.
 pub(super) fn can_be_replaced(root: &Sysroot) -> bool {
     is_soft(root) && !root.has(BUSY) && users(root).is_empty()
 }
 
-/// A sentence if the mount is soft and cannot be replaced now. It names the guests that are at risk.
+/// A warning that names the guests at risk, if the mount is soft and cannot be replaced now.
 pub fn warning(root: &Sysroot) -> Option<String> {
     if !is_soft(root) || can_be_replaced(root) {
         return None;
     }
 
-    let users = Vec::from_iter(users(root));
-    let (who, remedy) = if users.is_empty() || root.has(BUSY) {
-        (
-            [&users[..], &["whatever keeps it busy".to_owned()]].concat(),
-            "reboot this node",
-        )
+    let mut users = Vec::from_iter(users(root));
+    let remedy = if users.is_empty() || root.has(BUSY) {
+        users.push("whatever keeps it busy".to_owned());
+        "reboot this node"
     } else {
-        (
-            users,
-            "it is mounted again by itself once nothing uses it, as after `cias maintenance on`",
-        )
+        "it is mounted again by itself once nothing uses it, as after `cias maintenance on`"
     };
     Some(format!(
-        "{POINT} was mounted by an earlier release, so three minutes without a Master give I/O errors to {}: {remedy}",
-        who.join(", ")
+        "{POINT} was mounted by an earlier release, so three minutes without a Master give I/O \
+         errors to {}: {remedy}",
+        users.join(", ")
     ))
 }
 
 /// The guests and programs that use the mount. Only `/proc` is read, because the mount may hang.
 fn users(root: &Sysroot) -> BTreeSet<String> {
-    let is_below = |path: &str| std::path::Path::new(path).starts_with(POINT);
-    let leads_there = |link: &str| {
-        std::fs::read_link(root.path(link)).is_ok_and(|target| is_below(&target.to_string_lossy()))
+    let is_on_mount = |path: &str| std::path::Path::new(path).starts_with(POINT);
+    let points_into_mount = |link: &str| {
+        std::fs::read_link(root.path(link))
+            .is_ok_and(|target| is_on_mount(&target.to_string_lossy()))
     };
     let mut users = BTreeSet::new();
 
-    for process in root
+    for pid in root
         .names("/proc")
         .iter()
         .filter(|name| name.parse::<u32>().is_ok())
     {
-        let descriptors = root.names(&format!("/proc/{process}/fd"));
+        let descriptors = root.names(&format!("/proc/{pid}/fd"));
         let mut links = descriptors
             .iter()
             .map(|number| format!("fd/{number}"))
             .chain(["cwd".to_owned()]);
-        if links.any(|link| leads_there(&format!("/proc/{process}/{link}"))) {
-            users.insert(name_of(root, process));
+        if links.any(|link| points_into_mount(&format!("/proc/{pid}/{link}"))) {
+            users.insert(name_of(root, pid));
         }
     }
 
     // OpenVZ mounts a container's private directory at a directory that has the container's number as its name.
     for mount in mounts::all(root)
         .iter()
-        .filter(|mount| mount.kind == "simfs" && is_below(&mount.source))
+        .filter(|mount| mount.kind == "simfs" && is_on_mount(&mount.source))
     {
         users.insert(format!(
             "container {}",
@@ -109,16 +105,15 @@ fn users(root: &Sysroot) -> BTreeSet<String> {
 }
 
 /// "VM 101" for the process of a VM, and otherwise the name of its program.
-fn name_of(root: &Sysroot, process: &str) -> String {
+fn name_of(root: &Sysroot, pid: &str) -> String {
     for file in root.names(VM_PID_FILES) {
-        let is_its_file =
-            root.attribute(&format!("{VM_PID_FILES}/{file}")).as_deref() == Some(process);
-        if let Some(id) = file.strip_suffix(".pid").filter(|_| is_its_file) {
+        let is_its_file = root.attribute(&format!("{VM_PID_FILES}/{file}")).as_deref() == Some(pid);
+        if is_its_file && let Some(id) = file.strip_suffix(".pid") {
             return format!("VM {id}");
         }
     }
-    root.attribute(&format!("/proc/{process}/comm"))
-        .unwrap_or_else(|| format!("process {process}"))
+    root.attribute(&format!("/proc/{pid}/comm"))
+        .unwrap_or_else(|| format!("process {pid}"))
 }
 
 #[cfg(test)]
@@ -148,10 +143,10 @@ mod tests {
         let container = "/mnt/mfs/a/private/103 /var/lib/vz/root/103 simfs rw 0 0\n";
         put(&root.path("/proc/mounts"), format!("{MOUNTED}{container}"));
         assert!(!can_be_replaced(&root));
-        let said = warning(&root).unwrap();
+        let message = warning(&root).unwrap();
         assert!(
-            said.contains("I/O errors to VM 101, bash, container 103: "),
-            "{said}"
+            message.contains("I/O errors to VM 101, bash, container 103: "),
+            "{message}"
         );
 
         note_hard(&root).unwrap();

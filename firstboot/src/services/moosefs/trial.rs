@@ -1,31 +1,26 @@
 //! A new history on trial: its files replace the old ones before anybody has proven that they can be loaded.
 //!
-//! That lets the metadata server replay the change log itself, which saves loading and saving all metadata once
-//! more. Until [`confirm`] no other node gets the files, and after a failure or a power cut [`undo`] brings the
-//! old ones back.
+//! That lets the metadata server replay the change log itself, which avoids loading and saving all
+//! metadata a second time. Until [`confirm`], no other node gets the files. After a failure or a
+//! power cut, [`undo`] brings the old ones back.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 
 use anyhow::{Context, Result};
 
-use super::history::{self, INCOMING, Label, path};
+pub use super::history::is_open;
+use super::history::{self, INCOMING, Label, ON_TRIAL, UNDOING, path};
 use super::metadata::{self, FETCHED, RUNNING};
 use super::{DATA, changes};
 use crate::host::files;
-use crate::host::system::Sysroot;
-
-/// This file exists while the history is on trial. It holds the history's term.
-const ON_TRIAL: &str = "history.trial";
-
-/// The same file once the new files are gone, and the old ones are on their way back.
-const UNDOING: &str = "history.undo";
+use crate::host::system::Sysroot; // shim
 
 /// The metadata server's current change log.
 const LOG: &str = "changelog.0.mfs";
 
-/// Replaces this node's metadata by [`FETCHED`] in [`INCOMING`] and the changes in `log`, as a server would have
-/// left them that was killed. Neither metalogger nor metadata server may run.
+/// Replaces this node's metadata with [`FETCHED`] from [`INCOMING`] and the changes in `log`, laid out
+/// as a killed server would have left them. Neither metalogger nor metadata server may be running.
 pub fn begin(root: &Sysroot, label: &Label, log: &[u8]) -> Result<()> {
     let incoming = root.path(INCOMING);
     files::link(&incoming.join(FETCHED), &incoming.join(RUNNING))?;
@@ -34,10 +29,11 @@ pub fn begin(root: &Sysroot, label: &Label, log: &[u8]) -> Result<()> {
     history::replace(root, label)
 }
 
-/// The number of the first change that the server has added to a log of `length` bytes. It is the version that
-/// the server has loaded.
+/// The number of the first change that the server has appended to a log of `length` bytes. That
+/// number equals the version that the server has loaded.
 pub fn first_own_change(root: &Sysroot, length: usize) -> Option<u64> {
     const LONGEST_LINE: u64 = 1 << 16;
+
     let mut log = File::open(path(root, LOG)).ok()?;
     log.seek(SeekFrom::Start(length as u64)).ok()?;
     let mut added = Vec::new();
@@ -45,17 +41,10 @@ pub fn first_own_change(root: &Sysroot, length: usize) -> Option<u64> {
     changes::lines(&added).next().map(|(number, _)| number)
 }
 
-/// Makes the new history count.
+/// Commits the new history.
 pub fn confirm(root: &Sysroot) -> Result<()> {
     files::remove(&path(root, ON_TRIAL))?;
     files::sync_folder_of(&path(root, ON_TRIAL))
-}
-
-/// Has a trial begun that was neither confirmed nor wholly undone?
-pub fn is_open(root: &Sysroot) -> bool {
-    [ON_TRIAL, UNDOING]
-        .iter()
-        .any(|name| path(root, name).exists())
 }
 
 /// Brings the old files back if a trial is open. Neither metalogger nor metadata server may run.
@@ -125,19 +114,19 @@ mod tests {
 
     #[test]
     fn the_old_files_come_back_wherever_the_undoing_was_cut_short() {
-        for done in 0..4 {
+        for steps_done in 0..4 {
             let tree = on_trial();
             let root = tree.root();
-            if done >= 1 {
+            if steps_done >= 1 {
                 files::remove(&path(&root, FETCHED)).unwrap();
             }
-            if done >= 2 {
+            if steps_done >= 2 {
                 for name in history::own_files(&root).unwrap() {
                     files::remove(&path(&root, &name)).unwrap();
                 }
                 files::rename(&path(&root, ON_TRIAL), &path(&root, UNDOING)).unwrap();
             }
-            if done >= 3 {
+            if steps_done >= 3 {
                 files::rename(
                     &root.path(&history::aside(2)).join(FETCHED),
                     &path(&root, FETCHED),
@@ -146,9 +135,13 @@ mod tests {
             }
 
             undo(&root).unwrap();
-            assert_eq!(root.names(DATA), OLD_FILES, "{done}");
+            assert_eq!(root.names(DATA), OLD_FILES, "{steps_done}");
             let summary = history::holding(&root).unwrap().summary;
-            assert_eq!((summary.label.reign, summary.version), (1, 6), "{done}");
+            assert_eq!(
+                (summary.label.reign, summary.version),
+                (1, 6),
+                "{steps_done}"
+            );
         }
     }
 }

@@ -1,6 +1,7 @@
-//! The web view, a script that puts itself into the background. It runs as long as its lock is held. The
-//! process id in the locked file is unreliable: 1.6.27 overwrites an older one without truncating the file,
-//! so that its own `stop` may signal another process (docs/facts.md 18).
+//! Starts and stops the web view, a script that daemonises itself and holds a lock while it runs.
+//!
+//! The PID in the lock file is unreliable: 1.6.27 overwrites an older one without truncating the
+//! file, so the script's own `stop` may signal another process (docs/facts.md 18).
 
 use std::fs::Metadata;
 use std::net::Ipv4Addr;
@@ -18,7 +19,6 @@ use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::await_until;
 
-/// Its program.
 const PROGRAM: &str = "/usr/sbin/mfscgiserv";
 
 /// The script that runs the shipped web view with one of [`PYTHONS`].
@@ -26,19 +26,16 @@ const LAUNCHER: &str = "/usr/lib/cias-moosefs/python";
 
 const PYTHONS: [&str; 2] = ["/usr/bin/python2.7", "/usr/bin/python3"];
 
-/// The port that it listens on.
 pub const PORT: u16 = 9425;
 
-/// The address at which it is checked.
+/// The address at which the web view is probed.
 pub const HOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
-/// The file that it locks as long as it runs.
+/// The file that the web view keeps locked while it runs.
 pub(super) const LOCK: &str = "/var/lib/mfs/.mfscgiserv.lock";
 
-/// How long it may take to listen.
 const START: Duration = Duration::from_secs(15);
 
-/// How long it may take to end.
 const END: Duration = Duration::from_secs(15);
 
 /// The process that holds the lock, if any does.
@@ -47,50 +44,54 @@ fn holder(root: &Sysroot) -> Option<u32> {
     holder_in(&root.attribute("/proc/locks")?, &file)
 }
 
-/// The same from the kernel's list: `1: FLOCK  ADVISORY  WRITE PROCESS MAJOR:MINOR:INODE 0 EOF`. Waiting
-/// processes have `->` after the number.
+/// Finds the holder of `file`'s lock in the text of `/proc/locks`, whose lines are
+/// `1: FLOCK  ADVISORY  WRITE PID MAJOR:MINOR:INODE 0 EOF`. Waiters have `->` after the number.
 fn holder_in(locks: &str, file: &Metadata) -> Option<u32> {
-    let place = format!(
+    let file_id = format!(
         "{:02x}:{:02x}:{}",
         major(file.dev()),
         minor(file.dev()),
         file.ino()
     );
+
     locks.lines().find_map(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let is_ours = words.get(1) == Some(&"FLOCK") && words.get(5) == Some(&place.as_str());
-        // If the process has ended but a child still holds the lock, the kernel shows 0: `kill 0` would
-        // signal ourselves.
-        words
-            .get(4)
-            .filter(|_| is_ours)?
-            .parse()
-            .ok()
-            .filter(|process| *process > 1)
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [_, "FLOCK", _, _, pid, locked_file, ..] = fields[..] else {
+            return None;
+        };
+        if locked_file != file_id {
+            return None;
+        }
+        // If the process has exited but a child still holds the lock, the kernel shows PID 0, and
+        // `kill 0` would signal ourselves.
+        pid.parse().ok().filter(|pid| *pid > 1)
     })
 }
 
-/// Is there no interpreter for it? Only the shipped package can be installed without one.
+/// Whether the web view has no interpreter. Only the shipped package can be installed without one.
 pub fn lacks_python(root: &Sysroot) -> bool {
     root.has(LAUNCHER) && !PYTHONS.iter().any(|python| root.has(python))
 }
 
-/// Starts it, and waits until it `listens`. Without Python it does nothing: the storage works without a web view.
+/// Starts the web view and waits until it `listens`. Does nothing without Python, because the storage
+/// works without a web view.
 pub fn start(system: &System, dialect: &dyn Dialect, listens: impl Fn() -> bool) -> Result<()> {
     if lacks_python(&system.root) {
         return Ok(());
     }
+
     if holder(&system.root).is_some() {
-        // It may have just been started. If it never listens it must be stopped first: a second start never
-        // returns while the lock is held.
+        // Somebody may have just started it. If it never listens it must be stopped first, because a second
+        // start hangs while the lock is held.
         if await_until(system.runner, START, || listens().then_some(()))?.is_some() {
             return Ok(());
         }
         end(system)?;
     }
-    // Old digits would corrupt the new process id, and a file of root's could not be opened.
+
+    // Leftover digits would corrupt the new PID, and a file owned by root could not be opened.
     files::remove(&system.root.path(LOCK))?;
-    let call = Command::new("start-stop-daemon")
+    let command = Command::new("start-stop-daemon")
         .args([
             "--start",
             "--oknodo",
@@ -101,28 +102,32 @@ pub fn start(system: &System, dialect: &dyn Dialect, listens: impl Fn() -> bool)
             "--",
         ])
         .args(["-P", &PORT.to_string(), "-R", dialect.pages(), "start"]);
-    let said = system.runner.output(&call)?.failure();
+    let stderr = system.runner.output(&command)?.failure();
+
     await_until(system.runner, START, || listens().then_some(()))?.ok_or_else(|| {
-        let said = if said.is_empty() { "no error" } else { &said };
+        let stderr = if stderr.is_empty() { "no error" } else { &stderr };
         Class::Failed.error(format!(
-            "mfscgiserv does not listen on port {PORT} (it said: {said}), wanted the web view there"
+            "mfscgiserv does not listen on port {PORT} (it said: {stderr}), wanted the web view there"
         ))
     })
 }
 
-/// Ends it, if it runs.
+/// Stops the web view if it is running.
 pub fn end(system: &System) -> Result<()> {
-    let Some(process) = holder(&system.root) else {
+    let Some(pid) = holder(&system.root) else {
         return Ok(());
     };
-    // It may end by itself at this moment, so that only the lock counts, not the exit code.
+
+    // The process may be exiting by itself, so only the lock counts, not the exit code of `kill`.
     system
         .runner
-        .output(&Command::new("kill").arg(process.to_string()))?;
+        .output(&Command::new("kill").arg(pid.to_string()))?;
+
     let look = || holder(&system.root).is_none().then_some(());
     await_until(system.runner, END, look)?.ok_or_else(|| {
         Class::Failed.error(format!(
-            "mfscgiserv: process {process} still holds {LOCK} {} s after it was told to end, wanted it gone: `kill -9 {process}`",
+            "mfscgiserv: process {pid} still holds {LOCK} {} s after it was told to end, wanted \
+             it gone: `kill -9 {pid}`",
             END.as_secs()
         ))
     })

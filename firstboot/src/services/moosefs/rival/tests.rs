@@ -1,6 +1,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::*;
+use crate::services::moosefs::history::Fork;
 use crate::services::moosefs::history::tests::node;
 use crate::tree::cluster::put;
 
@@ -27,7 +28,7 @@ fn only_a_node_whose_history_went_on_after_the_fork_is_kept_out() {
     let last_moment = "49: 1000|WRITE(1,0,1):7\n50: 1001|WRITE(1,0,1):7\n51: 1004|WRITE(1,0,1):7\n";
     let idle = format!("{last_moment}52: 1900|SESDISCONNECTED(2)\n");
     let written = format!("{last_moment}52: 1020|WRITE(1,0,1):7\n");
-    for (what, own, log, text, wanted) in [
+    for (case, own_term, log, text, wanted) in [
         (
             "a Master that lost power",
             3,
@@ -93,7 +94,7 @@ fn only_a_node_whose_history_went_on_after_the_fork_is_kept_out() {
         ),
     ] {
         // The label as earlier releases write it.
-        let label = format!(r#"{{"reign":{own},"after":[]}}"#);
+        let label = format!(r#"{{"reign":{own_term},"after":[]}}"#);
         let tree = node(&[("history.json", label.as_bytes()), (log, text.as_bytes())]);
 
         let found = Quarantine::needed(&tree.root(), ABSENT, &forced()).unwrap();
@@ -103,11 +104,11 @@ fn only_a_node_whose_history_went_on_after_the_fork_is_kept_out() {
                 term: 100_005,
                 since: 940
             }),
-            "{what}"
+            "{case}"
         );
         let newcomer =
             Quarantine::needed(&tree.root(), Ipv4Addr::new(10, 254, 1, 9), &forced()).unwrap();
-        assert_eq!(newcomer, None, "{what}");
+        assert_eq!(newcomer, None, "{case}");
     }
 }
 

@@ -1,9 +1,9 @@
-//! Which files get the chunkservers' code, on the machines of [`super::testing`].
+//! Which configuration files get the chunkservers' authentication code.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use super::super::conf::File;
+use super::super::config_file::File;
 use super::super::dialect::{ALL, V4};
 use super::super::{auth, found};
 use super::testing::{World, fake, go, world};
@@ -11,7 +11,7 @@ use super::*;
 use crate::site::testing::example_site;
 use crate::tree::cluster::put;
 
-/// Do the files of the metadata server and of the chunkserver have the site's code?
+/// Whether the metadata server's and the chunkserver's file have the site's code.
 fn has_code(world: &World) -> [bool; 2] {
     let code = auth::code(&example_site()).unwrap();
     [File::Master, File::Chunkserver]
@@ -23,7 +23,8 @@ fn node_of_an_existing_cluster() -> Arc<World> {
     let world = world(&V4);
     put(&world.tree.root().path(&found::record()), "by another");
     let mut state = world.state.lock().unwrap();
-    (state.has_remote, state.remote_base) = (true, true);
+    state.has_remote = true;
+    state.remote_base = true;
     drop(state);
 
     go(&world, false);

@@ -1,6 +1,8 @@
-//! The steps that make new metadata restorable. A file system's first metadata is no base for a restore, and
-//! a metalogger keeps its copy of it for an hour or a day. So the founder restarts its metadata server once
-//! after the first change, and a node is done only when its metalogger has a base (docs/facts.md 18).
+//! The steps that make new metadata restorable.
+//!
+//! No restore can start from a file system's first metadata file, and a metalogger keeps its copy of
+//! that file for an hour or a day. So the founder restarts its metadata server once after the first
+//! change, and a node is done only when its metalogger has a restorable copy (docs/facts.md 18).
 
 use std::time::Duration;
 
@@ -19,12 +21,36 @@ use crate::state::step::Finding;
 /// How long a metalogger may take to fetch the metadata, which it does when it connects.
 const FETCH: Duration = Duration::from_secs(30);
 
-/// On the founder: the first changes are in the file that metaloggers fetch.
+/// On the founder: gets the first changes into the file that metaloggers fetch.
 pub(super) struct FirstChanges;
 
 fn has_changes(system: &System) -> Result<bool> {
-    let of = |name| version_of(&system.root, name);
-    Ok(is_a_base(of(metadata::RUNNING)?) || is_a_base(of(metadata::ENDED)?))
+    let version = |name| version_of(&system.root, name);
+    Ok(is_a_base(version(metadata::RUNNING)?) || is_a_base(version(metadata::ENDED)?))
+}
+
+/// Stops and starts the metadata server, which makes it save its changes to the metadata file.
+fn restart_to_save_changes(system: &System) -> Result<()> {
+    let _lock = master_turn(&system.root)?;
+    // If the server was stopped because the VIP is gone, only its own step may start it again.
+    if !Daemon::Master.runs(system.runner)? {
+        return Err(Class::TryLater.error(
+            "mfsmaster has ended before its restart, wanted it to run: `cias run` starts it again \
+             where the Master's address is",
+        ));
+    }
+
+    Daemon::Master.stop(system)?;
+    let version = version_of(&system.root, metadata::ENDED)?;
+    if !is_a_base(version) {
+        let found = version.map_or("no file".to_owned(), |version| format!("version {version}"));
+        return Err(Class::Failed.error(format!(
+            "{DATA}/{}: found {found} after mfsmaster has ended, wanted the first changes in it: \
+             /var/log/syslog tells why",
+            metadata::ENDED
+        )));
+    }
+    Daemon::Master.start(system)
 }
 
 impl Part for FirstChanges {
@@ -33,46 +59,29 @@ impl Part for FirstChanges {
     }
 
     fn check(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Finding> {
-        let restart = (!has_changes(system)?).then(|| {
-            "restart mfsmaster once, so that its metalogger has something to restore from"
-                .to_owned()
-        });
-        let end = system
-            .root
-            .has(found::BEGUN)
-            .then(|| format!("remove {}", found::BEGUN));
-        Ok(Finding {
-            todo: restart.into_iter().chain(end).collect(),
-            warnings: Vec::new(),
-        })
+        let mut finding = Finding::done();
+        if !has_changes(system)? {
+            finding.todo.push(
+                "restart mfsmaster once, so that its metalogger has something to restore from"
+                    .to_owned(),
+            );
+        }
+        if system.root.has(found::BEGUN) {
+            finding.todo.push(format!("remove {}", found::BEGUN));
+        }
+        Ok(finding)
     }
 
     fn apply(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Vec<String>> {
         if !has_changes(system)? {
-            let _turn = master_turn(&system.root)?;
-            // It was stopped because the role address is gone. The step that runs the metadata server starts
-            // it again.
-            if !Daemon::Master.runs(system.runner)? {
-                return Err(Class::TryLater.error("mfsmaster has ended before its restart, wanted it to run: `cias run` starts it again where the Master's address is"));
-            }
-            Daemon::Master.has_it(system, "stop", false)?;
-            let version = version_of(&system.root, metadata::ENDED)?;
-            if !is_a_base(version) {
-                let shown =
-                    version.map_or("no file".to_owned(), |version| format!("version {version}"));
-                return Err(Class::Failed.error(format!(
-                    "{DATA}/{}: found {shown} after mfsmaster has ended, wanted the first changes in it: /var/log/syslog tells why",
-                    metadata::ENDED
-                )));
-            }
-            Daemon::Master.has_it(system, "start", true)?;
+            restart_to_save_changes(system)?;
         }
-        found::end(&system.root).context("ending the founding")?;
+        found::end(&system.root).context("completing the creation of the file system")?;
         Ok(Vec::new())
     }
 }
 
-/// On every node: its metalogger has a base.
+/// On every node: has the metalogger fetch a restorable copy of the metadata.
 pub(super) struct Fetched;
 
 impl Part for Fetched {
@@ -81,29 +90,28 @@ impl Part for Fetched {
     }
 
     fn check(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Finding> {
-        let is_there = is_a_base(version_of(&system.root, metadata::FETCHED)?);
-        let sentence = "have mfsmetalogger fetch the metadata, and wait for it";
-        Ok(if is_there {
-            Finding::done()
-        } else {
-            Finding::todo(sentence)
-        })
+        if is_a_base(version_of(&system.root, metadata::FETCHED)?) {
+            return Ok(Finding::done());
+        }
+        Ok(Finding::todo(
+            "have mfsmetalogger fetch the metadata, and wait for it",
+        ))
     }
 
     fn apply(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Vec<String>> {
-        // It fetches when it connects, and then only every hour.
+        // The metalogger fetches when it connects, and after that only once an hour.
         Daemon::Metalogger.has_it(system, "restart", true)?;
-        let look = || {
-            version_of(&system.root, metadata::FETCHED)
-                .ok()
-                .filter(|version| is_a_base(*version))
-        };
-        await_until(system.runner, FETCH, look)?.map(|_| Vec::new()).ok_or_else(|| {
-            Class::TryLater.error(format!(
-                "{DATA}/{}: found none with a change in it within {} s, wanted what mfsmetalogger fetches from {MASTER}: the Master may not be there, or its file system be too new; it is tried again",
+
+        let has_fetched = || version_of(&system.root, metadata::FETCHED).is_ok_and(is_a_base);
+        if await_until(system.runner, FETCH, || has_fetched().then_some(()))?.is_none() {
+            return Err(Class::TryLater.error(format!(
+                "{DATA}/{}: found none with a change in it within {} s, wanted what mfsmetalogger \
+                 fetches from {MASTER}: the Master may not be there, or its file system be too \
+                 new; it is tried again",
                 metadata::FETCHED,
                 FETCH.as_secs()
-            ))
-        })
+            )));
+        }
+        Ok(Vec::new())
     }
 }

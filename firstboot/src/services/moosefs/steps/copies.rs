@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::super::conf::DataDisk;
+use super::super::data_disks::{DataDisk, data_disks};
 use super::super::decide::{self, Chunkserver, trash_time};
 use super::super::dialect::Dialect;
+use super::super::mount_point::{POINT, is_moosefs_mounted};
 use super::super::{ask, goal, metadata};
 use super::daemons::wants_chunkserver;
-use super::mount::{Mounted, POINT, await_server, is_dead, mounted};
-use super::{Node, Part, data_disks};
+use super::mount::{await_server, is_dead};
+use super::{Node, Part};
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::{Command, Runner};
@@ -20,18 +21,20 @@ use crate::host::wait::await_until;
 use crate::state::role::Office;
 use crate::state::step::Finding;
 
-/// Folders of `MooseFS` that Proxmox VE and this program use.
+/// The top-level directories in `MooseFS` that Proxmox VE and this program use.
 const FOLDERS: [&str; 3] = ["a", "backup", "cias"];
 
-/// How long a chunkserver may take to connect to the metadata server: it tries every second.
+/// How long a chunkserver may take to connect to the metadata server. It retries every second.
 const KNOWN: Duration = Duration::from_secs(30);
 
-/// How long a question to the mounted file system may take.
+/// How long a query of the mounted file system may take.
 const LIMIT: Duration = Duration::from_secs(30);
+
+/// How long a recursive change of all files may take.
+const CHANGE_TIMEOUT: Duration = Duration::from_mins(10);
 
 pub(super) struct Copies;
 
-/// One thing to do.
 enum Action {
     Folder(&'static str),
     Goal(u8),
@@ -68,45 +71,51 @@ fn is_known(node: &Node, servers: &[Chunkserver]) -> bool {
         .any(|server| server.address == node.place.address && server.is_connected)
 }
 
-/// The value in the answer of `mfsgettrashtime`: `/mnt/mfs: 3600`. In version 4 a notice comes before that line.
-fn told(runner: &dyn Runner, call: Command) -> Result<String> {
-    let output = runner.run(&call.limit(LIMIT))?;
-    Ok(output
-        .stdout
-        .trim()
-        .rsplit(": ")
-        .next()
-        .unwrap_or_default()
-        .to_owned())
+/// The trash time that `mfsgettrashtime` prints as `/mnt/mfs: 3600`. Version 4 prints a notice first.
+fn current_trash_time(runner: &dyn Runner, mount_point: &str) -> Result<String> {
+    let output = runner.run(
+        &Command::new("mfsgettrashtime")
+            .arg(mount_point)
+            .limit(LIMIT),
+    )?;
+    let value = output.stdout.trim().rsplit(": ").next().unwrap_or_default();
+    Ok(value.to_owned())
 }
 
-fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Action>> {
-    let point = system.root.path(POINT).display().to_string();
+fn plan(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Action>> {
+    let mount_point = system.root.path(POINT).display().to_string();
     let servers = servers(node, dialect)?;
-    let mut deeds = Vec::new();
+    let mut actions = Vec::new();
     if !is_known(node, &servers) && wants_chunkserver(system, &data_disks(system)?) {
-        deeds.push(Action::Await);
+        actions.push(Action::Await);
     }
+
     if node.office.is_master() {
-        let missing = FOLDERS
-            .into_iter()
-            .filter(|name| !system.root.has(&format!("{POINT}/{name}")));
-        deeds.extend(missing.map(Action::Folder));
+        for name in FOLDERS {
+            if !system.root.has(&format!("{POINT}/{name}")) {
+                actions.push(Action::Folder(name));
+            }
+        }
         let wanted = trash_time(node.site.moosefs.trash_time, dialect.trash_unit());
-        let now = told(system.runner, Command::new("mfsgettrashtime").arg(&point))?;
-        deeds.extend((now != wanted.to_string()).then_some(Action::TrashTime(wanted)));
+        if current_trash_time(system.runner, &mount_point)? != wanted.to_string() {
+            actions.push(Action::TrashTime(wanted));
+        }
     }
-    let now = goal::get(system.runner, dialect, &point)?;
-    let is_first = node.office == Office::Founder
+
+    // There is no current goal if an administrator has set a custom storage class, which then stays.
+    let current_goal = goal::get(system.runner, dialect, &mount_point)?;
+    let is_new = node.office == Office::Founder
         && !metadata::is_a_base(metadata::version_of(&system.root, metadata::RUNNING)?);
-    // A storage class that a person has set stays.
-    let raised = now.and_then(|now| decide::goal(node.site.moosefs.goal, now, &servers, is_first));
-    deeds.extend(raised.map(Action::Goal));
-    Ok(deeds)
+    if let Some(current) = current_goal
+        && let Some(goal) = decide::goal(node.site.moosefs.goal, current, &servers, is_new)
+    {
+        actions.push(Action::Goal(goal));
+    }
+    Ok(actions)
 }
 
 fn can_ask(node: &Node, system: &System) -> bool {
-    mounted(&system.root) == Mounted::MooseFs
+    is_moosefs_mounted(&system.root)
         && !is_dead(node, system)
         && node.net.answers(node.site.network.vip, ask::PORT)
 }
@@ -119,10 +128,11 @@ impl Part for Copies {
     fn check(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Finding> {
         if !can_ask(node, system) {
             return Ok(Finding::todo(
-                "see how many copies of each chunk are possible, once MooseFS is mounted and its metadata server answers",
+                "see how many copies of each chunk are possible, once MooseFS is mounted and its \
+                 metadata server answers",
             ));
         }
-        let todo = deeds(node, dialect, system)?
+        let todo = plan(node, dialect, system)?
             .iter()
             .map(Action::sentence)
             .collect();
@@ -135,36 +145,45 @@ impl Part for Copies {
     fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>> {
         await_server(node, system)?;
         if wants_chunkserver(system, &data_disks(system)?) {
-            let look = || is_known(node, &servers(node, dialect).ok()?).then_some(());
-            await_until(system.runner, KNOWN, look)?.ok_or_else(|| {
-                Class::TryLater.error(format!(
-                    "the metadata server does not know the chunkserver of {} yet: /var/log/syslog tells why{}; it is tried again",
-                    node.place.address,
-                    marked(system)
-                ))
-            })?;
+            wait_for_own_chunkserver(node, dialect, system)?;
         }
         if is_dead(node, system) {
             return Err(gone());
         }
-        for deed in deeds(node, dialect, system)? {
-            // If the mount has gone since, this would write to the system disk.
-            if mounted(&system.root) != Mounted::MooseFs {
+
+        for action in plan(node, dialect, system)? {
+            // If the mount has disappeared in the meantime, the action would write to the system disk.
+            if !is_moosefs_mounted(&system.root) {
                 return Err(gone());
             }
-            apply_one(&deed, dialect, system).with_context(|| deed.sentence())?;
+            apply_one(&action, dialect, system).with_context(|| action.sentence())?;
         }
         Ok(Vec::new())
     }
 }
 
-/// A hint about disks with the mark of a file system: 3.0 and 4 refuse them if it was another one.
+fn wait_for_own_chunkserver(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
+    let is_connected = || servers(node, dialect).is_ok_and(|servers| is_known(node, &servers));
+    if await_until(system.runner, KNOWN, || is_connected().then_some(()))?.is_some() {
+        return Ok(());
+    }
+    Err(Class::TryLater.error(format!(
+        "the metadata server does not know the chunkserver of {} yet: /var/log/syslog tells \
+         why{}; it is tried again",
+        node.place.address,
+        marked(system)
+    )))
+}
+
+/// A hint that names the disks with a `.metaid`. 3.0 and 4 refuse a disk if that ID belongs to another
+/// file system.
 fn marked(system: &System) -> String {
+    // The hint only adds to another error, so a failure to list the disks just omits it.
     let disks = data_disks(system).unwrap_or_default();
-    let has_mark = |disk: &DataDisk| system.root.has(&format!("{}/.metaid", disk.point));
+    let has_metaid = |disk: &DataDisk| system.root.has(&format!("{}/.metaid", disk.point));
     let points: Vec<String> = disks
         .into_iter()
-        .filter(has_mark)
+        .filter(has_metaid)
         .map(|disk| disk.point)
         .collect();
     if points.is_empty() {
@@ -182,16 +201,18 @@ fn gone() -> anyhow::Error {
     ))
 }
 
-fn apply_one(deed: &Action, dialect: &dyn Dialect, system: &System) -> Result<()> {
-    let point = system.root.path(POINT).display().to_string();
-    match deed {
+fn apply_one(action: &Action, dialect: &dyn Dialect, system: &System) -> Result<()> {
+    let mount_point = system.root.path(POINT).display().to_string();
+    match action {
         Action::Folder(name) => {
             files::make_folder(&system.root.path(&format!("{POINT}/{name}")), 0o755)
         }
-        Action::Goal(copies) => goal::set(system.runner, dialect, &point, *copies),
+        Action::Goal(copies) => goal::set(system.runner, dialect, &mount_point, *copies),
         Action::TrashTime(seconds) => {
-            let call = Command::new("mfssettrashtime").args(["-r", &seconds.to_string(), &point]);
-            system.runner.run(&call.limit(LIMIT * 20)).map(drop)
+            let command =
+                Command::new("mfssettrashtime").args(["-r", &seconds.to_string(), &mount_point]);
+            system.runner.run(&command.limit(CHANGE_TIMEOUT))?;
+            Ok(())
         }
         Action::Await => Ok(()),
     }

@@ -1,16 +1,19 @@
-//! The step *configure `MooseFS`*: writes its files and disables the boot scripts of its packages.
+//! The step *configure `MooseFS`*: writes its files and disables the init scripts of its packages.
 
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, Result};
 use nix::unistd::geteuid;
 
+use super::super::account::{account, is_owned};
 use super::super::auth;
-use super::super::conf::{DRAINING, FOLDER, File, MARK, State, conf};
+use super::super::conf::{DRAINING, conf};
+use super::super::config_file::{FOLDER, File, MARK};
 use super::super::daemon::Daemon;
+use super::super::data_disks::{State, data_disks};
 use super::super::dialect::Dialect;
 use super::super::parse::parse;
-use super::{Node, Part, account, data_disks, is_owned};
+use super::{Node, Part};
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::host::{files, service};
@@ -19,13 +22,12 @@ use crate::state::step::Finding;
 /// The mode of a file without a secret.
 const MODE: u32 = 0o644;
 
-/// The mode of a file with the chunkservers' code. The daemons reload it after they have dropped root's rights, so
-/// their group must be able to read it.
+/// The mode of a file with the authentication code. The daemons reload it after dropping root
+/// privileges, so their group must be able to read it.
 const SECRET_MODE: u32 = 0o640;
 
 pub(super) struct Files;
 
-/// One thing to do.
 enum Action {
     Disable(&'static str),
     SetAside(File),
@@ -61,6 +63,7 @@ impl Action {
                 if !root.has(FOLDER) {
                     files::make_folder(&root.path(FOLDER), 0o755)?;
                 }
+
                 let path = root.path(&file.path());
                 if auth::code_in(text).is_none() {
                     return files::write(&path, text, MODE);
@@ -72,12 +75,12 @@ impl Action {
     }
 }
 
-/// User and group of a file with the code: root, who runs this program, and the daemons' group.
+/// The owner and group of a file with the code: root, who runs this program, and the daemons' group.
 fn secret_owner(root: &Sysroot) -> Result<(u32, u32)> {
     Ok((geteuid().as_raw(), account(root)?.1))
 }
 
-/// Has `file` the owner and mode that this `text` needs?
+/// Whether `file` has the owner and mode that its `text` requires.
 fn has_right_access(root: &Sysroot, file: File, text: &str) -> Result<bool> {
     if auth::code_in(text).is_none() {
         return Ok(true);
@@ -99,15 +102,16 @@ fn reader(file: File) -> Daemon {
 
 fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Action>> {
     let scripts = dialect.scripts().iter().copied();
-    let started = scripts.filter(|script| service::starts(&system.root, script));
-    let mut deeds: Vec<Action> = started.map(Action::Disable).collect();
+    let enabled = scripts.filter(|script| service::starts(&system.root, script));
+    let mut actions: Vec<Action> = enabled.map(Action::Disable).collect();
+
     let mut disks = data_disks(system)?;
-    for disk in disks
-        .iter_mut()
-        .filter(|disk| disk.is_usable() && system.root.has(DRAINING))
-    {
-        disk.state = State::ReadOnly;
+    if system.root.has(DRAINING) {
+        for disk in disks.iter_mut().filter(|disk| disk.is_usable()) {
+            disk.state = State::ReadOnly;
+        }
     }
+
     let requires_auth = auth::is_required(&system.root);
     for file in File::ALL {
         let wanted = conf(
@@ -118,22 +122,25 @@ fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Acti
             &disks,
             requires_auth,
         )?;
-        let found = system
-            .root
-            .has(&file.path())
-            .then(|| system.root.text(&file.path()))
-            .transpose()?;
-        let is_ours = found.as_ref().is_some_and(|found| found.starts_with(MARK));
-        let is_current = is_ours && found.as_deref().map(parse) == Some(parse(&wanted));
+        let existing = if system.root.has(&file.path()) {
+            Some(system.root.text(&file.path())?)
+        } else {
+            None
+        };
+
+        let is_ours = existing
+            .as_ref()
+            .is_some_and(|existing| existing.starts_with(MARK));
+        let is_current = is_ours && existing.as_deref().map(parse) == Some(parse(&wanted));
         if is_current && has_right_access(&system.root, file, &wanted)? {
             continue;
         }
-        if found.is_some() && !is_ours {
-            deeds.push(Action::SetAside(file));
+        if existing.is_some() && !is_ours {
+            actions.push(Action::SetAside(file));
         }
-        deeds.push(Action::Write(file, wanted));
+        actions.push(Action::Write(file, wanted));
     }
-    Ok(deeds)
+    Ok(actions)
 }
 
 impl Part for Files {
@@ -153,8 +160,8 @@ impl Part for Files {
     }
 
     fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>> {
-        for deed in deeds(node, dialect, system)? {
-            deed.apply(system).with_context(|| deed.sentence())?;
+        for action in deeds(node, dialect, system)? {
+            action.apply(system).with_context(|| action.sentence())?;
         }
         Ok(Vec::new())
     }

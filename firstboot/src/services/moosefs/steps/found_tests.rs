@@ -1,4 +1,4 @@
-//! When a new file system is made and when not, on the machines of [`super::testing`].
+//! When a new file system is created and when it is not.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,33 +13,34 @@ use crate::tree::cluster::{join, put};
 
 const RECORD: &str = "/etc/pve/priv/cias/moosefs-founded";
 
-/// Applies `change` to a machine and tries to found the file system there. Checks that this fails and neither
-/// makes nor begins anything. Returns the error.
-fn refused(change: impl Fn(&Sysroot), other: (i32, &str, &str)) -> (Class, String) {
+/// Applies `change` to a node and tries to create the file system there, with `other_node` as the exit
+/// code, stdout and stderr of ssh. Checks that this fails without leaving a trace. Returns the error.
+fn refused(change: impl Fn(&Sysroot), other_node: (i32, &str, &str)) -> (Class, String) {
     let world = world(&V3_0);
     let root = world.tree.root();
     change(&root);
-    let had = root.has(&format!("{DATA}/{}", metadata::ENDED));
-    let (code, names, said) = other;
+    let had_metadata = root.has(&format!("{DATA}/{}", metadata::ENDED));
+    let (code, names, message) = other_node;
     let fake = if code == 0 {
         fake(&world).prints("ssh -T", names)
     } else {
-        fake(&world).fails("ssh -T", code, said)
+        fake(&world).fails("ssh -T", code, message)
     };
+
     let error = run(&world, true, &fake).unwrap_err();
-    let said = format!("{error:#}");
+    let message = format!("{error:#}");
     assert!(
         !fake.lines().contains(&"mfsmaster start".to_owned()),
-        "{said}"
+        "{message}"
     );
     assert_eq!(
         root.has(&format!("{DATA}/{}", metadata::ENDED)),
-        had,
-        "{said}"
+        had_metadata,
+        "{message}"
     );
-    // A refused founding leaves no note.
-    assert!(!root.has(found::BEGUN), "{said}");
-    (Class::of(&error), said)
+    // A refused creation leaves no marker.
+    assert!(!root.has(found::BEGUN), "{message}");
+    (Class::of(&error), message)
 }
 
 fn write(root: &Sysroot, path: &str, text: &str) {
@@ -48,7 +49,7 @@ fn write(root: &Sysroot, path: &str, text: &str) {
 
 #[test]
 fn no_empty_metadata_is_made_where_there_is_or_was_some() {
-    for (path, text, part) in [
+    for (path, text, expected) in [
         (RECORD, "by another", "one was made (by another)"),
         (
             "/var/lib/mfs/changelog_ml.0.mfs",
@@ -66,10 +67,10 @@ fn no_empty_metadata_is_made_where_there_is_or_was_some() {
             "found metadata.mfs in /var/lib/mfs",
         ),
     ] {
-        let (class, said) = refused(|root| write(root, path, text), (0, "", ""));
+        let (class, message) = refused(|root| write(root, path, text), (0, "", ""));
         assert!(
-            class == Class::Refused && said.contains(part),
-            "{path}: {said}"
+            class == Class::Refused && message.contains(expected),
+            "{path}: {message}"
         );
     }
 }
@@ -107,10 +108,10 @@ fn a_disk_that_cannot_be_read_or_mounted_may_have_chunks() {
         write(root, MOUNTS, &left);
     };
     for change in [&is_unreadable as &dyn Fn(&Sysroot), &is_away] {
-        let (class, said) = refused(change, (0, "", ""));
+        let (class, message) = refused(change, (0, "", ""));
         assert!(
-            class == Class::Refused && said.contains("found /data/disk2 unreadable"),
-            "{said}"
+            class == Class::Refused && message.contains("found /data/disk2 unreadable"),
+            "{message}"
         );
     }
 }
@@ -124,17 +125,17 @@ fn what_cannot_be_looked_at_does_not_count_as_nothing() {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             symlink(path.file_name().unwrap(), &path).unwrap();
         };
-        let (class, said) = refused(link, (0, "", ""));
+        let (class, message) = refused(link, (0, "", ""));
         assert!(
-            class == Class::Failed && said.contains(&format!("{path}: found it unreadable")),
-            "{said}"
+            class == Class::Failed && message.contains(&format!("{path}: found it unreadable")),
+            "{message}"
         );
     }
     let nobody = |root: &Sysroot| join(&root.path("/"), "pve-rack-a-0-1", 1, &[]);
-    let (class, said) = refused(nobody, (0, "", ""));
+    let (class, message) = refused(nobody, (0, "", ""));
     assert!(
-        class == Class::TryLater && said.contains("not among the nodes"),
-        "{said}"
+        class == Class::TryLater && message.contains("not among the nodes"),
+        "{message}"
     );
 }
 
@@ -148,7 +149,7 @@ fn other_nodes_are_asked_and_only_a_plain_no_is_one() {
             &[("pve-rack-a-0-1", 1), ("n2", 1)],
         )
     };
-    for (answer, class, part) in [
+    for (answer, class, expected) in [
         (
             (0, "metadata_ml.mfs.back", ""),
             Class::Refused,
@@ -167,11 +168,11 @@ fn other_nodes_are_asked_and_only_a_plain_no_is_one() {
     ] {
         let found = refused(second, answer);
         assert!(
-            found.0 == class && found.1.contains(part),
+            found.0 == class && found.1.contains(expected),
             "{answer:?}: {found:?}"
         );
     }
-    for (code, names, said) in [
+    for (code, names, message) in [
         (0, "metadata.mfs.empty\n", ""),
         (
             2,
@@ -185,7 +186,7 @@ fn other_nodes_are_asked_and_only_a_plain_no_is_one() {
         let fake = if code == 0 {
             fake.prints("ssh -T", names)
         } else {
-            fake.fails("ssh -T", code, said)
+            fake.fails("ssh -T", code, message)
         };
         run(&world, true, &fake).unwrap();
     }
@@ -218,27 +219,33 @@ fn wherever_the_power_goes_the_next_boot_ends_the_same() {
         run(&first, true, &undisturbed).unwrap();
         // A power cut before and after each command that changes something.
         let lines = undisturbed.lines();
-        let acts = lines
+        let changing = lines
             .iter()
             .enumerate()
             .filter(|(_, line)| !is_question(line));
-        let points: Vec<usize> = acts.flat_map(|(at, _)| [2 * at, 2 * at + 1]).collect();
+        let points: Vec<usize> = changing
+            .flat_map(|(cut_point, _)| [2 * cut_point, 2 * cut_point + 1])
+            .collect();
         assert!(points.len() > 20, "{lines:?}");
-        for at in points {
+        for cut_point in points {
             let world = world(dialect);
-            assert!(run(&world, true, &fake(&world).cut_at(at)).is_err(), "{at}");
+            assert!(
+                run(&world, true, &fake(&world).cut_at(cut_point)).is_err(),
+                "{cut_point}"
+            );
             let root = world.tree.root();
             let has = |name: &str| root.has(&format!("{DATA}/{name}"));
             // There is no metadata without the cluster's record.
             assert!(
-                !has(metadata::ENDED) && !has(metadata::RUNNING) || root.has(&found::record()),
-                "{at}"
+                root.has(&found::record()) || !(has(metadata::ENDED) || has(metadata::RUNNING)),
+                "{cut_point}"
             );
             // A power cut kills the metadata server, which then leaves no file to start from.
             boot(&world, false);
             let next = fake(&world);
-            run(&world, true, &next)
-                .unwrap_or_else(|error| panic!("{at} of {:?}: {error:#}", undisturbed.lines()));
+            run(&world, true, &next).unwrap_or_else(|error| {
+                panic!("{cut_point} of {:?}: {error:#}", undisturbed.lines())
+            });
         }
     }
 }

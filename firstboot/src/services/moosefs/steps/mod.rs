@@ -1,7 +1,8 @@
-//! The steps of the stage *provision* that set `MooseFS` up. If it is not installed, the first one warns and
-//! all are done.
+//! The steps of the stage *provision* that set up `MooseFS`. If it is not installed, the first step
+//! warns and all count as done.
 //!
-//! They also start the daemons at every boot, in the right order: the packages' boot scripts are disabled.
+//! The steps also start the daemons at every boot, in the right order, because the packages' init
+//! scripts are disabled.
 
 #[cfg(test)]
 mod auth_tests;
@@ -22,49 +23,47 @@ mod tests;
 #[cfg(test)]
 mod upgrade_tests;
 
+pub use super::account::account; // shim
+pub use super::data_disks::data_disks; // shim
+pub use super::mount_point::Mounted; // shim
+pub use super::mount_point::POINT; // shim
+pub use super::mount_point::mounted; // shim
 pub use missing::missing;
-pub use mount::{Mounted, POINT, mounted};
 pub use point::Point;
 
-use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
 use nix::errno::Errno;
 
-use super::conf::{DataDisk, State};
 use super::decide::Chunkserver;
 use super::dialect::Dialect;
-use super::{MASTER, USER, ask, detect};
+use super::{MASTER, ask, detect};
 use crate::cluster::mismatch;
-use crate::facts::disks::Source;
-use crate::host::outcome::Class;
 use crate::host::system::{Sysroot, System};
 use crate::host::{hosts, port};
-use crate::services::disks::FOLDER;
 use crate::site::{NodeAddress, Site};
 use crate::state::role::Office;
 use crate::state::step::{Finding, Step};
 
 /// What the steps ask about the network and the mount. Tests replace it.
 trait Net: Send + Sync {
-    /// Does this node have the address now?
+    /// Whether this node holds `address` now.
     fn has(&self, address: Ipv4Addr) -> Result<bool>;
 
-    /// Does something listen there?
+    /// Whether the TCP port accepts connections.
     fn answers(&self, address: Ipv4Addr, port: u16) -> bool;
 
-    /// Has the process behind the mount at `path` ended?
+    /// Whether the process behind the mount at `path` has exited.
     fn is_dead(&self, path: &Path) -> bool;
 
     /// All chunkservers that the metadata server at `address` knows.
     fn chunkservers(&self, dialect: &dyn Dialect, address: Ipv4Addr) -> Result<Vec<Chunkserver>>;
 }
 
-/// The machine's own network.
+/// The real network and mount of this node.
 struct Own;
 
 impl Net for Own {
@@ -77,8 +76,8 @@ impl Net for Own {
     }
 
     fn is_dead(&self, path: &Path) -> bool {
-        let found = std::fs::metadata(path).map_err(|error| error.raw_os_error());
-        matches!(found, Err(Some(code)) if code == Errno::ENOTCONN as i32)
+        std::fs::metadata(path)
+            .is_err_and(|error| error.raw_os_error() == Some(Errno::ENOTCONN as i32))
     }
 
     fn chunkservers(&self, dialect: &dyn Dialect, address: Ipv4Addr) -> Result<Vec<Chunkserver>> {
@@ -95,17 +94,29 @@ struct Node {
     net: Arc<dyn Net>,
 }
 
-/// One of the steps. It is called only if a dialect is installed.
+impl Node {
+    fn new(site: &Site, identity: &NodeAddress, office: Office) -> Self {
+        Self {
+            site: site.clone(),
+            place: identity.clone(),
+            office,
+            net: Arc::new(Own),
+        }
+    }
+}
+
+/// A step that is run only if a dialect of `MooseFS` is installed.
 trait Part {
     fn name(&self) -> &'static str;
     fn check(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Finding>;
     fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>>;
 }
 
-/// Makes a step of a part.
+/// Adapts a [`Part`] to [`Step`] by detecting the dialect.
 struct Whole<P> {
     node: Node,
     part: P,
+    /// Only the first step warns that `MooseFS` is not installed.
     is_first: bool,
 }
 
@@ -118,16 +129,18 @@ impl<P: Part> Step for Whole<P> {
         if let Some(dialect) = detect::dialect(&system.root)? {
             return self.part.check(&self.node, dialect, system);
         }
+
+        let mut finding = Finding::done();
         // A mismatch has a step of its own that explains it.
-        let warns = self.is_first && !mismatch::excludes_storage(&system.root);
-        let warnings = warns.then(|| {
-            "MooseFS: found none of its packages, so that this node neither gives nor takes shared space: install the version that the cluster runs (the package cias-moosefs, unless the site has its own), and `cias run` sets it up"
-                .to_owned()
-        });
-        Ok(Finding {
-            todo: Vec::new(),
-            warnings: warnings.into_iter().collect(),
-        })
+        if self.is_first && !mismatch::excludes_storage(&system.root) {
+            finding.warnings.push(
+                "MooseFS: found none of its packages, so that this node neither gives nor takes \
+                 shared space: install the version that the cluster runs (the package \
+                 cias-moosefs, unless the site has its own), and `cias run` sets it up"
+                    .to_owned(),
+            );
+        }
+        Ok(finding)
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
@@ -138,16 +151,9 @@ impl<P: Part> Step for Whole<P> {
     }
 }
 
-/// The steps of the node at `place`, in their order.
-pub fn steps(site: &Site, place: &NodeAddress, office: Office) -> Vec<Box<dyn Step>> {
-    let site = site.clone();
-    let place = place.clone();
-    of(&Node {
-        site,
-        place,
-        office,
-        net: Arc::new(Own),
-    })
+/// The `MooseFS` steps of one node, in order.
+pub fn steps(site: &Site, identity: &NodeAddress, office: Office) -> Vec<Box<dyn Step>> {
+    of(&Node::new(site, identity, office))
 }
 
 fn of(node: &Node) -> Vec<Box<dyn Step>> {
@@ -175,75 +181,8 @@ fn whole(node: &Node, part: impl Part + 'static, is_first: bool) -> Box<dyn Step
     })
 }
 
-/// The data disks that are mounted now, in the order of their names.
-pub fn data_disks(system: &System) -> Result<Vec<DataDisk>> {
-    let disks = Source::machine(system.runner).below(&system.root).disks()?;
-    let named = disks
-        .iter()
-        .flat_map(|disk| disk.mounts.iter().map(move |point| (point, disk.size)));
-    let mut found: Vec<DataDisk> = named
-        .filter(|(point, _)| {
-            let name = point
-                .strip_prefix(FOLDER)
-                .and_then(|rest| rest.strip_prefix('/'));
-            name.is_some_and(|name| !name.is_empty() && !name.contains('/'))
-        })
-        .map(|(point, size)| DataDisk {
-            point: point.clone(),
-            size,
-            state: state(&system.root, point),
-        })
-        .collect();
-    found.sort_by(|one, other| one.point.cmp(&other.point));
-    found.dedup_by(|one, other| one.point == other.point);
-    Ok(found)
-}
-
-/// What a chunkserver can do with the disk mounted there: it lists the folder and locks a file in it.
-fn state(root: &Sysroot, point: &str) -> State {
-    let path = root.path(point);
-    let names =
-        std::fs::read_dir(&path).and_then(|mut names| names.try_for_each(|name| name.map(drop)));
-    let lock = std::fs::symlink_metadata(path.join(".lock")).map(drop);
-    let is_missing = lock
-        .as_ref()
-        .is_err_and(|error| error.kind() == ErrorKind::NotFound);
-    if names.is_err() || lock.is_err() && !is_missing {
-        return State::Unreadable;
-    }
-    if mount::is_read_only(root, point) {
-        State::ReadOnly
-    } else {
-        State::Good
-    }
-}
-
-/// User and group id of the daemons' account.
-pub fn account(root: &Sysroot) -> Result<(u32, u32)> {
-    let passwd = root.text("/etc/passwd")?;
-    let numbers = passwd.lines().find_map(|line| {
-        let mut fields = line
-            .strip_prefix(USER)?
-            .strip_prefix(':')?
-            .split(':')
-            .skip(1);
-        Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
-    });
-    numbers.ok_or_else(|| {
-        Class::Failed.error(format!(
-            "/etc/passwd: found no account {USER}, wanted the one that MooseFS's packages make: install them anew"
-        ))
-    })
-}
-
-/// Does `path` belong to the account?
-pub(super) fn is_owned(root: &Sysroot, path: &str, (user, group): (u32, u32)) -> bool {
-    std::fs::metadata(root.path(path))
-        .is_ok_and(|found| (found.uid(), found.gid()) == (user, group))
-}
-
-/// Checks that the metadata server's name leads to the role address. All daemons look it up in `/etc/hosts`
-/// alone.
+/// Checks that the metadata server's name resolves to the VIP. The daemons look it up only in
+/// `/etc/hosts`.
 fn require_master(root: &Sysroot, vip: Ipv4Addr) -> Result<()> {
     hosts::require(root, MASTER, vip)
 }

@@ -1,86 +1,50 @@
-//! The step *mount `MooseFS` at /mnt/mfs*. The folder below the mount is immutable, so that nothing can be
-//! written to it while `MooseFS` is not mounted.
+//! The step *mount `MooseFS` at /mnt/mfs*. The directory below the mount is immutable, so that nothing
+//! can be written to it while `MooseFS` is not mounted.
 
 use std::time::Duration;
 
 use anyhow::Result;
 
 use super::super::dialect::Dialect;
-use super::super::{MASTER, ask, direct_io, soft_mount};
+use super::super::{MASTER, ask, direct_io, mount_point, soft_mount};
 use super::{Node, Part, point, require_master};
-use crate::host::mounts;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
+use crate::host::system::System;
 use crate::host::wait::await_until;
-use crate::services::moosefs::shutdown;
 use crate::state::step::Finding;
 
-/// Where it is mounted.
-pub const POINT: &str = "/mnt/mfs";
+pub use super::super::mount_point::Mounted; // shim
+pub use super::super::mount_point::POINT; // shim
+pub use super::super::mount_point::mounted; // shim
 
 /// How long the metadata server may take to answer, on a node that has just found its Master.
 const ANSWER: Duration = Duration::from_secs(20);
 
-/// How long it may then refuse mounts: 1.6.27 closes every connection for its first ten seconds
-/// (docs/facts.md 18).
+/// How long the metadata server may then refuse mounts. 1.6.27 closes every connection during its
+/// first ten seconds (docs/facts.md 18).
 const ADMIT: Duration = Duration::from_secs(30);
 
 pub(super) struct Mount;
 
-/// What is mounted at [`POINT`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Mounted {
-    /// Nothing.
-    Nothing,
-    /// `MooseFS`.
-    MooseFs,
-    /// Another file system, of this type.
-    Other(String),
-}
-
-/// What the kernel says is mounted at [`POINT`]. The last mount counts, because it hides the others.
-pub fn mounted(root: &Sysroot) -> Mounted {
-    let Some(mount) = mounts::all(root)
-        .into_iter()
-        .rfind(|mount| mount.point == POINT)
-    else {
-        return Mounted::Nothing;
-    };
-    // 3.0 and 4 put `mfs#` before the source. Kernel 2.6.32 shows it so, and current ones escape the `#`.
-    let has_prefix = ["mfs#", "mfs\\043"]
-        .iter()
-        .any(|prefix| mount.source.starts_with(prefix));
-    let is_ours = mount.kind == "fuse.mfs" || mount.kind == "fuse" && has_prefix;
-    if is_ours {
-        Mounted::MooseFs
-    } else {
-        Mounted::Other(mount.kind)
-    }
-}
-
-/// Is this mount point read-only? The kernel remounts a file system so when it finds errors.
-pub(super) fn is_read_only(root: &Sysroot, point: &str) -> bool {
-    mounts::all(root)
-        .iter()
-        .rfind(|mount| mount.point == point)
-        .is_some_and(|mount| mount.is_read_only)
-}
-
-/// Has the process behind the mount ended? Asked only while a metadata server answers: otherwise an intact
-/// mount would block.
+/// Whether the process behind the mount has exited. Probes only while a metadata server answers,
+/// because otherwise even an intact mount would block.
 pub(super) fn is_dead(node: &Node, system: &System) -> bool {
     node.net.answers(node.site.network.vip, ask::PORT) && node.net.is_dead(&system.root.path(POINT))
 }
 
-/// Can a mount of an earlier release be replaced now? Without a metadata server there would be no new one.
+/// Whether a soft mount of an earlier release can be replaced now. Without a metadata server it could
+/// not be mounted again.
 fn can_harden(node: &Node, system: &System) -> bool {
     soft_mount::can_be_replaced(&system.root) && node.net.answers(node.site.network.vip, ask::PORT)
 }
 
-/// The error for another file system at the mount point: a person must decide about it.
+/// The error for another file system at the mount point, which an administrator must deal with.
 pub(super) fn refuse_other(kind: &str) -> anyhow::Error {
-    Class::Refused.error(format!("{POINT}: found a file system of type {kind} mounted there, wanted MooseFS or nothing: `umount {POINT}`"))
+    Class::Refused.error(format!(
+        "{POINT}: found a file system of type {kind} mounted there, wanted MooseFS or nothing: \
+         `umount {POINT}`"
+    ))
 }
 
 /// Waits until the metadata server answers.
@@ -89,14 +53,15 @@ pub(super) fn await_server(node: &Node, system: &System) -> Result<()> {
     let look = || node.net.answers(vip, ask::PORT).then_some(());
     await_until(system.runner, ANSWER, look)?.ok_or_else(|| {
         Class::TryLater.error(format!(
-            "the metadata server does not answer at {MASTER} ({vip}) port {}: switch the Master on, or see `cias status` there; it is tried again",
+            "the metadata server does not answer at {MASTER} ({vip}) port {}: power on the \
+             Master, or see `cias status` there; it is tried again",
             ask::PORT
         ))
     })
 }
 
 fn mount(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
-    // From the node's own address, on the Master too: connections from the role address break when it moves.
+    // Bind to the node's own address, on the Master too: connections from the VIP break when it moves.
     let common = format!(
         "mfsmaster={MASTER},mfsport={},mfsbind={}",
         ask::PORT,
@@ -109,23 +74,24 @@ fn mount(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
 
     soft_mount::note_hard(&system.root)?;
     let path = system.root.path(POINT).display().to_string();
-    let mut said = String::new();
-    let mut try_it = || -> Result<bool> {
-        let output = system
-            .runner
-            .output(&Command::new("mfsmount").args([&path, "-o", &options]))?;
-        said = output.failure();
-        Ok(output.code == 0)
-    };
-    // A refusal is tried again, an error is not.
-    let ended = await_until(system.runner, ADMIT, || match try_it() {
-        Ok(false) => None,
-        Ok(true) => Some(Ok(())),
-        Err(error) => Some(Err(error)),
+    let command = Command::new("mfsmount").args([&path, "-o", &options]);
+
+    // A refusal by the server is retried. A failure to run `mfsmount` is not.
+    let mut last_refusal = String::new();
+    let outcome = await_until(system.runner, ADMIT, || {
+        match system.runner.output(&command) {
+            Ok(output) if output.code == 0 => Some(Ok(())),
+            Ok(output) => {
+                last_refusal = output.failure();
+                None
+            }
+            Err(error) => Some(Err(error)),
+        }
     })?;
-    ended.unwrap_or_else(|| {
+    outcome.unwrap_or_else(|| {
         Err(Class::TryLater.error(format!(
-            "the metadata server at {MASTER} does not let this node mount: mfsmount said: {said}: /etc/mfs/mfsexports.cfg there says who may; it is tried again"
+            "the metadata server at {MASTER} does not let this node mount: mfsmount said: \
+             {last_refusal}: /etc/mfs/mfsexports.cfg there says who may; it is tried again"
         )))
     })
 }
@@ -144,7 +110,8 @@ impl Part for Mount {
             }
             Mounted::MooseFs if can_harden(node, system) => {
                 return Ok(Finding::todo(format!(
-                    "mount {POINT} again, which nothing uses now, so that it waits for a Master instead of failing"
+                    "mount {POINT} again, which nothing uses now, so that it waits for a Master \
+                     instead of failing"
                 )));
             }
             Mounted::MooseFs => {
@@ -157,6 +124,7 @@ impl Part for Mount {
             Mounted::Other(kind) => return Err(refuse_other(&kind)),
             Mounted::Nothing => {}
         }
+
         let mut todo = Vec::new();
         if !point::is_closed(system)? {
             todo.push(point::CLOSE.to_owned());
@@ -171,15 +139,19 @@ impl Part for Mount {
     fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>> {
         if mounted(&system.root) == Mounted::MooseFs {
             if is_dead(node, system) {
-                shutdown::detach(system)?;
-            } else if !can_harden(node, system) {
+                mount_point::detach(system)?;
+            } else if can_harden(node, system) {
+                let is_unmounted = mount_point::unmount_if_unused(system)?;
+                if !is_unmounted {
+                    soft_mount::note_busy(&system.root)?;
+                    return Ok(Vec::from_iter(soft_mount::warning(&system.root)));
+                }
+            } else {
                 return Ok(Vec::new());
-            } else if !shutdown::unmount_if_unused(system)? {
-                soft_mount::note_busy(&system.root)?;
-                return Ok(Vec::from_iter(soft_mount::warning(&system.root)));
             }
         }
-        // Again, because somebody may have opened the folder since.
+
+        // Somebody may have made the directory writable since the earlier step protected it.
         point::close(system)?;
         require_master(&system.root, node.site.network.vip)?;
         await_server(node, system)?;

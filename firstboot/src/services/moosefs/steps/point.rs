@@ -1,11 +1,13 @@
-//! The step *close /mnt/mfs until `MooseFS` is there*. It comes before the node joins the cluster: from then
-//! on Proxmox VE makes the folders of every storage every few seconds, whether something is mounted there or
-//! not (docs/facts.md 19).
+//! The step *close /mnt/mfs until `MooseFS` is there*, which makes the mount point immutable.
+//!
+//! It runs before the node joins the cluster. From then on Proxmox VE creates the directories of every
+//! storage every few seconds, whether or not anything is mounted there (docs/facts.md 19).
 
 use anyhow::Result;
 
 use super::super::detect;
-use super::mount::{Mounted, POINT, mounted, refuse_other};
+use super::super::mount_point::{Mounted, POINT, mounted};
+use super::mount::refuse_other;
 use crate::cluster::mismatch;
 use crate::host::files;
 use crate::host::outcome::Class;
@@ -13,38 +15,36 @@ use crate::host::runner::Command;
 use crate::host::system::System;
 use crate::state::step::{Finding, Step};
 
-/// The step.
 pub struct Point;
 
-/// The sentence for a folder that is not closed.
+/// The plan's line for a mount point that is not immutable yet.
 pub(super) const CLOSE: &str =
-    "make /mnt/mfs a folder that nothing can be written to while nothing is mounted there";
+    "make /mnt/mfs a directory that nothing can be written to while nothing is mounted there";
 
-/// Is the folder immutable?
 pub(super) fn is_closed(system: &System) -> Result<bool> {
     if !system.root.has(POINT) {
         return Ok(false);
     }
+
     let path = system.root.path(POINT).display().to_string();
     let output = system
         .runner
         .run(&Command::new("lsattr").args(["-d", &path]))?;
-    Ok(output
-        .stdout
-        .split_whitespace()
-        .next()
-        .is_some_and(|flags| flags.contains('i')))
+    let flags = output.stdout.split_whitespace().next().unwrap_or_default();
+    Ok(flags.contains('i'))
 }
 
-/// Makes the folder immutable. It must be empty.
+/// Makes the mount point immutable. It must be empty.
 pub(super) fn close(system: &System) -> Result<()> {
     let names = system.root.names(POINT);
     if !names.is_empty() {
         return Err(Class::Refused.error(format!(
-            "{POINT}: found {} in it while nothing is mounted there, wanted it empty: it was written past MooseFS; move it elsewhere, then `cias run` goes on",
+            "{POINT}: found {} in it while nothing is mounted there, wanted it empty: it was \
+             written past MooseFS; move it elsewhere, then `cias run` goes on",
             names.join(", ")
         )));
     }
+
     if !is_closed(system)? {
         let path = system.root.path(POINT);
         files::make_folder(&path, 0o755)?;
@@ -61,12 +61,13 @@ impl Step for Point {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        // Wrong packages are reported by later steps. The cluster's storage comes to this node in any case,
-        // so that the folder must be closed.
-        let has_none = matches!(detect::dialect(&system.root), Ok(None));
-        if has_none && !mismatch::misses_cluster_storage(&system.root) {
+        // Later steps report wrong packages. The node gets the cluster's storage definitions in any case, so
+        // the mount point must be protected even then.
+        let is_not_installed = matches!(detect::dialect(&system.root), Ok(None));
+        if is_not_installed && !mismatch::misses_cluster_storage(&system.root) {
             return Ok(Finding::done());
         }
+
         match mounted(&system.root) {
             Mounted::MooseFs => Ok(Finding::done()),
             Mounted::Other(kind) => Err(refuse_other(&kind)),
@@ -103,14 +104,14 @@ mod tests {
             Point.apply(&system)?;
             assert_eq!(Point.check(&system)?, Finding::done());
         }
-        let acts = fake
+        let commands = fake
             .lines()
             .into_iter()
             .filter(|line| !line.starts_with("lsattr"));
         let root = world.tree.path().display().to_string();
         Ok(todo
             .into_iter()
-            .chain(acts.map(|line| line.replace(&root, "")))
+            .chain(commands.map(|line| line.replace(&root, "")))
             .collect())
     }
 
@@ -130,10 +131,10 @@ mod tests {
         let root = world.tree.root();
         fs::create_dir_all(root.path("/mnt/mfs/a")).unwrap();
         let error = run(&world).unwrap_err();
-        let said = format!("{error:#}");
+        let message = format!("{error:#}");
         assert!(
-            Class::of(&error) == Class::Refused && said.contains("/mnt/mfs: found a in it"),
-            "{said}"
+            Class::of(&error) == Class::Refused && message.contains("/mnt/mfs: found a in it"),
+            "{message}"
         );
         assert!(!world.state.lock().unwrap().is_immutable);
         fs::remove_dir(root.path("/mnt/mfs/a")).unwrap();

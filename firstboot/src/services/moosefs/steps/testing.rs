@@ -1,11 +1,15 @@
-//! A fake machine whose `MooseFS` is a few flags. It behaves as docs/facts.md 18 says of each dialect.
+//! A fake node that simulates each dialect of `MooseFS` as docs/facts.md 18 describes it.
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex};
 
 use nix::sys::stat::{major, minor};
 
+use super::super::account::{account, is_owned};
+use super::super::data_disks::is_read_only;
+use super::super::mount_point::POINT;
 use super::super::parse::parse;
 use super::super::{DATA, detect, metadata, web};
 use super::*;
@@ -31,13 +35,13 @@ pub(super) struct State {
     pub(super) running: BTreeSet<&'static str>,
     pub(super) is_immutable: bool,
     pub(super) has_address: bool,
-    /// The role address leaves while the web view is started.
+    /// The VIP leaves while the web view is being started.
     pub(super) is_fickle: bool,
     /// The process behind the mount has ended.
     pub(super) is_dead: bool,
     /// The metadata server refuses this node's chunkserver.
     pub(super) is_refused: bool,
-    /// Another machine runs the metadata server, for a node that is not the founder.
+    /// Another node runs the metadata server. For tests of a node that is not the founder.
     pub(super) has_remote: bool,
     pub(super) remote_base: bool,
     pub(super) web: bool,
@@ -83,7 +87,7 @@ impl World {
         }
     }
 
-    /// The tools of version 4 that answer otherwise than those of 3.0.
+    /// Simulates the tools of version 4 whose output differs from 3.0.
     fn answer_of_version_4(words: &[&str], state: &mut State) -> Option<Output> {
         let last = *words.last().unwrap();
         let mut classes = vec!["2CP", "3CP", "EC4+1", "EC8+1"];
@@ -131,8 +135,8 @@ impl World {
         }
     }
 
-    /// Why a daemon exits at once: each needs a data folder that its account owns, and 1.6.27's chunkserver
-    /// fails on a read-only disk without `*`.
+    /// The output of a daemon that exits at once. Each needs a data directory that its account owns, and
+    /// 1.6.27's chunkserver fails on a read-only disk without `*`.
     fn refusal(&self, name: &str) -> Option<Output> {
         let root = self.tree.root();
         if !is_owned(&root, DATA, account(&root).unwrap()) {
@@ -143,26 +147,25 @@ impl World {
             ));
         }
         let disks = root.text("/etc/mfs/mfshdd.cfg").unwrap_or_default();
-        let cannot = parse(&disks)
-            .iter()
-            .any(|disk| mount::is_read_only(&root, disk));
-        (self.is_old() && name == "mfschunkserver" && cannot).then(|| {
-            output(
+        let has_read_only_disk = parse(&disks).iter().any(|disk| is_read_only(&root, disk));
+        if self.is_old() && name == "mfschunkserver" && has_read_only_disk {
+            return Some(output(
                 1,
                 "",
                 "hdd space manager: can't create lock file: EROFS (Read-only file system)",
-            )
-        })
+            ));
+        }
+        None
     }
 
-    pub(super) fn master(&self, word: &str, state: &mut State) -> Output {
-        let at = |name: &str| self.tree.root().path(&format!("{DATA}/{name}"));
-        match word {
-            "start" if !at(metadata::ENDED).exists() => {
+    pub(super) fn master(&self, action: &str, state: &mut State) -> Output {
+        let data_path = |name: &str| self.tree.root().path(&format!("{DATA}/{name}"));
+        match action {
+            "start" if !data_path(metadata::ENDED).exists() => {
                 return output(1, "", "can't find metadata.mfs - try using option '-a'");
             }
             "start" => {
-                fs::rename(at(metadata::ENDED), at(metadata::RUNNING)).unwrap();
+                fs::rename(data_path(metadata::ENDED), data_path(metadata::RUNNING)).unwrap();
                 if state.changes == 0 {
                     self.write(metadata::RUNNING, &self.of_version(0));
                 }
@@ -170,8 +173,8 @@ impl World {
             }
             "stop" => {
                 state.running.remove("mfsmaster");
-                let folders = self.tree.root().names("/mnt/mfs").len();
-                state.changes += u64::try_from(folders).unwrap();
+                let directories = self.tree.root().names("/mnt/mfs").len();
+                state.changes += u64::try_from(directories).unwrap();
                 self.write(metadata::ENDED, &self.of_version(state.changes));
             }
             _ => {}
@@ -179,7 +182,7 @@ impl World {
         Output::default()
     }
 
-    /// It fetches when it connects. 3.0 does not keep an empty file system as a base.
+    /// Starts the metalogger, which fetches the metadata. 3.0 does not keep an empty file system.
     fn metalogger(&self, state: &mut State) {
         state.running.insert("mfsmetalogger");
         let running = self
@@ -203,6 +206,7 @@ impl World {
         let state = &mut *state;
         let words: Vec<&str> = line.split(' ').collect();
         let last = *words.last().unwrap();
+
         if let ("mfsmaster" | "mfsmetalogger" | "mfschunkserver", "start" | "restart") =
             (words[0], last)
             && let Some(refusal) = self.refusal(words[0])
@@ -214,19 +218,22 @@ impl World {
         {
             return answer;
         }
+
         match (words[0], last) {
             (name @ ("mfsmaster" | "mfsmetalogger" | "mfschunkserver"), "test") => {
-                let runs = state.running.contains(name);
-                let said = if runs {
+                let is_running = state.running.contains(name);
+                let message = if is_running {
                     format!("{name} pid: 77")
                 } else {
                     format!("{name} is not running")
                 };
-                return output(i32::from(runs == self.is_old()), "", &said);
+                return output(i32::from(is_running == self.is_old()), "", &message);
             }
-            ("mfsmaster", word) => return self.master(word, state),
+            ("mfsmaster", action) => return self.master(action, state),
             ("mfsmetalogger", "start" | "restart") => self.metalogger(state),
-            ("mfschunkserver", "start") => drop(state.running.insert("mfschunkserver")),
+            ("mfschunkserver", "start") => {
+                state.running.insert("mfschunkserver");
+            }
             ("chattr", _) => state.is_immutable = true,
             ("lsattr", path) => {
                 let flags = if state.is_immutable {
@@ -251,10 +258,12 @@ impl World {
                 return output(0, &format!("{path}: {}\n", state.trash), "");
             }
             ("mfssetgoal", _) => {
-                (state.goal, state.changes) = (words[2].parse().unwrap(), state.changes + 1)
+                state.goal = words[2].parse().unwrap();
+                state.changes += 1;
             }
             ("mfssettrashtime", _) => {
-                (state.trash, state.changes) = (words[2].parse().unwrap(), state.changes + 1);
+                state.trash = words[2].parse().unwrap();
+                state.changes += 1;
             }
             ("umount", _) => {
                 state.is_dead = false;
@@ -317,7 +326,7 @@ impl Net for World {
 pub(super) const DISKS: &str =
     "/dev/vdb /data/disk1 ext3 rw 0 0\n/dev/vdc /data/disk2 ext3 rw 0 0\n";
 
-/// A machine with the packages of a dialect and two data disks, in a cluster.
+/// A cluster node with the packages of a dialect and two data disks.
 pub(super) fn world(dialect: &'static dyn Dialect) -> Arc<World> {
     let user = nix::unistd::getuid();
     let group = nix::unistd::getgid();
@@ -341,6 +350,7 @@ pub(super) fn world(dialect: &'static dyn Dialect) -> Arc<World> {
          /var/lib/mfs/metadata.mfs.empty = MFSM NEW\n/usr/sbin/mfsmaster = x\n/usr/sbin/mfscgiserv = x\n{boot_script}"
     ));
     join(tree.path(), "pve-rack-a-0-1", 1, &[("pve-rack-a-0-1", 1)]);
+
     let version = match dialect.version() {
         "4." => "4.57.5-1+cias1",
         "3.0." => "3.0.117-1",
@@ -350,6 +360,7 @@ pub(super) fn world(dialect: &'static dyn Dialect) -> Arc<World> {
     fs::create_dir_all(tree.root().path("/var/lib/dpkg")).unwrap();
     fs::write(tree.root().path("/var/lib/dpkg/status"), status).unwrap();
     fs::write(tree.root().path("/proc/mounts"), DISKS).unwrap();
+
     // The goal of a new file system. The trash time differs from the site's, so that the step must set it.
     let goal = if dialect.version() == "1.6.27" { 1 } else { 2 };
     let state = State {
@@ -377,7 +388,7 @@ pub(super) fn fake(world: &Arc<World>) -> Fake {
         .answers("", move |line| all.answer(line))
 }
 
-/// Runs all steps as the engine does, [`Point`] first. Returns the commands, without those that only ask.
+/// Runs all steps as the engine does, [`Point`] first. Returns the commands, leaving out queries.
 pub(super) fn run(world: &Arc<World>, is_master: bool, fake: &Fake) -> Result<Vec<String>> {
     let site = example_site();
     let place = site.founder_place(None);
@@ -404,7 +415,7 @@ pub(super) fn is_question(line: &str) -> bool {
     line.ends_with(" test")
         || ["lsattr", "mfsget", "mfslist", "udevadm"]
             .iter()
-            .any(|word| line.starts_with(word))
+            .any(|action| line.starts_with(action))
 }
 
 pub(super) fn deeds(world: &World, fake: &Fake) -> Vec<String> {
@@ -417,19 +428,20 @@ pub(super) fn go(world: &Arc<World>, is_master: bool) -> Vec<String> {
     run(world, is_master, &fake(world)).unwrap()
 }
 
-/// Reboots the machine: nothing runs, and only the data disks are mounted.
+/// Reboots the node: nothing runs, and only the data disks are mounted.
 pub(super) fn boot(world: &World, is_clean: bool) {
     let mut state = world.state.lock().unwrap();
     if is_clean && state.running.contains("mfsmaster") {
         world.master("stop", &mut state);
     }
     state.running.clear();
-    (state.web, state.is_dead) = (false, false);
+    state.web = false;
+    state.is_dead = false;
     let root = world.tree.root();
     list_lock(&root, None);
     fs::write(root.path("/proc/mounts"), DISKS).unwrap();
     let _ = fs::remove_dir_all(root.path("/run/cias"));
-    // What was made in `MooseFS` is not in the folder below the mount.
+    // What was created in `MooseFS` is not in the directory below the mount.
     for name in root.names("/mnt/mfs") {
         fs::remove_dir(root.path(&format!("/mnt/mfs/{name}"))).unwrap();
     }

@@ -1,16 +1,17 @@
-//! The steps on the machines of [`super::testing`].
+//! The steps on the fake nodes of [`super::testing`].
 
 use std::fs;
 use std::sync::Arc;
 
+use super::super::account::is_owned;
 use super::super::dialect::{ALL, V1_6, V3_0, V4};
 use super::super::{DATA, found, metadata};
 use super::testing::{DISKS, boot, deeds, fake, go, run, world};
 use super::*;
 use crate::host::outcome::Class;
-use crate::host::testing::assert_fails;
 use crate::host::runner::Output;
 use crate::host::runner::fake::Fake;
+use crate::host::testing::assert_fails;
 use crate::site::testing::example_site;
 use crate::tree::cluster::put;
 
@@ -41,7 +42,8 @@ fn where_it_is_not_installed_one_warning_says_so_and_nothing_is_done() {
 fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
     for dialect in ALL {
         let world = world(dialect);
-        let done = go(&world, true);
+        let commands = go(&world, true);
+
         let is_new = dialect.version() != "1.6.27";
         // With one chunkserver only one copy is possible.
         let goal: &[&str] = match dialect.version() {
@@ -72,7 +74,8 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
         ]);
         wanted.extend(goal);
         wanted.extend(["mfsmaster stop", "mfsmaster start", "mfsmetalogger restart"]);
-        assert_eq!(done, wanted, "{dialect:?}");
+        assert_eq!(commands, wanted, "{dialect:?}");
+
         let root = world.tree.root();
         assert!(root.has(&found::record()) && !root.has(found::BEGUN));
         // Both disks are listed. 1.6.27 has its limit, one for all disks, in another file.
@@ -102,8 +105,8 @@ fn what_the_daemons_write_to_is_given_to_their_account() {
         )
         .unwrap();
         go(&world, true);
-        for folder in [DATA, "/data/disk1", "/data/disk2"] {
-            assert!(is_owned(&root, folder, (420, 421)), "{folder}");
+        for directory in [DATA, "/data/disk1", "/data/disk2"] {
+            assert!(is_owned(&root, directory, (420, 421)), "{directory}");
         }
     }
 }
@@ -111,7 +114,7 @@ fn what_the_daemons_write_to_is_given_to_their_account() {
 #[test]
 fn a_broken_disk_does_not_keep_the_others_away() {
     for dialect in ALL {
-        for (is_there, wanted, said) in [
+        for (is_there, wanted, expected_warning) in [
             (
                 true,
                 &["/data/disk1", "*/data/disk2"][..],
@@ -122,6 +125,7 @@ fn a_broken_disk_does_not_keep_the_others_away() {
             let world = world(dialect);
             go(&world, true);
             boot(&world, true);
+
             let root = world.tree.root();
             let mounts = DISKS.replace("/data/disk2 ext3 rw", "/data/disk2 ext3 ro,noatime");
             fs::write(root.path("/proc/mounts"), mounts).unwrap();
@@ -135,13 +139,14 @@ fn a_broken_disk_does_not_keep_the_others_away() {
                 .map(|line| line.split(' ').next().unwrap())
                 .collect();
             assert_eq!(points, wanted, "{dialect:?}");
+
             let fake = fake(&world);
             let system = fake.on(root);
             let site = example_site();
             let steps = steps(&site, &site.founder_place(None), Office::Founder);
             let warnings = steps[1].check(&system).unwrap().warnings;
             assert!(
-                warnings.len() == 1 && warnings[0].contains(said),
+                warnings.len() == 1 && warnings[0].contains(expected_warning),
                 "{warnings:?}"
             );
         }
@@ -154,8 +159,8 @@ fn every_later_boot_starts_all_in_the_right_order() {
         let world = world(dialect);
         go(&world, true);
         boot(&world, true);
-        let done = go(&world, true);
-        let short: Vec<&str> = done
+        let commands = go(&world, true);
+        let short: Vec<&str> = commands
             .iter()
             .map(|line| line.split(" -").next().unwrap())
             .collect();
@@ -175,7 +180,7 @@ fn a_mount_whose_process_has_ended_is_taken_away_and_mounted_again() {
     let world = world(&V1_6);
     go(&world, true);
     world.state.lock().unwrap().is_dead = true;
-    // What was made in `MooseFS` is not in the folder below the mount.
+    // What was created in `MooseFS` is not in the directory below the mount.
     let root = world.tree.root();
     for name in root.names("/mnt/mfs") {
         fs::remove_dir(root.path(&format!("/mnt/mfs/{name}"))).unwrap();
@@ -216,17 +221,19 @@ fn a_metadata_server_does_not_run_without_the_role_address() {
     let fake = fake(&world);
     assert_fails(run(&world, true, &fake), Class::TryLater, "");
     assert_eq!(deeds(&world, &fake), ["mfsmaster stop", "kill 77"]);
+
     world.state.lock().unwrap().has_address = true;
     assert_eq!(go(&world, true)[0], "mfsmaster start");
     // An address that leaves during the step is no failure.
     {
         let mut state = world.state.lock().unwrap();
-        (state.is_fickle, state.web) = (true, false);
+        state.is_fickle = true;
+        state.web = false;
     }
     assert_fails(run(&world, true, &fake), Class::TryLater, "");
 }
 
-/// When the role address comes, the agent may be first to start the server.
+/// When the VIP arrives, the agent may be first to start the server.
 #[test]
 fn a_metadata_server_that_somebody_else_starts_meanwhile_is_left_alone() {
     for dialect in ALL {
@@ -249,6 +256,7 @@ fn a_metadata_server_that_somebody_else_starts_meanwhile_is_left_alone() {
                 ..Output::default()
             }
         });
+
         let site = example_site();
         let root = world.tree.root();
         let place = site.founder_place(None);
@@ -282,6 +290,7 @@ fn a_node_waits_for_its_master_and_for_a_base_and_raises_the_copies() {
             assert_fails(run(&world, false, &fake(&world)), Class::TryLater, part);
         };
         wait("does not answer at cias-pve-master (10.254.0.254) port 9421");
+
         assert!(
             world
                 .state
@@ -290,10 +299,12 @@ fn a_node_waits_for_its_master_and_for_a_base_and_raises_the_copies() {
                 .running
                 .contains("mfsmetalogger")
         );
+
         // The Master is there, but was not restarted after its first change.
         world.state.lock().unwrap().has_remote = true;
         wait("found none with a change in it");
         assert_eq!(world.state.lock().unwrap().goal, 2);
+
         world.state.lock().unwrap().remote_base = true;
         assert_eq!(go(&world, false), ["mfsmetalogger restart"], "{dialect:?}");
         assert_eq!(go(&world, false), [""; 0], "{dialect:?}");
@@ -423,6 +434,7 @@ fn a_change_of_the_site_is_read_anew_and_foreign_files_are_kept() {
         root.text("/etc/mfs/mfsexports.cfg.before").unwrap(),
         "* / rw\n"
     );
+
     // Changed blanks do not matter, changed words do.
     let path = root.path("/etc/mfs/mfsexports.cfg");
     let text = fs::read_to_string(&path).unwrap();
@@ -431,6 +443,7 @@ fn a_change_of_the_site_is_read_anew_and_foreign_files_are_kept() {
     fs::write(&path, text.replace("/16", "/8")).unwrap();
     assert_eq!(go(&world, true), ["mfsmaster reload"]);
     assert_eq!(fs::read_to_string(&path).unwrap(), text);
+
     // A change of the disks concerns only the chunkserver.
     let disks = root.path("/etc/mfs/mfshdd.cfg");
     fs::write(
@@ -478,10 +491,12 @@ fn what_has_ended_since_is_seen_and_what_was_ended_on_purpose_is_not() {
             let fake = fake(&world);
             missing::of(&node, &fake.on(world.tree.root())).unwrap()
         };
+
         assert_eq!(lost(), [""; 0], "{}", dialect.version());
         world.state.lock().unwrap().is_dead = true;
         let mount = "unmount /mnt/mfs, whose mfsmount has ended, and mount MooseFS there again";
         assert_eq!(lost(), [mount]);
+
         boot(&world, true);
         let daemons = ["start mfschunkserver", "start mfsmetalogger"];
         assert_eq!(
@@ -489,16 +504,19 @@ fn what_has_ended_since_is_seen_and_what_was_ended_on_purpose_is_not() {
             [&daemons[..], &["start mfsmaster"]].concat(),
             "a mount waits for its server"
         );
+
         world.state.lock().unwrap().has_address = false;
         assert_eq!(
             lost(),
             daemons,
             "the metadata server belongs to the address"
         );
+
         let root = world.tree.root();
         fs::create_dir_all(root.path("/run/cias")).unwrap();
         fs::write(root.path("/run/cias/services-ended"), "").unwrap();
         assert_eq!(lost(), [""; 0]);
+
         world.state.lock().unwrap().has_address = true;
         go(&world, true);
         assert_eq!(lost(), [""; 0]);

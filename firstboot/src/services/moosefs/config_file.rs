@@ -1,0 +1,45 @@
+//! Names the configuration files of `MooseFS`.
+
+pub const FOLDER: &str = "/etc/mfs";
+
+/// The first characters of every file that this program has written.
+pub const MARK: &str = "# Written by cias ";
+
+/// A configuration file of `MooseFS`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum File {
+    /// The metadata server.
+    Master,
+    /// Who may mount.
+    Exports,
+    /// The metalogger.
+    Metalogger,
+    /// The chunkserver.
+    Chunkserver,
+    /// The chunkserver's disks.
+    Disks,
+}
+
+impl File {
+    pub const ALL: [Self; 5] = [
+        Self::Master,
+        Self::Exports,
+        Self::Metalogger,
+        Self::Chunkserver,
+        Self::Disks,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Master => "mfsmaster.cfg",
+            Self::Exports => "mfsexports.cfg",
+            Self::Metalogger => "mfsmetalogger.cfg",
+            Self::Chunkserver => "mfschunkserver.cfg",
+            Self::Disks => "mfshdd.cfg",
+        }
+    }
+
+    pub fn path(self) -> String {
+        format!("{FOLDER}/{}", self.name())
+    }
+}

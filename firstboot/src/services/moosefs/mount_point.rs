@@ -1,0 +1,100 @@
+//! The mount point of `MooseFS`: what is mounted there, and the ways to unmount it.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::host::mounts;
+use crate::host::runner::Command;
+use crate::host::system::{Sysroot, System};
+
+/// Where `MooseFS` is mounted on every node.
+pub const POINT: &str = "/mnt/mfs";
+
+/// How long unmounting may take. Pending writes have to reach the chunkservers first.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// What is mounted at [`POINT`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Mounted {
+    Nothing,
+    MooseFs,
+    /// Another file system, of this type.
+    Other(String),
+}
+
+/// What the kernel says is mounted at [`POINT`]. The last mount counts, because it hides the others.
+pub fn mounted(root: &Sysroot) -> Mounted {
+    let Some(mount) = mounts::all(root)
+        .into_iter()
+        .rfind(|mount| mount.point == POINT)
+    else {
+        return Mounted::Nothing;
+    };
+
+    // 3.0 and 4 put `mfs#` before the source. Kernel 2.6.32 shows the `#`; current ones escape it.
+    let has_prefix = mount.source.starts_with("mfs#") || mount.source.starts_with("mfs\\043");
+    if mount.kind == "fuse.mfs" || (mount.kind == "fuse" && has_prefix) {
+        Mounted::MooseFs
+    } else {
+        Mounted::Other(mount.kind)
+    }
+}
+
+/// Whether `MooseFS` is mounted at [`POINT`]. Does not touch the mount, which may hang.
+pub fn is_moosefs_mounted(root: &Sysroot) -> bool {
+    mounted(root) == Mounted::MooseFs
+}
+
+/// Unmounts `MooseFS`, and detaches it if it is still in use.
+pub(super) fn unmount_for_shutdown(
+    system: &System,
+    is_master_reachable: impl Fn() -> bool,
+) -> Result<()> {
+    if !is_moosefs_mounted(&system.root) {
+        return Ok(());
+    }
+
+    // Without a metadata server pending writes are lost anyway, and waiting for one would take
+    // longer than the power lasts. `-f` makes them fail at once.
+    let force = if is_master_reachable() {
+        None
+    } else {
+        Some("-f")
+    };
+    let command = umount_command(system, force).limit(UNMOUNT_TIMEOUT);
+    let result = system.runner.output(&command);
+    if !is_moosefs_mounted(&system.root) {
+        return Ok(());
+    }
+
+    let reason = match result {
+        Ok(output) => output.failure(),
+        Err(error) => format!("{error:#}"),
+    };
+    system.log.say(&format!(
+        "warning: {POINT} is still in use, and is taken away from those who use it: umount said: {reason}"
+    ));
+    detach(system)
+}
+
+/// Unmounts `MooseFS` unless the kernel finds it in use. Returns whether it is unmounted now.
+pub(super) fn unmount_if_unused(system: &System) -> Result<bool> {
+    system.runner.output(&umount_command(system, None))?;
+    Ok(!is_moosefs_mounted(&system.root))
+}
+
+/// Unmounts `MooseFS` lazily, which works even if it is in use or does not respond.
+pub(super) fn detach(system: &System) -> Result<()> {
+    system.runner.run(&umount_command(system, Some("-l")))?;
+    Ok(())
+}
+
+fn umount_command(system: &System, option: Option<&str>) -> Command {
+    let path = system.root.path(POINT).display().to_string();
+    // Resolving the path would block on a mount that does not respond.
+    Command::new("umount")
+        .arg("--no-canonicalize")
+        .args(option)
+        .arg(path)
+}
