@@ -145,3 +145,8 @@ fn has_runlevel_link(root: &Sysroot, prefix: char, service: &str) -> bool {
             })
         })
 }
+
+/// As [`starts`], but without asking whether the script itself exists.
+pub fn has_start_link(root: &Sysroot, service: &str) -> bool {
+    has_runlevel_link(root, 'S', service)
+}

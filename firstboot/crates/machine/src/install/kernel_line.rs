@@ -1,5 +1,5 @@
-//! What the site says of the system disk's file system and sizes. The vendor's installer reads it from the
-//! kernel line alone (docs/facts.md 2).
+//! Passes the site's choice of file system and sizes to Proxmox's installer, which reads them only
+//! from the kernel command line (docs/facts.md 2).
 
 use std::path::Path;
 
@@ -10,38 +10,36 @@ use cias_host::files;
 use cias_host::runner::{Command, Runner};
 use cias_site::Install;
 
-/// Where programs read the kernel line.
 const FILE: &str = "/proc/cmdline";
 
-/// The line with the site's words behind those that it has. The installer takes the first of a kind, so what a
-/// person types at the boot prompt comes before the site.
+/// Appends the site's arguments to `line`. The installer takes the first of a kind, so what a person
+/// types at the boot prompt overrides the site.
 fn extended(line: &str, install: &Install) -> String {
-    let sizes = install
-        .sizes
-        .iter()
-        .map(|(name, gib)| format!("{name}={gib}"));
-    let filesystem = (install.filesystem != "ext3").then(|| install.filesystem.clone());
-    let words = std::iter::once(line.trim_end().to_owned())
-        .chain(filesystem)
-        .chain(sizes);
-    // The installer finds only words that a blank or the end of the line follows.
-    words.collect::<Vec<_>>().join(" ") + "\n"
+    let mut args = vec![line.trim_end().to_owned()];
+    if install.filesystem != "ext3" {
+        args.push(install.filesystem.clone());
+    }
+    for (name, gib) in &install.sizes {
+        args.push(format!("{name}={gib}"));
+    }
+
+    // The installer finds only arguments that are followed by a space or a newline.
+    args.join(" ") + "\n"
 }
 
-/// Has the installer find the site's words in `/proc/cmdline`.
+/// Bind-mounts a copy with the site's arguments over `/proc/cmdline`.
 pub fn extend(runner: &dyn Runner, install: &Install) -> Result<()> {
     let line = std::fs::read_to_string(FILE).with_context(|| format!("reading {FILE}"))?;
-    let longer = Path::new(WORK).join("cmdline");
-    files::write(&longer, extended(&line, install), 0o644)?;
-    runner.run(&Command::new("mount").args(["--bind", &longer.to_string_lossy(), FILE]))?;
+    let extended_copy = Path::new(WORK).join("cmdline");
+    files::write(&extended_copy, extended(&line, install), 0o644)?;
+    runner.run(&Command::new("mount").args(["--bind", &extended_copy.to_string_lossy(), FILE]))?;
     Ok(())
 }
 
-/// Gives `/proc/cmdline` back: the vendor's script unmounts `/proc` before it reboots.
+/// Undoes [`extend`], because Proxmox's script unmounts `/proc` before it reboots.
 pub fn give_back(runner: &dyn Runner) -> Result<()> {
-    runner
-        .run(&Command::new("umount").args(["-l", FILE]))
-        .map(drop)
+    runner.run(&Command::new("umount").args(["-l", FILE]))?;
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The installation of a server, from the medium to the first boot.
+//! The installation of a server, from the install media to the first boot.
 
 mod kernel_line;
 pub mod netboot;

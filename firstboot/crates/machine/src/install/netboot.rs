@@ -1,10 +1,11 @@
-//! A server that was started over the network. The boot loader has put the image into its memory, with the
-//! site's region blank, and beside it the region that this one server was given. The kernel starts this
-//! program instead of the vendor's `/init`; it joins the two, and the vendor's `/init` goes on as with a
-//! CD.
+//! The first process of a network boot.
 //!
-//! At that time nothing is mounted, so this needs no `/proc`, and its messages go through the kernel, which
-//! shows them on every console.
+//! The boot loader has loaded two files into memory: the ISO image with a blank site region, and the
+//! region for this server. The kernel starts this program instead of Proxmox's `/init`. It writes the
+//! region into the image, and then Proxmox's `/init` goes on as if booted from a CD.
+//!
+//! Nothing is mounted yet, so this code needs no `/proc`. Messages go through the kernel log, which
+//! appears on every console.
 #![expect(
     clippy::disallowed_methods,
     reason = "it changes a file in place, in the memory of this boot"
@@ -25,26 +26,26 @@ use cias_host::system::Sysroot;
 use cias_host::text;
 use cias_site::region;
 
-/// Where this program lies, for the kernel's `rdinit=`.
+/// The path of this program, for the kernel's `rdinit=`.
 pub const PROGRAM: &str = "/cias-netboot";
-/// What the builder says of the image.
+/// The builder's description of the image, as JSON.
 pub const ABOUT: &str = "/cias-netboot.json";
-/// The image; the vendor's `/init` looks for this name.
+/// The ISO image. Proxmox's `/init` looks for this name.
 pub const IMAGE: &str = "/proxmox.iso";
 /// The site's region.
 pub const SITE: &str = "/cias-site.bin";
 
-/// What starts the vendor's installer.
+/// The script that starts Proxmox's installer.
 const INIT: &str = "/init";
 /// The kernel's log. Priority 0 is shown whatever `quiet` says.
 const KERNEL_LOG: &str = "/dev/kmsg";
-/// The firmware and the kernel keep some memory, so a kernel may count up to a sixteenth less.
+/// The firmware and the kernel reserve some memory, so the kernel may report up to a sixteenth less.
 const KEPT: u64 = 16;
 
-/// What the builder says of the image.
+/// The builder's description of the image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct About {
-    /// Where the site's region lies in it.
+    /// The offset of the site's region in the image.
     pub region: u64,
     /// The memory that a server needs, in MiB.
     pub memory: u64,
@@ -55,79 +56,84 @@ pub fn is_called(name: Option<&OsStr>) -> bool {
     name == Some(OsStr::new(PROGRAM)) && std::process::id() == 1
 }
 
-/// Puts the site into the image and goes on with the vendor's `/init`. If that can't be, says why and waits
-/// for somebody: the kernel would not survive the end of its first process.
+/// Writes the site into the image and executes Proxmox's `/init`. On failure, reports why and waits
+/// for ever, because the kernel panics when its first process ends.
 pub fn start() -> ! {
-    let failed = match prepare(&Sysroot::default(), memory()).and_then(|()| go_on()) {
+    let failure = match prepare(&Sysroot::default(), memory()).and_then(|()| go_on()) {
         Ok(never) => match never {},
         Err(error) => error,
     };
     say(&format!(
-        "the installation over the network stopped: {failed:#}. Ctrl-Alt-Del restarts this server."
+        "the installation over the network stopped: {failure:#}. Ctrl-Alt-Del restarts this server."
     ));
     loop {
         std::thread::park();
     }
 }
 
-/// Joins the image and the site's region, if both have arrived whole and the memory, in MiB, is enough.
+/// Writes the site's region into the image, if both are complete and `memory` (in MiB) is enough.
 pub fn prepare(root: &Sysroot, memory: u64) -> Result<()> {
     let about = std::fs::read(root.path(ABOUT)).with_context(|| format!("reading {ABOUT}"))?;
     let about: About = serde_json::from_slice(&about).map_err(|_| {
         Class::BadInput.error(format!("{ABOUT} is damaged; start this server again"))
     })?;
-    let short = |what: &str| {
+
+    let too_little_memory = |what: &str| {
         Class::Refused.error(format!(
             "{what}: this server has {memory} MiB of memory, and an installation over the network needs {} MiB; \
-             install it from a CD or a stick, or add memory",
+             install it from a CD or a USB drive, or add memory",
             about.memory
         ))
     };
     if memory < about.memory - about.memory / KEPT {
-        return Err(short("the memory is too small"));
+        return Err(too_little_memory("the memory is too small"));
     }
-    // The boot loader brought the site last, so without room for all it is the first that is missing. The
-    // image's length says nothing: a kernel gives a file its length before it fills it.
+
+    // The boot loader loads the site last, so it is the first thing missing when memory runs out.
+    // The image's length proves nothing: the kernel sets a file's length before it fills the file.
     let site = std::fs::read(root.path(SITE)).unwrap_or_default();
     if site.len() != region::SIZE {
-        return Err(short(
+        return Err(too_little_memory(
             "the image and the site's data have not arrived whole",
         ));
     }
+
     let image = OpenOptions::new()
         .read(true)
         .write(true)
         .open(root.path(IMAGE))
         .context("opening the image")?;
     put(&image, about.region, &site).context("putting the site's data into the image")?;
-    // The program itself stays usable until it ends, also without its name.
-    [SITE, ABOUT, PROGRAM]
-        .iter()
-        .try_for_each(|path| files::remove(&root.path(path)))
-}
 
-/// Writes the region where the image has room for it. Room that is not blank would mean another image.
-fn put(image: &File, at: u64, site: &[u8]) -> Result<()> {
-    let mut room = vec![0; site.len()];
-    image.read_exact_at(&mut room, at)?;
-    if room.iter().any(|byte| *byte != 0) {
-        return Err(Class::BadInput.error(
-            "its place is taken; make the folder again with `cias-builder pxe` on your workstation",
-        ));
+    // A running program may remove its own file.
+    for path in [SITE, ABOUT, PROGRAM] {
+        files::remove(&root.path(path))?;
     }
-    image.write_all_at(site, at)?;
     Ok(())
 }
 
-/// Becomes the vendor's `/init`, with the arguments that the kernel gave.
+/// Writes the region at `offset`. If that space is not blank, this is not the expected image.
+fn put(image: &File, offset: u64, site: &[u8]) -> Result<()> {
+    let mut existing = vec![0; site.len()];
+    image.read_exact_at(&mut existing, offset)?;
+    if existing.iter().any(|byte| *byte != 0) {
+        return Err(Class::BadInput.error(
+            "its place is taken; make the directory again with `cias-builder pxe` on your workstation",
+        ));
+    }
+    image.write_all_at(site, offset)?;
+    Ok(())
+}
+
+/// Executes Proxmox's `/init` with the arguments that the kernel gave to this program.
 fn go_on() -> Result<std::convert::Infallible> {
-    let given = std::env::args_os()
+    let given_args = std::env::args_os()
         .skip(1)
-        .map(|word| CString::new(word.as_bytes()));
-    let words: Vec<CString> = std::iter::once(CString::new(INIT))
-        .chain(given)
+        .map(|arg| CString::new(arg.as_bytes()));
+    let argv: Vec<CString> = std::iter::once(CString::new(INIT))
+        .chain(given_args)
         .collect::<Result<_, _>>()?;
-    nix::unistd::execv(&words[0], &words).with_context(|| format!("starting {INIT}"))
+    nix::unistd::execv(&argv[0], &argv).with_context(|| format!("starting {INIT}"))
 }
 
 /// The memory that the kernel counts, in MiB.
@@ -138,27 +144,27 @@ pub fn memory() -> u64 {
 /// Shows a message on all consoles.
 fn say(message: &str) {
     let line = text::line(message);
-    let told = OpenOptions::new()
+    let written = OpenOptions::new()
         .write(true)
         .open(KERNEL_LOG)
-        .and_then(|mut log| {
+        .and_then(|mut kernel_log| {
             // The kernel cuts long lines.
             words_of(&line, 200)
                 .iter()
-                .try_for_each(|part| log.write_all(format!("<0>cias: {part}\n").as_bytes()))
+                .try_for_each(|part| kernel_log.write_all(format!("<0>cias: {part}\n").as_bytes()))
         });
-    if told.is_err() {
+    if written.is_err() {
         eprintln!("cias: {line}");
     }
 }
 
-/// Breaks a line between words, so that each part but one long word has at most `most` bytes.
-fn words_of(line: &str, most: usize) -> Vec<String> {
+/// Wraps a line between words, so that each part has at most `max_len` bytes or is a single word.
+fn words_of(line: &str, max_len: usize) -> Vec<String> {
     let mut parts = vec![String::new()];
     for word in line.split(' ') {
         match parts.last_mut() {
             Some(part) if part.is_empty() => part.push_str(word),
-            Some(part) if part.len() + word.len() < most => {
+            Some(part) if part.len() + word.len() < max_len => {
                 part.push(' ');
                 part.push_str(word);
             }
@@ -177,7 +183,7 @@ mod tests {
     const AT: u64 = 4096;
     const BYTES: u64 = AT + region::SIZE as u64 + 100;
 
-    /// What the kernel unpacked on a server.
+    /// The files that the kernel has unpacked, with a region of `site` bytes.
     fn arrived(site: usize) -> (tempfile::TempDir, Sysroot) {
         let folder = tempfile::tempdir().unwrap();
         let root = Sysroot::new(folder.path());

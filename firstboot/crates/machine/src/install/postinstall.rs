@@ -1,5 +1,5 @@
-//! The last step inside the vendor's installation: root's password, the site, the log, and at the very end
-//! the marker.
+//! The last step inside Proxmox's installer. It stores root's password, the site and the logs, and
+//! at the very end the marker of a finished installation.
 //!
 //! The boot loader is written and the target is still mounted; a failure here fails the installation.
 
@@ -12,12 +12,14 @@ use super::preinstall::{WORK, marker, payload};
 use cias_host::files;
 use cias_host::outcome::Class;
 use cias_host::runner::{Command, Runner};
+use cias_host::system::Sysroot;
+use cias_platform::init;
 use cias_site::gateway::{ENDINGS, ON_MEDIUM, ON_NODE};
 use cias_site::region;
 
-/// Boot scripts of `MooseFS`, by the names of its makers and of Debian. Debian's start their daemon at every
-/// boot with whatever configuration there is, which would be a metadata server on each node. A later step
-/// that needs a daemon enables its script or calls it directly.
+/// MooseFS's init scripts, under their upstream and their Debian names. Debian's start their daemon at
+/// every boot with whatever configuration exists, which would run a metadata server on each node. A
+/// later step that needs a daemon enables its script or calls it directly.
 const HELD: [&str; 8] = [
     "mfs-cgiserv",
     "mfs-chunkserver",
@@ -29,14 +31,13 @@ const HELD: [&str; 8] = [
     "moosefs-metalogger",
 ];
 
-/// What is wanted of this run.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Where the installed system is mounted.
     pub target: PathBuf,
-    /// The site's region.
+    /// The file with the site's region.
     pub region: PathBuf,
-    /// The installer's log.
+    /// The log of Proxmox's installer.
     pub log: PathBuf,
     /// Preinstall's log: which disks were seen, and why each was refused.
     pub own_log: PathBuf,
@@ -56,92 +57,83 @@ impl Default for Options {
 /// Finishes the installed system.
 pub fn postinstall(options: &Options, runner: &dyn Runner) -> Result<()> {
     let (payload, site) = payload(&options.region)?;
-    let at = |path: &str| options.target.join(path.trim_start_matches('/'));
-    let shadow = at("/etc/shadow");
+    let in_target = |path: &str| options.target.join(path.trim_start_matches('/'));
+
+    let shadow = in_target("/etc/shadow");
     let text = std::fs::read_to_string(&shadow)
         .with_context(|| format!("reading {}", shadow.display()))?;
     files::rewrite(&shadow, with_hash(&text, &site.site.root_password_hash)?)?;
+
     if !site.site.ssh_keys.is_empty() {
-        files::make_folder(&at("/root/.ssh"), 0o700)?;
+        files::make_folder(&in_target("/root/.ssh"), 0o700)?;
         files::write(
-            &at("/root/.ssh/authorized_keys"),
+            &in_target("/root/.ssh/authorized_keys"),
             site.site.ssh_keys.join("\n") + "\n",
             0o600,
         )?;
     }
-    files::make_folder(&at("/etc/cias"), 0o700)?;
-    files::write(&at("/etc/cias/site.toml"), &payload.site_toml, 0o600)?;
+
+    files::make_folder(&in_target("/etc/cias"), 0o700)?;
+    files::write(&in_target("/etc/cias/site.toml"), &payload.site_toml, 0o600)?;
     let build = json!({"schema": 1, "build_id": payload.build_id, "version": env!("CARGO_PKG_VERSION"), "site": site.site.cluster_name});
     let build = serde_json::to_string_pretty(&build).context("writing JSON")? + "\n";
-    files::write(&at("/etc/cias/build.json"), &build, 0o600)?;
-    files::make_folder(&at("/var/log/cias"), 0o755)?;
-    keep_log(&options.log, &at("/var/log/cias/install.log"))?;
-    // There is none if the vendor's installer was run by hand.
+    files::write(&in_target("/etc/cias/build.json"), &build, 0o600)?;
+    files::make_folder(&in_target("/var/log/cias"), 0o755)?;
+    keep_log(&options.log, &in_target("/var/log/cias/install.log"))?;
+    // There is no such log if Proxmox's installer was run by hand.
     if options.own_log.exists() {
-        keep_log(&options.own_log, &at("/var/log/cias/preinstall.log"))?;
+        keep_log(&options.own_log, &in_target("/var/log/cias/preinstall.log"))?;
     }
     if site.gateway.is_some() {
-        keep_gateway(&options.region, &at(ON_NODE))?;
+        keep_gateway(&options.region, &in_target(ON_NODE))?;
     }
+
     hold(&options.target, runner)?;
-    // Everything that was written so far, by us and by the vendor, is on the disk before the marker says so.
+
+    // The marker may appear only after everything else, ours and Proxmox's, is on the disk.
     runner.run(&Command::new("sync"))?;
     files::write(
-        &at("/boot").join(format!("{}{}", marker::PREFIX, payload.build_id)),
+        &in_target("/boot").join(format!("{}{}", marker::PREFIX, payload.build_id)),
         &build,
         0o644,
     )
 }
 
-/// Keeps services of the site's packages from starting at the first boot, before a step has configured them.
-/// This has to come after all packages are configured, since their own scripts would undo it.
+/// Keeps MooseFS's services from starting at the first boot, before a step has configured them. This
+/// must come after all packages are configured, since their own scripts would undo it.
 fn hold(target: &Path, runner: &dyn Runner) -> Result<()> {
-    for service in HELD.into_iter().filter(|service| starts(target, service)) {
-        let root = target.display().to_string();
-        runner.run(&Command::new("chroot").args([&root, "update-rc.d", service, "disable"]))?;
+    let target_root = Sysroot::new(target);
+    for service in HELD {
+        // `update-rc.d` fails for a script that has no link at all.
+        if init::has_start_link(&target_root, service) {
+            init::disable_in_chroot(runner, &target.display().to_string(), service)?;
+        }
     }
     Ok(())
 }
 
-/// Would it be started? `update-rc.d` fails where a script has no link at all.
-fn starts(target: &Path, service: &str) -> bool {
-    let folders =
-        (2..=5).filter_map(|level| target.join(format!("etc/rc{level}.d")).read_dir().ok());
-    let names = folders
-        .flatten()
-        .flatten()
-        .map(|entry| entry.file_name().to_string_lossy().into_owned());
-    let of = |link: &str| {
-        Some(
-            link.strip_prefix('S')?
-                .trim_start_matches(|c: char| c.is_ascii_digit())
-                == service,
-        )
-    };
-    names.into_iter().any(|link| of(&link) == Some(true))
-}
-
-/// Copies the archive of the gateway VM, which lies beside the site's region. Any server may become the founder.
+/// Copies the gateway VM's archive, if there is one next to the site's region. Every server gets
+/// it, because any of them may become the founder.
 fn keep_gateway(region: &Path, to: &Path) -> Result<()> {
     let name = Path::new(ON_MEDIUM)
         .file_name()
         .unwrap_or_default()
         .to_string_lossy();
-    let beside = |ending| (ending, region.with_file_name(format!("{name}{ending}")));
+    let candidate = |ending| (ending, region.with_file_name(format!("{name}{ending}")));
     let Some((ending, from)) = ENDINGS
-        .map(beside)
+        .map(candidate)
         .into_iter()
         .find(|(_, from)| from.exists())
     else {
         return Ok(());
     };
+
     files::make_folder(&to.with_file_name(""), 0o755)?;
     files::write_by(&to.with_extension(&ending[1..]), 0o600, |file| {
-        let copied =
-            std::fs::File::open(&from).and_then(|mut archive| std::io::copy(&mut archive, file));
-        copied
-            .map(drop)
-            .with_context(|| format!("copying {}", from.display()))
+        std::fs::File::open(&from)
+            .and_then(|mut archive| std::io::copy(&mut archive, file))
+            .with_context(|| format!("copying {}", from.display()))?;
+        Ok(())
     })
 }
 
@@ -152,18 +144,20 @@ fn keep_log(log: &Path, copy: &Path) -> Result<()> {
 
 /// `/etc/shadow` with root's password hash replaced; every other field and line stays.
 fn with_hash(shadow: &str, hash: &str) -> Result<String> {
-    let mut found = false;
-    let line = |line: &str| match line.split(':').collect::<Vec<_>>()[..] {
-        ["root", _, ref rest @ ..] => {
-            found = true;
-            format!("root:{hash}:{}", rest.join(":"))
+    let mut has_root = false;
+    let mut lines = Vec::new();
+    for line in shadow.lines() {
+        if let ["root", _, other_fields @ ..] = line.split(':').collect::<Vec<_>>().as_slice() {
+            has_root = true;
+            lines.push(format!("root:{hash}:{}", other_fields.join(":")));
+        } else {
+            lines.push(line.to_owned());
         }
-        _ => line.to_owned(),
-    };
-    let lines: Vec<String> = shadow.lines().map(line).collect();
-    if !found {
+    }
+
+    if !has_root {
         return Err(Class::Failed.error(
-            "found no root in /etc/shadow of the target: the vendor's installation is not complete",
+            "found no root in /etc/shadow of the target: Proxmox's installation is not complete",
         ));
     }
     Ok(lines.join("\n") + "\n")

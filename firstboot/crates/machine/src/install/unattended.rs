@@ -1,8 +1,8 @@
-//! The unattended installation: choose and clear the disk, run the vendor's installer headless, and wait for
-//! a person if that fails.
+//! The unattended installation: choose and clear the disk, run Proxmox's installer headless, and wait
+//! for a person if that fails.
 #![expect(
     clippy::disallowed_methods,
-    reason = "the vendor's installer is watched while it runs, with failpoints of its own"
+    reason = "Proxmox's installer is watched while it runs, with failpoints of its own"
 )]
 
 use std::io::{BufRead, BufReader};
@@ -17,17 +17,15 @@ use super::preinstall::{self, Options, WORK, medium};
 use crate::facts::disks::Source;
 use crate::facts::{Facts, ports};
 use cias_host::console::Console;
-use cias_host::log::Log;
 use cias_host::outcome::Class;
-use cias_host::runner::Host;
 use cias_host::system::{Sysroot, System};
-use cias_host::{failpoint, files, text};
+use cias_host::{failpoint, files, logging, text};
+use cias_platform::programs;
 use cias_site::region;
 
-/// The vendor's installer.
 const INSTALLER: &str = "/usr/bin/proxinstall";
 
-/// Where our `Gtk3` module is, which answers the vendor's installer.
+/// The directory of our `Gtk3` Perl module, which answers the installer's pages.
 const FRONT_END: &str = "/cias/perl";
 
 /// Decides, and unless it is a dry run clears the disk and writes the answers. The returned lock keeps other
@@ -35,34 +33,34 @@ const FRONT_END: &str = "/cias/perl";
 pub fn preinstall(options: &Options) -> Result<Option<Turn>> {
     let root = Sysroot::default();
     files::make_folder(Path::new(WORK), 0o700)?;
-    let log = Log::to_file(&Path::new(WORK).join("preinstall.log"))?;
-    let host = Host::checked(cias_platform::programs::TABLE, |line| log.note(line));
-    let system = System {
-        root: root.clone(),
-        runner: &host,
-        log: &log,
-    };
+    let _log = logging::to_file(&Path::new(WORK).join("preinstall.log"))?;
+    let host = programs::runner();
+    let system = System::new(root.clone(), &host);
     let source = Source::machine(&host).below(&root);
+
     let (payload, site) = preinstall::payload(&options.region)?;
     let facts = Facts::gather(&root, &host).under(&site.network.ports);
-    log.say(&format!("network ports: {}", ports::sentence(&facts.nics)));
+    log::info!("network ports: {}", ports::sentence(&facts.nics));
+
     let decision = preinstall::decide(&system, &source, &facts.who(), options)?;
     if options.dry_run {
         print!("{}", text::lines(&preinstall::show(&decision)));
     }
-    // Checked before the medium, which takes minutes to read.
+    // This comes before the check of the install media, which takes minutes.
     preinstall::guards::guard_ports(&facts)?;
     if options.dry_run {
         return Ok(None);
     }
+
     let mut console = open_console(&root);
-    // A region from another path says nothing about this medium.
+    // A region from another path says nothing about these media.
     if options.region == Path::new(region::PATH) {
-        let tell =
+        let show_progress =
             |percent| console.progress("cias: comparing the medium with what was built", percent);
-        let count = medium::compare(&root, &payload, tell)?;
-        log.say(&format!("medium: {count} files are as they were built"));
+        let count = medium::compare(&root, &payload, show_progress)?;
+        log::info!("medium: {count} files are as they were built");
     }
+
     preinstall::apply(&system, &source, &facts, &mut console, &decision, options).map(Some)
 }
 
@@ -70,18 +68,20 @@ pub fn preinstall(options: &Options) -> Result<Option<Turn>> {
 pub fn install() -> Result<()> {
     let mut console = open_console(&Sysroot::default());
     console.say("\ncias: unattended installation");
+
     let options = Options::default();
-    let result = preinstall(&options).and_then(|turn| {
+    let result = preinstall(&options).and_then(|disk_lock| {
         let (_, site) = preinstall::payload(&options.region)?;
-        let host = cias_platform::programs::quiet_runner();
+        let host = programs::quiet_runner();
         kernel_line::extend(&host, &site.install)?;
         let result = run_installer(&console, Path::new(INSTALLER), &options.answers);
         if let Err(error) = kernel_line::give_back(&host) {
             console.say(&format!("cias: {error:#}"));
         }
-        drop(turn);
+        drop(disk_lock);
         result
     });
+
     if let Err(error) = &result {
         console.say(&stopped(error));
         console.offer_shell()?;
@@ -89,15 +89,15 @@ pub fn install() -> Result<()> {
     result
 }
 
-/// The last message on the screen. The error itself says what to mend.
+/// The last message on the screen. The error itself says what to fix.
 fn stopped(error: &anyhow::Error) -> String {
-    let again = match Class::of(error) {
-        Class::Refused => "Mend what it says.",
+    let advice = match Class::of(error) {
+        Class::Refused => "Fix what it says.",
         Class::Interrupted => "Restart the server to begin anew.",
         _ => "Read the logs, then restart the server to begin anew.",
     };
     format!(
-        "\n*** The installation stopped: {error:#}\n*** {again}\n*** Logs: {WORK}/preinstall.log, /tmp/install.log. This server does not reboot by itself."
+        "\n*** The installation stopped: {error:#}\n*** {advice}\n*** Logs: {WORK}/preinstall.log, /tmp/install.log. This server does not reboot by itself."
     )
 }
 
@@ -108,21 +108,22 @@ fn open_console(root: &Sysroot) -> Console {
     )
 }
 
-/// Runs the vendor's installer `program`, shows the front end's lines as they come, and removes the answers
-/// however that ends. It is the one long command that a person watches, so it does not go through the runner,
-/// which shows nothing until the end.
+/// Runs Proxmox's installer `program`, shows the front end's lines as they come, and removes the answers
+/// however it ends. A person watches this long command, so it bypasses the runner, which would show
+/// nothing until the end.
 pub fn run_installer(console: &Console, program: &Path, answers: &Path) -> Result<()> {
     let outcome = watch_installer(console, program, answers);
     // The password in them was for the installer's page only, but must not stay around.
     let removed = files::remove(answers);
-    let (status, last) = outcome?;
+    let (status, last_line) = outcome?;
     removed?;
+
     if status.success() {
         return Ok(());
     }
-    let reason = last
+    let reason = last_line
         .strip_prefix("cias: installation failed: ")
-        .unwrap_or("the vendor's installer ended without a reason");
+        .unwrap_or("Proxmox's installer ended without a reason");
     Err(Class::Failed.error(format!("{reason} ({status})")))
 }
 
@@ -142,7 +143,8 @@ fn watch_installer(
         .stderr(Stdio::piped())
         .spawn()
         .with_context(|| format!("starting {}", program.display()))?;
-    let mut last = String::new();
+
+    let mut last_line = String::new();
     if let Some(lines) = child.stderr.take() {
         // A read error ends the loop like the end of the output: the exit code tells how the installer ended.
         for line in BufReader::new(lines)
@@ -152,13 +154,14 @@ fn watch_installer(
             let line = String::from_utf8_lossy(&line).into_owned();
             if line.starts_with("cias: ") {
                 console.say(&line);
-                last = line;
+                last_line = line;
             }
         }
     }
+
     let status = child.wait().context("waiting for the installer")?;
     failpoint::hit("command proxinstall after");
-    Ok((status, last))
+    Ok((status, last_line))
 }
 
 #[cfg(test)]
@@ -169,7 +172,7 @@ mod tests {
     fn a_medium_that_is_refused_is_not_mended_by_another_disk() {
         let text = stopped(&Class::Refused.error("/cias/x on the medium is not what was built"));
         assert!(
-            text.contains("not what was built\n*** Mend what it says.\n"),
+            text.contains("not what was built\n*** Fix what it says.\n"),
             "{text}"
         );
     }

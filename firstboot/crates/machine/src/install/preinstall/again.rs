@@ -1,15 +1,24 @@
-//! Is a decision still right after the countdown? Only what a person had time to read and stop may be done.
-//! Pure.
+//! Checks that a decision still holds after the countdown. Only what a person had time to read and
+//! cancel may be done.
 
 use super::Decision;
 use crate::facts::disks::{Disk, human};
 use cias_host::outcome::Class;
 
-/// Refuses if `now`, decided anew after the countdown, differs from `before`. Other disks may change as long
-/// as the choice and the result of the guards, which `now` has passed, stay the same.
+/// Refuses if `now`, decided again after the countdown, differs from `before`. Other disks may change
+/// as long as the choice stays the same; `now` has already passed the preconditions.
 pub fn same(before: &Decision, now: &Decision) -> anyhow::Result<()> {
+    match decision_difference(before, now) {
+        Some(difference) => {
+            Err(Class::Refused.error(format!("{difference}: nothing was written; start again")))
+        }
+        None => Ok(()),
+    }
+}
+
+fn decision_difference(before: &Decision, now: &Decision) -> Option<String> {
     let shown = before.disk.path.display();
-    let difference = if before.disk.path != now.disk.path {
+    if before.disk.path != now.disk.path {
         Some(format!(
             "{shown} was chosen, and now {} would be",
             now.disk.path.display()
@@ -30,19 +39,16 @@ pub fn same(before: &Decision, now: &Decision) -> anyhow::Result<()> {
         Some("the answers for the installer are no longer as they were".to_owned())
     } else {
         None
-    };
-    difference.map_or(Ok(()), |difference| {
-        Err(Class::Refused.error(format!("{difference}: nothing was written; start again")))
-    })
+    }
 }
 
 /// The first difference between two states of one disk, in words.
 pub fn difference(before: &Disk, now: &Disk) -> Option<String> {
-    let differs = facts(before)
+    let first_change = facts(before)
         .into_iter()
         .zip(facts(now))
         .find(|(was, is)| was != is);
-    match differs {
+    match first_change {
         Some(((what, was), (_, is))) => {
             Some(format!("its {what}: found {is}, before it was {was}"))
         }
@@ -51,8 +57,9 @@ pub fn difference(before: &Disk, now: &Disk) -> Option<String> {
     }
 }
 
+/// The properties of a disk that a message can name, each with its label.
 fn facts(disk: &Disk) -> Vec<(&'static str, String)> {
-    let known = |value: &Option<String>| value.clone().unwrap_or_else(|| "unknown".into());
+    let or_unknown = |value: &Option<String>| value.clone().unwrap_or_else(|| "unknown".into());
     let list = |list: Vec<String>| {
         if list.is_empty() {
             "nothing".to_owned()
@@ -60,7 +67,8 @@ fn facts(disk: &Disk) -> Vec<(&'static str, String)> {
             list.join(", ")
         }
     };
-    let parts = disk
+
+    let partitions = disk
         .partitions
         .iter()
         .map(|part| format!("{} of {}", part.name, human(part.size)));
@@ -68,15 +76,16 @@ fn facts(disk: &Disk) -> Vec<(&'static str, String)> {
         Some(uuid) => format!("{found} ({uuid})"),
         None => found.to_string(),
     });
-    let used = disk.mounts.iter().chain(&disk.holders).cloned();
+    let users = disk.mounts.iter().chain(&disk.holders).cloned();
+
     vec![
         ("device number", disk.number.clone()),
         ("size in bytes", disk.size.to_string()),
-        ("serial number", known(&disk.serial)),
-        ("model", known(&disk.model)),
-        ("partitions", list(parts.collect())),
+        ("serial number", or_unknown(&disk.serial)),
+        ("model", or_unknown(&disk.model)),
+        ("partitions", list(partitions.collect())),
         ("content", list(content.collect())),
-        ("users", list(used.collect())),
+        ("users", list(users.collect())),
     ]
 }
 

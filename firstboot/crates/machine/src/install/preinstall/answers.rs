@@ -1,4 +1,4 @@
-//! The answers for the front end, from the site and from the tables of the installer. Pure.
+//! The answers with which our headless front end fills in the pages of Proxmox's installer.
 
 use std::net::Ipv4Addr;
 
@@ -12,9 +12,8 @@ use cias_site::{HardwareId, Machine, Site};
 /// What the front end runs before the target is unmounted.
 const LATE_COMMAND: &str = "/cias/cias-firstboot postinstall --target /target";
 
-/// One flat object of strings, in the order in which the pages want them.
+/// One flat JSON object of strings, named and ordered like the fields on the installer's pages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names are those of the pages' fields")]
 pub struct Answers {
     pub disk: String,
     pub country: String,
@@ -30,29 +29,30 @@ pub struct Answers {
     pub late_command: String,
 }
 
-/// Answers for a server. Codes that the installer's tables do not have are bad input: its pages would refuse
-/// them.
+/// The answers for one server, except for the disk and the password. A code that is not in the
+/// installer's tables is bad input, since its pages would refuse it.
 pub fn answers(
     site: &Site,
     machine: Option<&Machine>,
-    who: &HardwareId,
+    hardware: &HardwareId,
     tables: &Tables,
 ) -> Result<Answers> {
-    let bad = |key: &str, found: &str, wanted: String| {
+    let unsupported = |key: &str, found: &str, wanted: String| {
         Class::BadInput.error(format!(
             "site.toml: site.{key}: found {found:?}, which this installer does not have, wanted {wanted}"
         ))
     };
+
     let general = &site.site;
     let country = tables.country_name(&general.country).ok_or_else(|| {
-        bad(
+        unsupported(
             "country",
             &general.country,
             "a code in /proxmox/country.dat".into(),
         )
     })?;
     let keymap = tables.keyboard(&general.keyboard).ok_or_else(|| {
-        bad(
+        unsupported(
             "keyboard",
             &general.keyboard,
             "a map's id in /proxmox/country.dat".into(),
@@ -60,19 +60,21 @@ pub fn answers(
     })?;
     if !tables.has_zone(&general.timezone) {
         let wanted = "one in /usr/share/zoneinfo/zone.tab, or Etc/UTC".into();
-        return Err(bad("timezone", &general.timezone, wanted));
+        return Err(unsupported("timezone", &general.timezone, wanted));
     }
-    let (fqdn, address, mask) = if site.is_founder(who) {
-        let place = site.founder_place(machine);
-        (place.fqdn, place.address, site.network.lan.mask())
+
+    let (fqdn, address, mask) = if site.is_founder(hardware) {
+        let identity = site.founder_place(machine);
+        (identity.fqdn, identity.address, site.network.lan.mask())
     } else {
-        let (name, address) = provisional(who);
+        let (name, address) = provisional(hardware);
         (
             format!("{name}.{}", general.domain),
             address,
             Ipv4Addr::new(255, 255, 0, 0),
         )
     };
+
     let gateway = site.network.gateway;
     Ok(Answers {
         disk: String::new(),
@@ -96,10 +98,10 @@ pub fn answers(
     })
 }
 
-/// The name and link-local address until the first boot settles the node's identity. They are made of a MAC
-/// address, so that two servers installed side by side differ.
-fn provisional(who: &HardwareId) -> (String, Ipv4Addr) {
-    let mac = who
+/// The host name and link-local address that a server has until the first boot settles its identity.
+/// Both come from a MAC address, so that two servers installed side by side differ.
+fn provisional(hardware: &HardwareId) -> (String, Ipv4Addr) {
+    let mac = hardware
         .macs
         .iter()
         .min()
@@ -109,7 +111,7 @@ fn provisional(who: &HardwareId) -> (String, Ipv4Addr) {
         .split(':')
         .filter_map(|part| u8::from_str_radix(part, 16).ok())
         .collect();
-    let last = |at: usize| {
+    let from_end = |at: usize| {
         octets
             .len()
             .checked_sub(at)
@@ -117,9 +119,20 @@ fn provisional(who: &HardwareId) -> (String, Ipv4Addr) {
             .copied()
             .unwrap_or(1)
     };
-    let address = Ipv4Addr::new(169, 254, last(2).clamp(1, 254), last(1).clamp(1, 254));
+
+    let address = Ipv4Addr::new(
+        169,
+        254,
+        from_end(2).clamp(1, 254),
+        from_end(1).clamp(1, 254),
+    );
     (
-        format!("cias-{:02x}{:02x}{:02x}", last(3), last(2), last(1)),
+        format!(
+            "cias-{:02x}{:02x}{:02x}",
+            from_end(3),
+            from_end(2),
+            from_end(1)
+        ),
         address,
     )
 }

@@ -1,4 +1,4 @@
-//! Which disk becomes the system's: exactly one, or none. Pure.
+//! Chooses the system disk: exactly one, or none. Nothing here touches a disk.
 
 use std::cmp::Reverse;
 
@@ -13,15 +13,18 @@ use cias_host::text;
 use cias_site::DiskFilter;
 use cias_site::values::vendor_takes;
 
-/// Below this the vendor's installer gives up, after it has partitioned (docs/facts.md: `hdgb < 4`).
+/// On a smaller disk Proxmox's installer gives up after partitioning (docs/facts.md: `hdgb < 4`).
 const LEAST: u64 = 4 << 30;
 const GIB: u64 = 1 << 30;
 
-/// The way out for a disk with unknown content.
+/// The remedy for a disk with unknown content.
 const ERASE: &str =
     "or, if nobody needs what is on it, overwrite its first and last 2 MiB with zeroes";
 
-/// All that was found out about the disks of the server.
+/// The remedy for a disk that is faulty or cannot be identified.
+const REPAIR_ADVICE: &str = "or repair that disk or take it out";
+
+/// All that is known about the server's disks.
 #[derive(Clone, Copy, Debug)]
 pub struct Seen<'a> {
     /// The disks, in the order of their names.
@@ -34,6 +37,13 @@ pub struct Seen<'a> {
     pub reinstall: bool,
 }
 
+/// A disk that may be the intended system disk, although it cannot be used or identified now.
+struct DoubtfulDisk {
+    /// The disk's name, and why it is in doubt.
+    description: String,
+    remedy: String,
+}
+
 impl Seen<'_> {
     fn look(&self, disk: &Disk) -> Option<&Look> {
         self.looks
@@ -43,87 +53,125 @@ impl Seen<'_> {
     }
 
     fn content(&self, disk: &Disk) -> Content {
-        self.look(disk).map_or_else(
-            || Content::of(disk, &Look::default()),
-            |look| Content::of(disk, look),
-        )
+        match self.look(disk) {
+            Some(inspection) => Content::of(disk, inspection),
+            None => Content::of(disk, &Look::default()),
+        }
     }
 
-    /// The first of the server's own disks that is in doubt, with the reason and the way out. Disks that are
-    /// plugged in from outside are not the server's own.
-    fn doubt(&self) -> Option<(String, String)> {
-        let mend = || "or mend that disk or take it out".to_owned();
-        let inside = self
+    /// The first internal disk that is in doubt, or else the first that has no block device yet.
+    fn doubt(&self) -> Option<DoubtfulDisk> {
+        let internal_disks = self
             .disks
             .iter()
             .filter(|disk| !disk.removable && !disk.networked && !disk.boot_medium);
-        let unknown = inside.into_iter().find_map(|disk| {
-            let look = self
-                .look(disk)
-                .filter(|_| !self.reinstall)
-                .and_then(|look| {
-                    Some(format!(
-                        "it may carry a finished installation: {}",
-                        look.doubt.as_ref()?
-                    ))
-                });
-            let udev = || {
-                Some(format!(
-                    "udev says nothing about it: {}",
-                    disk.unasked.as_ref()?
-                ))
+        for disk in internal_disks {
+            let (reason, remedy) = if let Some(fault) = self.fault(disk) {
+                (fault, REPAIR_ADVICE.to_owned())
+            } else if let Some(reason) = self.strange(disk) {
+                (reason, format!("or take that disk out {ERASE}"))
+            } else {
+                continue;
             };
-            // A system disk that fails may go read-only first.
-            let closed = || disk.read_only.then(|| "it is read-only".to_owned());
-            let broken = hidden(disk)
-                .or_else(|| twin(disk, self.disks))
-                .or(look)
-                .or_else(udev)
-                .or_else(closed);
-            let (why, way_out) = match broken {
-                Some(why) => (why, mend()),
-                None => (
-                    self.strange(disk)?,
-                    format!("or take that disk out {ERASE}"),
-                ),
-            };
-            Some((format!("{} ({why})", disk.path.display()), way_out))
-        });
-        let late = || {
-            Some((
-                format!(
-                    "the SCSI disk {} (it has no block device)",
-                    self.late.first()?
-                ),
-                mend(),
-            ))
-        };
-        unknown.or_else(late)
+            return Some(DoubtfulDisk {
+                description: format!("{} ({reason})", disk.path.display()),
+                remedy,
+            });
+        }
+
+        let late_disk = self.late.first()?;
+        Some(DoubtfulDisk {
+            description: format!("the SCSI disk {late_disk} (it has no block device)"),
+            remedy: REPAIR_ADVICE.to_owned(),
+        })
     }
 
-    /// Why a bootable disk is in doubt that holds no known operating system: it may still be the server's
-    /// system disk. A mounted disk is left out, since its file systems were not looked into.
+    /// Why `disk` cannot be read, identified or written.
+    fn fault(&self, disk: &Disk) -> Option<String> {
+        if let Some(reason) = hidden(disk).or_else(|| twin(disk, self.disks)) {
+            return Some(reason);
+        }
+        if !self.reinstall
+            && let Some(inspection) = self.look(disk)
+            && let Some(error) = &inspection.doubt
+        {
+            return Some(format!("it may carry a finished installation: {error}"));
+        }
+        if let Some(error) = &disk.unasked {
+            return Some(format!("udev says nothing about it: {error}"));
+        }
+        // A failing system disk may go read-only first.
+        if disk.read_only {
+            return Some("it is read-only".to_owned());
+        }
+        None
+    }
+
+    /// Describes a bootable disk without a known operating system, which may still be the server's
+    /// system disk. A mounted disk does not count, since its file systems were not inspected.
     fn strange(&self, disk: &Disk) -> Option<String> {
-        let Content::Data(what) = self.content(disk) else {
+        let Content::Data(data) = self.content(disk) else {
             return None;
         };
-        (disk.mounts.is_empty() && content::boots(disk)).then(|| {
-            format!("a machine starts from it, and it holds no system that is known here: {what}")
-        })
+        if !disk.mounts.is_empty() || !content::boots(disk) {
+            return None;
+        }
+        Some(format!(
+            "a machine starts from it, and it holds no system that is known here: {data}"
+        ))
+    }
+
+    /// Why `disk` cannot be the system disk under `filter`.
+    fn refusal(&self, disk: &Disk, filter: &DiskFilter) -> Option<String> {
+        if let Some(reason) = never(disk, self.disks).or_else(|| unwanted(disk, self.disks, filter))
+        {
+            return Some(reason);
+        }
+        if is_named(disk, filter) {
+            return None;
+        }
+        spared(disk, &self.content(disk))
+    }
+
+    /// Why no disk was chosen, and what to do about it.
+    fn explain_no_choice(&self, doubt: Option<DoubtfulDisk>, candidates: usize) -> String {
+        if let Some(DoubtfulDisk {
+            description,
+            remedy,
+        }) = doubt
+        {
+            return format!(
+                "{description} may be the disk that is meant, so none is chosen: no disk was touched; \
+                 name the system disk by its own serial number (install.disk.serial) or world wide \
+                 name (install.disk.wwn) in the site file, {remedy}"
+            );
+        }
+
+        let advice = "no disk was touched; set install.disk in the site file,";
+        let holds_data = |disk| matches!(self.content(disk), Content::Data(_));
+        if candidates > 0 {
+            format!(
+                "{candidates} disks are fit for the system and install.disk.pick does not say which: {advice} or free a disk"
+            )
+        } else if self.disks.iter().any(holds_data) {
+            format!("no disk is fit for the system: {advice} free a disk {ERASE}")
+        } else {
+            format!("no disk is fit for the system: {advice} or free a disk")
+        }
     }
 }
 
-/// What was seen, and why each disk but the chosen one was refused.
+/// The chosen disk, if any, and the verdict on every disk.
 #[derive(Debug)]
 pub struct Choice<'a> {
     /// The disk, if exactly one is left.
     pub disk: Option<&'a Disk>,
-    /// What it holds.
+    /// What the chosen disk holds.
     pub content: Content,
     /// One line for each disk, even if its firmware or file systems report line breaks. It also names what
     /// was installed on the disk before.
     pub table: Vec<String>,
-    /// If there is no disk: why not exactly one was left, and the way out.
+    /// If no disk was chosen: why not, and the remedy.
     pub problem: String,
 }
 
@@ -141,91 +189,73 @@ impl<'a> Choice<'a> {
     }
 }
 
-/// Chooses by `filter`. Only a disk's own serial number or world wide name identifies it at every boot.
-/// Without them no disk with data is taken, and none at all while another is in doubt, which may be the one
-/// that was meant.
+/// Chooses the system disk by `filter`.
+///
+/// Only its own serial number or world wide name identifies a disk at every boot. Unless the filter
+/// has one, no disk with data is taken, and none at all while another disk is in doubt, since that
+/// may be the one that was meant.
 pub fn choose<'a>(seen: &Seen<'a>, filter: &DiskFilter) -> Choice<'a> {
-    let disks = seen.disks;
-    let judged: Vec<(&Disk, Option<String>)> = disks
+    let refusals: Vec<(&Disk, Option<String>)> = seen
+        .disks
         .iter()
-        .map(|disk| {
-            let reason = never(disk, disks).or_else(|| unwanted(disk, disks, filter));
-            let spared = || {
-                if is_named(disk, filter) {
-                    None
-                } else {
-                    spared(disk, &seen.content(disk))
-                }
-            };
-            (disk, reason.or_else(spared))
-        })
+        .map(|disk| (disk, seen.refusal(disk, filter)))
         .collect();
-    let mut left: Vec<&Disk> = judged
+    let mut candidates: Vec<&Disk> = refusals
         .iter()
         .filter(|(_, reason)| reason.is_none())
         .map(|(disk, _)| *disk)
         .collect();
-    // `disks` comes in the order of names, and sorting keeps that order among equals: the pick is always the
-    // same.
+
+    // The disks come in the order of their names, and the sort is stable: the pick never varies.
     match filter.pick.as_deref() {
-        Some("smallest") => left.sort_by_key(|disk| disk.size),
-        Some("largest") => left.sort_by_key(|disk| Reverse(disk.size)),
+        Some("smallest") => candidates.sort_by_key(|disk| disk.size),
+        Some("largest") => candidates.sort_by_key(|disk| Reverse(disk.size)),
         _ => {}
     }
-    // If the disk that the site names is missing, it is not one of those in doubt.
-    let sure = match left.as_slice() {
-        [] => filter.serial.is_some() || filter.wwn.is_some(),
-        left => left.iter().all(|disk| is_named(disk, filter)),
-    };
-    let doubt = if sure { None } else { seen.doubt() };
-    let only = if filter.pick.is_some() {
-        left.first()
+
+    let is_certain = if candidates.is_empty() {
+        // If the disk that the site names is missing, it is not one of those in doubt.
+        filter.serial.is_some() || filter.wwn.is_some()
     } else {
-        left.first().filter(|_| left.len() == 1)
+        candidates.iter().all(|disk| is_named(disk, filter))
     };
-    let chosen = only.copied().filter(|_| doubt.is_none());
+    let doubt = if is_certain { None } else { seen.doubt() };
+
+    let is_unambiguous = filter.pick.is_some() || candidates.len() == 1;
+    let chosen = if is_unambiguous && doubt.is_none() {
+        candidates.first().copied()
+    } else {
+        None
+    };
     let content = chosen.map_or(Content::Nothing, |disk| seen.content(disk));
-    let mut table: Vec<String> = judged
-        .iter()
-        .map(|(disk, reason)| {
-            let verdict = match reason {
-                Some(reason) => format!("refused, {reason}"),
-                None if chosen.is_some_and(|chosen| chosen.name == disk.name) => {
-                    match content.describe() {
-                        Some(what) => format!("chosen, it holds {what}"),
-                        None => "chosen".into(),
-                    }
+
+    let mut table = Vec::new();
+    for (disk, reason) in &refusals {
+        let verdict = match reason {
+            Some(reason) => format!("refused, {reason}"),
+            None if chosen.is_some_and(|chosen| chosen.name == disk.name) => {
+                match content.describe() {
+                    Some(what) => format!("chosen, it holds {what}"),
+                    None => "chosen".into(),
                 }
-                None if doubt.is_some() || filter.pick.is_none() => "would do".into(),
-                None => "not picked".into(),
-            };
-            let carried = seen.look(disk).and_then(Look::describe);
-            let carried = carried.map_or(String::new(), |found| format!("; carries {found}"));
-            text::line(&format!("  {}: {verdict}{carried}", disk.describe()))
-        })
-        .collect();
-    table.extend(
-        seen.late
-            .iter()
-            .map(|disk| format!("  SCSI disk {disk}: refused, it has no block device")),
-    );
-    let way_out = "no disk was touched; set install.disk in the site file,";
-    let holds_data = |disk| matches!(seen.content(disk), Content::Data(_));
-    let problem = match (doubt, left.len()) {
-        (Some((doubt, way_out)), _) => format!(
-            "{doubt} may be the disk that is meant, so none is chosen: no disk was touched; name the system disk by \
-             its own serial number (install.disk.serial) or world wide name (install.disk.wwn) in the site file, {way_out}"
-        ),
-        (None, 0) if disks.iter().any(holds_data) => {
-            format!("no disk is fit for the system: {way_out} free a disk {ERASE}")
-        }
-        (None, 0) => format!("no disk is fit for the system: {way_out} or free a disk"),
-        (None, n) => {
-            format!(
-                "{n} disks are fit for the system and install.disk.pick does not say which: {way_out} or free a disk"
-            )
-        }
-    };
+            }
+            None if doubt.is_some() || filter.pick.is_none() => "would do".into(),
+            None => "not picked".into(),
+        };
+        let installations = seen.look(disk).and_then(Look::describe);
+        let carries = installations.map_or(String::new(), |found| format!("; carries {found}"));
+        table.push(text::line(&format!(
+            "  {}: {verdict}{carries}",
+            disk.describe()
+        )));
+    }
+    for disk in seen.late {
+        table.push(format!(
+            "  SCSI disk {disk}: refused, it has no block device"
+        ));
+    }
+
+    let problem = seen.explain_no_choice(doubt, candidates.len());
     Choice {
         disk: chosen,
         content,
@@ -255,7 +285,7 @@ fn hidden(disk: &Disk) -> Option<String> {
         .map(|(path, error)| format!("{} cannot be read: {error}", path.display()))
 }
 
-/// Which other block device may be a second path to this disk.
+/// Names another block device that may be a second path to this disk.
 fn twin(disk: &Disk, all: &[Disk]) -> Option<String> {
     let twin = all
         .iter()
@@ -266,15 +296,14 @@ fn twin(disk: &Disk, all: &[Disk]) -> Option<String> {
     ))
 }
 
-/// Reasons that no filter overrules.
+/// Why the disk is unusable whatever the filter says.
 fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
-    let used = (!disk.mounts.is_empty()).then(|| disk.mounts.join(", "));
     if disk.boot_medium {
         Some("it is the boot medium or carries an ISO image".into())
     } else if disk.removable {
         Some("it is removable or on USB".into())
-    } else if let Some(points) = used {
-        Some(format!("it is mounted on {points}"))
+    } else if !disk.mounts.is_empty() {
+        Some(format!("it is mounted on {}", disk.mounts.join(", ")))
     } else if disk.swap {
         Some("its swap is in use".into())
     } else if disk.read_only {
@@ -282,7 +311,7 @@ fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
     } else if let Some(reason) = hidden(disk).or_else(|| twin(disk, all)) {
         Some(reason)
     } else if !vendor_takes(&disk.name) {
-        Some("the vendor's installer knows no device of that name".into())
+        Some("Proxmox's installer knows no device of that name".into())
     } else if disk.size < LEAST {
         Some(format!("it is smaller than {}", human(LEAST)))
     } else {
@@ -296,12 +325,12 @@ fn spared(disk: &Disk, content: &Content) -> Option<String> {
     let Content::Data(what) = content else {
         return None;
     };
-    let own = disk
+    let serial_hint = disk
         .serial
         .as_ref()
         .map_or(String::new(), |serial| format!(" = {serial:?}"));
     Some(format!(
-        "it holds data and no operating system ({what}): only install.disk.serial{own} or install.disk.wwn can name it"
+        "it holds data and no operating system ({what}): only install.disk.serial{serial_hint} or install.disk.wwn can name it"
     ))
 }
 
@@ -330,14 +359,14 @@ fn unwanted(disk: &Disk, all: &[Disk], filter: &DiskFilter) -> Option<String> {
         && !matches(glob, disk.model.as_deref().unwrap_or_default())
     {
         wanted("model", format!("{glob:?}"))
-    } else if let Some(least) = filter.min_gib
-        && disk.size < u64::from(least) * GIB
+    } else if let Some(min_gib) = filter.min_gib
+        && disk.size < u64::from(min_gib) * GIB
     {
-        wanted("min_gib", least.to_string())
-    } else if let Some(most) = filter.max_gib
-        && disk.size > u64::from(most) * GIB
+        wanted("min_gib", min_gib.to_string())
+    } else if let Some(max_gib) = filter.max_gib
+        && disk.size > u64::from(max_gib) * GIB
     {
-        wanted("max_gib", most.to_string())
+        wanted("max_gib", max_gib.to_string())
     } else {
         None
     }
@@ -358,14 +387,14 @@ fn has_wwn(disk: &Disk, wanted: &str) -> bool {
 
 /// Is `wanted` the disk's serial number, or one that SCSI reports for this disk alone?
 fn has_serial(disk: &Disk, all: &[Disk], wanted: &str) -> bool {
-    let tells = |disk: &Disk| {
+    let reports_it = |disk: &Disk| {
         [&disk.serial, &disk.scsi_serial]
             .into_iter()
             .flatten()
             .any(|serial| serial == wanted)
     };
     disk.serial.as_deref() == Some(wanted)
-        || tells(disk) && all.iter().filter(|other| tells(other)).count() == 1
+        || (reports_it(disk) && all.iter().filter(|other| reports_it(other)).count() == 1)
 }
 
 /// The digits of a world wide name, however it is written: `0x5000c5...`, `5000C5...`, or as
@@ -378,16 +407,16 @@ fn digits_of(name: &str) -> String {
 
 /// Does `text` fit a pattern with `*` (any characters) and `?` (one)?
 pub fn matches(pattern: &str, text: &str) -> bool {
-    let (pattern, text): (Vec<char>, Vec<char>) =
-        (pattern.chars().collect(), text.chars().collect());
-    // row[n]: does the pattern so far fit the first n characters?
+    let text: Vec<char> = text.chars().collect();
+
+    // row[n]: whether the pattern so far matches the first n characters.
     let mut row = vec![false; text.len() + 1];
     row[0] = true;
-    for part in pattern {
+    for part in pattern.chars() {
         let mut next = vec![false; text.len() + 1];
         for at in 0..=text.len() {
             next[at] = match part {
-                '*' => row[at] || at > 0 && next[at - 1],
+                '*' => row[at] || (at > 0 && next[at - 1]),
                 '?' => at > 0 && row[at - 1],
                 plain => at > 0 && row[at - 1] && text[at - 1] == plain,
             };

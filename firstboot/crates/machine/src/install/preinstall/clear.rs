@@ -26,8 +26,8 @@ use cias_host::system::System;
 /// moment.
 const ATTEMPTS: u32 = 10;
 
-/// The pause between two attempts. A command that another thread is just starting has our open disk, too,
-/// until its exec, and nothing tells when that is.
+/// The pause between two attempts. A child process that another thread is just starting holds our
+/// open disk until its exec, and there is no way to wait for that.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Stops the volume groups `groups`, all of which lie on this disk alone, and the arrays on it.
@@ -37,6 +37,7 @@ pub fn deactivate(system: &System, disk: &Disk, groups: &[String]) -> Result<()>
             .runner
             .run(&Command::new("vgchange").args(["-an", group.as_str()]))?;
     }
+
     // Stacked arrays: the upper ones first, since they hold the lower ones.
     for array in disk
         .holders
@@ -53,12 +54,13 @@ pub fn deactivate(system: &System, disk: &Disk, groups: &[String]) -> Result<()>
             .with_context(|| format!("stopping {array} by {}", state.display()))?;
         failpoint::hit(&format!("stop {array} after"));
     }
+
     settle(system)
 }
 
-/// Overwrites both ends of every partition and then of the disk, and has the kernel forget the partitions.
-/// `disk` must be its present state: if something uses the disk, or it differs, it is refused before the
-/// first byte is written.
+/// Overwrites both ends of every partition and then of the disk, and has the kernel forget the
+/// partitions. If the disk is in use or no longer matches `disk`, it is refused before the first
+/// byte is written.
 pub fn clear(system: &System, disk: &Disk) -> Result<()> {
     let shown = disk.path.display();
     settle(system)?;
@@ -68,17 +70,19 @@ pub fn clear(system: &System, disk: &Disk) -> Result<()> {
             disk.mounts.iter().chain(&disk.holders).cloned().collect::<Vec<_>>().join(", ")
         )));
     }
-    // The kernel grants this only if nothing at all has claimed the disk or a part of it. All writes go to
-    // the files opened here, even if the device names change meanwhile.
+
+    // The kernel grants O_EXCL only if nothing has claimed the disk or one of its partitions. All writes
+    // go to the files opened here, even if the device names change meanwhile.
     let mut file =
         open(system, &disk.path, OFlag::O_EXCL).map_err(|error| taken(disk, &error.to_string()))?;
-    let parts_numbers = disk.partitions.iter().map(|part| part.number.as_str());
-    let numbers: Vec<&str> = parts_numbers.chain([disk.number.as_str()]).collect();
+    let partition_numbers = disk.partitions.iter().map(|part| part.number.as_str());
+    let numbers: Vec<&str> = partition_numbers.chain([disk.number.as_str()]).collect();
     let writers = writers::find(&system.root, &numbers);
     if !writers.is_empty() {
         return Err(taken(disk, &format!("{} writes to it", writers.join(", "))));
     }
-    let mut parts = Vec::new();
+
+    let mut open_partitions = Vec::new();
     for part in &disk.partitions {
         let opened = open(system, &part.path, OFlag::empty());
         let mut file =
@@ -90,7 +94,7 @@ pub fn clear(system: &System, disk: &Disk) -> Result<()> {
             part.size,
             &part.contents,
         )?;
-        parts.push((file, part));
+        open_partitions.push((file, part));
     }
     is_as_told(
         &mut file,
@@ -99,9 +103,10 @@ pub fn clear(system: &System, disk: &Disk) -> Result<()> {
         disk.size,
         &disk.contents,
     )?;
-    // The boot partition is mostly the first, and is cleared last: after a power cut the disk still shows
-    // that it was a system's.
-    for (mut file, part) in parts.into_iter().rev() {
+
+    // The boot partition is usually the first, and is cleared last: after a power cut the disk is still
+    // recognised as a system disk.
+    for (mut file, part) in open_partitions.into_iter().rev() {
         wipe_ends(&mut file, &part.path, part.size)?;
     }
     wipe_ends(&mut file, &disk.path, disk.size)?;
@@ -140,7 +145,7 @@ fn open(system: &System, path: &Path, flags: OFlag) -> std::io::Result<File> {
         .open(path)
 }
 
-/// Refuses if an open device is not the one that was decided about.
+/// Refuses unless the open device has the expected number, size and contents.
 fn is_as_told(
     file: &mut File,
     path: &Path,
@@ -149,22 +154,24 @@ fn is_as_told(
     contents: &Contents,
 ) -> Result<()> {
     let reading = || format!("reading {}", path.display());
-    let found = device_number(file).with_context(reading)?;
-    let end = file.seek(SeekFrom::End(0)).with_context(reading)?;
-    let what = if found.as_deref() != Some(number) {
+    let actual_number = device_number(file).with_context(reading)?;
+    let actual_size = file.seek(SeekFrom::End(0)).with_context(reading)?;
+
+    let mismatch = if actual_number.as_deref() != Some(number) {
         format!(
             "it is the device {}, wanted {number}",
-            found.as_deref().unwrap_or("of no number")
+            actual_number.as_deref().unwrap_or("of no number")
         )
-    } else if end != size {
-        format!("it has {end} bytes, wanted {size}")
+    } else if actual_size != size {
+        format!("it has {actual_size} bytes, wanted {size}")
     } else if Contents::Read(signatures::scan(file, size).with_context(reading)?) != *contents {
         "what is on it has changed".to_owned()
     } else {
         return Ok(());
     };
+
     Err(Class::Refused.error(format!(
-        "{} is not what was decided about ({what}): it was not written to; start again",
+        "{} is not what was decided about ({mismatch}): it was not written to; start again",
         path.display()
     )))
 }
@@ -177,6 +184,7 @@ fn wipe_ends(file: &mut File, path: &Path, size: u64) -> Result<()> {
     let shown = path.display();
     let head = size.min(END);
     let tail = size.saturating_sub(END).max(head);
+
     failpoint::hit(&format!("wipe {shown} before"));
     for (at, length) in [(tail, size - tail), (0, head)] {
         let zeroes = vec![0; usize::try_from(length)?];
@@ -193,21 +201,22 @@ fn wipe_ends(file: &mut File, path: &Path, size: u64) -> Result<()> {
 
 fn forget_partitions(system: &System, disk: &Disk) -> Result<()> {
     let call = Command::new("blockdev").args(["--rereadpt".into(), disk.path.to_string_lossy()]);
-    let mut last = None;
-    for _ in 0..ATTEMPTS {
+    let mut attempt = 1;
+    loop {
         settle(system)?;
-        match system.runner.run(&call) {
-            Ok(_) => return Ok(()),
-            Err(error) => last = Some(error),
-        }
+        let Err(error) = system.runner.run(&call) else {
+            return Ok(());
+        };
+
         std::thread::sleep(PAUSE);
+        if attempt == ATTEMPTS {
+            return Err(error.context(format!(
+                "having the kernel forget the partitions of {}",
+                disk.path.display()
+            )));
+        }
+        attempt += 1;
     }
-    Err(last.unwrap_or_else(|| anyhow::anyhow!("no attempt was made"))).with_context(|| {
-        format!(
-            "having the kernel forget the partitions of {}",
-            disk.path.display()
-        )
-    })
 }
 
 /// Waits until udev has handled what was closed or removed, since it opens devices for that. Without udev
@@ -218,6 +227,10 @@ pub(super) fn settle(system: &System) -> Result<()> {
         .limit(Duration::from_secs(30));
     match system.runner.run(&call) {
         Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
-        _ => Ok(()),
+        Err(error) => {
+            log::debug!("going on without waiting for udev: {error:#}");
+            Ok(())
+        }
+        Ok(_) => Ok(()),
     }
 }

@@ -1,5 +1,5 @@
-//! What a disk holds, as far as that decides whether the installer may take it: nothing, an operating system,
-//! or data. Pure, and in doubt it is data.
+//! Classifies what a disk holds, which decides whether the installer may take it: nothing, an
+//! operating system, or data. In doubt it is data.
 
 use super::look::Look;
 use crate::facts::disks::{Contents, Disk, Partition, human};
@@ -11,7 +11,7 @@ const MIB: u64 = 1 << 20;
 /// partitions of this disk, not of a guest's.
 const EXTENDED: u64 = 1024;
 
-/// How many things on one disk are named; the rest is counted.
+/// How many items on one disk are named; the rest are only counted.
 const SHOWN: usize = 3;
 
 /// What a disk holds.
@@ -26,38 +26,31 @@ pub enum Content {
 }
 
 impl Content {
-    /// Judges a disk by its signatures and by what was found in its file systems.
+    /// Classifies a disk by its signatures and by what was found in its file systems.
     ///
     /// Files of an operating system do not make a system disk, since a backup has them, too: it must also be
     /// bootable.
     pub fn of(disk: &Disk, look: &Look) -> Self {
-        let boots = boots(disk);
-        let proxmox = || {
-            disk.signatures().any(|found| {
-                found
-                    .group
-                    .as_ref()
-                    .is_some_and(|group| group.name == "pve")
-            })
-        };
+        let is_bootable = boots(disk);
+        let has_proxmox_group = disk
+            .signatures()
+            .filter_map(|signature| signature.group.as_ref())
+            .any(|group| group.name == "pve");
         let data = data(disk);
+
         if !look.installed.is_empty() {
             Self::System("Proxmox VE".to_owned())
-        } else if let Some(system) = look.system.as_ref().filter(|_| boots) {
+        } else if is_bootable && let Some(system) = &look.system {
             Self::System(system.clone())
-        } else if boots && proxmox() {
+        } else if is_bootable && has_proxmox_group {
             Self::System("Proxmox VE".to_owned())
-        } else if boots && is_esxi(disk) {
+        } else if is_bootable && is_esxi(disk) {
             // Whoever reads the countdown must know that there may be guests on the disk.
-            let has_store = disk.signatures().any(|found| found.kind == Kind::Vmfs);
-            Self::System(
-                if has_store {
-                    "ESXi and a VMFS datastore"
-                } else {
-                    "ESXi"
-                }
-                .to_owned(),
-            )
+            if disk.signatures().any(|found| found.kind == Kind::Vmfs) {
+                Self::System("ESXi and a VMFS datastore".to_owned())
+            } else {
+                Self::System("ESXi".to_owned())
+            }
         } else if is_unfinished(disk) {
             Self::System("an unfinished installation of Proxmox VE".to_owned())
         } else if data.is_empty() {
@@ -67,7 +60,7 @@ impl Content {
         }
     }
 
-    /// In words; `None` for a disk without data.
+    /// The content in words, or `None` for a disk without data.
     pub fn describe(&self) -> Option<&str> {
         match self {
             Self::Nothing => None,
@@ -76,7 +69,7 @@ impl Content {
     }
 }
 
-/// Would a machine start from the disk?
+/// Whether the disk's partition table is bootable.
 pub fn boots(disk: &Disk) -> bool {
     disk.contents
         .signatures()
@@ -84,22 +77,24 @@ pub fn boots(disk: &Disk) -> bool {
         .any(|found| found.table.is_some_and(|table| table.boots))
 }
 
-/// Each thing that may be somebody's data, with its size.
+/// Describes everything that may be somebody's data, with its size.
 fn data(disk: &Disk) -> Vec<String> {
-    // A partition that is the disk of a guest or of another server shows nothing but that disk's partition
-    // table.
-    let of_guest = |part: &Partition| {
-        let inside = part.size > EXTENDED && lists_partitions(&part.contents);
-        inside.then(|| format!("a partitioned disk in {}, {}", part.name, sold(part.size)))
-    };
-    let parts = disk
-        .partitions
-        .iter()
-        .flat_map(|part| things(&part.contents, part.size).chain(of_guest(part)));
-    let mut found: Vec<String> = things(&disk.contents, disk.size).chain(parts).collect();
+    let mut found: Vec<String> = things(&disk.contents, disk.size).collect();
+    for part in &disk.partitions {
+        found.extend(things(&part.contents, part.size));
+        // A partition that serves as a guest's or another server's disk shows only a partition table.
+        if part.size > EXTENDED && lists_partitions(&part.contents) {
+            found.push(format!(
+                "a partitioned disk in {}, {}",
+                part.name,
+                sold(part.size)
+            ));
+        }
+    }
     if lists_partitions(&disk.contents) && disk.partitions.is_empty() {
         found.push("partitions that the kernel does not show".to_owned());
     }
+
     if found.len() > SHOWN {
         let more = found.len() - SHOWN;
         found.truncate(SHOWN);
@@ -116,17 +111,17 @@ fn lists_partitions(contents: &Contents) -> bool {
         .any(|table| table.partitions > 0)
 }
 
-/// Describes each signature. Partition tables are left out: the partitions that they list count.
+/// Describes each signature except swap and partition tables, whose partitions count instead.
 fn things(contents: &Contents, size: u64) -> impl Iterator<Item = String> {
-    let nothing = |kind| matches!(kind, Kind::Swap | Kind::Gpt | Kind::DosTable);
-    let worth = contents
+    let is_dataless = |kind| matches!(kind, Kind::Swap | Kind::Gpt | Kind::DosTable);
+    let with_data = contents
         .signatures()
         .iter()
-        .filter(move |found| !nothing(found.kind));
-    worth.map(move |found: &Signature| format!("{found}, {}", sold(size)))
+        .filter(move |found| !is_dataless(found.kind));
+    with_data.map(move |found: &Signature| format!("{found}, {}", sold(size)))
 }
 
-/// As disks are sold: `500.1 GB`, and from a thousand on `1.49 TB`.
+/// A size in decimal units, as disks are sold: `500.1 GB`, `1.49 TB`.
 fn sold(bytes: u64) -> String {
     const TB: u64 = 1_000_000_000_000;
     if bytes < TB {
@@ -136,8 +131,8 @@ fn sold(bytes: u64) -> String {
     }
 }
 
-/// `ESXi` 5 and 6 start from one of two banks, which lie at the same places on every disk. A datastore alone
-/// has neither.
+/// `ESXi` 5 and 6 boot from one of two banks, which start at the same sectors on every disk. A plain
+/// datastore has neither.
 fn is_esxi(disk: &Disk) -> bool {
     let is_bank = |sector: u64| {
         let vfat = |part: &Partition| {
@@ -153,22 +148,25 @@ fn is_esxi(disk: &Disk) -> bool {
     is_bank(8224) && is_bank(520_224)
 }
 
-/// Was the power cut while the vendor's installer worked on the disk? It makes a boot partition from the
-/// first MiB up to 512 MiB, marks it, and gives the rest to LVM (docs/facts.md 3). Until it has formatted
-/// them, they show what was there before, which the clearing of the disk had already given up. A partition of
-/// 512 MiB that a person made ends one MiB later.
+/// Whether the power was cut while Proxmox's installer worked on the disk.
+///
+/// That installer makes a bootable partition from 1 MiB up to 512 MiB, and gives the rest to LVM
+/// (docs/facts.md 3). Until it formats them they show old data, which clearing the disk had already
+/// given up. A partition of 512 MiB that a person made ends one MiB later.
 fn is_unfinished(disk: &Disk) -> bool {
-    let place = |part: &Partition| (part.start, part.start + part.size);
+    let extent = |part: &Partition| (part.start, part.start + part.size);
     let holds_only = |part: &Partition, kinds: &[Kind]| {
-        let own = |found: &Signature| found.group.as_ref().is_none_or(|group| group.name == "pve");
+        let is_proxmoxs =
+            |found: &Signature| found.group.as_ref().is_none_or(|group| group.name == "pve");
         part.contents
             .signatures()
             .iter()
-            .all(|found| kinds.contains(&found.kind) && own(found))
+            .all(|found| kinds.contains(&found.kind) && is_proxmoxs(found))
     };
+
     let (start, parts) = match disk.partitions.as_slice() {
         // With a GPT the boot loader has a partition of one MiB before the others.
-        [loader, rest @ ..] if place(loader) == (MIB, 2 * MIB) => (2 * MIB, rest),
+        [loader, rest @ ..] if extent(loader) == (MIB, 2 * MIB) => (2 * MIB, rest),
         parts => (MIB, parts),
     };
     let (boot, rest) = match parts {
@@ -176,8 +174,9 @@ fn is_unfinished(disk: &Disk) -> bool {
         [boot, rest] => (boot, Some(rest)),
         _ => return false,
     };
+
     boots(disk)
-        && place(boot) == (start, 512 * MIB)
+        && extent(boot) == (start, 512 * MIB)
         && holds_only(boot, &[Kind::Unknown, Kind::Ext2, Kind::Ext3, Kind::Ext4])
         && rest.is_none_or(|rest| {
             rest.start == 512 * MIB && holds_only(rest, &[Kind::Unknown, Kind::LvmPv])
@@ -253,7 +252,7 @@ mod tests {
         }
     }
 
-    /// The vendor's installer makes the boot partition and marks it as bootable in one step.
+    /// Proxmox's installer makes the boot partition and marks it as bootable in one step.
     #[test]
     fn only_what_the_vendors_installer_makes_is_an_unfinished_installation() {
         let unknown = || vec![signature(Kind::Unknown)];
@@ -343,6 +342,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::too_many_lines, reason = "one table of cases")]
     fn a_disk_holds_nothing_or_a_system_or_data() {
         let debian = Look {
             system: Some("Debian 7 on ext3".into()),

@@ -1,8 +1,8 @@
-//! Looks into the file systems of a disk, without changing a byte of it: for finished installations of this
-//! product, and for an operating system.
+//! Searches the file systems of a disk for finished CIAS installations and for an operating system,
+//! without changing a byte.
 //!
-//! Nothing is mounted; see [`crate::facts::signatures::ext`] for why. If a look can't be finished, the disk
-//! is in doubt: it may carry what was looked for.
+//! Nothing is mounted; see [`crate::facts::signatures::ext`] for why. If an inspection cannot be
+//! finished, the disk is in doubt: it may carry an installation.
 
 use std::fs::File;
 use std::io;
@@ -22,7 +22,7 @@ use crate::facts::signatures::{Kind, ntfs};
 use cias_host::runner::Runner;
 use cias_host::system::System;
 
-/// How long the look into one file system may take; a dying disk answers each read after half a minute.
+/// How long one file system may take. A dying disk answers each read after half a minute.
 const LIMIT: Duration = Duration::from_mins(2);
 
 /// How often to check whether this program is asked to stop.
@@ -31,16 +31,15 @@ const MOMENT: Duration = Duration::from_millis(100);
 /// What was found on one disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Look {
-    /// The finished installations on it.
     pub installed: Vec<Installation>,
-    /// The operating system on it, and the file system in which it lies.
+    /// The operating system and its file system, such as `Debian 7 on ext3`.
     pub system: Option<String>,
     /// Why there may be more than was found.
     pub doubt: Option<String>,
 }
 
 impl Look {
-    /// What is said about the disk; `None` if it carries no installation.
+    /// Describes the installations, or returns `None` if there surely is none.
     pub fn describe(&self) -> Option<String> {
         let mut names: Vec<String> = self
             .installed
@@ -51,9 +50,11 @@ impl Look {
         if self.installed.len() > SHOWN {
             names.push(format!("{} more", self.installed.len() - SHOWN));
         }
+
         let found = format!("the finished installation of {}", names.join(" and "));
         match &self.doubt {
-            None => Some(found).filter(|_| !names.is_empty()),
+            None if names.is_empty() => None,
+            None => Some(found),
             Some(doubt) if names.is_empty() => {
                 Some(format!("perhaps a finished installation ({doubt})"))
             }
@@ -62,7 +63,7 @@ impl Look {
     }
 }
 
-/// Looks at the disk. Fails only if this program is asked to stop.
+/// Inspects every ext and NTFS file system on the disk. Fails only if this program is asked to stop.
 pub fn find(system: &System, disk: &Disk) -> Result<Look> {
     let whole = disk
         .contents
@@ -75,42 +76,43 @@ pub fn find(system: &System, disk: &Disk) -> Result<Look> {
             .iter()
             .map(move |found| (&part.path, &part.number, found.kind))
     });
-    let mut all = Look::default();
+
+    let mut result = Look::default();
     for (device, number, kind) in whole.chain(parts) {
-        let into = match kind {
+        let inspect = match kind {
             Kind::Ext2 | Kind::Ext3 | Kind::Ext4 => into_ext,
             Kind::Ntfs => |device| Ok(into_ntfs(device)),
             _ => continue,
         };
         let path = system.root.path(&device.to_string_lossy());
         let number = number.clone();
-        let look = in_time(system.runner, LIMIT, move || into(open(&path, &number)?))?;
-        let doubt = match look {
+        let outcome = in_time(system.runner, LIMIT, move || inspect(open(&path, &number)?))?;
+
+        let doubt = match outcome {
             Some(Ok(found)) => {
-                all.installed.extend(found.installed);
+                result.installed.extend(found.installed);
                 // A root file system names its release; a boot file system is only known as "Linux".
-                if all.system.is_none() || found.system.as_ref().is_some_and(|name| name != "Linux")
+                if let Some(name) = found.system
+                    && (result.system.is_none() || name != "Linux")
                 {
-                    all.system = found
-                        .system
-                        .map(|name| format!("{name} on {kind}"))
-                        .or(all.system);
+                    result.system = Some(format!("{name} on {kind}"));
                 }
                 found.doubt
             }
             Some(Err(error)) => Some(error.to_string()),
             None => Some(format!("it did not answer within {} s", LIMIT.as_secs())),
         };
+
         if let Some(why) = doubt {
             let why = format!("{} can't be looked into: {why}", device.display());
-            system.log.say(&why);
-            all.doubt = Some(why);
+            log::info!("{why}");
+            result.doubt = Some(why);
         }
     }
-    Ok(all)
+    Ok(result)
 }
 
-/// Opens the device `path`, which must be the one with that number.
+/// Opens the device at `path`, which must have the device number `number`.
 fn open(path: &Path, number: &str) -> io::Result<File> {
     let file = File::open(path)?;
     match device_number(&file)? {
@@ -122,19 +124,24 @@ fn open(path: &Path, number: &str) -> io::Result<File> {
 }
 
 fn into_ext(device: File) -> io::Result<Look> {
-    let Some(mut found) = Ext::open(device)? else {
+    let Some(mut file_system) = Ext::open(device)? else {
         return Ok(Look::default());
     };
-    let top = found.folder("")?.unwrap_or_default();
-    let mut look = Look::default();
+    let top_level = file_system.folder("")?.unwrap_or_default();
+
+    let mut inspection = Look::default();
     // What was found counts, even if the rest fails.
-    let marked = marker::find(&mut found, &mut look.installed);
-    let named = systems::linux(&mut found, &top).map(|name| look.system = name);
-    look.doubt = marked.and(named).err().map(|error| error.to_string());
-    Ok(look)
+    let marker_search = marker::find(&mut file_system, &mut inspection.installed);
+    let system_search =
+        systems::linux(&mut file_system, &top_level).map(|name| inspection.system = name);
+    inspection.doubt = marker_search
+        .and(system_search)
+        .err()
+        .map(|error| error.to_string());
+    Ok(inspection)
 }
 
-/// This product is never installed on NTFS, so one that can't be read is no doubt but somebody's data.
+/// CIAS is never installed on NTFS, so an unreadable one raises no doubt: it counts as data.
 fn into_ntfs(mut device: File) -> Look {
     let top = ntfs::top(&mut device).unwrap_or_default();
     Look {
@@ -143,22 +150,25 @@ fn into_ntfs(mut device: File) -> Look {
     }
 }
 
-/// What `work` returns, or `None` if that takes longer than `limit`. A read from a dying disk can't be
-/// cancelled: its thread is left behind, and writes nothing.
+/// Runs `work` on a thread, and returns `None` if it takes longer than `limit`. A read from a dying
+/// disk cannot be cancelled, so the thread is left behind; it writes nothing.
 fn in_time<T: Send + 'static>(
     runner: &dyn Runner,
     limit: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<Option<T>> {
-    let (tell, hear) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
+    // A sleep of no length fails if this program is asked to stop.
     runner.sleep(Duration::ZERO)?;
-    thread::spawn(move || drop(tell.send(work())));
-    let end = Instant::now() + limit;
+    // Sending fails only if the caller has given up.
+    thread::spawn(move || drop(sender.send(work())));
+
+    let deadline = Instant::now() + limit;
     loop {
-        match hear.recv_timeout(MOMENT) {
-            Ok(found) => return Ok(Some(found)),
-            Err(RecvTimeoutError::Timeout) if Instant::now() < end => {
-                runner.sleep(Duration::ZERO)?
+        match receiver.recv_timeout(MOMENT) {
+            Ok(result) => return Ok(Some(result)),
+            Err(RecvTimeoutError::Timeout) if Instant::now() < deadline => {
+                runner.sleep(Duration::ZERO)?;
             }
             Err(_) => return Ok(None),
         }

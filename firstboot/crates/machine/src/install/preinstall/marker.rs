@@ -1,8 +1,8 @@
-//! The marker of a finished installation of this product.
+//! The marker file of a finished CIAS installation.
 //!
-//! It is the last thing that is written to the target, so a half-installed disk has none. It lies on the boot
-//! partition, a plain file system that needs no LVM. Anybody may have written that file system: no link on it
-//! is followed, and no text is shown unchecked.
+//! The marker is the last file written to the target, so a half-installed disk has none. It lies on
+//! the boot partition, which needs no LVM. Anybody may have written that file system, so no link on it
+//! is followed and no text from it is shown unchecked.
 
 use std::io::{self, Read, Seek};
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::facts::signatures::ext::Ext;
 
-/// Name of the marker without the build id that follows.
+/// The marker's file name, up to the build id that follows.
 pub const PREFIX: &str = "cias-installed-";
 
 /// How much of a marker is read, in bytes; none is larger.
@@ -22,15 +22,15 @@ const LONGEST: usize = 64;
 /// How many installations on one disk are shown; more than one is rare.
 pub const SHOWN: usize = 4;
 
-/// How many are counted at most, to limit the use of memory.
+/// How many installations are counted at most, to limit the use of memory.
 const MOST: usize = 10_000;
 
 /// A finished installation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Installation {
-    /// The build that made it, if its name is a plain one.
+    /// The id of the build, if it is safe to show.
     pub build: Option<String>,
-    /// The site that it belongs to, if its marker can be read.
+    /// The name of the site, if the marker can be read.
     pub site: Option<String>,
 }
 
@@ -40,16 +40,20 @@ impl std::fmt::Display for Installation {
             Some(build) => write!(out, "the build {build}")?,
             None => write!(out, "a build without a plain name")?,
         }
-        self.site
-            .as_ref()
-            .map_or(Ok(()), |site| write!(out, " of the site {site:?}"))
+        if let Some(site) = &self.site {
+            write!(out, " of the site {site:?}")?;
+        }
+        Ok(())
     }
 }
 
-/// Adds the installations whose markers lie in a file system, at its top or in its folder `boot`.
-pub fn find<D: Read + Seek>(system: &mut Ext<D>, found: &mut Vec<Installation>) -> io::Result<()> {
-    for folder in ["", "boot"] {
-        for name in system.folder(folder)?.unwrap_or_default() {
+/// Appends the installations whose markers are in the root directory or in `boot` to `found`.
+pub fn find<D: Read + Seek>(
+    file_system: &mut Ext<D>,
+    found: &mut Vec<Installation>,
+) -> io::Result<()> {
+    for directory in ["", "boot"] {
+        for name in file_system.folder(directory)?.unwrap_or_default() {
             let Some(build) = name.strip_prefix(PREFIX) else {
                 continue;
             };
@@ -58,11 +62,12 @@ pub fn find<D: Read + Seek>(system: &mut Ext<D>, found: &mut Vec<Installation>) 
                     "it holds more than {MOST} markers"
                 )));
             }
-            // Markers beyond those that are shown are not read, only their names, so that this build's own is
-            // found.
-            let shown = found.len() < SHOWN;
-            let text = if shown {
-                system.file(&format!("{folder}/{name}"), LARGEST)?
+
+            // Only the markers that are shown are read. The names of the others are enough to find this
+            // build's own.
+            let is_shown = found.len() < SHOWN;
+            let text = if is_shown {
+                file_system.file(&format!("{directory}/{name}"), LARGEST)?
             } else {
                 None
             };
@@ -75,18 +80,17 @@ pub fn find<D: Read + Seek>(system: &mut Ext<D>, found: &mut Vec<Installation>) 
     Ok(())
 }
 
-/// The site in a marker.
 fn site_of(text: &[u8]) -> Option<String> {
     let json: serde_json::Value = serde_json::from_slice(text).ok()?;
     plain(json["site"].as_str()?)
 }
 
-/// A word that can be shown as it is: it comes from a disk that anybody may have written.
+/// Returns `word` if it is safe to show. Anybody may have written the disk that it comes from.
 fn plain(word: &str) -> Option<String> {
-    let fit = !word.trim().is_empty()
+    let is_safe = !word.trim().is_empty()
         && word.len() <= LONGEST
         && word
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "-_. ".contains(c));
-    fit.then(|| word.to_owned())
+    is_safe.then(|| word.to_owned())
 }

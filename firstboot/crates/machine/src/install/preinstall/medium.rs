@@ -1,14 +1,14 @@
-//! Is the medium what was built? A bad burn, a read error or a file changed by mistake is found before a disk
-//! is touched.
+//! Verifies the install media, so that a bad burn, a read error or a file changed by mistake is found
+//! before a disk is touched.
 //!
-//! The site's region, which is sealed with the site key, has the hash of the manifest. The manifest has
-//! checksums of all added files, and of the vendor's files that are started or installed. All of them are
-//! read, some hundred MiB: from a CD that takes a minute or two, which the installation saves again, as they
-//! stay in memory. The vendor's have a CRC-32, which takes seconds where a SHA-256 would take half a minute
-//! on a slow processor.
+//! The site's region, which is signed with the site key, has the hash of the manifest. The manifest
+//! has checksums of all added files, and of the stock files that are run or installed. All of them
+//! are read, some hundred MiB. From a CD that takes a minute or two, which the installation wins back
+//! because the files stay in the page cache. Stock files have a CRC-32, which takes seconds where
+//! SHA-256 would take half a minute on a slow processor.
 //!
-//! This does not help against somebody who replaces the programs on a medium, since this program would not
-//! run then. Only a check from outside does: `cias-builder inspect --verify`.
+//! This is no defence against somebody who replaces the programs on the media, since this one would
+//! not run then. Only a check from outside is: `cias-builder inspect --verify`.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -23,12 +23,11 @@ use cias_host::outcome::Class;
 use cias_host::system::Sysroot;
 use cias_site::region::Payload;
 
-/// Where the manifest lies on the medium, and so in the installer's root.
+/// The manifest's path on the install media, and so in the installer's root.
 const MANIFEST: &str = "/cias/manifest.json";
-/// Bytes that are read at once.
 const STEP: usize = 1 << 18;
 
-/// What is read of the manifest; it has more.
+/// The parts of the manifest that are needed here.
 #[derive(Deserialize)]
 struct Manifest {
     files: Vec<Added>,
@@ -42,11 +41,11 @@ struct Manifest {
 struct Added {
     path: String,
     bytes: u64,
-    /// The region has none: its own seal covers it.
+    /// The site's region has none, because its own signature covers it.
     sha256: Option<String>,
 }
 
-/// A file of the vendor's.
+/// A file of the stock ISO.
 #[derive(Deserialize)]
 struct Installed {
     path: String,
@@ -54,16 +53,20 @@ struct Installed {
     crc32: String,
 }
 
-/// A file of the vendor's that was replaced by one of ours, such as an older package: the installer does not
-/// read it any more.
+/// A stock file that one of ours has replaced, such as an older package. The installer no longer
+/// reads it.
 #[derive(Deserialize)]
 struct Moved {
     from: String,
 }
 
-/// Refuses a medium on which a file is not as `payload` says; returns how many were compared. `tell` is
-/// called for each percent.
-pub fn compare(root: &Sysroot, payload: &Payload, mut tell: impl FnMut(u64)) -> Result<usize> {
+/// Refuses install media on which a file differs from the manifest, and returns the number of files
+/// checked. `on_progress` is called for each percent.
+pub fn compare(
+    root: &Sysroot,
+    payload: &Payload,
+    mut on_progress: impl FnMut(u64),
+) -> Result<usize> {
     let manifest = manifest(root, payload)?;
     let added = || {
         manifest
@@ -75,21 +78,23 @@ pub fn compare(root: &Sysroot, payload: &Payload, mut tell: impl FnMut(u64)) -> 
         .map(|(file, _)| file.bytes)
         .chain(manifest.installed.iter().map(|file| file.bytes))
         .sum::<u64>();
-    let mut done = 0;
-    let mut told = 0;
-    let mut count = |bytes: &[u8]| {
-        done += bytes.len() as u64;
-        let percent = done * 100 / total.max(1);
-        if percent > told {
-            told = percent;
-            tell(percent);
+
+    let mut bytes_done = 0;
+    let mut reported_percent = 0;
+    let mut advance = |bytes: &[u8]| {
+        bytes_done += bytes.len() as u64;
+        let percent = bytes_done * 100 / total.max(1);
+        if percent > reported_percent {
+            reported_percent = percent;
+            on_progress(percent);
         }
     };
+
     for (file, wanted) in added() {
         let mut hasher = Sha256::new();
         read(root, &file.path, |bytes| {
             hasher.update(bytes);
-            count(bytes);
+            advance(bytes);
         })?;
         same(&file.path, wanted, &format!("{:x}", hasher.finalize()))?;
     }
@@ -97,10 +102,11 @@ pub fn compare(root: &Sysroot, payload: &Payload, mut tell: impl FnMut(u64)) -> 
         let mut crc = Crc::new();
         read(root, &file.path, |bytes| {
             crc.update(bytes);
-            count(bytes);
+            advance(bytes);
         })?;
         same(&file.path, &file.crc32, &format!("{:08x}", crc.sum()))?;
     }
+
     Ok(added().count() + manifest.installed.len())
 }
 
@@ -112,6 +118,7 @@ fn manifest(root: &Sysroot, payload: &Payload) -> Result<Manifest> {
         &payload.manifest_sha256,
         &format!("{:x}", Sha256::digest(&bytes)),
     )?;
+
     let mut manifest: Manifest =
         serde_json::from_slice(&bytes).map_err(|_| refusal(MANIFEST, "is of another version"))?;
     let moved: HashSet<String> = manifest.moved.drain(..).map(|moved| moved.from).collect();
@@ -121,15 +128,15 @@ fn manifest(root: &Sysroot, payload: &Payload) -> Result<Manifest> {
     Ok(manifest)
 }
 
-/// Shows all bytes of a file to `see`.
-fn read(root: &Sysroot, path: &str, mut see: impl FnMut(&[u8])) -> Result<()> {
+/// Passes the content of a file to `consume`, chunk by chunk.
+fn read(root: &Sysroot, path: &str, mut consume: impl FnMut(&[u8])) -> Result<()> {
     let mut read = || -> io::Result<()> {
         let mut file = File::open(root.path(path))?;
         let mut buffer = vec![0; STEP];
         loop {
             match file.read(&mut buffer)? {
                 0 => return Ok(()),
-                count => see(&buffer[..count]),
+                count => consume(&buffer[..count]),
             }
         }
     };
@@ -159,7 +166,7 @@ mod tests {
 
     use super::*;
 
-    /// A medium with one file of ours and one package of the vendor's, and what its region says.
+    /// Install media with one added file and one stock package, and the payload of their region.
     fn medium() -> (tempfile::TempDir, Sysroot, Payload) {
         let folder = tempfile::tempdir().unwrap();
         let root = Sysroot::new(folder.path());
@@ -186,7 +193,7 @@ mod tests {
         })
     }
 
-    /// Puts a manifest on the medium; returns what the region says then.
+    /// Writes a manifest, and returns the payload that matches it.
     fn with_manifest(root: &Sysroot, manifest: &Value) -> Payload {
         let manifest = manifest.to_string();
         fs::write(root.path(MANIFEST), &manifest).unwrap();
@@ -200,12 +207,12 @@ mod tests {
     #[test]
     fn a_medium_as_it_was_built_passes_and_tells_how_far_it_is() {
         let (_folder, root, payload) = medium();
-        let mut told = Vec::new();
+        let mut progress = Vec::new();
         assert_eq!(
-            compare(&root, &payload, |percent| told.push(percent)).unwrap(),
+            compare(&root, &payload, |percent| progress.push(percent)).unwrap(),
             2
         );
-        assert_eq!(told, [25, 100]);
+        assert_eq!(progress, [25, 100]);
     }
 
     #[test]
@@ -243,12 +250,12 @@ mod tests {
             json!({"from": "/proxmox/packages/old.deb", "to": "/proxmox/packages/old.deb.vendor"});
         manifest["moved"].as_array_mut().unwrap().push(aside);
         let payload = with_manifest(&root, &manifest);
-        let mut told = Vec::new();
+        let mut progress = Vec::new();
         assert_eq!(
-            compare(&root, &payload, |percent| told.push(percent)).unwrap(),
+            compare(&root, &payload, |percent| progress.push(percent)).unwrap(),
             2
         );
-        assert_eq!(told, [25, 100]);
+        assert_eq!(progress, [25, 100]);
     }
 
     #[test]

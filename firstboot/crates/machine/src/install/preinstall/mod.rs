@@ -1,5 +1,5 @@
-//! What happens before the vendor's installer starts: choose the system disk, refuse or clear it, write the
-//! answers.
+//! What happens before Proxmox's installer starts: choose the system disk, refuse or clear it, and
+//! write the answers.
 
 mod again;
 mod answers;
@@ -15,7 +15,6 @@ mod systems;
 pub mod turn;
 pub mod writers;
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -30,25 +29,24 @@ use turn::Turn;
 use crate::facts::Facts;
 use crate::facts::disks::{Disk, Source};
 use cias_host::console::Console;
-use cias_host::files;
 use cias_host::outcome::Class;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
+use cias_host::{files, random};
 use cias_site::region::{self, Payload};
 use cias_site::tables::{self, Tables};
 use cias_site::{DiskFilter, HardwareId, Machine, Site};
 
-/// The folder for all files of the installation: the installer's own root is read-only.
+/// The directory for all files of the installation, since the installer's own root is read-only.
 pub const WORK: &str = "/tmp/cias";
 
-/// What is wanted of this run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The site's region.
+    /// The file with the site's region.
     pub region: PathBuf,
-    /// Where the answers go.
+    /// The file to write the answers to.
     pub answers: PathBuf,
-    /// A path in the folder whose lock keeps others away from the disks.
+    /// A path in the directory whose lock keeps other processes away from the disks.
     pub look: PathBuf,
     /// Print the decision and change nothing.
     pub dry_run: bool,
@@ -65,7 +63,7 @@ impl Default for Options {
     }
 }
 
-/// What the words of the kernel line ask for.
+/// Our arguments on the kernel command line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Words {
     /// `cias.reinstall`: a finished installation may be overwritten.
@@ -75,13 +73,12 @@ pub struct Words {
 }
 
 impl Words {
-    /// Reads the kernel line. If the countdown is no number, the site's is used: a typing error must not
-    /// shorten it.
+    /// If the countdown is not a number, the site's is used: a typing error must not shorten it.
     pub fn parse(line: &str) -> Self {
-        let mut words = line.split_whitespace();
+        let mut args = line.split_whitespace();
         Self {
-            reinstall: words.clone().any(|word| word == "cias.reinstall"),
-            countdown: words.find_map(|word| word.strip_prefix("cias.countdown=")?.parse().ok()),
+            reinstall: args.clone().any(|arg| arg == "cias.reinstall"),
+            countdown: args.find_map(|arg| arg.strip_prefix("cias.countdown=")?.parse().ok()),
         }
     }
 }
@@ -93,9 +90,9 @@ pub struct Decision {
     pub disk: Disk,
     /// Volume groups to stop first; all of them lie on that disk alone.
     pub groups: Vec<String>,
-    /// What was installed on it before, if anything.
+    /// Describes the CIAS installations on the disk, if any.
     pub carries: Option<String>,
-    /// What it holds.
+    /// What the disk holds.
     pub content: Content,
     /// One line for each disk seen.
     pub table: Vec<String>,
@@ -103,7 +100,7 @@ pub struct Decision {
     pub answers: Answers,
     /// Disks that had no block device by then.
     pub late: Vec<String>,
-    /// Seconds in which a person can stop it.
+    /// How many seconds a person has to cancel.
     pub countdown: u16,
 }
 
@@ -115,69 +112,67 @@ pub fn payload(path: &Path) -> Result<(Payload, Site)> {
     Ok((payload, site))
 }
 
-/// Decides, or refuses. Only reads.
+/// Chooses the system disk and the answers, or refuses. Writes nothing to any disk.
 pub fn decide(
     system: &System,
     source: &Source,
     who: &HardwareId,
     options: &Options,
 ) -> Result<Decision> {
-    decide_in(
-        &Turn::take(&options.look, turn::LIMIT)?,
-        system,
-        source,
-        who,
-        options,
-        &[],
-    )
+    let lock = Turn::take(&options.look, turn::LIMIT)?;
+    decide_in(&lock, system, source, who, options, &[])
 }
 
-/// As [`decide`], for a caller that holds the lock. The late disks in `known` are not waited for again.
+/// As [`decide`], for a caller that holds the lock. The disks in `known_late` are not waited for again.
 fn decide_in(
-    _turn: &Turn,
+    _lock: &Turn,
     system: &System,
     source: &Source,
     who: &HardwareId,
     options: &Options,
-    known: &[String],
+    known_late: &[String],
 ) -> Result<Decision> {
     let (payload, site) = payload(&options.region)?;
-    let words = Words::parse(&system.root.text("/proc/cmdline")?);
+    let kernel_args = Words::parse(&system.root.text("/proc/cmdline")?);
     let machine = site.machine(who)?;
     let tables = Tables {
         country: system.root.text(tables::COUNTRIES)?,
         zones: system.root.text(tables::ZONES)?,
     };
     let mut answers = answers(&site, machine, who, &tables)?;
+
     let filter = filter(&site, machine);
     let is_named = filter.serial.is_some() || filter.wwn.is_some();
     let is_enough = || Ok(is_named && choose::is_enough(&source.disks()?, filter));
-    let late = scan::wait(system, source, known, is_enough)?;
+    let late = scan::wait(system, source, known_late, is_enough)?;
     let disks = source.disks()?;
-    let installed = installed(system, &disks)?;
+    let inspections = installed(system, &disks)?;
+
     let seen = Seen {
         disks: &disks,
-        looks: &installed,
+        looks: &inspections,
         late: &late,
-        reinstall: words.reinstall,
+        reinstall: kernel_args.reinstall,
     };
     let choice = choose::choose(&seen, filter);
     for line in &choice.table {
-        system.log.note(line);
+        log::debug!("{line}");
     }
     let disk = choice.disk()?.clone();
     let content = choice.content;
     let table = choice.table;
-    let mapped = |name: &str| mapped(&system.root, name);
-    let groups = || Ok(system.runner.run(&volume_groups())?.stdout);
-    let groups = guards::guard_all(&disk, &seen, &payload.build_id, mapped, groups)
+
+    let mapper_uuid = |name: &str| mapped(&system.root, name);
+    let run_vgs = || Ok(system.runner.run(&volume_groups())?.stdout);
+    let groups = guards::guard_all(&disk, &seen, &payload.build_id, mapper_uuid, run_vgs)
         .map_err(|error| listing(error, &table))?;
+
     answers.disk = disk.path.to_string_lossy().into_owned();
-    let countdown = words.countdown.unwrap_or(site.install.countdown);
-    let carries = installed
-        .into_iter()
-        .find(|(carrier, _)| carrier.path == disk.path);
-    let carries = carries.and_then(|(_, look)| look.describe());
+    let countdown = kernel_args.countdown.unwrap_or(site.install.countdown);
+    let carries = inspections
+        .iter()
+        .find(|(inspected, _)| inspected.path == disk.path)
+        .and_then(|(_, inspection)| inspection.describe());
     Ok(Decision {
         disk,
         groups,
@@ -190,7 +185,7 @@ fn decide_in(
     })
 }
 
-/// What the site wants of the system disk of `machine`, which is its entry in `[[nodes.machine]]`.
+/// The site's filter for the system disk. `machine` is the server's entry in `[[nodes.machine]]`.
 pub fn filter<'a>(site: &'a Site, machine: Option<&'a Machine>) -> &'a DiskFilter {
     machine
         .and_then(|machine| machine.disk.as_ref())
@@ -219,7 +214,7 @@ fn listing(error: anyhow::Error, table: &[String]) -> anyhow::Error {
     ))
 }
 
-/// What was installed before on any disk that nothing uses.
+/// Inspects every disk that is neither mounted nor the install media.
 fn installed(system: &System, disks: &[Disk]) -> Result<Vec<(Disk, Look)>> {
     let free = disks
         .iter()
@@ -228,8 +223,8 @@ fn installed(system: &System, disks: &[Disk]) -> Result<Vec<(Disk, Look)>> {
         .collect()
 }
 
-/// Carries out the decision after the countdown, if a new look leads to the same one. The returned lock keeps
-/// other processes off the disks while the vendor's installer works.
+/// Counts down, decides again, and clears the disk if the decision is the same. The returned lock
+/// keeps other processes off the disks while Proxmox's installer works.
 pub fn apply(
     system: &System,
     source: &Source,
@@ -239,6 +234,7 @@ pub fn apply(
     options: &Options,
 ) -> Result<Turn> {
     guards::guard_ports(facts)?;
+
     let disk = &decision.disk;
     let holds = decision
         .content
@@ -253,42 +249,47 @@ pub fn apply(
         &format!("Press any key to stop. Erasing {} in", disk.path.display()),
         decision.countdown,
     )?;
-    let turn = Turn::take(&options.look, turn::LIMIT)?;
-    let now = decide_in(&turn, system, source, &facts.who(), options, &decision.late)
+
+    let lock = Turn::take(&options.look, turn::LIMIT)?;
+    let now = decide_in(&lock, system, source, &facts.who(), options, &decision.late)
         .context("looking again after the countdown")?;
     again::same(decision, &now)?;
+
     clear::deactivate(system, disk, &decision.groups)?;
     clear::clear(system, &out_of_use(source, disk)?)?;
-    system.log.say(&format!("{} is cleared", disk.describe()));
+    log::info!("{} is cleared", disk.describe());
+
     write_answers(&decision.answers, &options.answers)?;
-    Ok(turn)
+    Ok(lock)
 }
 
 /// Reads the disk's facts again after all that held it was stopped. Nothing else about it may have changed.
 fn out_of_use(source: &Source, disk: &Disk) -> Result<Disk> {
     let shown = disk.path.display();
-    let gone = |why: &str| {
+    let changed = |why: &str| {
         Class::Refused.error(format!(
             "{shown} is no longer the disk that was chosen ({why}): nothing was written; start again"
         ))
     };
+
     let now = source
         .disks()?
         .into_iter()
         .find(|now| now.path == disk.path)
-        .ok_or_else(|| gone("it is gone"))?;
-    let free = |disk: &Disk| Disk {
+        .ok_or_else(|| changed("it is gone"))?;
+
+    let without_holders = |disk: &Disk| Disk {
         holders: Vec::new(),
         together: Vec::new(),
         ..disk.clone()
     };
-    match again::difference(&free(disk), &free(&now)) {
-        Some(difference) => Err(gone(&difference)),
+    match again::difference(&without_holders(disk), &without_holders(&now)) {
+        Some(difference) => Err(changed(&difference)),
         None => Ok(now),
     }
 }
 
-/// Prints the decision, as `--dry-run` does.
+/// The decision as `--dry-run` prints it.
 pub fn show(decision: &Decision) -> String {
     let groups = decision
         .groups
@@ -307,11 +308,7 @@ pub fn show(decision: &Decision) -> String {
 /// Writes the answers with a random password, since the installer's page wants one. The site's hash replaces
 /// it before the target is unmounted.
 fn write_answers(answers: &Answers, path: &Path) -> Result<()> {
-    let mut random = [0; 16];
-    std::fs::File::open("/dev/urandom")
-        .and_then(|mut file| file.read_exact(&mut random))
-        .context("reading /dev/urandom for a password")?;
-    let password = random
+    let password = random::bytes::<16>()?
         .iter()
         .map(|byte| char::from(b'a' + byte % 16))
         .collect();
@@ -319,6 +316,7 @@ fn write_answers(answers: &Answers, path: &Path) -> Result<()> {
         password,
         ..answers.clone()
     };
+
     if let Some(folder) = path.parent() {
         files::make_folder(folder, 0o700)?;
     }

@@ -14,45 +14,43 @@ use cias_host::system::System;
 /// The kernel gives a disk 100 s to spin up.
 const LIMIT: Duration = Duration::from_mins(2);
 
-/// Between two looks.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Returns the disks in the server that have no block device after the scan and [`LIMIT`]. It does not wait
-/// for those in `known`, which were late at the last look, too, and stops once `is_enough` says that no late
-/// disk matters.
+/// Waits for the kernel's scan, then at most [`LIMIT`] for disks that have no block device yet, and
+/// returns those that still have none. Does not wait for the disks in `known_late`, and stops once
+/// `is_enough` says that no late disk matters.
 pub(super) fn wait(
     system: &System,
     source: &Source,
-    known: &[String],
+    known_late: &[String],
     is_enough: impl Fn() -> Result<bool>,
 ) -> Result<Vec<String>> {
-    // Loading this module returns when the scan has ended. It is removed again, so that the next look waits,
-    // too. Later kernels do not have it; there, disks that are still being probed show below.
+    // Loading this module returns when the scan has ended. It is removed again so that the next call
+    // waits too. Later kernels lack it; there, disks that are still being probed show up below.
     for options in [&["-q"][..], &["-q", "-r"]] {
         let call = Command::new("modprobe")
             .args(options.iter().copied())
             .arg("scsi_wait_scan")
             .limit(LIMIT);
-        if let Err(error) = system.runner.output(&call)
-            && Class::of(&error) == Class::Interrupted
-        {
-            return Err(error);
+        match system.runner.output(&call) {
+            Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+            Err(error) => log::debug!("not waiting for the SCSI scan: {error:#}"),
+            Ok(_) => {}
         }
     }
+
     // A disk counts as late only once its driver is loaded, which udev does.
     clear::settle(system)?;
     let mut late = source.late()?;
     let mut has_changed = true;
     for round in 0..LIMIT.as_millis() / PAUSE.as_millis() {
-        if late.iter().all(|disk| known.contains(disk)) || has_changed && is_enough()? {
+        if late.iter().all(|disk| known_late.contains(disk)) || (has_changed && is_enough()?) {
             break;
         }
         if round == 0 {
-            system.log.say(&format!(
-                "waiting for {}, which may still spin up",
-                late.join(", ")
-            ));
+            log::info!("waiting for {}, which may still spin up", late.join(", "));
         }
+
         system.runner.sleep(PAUSE)?;
         let now = source.late()?;
         has_changed = now != late;
@@ -61,7 +59,8 @@ pub(super) fn wait(
             clear::settle(system)?;
         }
     }
-    // udev tells serial numbers only of disks that it is done with.
+
+    // udev reports serial numbers only for disks that it has finished with.
     clear::settle(system)?;
     Ok(late)
 }
@@ -69,7 +68,6 @@ pub(super) fn wait(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cias_host::log::Log;
     use cias_host::system::Sysroot;
     use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
@@ -86,12 +84,7 @@ mod tests {
             (&[], true, Duration::ZERO),
         ] {
             let runner = Fake::default();
-            let log = Log::silent();
-            let system = System {
-                root: Sysroot::new(tree.path()),
-                runner: &runner,
-                log: &log,
-            };
+            let system = System::new(Sysroot::new(tree.path()), &runner);
             let source = Source::machine(&runner).below(&system.root);
             assert_eq!(
                 wait(&system, &source, known, || Ok(is_enough)).unwrap(),

@@ -1,4 +1,4 @@
-//! Which operating system a file system holds, by what lies in its top folder.
+//! Recognises the operating system in a file system by the names in its root directory.
 
 use std::io::{self, Read, Seek};
 
@@ -10,48 +10,58 @@ const LARGEST: u64 = 4096;
 /// The longest name that is shown.
 const LONGEST: usize = 40;
 
-/// Names the system whose root or boot file system this is; `top` is what lies in its top folder.
-pub fn linux<D: Read + Seek>(found: &mut Ext<D>, top: &[String]) -> io::Result<Option<String>> {
-    let has = |wanted: &str| top.iter().any(|name| name == wanted);
+/// Names the Linux whose root or boot file system this is. `top_level` lists its root directory.
+pub fn linux<D: Read + Seek>(
+    file_system: &mut Ext<D>,
+    top_level: &[String],
+) -> io::Result<Option<String>> {
+    let has = |wanted: &str| top_level.iter().any(|name| name == wanted);
     if has("etc") && (has("bin") || has("sbin") || has("usr")) {
-        return release(found).map(Some);
+        return release(file_system).map(Some);
     }
-    let kernel = top
+
+    let has_kernel = top_level
         .iter()
         .any(|name| name.starts_with("vmlinuz") || name.starts_with("vmlinux"));
-    Ok((kernel || has("grub") || has("grub2")).then(|| "Linux".to_owned()))
+    Ok((has_kernel || has("grub") || has("grub2")).then(|| "Linux".to_owned()))
 }
 
-/// Windows, if its folders lie among the names at the top.
-pub fn windows(top: &[String]) -> Option<String> {
-    let has = |wanted: &str| top.iter().any(|name| name.eq_ignore_ascii_case(wanted));
-    let own = has("Windows") || has("WINNT");
-    let of_people = has("Users") || has("Documents and Settings") || has("Program Files");
-    (own && of_people).then(|| "Windows".to_owned())
+/// Returns "Windows" if `top_level` has its directories.
+pub fn windows(top_level: &[String]) -> Option<String> {
+    let has = |wanted: &str| {
+        top_level
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(wanted))
+    };
+    let has_system_dir = has("Windows") || has("WINNT");
+    let has_user_dir = has("Users") || has("Documents and Settings") || has("Program Files");
+    (has_system_dir && has_user_dir).then(|| "Windows".to_owned())
 }
 
 /// `Debian 7`, `CentOS release 6.5`, or `Linux` if nothing says more.
-fn release<D: Read + Seek>(found: &mut Ext<D>) -> io::Result<String> {
+fn release<D: Read + Seek>(file_system: &mut Ext<D>) -> io::Result<String> {
     // Where both exist, the first is a link to the second, and links are not followed.
     for path in ["etc/os-release", "usr/lib/os-release"] {
-        if let Some(text) = found.file(path, LARGEST)?
+        if let Some(text) = file_system.file(path, LARGEST)?
             && let Some(name) = of_os_release(&String::from_utf8_lossy(&text))
         {
             return Ok(name);
         }
     }
-    if let Some(text) = found.file("etc/redhat-release", LARGEST)? {
+
+    if let Some(text) = file_system.file("etc/redhat-release", LARGEST)? {
         let text = String::from_utf8_lossy(&text).into_owned();
         if let Some(name) = plain(text.split(" (").next().unwrap_or_default()) {
             return Ok(name);
         }
     }
-    let debian = found.file("etc/debian_version", LARGEST)?;
+
+    let debian = file_system.file("etc/debian_version", LARGEST)?;
     let version = debian.and_then(|text| plain(String::from_utf8_lossy(&text).split('.').next()?));
     Ok(version.map_or_else(|| "Linux".to_owned(), |version| format!("Debian {version}")))
 }
 
-/// `NAME` and `VERSION_ID`, without the kernel's name that some put into the first.
+/// `NAME` and `VERSION_ID`, without the "GNU/Linux" that some names have.
 fn of_os_release(text: &str) -> Option<String> {
     let value = |key: &str| {
         let line = text
@@ -60,18 +70,21 @@ fn of_os_release(text: &str) -> Option<String> {
         plain(line.trim().trim_matches(['"', '\'']))
     };
     let name = value("NAME")?.replace(" GNU/Linux", "");
-    Some(value("VERSION_ID").map_or_else(|| name.clone(), |version| format!("{name} {version}")))
+    match value("VERSION_ID") {
+        Some(version) => Some(format!("{name} {version}")),
+        None => Some(name),
+    }
 }
 
-/// A short text that can be shown as it is: it comes from a disk that anybody may have written.
+/// Returns `text` if it is safe to show. Anybody may have written the disk that it comes from.
 fn plain(text: &str) -> Option<String> {
     let text = text.trim();
-    let fit = !text.is_empty()
+    let is_safe = !text.is_empty()
         && text.len() <= LONGEST
         && text
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "-_./ ".contains(c));
-    fit.then(|| text.to_owned())
+    is_safe.then(|| text.to_owned())
 }
 
 #[cfg(test)]

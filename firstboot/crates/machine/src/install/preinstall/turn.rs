@@ -1,6 +1,6 @@
-//! The lock on the disks: one process at a time looks into file systems or writes to disks.
+//! The lock on the disks: only one process at a time inspects file systems or writes to disks.
 //!
-//! Without it, one process could judge a file system that another is just formatting.
+//! Without the lock, one process could inspect a file system that another is just formatting.
 
 use std::fs::File;
 use std::path::Path;
@@ -14,32 +14,33 @@ use cias_host::files;
 use cias_host::outcome::Class;
 use cias_host::wait::within;
 
-/// How long another process may be at the disks before this one gives up; a look takes seconds, formatting
-/// much longer.
+/// How long to wait for another process. An inspection takes seconds, and formatting much longer.
 pub const LIMIT: Duration = Duration::from_mins(1);
 
 /// The lock, held until it is dropped or the process ends.
 #[derive(Debug)]
-pub struct Turn(#[expect(dead_code, reason = "it is the lock, as long as it lives")] Flock<File>);
+pub struct Turn(#[expect(dead_code, reason = "held only to be dropped")] Flock<File>);
 
 impl Turn {
-    /// Waits for the lock, at most for `limit`. It is on the folder around `place`, so no lock file is left
-    /// behind.
-    pub fn take(place: &Path, limit: Duration) -> Result<Self> {
-        let around = place.parent().unwrap_or(place);
-        if !around.is_dir() {
-            files::make_folder(around, 0o700)?;
+    /// Waits at most `limit` for the lock. It is taken on the parent directory of `path`, so that no
+    /// lock file is left behind.
+    pub fn take(path: &Path, limit: Duration) -> Result<Self> {
+        let directory = path.parent().unwrap_or(path);
+        if !directory.is_dir() {
+            files::make_folder(directory, 0o700)?;
         }
-        let file = File::open(around).with_context(|| format!("opening {}", around.display()))?;
+        let file =
+            File::open(directory).with_context(|| format!("opening {}", directory.display()))?;
+
         // flock has no timeout. A lock that comes too late is dropped at once.
         let lock = within(limit, || lock(file)).ok_or_else(|| {
             Class::TryLater.error(format!(
                 "another cias is at work on the disks (it has locked {}): wait until it is done, then try again",
-                around.display()
+                directory.display()
             ))
         })?;
         lock.map(Self)
-            .with_context(|| format!("locking {}", around.display()))
+            .with_context(|| format!("locking {}", directory.display()))
     }
 }
 

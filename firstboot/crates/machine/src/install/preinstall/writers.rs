@@ -8,33 +8,41 @@ use nix::sys::stat::{major, minor};
 
 use cias_host::system::Sysroot;
 
-/// The access mode in the flags of an open file; zero means that it is only read.
+/// The access mode in the flags of an open file. Zero means read-only.
 const ACCESS: u32 = 0o3;
 
-/// The processes that have one of the devices `numbers` (`MAJOR:MINOR`) open for writing, by name and number.
-/// This process and its children are left out: a command that another thread is just starting has our files,
-/// too.
+/// Describes the processes that have one of the devices `numbers` (`MAJOR:MINOR`) open for writing.
+/// This process and its children are left out: a child that another thread is just starting still has
+/// our open files.
 pub fn find(root: &Sysroot, numbers: &[&str]) -> Vec<String> {
-    let own = std::process::id();
-    let writes = |pid: &str| {
-        let files = root.names(&format!("/proc/{pid}/fd"));
-        files
-            .iter()
-            .any(|file| is_written(root, pid, file, numbers))
-    };
+    let own_pid = std::process::id();
     let pids = root
         .names("/proc")
         .into_iter()
         .filter(|name| name.bytes().all(|byte| byte.is_ascii_digit()));
-    pids.filter_map(|pid| {
-        let (name, parent) = name_and_parent(&root.attribute(&format!("/proc/{pid}/stat"))?)?;
-        let ours = pid == own.to_string() || parent == own;
-        (!ours && writes(&pid)).then(|| format!("{name} (process {pid})"))
-    })
-    .collect()
+
+    let mut writers = Vec::new();
+    for pid in pids {
+        let stat = root.attribute(&format!("/proc/{pid}/stat"));
+        let Some((name, parent)) = stat.as_deref().and_then(name_and_parent) else {
+            continue;
+        };
+        if pid == own_pid.to_string() || parent == own_pid {
+            continue;
+        }
+
+        let descriptors = root.names(&format!("/proc/{pid}/fd"));
+        if descriptors
+            .iter()
+            .any(|fd| is_written(root, &pid, fd, numbers))
+        {
+            writers.push(format!("{name} (process {pid})"));
+        }
+    }
+    writers
 }
 
-/// `PID (NAME) STATE PARENT ...`; the name may hold blanks and brackets.
+/// Parses `PID (NAME) STATE PARENT ...`, where the name may contain spaces and brackets.
 fn name_and_parent(line: &str) -> Option<(String, u32)> {
     let (start, rest) = line.rsplit_once(") ")?;
     let name = start
@@ -46,28 +54,32 @@ fn name_and_parent(line: &str) -> Option<(String, u32)> {
     Some((name, rest.split(' ').nth(1)?.parse().ok()?))
 }
 
-fn is_written(root: &Sysroot, pid: &str, file: &str, numbers: &[&str]) -> bool {
-    let link = root.path(&format!("/proc/{pid}/fd/{file}"));
-    // Only what lies below /dev is asked: a file on a server that does not answer would hold us up.
-    let device = std::fs::read_link(&link).is_ok_and(|target| target.starts_with("/dev"));
-    device && number(&link).is_some_and(|found| numbers.contains(&found.as_str())) && {
-        let told = root
-            .attribute(&format!("/proc/{pid}/fdinfo/{file}"))
-            .unwrap_or_default();
-        let flags = told.lines().find_map(|line| line.strip_prefix("flags:"));
-        // Without readable flags it counts as writing.
-        flags
-            .and_then(|flags| u32::from_str_radix(flags.trim(), 8).ok())
-            .is_none_or(|flags| flags & ACCESS != 0)
+fn is_written(root: &Sysroot, pid: &str, fd: &str, numbers: &[&str]) -> bool {
+    let link = root.path(&format!("/proc/{pid}/fd/{fd}"));
+    // Only files below /dev are examined: one on a file server that does not answer would block us.
+    if !std::fs::read_link(&link).is_ok_and(|target| target.starts_with("/dev")) {
+        return false;
     }
+    if !number(&link).is_some_and(|found| numbers.contains(&found.as_str())) {
+        return false;
+    }
+
+    let info = root
+        .attribute(&format!("/proc/{pid}/fdinfo/{fd}"))
+        .unwrap_or_default();
+    let flags = info.lines().find_map(|line| line.strip_prefix("flags:"));
+    // A descriptor whose flags cannot be read counts as writing.
+    flags
+        .and_then(|flags| u32::from_str_radix(flags.trim(), 8).ok())
+        .is_none_or(|flags| flags & ACCESS != 0)
 }
 
 fn number(link: &Path) -> Option<String> {
-    let found = std::fs::metadata(link).ok()?;
-    found
+    let metadata = std::fs::metadata(link).ok()?;
+    metadata
         .file_type()
         .is_block_device()
-        .then(|| format!("{}:{}", major(found.rdev()), minor(found.rdev())))
+        .then(|| format!("{}:{}", major(metadata.rdev()), minor(metadata.rdev())))
 }
 
 #[cfg(test)]

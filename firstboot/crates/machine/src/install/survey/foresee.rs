@@ -1,5 +1,5 @@
-//! What the installer would decide about a machine's disks, from what `cias facts --json` told there. Pure: it
-//! hands the facts to the functions by which the installer itself decides.
+//! Predicts what the installer would decide about a server's disks, from the output of
+//! `cias facts --json`. It calls the very functions by which the installer decides.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +7,14 @@ use anyhow::Result;
 
 use super::Survey;
 use crate::facts::disks::Disk;
-use cias_host::outcome::Class;
 use crate::install::preinstall::choose::{self, Seen};
 use crate::install::preinstall::content::Content;
 use crate::install::preinstall::guards;
 use crate::install::preinstall::look::Look;
+use cias_host::outcome::Class;
 use cias_site::DiskFilter;
 
-/// No build has this name: the one that will boot may not exist yet.
+/// An id that no build has. The build that will be booted may not exist yet.
 const NO_BUILD: &str = "";
 
 /// What the installer would decide.
@@ -29,32 +29,23 @@ pub struct Foreseen {
 /// The disk that would be cleared.
 #[derive(Debug)]
 pub struct Chosen {
-    /// The disk.
     pub disk: Disk,
     /// What would be lost.
     pub content: Content,
-    /// Volume groups on it, which are stopped first.
+    /// The volume groups on the disk, which would be stopped first.
     pub groups: Vec<String>,
 }
 
-/// Decides as the installer would after a boot from the medium. `reinstall` means that a person allows a
-/// finished installation to be overwritten.
+/// Decides as the installer would after a boot from the install media. `reinstall` means that a person
+/// allows a finished installation to be overwritten.
 pub fn foresee(survey: &Survey, filter: &DiskFilter, reinstall: bool) -> Foreseen {
     let disks = at_boot(survey);
-    let looked_at = disks.iter().filter(|disk| !disk.boot_medium);
-    let looks: Vec<(Disk, Look)> = looked_at
-        .map(|disk| {
-            (
-                disk.clone(),
-                survey
-                    .installer
-                    .looks
-                    .get(&disk.name)
-                    .cloned()
-                    .unwrap_or_default(),
-            )
-        })
-        .collect();
+    let mut looks: Vec<(Disk, Look)> = Vec::new();
+    for disk in disks.iter().filter(|disk| !disk.boot_medium) {
+        let inspection = survey.installer.looks.get(&disk.name).cloned();
+        looks.push((disk.clone(), inspection.unwrap_or_default()));
+    }
+
     let seen = Seen {
         disks: &disks,
         looks: &looks,
@@ -62,44 +53,45 @@ pub fn foresee(survey: &Survey, filter: &DiskFilter, reinstall: bool) -> Foresee
         reinstall,
     };
     let choice = choose::choose(&seen, filter);
-    let system = choice
-        .disk
-        .ok_or_else(|| Class::Refused.error(choice.problem))
-        .and_then(|disk| {
-            let mapped = |name: &str| survey.installer.mapped.get(name).cloned();
-            let groups = || Ok(groups(survey, &disks));
-            let groups = guards::guard_all(disk, &seen, NO_BUILD, mapped, groups)?;
-            Ok(Chosen {
+
+    let system = match choice.disk {
+        None => Err(Class::Refused.error(choice.problem)),
+        Some(disk) => {
+            let mapper_uuid = |name: &str| survey.installer.mapped.get(name).cloned();
+            let run_vgs = || Ok(groups(survey, &disks));
+            guards::guard_all(disk, &seen, NO_BUILD, mapper_uuid, run_vgs).map(|groups| Chosen {
                 disk: disk.clone(),
                 content: choice.content,
                 groups,
             })
-        });
+        }
+    };
     Foreseen {
         table: choice.table,
         system,
     }
 }
 
-/// The machine's disks as the installer finds them: nothing is mounted or used as swap, and only arrays and
-/// LVM's volumes are there by themselves. An encrypted disk, for one, is opened by a person. A machine without
-/// udev tells nothing against its disks, since the installer has one.
+/// The server's disks as the installer will find them. Nothing is mounted or used as swap then, and
+/// only md arrays and LVM volumes come up by themselves; an encrypted disk, for one, needs a person.
+/// If the surveyed system had no udev, that does not count against its disks: the installer has one.
 pub fn at_boot(survey: &Survey) -> Vec<Disk> {
-    let mapped = |name: &str| survey.installer.mapped.get(name).cloned();
+    let mapper_uuid = |name: &str| survey.installer.mapped.get(name).cloned();
     let has_udev = survey
         .report
         .disks
         .iter()
         .any(|disk| disk.unasked.is_none());
-    let free = |disk: &Disk| {
+
+    let as_at_boot = |disk: &Disk| {
         let mut holders = disk.holders.clone();
-        holders.retain(|name| guards::can_be_stopped(name, mapped));
+        holders.retain(|name| guards::can_be_stopped(name, mapper_uuid));
         let together = if holders.is_empty() {
             Vec::new()
         } else {
             disk.together.clone()
         };
-        let unasked = disk.unasked.clone().filter(|_| has_udev);
+        let unasked = if has_udev { disk.unasked.clone() } else { None };
         Disk {
             system: false,
             swap: false,
@@ -110,31 +102,33 @@ pub fn at_boot(survey: &Survey) -> Vec<Disk> {
             ..disk.clone()
         }
     };
-    survey.report.disks.iter().map(free).collect()
+    survey.report.disks.iter().map(as_at_boot).collect()
 }
 
-/// What `vgs` would print in the installer. On the machine it may also have listed groups on devices that the
-/// installer does not have, or have left out some by its configuration.
+/// What `vgs` would print in the installer. The surveyed system may have listed groups on devices that
+/// the installer lacks, or its LVM configuration may have hidden some.
 fn groups(survey: &Survey, disks: &[Disk]) -> String {
     let paths = disks.iter().flat_map(|disk| {
         std::iter::once(&disk.path).chain(disk.partitions.iter().map(|part| &part.path))
     });
     let paths: BTreeSet<_> = paths.filter_map(|path| path.to_str()).collect();
-    let is_there = |line: &&String| {
+    let exists_in_installer = |line: &&String| {
         line.split_once(',')
             .is_some_and(|(_, device)| paths.contains(device) || device.starts_with("/dev/md"))
     };
-    let told = survey
+
+    let from_vgs = survey
         .installer
         .groups
         .iter()
         .flatten()
-        .filter(is_there)
+        .filter(exists_in_installer)
         .cloned();
-    let signed = disks.iter().flat_map(|disk| {
+    let from_signatures = disks.iter().flat_map(|disk| {
         guards::grouped(disk).map(|group| format!("{group},{}", disk.path.display()))
     });
-    let lines: BTreeSet<String> = told.chain(signed).collect();
+
+    let lines: BTreeSet<String> = from_vgs.chain(from_signatures).collect();
     lines.into_iter().collect::<Vec<_>>().join("\n")
 }
 
@@ -164,7 +158,7 @@ mod tests {
         }
     }
 
-    /// A disk from which a machine starts, with that in its second partition and the vendor's system in use.
+    /// The disk of a running Proxmox VE, with the signature `found` in its second partition.
     fn in_use(found: Signature, holders: &[&str]) -> Disk {
         let table = Signature {
             table: Some(Table {

@@ -1,5 +1,5 @@
-//! `cias facts --json`: what this machine is, with all that the installer decides by. `cias-builder match` tells
-//! from it elsewhere what the installer would do here.
+//! `cias facts --json`: a server's hardware, with all that the installer decides by. From that output,
+//! `cias-builder match` predicts on another computer what the installer would do here.
 
 pub mod foresee;
 
@@ -15,10 +15,10 @@ use crate::facts::report::Report;
 use cias_host::outcome::Class;
 use cias_host::system::System;
 
-/// All that is known of a machine.
+/// All that is known about a server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Survey {
-    /// What people want to know, too.
+    /// The part that `cias facts` also shows to people.
     #[serde(flatten)]
     pub report: Report,
     /// What only the installer asks for.
@@ -28,24 +28,23 @@ pub struct Survey {
 /// What the installer finds out about disks beyond their facts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Deeper {
-    /// Was all of this gathered by root? Nobody else can read disks.
+    /// Whether root gathered this. Nobody else can read disks.
     pub by_root: bool,
-    /// Was the machine started by UEFI? The medium starts by BIOS only.
+    /// Whether the server booted by UEFI. The install media boot only by BIOS.
     pub by_uefi: bool,
-    /// What was found in the file systems of a disk, by its name; those on which nothing was found are left
-    /// out.
+    /// What was found in the file systems of each disk, by its name. Disks without findings are left out.
     pub looks: BTreeMap<String, Look>,
     /// Disks in the server that have no block device.
     pub late: Vec<String>,
-    /// What the volume groups lie on, each as `GROUP,DEVICE`; nothing if LVM could not be asked.
+    /// The physical volumes, each as `GROUP,DEVICE`; `None` if LVM could not be asked.
     pub groups: Option<Vec<String>>,
     /// UUIDs of the device mapper devices that are built on the disks, by their names.
     pub mapped: BTreeMap<String, String>,
 }
 
 impl Survey {
-    /// Gathers it; `source` has the machine's disks. Those in use are looked into as well, because nothing
-    /// uses them once the installer runs.
+    /// Surveys this server. Disks that are in use are inspected as well, because nothing will use them
+    /// once the installer runs.
     pub fn gather(system: &System, source: &Source) -> Result<Self> {
         let report = Report::gather(&system.root, system.runner, source.disks()?)?;
         let installer = Deeper {
@@ -71,7 +70,7 @@ fn looks(system: &System, disks: &[Disk]) -> Result<BTreeMap<String, Look>> {
     Ok(looks)
 }
 
-/// A machine without LVM is no error: it may run any Linux.
+/// A server without LVM is not an error, since it may run any Linux.
 fn groups(system: &System) -> Result<Option<Vec<String>>> {
     match system.runner.run(&preinstall::volume_groups()) {
         Ok(output) => Ok(Some(
@@ -82,7 +81,10 @@ fn groups(system: &System) -> Result<Option<Vec<String>>> {
                 .collect(),
         )),
         Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
-        Err(_) => Ok(None),
+        Err(error) => {
+            log::debug!("cannot list the volume groups: {error:#}");
+            Ok(None)
+        }
     }
 }
 

@@ -149,7 +149,7 @@ fn what_must_never_be_touched_is_not_chosen_even_when_it_is_named() {
         (
             "name",
             |d| d.name = "nvme0n1".into(),
-            "the vendor's installer knows no device of that name",
+            "Proxmox's installer knows no device of that name",
         ),
         (
             "small",
