@@ -1,18 +1,18 @@
 use super::Defect::{DiskFull, DiskReadOnly, NoEtcPve, ServerHung, Unavailable};
 use super::*;
 use crate::election::MachineId;
-use crate::master::guard::seat::Peer;
-use crate::master::guard::state::Phase;
 use crate::master::guard::view::tests::alone;
-use crate::master::guard::voters::Voters;
+use cias_election::master::seat::Peer;
+use cias_election::master::state::Phase;
+use cias_election::master::voters::Voters;
 
-/// The view of the founder at the time `second`. It is in this `phase`, and hears voters with these defects.
+/// The founder's view at the time `second`. The founder is in `phase`, and hears voters with these defects.
 fn view(second: u64, phase: Phase, others: &[Option<Defect>]) -> View {
     let mut view = alone(phase);
     view.at = Duration::from_secs(second);
     view.serves = (phase == Phase::Master).then_some(2);
     for (number, defect) in (1..).zip(others) {
-        let card = Card {
+        let status = Card {
             priority: 50,
             defect: *defect,
             ..Card::default()
@@ -20,7 +20,7 @@ fn view(second: u64, phase: Phase, others: &[Option<Defect>]) -> View {
         view.peers.insert(
             MachineId([number; 16]),
             Peer {
-                card,
+                card: status,
                 heard: view.at,
                 pulse: None,
             },
@@ -130,6 +130,6 @@ fn a_card_without_a_defect_is_as_before_and_an_unknown_defect_is_read() {
             .unwrap()
             .contains("defect")
     );
-    let card: Card = serde_json::from_str(r#"{"defect":"other"}"#).unwrap();
-    assert_eq!(card.defect, Some(Unavailable));
+    let status: Card = serde_json::from_str(r#"{"defect":"other"}"#).unwrap();
+    assert_eq!(status.defect, Some(Unavailable));
 }

@@ -1,4 +1,4 @@
-//! Tells a shutdown of the whole site from that of single nodes.
+//! Distinguishes a shutdown of the whole site from the shutdown of single nodes.
 //!
 //! A single node gives its vote back, so that the others keep their majority. If all nodes did that, the last one
 //! would be the only voter, and the site could not start without it.
@@ -8,15 +8,15 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::view::View;
-use super::wire::{Card, Halt};
 use crate::host::system::Sysroot;
 use crate::host::{clock, files};
 use crate::services::moosefs::shutdown;
+use cias_election::master::wire::{Card, Halt};
 
 /// Holds the time, by [`clock::monotonic`], at which a shutdown of the site was announced on this node.
 const ANNOUNCEMENT: &str = "/run/cias/site-shutdown.json";
 
-/// How long an announcement counts. A shutdown that has not happened by then was given up.
+/// How long an announcement is valid. A shutdown that has not happened by then was abandoned.
 const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_mins(30);
 
 /// init's record of the runlevel and the logins.
@@ -37,7 +37,7 @@ pub fn announce_site_shutdown(root: &Sysroot) -> Result<()> {
     )
 }
 
-/// What this node knows of a shutdown. The files are in memory, so the election daemon may read them.
+/// What this node knows of a shutdown. The files are on a tmpfs, so reading them cannot stall the daemon.
 pub(super) fn read(root: &Sysroot) -> Option<Halt> {
     if root
         .json(ANNOUNCEMENT)
@@ -46,11 +46,12 @@ pub(super) fn read(root: &Sysroot) -> Option<Halt> {
         return Some(Halt::Site);
     }
 
-    // A Master says that it is leaving only once its metadata server has ended, which takes seconds.
+    // A Master reports that it is leaving only once its metadata server has exited, which takes seconds.
     if shutdown::were_ended(root) {
         return Some(Halt::Node);
     }
 
+    // Without a readable utmp the runlevel is unknown, which counts as no shutdown.
     let utmp = std::fs::read(root.path(UTMP)).ok()?;
     matches!(runlevel(&utmp)?, b'0' | b'6').then_some(Halt::Node)
 }
@@ -62,50 +63,55 @@ fn runlevel(utmp: &[u8]) -> Option<u8> {
         .map(|record| record[4])
 }
 
-/// Does the whole site shut down? `voters` has the status of all voters that are heard now.
+/// Is the whole site shutting down? `voters` yields the status of every reachable voter.
 pub(super) fn is_site_shutdown<'c>(voters: impl Iterator<Item = &'c Card>) -> bool {
-    let nodes: Vec<&Card> = voters.filter(|card| card.address.is_some()).collect();
-    let is_announced = nodes.iter().any(|card| card.halt == Some(Halt::Site));
+    // The witness has no address, and does not shut down with the site.
+    let nodes: Vec<&Card> = voters.filter(|status| status.address.is_some()).collect();
+    let is_announced = nodes.iter().any(|status| status.halt == Some(Halt::Site));
     let do_all_halt = nodes
         .iter()
-        .all(|card| card.halt.is_some() || card.is_leaving);
-    is_announced || do_all_halt && !nodes.is_empty()
+        .all(|status| status.halt.is_some() || status.is_leaving);
+    is_announced || (do_all_halt && !nodes.is_empty())
 }
 
 impl View {
-    /// Does the whole site shut down, so that all voters keep their votes?
+    /// Is the whole site shutting down, so that all voters keep their votes?
     pub fn is_site_shutdown(&self) -> bool {
         is_site_shutdown(
             self.living()
                 .filter(|(id, _)| self.is_voter(*id))
-                .map(|(_, card)| card),
+                .map(|(_, status)| status),
         )
     }
 }
 
-/// Do the others still need this node, whose services have ended?
+/// Do the other nodes still need this one, whose services have ended?
 ///
-/// They need a single node until a Master has taken its vote back. In a shutdown of the site they need its vote until
-/// the last one has ended its services.
+/// A single node is needed until a Master has removed it from the voter set. During a shutdown of the
+/// site, its vote is needed until the last node has ended its services.
 pub fn must_wait_before_power_off(view: &View) -> bool {
-    let Some(roster) = view
+    let Some(voter_set) = view
         .roster
         .as_ref()
-        .filter(|roster| roster.voters.has(view.me))
+        .filter(|voter_set| voter_set.voters.has(view.me))
     else {
         return false;
     };
-    let living = view.living().map(|(id, _)| id).collect();
-    if !roster.voters.is_majority(&living) {
+
+    let reachable = view.living().map(|(id, _)| id).collect();
+    if !voter_set.voters.is_majority(&reachable) {
         return false;
     }
 
     let mut working = view
         .living()
-        .filter(|(id, card)| *id != view.me && card.address.is_some() && !card.is_leaving);
+        .filter(|(id, status)| *id != view.me && status.address.is_some() && !status.is_leaving);
     if view.is_site_shutdown() {
         working.any(|(id, _)| view.is_voter(id))
     } else {
-        working.any(|(_, card)| card.priority > 0)
+        working.any(|(_, status)| status.priority > 0)
     }
 }
+
+#[cfg(test)]
+mod tests;

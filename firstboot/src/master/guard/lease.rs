@@ -1,24 +1,26 @@
-//! The kernel's part: rules that close the metadata server's ports unless the guard keeps them open.
+//! The firewall lease: iptables rules that close the metadata server's ports unless the election
+//! daemon keeps renewing a grant.
 //!
-//! The rules never change. They look into lists of `xt_recent`, which the guard writes without starting a
-//! program, and whose entries the kernel dates itself.
+//! The rules never change. They consult `xt_recent` lists, which the daemon writes without starting a
+//! program, and whose entries the kernel timestamps itself. Most lists serve as flags: a flag is set
+//! if the list contains this node's own addresses.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
 
-use super::state::SLOTS;
-use super::timing::Timing;
-use crate::host::failpoint::is_left_out;
+use crate::host::failpoint::{Precaution, is_left_out};
 use crate::host::files;
 use crate::host::iptables::restore;
 use crate::host::runner::Runner;
 use crate::host::system::Sysroot;
 use crate::services::keepalived::advert::PROTOCOL as VRRP;
 use crate::services::moosefs::CHUNKS;
+use cias_election::master::state::SLOTS;
+use cias_election::master::timing::Timing;
 
-/// Where the kernel shows the lists. Each is there as long as a rule names it.
+/// Where the kernel exposes the lists. A list exists as long as a rule names it.
 const LISTS: &str = "/proc/net/xt_recent";
 
 /// How many addresses one list holds. The module's parameter for that cannot be changed while rules use it.
@@ -35,20 +37,42 @@ const PORTS: &str = "9419:9421";
 
 const RESET: &str = "-j REJECT --reject-with tcp-reset";
 
-/// The ports by which a node begins a write to shared storage: those of `MooseFS` and of NFS.
+/// The ports through which a node begins a write to shared storage: those of `MooseFS` and NFS.
 const STORAGE: [u16; 2] = [9421, 2049];
 
-/// For each direction: the kernel's chain, ours, and the options for this node's port, for its address, and for
-/// looking that address up in a list.
-const WAYS: [[&str; 5]; 2] = [
-    ["INPUT", "cias-in", "--dport", "-d", "--rdest"],
-    ["OUTPUT", "cias-out", "--sport", "-s", "--rsource"],
+/// The iptables names and options for one direction of traffic.
+struct Direction {
+    builtin_chain: &'static str,
+    own_chain: &'static str,
+    /// Matches this node's port.
+    port_option: &'static str,
+    /// Matches this node's address.
+    address_option: &'static str,
+    /// Makes `xt_recent` look up this node's address.
+    recent_option: &'static str,
+}
+
+const DIRECTIONS: [Direction; 2] = [
+    Direction {
+        builtin_chain: "INPUT",
+        own_chain: "cias-in",
+        port_option: "--dport",
+        address_option: "-d",
+        recent_option: "--rdest",
+    },
+    Direction {
+        builtin_chain: "OUTPUT",
+        own_chain: "cias-out",
+        port_option: "--sport",
+        address_option: "-s",
+        recent_option: "--rsource",
+    },
 ];
 
 /// Who may reach the metadata server while the lease lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Admitted {
-    /// Nobody: a server that runs has metadata of an earlier reign.
+    /// Nobody: if a metadata server runs, it has the metadata of an earlier term.
     Nobody,
     /// Chunkservers and metaloggers.
     Servers,
@@ -56,20 +80,19 @@ pub enum Admitted {
     All,
 }
 
-/// The lease of one node.
+/// Controls the firewall rules of one node.
 pub struct Lease {
     root: Sysroot,
-    /// The addresses at which its metadata server is reached.
+    /// The addresses at which this node's metadata server is reached.
     addresses: Vec<Ipv4Addr>,
     is_prepared: bool,
     admitted: Option<Admitted>,
     is_holding: Option<bool>,
-    /// What was last put into the lists of other nodes.
+    /// The addresses that were last written to each list of peers.
     renewed: BTreeMap<&'static str, Vec<Ipv4Addr>>,
 }
 
 impl Lease {
-    /// For a node with these addresses.
     pub fn new(root: &Sysroot, addresses: Vec<Ipv4Addr>) -> Self {
         Self {
             root: root.clone(),
@@ -85,96 +108,111 @@ impl Lease {
         self.root.has(&format!("{LISTS}/{list}"))
     }
 
-    /// Makes the rules without putting them in force, which shows that this kernel has what they need.
+    /// Creates our chains without activating them, which proves that this kernel has what they need.
     pub fn prepare(&mut self, runner: &dyn Runner) -> Result<()> {
-        // A guard that has just started replaces the rules, which may be those of another version.
+        // A daemon that has just started always replaces the rules, which may be another release's.
         if self.is_prepared && self.has("cias-clients") && self.has("cias-closed") {
             return Ok(());
         }
+
         self.admitted = None;
-        restore(runner, &rules()).inspect(|()| self.is_prepared = true)
+        restore(runner, &rules())?;
+        self.is_prepared = true;
+        Ok(())
     }
 
-    /// Puts the rules in force, also after somebody has removed them.
+    /// Activates the rules, and restores them if somebody has removed them.
     pub fn enforce(&mut self, runner: &dyn Runner) -> Result<()> {
         self.prepare(runner)?;
-        // Each jump names an empty list of its own, which shows that the jump is there.
-        let missing = WAYS.iter().filter(|[_, own, ..]| !self.has(own));
-        let jumps = missing.map(|[chain, own, port, ..]| {
-            format!("-I {chain} -p tcp {port} {PORTS} -m recent ! --rcheck --name {own} -j {own}")
-        });
-        let mut jumps: Vec<String> = jumps.collect();
+
+        // Each of these rules names a list of its own, so a missing list reveals a missing rule.
+        let mut missing_rules = Vec::new();
+        for Direction {
+            builtin_chain,
+            own_chain,
+            port_option,
+            ..
+        } in DIRECTIONS
+        {
+            if !self.has(own_chain) {
+                missing_rules.push(format!("-I {builtin_chain} -p tcp {port_option} {PORTS} -m recent ! --rcheck --name {own_chain} -j {own_chain}"));
+            }
+        }
+
         if !self.has("cias-frozen") {
             self.is_holding = None;
-            jumps.extend(STORAGE.map(|port| {
-                format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rsource --name cias-frozen -j DROP")
-            }));
+            missing_rules.extend(STORAGE.map(|port| {
+format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rsource --name cias-frozen -j DROP")
+}));
         }
+
         let recent = format!(
             "-m recent --rcheck --seconds {}",
             Timing::default().gate.as_secs()
         );
         let is_missing = |list: &&str| !self.has(&format!("cias-{list}"));
         for list in IGNORED.into_iter().filter(is_missing) {
-            jumps.push(format!(
+            missing_rules.push(format!(
                 "-I INPUT -p {VRRP} {recent} --rsource --name cias-{list} -j DROP"
             ));
         }
         for list in SILENT.into_iter().filter(is_missing) {
-            jumps.push(format!(
+            missing_rules.push(format!(
                 "-I OUTPUT -p tcp --dport {CHUNKS} {recent} --rdest --name cias-{list} {RESET}"
             ));
         }
-        if jumps.is_empty() {
-            Ok(())
-        } else {
-            restore(runner, &jumps)
+
+        if missing_rules.is_empty() {
+            return Ok(());
         }
+        restore(runner, &missing_rules)
     }
 
-    /// Takes a slot's word back, and has its term begin now.
+    /// Clears the slot's grant, and then restarts its timer.
     pub fn stamp(&self, slot: usize) -> Result<()> {
         self.set(&format!("given{slot}"), false)?;
         self.set(&format!("asked{slot}"), true)
     }
 
-    /// Opens the ports for the rest of this slot's term.
+    /// Grants the slot: the ports are open until the slot's timer expires.
     pub fn open(&self, slot: usize) -> Result<()> {
         self.set(&format!("given{slot}"), true)
     }
 
-    /// Closes the ports now.
+    /// Clears the grants of all slots, which closes the ports at once.
     pub fn close(&self) -> Result<()> {
         (0..SLOTS).try_for_each(|slot| self.set(&format!("given{slot}"), false))
     }
 
-    /// Says who gets in while the ports are open.
-    pub fn admit(&mut self, who: Admitted) -> Result<()> {
-        if self.admitted.replace(who) != Some(who) {
-            self.set("clients", who == Admitted::All)?;
-            self.set("servers", who >= Admitted::Servers)?;
+    /// Sets who may connect while the ports are open.
+    pub fn admit(&mut self, admitted: Admitted) -> Result<()> {
+        if self.admitted == Some(admitted) {
+            return Ok(());
         }
-        Ok(())
+
+        self.admitted = Some(admitted);
+        self.set("clients", admitted == Admitted::All)?;
+        self.set("servers", admitted >= Admitted::Servers)
     }
 
-    /// Keeps this node from shared storage, or lets it back. Its mounts repeat the last writes of frozen guests
-    /// for ever, and those guests may have run elsewhere since.
-    pub fn hold_writes(&mut self, is_holding: bool) -> Result<()> {
-        if self.is_holding.replace(is_holding) == Some(is_holding) || is_left_out("hold") {
-            Ok(())
-        } else {
-            self.set("frozen", is_holding)
+    /// Cuts this node off from shared storage, or reconnects it. Its mounts retry the last writes of
+    /// frozen guests for ever, and those guests may have run elsewhere since.
+    pub fn hold_writes(&mut self, is_blocking: bool) -> Result<()> {
+        let was_blocking = self.is_holding.replace(is_blocking);
+        if was_blocking == Some(is_blocking) || is_left_out(Precaution::HoldWrites) {
+            return Ok(());
         }
+        self.set("frozen", is_blocking)
     }
 
-    /// Keeps the adverts of these `nodes` from this node's keepalived for one more term. It would give the
-    /// addresses up to any higher priority, such as that of a former Master that wakes from a hang.
+    /// Drops the VRRP advertisements of `nodes` for the length of one lease. Otherwise keepalived would
+    /// give the VIP up to any higher priority, such as that of a former Master that wakes from a hang.
     pub fn ignore_adverts(&mut self, nodes: &[Ipv4Addr]) -> Result<()> {
         self.renew(IGNORED, nodes)
     }
 
-    /// Has connections to the chunkservers of these `nodes` fail at once, for one more term. A write that is passed
-    /// on to a dead one would otherwise wait for 25 s.
+    /// Makes connections to the chunkservers of `nodes` fail at once, for the length of one lease. A
+    /// write that is forwarded to a dead chunkserver would otherwise wait for 25 s.
     pub fn refuse_chunkservers(&mut self, nodes: &[Ipv4Addr]) -> Result<()> {
         self.renew(SILENT, nodes)
     }
@@ -192,10 +230,11 @@ impl Lease {
         Ok(())
     }
 
-    fn set(&self, list: &str, is_listed: bool) -> Result<()> {
-        if is_listed {
+    fn set(&self, list: &str, is_set: bool) -> Result<()> {
+        if is_set {
             self.add(list, &self.addresses)
         } else {
+            // A slash empties the list.
             self.tell(list, "/")
         }
     }
@@ -206,30 +245,41 @@ impl Lease {
             .try_for_each(|address| self.tell(list, &format!("+{address}")))
     }
 
-    fn tell(&self, list: &str, word: &str) -> Result<()> {
+    fn tell(&self, list: &str, command: &str) -> Result<()> {
         files::tell_kernel(
             &self.root.path(&format!("{LISTS}/cias-{list}")),
-            &format!("{word}\n"),
+            &format!("{command}\n"),
         )
     }
 }
 
-/// The rules of our chains. Those who may not come in are reset, because clients try again sooner after a reset
-/// than after silence. But a client's connection to the last Master is kept waiting until it can have a new one
-/// (`steward::reconnect`). The steward itself reaches the server at 127.0.0.1.
+/// The rules of our own chains.
+///
+/// Peers that are not admitted get a reset, because clients retry sooner after a reset than after a
+/// timeout. But a client's connection to the previous Master is kept waiting until the client can have
+/// a new one (`failover::reconnect`). The failover manager itself reaches the server at 127.0.0.1.
 fn rules() -> Vec<String> {
-    let seconds = if is_left_out("lease") {
+    let seconds = if is_left_out(Precaution::Lease) {
         3600
     } else {
         Timing::default().gate.as_secs()
     };
-    let mut rules: Vec<String> = WAYS
-        .iter()
-        .map(|[_, own, ..]| format!(":{own} - [0:0]"))
-        .collect();
-    rules.extend(
-        WAYS.map(|[_, own, _, address, _]| format!("-A {own} {address} 127.0.0.1 -j RETURN")),
-    );
+
+    let mut rules = Vec::new();
+    for Direction { own_chain, .. } in DIRECTIONS {
+        rules.push(format!(":{own_chain} - [0:0]"));
+    }
+    for Direction {
+        own_chain,
+        address_option,
+        ..
+    } in DIRECTIONS
+    {
+        rules.push(format!(
+            "-A {own_chain} {address_option} 127.0.0.1 -j RETURN"
+        ));
+    }
+
     rules.extend([
         "-A cias-in -p tcp --dport 9421 ! --syn -m recent ! --rcheck --rdest --name cias-clients -j DROP"
             .to_owned(),
@@ -239,14 +289,22 @@ fn rules() -> Vec<String> {
         // What `host::tickle` sends.
         "-A cias-out -o lo -p tcp --tcp-flags URG URG -j RETURN".to_owned(),
     ]);
-    for [_, own, _, _, side] in WAYS {
-        rules.extend((0..SLOTS).map(|slot| {
-            format!(
-                "-A {own} -m recent --rcheck {side} --seconds {seconds} --name cias-asked{slot} \
-                 -m recent --rcheck {side} --name cias-given{slot} -j RETURN"
-            )
-        }));
+
+    // The lease itself: a packet passes if some slot has both a running timer and a grant.
+    for Direction {
+        own_chain,
+        recent_option,
+        ..
+    } in DIRECTIONS
+    {
+        for slot in 0..SLOTS {
+            rules.push(format!(
+                "-A {own_chain} -m recent --rcheck {recent_option} --seconds {seconds} --name cias-asked{slot} \
+                 -m recent --rcheck {recent_option} --name cias-given{slot} -j RETURN"
+));
+        }
     }
+
     rules.extend(
         [
             "-A cias-in -j DROP",
@@ -261,18 +319,19 @@ fn rules() -> Vec<String> {
 mod tests {
     use super::*;
     use crate::host::iptables::testing::{in_new_network, shell};
-    use crate::host::runner::Host;
     use crate::tree::Tree;
 
     #[test]
     fn the_kernel_keeps_all_nodes_of_the_largest_cluster() {
         in_new_network(|| {
-            // `/proc/net` is that of the process, and this thread has its own.
+            // `/proc/net` shows the network namespace of the process, but this thread has its own.
             let tree = Tree::from_text("/proc/\n");
             std::os::unix::fs::symlink("/proc/thread-self/net", tree.root().path("/proc/net"))
                 .unwrap();
             let mut lease = Lease::new(&tree.root(), vec![Ipv4Addr::new(10, 254, 0, 1)]);
-            lease.enforce(&Host::new(|_| ())).unwrap();
+            lease
+                .enforce(&cias_platform::programs::quiet_runner())
+                .unwrap();
 
             for count in [128, 3] {
                 let nodes: Vec<_> = (1..=count)

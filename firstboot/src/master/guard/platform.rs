@@ -1,6 +1,6 @@
 //! Everything that the election daemon reads from its machine or does to it.
 //!
-//! [`Process`](super::process::Process) has no other effect, so the simulator runs it unchanged on a simulated machine.
+//! The daemon has no effects but these, so the simulator runs it unchanged on a simulated machine.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -14,17 +14,16 @@ use super::halt;
 use super::lease::{Admitted, Lease};
 use super::sockets::Sockets;
 use super::view::{self, Report, View};
-use super::wire::{self, Halt, Heard, Letter, Wire, Word};
 use crate::election::{Draw, MachineId, Nonce, nonces};
-use crate::host::runner::Host;
 use crate::host::watchdog::Watchdog;
 use crate::host::{clock, files, port};
-use crate::master::guests::life::WATCHDOG;
 use crate::master::guests::processes;
 use crate::master::resident::Node;
 use crate::state::role::VIEW;
+use cias_election::master::life::WATCHDOG;
+use cias_election::master::wire::{self, Halt, Heard, Letter, Wire, Word};
 
-/// A change to the kernel's packet filter. Each one is the method of [`Lease`] with the same name.
+/// A change to the firewall. Each variant stands for the method of [`Lease`] with the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Filter {
     Enforce,
@@ -40,22 +39,21 @@ pub(super) enum Filter {
 
 /// The machine as the election daemon sees it.
 pub(super) trait Platform {
-    /// The time by the monotonic clock.
+    /// The time on the monotonic clock.
     fn now(&self) -> Duration;
 
-    /// A random number.
     fn draw(&mut self) -> Nonce;
 
-    /// Must the daemon end, to be started again or because the machine shuts down?
+    /// Must the daemon exit, either to be restarted or because the machine is shutting down?
     fn is_outdated(&self) -> bool;
 
     /// The failover manager's last report.
     fn report(&self) -> Report;
 
-    /// Hands the daemon's state to the other programs.
+    /// Makes the daemon's state available to the other programs.
     fn publish(&mut self, view: &View) -> Result<()>;
 
-    /// Has a command asked for something by making this file? The file is removed.
+    /// Removes `file`, which a command creates to request something. Returns whether it existed.
     fn take_request(&mut self, file: &str) -> Result<bool>;
 
     /// What this node knows of a shutdown.
@@ -64,13 +62,12 @@ pub(super) trait Platform {
     /// Has keepalived given this node the VIP?
     fn has_vip(&self) -> Result<bool>;
 
-    /// Sends a message of the election to one node, or to all.
-    fn send_letter(&mut self, to: Option<MachineId>, letter: Letter) -> Result<()>;
+    /// Sends an election message to one node, or to all.
+    fn send_letter(&mut self, to: Option<MachineId>, envelope: Letter) -> Result<()>;
 
-    /// Sends a message of the guest lease to one node, or to all.
-    fn send_word(&mut self, to: Option<MachineId>, word: Word) -> Result<()>;
+    /// Sends a heartbeat or a grant to one node, or to all.
+    fn send_word(&mut self, to: Option<MachineId>, message: Word) -> Result<()>;
 
-    /// Changes the kernel's packet filter.
     fn filter(&mut self, change: Filter) -> Result<()>;
 
     /// The process of each virtual machine that runs here.
@@ -89,10 +86,9 @@ pub(super) trait Platform {
     fn disarm_watchdog(&mut self) -> Result<()>;
 }
 
-/// The real machine.
 pub(super) struct Machine<'n> {
     node: &'n Node,
-    host: Host<'static>,
+    host: cias_host::runner::Host<'static>,
     wire: Wire,
     sockets: Sockets,
     lease: Lease,
@@ -101,10 +97,10 @@ pub(super) struct Machine<'n> {
 }
 
 impl<'n> Machine<'n> {
-    /// Opens the sockets, and checks that the kernel has what the packet filter needs.
+    /// Opens the sockets, and checks that the kernel has what the firewall rules need.
     pub fn open(node: &'n Node) -> Result<Self> {
         let network = &node.site.network;
-        let host = Host::new(|_| ());
+        let host = cias_platform::programs::quiet_runner();
 
         let wan = network.wan_address.map(|wan| wan.address);
         let addresses = [network.vip, node.place.address]
@@ -127,18 +123,18 @@ impl<'n> Machine<'n> {
         })
     }
 
-    /// The frames that have come. It waits at most `limit` for the first one.
-    pub fn receive(&mut self, limit: Duration) -> Result<Vec<Vec<u8>>> {
-        self.sockets.receive(limit)
+    /// Returns the frames that have arrived, after waiting at most `timeout` for the first one.
+    pub fn receive(&mut self, timeout: Duration) -> Result<Vec<Vec<u8>>> {
+        self.sockets.receive(timeout)
     }
 
-    /// Checks and decodes a frame. A challenge is answered here.
+    /// Verifies and decodes a frame. If the handshake calls for a reply, sends it.
     pub fn read(&mut self, frame: &[u8]) -> Result<Heard> {
-        let heard = self.wire.read(frame, clock::monotonic())?;
-        if let Heard::Reply(reply) = &heard {
+        let decoded = self.wire.read(frame, clock::monotonic())?;
+        if let Heard::Reply(reply) = &decoded {
             self.sockets.send(reply)?;
         }
-        Ok(heard)
+        Ok(decoded)
     }
 }
 
@@ -179,12 +175,12 @@ impl Platform for Machine<'_> {
         port::has(self.node.site.network.vip)
     }
 
-    fn send_letter(&mut self, to: Option<MachineId>, letter: Letter) -> Result<()> {
-        self.sockets.send(&self.wire.write(to, letter)?)
+    fn send_letter(&mut self, to: Option<MachineId>, envelope: Letter) -> Result<()> {
+        self.sockets.send(&self.wire.write(to, envelope)?)
     }
 
-    fn send_word(&mut self, to: Option<MachineId>, word: Word) -> Result<()> {
-        self.sockets.send(&self.wire.say(to, word)?)
+    fn send_word(&mut self, to: Option<MachineId>, message: Word) -> Result<()> {
+        self.sockets.send(&self.wire.say(to, message)?)
     }
 
     fn filter(&mut self, change: Filter) -> Result<()> {
@@ -194,8 +190,8 @@ impl Platform for Machine<'_> {
             Filter::Stamp(slot) => self.lease.stamp(slot),
             Filter::Open(slot) => self.lease.open(slot),
             Filter::Close => self.lease.close(),
-            Filter::Admit(who) => self.lease.admit(who),
-            Filter::HoldWrites(is_holding) => self.lease.hold_writes(is_holding),
+            Filter::Admit(admitted) => self.lease.admit(admitted),
+            Filter::HoldWrites(is_blocking) => self.lease.hold_writes(is_blocking),
             Filter::IgnoreAdverts(nodes) => self.lease.ignore_adverts(&nodes),
             Filter::RefuseChunkservers(nodes) => self.lease.refuse_chunkservers(&nodes),
         }

@@ -1,4 +1,4 @@
-//! The guard's sockets: raw Ethernet to the other nodes, and UDP to the witness.
+//! The election daemon's sockets: raw Ethernet to the other nodes, and UDP to the witness.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::AsFd;
@@ -8,89 +8,99 @@ use anyhow::{Context, Result};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use super::wire::{ETHERTYPE, WITNESS_PORT};
 use crate::election::frame::MOST;
 use crate::election::link::{Link, Received, Sent};
 use crate::services::keepalived::BRIDGE;
+use cias_election::master::wire::{ETHERTYPE, WITNESS_PORT};
 
-/// Frames that are read from a socket before the time is looked at again, so that a flood ends no reign.
+/// The most frames read from one socket before the daemon checks the time again. A flood must not
+/// cost the Master its lease.
 const AT_ONCE: usize = 256;
 
-/// Both sockets.
 pub struct Sockets {
+    /// Opened on demand, because the bridge may disappear and come back.
     link: Option<Link>,
     witness: Option<(UdpSocket, Ipv4Addr)>,
 }
 
 impl Sockets {
-    /// For a site with this witness.
+    /// `witness` is the address of the site's witness, if it has one.
     pub fn open(witness: Option<Ipv4Addr>) -> Result<Self> {
-        let open = |address| {
-            let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-            socket.set_nonblocking(true).map(|()| (socket, address))
-        };
-        Ok(Self {
+        let mut sockets = Self {
             link: None,
-            witness: witness
-                .map(open)
-                .transpose()
-                .context("opening a socket for the witness")?,
-        })
+            witness: None,
+        };
+        if let Some(address) = witness {
+            let socket = open_udp_socket().context("opening a socket for the witness")?;
+            sockets.witness = Some((socket, address));
+        }
+        Ok(sockets)
     }
 
-    /// Sends a frame to all. It may be lost.
+    /// Sends a frame to all nodes and the witness. Delivery is not guaranteed.
     pub fn send(&mut self, frame: &[u8]) -> Result<()> {
         if self.link.is_none() {
             self.link = Link::of_type(BRIDGE, ETHERTYPE)?;
         }
-        if self
-            .link
-            .as_ref()
-            .map(|link| link.send(frame))
-            .transpose()?
-            == Some(Sent::Lost)
-        {
-            self.link = None;
+        if let Some(link) = &self.link {
+            let outcome = link.send(frame)?;
+            if outcome == Sent::Lost {
+                self.link = None;
+            }
         }
+
         if let Some((socket, address)) = &self.witness {
-            // Without a route the witness is silent, which `cias status` shows.
+            // This fails if there is no route. `cias status` then shows the witness as unreachable.
             let _ = socket.send_to(frame, (*address, WITNESS_PORT));
         }
         Ok(())
     }
 
-    /// The frames that have come; it waits for the first one at most for `limit`.
-    pub fn receive(&mut self, limit: Duration) -> Result<Vec<Vec<u8>>> {
-        let all = self
-            .link
-            .iter()
-            .map(AsFd::as_fd)
-            .chain(self.witness.iter().map(|(socket, _)| socket.as_fd()));
-        let mut polled: Vec<PollFd> = all
-            .map(|socket| PollFd::new(socket, PollFlags::POLLIN))
-            .collect();
-        match poll(&mut polled, PollTimeout::try_from(limit.as_millis() + 1)?) {
-            Ok(_) | Err(Errno::EINTR) => {}
-            Err(error) => return Err(error).context("waiting for frames"),
-        }
+    /// Returns the frames that have arrived, after waiting at most `timeout` for the first one.
+    pub fn receive(&mut self, timeout: Duration) -> Result<Vec<Vec<u8>>> {
+        self.wait_until_readable(timeout)?;
+
         let mut frames = Vec::new();
-        while let Some(link) = self.link.as_ref().filter(|_| frames.len() < AT_ONCE) {
+        while let Some(link) = &self.link
+            && frames.len() < AT_ONCE
+        {
             match link.receive()? {
                 Received::Frame(frame) => frames.push(frame),
                 Received::Nothing => break,
                 Received::Lost => self.link = None,
             }
         }
+
         if let Some((socket, _)) = &self.witness {
             let mut buffer = [0; MOST];
-            let next = || {
-                socket
-                    .recv(&mut buffer)
-                    .ok()
-                    .map(|length| buffer[..length].to_vec())
-            };
-            frames.extend(std::iter::from_fn(next).take(AT_ONCE));
+            for _ in 0..AT_ONCE {
+                // The socket does not block, so an error normally means that nothing is left.
+                let Ok(length) = socket.recv(&mut buffer) else {
+                    break;
+                };
+                frames.push(buffer[..length].to_vec());
+            }
         }
         Ok(frames)
     }
+
+    fn wait_until_readable(&self, timeout: Duration) -> Result<()> {
+        let link = self.link.iter().map(AsFd::as_fd);
+        let witness = self.witness.iter().map(|(socket, _)| socket.as_fd());
+        let mut polled: Vec<PollFd> = link
+            .chain(witness)
+            .map(|socket| PollFd::new(socket, PollFlags::POLLIN))
+            .collect();
+
+        match poll(&mut polled, PollTimeout::try_from(timeout.as_millis() + 1)?) {
+            Ok(_) | Err(Errno::EINTR) => Ok(()),
+            Err(error) => Err(error).context("waiting for frames"),
+        }
+    }
+}
+
+fn open_udp_socket() -> std::io::Result<UdpSocket> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
 }

@@ -1,4 +1,4 @@
-//! `cias witness`: a machine outside the cluster that votes, and never asks for votes.
+//! `cias witness`: a machine outside the cluster that grants votes, but never requests any.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use super::message::Message;
-use super::seat::Seat;
-use super::state::Output;
-use super::wire::{self, Card, Heard, Letter, Wire, Word};
+use super::process::decision_log::describe_refusal;
 use crate::election::{MachineId, Nonce, frame, nonces};
-use crate::host::log::Log;
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
 use crate::host::{clock, files};
 use crate::site::decode::decode;
 use crate::site::installed;
+use cias_election::master::message::Message;
+use cias_election::master::seat::Seat;
+use cias_election::master::state::{Decision, Output};
+use cias_election::master::voters::WITNESS_ID;
+use cias_election::master::wire::{self, Card, Heard, Letter, Wire, Word};
 
-/// The witness among the voters. A site has one at most, so that it needs no id of its own.
-pub const ID: MachineId = MachineId([0xff; 16]);
+pub use cias_election::master::voters::WITNESS_ID as ID; // shim
 
-/// How often it saves how far the metadata is. A router's flash memory does not bear many writes.
+/// How often the witness saves the metadata position. A router's flash memory tolerates few writes.
 const SAVE: Duration = Duration::from_mins(10);
 
 /// The key for the witness of this node's site.
@@ -30,10 +30,11 @@ pub fn key(root: &Sysroot) -> Result<String> {
     wire::key(&installed::load(root)?.secrets.key)
 }
 
-/// Answers at `listen` until it is killed, with the key in `key_file` and its memory beside that.
+/// Answers on `listen` until killed. The votes are stored next to `key_file`.
 pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
     let key = read_key(key_file)?;
-    let memory = key_file.with_added_extension("votes");
+    let votes_file = key_file.with_added_extension("votes");
+
     let busy = || {
         format!(
             "another witness runs with {}: end it first",
@@ -42,111 +43,117 @@ pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
     };
     let _lock = files::lock(&key_file.with_added_extension("lock"), busy)?;
     let socket = UdpSocket::bind(listen).with_context(|| format!("listening on UDP {listen}"))?;
-    let log = Log::stderr();
-    log.say(&format!(
+
+    log::info!(
         "witness: listens on UDP {listen}, and keeps its votes in {}",
-        memory.display()
-    ));
-    let mut seat = Seat::open(ID, memory, None, false)?;
-    let mut wire = Wire::new(&key, ID, nonces()?)?;
+        votes_file.display()
+    );
+
+    let mut participant = Seat::open(WITNESS_ID, votes_file, None, false)?;
+    let mut wire = Wire::new(&key, WITNESS_ID, nonces()?)?;
     let mut buffer = [0; frame::MOST];
-    let mut saved = clock::monotonic();
+    let mut saved_at = clock::monotonic();
+
     loop {
         let (length, sender) = socket.recv_from(&mut buffer).context("receiving")?;
-        if let Some(reply) = answer_frame(&mut seat, &mut wire, &buffer[..length], &log)? {
-            // The node asks again.
+        if let Some(reply) = answer_frame(&mut participant, &mut wire, &buffer[..length])? {
+            // If the reply is lost, the node repeats its request.
             let _ = socket.send_to(&reply, sender);
         }
-        if clock::since(saved) >= SAVE {
-            seat.save()?;
-            saved = clock::monotonic();
+
+        if clock::since(saved_at) >= SAVE {
+            participant.save()?;
+            saved_at = clock::monotonic();
         }
     }
 }
 
-fn answer_frame(
-    seat: &mut Seat,
-    wire: &mut Wire,
-    frame: &[u8],
-    log: &Log,
-) -> Result<Option<Vec<u8>>> {
+fn answer_frame(participant: &mut Seat, wire: &mut Wire, frame: &[u8]) -> Result<Option<Vec<u8>>> {
     let now = clock::monotonic();
-    let (from, letter) = match wire.read(frame, now)? {
+    let (from, envelope) = match wire.read(frame, now)? {
         Heard::Word(from, Word::Pulse(heartbeat, _)) => {
-            let reply = answer_heartbeat(seat, from, heartbeat, now);
+            let reply = answer_heartbeat(participant, from, heartbeat, now);
             return reply.map(|reply| wire.write(Some(from), reply)).transpose();
         }
         Heard::Nothing | Heard::Word(..) => return Ok(None),
         Heard::Reply(reply) => return Ok(Some(reply)),
-        Heard::Letter(from, letter) => (from, *letter),
+        Heard::Letter(from, envelope) => (from, *envelope),
     };
 
-    let name = letter.card.name.clone();
-    let before = seat.guard.ballot();
-    let reply = answer(seat, from, letter, now)?;
-    if reply.card.ballot != before {
-        log.say(&format!(
-            "witness: votes for {name} in reign {}",
-            reply.card.ballot.reign
-        ));
+    let name = envelope.card.name.clone();
+    let reply = answer(participant, from, envelope, now)?;
+    for decision in participant.guard.take_decisions() {
+        match decision {
+            Decision::VoteGranted { term, reason, .. } => {
+                log::info!("witness: votes for {name} in term {term}: {reason}");
+            }
+            Decision::VoteRefused { term, reason, .. } => {
+                log::info!("witness: {}", describe_refusal(&name, term, reason));
+            }
+            Decision::PhaseChanged { .. } => {}
+        }
     }
     wire.write(Some(from), reply).map(Some)
 }
 
-/// The witness's reply to a letter. Its vote is on the disk when this returns.
+/// The witness's reply to an election message. Any vote is on disk when this returns.
 pub(super) fn answer(
-    seat: &mut Seat,
+    participant: &mut Seat,
     from: MachineId,
-    letter: Letter,
+    envelope: Letter,
     now: Duration,
 ) -> Result<Letter> {
     let mut message = Message::Hello;
-    for output in seat.hear(from, letter, true, now)? {
+    for output in participant.hear(from, envelope, true, now)? {
         match output {
-            Output::Save(_) => seat.save()?,
+            Output::Save(_) => participant.save()?,
             Output::Answer(_, answer) => message = answer,
             _ => {}
         }
     }
-    // Nobody would see the state of a witness that runs on without voting.
-    if let Some(error) = seat.disk_error() {
+
+    // Fail instead of running on without voting, because nobody watches the state of a witness.
+    if let Some(error) = participant.disk_error() {
         bail!("saving the witness's vote: {error}");
     }
-    Ok(letter_of(seat, message))
+    Ok(letter_of(participant, message))
 }
 
-/// The witness's reply to a node's heartbeat, which it gives only while it votes for nobody.
+/// The witness's reply to a node's heartbeat. There is one only while its vote is free.
 pub(super) fn answer_heartbeat(
-    seat: &Seat,
+    participant: &Seat,
     from: MachineId,
     heartbeat: Nonce,
     now: Duration,
 ) -> Option<Letter> {
-    seat.answer_heartbeat(from, heartbeat, now)
-        .map(|message| letter_of(seat, message))
+    participant
+        .answer_heartbeat(from, heartbeat, now)
+        .map(|message| letter_of(participant, message))
 }
 
-fn letter_of(seat: &Seat, message: Message) -> Letter {
-    seat.letter(
+fn letter_of(participant: &Seat, message: Message) -> Letter {
+    participant.letter(
         Card {
             name: "the witness".to_owned(),
-            ..seat.card()
+            ..participant.card()
         },
         message,
     )
 }
 
 fn read_key(path: &Path) -> Result<String> {
-    let bad = |found: String| {
+    let bad_key_error = |found: String| {
         Class::BadInput.error(format!(
             "{}: found {found}, wanted the 64 hexadecimal digits that `cias witness --print-key` prints on a node",
             path.display()
         ))
     };
-    let bytes = std::fs::read(path).map_err(|error| bad(format!("it unreadable ({error})")))?;
+
+    let bytes =
+        std::fs::read(path).map_err(|error| bad_key_error(format!("it unreadable ({error})")))?;
     let key = decode(&bytes).text.trim().to_owned();
     if key.len() != 64 || !key.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return Err(bad(format!("{} other bytes", bytes.len())));
+        return Err(bad_key_error(format!("{} other bytes", bytes.len())));
     }
     Ok(key)
 }

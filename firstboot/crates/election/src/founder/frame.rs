@@ -1,6 +1,6 @@
-//! Frames as bytes (docs/cluster.md has the layout).
+//! The wire format of the founder's election (docs/cluster.md has the layout).
 //!
-//! The header is the same in all versions of the protocol, so that a machine can tell a neighbour with a
+//! The header is the same in all versions of the protocol, so that a server can tell a neighbour with a
 //! later version which one it supports. All numbers are big-endian.
 
 use std::net::Ipv4Addr;
@@ -13,16 +13,16 @@ use super::{MachineId, Nonce};
 use cias_site::HardwareId;
 use cias_site::region::keyed_hash;
 
-/// The highest version that is supported.
+/// The highest supported version.
 pub const VERSION: u8 = 1;
 
-/// The longest frame, in bytes without the Ethernet header.
+/// In bytes, without the Ethernet header.
 pub const MOST: usize = 1500;
 
 /// The most nonces that one frame echoes.
 pub const MOST_ECHOES: usize = 128;
 
-/// The most machines that one frame asks for a proof.
+/// The most servers that one frame challenges to prove that they are alive.
 pub const MOST_ASKED: usize = 4;
 
 const MAGIC: &[u8; 4] = b"CIAS";
@@ -30,106 +30,108 @@ const HEAD: usize = 40;
 const SEAL: usize = 32;
 const MOST_MACS: usize = 32;
 const MOST_NAME: usize = 64;
-/// The longest host key, in bytes.
+/// In bytes.
 pub const MOST_KEY: usize = 600;
 const MOST_TEXT: usize = 300;
 
-/// A frame whose signature was verified, or one to be signed.
+// The kinds of frames, as numbered in the header.
+const KIND_HELLO: u8 = 1;
+const KIND_REQUEST: u8 = 2;
+const KIND_OFFER: u8 = 3;
+const KIND_REFUSAL: u8 = 4;
+const KIND_VERSIONS: u8 = 5;
+
+/// A frame whose signature was verified, or one that is to be signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Who sends it.
     pub from: MachineId,
-    /// A new number for each frame.
+    /// Differs for each frame.
     pub nonce: Nonce,
-    /// The content, by kind.
     pub body: Body,
 }
 
-/// What a frame says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
     /// "I am here, and this is what I am."
     Hello(Hello),
-    /// "Give me a place."
+    /// "Give me an address and a name."
     Request(Request),
-    /// "This is your place."
+    /// "These are your address and name."
     Offer(Offer),
-    /// "You get no place."
+    /// "You get no address."
     Refusal(Refusal),
     /// "I speak versions up to this one."
     Versions(u8),
 }
 
-/// A machine introduces itself.
+/// A server introduces itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// What it is; `rank.id` is the sender.
+    /// `rank.id` is the sender.
     pub rank: Rank,
-    /// Nonces that it heard from others.
+    /// Nonces that the sender has heard from others.
     pub echoes: Vec<Nonce>,
-    /// Machines that are to prove that they are alive, since the sender would step back for them.
+    /// Servers that must prove that they are alive, because the sender would yield to them.
     pub asks: Vec<MachineId>,
 }
 
-/// A machine without a place asks a Master for one.
+/// A server asks a Master for its identity: an address and a host name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// The Master's nonce that it heard last.
+    /// The last nonce that the sender has heard from the Master.
     pub echo: Nonce,
-    /// What `[[nodes.machine]]` and the list of enrolment match.
+    /// Matched against `[[nodes.machine]]` and the enrolment list.
     pub who: HardwareId,
-    /// Version of Proxmox VE.
+    /// The version of Proxmox VE.
     pub release: String,
-    /// The address that it already has, if it asks whether that is still valid.
+    /// The address that the sender already has, if it asks whether that is still valid.
     pub holds: Option<Ipv4Addr>,
 }
 
-/// A Master gives a place.
+/// A Master assigns an identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
-    /// Whom it is for.
     pub to: MachineId,
     /// The request's nonce.
     pub echo: Nonce,
-    /// The node's own address, for good.
+    /// The node's permanent address.
     pub address: Ipv4Addr,
-    /// Host name without the domain.
+    /// The host name, without the domain.
     pub name: String,
     /// Where the Master is reached.
     pub master: Ipv4Addr,
-    /// The Master's public host key of ssh, one line.
+    /// The Master's public SSH host key, as one line.
     pub host_key: String,
     /// The Master's time, in seconds since 1970.
     pub time: u64,
 }
 
-/// A Master gives no place.
+/// A Master assigns no identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// Whom it is for.
     pub to: MachineId,
     /// The request's nonce.
     pub echo: Nonce,
-    /// The machine's address was taken from it for good: it is no longer a node.
+    /// The server's address was retired for good: it is no longer a node.
     pub is_final: bool,
-    /// The sentence for the screen.
+    /// A sentence for the server's console.
     pub reason: String,
 }
 
-/// Why a frame was not read.
+/// Why a frame was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dropped {
-    /// It is not a frame of this protocol, or is cut off, or has an invalid field.
+    /// Not a frame of this protocol, or truncated, or with an invalid field.
     Malformed,
-    /// It is another site's.
+    /// Belongs to another site.
     Foreign,
-    /// It is marked as this site's, but its signature is wrong.
+    /// Tagged as this site's, but with a wrong signature.
     Forged,
-    /// It is this site's, but of an unsupported version; the sender is told which one is supported.
+    /// This site's, but of an unsupported version. The sender is told which version is supported.
     Version(u8),
 }
 
-/// Cuts a sentence to the length that fits into a frame.
+/// Shortens a sentence so that it fits into a frame.
 pub fn longest_text(text: &str) -> String {
     let mut end = text.len().min(MOST_TEXT);
     while !text.is_char_boundary(end) {
@@ -138,7 +140,15 @@ pub fn longest_text(text: &str) -> String {
     text[..end].to_owned()
 }
 
-/// Signs and verifies frames of one site.
+/// A frame of any kind with a valid signature, whose body is not parsed yet.
+pub struct VerifiedFrame<'b> {
+    pub kind: u8,
+    pub from: MachineId,
+    pub nonce: Nonce,
+    pub body: &'b [u8],
+}
+
+/// Signs and verifies the frames of one site.
 #[derive(Clone)]
 pub struct Codec {
     /// The site key, 64 hexadecimal digits.
@@ -148,7 +158,6 @@ pub struct Codec {
 }
 
 impl Codec {
-    /// For the site with this key.
     pub fn new(key: &str) -> Result<Self> {
         let hash = keyed_hash(key, "cias hello tag", b"")?;
         let mut tag = [0; 8];
@@ -163,14 +172,13 @@ impl Codec {
         keyed_hash(&self.key, "cias hello frame", bytes)
     }
 
-    /// The bytes of a frame.
     pub fn encode(&self, frame: &Frame) -> Result<Vec<u8>> {
         let mut body = Writer::default();
         let kind = frame.body.write(&mut body);
         self.wrap(kind, frame.from, frame.nonce, &body.0)
     }
 
-    /// The bytes of a frame of any kind: header, `body` and signature.
+    /// Encodes a frame of any kind: header, `body` and signature.
     pub fn wrap(&self, kind: u8, from: MachineId, nonce: Nonce, body: &[u8]) -> Result<Vec<u8>> {
         let total = u16::try_from(HEAD + body.len() + SEAL).unwrap_or(u16::MAX);
         let mut out = Writer::default();
@@ -180,13 +188,19 @@ impl Codec {
             .bytes(&total.to_be_bytes())
             .bytes(&self.tag);
         out.bytes(&from.0).bytes(&nonce.0.to_be_bytes()).bytes(body);
-        let seal = self.seal(&out.0)?;
-        Ok(out.bytes(&seal).0.clone())
+
+        let signature = self.seal(&out.0)?;
+        Ok(out.bytes(&signature).0.clone())
     }
 
-    /// Verifies and reads a frame. Bytes after it are Ethernet's padding.
+    /// Verifies and parses a frame. Trailing bytes are Ethernet padding, and are ignored.
     pub fn decode(&self, bytes: &[u8]) -> Result<Frame, Dropped> {
-        let (kind, from, nonce, body) = self.verify(bytes)?;
+        let VerifiedFrame {
+            kind,
+            from,
+            nonce,
+            body,
+        } = self.verify(bytes)?;
         Ok(Frame {
             from,
             nonce,
@@ -195,26 +209,33 @@ impl Codec {
     }
 
     /// Verifies a frame of any kind, and returns what [`Codec::wrap`] was given.
-    pub fn verify<'b>(&self, bytes: &'b [u8]) -> Result<(u8, MachineId, Nonce, &'b [u8]), Dropped> {
-        let (head, signed, seal) = split(bytes).ok_or(Dropped::Malformed)?;
-        if head.tag != self.tag {
+    pub fn verify<'b>(&self, bytes: &'b [u8]) -> Result<VerifiedFrame<'b>, Dropped> {
+        let (header, signed, signature) = split(bytes).ok_or(Dropped::Malformed)?;
+        if header.tag != self.tag {
             return Err(Dropped::Foreign);
         }
-        let wanted = self.seal(signed).map_err(|_| Dropped::Forged)?;
-        if !is_same_seal(&wanted, seal) {
+
+        let expected = self.seal(signed).map_err(|_| Dropped::Forged)?;
+        if !is_same_seal(&expected, signature) {
             return Err(Dropped::Forged);
         }
-        if head.version != VERSION {
-            return Err(Dropped::Version(head.version));
+        if header.version != VERSION {
+            return Err(Dropped::Version(header.version));
         }
-        Ok((head.kind, head.from, head.nonce, &signed[HEAD..]))
+
+        Ok(VerifiedFrame {
+            kind: header.kind,
+            from: header.from,
+            nonce: header.nonce,
+            body: &signed[HEAD..],
+        })
     }
 }
 
-/// Compares all bytes of two signatures: the time must not tell how much of a forged one was right.
-pub fn is_same_seal(wanted: &[u8], found: &[u8]) -> bool {
-    wanted.len() == found.len()
-        && wanted
+/// Compares two signatures in constant time, so that timing does not reveal how much of a forgery was right.
+pub fn is_same_seal(expected: &[u8], found: &[u8]) -> bool {
+    expected.len() == found.len()
+        && expected
             .iter()
             .zip(found)
             .fold(0, |sum, (a, b)| sum | (a ^ b))
@@ -235,22 +256,25 @@ struct Head {
     nonce: Nonce,
 }
 
-/// The header, all signed bytes, and the signature.
+/// Splits a frame into its header, all signed bytes, and the signature.
 fn split(bytes: &[u8]) -> Option<(Head, &[u8], &[u8])> {
     let mut reader = Reader(bytes);
     if reader.take(MAGIC.len())? != MAGIC {
         return None;
     }
+
     let version = reader.byte()?;
     let kind = reader.byte()?;
     let total = usize::from(reader.short()?);
     let tag = reader.array()?;
     let from = MachineId(reader.array()?);
     let nonce = Nonce(reader.long()?);
+
     if !(HEAD + SEAL..=MOST).contains(&total) {
         return None;
     }
-    let (signed, seal) = bytes.get(..total)?.split_at(total - SEAL);
+
+    let (signed, signature) = bytes.get(..total)?.split_at(total - SEAL);
     Some((
         Head {
             version,
@@ -260,12 +284,12 @@ fn split(bytes: &[u8]) -> Option<(Head, &[u8], &[u8])> {
             nonce,
         },
         signed,
-        seal,
+        signature,
     ))
 }
 
 impl Body {
-    /// Writes it and returns the number of its kind.
+    /// Writes the body, and returns the number of its kind.
     fn write(&self, out: &mut Writer) -> u8 {
         match self {
             Self::Hello(hello) => {
@@ -278,7 +302,7 @@ impl Body {
                 out.list(MOST_ECHOES, &hello.echoes, |out, nonce| {
                     out.bytes(&nonce.0.to_be_bytes());
                 });
-                1
+                KIND_HELLO
             }
             Self::Request(request) => {
                 out.bytes(&request.echo.0.to_be_bytes());
@@ -287,9 +311,9 @@ impl Body {
                 });
                 out.text(MOST_NAME, request.who.serial.as_deref().unwrap_or_default());
                 out.text(MOST_NAME, &request.release);
-                // 0.0.0.0 means none: no node has it.
+                // 0.0.0.0 stands for no address.
                 out.bytes(&request.holds.unwrap_or(Ipv4Addr::UNSPECIFIED).octets());
-                2
+                KIND_REQUEST
             }
             Self::Offer(offer) => {
                 out.bytes(&offer.to.0).bytes(&offer.echo.0.to_be_bytes());
@@ -298,18 +322,18 @@ impl Body {
                 out.bytes(&offer.time.to_be_bytes());
                 out.text(MOST_NAME, &offer.name)
                     .text(MOST_KEY, &offer.host_key);
-                3
+                KIND_OFFER
             }
             Self::Refusal(refusal) => {
                 out.bytes(&refusal.to.0)
                     .bytes(&refusal.echo.0.to_be_bytes());
                 out.byte(u8::from(refusal.is_final))
                     .text(MOST_TEXT, &refusal.reason);
-                4
+                KIND_REFUSAL
             }
             Self::Versions(highest) => {
                 out.byte(*highest);
-                5
+                KIND_VERSIONS
             }
         }
     }
@@ -317,12 +341,12 @@ impl Body {
     fn read(kind: u8, from: MachineId, bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
         let body = match kind {
-            1 => Self::Hello(Hello {
+            KIND_HELLO => Self::Hello(Hello {
                 rank: rank(&mut reader, from)?,
                 asks: reader.list(MOST_ASKED, |reader| reader.array().map(MachineId))?,
                 echoes: reader.list(MOST_ECHOES, |reader| reader.long().map(Nonce))?,
             }),
-            2 => Self::Request(Request {
+            KIND_REQUEST => Self::Request(Request {
                 echo: Nonce(reader.long()?),
                 who: HardwareId {
                     macs: reader.list(MOST_MACS, |reader| reader.text(MOST_NAME))?,
@@ -332,7 +356,7 @@ impl Body {
                 holds: Some(Ipv4Addr::from(reader.array::<4>()?))
                     .filter(|held| !held.is_unspecified()),
             }),
-            3 => Self::Offer(Offer {
+            KIND_OFFER => Self::Offer(Offer {
                 to: MachineId(reader.array()?),
                 echo: Nonce(reader.long()?),
                 address: Ipv4Addr::from(reader.array::<4>()?),
@@ -341,13 +365,13 @@ impl Body {
                 name: reader.text(MOST_NAME)?,
                 host_key: reader.text(MOST_KEY)?,
             }),
-            4 => Self::Refusal(Refusal {
+            KIND_REFUSAL => Self::Refusal(Refusal {
                 to: MachineId(reader.array()?),
                 echo: Nonce(reader.long()?),
                 is_final: flag(&mut reader)?,
                 reason: reader.text(MOST_TEXT)?,
             }),
-            5 => Self::Versions(reader.byte()?),
+            KIND_VERSIONS => Self::Versions(reader.byte()?),
             _ => return None,
         };
         reader.end()?;

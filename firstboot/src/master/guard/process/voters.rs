@@ -1,4 +1,4 @@
-//! Who votes: the first list of voters, and each one after it.
+//! The election daemon's part in changing the voter set, and in keeping guests alive without a Master.
 
 use std::time::Duration;
 
@@ -7,16 +7,17 @@ use anyhow::Result;
 use super::{Process, STEWARD};
 use crate::election::{MachineId, Nonce};
 use crate::master::guard::halt;
-use crate::master::guard::message::Ballot;
 use crate::master::guard::platform::Platform;
-use crate::master::guard::roster::Roster;
-use crate::master::guard::seat::Membership;
 use crate::master::guard::view::ALONE;
-use crate::master::guard::voters::Voters;
 use crate::services::moosefs::history::FIRST;
+use cias_election::master::message::Ballot;
+use cias_election::master::roster::Roster;
+use cias_election::master::seat::Membership;
+use cias_election::master::voters::Voters;
 
 impl<P: Platform> Process<'_, P> {
-    /// Makes the first list of voters on the founder, a forced one, or the Master's next one.
+    /// Creates the first voter set on the founder, a forced one after `cias promote --alone`, or the
+    /// Master's next one.
     pub(super) fn change_voters(&mut self) -> Result<()> {
         let now = self.platform.now();
         self.seat.halt = self.platform.halt();
@@ -28,8 +29,10 @@ impl<P: Platform> Process<'_, P> {
         if self.seat.roster.is_none() {
             return self.begin_voting();
         }
-        if self.platform.take_request(ALONE)? {
-            self.resign()?;
+
+        let is_promotion_requested = self.platform.take_request(ALONE)?;
+        if is_promotion_requested {
+            self.resign("`cias promote --alone` begins a new term")?;
             self.rests = Duration::ZERO;
             return self.seat.promote_alone();
         }
@@ -43,8 +46,14 @@ impl<P: Platform> Process<'_, P> {
 
         // Without its failover manager this node could end its term, but not begin the next one.
         let can_take_over = now.saturating_sub(self.report.at) < STEWARD;
-        if can_take_over && self.seat.is_new_term_due(membership, now) {
-            self.resign()?;
+        if !can_take_over {
+            return Ok(());
+        }
+        let is_new_term_due = self.seat.is_new_term_due(membership, now);
+        if is_new_term_due {
+            self.resign(
+                "a node has voted in a later term, and can vote for this Master only in a new one",
+            )?;
         }
         Ok(())
     }
@@ -52,9 +61,9 @@ impl<P: Platform> Process<'_, P> {
     /// Makes the founder the first voter, once every member has an election daemon.
     fn begin_voting(&mut self) -> Result<()> {
         let members = self.report.members.as_ref();
-        let are_all_heard =
-            members.is_some_and(|all| all.len() > 1 && all.is_subset(&self.those(|_| true)));
-        if !(are_all_heard && self.report.may_begin && self.has_address) {
+        let are_all_reachable = members
+            .is_some_and(|members| members.len() > 1 && members.is_subset(&self.those(|_| true)));
+        if !(are_all_reachable && self.report.may_begin && self.has_address) {
             return Ok(());
         }
 
@@ -81,19 +90,24 @@ impl<P: Platform> Process<'_, P> {
     }
 
     fn is_site_shutdown(&self, now: Duration) -> bool {
-        let Some(roster) = &self.seat.roster else {
+        let Some(voter_set) = &self.seat.roster else {
             return false;
         };
-        let own = self.card();
-        let others = self
+
+        let own_status = self.card();
+        let other_voters = self
             .seat
             .peers
             .iter()
-            .filter(|(id, peer)| peer.lives(now) && roster.voters.has(**id));
-        halt::is_site_shutdown(others.map(|(_, peer)| &peer.card).chain([&own]))
+            .filter(|(id, peer)| peer.lives(now) && voter_set.voters.has(**id));
+        halt::is_site_shutdown(
+            other_voters
+                .map(|(_, peer)| &peer.card)
+                .chain([&own_status]),
+        )
     }
 
-    /// Tells the sender of a heartbeat that this node votes for no Master, if that is so.
+    /// Tells the sender of a heartbeat that this node's vote is free, if it is.
     pub(super) fn answer_without_master(
         &mut self,
         from: MachineId,
@@ -108,7 +122,7 @@ impl<P: Platform> Process<'_, P> {
         }
     }
 
-    /// Prolongs the guests' lease if a majority has confirmed that there is no Master that could take them.
+    /// Extends the guest lease if a majority has confirmed that no Master exists that could take the guests.
     pub(super) fn prolong_lease_without_master(&mut self) {
         if let Some(heartbeat) = self.seat.leaderless_heartbeat() {
             self.keeper
@@ -118,12 +132,12 @@ impl<P: Platform> Process<'_, P> {
         }
     }
 
-    /// Forgets silent nodes that are neither members nor voters any more.
+    /// Forgets unreachable peers that are neither members nor voters any more.
     pub(super) fn forget_removed(&mut self) {
-        if let (Some(members), Some(roster)) = (&self.report.members, &self.seat.roster) {
+        if let (Some(members), Some(voter_set)) = (&self.report.members, &self.seat.roster) {
             let now = self.platform.now();
             self.seat.peers.retain(|id, peer| {
-                peer.lives(now) || members.contains(id) || roster.voters.has(*id)
+                peer.lives(now) || members.contains(id) || voter_set.voters.has(*id)
             });
         }
     }

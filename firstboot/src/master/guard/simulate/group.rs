@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::election::MachineId;
-use crate::master::guard::witness;
+use cias_election::master::voters::WITNESS_ID;
 
 /// The number of the witness. Nodes have the numbers below it.
 pub(super) const WITNESS: usize = 5;
@@ -14,7 +14,7 @@ pub(super) const SERVERS: usize = WITNESS + 1;
 /// The machine id of the server with this number.
 pub(super) fn id(server: usize) -> MachineId {
     if server == WITNESS {
-        witness::ID
+        WITNESS_ID
     } else {
         MachineId([u8::try_from(server).unwrap_or_default(); 16])
     }

@@ -14,11 +14,11 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use crate::election::{MachineId, Nonce};
-use crate::master::guard::memory::Memory;
 use crate::master::guard::platform::{Filter, Platform};
-use crate::master::guard::seat::SaveMemory;
 use crate::master::guard::view::{Report, View};
-use crate::master::guard::wire::{Halt, Letter, Word};
+use cias_election::master::memory::Memory;
+use cias_election::master::memory::SaveMemory;
+use cias_election::master::wire::{Halt, Letter, Word};
 
 /// How long a machine has run when its programs start.
 const BOOT_TIME: Duration = Duration::from_secs(20);

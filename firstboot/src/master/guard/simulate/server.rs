@@ -12,19 +12,19 @@ use super::plan::Defect;
 use super::world::{ClusterFiles, Corosync, GuestManager, Inbox, Keepalived, Metadata};
 use crate::election::{MachineId, Nonce};
 use crate::master::guard::lease::Admitted;
-use crate::master::guard::memory::Memory;
-use crate::master::guard::message::Reign;
 use crate::master::guard::platform::{Filter, Platform};
 use crate::master::guard::process::Process;
-use crate::master::guard::roster::Roster;
-use crate::master::guard::seat::Seat;
-use crate::master::guard::state::SLOTS;
-use crate::master::guard::timing::Timing;
 use crate::master::guard::view::View;
-use crate::master::guard::wire::Word;
 use crate::master::guard::witness;
 use crate::site::{NodeAddress, Site};
 use crate::state::role::FRESH;
+use cias_election::master::memory::Memory;
+use cias_election::master::message::Reign;
+use cias_election::master::roster::Roster;
+use cias_election::master::seat::Seat;
+use cias_election::master::state::SLOTS;
+use cias_election::master::timing::Timing;
+use cias_election::master::wire::Word;
 
 /// The packet filter and the watchdog. All times are those of the machine's own clock.
 #[derive(Default)]

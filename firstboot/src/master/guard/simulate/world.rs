@@ -22,8 +22,8 @@ use super::group::{Group, SERVERS, WITNESS, name};
 
 use super::plan::{Action, Defect, FORMED, Fault, Noise, Plan, Step, Target};
 use super::server::{Boot, Disk, Server};
-use crate::master::guard::message::{Ballot, Reign};
 use crate::site::{self, NodeAddress, Site};
+use cias_election::master::message::{Ballot, Reign};
 
 /// The time between two turns of all daemons.
 const TICK: Duration = Duration::from_millis(50);

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use super::{SECOND, World};
 use crate::master::guard::lease::Admitted;
-use crate::master::guard::message::Reign;
 use crate::master::guard::simulate::group::{Group, WITNESS, id, name};
 use crate::master::guard::simulate::machine::GuestState;
 use crate::master::guard::simulate::plan::{FORMED, Fault, Noise};
-use crate::master::guard::timing::Timing;
+use cias_election::master::message::Reign;
+use cias_election::master::timing::Timing;
 
 /// A majority that stays connected for so long has a Master. The time of the restore is not counted.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);

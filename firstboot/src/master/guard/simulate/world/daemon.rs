@@ -5,13 +5,13 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use super::{SECOND, World};
-use crate::master::guard::memory::Memory;
 use crate::master::guard::process::Process;
 use crate::master::guard::simulate::group::{SERVERS, id, name};
 use crate::master::guard::simulate::machine::{Effect, GuestState};
 use crate::master::guard::simulate::plan::Fault;
 use crate::master::guard::view::View;
-use crate::master::guests::life::WATCHDOG;
+use cias_election::master::life::WATCHDOG;
+use cias_election::master::memory::Memory;
 
 /// The processor time of one look of the daemon, from which follows how often it looks.
 const LOOK_TIME: Duration = Duration::from_millis(5);

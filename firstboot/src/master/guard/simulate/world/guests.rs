@@ -14,8 +14,8 @@ use crate::master::guard::view::View;
 use crate::master::guests::config::{Config, Disks};
 use crate::master::guests::silence::{self, Gone, Silence};
 use crate::master::guests::takeover::{self, Candidate, Decision};
-use crate::master::guests::terms::automatic_restore_delay;
 use crate::site::RestoreTime;
+use cias_election::master::terms::automatic_restore_delay;
 
 /// Each node begins with a guest on shared storage and one on a local disk. Those of node 0 have these numbers.
 const FIRST_SHARED: u32 = 101;

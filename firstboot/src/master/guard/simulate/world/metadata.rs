@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::World;
-use crate::master::guard::message::Reign;
 use crate::master::guard::simulate::group::{Group, WITNESS, id, name, number};
 use crate::master::guard::simulate::plan::Defect;
-use crate::master::guard::state::Phase;
 use crate::master::guard::view::{Stage, View};
 use crate::services::moosefs::history::{FIRST, Mark};
+use cias_election::master::message::Reign;
+use cias_election::master::state::Phase;
 
 /// How long a takeover waits for the other nodes in each of its stages.
 const TAKEOVER_PEER_TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use super::World;
 use crate::election::MachineId;
-use crate::master::guard::message::{Message, NO_TERM};
 use crate::master::guard::simulate::group::{Group, SERVERS, id};
 use crate::master::guard::simulate::machine::{Body, Effect};
 use crate::master::guard::simulate::plan::Fault;
-use crate::master::guard::timing::Timing;
+use cias_election::master::message::{Message, NO_TERM};
+use cias_election::master::timing::Timing;
 
 /// How many frames a socket holds while nobody reads it.
 const SOCKET_FRAMES: usize = 100;

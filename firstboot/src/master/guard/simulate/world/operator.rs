@@ -6,15 +6,15 @@ use std::time::Duration;
 use super::guests::first_owners;
 use super::{ClusterFiles, World};
 use crate::master::guard::halt::must_wait_before_power_off;
-use crate::master::guard::roster::is_forced_between;
 use crate::master::guard::simulate::group::{Group, SERVERS, WITNESS, id};
 use crate::master::guard::simulate::plan::{Action, Command, Fault};
 use crate::master::guard::simulate::server::Disk;
-use crate::master::guard::state::Phase;
 use crate::master::guard::view::ALONE;
-use crate::master::guard::wire::Halt;
 use crate::master::switch::{refusal_of_promote, refusal_of_switch};
 use crate::services::moosefs::history::FIRST;
+use cias_election::master::roster::is_forced_between;
+use cias_election::master::state::Phase;
+use cias_election::master::wire::Halt;
 
 /// How long a node that shuts down waits for the others to take its vote back.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(45);

@@ -8,7 +8,7 @@ use crate::master::guard::simulate::group::{Group, id, name, number};
 use crate::master::guard::view::View;
 use crate::master::guests::comparison::{self, Action, Answer, Present};
 use crate::master::guests::moves::Ownership;
-use crate::master::guests::terms::{self, Handling, Terms};
+use cias_election::master::terms::{self, Handling, Terms};
 
 /// How often the guests are classified while none starts or stops.
 const CLASSIFICATION_INTERVAL: Duration = Duration::from_secs(10);

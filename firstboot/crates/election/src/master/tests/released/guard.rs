@@ -1,13 +1,17 @@
-//! The election's state machine as release ca2d6a9 has it, without its comments and the methods that no test calls.
-//! It must not follow changes of the product.
+//! A deliberately frozen copy of the state machine of release ca2d6a9, without its comments and without
+//! the methods that no test calls.
+//!
+//! The tests of mixed clusters run it against the current code, as happens during an upgrade. Do not fix,
+//! tidy or extend its logic: it must keep behaving like the nodes in the field. Only the names of the
+//! types that it shares with the product follow the product.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::election::{MachineId, Nonce};
-use crate::master::guard::message::{Ask, Ballot, Message, Reign};
-use crate::master::guard::state::{Output, Phase, SLOTS, Start};
-use crate::master::guard::timing::Timing;
+use crate::founder::{MachineId, Nonce};
+use crate::master::message::{Ask, Ballot, Message, Reign};
+use crate::master::state::{Output, Phase, SLOTS, Start};
+use crate::master::timing::Timing;
 
 struct Round {
     number: Nonce,

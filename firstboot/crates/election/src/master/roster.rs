@@ -1,8 +1,9 @@
-//! The list of voters, as all guards keep it, and how the Master changes it. Pure.
+//! The voter set that all electors keep, and how the Master changes it. No effects.
 //!
-//! Each change adds or takes one vote, so that any majority before it shares a voter with any majority after
-//! it. The Master makes the next one only when a majority has voted under the last one, and a new Master first
-//! has the list confirmed under its own reign. Nobody votes for a node whose list is older than its own.
+//! Each change adds or removes one vote, so every majority before it shares a voter with every majority
+//! after it. The Master makes the next change only when a majority has voted under the last one, and a
+//! new Master first has the set confirmed in its own term. Nobody votes for a node whose set is older
+//! than its own.
 
 use std::collections::BTreeSet;
 
@@ -10,15 +11,16 @@ use serde::{Deserialize, Serialize};
 
 use super::message::Reign;
 use super::voters::Voters;
-use crate::election::MachineId;
+use crate::founder::MachineId;
 
-/// The most voters: each frame has the whole list.
+/// Limited, because every frame carries the whole set.
 pub const MOST: usize = 15;
 
 /// How many terms `cias promote --alone` skips: more than the other nodes can have begun meanwhile.
 const FORCED_SKIP: Reign = 100_000;
 
-/// How many more it skips for each voter with a lower id, so that two promoted nodes do not get the same term.
+/// How many more terms it skips for each voter with a lower id, so that two promoted nodes never get
+/// the same term.
 const FORCED_SKIP_PER_RANK: Reign = 1000;
 
 /// Stands for a founder that was removed from the cluster. No machine has this id.
@@ -29,61 +31,61 @@ pub fn is_forced_between(earlier: Reign, later: Reign) -> bool {
     later.saturating_sub(earlier) >= FORCED_SKIP / 4
 }
 
-/// The list of voters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
-    /// Drawn when the nodes began to vote. It tells two clusters apart that were made from one site file.
+    /// Drawn at random when voting began. Distinguishes two clusters that were created from one site file.
     pub cluster: u32,
-    /// The reign that wrote it, and how many lists there were before. The later one counts.
+    /// The term that wrote this set, and a count of the changes. The set with the higher version wins.
     pub version: (Reign, u64),
-    /// The node that counts twice if there are two. If it is not one of them, the Master does.
+    /// The node whose vote counts twice if there are two voters. If it is neither of them, the Master's does.
     pub founder: MachineId,
-    /// Who votes.
     pub voters: Voters,
-    /// A person has said that its only voter goes on alone, with whatever metadata it has.
+    /// The administrator has told the only voter to continue alone, with whatever metadata it has.
     pub is_forced: bool,
 }
 
-/// What the Master knows of the others.
+/// What the Master knows about the other nodes when it changes the voter set.
 #[derive(Clone, Debug)]
 pub struct Present {
     /// The nodes of the cluster that have not given their vote back.
     pub members: BTreeSet<MachineId>,
     /// The founder is no longer a node of the cluster.
     pub is_founder_removed: bool,
-    /// The site's witness, if it ever answered.
+    /// The site's witness, if the site file names one.
     pub witness: Option<MachineId>,
-    /// Those that vote for this Master now.
+    /// The machines that currently vote for this Master.
     pub followers: BTreeSet<MachineId>,
 }
 
 impl Roster {
-    /// The next list of the Master `me` in `reign`; nothing if this one stays.
-    pub fn next(&self, me: MachineId, reign: Reign, present: Option<&Present>) -> Option<Self> {
-        let version = (reign.max(self.version.0), self.version.1 + 1);
+    /// The set that the Master `me` should adopt next in `term`; `None` if this one stays.
+    ///
+    /// Without a `census` the set is only confirmed for a new term.
+    pub fn next(&self, me: MachineId, term: Reign, census: Option<&Present>) -> Option<Self> {
+        let version = (term.max(self.version.0), self.version.1 + 1);
         let confirmed = || Self {
             version,
             is_forced: false,
             ..self.clone()
         };
-        if self.version.0 < reign {
+        if self.version.0 < term {
             return Some(confirmed());
         }
 
-        let present = present?;
+        let census = census?;
         // A removed server keeps its machine id, and may join again as an ordinary node.
-        if present.is_founder_removed && self.founder != NO_FOUNDER {
+        if census.is_founder_removed && self.founder != NO_FOUNDER {
             return Some(Self {
                 founder: NO_FOUNDER,
                 ..confirmed()
             });
         }
 
-        let wanted = self.wanted(me, present);
+        let target = self.wanted(me, census);
         let voters = self
             .voters
-            .steps_towards(&wanted)
-            .find(|next| next.is_majority(&present.followers))?;
+            .steps_towards(&target)
+            .find(|next| next.is_majority(&census.followers))?;
         Some(Self {
             voters,
             ..confirmed()
@@ -92,8 +94,8 @@ impl Roster {
 
     /// The set that makes `me`, whose last vote was in `term`, the only voter.
     ///
-    /// A node that was a majority by itself skips fewer terms. If another node was promoted too, that happened because
-    /// this one was away, so the other one's history is the one to keep.
+    /// A node that was a majority by itself skips fewer terms. If another node was promoted too, that
+    /// happened because this one was away, so the other node's history is the one to keep.
     #[must_use]
     pub fn forced(&self, me: MachineId, term: Reign) -> Self {
         let skip = if self.voters.is_majority_alone(me) {
@@ -111,32 +113,40 @@ impl Roster {
         }
     }
 
-    /// Does the `newer` set descend from another node's `cias promote --alone`? `me` has this set, and last voted in
-    /// `term`.
+    /// Does the `newer` set descend from another node's `cias promote --alone`? `me` has this set, and
+    /// last voted in `term`.
     pub fn is_overruled_by(&self, newer: &Self, me: MachineId, term: Reign) -> bool {
         let was_bypassed = self.voters.is_majority_alone(me) && newer.version.0 > term;
         newer.is_forced || was_bypassed || is_forced_between(self.version.0, newer.version.0)
     }
 
-    /// A voter that is silent keeps its vote, and a node gets one only while it answers.
-    fn wanted(&self, me: MachineId, present: &Present) -> Voters {
-        let others = || present.members.iter().copied().filter(|id| *id != me);
-        let old = others().filter(|id| self.voters.has(*id));
-        let new = others().filter(|id| !self.voters.has(*id) && present.followers.contains(id));
-        let mut all: Vec<MachineId> = [me].into_iter().chain(old).chain(new).take(MOST).collect();
-        if all.len().is_multiple_of(2) {
-            all.extend(
-                present
-                    .witness
-                    .filter(|id| self.voters.has(*id) || present.followers.contains(id)),
-            );
+    /// The voters that the cluster should have. An unreachable voter keeps its vote, but a new one gets a
+    /// vote only while it follows the Master.
+    fn wanted(&self, me: MachineId, census: &Present) -> Voters {
+        let others = || census.members.iter().copied().filter(|id| *id != me);
+        let existing = others().filter(|id| self.voters.has(*id));
+        let joining = others().filter(|id| !self.voters.has(*id) && census.followers.contains(id));
+        let mut voters: Vec<MachineId> = [me]
+            .into_iter()
+            .chain(existing)
+            .chain(joining)
+            .take(MOST)
+            .collect();
+
+        // The witness votes only to break a tie.
+        if voters.len().is_multiple_of(2)
+            && let Some(witness) = census.witness
+            && (self.voters.has(witness) || census.followers.contains(&witness))
+        {
+            voters.push(witness);
         }
-        let first = if all.contains(&self.founder) {
+
+        let tie_breaker = if voters.contains(&self.founder) {
             self.founder
         } else {
             me
         };
-        Voters::new(all, first)
+        Voters::new(voters, tie_breaker)
     }
 }
 
@@ -154,7 +164,7 @@ mod tests {
         numbers.iter().copied().map(id).collect()
     }
 
-    /// Is there a majority of each without a voter in common?
+    /// Can both sets have a majority without a voter in common?
     fn can_split(one: &Voters, other: &Voters) -> bool {
         (0..64_u8).any(|side| {
             let (left, right): (Vec<u8>, Vec<u8>) = (0..6).partition(|at| side >> at & 1 == 1);
@@ -182,7 +192,7 @@ mod tests {
                 &[0, 1, 2],
             ),
             (
-                "a node without a guard has no vote",
+                "a node without an election daemon has no vote",
                 0,
                 &[0, 1],
                 &[0, 1, 2],
@@ -232,36 +242,36 @@ mod tests {
             ),
         ] {
             let voters = Voters::new(ids(before), id(0));
-            let mut roster = Roster {
+            let mut voter_set = Roster {
                 cluster: 1,
                 version: (1, 1),
                 founder: id(0),
                 voters,
                 is_forced: false,
             };
-            let present = Present {
+            let census = Present {
                 members: ids(members),
                 is_founder_removed: false,
                 witness: Some(id(WITNESS)),
                 followers: ids(followers),
             };
             assert_eq!(
-                roster.next(id(me), 2, Some(&present)).unwrap().voters,
-                roster.voters,
+                voter_set.next(id(me), 2, Some(&census)).unwrap().voters,
+                voter_set.voters,
                 "{what}"
             );
-            while let Some(next) = roster.next(id(me), 2, Some(&present)) {
+            while let Some(next) = voter_set.next(id(me), 2, Some(&census)) {
                 assert!(
-                    !can_split(&roster.voters, &next.voters),
-                    "{what}: {roster:?}, then {next:?}"
+                    !can_split(&voter_set.voters, &next.voters),
+                    "{what}: {voter_set:?}, then {next:?}"
                 );
                 assert!(
-                    roster.version < next.version && next.version.1 < 10,
+                    voter_set.version < next.version && next.version.1 < 10,
                     "{what}"
                 );
-                roster = next;
+                voter_set = next;
             }
-            assert_eq!(roster.voters, Voters::new(ids(after), id(0)), "{what}");
+            assert_eq!(voter_set.voters, Voters::new(ids(after), id(0)), "{what}");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! The guards' frames: signed, and believed only while they are new. Pure.
+//! The frames of the Master's election: signed, and protected against replay. No effects.
 //!
-//! A guard numbers its frames, from a random number on. It believes another one once that has repeated a number
-//! that it has just drawn, and then as long as its numbers rise without a silence. So a recording of a dead
-//! Master binds no vote.
+//! Each sender numbers its frames, starting at a random number. A receiver trusts a sender once that
+//! has echoed a fresh challenge, and from then on while its sequence numbers keep rising and it does
+//! not fall silent. A recording of a dead Master therefore binds no vote.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -15,67 +15,63 @@ use super::message::{Ballot, Message};
 use super::roster::Roster;
 use super::state::Phase;
 use super::timing::Timing;
-use crate::election::frame::Codec;
-use crate::election::{Draw, MachineId, Nonce};
-use crate::master::fitness::Defect;
-use crate::master::guests::life::Pulse;
-use crate::services::moosefs::history::Mark;
-use crate::site::region::keyed_hash;
+use crate::founder::frame::{Codec, VerifiedFrame};
+use crate::founder::{Draw, MachineId, Nonce};
+use crate::master::defect::Defect;
+use crate::master::life::Pulse;
+use crate::master::metadata::Mark;
+use cias_site::region::keyed_hash;
 
-/// The second local experimental Ethernet type. Agents do not listen to it, so that those of earlier versions
-/// count no frame of a guard as broken.
+/// The second local experimental Ethernet type. Agents do not listen to it, so agents of earlier
+/// releases do not count these frames as malformed.
 pub const ETHERTYPE: u16 = 0x88B6;
 
 /// The UDP port of the witness.
 pub const WITNESS_PORT: u16 = 9423;
 
-/// The kind of these frames, after those of the election.
+/// The kind in the frame header. The lower numbers belong to the founder's election.
 const KIND: u8 = 6;
 
-/// The most frames of one sender that may be lost in a row; a larger step is another run of its program.
+/// The most frames of one sender that may be lost in a row. A larger gap means that it has restarted.
 const LOST: u64 = 1 << 16;
 
-/// The key of these frames, which is all that a witness knows of the site.
+/// Derives the key that signs these frames. It is all that a witness knows of the site.
 pub fn key(site_key: &str) -> Result<String> {
-    Ok(keyed_hash(site_key, "cias guard", b"")?
-        .map(|byte| format!("{byte:02x}"))
-        .concat())
+    let key = keyed_hash(site_key, "cias guard", b"")?;
+    Ok(cias_host::hex::encode(&key))
 }
 
-/// What each frame says of its sender.
+/// What every election message says about its sender.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Card {
-    /// Its host name.
+    /// The host name.
     pub name: String,
     /// The node's own address; a witness has none.
     pub address: Option<Ipv4Addr>,
-    /// What it is.
     pub phase: Phase,
-    /// Its last vote.
     pub ballot: Ballot,
-    /// The priority of its keepalived; with 0 it never becomes Master.
+    /// The priority in keepalived. A node with 0 never becomes the Master.
     pub priority: u8,
-    /// The history of the metadata that it has.
+    /// The history of the metadata on the node's own disk.
     pub history: u64,
-    /// The latest point that it knows the metadata to have reached.
+    /// The latest position that the node knows the metadata to have reached.
     pub mark: Mark,
-    /// It has disks for a chunkserver.
+    /// The node has disks for a chunkserver.
     pub has_chunks: bool,
-    /// What would make it a poor Master.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub defect: Option<Defect>,
-    /// It shuts down, and gives its vote back.
+    /// The node is shutting down, and gives its vote back.
     pub is_leaving: bool,
-    /// A shutdown has begun, long before its services have ended. Earlier releases neither write nor read this.
+    /// Set as soon as a shutdown begins, long before `is_leaving`. Earlier releases neither write nor read this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub halt: Option<Halt>,
-    /// What keeps it from becoming the Master. Earlier releases neither write nor read this.
+    /// What keeps the node from becoming the Master. Earlier releases neither write nor read this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<Obstacle>,
 }
 
-/// What shuts down.
+/// What is shutting down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Halt {
@@ -85,13 +81,13 @@ pub enum Halt {
     Site,
 }
 
-/// Why a voter does not ask for votes.
+/// Why a voter does not request votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Obstacle {
-    /// It is a majority by itself, and has heard no other node since its boot.
+    /// The node is a majority by itself, and has heard no other node since its boot.
     #[serde(rename = "boot")]
     WaitsForPeer,
-    /// It cannot write its votes to its disk, so it gives none in a new term either.
+    /// The node cannot save its votes, so it grants none in a new term either.
     #[serde(rename = "disk")]
     CannotSave,
 }
@@ -111,23 +107,21 @@ impl Obstacle {
     }
 }
 
-/// A message with what its sender is.
+/// An election message, with its sender's status and voter set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Letter {
-    /// The sender.
     pub card: Card,
-    /// Its list of voters; none before the nodes vote.
+    /// `None` until voting begins.
     pub roster: Option<Roster>,
-    /// What it says.
     pub message: Message,
 }
 
-/// What the guards say of guests.
+/// A message about the guest lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Word {
-    /// A node's pulse, with a number that it has just drawn.
+    /// A node's heartbeat, with a fresh nonce.
     Pulse(Nonce, Pulse),
-    /// The Master repeats that number.
+    /// The Master echoes that nonce, which extends the node's guest lease.
     GoOn(Nonce),
 }
 
@@ -139,112 +133,132 @@ enum Body {
     Proof(Nonce),
 }
 
-/// What came of a frame.
+/// The result of decoding a frame.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// A new letter.
     Letter(MachineId, Box<Letter>),
-    /// A new word.
     Word(MachineId, Word),
-    /// This frame is to be sent back.
+    /// The handshake requires this frame to be sent back.
     Reply(Vec<u8>),
-    /// Nothing.
+    /// The frame was invalid, meant for another machine, or needs no action.
     Nothing,
 }
 
-/// One guard's end of the wire.
+/// The last frame that was accepted from a sender.
+struct LastFrame {
+    sequence: u64,
+    received_at: Duration,
+}
+
+/// A nonce that a sender has been asked to echo.
+struct PendingChallenge {
+    nonce: Nonce,
+    created_at: Duration,
+}
+
+/// One participant's end of the channel.
 pub struct Wire {
     codec: Codec,
     me: MachineId,
     draw: Draw,
+    /// The sequence number of the last frame sent.
     sent: u64,
-    /// The number and the time of each sender's last frame that was believed.
-    believed: BTreeMap<MachineId, (u64, Duration)>,
-    /// What each sender is to repeat, and when that was drawn.
-    challenges: BTreeMap<MachineId, (Nonce, Duration)>,
+    believed: BTreeMap<MachineId, LastFrame>,
+    challenges: BTreeMap<MachineId, PendingChallenge>,
 }
 
 impl Wire {
-    /// For the machine `me`, with the [`key`] of the guards.
-    pub fn new(key: &str, me: MachineId, mut draw: Draw) -> Result<Self> {
+    /// `key` is the result of [`key`].
+    pub fn new(key: &str, me: MachineId, mut nonces: Draw) -> Result<Self> {
         let codec = Codec::new(key)?;
-        let sent = draw().0;
+        let sequence = nonces().0;
         Ok(Self {
             codec,
             me,
-            draw,
-            sent,
+            draw: nonces,
+            sent: sequence,
             believed: BTreeMap::new(),
             challenges: BTreeMap::new(),
         })
     }
 
-    /// The frame of a letter to one guard, or to all.
-    pub fn write(&mut self, to: Option<MachineId>, letter: Letter) -> Result<Vec<u8>> {
-        self.frame(to, &Body::Letter(Box::new(letter)))
+    /// Encodes a frame for one participant, or for all if `to` is `None`.
+    pub fn write(&mut self, to: Option<MachineId>, envelope: Letter) -> Result<Vec<u8>> {
+        self.frame(to, &Body::Letter(Box::new(envelope)))
     }
 
-    /// The frame of a word to one guard, or to all.
-    pub fn say(&mut self, to: Option<MachineId>, word: Word) -> Result<Vec<u8>> {
-        self.frame(to, &Body::Word(word))
+    /// Encodes a frame for one participant, or for all if `to` is `None`.
+    pub fn say(&mut self, to: Option<MachineId>, message: Word) -> Result<Vec<u8>> {
+        self.frame(to, &Body::Word(message))
     }
 
-    fn frame(&mut self, to: Option<MachineId>, body: &Body) -> Result<Vec<u8>> {
+    fn frame(&mut self, to: Option<MachineId>, payload: &Body) -> Result<Vec<u8>> {
         self.sent = self.sent.wrapping_add(1);
-        self.codec.wrap(
-            KIND,
-            self.me,
-            Nonce(self.sent),
-            &serde_json::to_vec(&(to, body))?,
-        )
+        let json = serde_json::to_vec(&(to, payload))?;
+        self.codec.wrap(KIND, self.me, Nonce(self.sent), &json)
     }
 
-    /// Takes in a frame.
+    /// Verifies and decodes a frame. Bad input is no error, because anybody on the LAN can send it.
     pub fn read(&mut self, bytes: &[u8], now: Duration) -> Result<Heard> {
-        let Ok((KIND, from, Nonce(number), body)) = self.codec.verify(bytes) else {
+        let Ok(VerifiedFrame {
+            kind: KIND,
+            from,
+            nonce: Nonce(sequence),
+            body,
+        }) = self.codec.verify(bytes)
+        else {
             return Ok(Heard::Nothing);
         };
-        let Ok((to, body)) = serde_json::from_slice::<(Option<MachineId>, Body)>(body) else {
+        let Ok((to, payload)) = serde_json::from_slice::<(Option<MachineId>, Body)>(body) else {
             return Ok(Heard::Nothing);
         };
         if from == self.me || to.is_some_and(|to| to != self.me) {
             return Ok(Heard::Nothing);
         }
-        let is_recent = |at: Duration| now.saturating_sub(at) < Timing::default().silent;
-        self.challenges.retain(|_, (_, at)| is_recent(*at));
-        let goes_on = |(last, at): &(u64, Duration)| {
-            is_recent(*at) && (1..LOST).contains(&number.wrapping_sub(*last))
+
+        self.challenges
+            .retain(|_, challenge| is_recent(challenge.created_at, now));
+        let this_frame = LastFrame {
+            sequence,
+            received_at: now,
         };
-        let reply = match body {
-            Body::Letter(letter) if self.believed.get(&from).is_some_and(goes_on) => {
-                self.believed.insert(from, (number, now));
-                return Ok(Heard::Letter(from, letter));
+        let is_trusted = self.believed.get(&from).is_some_and(|last| {
+            is_recent(last.received_at, now)
+                && (1..LOST).contains(&sequence.wrapping_sub(last.sequence))
+        });
+
+        let reply = match payload {
+            Body::Letter(envelope) if is_trusted => {
+                self.believed.insert(from, this_frame);
+                return Ok(Heard::Letter(from, envelope));
             }
-            Body::Word(word) if self.believed.get(&from).is_some_and(goes_on) => {
-                self.believed.insert(from, (number, now));
-                return Ok(Heard::Word(from, word));
+            Body::Word(message) if is_trusted => {
+                self.believed.insert(from, this_frame);
+                return Ok(Heard::Word(from, message));
             }
-            Body::Letter(_) | Body::Word(_) => Body::Challenge(
-                self.challenges
-                    .entry(from)
-                    .or_insert(((self.draw)(), now))
-                    .0,
-            ),
-            Body::Challenge(drawn) => Body::Proof(drawn),
-            Body::Proof(repeated) => {
-                if self
-                    .challenges
-                    .get(&from)
-                    .is_some_and(|(drawn, _)| *drawn == repeated)
-                {
+            Body::Letter(_) | Body::Word(_) => {
+                let fresh = PendingChallenge {
+                    nonce: (self.draw)(),
+                    created_at: now,
+                };
+                Body::Challenge(self.challenges.entry(from).or_insert(fresh).nonce)
+            }
+            Body::Challenge(nonce) => Body::Proof(nonce),
+            Body::Proof(echoed) => {
+                let expected = self.challenges.get(&from).map(|challenge| challenge.nonce);
+                if expected == Some(echoed) {
                     self.challenges.remove(&from);
-                    self.believed.insert(from, (number, now));
+                    self.believed.insert(from, this_frame);
                 }
                 return Ok(Heard::Nothing);
             }
         };
         self.frame(Some(from), &reply).map(Heard::Reply)
     }
+}
+
+fn is_recent(time: Duration, now: Duration) -> bool {
+    now.saturating_sub(time) < Timing::default().silent
 }
 
 #[cfg(test)]
@@ -260,7 +274,7 @@ mod tests {
         Wire::new(
             &digit.repeat(64),
             MachineId([number; 16]),
-            crate::election::nonces().unwrap(),
+            crate::founder::nonces().unwrap(),
         )
         .unwrap()
     }
@@ -288,23 +302,25 @@ mod tests {
     fn a_recording_is_not_believed() {
         let mut master = wire(1, "a");
         let mut voter = wire(2, "a");
-        let believes = |wire: &mut Wire, frame: &[u8], now| {
+        let accepts = |wire: &mut Wire, frame: &[u8], now| {
             matches!(wire.read(frame, now).unwrap(), Heard::Letter(..))
         };
+
         let challenge = reply(&mut voter, &hello(&mut master));
         let proof = reply(&mut master, &challenge);
         voter.read(&proof, NOW).unwrap();
+
         let first = hello(&mut master);
         let held_back = hello(&mut master);
-        assert!(believes(&mut voter, &first, NOW));
+        assert!(accepts(&mut voter, &first, NOW));
         for listener in [&mut voter, &mut wire(2, "a")] {
             assert!(
                 [&first, &proof, &first]
                     .iter()
-                    .all(|frame| !believes(listener, frame, NOW))
+                    .all(|frame| !accepts(listener, frame, NOW))
             );
         }
-        assert!(!believes(&mut voter, &held_back, Duration::from_secs(4)));
+        assert!(!accepts(&mut voter, &held_back, Duration::from_secs(4)));
     }
 
     #[test]
@@ -368,9 +384,10 @@ mod tests {
             .unwrap()
             .len();
         assert!(length <= 1472, "{length}");
+
         let guests = (0..u32::MAX)
             .rev()
-            .take(crate::master::guests::life::MOST)
+            .take(crate::master::life::MOST)
             .collect();
         let pulse = Word::Pulse(
             Nonce(most),

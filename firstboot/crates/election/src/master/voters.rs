@@ -1,18 +1,21 @@
-//! Who votes, and how much a vote counts.
+//! Who votes, and how much each vote counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::election::MachineId;
+use crate::founder::MachineId;
 
-/// The voters with the weight of each.
+/// The witness's id among the voters. A site has at most one witness, so the id can be fixed.
+pub const WITNESS_ID: MachineId = MachineId([0xff; 16]);
+
+/// The voters, each with the weight of its vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voters(BTreeMap<MachineId, u8>);
 
 impl Voters {
-    /// All count alike. Of two, the `founder` counts twice: it goes on alone, and the other one never takes
-    /// over by itself.
+    /// Every vote counts once, except that with exactly two voters the `founder`'s counts twice. The
+    /// founder can then continue alone, and the other node never takes over by itself.
     pub fn new(voters: impl IntoIterator<Item = MachineId>, founder: MachineId) -> Self {
         let mut weights: BTreeMap<MachineId, u8> = voters.into_iter().map(|id| (id, 1)).collect();
         if let (2, Some(weight)) = (weights.len(), weights.get_mut(&founder)) {
@@ -21,51 +24,53 @@ impl Voters {
         Self(weights)
     }
 
-    /// How many there are.
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// The lists that are one vote nearer to `wanted`. Those with a vote less come first, so that no list is
-    /// longer than it must be.
-    pub fn steps_towards<'v>(&'v self, wanted: &'v Self) -> impl Iterator<Item = Self> + 'v {
-        let weight = |voters: &Self, id: &MachineId| voters.0.get(id).copied().unwrap_or(0);
-        let less = self
+    /// All sets that differ from this one by one vote and are closer to `target`. Those with a vote less
+    /// come first, so that no set is larger than necessary.
+    pub fn steps_towards<'v>(&'v self, target: &'v Self) -> impl Iterator<Item = Self> + 'v {
+        let lowered = self
             .0
             .iter()
-            .filter(move |(id, now)| **now > weight(wanted, id))
-            .map(|(id, now)| (id, now - 1));
-        let more = wanted
+            .filter(|(id, weight)| **weight > target.weight(**id))
+            .map(|(id, weight)| self.with_weight(*id, weight - 1));
+        let raised = target
             .0
             .iter()
-            .filter(move |(id, then)| **then > weight(self, id));
-        less.chain(more.map(move |(id, _)| (id, weight(self, id) + 1)))
-            .map(|(id, new)| {
-                let mut next = self.clone();
-                next.0.insert(*id, new);
-                next.0.retain(|_, weight| *weight > 0);
-                next
-            })
+            .filter(|(id, weight)| **weight > self.weight(**id))
+            .map(|(id, _)| self.with_weight(*id, self.weight(*id) + 1));
+        lowered.chain(raised)
     }
 
-    /// Is it one of them?
+    fn weight(&self, id: MachineId) -> u8 {
+        self.0.get(&id).copied().unwrap_or(0)
+    }
+
+    fn with_weight(&self, id: MachineId, weight: u8) -> Self {
+        let mut weights = self.0.clone();
+        weights.insert(id, weight);
+        weights.retain(|_, weight| *weight > 0);
+        Self(weights)
+    }
+
     pub fn has(&self, id: MachineId) -> bool {
         self.0.contains_key(&id)
     }
 
-    /// Are these more than half of all votes? Two such groups always have a voter in common.
-    pub fn is_majority(&self, of: &BTreeSet<MachineId>) -> bool {
-        let sum =
-            |ids: &mut dyn Iterator<Item = &u8>| ids.map(|weight| u32::from(*weight)).sum::<u32>();
-        let theirs = sum(&mut self
-            .0
-            .iter()
-            .filter(|(id, _)| of.contains(id))
-            .map(|(_, weight)| weight));
-        theirs * 2 > sum(&mut self.0.values())
+    pub fn weights(&self) -> impl Iterator<Item = (MachineId, u8)> {
+        self.0.iter().map(|(id, weight)| (*id, *weight))
     }
 
-    /// Is this one voter a majority? So is the founder of two, and a voter that is the only one.
+    /// Does `group` hold more than half of all votes? Two such groups always share a voter.
+    pub fn is_majority(&self, group: &BTreeSet<MachineId>) -> bool {
+        let held: u32 = group.iter().map(|id| u32::from(self.weight(*id))).sum();
+        let total: u32 = self.0.values().copied().map(u32::from).sum();
+        held * 2 > total
+    }
+
+    /// Is this voter a majority by itself? That is true of the founder of two, and of an only voter.
     pub fn is_majority_alone(&self, id: MachineId) -> bool {
         self.is_majority(&BTreeSet::from([id]))
     }
@@ -75,7 +80,7 @@ impl Voters {
         self.0.range(..id).count()
     }
 
-    /// Could a majority be found among those that are neither `me` nor one of `others`?
+    /// Are the voters that are neither `me` nor in `others` still a majority?
     pub fn is_majority_without(&self, me: MachineId, others: &BTreeSet<MachineId>) -> bool {
         let rest = self
             .0

@@ -1,5 +1,5 @@
-//! What a node's guard and a witness share: they hear letters, keep the newest list of voters, and have each
-//! vote on their disk before they give it.
+//! What a node's election daemon and a witness have in common: both receive messages, keep the newest
+//! voter set, and save each vote to disk before they send it.
 
 mod leader;
 mod leaderless;
@@ -15,66 +15,67 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use self::leaderless::FreeVotes;
-pub(super) use super::memory::SaveMemory;
-use super::memory::{Disk, Memory, Store};
+use super::memory::{Disk, Memory, SaveMemory, Store};
 use super::message::{Ballot, Message, NO_TERM, Reign};
 use super::roster::Roster;
 use super::state::{Guard, Output, Phase, Start};
 use super::timing::Timing;
 use super::wire::{Card, Halt, Letter, Obstacle};
-use crate::election::{Draw, MachineId, nonces};
-use crate::host::clock;
-use crate::host::failpoint::is_left_out;
-use crate::master::guests::life::Pulse;
-use crate::services::moosefs::history::Mark;
+use crate::founder::{Draw, MachineId, nonces};
+use crate::master::life::Pulse;
+use crate::master::metadata::Mark;
+use cias_host::clock;
+use cias_host::failpoint::{Precaution, is_left_out};
 
 /// How often a disk that has refused a write is tried again.
 const DISK_RETRY: Duration = Duration::from_secs(5);
 
-/// Another guard.
+/// Another participant in the election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
-    /// What it last said of itself.
+    /// What the peer last said about itself.
     pub card: Card,
-    /// When that was, by [`clock::monotonic`].
+    /// By [`clock::monotonic`].
     pub heard: Duration,
-    /// When its last pulse came, and what that said.
+    /// The peer's last heartbeat, and when it arrived.
     pub pulse: Option<(Duration, Pulse)>,
 }
 
 impl Peer {
-    /// Is it heard at the time `now`?
     pub fn lives(&self, now: Duration) -> bool {
         now.saturating_sub(self.heard) < Timing::default().silent
     }
 }
 
-/// The addresses of those that have just fallen silent. Later the metadata server has noticed that itself, unless
-/// only their guard has ended, and then their chunkservers must be reached again.
+/// The addresses of the peers that have only just become unreachable.
+///
+/// After a while the metadata server has noticed a dead node by itself. If it has not, only the peer's
+/// election daemon is gone, and its chunkserver must be reachable again.
 pub fn just_silent(peers: &BTreeMap<MachineId, Peer>, now: Duration) -> Vec<Ipv4Addr> {
-    const NOTICED: Duration = Duration::from_secs(12);
-    let silent = peers
+    const METADATA_SERVER_NOTICES_AFTER: Duration = Duration::from_secs(12);
+
+    peers
         .values()
-        .filter(|peer| !peer.lives(now) && now < peer.heard + NOTICED);
-    silent.filter_map(|peer| peer.card.address).collect()
+        .filter(|peer| !peer.lives(now) && now < peer.heard + METADATA_SERVER_NOTICES_AFTER)
+        .filter_map(|peer| peer.card.address)
+        .collect()
 }
 
-/// One machine's part in the vote.
+/// One machine's part in the election: the state machine, with its disk and its peers.
 pub struct Seat {
-    /// This machine.
     pub me: MachineId,
-    /// Its decisions. Before the nodes vote it knows no voters, and only greets.
+    /// Until voting begins the elector knows no voters, and only sends hellos.
     pub guard: Guard,
-    /// The list of voters, once the nodes vote.
+    /// `None` until voting begins.
     pub roster: Option<Roster>,
-    /// The latest point that the metadata is known to have reached.
+    /// The latest position that the metadata is known to have reached.
     pub mark: Mark,
-    /// The others that were heard.
+    /// Every other participant that was heard.
     pub peers: BTreeMap<MachineId, Peer>,
     /// What this machine knows of a shutdown.
     pub halt: Option<Halt>,
     disk: Disk,
-    /// When to try next whether the disk can be written.
+    /// When to test next whether the disk can be written.
     next_disk_check: Option<Duration>,
     /// As in [`Memory`].
     has_peers: bool,
@@ -82,9 +83,9 @@ pub struct Seat {
     waits_for_peer: bool,
     /// See [`Seat::take_overruled`].
     is_overruled: bool,
-    /// Since when each node has said that it is leaving.
+    /// Since when each leaving node has been saying so.
     leaving_since: BTreeMap<MachineId, Duration>,
-    /// Since when a node has refused this Master its vote.
+    /// Since when some node has been refusing this Master its vote.
     refused_since: Option<Duration>,
     /// The earliest time for a new term because of such a node.
     next_new_term: Duration,
@@ -92,58 +93,56 @@ pub struct Seat {
 }
 
 impl Seat {
-    /// Goes on from the memory in `file`. `serves` and `is_boot` are those of [`Start`].
+    /// Resumes from the votes file. For `serving_term` and `is_boot`, see [`Start`].
     pub fn open(
         me: MachineId,
         file: PathBuf,
-        serves: Option<Reign>,
+        serving_term: Option<Reign>,
         is_boot: bool,
     ) -> Result<Self> {
-        let (mut store, memory) = Store::open(file)?;
-        let save = Box::new(move |memory: &Memory| store.save(memory));
+        let (mut store, state) = Store::open(file)?;
+        let save = Box::new(move |state: &Memory| store.save(state));
         Ok(Self::new(
             me,
-            memory,
+            state,
             save,
-            serves,
+            serving_term,
             is_boot,
             nonces()?,
             clock::monotonic(),
         ))
     }
 
-    /// The same with any disk, clock and random numbers, such as the simulator's.
-    pub(super) fn new(
+    /// Like [`Seat::open`], but with any disk, clock and nonces, such as the simulator's.
+    pub fn new(
         me: MachineId,
-        memory: Option<Memory>,
+        state: Option<Memory>,
         save: SaveMemory,
-        serves: Option<Reign>,
+        serving_term: Option<Reign>,
         is_boot: bool,
         draw: Draw,
         now: Duration,
     ) -> Self {
-        let (ballot, mark) = memory
+        let (ballot, position) = state
             .as_ref()
-            .map(|memory| (memory.ballot, memory.mark))
+            .map(|state| (state.ballot, state.mark))
             .unwrap_or_default();
-        let roster = memory.as_ref().map(|memory| memory.roster.clone());
-        let voters = roster
+        let voter_set = state.as_ref().map(|state| state.roster.clone());
+        let voters = voter_set
             .as_ref()
-            .map(|roster| roster.voters.clone())
+            .map(|voter_set| voter_set.voters.clone())
             .unwrap_or_default();
-        let serves = serves.filter(|reign| {
-            ballot
-                == Ballot {
-                    reign: *reign,
-                    to: Some(me),
-                }
-        });
+        // The running metadata server counts only if the last vote was this node's own, in that term.
+        let serving_term =
+            serving_term.filter(|term| ballot.reign == *term && ballot.to == Some(me));
 
-        // While this node was off, another one may have been promoted. A majority of one would never learn of it.
-        let has_peers =
-            voters.count() > 1 || memory.as_ref().is_some_and(|memory| memory.has_peers);
-        let waits_for_peer =
-            is_boot && has_peers && voters.is_majority_alone(me) && !is_left_out("wait-after-boot");
+        // While this node was off, another one may have been promoted. A node that is a majority by
+        // itself would never find out.
+        let has_peers = voters.count() > 1 || state.as_ref().is_some_and(|state| state.has_peers);
+        let waits_for_peer = is_boot
+            && has_peers
+            && voters.is_majority_alone(me)
+            && !is_left_out(Precaution::WaitAfterBoot);
 
         let timing = Timing::default();
         let start = Start {
@@ -151,7 +150,7 @@ impl Seat {
             priority: 0,
             voters,
             ballot,
-            serves,
+            serves: serving_term,
             is_boot,
             timing,
             draw,
@@ -159,13 +158,13 @@ impl Seat {
         Self {
             me,
             guard: Guard::new(start, now),
-            roster,
-            mark,
+            roster: voter_set,
+            mark: position,
             peers: BTreeMap::new(),
             halt: None,
-            disk: Disk::new(save, memory),
+            disk: Disk::new(save, state),
             // A Master whose daemon was restarted has 3 s to renew its lease, and must not wait for a disk.
-            next_disk_check: serves.is_none().then_some(now),
+            next_disk_check: serving_term.is_none().then_some(now),
             has_peers,
             waits_for_peer,
             is_overruled: false,
@@ -176,25 +175,25 @@ impl Seat {
         }
     }
 
-    /// Goes on waiting for a peer if the `last` status of an earlier daemon in this boot says that it did.
+    /// Keeps waiting for a peer if `last`, the status of an earlier daemon in this boot, says that it waited.
     pub fn resume_waiting(&mut self, last: &Card) {
         self.waits_for_peer = last.obstacle == Some(Obstacle::WaitsForPeer);
     }
 
-    /// Takes in a letter. A first list of voters is taken only from a sender that `is_member` of this cluster.
+    /// Handles a message. A first voter set is accepted only from a sender that `is_member` of this cluster.
     pub fn hear(
         &mut self,
         from: MachineId,
-        letter: Letter,
+        envelope: Letter,
         is_member: bool,
         now: Duration,
     ) -> Result<Vec<Output>> {
         let Letter {
-            card,
-            roster,
+            card: status,
+            roster: voter_set,
             message,
-        } = letter;
-        let is_stranger = match (&self.roster, &roster) {
+        } = envelope;
+        let is_stranger = match (&self.roster, &voter_set) {
             (Some(own), Some(theirs)) => own.cluster != theirs.cluster,
             (None, Some(_)) => !is_member,
             (_, None) => false,
@@ -203,60 +202,68 @@ impl Seat {
             return Ok(Vec::new());
         }
 
-        let mut out = Vec::new();
-        let version = |roster: &Option<Roster>| roster.as_ref().map(|roster| roster.version);
-        let order = version(&roster).cmp(&version(&self.roster));
-        if let Some(roster) = roster {
-            if order.is_gt() {
-                out = self.adopt_newer(roster, now)?;
+        let own_version = self.roster.as_ref().map(|own| own.version);
+        let their_version = voter_set.as_ref().map(|theirs| theirs.version);
+
+        let mut actions = Vec::new();
+        if let Some(voter_set) = voter_set {
+            if their_version > own_version {
+                actions = self.adopt_newer(voter_set, now)?;
             }
-            self.reach(card.mark)?;
-            self.guard.observe(from, card.phase, card.ballot);
+            self.reach(status.mark)?;
+            self.guard.observe(from, status.phase, status.ballot);
             self.count_free_vote(from, message, now);
             self.waits_for_peer = false;
         }
 
-        let is_ignored = match message {
-            Message::Ask(ask) => {
-                order.is_lt() || ask.reign != NO_TERM && self.is_superseded(&card, now)
+        // A request that is refused here still shows that its sender is alive.
+        let mut message = message;
+        if let Message::Ask(request) = message {
+            let refusal = if their_version < own_version {
+                Some("its voter set is outdated")
+            } else if request.reign != NO_TERM && self.is_superseded(&status, now) {
+                Some("its lease has expired, and another node campaigns")
+            } else {
+                None
+            };
+            if let Some(reason) = refusal {
+                self.guard.record_refusal(from, request.reign, reason);
+                message = Message::Hello;
             }
-            _ => false,
-        };
-        self.note_peer(from, card, now);
-        out.extend(
-            self.guard
-                .hear(from, if is_ignored { Message::Hello } else { message }, now),
-        );
-        Ok(out)
+        }
+
+        self.note_peer(from, status, now);
+        actions.extend(self.guard.hear(from, message, now));
+        Ok(actions)
     }
 
-    fn note_peer(&mut self, from: MachineId, card: Card, now: Duration) {
-        if card.is_leaving {
+    fn note_peer(&mut self, from: MachineId, status: Card, now: Duration) {
+        if status.is_leaving {
             self.leaving_since.entry(from).or_insert(now);
         } else {
             self.leaving_since.remove(&from);
         }
 
-        let pulse = self.peers.remove(&from).and_then(|peer| peer.pulse);
+        let heartbeat = self.peers.remove(&from).and_then(|peer| peer.pulse);
         self.peers.insert(
             from,
             Peer {
-                card,
+                card: status,
                 heard: now,
-                pulse,
+                pulse: heartbeat,
             },
         );
     }
 
     /// Is the sender a Master without a majority, while another node is a candidate?
     ///
-    /// A Master of a release without pre-votes goes on asking for votes. If it hears no answer, it would hold them for
-    /// ever.
+    /// A Master of a release without pre-votes keeps requesting votes. If it cannot hear the answers, it
+    /// would hold those votes for ever.
     fn is_superseded(&self, sender: &Card, now: Duration) -> bool {
         let is_candidate = |peer: &Peer| peer.lives(now) && peer.card.phase == Phase::Candidate;
         sender.phase == Phase::Lapsed
             && (self.guard.phase() == Phase::Candidate || self.peers.values().any(is_candidate))
-            && !is_left_out("check-quorum")
+            && !is_left_out(Precaution::CheckQuorum)
     }
 
     /// Adopts another node's voter set. If that was forced, this node's own term ends at once.
@@ -270,31 +277,32 @@ impl Seat {
         self.adopt(newer)?;
 
         let has_role = self.guard.serves().is_some() || self.guard.phase() != Phase::Voter;
-        Ok(if is_overruled && has_role {
-            self.guard.resign(now)
-        } else {
-            Vec::new()
-        })
+        if is_overruled && has_role {
+            return Ok(self
+                .guard
+                .resign("another node was promoted with `cias promote --alone`", now));
+        }
+        Ok(Vec::new())
     }
 
-    /// Has this node adopted the result of another node's `cias promote --alone` since the last call? Its guests may
-    /// then run elsewhere, whoever has granted its lease.
+    /// Has this node adopted the result of another node's `cias promote --alone` since the last call? Its
+    /// guests may then run elsewhere, whoever granted its guest lease.
     pub fn take_overruled(&mut self) -> bool {
         std::mem::take(&mut self.is_overruled)
     }
 
-    /// Goes on with this list of voters.
-    pub fn adopt(&mut self, roster: Roster) -> Result<()> {
-        self.guard.set_voters(roster.voters.clone());
-        self.roster = Some(roster);
+    /// Switches to this voter set, and saves it.
+    pub fn adopt(&mut self, voter_set: Roster) -> Result<()> {
+        self.guard.set_voters(voter_set.voters.clone());
+        self.roster = Some(voter_set);
         self.save()
     }
 
-    /// Notes that the metadata has reached `mark`. A new history is saved before any other node hears of it.
-    pub fn reach(&mut self, mark: Mark) -> Result<()> {
-        let is_new = mark.history > self.mark.history;
-        self.mark = self.mark.max(mark);
-        if is_new { self.save() } else { Ok(()) }
+    /// Notes that the metadata has reached `position`. A new history is saved before any other node hears of it.
+    pub fn reach(&mut self, position: Mark) -> Result<()> {
+        let is_new_history = position.history > self.mark.history;
+        self.mark = self.mark.max(position);
+        if is_new_history { self.save() } else { Ok(()) }
     }
 
     /// Remembers for the next boot whether the cluster has other nodes. A site of one node waits for nobody.
@@ -302,20 +310,21 @@ impl Seat {
         self.has_peers = members.iter().any(|id| *id != self.me);
         self.waits_for_peer &= self.has_peers;
 
-        let is_news = self
+        let has_changed = self
             .disk
             .saved()
             .is_some_and(|saved| saved.has_peers != self.has_peers);
-        if is_news && self.disk.error().is_none() {
+        if has_changed && self.disk.error().is_none() {
             self.save()
         } else {
             Ok(())
         }
     }
 
-    /// Tries the disk once after the start, and then again and again for as long as it fails.
+    /// Tests the disk once after the start, and then periodically for as long as it fails.
     pub fn check_disk(&mut self, now: Duration) -> Result<()> {
-        if self.next_disk_check.take_if(|due| now >= *due).is_some() {
+        if self.next_disk_check.is_some_and(|due| now >= due) {
+            self.next_disk_check = None;
             self.save()?;
         }
         if self.disk.error().is_some() {
@@ -324,40 +333,41 @@ impl Seat {
         Ok(())
     }
 
-    /// Writes the memory to the disk.
+    /// Writes the persistent state to disk.
     ///
-    /// If that fails the node goes on, because its guests need its heartbeats, and [`Seat::letter`] withholds its votes.
-    /// The failure is an error only where nothing can be withheld: for the first voter set, and for a vote for itself.
+    /// If that fails the node keeps running, because its guests need its heartbeats, and [`Seat::letter`]
+    /// withholds its votes. The failure is returned only where nothing can be withheld: for the first
+    /// voter set, and for a vote for this node itself.
     pub fn save(&mut self) -> Result<()> {
-        let Some(memory) = self.memory() else {
+        let Some(state) = self.memory() else {
             return Ok(());
         };
-        let is_own_vote = memory.ballot.to == Some(self.me);
+        let is_own_vote = state.ballot.to == Some(self.me);
         let is_required = self
             .disk
             .saved()
-            .is_none_or(|saved| is_own_vote && saved.ballot != memory.ballot);
+            .is_none_or(|saved| is_own_vote && saved.ballot != state.ballot);
 
-        let result = self.disk.write(memory);
+        let result = self.disk.write(state);
         if is_required { result } else { Ok(()) }
     }
 
-    /// Why the last write to the disk has failed.
+    /// Why the last write to disk failed; `None` if it succeeded.
     pub fn disk_error(&self) -> Option<&str> {
         self.disk.error()
     }
 
     fn memory(&self) -> Option<Memory> {
-        let roster = self.roster.clone()?;
+        let voter_set = self.roster.clone()?;
         Some(Memory {
             ballot: self.guard.ballot(),
-            roster,
+            roster: voter_set,
             mark: self.mark,
             has_peers: self.has_peers,
         })
     }
 
-    /// What keeps this node from asking for votes.
+    /// What keeps this node from requesting votes.
     pub fn obstacle(&self) -> Option<Obstacle> {
         if self.waits_for_peer {
             Some(Obstacle::WaitsForPeer)
@@ -366,9 +376,9 @@ impl Seat {
         }
     }
 
-    /// The part of its card that follows from the vote. It claims nothing that the disk has refused.
+    /// The part of this node's status that follows from the election. Claims nothing that the disk refused.
     pub fn card(&self) -> Card {
-        let (ballot, mark) = match self.disk.saved() {
+        let (ballot, position) = match self.disk.saved() {
             Some(saved) if self.disk.error().is_some() => (saved.ballot, saved.mark),
             _ => (self.guard.ballot(), self.mark),
         };
@@ -377,22 +387,23 @@ impl Seat {
         Card {
             phase,
             ballot,
-            mark,
+            mark: position,
             halt: self.halt,
             obstacle,
             ..Card::default()
         }
     }
 
-    /// A message with this machine's `card` and its list of voters. A vote that it could forget becomes a greeting.
-    pub fn letter(&self, card: Card, message: Message) -> Letter {
+    /// Wraps a message with this node's `status` and voter set. A vote that is not on disk could be
+    /// forgotten, so it is replaced by a hello.
+    pub fn letter(&self, status: Card, message: Message) -> Letter {
         let is_saved = |saved: &Memory| {
             saved.ballot == self.guard.ballot() && Some(&saved.roster) == self.roster.as_ref()
         };
         let is_withheld =
             matches!(message, Message::Vote { .. }) && !self.disk.saved().is_some_and(is_saved);
         Letter {
-            card,
+            card: status,
             roster: self.roster.clone(),
             message: if is_withheld { Message::Hello } else { message },
         }
@@ -404,11 +415,11 @@ mod tests {
     use super::super::message::Ask;
     use super::super::voters::Voters;
     use super::*;
-    use crate::election::Nonce;
+    use crate::founder::Nonce;
 
     #[test]
     fn a_vote_goes_only_to_a_member_with_the_newest_list_also_after_a_restart() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let me = MachineId([1; 16]);
         let founder = MachineId([0; 16]);
         for (what, cluster, number, is_member, votes) in [
@@ -418,7 +429,8 @@ mod tests {
             ("another cluster", 8, 9, true, false),
             ("a newer list", 7, 3, false, true),
         ] {
-            let mut seat = Seat::open(me, folder.path().join("votes"), None, false).unwrap();
+            let mut participant =
+                Seat::open(me, directory.path().join("votes"), None, false).unwrap();
             let voters = Voters::new([me, founder], founder);
             let roster = Some(Roster {
                 cluster,
@@ -433,7 +445,7 @@ mod tests {
                 priority: 1,
             });
             let later = clock::monotonic() + Timing::default().vote;
-            let out = seat
+            let actions = participant
                 .hear(
                     founder,
                     Letter {
@@ -446,7 +458,10 @@ mod tests {
                 )
                 .unwrap();
             assert_eq!(
-                matches!(out.last(), Some(Output::Answer(_, Message::Vote { .. }))),
+                matches!(
+                    actions.last(),
+                    Some(Output::Answer(_, Message::Vote { .. }))
+                ),
                 votes,
                 "{what}"
             );

@@ -8,16 +8,16 @@ use std::time::Duration;
 use anyhow::ensure;
 
 use super::{SECONDS, counter, id, letter, memory, seat};
-use crate::election::Nonce;
-use crate::master::guard::memory::Memory;
-use crate::master::guard::message::{Ask, Ballot, Message, NO_TERM};
-use crate::master::guard::roster::{Present, Roster, is_forced_between};
-use crate::master::guard::seat::Seat;
-use crate::master::guard::state::{Output, Phase};
-use crate::master::guard::voters::Voters;
-use crate::master::guard::wire::{Letter, Obstacle};
+use crate::founder::Nonce;
+use crate::master::memory::Memory;
+use crate::master::message::{Ask, Ballot, Message, NO_TERM};
+use crate::master::roster::{Present, Roster, is_forced_between};
+use crate::master::seat::{Membership, Seat};
+use crate::master::state::{Output, Phase};
+use crate::master::voters::Voters;
+use crate::master::wire::{Letter, Obstacle};
 
-/// The vote or refusal that `seat` sends in reply to a letter of node `from`.
+/// The vote or refusal that the participant sends in reply to a message from node `from`.
 fn reply(seat: &mut Seat, from: u8, letter: Letter, now: Duration) -> Option<Message> {
     let mut answer = None;
     for output in seat.hear(id(from), letter, true, now).unwrap() {
@@ -130,7 +130,7 @@ fn the_wait_after_a_boot_ends_with_a_peer_a_promotion_or_the_removal_of_the_peer
 fn a_master_resigns_when_it_learns_that_another_node_was_promoted() {
     let mut promoted = seat(1, memory(2), false);
     promoted.promote_alone().unwrap();
-    // Its first act as the Master clears `is_forced`.
+    // The promoted node's first act as the Master clears `is_forced`.
     let forced = promoted.roster.unwrap();
     let roster = forced.next(id(1), forced.version.0 + 1, None).unwrap();
     assert!(!roster.is_forced && is_forced_between(1, roster.version.0));
@@ -152,10 +152,10 @@ fn a_master_resigns_when_it_learns_that_another_node_was_promoted() {
             },
             Message::Hello,
         );
-        let out = founder.hear(id(1), news, true, SECONDS(1)).unwrap();
+        let actions = founder.hear(id(1), news, true, SECONDS(1)).unwrap();
         assert!(
-            out.contains(&Output::Close) && out.contains(&Output::End),
-            "{out:?}"
+            actions.contains(&Output::Close) && actions.contains(&Output::End),
+            "{actions:?}"
         );
         assert!(founder.take_overruled() && !founder.take_overruled());
     }
@@ -353,4 +353,45 @@ fn a_granted_pre_vote_is_no_answer_to_a_heartbeat() {
         SECONDS(5),
     );
     assert_eq!(sender.leaderless_heartbeat(), None);
+}
+
+#[test]
+fn the_master_takes_a_leaving_nodes_vote_back_unless_the_site_shuts_down() {
+    let members: BTreeSet<_> = (0..3).map(id).collect();
+    for (is_site_shutdown, seconds, voters) in [(false, 1, 3), (false, 3, 2), (true, 30, 3)] {
+        let mut master = seat(0, memory(3), false);
+        for now in (1..=seconds).map(SECONDS) {
+            master.guard.tick(now, true);
+            let asked = master
+                .guard
+                .stamped(now)
+                .into_iter()
+                .find_map(|output| match output {
+                    Output::Tell(Message::Ask(ask)) => Some(Message::Vote {
+                        reign: ask.reign,
+                        round: ask.round,
+                    }),
+                    _ => None,
+                });
+            for voter in [1, 2] {
+                let mut vote = letter(&memory(3), asked.unwrap());
+                vote.card.is_leaving = voter == 2;
+                master.hear(id(voter), vote, true, now).unwrap();
+            }
+            assert!(master.guard.may_change_voters());
+            master.update_voters(
+                Membership {
+                    members: Some(&members),
+                    has_witness: false,
+                    is_site_shutdown,
+                },
+                now,
+            );
+        }
+        assert_eq!(
+            master.roster.unwrap().voters.count(),
+            voters,
+            "{is_site_shutdown}, {seconds} s"
+        );
+    }
 }

@@ -1,8 +1,8 @@
-//! What a guard keeps on its disk.
+//! The state that an elector keeps on disk.
 //!
-//! The file has two slots that are overwritten in turn, in place: a new file would wait for the journal of a
-//! busy disk, longer than a vote may take. A slot that a power cut has torn fails its checksum, and nobody had
-//! heard of its content yet.
+//! The file has two records that are overwritten alternately, in place. Creating a new file would wait
+//! for the journal of a busy disk, longer than a vote may take. A record torn by a power cut fails its
+//! checksum, which loses nothing, because nobody had been told of its content yet.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -13,31 +13,29 @@ use sha2::{Digest, Sha256};
 
 use super::message::Ballot;
 use super::roster::Roster;
-use crate::host::files;
-use crate::host::outcome::Class;
-use crate::services::moosefs::history::Mark;
+use crate::master::metadata::Mark;
+use cias_host::files;
+use cias_host::outcome::Class;
 
-/// The size of a slot: one block of the disk.
+/// One disk block.
 const SLOT: usize = 4096;
 
-/// What a guard must not forget.
+/// What an elector must not forget.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
-    /// Its last vote.
     pub ballot: Ballot,
-    /// The voters.
     pub roster: Roster,
-    /// A point that the metadata has reached.
+    /// A position that the metadata is known to have reached.
     pub mark: Mark,
     /// The cluster has other nodes, with or without a vote. Earlier releases neither write nor read this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_peers: bool,
 }
 
-/// Writes a machine's memory to its disk, which has it when this returns.
-pub(super) type SaveMemory = Box<dyn FnMut(&Memory) -> Result<()>>;
+/// Writes the state durably: it is on disk when the call returns.
+pub type SaveMemory = Box<dyn FnMut(&Memory) -> Result<()>>;
 
-/// Knows what the disk has, which is less than the daemon knows after a write has failed.
+/// Tracks what is really on disk, which lags behind the elector after a failed write.
 pub(super) struct Disk {
     save: SaveMemory,
     saved: Option<Memory>,
@@ -45,7 +43,7 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// A disk that has `saved`.
+    /// `saved` is what the disk holds now.
     pub fn new(save: SaveMemory, saved: Option<Memory>) -> Self {
         Self {
             save,
@@ -54,12 +52,11 @@ impl Disk {
         }
     }
 
-    /// The disk has `memory` if this succeeds.
-    pub fn write(&mut self, memory: Memory) -> Result<()> {
-        let result = (self.save)(&memory);
+    pub fn write(&mut self, state: Memory) -> Result<()> {
+        let result = (self.save)(&state);
         self.error = result.as_ref().err().map(|error| format!("{error:#}"));
         if result.is_ok() {
-            self.saved = Some(memory);
+            self.saved = Some(state);
         }
         result
     }
@@ -69,16 +66,15 @@ impl Disk {
         self.saved.as_ref()
     }
 
-    /// Why the last write has failed.
+    /// Why the last write failed; `None` if it succeeded.
     pub fn error(&self) -> Option<&str> {
         self.error.as_deref()
     }
 }
 
-/// The file.
 pub struct Store {
     path: PathBuf,
-    /// How often it was written.
+    /// How often the file was written. The record with the higher count is the newer one.
     count: usize,
 }
 
@@ -91,36 +87,48 @@ impl Store {
             }
             read => read.with_context(|| format!("reading {}", path.display()))?,
         };
-        let slots = bytes.chunks(SLOT).filter_map(|slot| {
-            let (sum, text) = std::str::from_utf8(slot).ok()?.trim_end().split_once(' ')?;
-            serde_json::from_str::<(usize, Memory)>(text)
-                .ok()
-                .filter(|_| sum == checksum(text))
-        });
-        let (count, memory) = slots.max_by_key(|(count, _)| *count).ok_or_else(|| {
+
+        let newest = bytes
+            .chunks(SLOT)
+            .filter_map(parse_record)
+            .max_by_key(|(count, _)| *count);
+        let (count, state) = newest.ok_or_else(|| {
             Class::Refused.error(format!(
                 "{}: found it damaged, wanted this machine's last vote: replace it by the same file of the node that is the Master",
                 path.display()
             ))
         })?;
-        Ok((Self { path, count }, Some(memory)))
+        Ok((Self { path, count }, Some(state)))
     }
 
-    /// The disk has `memory` when this returns.
-    pub fn save(&mut self, memory: &Memory) -> Result<()> {
+    /// Writes `state` over the older record, and flushes it.
+    pub fn save(&mut self, state: &Memory) -> Result<()> {
         let count = self.count + 1;
-        let text = serde_json::to_string(&(count, memory))?;
-        let slot = format!("{:1$}\n", format!("{} {text}", checksum(&text)), SLOT - 1);
+        let text = serde_json::to_string(&(count, state))?;
+        let record = format!("{:1$}\n", format!("{} {text}", checksum(&text)), SLOT - 1);
+
         if count == 1 {
-            files::write(&self.path, slot.repeat(2), 0o644)?;
+            files::write(&self.path, record.repeat(2), 0o644)?;
         } else {
-            files::overwrite(&self.path, (count % 2 * SLOT) as u64, slot.as_bytes())?;
+            files::overwrite(&self.path, (count % 2 * SLOT) as u64, record.as_bytes())?;
         }
 
-        // Only now: after a failure the next write must go to the same slot, and spare the good one.
+        // Count only now: after a failure, the next write must go to the same record and spare the good one.
         self.count = count;
         Ok(())
     }
+}
+
+/// The write count and the state in a record; `None` if the record is damaged.
+fn parse_record(record: &[u8]) -> Option<(usize, Memory)> {
+    let (stored_checksum, text) = std::str::from_utf8(record)
+        .ok()?
+        .trim_end()
+        .split_once(' ')?;
+    if stored_checksum != checksum(text) {
+        return None;
+    }
+    serde_json::from_str(text).ok()
 }
 
 fn checksum(text: &str) -> String {
@@ -131,15 +139,16 @@ fn checksum(text: &str) -> String {
 mod tests {
     use super::super::voters::Voters;
     use super::*;
-    use crate::election::MachineId;
+    use crate::founder::MachineId;
 
     #[test]
     fn a_torn_write_leaves_the_vote_before_it_and_a_broken_file_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("votes");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("votes");
         let reign =
             || Store::open(path.clone()).map(|(_, found)| found.map(|found| found.ballot.reign));
         assert_eq!(reign().unwrap(), None);
+
         let founder = MachineId([0; 16]);
         let voters = Voters::default();
         let roster = Roster {
@@ -149,21 +158,23 @@ mod tests {
             voters,
             is_forced: false,
         };
+
         for number in 1..=3 {
             let ballot = Ballot {
                 reign: number,
                 to: None,
             };
-            let memory = Memory {
+            let state = Memory {
                 ballot,
                 roster: roster.clone(),
                 mark: Mark::default(),
                 has_peers: false,
             };
-            Store::open(path.clone()).unwrap().0.save(&memory).unwrap();
+            Store::open(path.clone()).unwrap().0.save(&state).unwrap();
             assert_eq!(reign().unwrap(), Some(number));
         }
-        // The count follows the checksum, a blank and a bracket.
+
+        // The count follows the checksum, a space and a bracket.
         files::overwrite(&path, SLOT as u64 + 66, b"9").unwrap();
         assert_eq!(reign().unwrap(), Some(2));
         files::overwrite(&path, 66, b"9").unwrap();

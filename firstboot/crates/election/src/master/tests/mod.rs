@@ -4,7 +4,6 @@ mod cluster;
 mod mixed;
 mod released;
 mod seats;
-mod shutdown;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -15,8 +14,8 @@ use super::roster::Roster;
 use super::seat::Seat;
 use super::voters::Voters;
 use super::wire::{Card, Letter};
-use crate::election::{Draw, MachineId, Nonce};
-use crate::services::moosefs::history::Mark;
+use crate::founder::{Draw, MachineId, Nonce};
+use crate::master::metadata::Mark;
 
 const SECONDS: fn(u64) -> Duration = Duration::from_secs;
 
@@ -32,7 +31,7 @@ fn counter() -> Draw {
     })
 }
 
-/// The votes file in a cluster of so many voters whose founder, node 0, is the Master in term 1.
+/// The votes file in a cluster with this many voters, whose founder (node 0) is the Master in term 1.
 fn memory(voters: u8) -> Memory {
     let voters = Voters::new((0..voters).map(id), id(0));
     Memory {

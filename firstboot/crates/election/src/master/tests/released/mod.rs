@@ -1,4 +1,6 @@
-//! What a node of release ca2d6a9 decides, reads and writes. These types must not follow changes of the product.
+//! What a node of release ca2d6a9 decides, reads and writes.
+//!
+//! These types are a deliberately frozen copy, old names included. They must not follow the product.
 
 pub mod guard;
 
@@ -8,7 +10,7 @@ use std::net::Ipv4Addr;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::election::{MachineId, Nonce};
+use crate::founder::{MachineId, Nonce};
 
 /// What is left of `value` after a released node has read it as a `Released` and written it again.
 /// Panics if either release cannot read what the other one has written.

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::{SECONDS, counter, id, letter, memory, released, seat};
-use crate::election::MachineId;
-use crate::master::guard::memory::Memory;
-use crate::master::guard::message::{Ballot, Message, Reign};
-use crate::master::guard::seat::{Membership, Seat};
-use crate::master::guard::state::{Output, Phase, Start};
-use crate::master::guard::timing::Timing;
-use crate::master::guard::wire::Letter;
+use crate::founder::MachineId;
+use crate::master::memory::Memory;
+use crate::master::message::{Ballot, Message, Reign};
+use crate::master::seat::{Membership, Seat};
+use crate::master::state::{Output, Phase, Start};
+use crate::master::timing::Timing;
+use crate::master::wire::Letter;
 
 const STEP: Duration = Duration::from_millis(100);
 
@@ -33,13 +33,13 @@ macro_rules! call {
 struct Node {
     election: Election,
     has_vip: bool,
-    /// When its keepalived last heard a holder of the VIP, or could not have taken it.
+    /// When the node's keepalived last heard a holder of the VIP, or could not have taken it.
     last_advert: Duration,
     rests_until: Duration,
 }
 
 pub struct Cluster {
-    /// From the first node of each pair nothing reaches the second.
+    /// Pairs of sender and receiver between which no frame passes.
     pub blocked: BTreeSet<(u8, u8)>,
     nodes: Vec<Node>,
     memory: Memory,
@@ -129,13 +129,13 @@ impl Cluster {
         })
     }
 
-    /// Nothing reaches this node any more.
+    /// Blocks all frames to this node.
     pub fn deafen(&mut self, number: u8) {
         self.blocked
             .extend(self.numbers().map(|other| (other, number)));
     }
 
-    /// Nothing passes this node's cable any more.
+    /// Blocks all frames to and from this node.
     pub fn cut_off(&mut self, number: u8) {
         self.blocked.extend(
             self.numbers()
@@ -195,26 +195,26 @@ impl Cluster {
                 is_site_shutdown: false,
             };
             if seat.is_new_term_due(membership, now) {
-                let out = seat.guard.resign(now);
-                self.carry_out(number, out);
+                let actions = seat.guard.resign("a new term is due", now);
+                self.carry_out(number, actions);
             }
         }
 
         let term = self.ballot(number).reign;
         let node = self.node(number);
         let phase = call!(&node.election, phase());
-        let mut out = call!(&mut node.election, restored(term, &members, now));
-        out.extend(call!(&mut node.election, tick(now, node.has_vip)));
-        // The daemon tells each change of its status at once.
+        let mut actions = call!(&mut node.election, restored(term, &members, now));
+        actions.extend(call!(&mut node.election, tick(now, node.has_vip)));
+        // The daemon broadcasts every change of its status at once.
         if phase != call!(&node.election, phase()) {
-            out.push(Output::Tell(Message::Hello));
+            actions.push(Output::Tell(Message::Hello));
         }
-        self.carry_out(number, out);
+        self.carry_out(number, actions);
     }
 
     fn deliver(&mut self, from: u8, to: u8, letter: Letter) {
         let now = self.now;
-        let out = match &mut self.node(to).election {
+        let actions = match &mut self.node(to).election {
             Election::Current(seat) => seat.hear(id(from), letter, true, now).unwrap(),
             Election::Released(guard) => guard.hear(
                 id(from),
@@ -222,16 +222,16 @@ impl Cluster {
                 now,
             ),
         };
-        self.carry_out(to, out);
+        self.carry_out(to, actions);
     }
 
-    fn carry_out(&mut self, number: u8, out: Vec<Output>) {
+    fn carry_out(&mut self, number: u8, actions: Vec<Output>) {
         let now = self.now;
-        for output in out {
+        for output in actions {
             match output {
                 Output::Stamp(_) => {
-                    let out = call!(&mut self.node(number).election, stamped(now));
-                    self.carry_out(number, out);
+                    let actions = call!(&mut self.node(number).election, stamped(now));
+                    self.carry_out(number, actions);
                 }
                 Output::Save(_) => {
                     if let Election::Current(seat) = &mut self.node(number).election {

@@ -1,18 +1,19 @@
-//! Who keeps a vote when one node, or the whole site, shuts down.
-
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use super::{SECONDS, id, letter, memory, seat};
 use crate::master::guard::halt::{self, must_wait_before_power_off};
-use crate::master::guard::message::Message;
-use crate::master::guard::seat::{Membership, Peer};
-use crate::master::guard::state::{Output, Phase};
 use crate::master::guard::view::View;
 use crate::master::guard::view::tests::alone;
-use crate::master::guard::wire::{Card, Halt};
 use crate::tree::Tree;
 use crate::tree::cluster::put;
+use cias_election::founder::MachineId;
+use cias_election::master::seat::Peer;
+use cias_election::master::state::Phase;
+use cias_election::master::voters::Voters;
+use cias_election::master::wire::{Card, Halt};
+
+fn id(number: u8) -> MachineId {
+    MachineId([number; 16])
+}
 
 /// The view of the first of these nodes: `w` works, `h` halts, `s` has announced the site's shutdown, and `l` has ended
 /// its services.
@@ -30,7 +31,8 @@ fn view(nodes: &str) -> View {
     });
 
     let mut view = alone(Phase::Voter);
-    view.roster = Some(memory(u8::try_from(nodes.len()).unwrap()).roster);
+    let ids = (0..).take(nodes.len()).map(id);
+    view.roster.as_mut().unwrap().voters = Voters::new(ids, id(0));
     view.card = cards.next().unwrap();
     for (number, card) in (1..).zip(cards) {
         view.peers.insert(
@@ -58,47 +60,6 @@ fn the_site_shuts_down_if_all_nodes_halt_or_one_has_announced_it() {
         let view = view(nodes);
         assert_eq!(view.is_site_shutdown(), is_site_shutdown, "{nodes}");
         assert_eq!(must_wait_before_power_off(&view), must_wait, "{nodes}");
-    }
-}
-
-#[test]
-fn the_master_takes_a_leaving_nodes_vote_back_unless_the_site_shuts_down() {
-    let members: BTreeSet<_> = (0..3).map(id).collect();
-    for (is_site_shutdown, seconds, voters) in [(false, 1, 3), (false, 3, 2), (true, 30, 3)] {
-        let mut master = seat(0, memory(3), false);
-        for now in (1..=seconds).map(SECONDS) {
-            master.guard.tick(now, true);
-            let asked = master
-                .guard
-                .stamped(now)
-                .into_iter()
-                .find_map(|output| match output {
-                    Output::Tell(Message::Ask(ask)) => Some(Message::Vote {
-                        reign: ask.reign,
-                        round: ask.round,
-                    }),
-                    _ => None,
-                });
-            for voter in [1, 2] {
-                let mut vote = letter(&memory(3), asked.unwrap());
-                vote.card.is_leaving = voter == 2;
-                master.hear(id(voter), vote, true, now).unwrap();
-            }
-            assert!(master.guard.may_change_voters());
-            master.update_voters(
-                Membership {
-                    members: Some(&members),
-                    has_witness: false,
-                    is_site_shutdown,
-                },
-                now,
-            );
-        }
-        assert_eq!(
-            master.roster.unwrap().voters.count(),
-            voters,
-            "{is_site_shutdown}, {seconds} s"
-        );
     }
 }
 

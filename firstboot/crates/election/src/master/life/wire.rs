@@ -1,19 +1,20 @@
-//! The heartbeat as it is sent.
+//! The heartbeat's wire format.
 //!
-//! A Master of an earlier version takes every guest in `guests` after 45 s, and ignores fields that it does not
-//! know. So `guests` has only those that are frozen by then, and all others have lists of their own.
+//! A Master of an earlier release takes over every guest in `guests` after 45 s, and ignores fields that
+//! it does not know. So `guests` holds only those that are frozen by then, and each other class has a
+//! list of its own.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Frozen;
-use crate::master::guests::terms::Handling;
+use super::{Frozen, Pulse};
+use crate::master::terms::Handling;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Pulse {
+pub(super) struct WireHeartbeat {
     guests: BTreeSet<u32>,
     has_life: bool,
     is_guarded: bool,
@@ -27,38 +28,38 @@ pub(super) struct Pulse {
     /// In seconds.
     grace: u64,
     suspended: bool,
-    /// Earlier versions do not send it, and freeze all guests when they have no lease.
+    /// Earlier releases do not send this field, and freeze all guests when they have no lease.
     frozen: Option<Frozen>,
 }
 
-impl From<super::Pulse> for Pulse {
-    fn from(pulse: super::Pulse) -> Self {
-        let with = |handling| {
-            pulse
+impl From<Pulse> for WireHeartbeat {
+    fn from(heartbeat: Pulse) -> Self {
+        let guests_of_class = |class| {
+            heartbeat
                 .guests
                 .iter()
                 .copied()
-                .filter(|id| pulse.handling(*id) == handling)
+                .filter(|id| heartbeat.handling(*id) == class)
                 .collect()
         };
         Self {
-            guests: with(Handling::Movable),
-            has_life: pulse.has_life,
-            is_guarded: pulse.is_guarded,
-            memory: pulse.memory,
-            backup: with(Handling::BackupOnly),
-            local: with(Handling::Local),
-            pinned: with(Handling::Pinned),
-            grace: pulse.local_grace.as_secs(),
-            suspended: pulse.is_suspended,
-            frozen: Some(pulse.frozen),
+            guests: guests_of_class(Handling::Movable),
+            has_life: heartbeat.has_life,
+            is_guarded: heartbeat.is_guarded,
+            memory: heartbeat.memory,
+            backup: guests_of_class(Handling::BackupOnly),
+            local: guests_of_class(Handling::Local),
+            pinned: guests_of_class(Handling::Pinned),
+            grace: heartbeat.local_grace.as_secs(),
+            suspended: heartbeat.is_suspended,
+            frozen: Some(heartbeat.frozen),
         }
     }
 }
 
-impl From<Pulse> for super::Pulse {
-    fn from(sent: Pulse) -> Self {
-        let mut pulse = Self {
+impl From<WireHeartbeat> for Pulse {
+    fn from(sent: WireHeartbeat) -> Self {
+        let mut heartbeat = Self {
             guests: sent.guests,
             local_grace: Duration::from_secs(sent.grace),
             has_life: sent.has_life,
@@ -78,24 +79,23 @@ impl From<Pulse> for super::Pulse {
             (sent.local, Handling::Local),
             (sent.pinned, Handling::Pinned),
         ];
-        for (ids, handling) in lists {
-            pulse.guests.extend(&ids);
-            pulse
+        for (ids, class) in lists {
+            heartbeat.guests.extend(&ids);
+            heartbeat
                 .handling
-                .extend(ids.into_iter().map(|id| (id, handling)));
+                .extend(ids.into_iter().map(|id| (id, class)));
         }
-        pulse
+        heartbeat
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Pulse;
     use super::*;
 
     #[test]
     fn an_earlier_master_is_told_only_of_guests_that_are_frozen_at_once() {
-        let pulse = Pulse {
+        let heartbeat = Pulse {
             guests: [101, 102, 103, 104].into(),
             handling: [
                 (102, Handling::Local),
@@ -107,18 +107,18 @@ mod tests {
             is_guarded: true,
             ..Pulse::default()
         };
-        let sent = serde_json::to_value(&pulse).unwrap();
+        let sent = serde_json::to_value(&heartbeat).unwrap();
 
         assert_eq!(sent["guests"], serde_json::json!([101]));
-        assert_eq!(serde_json::from_value::<Pulse>(sent).unwrap(), pulse);
+        assert_eq!(serde_json::from_value::<Pulse>(sent).unwrap(), heartbeat);
     }
 
     #[test]
     fn an_earlier_node_without_a_lease_has_frozen_all_its_guests() {
         let sent = r#"{"guests":[101,102],"has_life":false,"is_guarded":true,"memory":8192}"#;
-        let pulse: Pulse = serde_json::from_str(sent).unwrap();
+        let heartbeat: Pulse = serde_json::from_str(sent).unwrap();
 
-        assert_eq!(pulse.frozen_guests(), [101, 102].into());
-        assert!(pulse.is_guarded && pulse.memory == 8192);
+        assert_eq!(heartbeat.frozen_guests(), [101, 102].into());
+        assert!(heartbeat.is_guarded && heartbeat.memory == 8192);
     }
 }

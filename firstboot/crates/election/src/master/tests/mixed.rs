@@ -2,9 +2,9 @@
 
 use super::cluster::Cluster;
 use super::{SECONDS, id, letter, memory, released};
-use crate::master::guard::memory::{Memory, Store};
-use crate::master::guard::message::{Ballot, Message};
-use crate::master::guard::wire::{Halt, Obstacle};
+use crate::master::memory::{Memory, Store};
+use crate::master::message::{Ballot, Message};
+use crate::master::wire::{Halt, Obstacle};
 
 const MIXES_OF_THREE: [&str; 8] = ["ooo", "oon", "ono", "onn", "noo", "non", "nno", "nnn"];
 

@@ -1,31 +1,31 @@
-//! The terms of the guard. Clocks that differ by 1 % keep their order.
+//! The timeouts of the Master's election.
 
 use std::time::Duration;
 
-/// The terms of the guard.
+/// The lease must expire before the votes are free, even if each clock drifts by 1 %.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Between two questions for votes.
+    /// The time between two vote requests.
     pub ask: Duration,
-    /// How long after a question was stamped the kernel lets clients reach the metadata server.
+    /// How long the firewall admits clients, counted from just before the vote request that won the lease.
     pub gate: Duration,
-    /// How long a vote stays with the node that got it. Longer than `gate`, so that the old Master's ports
-    /// are closed before another node can have a majority.
+    /// How long a vote stays with the node that got it. Longer than the lease, so that the old Master's
+    /// ports are closed before another node can have a majority.
     pub vote: Duration,
-    /// How long a node that has the role's address asks in vain before it lets go of the address.
+    /// How long a candidate requests votes without success before it releases the VIP.
     pub candidate: Duration,
-    /// For how long its keepalived rests then. Another node takes the address within 5 s. If all nodes rest, as after
-    /// an outage of the switch, the site has no Master for so long.
+    /// How long keepalived is stopped after a failed campaign. Another node takes the VIP within 5 s. If
+    /// all nodes pause, as after an outage of the switch, the site has no Master for this long.
     pub candidate_rest: Duration,
-    /// For how long the keepalived of a node rests whose takeover has failed, so that another node tries.
+    /// How long keepalived is stopped after a failed takeover, so that another node tries.
     pub rest: Duration,
-    /// How long a Master may be without the role's address, which keepalived moves within a second.
+    /// How long a Master may be without the VIP, which keepalived moves within a second.
     pub homeless: Duration,
-    /// A node may get the address once it has heard a majority for so long.
+    /// How long a node must have heard a majority before it may get the VIP.
     pub steady: Duration,
-    /// A voter that was silent for so long is not heard any more.
+    /// A peer that has not been heard for this long is unreachable.
     pub silent: Duration,
-    /// How long after a start of the machine the last Master is waited for, whose disk knows most.
+    /// How long a node waits after its boot for the last Master, whose disk has the newest metadata.
     pub returns: Duration,
 }
 
@@ -60,7 +60,7 @@ mod tests {
             ..
         } = Timing::default();
         assert!(gate.mul_f64(1.01) < vote.mul_f64(0.99));
-        assert!(ask * 6 <= gate, "a few lost questions do not end a reign");
+        assert!(ask * 6 <= gate, "a few lost requests do not end a term");
         assert!(
             vote < candidate,
             "the votes of a dead Master are free before a candidate gives up"

@@ -1,4 +1,5 @@
-//! The decisions that only a Master or a promoted node makes: the next voter set, and when a new term must begin.
+//! The decisions that only a Master or a promoted node makes: the next voter set, and when to begin a
+//! new term.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,71 +7,69 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::Seat;
-use crate::election::MachineId;
-use crate::host::failpoint::is_left_out;
-use crate::master::guard::memory::Memory;
-use crate::master::guard::message::Ballot;
-use crate::master::guard::roster::Present;
-use crate::master::guard::witness;
+use crate::founder::MachineId;
+use crate::master::memory::Memory;
+use crate::master::message::Ballot;
+use crate::master::roster::Present;
+use crate::master::voters::WITNESS_ID;
+use cias_host::failpoint::{Precaution, is_left_out};
 
-/// How long a node that shuts down keeps its vote. If all nodes were told to halt, the others say so within this time.
+/// How long a node that shuts down keeps its vote. If all nodes were told to halt, the others report
+/// that within this time.
 const LEAVING_GRACE: Duration = Duration::from_secs(2);
 
 /// How long a node must refuse the Master its vote before the Master begins a new term for it.
 const REFUSAL_PATIENCE: Duration = Duration::from_secs(20);
 
-/// The least time between two such terms. Each one is a takeover, which pauses the writers.
+/// The minimum time between two such terms. Each one is a takeover, which pauses the writers.
 const NEW_TERM_INTERVAL: Duration = Duration::from_mins(10);
 
-/// What the Master knows of its cluster besides the frames.
+/// What the Master knows about its cluster from sources other than the election's frames.
 #[derive(Clone, Copy)]
 pub struct Membership<'a> {
     /// The nodes of the cluster, once they could be read.
     pub members: Option<&'a BTreeSet<MachineId>>,
     /// The site file names a witness.
     pub has_witness: bool,
-    /// The whole site shuts down.
     pub is_site_shutdown: bool,
 }
 
 impl Seat {
     /// On the Master: takes the next step towards the voter set that the cluster should have.
     pub fn update_voters(&mut self, membership: Membership, now: Duration) {
-        let Some(memory) = self.memory() else { return };
+        let Some(state) = self.memory() else { return };
         if !self.guard.may_change_voters() || self.disk.error().is_some() {
             return;
         }
 
-        let keeps_voters = membership.is_site_shutdown && !is_left_out("keep-voters");
+        let keeps_voters = membership.is_site_shutdown && !is_left_out(Precaution::KeepVoters);
         let keeps_vote = |id: &MachineId| {
-            !self.has_left(*id, now) || keeps_voters && memory.roster.voters.has(*id)
+            !self.has_left(*id, now) || (keeps_voters && state.roster.voters.has(*id))
         };
         let followers = self
             .peers
             .iter()
-            .filter(|(_, peer)| peer.lives(now) && peer.card.ballot == memory.ballot);
-        let present = membership.members.map(|members| Present {
+            .filter(|(_, peer)| peer.lives(now) && peer.card.ballot == state.ballot);
+        let census = membership.members.map(|members| Present {
             members: members.iter().copied().filter(keeps_vote).collect(),
-            is_founder_removed: !members.contains(&memory.roster.founder),
-            witness: membership.has_witness.then_some(witness::ID),
+            is_founder_removed: !members.contains(&state.roster.founder),
+            witness: membership.has_witness.then_some(WITNESS_ID),
             followers: followers.map(|(id, _)| *id).chain([self.me]).collect(),
         });
-        let Some(next) = memory
+        let Some(next) = state
             .roster
-            .next(self.me, memory.ballot.reign, present.as_ref())
+            .next(self.me, state.ballot.reign, census.as_ref())
         else {
             return;
         };
 
         // The Master counts its own vote under the new set, so it must not be able to forget that set.
-        if self
-            .disk
-            .write(Memory {
-                roster: next.clone(),
-                ..memory
-            })
-            .is_ok()
-        {
+        // A failed write is kept in `disk`, and shows as an obstacle in this node's status.
+        let saved = self.disk.write(Memory {
+            roster: next.clone(),
+            ..state
+        });
+        if saved.is_ok() {
             self.guard.set_voters(next.voters.clone());
             self.roster = Some(next);
         }
@@ -86,20 +85,21 @@ impl Seat {
                 .is_none_or(|since| now >= *since + LEAVING_GRACE)
     }
 
-    /// On the Master: must it resign and win a later term, because a node has voted beyond this one?
+    /// On the Master: returns true if it must now resign and win a later term, because a node has voted
+    /// beyond this one. After that, it returns false for [`NEW_TERM_INTERVAL`].
     ///
-    /// Such a node can never vote for this Master. A pre-vote mostly prevents that, but earlier releases have none,
-    /// and a candidate can be cut off right after its pre-vote.
+    /// Such a node can never vote for this Master. Pre-votes mostly prevent that, but earlier releases
+    /// have none, and a candidate can be cut off right after its pre-vote.
     pub fn is_new_term_due(&mut self, membership: Membership, now: Duration) -> bool {
         let ballot = self.guard.ballot();
         let should_vote = |id: &MachineId| {
             self.roster
                 .as_ref()
-                .is_some_and(|roster| roster.voters.has(*id))
+                .is_some_and(|voter_set| voter_set.voters.has(*id))
                 || membership
                     .members
                     .is_some_and(|members| members.contains(id))
-                || membership.has_witness && *id == witness::ID
+                || (membership.has_witness && *id == WITNESS_ID)
         };
         let is_refused = self.peers.iter().any(|(id, peer)| {
             let is_able = peer.lives(now) && !peer.card.is_leaving && peer.card.obstacle.is_none();
@@ -116,19 +116,19 @@ impl Seat {
         let is_due = now >= since + REFUSAL_PATIENCE
             && now >= self.next_new_term
             && !membership.is_site_shutdown
-            && !is_left_out("pre-vote");
+            && !is_left_out(Precaution::PreVote);
         if is_due {
             self.next_new_term = now + NEW_TERM_INTERVAL;
         }
         is_due
     }
 
-    /// `cias promote --alone`: makes this node the only voter. The caller has resigned.
+    /// `cias promote --alone`: makes this node the only voter. The caller has resigned first.
     pub fn promote_alone(&mut self) -> Result<()> {
-        let Some(roster) = &self.roster else {
+        let Some(voter_set) = &self.roster else {
             return Ok(());
         };
-        let forced = roster.forced(self.me, self.guard.ballot().reign);
+        let forced = voter_set.forced(self.me, self.guard.ballot().reign);
 
         self.waits_for_peer = false;
         self.guard.begin_at(
