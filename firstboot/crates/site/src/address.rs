@@ -1,4 +1,4 @@
-//! Which entry of the site is a server's, and which address and names it gets (docs/facts.md 12).
+//! Matches a server to its entry in the site, and derives its address and names (docs/facts.md 12).
 
 use std::net::Ipv4Addr;
 
@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::{Machine, Site};
 use cias_host::outcome::Class;
 
-/// What firmware writes where nobody filled in a serial number, as lower-case letters and digits. Many
-/// machines share these, so they identify none.
+/// What firmware reports when nobody filled in a serial number, reduced to lower-case letters and
+/// digits. Many servers share these, so they identify none.
 const PLACEHOLDERS: [&str; 18] = [
     "none",
     "null",
@@ -31,30 +31,32 @@ const PLACEHOLDERS: [&str; 18] = [
     "123456789abcdef",
 ];
 
-/// Parts of sentences that stand for a value, as in "To Be Filled By O.E.M." and "Chassis Serial Number".
+/// Fragments of placeholders such as "To Be Filled By O.E.M." and "Chassis Serial Number".
 const SENTENCES: [&str; 3] = ["filledby", "serialnum", "defaultstring"];
 
 /// From this length on, a single repeated character is a placeholder.
 const REPEATED: usize = 4;
-/// From this length on, digits in their order are one too.
+/// From this length on, consecutive digits are a placeholder.
 const COUNTED: usize = 6;
 
-/// Is this what firmware writes where nobody filled in a value?
+/// Whether `text` is what firmware reports when nobody filled in a value.
 pub fn is_placeholder(text: &str) -> bool {
     let text: String = text
         .to_lowercase()
         .chars()
         .filter(|c| c.is_alphanumeric())
         .collect();
+
     let length = text.chars().count();
-    let repeats = length >= REPEATED && text.chars().all(|c| text.starts_with(c));
-    // Such digits begin with 0 or 1, and 0 follows 9.
-    let counts =
+    let is_repetition = length >= REPEATED && text.chars().all(|c| text.starts_with(c));
+    // Such a sequence begins with 0 or 1, and wraps from 9 to 0.
+    let is_sequence =
         length >= COUNTED && text.starts_with(['0', '1']) && "0123456789".repeat(8).contains(&text);
+
     text.is_empty()
         || text == "0"
-        || repeats
-        || counts
+        || is_repetition
+        || is_sequence
         || PLACEHOLDERS.contains(&text.as_str())
         || SENTENCES.iter().any(|part| text.contains(part))
 }
@@ -69,16 +71,20 @@ pub struct HardwareId {
 }
 
 impl HardwareId {
-    /// Has the server this serial number? One that many servers share never matches.
+    /// A placeholder serial number never matches.
     fn has_serial(&self, serial: Option<&String>) -> bool {
         serial.is_some_and(|serial| self.serial.as_ref() == Some(serial) && !is_placeholder(serial))
     }
+
+    fn has_mac(&self, mac: Option<&String>) -> bool {
+        mac.is_some_and(|mac| self.macs.contains(mac))
+    }
 }
 
-/// Who a node is: address and names.
+/// A node's address and host name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeAddress {
-    /// In the LAN.
+    /// The node's own address in the LAN.
     pub address: Ipv4Addr,
     /// Host name, without the domain.
     pub name: String,
@@ -88,17 +94,13 @@ pub struct NodeAddress {
 
 impl Site {
     /// The entry of `[[nodes.machine]]` that matches, if any. Two matches are bad input.
-    pub fn machine(&self, who: &HardwareId) -> Result<Option<&Machine>> {
-        let matches = |machine: &&Machine| {
-            machine
-                .mac
-                .as_ref()
-                .is_some_and(|mac| who.macs.contains(mac))
-                || who.has_serial(machine.serial.as_ref())
-        };
-        let mut found = self.nodes.machine.iter().filter(matches);
-        let first = found.next();
-        if let (Some(a), Some(b)) = (first, found.next()) {
+    pub fn machine(&self, hardware: &HardwareId) -> Result<Option<&Machine>> {
+        let mut matches = self.nodes.machine.iter().filter(|entry| {
+            hardware.has_mac(entry.mac.as_ref()) || hardware.has_serial(entry.serial.as_ref())
+        });
+        let first = matches.next();
+
+        if let (Some(a), Some(b)) = (first, matches.next()) {
             let name = |machine: &Machine| {
                 machine
                     .mac
@@ -115,58 +117,44 @@ impl Site {
         Ok(first)
     }
 
-    /// Is this server the one that `role.founder` pins?
-    pub fn is_founder(&self, who: &HardwareId) -> bool {
-        self.role
-            .founder_mac
-            .as_ref()
-            .is_some_and(|mac| who.macs.contains(mac))
-            || who.has_serial(self.role.founder_serial.as_ref())
+    /// Whether `role.founder` pins this server.
+    pub fn is_founder(&self, hardware: &HardwareId) -> bool {
+        hardware.has_mac(self.role.founder_mac.as_ref())
+            || hardware.has_serial(self.role.founder_serial.as_ref())
     }
 
-    /// Every serial number by which a server is meant, with the path of its key.
+    /// Every serial number that identifies a server, with the path of its key.
     pub(super) fn serials(&self) -> impl Iterator<Item = (String, &str)> {
         let entries = self.nodes.machine.iter().enumerate();
         let entries =
-            entries.map(|(at, entry)| (format!("nodes.machine[{at}].serial"), &entry.serial));
+            entries.map(|(index, entry)| (format!("nodes.machine[{index}].serial"), &entry.serial));
         std::iter::once(("role.founder.serial".to_owned(), &self.role.founder_serial))
             .chain(entries)
             .filter_map(|(path, serial)| Some((path, serial.as_deref()?)))
     }
 
-    /// Address and names of the founder, which keeps them for good.
+    /// The founder's identity, which is permanent.
     pub fn founder_place(&self, machine: Option<&Machine>) -> NodeAddress {
-        let octets = self.network.founder.octets();
+        let [_, _, row, pos] = self.network.founder.octets();
         let position = machine
             .and_then(|machine| machine.position)
-            .unwrap_or((octets[2], octets[3]));
-        self.place(
-            machine,
-            position,
-            machine
-                .and_then(|machine| machine.address)
-                .unwrap_or(self.network.founder),
-        )
+            .unwrap_or((row, pos));
+        let address = machine
+            .and_then(|machine| machine.address)
+            .unwrap_or(self.network.founder);
+        self.place(machine, position, address)
     }
 
-    /// Address and names that an entry of `[[nodes.machine]]` fixes; nothing, if it leaves them to the pool.
+    /// The identity that a `[[nodes.machine]]` entry fixes, or `None` if it is left to the pool.
     pub fn entry_place(&self, machine: &Machine) -> Option<NodeAddress> {
-        let [_, _, row, pos] = machine
-            .address
-            .map(|address| address.octets())
-            .unwrap_or_default();
-        let beside = machine
-            .address
-            .filter(|address| *address == self.address_of((row, pos)));
-        let position = machine.position.or(beside.map(|_| (row, pos)))?;
-        Some(self.place(
-            Some(machine),
-            position,
-            machine.address.unwrap_or(self.address_of(position)),
-        ))
+        let position = machine
+            .position
+            .or_else(|| self.position_of(machine.address?))?;
+        let address = machine.address.unwrap_or(self.address_of(position));
+        Some(self.place(Some(machine), position, address))
     }
 
-    /// Address and names that the pool has for a row and position, on the server of this entry.
+    /// The identity that the pool gives a server at this row and position.
     pub fn pool_place(&self, machine: Option<&Machine>, position: (u8, u8)) -> NodeAddress {
         self.place(machine, position, self.address_of(position))
     }
@@ -177,16 +165,21 @@ impl Site {
         Ipv4Addr::new(a, b, row, pos)
     }
 
-    /// Is `address` one that the pool hands out?
-    pub fn in_pool(&self, address: Ipv4Addr) -> bool {
+    /// The inverse of [`Site::address_of`]; `None` outside the founder's /16.
+    fn position_of(&self, address: Ipv4Addr) -> Option<(u8, u8)> {
         let [_, _, row, pos] = address.octets();
-        let inside = |range: (u8, u8), number: u8| (range.0..=range.1).contains(&number);
-        address == self.address_of((row, pos))
-            && inside(self.nodes.rows, row)
-            && inside(self.nodes.positions, pos)
+        (address == self.address_of((row, pos))).then_some((row, pos))
     }
 
-    /// Names of the node at a position, with an address that is given.
+    /// Whether the pool hands out `address`.
+    pub fn in_pool(&self, address: Ipv4Addr) -> bool {
+        let is_within = |(first, last): (u8, u8), number: u8| (first..=last).contains(&number);
+        self.position_of(address).is_some_and(|(row, pos)| {
+            is_within(self.nodes.rows, row) && is_within(self.nodes.positions, pos)
+        })
+    }
+
+    /// Derives the host name from the position, and pairs it with `address`.
     pub(super) fn place(
         &self,
         machine: Option<&Machine>,
@@ -211,7 +204,7 @@ impl Site {
 /// The port of Proxmox VE's web console (docs/facts.md 16).
 const PORT: u16 = 8006;
 
-/// The web console of the node with this address.
+/// The URL of the web console at this address.
 pub fn web_page(address: Ipv4Addr) -> String {
     format!("https://{address}:{PORT}/")
 }
@@ -275,17 +268,17 @@ mod tests {
             "{findings:?}"
         );
 
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("site.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("site.toml");
         cias_host::files::write(&path, text, 0o600).unwrap();
         let site = crate::load_of_node(&path).unwrap().site;
         for serial in ["0123456789", "............"] {
-            let who = HardwareId {
+            let hardware = HardwareId {
                 macs: Vec::new(),
                 serial: Some(serial.into()),
             };
             assert!(
-                !site.is_founder(&who) && site.machine(&who).unwrap().is_none(),
+                !site.is_founder(&hardware) && site.machine(&hardware).unwrap().is_none(),
                 "{serial}"
             );
         }

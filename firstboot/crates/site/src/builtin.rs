@@ -1,5 +1,5 @@
-//! The countries, keyboards and time zones of Proxmox VE 3.2, for a site that is checked before its image is
-//! at hand. Where an image is given, its own tables count.
+//! The countries, keyboards and time zones of Proxmox VE 3.2, for checking a site without an image.
+//! If an image is given, its own tables are used instead.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +7,8 @@ use super::Loaded;
 use super::findings::Finding;
 use super::tables::{Known, UTC, nearest};
 
-/// The codes in `iso3166.tab` of the tz database 2014a, in the public domain: the vendor's table is made of
-/// that file (docs/facts.md 3.3).
+/// The codes in `iso3166.tab` of the tz database 2014a (public domain), from which Proxmox's table
+/// is made (docs/facts.md 3.3).
 const COUNTRIES: &str = "\
     ad ae af ag ai al am ao aq ar as at au aw ax az ba bb bd be bf bg bh bi bj bl bm bn bo bq br bs bt bv bw by \
     bz ca cc cd cf cg ch ci ck cl cm cn co cr cu cv cw cx cy cz de dj dk dm do dz ec ee eg eh er es et fi fj fk \
@@ -18,7 +18,7 @@ const COUNTRIES: &str = "\
     pn pr ps pt pw py qa re ro rs ru rw sa sb sc sd se sg sh si sj sk sl sm sn so sr ss st sv sx sy sz tc td tf \
     tg th tj tk tl tm tn to tr tt tv tw tz ua ug um us uy uz va vc ve vg vi vn vu wf ws ye yt za zm zw";
 
-/// Ids of the vendor's table of keyboards in March 2014 (docs/facts.md 3.3).
+/// The ids in Proxmox's table of keyboards in March 2014 (docs/facts.md 3.3).
 const KEYBOARDS: &str = "\
     de de-ch dk en-gb en-us es fi fr fr-be fr-ca fr-ch hu is it jp lt mk nl no pl pt pt-br se si tr";
 
@@ -116,12 +116,13 @@ pub fn known_keyboard(text: &str) -> Result<String, String> {
     )
 }
 
-/// Accepts a word of `list`. The error is `wanted`, with the word that was probably meant.
+/// Accepts a word of `list`. The error is `wanted`, with a suggestion if there is a close match.
 fn one_of(text: &str, list: &str, wanted: &str) -> Result<String, String> {
     let names: BTreeSet<&str> = list.split_whitespace().collect();
     if names.contains(text) {
         return Ok(text.to_owned());
     }
+
     match nearest(text, &names) {
         Some(name) => Err(format!("{wanted}; did you mean {name}?")),
         None => Err(wanted.to_owned()),
@@ -129,7 +130,7 @@ fn one_of(text: &str, list: &str, wanted: &str) -> Result<String, String> {
 }
 
 impl Loaded {
-    /// What no installer of Proxmox VE 3.2 knows, with the place in the site file.
+    /// Returns a finding for each country, keyboard or time zone that the 3.2 installer lacks.
     pub fn against_builtin(&self) -> Vec<Finding> {
         let [countries, keyboards, zones] =
             [COUNTRIES, KEYBOARDS, ZONES].map(|list| list.split_whitespace().collect());

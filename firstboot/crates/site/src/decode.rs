@@ -1,27 +1,26 @@
-//! Turns the bytes of a file that a person saved into text, whatever editor did it.
+//! Decodes a hand-edited file, whichever editor saved it.
 //!
-//! Only what can be recognised for certain is decoded: UTF-8 and UTF-16, with or without a byte order mark,
-//! and all three kinds of line ends. Code pages cannot be told apart, so a file in one is left to its owner.
+//! Only unambiguous encodings are accepted: UTF-8 and UTF-16, with or without a byte order mark, and
+//! all three kinds of line ending. Code pages cannot be told apart, so the user must convert those.
 
-/// What is wanted of a file that is no text.
+/// The advice for a file that cannot be decoded.
 pub const WANTED: &str = "text in UTF-8: save the file again in that encoding";
 
-/// A file as text.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Decoded {
     /// The text up to the first byte that is not text, without a byte order mark; each line ends with `\n`.
     pub text: String,
-    /// What stands behind the text, if it does not reach to the end: then [`WANTED`] says what to do.
+    /// Describes the bytes at which decoding stopped, if it did not reach the end.
     pub broken: Option<String>,
 }
 
-/// The text in `bytes`.
 pub fn decode(bytes: &[u8]) -> Decoded {
     let (mut text, mut broken) = wide(bytes).unwrap_or_else(|| narrow(bytes));
     if let Some(at) = text.find('\0') {
         text.truncate(at);
         broken = Some("a NUL byte".into());
     }
+
     let text = text
         .strip_prefix('\u{feff}')
         .unwrap_or(&text)
@@ -30,24 +29,37 @@ pub fn decode(bytes: &[u8]) -> Decoded {
     Decoded { text, broken }
 }
 
-/// Decodes UTF-16, which is known by its mark or by the zeroes beside the first two characters.
+/// Decodes UTF-16, recognised by its byte order mark or by the zero bytes of its first two characters.
 fn wide(bytes: &[u8]) -> Option<(String, Option<String>)> {
-    let is_big = match bytes {
+    let is_big_endian = match bytes {
         [0xff, 0xfe, ..] | [1..=0xff, 0, 1..=0xff, 0, ..] => false,
         [0xfe, 0xff, ..] | [0, 1..=0xff, 0, 1..=0xff, ..] => true,
         _ => return None,
     };
+
     let (pairs, rest) = bytes.as_chunks::<2>();
-    let unit = if is_big {
+    let unit = if is_big_endian {
         u16::from_be_bytes
     } else {
         u16::from_le_bytes
     };
+
+    let half_character = Some("half a character of UTF-16".to_owned());
     let mut text = String::new();
-    let mut characters = char::decode_utf16(pairs.iter().copied().map(unit));
-    let is_whole = characters.all(|c| c.map(|c| text.push(c)).is_ok());
-    let broken = (!is_whole || !rest.is_empty()).then(|| "half a character of UTF-16".to_owned());
-    Some((text, broken))
+    for character in char::decode_utf16(pairs.iter().copied().map(unit)) {
+        match character {
+            Ok(character) => text.push(character),
+            Err(_) => return Some((text, half_character)),
+        }
+    }
+    Some((
+        text,
+        if rest.is_empty() {
+            None
+        } else {
+            half_character
+        },
+    ))
 }
 
 fn narrow(bytes: &[u8]) -> (String, Option<String>) {
@@ -64,7 +76,7 @@ fn narrow(bytes: &[u8]) -> (String, Option<String>) {
     (first.valid().to_owned(), broken)
 }
 
-/// What the byte probably is in a file from an old editor, so that its owner can look for it.
+/// What the byte probably means in a Western code page, so that the user can search for it.
 fn in_western_europe(byte: u8) -> String {
     match byte {
         0x91..=0x94 => " (a curly quote in Windows-1252)".into(),

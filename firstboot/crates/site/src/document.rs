@@ -1,4 +1,4 @@
-//! Reads another TOML file of ours as a site is read: key by key, with every finding in one run.
+//! Reads other TOML files the way a site file is read: key by key, reporting all findings at once.
 
 use std::path::Path;
 
@@ -9,23 +9,24 @@ use super::shown::visible;
 use super::source;
 use cias_host::outcome::Class;
 
-/// Returns what `read` makes of the file at `path`, or all findings, including unknown keys. `way_out` says
-/// how to get such a file.
+/// Returns what `read` makes of the file at `path`, or all findings, including unknown keys.
+/// `remedy` tells the user how to get such a file.
 pub fn examine<T>(
     path: &Path,
-    way_out: &str,
+    remedy: &str,
     read: impl FnOnce(&Section<'_, '_>) -> T,
 ) -> anyhow::Result<Result<T, Vec<Finding>>> {
     let file = path.display().to_string();
     let source = source::read(path).map_err(|found| {
         Class::BadInput.error(format!(
-            "{}: found {found}, wanted {}: {way_out}",
+            "{}: found {found}, wanted {}: {remedy}",
             visible(&file),
             plain_file()
         ))
     })?;
+
     let findings = Findings::new(&file, &source.text);
-    let document = if is_text(&source, &findings, way_out) {
+    let document = if is_text(&source, &findings, remedy) {
         findings.parse()
     } else {
         None
@@ -36,32 +37,34 @@ pub fn examine<T>(
         root.finish();
         value
     });
-    let list = findings.finish().findings;
+
+    let errors = findings.finish().findings;
     Ok(match value {
-        Some(value) if list.is_empty() => Ok(value),
-        _ => Err(list),
+        Some(value) if errors.is_empty() => Ok(value),
+        _ => Err(errors),
     })
 }
 
-/// The text of the file at `path`, which has at most `limit` bytes. `way_out` says how to get such a file.
-pub fn text(path: &Path, limit: usize, way_out: &str) -> anyhow::Result<String> {
+/// Reads a text file of at most `limit` bytes. `remedy` tells the user how to get such a file.
+pub fn text(path: &Path, limit: usize, remedy: &str) -> anyhow::Result<String> {
     let file = path.display().to_string();
     let source = source::read_at_most(path, limit).map_err(|found| {
         let wanted = format!("a plain file of at most {limit} bytes");
         Class::BadInput.error(format!(
-            "{}: found {found}, wanted {wanted}: {way_out}",
+            "{}: found {found}, wanted {wanted}: {remedy}",
             visible(&file)
         ))
     })?;
+
     let findings = Findings::new(&file, &source.text);
-    is_text(&source, &findings, way_out);
+    is_text(&source, &findings, remedy);
     match findings.finish().findings.first() {
         Some(finding) => Err(Class::BadInput.error(finding.to_string())),
         None => Ok(source.text),
     }
 }
 
-/// As [`examine`] for a `text` that came from `file`. Warnings come with the value.
+/// As [`examine`], for `text` that came from `file`. The value is returned with its warnings.
 pub fn examine_text<T>(
     file: &str,
     text: &str,
@@ -74,19 +77,19 @@ pub fn examine_text<T>(
         root.finish();
         value
     });
-    let judged = findings.finish();
+
+    let report = findings.finish();
     match value {
-        Some(value) if judged.findings.is_empty() => Ok((value, judged.warnings)),
-        _ => Err(judged.findings),
+        Some(value) if report.findings.is_empty() => Ok((value, report.warnings)),
+        _ => Err(report.findings),
     }
 }
 
-/// The error that carries `findings` of the file at `path`; `again` is the command to run once they are
-/// mended.
-pub fn refusal(path: &Path, again: &str, findings: &[Finding]) -> anyhow::Error {
+/// Turns `findings` into an error that tells the user to run `retry_command` after fixing them.
+pub fn refusal(path: &Path, retry_command: &str, findings: &[Finding]) -> anyhow::Error {
     let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
     Class::BadInput.error(format!(
-        "{}: {} finding(s), mend them and run `{again}` again:\n{}",
+        "{}: {} finding(s), fix them and run `{retry_command}` again:\n{}",
         visible(&path.display().to_string()),
         findings.len(),
         lines.join("\n")

@@ -1,8 +1,9 @@
-//! What is wrong in a site file: findings with their places, all of one run, in the order of the file.
+//! Collects the errors and warnings in a TOML file, each with its line and column.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 
 use serde::Serialize;
 use toml_edit::Document;
@@ -10,10 +11,10 @@ use toml_edit::Document;
 use super::shown::visible;
 use super::syntax;
 
-/// After this many syntax errors a file does not count as TOML.
+/// After this many syntax errors, the file is assumed not to be TOML at all.
 const SYNTAX_LIMIT: usize = 20;
 
-/// One thing that is wrong in a site file.
+/// One error in a site file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// The file as it was named; empty for text that came from no file.
@@ -25,9 +26,9 @@ pub struct Finding {
     pub column: usize,
     /// The key with its path, as `network.vip`.
     pub key: String,
-    /// What stands there.
+    /// What the file has.
     pub found: String,
-    /// What would be right, with the way out.
+    /// What it should have, and how to get there.
     pub wanted: String,
     /// The known key that an unknown one resembles most.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -35,27 +36,15 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Escapes every character that a terminal would obey, wherever it came from.
+    /// Escapes terminal control characters in every field that may hold untrusted text.
     #[must_use]
     pub(super) fn escaped(self) -> Self {
-        let Self {
-            file,
-            line,
-            column,
-            key,
-            found,
-            wanted,
-            nearest,
-        } = self;
-        let [file, key, found, wanted] = [file, key, found, wanted].map(|text| visible(&text));
         Self {
-            file,
-            line,
-            column,
-            key,
-            found,
-            wanted,
-            nearest,
+            file: visible(&self.file),
+            key: visible(&self.key),
+            found: visible(&self.found),
+            wanted: visible(&self.wanted),
+            ..self
         }
     }
 }
@@ -78,26 +67,27 @@ impl fmt::Display for Finding {
             out,
             "{line}:{column}: {key}: found {found}, wanted {wanted}"
         )?;
-        nearest
-            .iter()
-            .try_for_each(|name| write!(out, "; did you mean {name}?"))
+        if let Some(name) = nearest {
+            write!(out, "; did you mean {name}?")?;
+        }
+        Ok(())
     }
 }
 
-/// Where a key stands: line and column, from 1.
+/// Line and column, both from 1.
 pub type Place = (usize, usize);
 
-/// Where each key of a file stands. Tables of an array carry their index: `nodes.machine[0].mac`.
+/// The location of each key in a file. Array tables carry their index: `nodes.machine[0].mac`.
 #[derive(Clone, Debug, Default)]
 pub struct Places(BTreeMap<String, Place>);
 
 impl Places {
-    /// The place of `path`; of the nearest table around it, if the file does not set it.
+    /// The location of `path`, or of the nearest enclosing table if the file does not set it.
     pub fn of(&self, path: &str) -> Place {
         let mut path = path;
         loop {
-            if let Some(place) = self.0.get(path) {
-                return *place;
+            if let Some(location) = self.0.get(path) {
+                return *location;
             }
             match path.rfind(['.', '[']) {
                 Some(end) => path = &path[..end],
@@ -107,7 +97,7 @@ impl Places {
     }
 }
 
-/// `path` without the indexes of arrays, as a user writes it.
+/// `path` without array indexes, as a user writes it.
 pub fn shown(path: &str) -> String {
     let part = |part: &str| match part.split_once(']') {
         Some((index, rest)) if index.bytes().all(|byte| byte.is_ascii_digit()) => rest.to_owned(),
@@ -122,12 +112,10 @@ pub fn shown(path: &str) -> String {
 /// The result of the checks of one file.
 #[derive(Debug, Default)]
 pub(super) struct Judged {
-    /// What is wrong, in the order of the file.
+    /// In the order of the file.
     pub findings: Vec<Finding>,
-    /// Warnings about values that are allowed but may not be intended: lines with their places, in the order
-    /// of the file.
+    /// Lines about values that are allowed but may not be intended, in the order of the file.
     pub warnings: Vec<String>,
-    /// Where each key stands.
     pub places: Places,
 }
 
@@ -137,14 +125,15 @@ pub struct Findings {
     line_starts: Vec<usize>,
     text: String,
     places: RefCell<Places>,
+    /// The paths that have a finding.
     bad: RefCell<BTreeSet<String>>,
     list: RefCell<Vec<Finding>>,
     warnings: RefCell<Vec<(Place, String)>>,
-    broken: RefCell<bool>,
+    broken: Cell<bool>,
 }
 
 impl Findings {
-    /// No findings yet in `text`, which came from `file` (empty: from no file).
+    /// `file` is the name to report, and empty if `text` came from no file.
     pub fn new(file: &str, text: &str) -> Self {
         let line_starts = std::iter::once(0)
             .chain(text.match_indices('\n').map(|(at, _)| at + 1))
@@ -157,28 +146,27 @@ impl Findings {
             bad: RefCell::default(),
             list: RefCell::default(),
             warnings: RefCell::default(),
-            broken: RefCell::default(),
+            broken: Cell::default(),
         }
     }
 
-    /// Remembers that `path` stands at byte `offset`.
+    /// Remembers that `path` is at byte `offset`.
     pub(super) fn place(&self, path: &str, offset: usize) {
-        let place = self.place_at(offset);
+        let location = self.place_at(offset);
         self.places
             .borrow_mut()
             .0
             .entry(path.to_owned())
-            .or_insert(place);
+            .or_insert(location);
     }
 
-    /// Notes a finding about `path`, at its place.
+    /// Reports an error at the location of `path`.
     pub fn note(&self, path: &str, found: impl Into<String>, wanted: impl Into<String>) {
-        let place = self.places.borrow().of(path);
-        self.push(place, path, found.into(), wanted.into(), None);
+        let location = self.places.borrow().of(path);
+        self.push(location, path, found.into(), wanted.into(), None);
     }
 
-    /// Notes that `path` is missing. After a syntax error this is no finding, as it may stand in the broken
-    /// line.
+    /// Reports that `path` is missing, unless a line with a syntax error may have held it.
     pub(super) fn note_missing(&self, path: &str, wanted: &str) {
         if self.is_broken() {
             self.bad.borrow_mut().insert(path.to_owned());
@@ -187,12 +175,12 @@ impl Findings {
         }
     }
 
-    /// Was there a syntax error, so that a part of the file is not known?
+    /// Whether a syntax error has hidden part of the file.
     pub(super) fn is_broken(&self) -> bool {
-        *self.broken.borrow()
+        self.broken.get()
     }
 
-    /// Notes an unknown key at byte `offset`.
+    /// Reports an unknown key at byte `offset`.
     pub(super) fn note_unknown(
         &self,
         offset: usize,
@@ -209,14 +197,14 @@ impl Findings {
         );
     }
 
-    /// Notes a finding about a part of `path`, at byte `offset`.
+    /// Reports an error in a part of the value of `path`, at byte `offset`.
     pub(super) fn note_at(&self, offset: usize, path: &str, found: &str, wanted: String) {
         self.push(self.place_at(offset), path, found.to_owned(), wanted, None);
     }
 
-    /// Was anything noted about `path`, or about a table around it or a key below it?
+    /// Whether `path`, a table around it or a key below it has a finding.
     pub fn is_bad(&self, path: &str) -> bool {
-        let below = |outer: &str, inner: &str| {
+        let encloses = |outer: &str, inner: &str| {
             inner
                 .strip_prefix(outer)
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
@@ -224,29 +212,33 @@ impl Findings {
         self.bad
             .borrow()
             .iter()
-            .any(|bad| below(bad, path) || below(path, bad))
+            .any(|bad| encloses(bad, path) || encloses(path, bad))
     }
 
-    /// Does the file set `path`?
+    /// Whether the file sets `path`.
     pub(super) fn is_set(&self, path: &str) -> bool {
         self.places.borrow().0.contains_key(path)
     }
 
-    /// The line in which `path` stands.
     pub fn line_of(&self, path: &str) -> usize {
         self.places.borrow().of(path).0
     }
 
-    /// Warns about `path`, whose value is allowed; `sentence` says what it leads to.
-    pub fn warn(&self, path: &str, sentence: &str) {
-        let place = self.places.borrow().of(path);
+    /// Warns about an allowed value; `consequence` says what it leads to.
+    pub fn warn(&self, path: &str, consequence: &str) {
+        let location = self.places.borrow().of(path);
         let file = if self.file.is_empty() {
             String::new()
         } else {
             format!("{}:", self.file)
         };
-        let line = format!("{file}{}:{}: {}: {sentence}", place.0, place.1, shown(path));
-        self.warnings.borrow_mut().push((place, visible(&line)));
+        let line = format!(
+            "{file}{}:{}: {}: {consequence}",
+            location.0,
+            location.1,
+            shown(path)
+        );
+        self.warnings.borrow_mut().push((location, visible(&line)));
     }
 
     /// Returns everything in the order of the file.
@@ -254,7 +246,7 @@ impl Findings {
         let mut findings = self.list.into_inner();
         let mut warnings = self.warnings.into_inner();
         findings.sort_by_key(|finding| (finding.line, finding.column));
-        warnings.sort_by_key(|(place, _)| *place);
+        warnings.sort_by_key(|(location, _)| *location);
         let warnings = warnings.into_iter().map(|(_, line)| line).collect();
         Judged {
             findings,
@@ -263,8 +255,8 @@ impl Findings {
         }
     }
 
-    /// Parses the text as TOML. Each line with a syntax error becomes a finding, is left out, and the rest is
-    /// parsed again, so that one run shows all that can be judged.
+    /// Parses the text as TOML. A line with a syntax error is reported and blanked out, and the rest is
+    /// parsed again, so that one run finds as much as possible.
     pub(super) fn parse(&self) -> Option<Document<String>> {
         let mut text = self.text.clone();
         for _ in 0..SYNTAX_LIMIT {
@@ -272,9 +264,10 @@ impl Findings {
                 Ok(document) => return Some(document),
                 Err(error) => error,
             };
+
             let offset = error.span().map_or(0, |span| span.start).min(text.len());
-            let said = error.message().trim().replace('\n', ", ");
-            let cause = syntax::cause(&text, offset, &said);
+            let message = error.message().trim().replace('\n', ", ");
+            let cause = syntax::cause(&text, offset, &message);
             self.push(
                 self.place_at(cause.offset),
                 "(syntax)",
@@ -282,28 +275,15 @@ impl Findings {
                 cause.wanted,
                 None,
             );
-            self.broken.replace(true);
-            let start = text[..offset].rfind('\n').map_or(0, |at| at + 1);
-            let end = text[offset..]
-                .find('\n')
-                .map_or(text.len(), |at| offset + at);
-            let line = &text[start..end];
-            if line.trim().is_empty() {
-                return None;
-            }
-            // Without their header the keys would belong to the table before it, so they are left out too.
-            let next_header = || text[end..].find("\n[").map_or(text.len(), |at| end + at);
-            let end = if line.trim_start().starts_with('[') {
-                next_header()
-            } else {
-                end
-            };
-            // Blanks keep the places of all that follows.
-            let blank: String = text[start..end]
+            self.broken.set(true);
+
+            let range = broken_range(&text, offset)?;
+            // Spaces keep the offsets of everything that follows.
+            let blank: String = text[range.clone()]
                 .bytes()
-                .map(|b| if b == b'\n' { '\n' } else { ' ' })
+                .map(|byte| if byte == b'\n' { '\n' } else { ' ' })
                 .collect();
-            text.replace_range(start..end, &blank);
+            text.replace_range(range, &blank);
         }
         None
     }
@@ -341,6 +321,25 @@ impl Findings {
         };
         self.list.borrow_mut().push(finding.escaped());
     }
+}
+
+/// The part of `text` to skip because of a syntax error at `offset`; `None` if that line is blank.
+fn broken_range(text: &str, offset: usize) -> Option<Range<usize>> {
+    let start = text[..offset].rfind('\n').map_or(0, |at| at + 1);
+    let end = text[offset..]
+        .find('\n')
+        .map_or(text.len(), |at| offset + at);
+    let line = text[start..end].trim();
+    if line.is_empty() {
+        return None;
+    }
+
+    // Without their header, a table's keys would belong to the previous table, so skip them too.
+    if line.starts_with('[') {
+        let next_header = text[end..].find("\n[").map_or(text.len(), |at| end + at);
+        return Some(start..next_header);
+    }
+    Some(start..end)
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ pub struct Guests {
     pub watchdog: String,
 }
 
-/// When a guest with a local disk on an unreachable node is restored without a person.
+/// When a guest with a local disk on an unreachable node is restored automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreTime {
     /// After `watch.minutes`, when the node watcher is about to remove the node.
@@ -52,7 +52,7 @@ impl Serialize for RestoreTime {
 }
 
 impl Guests {
-    /// Are the guests of an unreachable node frozen there, and started elsewhere?
+    /// Whether the guests of an unreachable node are frozen there and started elsewhere.
     pub fn restart(&self) -> bool {
         self.takeover == "restart"
     }
@@ -62,7 +62,7 @@ impl Guests {
         Duration::from_secs(self.takeover_seconds.into())
     }
 
-    /// Does the site ask for the server's hardware watchdog instead of the kernel's softdog?
+    /// Whether to use the server's hardware watchdog instead of the kernel's softdog.
     pub fn wants_hardware_watchdog(&self) -> bool {
         self.watchdog == "hardware"
     }
@@ -74,8 +74,8 @@ impl Site {
         self.gateway.as_ref().map(|_| GATEWAY_VM)
     }
 
-    /// How long a node must be unreachable before its guests with a local disk are restored without a person;
-    /// `None` if they never are.
+    /// How long a node must be unreachable before its guests with a local disk are restored
+    /// automatically; `None` if they never are.
     pub fn local_restore_delay(&self) -> Option<Duration> {
         if !self.guests.restart() {
             return None;

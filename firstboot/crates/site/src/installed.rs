@@ -7,17 +7,16 @@ use super::Site;
 use cias_host::outcome::Class;
 use cias_host::system::Sysroot;
 
-/// Its path.
 pub const FILE: &str = "/etc/cias/site.toml";
 
-/// This file exists on a server that was removed from its cluster, which lives on. Whatever `role.founder` says, it founds no second one.
+/// Marks a server that was removed from a cluster that still exists. Whatever `role.founder` says,
+/// it must not create a second one.
 pub const NEVER_FOUNDS: &str = "/var/lib/cias/never-founds";
 
 /// Reads the site file. If it is missing or not readable, the error says what to do.
 pub fn load(root: &Sysroot) -> Result<Site> {
     let path = root.path(FILE);
-    // Checked without opening it, as opening a pipe would wait for its writer. What is not a plain file is
-    // refused when it is read.
+    // Check without opening, which would block on a pipe. Anything but a plain file is refused below.
     match nix::unistd::access(&path, nix::unistd::AccessFlags::R_OK) {
         Err(Errno::ENOENT) => {
             return Err(Class::BadInput.error(format!(
@@ -31,9 +30,12 @@ pub fn load(root: &Sysroot) -> Result<Site> {
         }
         _ => {}
     }
+
     let mut site = super::load_of_node(&path)?.site;
     if root.has(NEVER_FOUNDS) {
-        (site.role.founder_mac, site.role.founder_serial) = (None, Some(NEVER_FOUNDS.to_owned()));
+        // Pin the founder to a serial number that no server has.
+        site.role.founder_mac = None;
+        site.role.founder_serial = Some(NEVER_FOUNDS.to_owned());
     }
     Ok(site)
 }

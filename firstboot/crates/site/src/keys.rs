@@ -1,26 +1,23 @@
-//! Judges SSH keys: of a kind that OpenSSH 6.0 reads, strong enough, and each private one beside its own
-//! public half.
+//! Validates SSH keys: OpenSSH 6.0 must be able to read them, they must be strong enough, and each
+//! private key must match its public half.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::Secrets;
 use super::findings::Findings;
+use super::values::{Judged, accept_if};
 use cias_host::ssh_keys::{KINDS, Key};
 
 /// The object identifier of the curve P-256 (1.2.840.10045.3.1.7) in DER.
 const P256: &[u8] = &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
 
-/// The kinds of keys that a site may have.
 const GOOD: [&str; 2] = ["ecdsa-sha2-nistp256", "ssh-rsa"];
 
-/// Fewest bytes of an RSA modulus: 3072 bits.
+/// 3072 bits.
 const MODULUS: usize = 384;
 
-type Judged<T> = Result<T, String>;
-
-/// A public SSH key of a kind that OpenSSH 6.0 knows and that is not weak (docs/facts.md 11), given back
-/// without blanks and line ends around it.
+/// Accepts a strong public key of a type that OpenSSH 6.0 knows (docs/facts.md 11), and trims it.
 pub fn public(text: &str) -> Judged<String> {
     let key = text.trim();
     let words: Vec<&str> = key.split_whitespace().collect();
@@ -28,6 +25,7 @@ pub fn public(text: &str) -> Judged<String> {
         alone(key)?;
         return Err("the key on one line: a line end stands in the middle of it".into());
     }
+
     let is_whole = || {
         read(key)
             .and_then(|key| key.parts())
@@ -38,13 +36,16 @@ pub fn public(text: &str) -> Judged<String> {
             "the whole key, as it stands in its .pub file: a part of this one is missing".into(),
         );
     }
-    let is_good = !key.chars().any(char::is_control) && number_of(key).is_some();
-    is_good.then(|| key.to_owned()).ok_or_else(|| {
-        "an `ecdsa-sha2-nistp256` or `ssh-rsa` (3072 bits or more) public key: OpenSSH 6.0 on the target knows no ed25519".into()
-    })
+
+    let is_valid = !key.chars().any(char::is_control) && number_of(key).is_some();
+    accept_if(
+        is_valid,
+        key,
+        "an `ecdsa-sha2-nistp256` or `ssh-rsa` (3072 bits or more) public key: OpenSSH 6.0 on the target knows no ed25519",
+    )
 }
 
-/// Refuses a text with several keys: all behind the first is its comment, so the others would be ignored.
+/// Refuses several keys in one string: sshd would take all but the first for a comment.
 pub fn alone(text: &str) -> Judged<&str> {
     match count(&text.split_whitespace().collect::<Vec<_>>()) {
         0 | 1 => Ok(text),
@@ -54,7 +55,7 @@ pub fn alone(text: &str) -> Judged<&str> {
     }
 }
 
-/// Counts the keys. The name of a kind without key material behind it is part of a comment.
+/// Counts the keys. A key type that no key material follows is part of a comment.
 fn count(words: &[&str]) -> usize {
     words
         .windows(2)
@@ -62,23 +63,24 @@ fn count(words: &[&str]) -> usize {
         .count()
 }
 
-/// A private key without a pass phrase, in the PEM form that OpenSSH 6.0 reads.
+/// Accepts a private key without a passphrase, in the PEM form that OpenSSH 6.0 reads.
 pub fn private(text: &str) -> Judged<String> {
-    let good = match der(text) {
+    let is_valid = match der(text) {
         Some(("EC", der)) => holds(&der, P256),
         Some((_, der)) => der.len() > 2 * MODULUS,
         None => false,
     };
-    good.then(|| text.to_owned()).ok_or_else(|| {
-        "an ECDSA P-256 or RSA (3072 bits or more) private key in PEM form (BEGIN EC PRIVATE KEY), as `cias-builder init` makes it"
-            .into()
-    })
+    accept_if(
+        is_valid,
+        text,
+        "an ECDSA P-256 or RSA (3072 bits or more) private key in PEM form (BEGIN EC PRIVATE KEY), as `cias-builder init` makes it",
+    )
 }
 
-/// What stands in the join key's place on a node that has joined.
+/// The text that replaces the join key on a node that has joined.
 pub const FORGOTTEN: &str = "removed from this node, which has joined";
 
-/// Judges the join key: a private key, or what a node has once it has joined.
+/// Accepts a join key: a private key, or [`FORGOTTEN`].
 pub fn private_or_forgotten(text: &str) -> Judged<String> {
     if text == FORGOTTEN {
         Ok(text.to_owned())
@@ -87,7 +89,7 @@ pub fn private_or_forgotten(text: &str) -> Judged<String> {
     }
 }
 
-/// Notes each public key that does not belong to its private one.
+/// Reports each public key that does not match its private key.
 pub(super) fn judge_pairs(secrets: &Secrets, findings: &Findings) {
     let pairs = [
         ("join_key", &secrets.join_key, &secrets.join_key_public),
@@ -97,15 +99,18 @@ pub(super) fn judge_pairs(secrets: &Secrets, findings: &Findings) {
             &secrets.enrol_host_key_public,
         ),
     ];
+
     for (name, private, public) in pairs {
         let path = format!("site.secrets.{name}_public");
         if *private == FORGOTTEN {
             continue;
         }
-        let own = der(private)
+
+        let is_pair = der(private)
             .zip(number_of(public))
             .is_some_and(|((_, der), number)| holds(&der, &number));
-        if !own && !findings.is_bad(&format!("site.secrets.{name}")) && !findings.is_bad(&path) {
+        if !is_pair && !findings.is_bad(&format!("site.secrets.{name}")) && !findings.is_bad(&path)
+        {
             findings.note(
                 &path,
                 "the public half of another key",
@@ -115,33 +120,35 @@ pub(super) fn judge_pairs(secrets: &Secrets, findings: &Findings) {
     }
 }
 
-/// The key of a text that begins with it.
+/// Parses a key that has no options in front of it.
 fn read(text: &str) -> Option<Key<'_>> {
     Key::read(text).filter(|key| key.before.is_empty())
 }
 
-/// The number of a key that is good enough, by which its private half is known.
+/// The modulus or curve point of an acceptable key, which its private half contains too.
 fn number_of(text: &str) -> Option<Vec<u8>> {
     let key = read(text).filter(|key| GOOD.contains(&key.kind))?;
     key.number()
         .filter(|number| key.kind != "ssh-rsa" || number.len() >= MODULUS)
 }
 
-/// Kind and content of a PEM file.
+/// The key type and DER content of a PEM file.
 fn der(text: &str) -> Option<(&'static str, Vec<u8>)> {
     ["EC", "RSA"].into_iter().find_map(|kind| {
         let body = text
             .trim()
             .strip_prefix(&format!("-----BEGIN {kind} PRIVATE KEY-----"))?;
         let body = body.strip_suffix(&format!("-----END {kind} PRIVATE KEY-----"))?;
-        // An encrypted key has headers here, which are no base64.
+        // An encrypted key has headers here, which are not base64.
         let body: String = body.split_ascii_whitespace().collect();
         Some((kind, STANDARD.decode(body).ok()?))
     })
 }
 
-fn holds(all: &[u8], part: &[u8]) -> bool {
-    all.windows(part.len()).any(|window| window == part)
+fn holds(haystack: &[u8], needle: &[u8]) -> bool {
+    haystack
+        .windows(needle.len())
+        .any(|window| window == needle)
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! The schema of `site.toml`, version 1. One run reports everything that is wrong in a file.
-#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up their own files"))]
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "tests set up their own files")
+)]
 
 mod address;
 mod builtin;
@@ -47,43 +50,27 @@ pub use values::{Interface, Network};
 /// The most nodes that a cluster can have: Proxmox VE's daemons `fenced` and `dlm_controld` break with more.
 pub const MAX_NODES: usize = 128;
 
-/// A whole site. Serialised it carries no secret.
+/// A whole site. Serialising it leaves out all secrets.
 #[derive(Clone, Debug, Serialize)]
 pub struct Site {
-    /// `[site]`
     pub site: General,
-    /// `[site.secrets]`
     #[serde(skip)]
     pub secrets: Secrets,
-    /// `[enrol]`
     pub enrol: Enrol,
-    /// `[network]`
     pub network: Net,
-    /// `[nodes]`
     pub nodes: Nodes,
-    /// `[role]`
     pub role: Role,
-    /// `[master]`
     pub master: Master,
-    /// `[guests]`
     pub guests: Guests,
-    /// `[watch]`
     pub watch: Watch,
-    /// `[power]`
     pub power: Power,
-    /// `[install]`
     pub install: Install,
-    /// `[disks]`
     pub disks: Disks,
-    /// `[moosefs]`
     pub moosefs: Moosefs,
-    /// `[backup]`
     pub backup: Backup,
-    /// `[notify]`
     pub notify: Notify,
-    /// `[[nas]]`
     pub nas: Vec<Nas>,
-    /// `[gateway]`, unless its kind is `none`.
+    /// `None` if there is no `[gateway]`, or its kind is `none`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gateway: Option<gateway::Gateway>,
 }
@@ -91,15 +78,14 @@ pub struct Site {
 /// `[site]`: what all nodes share.
 #[derive(Clone, Serialize)]
 pub struct General {
-    /// Name of the cluster.
     pub cluster_name: String,
     /// DNS domain of the nodes.
     pub domain: String,
-    /// Where the nodes stand, if `[[nodes.machine]]` says nothing else; a part of their names.
+    /// Part of the nodes' names, unless `[[nodes.machine]]` overrides it.
     pub rack: String,
-    /// The administrator.
+    /// The administrator's mail address.
     pub mail: String,
-    /// As `Europe/Berlin`.
+    /// Such as `Europe/Berlin`.
     pub timezone: String,
     /// Two-letter code.
     pub country: String,
@@ -113,7 +99,7 @@ pub struct General {
 }
 
 impl std::fmt::Debug for General {
-    /// As it is serialised: without the hash.
+    /// Uses the serialised form, which lacks the password hash.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(&serde_json::to_string(self).map_err(|_| std::fmt::Error)?)
     }
@@ -122,28 +108,26 @@ impl std::fmt::Debug for General {
 /// `[site.secrets]`, made by `cias-builder init`.
 #[derive(Clone, Default)]
 pub struct Secrets {
-    /// 64 hexadecimal digits; signs frames and the site's region.
+    /// The site key: 64 hexadecimal digits that sign network messages and the site's region on the ISO.
     pub key: String,
-    /// Private key, PEM, that a node joins with.
+    /// The private key (PEM) with which a node joins.
     pub join_key: String,
-    /// Its public half.
     pub join_key_public: String,
-    /// Private host key, PEM, of the enrolment service.
+    /// The private host key (PEM) of the enrolment service.
     pub enrol_host_key: String,
-    /// Its public half.
     pub enrol_host_key_public: String,
     /// Eight characters.
     pub vrrp_password: String,
     /// The password of `notify.relay_user`.
     pub relay_password: Option<String>,
-    /// That of `gateway.admin`, `$5$` or `$6$`.
+    /// The password hash of `gateway.admin`, `$5$` or `$6$`.
     pub gateway_password_hash: Option<String>,
-    /// The site key of before the first `cias rotate`, by which the data disks are still known.
+    /// The site key from before the first `cias rotate`, which still identifies the data disks.
     pub disk_key: Option<String>,
 }
 
 impl Secrets {
-    /// The key by which the site's data disks are known.
+    /// The key that identifies the site's data disks.
     pub fn key_of_disks(&self) -> &str {
         self.disk_key.as_ref().unwrap_or(&self.key)
     }
@@ -173,25 +157,24 @@ pub struct Net {
     pub gateway: Ipv4Addr,
     /// Resolvers, at most three.
     pub dns: Vec<Ipv4Addr>,
-    /// The Master's role address.
+    /// The VIP, which the current Master holds.
     pub vip: Ipv4Addr,
-    /// The id that tells the site's VRRP messages from others on the same network; `None` stands for one that
-    /// is derived from the site's key.
+    /// The VRRP router id. `None` derives it from the site key.
     pub vrid: Option<u8>,
     /// The founder's own, permanent address (docs/facts.md 12).
     pub founder: Ipv4Addr,
     /// Mode of bond0.
     pub bond_mode: String,
-    /// How often bond0 looks for carrier, in milliseconds.
+    /// How often bond0 checks for carrier, in milliseconds.
     pub bond_miimon: u16,
-    /// Exceptions to the usual choice of its ports.
+    /// Exceptions to the default choice of NICs for bond0.
     #[serde(skip_serializing_if = "PortRules::is_empty")]
     pub ports: PortRules,
-    /// The Master's address outside, in the upstream network.
+    /// The Master's address in the upstream network.
     pub wan_address: Option<Interface>,
-    /// The upstream gateway.
+    /// The upstream router.
     pub wan_gateway: Option<Ipv4Addr>,
-    /// Decides in a site of two nodes.
+    /// The tie-breaker for a site of two nodes.
     pub witness: Option<Ipv4Addr>,
 }
 
@@ -215,15 +198,15 @@ pub struct Machine {
     pub mac: Option<String>,
     /// Matches the serial number that the firmware reports.
     pub serial: Option<String>,
-    /// Instead of `site.rack`.
+    /// Overrides `site.rack`.
     pub rack: Option<String>,
     /// Row and position.
     pub position: Option<(u8, u8)>,
-    /// Instead of the address that follows from the position.
+    /// Overrides the address that follows from the position.
     pub address: Option<Ipv4Addr>,
-    /// Instead of `role.priority`.
+    /// Overrides `role.priority`.
     pub priority: Option<u8>,
-    /// Instead of `[install.disk]`.
+    /// Overrides `[install.disk]`.
     pub disk: Option<DiskFilter>,
 }
 
@@ -241,34 +224,32 @@ pub struct Role {
 /// `[install]`
 #[derive(Clone, Debug, Serialize)]
 pub struct Install {
-    /// The vendor's licence was read and accepted.
+    /// Whether the user has accepted Proxmox's licence.
     pub accept_eula: bool,
     /// `ext3` or `ext4`.
     pub filesystem: String,
-    /// Sizes in GiB, as words of the vendor's kernel line: hdsize, swapsize, maxroot, minfree, maxvz.
+    /// Sizes in GiB for the installer's kernel command line: hdsize, swapsize, maxroot, minfree, maxvz.
     pub sizes: Vec<(String, u32)>,
-    /// Which disk becomes the system's.
+    /// Selects the system disk.
     pub disk: DiskFilter,
-    /// Time in which a person can still stop the installation, in seconds.
+    /// How many seconds the user has to cancel the installation.
     pub countdown: u16,
 }
 
-/// `[install.disk]`: filters that the system disk must pass, all of them.
+/// `[install.disk]`: the system disk must pass all of these filters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct DiskFilter {
-    /// As `/dev/sda`.
+    /// Such as `/dev/sda`.
     pub path: Option<String>,
     /// The disk's own serial number.
     pub serial: Option<String>,
     /// The disk's world wide name.
     pub wwn: Option<String>,
-    /// Model with `*` and `?`.
+    /// A pattern with `*` and `?`.
     pub model: Option<String>,
-    /// Least size in GiB.
     pub min_gib: Option<u32>,
-    /// Greatest size in GiB.
     pub max_gib: Option<u32>,
-    /// `smallest`, `largest` or `first` of those left; without it exactly one must be left.
+    /// `smallest`, `largest` or `first` of the matching disks. Without it, exactly one must match.
     pub pick: Option<String>,
 }
 
@@ -277,7 +258,7 @@ pub struct DiskFilter {
 pub struct Disks {
     /// `blank`, `foreign` or `all`.
     pub wipe: String,
-    /// Models with `*` and `?` that are data disks; none means all.
+    /// Patterns with `*` and `?` for the models of data disks; an empty list matches all.
     pub models: Vec<String>,
     /// Bytes per inode.
     pub inode_ratio: u32,
@@ -306,61 +287,59 @@ pub struct Master {
 }
 
 impl Master {
-    /// Is a machine restarted whose guard is dead?
+    /// Whether to reset a node whose election daemon has died.
     pub fn wants_watchdog(&self) -> bool {
         self.watchdog == "auto"
     }
 }
 
-/// `[backup]`: the two schedules, as cron writes times.
+/// `[backup]`: two schedules in cron syntax.
 #[derive(Clone, Debug, Serialize)]
 pub struct Backup {
-    /// Of all guests.
+    /// When all guests are backed up.
     pub guests: String,
-    /// Of the gateway.
+    /// When the gateway VM is backed up.
     pub gateway: String,
 }
 
 /// `[notify]`
 #[derive(Clone, Serialize)]
 pub struct Notify {
-    /// Instead of `site.mail`.
+    /// Overrides `site.mail`.
     pub mail: Option<String>,
-    /// Host that takes mail.
+    /// The SMTP relay.
     pub relay: Option<String>,
-    /// Its TCP port.
     pub relay_port: u16,
     /// `none`, `may` or `required`.
     pub relay_tls: String,
-    /// User name of the nodes there.
     pub relay_user: Option<String>,
-    /// URL that gets a POST. Its path may be a secret, so that only its host is serialised.
+    /// A URL that gets a POST. Only its host is serialised, because the path may be a secret.
     #[serde(serialize_with = "values::serialize_host")]
     pub webhook: Option<String>,
 }
 
 impl std::fmt::Debug for Notify {
-    /// As it is serialised: without what may be a secret.
+    /// Uses the serialised form, which lacks the webhook's path.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(&serde_json::to_string(self).map_err(|_| std::fmt::Error)?)
     }
 }
 
-/// When a silent node is removed.
+/// `[watch]`: when an unreachable node is removed.
 #[derive(Clone, Debug, Serialize)]
 pub struct Watch {
-    /// So long after the Master has first found it silent; 0 is never.
+    /// Counted from when the Master first finds it unreachable; 0 means never.
     pub minutes: u16,
 }
 
-/// How a power cut is recognised.
+/// `[power]`: how a power cut is recognised.
 #[derive(Clone, Debug, Serialize)]
 pub struct Power {
-    /// Addresses that fall silent with the power.
+    /// Addresses that become unreachable in a power cut.
     pub targets: Vec<Ipv4Addr>,
     /// The UPS units to ask through NUT, each as `upsc` takes it: `NAME[@HOST[:PORT]]`.
     pub ups: Vec<String>,
-    /// How long after that the servers shut down; 0 is never.
+    /// How long into a power cut the nodes shut down; 0 means never.
     pub minutes: u16,
 }
 

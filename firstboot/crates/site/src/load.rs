@@ -1,4 +1,4 @@
-//! Loads a site: from text, or from a file and the second one that may hold its secrets.
+//! Loads a site from text, or from a site file and its optional secrets file.
 
 use std::fmt;
 use std::path::Path;
@@ -19,21 +19,19 @@ use cias_host::quote;
 /// A site with the text that it came from.
 #[derive(Clone)]
 pub struct Loaded {
-    /// The site.
     pub site: Site,
-    /// The whole file, with the secrets of a second one merged in.
+    /// The whole file, with the secrets file merged in.
     pub text: String,
     /// The file as it was named.
     pub file: String,
-    /// Where each key stands in that file.
+    /// The location of each key in that file.
     pub places: Places,
-    /// Warnings about values that are allowed but may not be intended: one line each, with its place, to be
-    /// shown behind the word "warning".
+    /// Lines about values that are allowed but may not be intended, to be shown after "warning:".
     pub warnings: Vec<String>,
 }
 
 impl fmt::Debug for Loaded {
-    /// Without the text, which holds the secrets.
+    /// Leaves out the text, which holds the secrets.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { site, file, .. } = self;
         out.debug_struct("Loaded")
@@ -56,6 +54,7 @@ fn from_text_for(purpose: Purpose, text: &str) -> Result<Site, Vec<Finding>> {
         judge::judge_for(purpose, &site, &findings);
         site
     });
+
     let list = findings.finish().findings;
     match site {
         Some(site) if list.is_empty() => Ok(site),
@@ -68,26 +67,26 @@ pub fn load(path: &Path) -> Result<Loaded> {
     examine(path)?.map_err(|findings| refusal(path, &findings))
 }
 
-/// As [`load()`] for the file of a node, which has no join key any more once it has joined.
+/// As [`load()`], for a node's own copy, which lacks the join key once the node has joined.
 pub fn load_of_node(path: &Path) -> Result<Loaded> {
     // A node has no `cias-builder`, but `cias plan` reads the file in the same way.
     examine_file(path, Purpose::Running, str::to_owned)?
         .map_err(|findings| document::refusal(path, "cias plan", &findings))
 }
 
-/// The error that carries `findings`.
+/// Turns `findings` into an error that points to `cias-builder check`.
 pub fn refusal(path: &Path, findings: &[Finding]) -> anyhow::Error {
-    let again = format!("cias-builder check {}", quote::path(path));
-    document::refusal(path, &again, findings)
+    let retry_command = format!("cias-builder check {}", quote::path(path));
+    document::refusal(path, &retry_command, findings)
 }
 
-/// Reads the site file at `path`, and the second one if it names one; on failure all findings of both.
+/// Reads the site file at `path` and its secrets file; on failure, returns the findings of both.
 pub fn examine(path: &Path) -> Result<Result<Loaded, Vec<Finding>>> {
     examine_file(path, Purpose::Installation, str::to_owned)
 }
 
-/// As [`examine`], for a server on which Proxmox VE is installed already, and after `complete` has added to
-/// the file's text what it lacks.
+/// As [`examine`], for a server that already runs Proxmox VE. `complete` first adds the missing keys
+/// to the file's text.
 pub fn examine_for_setup(
     path: &Path,
     complete: impl Fn(&str) -> String,
@@ -102,13 +101,14 @@ fn examine_file(
 ) -> Result<Result<Loaded, Vec<Finding>>> {
     let file = path.display().to_string();
     let mut source = source::read(path).map_err(|found| {
-        let way_out = "name a site file, or make one with `cias-builder init` on your workstation";
+        let remedy = "name a site file, or make one with `cias-builder init` on your workstation";
         let shown = visible(&file);
         Class::BadInput.error(format!(
-            "{shown}: found {found}, wanted {}: {way_out}",
+            "{shown}: found {found}, wanted {}: {remedy}",
             plain_file()
         ))
     })?;
+
     source.text = complete(&source.text);
     let findings = Findings::new(&file, &source.text);
     let document = if is_text(
@@ -124,42 +124,41 @@ fn examine_file(
         judge_mode(path, &source, &findings, "it may hold secrets");
         return Ok(Err(findings.finish().findings));
     };
+
     let root = Section::root(document.as_table(), &findings);
     let general = root.section("site");
-    let named = general
-        .has("secrets_file")
-        .then(|| general.text("secrets_file", |name| beside(path, name)));
+    let has_secrets_file = general.has("secrets_file");
+    let secrets_name = general.text("secrets_file", |name| beside(path, name));
+
     let notify = document.get("notify").and_then(Item::as_table_like);
-    if named.is_none() || general.has("secrets") || general.has("root_password_hash") {
+    if !has_secrets_file || general.has("secrets") || general.has("root_password_hash") {
         judge_mode(path, &source, &findings, "it holds secrets");
     } else if notify.is_some_and(|notify| notify.contains_key("webhook")) {
-        judge_mode(
-            path,
-            &source,
-            &findings,
-            "notify.webhook is a secret, which may stand in site.secrets_file too",
-        );
+        let reason = "notify.webhook is a secret, which may stand in site.secrets_file too";
+        judge_mode(path, &source, &findings, reason);
     }
-    let (second, second_text, mut list) = match named {
-        Some(Some(name)) => second(path, &name, &findings),
-        // The second file has no usable name, so none of its secrets counts as missing.
-        Some(None) => (Some(Second::unread()), None, Vec::new()),
-        None => (None, None, Vec::new()),
+
+    let secrets_file = match secrets_name {
+        Some(name) => Some(second(path, &name, &findings)),
+        None if has_secrets_file => Some(LoadedSecrets::unreadable()),
+        None => None,
     };
-    let site = read::site(&root, second.as_ref());
+    let site = read::site(&root, secrets_file.as_ref().map(|file| &file.values));
     judge::judge(&site, &findings);
     judge::judge_for(purpose, &site, &findings);
+
     let Judged {
-        findings: first,
+        findings: mut all_findings,
         warnings,
         places,
     } = findings.finish();
-    list.splice(0..0, first);
-    if !list.is_empty() {
-        return Ok(Err(list));
+    all_findings.extend(secrets_file.iter().flat_map(|file| file.findings.clone()));
+    if !all_findings.is_empty() {
+        return Ok(Err(all_findings));
     }
-    let text = match second_text {
-        Some(secrets) => merge(purpose, &source.text, &secrets)?,
+
+    let text = match secrets_file {
+        Some(file) => merge(purpose, &source.text, &file.text)?,
         None => source.text,
     };
     Ok(Ok(Loaded {
@@ -171,23 +170,37 @@ fn examine_file(
     }))
 }
 
-/// Judges the name of a second file: it lies beside the first one, at `path`, so that no site file makes its
-/// reader open something elsewhere, and both move together.
+/// Validates the name of the secrets file. That file must be next to the site file at `path`, so that
+/// a site file cannot make its reader open something elsewhere, and both move together.
 pub fn beside(path: &Path, name: &str) -> Result<String, String> {
-    let good = values::file_name(name).is_ok() && path.file_name() != Some(name.as_ref());
-    good.then(|| name.to_owned()).ok_or_else(|| {
-        "the name of another file in this folder, without a folder before it (a link of that name may lead elsewhere)".into()
-    })
+    let is_valid = values::file_name(name).is_ok() && path.file_name() != Some(name.as_ref());
+    values::accept_if(
+        is_valid,
+        name,
+        "the name of another file in this directory, without a directory before it (a link of that name may lead elsewhere)",
+    )
 }
 
-/// Reads the second file `name`: what it says, its text, and its findings. One that can't be read is a
-/// finding of the first.
-fn second(
-    first: &Path,
-    name: &str,
-    of: &Findings,
-) -> (Option<Second>, Option<String>, Vec<Finding>) {
-    let path = first.with_file_name(name);
+struct LoadedSecrets {
+    values: Second,
+    text: String,
+    findings: Vec<Finding>,
+}
+
+impl LoadedSecrets {
+    /// Stands in for a file whose absence the site file's findings already report.
+    fn unreadable() -> Self {
+        Self {
+            values: Second::unread(),
+            text: String::new(),
+            findings: Vec::new(),
+        }
+    }
+}
+
+/// Reads the secrets file `name`. If it cannot be read, that is reported in `site_findings`.
+fn second(site_path: &Path, name: &str, site_findings: &Findings) -> LoadedSecrets {
+    let path = site_path.with_file_name(name);
     let source = match source::read(&path) {
         Ok(source) => source,
         Err(found) => {
@@ -196,10 +209,11 @@ fn second(
                 "the file with the secrets, beside this one: {}",
                 plain_file()
             );
-            of.note("site.secrets_file", found, wanted);
-            return (Some(Second::unread()), None, Vec::new());
+            site_findings.note("site.secrets_file", found, wanted);
+            return LoadedSecrets::unreadable();
         }
     };
+
     let findings = Findings::new(&path.display().to_string(), &source.text);
     judge_mode(&path, &source, &findings, "it holds secrets");
     let document = if is_text(
@@ -211,18 +225,23 @@ fn second(
     } else {
         None
     };
-    let second = match document {
+
+    let values = match document {
         Some(document) => read::second(&Section::root(document.as_table(), &findings)),
         None => Second::unread(),
     };
-    (Some(second), Some(source.text), findings.finish().findings)
+    LoadedSecrets {
+        values,
+        text: source.text,
+        findings: findings.finish().findings,
+    }
 }
 
 pub(super) fn plain_file() -> String {
     format!("a plain file of at most {LIMIT} bytes")
 }
 
-/// Is the file text at all, and not empty?
+/// Reports a file that is empty or not text, and returns whether there is something to parse.
 pub(super) fn is_text(source: &Source, findings: &Findings, content: &str) -> bool {
     if let Some(broken) = &source.broken {
         findings.note_at(
@@ -239,39 +258,44 @@ pub(super) fn is_text(source: &Source, findings: &Findings, content: &str) -> bo
     false
 }
 
-/// Notes a mode that gives others than the owner access; `why` says why not.
-fn judge_mode(path: &Path, source: &Source, findings: &Findings, why: &str) {
+/// Reports a file that others than its owner can access.
+fn judge_mode(path: &Path, source: &Source, findings: &Findings, reason: &str) {
     let mode = source.mode;
     if mode & 0o077 != 0 {
-        let wanted = format!("0600, as {why}: {}", cias_host::modes::way_out(path));
+        let wanted = format!("0600, as {reason}: {}", cias_host::modes::way_out(path));
         findings.note_at(0, "(file)", &format!("mode {mode:04o}"), wanted);
     }
 }
 
-/// The site file with the secrets of the second one in it: one file again, as a node gets it.
+/// Merges the secrets file into the site file, giving the single file that a node gets.
 fn merge(purpose: Purpose, text: &str, secrets: &str) -> Result<String> {
     // The whole error would show the broken line, and so a secret.
     let parse = |text: &str| {
         text.parse::<DocumentMut>()
             .map_err(|error| anyhow::anyhow!("{}", error.message()))
     };
+
     let mut merged = parse(text).context("merging the secrets")?;
-    let mut second = parse(secrets).context("merging the secrets")?;
+    let mut secrets_document = parse(secrets).context("merging the secrets")?;
     let site = merged
         .get_mut("site")
         .and_then(Item::as_table_like_mut)
         .context("merging the secrets")?;
-    let given = second
+    let secret_items = secrets_document
         .get_mut("site")
         .and_then(Item::as_table_like_mut)
         .context("merging the secrets")?;
+
     site.remove("secrets_file");
     for key in ["root_password_hash", "secrets"] {
-        if let Some(item) = given.remove(key) {
+        if let Some(item) = secret_items.remove(key) {
             site.insert(key, item);
         }
     }
-    let notify = second.get_mut("notify").and_then(Item::as_table_like_mut);
+
+    let notify = secrets_document
+        .get_mut("notify")
+        .and_then(Item::as_table_like_mut);
     if let Some(webhook) = notify.and_then(|notify| notify.remove("webhook")) {
         let notify = merged.entry("notify").or_insert_with(toml_edit::table);
         notify
@@ -279,6 +303,7 @@ fn merge(purpose: Purpose, text: &str, secrets: &str) -> Result<String> {
             .context("merging the secrets")?
             .insert("webhook", webhook);
     }
+
     let merged = merged.to_string();
     if let Err(findings) = from_text_for(purpose, &merged) {
         let first = findings

@@ -1,5 +1,5 @@
-//! Characters that editors and web pages put in the place of others, or that nobody sees: named in words,
-//! with what to type.
+//! Names the lookalike and invisible characters that editors and web pages insert, and says what to
+//! type instead.
 
 /// The name of such a character, and what to type instead.
 fn name(c: char) -> Option<(&'static str, String)> {
@@ -34,13 +34,13 @@ fn name(c: char) -> Option<(&'static str, String)> {
     Some((name, instead))
 }
 
-/// The first one in `text`: where it stands, what it is called, and what to type.
+/// The first lookalike in `text`: its offset, its name, and what to type instead.
 pub(super) fn first(text: &str) -> Option<(usize, &'static str, String)> {
     text.char_indices()
         .find_map(|(at, c)| name(c).map(|(name, instead)| (at, name, instead)))
 }
 
-/// What is shown of a value that is wrong, with the first such character in it.
+/// Appends a hint about the first lookalike in `text` to the description `shown`.
 pub(super) fn told(shown: String, text: &str) -> String {
     match first(text) {
         Some((_, name, instead)) => format!("{shown}, with {name} in it (type {instead})"),

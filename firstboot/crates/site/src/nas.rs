@@ -1,4 +1,4 @@
-//! `[[nas]]`: the storage servers beside the cluster.
+//! `[[nas]]`: storage servers outside the cluster.
 
 use std::net::Ipv4Addr;
 
@@ -6,22 +6,20 @@ use serde::Serialize;
 
 use super::Network;
 
-/// `[[nas]]`: a storage server beside the cluster.
 #[derive(Clone, Debug, Serialize)]
 pub struct Nas {
     /// Host name.
     pub name: String,
-    /// Its address in the LAN.
     pub address: Ipv4Addr,
-    /// What lies on it, out of [`Nas::CONTENT`].
+    /// A subset of [`Nas::CONTENT`].
     pub content: Vec<String>,
 }
 
 impl Nas {
-    /// What may lie on one. No images: a guest whose disk is on one NAS stops with it.
+    /// The allowed content types. Disk images are not, because a guest would stop with its NAS.
     pub const CONTENT: &[&str] = &["backup", "iso", "vztmpl"];
 
-    /// The network that the original plan has for them, if the LAN contains it.
+    /// The storage servers' network in the standard address plan, if the LAN contains it.
     pub const NETWORK: Network = Network {
         base: Ipv4Addr::new(10, 253, 0, 0),
         prefix: 16,

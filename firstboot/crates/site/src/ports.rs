@@ -1,4 +1,4 @@
-//! `[network.ports]`: which network ports a node uses beside the usual ones, and which of those it does not.
+//! `[network.ports]`: NICs to add to the default choice, and NICs to exclude from it.
 
 use std::fmt;
 
@@ -6,31 +6,30 @@ use serde::{Serialize, Serializer};
 
 use super::values;
 
-/// Beginnings of names that the kernel, udev or an administrator gives to ports.
+/// Prefixes of the interface names that the kernel, udev or an administrator assigns.
 const PORT_NAMES: &[&str] = &["bond", "em", "eth", "rename", "usb", "vmbr", "wlan"];
 
-/// What a port is known by.
+/// A stable way to identify NICs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PortMark {
-    /// The kernel module that drives it: all ports of that kind.
+    /// All NICs that this kernel module drives.
     Driver(String),
-    /// Its burnt-in address, in lower case.
+    /// The permanent MAC address, in lower case.
     Mac(String),
-    /// Where it sits, as `0000:02:00.0`.
+    /// The PCI path, such as `0000:02:00.0`.
     Path(String),
 }
 
 /// `[network.ports]`
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct PortRules {
-    /// Ports that are used although they usually are not.
+    /// NICs to use although they are skipped by default.
     pub also: Vec<PortMark>,
-    /// Ports that are not used although they usually are.
+    /// NICs to skip although they are used by default.
     pub except: Vec<PortMark>,
 }
 
 impl PortRules {
-    /// Is all as usual?
     pub fn is_empty(&self) -> bool {
         self.also.is_empty() && self.except.is_empty()
     }
@@ -49,7 +48,7 @@ impl Serialize for PortMark {
     }
 }
 
-/// A port by its driver, MAC address or PCI path; a name may be another port's at the next boot.
+/// Parses a driver, MAC address or PCI path. Interface names are refused: they can change at boot.
 pub fn mark(text: &str) -> Result<PortMark, String> {
     if let Ok(mac) = values::mac(text) {
         return Ok(PortMark::Mac(mac));
@@ -57,24 +56,26 @@ pub fn mark(text: &str) -> Result<PortMark, String> {
     if let Some(path) = path(text) {
         return Ok(PortMark::Path(path));
     }
+
     let stem = text.trim_end_matches(|c: char| c.is_ascii_digit());
     if stem.len() < text.len() && PORT_NAMES.contains(&stem) {
         return Err(format!(
             "a driver, MAC address or PCI path: the name {text} may be another port's at the next boot, `cias facts` shows what does not change"
         ));
     }
+
     let is_driver = !text.is_empty()
         && text.len() <= 56
         && text
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-');
-    is_driver.then(|| PortMark::Driver(text.to_owned())).ok_or_else(|| {
-        "a driver such as igb, a MAC address such as 52:54:00:12:34:56 or a PCI path such as 0000:02:00.0"
-            .into()
-    })
+    if !is_driver {
+        return Err("a driver such as igb, a MAC address such as 52:54:00:12:34:56 or a PCI path such as 0000:02:00.0".into());
+    }
+    Ok(PortMark::Driver(text.to_owned()))
 }
 
-/// A PCI path in full; `lspci` leaves the domain out where it is 0000.
+/// Parses a PCI path and adds the domain 0000, which `lspci` leaves out.
 fn path(text: &str) -> Option<String> {
     let text = text.to_ascii_lowercase();
     let full = if text.matches(':').count() == 1 {
@@ -85,19 +86,20 @@ fn path(text: &str) -> Option<String> {
     is_pci_path(&full).then_some(full)
 }
 
-/// Is this `DOMAIN:BUS:DEVICE.FUNCTION`, as sysfs writes it?
+/// Whether `text` is `DOMAIN:BUS:DEVICE.FUNCTION`, as sysfs writes it.
 pub fn is_pci_path(text: &str) -> bool {
-    let hex = |part: &str, length: usize| {
+    let is_hex = |part: &str, length: usize| {
         part.len() == length
             && part
                 .chars()
                 .all(|c| c.is_ascii_digit() || ('a'..='f').contains(&c))
     };
+
     let Some((rest, function)) = text.split_once('.') else {
         return false;
     };
     let parts: Vec<&str> = rest.split(':').collect();
-    matches!(parts[..], [domain, bus, device] if hex(domain, 4) && hex(bus, 2) && hex(device, 2))
+    matches!(parts[..], [domain, bus, device] if is_hex(domain, 4) && is_hex(bus, 2) && is_hex(device, 2))
         && function.len() == 1
         && ("0"..="7").contains(&function)
 }

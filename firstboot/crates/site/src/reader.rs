@@ -1,4 +1,4 @@
-//! Walks a TOML table key by key and notes every finding with its place, instead of stopping at the first.
+//! Walks a TOML table key by key and reports every error, instead of stopping at the first.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
@@ -18,7 +18,7 @@ const ELSEWHERE: [(&str, &str); 1] = [(
     "no such key: nodes send no tags, so make the VLAN the untagged one of their ports at the switch",
 )];
 
-/// One table of the file, read key by key; what is never asked for is an unknown key.
+/// One table of the file. [`Section::finish`] reports every key that was never asked for as unknown.
 pub struct Section<'d, 'f> {
     table: Option<&'d dyn TableLike>,
     path: String,
@@ -39,7 +39,7 @@ impl<'d, 'f> Section<'d, 'f> {
         }
     }
 
-    /// The sub-table `key`; one that is missing is empty, so that its defaults apply.
+    /// The sub-table `key`. A missing one reads as empty, so that its defaults apply.
     #[must_use]
     pub fn section(&self, key: &'static str) -> Section<'d, 'f> {
         let path = self.path_of(key);
@@ -48,8 +48,17 @@ impl<'d, 'f> Section<'d, 'f> {
         if let (Some(item), None) = (item, table) {
             self.note(key, kind(item), format!("a table: [{}]", shown(&path)));
         }
-        let offset = item.map_or(self.offset, |_| self.offset_of(key));
-        Section {
+
+        let offset = if item.is_some() {
+            self.offset_of(key)
+        } else {
+            self.offset
+        };
+        self.child(table, path, offset)
+    }
+
+    fn child(&self, table: Option<&'d dyn TableLike>, path: String, offset: usize) -> Self {
+        Self {
             table,
             path,
             offset,
@@ -58,7 +67,7 @@ impl<'d, 'f> Section<'d, 'f> {
         }
     }
 
-    /// The tables of the array `key`, as `[[nodes.machine]]`.
+    /// The tables of the array `key`, such as `[[nodes.machine]]`.
     pub fn sections(&self, key: &'static str) -> Vec<Section<'d, 'f>> {
         let path = self.path_of(key);
         let Some(item) = self.item(key) else {
@@ -68,20 +77,15 @@ impl<'d, 'f> Section<'d, 'f> {
             self.note(key, kind(item), format!("tables: [[{}]]", shown(&path)));
             return Vec::new();
         };
-        let section = |(index, table): (usize, &'d Table)| {
+
+        let mut sections = Vec::new();
+        for (index, table) in array.iter().enumerate() {
             let path = format!("{path}[{index}]");
             let offset = table.span().map_or(self.offset, |span| span.start);
             self.findings.place(&path, offset);
-            let table = Some(table as &dyn TableLike);
-            Section {
-                table,
-                path,
-                offset,
-                known: RefCell::default(),
-                findings: self.findings,
-            }
-        };
-        array.iter().enumerate().map(section).collect()
+            sections.push(self.child(Some(table), path, offset));
+        }
+        sections
     }
 
     /// As [`Section::sections`], but the tables may also be written as a list: `key = [{ }, { }]`.
@@ -89,71 +93,68 @@ impl<'d, 'f> Section<'d, 'f> {
         let Some(array) = self.item(key).and_then(Item::as_array) else {
             return self.sections(key);
         };
-        let row = |(index, value): (usize, &'d Value)| {
+
+        let mut rows = Vec::new();
+        for (index, value) in array.iter().enumerate() {
             let path = format!("{}[{index}]", self.path_of(key));
             let offset = value.span().map_or(self.offset, |span| span.start);
             self.findings.place(&path, offset);
-            let Some(table) = value.as_inline_table() else {
-                self.findings
-                    .note(&path, Show::Value.value(value), "a table in { }");
-                return None;
-            };
-            let table = Some(table as &dyn TableLike);
-            Some(Section {
-                table,
-                path,
-                offset,
-                known: RefCell::default(),
-                findings: self.findings,
-            })
-        };
-        array.iter().enumerate().filter_map(row).collect()
+            match value.as_inline_table() {
+                Some(table) => rows.push(self.child(Some(table), path, offset)),
+                None => self
+                    .findings
+                    .note(&path, Show::Value.value(value), "a table in { }"),
+            }
+        }
+        rows
     }
 
-    /// The entries of a table whose keys the user chooses, and whose values are strings. It takes the place
-    /// of [`Section::finish`].
+    /// The entries of a table with user-chosen keys and string values. Do not call [`Section::finish`]
+    /// on such a table.
     pub fn pairs<K, V>(
         &self,
         accept_key: impl Fn(&str) -> Result<K, String>,
         accept: impl Fn(&str) -> Result<V, String>,
     ) -> Vec<(K, V)> {
-        let pair = |(key, item): (&str, &Item)| {
+        let mut pairs = Vec::new();
+        for (key, item) in self.table.iter().flat_map(|table| table.iter()) {
             let name = shown::name(key);
             self.findings
                 .place(&self.path_of(&name), self.offset_of(key));
-            let found = || {
-                item.as_value()
-                    .map_or_else(|| kind(item), |value| Show::Value.value(value))
-            };
-            let key = accept_key(key).map_err(|wanted| self.note(&name, "an unknown key", wanted));
+
+            let key = accept_key(key);
+            if let Err(wanted) = &key {
+                self.note(&name, "an unknown key", wanted);
+            }
+
             let value = item
                 .as_str()
                 .ok_or_else(|| "a string in quotes".to_owned())
                 .and_then(&accept);
-            key.ok().zip(
-                value
-                    .map_err(|wanted| self.note(&name, found(), wanted))
-                    .ok(),
-            )
-        };
-        self.table
-            .iter()
-            .flat_map(|table| table.iter())
-            .filter_map(pair)
-            .collect()
+            if let Err(wanted) = &value {
+                let found = item
+                    .as_value()
+                    .map_or_else(|| kind(item), |value| Show::Value.value(value));
+                self.note(&name, found, wanted);
+            }
+
+            if let (Ok(key), Ok(value)) = (key, value) {
+                pairs.push((key, value));
+            }
+        }
+        pairs
     }
 
-    /// The path of this table, as `nodes.machine[0]`.
+    /// The path of this table, such as `nodes.machine[0]`.
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    /// Where findings of this file go.
     pub fn findings(&self) -> &'f Findings {
         self.findings
     }
 
-    /// Is the key in the file?
+    /// Whether the file sets the key. Like every lookup, this also makes the key a known one.
     pub fn has(&self, key: &'static str) -> bool {
         self.item(key).is_some()
     }
@@ -167,12 +168,10 @@ impl<'d, 'f> Section<'d, 'f> {
         }
     }
 
-    /// Notes a finding about `key`.
     pub fn note(&self, key: &str, found: impl Into<String>, wanted: impl Into<String>) {
         self.findings.note(&self.path_of(key), found, wanted);
     }
 
-    /// Notes that `key` is missing.
     pub fn note_missing(&self, key: &str, wanted: &str) {
         self.findings.note_missing(&self.path_of(key), wanted);
     }
@@ -194,15 +193,20 @@ impl<'d, 'f> Section<'d, 'f> {
         accept: impl Fn(&str) -> Result<T, String>,
     ) -> Option<T> {
         let value = self.value(key)?;
-        match value.as_str() {
-            Some(text) => accept(text)
-                .map_err(|wanted| self.note(key, show.text(text), wanted))
-                .ok(),
-            None => self.wrong(key, show, value, "a string in quotes"),
+        let Some(text) = value.as_str() else {
+            return self.wrong(key, show, value, "a string in quotes");
+        };
+
+        match accept(text) {
+            Ok(accepted) => Some(accepted),
+            Err(wanted) => {
+                self.note(key, show.text(text), wanted);
+                None
+            }
         }
     }
 
-    /// As [`Section::text`], for a key that must be there.
+    /// As [`Section::text`], for a required key.
     pub fn needed<T>(
         &self,
         key: &'static str,
@@ -226,7 +230,7 @@ impl<'d, 'f> Section<'d, 'f> {
         self.shown_text(key, show, accept)
     }
 
-    /// As [`Section::needed`], but no finding ever shows what stands there.
+    /// As [`Section::needed`], but a finding never shows the value.
     pub fn secret<T>(
         &self,
         key: &'static str,
@@ -237,15 +241,21 @@ impl<'d, 'f> Section<'d, 'f> {
             self.note_missing(key, wanted);
             return None;
         };
-        let (found, judged) = match item.as_str() {
+        let (found, result) = match item.as_str() {
             Some("") => ("nothing".to_owned(), Err(wanted.to_owned())),
             Some(text) => (lookalikes::told(HIDDEN.into(), text), accept(text)),
             None => (HIDDEN.to_owned(), Err("a string in quotes".to_owned())),
         };
-        judged.map_err(|wanted| self.note(key, found, wanted)).ok()
+        match result {
+            Ok(accepted) => Some(accepted),
+            Err(wanted) => {
+                self.note(key, found, wanted);
+                None
+            }
+        }
     }
 
-    /// Strings, each accepted on its own; `show` says how much of a wrong one a finding may show.
+    /// A list of strings, each validated by itself; `show` says how much of a wrong one a finding shows.
     pub fn texts<T>(
         &self,
         key: &'static str,
@@ -256,7 +266,8 @@ impl<'d, 'f> Section<'d, 'f> {
         let Some(array) = value.as_array() else {
             return self.wrong(key, show, value, "a list of strings in [ ]");
         };
-        let mut all = Vec::new();
+
+        let mut values = Vec::new();
         for item in array {
             let offset = item.span().map_or(self.offset, |span| span.start);
             let accepted = item
@@ -264,18 +275,18 @@ impl<'d, 'f> Section<'d, 'f> {
                 .ok_or_else(|| "a string in quotes".to_owned())
                 .and_then(&accept);
             match accepted {
-                Ok(found) => all.push(found),
+                Ok(value) => values.push(value),
                 Err(wanted) => {
                     self.findings
                         .note_at(offset, &self.path_of(key), &show.value(item), wanted);
                 }
             }
         }
-        Some(all)
+        Some(values)
     }
 
-    /// The number of entries, good or bad, if the key is there as a list. `None` for an empty list beside a
-    /// syntax error, which may have lost its entries.
+    /// The number of entries, valid or not, if the key is a list. `None` for an empty list in a file with
+    /// a syntax error, which may have hidden its entries.
     pub fn length(&self, key: &'static str) -> Option<usize> {
         let length = self
             .item(key)
@@ -350,31 +361,32 @@ impl<'d, 'f> Section<'d, 'f> {
         }
     }
 
-    /// Is the key's value this string?
+    /// Whether the key's value is this string.
     pub fn is_word(&self, key: &'static str, word: &str) -> bool {
         self.item(key).and_then(Item::as_str) == Some(word)
     }
 
-    /// Notes each key that nothing asked for, with the nearest known one.
+    /// Reports each key that was never asked for, and suggests the most similar known one.
     pub fn finish(&self) {
         let Some(table) = self.table else { return };
         let mut known = self.known.borrow().clone();
         known.dedup();
+
         for (key, _) in table.iter().filter(|(key, _)| !known.contains(key)) {
-            let elsewhere = ELSEWHERE
+            let advice = ELSEWHERE
                 .iter()
                 .find(|(path, _)| *path == self.path_of(key));
             let nearest = known
                 .iter()
                 .max_by(|a, b| likeness(key, a).total_cmp(&likeness(key, b)));
-            let nearest =
-                nearest.filter(|name| elsewhere.is_none() && likeness(key, name) >= ALIKE);
+            let nearest = nearest.filter(|name| advice.is_none() && likeness(key, name) >= ALIKE);
             let nearest = nearest.map(|name| shown(&self.path_of(name)));
-            let wanted = match (elsewhere, &nearest) {
+            let wanted = match (advice, &nearest) {
                 (Some((_, wanted)), _) => (*wanted).to_owned(),
                 (None, Some(_)) => "a known key".to_owned(),
                 (None, None) => format!("one of: {}", known.join(", ")),
             };
+
             let name = table.get_key_value(key).and_then(|(name, _)| name.span());
             let offset = name.map_or_else(|| self.offset_of(key), |span| span.start);
             self.findings
@@ -392,7 +404,7 @@ impl<'d, 'f> Section<'d, 'f> {
         Some(item)
     }
 
-    /// Where the value of `key` stands; for a table, its header.
+    /// The offset of the value of `key`; for a table, of its header.
     fn offset_of(&self, key: &str) -> usize {
         let value = self
             .table

@@ -1,26 +1,24 @@
 //! The site's region on the ISO: a file of fixed size, so that the site can be changed in place.
 //!
-//! It has two equal copies, and the first intact one counts. So a site that is changed in place is always
-//! there, the old or the new one, whenever the power goes.
+//! The region holds two equal copies, and the first intact one is used. A power cut during a change
+//! therefore leaves either the old or the new site.
 //!
-//! Layout of a copy: 16 bytes magic; length of the payload, u32 little endian; the payload, JSON; zeroes; and
-//! in the last 32 bytes an HMAC-SHA256 of all that stands before, under a key that is derived from the site
-//! key. It reveals damage, but no forgery, as the payload itself carries the key.
+//! A copy is 16 bytes of magic, the payload's length (u32, little endian), the payload (JSON), zero
+//! padding, and an HMAC-SHA256 of all that in the last 32 bytes. The HMAC's key is derived from the
+//! site key. It detects damage but not forgery, because the payload itself contains the key.
 
 use std::fmt;
 
 use anyhow::{Context, Result};
-use hmac::{Hmac, Mac};
-use serde::{Deserialize, Serialize};
-use sha2::Sha256;
-
 use cias_host::outcome::Class;
-use crate::{Site};
+use cias_host::signed_channel::site_hmac;
+use hmac::Mac;
+use serde::{Deserialize, Serialize};
 
-/// Size of one copy in bytes.
+use crate::Site;
+
 pub const COPY: usize = 256 << 10;
 
-/// Size of the region in bytes.
 pub const SIZE: usize = 2 * COPY;
 
 /// Where the region lies on the ISO, and so in the installer's root.
@@ -31,7 +29,6 @@ const HEAD: usize = MAGIC.len() + 4;
 const SEAL: usize = 32;
 const ROOM: usize = COPY - HEAD - SEAL;
 
-/// What the region carries.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Payload {
     /// 16 hexadecimal digits that name the build; a disk that it installed carries them in its marker.
@@ -43,7 +40,7 @@ pub struct Payload {
 }
 
 impl fmt::Debug for Payload {
-    /// Without the site file, which holds secrets.
+    /// Leaves out the site file, which holds secrets.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             build_id,
@@ -59,8 +56,8 @@ impl fmt::Debug for Payload {
 }
 
 impl Payload {
-    /// The site itself. It was checked when the ISO was built; findings now mean another version of the
-    /// schema.
+    /// Parses the site. It was validated when the ISO was built, so findings mean that the ISO has another
+    /// version of the schema.
     pub fn site(&self) -> Result<Site> {
         crate::from_text(&self.site_toml).map_err(|findings| {
             let first = findings
@@ -76,27 +73,14 @@ impl Payload {
 
 /// The HMAC-SHA256 of `message` under the site key `key` (64 hexadecimal digits) for one `purpose`.
 pub fn keyed_hash(key: &str, purpose: &str, message: &[u8]) -> Result<[u8; 32]> {
-    let digits: Option<Vec<u32>> = key.chars().map(|digit| digit.to_digit(16)).collect();
-    let byte = |pair: &[u32]| {
-        pair.iter().try_fold(0_u8, |sum, digit| {
-            Some(sum << 4 | u8::try_from(*digit).ok()?)
-        })
-    };
-    let bytes: Option<Vec<u8>> = digits.and_then(|digits| digits.chunks(2).map(byte).collect());
-    let bytes = bytes
-        .filter(|bytes| key.len() == 64 && bytes.len() == 32)
-        .context("reading the site key")?;
-    let derived = mac(&bytes, purpose.as_bytes())?;
-    mac(&derived, message)
+    Ok(site_hmac(key, purpose)?
+        .chain_update(message)
+        .finalize()
+        .into_bytes()
+        .into())
 }
 
-fn mac(key: &[u8], message: &[u8]) -> Result<[u8; 32]> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).context("keying the HMAC")?;
-    mac.update(message);
-    Ok(mac.finalize().into_bytes().into())
-}
-
-/// Has a region room for this site file? The error is what was found, and what is wanted.
+/// Checks that this site file fits in a region. The error is what was found and what is wanted.
 pub fn fits(site_toml: &str) -> Result<(), (String, String)> {
     // The id and the checksum of every build are as long as these.
     let payload = Payload {
@@ -104,11 +88,12 @@ pub fn fits(site_toml: &str) -> Result<(), (String, String)> {
         manifest_sha256: "0".repeat(64),
         site_toml: site_toml.to_owned(),
     };
-    // It is written as JSON, in which line ends and quotes take two bytes.
+    // In JSON, line ends and quotes take two bytes each.
     let taken = serde_json::to_vec(&payload).map_or(usize::MAX, |json| json.len());
     if taken <= ROOM {
         return Ok(());
     }
+
     let wanted = format!("at most {ROOM}, for which the ISO has room: shorten comments and lists");
     Err((
         format!("a site that takes {taken} bytes on the ISO"),
@@ -116,11 +101,11 @@ pub fn fits(site_toml: &str) -> Result<(), (String, String)> {
     ))
 }
 
-/// The bytes of a region.
 pub fn encode(payload: &Payload) -> Result<Vec<u8>> {
     fits(&payload.site_toml).map_err(|(found, wanted)| {
         Class::BadInput.error(format!("the site file: found {found}, wanted {wanted}"))
     })?;
+
     let json = serde_json::to_vec(payload).context("writing the site's region")?;
     let mut region = MAGIC.to_vec();
     region.extend(
@@ -130,6 +115,7 @@ pub fn encode(payload: &Payload) -> Result<Vec<u8>> {
     );
     region.extend(json);
     region.resize(COPY - SEAL, 0);
+
     let key = payload.site()?.secrets.key;
     region.extend(keyed_hash(&key, "cias site region", &region)?);
     Ok(region.repeat(SIZE / COPY))
@@ -140,26 +126,27 @@ pub fn decode(region: &[u8]) -> Result<Payload> {
     decode_at(region).map(|(_, payload)| payload)
 }
 
-/// As [`decode`], with the number of the copy that counts.
+/// As [`decode`], with the index of the copy that was used.
 pub fn decode_at(region: &[u8]) -> Result<(usize, Payload)> {
     // Earlier versions wrote one copy.
     if region.len() != SIZE && region.len() != COPY {
         return Err(bad("found no site's region"));
     }
+
     let (first, second) = region.split_at(COPY);
-    decode_copy(first)
-        .map(|payload| (0, payload))
-        .or_else(|error| {
-            let second = (!second.is_empty())
-                .then(|| decode_copy(second).ok())
-                .flatten();
-            second.map(|payload| (1, payload)).ok_or(error)
-        })
+    let first_error = match decode_copy(first) {
+        Ok(payload) => return Ok((0, payload)),
+        Err(error) => error,
+    };
+    match decode_copy(second) {
+        Ok(payload) => Ok((1, payload)),
+        Err(_) => Err(first_error),
+    }
 }
 
 fn bad(what: &str) -> anyhow::Error {
     Class::BadInput.error(format!(
-        "{PATH}: {what}: the medium is damaged or not ours, write it again"
+        "{PATH}: {what}: the install media is damaged or not ours, write it again"
     ))
 }
 
@@ -167,7 +154,8 @@ fn decode_copy(copy: &[u8]) -> Result<Payload> {
     if !copy.starts_with(MAGIC) {
         return Err(bad("found no site's region"));
     }
-    let (body, seal) = copy.split_at(COPY - SEAL);
+
+    let (body, tag) = copy.split_at(COPY - SEAL);
     let length = body[MAGIC.len()..HEAD]
         .iter()
         .rev()
@@ -177,10 +165,11 @@ fn decode_copy(copy: &[u8]) -> Result<Payload> {
         .ok_or_else(|| bad("its length is wrong"))?;
     let payload: Payload =
         serde_json::from_slice(json).map_err(|_| bad("its content is damaged"))?;
+
     let key = payload.site()?.secrets.key;
-    // A plain comparison is enough: whoever can time this already has the medium.
-    if keyed_hash(&key, "cias site region", body)? != seal {
-        return Err(bad("its seal does not fit its content"));
+    // No constant-time comparison is needed: whoever can time this already has the ISO.
+    if keyed_hash(&key, "cias site region", body)? != tag {
+        return Err(bad("its checksum does not fit its content"));
     }
     Ok(payload)
 }

@@ -1,42 +1,36 @@
-//! What a finding shows of a file: never a secret, and no character that a terminal would obey.
+//! Decides what a finding may quote from a file: never a secret or a terminal control character.
 
 use toml_edit::Value;
 
 use super::lookalikes;
 use cias_host::ssh_keys::KINDS;
 
-/// So many characters of a value are shown.
 const VALUE: usize = 60;
 
-/// So many characters of an unknown key are shown: twice as many as any known one has.
+/// Twice the length of the longest known key.
 const NAME: usize = 40;
 
-/// A word of so many letters and digits may be key material; names and numbers are shorter.
+/// A word this long may be key material; names and numbers are shorter.
 const WORD: usize = 32;
 
-/// What is shown instead of a secret.
 pub(super) const HIDDEN: &str = "something else (not shown: it is a secret)";
 
-/// What is shown instead of a value that may be a secret.
 const NOT_SHOWN: &str = "something else (not shown: it may be a secret)";
 
-/// What is shown instead of a value that looks like a secret.
 const LIKE_A_SECRET: &str = "something that looks like a secret (not shown)";
 
-/// How much of a value that is wrong a finding shows.
+/// How much of an invalid value a finding shows.
 #[derive(Clone, Copy)]
 pub enum Show {
-    /// Its beginning, unless it looks like a secret.
+    /// The beginning of the value, unless it looks like a secret.
     Value,
-    /// The kind of a public key: a private one may stand there by mistake.
+    /// Only the key type, because the value may be a private key by mistake.
     KeyKind,
-    /// Nothing.
     Nothing,
 }
 
 impl Show {
-    /// What is shown of a text. A character in it that looks like another one is named even where the text is
-    /// not shown.
+    /// Describes a string. A lookalike character in it is named even if the string is not shown.
     pub(super) fn text(self, text: &str) -> String {
         let shown = match self {
             Self::Value if is_like_a_secret(text) => LIKE_A_SECRET.into(),
@@ -57,7 +51,7 @@ impl Show {
         lookalikes::told(shown, text)
     }
 
-    /// What is shown of a value that may have the wrong type. What lies inside others is never shown.
+    /// Describes a value that may have the wrong type. The contents of lists and tables are never shown.
     pub(super) fn value(self, value: &Value) -> String {
         match (self, value) {
             (_, Value::String(text)) => self.text(text.value()),
@@ -69,14 +63,14 @@ impl Show {
     }
 }
 
-/// What a message shows of a value that is a secret only by mistake.
+/// Quotes a value in a message, unless it looks like a secret.
 pub fn shown_value(text: &str) -> String {
     Show::Value.text(text)
 }
 
-/// What is shown of an unknown key: its name, unless a value got there by mistake.
+/// Quotes an unknown key, unless it looks like a misplaced secret.
 pub(super) fn name(key: &str) -> String {
-    let bare = key
+    let is_bare = key
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
     match key.chars().count() {
@@ -84,25 +78,24 @@ pub(super) fn name(key: &str) -> String {
             format!("(a key of {length} characters)")
         }
         0 => "\"\"".into(),
-        _ if bare => key.to_owned(),
+        _ if is_bare => key.to_owned(),
         _ => format!("{key:?}"),
     }
 }
 
 pub use cias_host::text::visible;
 
-/// Has the text marks of a key, of a hash, or of a URL with a password?
+/// Whether the text looks like a key, a hash or a URL with a password.
 fn is_like_a_secret(text: &str) -> bool {
-    let material = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
+    let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
     text.contains("PRIVATE KEY")
         || text.matches('$').count() > 1
         || text
             .split_once('@')
             .is_some_and(|(user, _)| user.contains(':'))
-        || text.split(|c| !material(c)).any(|word| word.len() >= WORD)
+        || text.split(|c| !is_base64(c)).any(|word| word.len() >= WORD)
 }
 
-/// The beginning of a value, enough to know it again.
 fn brief(value: &str) -> String {
     match value.char_indices().nth(VALUE) {
         Some((end, _)) => format!("{}...", &value[..end]),

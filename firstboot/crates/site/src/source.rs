@@ -1,4 +1,4 @@
-//! Reads the text of a site file: of a plain file only, and no more of it than a site can have.
+//! Reads a hand-edited file safely: only a plain file, and only up to a size limit.
 #![expect(
     clippy::disallowed_methods,
     reason = "it only reads; the flag keeps it from waiting for a pipe's writer"
@@ -14,21 +14,19 @@ use nix::fcntl::OFlag;
 use super::decode::{Decoded, decode};
 use super::region;
 
-/// No site is larger, in bytes: the ISO has no room for more.
+/// The ISO has no room for a larger site file.
 pub(super) const LIMIT: usize = region::COPY;
 
-/// A file as it was read.
 pub(super) struct Source {
-    /// Its text, up to the first byte that is not text.
+    /// The text up to the first byte that cannot be decoded.
     pub text: String,
-    /// What stands behind the text, if it does not reach to the file's end.
+    /// Describes the bytes at which decoding stopped, if it did not reach the end.
     pub broken: Option<String>,
-    /// The bits of its mode.
+    /// The permission bits.
     pub mode: u32,
 }
 
 impl Source {
-    /// Is there nothing to read in it?
     pub(super) fn is_empty(&self) -> bool {
         self.broken.is_none() && self.text.trim().is_empty()
     }
@@ -45,7 +43,8 @@ pub(super) fn read_at_most(path: &Path, limit: usize) -> Result<Source, String> 
         ErrorKind::NotFound => "no file".to_owned(),
         _ => format!("a file that can't be read ({error})"),
     };
-    // To open a device may already do something, and to open a pipe would wait for its writer.
+
+    // Opening a device can have side effects, and opening a pipe would wait for its writer.
     plain(&path.metadata().map_err(unreadable)?, limit)?;
     let flags = OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let file = File::options()
@@ -55,14 +54,16 @@ pub(super) fn read_at_most(path: &Path, limit: usize) -> Result<Source, String> 
         .map_err(unreadable)?;
     let metadata = file.metadata().map_err(unreadable)?;
     plain(&metadata, limit)?;
+
     let mut bytes = Vec::new();
-    // It may grow meanwhile, and some files of the kernel do not tell their length.
+    // The file may grow meanwhile, and some kernel files report no length.
     file.take(limit as u64 + 1)
         .read_to_end(&mut bytes)
         .map_err(unreadable)?;
     if bytes.len() > limit {
         return Err(format!("a file of more than {limit} bytes"));
     }
+
     let mode = metadata.permissions().mode() & 0o777;
     let Decoded { text, broken } = decode(&bytes);
     Ok(Source { text, broken, mode })
@@ -71,7 +72,7 @@ pub(super) fn read_at_most(path: &Path, limit: usize) -> Result<Source, String> 
 fn plain(metadata: &Metadata, limit: usize) -> Result<(), String> {
     let kind = metadata.file_type();
     let found = match kind {
-        _ if kind.is_dir() => "a folder",
+        _ if kind.is_dir() => "a directory",
         _ if kind.is_fifo() => "a pipe",
         _ if kind.is_socket() => "a socket",
         _ if !kind.is_file() => "a device",

@@ -1,14 +1,14 @@
-//! Explains in plain words what is probably wrong in a line that is no TOML.
+//! Explains a TOML syntax error in plain words.
 
 use super::{lookalikes, shown};
 
-/// What is wanted where nothing better is known.
+/// The fallback advice.
 const LINE: &str = "a line of TOML: key = value";
 
-/// How comments begin in other files.
+/// Comment markers of other languages.
 const COMMENTS: [&str; 5] = ["//", ";", "--", "/*", "<!--"];
 
-/// How messages of the parser begin, and what a finding then gives as found and as wanted.
+/// The beginning of a parser message, and the "found" and "wanted" texts that replace it.
 const SAID: [(&str, &str, &str); 11] = [
     (
         "unexpected leading zero",
@@ -51,21 +51,19 @@ const SAID: [(&str, &str, &str); 11] = [
     ("unquoted keys cannot be empty", "no key", LINE),
 ];
 
-/// Words that stand for yes or no elsewhere.
+/// Words that mean true or false in other formats.
 const FLAGS: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
 
-/// Why a text is no TOML.
+/// The probable cause of a syntax error.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Cause {
-    /// Where, in bytes.
     pub offset: usize,
-    /// What stands there. Never a value: it may be a secret.
+    /// Never includes a value, which may be a secret.
     pub found: String,
-    /// What would be right.
     pub wanted: String,
 }
 
-/// The cause of an error that the parser met at `offset` of `text` and calls `message`.
+/// Diagnoses the error that the parser reports with `message` at `offset` of `text`.
 pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
     let start = text[..offset].rfind('\n').map_or(0, |at| at + 1);
     let line = text[start..].lines().next().unwrap_or_default();
@@ -74,6 +72,7 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
         found: found.into(),
         wanted: wanted.into(),
     };
+
     if ["```", "~~~"]
         .iter()
         .any(|fence| line.trim_start().starts_with(fence))
@@ -86,14 +85,16 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
     {
         return cause(start, "a comment that does not begin with #", "# before it");
     }
+
     let (statement, open) = outside_quotes(line);
-    // A text that no plain quote closes may end with a lookalike.
+    // An unclosed string may end with a lookalike of a quote.
     let inside = open.and_then(|at| {
         lookalikes::first(&line[at..]).map(|(behind, name, instead)| (at + behind, name, instead))
     });
     if let Some((at, name, instead)) = lookalikes::first(&statement).or(inside) {
         return cause(start + at, name, &instead);
     }
+
     if message.contains("duplicate key") {
         return twice(text, start, line).unwrap_or_else(|| {
             cause(
@@ -103,16 +104,19 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
             )
         });
     }
-    if let Some(at) = open_text(text).filter(|_| text[offset..].trim().is_empty()) {
+    if let Some(at) = open_text(text)
+        && text[offset..].trim().is_empty()
+    {
         return cause(
             at,
             "three quotes that nothing closes",
             "three more at the end of the text",
         );
     }
-    let value = match statement.find('=') {
+
+    let after_equals = match statement.find('=') {
         Some(at) => at + 1,
-        // In a list over several lines a line has no key.
+        // A line of a multi-line list has no key.
         None if ["invalid", "string values"]
             .iter()
             .any(|about| message.starts_with(about)) =>
@@ -125,13 +129,12 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
         }
         None => return said(offset, message),
     };
-    let value = statement.len()
-        - line[value..]
-            .trim_start_matches([' ', '\t', '[', '{'])
-            .len();
-    let at = start + value;
-    let value = statement[value..].trim_end();
-    if line[at - start..].is_empty() {
+    let from_value = line[after_equals..].trim_start_matches([' ', '\t', '[', '{']);
+    let value_offset = statement.len() - from_value.len();
+    let at = start + value_offset;
+    let value = statement[value_offset..].trim_end();
+
+    if from_value.is_empty() {
         cause(at, "no value", LINE)
     } else if FLAGS.contains(&value.to_lowercase().as_str()) {
         cause(at, value, "true or false, in lower-case letters")
@@ -143,7 +146,9 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
             "a value without quotes that is no number",
             &quotes(&statement),
         )
-    } else if let Some(at) = open.filter(|_| !line.contains("\"\"\"")) {
+    } else if let Some(at) = open
+        && !line.contains("\"\"\"")
+    {
         cause(
             start + at,
             "a quote that nothing closes",
@@ -154,7 +159,7 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
     }
 }
 
-/// What the parser's `message` means, as far as it is known.
+/// Translates the parser's `message`, or passes it on if it is unknown.
 fn said(offset: usize, message: &str) -> Cause {
     let known = SAID.iter().find(|(said, ..)| message.starts_with(said));
     let (found, wanted) = known.map_or((message, LINE), |(_, found, wanted)| (*found, *wanted));
@@ -165,9 +170,9 @@ fn said(offset: usize, message: &str) -> Cause {
     }
 }
 
-/// What is wanted for a value without quotes, with the key of its line.
+/// The advice for an unquoted value, with the key of its line as the example.
 fn quotes(statement: &str) -> String {
-    // Only a plain name is shown: a secret may stand there by mistake.
+    // Show only a plain name: anything else may be a misplaced secret.
     let is_name = |key: &&str| key.split('.').all(|part| shown::name(part) == part);
     let key = statement
         .split_once('=')
@@ -177,38 +182,38 @@ fn quotes(statement: &str) -> String {
     format!("quotes around a text, as in {key}\"...\", and of a number its digits alone")
 }
 
-/// Where a text in triple quotes begins that nothing closes.
+/// The offset of an unclosed triple quote.
 fn open_text(text: &str) -> Option<usize> {
     let marks: Vec<usize> = text.match_indices("\"\"\"").map(|(at, _)| at).collect();
     marks.last().copied().filter(|_| marks.len() % 2 == 1)
 }
 
-/// A line with blanks in place of what stands in quotes or in a comment, so that all else keeps its place;
-/// and where a quote begins that nothing closes.
+/// Replaces strings and comments with spaces, which keeps all offsets. Also returns the offset of an
+/// unclosed quote.
 fn outside_quotes(line: &str) -> (String, Option<usize>) {
-    let mut shown = String::new();
+    let mut masked = String::new();
     let mut open: Option<(usize, char)> = None;
     let mut is_escaped = false;
     for (at, c) in line.char_indices() {
         match open {
             None if c == '#' => {
-                shown.extend(std::iter::repeat_n(' ', line.len() - at));
+                masked.extend(std::iter::repeat_n(' ', line.len() - at));
                 break;
             }
             None if c == '"' || c == '\'' => open = Some((at, c)),
             None => {
-                shown.push(c);
+                masked.push(c);
                 continue;
             }
             Some((_, quote)) if quote == c && !is_escaped => open = None,
             Some((_, quote)) => is_escaped = c == '\\' && quote == '"' && !is_escaped,
         }
-        shown.extend(std::iter::repeat_n(' ', c.len_utf8()));
+        masked.extend(std::iter::repeat_n(' ', c.len_utf8()));
     }
-    (shown, open.map(|(at, _)| at))
+    (masked, open.map(|(at, _)| at))
 }
 
-/// The cause if an earlier line has the same key or header as the one at `start`.
+/// Explains a key or header at `start` that an earlier line already has.
 fn twice(text: &str, start: usize, line: &str) -> Option<Cause> {
     let offset = start + (line.len() - line.trim_start().len());
     let before: Vec<&str> = text[..start].lines().collect();
@@ -221,6 +226,7 @@ fn twice(text: &str, start: usize, line: &str) -> Option<Cause> {
                 .collect::<String>(),
         )
     };
+
     if let Some(name) = header(line) {
         let first = before
             .iter()
@@ -233,6 +239,7 @@ fn twice(text: &str, start: usize, line: &str) -> Option<Cause> {
             wanted: "all keys of a table below one header".into(),
         });
     }
+
     let key = |line: &str| Some(line.split_once('=')?.0.trim().to_owned());
     let table = before
         .iter()

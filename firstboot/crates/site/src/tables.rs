@@ -1,4 +1,4 @@
-//! The tables of the vendor's installer: it knows countries, keyboards and time zones only by them
+//! The tables of Proxmox's installer, which accepts no other countries, keyboards or time zones
 //! (docs/facts.md 3.3).
 
 use std::collections::BTreeSet;
@@ -12,10 +12,9 @@ pub const COUNTRIES: &str = "/proxmox/country.dat";
 /// Where the table of time zones lies on the ISO.
 pub const ZONES: &str = "/usr/share/zoneinfo/zone.tab";
 
-/// The time zone that belongs to no country, and so stands in no table.
+/// This time zone belongs to no country, so no table has it.
 pub(super) const UTC: &str = "Etc/UTC";
 
-/// So many names at most are listed in a finding.
 const LISTED: usize = 30;
 
 /// From this similarity on (Jaro-Winkler), a name is suggested.
@@ -43,8 +42,8 @@ impl Tables {
             .find_map(|(other, description)| (other == id).then_some(description))
     }
 
-    /// Does the installer's system know this time zone? Its page offers only those of the chosen country, and
-    /// the front end types in the others.
+    /// Whether the installer's system knows this time zone. The installer offers only those of the chosen
+    /// country, and our front end types in the others.
     pub fn has_zone(&self, name: &str) -> bool {
         name == UTC || self.zones().any(|zone| zone == name)
     }
@@ -75,18 +74,16 @@ impl Tables {
 
 /// The names that a site may use.
 pub(super) struct Known<'t> {
-    /// Who knows them, for messages.
+    /// Whose tables these are, for messages.
     pub whose: &'static str,
-    /// Codes of countries.
     pub countries: BTreeSet<&'t str>,
-    /// Ids of keyboards.
     pub keyboards: BTreeSet<&'t str>,
-    /// Time zones, but for [`UTC`].
+    /// Without [`UTC`].
     pub zones: BTreeSet<&'t str>,
 }
 
 impl Loaded {
-    /// What the installer with these tables would refuse, with the place in the site file.
+    /// Returns a finding for each name that an installer with these tables would refuse.
     pub fn against(&self, tables: &Tables) -> Vec<Finding> {
         self.compared_with(&Known {
             whose: "the image",
@@ -96,14 +93,15 @@ impl Loaded {
         })
     }
 
-    /// The site's names that are not `known`, in the order of the file.
+    /// Returns a finding for each name that is not `known`, in the order of the file.
     pub(super) fn compared_with(&self, known: &Known) -> Vec<Finding> {
         let general = &self.site.site;
         let mut findings = Vec::new();
-        let mut judge = |key: &str, found: &str, names: &BTreeSet<&str>, examples: &str| {
+        let mut check = |key: &str, found: &str, names: &BTreeSet<&str>, examples: &str| {
             if names.contains(found) {
                 return;
             }
+
             let (line, column) = self.places.of(key);
             let listed = || names.iter().copied().collect::<Vec<_>>().join(", ");
             let wanted = match names.len() {
@@ -119,23 +117,24 @@ impl Loaded {
                 wanted,
                 nearest: nearest(found, names),
             };
-            // The known names may come from an image that anybody has made.
+            // The known names may come from an untrusted image.
             findings.push(finding.escaped());
         };
-        judge(
+
+        check(
             "site.country",
             &general.country,
             &known.countries,
             "de, gb or us",
         );
-        judge(
+        check(
             "site.keyboard",
             &general.keyboard,
             &known.keyboards,
             "de, en-gb or en-us",
         );
         if general.timezone != UTC {
-            judge(
+            check(
                 "site.timezone",
                 &general.timezone,
                 &known.zones,
@@ -150,19 +149,24 @@ impl Loaded {
 /// The name that was probably meant: one with the same last part, as Europe/Berlin for Asia/Berlin and en-us
 /// for us, or else the most similar one.
 pub(super) fn nearest(found: &str, names: &BTreeSet<&str>) -> Option<String> {
-    let last = |name: &str| {
+    let last_part = |name: &str| {
         name.rsplit(['/', '-'])
             .next()
             .unwrap_or_default()
             .to_lowercase()
     };
-    let mut same = names.iter().filter(|name| last(name) == last(found));
-    let likeness = |name: &str| strsim::jaro_winkler(found, name);
+    let mut same_last_part = names
+        .iter()
+        .filter(|name| last_part(name) == last_part(found));
+    let similarity = |name: &str| strsim::jaro_winkler(found, name);
     let similar = || {
         let best = names
             .iter()
-            .max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
-        best.filter(|name| likeness(name) >= ALIKE)
+            .max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+        best.filter(|name| similarity(name) >= ALIKE)
     };
-    same.next().or_else(similar).map(|name| (*name).to_owned())
+    same_last_part
+        .next()
+        .or_else(similar)
+        .map(|name| (*name).to_owned())
 }

@@ -1,5 +1,9 @@
 //! An example site for the tests of all crates.
-#![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "a test must stop if its site is wrong")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::missing_panics_doc,
+    reason = "a test must stop if its site is wrong"
+)]
 
 use crate::{Site, from_text};
 
@@ -27,12 +31,11 @@ pub fn example() -> String {
     )
 }
 
-/// The site of that file.
 pub fn example_site() -> Site {
     example_with("")
 }
 
-/// The same with `more` at the end of the file.
+/// The example site with `more` appended to its file.
 pub fn example_with(more: &str) -> Site {
     from_text(&(example() + more)).unwrap()
 }

@@ -1,13 +1,20 @@
-//! Judges addresses together: who claims which, and what lies where.
+//! Checks that addresses are unique and lie in the right networks.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use super::super::{Machine, Nas};
 use super::Judge;
+use crate::{Machine, Nas};
+
+/// A host outside the cluster that the nodes use: a name server, the witness or the mail relay.
+pub(super) struct ExternalHost {
+    key: &'static str,
+    pub address: Ipv4Addr,
+    wanted: &'static str,
+}
 
 impl Judge<'_> {
-    /// Every address has one owner, and those of the LAN lie in it.
+    /// Every address has one owner and lies in the LAN.
     pub(super) fn addresses(&self) {
         let net = &self.site.network;
         let mut claims = vec![
@@ -21,20 +28,18 @@ impl Judge<'_> {
         claims.extend(self.storage_addresses());
 
         let mut taken: BTreeMap<Ipv4Addr, String> = BTreeMap::new();
-        for (path, address) in claims
-            .into_iter()
-            .filter(|(path, _)| !self.findings.is_bad(path))
-        {
+        for (path, address) in claims {
+            if self.findings.is_bad(&path) {
+                continue;
+            }
+
             if !net.lan.holds(address) && !self.findings.is_bad("network.lan") {
                 let what = if path.ends_with(".position") {
                     "a position with an address"
                 } else {
                     "an address"
                 };
-                let wanted = format!(
-                    "{what} inside network.lan, {}/{}",
-                    net.lan.base, net.lan.prefix
-                );
+                let wanted = format!("{what} inside network.lan, {}", net.lan);
                 self.findings.note(&path, address.to_string(), wanted);
             } else if let Some(other) = taken.get(&address) {
                 let found = format!("{address}, which {} has too", self.owner(other));
@@ -45,13 +50,13 @@ impl Judge<'_> {
         }
     }
 
-    /// Does an entry of `[[nodes.machine]]` give the founder its address?
+    /// Whether a `[[nodes.machine]]` entry overrides the founder's address.
     pub(super) fn has_founder_elsewhere(&self) -> bool {
         self.machines_with_path()
             .any(|(_, machine)| self.founds(machine) && machine.address.is_some())
     }
 
-    /// The address of each entry that fixes one, with the key that does.
+    /// The address of each entry that fixes one, with the path of the key that fixes it.
     pub(super) fn machine_addresses(&self) -> Vec<(String, Ipv4Addr)> {
         let address = |(path, machine): (String, &Machine)| {
             let key = if machine.address.is_some() {
@@ -59,16 +64,12 @@ impl Judge<'_> {
             } else {
                 "position"
             };
-            let beside = || {
-                machine
-                    .position
-                    .map(|position| self.site.address_of(position))
-            };
             // A founder that has only a position keeps the founder's address.
-            let own = if self.founds(machine) {
-                machine.address
-            } else {
-                machine.address.or_else(beside)
+            let own = match machine.position {
+                Some(position) if !self.founds(machine) => {
+                    machine.address.or(Some(self.site.address_of(position)))
+                }
+                _ => machine.address,
             };
             own.map(|address| (format!("{path}.{key}"), address))
         };
@@ -78,14 +79,13 @@ impl Judge<'_> {
     /// The address of each storage server, with its key.
     pub(super) fn storage_addresses(&self) -> Vec<(String, Ipv4Addr)> {
         let nas = self.site.nas.iter().enumerate();
-        // One whose position is wrong has no address yet.
-        nas.filter(|(at, _)| !self.findings.is_bad(&format!("nas[{at}].position")))
-            .map(|(at, nas)| (format!("nas[{at}].address"), nas.address))
+        // A server with an invalid position has no address.
+        nas.filter(|(index, _)| !self.findings.is_bad(&format!("nas[{index}].position")))
+            .map(|(index, nas)| (format!("nas[{index}].address"), nas.address))
             .collect()
     }
 
-    /// Storage servers have addresses of the original plan, by which the gateway assigns their blocks of
-    /// ports.
+    /// Storage servers follow the standard address plan, from which the gateway derives their ports.
     pub(super) fn storage_network(&self) {
         let lan = self.site.network.lan;
         if self.findings.is_bad("network.lan")
@@ -94,12 +94,13 @@ impl Judge<'_> {
         {
             return;
         }
+
         for (path, address) in self.storage_addresses() {
             let [_, _, row, pos] = address.octets();
-            let is_good = address == Nas::address_of((row, pos))
+            let follows_plan = address == Nas::address_of((row, pos))
                 && (1..=5).contains(&row)
                 && (1..=99).contains(&pos);
-            if !is_good && !self.findings.is_bad(&path) && lan.holds(address) {
+            if !follows_plan && !self.findings.is_bad(&path) && lan.holds(address) {
                 let wanted =
                     "10.253.ROW.POSITION with rows 1 to 5 and positions 1 to 99 (in this LAN)";
                 self.findings.note(&path, address.to_string(), wanted);
@@ -107,7 +108,7 @@ impl Judge<'_> {
         }
     }
 
-    /// Addresses that are no pool node's lie outside the pool.
+    /// All other addresses lie outside the node pool.
     pub(super) fn pool(&self) {
         let net = &self.site.network;
         if ["nodes.rows", "nodes.positions", "network.founder"]
@@ -116,6 +117,7 @@ impl Judge<'_> {
         {
             return;
         }
+
         let mut others = vec![
             ("network.vip".to_owned(), net.vip),
             ("network.gateway".to_owned(), net.gateway),
@@ -124,9 +126,10 @@ impl Judge<'_> {
         others.extend(
             self.helpers()
                 .into_iter()
-                .map(|(key, address, _)| (key.to_owned(), address)),
+                .map(|host| (host.key.to_owned(), host.address)),
         );
         others.extend(self.storage_addresses());
+
         for (path, address) in others {
             if self.site.in_pool(address) && !self.findings.is_bad(&path) {
                 let found = format!("{address}, inside the node pool");
@@ -139,68 +142,71 @@ impl Judge<'_> {
         }
     }
 
-    /// The upstream network is complete, and does not overlap the LAN.
+    /// The WAN's address and router are given together, and do not overlap the LAN.
     pub(super) fn outside(&self) {
         let net = &self.site.network;
-        let address = "network.wan_address";
-        let gateway = "network.wan_gateway";
-        if self.findings.is_bad(address) || self.findings.is_bad(gateway) {
+        let address_key = "network.wan_address";
+        let gateway_key = "network.wan_gateway";
+        if self.findings.is_bad(address_key) || self.findings.is_bad(gateway_key) {
             return;
         }
+
         match (net.wan_address, net.wan_gateway) {
             (None, None) => {}
             (Some(_), None) => {
                 self.findings
-                    .note(address, "it without wan_gateway", "both or none")
+                    .note(address, "it without wan_gateway", "both or none");
             }
             (None, Some(_)) => {
                 self.findings
-                    .note(gateway, "it without wan_address", "both or none")
+                    .note(gateway, "it without wan_address", "both or none");
             }
             (Some(wan), Some(router)) => {
                 if wan.network.overlaps(&net.lan) && !self.findings.is_bad("network.lan") {
                     let found = format!("{}, a part of network.lan", wan.address);
                     self.findings
-                        .note(address, found, "an address of the upstream network");
+                        .note(address_key, found, "an address of the upstream network");
                 }
                 if !wan.network.holds(router) || router == wan.address {
-                    let wanted = format!(
-                        "another address inside {}/{}",
-                        wan.network.base, wan.network.prefix
-                    );
-                    self.findings.note(gateway, router.to_string(), wanted);
+                    let wanted = format!("another address inside {}", wan.network);
+                    self.findings.note(gateway_key, router.to_string(), wanted);
                 }
             }
         }
     }
 
-    /// Name servers, witness and mail relay: key, address and what is wanted there.
-    pub(super) fn helpers(&self) -> Vec<(&'static str, Ipv4Addr, &'static str)> {
+    pub(super) fn helpers(&self) -> Vec<ExternalHost> {
         let net = &self.site.network;
-        // The gateway, which is the default, is judged under its own key.
-        let dns = net
-            .dns
-            .iter()
-            .copied()
-            .filter(|address| *address != net.gateway);
-        let dns = dns.map(|address| ("network.dns", address, "a name server that is no node"));
-        let wanted = "an address of a machine that is no node";
-        let witness = net
-            .witness
-            .map(|address| ("network.witness", address, wanted));
-        let relay = self
-            .site
-            .notify
-            .relay
-            .as_deref()
-            .and_then(|relay| relay.parse().ok());
-        let relay = relay.map(|address| ("notify.relay", address, "a mail relay that is no node"));
-        dns.chain(witness).chain(relay).collect()
+        let mut hosts = Vec::new();
+        let mut add = |key, address, wanted| {
+            hosts.push(ExternalHost {
+                key,
+                address,
+                wanted,
+            })
+        };
+
+        // The default name server is the gateway, which is checked under its own key.
+        for address in net.dns.iter().filter(|address| **address != net.gateway) {
+            add("network.dns", *address, "a name server that is no node");
+        }
+        if let Some(address) = net.witness {
+            add(
+                "network.witness",
+                address,
+                "an address of a machine that is no node",
+            );
+        }
+        if let Some(Ok(address)) = self.site.notify.relay.as_deref().map(str::parse) {
+            add("notify.relay", address, "a mail relay that is no node");
+        }
+        hosts
     }
 
     /// Name servers, witness and mail relay are single hosts, and none of them is a node.
     pub(super) fn no_nodes(&self) {
         let net = &self.site.network;
+        let networks = [Some(net.lan), net.wan_address.map(|wan| wan.network)];
         let mut nodes = vec![
             ("network.vip".to_owned(), net.vip),
             ("network.founder".to_owned(), net.founder),
@@ -210,51 +216,45 @@ impl Judge<'_> {
                 .map(|wan| ("network.wan_address".to_owned(), wan.address)),
         );
         nodes.extend(self.machine_addresses());
-        let mut found = Vec::new();
-        for (key, address, wanted) in self
-            .helpers()
-            .into_iter()
-            .filter(|(key, ..)| !self.findings.is_bad(key))
+
+        // Decide this first: a finding for one name server must not hide those for the others.
+        let was_dns_valid = !self.findings.is_bad("network.dns");
+        let mut hosts = self.helpers();
+        hosts.retain(|host| !self.findings.is_bad(host.key));
+
+        for ExternalHost {
+            key,
+            address,
+            wanted,
+        } in hosts
         {
             let owner = nodes
                 .iter()
                 .find(|(path, own)| *own == address && !self.findings.is_bad(path));
-            let networks = [Some(net.lan), net.wan_address.map(|wan| wan.network)];
-            if let Some((path, _)) = owner {
-                found.push((
-                    key,
-                    format!("{address}, which {} has", self.owner(path)),
-                    wanted,
-                ));
-            } else if networks
+            let is_network_or_broadcast = networks
                 .iter()
                 .flatten()
-                .any(|lan| lan.contains(address) && !lan.holds(address))
-            {
-                found.push((
-                    key,
-                    format!("{address}, which stands for a whole network"),
-                    wanted,
-                ));
+                .any(|network| network.contains(address) && !network.holds(address));
+            if let Some((path, _)) = owner {
+                let found = format!("{address}, which {} has", self.owner(path));
+                self.findings.note(key, found, wanted);
+            } else if is_network_or_broadcast {
+                let found = format!("{address}, which stands for a whole network");
+                self.findings.note(key, found, wanted);
             }
         }
-        let twice = || {
-            net.dns
-                .iter()
-                .enumerate()
-                .find(|(at, address)| net.dns[..*at].contains(address))
-        };
-        if !self.findings.is_bad("network.dns")
-            && let Some((_, address)) = twice()
-        {
-            found.push((
+
+        let duplicate = net
+            .dns
+            .iter()
+            .enumerate()
+            .find(|(index, address)| net.dns[..*index].contains(address));
+        if was_dns_valid && let Some((_, address)) = duplicate {
+            self.findings.note(
                 "network.dns",
                 format!("{address} twice"),
                 "each name server once",
-            ));
-        }
-        for (key, found, wanted) in found {
-            self.findings.note(key, found, wanted);
+            );
         }
     }
 
@@ -269,6 +269,7 @@ impl Judge<'_> {
         if keys.iter().any(|key| self.findings.is_bad(key)) {
             return;
         }
+
         let nodes = &self.site.nodes;
         let ends = [nodes.positions.0, nodes.positions.1];
         let pool = (nodes.rows.0..=nodes.rows.1)
@@ -277,13 +278,15 @@ impl Judge<'_> {
             .machine_addresses()
             .into_iter()
             .map(|(_, address)| address);
-        let mut all = std::iter::once(self.site.network.founder)
+        let mut addresses = std::iter::once(self.site.network.founder)
             .chain(pool)
             .chain(machines);
+
         let networks = &self.site.moosefs.networks;
-        if let Some(left) = all.find(|node| !networks.iter().any(|network| network.contains(*node)))
+        if let Some(excluded) =
+            addresses.find(|node| !networks.iter().any(|network| network.contains(*node)))
         {
-            let found = format!("no network with {left} in it");
+            let found = format!("no network with {excluded} in it");
             self.findings.note(
                 "moosefs.networks",
                 found,

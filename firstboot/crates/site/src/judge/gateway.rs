@@ -1,23 +1,25 @@
-//! Judges the gateway VM's addresses together with those of the site.
+//! Checks the gateway VM's addresses against the rest of the site.
 
 use std::collections::BTreeMap;
 
-use super::super::Network;
-use super::super::gateway::{Gateway, Kind};
 use super::Judge;
+use crate::Network;
+use crate::gateway::{Gateway, Kind};
 
 impl Judge<'_> {
-    /// The LAN fits the gateway's numbering, and each outside address has one owner.
+    /// The LAN fits the gateway's numbering, and each WAN address has one owner.
     pub(super) fn gateway(&self) {
         let Some(gateway) = &self.site.gateway else {
             return;
         };
+
         let lan = self.site.network.lan;
         if lan != Network::LAN && !self.findings.is_bad("network.lan") {
-            let found = format!("a gateway VM in the LAN {}/{}", lan.base, lan.prefix);
+            let found = format!("a gateway VM in the LAN {lan}");
             let wanted = "network.lan = \"10.0.0.0/8\", in which its guests have their addresses, or \"none\"";
             self.findings.note("gateway.kind", found, wanted);
         }
+
         if gateway.kind == Kind::Zentyal3 && self.site.secrets.gateway_password_hash.is_none() {
             let wanted = "that too: everybody knows the password that Zentyal comes with";
             self.findings.note(
@@ -26,6 +28,7 @@ impl Judge<'_> {
                 wanted,
             );
         }
+
         if gateway.outside().overlaps(&Network::LAN) {
             let found = format!("{}, a part of 10.0.0.0/8", gateway.proxmox_address);
             self.findings.note(
@@ -40,10 +43,11 @@ impl Judge<'_> {
 
     fn outside_addresses(&self, gateway: &Gateway) {
         let net = &self.site.network;
-        let outside = gateway.outside();
-        let inside = format!("an address inside {}/{}", outside.base, outside.prefix);
-        if !outside.holds(gateway.gateway) && !self.findings.is_bad("gateway.gateway") {
-            // Then it was taken from network.wan_gateway, and the address is more likely to be wrong.
+        let wan_network = gateway.outside();
+        let wanted_inside = format!("an address inside {wan_network}");
+
+        if !wan_network.holds(gateway.gateway) && !self.findings.is_bad("gateway.gateway") {
+            // If the router came from network.wan_gateway, the VM's address is the likelier mistake.
             if !self.findings.is_set("gateway.gateway") {
                 let wanted = format!(
                     "an address in the network of {}, or gateway.gateway too",
@@ -55,31 +59,36 @@ impl Judge<'_> {
                     wanted,
                 );
             }
-            self.findings
-                .note("gateway.gateway", gateway.gateway.to_string(), &inside);
+            self.findings.note(
+                "gateway.gateway",
+                gateway.gateway.to_string(),
+                &wanted_inside,
+            );
         }
+
         let mut taken = BTreeMap::from([(gateway.gateway, "the upstream router")]);
         taken.extend(
             net.wan_address
                 .map(|wan| (wan.address, "network.wan_address")),
         );
         taken.extend(net.witness.map(|witness| (witness, "network.witness")));
-        let claims = [("gateway.proxmox_address", gateway.proxmox_address)]
-            .into_iter()
-            .chain(
-                gateway
-                    .nas_address
-                    .map(|address| ("gateway.nas_address", address)),
-            )
-            .chain(
-                gateway
-                    .vm_addresses
-                    .iter()
-                    .map(|address| ("gateway.vm_addresses", *address)),
-            );
+
+        let mut claims = vec![("gateway.proxmox_address", gateway.proxmox_address)];
+        claims.extend(
+            gateway
+                .nas_address
+                .map(|address| ("gateway.nas_address", address)),
+        );
+        claims.extend(
+            gateway
+                .vm_addresses
+                .iter()
+                .map(|address| ("gateway.vm_addresses", *address)),
+        );
+
         for (key, address) in claims {
-            if !outside.holds(address) {
-                self.findings.note(key, address.to_string(), &inside);
+            if !wan_network.holds(address) {
+                self.findings.note(key, address.to_string(), &wanted_inside);
             } else if let Some(other) = taken.insert(address, key) {
                 self.findings.note(
                     key,

@@ -1,25 +1,25 @@
-//! Checks a LAN other than the default: one run reports all keys that must change with it, with values that
-//! fit.
+//! Checks a LAN other than the default. One run reports every key that must change with it, and
+//! suggests values that fit.
 
 use std::net::Ipv4Addr;
 
-use super::super::findings::Findings;
-use super::super::read::nodes_of;
-use super::super::{Network, Site};
 use super::Judge;
+use crate::findings::Findings;
+use crate::read::nodes_of;
+use crate::{Network, Site};
 
 /// Rows or positions, from first to last.
 type Range = (u8, u8);
 
-/// A finding that is noted after all other checks, because they skip a key that has one.
+/// A finding that is reported last, because the other checks skip a key that has one.
 pub(super) struct Change {
     pub key: &'static str,
     pub found: String,
     pub wanted: String,
 }
 
-/// Moves gateway, founder, role address and pool into the LAN if they lie outside, and returns the changed
-/// site with a finding for each such key. The other checks use this site, so that one run reports everything.
+/// Moves the gateway, the founder, the VIP and the pool into the LAN if they lie outside it. Returns
+/// the adjusted site, on which the other checks run, and a finding for each key that was moved.
 pub(super) fn settle(site: &Site, findings: &Findings) -> (Site, Vec<Change>) {
     let mut lan = Lan {
         site: site.clone(),
@@ -28,11 +28,17 @@ pub(super) fn settle(site: &Site, findings: &Findings) -> (Site, Vec<Change>) {
         machines: Vec::new(),
         changes: Vec::new(),
     };
-    if findings.is_bad("network.lan") || lan.addresses().and_then(|()| lan.pool()).is_some() {
+    if findings.is_bad("network.lan") {
         return (lan.site, lan.changes);
     }
-    let found = format!("{}, in which too few addresses are left", lan.shown());
-    let wanted = "a network with room for the gateway, the role address, the founder and the nodes";
+
+    let has_room = lan.addresses().is_some() && lan.pool().is_some();
+    if has_room {
+        return (lan.site, lan.changes);
+    }
+
+    let found = format!("{}, in which too few addresses are left", site.network.lan);
+    let wanted = "a network with room for the gateway, the VIP, the founder and the nodes";
     findings.note("network.lan", found, wanted);
     (site.clone(), Vec::new())
 }
@@ -42,57 +48,66 @@ struct Lan<'f> {
     findings: &'f Findings,
     /// Addresses in the LAN that no node of the pool may have.
     others: Vec<Ipv4Addr>,
-    /// Those that entries of `[[nodes.machine]]` fix, which may lie in the pool.
+    /// Addresses that `[[nodes.machine]]` entries fix. These may lie in the pool.
     machines: Vec<Ipv4Addr>,
     changes: Vec<Change>,
 }
 
 impl Lan<'_> {
-    /// Moves gateway, founder and role address into the LAN. `None` if it has no room for them.
+    /// Moves the gateway, the founder and the VIP into the LAN. `None` if it has no room for them.
     fn addresses(&mut self) -> Option<()> {
-        let lan = self.site.network.lan;
-        let is_stray = |key, address| !self.findings.is_bad(key) && !lan.holds(address);
-        let strays = [
-            is_stray("network.gateway", self.site.network.gateway),
-            self.is_founder_stray(),
-            is_stray("network.vip", self.site.network.vip),
-        ];
-        let first = u32::from(lan.base) + 1;
-        let last = u32::from(lan.base) + !u32::from(lan.mask()) - 1;
-        let found = [
-            self.site.network.gateway,
-            self.site.network.founder,
-            self.site.network.vip,
-        ];
-        if strays[1] {
-            // Set first, as the addresses of positions begin like the founder's.
-            self.site.network.founder = Ipv4Addr::from(first);
+        let original = self.site.network.clone();
+        let lan = original.lan;
+        let is_outside = |key, address| !self.findings.is_bad(key) && !lan.holds(address);
+        let moves_gateway = is_outside("network.gateway", original.gateway);
+        let moves_founder = self.is_founder_stray();
+        let moves_vip = is_outside("network.vip", original.vip);
+
+        let mut hosts = lan.to_ipnet().hosts();
+        let first_host = hosts.next()?;
+        let last_host = hosts.next_back()?;
+        if moves_founder {
+            // Do this first: the addresses of positions are derived from the founder's.
+            self.site.network.founder = first_host;
         }
-        self.collect(strays);
-        let inside = format!("inside network.lan, {}", self.shown());
-        if strays[0] {
-            self.site.network.gateway = self.free(false)?;
-            // Most routers have the first or the last address: no other host gets these.
+
+        for (address, moves) in [
+            (original.gateway, moves_gateway),
+            (original.founder, moves_founder),
+            (original.vip, moves_vip),
+        ] {
+            if !moves {
+                self.others.push(address);
+            }
+        }
+        self.collect();
+
+        let inside = format!("inside network.lan, {lan}");
+        if moves_gateway {
+            self.site.network.gateway = self.free().next()?;
+            // Most routers have the first or the last address, so suggest neither for another host.
             self.others
-                .extend([self.site.network.gateway, first.into(), last.into()]);
+                .extend([self.site.network.gateway, first_host, last_host]);
             self.change(
                 "network.gateway",
-                found[0],
+                original.gateway,
                 format!("the router's address {inside}"),
             );
         }
-        if strays[1] {
-            self.site.network.founder = self.free(false)?;
+        if moves_founder {
+            self.site.network.founder = self.free().next()?;
             self.others.push(self.site.network.founder);
             let wanted = format!("an address {inside}, such as {}", self.site.network.founder);
-            self.change("network.founder", found[1], wanted);
+            self.change("network.founder", original.founder, wanted);
         }
-        if strays[2] {
-            self.site.network.vip = self.free(true)?;
+        if moves_vip {
+            self.site.network.vip = self.free().next_back()?;
             self.others.push(self.site.network.vip);
             let wanted = format!("an address {inside}, such as {}", self.site.network.vip);
-            self.change("network.vip", found[2], wanted);
+            self.change("network.vip", original.vip, wanted);
         }
+
+        // Recompute the defaults that depend on the moved addresses.
         let net = &mut self.site.network;
         if !self.findings.is_set("network.dns") {
             net.dns = vec![net.gateway];
@@ -103,74 +118,57 @@ impl Lan<'_> {
         Some(())
     }
 
-    /// If an entry gives the founder another address, `network.founder` only has to begin like one of the
+    /// If an entry overrides the founder's address, only the /16 of `network.founder` has to overlap the
     /// LAN.
     fn is_founder_stray(&self) -> bool {
         let lan = self.site.network.lan;
         let founder = self.site.network.founder;
-        let judge = Judge {
+        let validator = Judge {
             site: &self.site,
             findings: self.findings,
         };
-        let [a, b, _, _] = founder.octets();
-        let is_outside = if judge.has_founder_elsewhere() {
-            !lan.overlaps(&Network {
-                base: Ipv4Addr::new(a, b, 0, 0),
-                prefix: 16,
-            })
+
+        let is_outside = if validator.has_founder_elsewhere() {
+            !lan.overlaps(&Network::containing(founder, 16))
         } else {
             !lan.holds(founder)
         };
         is_outside && !self.findings.is_bad("network.founder")
     }
 
-    /// Collects the addresses that are taken.
-    fn collect(&mut self, strays: [bool; 3]) {
-        let judge = Judge {
+    /// Reserves the addresses of external hosts, storage servers and `[[nodes.machine]]` entries.
+    fn collect(&mut self) {
+        let validator = Judge {
             site: &self.site,
             findings: self.findings,
         };
-        let net = &self.site.network;
-        let own = [net.gateway, net.founder, net.vip];
-        let mut others: Vec<Ipv4Addr> = own
-            .into_iter()
-            .zip(strays)
-            .filter(|(_, is_stray)| !*is_stray)
-            .map(|(address, _)| address)
-            .collect();
-        others.extend(judge.helpers().into_iter().map(|(_, address, _)| address));
-        others.extend(
-            judge
-                .storage_addresses()
-                .into_iter()
-                .map(|(_, address)| address),
-        );
-        let machines = judge
-            .machine_addresses()
-            .into_iter()
-            .map(|(_, address)| address)
-            .collect();
-        (self.others, self.machines) = (others, machines);
+        let address_of = |(_, address): (String, Ipv4Addr)| address;
+
+        self.others
+            .extend(validator.helpers().iter().map(|host| host.address));
+        self.others
+            .extend(validator.storage_addresses().into_iter().map(address_of));
+        self.machines
+            .extend(validator.machine_addresses().into_iter().map(address_of));
     }
 
-    /// The first or the last free address of the founder's row, outside the pool if that lies in the LAN.
-    fn free(&self, is_last: bool) -> Option<Ipv4Addr> {
+    /// The free addresses in the founder's row. The pool counts as taken if it lies in the LAN.
+    fn free(&self) -> std::vec::IntoIter<Ipv4Addr> {
         let lan = self.site.network.lan;
         let [a, b, row, _] = self.site.network.founder.octets();
         let nodes = &self.site.nodes;
-        let has_pool = self.stray_end(nodes.rows, nodes.positions).is_none();
+        let is_pool_in_lan = self.stray_end(nodes.rows, nodes.positions).is_none();
         let is_taken = |address: &Ipv4Addr| {
             self.others.contains(address)
                 || self.machines.contains(address)
-                || has_pool && self.site.in_pool(*address)
+                || (is_pool_in_lan && self.site.in_pool(*address))
         };
-        let row = (1..=254).map(|last| Ipv4Addr::new(a, b, row, last));
-        let mut free = row.filter(|address| lan.holds(*address) && !is_taken(address));
-        if is_last {
-            free.next_back()
-        } else {
-            free.next()
-        }
+
+        let mut addresses: Vec<_> = (1..=254)
+            .map(|position| Ipv4Addr::new(a, b, row, position))
+            .collect();
+        addresses.retain(|address| lan.holds(*address) && !is_taken(address));
+        addresses.into_iter()
     }
 
     /// Moves the pool into the LAN. `None` if it has no room for one.
@@ -184,6 +182,7 @@ impl Lan<'_> {
         if keys.iter().any(|key| self.findings.is_bad(key)) {
             return Some(());
         }
+
         let row = self.site.network.founder.octets()[2];
         let (new_rows, new_positions) = match longest(|row| self.is_free((row, row), positions)) {
             Some(rows) => (rows, positions),
@@ -192,6 +191,7 @@ impl Lan<'_> {
                 longest(|position| self.is_free((row, row), (position, position)))?,
             ),
         };
+
         for (key, old, new) in [
             (keys[0], rows, new_rows),
             (keys[1], positions, new_positions),
@@ -200,18 +200,17 @@ impl Lan<'_> {
                 let found = format!("{address} as the pool's {which} address");
                 let wanted = format!(
                     "a pool inside network.lan, {}, such as \"{}..{}\"",
-                    self.shown(),
-                    new.0,
-                    new.1
+                    self.site.network.lan, new.0, new.1
                 );
                 self.changes.push(Change { key, found, wanted });
             }
         }
-        (self.site.nodes.rows, self.site.nodes.positions) = (new_rows, new_positions);
+        self.site.nodes.rows = new_rows;
+        self.site.nodes.positions = new_positions;
         Some(())
     }
 
-    /// The first or last address of a pool, if it cannot be a host's in the LAN.
+    /// The first or last address of a pool, if it is not a host address of the LAN.
     fn stray_end(&self, rows: Range, positions: Range) -> Option<(&'static str, Ipv4Addr)> {
         let ends = [
             ("first", (rows.0, positions.0)),
@@ -223,7 +222,7 @@ impl Lan<'_> {
         ends.find(|(_, address)| !self.site.network.lan.holds(*address))
     }
 
-    /// Does a pool lie in the LAN, and nobody else in the pool?
+    /// Whether a pool lies in the LAN and contains no reserved address.
     fn is_free(&self, rows: Range, positions: Range) -> bool {
         let is_inside = |address: &Ipv4Addr| {
             let [a, b, row, position] = address.octets();
@@ -244,23 +243,18 @@ impl Lan<'_> {
         };
         self.changes.push(Change { key, found, wanted });
     }
-
-    fn shown(&self) -> String {
-        let lan = self.site.network.lan;
-        format!("{}/{}", lan.base, lan.prefix)
-    }
 }
 
-/// The longest run of rows or positions that are all good.
-fn longest(is_good: impl Fn(u8) -> bool) -> Option<Range> {
+/// The longest run of usable rows or positions.
+fn longest(is_usable: impl Fn(u8) -> bool) -> Option<Range> {
     let mut runs: Vec<Range> = Vec::new();
-    for number in (0..=254).filter(|number| is_good(*number)) {
+    for number in (0..=254).filter(|number| is_usable(*number)) {
         match runs.last_mut() {
             Some(run) if run.1 + 1 == number => run.1 = number,
             _ => runs.push((number, number)),
         }
     }
-    // Of equally long ones the first.
+    // Of equally long runs, take the first.
     runs.into_iter().rev().max_by_key(|run| run.1 - run.0)
 }
 
@@ -295,8 +289,8 @@ mod tests {
                 });
                 lines.collect::<String>()
             };
-            let mended = format!("{text}{}[nodes]\n{}", lines("network."), lines("nodes."));
-            assert_eq!(from_text(&mended).err(), None, "{mended}");
+            let fixed = format!("{text}{}[nodes]\n{}", lines("network."), lines("nodes."));
+            assert_eq!(from_text(&fixed).err(), None, "{fixed}");
         }
     }
 

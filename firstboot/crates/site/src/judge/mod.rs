@@ -1,4 +1,4 @@
-//! Judges keys together that are each right on their own: addresses that clash, names that are not unique.
+//! Checks keys against each other once each is valid by itself: clashing addresses, duplicate names.
 
 mod addresses;
 mod gateway;
@@ -15,27 +15,29 @@ use super::{Machine, PortMark, Site};
 
 pub(super) use new_servers::{Purpose, judge_for};
 
-/// Notes what clashes. A key with a finding of its own is left alone.
+/// Reports conflicts between keys. A key that already has a finding is skipped.
 pub(super) fn judge(site: &Site, findings: &Findings) {
-    let (settled, changes) = lan::settle(site, findings);
-    let judge = Judge {
-        site: &settled,
+    let (fitted, deferred) = lan::settle(site, findings);
+    let validator = Judge {
+        site: &fitted,
         findings,
     };
-    judge.addresses();
-    judge.pool();
-    judge.storage_network();
-    judge.outside();
-    judge.gateway();
-    judge.no_nodes();
-    judge.mounts();
-    judge.machines();
-    judge.ports();
-    judge.names();
-    judge.sizes();
-    judge.relay();
-    judge.warnings();
-    for lan::Change { key, found, wanted } in changes {
+
+    validator.addresses();
+    validator.pool();
+    validator.storage_network();
+    validator.outside();
+    validator.gateway();
+    validator.no_nodes();
+    validator.mounts();
+    validator.machines();
+    validator.ports();
+    validator.names();
+    validator.sizes();
+    validator.relay();
+    validator.warnings();
+
+    for lan::Change { key, found, wanted } in deferred {
         findings.note(key, found, wanted);
     }
 }
@@ -46,7 +48,7 @@ struct Judge<'s> {
 }
 
 impl Judge<'_> {
-    /// One entry for each server.
+    /// Each server has at most one entry, and an entry's address implies a position.
     fn machines(&self) {
         let mut seen: BTreeMap<&str, String> = BTreeMap::new();
         for (path, machine) in self.machines_with_path() {
@@ -55,10 +57,8 @@ impl Judge<'_> {
                 ("serial", machine.serial.as_deref()),
             ] {
                 let Some(value) = value else { continue };
-                if seen
-                    .insert(value, path.clone())
-                    .is_some_and(|other| other != path)
-                {
+                let previous = seen.insert(value, path.clone());
+                if previous.is_some_and(|other| other != path) {
                     let found = format!("a second entry for {value}");
                     self.findings.note(
                         &format!("{path}.{key}"),
@@ -67,9 +67,9 @@ impl Judge<'_> {
                     );
                 }
             }
-            if let Some(address) = machine
-                .address
-                .filter(|_| self.site.entry_place(machine).is_none())
+
+            if let Some(address) = machine.address
+                && self.site.entry_place(machine).is_none()
             {
                 let wanted = format!(
                     "an address beside {}, or position too",
@@ -81,12 +81,13 @@ impl Judge<'_> {
         }
     }
 
-    /// A port that is not used cannot identify a server.
+    /// An excluded NIC cannot identify a server.
     fn ports(&self) {
         let machines = self
             .machines_with_path()
             .map(|(path, machine)| (format!("{path}.mac"), &machine.mac));
         let founder = ("role.founder.mac".to_owned(), &self.site.role.founder_mac);
+
         for (path, mac) in machines.chain([founder]) {
             let Some(mac) = mac else { continue };
             if self
@@ -114,37 +115,40 @@ impl Judge<'_> {
                 .iter()
                 .find_map(|(other, gib)| (other == name).then_some(*gib))
         };
+
         let taken = size("swapsize").unwrap_or(0) + size("minfree").unwrap_or(0);
-        if let Some(whole) = size("hdsize").filter(|whole| *whole <= taken) {
+        if let Some(hdsize) = size("hdsize").filter(|hdsize| *hdsize <= taken) {
             let wanted = format!("more than swapsize and minfree take together, which is {taken}");
             self.findings
-                .note("install.hdsize", whole.to_string(), wanted);
+                .note("install.hdsize", hdsize.to_string(), wanted);
         }
     }
 
-    /// Another key as a message names it: with its line, if several tables have it.
+    /// Names another key in a message, with its line if it is in an array of tables.
     fn owner(&self, path: &str) -> String {
-        let line = path
-            .contains('[')
-            .then(|| format!(" in line {}", self.findings.line_of(path)));
-        shown(path) + &line.unwrap_or_default()
+        if path.contains('[') {
+            format!("{} in line {}", shown(path), self.findings.line_of(path))
+        } else {
+            shown(path)
+        }
     }
 
     fn machines_with_path(&self) -> impl Iterator<Item = (String, &Machine)> {
         let paths = self.site.nodes.machine.iter().enumerate();
-        paths.map(|(at, machine)| (format!("nodes.machine[{at}]"), machine))
+        paths.map(|(index, machine)| (format!("nodes.machine[{index}]"), machine))
     }
 
-    /// Is this entry the founder's? If the entry has only a serial number and `role.founder` only a MAC
-    /// address, or the reverse, it is when it has the founder's address.
+    /// Whether this is the founder's entry. If the entry and `role.founder` cannot be compared, because
+    /// one has a MAC address and the other a serial number, the founder's address decides.
     fn founds(&self, machine: &Machine) -> bool {
         let role = &self.site.role;
         let same = |a: &Option<String>, b: &Option<String>| a.is_some() && a == b;
-        let comparable = role.founder_mac.is_some() && machine.mac.is_some()
-            || role.founder_serial.is_some() && machine.serial.is_some();
-        let pinned = role.founder_mac.is_some() || role.founder_serial.is_some();
+        let is_comparable = (role.founder_mac.is_some() && machine.mac.is_some())
+            || (role.founder_serial.is_some() && machine.serial.is_some());
+        let is_pinned = role.founder_mac.is_some() || role.founder_serial.is_some();
+
         same(&role.founder_mac, &machine.mac)
             || same(&role.founder_serial, &machine.serial)
-            || pinned && !comparable && machine.address == Some(self.site.network.founder)
+            || (is_pinned && !is_comparable && machine.address == Some(self.site.network.founder))
     }
 }

@@ -1,40 +1,51 @@
-//! Judges names: each is legal and has one owner.
+//! Checks that host names and storage ids are legal and unique.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use super::super::NodeAddress;
-use super::super::values::label;
 use super::Judge;
+use crate::NodeAddress;
+use crate::values::label;
 
-/// The longest name that a certificate takes (docs/facts.md 12), such as the web console's for the node.
+/// The longest name that fits in a certificate (docs/facts.md 12), such as the web console's.
 const FQDN_LIMIT: usize = 64;
 
-/// Stands for the address where only a name is asked for.
+/// A dummy address, for deriving only a name.
 const ANY: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
 impl Judge<'_> {
     /// Every name that can come up is legal, and no two servers share one.
     pub(super) fn names(&self) {
-        let bad = [
+        let inputs = [
             "site.domain",
             "site.rack",
             "nodes.name_pattern",
             "nodes.rows",
             "nodes.positions",
         ];
-        if bad.iter().any(|key| self.findings.is_bad(key)) {
+        if inputs.iter().any(|key| self.findings.is_bad(key)) {
             return;
         }
-        let nodes = &self.site.nodes;
-        // The largest numbers give the longest name.
+
+        let largest = self.largest_position();
         self.name(
             "nodes.name_pattern",
             "site.domain",
-            &self
-                .site
-                .place(None, (nodes.rows.1, nodes.positions.1), ANY),
+            &self.site.place(None, largest, ANY),
         );
+        let fixed_names = self.check_fixed_names();
+        if let Some(pool_names) = self.check_pool_names() {
+            self.storage(&fixed_names, &pool_names);
+        }
+    }
+
+    /// The position that gives the longest name.
+    fn largest_position(&self) -> (u8, u8) {
+        (self.site.nodes.rows.1, self.site.nodes.positions.1)
+    }
+
+    /// Returns the names of the founder and of the entries, each with the key that gives it.
+    fn check_fixed_names(&self) -> BTreeMap<String, String> {
         let mut names: BTreeMap<String, String> = BTreeMap::new();
         if !self
             .machines_with_path()
@@ -45,24 +56,23 @@ impl Judge<'_> {
                 "network.founder".to_owned(),
             );
         }
+
         for (path, machine) in self.machines_with_path() {
             let fixed = if self.founds(machine) {
                 Some(self.site.founder_place(Some(machine)))
             } else {
                 self.site.entry_place(machine)
             };
-            let largest = || {
-                self.site
-                    .place(Some(machine), (nodes.rows.1, nodes.positions.1), ANY)
-            };
+            let longest = self.site.place(Some(machine), self.largest_position(), ANY);
             let key = if machine.rack.is_some() {
                 "rack"
             } else {
                 "position"
             };
             let path = format!("{path}.{key}");
-            self.name(&path, &path, fixed.as_ref().unwrap_or(&largest()));
-            let Some(name) = fixed.map(|place| place.name) else {
+            self.name(&path, &path, fixed.as_ref().unwrap_or(&longest));
+
+            let Some(name) = fixed.map(|identity| identity.name) else {
                 continue;
             };
             if let Some(other) = names.insert(name.clone(), path.clone()) {
@@ -70,38 +80,46 @@ impl Judge<'_> {
                 self.findings.note(&path, found, "a name of its own");
             }
         }
+        names
+    }
+
+    /// Returns the pool's names with their positions, or `None` if two are the same.
+    fn check_pool_names(&self) -> Option<BTreeMap<String, (u8, u8)>> {
+        let nodes = &self.site.nodes;
         let mut pool: BTreeMap<String, (u8, u8)> = BTreeMap::new();
         let positions = nodes.positions.0..=nodes.positions.1;
         let all = (nodes.rows.0..=nodes.rows.1)
             .flat_map(|row| positions.clone().map(move |pos| (row, pos)));
+
         for (row, pos) in all {
             let name = self.site.place(None, (row, pos), ANY).name;
             if let Some(other) = pool.insert(name.clone(), (row, pos)) {
                 let found = format!("{name:?} for {}-{} and {row}-{pos}", other.0, other.1);
                 let wanted = "a hyphen between {row} and {pos}, so that names are unique";
-                return self.findings.note("nodes.name_pattern", found, wanted);
+                self.findings.note("nodes.name_pattern", found, wanted);
+                return None;
             }
         }
-        self.storage(&names, &pool);
+        Some(pool)
     }
 
-    /// Judges one name. An illegal name is a finding for `path`, one that is too long with the domain for
-    /// `long`.
-    fn name(&self, path: &str, long: &str, place: &NodeAddress) {
-        if self.findings.is_bad(path) || self.findings.is_bad(long) {
+    /// Reports an illegal name under `path`, and one that is too long with the domain under `length_path`.
+    fn name(&self, path: &str, length_path: &str, identity: &NodeAddress) {
+        if self.findings.is_bad(path) || self.findings.is_bad(length_path) {
             return;
         }
-        if let Err(wanted) = label(&place.name) {
+
+        if let Err(wanted) = label(&identity.name) {
             self.findings.note(
                 path,
-                format!("the name {:?}, which it gives", place.name),
+                format!("the name {:?}, which it gives", identity.name),
                 wanted,
             );
-        } else if place.fqdn.len() > FQDN_LIMIT {
-            let found = format!("{} characters in {:?}", place.fqdn.len(), place.fqdn);
+        } else if identity.fqdn.len() > FQDN_LIMIT {
+            let found = format!("{} characters in {:?}", identity.fqdn.len(), identity.fqdn);
             let wanted =
                 format!("at most {FQDN_LIMIT} with the domain (a certificate takes no more)");
-            self.findings.note(long, found, wanted);
+            self.findings.note(length_path, found, wanted);
         }
     }
 
@@ -110,6 +128,7 @@ impl Judge<'_> {
         if self.site.nas.is_empty() {
             return;
         }
+
         let mut taken = nodes.clone();
         for (name, owner) in [
             ("localhost", "every server"),
@@ -123,9 +142,12 @@ impl Judge<'_> {
                 .entry(name.clone())
                 .or_insert_with(|| "nodes.name_pattern".to_owned());
         }
-        for (at, nas) in self.site.nas.iter().enumerate() {
-            let path = format!("nas[{at}].name");
-            if self.findings.is_bad(&path) || self.findings.is_bad(&format!("nas[{at}].position")) {
+
+        for (index, nas) in self.site.nas.iter().enumerate() {
+            let path = format!("nas[{index}].name");
+            if self.findings.is_bad(&path)
+                || self.findings.is_bad(&format!("nas[{index}].position"))
+            {
                 continue;
             }
             if let Some(other) = taken.get(&nas.name) {

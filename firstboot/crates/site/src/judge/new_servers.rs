@@ -1,14 +1,14 @@
-//! Checks for a site with which servers are still to become nodes. A running node skips them, so that it goes
-//! on with the site file that it has.
+//! Checks that apply only when servers are about to become nodes. A running node skips them, so that
+//! it keeps working with the site file it has.
 
-use super::super::findings::Findings;
-use super::super::shown::Show;
-use super::super::{DiskFilter, Site, keys, values};
+use crate::findings::Findings;
+use crate::shown::Show;
+use crate::{DiskFilter, Site, keys, values};
 
 /// What a site file is read for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// A node that runs goes on with it.
+    /// A node reads its own copy.
     Running,
     /// A server on which Proxmox VE is installed becomes a node.
     Setup,
@@ -16,33 +16,40 @@ pub enum Purpose {
     Installation,
 }
 
-/// Notes what the installer, or a node after it, could not use.
+/// Reports what the installer, or a new node, could not use.
 pub fn judge_for(purpose: Purpose, site: &Site, findings: &Findings) {
     if purpose == Purpose::Running {
         return;
     }
+
     want_join_key(site, findings);
-    let note = |path: &str, found: &str, judged: Result<&str, String>| {
-        if let Err(wanted) = judged {
+
+    let report = |path: &str, found: &str, result: Result<&str, String>| {
+        if let Err(wanted) = result {
             findings.note(path, Show::Value.text(found), wanted);
         }
     };
+
     // A serial number that many servers share identifies none of them.
     for (path, serial) in site.serials() {
-        note(&path, serial, values::own_serial(serial));
+        report(&path, serial, values::own_serial(serial));
     }
-    for (path, disk) in disks(site).filter(|_| purpose == Purpose::Installation) {
-        if let Some(name) = &disk.path {
-            note(&format!("{path}.path"), name, values::installable(name));
-        }
-        if let Some(serial) = &disk.serial {
-            note(
-                &format!("{path}.serial"),
-                serial,
-                values::whole_serial(serial),
-            );
+
+    if purpose == Purpose::Installation {
+        for (path, disk) in disks(site) {
+            if let Some(name) = &disk.path {
+                report(&format!("{path}.path"), name, values::installable(name));
+            }
+            if let Some(serial) = &disk.serial {
+                report(
+                    &format!("{path}.serial"),
+                    serial,
+                    values::whole_serial(serial),
+                );
+            }
         }
     }
+
     for key in &site.site.ssh_keys {
         if let Err(wanted) = keys::alone(key) {
             findings.note("site.ssh_keys", Show::KeyKind.text(key), wanted);
@@ -64,9 +71,9 @@ fn want_join_key(site: &Site, findings: &Findings) {
 /// All filters for system disks, with the paths of their tables.
 fn disks(site: &Site) -> impl Iterator<Item = (String, &DiskFilter)> {
     let machines = site.nodes.machine.iter().enumerate();
-    let machines = machines.filter_map(|(at, machine)| {
+    let machines = machines.filter_map(|(index, machine)| {
         Some((
-            format!("nodes.machine[{at}].install.disk"),
+            format!("nodes.machine[{index}].install.disk"),
             machine.disk.as_ref()?,
         ))
     });
@@ -99,8 +106,8 @@ mod tests {
             ]
         );
 
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("site.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("site.toml");
         cias_host::files::write(&path, &text, 0o600).unwrap();
         assert_eq!(
             load_of_node(&path)
@@ -119,10 +126,10 @@ mod tests {
         let whole = example() + "disk.path = \"/dev/sda1\"\n";
         let (head, rest) = whole.split_once("root_password_hash").unwrap();
         let (secrets, tail) = rest.split_once("[install]").unwrap();
-        let parted = format!("{head}secrets_file = \"secrets.toml\"\n[install]{tail}");
-        let folder = tempfile::tempdir().unwrap();
+        let split = format!("{head}secrets_file = \"secrets.toml\"\n[install]{tail}");
+        let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             cias_host::files::write(&path, text, 0o600).unwrap();
             path
         };
@@ -130,7 +137,7 @@ mod tests {
             "secrets.toml",
             &format!("[site]\nroot_password_hash{secrets}"),
         );
-        for text in [&whole, &parted] {
+        for text in [&whole, &split] {
             let path = write("site.toml", text);
             assert_eq!(
                 examine(&path).unwrap().unwrap_err()[0].key,

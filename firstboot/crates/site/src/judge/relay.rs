@@ -1,4 +1,4 @@
-//! Judges the mail relay: a user and a password belong together, and are sent only with TLS.
+//! Checks the mail relay: a user and a password belong together, and are sent only over TLS.
 
 use super::Judge;
 
@@ -6,44 +6,47 @@ impl Judge<'_> {
     /// A user needs a relay, a password and TLS.
     pub(super) fn relay(&self) {
         let notify = &self.site.notify;
-        let user = "notify.relay_user";
-        let tls = "notify.relay_tls";
-        if self.findings.is_bad(user) {
+        let user_key = "notify.relay_user";
+        let tls_key = "notify.relay_tls";
+        if self.findings.is_bad(user_key) {
             return;
         }
-        // An empty password stands for one that is there and could not be read.
+
+        // An empty password means that one is set but could not be read.
         let password = self.site.secrets.relay_password.as_deref();
         match (&notify.relay_user, password) {
             (Some(_), None) => {
                 self.findings.note(
-                    user,
+                    user_key,
                     "it without site.secrets.relay_password",
                     "both or none",
                 );
             }
             (None, Some(password)) if !password.is_empty() => {
                 self.findings.note(
-                    user,
+                    user_key,
                     "nothing beside site.secrets.relay_password",
                     "both or none",
                 );
             }
             _ => {}
         }
+
         if notify.relay_user.is_none() {
             return;
         }
+
         if notify.relay.is_none() && !self.findings.is_bad("notify.relay") {
             self.findings.note(
-                user,
+                user_key,
                 "it without notify.relay",
                 "the relay that knows this user, or no user",
             );
         }
-        if notify.relay_tls != "required" && !self.findings.is_bad(tls) {
+        if notify.relay_tls != "required" && !self.findings.is_bad(tls_key) {
             let found = format!("{:?} beside relay_user", notify.relay_tls);
             let wanted = "\"required\", or no relay_user: no password is sent without TLS";
-            self.findings.note(tls, found, wanted);
+            self.findings.note(tls_key, found, wanted);
         }
     }
 }

@@ -3,13 +3,12 @@
 use super::Judge;
 
 impl Judge<'_> {
-    /// Warns where the values are each right, and the cluster may still not work as somebody expects.
     pub(super) fn warnings(&self) {
         self.bond();
         self.list();
     }
 
-    /// The cluster's members find each other by multicast, which is known to pass one mode alone
+    /// The nodes find each other by multicast, which is known to work only with active-backup
     /// (docs/facts.md 9 and 16).
     fn bond(&self) {
         let key = "network.bond_mode";
@@ -17,17 +16,18 @@ impl Judge<'_> {
         if mode == "active-backup" || self.findings.is_bad(key) {
             return;
         }
-        let needs = match mode {
+
+        let caveat = match mode {
             "802.3ad" => "needs a switch with LACP on these ports",
             "balance-tlb" | "balance-alb" => {
                 "changes MAC addresses, which does not go well with the guests' bridge"
             }
             _ => "needs a switch with these ports in one static group",
         };
-        let sentence = format!(
-            "{mode} {needs}, and the cluster's multicast is known to pass active-backup only: take that, unless you have tested this one"
+        let consequence = format!(
+            "{mode} {caveat}, and the cluster's multicast is known to pass active-backup only: take that, unless you have tested this one"
         );
-        self.findings.warn(key, &sentence);
+        self.findings.warn(key, &consequence);
     }
 
     /// With an empty list, nobody can join.

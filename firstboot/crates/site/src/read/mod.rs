@@ -1,7 +1,7 @@
-//! Reads a site file: every key once, with its default, its judge and its place.
+//! Reads each key of a site file once, with its default and its validator.
 //!
-//! A key that is missing or wrong leaves a finding and a stand-in value, so that one run reads the whole
-//! file; a site with findings is never handed out.
+//! A missing or invalid key leaves a finding and a placeholder value, so that one run reads the whole
+//! file. A site with findings is never handed out.
 
 mod servers;
 
@@ -13,7 +13,7 @@ use super::keys;
 use super::ports;
 use super::reader::Section;
 use super::shown::Show;
-use super::values::{self as judge, Network};
+use super::values::{self, Network};
 use super::{
     Backup, Enrol, General, Master, Moosefs, Net, Notify, PortRules, Power, Role, Secrets, Site,
     Watch,
@@ -35,24 +35,24 @@ const TAKEN_PORTS: &[u16] = &[
     22, 111, 3128, 8006, 9419, 9420, 9421, 9422, 9423, 9424, 9425, 21064,
 ];
 
-/// Mail that is encrypted from its first byte on (RFC 8314).
+/// SMTP with implicit TLS (RFC 8314).
 const SUBMISSIONS: u16 = 465;
 
 const HASH: &str = "the hash of root's password, as `openssl passwd -6` makes it";
 
-/// What a second file says, if `site.secrets_file` names one.
+/// The contents of `site.secrets_file`.
 #[derive(Clone, Default)]
 pub(super) struct Second {
-    /// `site.root_password_hash`, if it stands there.
+    /// `site.root_password_hash`
     pub hash: Option<String>,
     /// `[site.secrets]`
     pub secrets: Secrets,
-    /// `notify.webhook`, if it stands there.
+    /// `notify.webhook`
     pub webhook: Option<String>,
 }
 
 impl Second {
-    /// Stands for a file that could not be read: nothing in it counts as missing.
+    /// Stands in for a file that could not be read, so that none of its keys is reported as missing.
     pub(super) fn unread() -> Self {
         let relay_password = Some(String::new());
         let gateway_password_hash = Some(String::new());
@@ -69,8 +69,8 @@ impl Second {
     }
 }
 
-/// Reads the whole file; `second` stands for a second file that holds its secrets.
-pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
+/// Reads the whole site file, taking the secrets from `secrets_file` if there is one.
+pub(super) fn site(root: &Section, secrets_file: Option<&Second>) -> Site {
     match root.number("schema", 0..=99) {
         Some(1) => {}
         Some(other) => root.note(
@@ -81,10 +81,12 @@ pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
         None if root.has("schema") => {}
         None => root.note_missing("schema", "schema = 1 in the first line"),
     }
-    let (site, secrets) = general(&root.section("site"), second);
+
+    let (site, secrets) = general(&root.section("site"), secrets_file);
     let network = network(&root.section("network"));
     let nodes_network = nodes_of(network.lan, network.founder);
     let rack = site.rack.clone();
+
     let site = Site {
         site,
         secrets,
@@ -100,7 +102,7 @@ pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
         disks: servers::disks(&root.section("disks")),
         moosefs: moosefs(&root.section("moosefs"), nodes_network),
         backup: backup(&root.section("backup")),
-        notify: notify(&root.section("notify"), second),
+        notify: notify(&root.section("notify"), secrets_file),
         nas: root
             .sections("nas")
             .iter()
@@ -112,15 +114,16 @@ pub(super) fn site(root: &Section, second: Option<&Second>) -> Site {
     site
 }
 
-/// Reads a second file, which holds secrets and nothing else.
+/// Reads the secrets file, which must hold nothing else.
 pub(super) fn second(root: &Section) -> Second {
     let section = root.section("site");
     let hash = section.has("root_password_hash").then(|| {
         section
-            .secret("root_password_hash", HASH, judge::password_hash)
+            .secret("root_password_hash", HASH, values::password_hash)
             .unwrap_or_default()
     });
     let secrets = secrets(&section.section("secrets"));
+
     section.finish();
     let notify = root.section("notify");
     let webhook = webhook(&notify);
@@ -137,66 +140,65 @@ fn or(value: Option<String>, default: &str) -> String {
     value.unwrap_or_else(|| default.to_owned())
 }
 
-/// Converts a number whose range was checked already.
+/// Converts a number whose range has already been checked.
 fn narrow<T: TryFrom<i64>>(number: Option<i64>, default: T) -> T {
     number
         .and_then(|number| T::try_from(number).ok())
         .unwrap_or(default)
 }
 
-fn general(section: &Section, second: Option<&Second>) -> (General, Secrets) {
-    let given = second.and_then(|second| second.hash.clone());
-    for (key, elsewhere) in [
-        ("root_password_hash", given.is_some()),
-        ("secrets", second.is_some()),
-    ] {
-        in_one_file(section, key, elsewhere);
-    }
-    // For a file, `load` has read the second one already; other text has no file beside it.
-    if section.has("secrets_file") && second.is_none() {
+fn general(section: &Section, secrets_file: Option<&Second>) -> (General, Secrets) {
+    let external_hash = secrets_file.and_then(|secrets_file| secrets_file.hash.clone());
+    in_one_file(section, "root_password_hash", external_hash.is_some());
+    in_one_file(section, "secrets", secrets_file.is_some());
+    // `load` has already read the secrets file. A site that comes from plain text cannot have one.
+    if section.has("secrets_file") && secrets_file.is_none() {
         section.note(
             "secrets_file",
             "a second file",
             "the secrets merged into this one, as `build` does",
         );
     }
-    let hash = match given {
+
+    let hash = match external_hash {
         Some(hash) => hash,
         None => section
-            .secret("root_password_hash", HASH, judge::password_hash)
+            .secret("root_password_hash", HASH, values::password_hash)
             .unwrap_or_default(),
     };
+
     let general = General {
         cluster_name: or(
-            section.text("cluster_name", judge::cluster_name),
+            section.text("cluster_name", values::cluster_name),
             "DLLL-CIAS",
         ),
         domain: or(
-            section.needed("domain", "the DNS domain of the nodes", judge::domain),
+            section.needed("domain", "the DNS domain of the nodes", values::domain),
             "",
         ),
-        rack: or(section.text("rack", judge::label), "rack-a"),
+        rack: or(section.text("rack", values::label), "rack-a"),
         mail: or(
-            section.needed("mail", "the administrator's mail address", judge::mail),
+            section.needed("mail", "the administrator's mail address", values::mail),
             "",
         ),
-        timezone: or(section.text("timezone", judge::timezone), "Europe/Berlin"),
-        country: or(section.text("country", judge::country), "de"),
-        keyboard: or(section.text("keyboard", judge::keyboard), "en-us"),
+        timezone: or(section.text("timezone", values::timezone), "Europe/Berlin"),
+        country: or(section.text("country", values::country), "de"),
+        keyboard: or(section.text("keyboard", values::keyboard), "en-us"),
         root_password_hash: hash,
         ssh_keys: section
             .texts("ssh_keys", Show::KeyKind, keys::public)
             .unwrap_or_default(),
     };
-    let secrets = match second {
-        Some(second) => second.secrets.clone(),
+
+    let secrets = match secrets_file {
+        Some(secrets_file) => secrets_file.secrets.clone(),
         None => secrets(&section.section("secrets")),
     };
     section.finish();
     (general, secrets)
 }
 
-/// Notes a secret that stands in both files.
+/// Reports a secret that is set in both files.
 fn in_one_file(section: &Section, key: &'static str, is_elsewhere: bool) {
     if is_elsewhere && section.has(key) {
         section.note(
@@ -208,41 +210,44 @@ fn in_one_file(section: &Section, key: &'static str, is_elsewhere: bool) {
 }
 
 fn secrets(section: &Section) -> Secrets {
-    let made = "a secret as `cias-builder init` makes it";
-    let secret =
-        |key, accept: fn(&str) -> Result<String, String>| or(section.secret(key, made, accept), "");
-    let half = "the public half of the key above it";
+    let wanted_secret = "a secret as `cias-builder init` makes it";
+    let secret = |key, accept: fn(&str) -> Result<String, String>| {
+        or(section.secret(key, wanted_secret, accept), "")
+    };
+    let wanted_public = "the public half of the key above it";
     let public = |key| {
         or(
-            section.shown_needed(key, Show::KeyKind, half, keys::public),
+            section.shown_needed(key, Show::KeyKind, wanted_public, keys::public),
             "",
         )
     };
+
     let secrets = Secrets {
-        key: secret("key", judge::key),
+        key: secret("key", values::key),
         join_key: secret("join_key", keys::private_or_forgotten),
         join_key_public: public("join_key_public"),
         enrol_host_key: secret("enrol_host_key", keys::private),
         enrol_host_key_public: public("enrol_host_key_public"),
-        vrrp_password: secret("vrrp_password", judge::vrrp_password),
-        // A wrong one becomes empty, not missing.
+        vrrp_password: secret("vrrp_password", values::vrrp_password),
+        // An invalid password becomes empty rather than missing.
         relay_password: section
             .has("relay_password")
-            .then(|| secret("relay_password", judge::relay_password)),
+            .then(|| secret("relay_password", values::relay_password)),
         gateway_password_hash: section.has("gateway_password_hash").then(|| {
             or(
                 section.secret(
                     "gateway_password_hash",
                     "a hash as `openssl passwd -6` makes it",
-                    judge::password_hash,
+                    values::password_hash,
                 ),
                 "",
             )
         }),
         disk_key: section
             .has("disk_key")
-            .then(|| secret("disk_key", judge::key)),
+            .then(|| secret("disk_key", values::key)),
     };
+
     section.finish();
     keys::judge_pairs(&secrets, section.findings());
     secrets
@@ -250,7 +255,7 @@ fn secrets(section: &Section) -> Secrets {
 
 fn enrol(section: &Section) -> Enrol {
     let mode = or(
-        section.text("mode", judge::word(&["open", "window", "list", "approve"])),
+        section.text("mode", values::word(&["open", "window", "list", "approve"])),
         "open",
     );
     let port = narrow(section.number("port", 1..=65535), 7322);
@@ -266,13 +271,14 @@ fn enrol(section: &Section) -> Enrol {
 }
 
 fn network(section: &Section) -> Net {
-    let address = |key, standard: [u8; 4]| {
+    let address = |key, default: [u8; 4]| {
         section
-            .text(key, judge::address)
-            .unwrap_or_else(|| Ipv4Addr::from(standard))
+            .text(key, values::address)
+            .unwrap_or_else(|| Ipv4Addr::from(default))
     };
+
     let gateway = address("gateway", [10, 0, 0, 254]);
-    let dns = section.texts("dns", Show::Value, judge::address);
+    let dns = section.texts("dns", Show::Value, values::address);
     let count = section.length("dns").unwrap_or(1);
     if !(1..=3).contains(&count) {
         section.note(
@@ -281,8 +287,9 @@ fn network(section: &Section) -> Net {
             "one to three addresses (the resolver reads no more)",
         );
     }
+
     let net = Net {
-        lan: section.text("lan", judge::network).unwrap_or(Network::LAN),
+        lan: section.text("lan", values::network).unwrap_or(Network::LAN),
         gateway,
         dns: dns.unwrap_or_else(|| vec![gateway]),
         vip: address("vip", [10, 254, 0, 254]),
@@ -291,14 +298,14 @@ fn network(section: &Section) -> Net {
             .and_then(|number| u8::try_from(number).ok()),
         founder: address("founder", [10, 254, 0, 1]),
         bond_mode: or(
-            section.text("bond_mode", judge::word(BOND_MODES)),
+            section.text("bond_mode", values::word(BOND_MODES)),
             "active-backup",
         ),
         bond_miimon: narrow(section.number("bond_miimon", 10..=10000), 100),
         ports: ports(&section.section("ports")),
-        wan_address: section.text("wan_address", judge::interface),
-        wan_gateway: section.text("wan_gateway", judge::address),
-        witness: section.text("witness", judge::address),
+        wan_address: section.text("wan_address", values::interface),
+        wan_gateway: section.text("wan_gateway", values::address),
+        witness: section.text("witness", values::address),
     };
     section.finish();
     net
@@ -327,8 +334,9 @@ fn ports(section: &Section) -> PortRules {
 
 fn role(section: &Section) -> Role {
     let founder = section.section("founder");
-    let founder_mac = founder.text("mac", judge::mac);
-    let founder_serial = founder.text("serial", judge::serial);
+    let founder_mac = founder.text("mac", values::mac);
+    let founder_serial = founder.text("serial", values::serial);
+
     if founder.has("mac") && founder.has("serial") {
         founder.note("serial", "mac and serial", "only one of them");
     } else if section.has("founder") && !founder.has("mac") && !founder.has("serial") {
@@ -348,15 +356,11 @@ fn role(section: &Section) -> Role {
     }
 }
 
-/// The network of the nodes. In a LAN wider than /16 it is the founder's /16: other hosts there, such as
-/// guests, mount nothing.
+/// The nodes' network. In a LAN wider than /16 this is the founder's /16, so that other hosts, such as
+/// guests, cannot mount `MooseFS`.
 pub(super) fn nodes_of(lan: Network, founder: Ipv4Addr) -> Network {
-    let [a, b, _, _] = founder.octets();
     if lan.prefix < 16 {
-        Network {
-            base: Ipv4Addr::new(a, b, 0, 0),
-            prefix: 16,
-        }
+        Network::containing(founder, 16)
     } else {
         lan
     }
@@ -367,7 +371,7 @@ fn moosefs(section: &Section, nodes: Network) -> Moosefs {
         goal: narrow(section.number("goal", 1..=9), 2),
         trash_time: narrow(section.number("trash_time", 0..=31_536_000), 86400),
         networks: section
-            .texts("networks", Show::Value, judge::network)
+            .texts("networks", Show::Value, values::network)
             .unwrap_or_else(|| vec![nodes]),
         wan_web_view: section.flag("wan_web_view").unwrap_or(false),
     };
@@ -384,7 +388,7 @@ fn moosefs(section: &Section, nodes: Network) -> Moosefs {
 
 fn master(section: &Section) -> Master {
     let watchdog = or(
-        section.text("watchdog", judge::word(&["auto", "off"])),
+        section.text("watchdog", values::word(&["auto", "off"])),
         "auto",
     );
     section.finish();
@@ -399,10 +403,10 @@ fn watch(section: &Section) -> Watch {
 
 fn power(section: &Section) -> Power {
     let targets = section
-        .texts("targets", Show::Value, judge::address)
+        .texts("targets", Show::Value, values::address)
         .unwrap_or_else(|| vec![Ipv4Addr::new(8, 8, 8, 8)]);
     let ups = section
-        .texts("ups", Show::Value, judge::ups_name)
+        .texts("ups", Show::Value, values::ups_name)
         .unwrap_or_default();
     let minutes = narrow(section.number("minutes", 0..=1440), 15);
     section.finish();
@@ -415,22 +419,23 @@ fn power(section: &Section) -> Power {
 
 fn backup(section: &Section) -> Backup {
     let backup = Backup {
-        guests: or(section.text("guests", judge::schedule), "0 2 * * 7"),
-        gateway: or(section.text("gateway", judge::schedule), "0 2 * * 1"),
+        guests: or(section.text("guests", values::schedule), "0 2 * * 7"),
+        gateway: or(section.text("gateway", values::schedule), "0 2 * * 1"),
     };
     section.finish();
     backup
 }
 
-/// Findings never show such a URL, as its path is often a secret.
+/// Findings never show the URL, because its path is often a secret.
 fn webhook(section: &Section) -> Option<String> {
-    section.shown_text("webhook", Show::Nothing, judge::url)
+    section.shown_text("webhook", Show::Nothing, values::url)
 }
 
-fn notify(section: &Section, second: Option<&Second>) -> Notify {
-    let given = second.and_then(|second| second.webhook.clone());
-    in_one_file(section, "webhook", given.is_some());
-    let relay_user = section.text("relay_user", judge::relay_user);
+fn notify(section: &Section, secrets_file: Option<&Second>) -> Notify {
+    let external_webhook = secrets_file.and_then(|secrets_file| secrets_file.webhook.clone());
+    in_one_file(section, "webhook", external_webhook.is_some());
+
+    let relay_user = section.text("relay_user", values::relay_user);
     let relay_port = narrow(section.number("relay_port", 1..=65535), 25);
     if relay_port == SUBMISSIONS {
         section.note(
@@ -439,22 +444,24 @@ fn notify(section: &Section, second: Option<&Second>) -> Notify {
             "587 with relay_tls = \"required\": postfix 2.9 on the target begins in the clear and then asks for TLS, which 465 does not take",
         );
     }
+
     // TLS is required by default if there is a user, so that no password is sent in the clear.
-    let tls = if section.has("relay_user") {
+    let default_tls = if section.has("relay_user") {
         "required"
     } else {
         "may"
     };
+
     let notify = Notify {
-        mail: section.text("mail", judge::mail),
-        relay: section.text("relay", judge::host),
+        mail: section.text("mail", values::mail),
+        relay: section.text("relay", values::host),
         relay_port,
         relay_tls: or(
-            section.text("relay_tls", judge::word(&["none", "may", "required"])),
-            tls,
+            section.text("relay_tls", values::word(&["none", "may", "required"])),
+            default_tls,
         ),
         relay_user,
-        webhook: given.or_else(|| webhook(section)),
+        webhook: external_webhook.or_else(|| webhook(section)),
     };
     section.finish();
     notify

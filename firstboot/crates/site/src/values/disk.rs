@@ -1,22 +1,18 @@
-//! Judges how a site names the system disk.
+//! Validates the values that select the system disk.
 
-use super::Judged;
+use super::{Judged, accept_if};
 
-/// A disk as a kernel names it. Links below /dev/disk would name other disks in the installer than later.
+/// A kernel device name. Links below `/dev/disk` may name another disk in the installer than later.
 pub fn disk(text: &str) -> Judged<String> {
     let name = text.strip_prefix("/dev/").unwrap_or_default();
-    let good = !name.is_empty()
+    let is_valid = !name.is_empty()
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '/')
         && !name.starts_with("disk/")
         && !name.split('/').any(str::is_empty);
-    if good {
-        Ok(text.to_owned())
-    } else {
-        Err(cause(name).into())
-    }
+    accept_if(is_valid, text, cause(name))
 }
 
-/// A disk on which the vendor's installer can install.
+/// A disk on which Proxmox's installer can install.
 pub fn installable(text: &str) -> Judged<&str> {
     let name = text.strip_prefix("/dev/").unwrap_or_default();
     if vendor_takes(name) {
@@ -26,8 +22,8 @@ pub fn installable(text: &str) -> Judged<&str> {
     }
 }
 
-/// The names that the vendor's `get_partition_dev` can find partitions of (docs/facts.md 3.4). `/dev/i2o` is
-/// left out, the kernel has no driver for it.
+/// Whether Proxmox's `get_partition_dev` can name this disk's partitions (docs/facts.md 3.4).
+/// `/dev/i2o` is left out, because the kernel has no driver for it.
 pub fn vendor_takes(name: &str) -> bool {
     match name.split_once('/') {
         None => {
@@ -56,11 +52,11 @@ fn cause(name: &str) -> &'static str {
     } else if name.starts_with("nvme") {
         "a disk that Linux 2.6.32 knows, such as /dev/sda: it has no driver for NVMe"
     } else {
-        "a whole disk as Linux 2.6.32 names it, /dev/sda to /dev/sdz, /dev/vda or /dev/cciss/c0d0: the vendor's installer takes no other"
+        "a whole disk as Linux 2.6.32 names it, /dev/sda to /dev/sdz, /dev/vda or /dev/cciss/c0d0: Proxmox's installer takes no other"
     }
 }
 
-/// The serial number of a disk, which is compared as a whole.
+/// A disk's serial number, which is compared literally and so must not be a pattern.
 pub fn whole_serial(text: &str) -> Judged<&str> {
     let is_pattern = text.contains(['*', '?']);
     let wanted = "the whole serial number, as `cias facts` shows it: only model knows * and ?";
@@ -71,15 +67,18 @@ pub fn whole_serial(text: &str) -> Judged<&str> {
     }
 }
 
-/// Hexadecimal digits, as udev and `/dev/disk/by-id` write them. Firmware that has no name reports zeroes.
+/// A WWN as udev and `/dev/disk/by-id` write it. Firmware that has none reports zeros.
 pub fn world_wide_name(text: &str) -> Judged<String> {
     let digits = text.strip_prefix("wwn-").unwrap_or(text);
     let digits = digits.strip_prefix("0x").unwrap_or(digits);
-    let good = (8..=32).contains(&digits.len())
+    let is_valid = (8..=32).contains(&digits.len())
         && digits.chars().all(|c| c.is_ascii_hexdigit())
         && digits.chars().any(|c| c != '0');
-    good.then(|| text.to_owned())
-        .ok_or_else(|| "a world wide name such as 0x5000c500a1b2c3d4, not of zeroes".into())
+    accept_if(
+        is_valid,
+        text,
+        "a world wide name such as 0x5000c500a1b2c3d4, not of zeroes",
+    )
 }
 
 #[cfg(test)]
@@ -112,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_world_wide_name_is_written_as_udev_or_by_id_does_and_is_not_zero() {
-        for (text, good) in [
+        for (text, is_valid) in [
             ("0x5000c500a1b2c3d4", true),
             ("5000C500A1B2C3D4", true),
             ("wwn-0x600508b1001c00010000000000000001", true),
@@ -121,7 +120,7 @@ mod tests {
             ("ata-WDC_WD10", false),
             ("", false),
         ] {
-            assert_eq!(world_wide_name(text).is_ok(), good, "{text}");
+            assert_eq!(world_wide_name(text).is_ok(), is_valid, "{text}");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Judges the hash of root's password, and names what spoils one on its way from a terminal into the file.
+//! Validates a password hash, and explains how one got damaged between a terminal and the file.
 
-use super::{Judged, digits};
+use super::{Judged, accept_if, digits};
 
 /// The rounds that crypt(3) takes.
 const ROUNDS: std::ops::RangeInclusive<u32> = 1000..=999_999_999;
@@ -10,18 +10,14 @@ const REST: usize = 20;
 
 /// A password hash that wheezy verifies: SHA-256 or SHA-512 crypt (docs/facts.md 11).
 pub fn password_hash(text: &str) -> Judged<String> {
-    if is_good(text)? {
-        Ok(text.to_owned())
-    } else {
-        Err(cause(text).into())
-    }
+    accept_if(is_good(text)?, text, cause(text))
 }
 
 fn is_legal(c: char) -> bool {
     c.is_ascii_alphanumeric() || "./".contains(c)
 }
 
-/// Is it a whole hash? The only error is about the rounds.
+/// Whether `text` is a complete hash. An invalid number of rounds is an error.
 fn is_good(text: &str) -> Judged<bool> {
     let parts: Vec<&str> = text.split('$').collect();
     let length = match parts.get(..2) {
@@ -29,11 +25,12 @@ fn is_good(text: &str) -> Judged<bool> {
         Some(["", "5"]) => 43,
         _ => return Ok(false),
     };
-    let rounds = parts
-        .get(2)
-        .and_then(|part| part.strip_prefix("rounds="))
-        .filter(|_| parts.len() == 5);
-    // crypt(3) uses another number in place of such a one, so that its result never equals the hash.
+
+    let rounds = match parts[..] {
+        [_, _, rounds, _, _] => rounds.strip_prefix("rounds="),
+        _ => None,
+    };
+    // crypt(3) would substitute another number, so that no password could ever match the hash.
     if rounds.is_some_and(|n| {
         !digits::<u32>(n).is_some_and(|n| ROUNDS.contains(&n)) || n.starts_with('0')
     }) {
@@ -42,6 +39,7 @@ fn is_good(text: &str) -> Judged<bool> {
                 .into(),
         );
     }
+
     let [.., salt, hash] = parts[..] else {
         return Ok(false);
     };
@@ -50,15 +48,15 @@ fn is_good(text: &str) -> Judged<bool> {
     Ok(is_whole && is_salt && hash.len() == length && hash.chars().all(is_legal))
 }
 
-/// What is wanted instead of a text that is no hash.
+/// The advice for a text that is not a hash.
 fn cause(text: &str) -> &'static str {
-    let begins = |text: &str| text.starts_with("$6$") || text.starts_with("$5$");
-    let is_rest = || text.len() >= REST && text.chars().all(is_legal);
+    let has_prefix = |text: &str| text.starts_with("$6$") || text.starts_with("$5$");
+    let is_fragment = || text.len() >= REST && text.chars().all(is_legal);
     if text.contains(char::is_whitespace) && text.contains('$') {
         "the hash alone: a blank or a line end stands in this one"
-    } else if text.split(':').nth(1).is_some_and(begins) {
+    } else if text.split(':').nth(1).is_some_and(has_prefix) {
         "the hash alone, which is the second field of that line of /etc/shadow"
-    } else if begins(text) || is_rest() {
+    } else if has_prefix(text) || is_fragment() {
         "the whole hash, of which a part is missing here: a shell takes `$` for a variable, so put a hash in single quotes there"
     } else {
         "a hash that begins with $6$ or $5$ (the target verifies no other kind): run `openssl passwd -6` on your workstation, or `mkpasswd -m sha-512`"

@@ -56,7 +56,7 @@ fn an_address_with_more_around_it_is_told_alone() {
 #[test]
 fn values_are_judged() {
     let sha512 = format!("$6$saltsalt${}", "a".repeat(86));
-    for (good, what) in [
+    for (holds, what) in [
         (mail("admin@example.com").is_ok(), "mail"),
         (mail("admin@localhost").is_err(), "mail without a dot"),
         (mail("a b@example.com").is_err(), "mail with a blank"),
@@ -172,7 +172,7 @@ fn values_are_judged() {
             url("https://a.example.com/x").is_ok() && url("https:///").is_err(),
             "url",
         ),
-        (disk("/dev/cciss/c0d0").is_ok(), "disk below a folder"),
+        (disk("/dev/cciss/c0d0").is_ok(), "disk in a subdirectory"),
         (
             disk("/dev/disk/by-id/x").is_err() && disk("sda").is_err(),
             "disk by link, disk without /dev",
@@ -192,11 +192,11 @@ fn values_are_judged() {
             "cluster name",
         ),
     ] {
-        assert!(good, "{what}");
+        assert!(holds, "{what}");
     }
 }
 
-/// The vendor's expression is `.domain.tld$`, in which each dot stands for any character (docs/facts.md 3.2).
+/// The installer's pattern is `.domain.tld$`, whose dots match any character (docs/facts.md 3.2).
 #[test]
 fn a_domain_is_refused_where_the_vendors_installer_would_refuse_the_node() {
     for (name, is_refused) in [
