@@ -17,7 +17,7 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result};
 
-use crate::facts::disks::Source;
+use crate::facts::disks::{Disk, Source};
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
 use crate::install::preinstall::look;

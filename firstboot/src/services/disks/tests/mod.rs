@@ -3,7 +3,7 @@
 use super::decide::{LARGEST, SMALLEST, Wipe};
 use super::*;
 use crate::facts::disks::testing::{disk, member, partition, signature};
-use crate::facts::disks::{Contents, Disk, Partition};
+use crate::facts::disks::{Contents, Partition};
 use crate::facts::signatures::{Kind, Signature};
 use crate::install::preinstall::choose::{Seen, choose};
 use crate::install::preinstall::content::Content;
