@@ -1,5 +1,5 @@
-//! What stops the installation although the disk itself is fit: damage beyond it, or an installation on it.
-//! Pure.
+//! Preconditions that stop the installation although the chosen disk itself is fit: clearing it would
+//! damage other disks, or overwrite a finished installation. Nothing here touches a disk.
 
 use anyhow::Result;
 
@@ -10,36 +10,37 @@ use crate::facts::disks::Disk;
 use crate::facts::signatures::{Kind, Signature};
 use cias_host::outcome::Class;
 
-/// The volume group that the vendor's installer creates; there can't be a second one of that name.
+/// The volume group that Proxmox's installer creates. There cannot be a second one of that name.
 const VENDORS_GROUP: &str = "pve";
 
-/// Applies all guards to the chosen disk, in their order. Returns the volume groups to stop before it is
-/// cleared; all of them lie on that disk alone.
+/// Checks all preconditions for the chosen disk, in order. Returns the volume groups to stop before it
+/// is cleared; all of them lie on that disk alone.
 ///
-/// `mapped` returns the UUID of a device mapper device, and `groups` what `vgs` prints for [`guard_groups`].
+/// `mapper_uuid` returns the UUID of a device mapper device, and `run_vgs` the output that
+/// [`guard_groups`] reads.
 pub fn guard_all(
     disk: &Disk,
     seen: &Seen,
     build_id: &str,
-    mapped: impl Fn(&str) -> Option<String>,
-    groups: impl FnOnce() -> Result<String>,
+    mapper_uuid: impl Fn(&str) -> Option<String>,
+    run_vgs: impl FnOnce() -> Result<String>,
 ) -> Result<Vec<String>> {
     guard(disk, seen.disks)?;
-    guard_holders(disk, mapped)?;
-    let groups = guard_groups(disk, &groups()?)?;
+    guard_holders(disk, mapper_uuid)?;
+    let groups = guard_groups(disk, &run_vgs()?)?;
     guard_installation(disk, seen.looks, build_id, seen.reinstall)?;
     Ok(groups)
 }
 
-/// Refuses a server without a network port: nobody could ever reach what is installed on it.
+/// Refuses a server without a NIC: nobody could ever reach what is installed on it.
 pub fn guard_ports(facts: &Facts) -> Result<()> {
     facts
         .need_port()
         .map_err(|error| Class::Refused.error(format!("{error:#}; nothing was written")))
 }
 
-/// Refuses if clearing `disk` would damage something on another disk, or if the vendor's installer would fail
-/// later.
+/// Refuses if clearing `disk` would damage something on another disk, or if another disk would make
+/// Proxmox's installer fail later.
 pub fn guard(disk: &Disk, all: &[Disk]) -> Result<()> {
     let here = disk.path.display();
     if !disk.together.is_empty() {
@@ -55,19 +56,18 @@ pub fn guard(disk: &Disk, all: &[Disk]) -> Result<()> {
             disk.together.join(", ")
         )));
     }
+
     for other in all.iter().filter(|other| other.name != disk.name) {
         let there = other.path.display();
-        for (mine, theirs) in disk
-            .signatures()
-            .flat_map(|mine| other.signatures().map(move |it| (mine, it)))
-        {
-            if let Some(name) = shared(mine, theirs) {
+        for mine in disk.signatures() {
+            if let Some(name) = other.signatures().find_map(|theirs| shared(mine, theirs)) {
                 return Err(Class::Refused.error(format!(
                     "{here} carries {mine} of {name}, which has another member on {there}: nothing was written; \
                      take {there} out or clear both by hand, then start again"
-                )));
+)));
             }
         }
+
         if let Some(found) = other
             .signatures()
             .find(|found| found.kind == Kind::LvmPv && of_vendor(found))
@@ -78,25 +78,26 @@ pub fn guard(disk: &Disk, all: &[Disk]) -> Result<()> {
             )));
         }
     }
+
     missing_members(disk)
 }
 
 /// Refuses a disk with a part of a file system whose other disks are missing: they may lie in a drawer, and
 /// would be worth nothing without this one.
 fn missing_members(disk: &Disk) -> Result<()> {
-    let here = |id: &str| {
-        let same = |found: &&Signature| found.group.as_ref().is_some_and(|group| group.id == id);
-        disk.signatures().filter(same).count()
-    };
     for found in disk.signatures() {
-        let Some((group, wanted)) = found
-            .group
-            .as_ref()
-            .and_then(|group| Some((group, group.of?)))
-        else {
+        let Some(group) = &found.group else {
             continue;
         };
-        let count = here(&group.id);
+        let Some(wanted) = group.of else {
+            continue;
+        };
+
+        let count = disk
+            .signatures()
+            .filter_map(|other| other.group.as_ref())
+            .filter(|other| other.id == group.id)
+            .count();
         if wanted > count as u64 {
             return Err(Class::Refused.error(format!(
                 "{} carries {found}, which lies on {wanted} disks or partitions, and only {count} of them is here: nothing \
@@ -108,20 +109,20 @@ fn missing_members(disk: &Disk) -> Result<()> {
     Ok(())
 }
 
-/// Can the installer stop this holder of a disk? Only arrays and LVM's volumes. `mapped` returns the UUID of a
-/// device mapper device, which begins with its kind.
-pub fn can_be_stopped(holder: &str, mapped: impl Fn(&str) -> Option<String>) -> bool {
-    let array = holder.strip_prefix("md");
-    array.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit() || c == '_'))
-        || mapped(holder).is_some_and(|uuid| uuid.starts_with("LVM-"))
+/// Whether the installer can stop this holder of a disk, which it can only for md arrays and LVM
+/// volumes. `mapper_uuid` returns the UUID of a device mapper device, which begins with its kind.
+pub fn can_be_stopped(holder: &str, mapper_uuid: impl Fn(&str) -> Option<String>) -> bool {
+    let after_md = holder.strip_prefix("md");
+    after_md.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit() || c == '_'))
+        || mapper_uuid(holder).is_some_and(|uuid| uuid.starts_with("LVM-"))
 }
 
 /// Refuses a disk that is in use by something that can't be stopped.
-pub fn guard_holders(disk: &Disk, mapped: impl Fn(&str) -> Option<String>) -> Result<()> {
+pub fn guard_holders(disk: &Disk, mapper_uuid: impl Fn(&str) -> Option<String>) -> Result<()> {
     let Some(holder) = disk
         .holders
         .iter()
-        .find(|name| !can_be_stopped(name, &mapped))
+        .find(|name| !can_be_stopped(name, &mapper_uuid))
     else {
         return Ok(());
     };
@@ -139,8 +140,8 @@ fn of_vendor(found: &Signature) -> bool {
         .is_some_and(|group| group.name == VENDORS_GROUP)
 }
 
-/// The group that both belong to, if it is the same. Pools and firmware arrays whose id is not read count as
-/// one.
+/// The name of the group that both signatures belong to, if any. Pools and firmware arrays whose id
+/// is not read all count as one.
 pub fn shared(mine: &Signature, theirs: &Signature) -> Option<String> {
     if mine.kind != theirs.kind {
         return None;
@@ -161,44 +162,45 @@ pub fn shared(mine: &Signature, theirs: &Signature) -> Option<String> {
     }
 }
 
-/// Judges the output of `vgs -o vg_name,pv_name` (one `GROUP,DEVICE` in each line), which also lists groups
-/// on RAID, where no signature shows. Returns the groups on the disk, which must be stopped before it is
-/// cleared.
+/// Checks the output of `vgs -o vg_name,pv_name` (one `GROUP,DEVICE` per line), which also lists groups
+/// on RAID, where no signature shows. Returns the groups on the disk, which must be stopped before it
+/// is cleared.
 ///
-/// Refuses groups that lie on this disk and elsewhere, and one of the vendor's name elsewhere.
+/// Refuses a group that lies both on this disk and elsewhere, and a group named `pve` elsewhere.
 pub fn guard_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
-    let held = disk.holders.iter().map(|name| format!("/dev/{name}"));
-    let own: Vec<String> = std::iter::once(disk.path.to_string_lossy().into_owned())
-        .chain(
-            disk.partitions
-                .iter()
-                .map(|part| part.path.to_string_lossy().into_owned()),
-        )
-        .chain(held)
-        .collect();
-    let unread = |what: &str| {
+    let mut own_devices = vec![disk.path.to_string_lossy().into_owned()];
+    own_devices.extend(
+        disk.partitions
+            .iter()
+            .map(|part| part.path.to_string_lossy().into_owned()),
+    );
+    own_devices.extend(disk.holders.iter().map(|name| format!("/dev/{name}")));
+
+    let unusable_output = |what: &str| {
         Class::Refused.error(format!(
             "vgs {what}, so nobody knows on which disks the volume groups lie: nothing was written; run vgs by hand and \
-             mend what it says, then start again"
+             fix what it says, then start again"
         ))
     };
     let lines = vgs.lines().map(str::trim).filter(|line| !line.is_empty());
     let rows: Vec<(&str, &str)> = lines
         .map(|line| {
             line.split_once(',')
-                .ok_or_else(|| unread(&format!("says {line:?}")))
+                .ok_or_else(|| unusable_output(&format!("says {line:?}")))
         })
         .collect::<Result<_>>()?;
-    let hidden = grouped(disk).find(|group| !rows.iter().any(|(name, _)| name == group));
-    if let Some(group) = hidden {
-        return Err(unread(&format!(
+
+    let unlisted = grouped(disk).find(|group| !rows.iter().any(|(name, _)| name == group));
+    if let Some(group) = unlisted {
+        return Err(unusable_output(&format!(
             "does not list the group {group:?}, which is on {}",
             disk.path.display()
         )));
     }
+
     let (here, elsewhere): (Vec<_>, Vec<_>) = rows
         .into_iter()
-        .partition(|(_, device)| own.iter().any(|path| path == device));
+        .partition(|(_, device)| own_devices.iter().any(|path| path == device));
     for (group, device) in elsewhere {
         let advice = "nothing was written; take its disks out or rename it by hand (vgrename), then start again";
         if group == VENDORS_GROUP {
@@ -214,6 +216,7 @@ pub fn guard_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
             )));
         }
     }
+
     let mut groups: Vec<String> = here.into_iter().map(|(name, _)| name.to_owned()).collect();
     groups.dedup();
     Ok(groups)
@@ -227,11 +230,12 @@ pub fn grouped(disk: &Disk) -> impl Iterator<Item = &str> {
         .partitions
         .iter()
         .map(|part| part.contents.signatures());
-    let hides = |it: &Signature| it.kind == Kind::MdRaid || it.table.is_some();
-    let plain = std::iter::once(whole)
+    let hides_label =
+        |signature: &Signature| signature.kind == Kind::MdRaid || signature.table.is_some();
+    let visible_to_lvm = std::iter::once(whole)
         .chain(parts)
-        .filter(move |found| !found.iter().any(hides));
-    let groups = plain
+        .filter(move |found| !found.iter().any(hides_label));
+    let groups = visible_to_lvm
         .flatten()
         .filter(|found| found.kind == Kind::LvmPv)
         .filter_map(|found| found.group.as_ref());
@@ -240,29 +244,30 @@ pub fn grouped(disk: &Disk) -> impl Iterator<Item = &str> {
         .filter(|name| !name.is_empty())
 }
 
-/// Refuses, unless the kernel line has `cias.reinstall`, a disk that has or may have a finished installation
-/// of this product, and any disk if this very build was already installed on the server. `found` is what was
-/// found on each disk.
+/// Refuses a disk that has or may have a finished CIAS installation, and any disk if this very build
+/// is already installed on the server. `reinstall` (`cias.reinstall` on the kernel command line)
+/// overrides both.
 pub fn guard_installation(
     disk: &Disk,
-    found: &[(Disk, Look)],
+    inspections: &[(Disk, Look)],
     build_id: &str,
     reinstall: bool,
 ) -> Result<()> {
-    let is_this = |look: &Look| {
-        look.installed
+    if reinstall {
+        return Ok(());
+    }
+
+    let with_this_build = inspections.iter().find(|(_, inspection)| {
+        inspection
+            .installed
             .iter()
-            .any(|it| it.build.as_deref() == Some(build_id))
-    };
-    let same = found.iter().find(|(_, look)| is_this(look));
-    let here = || {
-        found
-            .iter()
-            .find(|(carrier, _)| carrier.name == disk.name)?
-            .1
-            .describe()
-    };
-    let (carrier, what) = match (same, here()) {
+            .any(|installation| installation.build.as_deref() == Some(build_id))
+    });
+    let on_chosen_disk = inspections
+        .iter()
+        .find(|(inspected, _)| inspected.name == disk.name)
+        .and_then(|(_, inspection)| inspection.describe());
+    let (carrier, what) = match (with_this_build, on_chosen_disk) {
         (Some((carrier, _)), _) => (
             carrier,
             "the finished installation of this very build".to_owned(),
@@ -270,9 +275,7 @@ pub fn guard_installation(
         (None, Some(what)) => (disk, what),
         (None, None) => return Ok(()),
     };
-    if reinstall {
-        return Ok(());
-    }
+
     Err(Class::Refused.error(format!(
         "{} carries {what}: nothing was written; take the medium out to start it, or type cias-reinstall at the prompt \
          \"boot:\" (the kernel word cias.reinstall) to install {} all the same",
