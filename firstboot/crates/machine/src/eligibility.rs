@@ -1,42 +1,43 @@
-//! Whether this machine may become founder, by the site file and its hardware. Pure.
+//! Whether this server may become the founder, by the site file and its hardware.
 
 use anyhow::Result;
 
 use crate::facts::minimum;
 use cias_site::{HardwareId, Site};
 
-/// Above every priority that can be configured.
+/// The priority of the founder that the site file pins, above any that can be configured.
 pub const PINNED: u8 = 101;
 
-/// Whether a machine may become founder, and with which priority.
+/// Whether a server may become the founder, and with which priority.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// May it found?
     pub may_found: bool,
-    /// 0 to 100, 101 if it is pinned.
+    /// 0 to 100, or [`PINNED`].
     pub priority: u8,
-    /// Why it may not found, each with what to do about it.
+    /// Why the server may not create the cluster, each with its remedy.
     pub obstacles: Vec<String>,
 }
 
-/// The standing of the machine `who`, whose hardware lacks `misses` of the minimum.
-pub fn standing(site: &Site, who: &HardwareId, misses: &[String]) -> Result<Standing> {
-    if site.is_founder(who) {
+/// The eligibility of the server `hardware`, which has these `shortfalls` from the minimum.
+pub fn standing(site: &Site, hardware: &HardwareId, shortfalls: &[String]) -> Result<Standing> {
+    if site.is_founder(hardware) {
         return Ok(Standing {
             may_found: true,
             priority: PINNED,
             obstacles: Vec::new(),
         });
     }
+
     let configured = site
-        .machine(who)?
+        .machine(hardware)?
         .and_then(|machine| machine.priority)
         .or(site.role.priority);
-    let priority = configured.unwrap_or(if misses.is_empty() {
+    let priority = configured.unwrap_or(if shortfalls.is_empty() {
         minimum::PRIORITY
     } else {
         0
     });
+
     let mut obstacles = Vec::new();
     if let Some(pin) = site
         .role
@@ -52,9 +53,10 @@ pub fn standing(site: &Site, who: &HardwareId, misses: &[String]) -> Result<Stan
         (0, Some(_)) => {
             obstacles.push("its priority in /etc/cias/site.toml is 0, wanted 1 to 100".to_owned());
         }
-        (0, None) => obstacles.extend(misses.iter().cloned()),
+        (0, None) => obstacles.extend(shortfalls.iter().cloned()),
         _ => {}
     }
+
     Ok(Standing {
         may_found: obstacles.is_empty(),
         priority,

@@ -4,7 +4,7 @@
 /// as its argument.
 pub const SETUP_SCRIPT_NAME: &str = "dlll_cias-setup.sh";
 
-/// The packages that a node needs of MooseFS 1.6.27.
+/// The packages that a node needs of `MooseFS` 1.6.27.
 pub const MOOSEFS_1_6_PACKAGES: &[&str] = &[
     "mfs-master",
     "mfs-metalogger",
@@ -14,7 +14,7 @@ pub const MOOSEFS_1_6_PACKAGES: &[&str] = &[
     "mfs-cgiserv",
 ];
 
-/// The packages that a node needs of MooseFS 3.0.
+/// The packages that a node needs of `MooseFS` 3.0.
 pub const MOOSEFS_3_0_PACKAGES: &[&str] = &[
     "moosefs-master",
     "moosefs-metalogger",
@@ -24,5 +24,5 @@ pub const MOOSEFS_3_0_PACKAGES: &[&str] = &[
     "moosefs-cgiserv",
 ];
 
-/// The package of MooseFS 4, which comes with the builder.
+/// The package of `MooseFS` 4, which comes with the builder.
 pub const MOOSEFS_4_PACKAGES: &[&str] = &["cias-moosefs"];

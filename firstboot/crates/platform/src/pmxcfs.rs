@@ -57,6 +57,7 @@ pub const ROOT_CA_KEY: &str = "/etc/pve/priv/pve-root-ca.key";
 
 /// Signs the login tickets of the web interface.
 pub const TICKET_KEY: &str = "/etc/pve/priv/authkey.key";
+pub const TICKET_PUBLIC_KEY: &str = "/etc/pve/authkey.pub";
 
 /// Signs the web interface's tokens against cross-site requests.
 pub const CSRF_KEY: &str = "/etc/pve/pve-www.key";
@@ -158,16 +159,16 @@ pub fn claims_writable(root: &Sysroot) -> bool {
     is_mounted(root) && mode & OWNER_MAY_WRITE != 0
 }
 
-/// Replaces a file on the cluster's file system, which has neither owners nor modes, by way of a temporary
-/// file beside it. Missing folders are made. When this returns, the cluster has the file; while pmxcfs has
+/// Replaces a file on pmxcfs, which has neither owners nor modes, by way of a temporary
+/// file next to it. Missing directories are created. When this returns, the cluster has the file; while pmxcfs has
 /// no quorum or no contact with the cluster, the error is [`Class::TryLater`].
 pub fn write_shared(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("write {shown} before"));
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = path.with_file_name(format!("{name}.tmp.{}", std::process::id()));
-    let folder = path.parent().map_or(Ok(()), create_while_mounted);
-    let written = folder
+    let directory_created = path.parent().map_or(Ok(()), create_while_mounted);
+    let written = directory_created
         .and_then(|()| std::fs::write(&temporary, bytes))
         .and_then(|()| std::fs::rename(&temporary, path))
         .map_err(|error| classify(path, error));
@@ -210,15 +211,17 @@ pub fn probe_shared(directory: &Path) -> io::Result<()> {
 fn create_while_mounted(directory: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = directory
         .ancestors()
-        .take_while(|each| !each.exists())
+        .take_while(|ancestor| !ancestor.exists())
         .collect();
-    for each in missing.into_iter().rev() {
-        let mount_point = each.parent().filter(|parent| parent.ends_with("etc/pve"));
+    for ancestor in missing.into_iter().rev() {
+        let mount_point = ancestor
+            .parent()
+            .filter(|parent| parent.ends_with("etc/pve"));
         if mount_point.is_some_and(|mount_point| !mount_point.join("local").is_symlink()) {
             return Err(ErrorKind::NotConnected.into());
         }
 
-        match std::fs::create_dir(each) {
+        match std::fs::create_dir(ancestor) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }

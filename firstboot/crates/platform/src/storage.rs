@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use cias_host::runner::Command;
 
-/// Where CIAS mounts MooseFS on every node.
+/// Where CIAS mounts `MooseFS` on every node.
 pub const MOOSEFS_MOUNT_POINT: &str = "/mnt/mfs";
 
 /// The storage type of a NAS.

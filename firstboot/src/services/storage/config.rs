@@ -1,5 +1,4 @@
-//! `/etc/pve/storage.cfg`: which storages are defined, and what is missing of those that the site wants. Pure
-//! functions.
+//! The storages that the site wants, and what must change in `storage.cfg` to have them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +13,10 @@ use crate::site::Site;
 /// A storage that the site wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// Its id.
     pub id: String,
     /// `dir` or `nfs`.
     pub kind: &'static str,
-    /// Properties that cannot be changed once it is defined.
+    /// Properties that cannot be changed once the storage is defined.
     pub fixed: Vec<(&'static str, String)>,
     /// Properties that can be changed.
     pub changing: Vec<(&'static str, String)>,
@@ -26,21 +24,32 @@ pub struct Wanted {
 
 /// The storages of a site: two on `MooseFS`, if the cluster has it, and each NAS.
 pub fn wanted(site: &Site, has_moosefs: bool) -> Vec<Wanted> {
-    let folder = |id: &str, path: &str, content: &str, most: u8| Wanted {
+    let shared_directory = |id: &str, path: &str, content: &str, max_backups: u8| Wanted {
         id: id.to_owned(),
         kind: "dir",
         fixed: vec![("path", path.to_owned())],
         changing: vec![
             ("content", content.to_owned()),
-            ("maxfiles", most.to_string()),
-            // Without it each node would take the folder for a local one of its own.
+            ("maxfiles", max_backups.to_string()),
+            // Without this, each node would take the directory for a local one of its own.
             ("shared", "1".to_owned()),
         ],
     };
+
     let mut wanted = Vec::new();
     if has_moosefs {
-        wanted.push(folder("a_mfs", "/mnt/mfs/a", "images,iso,vztmpl,backup", 1));
-        wanted.push(folder("mfs-backup", "/mnt/mfs/backup", "backup", 5));
+        wanted.push(shared_directory(
+            "a_mfs",
+            "/mnt/mfs/a",
+            "images,iso,vztmpl,backup",
+            1,
+        ));
+        wanted.push(shared_directory(
+            "mfs-backup",
+            "/mnt/mfs/backup",
+            "backup",
+            5,
+        ));
     }
     wanted.extend(site.nas.iter().map(|nas| Wanted {
         id: nas.name.clone(),
@@ -54,7 +63,7 @@ pub fn wanted(site: &Site, has_moosefs: bool) -> Vec<Wanted> {
     wanted
 }
 
-/// What is to be done.
+/// A change to `storage.cfg`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Define this storage.
@@ -64,28 +73,17 @@ pub enum Action {
 }
 
 impl Action {
-    /// A sentence for the plan.
+    /// Describes the action for the plan.
     pub fn sentence(&self) -> String {
         match self {
-            Self::Add(wanted) => {
-                let at: Vec<String> = wanted
-                    .fixed
-                    .iter()
-                    .map(|(name, value)| format!("{name} {value}"))
-                    .collect();
-                format!(
-                    "define the storage {} ({}, {})",
-                    wanted.id,
-                    wanted.kind,
-                    at.join(", ")
-                )
-            }
+            Self::Add(wanted) => format!(
+                "define the storage {} ({}, {})",
+                wanted.id,
+                wanted.kind,
+                describe_properties(&wanted.fixed)
+            ),
             Self::Set(id, values) => {
-                let values: Vec<String> = values
-                    .iter()
-                    .map(|(name, value)| format!("{name} {value}"))
-                    .collect();
-                format!("set {} of the storage {id}", values.join(", "))
+                format!("set {} of the storage {id}", describe_properties(values))
             }
         }
     }
@@ -110,19 +108,28 @@ impl Action {
     }
 }
 
-/// What to do so that all of `wanted` are defined, and a warning for each that only a person can correct.
+fn describe_properties(properties: &[(&str, String)]) -> String {
+    let pairs: Vec<String> = properties
+        .iter()
+        .map(|(name, value)| format!("{name} {value}"))
+        .collect();
+    pairs.join(", ")
+}
+
+/// The actions that define all of `wanted`, and a warning for each storage that only a person can fix.
 pub fn deeds(found: &BTreeMap<String, Storage>, wanted: Vec<Wanted>) -> (Vec<Action>, Vec<String>) {
-    let mut deeds = Vec::new();
+    let mut actions = Vec::new();
     let mut warnings = Vec::new();
     for wanted in wanted {
         let Some(storage) = found.get(&wanted.id) else {
-            deeds.push(Action::Add(wanted));
+            actions.push(Action::Add(wanted));
             continue;
         };
-        if let Some(sentence) = misfit(storage, &wanted) {
-            warnings.push(sentence);
+        if let Some(warning) = misfit(storage, &wanted) {
+            warnings.push(warning);
             continue;
         }
+
         let mut changed = Vec::new();
         for (name, mut value) in wanted.changing {
             let found = storage.values.get(name);
@@ -134,10 +141,10 @@ pub fn deeds(found: &BTreeMap<String, Storage>, wanted: Vec<Wanted>) -> (Vec<Act
             }
         }
         if !changed.is_empty() {
-            deeds.push(Action::Set(wanted.id, changed));
+            actions.push(Action::Set(wanted.id, changed));
         }
     }
-    (deeds, warnings)
+    (actions, warnings)
 }
 
 /// The `wanted` content types, and those among `found` that a person has added.
@@ -155,34 +162,41 @@ fn with_added_content(wanted: &str, found: &str) -> String {
 /// A warning for each NAS that is defined but disabled: by a person, or because the power failed before it
 /// was enabled.
 pub fn disabled(found: &BTreeMap<String, Storage>, site: &Site) -> Vec<String> {
-    let is_off = |id: &String| {
-        found
-            .get(id)
-            .and_then(|storage| storage.values.get("disable"))
-            .is_some_and(|value| value != "0")
-    };
-    let off = site.nas.iter().map(|nas| &nas.name).filter(|id| is_off(id));
-    off.map(|id| format!("the storage {id} is disabled: `pvesm set {id} -disable 0` has it used"))
+    site.nas
+        .iter()
+        .map(|nas| &nas.name)
+        .filter(|id| {
+            found
+                .get(*id)
+                .is_some_and(|storage| storage.has_flag("disable"))
+        })
+        .map(|id| format!("the storage {id} is disabled: `pvesm set {id} -disable 0` has it used"))
         .collect()
 }
 
+/// A warning if the type or a fixed property of `storage` is not as wanted.
 fn misfit(storage: &Storage, wanted: &Wanted) -> Option<String> {
     let id = &wanted.id;
-    let way = "it is left alone; `pvesm remove` takes it away without any data, and then `cias run` defines it";
+    let remedy = "it is left alone; `pvesm remove` takes it away without any data, and then `cias run` defines it";
     if storage.kind != wanted.kind {
         return Some(format!(
-            "{STORAGE_CFG}: {id}: found the type {}, wanted {}: {way}",
+            "{STORAGE_CFG}: {id}: found the type {}, wanted {}: {remedy}",
             storage.kind, wanted.kind
         ));
     }
-    wanted.fixed.iter().find_map(|(name, value)| {
+
+    for (name, value) in &wanted.fixed {
         let found = storage.values.get(*name).map_or("nothing", String::as_str);
-        (found != value)
-            .then(|| format!("{STORAGE_CFG}: {id}: {name}: found {found}, wanted {value}: {way}"))
-    })
+        if found != value {
+            return Some(format!(
+                "{STORAGE_CFG}: {id}: {name}: found {found}, wanted {value}: {remedy}"
+            ));
+        }
+    }
+    None
 }
 
-/// Are two values equal? Lists are compared as sets, and a property without a value is 1.
+/// Whether two values are equal. Lists are compared as sets, and a property without a value is 1.
 fn is_same(found: Option<&String>, wanted: &str) -> bool {
     let words = |text: &str| -> BTreeSet<String> {
         text.split(',').map(|word| word.trim().to_owned()).collect()
@@ -259,7 +273,7 @@ mod tests {
         assert_eq!(
             wanted(&site(), false).len(),
             1,
-            "without MooseFS there is no folder to name"
+            "without MooseFS there is no directory to name"
         );
     }
 

@@ -13,7 +13,8 @@ use crate::outcome::Class;
 /// The error of a write without quorum.
 pub const NO_QUORUM: &str = "the cluster has no quorum, so /etc/pve cannot be written: switch on more of its nodes, `pvecm status` counts them";
 
-/// The error of a failed change at `path`. Below `/etc/pve`, those that pass by themselves are [`Class::TryLater`].
+/// The error for a failed change at `path`. Below `/etc/pve`, the transient ones are
+/// [`Class::TryLater`].
 pub fn classify(path: &Path, error: io::Error) -> anyhow::Error {
     if !path
         .ancestors()

@@ -14,11 +14,11 @@ pub struct Row {
     pub package: &'static str,
     /// The package's upstream version in wheezy.
     pub version: &'static str,
-    /// The options that may be used: `-x`, `--long`; for programs with sub-commands also those words, one of
-    /// which each call must have.
+    /// The options that may be used, such as `-x` and `--long`. For a program with subcommands these are
+    /// listed too, and each call must have one.
     pub options: &'static [&'static str],
-    /// The values that an option may have: one or several with commas, each without what follows `=`. Options
-    /// that are not here take values that depend on no version, such as a path or a number.
+    /// The values that an option may have, alone or joined by commas, each without what follows `=`.
+    /// Options that are not listed take values that depend on no version, such as a path or a number.
     pub values: &'static [(&'static str, &'static [&'static str])],
     /// The source that shows that this version has these options; docs/target.md says how sources are
     /// written.
@@ -33,6 +33,7 @@ pub fn check(rows: &[Row], call: &Command) -> Result<()> {
             call.program()
         );
     };
+
     for arg in call.arguments().iter().take_while(|arg| *arg != "--") {
         let name = arg.split('=').next().unwrap_or(arg);
         if name.starts_with('-') && name.len() > 1 && !row.options.contains(&name) {
@@ -44,13 +45,17 @@ pub fn check(rows: &[Row], call: &Command) -> Result<()> {
             );
         }
     }
+
     check_values(row, call)?;
-    let mut words = row
+
+    let mut subcommands = row
         .options
         .iter()
         .filter(|option| !option.starts_with('-'))
         .peekable();
-    if words.peek().is_some() && !words.any(|word| call.arguments().iter().any(|arg| arg == word)) {
+    if subcommands.peek().is_some()
+        && !subcommands.any(|subcommand| call.arguments().iter().any(|arg| arg == subcommand))
+    {
         anyhow::bail!(
             "`{}` has no sub-command that is in the table (programs/table.rs)",
             call.line()
@@ -62,24 +67,23 @@ pub fn check(rows: &[Row], call: &Command) -> Result<()> {
 /// Checks the values of each option that has a list of them.
 fn check_values(row: &Row, call: &Command) -> Result<()> {
     let arguments = call.arguments();
-    for (at, arg) in arguments.iter().enumerate() {
-        let next = arguments.get(at + 1).map_or("", String::as_str);
+    for (index, arg) in arguments.iter().enumerate() {
+        let next = arguments.get(index + 1).map_or("", String::as_str);
         let (name, value) = arg.split_once('=').unwrap_or((arg, next));
         let Some((_, allowed)) = row.values.iter().find(|(option, _)| *option == name) else {
             continue;
         };
-        let word = |part: &str| part.split('=').next().unwrap_or(part).to_owned();
-        if let Some(word) = value
-            .split(',')
-            .map(word)
-            .find(|word| !allowed.contains(&&**word))
-        {
-            anyhow::bail!(
-                "the value {word:?} of {name} of {} is not in the table of what {} {} has (programs/table.rs)",
-                row.program,
-                row.package,
-                row.version
-            );
+
+        for part in value.split(',') {
+            let word = part.split('=').next().unwrap_or(part);
+            if !allowed.contains(&word) {
+                anyhow::bail!(
+                    "the value {word:?} of {name} of {} is not in the table of what {} {} has (programs/table.rs)",
+                    row.program,
+                    row.package,
+                    row.version
+                );
+            }
         }
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! The truth table that decides what happens to one disk, as docs/disks.md shows it. Pure functions, which
-//! refuse in doubt.
+//! The truth table that decides what happens to one disk, as docs/disks.md shows it. In doubt it
+//! refuses.
 
 use std::path::Path;
 
@@ -10,13 +10,13 @@ use crate::install::preinstall::choose::matches;
 use crate::install::preinstall::guards::shared;
 use cias_site as site;
 
-/// What the label of our file systems begins with; the name below `/data` follows.
+/// The start of our file systems' labels. The name below `/data` follows.
 pub const LABEL: &str = "cias-";
 
 /// The smallest disk that is worth a file system, in bytes.
 pub const SMALLEST: u64 = 1 << 30;
 
-/// The largest file system that ext3 can be, in bytes: 2^32 blocks of 4 KiB.
+/// The largest possible ext3 file system, in bytes: 2^32 blocks of 4 KiB.
 pub const LARGEST: u64 = 1 << 44;
 
 /// What may be overwritten.
@@ -26,16 +26,15 @@ pub enum Wipe {
     Blank,
     /// File systems and unknown data, but no member of an array, group or pool.
     Foreign,
-    /// Also such members, if they are not running.
+    /// As `Foreign`, plus members of inactive RAID arrays, volume groups and pools.
     All,
 }
 
 /// What the site, and the node's fstab, say about data disks.
 #[derive(Clone)]
 pub struct Policy {
-    /// What may be overwritten.
     pub wipe: Wipe,
-    /// Models that are data disks; none means all.
+    /// Patterns for the models that may be data disks; empty means all.
     pub models: Vec<String>,
     /// The site's key, by which our file systems are known.
     pub key: String,
@@ -62,7 +61,7 @@ impl Policy {
         }
     }
 
-    /// The field of fstab that refers to the disk or to a part of it.
+    /// The first field of the fstab line that uses the disk or one of its partitions, if any.
     fn listed(&self, disk: &Disk) -> Option<&String> {
         let parts = disk.partitions.iter().map(|part| part.path.as_path());
         let paths: Vec<&Path> = parts.chain([disk.path.as_path()]).collect();
@@ -90,57 +89,55 @@ impl Policy {
 /// What happens to a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It gets a new file system.
+    /// The disk gets a new file system.
     Format,
-    /// It has one of our file systems, which is mounted as it is.
-    Reuse {
-        /// Of the file system.
-        uuid: String,
-        /// Of the file system.
-        label: String,
-    },
-    /// It is left alone, for this reason.
+    /// The disk has one of our file systems, which is mounted as it is.
+    Reuse { uuid: String, label: String },
+    /// The disk is left alone, for this reason.
     Refuse(String),
-    /// It is a system disk, which needs no message.
+    /// The disk is a system disk, which needs no message.
     System,
 }
 
-/// Decides about `disk`, one of `all`. `begun` means that its formatting was interrupted by a power cut.
-pub fn decide(disk: &Disk, all: &[Disk], policy: &Policy, begun: bool) -> Verdict {
+/// Decides about `disk`, one of `all`. `was_interrupted` means that a power cut ended its formatting.
+pub fn decide(disk: &Disk, all: &[Disk], policy: &Policy, was_interrupted: bool) -> Verdict {
     if disk.system {
         return Verdict::System;
     }
     if let Some(reason) = never(disk, all) {
         return Verdict::Refuse(reason);
     }
-    if let Some(verdict) = ours(disk, policy, begun) {
+    if let Some(verdict) = ours(disk, policy, was_interrupted) {
         return verdict;
     }
     if let Some(reason) = not_to_format(disk, all, policy) {
         return Verdict::Refuse(reason);
     }
+
     let found: Vec<&Signature> = disk.signatures().collect();
-    if found.is_empty() && disk.partitions.is_empty()
-        || begun && found.iter().all(|it| half_made(it, policy))
-    {
+    let is_blank = found.is_empty() && disk.partitions.is_empty();
+    let is_half_formatted =
+        was_interrupted && found.iter().all(|signature| half_made(signature, policy));
+    if is_blank || is_half_formatted {
         return Verdict::Format;
     }
-    let seen: Vec<String> = found.iter().map(ToString::to_string).collect();
-    let seen = if seen.is_empty() {
+
+    let description: Vec<String> = found.iter().map(ToString::to_string).collect();
+    let description = if description.is_empty() {
         "partitions".to_owned()
     } else {
-        seen.join(", ")
+        description.join(", ")
     };
-    let member = found.iter().any(|signature| signature.is_member());
-    match (policy.wipe, member) {
+    let is_member = found.iter().any(|signature| signature.is_member());
+    match (policy.wipe, is_member) {
         (Wipe::All, _) | (Wipe::Foreign, false) => Verdict::Format,
         (Wipe::Foreign, true) => Verdict::Refuse(format!(
-            "it belongs to something ({seen}); disks.wipe = \"all\" would overwrite it"
+            "it belongs to something ({description}); disks.wipe = \"all\" would overwrite it"
         )),
         (Wipe::Blank, _) => {
-            let word = if member { "all" } else { "foreign" };
+            let needed_policy = if is_member { "all" } else { "foreign" };
             Verdict::Refuse(format!(
-                "it is not blank ({seen}); disks.wipe = {word:?} would overwrite it"
+                "it is not blank ({description}); disks.wipe = {needed_policy:?} would overwrite it"
             ))
         }
     }
@@ -149,10 +146,11 @@ pub fn decide(disk: &Disk, all: &[Disk], policy: &Policy, begun: bool) -> Verdic
 /// Reasons to neither format nor mount a disk, whatever the policy is.
 fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
     let others = || all.iter().filter(|other| other.path != disk.path);
-    let same_unit = |other: &&Disk| other.may_be(disk);
-    let own = own_system(disk).map(|(uuid, _)| uuid);
-    let same_system =
-        |other: &&Disk| own.is_some() && own_system(other).map(|(uuid, _)| uuid) == own;
+    let is_same_disk = |other: &&Disk| other.may_be(disk);
+    let our_uuid = own_system(disk).map(|(uuid, _)| uuid);
+    let is_copy =
+        |other: &&Disk| our_uuid.is_some() && own_system(other).map(|(uuid, _)| uuid) == our_uuid;
+
     if disk.boot_medium {
         Some("it is the medium that the installation came from, or carries an ISO image".into())
     } else if disk.removable {
@@ -182,12 +180,12 @@ fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
         Some(format!(
             "udev says nothing about it ({why}), so it may be a second way to another disk"
         ))
-    } else if let Some(other) = others().find(same_unit) {
+    } else if let Some(other) = others().find(is_same_disk) {
         let other = other.path.display();
         Some(format!(
             "{other} has the same serial number or world wide name: they may be two ways to one disk"
         ))
-    } else if let Some(other) = others().find(same_system) {
+    } else if let Some(other) = others().find(is_copy) {
         Some(format!(
             "{} carries the same file system: one is a copy of the other",
             other.path.display()
@@ -203,32 +201,27 @@ fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
     }
 }
 
-/// The verdict about a file system of ours; nothing if there is none.
-fn ours(disk: &Disk, policy: &Policy, begun: bool) -> Option<Verdict> {
+/// Reuses the disk if it carries one of our file systems.
+fn ours(disk: &Disk, policy: &Policy, was_interrupted: bool) -> Option<Verdict> {
     let (uuid, label) = own_system(disk)?;
-    let known = policy.known.contains(uuid);
-    // It is in fstab only after mkfs has finished. Before that it may only look complete: its superblock can
-    // reach the disk before the data that it describes.
-    if begun && !known && disk.mounts.is_empty() {
+    let is_in_fstab = policy.known.contains(uuid);
+
+    // A file system gets into fstab only after mkfs has finished. Before that it may only look complete,
+    // because its superblock can reach the disk before the data that it describes.
+    if was_interrupted && !is_in_fstab && disk.mounts.is_empty() {
         return None;
     }
-    (known || is_ours(&policy.key, uuid)).then(|| Verdict::Reuse {
+    if !is_in_fstab && !is_ours(&policy.key, uuid) {
+        return None;
+    }
+    Some(Verdict::Reuse {
         uuid: uuid.clone(),
         label: label.clone(),
     })
 }
 
-/// Reasons against formatting.
+/// Why a disk that is not ours must not be formatted, whatever is on it.
 fn not_to_format(disk: &Disk, all: &[Disk], policy: &Policy) -> Option<String> {
-    let torn = |other: &&Disk| {
-        let kept = || other.in_use() || never(other, all).is_some() || !policy.wants(other);
-        // The cheaper test comes first: most disks share nothing.
-        disk.signatures().any(|mine| {
-            other
-                .signatures()
-                .any(|theirs| shared(mine, theirs).is_some())
-        }) && kept()
-    };
     if let Some(point) = disk.mounts.first() {
         Some(format!("it is mounted at {point}"))
     } else if let Some(field) = policy.listed(disk) {
@@ -245,10 +238,12 @@ fn not_to_format(disk: &Disk, all: &[Disk], policy: &Policy) -> Option<String> {
             human(LARGEST)
         ))
     } else {
-        let other = all
-            .iter()
-            .filter(|other| other.path != disk.path)
-            .find(torn)?;
+        // The cheaper test comes first: most disks share nothing.
+        let other = all.iter().find(|other| {
+            other.path != disk.path
+                && share_a_group(disk, other)
+                && is_left_alone(other, all, policy)
+        })?;
         Some(format!(
             "it belongs together with {}, which stays as it is",
             other.path.display()
@@ -256,7 +251,19 @@ fn not_to_format(disk: &Disk, all: &[Disk], policy: &Policy) -> Option<String> {
     }
 }
 
-/// What an interrupted mkfs leaves: bytes here and there, or our file system.
+fn share_a_group(disk: &Disk, other: &Disk) -> bool {
+    disk.signatures().any(|mine| {
+        other
+            .signatures()
+            .any(|theirs| shared(mine, theirs).is_some())
+    })
+}
+
+fn is_left_alone(disk: &Disk, all: &[Disk], policy: &Policy) -> bool {
+    disk.in_use() || never(disk, all).is_some() || !policy.wants(disk)
+}
+
+/// Whether an interrupted mkfs may have left this: stray bytes, or our own file system.
 fn half_made(found: &Signature, policy: &Policy) -> bool {
     found.kind == Kind::Unknown
         || found

@@ -18,24 +18,21 @@ pub const FOLDER: &str = "/data";
 /// What is to be done with one disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// The disk.
     pub disk: Disk,
-    /// What was decided.
     pub verdict: Verdict,
-    /// Name below [`FOLDER`]; nothing for a refused disk.
+    /// The name below [`FOLDER`]; `None` for a disk that is not used.
     pub name: Option<String>,
 }
 
 impl Item {
-    /// Its mount point, if it has a name.
     pub fn point(&self) -> Option<String> {
         self.name.as_ref().map(|name| format!("{FOLDER}/{name}"))
     }
 
-    /// An installation of this product is never a data disk, whatever the policy is: only the installer may
-    /// overwrite it, and only when it is told to. `found` is what lies in the disk's file systems.
-    pub fn spare(&mut self, found: &Look) {
-        if let Some(found) = found.describe() {
+    /// Refuses the disk if it carries a CIAS installation. That is never a data disk, whatever the policy
+    /// is: only the installer may overwrite it, and only when told to.
+    pub fn spare(&mut self, inspection: &Look) {
+        if let Some(found) = inspection.describe() {
             self.verdict = Verdict::Refuse(format!(
                 "it carries {found}, which no policy overwrites: clear it by hand if nobody needs it"
             ));
@@ -49,59 +46,56 @@ impl Item {
     }
 }
 
-/// Decides what to do with all disks; pure.
+/// Decides what to do with all disks. `fstab_names` has the name of each known file system, by UUID.
 ///
 /// A file system keeps the name that fstab or else its label gives it. New ones get the first free `diskN`,
 /// in the order of the disks' names. A name in fstab stays taken while its disk is missing.
 pub fn plan(
     disks: &[Disk],
     policy: &Policy,
-    taken: &BTreeMap<String, String>,
-    begun: &[Begun],
+    fstab_names: &BTreeMap<String, String>,
+    interrupted: &[Begun],
 ) -> Vec<Item> {
-    let verdicts: Vec<Verdict> = disks
-        .iter()
-        .map(|disk| decide(disk, disks, policy, begun.iter().any(|it| it.is(disk))))
-        .collect();
-    let mut names: Vec<String> = taken.values().cloned().collect();
-    // Disks that have a name come first, so that no new disk takes it.
-    let mut given: Vec<Option<String>> = vec![None; disks.len()];
-    for (at, verdict) in verdicts.iter().enumerate() {
-        if let Verdict::Reuse { uuid, label } = verdict {
-            let name = taken
+    let mut items = Vec::new();
+    for disk in disks {
+        let was_interrupted = interrupted.iter().any(|record| record.is(disk));
+        items.push(Item {
+            disk: disk.clone(),
+            verdict: decide(disk, disks, policy, was_interrupted),
+            name: None,
+        });
+    }
+
+    // Existing file systems are named first, so that no new one takes their name.
+    let mut taken: Vec<String> = fstab_names.values().cloned().collect();
+    for item in &mut items {
+        if let Verdict::Reuse { uuid, label } = &item.verdict {
+            let name = fstab_names
                 .get(uuid)
                 .cloned()
-                .unwrap_or_else(|| free_name(label, &names));
-            names.push(name.clone());
-            given[at] = Some(name);
+                .unwrap_or_else(|| free_name(label, &taken));
+            taken.push(name.clone());
+            item.name = Some(name);
         }
     }
-    for (at, _) in verdicts
-        .iter()
-        .enumerate()
-        .filter(|(_, verdict)| **verdict == Verdict::Format)
-    {
-        let name = next_name(&names);
-        names.push(name.clone());
-        given[at] = Some(name);
+
+    for item in &mut items {
+        if item.verdict == Verdict::Format {
+            let name = next_name(&taken);
+            taken.push(name.clone());
+            item.name = Some(name);
+        }
     }
-    let whole = disks.iter().zip(verdicts).zip(given);
-    whole
-        .map(|((disk, verdict), name)| Item {
-            disk: disk.clone(),
-            verdict,
-            name,
-        })
-        .collect()
+    items
 }
 
-/// The name in the label; the next free one if it is taken or not alphanumeric.
+/// The name in the label, or the next free one if that is taken or not alphanumeric.
 fn free_name(label: &str, taken: &[String]) -> String {
-    let own = label.strip_prefix(LABEL).unwrap_or_default();
-    let plain = !own.is_empty() && own.chars().all(|c| c.is_ascii_alphanumeric());
-    let free = plain && !taken.iter().any(|name| name == own);
-    if free {
-        own.to_owned()
+    let wanted = label.strip_prefix(LABEL).unwrap_or_default();
+    let is_valid = !wanted.is_empty() && wanted.chars().all(|c| c.is_ascii_alphanumeric());
+    let is_free = is_valid && !taken.iter().any(|name| name == wanted);
+    if is_free {
+        wanted.to_owned()
     } else {
         next_name(taken)
     }
@@ -115,7 +109,7 @@ fn next_name(taken: &[String]) -> String {
     format!("disk{number}")
 }
 
-/// A disk whose formatting was begun.
+/// Records a disk whose formatting has begun, to recognise it after a power cut.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Begun {
     path: PathBuf,
@@ -124,7 +118,6 @@ pub struct Begun {
 }
 
 impl Begun {
-    /// How the disk is recognized after a power cut. One that was moved meanwhile counts as another disk.
     pub fn of(disk: &Disk) -> Self {
         Self {
             path: disk.path.clone(),
@@ -133,10 +126,11 @@ impl Begun {
         }
     }
 
-    /// Was it this disk? Version 0.1 stored the SCSI serial number.
+    /// Whether this record is about `disk`. A disk that was moved meanwhile counts as another one.
     pub fn is(&self, disk: &Disk) -> bool {
-        let serial =
-            self.serial == disk.serial || self.serial.is_some() && self.serial == disk.scsi_serial;
-        self.path == disk.path && self.size == disk.size && serial
+        // Version 0.1 stored the SCSI serial number.
+        let has_same_serial = self.serial == disk.serial
+            || (self.serial.is_some() && self.serial == disk.scsi_serial);
+        self.path == disk.path && self.size == disk.size && has_same_serial
     }
 }

@@ -11,22 +11,22 @@ use cias_site::region::keyed_hash;
 /// Half a UUID, in bytes.
 const HALF: usize = 8;
 
-/// The UUID of a new file system of the site with `key`, from random bytes.
+/// The UUID for a new file system of the site with `key`.
 pub fn new_uuid(key: &str, random: [u8; HALF]) -> Result<String> {
     let mut bytes = random.to_vec();
     bytes.extend(&keyed_hash(key, "cias data disk", &random)?[..HALF]);
     Ok(uuid(&bytes))
 }
 
-/// Was `found` made by [`new_uuid`] with this key?
-pub fn is_ours(key: &str, found: &str) -> bool {
-    let digits: Vec<char> = found.chars().filter(|c| *c != '-').collect();
+/// Whether `candidate` was made by [`new_uuid`] with this key.
+pub fn is_ours(key: &str, candidate: &str) -> bool {
+    let digits: Vec<char> = candidate.chars().filter(|c| *c != '-').collect();
     let bytes: Option<Vec<u8>> = digits
         .chunks(2)
         .map(|pair| u8::from_str_radix(&pair.iter().collect::<String>(), 16).ok())
         .collect();
     let random = bytes.and_then(|bytes| <[u8; HALF]>::try_from(bytes.get(..HALF)?).ok());
-    random.is_some_and(|random| new_uuid(key, random).is_ok_and(|wanted| wanted == found))
+    random.is_some_and(|random| new_uuid(key, random).is_ok_and(|wanted| wanted == candidate))
 }
 
 #[cfg(test)]

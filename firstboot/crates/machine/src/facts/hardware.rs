@@ -1,11 +1,12 @@
-//! Processor, memory, what the firmware says about the machine, and which Proxmox VE runs on it.
+//! Processor, memory, the firmware's description of the server, and the version of Proxmox VE.
 
 use serde::{Deserialize, Serialize};
 
 use cias_host::system::Sysroot;
 use cias_host::watchdog;
+use cias_platform::packages;
 
-/// Processor, memory, firmware and software of a machine.
+/// Processor, memory, firmware and software of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hardware {
     /// The processor's name.
@@ -18,11 +19,11 @@ pub struct Hardware {
     pub virtualisation: Option<String>,
     /// Memory that the kernel manages, in bytes.
     pub memory: u64,
-    /// Who made the machine, as the firmware says.
+    /// The manufacturer, according to the firmware.
     pub vendor: Option<String>,
-    /// What it is called, as the firmware says.
+    /// The model, according to the firmware.
     pub product: Option<String>,
-    /// Its serial number, as the firmware says; only root can read it.
+    /// The serial number, according to the firmware. Only root can read it.
     pub serial: Option<String>,
     /// Version of the package pve-manager.
     pub pve_version: Option<String>,
@@ -60,7 +61,7 @@ impl Hardware {
             product: dmi("product_name"),
             serial: dmi("product_serial"),
             pve_version: root
-                .attribute("/var/lib/dpkg/status")
+                .attribute(packages::FILE)
                 .and_then(|status| version(&status, "pve-manager")),
             kernel: root.attribute("/proc/sys/kernel/osrelease"),
             watchdog: watchdog::name(root),
@@ -86,12 +87,12 @@ fn memory(meminfo: &str) -> u64 {
 
 /// The version of an installed package.
 fn version(status: &str, package: &str) -> Option<String> {
-    let wanted = format!("Package: {package}");
-    let paragraph = status
-        .split("\n\n")
-        .find(|paragraph| paragraph.lines().any(|line| line == wanted))?;
-    value(paragraph, "Status").filter(|state| state.ends_with(" installed"))?;
-    value(paragraph, "Version").map(ToOwned::to_owned)
+    let found = packages::packages(status).find(|found| found.name == package)?;
+    // A package on hold counts as installed, too.
+    if !found.state.ends_with(" installed") {
+        return None;
+    }
+    Some(found.version.to_owned())
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
-//! The least hardware of a Master: a 64-bit processor with VT or AMD-V, 8 GB of memory, an 80 GB system disk.
+//! The minimum hardware of a Master: a 64-bit processor with VT or AMD-V, 8 GB of memory and a system
+//! disk of 80 GB.
 //!
-//! A weaker machine works as a node; it only never becomes the Master, unless the site file gives it a
+//! A weaker server works as a node. It only never becomes Master, unless the site file gives it a
 //! priority.
 
 use anyhow::Result;
@@ -8,23 +9,23 @@ use anyhow::Result;
 use super::{Hardware, disks};
 use cias_host::system::Sysroot;
 
-/// The priority of a machine that has all that a Master needs, where the site file says nothing.
+/// The default priority of a server that meets the minimum.
 pub const PRIORITY: u8 = 50;
 
-/// The least `MemTotal` of a machine with 8 GB: firmware, graphics and the kernel's image take up to half a
-/// GiB of them.
+/// The lowest `MemTotal` of a server with 8 GB: firmware, graphics and the kernel's image take up to
+/// half a GiB.
 const MEMORY: u64 = 15 << 29;
 
 /// 80 GB as disk makers count.
 const DISK: u64 = 80_000_000_000;
 
-/// What the machine with this `hardware` below `root` lacks. No disk is opened for it.
+/// How this server falls short of the minimum. No disk is opened.
 pub fn look(root: &Sysroot, hardware: &Hardware) -> Result<Vec<String>> {
     Ok(misses(hardware, disks::system_size(root)?))
 }
 
-/// Like [`look`], but without an error: if the disks can't be listed, the system disk counts as missing, and
-/// `say` gets the reason.
+/// As [`look`], but if the disks cannot be listed, the system disk counts as missing and `say` gets
+/// the reason.
 pub fn look_or_say(root: &Sysroot, hardware: &Hardware, say: impl Fn(&str)) -> Vec<String> {
     let disk = disks::system_size(root).unwrap_or_else(|error| {
         say(&format!(
@@ -35,23 +36,23 @@ pub fn look_or_say(root: &Sysroot, hardware: &Hardware, say: impl Fn(&str)) -> V
     misses(hardware, disk)
 }
 
-/// What `hardware`, with a system disk of `disk` bytes, lacks: one phrase each, with what was found and what
-/// is wanted.
+/// How `hardware`, with a system disk of `disk` bytes, falls short. Each phrase says what was found and
+/// what is wanted.
 pub fn misses(hardware: &Hardware, disk: Option<u64>) -> Vec<String> {
-    let mut misses = Vec::new();
+    let mut shortfalls = Vec::new();
     if !hardware.cpu_64_bit {
-        misses.push("the processor is not a 64-bit one (no flag lm), wanted 64-bit".to_owned());
+        shortfalls.push("the processor is not a 64-bit one (no flag lm), wanted 64-bit".to_owned());
     }
     if hardware.virtualisation.is_none() {
-        misses.push(
+        shortfalls.push(
             "the processor shows neither VT nor AMD-V (no flag vmx or svm), wanted one of them: it may be off in the firmware's set-up"
                 .to_owned(),
         );
     }
     if hardware.memory < MEMORY {
-        // In tenths, rounded down so that a miss never reads as the wanted value.
+        // Rounded down, so that a shortfall never reads as the wanted value.
         let tenths = (hardware.memory >> 20) * 10 / 1024;
-        misses.push(format!(
+        shortfalls.push(format!(
             "the memory is {}.{} GiB, wanted 7.5 GiB as the kernel counts 8 GB",
             tenths / 10,
             tenths % 10
@@ -59,21 +60,15 @@ pub fn misses(hardware: &Hardware, disk: Option<u64>) -> Vec<String> {
     }
     match disk {
         Some(size) if size < DISK => {
-            misses.push(format!(
+            shortfalls.push(format!(
                 "the system disk has {}, wanted 80 GB",
-                gigabytes(size)
+                disks::human(size)
             ));
         }
         Some(_) => {}
-        None => misses.push("the system disk was not found, wanted one of 80 GB".to_owned()),
+        None => shortfalls.push("the system disk was not found, wanted one of 80 GB".to_owned()),
     }
-    misses
-}
-
-/// `bytes` in GB with one decimal, rounded down so that a miss never reads as the wanted value.
-fn gigabytes(bytes: u64) -> String {
-    let tenths = bytes / 100_000_000;
-    format!("{}.{} GB", tenths / 10, tenths % 10)
+    shortfalls
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What this machine is. Everything here only reads, below a root that tests can set.
+//! What hardware this server has. Everything here only reads, below a root that tests can set.
 
 pub mod disks;
 mod hardware;
@@ -19,45 +19,46 @@ use cias_site::{HardwareId, PortRules, installed};
 pub use hardware::Hardware;
 pub use nics::{Kind, Nic};
 
-/// All facts about the machine but its disks.
+/// All facts about the server except its disks.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Facts {
     /// Processor, memory, firmware and software.
     #[serde(flatten)]
     pub hardware: Hardware,
-    /// Ports with hardware behind them, sorted by name. Each tells why it is not used, if it is not.
+    /// The physical NICs, sorted by name, including those that are not used.
     pub nics: Vec<Nic>,
 }
 
 impl Facts {
-    /// Reads them. Which ports are used also depends on the node's site file; without one, the defaults
-    /// apply.
+    /// Reads the facts. Which NICs are used also depends on the node's site file; without one, the
+    /// defaults apply.
     pub fn gather(root: &Sysroot, runner: &dyn Runner) -> Self {
         let facts = Self {
             hardware: Hardware::read(root),
             nics: nics::read(root, runner),
         };
-        let site = cias_site::load_of_node(&root.path(installed::FILE)).ok();
-        facts.under(
-            &site
-                .map(|loaded| loaded.site.network.ports)
-                .unwrap_or_default(),
-        )
+
+        // There is no site file during the installation, and the commands that need one report its errors.
+        let rules = match cias_site::load_of_node(&root.path(installed::FILE)) {
+            Ok(loaded) => loaded.site.network.ports,
+            Err(_) => PortRules::default(),
+        };
+        facts.under(&rules)
     }
 
-    /// The same machine under the `network.ports` of another site file.
+    /// Decides again which NICs are used, by the `network.ports` of another site file.
     #[must_use]
     pub fn under(mut self, rules: &PortRules) -> Self {
         ports::judge(&mut self.nics, rules);
         self
     }
 
-    /// The ports that this machine uses.
+    /// The NICs that this server uses.
     pub fn ports(&self) -> impl Iterator<Item = &Nic> {
         self.nics.iter().filter(|nic| nic.unused.is_none())
     }
 
-    /// Refuses a machine that has no port to use.
+    /// Fails if the server has no NIC to use.
     pub fn need_port(&self) -> anyhow::Result<()> {
         if self.ports().next().is_some() {
             return Ok(());
@@ -74,10 +75,10 @@ impl Facts {
         )))
     }
 
-    /// What identifies this machine in the site file.
+    /// What identifies this server in the site file.
     pub fn who(&self) -> HardwareId {
         let macs = self.ports().map(|nic| nic.mac.clone()).collect();
-        // As it is shown, so that people can copy it into the site file.
+        // The serial number is taken as it is shown, so that people can copy it into the site file.
         HardwareId {
             macs,
             serial: self.hardware.serial.as_deref().map(cias_site::visible),

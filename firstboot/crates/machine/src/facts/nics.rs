@@ -1,4 +1,4 @@
-//! Network ports with hardware behind them, from sysfs as kernel 2.6.32 shows it.
+//! The physical network interfaces, from sysfs as kernel 2.6.32 shows it.
 
 use std::collections::BTreeMap;
 
@@ -11,95 +11,99 @@ use cias_site::ports::is_pci_path;
 /// ARP hardware type of Ethernet, in `/sys/class/net/*/type`.
 const ETHERNET: &str = "1";
 
-/// What kind of port it is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// An Ethernet port.
     #[default]
     Ethernet,
-    /// A part of an Ethernet port that the card splits off for a guest (SR-IOV).
+    /// A part of an Ethernet NIC that is split off for a guest (SR-IOV).
     VirtualFunction,
-    /// A wireless card.
     Wireless,
-    /// Of another network, such as `InfiniBand`.
+    /// Another type of network, such as `InfiniBand`.
     Other,
 }
 
-/// A network port with hardware behind it.
+/// A network interface with hardware behind it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nic {
-    /// The kernel's name, as `eth0`.
+    /// The kernel's name, such as `eth0`.
     pub name: String,
-    /// The address burnt into the card, in lower case, also while a bond has given it another.
+    /// The permanent MAC address in lower case, even while a bond has given the NIC another.
     pub mac: String,
-    /// The kernel module that drives it.
+    /// The kernel module.
     pub driver: Option<String>,
-    /// Is there a link? Unknown while the port is down.
+    /// Whether there is a link; unknown while the interface is down.
     pub carrier: Option<bool>,
     /// In Mbit/s; unknown without a link.
     pub speed: Option<u32>,
-    /// Its PCI path, such as `0000:02:00.0`; for a port on USB, that of the USB controller.
+    /// The PCI path, such as `0000:02:00.0`. For a USB NIC it is that of the USB controller.
     pub path: Option<String>,
-    /// What kind of port it is.
     pub kind: Kind,
-    /// Why this machine does not use it; nothing, if it does.
+    /// Why this server does not use the NIC, if it does not.
     pub unused: Option<String>,
 }
 
-/// All ports with hardware behind them, sorted by name; no bridges and bonds.
+/// All physical NICs, sorted by name. Bridges and bonds are left out.
 pub(super) fn read(root: &Sysroot, runner: &dyn Runner) -> Vec<Nic> {
     let bonded = permanent_addresses(root);
     let mut nics: Vec<Nic> = root
         .names("/sys/class/net")
         .into_iter()
         .filter(|name| root.has(&format!("/sys/class/net/{name}/device")))
-        .filter_map(|name| {
-            let at = |attribute: &str| format!("/sys/class/net/{name}/{attribute}");
-            let kind = kind(root, &at);
-            let burnt_in = || {
-                (kind != Kind::Other)
-                    .then(|| burnt_in(runner, &name))
-                    .flatten()
-            };
-            let mac = bonded
-                .get(&name)
-                .cloned()
-                .or_else(burnt_in)
-                .or_else(|| root.attribute(&at("address")))?;
-            Some(Nic {
-                mac: mac.to_ascii_lowercase(),
-                driver: root.link_name(&at("device/driver")),
-                carrier: root.attribute(&at("carrier")).map(|text| text == "1"),
-                // Without a link drivers say -1, 65535 or 4294967295.
-                speed: root
-                    .attribute(&at("speed"))
-                    .and_then(|text| text.parse().ok())
-                    .filter(|mbit| (1..=1_000_000).contains(mbit) && *mbit != 65535),
-                path: path(root, &at("device")),
-                kind,
-                unused: None,
-                name,
-            })
-        })
+        .filter_map(|name| read_nic(root, runner, &bonded, name))
         .collect();
     nics.sort_by_key(|nic| order(&nic.name));
     nics
 }
 
-fn kind(root: &Sysroot, at: &dyn Fn(&str) -> String) -> Kind {
-    if root.attribute(&at("type")).as_deref() != Some(ETHERNET) {
+/// Reads one NIC; `None` if it has no MAC address at all. `bonded` has the permanent addresses of the
+/// NICs in a bond.
+fn read_nic(
+    root: &Sysroot,
+    runner: &dyn Runner,
+    bonded: &BTreeMap<String, String>,
+    name: String,
+) -> Option<Nic> {
+    let sysfs = |attribute: &str| format!("/sys/class/net/{name}/{attribute}");
+    let kind = kind(root, &sysfs);
+
+    let mut permanent_mac = bonded.get(&name).cloned();
+    if permanent_mac.is_none() && kind != Kind::Other {
+        permanent_mac = burnt_in(runner, &name);
+    }
+    let mac = permanent_mac.or_else(|| root.attribute(&sysfs("address")))?;
+
+    // Without a link, drivers report a speed of -1, 65535 or 4294967295.
+    let speed = root
+        .attribute(&sysfs("speed"))
+        .and_then(|text| text.parse().ok())
+        .filter(|mbit| (1..=1_000_000).contains(mbit) && *mbit != 65535);
+
+    Some(Nic {
+        mac: mac.to_ascii_lowercase(),
+        driver: root.link_name(&sysfs("device/driver")),
+        carrier: root.attribute(&sysfs("carrier")).map(|text| text == "1"),
+        speed,
+        path: path(root, &sysfs("device")),
+        kind,
+        unused: None,
+        name,
+    })
+}
+
+fn kind(root: &Sysroot, sysfs: &dyn Fn(&str) -> String) -> Kind {
+    if root.attribute(&sysfs("type")).as_deref() != Some(ETHERNET) {
         Kind::Other
-    } else if root.has(&at("wireless")) || root.has(&at("phy80211")) {
+    } else if root.has(&sysfs("wireless")) || root.has(&sysfs("phy80211")) {
         Kind::Wireless
-    } else if root.has(&at("device/physfn")) {
+    } else if root.has(&sysfs("device/physfn")) {
         Kind::VirtualFunction
     } else {
         Kind::Ethernet
     }
 }
 
-/// The innermost PCI device on the way to what the link `device` points to.
+/// The innermost PCI device in the path that the link `device` points to.
 fn path(root: &Sysroot, device: &str) -> Option<String> {
     let link = root.path(device);
     let target = std::fs::canonicalize(&link)
@@ -121,29 +125,29 @@ fn order(name: &str) -> (String, u32) {
     (stem.to_owned(), name[stem.len()..].parse().unwrap_or(0))
 }
 
-/// The burnt-in address of each port that is in a bond: there sysfs shows the bond's.
+/// The permanent MAC address of each NIC in a bond, for which sysfs shows the bond's.
 fn permanent_addresses(root: &Sysroot) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
+    let mut addresses = BTreeMap::new();
     for bond in root.names("/proc/net/bonding") {
         let text = root
             .attribute(&format!("/proc/net/bonding/{bond}"))
             .unwrap_or_default();
-        let mut port = None;
+        let mut interface = None;
         for line in text.lines() {
             if let Some(name) = line.strip_prefix("Slave Interface: ") {
-                port = Some(name.trim().to_owned());
+                interface = Some(name.trim().to_owned());
             }
             let mac = line.strip_prefix("Permanent HW addr: ");
-            if let (Some(mac), Some(name)) = (mac, &port) {
-                found.insert(name.clone(), mac.trim().to_owned());
+            if let (Some(mac), Some(name)) = (mac, &interface) {
+                addresses.insert(name.clone(), mac.trim().to_owned());
             }
         }
     }
-    found
+    addresses
 }
 
-/// The burnt-in address as the driver reports it. Some drivers of 2.6.32 only answer with zeros, and ethtool
-/// may not be installed.
+/// The permanent MAC address as the driver reports it. Failure is normal: some drivers of 2.6.32 answer
+/// only with zeroes, and ethtool may not be installed.
 fn burnt_in(runner: &dyn Runner, name: &str) -> Option<String> {
     let output = runner
         .run(&Command::new("ethtool").args(["-P", name]))

@@ -1,5 +1,4 @@
-//! Which ports a machine uses, and why not the others. Pure: the facts and `network.ports` of the site
-//! decide.
+//! Decides which NICs a server uses, and why not the others, by `network.ports` of the site.
 
 use std::collections::BTreeMap;
 
@@ -21,42 +20,44 @@ const TO_ANOTHER_DEVICE: &[&str] = &[
     "zaurus",
 ];
 
-/// How many ports are named before the rest is only counted: a card may have 64 virtual functions.
+/// How many NICs are named before the rest are only counted: a card may have 64 virtual functions.
 const NAMED: usize = 4;
 
-/// Sets for each port why it is not used, if it is not.
+/// Sets or clears each NIC's reason for not being used.
 pub(super) fn judge(nics: &mut [Nic], rules: &PortRules) {
     for nic in nics {
         nic.unused = why_not(nic, rules);
     }
 }
 
-/// A rule for a single port counts before one for all ports of a driver.
 fn why_not(nic: &Nic, rules: &PortRules) -> Option<String> {
-    let own = [
-        Some(PortMark::Mac(nic.mac.clone())),
-        nic.path.clone().map(PortMark::Path),
-    ];
-    let driver = nic.driver.clone().map(PortMark::Driver);
-    let named = |list: &[PortMark], marks: &[Option<PortMark>]| {
-        marks
-            .iter()
-            .flatten()
-            .find(|mark| list.contains(mark))
-            .cloned()
-    };
-    let except = |mark: PortMark| Some(format!("network.ports.except has {mark}"));
     if let Some(obstacle) = obstacle(nic) {
         return Some(obstacle.to_owned());
     }
-    for marks in [&own[..], &[driver]] {
-        if let Some(mark) = named(&rules.except, marks) {
-            return except(mark);
+
+    // A rule for a single NIC overrides one for all NICs of a driver.
+    let by_nic = [
+        Some(PortMark::Mac(nic.mac.clone())),
+        nic.path.clone().map(PortMark::Path),
+    ];
+    let by_driver = [nic.driver.clone().map(PortMark::Driver)];
+    for selectors in [&by_nic[..], &by_driver] {
+        if let Some(selector) = selectors
+            .iter()
+            .flatten()
+            .find(|selector| rules.except.contains(selector))
+        {
+            return Some(format!("network.ports.except has {selector}"));
         }
-        if named(&rules.also, marks).is_some() {
+        if selectors
+            .iter()
+            .flatten()
+            .any(|selector| rules.also.contains(selector))
+        {
             return None;
         }
     }
+
     match &nic.driver {
         _ if nic.kind == Kind::VirtualFunction => {
             Some("a virtual function, which is a guest's part of another port".to_owned())
@@ -79,43 +80,46 @@ fn obstacle(nic: &Nic) -> Option<&'static str> {
     }
 }
 
-/// Is this a temporary name that udev gives while a port's own name is still in use? udev 175 gives
-/// `rename7`, older ones `eth1-eth0`. The port keeps it if its own name is not free within 90 s.
+/// Whether this is the temporary name that udev gives a NIC while its own name is still in use. udev 175
+/// gives `rename7`, older ones `eth1-eth0`. The NIC keeps it if its own name is not free within 90 s.
 pub fn is_left_over(name: &str) -> bool {
-    let number = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_digit());
-    let cut = |rest: &str| {
+    let is_number = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_digit());
+    let has_suffix = |rest: &str| {
         rest.split_once(['-', '_'])
-            .is_some_and(|(before, _)| number(before))
+            .is_some_and(|(before, _)| is_number(before))
     };
-    name.strip_prefix("rename").is_some_and(number) || name.strip_prefix("eth").is_some_and(cut)
+    name.strip_prefix("rename").is_some_and(is_number)
+        || name.strip_prefix("eth").is_some_and(has_suffix)
 }
 
-/// Which ports are used, and why not the rest, in one sentence.
+/// Which NICs are used, and why not the rest, in one sentence.
 pub fn sentence(nics: &[Nic]) -> String {
     let used: Vec<&str> = nics
         .iter()
         .filter(|nic| nic.unused.is_none())
         .map(|nic| nic.name.as_str())
         .collect();
+
     let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for nic in nics {
-        if let Some(why) = &nic.unused {
-            reasons.entry(why).or_default().push(&nic.name);
+        if let Some(reason) = &nic.unused {
+            reasons.entry(reason).or_default().push(&nic.name);
         }
     }
-    let rest: Vec<String> = reasons
+    let unused: Vec<String> = reasons
         .iter()
-        .map(|(why, names)| format!("{} ({why})", list(names)))
+        .map(|(reason, names)| format!("{} ({reason})", list(names)))
         .collect();
+
     let used = if used.is_empty() {
         "none".to_owned()
     } else {
         used.join(", ")
     };
-    if rest.is_empty() {
+    if unused.is_empty() {
         used
     } else {
-        format!("{used}; not used: {}", rest.join(", "))
+        format!("{used}; not used: {}", unused.join(", "))
     }
 }
 
@@ -154,6 +158,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::too_many_lines, reason = "one table of cases")]
     fn a_port_is_used_if_it_leads_to_the_lan_or_the_site_file_says_so() {
         let mac = "52:54:00:00:00:01";
         let path = "0000:02:00.0";

@@ -1,4 +1,4 @@
-//! `cias facts`: what this machine is, for a person or a program.
+//! `cias facts`: this server's hardware, for a person or a program.
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
@@ -9,20 +9,17 @@ use cias_host::runner::Runner;
 use cias_host::system::Sysroot;
 use cias_host::text::write_line;
 
-/// All facts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
-    /// Hardware and ports.
     #[serde(flatten)]
     pub facts: Facts,
-    /// Disks.
     pub disks: Vec<Disk>,
-    /// What the machine lacks to be a Master.
+    /// What the server lacks to be a Master.
     pub below_minimum: Vec<String>,
 }
 
 impl Report {
-    /// Gathers all but the disks, which the caller has read.
+    /// Gathers everything except the disks, which the caller has read.
     pub fn gather(root: &Sysroot, runner: &dyn Runner, disks: Vec<Disk>) -> Result<Self> {
         let facts = Facts::gather(root, runner);
         let below_minimum = minimum::look(root, &facts.hardware)?;
@@ -33,35 +30,41 @@ impl Report {
         })
     }
 
-    /// For a person.
+    /// The report as text for a person.
     pub fn show(&self) -> String {
         let mut text = String::new();
         let hardware = &self.facts.hardware;
-        let known = |value: &Option<String>| value.clone().unwrap_or_else(|| "unknown".into());
+        let or_unknown = |value: &Option<String>| value.clone().unwrap_or_else(|| "unknown".into());
+
         for (key, value) in [
             (
                 "machine",
-                format!("{} {}", known(&hardware.vendor), known(&hardware.product)),
+                format!(
+                    "{} {}",
+                    or_unknown(&hardware.vendor),
+                    or_unknown(&hardware.product)
+                ),
             ),
-            ("serial", known(&hardware.serial)),
+            ("serial", or_unknown(&hardware.serial)),
             (
                 "cpu",
-                format!("{} x {}", hardware.cpus, known(&hardware.cpu)),
+                format!("{} x {}", hardware.cpus, or_unknown(&hardware.cpu)),
             ),
-            ("virtualisation", known(&hardware.virtualisation)),
+            ("virtualisation", or_unknown(&hardware.virtualisation)),
             ("memory", format!("{} MiB", hardware.memory >> 20)),
-            ("kernel", known(&hardware.kernel)),
+            ("kernel", or_unknown(&hardware.kernel)),
             (
                 "watchdog",
                 hardware
                     .watchdog
                     .clone()
-                    .unwrap_or_else(|| "none; the guard loads softdog".into()),
+                    .unwrap_or_else(|| "none; the election daemon loads softdog".into()),
             ),
-            ("proxmox ve", known(&hardware.pve_version)),
+            ("proxmox ve", or_unknown(&hardware.pve_version)),
         ] {
             line(&mut text, format_args!("{key:15} {value}"));
         }
+
         for nic in &self.facts.nics {
             let link = match (nic.carrier, nic.speed) {
                 (Some(true), Some(speed)) => format!("link {speed} Mbit/s"),
@@ -69,7 +72,7 @@ impl Report {
                 (Some(false), _) => "no link".into(),
                 (None, _) => "down".into(),
             };
-            let place = nic
+            let pci_path = nic
                 .path
                 .as_ref()
                 .map_or(String::new(), |path| format!(" {path}"));
@@ -80,30 +83,32 @@ impl Report {
             line(
                 &mut text,
                 format_args!(
-                    "{:15} {} {}{place} {link}{unused}",
+                    "{:15} {} {}{pci_path} {link}{unused}",
                     nic.name,
                     nic.mac,
-                    known(&nic.driver)
+                    or_unknown(&nic.driver)
                 ),
             );
         }
+
         for disk in &self.disks {
             let gib = disk.size >> 30;
-            let model = known(&disk.model);
-            let serial = known(&disk.serial);
-            let use_ = if disk.system { " system" } else { "" };
+            let model = or_unknown(&disk.model);
+            let serial = or_unknown(&disk.serial);
+            let role = if disk.system { " system" } else { "" };
             line(
                 &mut text,
                 format_args!(
-                    "{:15} {gib} GiB {model} {serial}{use_}",
+                    "{:15} {gib} GiB {model} {serial}{role}",
                     disk.path.display()
                 ),
             );
         }
-        for miss in &self.below_minimum {
+
+        for shortfall in &self.below_minimum {
             line(
                 &mut text,
-                format_args!("below the minimum of a Master: {miss}"),
+                format_args!("below the minimum of a Master: {shortfall}"),
             );
         }
         text

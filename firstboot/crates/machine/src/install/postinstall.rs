@@ -17,7 +17,7 @@ use cias_platform::init;
 use cias_site::gateway::{ENDINGS, ON_MEDIUM, ON_NODE};
 use cias_site::region;
 
-/// MooseFS's init scripts, under their upstream and their Debian names. Debian's start their daemon at
+/// `MooseFS`'s init scripts, under their upstream and their Debian names. Debian's start their daemon at
 /// every boot with whatever configuration exists, which would run a metadata server on each node. A
 /// later step that needs a daemon enables its script or calls it directly.
 const HELD: [&str; 8] = [
@@ -99,7 +99,7 @@ pub fn postinstall(options: &Options, runner: &dyn Runner) -> Result<()> {
     )
 }
 
-/// Keeps MooseFS's services from starting at the first boot, before a step has configured them. This
+/// Keeps `MooseFS`'s services from starting at the first boot, before a step has configured them. This
 /// must come after all packages are configured, since their own scripts would undo it.
 fn hold(target: &Path, runner: &dyn Runner) -> Result<()> {
     let target_root = Sysroot::new(target);

@@ -1,4 +1,4 @@
-//! `/etc/pve/cluster.conf`: the name of the cluster, the nodes that it counts, online or not, and the guests that rgmanager starts.
+//! `/etc/pve/cluster.conf`: the cluster's name, its nodes, and the guests that rgmanager starts.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,12 @@ use crate::pmxcfs::CLUSTER_CONF;
 /// This node's copy outside pmxcfs, which is what cman reads.
 pub const LOCAL_COPY: &str = "/etc/cluster/cluster.conf";
 
-/// The names of all nodes that the cluster counts; none without a cluster.
+/// The names of all nodes of the cluster, online or not; none without a cluster.
 pub fn nodes(root: &Sysroot) -> Vec<String> {
     names(&root.attribute(CLUSTER_CONF).unwrap_or_default())
 }
 
-/// The same by this node's own copy, which cman reads.
+/// As [`nodes`], but from [`LOCAL_COPY`].
 pub fn copied_nodes(root: &Sysroot) -> Vec<String> {
     names(&root.attribute(LOCAL_COPY).unwrap_or_default())
 }
@@ -43,7 +43,7 @@ pub fn names(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// The elements of this name. A file that is cut off has those before the cut.
+/// The XML elements with this name. A truncated file yields those before the cut.
 fn elements<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
     text.split('<').filter_map(move |rest| {
         let element = rest.strip_prefix(name)?.split('>').next()?;
@@ -53,14 +53,17 @@ fn elements<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
 
 /// The value of an attribute, in quotes of either kind.
 fn value<'a>(element: &'a str, key: &str) -> Option<&'a str> {
-    element.match_indices(key).find_map(|(at, _)| {
-        let rest = element[at + key.len()..].strip_prefix('=')?;
+    element.match_indices(key).find_map(|(start, _)| {
+        let rest = element[start + key.len()..].strip_prefix('=')?;
         let quote = rest
             .chars()
             .next()
             .filter(|quote| ['"', '\''].contains(quote))?;
-        let is_whole = element[..at].ends_with(char::is_whitespace);
-        is_whole.then(|| rest[1..].split(quote).next()).flatten()
+        let is_whole_key = element[..start].ends_with(char::is_whitespace);
+        if !is_whole_key {
+            return None;
+        }
+        rest[1..].split(quote).next()
     })
 }
 

@@ -1,5 +1,7 @@
-//! `/etc/pve/.members`: the one place that tells whether a cluster is really there. Exit codes of `pvecm` do
-//! not (docs/facts.md 15). The file keeps its last content when cman ends: see `liveness`.
+//! `/etc/pve/.members`: the only reliable sign that a cluster is really there, which the exit codes of
+//! `pvecm` are not (docs/facts.md 15).
+//!
+//! The file keeps its last content when cman ends, so only a liveness probe proves that it is current.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -12,10 +14,10 @@ use cias_host::system::Sysroot;
 use super::conf::LOCAL_COPY;
 use crate::pmxcfs::{CLUSTER_CONF, MEMBERS_FILE, is_mounted};
 
-/// What the cluster's file system says of the cluster.
+/// pmxcfs's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Members {
-    /// This node.
+    /// This node's name.
     #[serde(rename = "nodename")]
     pub name: String,
     /// `None` on a node that stands alone, and for a moment after a restart.
@@ -25,27 +27,23 @@ pub struct Members {
     pub nodes: BTreeMap<String, Node>,
 }
 
-/// The cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Cluster {
-    /// Its name.
     pub name: String,
     /// 1 with quorum.
     quorate: u8,
 }
 
-/// A node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Node {
-    /// 1 if its file system takes part in the cluster's, which says nothing about its guests.
+    /// 1 if the node's pmxcfs is connected to the cluster. That says nothing about its guests.
     online: u8,
-    /// Not known before it was seen once.
+    /// Unknown until the node has been online once.
     pub ip: Option<Ipv4Addr>,
 }
 
 impl Members {
-    /// Reads it; `None` while the cluster's file system is not mounted, and `/etc/pve` is an empty folder of
-    /// the root file system.
+    /// Returns `None` while pmxcfs is not mounted, when `/etc/pve` is only an empty directory.
     pub fn read(root: &Sysroot) -> Result<Option<Self>> {
         if !is_mounted(root) {
             return Ok(None);
@@ -56,7 +54,7 @@ impl Members {
             .with_context(|| format!("reading {MEMBERS_FILE}"))
     }
 
-    /// Is this node in the cluster `name`, with quorum, and online?
+    /// Whether this node is online in the cluster `name`, and that cluster has quorum.
     pub fn is_quorate_in(&self, name: &str) -> bool {
         self.cluster
             .as_ref()
@@ -64,8 +62,8 @@ impl Members {
             && self.is_online(&self.name)
     }
 
-    /// Does this node take part in the cluster `name`, and has that no quorum? Without cman it takes part in
-    /// none.
+    /// Whether this node is part of the cluster `name`, and that cluster has no quorum. Without cman a
+    /// node is part of none.
     pub fn lacks_quorum_in(&self, name: &str) -> bool {
         self.cluster
             .as_ref()
@@ -81,13 +79,12 @@ impl Members {
             .collect()
     }
 
-    /// Is this node of that name there now?
     pub fn is_online(&self, name: &str) -> bool {
         self.nodes.get(name).is_some_and(|node| node.online == 1)
     }
 }
 
-/// Is this node configured for a cluster, even if that is not there now?
+/// Whether this node is configured for a cluster, even if that is not reachable now.
 pub fn has_cluster(root: &Sysroot) -> bool {
     root.has(CLUSTER_CONF) || root.has(LOCAL_COPY)
 }

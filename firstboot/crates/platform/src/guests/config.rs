@@ -1,4 +1,5 @@
-//! The configurations of guests in `/etc/pve`: which node has which, and what they say of where a guest can run.
+//! The guests' configurations in `/etc/pve`: which node owns which, and what they say about where a
+//! guest can run.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -18,12 +19,12 @@ use cias_host::system::Sysroot;
 /// The memory of a guest whose configuration does not say, in MiB.
 const DEFAULT_MEMORY: u64 = 512;
 
-/// The configuration of a VM while it belongs to this node.
+/// The configuration file of a VM while it belongs to `node`.
 pub fn file(node: &str, id: u32) -> String {
     Kind::Machine.file(node, id)
 }
 
-/// The same under a name that leaves its number free for a restore.
+/// Where a VM's configuration is set aside, so that its id is free for a restore.
 pub fn aside(node: &str, id: u32) -> String {
     aside_of(Kind::Machine, node, id)
 }
@@ -50,18 +51,21 @@ pub fn find(root: &Sysroot, id: u32) -> Option<(String, Kind)> {
     })
 }
 
-/// The VMs that belong to a node. A directory that cannot be read is an error, as that node ends all others.
+/// The VMs that belong to `node`; see [`owned_of`].
 pub fn owned(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
     owned_of(root, node, Kind::Machine)
 }
 
-/// The same for either kind of guest.
+/// The guests of one kind that belong to `node`. A directory that cannot be read is an error, not an
+/// empty list, because a node stops every guest that it does not own.
 pub fn owned_of(root: &Sysroot, node: &str, kind: Kind) -> Result<BTreeSet<u32>> {
-    let folder = kind.config_dir(node);
-    let entries: Vec<_> = match std::fs::read_dir(root.path(&folder)).and_then(Iterator::collect) {
+    let directory = kind.config_dir(node);
+    let entries: Vec<_> = match std::fs::read_dir(root.path(&directory)).and_then(Iterator::collect)
+    {
         Err(error) if error.kind() == ErrorKind::NotFound && root.has(NODES_DIR) => Vec::new(),
-        entries => entries.with_context(|| format!("reading {folder}"))?,
+        entries => entries.with_context(|| format!("reading {directory}"))?,
     };
+
     Ok(entries
         .iter()
         .filter_map(|entry| {
@@ -75,7 +79,7 @@ pub fn owned_of(root: &Sysroot, node: &str, kind: Kind) -> Result<BTreeSet<u32>>
         .collect())
 }
 
-/// The guests whose configuration lies [aside](aside_of) in a node's directory.
+/// The guests whose configuration is [set aside](aside_of) in the directory of `node`.
 pub fn put_aside(root: &Sysroot, node: &str, kind: Kind) -> BTreeSet<u32> {
     let names = root.names(&kind.config_dir(node));
     names
@@ -92,11 +96,11 @@ pub fn storages(root: &Sysroot) -> Result<Storages> {
 /// Where the attached disks of a guest are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disks {
-    /// Every node reaches all of them.
+    /// Every node reaches all of the disks.
     Shared,
-    /// Some of them.
+    /// Some disks are shared, and some are local.
     Mixed,
-    /// None.
+    /// Only the guest's own node reaches the disks.
     Local,
 }
 
@@ -113,38 +117,33 @@ impl Disks {
     }
 }
 
-/// A virtual machine or a container.
+/// What CIAS needs to know from the configuration of a VM or container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Its number.
     pub id: u32,
-    /// Which of the two it is.
     pub kind: Kind,
-    /// Its name or host name; may be empty.
+    /// A VM's name or a container's host name; may be empty.
     pub name: String,
-    /// The MAC addresses of its NICs, in upper case.
+    /// The MAC addresses of the NICs, in upper case.
     pub macs: BTreeSet<String>,
     /// Further arguments for QEMU, which runs as root; may be empty.
     pub args: String,
-    /// Its memory in MiB.
+    /// In MiB.
     pub memory: u64,
-    /// Its disks, CD media and unused disks.
+    /// Attached disks, CD media and unused disks.
     pub volumes: Vec<Volume>,
-    /// Those that its snapshots name.
+    /// The volumes that the snapshots name.
     pub snapshot_volumes: Vec<Volume>,
-    /// Where its attached disks are.
     pub disks: Disks,
-    /// Those of them that are image files on a storage, or a container's directory.
+    /// The paths of the attached disks that are image files on a storage, or a container's directory.
     pub files: Vec<String>,
-    /// The keys that pass a device of its node through, such as `hostpci0`, `usb0` and `serial0`.
+    /// The keys that pass a device of the node through, such as `hostpci0`, `usb0` and `serial0`.
     pub devices: Vec<String>,
-    /// It uses a PCI card or a whole disk of its node, so it cannot start elsewhere.
+    /// The guest uses a PCI card or a whole disk of its node, so it cannot start elsewhere.
     pub has_devices: bool,
-    /// It starts at boot.
     pub starts_at_boot: bool,
-    /// It is a template.
     pub is_template: bool,
-    /// What has locked it; empty if nothing has.
+    /// The operation that has locked the guest; empty if there is none.
     pub lock: String,
 }
 
@@ -156,7 +155,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Reads a file in a node's directory, also one that lies aside.
+    /// Reads a configuration in a node's directory, which may be one that is set aside.
     pub fn read(root: &Sysroot, file: &str) -> Result<Self> {
         let kind = if file.contains("/openvz/") {
             Kind::Container
@@ -166,10 +165,10 @@ impl Config {
         let name = file.rsplit('/').next().unwrap_or(file);
         let id = name.split('.').next().and_then(|id| id.parse().ok());
         let id = id.with_context(|| format!("{file}: found no guest's number in the name"))?;
+
         Ok(Self::parse(kind, id, &root.text(file)?, &storages(root)?))
     }
 
-    /// Reads the text of a configuration.
     pub fn parse(kind: Kind, id: u32, text: &str, storages: &Storages) -> Self {
         match kind {
             Kind::Machine => Self::of_vm(id, text, storages),
@@ -177,7 +176,6 @@ impl Config {
         }
     }
 
-    /// Its volumes with this role.
     pub fn with_role(&self, role: Role) -> impl Iterator<Item = &Volume> {
         self.volumes
             .iter()
@@ -193,30 +191,34 @@ impl Config {
     fn of_vm(id: u32, text: &str, storages: &Storages) -> Self {
         let settings = GuestSettings::parse(Kind::Machine, text);
         let value = |key| settings.get(key).unwrap_or_default();
-        let numbered = |names: &'static [&str]| {
+        let numbered_settings = |names: &'static [&str]| {
             settings
                 .entries()
                 .filter(move |(key, _)| names.contains(&key.trim_end_matches(char::is_numeric)))
         };
-        let volume = |(key, value)| Volume::of_setting(key, value, storages);
+        let to_volume = |(key, value)| Volume::of_setting(key, value, storages);
 
-        let volumes: Vec<_> = settings.entries().filter_map(volume).collect();
+        let volumes: Vec<_> = settings.entries().filter_map(to_volume).collect();
         let snapshot_lines = text.lines().skip(current_lines(text).count());
-        let disks = || volumes.iter().filter(|volume| volume.role == Role::Disk);
-        let devices = numbered(&["hostpci", "hostusb", "usb", "serial", "parallel"]);
+        let disks = || {
+            volumes
+                .iter()
+                .filter(|to_volume| to_volume.role == Role::Disk)
+        };
+        let devices = numbered_settings(&["hostpci", "hostusb", "usb", "serial", "parallel"]);
 
         Self {
             id,
             kind: Kind::Machine,
             name: value("name").to_owned(),
-            macs: numbered(&["net"])
+            macs: numbered_settings(&["net"])
                 .flat_map(|(_, nic)| mac_addresses(nic))
                 .collect(),
             args: value("args").to_owned(),
             memory: value("memory").parse().unwrap_or(DEFAULT_MEMORY),
             snapshot_volumes: snapshot_lines
                 .filter_map(setting)
-                .filter_map(volume)
+                .filter_map(to_volume)
                 .collect(),
             disks: Disks::of(&volumes),
             files: disks()
@@ -227,7 +229,7 @@ impl Config {
                 .filter(|(_, value)| *value != "spice")
                 .map(|(key, _)| (*key).to_owned())
                 .collect(),
-            has_devices: numbered(&["hostpci"]).next().is_some()
+            has_devices: numbered_settings(&["hostpci"]).next().is_some()
                 || disks().any(|disk| disk.name.starts_with("/dev/")),
             starts_at_boot: settings.starts_at_boot(),
             is_template: settings.is_template(),
@@ -247,7 +249,7 @@ impl Config {
         let private = private.replace("$VEID", &id.to_string());
         let volumes = vec![Volume::of_container(&private, storages)];
 
-        // The limit is behind the colon, in pages of 4 KiB or with a unit.
+        // The limit follows the colon, in pages of 4 KiB or with a unit.
         let limit = value("PHYSPAGES").rsplit(':').next().unwrap_or_default();
         let number = |unit: &str| limit.strip_suffix(unit)?.parse::<u64>().ok();
         let memory = number("M")
@@ -255,7 +257,7 @@ impl Config {
             .or(number("").map(|pages| pages >> 8));
 
         // `host_mac` is the address of the node's end, which is often the same for all containers.
-        let own_ends = value("NETIF")
+        let guest_macs = value("NETIF")
             .split([';', ','])
             .filter(|option| option.starts_with("mac="));
 
@@ -263,7 +265,7 @@ impl Config {
             id,
             kind: Kind::Container,
             name: value("HOSTNAME").to_owned(),
-            macs: own_ends.flat_map(mac_addresses).collect(),
+            macs: guest_macs.flat_map(mac_addresses).collect(),
             memory: memory.unwrap_or(DEFAULT_MEMORY),
             disks: Disks::of(&volumes),
             files: vec![private],

@@ -1,5 +1,4 @@
-//! This node's own guests: what their configurations say of a start at boot, and which of them run
-//! (docs/facts.md 8).
+//! This node's own guests: which start at boot and in what order, and which run (docs/facts.md 8).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +19,7 @@ use crate::storage::{self, MOOSEFS_MOUNT_POINT};
 /// How long `list` may take on a busy node.
 const LIST: Duration = Duration::from_mins(2);
 
-/// How long Proxmox VE pauses after it has started a virtual machine that does not set this itself.
+/// How long Proxmox VE waits after starting a VM that does not set a delay itself.
 const PAUSE: Duration = Duration::from_secs(3);
 
 /// The name of Proxmox VE's task that starts all guests.
@@ -44,19 +43,17 @@ pub const BACKUP_LOCK: &str = "/var/run/vzdump.lock";
 /// A guest of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Guest {
-    /// Its number.
     pub id: u32,
-    /// Its sort.
     pub kind: Kind,
-    /// Does it start at boot, and not by the cluster's own manager of services?
+    /// Whether Proxmox VE starts the guest at boot. One that rgmanager manages does not count.
     pub starts_at_boot: bool,
     /// Guests with a lower number start first.
     pub order: u32,
-    /// How long to pause after its start.
+    /// How long to wait after the guest's start.
     pub pause: Duration,
-    /// Is a disk of it on `MooseFS`?
+    /// Whether the guest needs a file on `MooseFS`.
     pub is_on_moosefs: bool,
-    /// Is it locked by a backup?
+    /// Whether a backup has locked the guest.
     pub is_in_backup: bool,
 }
 
@@ -94,7 +91,7 @@ pub fn all(root: &Sysroot) -> Result<Vec<Guest>> {
     Ok(guests)
 }
 
-/// The ids of the storages whose directory is on MooseFS.
+/// The ids of the storages whose directory is on `MooseFS`.
 fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
     storage::parse(&root.attribute(STORAGE_CFG).unwrap_or_default())
         .into_iter()
@@ -107,7 +104,7 @@ fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
         .collect()
 }
 
-/// Whether any setting, `args` included, names a file on MooseFS. Detached disks do not count.
+/// Whether any setting, `args` included, names a file on `MooseFS`. Detached disks do not count.
 fn needs_moosefs(settings: &GuestSettings, moosefs_storages: &BTreeSet<String>) -> bool {
     settings
         .entries()
@@ -131,8 +128,8 @@ pub fn vm_pid_file(id: u32) -> String {
     format!("{PID_FILES}/{id}.pid")
 }
 
-/// Is Proxmox VE still starting guests? It may pause for minutes between two, and nobody else may start the
-/// next one meanwhile.
+/// Whether Proxmox VE is still starting guests. It may pause for minutes between two, and nobody else
+/// may start the next one meanwhile.
 pub fn are_being_started(root: &Sysroot) -> bool {
     // The word is in the command line of `pvesh` and in the title of its task.
     !root
@@ -140,8 +137,10 @@ pub fn are_being_started(root: &Sysroot) -> bool {
         .is_empty()
 }
 
-/// The guests of that kind that run on this node. `qm list` and `pvectl list` alone cannot be trusted: without pmxcfs
-/// they succeed and list nothing, and they leave out a guest whose configuration is on another node.
+/// The guests of that kind that run on this node.
+///
+/// `qm list` and `pvectl list` alone cannot be trusted: without pmxcfs they succeed and list nothing,
+/// and they leave out a guest whose configuration is on another node.
 pub fn running(system: &System, kind: Kind) -> Result<BTreeSet<u32>> {
     let output = system.runner.run(&commands::list(kind).limit(LIST))?;
     if output.stderr.contains(NO_PMXCFS) {
@@ -156,7 +155,8 @@ pub fn running(system: &System, kind: Kind) -> Result<BTreeSet<u32>> {
     Ok(guests)
 }
 
-/// The guests of that kind that have processes on this node, whoever owns them. This does not read `/etc/pve`.
+/// The guests of that kind that have processes on this node, whoever owns them. This does not read
+/// `/etc/pve`.
 pub fn alive(root: &Sysroot, kind: Kind) -> BTreeSet<u32> {
     match kind {
         Kind::Machine => {
@@ -188,12 +188,17 @@ fn running_of(list: &str, kind: Kind) -> BTreeSet<u32> {
         Kind::Machine => 3,
         Kind::Container => 2,
     };
-    let runs = |line: &str| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let status = words.get(words.len().checked_sub(columns_after_status + 1)?)?;
-        (*status == "running").then(|| words[0].parse().ok())?
-    };
-    list.lines().filter_map(runs).collect()
+
+    let mut running = BTreeSet::new();
+    for line in list.lines() {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        if columns.iter().rev().nth(columns_after_status) == Some(&"running")
+            && let Ok(id) = columns[0].parse()
+        {
+            running.insert(id);
+        }
+    }
+    running
 }
 
 #[cfg(test)]

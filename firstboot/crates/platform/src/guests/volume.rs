@@ -1,4 +1,4 @@
-//! One disk, CD medium or container directory of a guest, and where it is stored. Pure.
+//! One disk, CD image or container directory of a guest, and where it is stored.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -50,14 +50,10 @@ pub enum Location {
 impl Location {
     /// The location of all volumes on a storage.
     pub fn of(storage: &Storage) -> Self {
-        let is_marked_shared = storage
-            .values
-            .get("shared")
-            .is_some_and(|value| value != "0");
+        let is_marked_shared = storage.has_flag("shared");
         let is_on_moosefs = storage
-            .values
-            .get("path")
-            .is_some_and(|path| Path::new(path).starts_with(MOOSEFS_MOUNT_POINT));
+            .directory()
+            .is_some_and(|directory| Path::new(directory).starts_with(MOOSEFS_MOUNT_POINT));
 
         if !is_marked_shared && !SHARED_TYPES.contains(&storage.kind.as_str()) {
             Self::Local
@@ -72,21 +68,19 @@ impl Location {
 /// A volume that a guest's configuration names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Volume {
-    /// Its key, such as `virtio0`, `unused1` or `VE_PRIVATE`.
+    /// The key in the configuration, such as `virtio0`, `unused1` or `VE_PRIVATE`.
     pub key: String,
-    /// What it is used for.
     pub role: Role,
-    /// Its name, such as `local:101/vm-101-disk-1.raw`, a path, or `cdrom` for the node's own drive.
+    /// A volume id such as `local:101/vm-101-disk-1.raw`, a path, or `cdrom` for the node's own drive.
     pub name: String,
     /// The drive's other options, such as `size=4G`.
     pub options: Vec<String>,
-    /// The name of its storage, unless it is given by a path.
+    /// The name of the storage, unless the volume is given by a path.
     pub storage: Option<String>,
     /// The type of that storage; empty if there is none.
     pub storage_type: String,
-    /// Its file or directory, if it has one.
+    /// The volume's file or directory, if it has one.
     pub path: Option<String>,
-    /// Which nodes reach it.
     pub location: Location,
 }
 
@@ -115,14 +109,15 @@ impl Volume {
             options,
             ..Self::at_path(key, role, name, storages)
         };
-        if let Some((storage_name, inside)) =
-            name.split_once(':').filter(|_| !name.starts_with('/'))
+        if !name.starts_with('/')
+            && let Some((storage_name, inside)) = name.split_once(':')
         {
             let storage = storages.get(storage_name);
-            let directory = storage
-                .and_then(|storage| storage.values.get("path"))
-                .map(String::as_str);
-            let directory = directory.or((storage_name == "local").then_some(LOCAL_STORAGE_PATH));
+            let mut directory = storage.and_then(Storage::directory);
+            if directory.is_none() && storage_name == "local" {
+                directory = Some(LOCAL_STORAGE_PATH);
+            }
+
             volume.storage = Some(storage_name.to_owned());
             volume.storage_type = storage
                 .map(|storage| storage.kind.clone())
@@ -163,7 +158,7 @@ impl Volume {
         }
     }
 
-    /// Whether only the guest's own node reaches it.
+    /// Whether only the guest's own node reaches the volume.
     pub fn is_local(&self) -> bool {
         self.location == Location::Local
     }
@@ -171,14 +166,14 @@ impl Volume {
 
 /// The innermost storage whose directory holds `path`.
 fn storage_around<'s>(path: &str, storages: &'s Storages) -> Option<(&'s String, &'s Storage)> {
-    let holds_path = |storage: &Storage| {
-        storage
-            .values
-            .get("path")
-            .is_some_and(|directory| Path::new(path).starts_with(directory))
-    };
-    let around = storages.iter().filter(|(_, storage)| holds_path(storage));
-    around.max_by_key(|(_, storage)| storage.values["path"].len())
+    storages
+        .iter()
+        .filter(|(_, storage)| {
+            storage
+                .directory()
+                .is_some_and(|directory| Path::new(path).starts_with(directory))
+        })
+        .max_by_key(|(_, storage)| storage.directory().map(str::len))
 }
 
 fn file_in_storage(directory: &str, volume: &str) -> Option<String> {

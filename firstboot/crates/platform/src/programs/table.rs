@@ -9,7 +9,7 @@ use cias_host::runner::table::Row;
 
 use super::{moosefs, proxmox};
 
-/// What goes through the runner, sorted by program.
+/// The programs that the runner may call, sorted by name.
 pub const TABLE: &[Row] = &[
     Row {
         program: "apcaccess",

@@ -27,7 +27,7 @@ pub use sysfs::device_number;
 pub enum Contents {
     /// Every signature; none at all means blank.
     Read(Vec<Signature>),
-    /// Why it could not be read.
+    /// Why the device could not be read.
     Unreadable(String),
 }
 
@@ -44,68 +44,64 @@ impl Contents {
 /// A partition as the kernel sees it now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Partition {
-    /// The kernel's name, as `sda1`.
+    /// The kernel's name, such as `sda1`.
     pub name: String,
-    /// Its device node.
+    /// The device node.
     pub path: PathBuf,
-    /// The kernel's number of it, `MAJOR:MINOR`.
+    /// The device number, `MAJOR:MINOR`.
     pub number: String,
-    /// Where it begins on the disk, in bytes.
+    /// The offset on the disk, in bytes.
     pub start: u64,
     /// Size in bytes.
     pub size: u64,
-    /// What is on it.
     pub contents: Contents,
 }
 
-/// A disk: anything below `/sys/block` that has hardware behind it and is no CD or floppy.
+/// Anything below `/sys/block` that has hardware behind it and is not a CD or floppy drive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(
     clippy::struct_excessive_bools,
     reason = "each is an independent fact that sysfs has as a flag"
 )]
 pub struct Disk {
-    /// The kernel's name with `/` for `!`, as `sda` or `cciss/c0d0`.
+    /// The kernel's name with `/` for `!`, such as `sda` or `cciss/c0d0`.
     pub name: String,
-    /// Its device node.
+    /// The device node.
     pub path: PathBuf,
-    /// The kernel's number of it, `MAJOR:MINOR`.
+    /// The device number, `MAJOR:MINOR`.
     pub number: String,
     /// Size in bytes.
     pub size: u64,
-    /// Serial number of the disk or volume, if it tells one.
+    /// The serial number of the disk or RAID volume.
     pub serial: Option<String>,
-    /// The serial number that the unit reports over SCSI, if it differs from `serial`: for a SAS disk that on
-    /// its label, for a volume of a RAID controller the controller's.
+    /// The serial number reported over SCSI, if it differs from `serial`. For a SAS disk it is the one on
+    /// the label, and for a RAID volume the controller's.
     pub scsi_serial: Option<String>,
-    /// World wide name of the unit, if it has one.
+    /// The world wide name.
     pub wwn: Option<String>,
-    /// Why udev could not be asked about it: it may have a serial number and a world wide name.
+    /// Why udev could not be asked. The disk may then have a serial number or WWN that we do not know.
     pub unasked: Option<String>,
-    /// Model, if it tells one.
     pub model: Option<String>,
-    /// Does it spin?
     pub rotational: bool,
-    /// Its medium can be taken out, or it hangs on USB or `FireWire`.
+    /// The disk has removable media, or is attached by USB or `FireWire`.
     pub removable: bool,
-    /// It is reached over iSCSI or Fibre Channel, so that other servers may reach it, too.
+    /// The disk is attached by iSCSI or Fibre Channel, so other servers may use it too.
     pub networked: bool,
-    /// The kernel does not write to it or to one of its partitions.
+    /// The kernel refuses writes to the disk or to one of its partitions.
     pub read_only: bool,
-    /// `/`, `/boot`, `/usr` or `/var` lies on it.
+    /// The disk holds `/`, `/boot`, `/usr` or `/var`.
     pub system: bool,
-    /// The running installer came from it, or it carries an ISO image and could have.
+    /// The running installer came from this disk, or the disk carries an ISO image and could have.
     pub boot_medium: bool,
-    /// Mount points of what lies on it, through RAID and LVM as well.
+    /// The mount points of all file systems on the disk, including those on RAID and LVM.
     pub mounts: Vec<String>,
-    /// It holds active swap, through RAID and LVM as well.
+    /// The disk holds active swap, possibly on RAID or LVM.
     pub swap: bool,
-    /// Devices that are built on it or on its partitions (LVM, md, crypt, multipath), and on those, by name.
-    /// Each comes after those that it is built on.
+    /// The names of all devices stacked on the disk or its partitions (LVM, md, crypt, multipath),
+    /// lowest first.
     pub holders: Vec<String>,
-    /// Other devices that one of the holders is built on, too, by name.
+    /// The names of other disks that one of the holders also uses.
     pub together: Vec<String>,
-    /// Its partitions.
     pub partitions: Vec<Partition>,
     /// What is on the disk as a whole, such as a partition table.
     pub contents: Contents,
@@ -121,7 +117,7 @@ impl Disk {
         self.contents.signatures().iter().chain(parts)
     }
 
-    /// May both be paths to the same unit?
+    /// Whether both may be paths to the same physical disk.
     pub fn may_be(&self, other: &Self) -> bool {
         let same =
             |mine: &Option<String>, theirs: &Option<String>| mine.is_some() && mine == theirs;
@@ -138,12 +134,12 @@ impl Disk {
             })
     }
 
-    /// Is any of it in use now?
+    /// Whether any part of the disk is in use now.
     pub fn in_use(&self) -> bool {
         self.system || self.swap || !self.mounts.is_empty() || !self.holders.is_empty()
     }
 
-    /// As it is shown in tables: `/dev/sda, 1000.2 GB, model "WDC", serial "X"`.
+    /// The disk as tables show it: `/dev/sda, 1000.2 GB, model "WDC", serial "X"`.
     pub fn describe(&self) -> String {
         let named = |name: &str, value: &Option<String>| {
             value
@@ -160,12 +156,12 @@ impl Disk {
     }
 }
 
-/// Bytes in GB with one digit, as disks are sold.
+/// A size in decimal GB with one fractional digit, rounded down.
 pub fn human(bytes: u64) -> String {
     format!("{}.{} GB", bytes / 1_000_000_000, bytes / 100_000_000 % 10)
 }
 
-/// The size in bytes of the disk that the system is on, from sysfs alone; of the largest if it is on several.
+/// The size in bytes of the system disk, or of the largest if there are several. Reads only sysfs.
 pub fn system_size(root: &Sysroot) -> Result<Option<u64>> {
     let udev: Udev = Box::new(|_| Ok(BTreeMap::new()));
     sysfs::system_size(&Source {
@@ -175,21 +171,21 @@ pub fn system_size(root: &Sysroot) -> Result<Option<u64>> {
     })
 }
 
-/// Answers with what udev knows about the block device of a kernel name.
+/// Returns udev's properties of the block device with the given kernel name.
 type Udev<'a> = Box<dyn Fn(&str) -> Result<BTreeMap<String, String>> + Sync + 'a>;
 
 /// Where disks are looked for.
 pub struct Source<'a> {
-    /// `/` on a machine; a folder with `sys`, `proc` and `dev` in a test.
+    /// `/` on a server; in a test, a directory with `sys`, `proc` and `dev`.
     pub root: PathBuf,
     /// Asks udev for what the sysfs of kernel 2.6.32 does not show.
     pub udev: Udev<'a>,
-    /// Names that count as disks although they have no hardware behind them; empty on a machine.
+    /// Devices that count as disks although they have no hardware behind them. Only tests have any.
     pub also: Vec<String>,
 }
 
 impl<'a> Source<'a> {
-    /// This machine, with udev's answers fetched by `runner`.
+    /// This server's disks, with udev queried through `runner`.
     pub fn machine(runner: &'a dyn Runner) -> Self {
         Self {
             root: PathBuf::from("/"),
@@ -198,7 +194,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// The same below another root.
+    /// Looks for `sys`, `proc` and `dev` below `root` instead.
     #[must_use]
     pub fn below(self, root: &Sysroot) -> Self {
         Self {
@@ -212,7 +208,7 @@ impl<'a> Source<'a> {
         sysfs::disks(self)
     }
 
-    /// The disks in the server that SCSI has found and that have no block device yet, or never get one.
+    /// The internal disks that SCSI has found but that have no block device yet, and may never get one.
     pub fn late(&self) -> Result<Vec<String>> {
         scsi::late(self)
     }
@@ -223,7 +219,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// What udev says about a device. Without it, a second path to a disk would look like another disk.
+/// udev's properties of a device. Without them, a second path to a disk would look like another disk.
 fn properties(runner: &dyn Runner, name: &str) -> Result<BTreeMap<String, String>> {
     let call = Command::new("udevadm")
         .args(["info", "--query=property"])

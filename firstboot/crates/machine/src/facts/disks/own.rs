@@ -7,40 +7,41 @@ use super::stack::Stack;
 use super::sysfs::{attribute, numbers};
 use cias_site::is_placeholder;
 
-/// Prefix of a disk's size, a mark that other disks may have, too.
+/// Marks the identifier that is only a disk's size, which other disks may share.
 const SIZE: &str = "size ";
 
 impl Source<'_> {
     /// Serial number, world wide name and size of each disk that the system is on, as far as they are known.
     pub fn system_marks(&self) -> Result<Vec<String>> {
         let stack = Stack::read(self)?;
-        let mut marks = Vec::new();
+        let mut ids = Vec::new();
         for name in stack.block_names().filter(|name| stack.usage(name).system) {
             let base = self.at("/sys/block").join(name);
             let (serial, wwn) = numbers(&base, &(self.udev)(name)?);
-            let is_own = |value: &String| !is_placeholder(value.trim_start_matches("0x"));
-            marks.extend(
+            let is_genuine = |value: &String| !is_placeholder(value.trim_start_matches("0x"));
+
+            ids.extend(
                 serial
-                    .filter(is_own)
+                    .filter(is_genuine)
                     .map(|serial| format!("serial number {serial}")),
             );
-            marks.extend(
-                wwn.filter(is_own)
+            ids.extend(
+                wwn.filter(is_genuine)
                     .map(|wwn| format!("world wide name {wwn}")),
             );
-            marks.extend(attribute(&base, "size").map(|size| format!("{SIZE}{size}")));
+            ids.extend(attribute(&base, "size").map(|size| format!("{SIZE}{size}")));
         }
-        Ok(marks)
+        Ok(ids)
     }
 }
 
-/// Is it the same disk? A disk without a number of its own, such as a controller's volume, is known by its
-/// size.
+/// Whether two lists of identifiers name the same disk. The size decides only if neither list has a
+/// serial number or WWN, as for some RAID volumes.
 pub fn is_same(then: &[String], now: &[String]) -> bool {
-    let numbers = |marks: &[String]| marks.iter().any(|mark| !mark.starts_with(SIZE));
-    let is_known = numbers(then) || numbers(now);
+    let is_unique = |id: &String| !id.starts_with(SIZE);
+    let has_unique_id = then.iter().chain(now).any(is_unique);
     then.iter()
-        .any(|mark| now.contains(mark) && (!is_known || !mark.starts_with(SIZE)))
+        .any(|id| now.contains(id) && (!has_unique_id || is_unique(id)))
 }
 
 #[cfg(test)]
@@ -154,9 +155,9 @@ mod tests {
 
     #[test]
     fn disks_are_told_apart_by_their_numbers_and_else_by_their_size() {
-        let marks = |text: &str| {
+        let ids = |text: &str| {
             text.split(',')
-                .filter(|mark| !mark.is_empty())
+                .filter(|id| !id.is_empty())
                 .map(ToOwned::to_owned)
                 .collect::<Vec<_>>()
         };
@@ -179,11 +180,7 @@ mod tests {
             ("", "size 1", false),
             ("", "", false),
         ] {
-            assert_eq!(
-                is_same(&marks(then), &marks(now)),
-                wanted,
-                "{then} and {now}"
-            );
+            assert_eq!(is_same(&ids(then), &ids(now)), wanted, "{then} and {now}");
         }
     }
 }

@@ -12,23 +12,27 @@ use super::sysfs::{Way, attribute};
 /// SCSI device type of disks.
 const DISK: &str = "0";
 
-/// Each as `0:0:0:0 ("LOGICAL VOLUME")`; those on USB or a network are left out.
+/// Describes each such disk as `0:0:0:0 ("LOGICAL VOLUME")`. Disks on USB or a network are left out.
 pub(super) fn late(source: &Source) -> Result<Vec<String>> {
-    let folder = source.at("/sys/bus/scsi/devices");
-    let entries = match std::fs::read_dir(&folder) {
+    let directory = source.at("/sys/bus/scsi/devices");
+    let entries = match std::fs::read_dir(&directory) {
         Ok(entries) => entries,
-        // A machine without SCSI.
+        // A server without SCSI.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error).with_context(|| format!("reading {}", folder.display())),
+        Err(error) => {
+            return Err(error).with_context(|| format!("reading {}", directory.display()));
+        }
     };
+
     let paths = entries
         .map(|entry| Ok(entry?.path()))
         .collect::<std::io::Result<Vec<_>>>();
-    let mut paths = paths.with_context(|| format!("reading {}", folder.display()))?;
+    let mut paths = paths.with_context(|| format!("reading {}", directory.display()))?;
     paths.retain(|path| attribute(path, "type").as_deref() == Some(DISK));
     paths.sort();
-    // A disk has a driver as soon as it is found, even while it spins up. Disks that a RAID controller uses
-    // for its volumes never get one, nor do numbers for which a controller has no unit.
+
+    // A disk has a driver as soon as it is found, even while it spins up. Disks that a RAID controller
+    // uses for its volumes never get one, nor do addresses at which a controller has no unit.
     let is_late = |path: &Path| {
         path.join("driver").exists() && !has_block_device(path) && Way::to(path).is_inside()
     };
@@ -41,17 +45,19 @@ pub(super) fn late(source: &Source) -> Result<Vec<String>> {
 
 fn describe(device: &Path) -> String {
     let name = device.file_name().unwrap_or_default().to_string_lossy();
-    attribute(device, "model")
-        .map_or_else(|| name.to_string(), |model| format!("{name} ({model:?})"))
+    match attribute(device, "model") {
+        Some(model) => format!("{name} ({model:?})"),
+        None => name.into_owned(),
+    }
 }
 
 /// `block/sda`, or `block:sda` in the kernel's old layout of sysfs.
 fn has_block_device(device: &Path) -> bool {
-    let named = |path: &Path, prefix: &str| {
+    let has_entry = |path: &Path, prefix: &str| {
         let names = std::fs::read_dir(path).into_iter().flatten().flatten();
         names
             .into_iter()
             .any(|entry| entry.file_name().to_string_lossy().starts_with(prefix))
     };
-    named(&device.join("block"), "") || named(device, "block:")
+    has_entry(&device.join("block"), "") || has_entry(device, "block:")
 }

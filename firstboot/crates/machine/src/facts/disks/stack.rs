@@ -1,7 +1,7 @@
-//! How block devices stand on each other, and what is mounted or swapped on at the top.
+//! How block devices are stacked, and which disks end up mounted or used as swap.
 //!
-//! A mounted LVM volume makes every disk below it used. The kernel tells the way down by `slaves/` and the
-//! way up by `holders/`; partitions hang below their disk.
+//! A mounted LVM volume puts every disk below it in use. sysfs links downwards by `slaves/` and upwards
+//! by `holders/`; partitions are subdirectories of their disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use super::Source;
 use cias_host::files;
 
-/// Folders whose file systems make a disk the system's.
+/// A disk that holds one of these file systems is a system disk.
 const SYSTEM: [&str; 4] = ["/", "/boot", "/usr", "/var"];
 
 /// One block device or partition.
@@ -21,9 +21,9 @@ struct Device {
     disk: Option<String>,
     /// The partitions, if this is a disk.
     partitions: Vec<String>,
-    /// What this is built on.
+    /// The devices directly below this one.
     slaves: Vec<String>,
-    /// What is built on this.
+    /// The devices directly on top of this one.
     holders: Vec<String>,
     /// `MAJOR:MINOR`.
     number: String,
@@ -31,7 +31,7 @@ struct Device {
     mapped: Option<String>,
 }
 
-/// A file system that is mounted.
+/// One line of `/proc/self/mountinfo`.
 #[derive(Debug)]
 struct Mount {
     number: String,
@@ -40,10 +40,10 @@ struct Mount {
     kind: String,
 }
 
-/// All block devices, and what is mounted and swapped on.
+/// All block devices, and what uses them.
 pub(super) struct Stack {
     devices: BTreeMap<String, Device>,
-    /// What is mounted or swapped on each disk.
+    /// The mounts and swap of each disk, by its name.
     used: BTreeMap<String, Usage>,
 }
 
@@ -64,21 +64,36 @@ impl Stack {
             devices: devices(source)?,
             used: BTreeMap::new(),
         };
-        let mut used: BTreeMap<String, Usage> = BTreeMap::new();
-        let names = Names::of(&stack.devices, source);
+        let index = Names::of(&stack.devices, source);
+
+        let mut used = BTreeMap::new();
+        stack.add_mounts(source, &index, &mut used)?;
+        stack.add_swap(source, &index, &mut used)?;
+        stack.used = used;
+        Ok(stack)
+    }
+
+    fn add_mounts(
+        &self,
+        source: &Source,
+        index: &Names,
+        used: &mut BTreeMap<String, Usage>,
+    ) -> Result<()> {
         let path = source.at("/proc/self/mountinfo");
         let bytes = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
+
         // The name of a mount point may be in any encoding.
         for mount in files::decoded(&bytes).lines().filter_map(mount) {
             let point = below(&source.root, mount.point);
-            let by_number = names
+            let by_number = index
                 .by_number
                 .get(mount.number.as_str())
                 .map(|name| (*name).to_owned());
-            let Some(name) = by_number.or_else(|| names.of_path(&mount.source)) else {
+            let Some(name) = by_number.or_else(|| index.of_path(&mount.source)) else {
                 continue;
             };
-            for disk in stack.disks_below([name.as_str()]) {
+
+            for disk in self.disks_below([name.as_str()]) {
                 let usage = used.entry(disk.to_owned()).or_default();
                 let iso = mount.kind == "iso9660";
                 usage.iso |= iso;
@@ -86,26 +101,35 @@ impl Stack {
                 usage.mounts.push(point.clone());
             }
         }
+        Ok(())
+    }
+
+    fn add_swap(
+        &self,
+        source: &Source,
+        index: &Names,
+        used: &mut BTreeMap<String, Usage>,
+    ) -> Result<()> {
         let path = source.at("/proc/swaps");
         let text = match std::fs::read_to_string(&path) {
             // A kernel without swap has no such file.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
             text => text.with_context(|| format!("reading {}", path.display()))?,
         };
+
         let swaps = text
             .lines()
             .skip(1)
             .filter_map(|line| line.split_whitespace().next());
-        for name in swaps.filter_map(|path| names.of_path(&unescape(path))) {
-            for disk in stack.disks_below([name.as_str()]) {
+        for name in swaps.filter_map(|path| index.of_path(&unescape(path))) {
+            for disk in self.disks_below([name.as_str()]) {
                 used.entry(disk.to_owned()).or_default().swap = true;
             }
         }
-        stack.used = used;
-        Ok(stack)
+        Ok(())
     }
 
-    /// Names of whole devices, no partitions.
+    /// The names of all whole devices, without partitions.
     pub(super) fn block_names(&self) -> impl Iterator<Item = &str> {
         self.devices
             .iter()
@@ -142,56 +166,58 @@ impl Stack {
             .unwrap_or_default()
     }
 
-    /// All that is built on `disk` and its partitions, the lower ones first.
+    /// All devices stacked on `disk` and its partitions, lowest first.
     fn above<'a>(&'a self, disk: &'a str) -> Vec<&'a str> {
         let mut found: Vec<&str> = Vec::new();
-        let mut open = BTreeSet::from([disk]);
+        let mut level = BTreeSet::from([disk]);
         // No stack is higher than there are devices.
         for _ in 0..self.devices.len() {
-            let own = open.iter().flat_map(|name| {
+            let with_partitions = level.iter().flat_map(|name| {
                 std::iter::once(*name).chain(self.partitions(name).iter().map(String::as_str))
             });
-            let own = own.filter_map(|name| self.devices.get(name));
-            let next: BTreeSet<&str> = own
+            let with_partitions = with_partitions.filter_map(|name| self.devices.get(name));
+            let next_level: BTreeSet<&str> = with_partitions
                 .flat_map(|device| &device.holders)
                 .map(String::as_str)
                 .collect();
-            if next.is_empty() {
+            if next_level.is_empty() {
                 break;
             }
-            // A device that is also reached on a longer way is higher in the stack.
-            found.retain(|name| !next.contains(name));
-            found.extend(&next);
-            open = next;
+
+            // A device that is also reached by a longer path belongs higher in the stack.
+            found.retain(|name| !next_level.contains(name));
+            found.extend(&next_level);
+            level = next_level;
         }
         found
     }
 
-    /// The lowest devices that `names` are built on; a device that is built on nothing counts itself.
+    /// The lowest devices below `names`. A device with nothing below it is its own lowest.
     fn disks_below<'a>(&'a self, names: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
         let mut bottom = Vec::new();
         let mut seen = BTreeSet::new();
-        let mut open: Vec<&str> = names.into_iter().collect();
-        while let Some(name) = open.pop() {
+        let mut pending: Vec<&str> = names.into_iter().collect();
+        while let Some(name) = pending.pop() {
             if !seen.insert(name) {
                 continue;
             }
             let Some(device) = self.devices.get(name) else {
                 continue;
             };
+
             if let Some(disk) = &device.disk {
-                open.push(disk);
+                pending.push(disk);
             } else if device.slaves.is_empty() {
                 bottom.push(name);
             } else {
-                open.extend(device.slaves.iter().map(String::as_str));
+                pending.extend(device.slaves.iter().map(String::as_str));
             }
         }
         bottom
     }
 }
 
-/// Finds devices by number, by mapper name or by path, without a search through all of them.
+/// An index of the devices by number, by mapper name and by path.
 struct Names<'a> {
     devices: &'a BTreeMap<String, Device>,
     source: &'a Source<'a>,
@@ -203,7 +229,7 @@ impl<'a> Names<'a> {
     fn of(devices: &'a BTreeMap<String, Device>, source: &'a Source) -> Self {
         let mut by_number = BTreeMap::new();
         let mut by_mapped = BTreeMap::new();
-        // Of two with the same number the first one counts.
+        // If two devices have the same number, the first one wins.
         for (name, device) in devices {
             by_number
                 .entry(device.number.as_str())
@@ -220,7 +246,7 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// The device that a path such as `/dev/sda1`, `/dev/mapper/pve-root` or a link to one means.
+    /// The device that a path such as `/dev/sda1`, `/dev/mapper/pve-root` or a link to one refers to.
     fn of_path(&self, path: &str) -> Option<String> {
         let mapped = path
             .strip_prefix("/dev/mapper/")
@@ -228,7 +254,9 @@ impl<'a> Names<'a> {
         if let Some(name) = mapped {
             return Some((*name).to_owned());
         }
+
         let real = std::fs::canonicalize(self.source.at(path)).ok();
+        // A path that cannot be resolved is taken as it is written.
         let root = std::fs::canonicalize(&self.source.root).ok()?;
         let inside = real
             .and_then(|real| Some(real.strip_prefix(root).ok()?.to_string_lossy().into_owned()));
@@ -240,35 +268,36 @@ impl<'a> Names<'a> {
 
 fn devices(source: &Source) -> Result<BTreeMap<String, Device>> {
     let base = source.at("/sys/block");
-    let mut found = BTreeMap::new();
+    let mut devices = BTreeMap::new();
     for name in names(&base).with_context(|| format!("reading {}", base.display()))? {
-        let folder = base.join(&name);
-        let mut partitions = names_in(&folder)?;
+        let directory = base.join(&name);
+        let mut partitions = names_in(&directory)?;
         partitions.retain(|part| {
-            folder.join(part).join("partition").exists() || is_partition_name(&name, part)
+            directory.join(part).join("partition").exists() || is_partition_name(&name, part)
         });
         partitions.sort_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
+
         for part in &partitions {
-            found.insert(
+            devices.insert(
                 part.clone(),
                 Device {
                     disk: Some(name.clone()),
-                    ..device(&folder.join(part))?
+                    ..device(&directory.join(part))?
                 },
             );
         }
-        found.insert(
+        devices.insert(
             name,
             Device {
                 partitions,
-                ..device(&folder)?
+                ..device(&directory)?
             },
         );
     }
-    Ok(found)
+    Ok(devices)
 }
 
-/// Kernels before 2.6.33 have no `partition` attribute; the name says it.
+/// Kernels before 2.6.33 have no `partition` attribute, so the name has to tell.
 fn is_partition_name(disk: &str, entry: &str) -> bool {
     entry.strip_prefix(disk).is_some_and(|rest| {
         let digits = rest.strip_prefix('p').unwrap_or(rest);
@@ -276,38 +305,38 @@ fn is_partition_name(disk: &str, entry: &str) -> bool {
     })
 }
 
-fn device(folder: &Path) -> Result<Device> {
+fn device(directory: &Path) -> Result<Device> {
     let read = |name: &str| {
-        std::fs::read_to_string(folder.join(name))
+        std::fs::read_to_string(directory.join(name))
             .ok()
             .map(|text| text.trim().to_owned())
     };
     Ok(Device {
         disk: None,
         partitions: Vec::new(),
-        slaves: names_in(&folder.join("slaves"))?,
-        holders: names_in(&folder.join("holders"))?,
+        slaves: names_in(&directory.join("slaves"))?,
+        holders: names_in(&directory.join("holders"))?,
         number: read("dev").unwrap_or_default(),
         mapped: read("dm/name"),
     })
 }
 
-/// A device that was just removed has no folders any more. Any other error must not look like an empty
-/// folder.
-fn names_in(folder: &Path) -> Result<Vec<String>> {
-    match names(folder) {
+/// A device that was just removed has no directories any more. Any other error must not look like an
+/// empty directory.
+fn names_in(directory: &Path) -> Result<Vec<String>> {
+    match names(directory) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        found => found.with_context(|| format!("reading {}", folder.display())),
+        found => found.with_context(|| format!("reading {}", directory.display())),
     }
 }
 
-fn names(folder: &Path) -> std::io::Result<Vec<String>> {
-    std::fs::read_dir(folder)?
+fn names(directory: &Path) -> std::io::Result<Vec<String>> {
+    std::fs::read_dir(directory)?
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
         .collect()
 }
 
-/// A line of mountinfo: ID PARENT MAJOR:MINOR ROOT POINT OPTIONS [TAGS] - TYPE SOURCE OPTIONS.
+/// Parses `ID PARENT MAJOR:MINOR ROOT POINT OPTIONS [TAGS] - TYPE SOURCE OPTIONS`.
 fn mount(line: &str) -> Option<Mount> {
     let (left, right) = line.split_once(" - ")?;
     let mut left = left.split(' ').skip(2);
@@ -323,7 +352,7 @@ fn mount(line: &str) -> Option<Mount> {
     })
 }
 
-/// A mount point as it is seen from `root`; those elsewhere stay as they are.
+/// A mount point as seen from `root`. One outside `root` stays as it is.
 fn below(root: &Path, point: String) -> String {
     let inside = Path::new(&point).strip_prefix(root).ok();
     inside

@@ -29,14 +29,14 @@ pub(super) fn disks(source: &Source) -> Result<Vec<Disk>> {
         .collect();
     let read = crew::each(&names, READERS, |name| disk(source, &stack, name));
     let mut disks = read.into_iter().collect::<Result<Vec<Disk>>>()?;
-    // Without a size, a removable drive has no medium and is left out. A fixed disk only hides its size and
-    // stays.
+
+    // A removable drive without a size is empty, and is left out. A fixed disk only hides its size.
     disks.retain(|disk| disk.size > 0 || !disk.removable);
     disks.sort_by(|a, b| natural(&a.name).cmp(&natural(&b.name)));
     Ok(disks)
 }
 
-/// The size of the largest disk that the system is on. None is opened: a dying one would block its reader.
+/// The size of the largest system disk. No disk is opened, since a dying one would block.
 pub(super) fn system_size(source: &Source) -> Result<Option<u64>> {
     let stack = Stack::read(source)?;
     let sizes = stack
@@ -50,12 +50,12 @@ pub(super) fn system_size(source: &Source) -> Result<Option<u64>> {
     Ok(sizes.into_iter().max().filter(|size| *size > 0))
 }
 
-/// `sdb` before `sdaa`: the kernel counts with letters.
+/// Sorts `sdb` before `sdaa`, as the kernel counts with letters.
 fn natural(name: &str) -> (usize, &str) {
     (name.len(), name)
 }
 
-/// RAM disks, loops, md, dm and their like have no `device`; CD drives and floppies are no disks.
+/// RAM disks, loops, md and dm have no `device`. CD drives and floppies are not disks either.
 fn is_disk(source: &Source, name: &str) -> bool {
     let base = source.at("/sys/block").join(name);
     base.join("device").exists()
@@ -68,8 +68,8 @@ fn is_disk(source: &Source, name: &str) -> bool {
         && !(name.starts_with("cciss!") && is_bare_controller(&base))
 }
 
-/// The driver cciss shows a controller that has no volume as a first disk without a size, and its number is
-/// all zeroes (`cciss_add_controller_node` in the kernel's cciss.c, read). A volume has a number of its own.
+/// The cciss driver shows a controller without volumes as a disk with no size and an id of all zeroes
+/// (`cciss_add_controller_node` in the kernel's cciss.c, read). A volume has a real id.
 fn is_bare_controller(base: &Path) -> bool {
     let number = attribute(base, "device/unique_id");
     attribute(base, "size").as_deref() == Some("0") && number.is_some_and(|number| is_zero(&number))
@@ -79,35 +79,36 @@ fn is_bare_controller(base: &Path) -> bool {
 const NO_SIZE: &str = "it shows no size: its sectors may have 520 bytes, as those of disks from a storage array have (format \
                        it with 512), or it is broken";
 
-/// Serial number and world wide name of the disk at `base`, of which udev says `udev`.
+/// The serial number and world wide name of the disk at `base`, whose udev properties are `udev`.
 pub(super) fn numbers(
     base: &Path,
     udev: &BTreeMap<String, String>,
 ) -> (Option<String>, Option<String>) {
-    let told = |key: &str| udev.get(key).filter(|value| !value.is_empty()).cloned();
+    let property = |key: &str| udev.get(key).filter(|value| !value.is_empty()).cloned();
     // `ID_SCSI_SERIAL` is not the first choice: behind a RAID controller it is the controller's number.
     let serial = attribute(base, "serial")
         .or_else(|| attribute(base, "device/serial"))
         .or_else(|| {
             ["ID_SERIAL_SHORT", "ID_SCSI_SERIAL", "ID_SERIAL"]
                 .into_iter()
-                .find_map(told)
+                .find_map(property)
         });
     let wwn = ["ID_WWN_WITH_EXTENSION", "ID_WWN"]
         .into_iter()
-        .filter_map(told)
+        .filter_map(property)
         .find(|name| !is_zero(name));
     (serial, wwn)
 }
 
 fn disk(source: &Source, stack: &Stack, name: &str) -> Result<Disk> {
     let base = source.at("/sys/block").join(name);
-    let (udev, unasked) = match (source.udev)(name) {
+    let (udev, udev_error) = match (source.udev)(name) {
         Ok(udev) => (udev, None),
         Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
         Err(error) => (BTreeMap::new(), Some(format!("{error:#}"))),
     };
-    let told = |key: &str| udev.get(key).filter(|value| !value.is_empty()).cloned();
+    let property = |key: &str| udev.get(key).filter(|value| !value.is_empty()).cloned();
+
     let size = size_of(&base).with_context(|| format!("reading the size of {name}"))?;
     let number = stack.number(name);
     let contents = if size == 0 {
@@ -115,43 +116,46 @@ fn disk(source: &Source, stack: &Stack, name: &str) -> Result<Disk> {
     } else {
         contents(source, name, &number, size)
     };
+
     let usage = stack.usage(name);
     let partitions: Vec<Partition> = stack
         .partitions(name)
         .iter()
         .map(|part| partition(source, stack, name, part))
         .collect::<Result<_>>()?;
+
     let on_partitions = partitions
         .iter()
         .flat_map(|part| part.contents.signatures());
-    let iso = contents
+    let has_iso_image = contents
         .signatures()
         .iter()
         .chain(on_partitions)
         .any(|found| found.kind == Kind::Iso9660);
-    let way = Way::to(&base);
-    let locked = |base: &Path| attribute(base, "ro").as_deref() == Some("1");
+
+    let attachment = Way::to(&base);
+    let is_read_only = |base: &Path| attribute(base, "ro").as_deref() == Some("1");
     let (serial, wwn) = numbers(&base, &udev);
     Ok(Disk {
         name: name.replace('!', "/"),
         path: node(name),
         number,
         size,
-        scsi_serial: told("ID_SCSI_SERIAL").filter(|other| Some(other) != serial.as_ref()),
+        scsi_serial: property("ID_SCSI_SERIAL").filter(|other| Some(other) != serial.as_ref()),
         serial,
         wwn,
-        unasked,
-        model: attribute(&base, "device/model").or_else(|| told("ID_MODEL")),
+        unasked: udev_error,
+        model: attribute(&base, "device/model").or_else(|| property("ID_MODEL")),
         rotational: attribute(&base, "queue/rotational").as_deref() != Some("0"),
-        removable: way.external || attribute(&base, "removable").as_deref() == Some("1"),
-        networked: way.networked,
-        read_only: locked(&base)
+        removable: attachment.external || attribute(&base, "removable").as_deref() == Some("1"),
+        networked: attachment.networked,
+        read_only: is_read_only(&base)
             || stack
                 .partitions(name)
                 .iter()
-                .any(|part| locked(&base.join(part))),
+                .any(|part| is_read_only(&base.join(part))),
         system: usage.system,
-        boot_medium: usage.iso || iso,
+        boot_medium: usage.iso || has_iso_image,
         mounts: usage.mounts,
         swap: usage.swap,
         holders: usage.holders,
@@ -161,14 +165,14 @@ fn disk(source: &Source, stack: &Stack, name: &str) -> Result<Disk> {
     })
 }
 
-/// Firmware and drivers write zeroes if they know no name.
+/// Firmware and drivers report zeroes when they have no identifier.
 fn is_zero(name: &str) -> bool {
     name.trim_start_matches("0x")
         .chars()
         .all(|digit| digit == '0')
 }
 
-/// How a device is reached, by its place below `/sys/devices`.
+/// How a device is attached, judging by its path below `/sys/devices`.
 pub(super) struct Way {
     /// Over USB or `FireWire`.
     external: bool,
@@ -189,7 +193,7 @@ impl Way {
         }
     }
 
-    /// Is it a part of the server?
+    /// Whether the device is built into the server.
     pub(super) fn is_inside(&self) -> bool {
         !self.external && !self.networked
     }
@@ -217,7 +221,9 @@ fn partition(source: &Source, stack: &Stack, disk: &str, name: &str) -> Result<P
 
 fn contents(source: &Source, name: &str, number: &str, size: u64) -> Contents {
     let read = File::open(source.at(node(name))).and_then(|mut file| {
-        if let Some(found) = device_number(&file)?.filter(|found| found != number) {
+        if let Some(found) = device_number(&file)?
+            && found != number
+        {
             let text = format!(
                 "it is another device than the kernel says: found {found}, wanted {number}"
             );
@@ -231,15 +237,16 @@ fn contents(source: &Source, name: &str, number: &str, size: u64) -> Contents {
     }
 }
 
-/// `MAJOR:MINOR` of an open block device; nothing for any other file.
+/// `MAJOR:MINOR` of an open block device, or `None` for any other file.
 pub fn device_number(file: &File) -> std::io::Result<Option<String>> {
-    let found = file.metadata()?;
-    let major = nix::sys::stat::major(found.rdev());
-    let minor = nix::sys::stat::minor(found.rdev());
-    Ok(found
-        .file_type()
-        .is_block_device()
-        .then(|| format!("{major}:{minor}")))
+    let metadata = file.metadata()?;
+    if !metadata.file_type().is_block_device() {
+        return Ok(None);
+    }
+
+    let major = nix::sys::stat::major(metadata.rdev());
+    let minor = nix::sys::stat::minor(metadata.rdev());
+    Ok(Some(format!("{major}:{minor}")))
 }
 
 /// The device node of a kernel name, which has `!` for `/`.
@@ -259,7 +266,7 @@ fn size_of(base: &Path) -> Result<u64> {
     Ok(units * 512)
 }
 
-/// An attribute without blanks around it; an empty one, or one that this kernel does not have, is nothing.
+/// A trimmed sysfs attribute, or `None` if it is empty or this kernel lacks it.
 pub(super) fn attribute(base: &Path, name: &str) -> Option<String> {
     let text = std::fs::read(base.join(name)).ok()?;
     let text: String = String::from_utf8_lossy(&text)
@@ -269,6 +276,7 @@ pub(super) fn attribute(base: &Path, name: &str) -> Option<String> {
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
 }
 
+/// Whether `text` is `prefix` followed by a number, such as `usb1`.
 fn numbered(text: &str, prefix: &str) -> bool {
     text.strip_prefix(prefix)
         .is_some_and(|rest| !rest.is_empty() && rest.chars().all(|c| c.is_ascii_digit()))

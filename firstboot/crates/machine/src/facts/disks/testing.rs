@@ -1,9 +1,9 @@
-//! Disks for the tests of decisions.
+//! Made-up disks for the tests of decisions.
 
 use super::{Contents, Disk, Partition};
 use crate::facts::signatures::{Group, Kind, Signature};
 
-/// A blank disk of so many GiB that nothing uses.
+/// A blank, unused disk of `gib` GiB.
 pub fn disk(name: &str, gib: u64) -> Disk {
     Disk {
         name: name.into(),
@@ -54,7 +54,7 @@ pub fn member(kind: Kind, name: &str, id: &str) -> Signature {
     }
 }
 
-/// A partition with that on it.
+/// A partition of 1 GiB with the signatures `found`.
 pub fn partition(name: &str, found: Vec<Signature>) -> Partition {
     Partition {
         name: name.into(),

@@ -1,4 +1,4 @@
-//! Against the trees of tests/fixtures/machines.
+//! Reads disks from the trees in tests/fixtures/machines.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -34,15 +34,15 @@ fn put(root: &Path, node: &str, at: u64, bytes: &[u8]) {
 
 #[test]
 fn only_disks_with_a_medium_are_listed() {
-    let folder = Tree::of("node");
-    let names: Vec<String> = read(folder.path()).into_keys().collect();
+    let tree = Tree::of("node");
+    let names: Vec<String> = read(tree.path()).into_keys().collect();
     assert_eq!(names, ["sda", "sdaa", "sdb", "sdc", "sdd", "sde", "vda"]);
 }
 
 #[test]
 fn the_system_is_found_through_lvm_and_by_a_partition() {
-    let folder = Tree::of("node");
-    let disks = read(folder.path());
+    let tree = Tree::of("node");
+    let disks = read(tree.path());
     let system = &disks["sda"];
     assert!(system.system && system.swap && system.in_use());
     assert_eq!(system.mounts, ["/", "/boot"]);
@@ -61,8 +61,8 @@ fn the_system_is_found_through_lvm_and_by_a_partition() {
 
 #[test]
 fn both_members_of_a_mounted_array_are_in_use() {
-    let folder = Tree::of("node");
-    let disks = read(folder.path());
+    let tree = Tree::of("node");
+    let disks = read(tree.path());
     for name in ["sdc", "sdd"] {
         assert_eq!(disks[name].mounts, ["/srv/two words"], "{name}");
         assert_eq!(disks[name].holders, ["md0"], "{name}");
@@ -76,8 +76,8 @@ fn both_members_of_a_mounted_array_are_in_use() {
 
 #[test]
 fn a_mount_point_in_another_encoding_is_a_use() {
-    let folder = Tree::of("node");
-    let path = folder.path().join("proc/self/mountinfo");
+    let tree = Tree::of("node");
+    let path = tree.path().join("proc/self/mountinfo");
     let text = fs::read_to_string(&path).unwrap();
     let (before, after) = text.split_once("two\\040words").unwrap();
     fs::write(
@@ -85,14 +85,13 @@ fn a_mount_point_in_another_encoding_is_a_use() {
         [before.as_bytes(), b"M\xfcller", after.as_bytes()].concat(),
     )
     .unwrap();
-    assert!(read(folder.path())["sdc"].mounts[0].starts_with("/srv/M"));
+    assert!(read(tree.path())["sdc"].mounts[0].starts_with("/srv/M"));
 }
 
 #[test]
 fn what_stands_on_an_array_holds_its_disks_too_and_comes_after_it() {
-    let folder = Tree::of("node");
-    let entry =
-        |path: &str| fs::create_dir_all(folder.path().join("sys/block").join(path)).unwrap();
+    let tree = Tree::of("node");
+    let entry = |path: &str| fs::create_dir_all(tree.path().join("sys/block").join(path)).unwrap();
     for path in [
         "md0/holders/dm-7",
         "md0/holders/dm-2",
@@ -103,22 +102,22 @@ fn what_stands_on_an_array_holds_its_disks_too_and_comes_after_it() {
         entry(path);
     }
     entry("dm-7/slaves/vda");
-    let disks = read(folder.path());
+    let disks = read(tree.path());
     assert_eq!(disks["sdc"].holders, ["md0", "dm-2", "dm-7"]);
     assert_eq!(disks["sdc"].together, ["sdd", "vda"]);
 }
 
 #[test]
 fn an_iso_image_on_a_partition_makes_its_disk_a_boot_medium() {
-    let folder = Tree::of("installer");
-    put(folder.path(), "cciss/c0d0p1", 32769, b"CD001");
-    assert!(read(folder.path())["cciss/c0d0"].boot_medium);
+    let tree = Tree::of("installer");
+    put(tree.path(), "cciss/c0d0p1", 32769, b"CD001");
+    assert!(read(tree.path())["cciss/c0d0"].boot_medium);
 }
 
 #[test]
 fn what_makes_a_disk_untouchable_is_read() {
-    let folder = Tree::of("node");
-    let disks = read(folder.path());
+    let tree = Tree::of("node");
+    let disks = read(tree.path());
     assert!(
         disks["sde"].removable,
         "on USB, although its medium is fixed"
@@ -131,7 +130,7 @@ fn what_makes_a_disk_untouchable_is_read() {
     assert_eq!(blank.model.as_deref(), Some("INTEL SSDSC2BA1"));
 }
 
-/// Disks of the machine `node`, with these answers from udev.
+/// The disks below `root`, with these udev properties for each.
 fn told(root: &Path, udev: &'static [(&str, &[(&str, &str)])]) -> BTreeMap<String, Disk> {
     let properties = move |name: &str| {
         let found = udev
@@ -158,9 +157,9 @@ fn told(root: &Path, udev: &'static [(&str, &[(&str, &str)])]) -> BTreeMap<Strin
 
 #[test]
 fn a_serial_number_is_the_disks_own_and_not_the_controllers() {
-    let folder = Tree::of("node");
+    let tree = Tree::of("node");
     let disks = told(
-        folder.path(),
+        tree.path(),
         &[
             ("sdb", &[("ID_SERIAL_SHORT", "S-2"), ("ID_SERIAL", "X_S-2")]),
             (
@@ -188,9 +187,9 @@ fn a_serial_number_is_the_disks_own_and_not_the_controllers() {
 
 #[test]
 fn a_world_wide_name_tells_a_unit_with_its_extension_and_is_not_zero() {
-    let folder = Tree::of("node");
+    let tree = Tree::of("node");
     let disks = told(
-        folder.path(),
+        tree.path(),
         &[
             (
                 "sdb",
@@ -213,10 +212,10 @@ fn a_world_wide_name_tells_a_unit_with_its_extension_and_is_not_zero() {
 
 #[test]
 fn a_disk_that_udev_says_nothing_about_is_listed_with_the_reason() {
-    let folder = Tree::of("node");
+    let tree = Tree::of("node");
     let udev = |_: &str| anyhow::bail!("exit code 2");
     let source = Source {
-        root: folder.path().into(),
+        root: tree.path().into(),
         udev: Box::new(udev),
         also: Vec::new(),
     };
@@ -231,9 +230,9 @@ fn a_disk_that_udev_says_nothing_about_is_listed_with_the_reason() {
 
 #[test]
 fn a_disk_that_hides_its_size_is_listed_and_a_drive_without_a_medium_is_not() {
-    let folder = Tree::of("node");
-    fs::write(folder.path().join("sys/block/sdb/size"), "0\n").unwrap();
-    let disks = read(folder.path());
+    let tree = Tree::of("node");
+    fs::write(tree.path().join("sys/block/sdb/size"), "0\n").unwrap();
+    let disks = read(tree.path());
     let Contents::Unreadable(why) = &disks["sdb"].contents else {
         panic!("{:?}", disks["sdb"])
     };
@@ -250,12 +249,12 @@ fn a_controller_without_a_volume_is_no_disk_and_a_volume_that_hides_its_size_is_
         ("600508B1001C3FBD4A3E7A3A8A3B0D5E", "0", true),
         ("", "0", true),
     ] {
-        let folder = Tree::of("installer");
-        let base = folder.path().join("sys/block/cciss!c0d0");
+        let tree = Tree::of("installer");
+        let base = tree.path().join("sys/block/cciss!c0d0");
         fs::write(base.join("size"), format!("{size}\n")).unwrap();
         fs::write(base.join("device/unique_id"), format!("{id}\n")).unwrap();
         assert_eq!(
-            read(folder.path()).contains_key("cciss/c0d0"),
+            read(tree.path()).contains_key("cciss/c0d0"),
             listed,
             "{id:?}, {size}"
         );
@@ -264,7 +263,7 @@ fn a_controller_without_a_volume_is_no_disk_and_a_volume_that_hides_its_size_is_
 
 #[test]
 fn a_scsi_disk_without_a_block_device_is_late_if_it_is_inside_and_the_kernels_driver_has_it() {
-    let folder = Tree::from_text(
+    let tree = Tree::from_text(
         "sys/devices/pci0/host0/0:0:0:0/type = 0\nsys/devices/pci0/host0/0:0:0:0/model = LOGICAL VOLUME\n\
          sys/devices/pci0/host0/0:0:0:0/driver/\nsys/devices/pci0/host0/0:1:0:0/type = 0\n\
          sys/devices/pci0/host2/2:0:0:0/type = 0\n\
@@ -284,7 +283,7 @@ fn a_scsi_disk_without_a_block_device_is_late_if_it_is_inside_and_the_kernels_dr
          sys/bus/scsi/devices/host0 -> ../../../devices/pci0/host0\n",
     );
     let source = Source {
-        root: folder.path().into(),
+        root: tree.path().into(),
         udev: Box::new(|_| Ok(BTreeMap::new())),
         also: Vec::new(),
     };
@@ -303,20 +302,24 @@ fn a_scsi_disk_without_a_block_device_is_late_if_it_is_inside_and_the_kernels_dr
 
 #[test]
 fn disks_on_a_network_are_told_from_those_in_the_server() {
-    let folder = Tree::of("node");
-    let block = folder.path().join("sys/block");
-    assert!(!read(folder.path())["sdb"].networked);
+    let tree = Tree::of("node");
+    let block = tree.path().join("sys/block");
+    assert!(!read(tree.path())["sdb"].networked);
     let real = fs::canonicalize(block.join("sdb")).unwrap();
-    for way in [
+    for device_path in [
         "platform/host7/session1/target7:0:0/7:0:0:1",
         "pci0000:00/host8/rport-8:0-3/target8:0:0/8:0:0:0",
     ] {
-        let place = folder.path().join("sys/devices").join(way).join("block");
-        fs::create_dir_all(&place).unwrap();
+        let block_dir = tree
+            .path()
+            .join("sys/devices")
+            .join(device_path)
+            .join("block");
+        fs::create_dir_all(&block_dir).unwrap();
         fs::remove_file(block.join("sdb")).unwrap();
-        copy(&real, &place.join("sdb"));
-        std::os::unix::fs::symlink(place.join("sdb"), block.join("sdb")).unwrap();
-        assert!(read(folder.path())["sdb"].networked, "{way}");
+        copy(&real, &block_dir.join("sdb"));
+        std::os::unix::fs::symlink(block_dir.join("sdb"), block.join("sdb")).unwrap();
+        assert!(read(tree.path())["sdb"].networked, "{device_path}");
     }
 }
 
@@ -335,18 +338,18 @@ fn copy(from: &Path, to: &Path) {
 
 #[test]
 fn a_partition_that_is_locked_locks_its_disk() {
-    let folder = Tree::of("installer");
-    let ro = folder.path().join("sys/block/cciss!c0d0/cciss!c0d0p1/ro");
-    assert!(!read(folder.path())["cciss/c0d0"].read_only);
+    let tree = Tree::of("installer");
+    let ro = tree.path().join("sys/block/cciss!c0d0/cciss!c0d0p1/ro");
+    assert!(!read(tree.path())["cciss/c0d0"].read_only);
     fs::write(ro, "1\n").unwrap();
-    assert!(read(folder.path())["cciss/c0d0"].read_only);
+    assert!(read(tree.path())["cciss/c0d0"].read_only);
 }
 
 #[test]
 fn the_boot_medium_is_what_the_root_came_from_or_what_carries_an_iso_image() {
-    let folder = Tree::of("installer");
-    put(folder.path(), "sda", 32769, b"CD001");
-    let disks = read(folder.path());
+    let tree = Tree::of("installer");
+    put(tree.path(), "sda", 32769, b"CD001");
+    let disks = read(tree.path());
     assert_eq!(
         disks.keys().collect::<Vec<_>>(),
         ["cciss/c0d0", "sda", "vda", "vdb"]
@@ -354,20 +357,20 @@ fn the_boot_medium_is_what_the_root_came_from_or_what_carries_an_iso_image() {
     assert!(disks["sda"].boot_medium);
     assert!(!disks["vda"].boot_medium && !disks["vda"].in_use());
 
-    let mounts = folder.path().join("proc/self/mountinfo");
+    let mounts = tree.path().join("proc/self/mountinfo");
     let from_stick = fs::read_to_string(&mounts)
         .unwrap()
         .replace("11:0", "254:16");
     fs::write(&mounts, from_stick).unwrap();
-    let disks = read(folder.path());
+    let disks = read(tree.path());
     assert!(disks["vdb"].boot_medium && !disks["vdb"].system && disks["vdb"].in_use());
 }
 
 #[test]
 fn names_with_a_slash_and_their_partitions_are_read() {
-    let folder = Tree::of("installer");
-    put(folder.path(), "cciss/c0d0p1", 1024 + 0x38, &[0x53, 0xef]);
-    let disk = read(folder.path()).remove("cciss/c0d0").unwrap();
+    let tree = Tree::of("installer");
+    put(tree.path(), "cciss/c0d0p1", 1024 + 0x38, &[0x53, 0xef]);
+    let disk = read(tree.path()).remove("cciss/c0d0").unwrap();
     assert_eq!(disk.path, Path::new("/dev/cciss/c0d0"));
     assert_eq!(disk.partitions[0].path, Path::new("/dev/cciss/c0d0p1"));
     assert_eq!(
@@ -380,14 +383,14 @@ fn names_with_a_slash_and_their_partitions_are_read() {
 
 #[test]
 fn a_disk_that_cannot_be_read_says_so_and_the_others_are_still_listed() {
-    let folder = Tree::of("installer");
+    let tree = Tree::of("installer");
     File::options()
         .write(true)
-        .open(folder.path().join("dev/vdb"))
+        .open(tree.path().join("dev/vdb"))
         .unwrap()
         .set_len(4096)
         .unwrap();
-    let disks = read(folder.path());
+    let disks = read(tree.path());
     assert!(matches!(disks["vdb"].contents, Contents::Unreadable(_)));
     assert_eq!(disks["vda"].contents, Contents::Read(Vec::new()));
 }

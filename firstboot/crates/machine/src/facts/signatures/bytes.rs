@@ -2,20 +2,21 @@
 
 use std::io;
 
+/// The error for a damaged file system.
 pub(super) fn broken(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
 }
 
-pub(super) fn u16_at(bytes: &[u8], at: usize) -> u16 {
+pub(super) fn u16_at(bytes: &[u8], offset: usize) -> u16 {
     bytes
-        .get(at..at + 2)
+        .get(offset..offset + 2)
         .and_then(|two| two.try_into().ok())
         .map_or(0, u16::from_le_bytes)
 }
 
-pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
+pub(super) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     bytes
-        .get(at..at + 4)
+        .get(offset..offset + 4)
         .and_then(|four| four.try_into().ok())
         .map_or(0, u32::from_le_bytes)
 }

@@ -1,10 +1,12 @@
-//! Reads folders and files of ext2, ext3 and ext4 from the raw device, without mounting it.
+//! Reads directories and files of ext2, ext3 and ext4 from the raw device, without mounting it.
 //!
-//! Mounting it with kernel 2.6.32 could change it: ext3 refuses `noload` and so replays the journal, and ext4
-//! deletes the files that a crash left without a name, even with `ro,noload`. What is read here may be older
-//! than the journal, as it is for a boot loader. Anybody may have written the file system, so every number in
-//! it is checked or bounded. No library is used, because ext4-view 1.0 loops or aborts on some damaged
-//! folders and does not read the first revision.
+//! Mounting with kernel 2.6.32 could change the file system: ext3 refuses `noload` and so replays the
+//! journal, and ext4 deletes the files that a crash left without a name, even with `ro,noload`. What is
+//! read here may be older than the journal, as it is for a boot loader.
+//!
+//! Anybody may have written the file system, so every number in it is checked or bounded. No library is
+//! used, because ext4-view 1.0 loops or aborts on some damaged directories and does not read the first
+//! revision.
 
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
@@ -14,14 +16,13 @@ use super::bytes::{broken, u16_at, u32_at, wide};
 /// Where the superblock begins, in bytes.
 const SUPERBLOCK: u64 = 1024;
 
-/// The number of the top folder's inode.
 const TOP: u32 = 2;
 
-/// The largest folder that is read, in bytes.
+/// The largest directory that is read, in bytes.
 const LARGEST_FOLDER: u64 = 64 << 20;
 
-/// Features that do not matter for what is read here. The others are the journal of another file system,
-/// block groups with descriptors of their own, and future ones.
+/// The incompatible features that this reader copes with. The others are an external journal, block
+/// groups with descriptors of their own, and future ones.
 const UNDERSTOOD: u32 = 0x2
     | 0x4
     | 0x40
@@ -37,12 +38,14 @@ const UNDERSTOOD: u32 = 0x2
 const SIXTY_FOUR_BIT: u32 = 0x80;
 const JOURNAL_OF_ANOTHER: u32 = 0x8;
 
-/// Flags of an inode: its content is listed in extents, or stands in the inode itself.
+/// Flags of an inode: its content is listed in extents, or is stored in the inode itself.
 const EXTENTS: u32 = 0x8_0000;
 const INLINE: u32 = 0x1000_0000;
 
-/// The deepest tree of extents that there can be.
 const DEEPEST: u16 = 5;
+
+/// An extent whose length is above this is preallocated, reads as zeroes, and is this much shorter.
+const MAX_INITIALISED_EXTENT: u64 = 32768;
 
 /// An ext file system on an open device.
 pub struct Ext<D> {
@@ -55,23 +58,28 @@ pub struct Ext<D> {
     inodes: u32,
 }
 
-/// What an inode says.
 struct Inode {
     mode: u16,
     flags: u32,
     size: u64,
+    /// The block map, or the root of the extent tree.
     map: [u8; 60],
 }
 
-/// Consecutive blocks: the first one's number in the file, its number on the device, and how many there are.
-type Run = (u64, u64, u64);
+/// Blocks that are consecutive both in a file and on the device.
+struct Run {
+    file_block: u64,
+    device_block: u64,
+    count: u64,
+}
 
 impl<D: Read + Seek> Ext<D> {
-    /// Reads the superblock. Nothing if the device holds the journal of another file system, and so no files.
+    /// Reads the superblock. Returns `None` for an external journal, which holds no files.
     pub fn open(mut device: D) -> io::Result<Option<Self>> {
         let mut bytes = [0; 1024];
         device.seek(SeekFrom::Start(SUPERBLOCK))?;
         device.read_exact(&mut bytes)?;
+
         let magic = u16_at(&bytes, 0x38);
         let features = u32_at(&bytes, 0x60);
         if magic != 0xef53 {
@@ -86,95 +94,102 @@ impl<D: Read + Seek> Ext<D> {
                 features & !UNDERSTOOD
             )));
         }
-        let scale = u32_at(&bytes, 0x18);
+
+        let log_block_size = u32_at(&bytes, 0x18);
         let revision = u32_at(&bytes, 0x4c);
-        let inode = if revision == 0 {
+        let inode_size = if revision == 0 {
             128
         } else {
             u64::from(u16_at(&bytes, 0x58))
         };
-        let descriptor = if features & SIXTY_FOUR_BIT == 0 {
+        let descriptor_size = if features & SIXTY_FOUR_BIT == 0 {
             32
         } else {
             u64::from(u16_at(&bytes, 0xfe))
         };
-        let block = 1024_u64 << scale.min(6);
-        let found = Self {
+        let block_size = 1024_u64 << log_block_size.min(6);
+        let file_system = Self {
             device,
-            block,
-            descriptors: (u64::from(u32_at(&bytes, 0x14)) + 1) * block,
-            descriptor,
-            inode,
+            block: block_size,
+            descriptors: (u64::from(u32_at(&bytes, 0x14)) + 1) * block_size,
+            descriptor: descriptor_size,
+            inode: inode_size,
             per_group: u32_at(&bytes, 0x28),
             inodes: u32_at(&bytes, 0),
         };
-        let sane = scale <= 5
-            && found.per_group > 0
-            && (128..=block).contains(&inode)
-            && (32..=1024).contains(&descriptor);
-        if sane {
-            Ok(Some(found))
+
+        let is_sane = log_block_size <= 5
+            && file_system.per_group > 0
+            && (128..=block_size).contains(&inode_size)
+            && (32..=1024).contains(&descriptor_size);
+        if is_sane {
+            Ok(Some(file_system))
         } else {
             Err(broken("its superblock makes no sense"))
         }
     }
 
-    /// The names in the folder `path`, as `""` for the top and `"usr/lib"`. Nothing if there is none; links
-    /// are not followed.
+    /// The names in the directory `path`, such as `usr/lib`, or `""` for the root. Returns `None` if there
+    /// is no such directory. Links are not followed.
     pub fn folder(&mut self, path: &str) -> io::Result<Option<Vec<String>>> {
-        let Some(found) = self.find(path)?.filter(Inode::is_folder) else {
+        let Some(inode) = self.find(path)?.filter(Inode::is_folder) else {
             return Ok(None);
         };
-        let entries = self.entries(&found)?.into_iter().map(|(name, _)| name);
+        let entries = self.entries(&inode)?.into_iter().map(|(name, _)| name);
         Ok(Some(
             entries.filter(|name| name != "." && name != "..").collect(),
         ))
     }
 
-    /// The first `most` bytes of the plain file `path`. Nothing if there is none; links are not followed.
-    pub fn file(&mut self, path: &str, most: u64) -> io::Result<Option<Vec<u8>>> {
-        let Some(found) = self.find(path)?.filter(Inode::is_file) else {
+    /// The first `max_len` bytes of the regular file `path`, if there is one. Links are not followed.
+    pub fn file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>> {
+        let Some(inode) = self.find(path)?.filter(Inode::is_file) else {
             return Ok(None);
         };
-        self.content(&found, found.size.min(most)).map(Some)
+        self.content(&inode, inode.size.min(max_len)).map(Some)
     }
 
     fn find(&mut self, path: &str) -> io::Result<Option<Inode>> {
-        let mut found = self.inode(TOP)?;
-        if !found.is_folder() {
-            return Err(broken("its top folder is none"));
+        let mut inode = self.inode(TOP)?;
+        if !inode.is_folder() {
+            return Err(broken("its root inode is not a directory"));
         }
+
         for wanted in path.split('/').filter(|part| !part.is_empty()) {
-            if !found.is_folder() {
+            if !inode.is_folder() {
                 return Ok(None);
             }
-            let entries = self.entries(&found)?;
+            let entries = self.entries(&inode)?;
             let Some((_, number)) = entries.into_iter().find(|(name, _)| name == wanted) else {
                 return Ok(None);
             };
-            found = self.inode(number)?;
+            inode = self.inode(number)?;
         }
-        Ok(Some(found))
+        Ok(Some(inode))
     }
 
-    fn read(&mut self, at: u64, length: usize) -> io::Result<Vec<u8>> {
+    fn read(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];
-        self.device.seek(SeekFrom::Start(at))?;
+        self.device.seek(SeekFrom::Start(offset))?;
         self.device.read_exact(&mut bytes)?;
         Ok(bytes)
     }
 
     fn block(&mut self, number: u64) -> io::Result<Vec<u8>> {
-        let at = number
+        let offset = number
             .checked_mul(self.block)
             .ok_or_else(|| broken("a block lies nowhere"))?;
-        self.read(at, usize::try_from(self.block).map_err(io::Error::other)?)
+        self.read(
+            offset,
+            usize::try_from(self.block).map_err(io::Error::other)?,
+        )
     }
 
     fn inode(&mut self, number: u32) -> io::Result<Inode> {
         if number == 0 || number > self.inodes {
             return Err(broken(format!("it has no inode {number}")));
         }
+
         let group = (number - 1) / self.per_group;
         let index = (number - 1) % self.per_group;
         let descriptor = self.read(
@@ -187,10 +202,12 @@ impl<D: Read + Seek> Ext<D> {
             0
         };
         let table = wide(high, u32_at(&descriptor, 8));
-        let at = table
+
+        let offset = table
             .checked_mul(self.block)
-            .and_then(|at| at.checked_add(u64::from(index) * self.inode));
-        let bytes = self.read(at.ok_or_else(|| broken("an inode lies nowhere"))?, 128)?;
+            .and_then(|offset| offset.checked_add(u64::from(index) * self.inode));
+        let bytes = self.read(offset.ok_or_else(|| broken("an inode lies nowhere"))?, 128)?;
+
         let mut map = [0; 60];
         map.copy_from_slice(&bytes[0x28..0x28 + 60]);
         let size = wide(u32_at(&bytes, 0x6c), u32_at(&bytes, 4));
@@ -202,37 +219,40 @@ impl<D: Read + Seek> Ext<D> {
         })
     }
 
-    /// Name and inode of each entry. The index of a large folder reads like empty entries.
-    fn entries(&mut self, folder: &Inode) -> io::Result<Vec<(String, u32)>> {
-        if folder.size > LARGEST_FOLDER {
-            return Err(broken(format!("a folder has {} bytes", folder.size)));
+    /// The name and inode number of each entry. The index of a large directory reads like empty entries.
+    fn entries(&mut self, directory: &Inode) -> io::Result<Vec<(String, u32)>> {
+        if directory.size > LARGEST_FOLDER {
+            return Err(broken(format!("a directory has {} bytes", directory.size)));
         }
-        let bytes = self.content(folder, folder.size)?;
-        let mut found = Vec::new();
+
+        let bytes = self.content(directory, directory.size)?;
+        let mut entries = Vec::new();
         for block in bytes.chunks(usize::try_from(self.block).map_err(io::Error::other)?) {
-            let mut at = 0;
-            while at + 8 <= block.len() {
-                let number = u32_at(block, at);
-                let length = usize::from(u16_at(block, at + 4));
-                let name = block.get(at + 8..at + 8 + usize::from(block[at + 6]));
-                if length < 8 || at + length > block.len() {
-                    return Err(broken("an entry of a folder makes no sense"));
+            let mut offset = 0;
+            while offset + 8 <= block.len() {
+                let number = u32_at(block, offset);
+                let length = usize::from(u16_at(block, offset + 4));
+                let name = block.get(offset + 8..offset + 8 + usize::from(block[offset + 6]));
+                if length < 8 || offset + length > block.len() {
+                    return Err(broken("an entry of a directory makes no sense"));
                 }
                 if number != 0 {
-                    let name = name.ok_or_else(|| broken("a name in a folder makes no sense"))?;
-                    found.push((String::from_utf8_lossy(name).into_owned(), number));
+                    let name =
+                        name.ok_or_else(|| broken("a name in a directory makes no sense"))?;
+                    entries.push((String::from_utf8_lossy(name).into_owned(), number));
                 }
-                at += length;
+                offset += length;
             }
         }
-        Ok(found)
+        Ok(entries)
     }
 
     /// The first `length` bytes. The caller must limit `length`.
     fn content(&mut self, inode: &Inode, length: u64) -> io::Result<Vec<u8>> {
         if inode.flags & INLINE != 0 {
-            return Err(broken("a folder or file of it stands in its inode"));
+            return Err(broken("a directory or file of it stands in its inode"));
         }
+
         let blocks = length.div_ceil(self.block);
         let mut runs = Vec::new();
         if inode.flags & EXTENTS == 0 {
@@ -240,15 +260,16 @@ impl<D: Read + Seek> Ext<D> {
         } else {
             self.extents(&inode.map, None, &mut (0..blocks), &mut runs)?;
         }
+
         let length = usize::try_from(length).map_err(io::Error::other)?;
         let mut bytes = vec![0; length];
-        for (first, place, count) in runs {
-            for number in 0..count.min(blocks.saturating_sub(first)) {
-                let start =
-                    usize::try_from((first + number) * self.block).map_err(io::Error::other)?;
+        for run in runs {
+            for number in 0..run.count.min(blocks.saturating_sub(run.file_block)) {
+                let start = usize::try_from((run.file_block + number) * self.block)
+                    .map_err(io::Error::other)?;
                 let end =
                     length.min(start + usize::try_from(self.block).map_err(io::Error::other)?);
-                let block = self.block(place + number)?;
+                let block = self.block(run.device_block + number)?;
                 bytes[start..end].copy_from_slice(&block[..end - start]);
             }
         }
@@ -258,93 +279,101 @@ impl<D: Read + Seek> Ext<D> {
     /// Reads a block map: twelve direct blocks, an indirect one and a double indirect one. A file with a
     /// triple indirect block is longer than anything that is read here.
     fn mapped(&mut self, inode: &Inode, blocks: u64, runs: &mut Vec<Run>) -> io::Result<()> {
-        let numbers = |bytes: &[u8]| {
+        let block_numbers = |bytes: &[u8]| {
             bytes
                 .chunks(4)
                 .map(|four| u64::from(u32_at(four, 0)))
                 .collect::<Vec<_>>()
         };
-        let own = numbers(&inode.map);
-        let mut all = own[..12].to_vec();
+        let in_inode = block_numbers(&inode.map);
+        let mut data_blocks = in_inode[..12].to_vec();
         let wanted = usize::try_from(blocks).map_err(io::Error::other)?;
         let holes = vec![0; usize::try_from(self.block / 4).map_err(io::Error::other)?];
-        let mut lists = vec![own[12]];
-        if wanted > all.len() + holes.len() {
-            lists.extend(if own[13] == 0 {
+
+        let mut indirect_blocks = vec![in_inode[12]];
+        if wanted > data_blocks.len() + holes.len() {
+            indirect_blocks.extend(if in_inode[13] == 0 {
                 holes.clone()
             } else {
-                numbers(&self.block(own[13])?)
+                block_numbers(&self.block(in_inode[13])?)
             });
         }
-        for list in lists {
-            if all.len() >= wanted {
+
+        for indirect in indirect_blocks {
+            if data_blocks.len() >= wanted {
                 break;
             }
-            all.extend(if list == 0 {
+            data_blocks.extend(if indirect == 0 {
                 holes.clone()
             } else {
-                numbers(&self.block(list)?)
+                block_numbers(&self.block(indirect)?)
             });
         }
-        if all.len() < wanted {
-            return Err(broken("a folder or file of it is too long"));
+        if data_blocks.len() < wanted {
+            return Err(broken("a directory or file of it is too long"));
         }
-        runs.extend(
-            (0..)
-                .zip(all)
-                .take(wanted)
-                .filter(|(_, place)| *place != 0)
-                .map(|(at, place)| (at, place, 1)),
-        );
+
+        for (file_block, device_block) in (0..).zip(data_blocks).take(wanted) {
+            // Block number zero is a hole.
+            if device_block != 0 {
+                runs.push(Run {
+                    file_block,
+                    device_block,
+                    count: 1,
+                });
+            }
+        }
         Ok(())
     }
 
-    /// Walks a tree of extents for the blocks that are `left`; `above` is the parent's depth. Extents must be
-    /// in order, so that no tree, however damaged, takes more steps than the file has blocks.
+    /// Walks a tree of extents for the `remaining` blocks. Extents must be in order, so that no tree,
+    /// however damaged, takes more steps than the file has blocks.
     fn extents(
         &mut self,
         node: &[u8],
-        above: Option<u16>,
-        left: &mut Range<u64>,
+        parent_depth: Option<u16>,
+        remaining: &mut Range<u64>,
         runs: &mut Vec<Run>,
     ) -> io::Result<()> {
         let magic = u16_at(node, 0);
         let count = usize::from(u16_at(node, 2));
         let depth = u16_at(node, 6);
-        let fits = above.map_or(depth <= DEEPEST, |above| {
-            count > 0 && above.checked_sub(1) == Some(depth)
+        let is_valid_depth = parent_depth.map_or(depth <= DEEPEST, |parent_depth| {
+            count > 0 && parent_depth.checked_sub(1) == Some(depth)
         });
-        if magic != 0xf30a || !fits || 12 + count * 12 > node.len() {
+        if magic != 0xf30a || !is_valid_depth || 12 + count * 12 > node.len() {
             return Err(broken("a list of extents makes no sense"));
         }
+
         for entry in node[12..12 + count * 12].chunks(12) {
             let first = u64::from(u32_at(entry, 0));
-            if first >= left.end {
+            if first >= remaining.end {
                 return Ok(());
             }
             if depth > 0 {
-                let below = self.block(wide(u32::from(u16_at(entry, 8)), u32_at(entry, 4)))?;
-                self.extents(&below, Some(depth), left, runs)?;
-                if left.start <= first {
+                let child = self.block(wide(u32::from(u16_at(entry, 8)), u32_at(entry, 4)))?;
+                self.extents(&child, Some(depth), remaining, runs)?;
+                if remaining.start <= first {
                     return Err(broken("a list of extents leads nowhere"));
                 }
                 continue;
             }
+
             let length = u64::from(u16_at(entry, 4));
-            let place = wide(u32::from(u16_at(entry, 6)), u32_at(entry, 8));
-            if first < left.start || length == 0 {
+            let device_block = wide(u32::from(u16_at(entry, 6)), u32_at(entry, 8));
+            if first < remaining.start || length == 0 {
                 return Err(broken("its extents are in disorder"));
             }
-            // A length above 32768 means 32768 fewer blocks, which are preallocated and read as zeroes.
-            if length <= 32768 {
-                runs.push((first, place, length));
+            if length <= MAX_INITIALISED_EXTENT {
+                runs.push(Run {
+                    file_block: first,
+                    device_block,
+                    count: length,
+                });
+                remaining.start = first + length;
+            } else {
+                remaining.start = first + (length - MAX_INITIALISED_EXTENT);
             }
-            left.start = first
-                + if length <= 32768 {
-                    length
-                } else {
-                    length - 32768
-                };
         }
         Ok(())
     }

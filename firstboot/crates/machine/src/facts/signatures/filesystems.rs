@@ -1,4 +1,4 @@
-//! File systems and swap.
+//! The signatures of file systems and swap.
 
 use super::{Ends, Group, Kind, Signature, uuid};
 
@@ -23,13 +23,14 @@ pub(super) fn find(ends: &Ends) -> Vec<Signature> {
 }
 
 fn ext(ends: &Ends) -> Option<Signature> {
-    const AT: u64 = 1024;
-    if !ends.holds(AT + 0x38, &[0x53, 0xef]) {
+    const OFFSET: u64 = 1024;
+    if !ends.holds(OFFSET + 0x38, &[0x53, 0xef]) {
         return None;
     }
-    let compatible = ends.u32(AT + 0x5c)?;
-    let incompatible = ends.u32(AT + 0x60)?;
-    let read_only = ends.u32(AT + 0x64)?;
+
+    let compatible = ends.u32(OFFSET + 0x5c)?;
+    let incompatible = ends.u32(OFFSET + 0x60)?;
+    let read_only = ends.u32(OFFSET + 0x64)?;
     let kind = if incompatible & NOT_EXT3_INCOMPATIBLE != 0 || read_only & NOT_EXT3_READ_ONLY != 0 {
         Kind::Ext4
     } else if compatible & HAS_JOURNAL != 0 {
@@ -38,9 +39,9 @@ fn ext(ends: &Ends) -> Option<Signature> {
         Kind::Ext2
     };
     Some(
-        Signature::new(kind, AT)
-            .uuid(ends.at(AT + 0x68, 16))
-            .label(ends.at(AT + 0x78, 16)),
+        Signature::new(kind, OFFSET)
+            .uuid(ends.at(OFFSET + 0x68, 16))
+            .label(ends.at(OFFSET + 0x78, 16)),
     )
 }
 
@@ -52,7 +53,7 @@ fn xfs(ends: &Ends) -> Option<Signature> {
     })
 }
 
-/// The magic ends the first page, so it moves with the page size of the machine that made it.
+/// The magic ends the first page, so its offset depends on the page size of the system that wrote it.
 fn swap(ends: &Ends) -> Option<Signature> {
     [4096_u64, 8192, 16384, 65536].into_iter().find_map(|page| {
         let magic = ends.at(page - 10, 10)?;
@@ -73,20 +74,21 @@ fn ntfs(ends: &Ends) -> Option<Signature> {
     known.then(|| Signature::new(Kind::Ntfs, 3))
 }
 
-/// One file system may lie on many disks; each carries its id and how many they are.
+/// One btrfs may span many disks. Each carries the file system's id and the number of disks.
 fn btrfs(ends: &Ends) -> Option<Signature> {
-    const AT: u64 = 64 << 10;
-    if !ends.holds(AT + 64, b"_BHRfS_M") {
+    const OFFSET: u64 = 64 << 10;
+    if !ends.holds(OFFSET + 64, b"_BHRfS_M") {
         return None;
     }
-    let id = ends.at(AT + 32, 16)?;
-    let mut found = Signature::new(Kind::Btrfs, AT)
+
+    let id = ends.at(OFFSET + 32, 16)?;
+    let mut found = Signature::new(Kind::Btrfs, OFFSET)
         .uuid(Some(id))
-        .label(ends.at(AT + 0x12b, 256));
+        .label(ends.at(OFFSET + 0x12b, 256));
     found.group = Some(Group {
         name: String::new(),
         id: uuid(id),
-        of: ends.u64(AT + 136),
+        of: ends.u64(OFFSET + 136),
     });
     Some(found)
 }
@@ -106,7 +108,7 @@ fn vfat(ends: &Ends) -> Option<Signature> {
 }
 
 fn iso9660(ends: &Ends) -> Option<Signature> {
-    const AT: u64 = 32 << 10;
-    ends.holds(AT + 1, b"CD001")
-        .then(|| Signature::new(Kind::Iso9660, AT).label(ends.at(AT + 40, 32)))
+    const OFFSET: u64 = 32 << 10;
+    ends.holds(OFFSET + 1, b"CD001")
+        .then(|| Signature::new(Kind::Iso9660, OFFSET).label(ends.at(OFFSET + 40, 32)))
 }

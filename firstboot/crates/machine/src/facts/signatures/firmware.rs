@@ -1,13 +1,13 @@
 //! Members of firmware RAIDs: what the option ROM of a main board or of a cheap controller writes near the
 //! end of a disk.
 //!
-//! The marks and their places are those of libblkid (util-linux, libblkid/src/superblocks, read), so that a
-//! disk which `blkid` calls a RAID member is one here, too. A short mark only counts if its checksum is
-//! right.
+//! The magic numbers and their offsets are those of libblkid (util-linux, libblkid/src/superblocks,
+//! read), so a disk that `blkid` calls a RAID member is one here too. A short magic number counts only
+//! if its checksum is right.
 
 use super::{Ends, Kind, Signature};
 
-/// The sectors before the end at which Promise's controllers write.
+/// Where Promise's controllers write, in sectors before the end.
 const PROMISE: [u64; 13] = [
     63, 255, 256, 16, 399, 591, 675, 735, 911, 974, 991, 951, 3087,
 ];
@@ -18,25 +18,27 @@ pub(super) fn find(ends: &Ends) -> Option<Signature> {
             .checked_sub(sectors)
             .map(|sector| sector * 512)
     };
-    if let Some(at) = before_the_end(2)
-        && ends.holds(at, b"Intel Raid ISM Cfg Sig. ")
+
+    if let Some(offset) = before_the_end(2)
+        && ends.holds(offset, b"Intel Raid ISM Cfg Sig. ")
     {
-        let family = ends.u32(at + 48).unwrap_or_default();
+        let family = ends.u32(offset + 48).unwrap_or_default();
         return Some(
-            Signature::new(Kind::FirmwareRaid, at).group("", format!("intel-{family:08x}")),
+            Signature::new(Kind::FirmwareRaid, offset).group("", format!("intel-{family:08x}")),
         );
     }
-    let last = before_the_end(1)?;
-    let marks: [(Option<u64>, &[u8]); 11] = [
-        // SNIA DDF, in both byte orders and at both places.
-        (Some(last), &[0xde, 0x11, 0xde, 0x11]),
-        (Some(last), &[0x11, 0xde, 0x11, 0xde]),
+
+    let last_sector = before_the_end(1)?;
+    let magics: [(Option<u64>, &[u8]); 11] = [
+        // SNIA DDF, in both byte orders and at both offsets.
+        (Some(last_sector), &[0xde, 0x11, 0xde, 0x11]),
+        (Some(last_sector), &[0x11, 0xde, 0x11, 0xde]),
         (before_the_end(257), &[0xde, 0x11, 0xde, 0x11]),
         (before_the_end(257), &[0x11, 0xde, 0x11, 0xde]),
         (before_the_end(2), b"NVIDIA"),
-        (Some(last), b"$XIDE$"),
+        (Some(last_sector), b"$XIDE$"),
         // Adaptec.
-        (Some(last), &[0x37, 0xfc, 0x4d, 0x1e]),
+        (Some(last_sector), &[0x37, 0xfc, 0x4d, 0x1e]),
         // HighPoint 45x, whole and broken, and 37x.
         (before_the_end(11), &[0xf3, 0x16, 0x78, 0x5a]),
         (before_the_end(11), &[0xfd, 0x16, 0x78, 0x5a]),
@@ -46,14 +48,17 @@ pub(super) fn find(ends: &Ends) -> Option<Signature> {
     let promise = PROMISE
         .into_iter()
         .map(|sectors| (before_the_end(sectors), &b"Promise Technology, Inc."[..]));
-    let marked = marks
+
+    let mut offset = magics
         .into_iter()
         .chain(promise)
-        .find_map(|(at, mark)| at.filter(|at| ends.holds(*at, mark)));
-    let found = marked.or_else(|| {
-        (via(ends, last) || jmicron(ends, last) || silicon(ends, last)).then_some(last)
-    });
-    found.map(|at| Signature::new(Kind::FirmwareRaid, at))
+        .find_map(|(offset, magic)| offset.filter(|offset| ends.holds(*offset, magic)));
+    if offset.is_none()
+        && (via(ends, last_sector) || jmicron(ends, last_sector) || silicon(ends, last_sector))
+    {
+        offset = Some(last_sector);
+    }
+    Some(Signature::new(Kind::FirmwareRaid, offset?))
 }
 
 /// The sum of the first 50 bytes follows them.

@@ -1,9 +1,9 @@
-//! Parts of something larger: LVM, RAID, ZFS, LUKS.
+//! The signatures of disks that are part of something larger: LVM, RAID, ZFS, LUKS.
 
 use super::{Ends, Kind, Signature, firmware, text, uuid};
 
 pub(super) fn find(ends: &Ends) -> Vec<Signature> {
-    let one = [
+    let single = [
         lvm(ends),
         lvm1(ends),
         luks(ends),
@@ -12,7 +12,7 @@ pub(super) fn find(ends: &Ends) -> Vec<Signature> {
         drbd(ends),
         bcache(ends),
     ];
-    let mut found: Vec<Signature> = one.into_iter().flatten().collect();
+    let mut found: Vec<Signature> = single.into_iter().flatten().collect();
     found.extend(md(ends));
     found.extend(firmware::find(ends));
     found
@@ -28,7 +28,7 @@ fn lvm(ends: &Ends) -> Option<Signature> {
         let mut found = Signature::new(Kind::LvmPv, at);
         found.uuid = ends.at(header, 32).map(text);
         Some(match volume_group(ends, header + 40) {
-            Membership::Of(name, id) => found.group(name, id),
+            Membership::Of { name, id } => found.group(name, id),
             Membership::None => found,
             Membership::Hidden => found.group("", ""),
         })
@@ -37,16 +37,17 @@ fn lvm(ends: &Ends) -> Option<Signature> {
 
 /// Whether a physical volume belongs to a group.
 enum Membership {
-    /// To the group of this name and id.
-    Of(String, String),
-    /// To none.
+    Of {
+        name: String,
+        id: String,
+    },
     None,
-    /// Perhaps to one: the metadata is missing, or lies outside of what is read.
+    /// Unknown, because the metadata is missing or lies outside the part of the disk that is read.
     Hidden,
 }
 
-/// What the metadata says. `areas` is where the two lists of areas begin: data, then metadata, each ended by
-/// an entry of zeroes.
+/// Finds the group in the metadata. `areas` is the offset of two lists of areas, first for data and then
+/// for metadata, each ended by an entry of zeroes.
 fn volume_group(ends: &Ends, areas: u64) -> Membership {
     let mut at = areas;
     let mut lists_ended = 0;
@@ -66,39 +67,49 @@ fn volume_group(ends: &Ends, areas: u64) -> Membership {
     Membership::Hidden
 }
 
-/// The text starts as `NAME {\nid = "ID"\n`; its beginning is all that is wanted. It lies in a ring buffer
-/// behind the 512 bytes of the area's header.
+/// The size of the header of an LVM metadata area, and the magic at its fifth byte.
+const LVM_AREA_HEADER_SIZE: u64 = 512;
+const LVM_AREA_MAGIC: &[u8] = b" LVM2 x[5A%r0N*>";
+
+/// Reads the metadata area at the offset `area`.
 fn metadata_text(ends: &Ends, area: u64) -> Membership {
-    const HEADER: u64 = 512;
     // An area that holds no text belongs to a physical volume that is in no group.
-    let empty = ends
+    let is_empty = ends
         .at(area.saturating_add(40), 16)
         .is_some_and(|bytes| bytes.iter().all(|byte| *byte == 0));
-    if empty && ends.holds(area + 4, b" LVM2 x[5A%r0N*>") {
+    if is_empty && ends.holds(area + 4, LVM_AREA_MAGIC) {
         return Membership::None;
     }
-    let text = || {
-        const WANTED: u64 = 256;
-        if !ends.holds(area.checked_add(4)?, b" LVM2 x[5A%r0N*>") {
-            return None;
-        }
-        let size = ends.u64(area + 32)?;
-        let offset = ends.u64(area + 40)?;
-        if !(HEADER..size).contains(&offset) {
-            return None;
-        }
-        let before_the_wrap = usize::try_from(WANTED.min(size - offset)).ok()?;
-        let mut bytes = ends
-            .at(area.checked_add(offset)?, before_the_wrap)?
-            .to_vec();
-        let rest = usize::try_from(WANTED).ok()? - before_the_wrap;
-        bytes.extend(ends.at(area + HEADER, rest)?);
-        let start = String::from_utf8_lossy(&bytes).into_owned();
-        let (name, rest) = start.split_once(" {")?;
-        let id = rest.split_once("id = \"")?.1.split_once('"')?.0;
-        Some((name.to_owned(), id.to_owned()))
-    };
-    text().map_or(Membership::Hidden, |(name, id)| Membership::Of(name, id))
+
+    match group_name_and_id(ends, area) {
+        Some((name, id)) => Membership::Of { name, id },
+        None => Membership::Hidden,
+    }
+}
+
+/// Reads the start of the metadata text, `NAME {\nid = "ID"\n`, from the ring buffer that follows the
+/// area's header.
+fn group_name_and_id(ends: &Ends, area: u64) -> Option<(String, String)> {
+    const PREFIX_LEN: u64 = 256;
+
+    if !ends.holds(area.checked_add(4)?, LVM_AREA_MAGIC) {
+        return None;
+    }
+    let size = ends.u64(area + 32)?;
+    let offset = ends.u64(area + 40)?;
+    if !(LVM_AREA_HEADER_SIZE..size).contains(&offset) {
+        return None;
+    }
+
+    let before_wrap = usize::try_from(PREFIX_LEN.min(size - offset)).ok()?;
+    let after_wrap = usize::try_from(PREFIX_LEN).ok()? - before_wrap;
+    let mut bytes = ends.at(area.checked_add(offset)?, before_wrap)?.to_vec();
+    bytes.extend(ends.at(area + LVM_AREA_HEADER_SIZE, after_wrap)?);
+
+    let text = String::from_utf8_lossy(&bytes);
+    let (name, rest) = text.split_once(" {")?;
+    let id = rest.split_once("id = \"")?.1.split_once('"')?.0;
+    Some((name.to_owned(), id.to_owned()))
 }
 
 fn luks(ends: &Ends) -> Option<Signature> {
@@ -129,10 +140,10 @@ fn zfs(ends: &Ends) -> Option<Signature> {
 /// KiB.
 fn md(ends: &Ends) -> Vec<Signature> {
     const MAGIC: [u8; 4] = [0xfc, 0x4e, 0x2b, 0xa9];
-    let one_zero = (ends.size / 512)
+    let v1_0_offset = (ends.size / 512)
         .checked_sub(16)
         .map(|sectors| (sectors & !7) * 512);
-    let mut found: Vec<Signature> = [Some(0), Some(4096), one_zero]
+    let mut found: Vec<Signature> = [Some(0), Some(4096), v1_0_offset]
         .into_iter()
         .flatten()
         .filter(|at| ends.holds(*at, &MAGIC) && ends.u32(*at + 4) == Some(1))
@@ -144,10 +155,11 @@ fn md(ends: &Ends) -> Vec<Signature> {
                 .group(name, id)
         })
         .collect();
-    let old = (ends.size / (64 << 10))
+
+    let v0_90_offset = (ends.size / (64 << 10))
         .checked_sub(1)
         .map(|units| units * (64 << 10));
-    if let Some(at) = old
+    if let Some(at) = v0_90_offset
         && ends.holds(at, &MAGIC)
         && ends.u32(at + 4) == Some(0)
     {
@@ -168,7 +180,7 @@ fn lvm1(ends: &Ends) -> Option<Signature> {
     known.then(|| Signature::new(Kind::LvmPv, 0).group("", ""))
 }
 
-/// A datastore may lie on several disks. Its id is 512 bytes behind the header.
+/// A datastore may span several disks. Its id is 512 bytes after the header.
 fn vmfs(ends: &Ends) -> Option<Signature> {
     const AT: u64 = 1 << 20;
     if !ends.holds(AT, &[0x0d, 0xd0, 0x01, 0xc0]) {
@@ -185,7 +197,7 @@ fn vmfs(ends: &Ends) -> Option<Signature> {
     })
 }
 
-/// Only with internal metadata, which is in the last block; versions 8.3, 8.4 and 9.
+/// Finds DRBD 8.3, 8.4 and 9, but only with internal metadata, which is in the last block.
 fn drbd(ends: &Ends) -> Option<Signature> {
     let at = ends.size.checked_sub(4096)?;
     let magic = (0x6b..=0x6d).any(|last| ends.holds(at + 60, &[0x83, 0x74, 0x02, last]));

@@ -1,8 +1,8 @@
 //! Reads the signatures on a disk itself, so that no decision depends on which `blkid` is installed.
 //!
-//! It reads the first and the last 2 MiB and nothing else: every signature it knows lies there. Anything that
-//! is not zero in those two places and that it does not know is [`Kind::Unknown`], so a disk counts as blank
-//! only if both ends are. The layouts come from the file systems' own headers in the Linux kernel.
+//! Only the first and the last 2 MiB are read, since every known signature lies there. Any other data in
+//! them is [`Kind::Unknown`], so a disk counts as blank only if both ends are zero. The layouts come from
+//! the file systems' own headers in the Linux kernel.
 
 mod bytes;
 pub mod ext;
@@ -26,21 +26,17 @@ pub const END: u64 = 2 << 20;
 pub enum Kind {
     /// ext2 (no journal).
     Ext2,
-    /// ext3.
     Ext3,
     /// ext4, or an external journal of any ext.
     Ext4,
-    /// XFS.
     Xfs,
-    /// Swap space.
     Swap,
     /// NTFS or exFAT.
     Ntfs,
-    /// btrfs.
     Btrfs,
     /// FAT12, FAT16 or FAT32.
     Vfat,
-    /// An ISO 9660 image, such as an installation stick.
+    /// An ISO 9660 image, such as install media on a USB drive.
     Iso9660,
     /// LUKS, version 1 or 2.
     Luks,
@@ -54,21 +50,18 @@ pub enum Kind {
     Vmfs,
     /// A disk that DRBD mirrors to another server.
     Drbd,
-    /// A disk of bcache.
     Bcache,
-    /// A label of ZFS.
     Zfs,
     /// A GUID partition table, first or second copy.
     Gpt,
-    /// A DOS partition table.
     DosTable,
     /// Bytes that are not zero and that no reader knows.
     Unknown,
 }
 
 impl Kind {
-    /// Does the disk belong to something that may span other disks, or is it encrypted and may be the only
-    /// copy?
+    /// Whether the disk belongs to something that may span other disks, or is encrypted and may be the
+    /// only copy.
     pub fn is_member(self) -> bool {
         matches!(
             self,
@@ -114,11 +107,11 @@ impl fmt::Display for Kind {
 /// The volume group, array or pool that a member belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
-    /// Its name; may be empty for md 0.90.
+    /// Empty for md 0.90 and others that store no name.
     pub name: String,
-    /// The id that all its members carry; empty if a volume group can't be read.
+    /// The id that all members carry; empty if a volume group cannot be read.
     pub id: String,
-    /// How many members it has, where each of them says so (btrfs).
+    /// The number of members, if each of them records it (btrfs).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub of: Option<u64>,
 }
@@ -126,30 +119,28 @@ pub struct Group {
 /// What a partition table says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
-    /// How many partitions it lists.
+    /// The number of partitions.
     pub partitions: usize,
-    /// A machine would start from the disk: a partition is marked for that, or a Linux boot loader stands
-    /// before the table.
+    /// Whether the disk is bootable: a partition is marked so, or the first sector has a Linux boot
+    /// loader.
     pub boots: bool,
 }
 
 /// One signature that was found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signature {
-    /// What it stands for.
     pub kind: Kind,
-    /// Where it begins, in bytes from the start of the disk or partition.
+    /// In bytes from the start of the disk or partition.
     pub offset: u64,
-    /// The label, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
     /// The UUID as the tools of the file system print it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uuid: Option<String>,
-    /// Of members.
+    /// Set for members of a volume group, array or pool.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<Group>,
-    /// Of partition tables.
+    /// Set for partition tables.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<Table>,
 }
@@ -216,7 +207,7 @@ struct Ends {
 }
 
 impl Ends {
-    /// `length` bytes at `offset`, if both ends hold them all.
+    /// `length` bytes at `offset`, if one of the two ends holds them all.
     fn at(&self, offset: u64, length: usize) -> Option<&[u8]> {
         let (base, bytes) = if offset >= self.tail_at {
             (self.tail_at, &self.tail)
@@ -251,6 +242,7 @@ pub fn scan(disk: &mut (impl Read + Seek), size: u64) -> io::Result<Vec<Signatur
         tail_at,
         tail,
     };
+
     let mut found = filesystems::find(&ends);
     found.extend(members::find(&ends));
     found.extend(tables::find(&ends));
@@ -277,20 +269,20 @@ fn read(disk: &mut (impl Read + Seek), offset: u64, length: u64) -> io::Result<V
 }
 
 fn first_not_zero(ends: &Ends) -> Option<u64> {
-    // Most bytes are zero, which is checked much faster for whole pieces than byte by byte.
-    const PIECE: usize = 4096;
-    let first = |bytes: &[u8]| {
-        let before = bytes.chunks(PIECE).take_while(|piece| *piece == [0; PIECE]);
-        let from = before.map(<[u8]>::len).sum::<usize>();
+    // Most bytes are zero, which is much faster to check for whole chunks than byte by byte.
+    const CHUNK: usize = 4096;
+    let first_in = |bytes: &[u8]| {
+        let zero_chunks = bytes.chunks(CHUNK).take_while(|chunk| *chunk == [0; CHUNK]);
+        let from = zero_chunks.map(<[u8]>::len).sum::<usize>();
         bytes[from..]
             .iter()
             .position(|byte| *byte != 0)
             .map(|at| (from + at) as u64)
     };
-    first(&ends.head).or_else(|| first(&ends.tail).map(|at| ends.tail_at + at))
+    first_in(&ends.head).or_else(|| first_in(&ends.tail).map(|at| ends.tail_at + at))
 }
 
-/// A label: bytes up to the first zero, without blanks at the end and without control characters.
+/// Decodes a label: the bytes up to the first zero, without trailing spaces or control characters.
 pub fn text(bytes: &[u8]) -> String {
     let end = bytes
         .iter()

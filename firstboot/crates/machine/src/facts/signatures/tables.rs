@@ -1,4 +1,4 @@
-//! Partition tables.
+//! The signatures of partition tables.
 
 use super::{Ends, Kind, Signature, Table};
 
@@ -41,6 +41,7 @@ fn gpt_entries(ends: &Ends, header: u64, sector: u64) -> Table {
             .map(|number| ends.at(at.checked_add(number * size)?, 16))
             .collect::<Option<Vec<_>>>()
     };
+
     let Some(entries) = entries() else {
         return Table {
             partitions: 1,
@@ -58,8 +59,8 @@ fn gpt_entries(ends: &Ends, header: u64, sector: u64) -> Table {
     }
 }
 
-/// 55 AA ends the boot sector of FAT and NTFS as well, and a boot loader alone has no entries; so the four
-/// entries must make sense, too: an empty one is all zero, the status of another is 00 or 80.
+/// 55 AA also ends the boot sector of FAT and NTFS, and a boot loader alone has no entries. So the four
+/// entries must be valid too: either all zero, or with the status 00 or 80.
 fn dos(ends: &Ends) -> Option<Signature> {
     let boot_sector = ends.holds(3, b"NTFS    ")
         || ends.holds(3, b"EXFAT   ")
@@ -68,24 +69,26 @@ fn dos(ends: &Ends) -> Option<Signature> {
     if !ends.holds(510, &[0x55, 0xaa]) || boot_sector {
         return None;
     }
+
     let entries: Vec<&[u8]> = (0..4_u64)
         .filter_map(|entry| ends.at(446 + 16 * entry, 16))
         .collect();
-    let empty = |entry: &&[u8]| entry.iter().all(|byte| *byte == 0);
-    let sane = entries
+    let is_empty = |entry: &&[u8]| entry.iter().all(|byte| *byte == 0);
+    let is_valid =
+        |entry: &&[u8]| is_empty(entry) || (matches!(entry[0], 0 | 0x80) && entry[4] != 0);
+    if !entries.iter().all(is_valid) {
+        return None;
+    }
+
+    // The entry that protects a GPT from old programs (type 0xee) is not a partition.
+    let partitions = entries
         .iter()
-        .all(|entry| empty(entry) || matches!(entry[0], 0 | 0x80) && entry[4] != 0);
-    sane.then(|| {
-        // The entry that protects a GPT from old programs (type 0xee) is not a partition.
-        let partitions = entries
-            .iter()
-            .filter(|entry| !empty(entry) && entry[4] != 0xee)
-            .count();
-        let boots = entries.iter().any(|entry| entry[0] == 0x80) || has_loader(ends);
-        Signature {
-            table: Some(Table { partitions, boots }),
-            ..Signature::new(Kind::DosTable, 510)
-        }
+        .filter(|entry| !is_empty(entry) && entry[4] != 0xee)
+        .count();
+    let boots = entries.iter().any(|entry| entry[0] == 0x80) || has_loader(ends);
+    Some(Signature {
+        table: Some(Table { partitions, boots }),
+        ..Signature::new(Kind::DosTable, 510)
     })
 }
 

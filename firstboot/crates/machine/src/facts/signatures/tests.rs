@@ -1,5 +1,5 @@
-//! What real tools wrote (tests/fixtures/signatures, made by its `regenerate`), and for what no tool is at
-//! hand, the bytes that the kernel's headers define.
+//! Tests with what real tools wrote (tests/fixtures/signatures, made by its `regenerate`), and, where no
+//! tool is at hand, with the bytes that the kernel's headers define.
 
 use super::*;
 use std::io::Cursor;
@@ -38,23 +38,23 @@ pub(super) fn damage(image: &mut [u8], times: usize, fails: impl Fn(&[u8]) -> bo
         .take(60_000)
         .collect();
     let mut seed = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut once = || {
-        let mut kept = Vec::new();
+    let mut damage_once = || {
+        let mut originals = Vec::new();
         for _ in 0..30 {
             seed ^= seed << 13;
             seed ^= seed >> 7;
             seed ^= seed << 17;
             let at = used[usize::try_from(seed >> 32).unwrap() % used.len()];
-            kept.push((at, image[at]));
+            originals.push((at, image[at]));
             image[at] = u8::try_from(seed & 0xff).unwrap();
         }
         let failed = fails(image);
-        kept.into_iter()
-            .rev()
-            .for_each(|(at, byte)| image[at] = byte);
+        for (at, byte) in originals.into_iter().rev() {
+            image[at] = byte;
+        }
         failed
     };
-    (0..times).filter(|_| once()).count()
+    (0..times).filter(|_| damage_once()).count()
 }
 
 fn kinds(image: &[u8]) -> Vec<Kind> {

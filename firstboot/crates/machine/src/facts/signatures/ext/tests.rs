@@ -11,8 +11,8 @@ use super::*;
 
 /// An image that `mkfs.KIND` made with these options and the files below `content`.
 fn image(kind: &str, options: &[&str], content: &Path) -> Vec<u8> {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("image");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("image");
     fs::File::create(&path).unwrap().set_len(32 << 20).unwrap();
     let mut mkfs = Command::new(format!("mkfs.{kind}"));
     assert!(
@@ -28,8 +28,8 @@ fn image(kind: &str, options: &[&str], content: &Path) -> Vec<u8> {
 }
 
 fn content(files: usize) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let at = |path: &str| folder.path().join(path);
+    let directory = tempfile::tempdir().unwrap();
+    let at = |path: &str| directory.path().join(path);
     fs::create_dir_all(at("usr/lib")).unwrap();
     fs::write(at("usr/lib/os-release"), "NAME=\"Debian\"\n").unwrap();
     fs::create_dir(at("many")).unwrap();
@@ -37,7 +37,7 @@ fn content(files: usize) -> tempfile::TempDir {
         fs::write(at(&format!("many/{number:0100}")), "").unwrap();
     }
     symlink("usr", at("link")).unwrap();
-    folder
+    directory
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn what_is_not_understood_is_an_error_and_the_journal_of_another_holds_nothing()
     let found = Ext::open(Cursor::new(cut)).unwrap().unwrap().folder("");
     assert!(
         found.is_err(),
-        "without descriptors there is no top folder: {found:?}"
+        "without descriptors there is no root directory: {found:?}"
     );
 }
 
