@@ -109,7 +109,7 @@ fn what_is_not_exactly_as_signed_is_dropped_and_told_apart() {
             let found = codec("5").decode(&changed).unwrap_err();
             // A changed length may leave too few bytes.
             assert!(
-                found == wanted || (6..8).contains(&at) && found == Dropped::Malformed,
+                found == wanted || ((6..8).contains(&at) && found == Dropped::Malformed),
                 "{at}: {found:?}"
             );
         }
@@ -128,8 +128,8 @@ fn an_unknown_version_is_told_only_if_it_is_signed() {
     bytes[4] = 9;
     assert_eq!(codec.decode(&bytes), Err(Dropped::Forged));
     let signed = bytes.len() - SEAL;
-    let seal = codec.seal(&bytes[..signed]).unwrap();
-    bytes[signed..].copy_from_slice(&seal);
+    let signature = codec.seal(&bytes[..signed]).unwrap();
+    bytes[signed..].copy_from_slice(&signature);
     assert_eq!(codec.decode(&bytes), Err(Dropped::Version(9)));
 }
 
@@ -157,8 +157,8 @@ fn a_signed_body_with_values_that_are_none_is_dropped() {
             .bytes(&total.to_be_bytes())
             .bytes(&codec.tag);
         out.bytes(&ME.0).bytes(&[0; 8]).bytes(body);
-        let seal = codec.seal(&out.0).unwrap();
-        out.bytes(&seal);
+        let signature = codec.seal(&out.0).unwrap();
+        out.bytes(&signature);
         assert_eq!(
             codec.decode(&out.0),
             Err(Dropped::Malformed),

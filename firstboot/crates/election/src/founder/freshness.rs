@@ -1,69 +1,68 @@
-//! Proves that frames are new and not replayed: each must echo a number that the listener just sent.
+//! Replay protection: a frame is fresh only if it echoes a nonce that the receiver has just sent.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::{MachineId, Nonce};
 
-/// Our own nonces of the last seconds.
+/// The nonces that this server has sent in the last few seconds, oldest first.
 #[derive(Debug, Default)]
 pub struct Asked(VecDeque<(Duration, Nonce)>);
 
 impl Asked {
-    /// Remembers a nonce that is sent now.
-    pub fn sent(&mut self, nonce: Nonce, now: Duration, good_for: Duration) {
-        self.expire(now, good_for);
+    pub fn sent(&mut self, nonce: Nonce, now: Duration, lifetime: Duration) {
+        self.expire(now, lifetime);
         self.0.push_back((now, nonce));
     }
 
-    /// Is one of `echoes` a recent nonce of ours?
-    pub fn proves(&mut self, echoes: &[Nonce], now: Duration, good_for: Duration) -> bool {
-        self.expire(now, good_for);
+    /// Is one of `echoes` a nonce that this server has sent recently?
+    pub fn proves(&mut self, echoes: &[Nonce], now: Duration, lifetime: Duration) -> bool {
+        self.expire(now, lifetime);
         self.0.iter().any(|(_, nonce)| echoes.contains(nonce))
     }
 
-    /// Is this nonce ours? Then the frame is ours and came back.
+    /// Did this server send `nonce`? A frame that carries it is then its own, reflected by the network.
     pub fn is_own(&self, nonce: Nonce) -> bool {
         self.0.iter().any(|(_, own)| *own == nonce)
     }
 
-    fn expire(&mut self, now: Duration, good_for: Duration) {
+    fn expire(&mut self, now: Duration, lifetime: Duration) {
         while self
             .0
             .front()
-            .is_some_and(|(sent, _)| now.saturating_sub(*sent) > good_for)
+            .is_some_and(|(sent, _)| now.saturating_sub(*sent) > lifetime)
         {
             self.0.pop_front();
         }
     }
 }
 
-/// Nonces of others that we still have to echo, the latest of each machine.
+/// Other servers' nonces that are still to be echoed, the latest of each server.
 #[derive(Debug, Default)]
 pub struct ToEcho {
     queue: VecDeque<(MachineId, Nonce)>,
 }
 
 impl ToEcho {
-    /// Queues the nonce that a machine just sent. Beyond `most` the oldest are dropped; their senders ask
-    /// again.
-    pub fn heard(&mut self, from: MachineId, nonce: Nonce, most: usize) {
+    /// Queues the nonce that a server has just sent. Beyond `limit` the oldest are dropped, and their
+    /// senders ask again.
+    pub fn heard(&mut self, from: MachineId, nonce: Nonce, limit: usize) {
         if let Some(known) = self.queue.iter_mut().find(|(id, _)| *id == from) {
             known.1 = nonce;
             return;
         }
-        let surplus = (self.queue.len() + 1).saturating_sub(most);
+
+        let surplus = (self.queue.len() + 1).saturating_sub(limit);
         self.queue.drain(..surplus);
         self.queue.push_back((from, nonce));
     }
 
-    /// Takes up to `most` out, those that wait longest first.
-    pub fn take(&mut self, most: usize) -> Vec<Nonce> {
-        let count = self.queue.len().min(most);
+    /// Removes up to `limit` nonces, the longest waiting first.
+    pub fn take(&mut self, limit: usize) -> Vec<Nonce> {
+        let count = self.queue.len().min(limit);
         self.queue.drain(..count).map(|(_, nonce)| nonce).collect()
     }
 
-    /// Is there nothing to echo?
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
@@ -75,16 +74,16 @@ mod tests {
 
     #[test]
     fn only_nonces_of_the_last_moment_prove_anything() {
-        let mut asked = Asked::default();
-        let good = Duration::from_secs(5);
-        asked.sent(Nonce(7), Duration::from_secs(10), good);
-        assert!(asked.proves(&[Nonce(1), Nonce(7)], Duration::from_secs(15), good));
-        assert!(!asked.proves(&[Nonce(1)], Duration::from_secs(15), good));
+        let mut sent_nonces = Asked::default();
+        let lifetime = Duration::from_secs(5);
+        sent_nonces.sent(Nonce(7), Duration::from_secs(10), lifetime);
+        assert!(sent_nonces.proves(&[Nonce(1), Nonce(7)], Duration::from_secs(15), lifetime));
+        assert!(!sent_nonces.proves(&[Nonce(1)], Duration::from_secs(15), lifetime));
         assert!(
-            !asked.proves(&[Nonce(7)], Duration::from_secs(16), good),
+            !sent_nonces.proves(&[Nonce(7)], Duration::from_secs(16), lifetime),
             "too late"
         );
-        assert!(!asked.is_own(Nonce(7)));
+        assert!(!sent_nonces.is_own(Nonce(7)));
     }
 
     #[test]

@@ -1,9 +1,9 @@
-//! The ledger: which machine has which place, that is, address and name. An address is never given to a
-//! second machine.
+//! The address ledger: which server has which identity, that is, address and host name. An address is
+//! never assigned to a second server.
 //!
-//! The Master keeps it on the cluster's file system, so it survives the loss of a Master. Files there are
-//! limited to 128 KiB (docs/facts.md), so each row of addresses has its own file, with one JSON object per
-//! line.
+//! The Master keeps the ledger on the cluster file system, so it survives the loss of a Master. Files
+//! there are limited to 128 KiB (docs/facts.md), so each row of addresses has its own file, with one JSON
+//! object per line.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -15,121 +15,116 @@ use super::MachineId;
 use cias_host::outcome::Class;
 use cias_site::{HardwareId, NodeAddress, Site};
 
-/// What became of a place.
+/// What became of an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// Given; the node has not joined yet.
+    /// Assigned, but the server has not joined yet.
     Offered,
-    /// Its node joined the cluster.
     Member,
-    /// Its node was removed. It is not given again.
+    /// The node was removed. The identity is never assigned again.
     Retired,
 }
 
-/// What the ledger says of the place that a machine claims to have.
+/// What the ledger says about an address that a server claims to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Held<'a> {
-    /// It is this machine's.
     Stands(&'a NodeAddress),
-    /// It was taken from its node for good.
+    /// The address was taken from its node for good.
     Retired,
-    /// It is another machine's. That may be the same server with another network port, so nothing is final.
+    /// The address belongs to another machine id. That may be the same server with another NIC, so
+    /// nothing is final.
     Other(MachineId),
-    /// It was never given.
+    /// The address was never assigned.
     Unknown,
 }
 
-/// A place and its machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The machine.
     pub machine: MachineId,
-    /// What became of it.
     pub state: State,
-    /// Address and names.
     #[serde(flatten)]
     pub place: NodeAddress,
-    /// The machine's serial number, for people.
+    /// Only shown to people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
 }
 
-/// Where places come from: for a site, its site file.
+/// Where identities come from: the site file, or the simulator's stand-in.
 pub trait Places {
-    /// The place that the site fixes for this machine, if it does.
-    fn fixed(&self, who: &HardwareId) -> Result<Option<NodeAddress>>;
-    /// All rows and positions, in the order in which they are given.
+    /// The identity that the site file fixes for this server, if any.
+    fn fixed(&self, hardware: &HardwareId) -> Result<Option<NodeAddress>>;
+    /// All rows and positions, in the order in which they are assigned.
     fn positions(&self) -> Vec<(u8, u8)>;
-    /// The place at a row and position, for this machine.
-    fn place(&self, who: &HardwareId, position: (u8, u8)) -> Result<NodeAddress>;
-    /// Does the address belong to somebody else: the founder, the Master's role, another machine by the site
-    /// file?
+    /// The identity that this server would get at a row and position.
+    fn place(&self, hardware: &HardwareId, position: (u8, u8)) -> Result<NodeAddress>;
+    /// Does the address belong to something else, such as the founder, the VIP, or a server that the site
+    /// file names?
     fn is_taken(&self, address: Ipv4Addr) -> bool;
-    /// Does the site file give this position or name to a machine, at whatever address? Other sources reserve
-    /// none.
+    /// Does the site file give this position or name to a server, at whatever address?
     fn is_reserved(&self, _position: (u8, u8), _name: &str) -> bool {
         false
     }
 }
 
-/// The last position of a row that has a block of ports at the gateway (docs/facts.md 12).
+/// The last position in a row that has a block of TCP ports on the gateway VM (docs/facts.md 12).
 const LAST_WITH_PORTS: u8 = 99;
 
 impl Places for Site {
-    fn fixed(&self, who: &HardwareId) -> Result<Option<NodeAddress>> {
+    fn fixed(&self, hardware: &HardwareId) -> Result<Option<NodeAddress>> {
         Ok(self
-            .machine(who)?
+            .machine(hardware)?
             .and_then(|machine| self.entry_place(machine)))
     }
 
     /// Positions with a block of ports come first.
     fn positions(&self) -> Vec<(u8, u8)> {
-        let (first, last) = self.nodes.rows;
+        let (first_row, last_row) = self.nodes.rows;
         let (from, to) = self.nodes.positions;
-        let part = |from: u8, to: u8| {
-            (first..=last).flat_map(move |row| (from..=to).map(move |pos| (row, pos)))
+        let in_all_rows = |from: u8, to: u8| {
+            (first_row..=last_row)
+                .flat_map(move |row| (from..=to).map(move |position| (row, position)))
         };
-        part(from, to.min(LAST_WITH_PORTS))
-            .chain(part(from.max(LAST_WITH_PORTS + 1), to))
+        in_all_rows(from, to.min(LAST_WITH_PORTS))
+            .chain(in_all_rows(from.max(LAST_WITH_PORTS + 1), to))
             .collect()
     }
 
-    fn place(&self, who: &HardwareId, position: (u8, u8)) -> Result<NodeAddress> {
-        Ok(self.pool_place(self.machine(who)?, position))
+    fn place(&self, hardware: &HardwareId, position: (u8, u8)) -> Result<NodeAddress> {
+        Ok(self.pool_place(self.machine(hardware)?, position))
     }
 
     fn is_taken(&self, address: Ipv4Addr) -> bool {
-        let fixed = |machine| {
+        let has_address = |machine| {
             self.entry_place(machine)
-                .is_some_and(|place| place.address == address)
+                .is_some_and(|identity| identity.address == address)
         };
-        let net = &self.network;
-        let own = [
-            Some(net.founder),
-            Some(net.vip),
-            Some(net.gateway),
-            net.witness,
+        let network = &self.network;
+        let reserved = [
+            Some(network.founder),
+            Some(network.vip),
+            Some(network.gateway),
+            network.witness,
         ];
-        own.contains(&Some(address))
-            || net.dns.contains(&address)
+        reserved.contains(&Some(address))
+            || network.dns.contains(&address)
             || self.nas.iter().any(|nas| nas.address == address)
-            || self.nodes.machine.iter().any(fixed)
+            || self.nodes.machine.iter().any(has_address)
     }
 
     fn is_reserved(&self, position: (u8, u8), name: &str) -> bool {
-        let named = |machine| {
+        let has_name = |machine| {
             self.entry_place(machine)
-                .is_some_and(|place| place.name == name)
+                .is_some_and(|identity| identity.name == name)
         };
         let mut machines = self.nodes.machine.iter();
-        machines.any(|machine| machine.position == Some(position) || named(machine))
+        machines.any(|machine| machine.position == Some(position) || has_name(machine))
     }
 }
 
-/// The end of the error message if `entry` has the same serial number as this machine; else empty.
-fn shared(entry: &Entry, who: &HardwareId) -> String {
-    let serial = who
+/// A hint to append to an error if `entry` has the same serial number as this server; otherwise empty.
+fn shared(entry: &Entry, hardware: &HardwareId) -> String {
+    let serial = hardware
         .serial
         .as_ref()
         .filter(|serial| entry.serial.as_ref() == Some(serial));
@@ -138,7 +133,7 @@ fn shared(entry: &Entry, who: &HardwareId) -> String {
     })
 }
 
-/// All places that were ever given.
+/// All identities that were ever assigned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ledger {
     entries: BTreeMap<Ipv4Addr, Entry>,
@@ -150,69 +145,75 @@ impl Ledger {
         self.entries.values()
     }
 
-    /// This machine's place, and whether it is new. The caller must save the ledger before it tells anybody.
-    /// If no place is free, this is refused with a sentence for the node's screen.
+    /// Returns this server's identity, and whether it is new. The caller must save the ledger before it
+    /// tells anybody. If no identity is free, the error is a sentence for the server's console.
     pub fn grant(
         &mut self,
         machine: MachineId,
-        who: &HardwareId,
-        places: &impl Places,
+        hardware: &HardwareId,
+        pool: &impl Places,
     ) -> Result<(NodeAddress, bool)> {
         if let Some(entry) = self.of(machine) {
             return Ok((entry.place.clone(), false));
         }
-        let place = match places.fixed(who)? {
-            Some(place) => match self.entries.get(&place.address) {
-                None => self.unless_named(&place).map(|()| place)?,
+
+        let identity = match pool.fixed(hardware)? {
+            Some(identity) => match self.entries.get(&identity.address) {
+                None => {
+                    self.unless_named(&identity)?;
+                    identity
+                }
                 Some(entry) => {
                     return Err(Class::Refused.error(format!(
                         "site.toml fixes {} for this server, and the ledger has it as {} of machine {}: give it another address there, \
                          or a position of its own{}",
-                        place.address,
+                        identity.address,
                         entry.state.name(),
                         entry.machine,
-                        shared(entry, who)
+                        shared(entry, hardware)
                     )));
                 }
             },
-            None => self.free(who, places)?,
+            None => self.free(hardware, pool)?,
         };
+
         let entry = Entry {
             machine,
             state: State::Offered,
-            place: place.clone(),
-            serial: who.serial.clone(),
+            place: identity.clone(),
+            serial: hardware.serial.clone(),
         };
-        self.entries.insert(place.address, entry);
-        Ok((place, true))
+        self.entries.insert(identity.address, entry);
+        Ok((identity, true))
     }
 
-    fn free(&self, who: &HardwareId, places: &impl Places) -> Result<NodeAddress> {
-        let positions = places.positions();
+    fn free(&self, hardware: &HardwareId, pool: &impl Places) -> Result<NodeAddress> {
+        let positions = pool.positions();
         let count = positions.len();
         for position in positions {
-            let place = places.place(who, position)?;
-            let is_given =
-                self.entries.contains_key(&place.address) || self.namesake(&place).is_some();
-            if !is_given
-                && !places.is_taken(place.address)
-                && !places.is_reserved(position, &place.name)
+            let identity = pool.place(hardware, position)?;
+            let is_assigned =
+                self.entries.contains_key(&identity.address) || self.namesake(&identity).is_some();
+            if !is_assigned
+                && !pool.is_taken(identity.address)
+                && !pool.is_reserved(position, &identity.name)
             {
-                return Ok(place);
+                return Ok(identity);
             }
         }
+
         let retired = self
             .entries()
             .filter(|entry| entry.state == State::Retired)
             .count();
         Err(Class::Refused.error(format!(
             "all {count} addresses of nodes.rows and nodes.positions are given, {retired} of them to nodes that were removed, and none is \
-             given twice: widen nodes.positions in the Master's /etc/cias/site.toml (up to 1..254), and end its agent, which init starts anew: \
+             given twice: widen nodes.positions in the Master's /etc/cias/site.toml (up to 1..254), and end its agent, which init starts again: \
              `pkill -f 'cias-firstboot agent'`"
         )))
     }
 
-    /// Looks up the place at `address`, which this machine claims to have.
+    /// Looks up `address`, which this server claims to have.
     pub fn held(&self, machine: MachineId, address: Ipv4Addr) -> Held<'_> {
         match self.entries.get(&address) {
             Some(entry) if entry.state == State::Retired => Held::Retired,
@@ -222,28 +223,29 @@ impl Ledger {
         }
     }
 
-    /// The place that this machine has now.
+    /// This server's entry, unless it is retired.
     pub fn of(&self, machine: MachineId) -> Option<&Entry> {
         self.entries()
             .find(|entry| entry.machine == machine && entry.state != State::Retired)
     }
 
-    /// The entry at another address with this name, in any state. The cluster knows its nodes by name, so
-    /// only a ledger that was edited by hand has the same name twice.
-    pub fn namesake(&self, place: &NodeAddress) -> Option<&Entry> {
-        self.entries()
-            .find(|entry| entry.place.name == place.name && entry.place.address != place.address)
+    /// The entry that has the same name at another address, in any state. The cluster knows its nodes by
+    /// name, so a name occurs twice only in a ledger that was edited by hand.
+    pub fn namesake(&self, identity: &NodeAddress) -> Option<&Entry> {
+        self.entries().find(|entry| {
+            entry.place.name == identity.name && entry.place.address != identity.address
+        })
     }
 
-    fn unless_named(&self, place: &NodeAddress) -> Result<()> {
-        let Some(other) = self.namesake(place) else {
+    fn unless_named(&self, identity: &NodeAddress) -> Result<()> {
+        let Some(other) = self.namesake(identity) else {
             return Ok(());
         };
         Err(Class::Refused.error(format!(
             "site.toml gives {} the name {}, and the ledger has that name as {} of machine {} with {}: no name is given twice, so give this \
              server a position of its own there, without an address beside it",
-            place.address,
-            place.name,
+            identity.address,
+            identity.name,
             other.state.name(),
             other.machine,
             other.place.address
@@ -257,15 +259,17 @@ impl Ledger {
         Ok(())
     }
 
-    /// Records that the node with this address joined or was removed; false if the address was never given.
+    /// Records that the node with this address has joined or was removed. Returns false if the address was
+    /// never assigned.
     pub fn set(&mut self, address: Ipv4Addr, state: State) -> bool {
-        self.entries
-            .get_mut(&address)
-            .map(|entry| entry.state = state)
-            .is_some()
+        let Some(entry) = self.entries.get_mut(&address) else {
+            return false;
+        };
+        entry.state = state;
+        true
     }
 
-    /// Was the place at this address taken from its node for good?
+    /// Was this address taken from its node for good?
     pub fn is_retired(&self, address: Ipv4Addr) -> bool {
         self.entries
             .get(&address)
@@ -284,24 +288,27 @@ impl Ledger {
         Ok(files)
     }
 
-    /// Reads a row's file. If a line can't be read, no places are given: its address might be given twice.
+    /// Adds the entries of one row's file. A line that cannot be read is an error, because its address
+    /// might otherwise be assigned twice.
     pub fn read(&mut self, file: &str, text: &str) -> Result<()> {
         for (number, line) in (1..).zip(text.lines()) {
             let entry: Entry = serde_json::from_str(line).map_err(|error| {
                 Class::BadInput.error(format!(
-                    "{file}:{number}: found no entry of the ledger ({error}): no place is given until this line is mended or restored"
+                    "{file}:{number}: found no entry of the ledger ({error}): no address is assigned until this line is repaired or restored"
                 ))
             })?;
+
             if let Some(other) = self
                 .entries
                 .get(&entry.place.address)
                 .filter(|other| **other != entry)
             {
                 return Err(Class::BadInput.error(format!(
-                    "{file}:{number}: {} is machine {}'s and machine {}'s: no place is given until one of the two lines is removed",
+                    "{file}:{number}: {} is machine {}'s and machine {}'s: no address is assigned until one of the two lines is removed",
                     entry.place.address, other.machine, entry.machine
                 )));
             }
+
             // A duplicate name must not stop the Master. Nobody can join with it.
             self.entries.insert(entry.place.address, entry);
         }
@@ -310,7 +317,6 @@ impl Ledger {
 }
 
 impl State {
-    /// As it is shown.
     pub fn name(self) -> &'static str {
         match self {
             Self::Offered => "offered",

@@ -42,12 +42,14 @@ fn places_with_a_block_of_ports_come_first_and_past_the_last_is_a_refusal() {
         };
         assert_eq!(found, wanted, "{number}");
     }
+
     let error = address(&mut ledger, 1270, &site).unwrap_err();
     assert_eq!(Class::of(&error), Class::Refused);
     assert!(
         error.to_string().starts_with("all 1270 addresses"),
         "{error}"
     );
+
     let files = ledger.files().unwrap();
     assert_eq!(files.len(), 5);
     assert!(
@@ -82,6 +84,7 @@ fn a_place_that_the_site_fixes_is_nobody_elses() {
         (place.address.to_string().as_str(), is_new),
         ("10.254.1.1", true)
     );
+
     let error = ledger.grant(machine(3), &who("A"), &site).unwrap_err();
     assert!(
         error
@@ -106,11 +109,12 @@ fn it_comes_back_from_its_files_and_a_damaged_line_gives_no_places() {
     }
     ledger.set(Ipv4Addr::new(10, 254, 2, 98), State::Retired);
     let files = ledger.files().unwrap();
-    let mut back = Ledger::default();
+    let mut reloaded = Ledger::default();
     for text in files.values() {
-        back.read("ledger", text).unwrap();
+        reloaded.read("ledger", text).unwrap();
     }
-    assert_eq!(back, ledger);
+    assert_eq!(reloaded, ledger);
+
     let error = Ledger::default()
         .read("ledger-1", &files[&1][..files[&1].len() - 4])
         .unwrap_err();
@@ -118,15 +122,15 @@ fn it_comes_back_from_its_files_and_a_damaged_line_gives_no_places() {
         error.to_string().starts_with("ledger-1:2: found no entry"),
         "{error}"
     );
+
     let other = files[&1].replace("0001", "0009");
-    let error = back.read("ledger-1", &other).unwrap_err();
+    let error = reloaded.read("ledger-1", &other).unwrap_err();
     assert!(
         error.to_string().contains("10.254.1.98 is machine 0001"),
         "{error}"
     );
 }
 
-/// A position and an address that do not belong together.
 const APART: &str =
     "[[nodes.machine]]\nserial = \"A\"\nposition = \"1-1\"\naddress = \"10.254.9.9\"\n";
 
@@ -157,6 +161,7 @@ fn a_name_is_given_once_whatever_became_of_its_machine() {
             .unwrap();
         ledger.set(first.address, state);
         let before = ledger.clone();
+
         let error = ledger
             .grant(machine(2), &who("A"), &site(APART))
             .unwrap_err();
@@ -166,6 +171,7 @@ fn a_name_is_given_once_whatever_became_of_its_machine() {
             state.name()
         );
         assert!(error.to_string().starts_with(&wanted), "{error}");
+
         let place = NodeAddress {
             address: [10, 254, 9, 9].into(),
             ..first.clone()
@@ -178,6 +184,7 @@ fn a_name_is_given_once_whatever_became_of_its_machine() {
         };
         assert_eq!(Class::of(&ledger.enter(entry).unwrap_err()), Class::Refused);
         assert_eq!(ledger, before, "a refusal changes nothing");
+
         let own = Entry {
             machine: machine(1),
             state: State::Member,

@@ -1,8 +1,8 @@
-//! The wire: raw Ethernet frames of one type on one port, sent to all.
+//! Raw Ethernet frames of one type on one interface.
 //!
-//! Frames are broadcast, because every switch passes them on, also one that filters multicast groups. The
-//! Ethernet header is written here: then a raw socket needs no address to send to, and the kernel's list of
-//! ports has the one to bind to, so the safe calls of `nix` are enough.
+//! Frames are broadcast, because every switch forwards broadcasts, even one that filters multicast
+//! groups. The Ethernet header is written here. The raw socket then needs no destination address, and the
+//! kernel's list of interfaces supplies the one to bind to, so the safe calls of `nix` are enough.
 
 use std::num::NonZeroU32;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -16,13 +16,13 @@ use crate::founder::ETHERTYPE;
 use crate::founder::frame::MOST;
 use cias_host::outcome::Class;
 
-/// Length of the Ethernet header: two addresses and the type.
+/// Two MAC addresses and the type.
 const HEAD: usize = 14;
 
-/// The kernel's receive buffer, in bytes. In a flood, frames beyond it are lost.
+/// In bytes. In a flood, frames beyond this are lost.
 const BUFFER: usize = 256 << 10;
 
-/// A socket on one port.
+/// A raw socket on one interface.
 #[derive(Debug)]
 pub struct Link {
     name: String,
@@ -30,47 +30,47 @@ pub struct Link {
     head: [u8; HEAD],
 }
 
-/// What became of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
-    /// The port has it, or it is lost as any frame may be.
+    /// The interface has the frame, or has dropped it as any frame may be dropped.
     Done,
-    /// The port is gone or down: open another one.
+    /// The interface is gone or down. Open a new link.
     Lost,
 }
 
-/// The result of a receive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Received {
     /// A frame, without its Ethernet header.
     Frame(Vec<u8>),
-    /// Nothing now.
+    /// No frame is waiting.
     Nothing,
-    /// The port is gone or down: open another one.
+    /// The interface is gone or down. Open a new link.
     Lost,
 }
 
 impl Link {
-    /// Opens the port `name` for our own frames; `None` if there is no such port (any more).
+    /// Opens the interface `name` for the founder's election; `None` if there is no such interface (any more).
     pub fn open(name: &str) -> Result<Option<Self>> {
         Self::of_type(name, ETHERTYPE)
     }
 
-    /// The same for frames of another Ethernet type.
+    /// Like [`Link::open`], for frames of another Ethernet type.
     pub fn of_type(name: &str, ethertype: u16) -> Result<Option<Self>> {
-        let opening = || format!("opening a raw socket on {name}");
-        let ports = nix::ifaddrs::getifaddrs().context("listing the network ports")?;
-        let found = ports
-            .filter(|port| port.interface_name == name)
-            .find_map(|port| {
-                port.address
+        let context = || format!("opening a raw socket on {name}");
+        let interfaces = nix::ifaddrs::getifaddrs().context("listing the network interfaces")?;
+        let found = interfaces
+            .filter(|interface| interface.interface_name == name)
+            .find_map(|interface| {
+                interface
+                    .address
                     .as_ref()
                     .and_then(|address| address.as_link_addr().copied())
             });
         let Some(address) = found else {
             return Ok(None);
         };
-        let mac = address.addr().with_context(opening)?;
+        let mac = address.addr().with_context(context)?;
+
         let protocol = NonZeroU32::new(u32::from(ethertype.to_be())).map(Protocol::from_raw);
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let socket =
@@ -81,27 +81,29 @@ impl Link {
                     "a raw socket on {name} was refused, and only root may open one: use su or sudo"
                 )));
             }
-            socket => socket.with_context(opening)?,
+            socket => socket.with_context(context)?,
         };
-        rustix::net::sockopt::set_socket_recv_buffer_size(&socket, BUFFER).with_context(opening)?;
+        rustix::net::sockopt::set_socket_recv_buffer_size(&socket, BUFFER).with_context(context)?;
+
         // This address names no protocol, so the kernel keeps the one that the socket was opened with.
         match bind(socket.as_raw_fd(), &address) {
             Err(Errno::ENODEV | Errno::ENXIO) => return Ok(None),
-            bound => bound.with_context(opening)?,
+            bound => bound.with_context(context)?,
         }
-        let mut head = [0xff; HEAD];
-        head[6..12].copy_from_slice(&mac);
-        head[12..].copy_from_slice(&ethertype.to_be_bytes());
+
+        let mut header = [0xff; HEAD];
+        header[6..12].copy_from_slice(&mac);
+        header[12..].copy_from_slice(&ethertype.to_be_bytes());
         let link = Self {
             name: name.to_owned(),
             socket,
-            head,
+            head: header,
         };
         link.forget_others();
         Ok(Some(link))
     }
 
-    /// Drops the frames of other ports, which the socket received before it was bound.
+    /// Drops the frames of other interfaces, which the socket received before it was bound.
     fn forget_others(&self) {
         let mut buffer = [0; 1];
         for _ in 0..4096 {
@@ -111,19 +113,18 @@ impl Link {
         }
     }
 
-    /// The port's own address.
     pub fn address(&self) -> [u8; 6] {
         let mut address = [0; 6];
         address.copy_from_slice(&self.head[6..12]);
         address
     }
 
-    /// The port's name.
+    /// The name of the interface.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Sends to all.
+    /// Broadcasts a frame.
     pub fn send(&self, bytes: &[u8]) -> Result<Sent> {
         let frame = [&self.head, bytes].concat();
         match rustix::net::send(&self.socket, &frame, SendFlags::empty()).map_err(errno) {
@@ -136,7 +137,7 @@ impl Link {
         }
     }
 
-    /// Takes one frame, if there is one.
+    /// Returns the next frame without waiting.
     pub fn receive(&self) -> Result<Received> {
         // One byte more than the longest valid frame, so that a longer one is not cut to a valid length.
         let mut buffer = [0; HEAD + MOST + 1];

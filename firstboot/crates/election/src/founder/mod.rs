@@ -1,13 +1,14 @@
-//! Discovery, election and offer: how servers without an address find each other on layer 2
-//! (docs/cluster.md).
+//! The founder's election: how servers without an address find each other on layer 2, choose the one
+//! that creates the cluster, and get their addresses and names from its Master (docs/cluster.md).
 //!
 //! [`frame`] defines what goes over the wire, [`state`] makes the decisions, and [`ledger`] remembers which
-//! machine got which address. None of them touches a socket, a clock or a file: the caller brings frames and
-//! the time, and carries out what comes back. So `cias simulate` runs the same code as a node.
+//! server got which address. None of them touches a socket, a clock or a file: the caller brings frames
+//! and the time, and executes what comes back. So `cias simulate` runs the same code as a node.
 //!
-//! Every frame is signed with a key derived from the site's. As signed frames can be recorded and replayed, a
-//! frame only changes anything if it echoes a number that the listener sent in the last seconds
-//! ([`freshness`]). Any other frame is only a reason to ask for a proof.
+//! Every frame is signed with a key derived from the site's. Signed frames can still be recorded and
+//! replayed, so a frame changes something only if it echoes a nonce that the receiver sent in the last
+//! few seconds ([`freshness`]). Such a frame is called a proof. Any other frame is only a reason to
+//! challenge its sender for one.
 
 pub mod frame;
 pub mod freshness;
@@ -22,24 +23,23 @@ pub mod timing;
 mod wire;
 
 use std::fmt;
-use std::fs::File;
-use std::io::Read;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
+use cias_host::{hex, random};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// Local experimental Ethernet type (IEEE 802, 0x88B5).
+/// The first local experimental Ethernet type of IEEE 802.
 pub const ETHERTYPE: u16 = 0x88B5;
 
-/// Identifies a machine on the wire, whatever else changes.
+/// Identifies a server on the wire, whatever else about it changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct MachineId(pub [u8; 16]);
 
 impl MachineId {
-    /// A hash of the lowest permanent MAC address. No two machines on a segment share one; serial numbers are
-    /// less trustworthy. `None` for a machine without a port.
+    /// A hash of the lowest permanent MAC address. No two servers on a segment share one, whereas serial
+    /// numbers are less trustworthy. `None` for a server without a NIC.
     pub fn of(macs: &[String]) -> Option<Self> {
         let lowest = macs.iter().map(|mac| mac.to_ascii_lowercase()).min()?;
         let digest = Sha256::new()
@@ -52,7 +52,7 @@ impl MachineId {
 
 impl fmt::Display for MachineId {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(out, "{byte:02x}"))
+        out.write_str(&hex::encode(self.0))
     }
 }
 
@@ -66,37 +66,23 @@ impl TryFrom<String> for MachineId {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let wrong = || format!("found {text:?}, wanted 32 hexadecimal digits");
-        let digits: Vec<u8> = text
-            .chars()
-            .map(|c| c.to_digit(16).and_then(|digit| u8::try_from(digit).ok()))
-            .collect::<Option<_>>()
-            .ok_or_else(wrong)?;
-        let bytes: Vec<u8> = digits
-            .chunks(2)
-            .map(|pair| pair.iter().fold(0, |sum, digit| sum << 4 | digit))
-            .collect();
-        let exact = (digits.len() == 32)
-            .then(|| bytes.try_into().ok())
-            .flatten();
-        exact.map(Self).ok_or_else(wrong)
+        hex::decode(&text)
+            .map(Self)
+            .ok_or_else(|| format!("found {text:?}, wanted 32 hexadecimal digits"))
     }
 }
 
-/// A number sent only once: a machine that echoes it has heard it.
+/// A number that is sent only once. Whoever echoes it must have heard it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Nonce(pub u64);
 
-/// Draws nonces. They must not repeat, or a replayed frame counts as new.
+/// Produces nonces. They must never repeat, or a replayed frame would count as fresh.
 pub type Draw = Box<dyn FnMut() -> Nonce + Send>;
 
-/// Draws unpredictable nonces that do not repeat. They derive from one secret that the kernel draws now, so
-/// no later read can fail.
+/// Unpredictable nonces that do not repeat. All derive from one secret that is drawn now, so producing
+/// one cannot fail later.
 pub fn nonces() -> Result<Draw> {
-    let mut secret = [0; 32];
-    File::open("/dev/urandom")
-        .and_then(|mut source| source.read_exact(&mut secret))
-        .context("reading /dev/urandom")?;
+    let secret = random::bytes::<32>()?;
     let mut count = 0_u64;
     Ok(Box::new(move || {
         count += 1;

@@ -6,61 +6,59 @@ use super::frame::{Frame, Offer, Request};
 use super::rank::Phase;
 use super::{MachineId, Nonce};
 
-/// Something to do or to report. Outputs are handled in their order.
+/// Something to do or to report. The caller handles the events in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Send this frame to all.
+    /// Broadcast this frame.
     Send(Frame),
-    /// The phase changed.
+    /// `ElectionState::phase_reason` says why.
     Phase(Phase),
-    /// This machine was elected founder. Save that to the disk before anything else.
+    /// This server was elected founder. Save that to disk before anything else.
     Elected,
-    /// This machine was elected, but the one named here goes before it. End what was begun, then report with
-    /// `ElectionState::set_progress` how far it got, and with `ElectionState::set_in_doubt` that nothing runs
-    /// any more.
+    /// This server was elected, but the one named here outranks it. Stop the setup, then report how far it
+    /// got with `ElectionState::set_progress`, and that nothing runs any more with
+    /// `ElectionState::set_in_doubt`.
     Yielded(MachineId),
-    /// This machine has settled as founder, but the one named here goes before it: no provisioning, no
-    /// offers, no address; a person must look.
+    /// This server has already taken the founder's identity, but the one named here outranks it. It does
+    /// no setup, makes no offers and takes no address until an administrator intervenes.
     Stopped(MachineId),
-    /// Another founder or Master is there too. Reported once for each.
+    /// Another founder or Master exists. Reported once for each.
     Rival(MachineId),
-    /// A machine asks this Master for a place. Look into the ledger, save the answer, then call
+    /// A server asks this Master for an identity. Consult the ledger, save the answer, then call
     /// `ElectionState::offer` or `ElectionState::refuse`.
     Asked(Asking),
-    /// A Master gave a place.
+    /// A Master has assigned this server an identity.
     Offered(Offer),
-    /// A Master refused a place, or does not know the one that this machine has. It is asked again after the
-    /// pause.
+    /// A Master has refused an identity, or does not know the one that this server has. The request is
+    /// repeated after the pause.
     Refused(String, Duration),
-    /// After a refusal, a Master confirmed this machine's place.
+    /// After a refusal, a Master has confirmed this server's identity.
     Confirmed,
-    /// Another node than the one that gave this machine its place is the Master now, at this address.
+    /// The Master is now another node than the one that assigned the identity, and has this address.
     MasterMoved(std::net::Ipv4Addr),
-    /// The Master says that this machine's place was taken from it for good.
+    /// The Master says that this server's identity was retired for good.
     Retired(String),
-    /// Another machine uses this one's id. Reported once.
+    /// Another server uses this one's machine id. Reported once.
     Twin,
 }
 
-/// A request that was proved to be new.
+/// A request that is known not to be a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Asking {
-    /// Who asks.
     pub from: MachineId,
-    /// The answer must echo it.
+    /// The answer must echo this nonce.
     pub nonce: Nonce,
-    /// What it asks for, and which server it is.
     pub request: Request,
 }
 
-/// Frames that were heard and not believed.
+/// Counts the frames that were received but not acted on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Own frames that came back.
+    /// This server's own frames, reflected by the network.
     pub own: u64,
-    /// Offers, refusals, requests and frames with this machine's id that echo no recent nonce: replayed, or
-    /// late.
+    /// Offers, refusals, requests and frames with this server's id that echo no recent nonce, and so are
+    /// replayed or late.
     pub stale: u64,
-    /// Frames of another machine with this one's id.
+    /// Frames of another server with this one's id.
     pub twins: u64,
 }

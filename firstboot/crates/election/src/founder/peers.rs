@@ -1,4 +1,4 @@
-//! The peers that matter: founders, and those that rank before us. All others are only counted.
+//! The peers that matter to a server: founders, and those that outrank it. All others are only counted.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,26 +7,25 @@ use super::rank::Rank;
 use super::timing::Timing;
 use super::{MachineId, Nonce};
 
-/// The most peers kept. Beyond that the lowest is dropped; it is added again once others are gone.
+/// Beyond this, the lowest-ranking peer is dropped. It is added again once others are gone.
 const MOST: usize = 16;
 
-/// The most peers remembered as not answering. Forgetting the oldest only costs another question.
+/// Forgetting the oldest unresponsive peer only costs another challenge.
 const MOST_SILENT: usize = 256;
 
-/// Size of the bitmap that counts machines: enough to count thousands to within a few percent.
+/// Enough to count thousands of servers to within a few percent.
 const BITS: usize = 8192;
 
-/// One peer.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub rank: Rank,
-    /// The nonce of its last frame with a proof. A later one may be from a replayed frame.
+    /// The nonce of the peer's last proof. A later frame may have been a replay.
     pub nonce: Nonce,
-    /// When its last signed frame came, which may have been a replayed one.
+    /// When the last signed frame arrived, which may have been a replay.
     pub heard: Duration,
-    /// When it last proved that it is alive.
+    /// When the peer last proved that it is alive.
     pub proved: Option<Duration>,
-    /// Since when it is asked for a proof.
+    /// When the peer was first challenged for a proof that it has not given yet.
     asked: Option<Duration>,
 }
 
@@ -37,8 +36,8 @@ impl Peer {
     }
 }
 
-/// Estimates how many different machines were heard. A table of thousands of ids is not worth its cost: the
-/// number only spaces frames out and is shown to people.
+/// Estimates how many different servers were heard. A table of thousands of ids is not worth its cost,
+/// because the number only spaces frames out and is shown to people.
 #[derive(Debug)]
 struct Count {
     bits: Box<[u64; BITS / 64]>,
@@ -55,7 +54,7 @@ impl Count {
         *word |= mask;
     }
 
-    /// Linear counting: estimates the number of ids from how many of the `BITS` places are still empty.
+    /// Linear counting: estimates the number of ids from how many bits are still zero.
     #[expect(clippy::cast_precision_loss, reason = "a few thousand")]
     #[expect(
         clippy::cast_possible_truncation,
@@ -88,85 +87,89 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    /// About how many machines were heard at all.
+    /// About how many servers were ever heard.
     pub fn count(&self) -> usize {
         self.count
     }
 
-    /// Records a signed frame. `is_proof`: it echoes a nonce of ours. `counts`: it is from a founder, or from
-    /// a machine before us.
-    pub fn heard(&mut self, rank: Rank, nonce: Nonce, is_proof: bool, counts: bool, now: Duration) {
+    /// Records a signed frame. It `is_proof` if it echoes a recent nonce of this server, and `is_relevant`
+    /// if its sender is a founder or outranks this server.
+    pub fn heard(
+        &mut self,
+        rank: Rank,
+        nonce: Nonce,
+        is_proof: bool,
+        is_relevant: bool,
+        now: Duration,
+    ) {
         let before = self.counted.set;
         self.counted.add(rank.id);
         if self.counted.set != before {
             self.count = self.counted.estimate();
         }
-        if !counts {
-            // A replayed frame must not make us forget a peer that proved to be before us.
+
+        if !is_relevant {
+            // A replayed frame must not make this server forget a peer that has proved to outrank it.
             if is_proof {
                 self.known.retain(|peer| peer.rank.id != rank.id);
             }
             return;
         }
-        let known = self.known.iter().position(|peer| peer.rank.id == rank.id);
+
         if is_proof {
             self.silent.retain(|id| *id != rank.id);
         } else if self.silent.contains(&rank.id) {
             return;
         }
-        let proved = is_proof.then_some(now);
-        if let Some(at) = known {
-            let peer = &mut self.known[at];
-            if is_proof {
-                *peer = Peer {
-                    rank,
-                    nonce,
-                    heard: now,
-                    proved,
-                    asked: None,
-                };
-            } else {
-                peer.heard = now;
-                // This frame may be a replayed one, so it does not change a rank that was proved.
-                peer.rank = if peer.proved.is_none() {
-                    rank
-                } else {
-                    peer.rank
-                };
-            }
-            return;
-        }
-        self.known.push(Peer {
+
+        let received = Peer {
             rank,
             nonce,
             heard: now,
-            proved,
+            proved: is_proof.then_some(now),
             asked: None,
-        });
-        if self.known.len() > MOST {
-            let lowest = (0..self.known.len()).min_by_key(|at| self.known[*at].rank.key());
-            lowest.map(|lowest| self.known.swap_remove(lowest));
+        };
+        match self.known.iter_mut().find(|peer| peer.rank.id == rank.id) {
+            Some(peer) if is_proof => *peer = received,
+            Some(peer) => {
+                peer.heard = now;
+                // This frame may be a replay, so it does not change a rank that was proved.
+                if peer.proved.is_none() {
+                    peer.rank = rank;
+                }
+            }
+            None => self.insert(received),
         }
     }
 
-    /// Drops peers that are gone: those that did not answer, and those without a proof that fell silent.
+    fn insert(&mut self, peer: Peer) {
+        self.known.push(peer);
+        if self.known.len() > MOST
+            && let Some(lowest) =
+                (0..self.known.len()).min_by_key(|index| self.known[*index].rank.key())
+        {
+            self.known.swap_remove(lowest);
+        }
+    }
+
+    /// Drops the peers that are gone: those that ignored a challenge, and unproved ones that fell silent.
     pub fn expire(&mut self, now: Duration, timing: &Timing) {
-        let silent = &mut self.silent;
+        let unresponsive = &mut self.silent;
         self.known.retain_mut(|peer| {
             if peer.is_alive(now, timing) {
                 return true;
             }
             if let Some(proved) = peer.proved.take() {
-                // Its proof has expired. From now on it is a peer that was only heard.
+                // The proof has expired. From now on this peer counts as merely heard.
                 peer.heard = peer.heard.max(proved);
             }
             if peer
                 .asked
                 .is_some_and(|asked| now.saturating_sub(asked) > timing.proof)
             {
-                silent.push_back(peer.rank.id);
-                if silent.len() > MOST_SILENT {
-                    silent.pop_front();
+                unresponsive.push_back(peer.rank.id);
+                if unresponsive.len() > MOST_SILENT {
+                    unresponsive.pop_front();
                 }
                 return false;
             }
@@ -174,15 +177,14 @@ impl Peers {
         });
     }
 
-    /// The highest of the peers that are alive and before `mine`.
-    pub fn best(&self, mine: &Rank, now: Duration, timing: &Timing) -> Option<&Peer> {
+    /// The highest-ranking peer that is alive and outranks `own_rank`.
+    pub fn best(&self, own_rank: &Rank, now: Duration, timing: &Timing) -> Option<&Peer> {
         self.known
             .iter()
-            .filter(|peer| peer.is_alive(now, timing) && peer.rank.is_before(mine))
+            .filter(|peer| peer.is_alive(now, timing) && peer.rank.is_before(own_rank))
             .max_by_key(|peer| peer.rank.key())
     }
 
-    /// All peers that are alive.
     pub fn alive<'a>(
         &'a self,
         now: Duration,
@@ -193,37 +195,39 @@ impl Peers {
             .filter(move |peer| peer.is_alive(now, timing))
     }
 
-    /// Peers before `mine` that have yet to prove that they are alive.
+    /// The peers that outrank `own_rank`, but have yet to prove that they are alive.
     pub fn unproved(
         &self,
-        mine: &Rank,
+        own_rank: &Rank,
         now: Duration,
         timing: &Timing,
     ) -> impl Iterator<Item = &Peer> {
         self.known
             .iter()
-            .filter(move |peer| !peer.is_alive(now, timing) && peer.rank.is_before(mine))
+            .filter(move |peer| !peer.is_alive(now, timing) && peer.rank.is_before(own_rank))
     }
 
-    /// The highest `most` of these. Their time to answer starts now.
+    /// Picks the `limit` highest-ranking unproved peers to challenge, and starts their time to answer.
     pub fn ask(
         &mut self,
-        mine: &Rank,
-        most: usize,
+        own_rank: &Rank,
+        limit: usize,
         now: Duration,
         timing: &Timing,
     ) -> Vec<MachineId> {
-        let mut open: Vec<&mut Peer> = self
+        let mut unproved: Vec<&mut Peer> = self
             .known
             .iter_mut()
-            .filter(|peer| !peer.is_alive(now, timing) && peer.rank.is_before(mine))
+            .filter(|peer| !peer.is_alive(now, timing) && peer.rank.is_before(own_rank))
             .collect();
-        open.sort_by_key(|peer| std::cmp::Reverse(peer.rank.key()));
-        let asked = open.into_iter().take(most).map(|peer| {
+        unproved.sort_by_key(|peer| std::cmp::Reverse(peer.rank.key()));
+
+        let mut challenged = Vec::new();
+        for peer in unproved.into_iter().take(limit) {
             peer.asked.get_or_insert(now);
-            peer.rank.id
-        });
-        asked.collect()
+            challenged.push(peer.rank.id);
+        }
+        challenged
     }
 }
 

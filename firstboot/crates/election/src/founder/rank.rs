@@ -1,29 +1,29 @@
-//! Which machine goes before which: the other one steps back.
+//! Which of two servers outranks the other. The lower one yields.
 
 use serde::{Deserialize, Serialize};
 
 use super::MachineId;
 
-/// A machine's state, as its frames tell.
+/// A server's state, as its frames report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Phase {
-    /// It has not listened long enough to know anything.
+    /// Has not listened long enough to know anything.
     Listening = 0,
-    /// It has listened; somebody better is there, or it may not found.
+    /// Has listened, but is outranked or may not create a cluster.
     Candidate = 1,
-    /// It announces that it will found a cluster, and waits for objections.
+    /// Announces that it will create a cluster, and waits for objections.
     Claiming = 2,
-    /// It founds the cluster, or has founded it and does not serve yet.
+    /// Is creating the cluster, or has created it and does not serve yet.
     Founder = 3,
-    /// It serves as Master: it has the cluster and hands out places.
+    /// Serves as the Master, and assigns identities.
     Serving = 4,
-    /// It has a place from a Master and has not joined yet.
+    /// Has an identity from a Master, and has not joined yet.
     Offered = 5,
-    /// It is a member of the cluster.
+    /// Is a node of the cluster.
     Member = 6,
-    /// It does nothing until a person has looked: it was founder and met another one, or was removed from its
-    /// cluster.
+    /// Does nothing until an administrator intervenes, because it was a founder and met another one, or
+    /// was removed from its cluster.
     Stopped = 7,
 }
 
@@ -40,7 +40,6 @@ impl Phase {
         Self::Stopped,
     ];
 
-    /// As it is shown.
     pub fn name(self) -> &'static str {
         match self {
             Self::Listening => "listening",
@@ -55,7 +54,7 @@ impl Phase {
     }
 }
 
-/// How far a machine once got as a founder; it survives a restart.
+/// How far a server has ever got as a founder. Survives a restart.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -65,35 +64,33 @@ pub enum Progress {
     /// Nothing that would be lost.
     #[default]
     Nothing = 0,
-    /// It has the founder's name and address, and may have formatted disks.
+    /// The server has the founder's name and address, and may have formatted disks.
     Settled = 1,
     /// The cluster exists.
     Founded = 2,
 }
 
 impl Progress {
-    /// All, in the order of their numbers on the wire.
+    /// All values, in the order of their numbers on the wire.
     pub const ALL: [Self; 3] = [Self::Nothing, Self::Settled, Self::Founded];
 }
 
-/// What decides between two machines.
+/// Everything that decides between two servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Rank {
-    /// What it is doing.
     pub phase: Phase,
-    /// How far it once got.
     pub progress: Progress,
-    /// May it found at all? No, if another machine is pinned or its priority is 0.
+    /// False if another server is pinned as the founder, or if the priority is 0.
     pub may_found: bool,
-    /// 0 to 100; 101 for the machine that `role.founder` pins.
+    /// 0 to 100; 101 for the server that `role.founder` pins.
     pub priority: u8,
-    /// Decides between equals.
+    /// Breaks a tie.
     pub id: MachineId,
 }
 
 impl Rank {
-    /// The higher value goes first. A node with a place shows that a cluster exists, so it keeps others from
-    /// founding.
+    /// The higher value wins. A node with an identity shows that a cluster exists, so it keeps others from
+    /// creating one.
     fn standing(&self) -> u8 {
         match (self.phase, self.progress) {
             (Phase::Stopped, _) => 0,
@@ -109,18 +106,18 @@ impl Rank {
         }
     }
 
-    /// Sort key: the machine that goes before all others comes last.
+    /// The server that outranks all others sorts last.
     pub(super) fn key(&self) -> (u8, u8, MachineId) {
         (self.standing(), self.priority, self.id)
     }
 
-    /// Must `other` step back for this machine? Between two that serve neither must: both have a cluster.
+    /// Must `other` yield to this server? Of two that serve, neither must, because both have a cluster.
     pub fn is_before(&self, other: &Self) -> bool {
         let both_serve = self.phase == Phase::Serving && other.phase == Phase::Serving;
         !both_serve && self.standing() > 0 && self.key() > other.key()
     }
 
-    /// Does it have, or is it about to make, a cluster?
+    /// Does this server lead a cluster, or is it creating one?
     pub fn is_founder(&self) -> bool {
         matches!(self.phase, Phase::Founder | Phase::Serving)
     }
@@ -157,8 +154,8 @@ mod tests {
             rank(P::Candidate, Nothing, 50, 2),
             rank(P::Listening, Nothing, 50, 1),
         ];
-        for (place, before) in order.iter().enumerate() {
-            for after in &order[place + 1..] {
+        for (index, before) in order.iter().enumerate() {
+            for after in &order[index + 1..] {
                 assert!(
                     before.is_before(after) && !after.is_before(before),
                     "{before:?} {after:?}"

@@ -1,48 +1,46 @@
-//! The waits of discovery and election. Lost frames may prolong them; the values allow for a loss of 30 %.
+//! The timeouts of the founder's election. The values allow for a loss of 30 % of the frames.
 
 use std::time::Duration;
 
-/// The waits of discovery and election.
 #[derive(Clone, Debug)]
 pub struct Timing {
-    /// How long no better machine may be heard, with a link, before "nobody is there" is concluded. A switch
-    /// port with classic spanning tree passes nothing for its first 30 s, one with two delays to learn for up
-    /// to 50 s.
+    /// How long a server with a link must hear no better one before it concludes that there is none. A
+    /// switch port with classic spanning tree passes nothing for its first 30 s, and for up to 50 s if it
+    /// has two delays to learn.
     pub listen: Duration,
     /// How long a claim must stand unopposed.
     pub claim: Duration,
     /// How long a peer counts as alive after a proof.
     pub alive: Duration,
-    /// How long a silent founder that has settled is waited for after its last proof: it may be rebooting,
-    /// which takes a server minutes.
+    /// How long after its last proof a founder that has taken its identity is waited for. It may be
+    /// rebooting, which takes a server minutes.
     pub returns: Duration,
-    /// How long a peer that is asked for a proof has to give one.
+    /// How long a challenged peer has to give a proof.
     pub proof: Duration,
     /// How long a peer without a proof may be silent before it is forgotten.
     pub forget: Duration,
-    /// How long an echo of our nonce counts as a proof.
+    /// How long an echo of this server's nonce counts as a proof.
     pub fresh: Duration,
-    /// Between two frames of a machine that must be heard or needs an answer.
+    /// The time between two frames of a server that must be heard or needs an answer.
     pub fast: Duration,
-    /// The least time between two frames of other machines.
+    /// The minimum time between two frames of any other server.
     pub slow: Duration,
-    /// What each known peer adds to `slow`, so that a thousand machines send no more than some hundred frames
-    /// a second.
+    /// What each known peer adds to the slow interval, so that a thousand servers together send only a few
+    /// hundred frames a second.
     pub slow_per_peer: Duration,
-    /// The least time between two frames of a node that has its place.
+    /// The minimum time between two frames of a node that has its identity.
     pub settled: Duration,
-    /// What each known peer adds to that: a thousand nodes together send some twenty frames a second for
-    /// ever.
+    /// What each known peer adds to that interval, so that a thousand nodes together send about twenty
+    /// frames a second in the long run.
     pub settled_per_peer: Duration,
-    /// The least pause before an answer to a machine that asks for a proof.
+    /// The minimum delay before a challenge is answered.
     pub answer: Duration,
-    /// The least time between two requests of one machine.
+    /// The minimum time between two requests of one server.
     pub asked: Duration,
-    /// How often a node asks whether its place is still valid.
+    /// How often a node asks whether its identity is still valid.
     pub confirmed: Duration,
-    /// Pause after a refusal; it doubles with each, up to `refused_most`.
+    /// The pause after the first refusal. It doubles with each further one.
     pub refused: Duration,
-    /// The longest pause after a refusal.
     pub refused_most: Duration,
 }
 
@@ -71,33 +69,32 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// All waits divided by `by`, for tests.
+    /// All timeouts divided by `factor`, for tests.
     #[must_use]
-    pub fn hurried(self, by: u32) -> Self {
+    pub fn hurried(self, factor: u32) -> Self {
         Self {
-            listen: self.listen / by,
-            claim: self.claim / by,
-            alive: self.alive / by,
-            returns: self.returns / by,
-            proof: self.proof / by,
-            forget: self.forget / by,
-            fresh: self.fresh / by,
-            fast: self.fast / by,
-            slow: self.slow / by,
-            slow_per_peer: self.slow_per_peer / by,
-            settled: self.settled / by,
-            settled_per_peer: self.settled_per_peer / by,
-            answer: self.answer / by,
-            asked: self.asked / by,
-            confirmed: self.confirmed / by,
-            refused: self.refused / by,
-            refused_most: self.refused_most / by,
+            listen: self.listen / factor,
+            claim: self.claim / factor,
+            alive: self.alive / factor,
+            returns: self.returns / factor,
+            proof: self.proof / factor,
+            forget: self.forget / factor,
+            fresh: self.fresh / factor,
+            fast: self.fast / factor,
+            slow: self.slow / factor,
+            slow_per_peer: self.slow_per_peer / factor,
+            settled: self.settled / factor,
+            settled_per_peer: self.settled_per_peer / factor,
+            answer: self.answer / factor,
+            asked: self.asked / factor,
+            confirmed: self.confirmed / factor,
+            refused: self.refused / factor,
+            refused_most: self.refused_most / factor,
         }
     }
 }
 
-/// A random time from `least` to `most`.
-pub(super) fn between(jitter: &mut fastrand::Rng, least: Duration, most: Duration) -> Duration {
-    let spread = u64::try_from(most.saturating_sub(least).as_micros()).unwrap_or(u64::MAX);
-    least + Duration::from_micros(jitter.u64(0..=spread))
+pub(super) fn between(jitter: &mut fastrand::Rng, min: Duration, max: Duration) -> Duration {
+    let spread = u64::try_from(max.saturating_sub(min).as_micros()).unwrap_or(u64::MAX);
+    min + Duration::from_micros(jitter.u64(0..=spread))
 }

@@ -1,4 +1,4 @@
-//! Numbers and texts as bytes, big-endian. A text is its length in two bytes, then UTF-8.
+//! Encodes numbers and texts, big-endian. A text is its length in two bytes, followed by UTF-8.
 
 use cias_host::text::visible;
 
@@ -28,23 +28,23 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_be_bytes)
     }
 
-    /// A list whose length stands in one byte and is at most `most`.
+    /// A list whose length is given in one byte, and is at most `limit`.
     pub fn list<T>(
         &mut self,
-        most: usize,
+        limit: usize,
         mut item: impl FnMut(&mut Self) -> Option<T>,
     ) -> Option<Vec<T>> {
         let count = usize::from(self.byte()?);
-        if count > most {
+        if count > limit {
             return None;
         }
         (0..count).map(|_| item(self)).collect()
     }
 
-    /// A text of at most `most` bytes without control characters: it is shown to people.
-    pub fn text(&mut self, most: usize) -> Option<String> {
+    /// A text of at most `limit` bytes. Control characters are rejected, because the text is shown to people.
+    pub fn text(&mut self, limit: usize) -> Option<String> {
         let length = usize::from(self.short()?);
-        if length > most {
+        if length > limit {
             return None;
         }
         let text = std::str::from_utf8(self.take(length)?).ok()?;
@@ -57,7 +57,6 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Writes a body.
 #[derive(Default)]
 pub(super) struct Writer(pub Vec<u8>);
 
@@ -71,25 +70,27 @@ impl Writer {
         self.bytes(&[byte])
     }
 
-    /// Writes at most `most` of the `items`.
+    /// Writes at most `limit` of the `items`.
     pub fn list<T>(
         &mut self,
-        most: usize,
+        limit: usize,
         items: &[T],
         mut item: impl FnMut(&mut Self, &T),
     ) -> &mut Self {
-        let count = items.len().min(most);
+        let count = items.len().min(limit);
         self.byte(u8::try_from(count).unwrap_or(u8::MAX));
-        items.iter().take(count).for_each(|one| item(self, one));
+        for value in &items[..count] {
+            item(self, value);
+        }
         self
     }
 
-    /// Writes the first `most` bytes of a text, cut between two characters. Control characters, which
-    /// [`Reader::text`] rejects, are escaped: a machine must not be ignored because of what its firmware
+    /// Writes the first `limit` bytes of a text, cut at a character boundary. Control characters, which
+    /// [`Reader::text`] rejects, are escaped: a server must not be ignored because of what its firmware
     /// calls it.
-    pub fn text(&mut self, most: usize, text: &str) -> &mut Self {
+    pub fn text(&mut self, limit: usize, text: &str) -> &mut Self {
         let text = visible(text);
-        let end = (0..=text.len().min(most))
+        let end = (0..=text.len().min(limit))
             .rev()
             .find(|end| text.is_char_boundary(*end))
             .unwrap_or(0);

@@ -1,4 +1,4 @@
-//! What the machine says, and how often.
+//! Which frames a server sends, and how often.
 
 use std::time::Duration;
 
@@ -8,40 +8,50 @@ use crate::founder::frame::{Body, Frame, Hello, MOST_ASKED, MOST_ECHOES, Request
 use crate::founder::rank::Phase;
 
 impl ElectionState {
-    /// The next frame: a request if a Master is there to answer it, else a hello.
+    /// A request if a Master is there to answer it, otherwise a hello.
     pub(super) fn speak(&mut self, now: Duration) -> Frame {
-        if let (true, Some(echo)) = (self.may_ask(now), self.number_of_master(now)) {
+        if self.may_ask(now)
+            && let Some(echo) = self.number_of_master(now)
+        {
             self.asked_at = Some(now);
-            let who = self.me.who.clone();
+            let hardware = self.me.who.clone();
             let release = self.me.release.clone();
             return self.frame(
                 Body::Request(Request {
                     echo,
-                    who,
+                    who: hardware,
                     release,
                     holds: self.holds,
                 }),
                 now,
             );
         }
+
         let rank = self.rank();
-        let asks = match self.best(now) {
-            // Keep asking the best one for a proof, or it would count as gone.
+        let challenged = match self.best(now) {
+            // Keep challenging the best peer, or its proof would expire and it would count as gone.
             Some(best) => vec![best.rank.id],
             None => self.peers.ask(&rank, MOST_ASKED, now, &self.timing),
         };
         let echoes = self.echoes.take(MOST_ECHOES);
-        self.frame(Body::Hello(Hello { rank, echoes, asks }), now)
+        self.frame(
+            Body::Hello(Hello {
+                rank,
+                echoes,
+                asks: challenged,
+            }),
+            now,
+        )
     }
 
     /// The Master's nonce, if it is recent enough for the Master to accept. If not, a hello goes out instead,
     /// and the Master's answer brings a new one.
     fn number_of_master(&self, now: Duration) -> Option<Nonce> {
         let master = self.master(now)?;
-        let is_new = master
+        let is_fresh = master
             .proved
             .is_some_and(|proved| now.saturating_sub(proved) <= self.timing.fresh / 2);
-        is_new.then_some(master.nonce)
+        is_fresh.then_some(master.nonce)
     }
 
     pub(super) fn frame(&mut self, body: Body, now: Duration) -> Frame {
@@ -55,33 +65,28 @@ impl ElectionState {
     }
 
     pub(super) fn slow(&self) -> Duration {
-        let (least, each) = match self.phase {
+        let (minimum, per_peer) = match self.phase {
             Phase::Offered | Phase::Member | Phase::Stopped => {
                 (self.timing.settled, self.timing.settled_per_peer)
             }
             _ => (self.timing.slow, self.timing.slow_per_peer),
         };
-        least.max(each.saturating_mul(u32::try_from(self.peers.count()).unwrap_or(u32::MAX)))
+        minimum.max(per_peer.saturating_mul(u32::try_from(self.peers.count()).unwrap_or(u32::MAX)))
     }
 
     pub(super) fn pause(&self, now: Duration) -> Duration {
         if !self.echoes.is_empty() {
             return self.timing.answer;
         }
-        let rank = self.rank();
-        let leads = matches!(
+
+        let is_leading = matches!(
             self.phase,
             Phase::Claiming | Phase::Founder | Phase::Serving
         );
-        let seeks =
+        let is_searching =
             matches!(self.phase, Phase::Listening | Phase::Candidate) && self.best(now).is_none();
-        let doubts = || {
-            self.peers
-                .unproved(&rank, now, &self.timing)
-                .next()
-                .is_some()
-        };
-        if leads || seeks && (rank.may_found || doubts()) {
+
+        if is_leading || (is_searching && (self.me.may_found || self.has_unproved_peer(now))) {
             self.timing.fast
         } else {
             self.slow()

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Some machines on a wire that loses nothing and takes no time.
+/// Some servers on a network that loses nothing and takes no time.
 struct Wire {
     machines: Vec<ElectionState>,
     nonces: Arc<AtomicU64>,
@@ -27,11 +27,11 @@ impl Wire {
         }
     }
 
-    /// Switches a machine on. Its id is its number in the list, from 1.
+    /// Powers a server on. Its id is its position in the list, counted from 1.
     fn add(&mut self, priority: u8, change: impl Fn(&mut Me)) -> usize {
-        let at = self.machines.len();
+        let index = self.machines.len();
         let mut me = Me {
-            id: MachineId([u8::try_from(at + 1).unwrap(); 16]),
+            id: MachineId([u8::try_from(index + 1).unwrap(); 16]),
             may_found: priority > 0,
             priority,
             progress: Progress::Nothing,
@@ -41,36 +41,36 @@ impl Wire {
         change(&mut me);
         let nonces = self.nonces.clone();
         let draw = Box::new(move || Nonce(nonces.fetch_add(1, Ordering::SeqCst)));
-        let mut machine = ElectionState::new(me, Timing::default(), draw, at as u64, self.now);
+        let mut machine = ElectionState::new(me, Timing::default(), draw, index as u64, self.now);
         machine.set_carrier(true, self.now);
         self.machines.push(machine);
-        at
+        index
     }
 
     fn run(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
-            let due = |at: &usize| self.machines[*at].due();
+            let due = |index: &usize| self.machines[*index].due();
             let Some(next) = (0..self.machines.len())
                 .min_by_key(due)
-                .filter(|at| due(at) <= end)
+                .filter(|index| due(index) <= end)
             else {
                 break;
             };
             self.now = self.machines[next].due().max(self.now);
-            let out = self.machines[next].tick(self.now);
-            self.take(next, out);
+            let events = self.machines[next].tick(self.now);
+            self.take(next, events);
         }
         self.now = end;
     }
 
-    fn take(&mut self, from: usize, out: Vec<Output>) {
-        for output in out {
+    fn take(&mut self, from: usize, events: Vec<Output>) {
+        for output in events {
             if let Output::Send(frame) = &output {
                 self.heard.push(frame.clone());
                 for to in (0..self.machines.len()).filter(|to| *to != from) {
-                    let out = self.machines[to].receive(frame, self.now);
-                    self.take(to, out);
+                    let events = self.machines[to].receive(frame, self.now);
+                    self.take(to, events);
                 }
             }
             self.said.push((from, output));
@@ -84,53 +84,53 @@ impl Wire {
             .collect()
     }
 
-    fn has_said(&self, at: usize, wanted: &Output) -> bool {
+    fn has_said(&self, index: usize, wanted: &Output) -> bool {
         self.said
             .iter()
-            .any(|(from, output)| *from == at && output == wanted)
+            .any(|(from, output)| *from == index && output == wanted)
     }
 
-    fn serve(&mut self, at: usize) {
-        self.machines[at].set_progress(Progress::Founded);
-        let out = self.machines[at].set_member(true, self.now);
-        self.take(at, out);
+    fn serve(&mut self, index: usize) {
+        self.machines[index].set_progress(Progress::Founded);
+        let events = self.machines[index].set_member(true, self.now);
+        self.take(index, events);
     }
 }
 
 #[test]
 fn one_machine_founds_after_a_whole_period_with_carrier_and_not_before() {
-    let mut wire = Wire::new();
-    wire.add(50, |_| ());
-    wire.machines[0].set_carrier(false, wire.now);
-    wire.run(300 * SECOND);
+    let mut network = Wire::new();
+    network.add(50, |_| ());
+    network.machines[0].set_carrier(false, network.now);
+    network.run(300 * SECOND);
     assert_eq!(
-        wire.phases(),
+        network.phases(),
         [Phase::Listening],
         "without carrier nothing is known"
     );
-    wire.machines[0].set_carrier(true, wire.now);
-    wire.run(59 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Listening]);
-    wire.run(3 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Claiming]);
-    wire.run(11 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Founder]);
-    assert!(wire.has_said(0, &Output::Elected));
+    network.machines[0].set_carrier(true, network.now);
+    network.run(59 * SECOND);
+    assert_eq!(network.phases(), [Phase::Listening]);
+    network.run(3 * SECOND);
+    assert_eq!(network.phases(), [Phase::Claiming]);
+    network.run(11 * SECOND);
+    assert_eq!(network.phases(), [Phase::Founder]);
+    assert!(network.has_said(0, &Output::Elected));
 }
 
 #[test]
 fn a_claim_does_not_stand_by_the_silence_of_a_switch_port_that_just_got_its_link_back() {
-    let mut wire = Wire::new();
-    wire.add(50, |_| ());
-    wire.run(65 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Claiming]);
-    wire.machines[0].set_carrier(false, wire.now);
-    wire.run(20 * SECOND);
-    wire.machines[0].set_carrier(true, wire.now);
-    wire.run(45 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Claiming], "nobody could object");
-    wire.run(20 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Founder]);
+    let mut network = Wire::new();
+    network.add(50, |_| ());
+    network.run(65 * SECOND);
+    assert_eq!(network.phases(), [Phase::Claiming]);
+    network.machines[0].set_carrier(false, network.now);
+    network.run(20 * SECOND);
+    network.machines[0].set_carrier(true, network.now);
+    network.run(45 * SECOND);
+    assert_eq!(network.phases(), [Phase::Claiming], "nobody could object");
+    network.run(20 * SECOND);
+    assert_eq!(network.phases(), [Phase::Founder]);
 }
 
 #[test]
@@ -141,123 +141,135 @@ fn of_several_the_highest_priority_founds_and_of_equals_the_highest_id() {
         (&[0, 1, 0], 1),
         (&[101, 100, 100], 0),
     ] {
-        let mut wire = Wire::new();
+        let mut network = Wire::new();
         for priority in priorities {
-            wire.add(*priority, |_| ());
+            network.add(*priority, |_| ());
         }
-        wire.run(90 * SECOND);
+        network.run(90 * SECOND);
         let mut wanted = vec![Phase::Candidate; priorities.len()];
         wanted[founder] = Phase::Founder;
-        assert_eq!(wire.phases(), wanted, "{priorities:?}");
+        assert_eq!(network.phases(), wanted, "{priorities:?}");
     }
 }
 
 #[test]
 fn a_claim_stands_against_a_better_machine_that_comes_later() {
-    let mut wire = Wire::new();
-    wire.add(10, |_| ());
-    wire.run(64 * SECOND);
-    wire.add(90, |_| ());
-    wire.run(40 * SECOND);
-    assert_eq!(wire.phases()[0], Phase::Founder);
-    wire.run(40 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Founder, Phase::Candidate]);
+    let mut network = Wire::new();
+    network.add(10, |_| ());
+    network.run(64 * SECOND);
+    network.add(90, |_| ());
+    network.run(40 * SECOND);
+    assert_eq!(network.phases()[0], Phase::Founder);
+    network.run(40 * SECOND);
+    assert_eq!(network.phases(), [Phase::Founder, Phase::Candidate]);
 }
 
 #[test]
 fn a_founder_that_dies_is_replaced_after_a_whole_period() {
-    let mut wire = Wire::new();
-    wire.add(10, |_| ());
-    wire.add(90, |_| ());
-    wire.run(90 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Candidate, Phase::Founder]);
-    wire.machines.pop();
-    wire.run(80 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Candidate], "it may only be slow");
-    wire.run(60 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Founder]);
+    let mut network = Wire::new();
+    network.add(10, |_| ());
+    network.add(90, |_| ());
+    network.run(90 * SECOND);
+    assert_eq!(network.phases(), [Phase::Candidate, Phase::Founder]);
+    network.machines.pop();
+    network.run(80 * SECOND);
+    assert_eq!(network.phases(), [Phase::Candidate], "it may only be slow");
+    network.run(60 * SECOND);
+    assert_eq!(network.phases(), [Phase::Founder]);
 }
 
 #[test]
 fn a_founder_that_has_settled_is_waited_for_while_it_reboots() {
-    let mut wire = Wire::new();
-    wire.add(60, |_| ());
-    wire.add(50, |_| ());
-    wire.run(75 * SECOND);
-    wire.machines[0].set_progress(Progress::Settled);
-    wire.run(10 * SECOND);
-    wire.machines.remove(0);
-    wire.run(280 * SECOND);
+    let mut network = Wire::new();
+    network.add(60, |_| ());
+    network.add(50, |_| ());
+    network.run(75 * SECOND);
+    network.machines[0].set_progress(Progress::Settled);
+    network.run(10 * SECOND);
+    network.machines.remove(0);
+    network.run(280 * SECOND);
     assert_eq!(
-        wire.phases(),
+        network.phases(),
         [Phase::Candidate],
         "a server may take minutes to boot"
     );
-    wire.run(120 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Founder], "it is replaced in the end");
+    network.run(120 * SECOND);
+    assert_eq!(
+        network.phases(),
+        [Phase::Founder],
+        "it is replaced in the end"
+    );
 }
 
 #[test]
 fn recorded_frames_delay_an_election_and_do_not_decide_it() {
-    let mut wire = Wire::new();
-    wire.add(90, |_| ());
-    wire.run(100 * SECOND);
-    let recorded: Vec<Frame> = wire.heard.clone();
-    let mut wire = Wire {
-        nonces: wire.nonces,
-        now: wire.now,
+    let mut network = Wire::new();
+    network.add(90, |_| ());
+    network.run(100 * SECOND);
+    let recorded: Vec<Frame> = network.heard.clone();
+    let mut network = Wire {
+        nonces: network.nonces,
+        now: network.now,
         ..Wire::new()
     };
-    wire.add(10, |me| me.id = MachineId([77; 16]));
+    network.add(10, |me| me.id = MachineId([77; 16]));
     for frame in recorded.iter().cycle().take(3 * 75) {
-        let out = wire.machines[0].receive(frame, wire.now);
-        wire.take(0, out);
-        wire.run(SECOND / 3);
+        let events = network.machines[0].receive(frame, network.now);
+        network.take(0, events);
+        network.run(SECOND / 3);
     }
-    wire.run(20 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Founder]);
+    network.run(20 * SECOND);
+    assert_eq!(network.phases(), [Phase::Founder]);
 }
 
 #[test]
 fn an_unproved_machine_holds_the_claim_until_it_had_its_time_to_answer() {
-    let mut wire = Wire::new();
-    wire.add(90, |_| ());
-    wire.run(2 * SECOND);
-    let recorded = wire.heard[0].clone();
-    let mut wire = Wire {
-        nonces: wire.nonces,
+    let mut network = Wire::new();
+    network.add(90, |_| ());
+    network.run(2 * SECOND);
+    let recorded = network.heard[0].clone();
+    let mut network = Wire {
+        nonces: network.nonces,
         ..Wire::new()
     };
-    wire.add(10, |me| me.id = MachineId([77; 16]));
-    wire.run(58 * SECOND);
-    let out = wire.machines[0].receive(&recorded, wire.now);
-    wire.take(0, out);
-    wire.run(10 * SECOND);
+    network.add(10, |me| me.id = MachineId([77; 16]));
+    network.run(58 * SECOND);
+    let events = network.machines[0].receive(&recorded, network.now);
+    network.take(0, events);
+    network.run(10 * SECOND);
     assert_eq!(
-        wire.phases(),
+        network.phases(),
         [Phase::Candidate],
         "nobody and not heard yet are different"
     );
-    let asks = wire.heard.iter().rev().find_map(|frame| match &frame.body {
-        Body::Hello(hello) => Some(hello.asks.clone()),
-        _ => None,
-    });
+    let asks = network
+        .heard
+        .iter()
+        .rev()
+        .find_map(|frame| match &frame.body {
+            Body::Hello(hello) => Some(hello.asks.clone()),
+            _ => None,
+        });
     assert_eq!(asks, Some(vec![MachineId([1; 16])]));
-    wire.run(30 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Founder]);
+    network.run(30 * SECOND);
+    assert_eq!(network.phases(), [Phase::Founder]);
 }
 
 #[test]
 fn a_masters_offer_is_taken_once_and_only_if_it_answers() {
-    let mut wire = Wire::new();
-    wire.add(50, |_| ());
-    wire.serve(0);
-    wire.add(90, |me| me.who.serial = Some("S".into()));
-    wire.run(20 * SECOND);
-    let asking = wire.said.iter().rev().find_map(|(_, output)| match output {
-        Output::Asked(asking) => Some(asking.clone()),
-        _ => None,
-    });
+    let mut network = Wire::new();
+    network.add(50, |_| ());
+    network.serve(0);
+    network.add(90, |me| me.who.serial = Some("S".into()));
+    network.run(20 * SECOND);
+    let asking = network
+        .said
+        .iter()
+        .rev()
+        .find_map(|(_, output)| match output {
+            Output::Asked(asking) => Some(asking.clone()),
+            _ => None,
+        });
     let asking = asking.unwrap();
     assert_eq!(asking.request.who.serial.as_deref(), Some("S"));
     let offer = Offer {
@@ -269,50 +281,53 @@ fn a_masters_offer_is_taken_once_and_only_if_it_answers() {
         host_key: "k".into(),
         time: 0,
     };
-    let now = wire.now;
-    let stale = wire.machines[0].offer(
+    let now = network.now;
+    let stale = network.machines[0].offer(
         Offer {
             echo: Nonce(0),
             ..offer.clone()
         },
         now,
     );
-    assert!(wire.machines[1].receive(&stale, now).is_empty());
-    assert_eq!(wire.machines[1].counters().stale, 1);
-    let other = wire.machines[0].offer(
+    assert!(network.machines[1].receive(&stale, now).is_empty());
+    assert_eq!(network.machines[1].counters().stale, 1);
+    let other = network.machines[0].offer(
         Offer {
             to: MachineId([9; 16]),
             ..offer.clone()
         },
         now,
     );
-    assert!(wire.machines[1].receive(&other, now).is_empty());
-    let frame = wire.machines[0].offer(offer.clone(), now);
-    let out = wire.machines[1].receive(&frame, now);
-    assert_eq!(out, [Output::Phase(Phase::Offered), Output::Offered(offer)]);
+    assert!(network.machines[1].receive(&other, now).is_empty());
+    let frame = network.machines[0].offer(offer.clone(), now);
+    let events = network.machines[1].receive(&frame, now);
+    assert_eq!(
+        events,
+        [Output::Phase(Phase::Offered), Output::Offered(offer)]
+    );
     assert!(
-        wire.machines[1].receive(&frame, now).is_empty(),
+        network.machines[1].receive(&frame, now).is_empty(),
         "it is taken once"
     );
 }
 
 #[test]
 fn a_flood_of_recorded_frames_does_not_keep_a_server_from_its_place() {
-    let mut wire = Wire::new();
-    wire.add(60, |_| ());
-    wire.run(75 * SECOND);
-    wire.serve(0);
-    wire.heard.clear();
-    wire.run(20 * SECOND);
-    let old = std::mem::take(&mut wire.heard);
-    wire.run(10 * SECOND);
-    let new = wire.add(50, |_| ());
+    let mut network = Wire::new();
+    network.add(60, |_| ());
+    network.run(75 * SECOND);
+    network.serve(0);
+    network.heard.clear();
+    network.run(20 * SECOND);
+    let old = std::mem::take(&mut network.heard);
+    network.run(10 * SECOND);
+    let new = network.add(50, |_| ());
     for round in 0..300 {
-        let out = wire.machines[new].receive(&old[round % old.len()], wire.now);
-        wire.take(new, out);
-        wire.run(SECOND / 20);
+        let events = network.machines[new].receive(&old[round % old.len()], network.now);
+        network.take(new, events);
+        network.run(SECOND / 20);
     }
-    let asked = wire
+    let asked = network
         .said
         .iter()
         .any(|(from, output)| *from == 0 && matches!(output, Output::Asked(_)));
@@ -324,17 +339,21 @@ fn a_flood_of_recorded_frames_does_not_keep_a_server_from_its_place() {
 
 #[test]
 fn a_recorded_request_gets_no_place() {
-    let mut wire = Wire::new();
-    wire.add(50, |_| ());
-    wire.serve(0);
-    wire.add(90, |_| ());
-    wire.run(20 * SECOND);
+    let mut network = Wire::new();
+    network.add(50, |_| ());
+    network.serve(0);
+    network.add(90, |_| ());
+    network.run(20 * SECOND);
     let is_request = |frame: &&Frame| matches!(frame.body, Body::Request(_));
-    let request = wire.heard.iter().find(is_request).unwrap().clone();
-    wire.machines.pop();
-    wire.run(6 * SECOND);
-    assert!(wire.machines[0].receive(&request, wire.now).is_empty());
-    assert_eq!(wire.machines[0].counters().stale, 1);
+    let request = network.heard.iter().find(is_request).unwrap().clone();
+    network.machines.pop();
+    network.run(6 * SECOND);
+    assert!(
+        network.machines[0]
+            .receive(&request, network.now)
+            .is_empty()
+    );
+    assert_eq!(network.machines[0].counters().stale, 1);
 }
 
 #[test]
@@ -378,34 +397,36 @@ fn when_two_founders_meet_who_has_nothing_to_lose_yields_and_else_the_other_stop
         let mut b = Wire::new();
         a.add(50, |_| ());
         b.add(50, |me| me.id = MachineId([2; 16]));
-        let mut wire = Wire::new();
+        let mut network = Wire::new();
         for (mut alone, (progress, serves)) in [(a, first), (b, second)] {
-            alone.nonces = Arc::new(AtomicU64::new(1_000_000 * (wire.machines.len() as u64 + 1)));
+            alone.nonces = Arc::new(AtomicU64::new(
+                1_000_000 * (network.machines.len() as u64 + 1),
+            ));
             alone.run(100 * SECOND);
             assert_eq!(alone.phases(), [Phase::Founder]);
             alone.machines[0].set_progress(progress);
             if serves {
                 alone.serve(0);
             }
-            wire.machines.append(&mut alone.machines);
+            network.machines.append(&mut alone.machines);
         }
-        wire.now = 100 * SECOND;
-        wire.run(20 * SECOND);
-        assert_eq!(wire.phases(), wanted, "{first:?} {second:?}");
-        for (at, other) in [(0, 2), (1, 1)] {
+        network.now = 100 * SECOND;
+        network.run(20 * SECOND);
+        assert_eq!(network.phases(), wanted, "{first:?} {second:?}");
+        for (index, other) in [(0, 2), (1, 1)] {
             let other = MachineId([other; 16]);
-            let times = wire
+            let times = network
                 .said
                 .iter()
-                .filter(|said| **said == (at, Output::Rival(other)))
+                .filter(|said| **said == (index, Output::Rival(other)))
                 .count();
-            let steps_back = wire.has_said(at, &Output::Stopped(other))
-                || wire.has_said(at, &Output::Yielded(other));
-            // The founder that goes on may never hear of one that became a candidate again.
+            let steps_back = network.has_said(index, &Output::Stopped(other))
+                || network.has_said(index, &Output::Yielded(other));
+            // The founder that continues may never hear of one that became a candidate again.
             let knows = times == 1 || steps_back || wanted.contains(&Phase::Candidate);
             assert!(
                 times <= 1 && knows,
-                "{first:?} {second:?}: {at} told {times} times"
+                "{first:?} {second:?}: {index} told {times} times"
             );
         }
     }
@@ -413,96 +434,98 @@ fn when_two_founders_meet_who_has_nothing_to_lose_yields_and_else_the_other_stop
 
 #[test]
 fn who_yields_neither_asks_nor_claims_before_what_it_began_has_ended() {
-    let mut wire = Wire::new();
-    wire.add(50, |_| ());
-    wire.run(100 * SECOND);
-    wire.add(90, |_| ());
-    wire.serve(1);
-    wire.run(20 * SECOND);
+    let mut network = Wire::new();
+    network.add(50, |_| ());
+    network.run(100 * SECOND);
+    network.add(90, |_| ());
+    network.serve(1);
+    network.run(20 * SECOND);
     assert!(
-        !wire
+        !network
             .heard
             .iter()
             .any(|frame| matches!(frame.body, Body::Request(_)))
     );
-    wire.machines.truncate(1);
+    network.machines.truncate(1);
     for (in_doubt, phase) in [(true, Phase::Candidate), (false, Phase::Founder)] {
-        wire.machines[0].set_in_doubt(in_doubt);
-        wire.run(400 * SECOND);
-        assert_eq!(wire.phases(), [phase]);
+        network.machines[0].set_in_doubt(in_doubt);
+        network.run(400 * SECOND);
+        assert_eq!(network.phases(), [phase]);
     }
 }
 
 #[test]
 fn a_founder_that_comes_back_leaves_a_serving_master_alone() {
-    let mut wire = Wire::new();
-    wire.add(50, |_| ());
-    wire.serve(0);
-    wire.add(90, |me| me.progress = Progress::Founded);
-    wire.run(100 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Serving, Phase::Stopped]);
+    let mut network = Wire::new();
+    network.add(50, |_| ());
+    network.serve(0);
+    network.add(90, |me| me.progress = Progress::Founded);
+    network.run(100 * SECOND);
+    assert_eq!(network.phases(), [Phase::Serving, Phase::Stopped]);
     assert!(
-        !wire
+        !network
             .heard
             .iter()
             .any(|frame| matches!(frame.body, Body::Request(_))),
-        "it has a place"
+        "it has an identity"
     );
 }
 
 #[test]
 fn where_nobody_may_found_they_know_it() {
-    let mut wire = Wire::new();
-    wire.add(0, |_| ());
-    wire.add(0, |_| ());
-    wire.run(70 * SECOND);
+    let mut network = Wire::new();
+    network.add(0, |_| ());
+    network.add(0, |_| ());
+    network.run(70 * SECOND);
     assert!(
-        wire.machines
+        network
+            .machines
             .iter()
-            .all(|machine| machine.is_hopeless(wire.now))
+            .all(|machine| machine.is_hopeless(network.now))
     );
-    assert_eq!(wire.machines[0].heard(), 1);
+    assert_eq!(network.machines[0].heard(), 1);
     for (carrier, seconds, is_hopeless) in [(false, 30, false), (true, 45, false), (true, 20, true)]
     {
-        wire.machines[0].set_carrier(carrier, wire.now);
-        wire.run(seconds * SECOND);
+        network.machines[0].set_carrier(carrier, network.now);
+        network.run(seconds * SECOND);
         assert_eq!(
-            wire.machines[0].is_hopeless(wire.now),
+            network.machines[0].is_hopeless(network.now),
             is_hopeless,
             "{carrier} for {seconds} s"
         );
     }
-    wire.add(1, |_| ());
-    wire.run(10 * SECOND);
-    assert!(!wire.machines[0].is_hopeless(wire.now));
+    network.add(1, |_| ());
+    network.run(10 * SECOND);
+    assert!(!network.machines[0].is_hopeless(network.now));
 }
 
 #[test]
 fn a_member_keeps_others_from_founding() {
-    let mut wire = Wire::new();
-    wire.add(1, |_| ());
-    let out = wire.machines[0].set_member(false, wire.now);
-    wire.take(0, out);
-    wire.add(100, |_| ());
-    wire.run(300 * SECOND);
-    assert_eq!(wire.phases(), [Phase::Member, Phase::Candidate]);
+    let mut network = Wire::new();
+    network.add(1, |_| ());
+    let events = network.machines[0].set_member(false, network.now);
+    network.take(0, events);
+    network.add(100, |_| ());
+    network.run(300 * SECOND);
+    assert_eq!(network.phases(), [Phase::Member, Phase::Candidate]);
 }
 
 #[test]
 fn own_frames_that_come_back_are_not_a_twin_and_a_machine_of_the_same_name_is() {
-    let mut wire = Wire::new();
-    wire.add(50, |_| ());
-    wire.run(60 * SECOND);
-    for old in wire.heard.clone() {
-        let now = wire.now;
-        assert!(wire.machines[0].receive(&old, now).is_empty());
+    let mut network = Wire::new();
+    network.add(50, |_| ());
+    network.run(60 * SECOND);
+    for old in network.heard.clone() {
+        let now = network.now;
+        assert!(network.machines[0].receive(&old, now).is_empty());
     }
-    assert_eq!(wire.machines[0].counters().twins, 0);
-    wire.add(50, |me| me.id = MachineId([1; 16]));
-    wire.run(10 * SECOND);
-    assert!(wire.has_said(0, &Output::Twin) && wire.has_said(1, &Output::Twin));
+    assert_eq!(network.machines[0].counters().twins, 0);
+    network.add(50, |me| me.id = MachineId([1; 16]));
+    network.run(10 * SECOND);
+    assert!(network.has_said(0, &Output::Twin) && network.has_said(1, &Output::Twin));
     assert_eq!(
-        wire.said
+        network
+            .said
             .iter()
             .filter(|(_, output)| *output == Output::Twin)
             .count(),
@@ -511,5 +534,5 @@ fn own_frames_that_come_back_are_not_a_twin_and_a_machine_of_the_same_name_is() 
     );
 }
 
-#[path = "place_tests.rs"]
-mod place;
+#[path = "identity_tests.rs"]
+mod identity;

@@ -2,15 +2,15 @@ use super::*;
 
 #[test]
 fn refusals_are_told_and_asked_again_after_growing_pauses() {
-    let mut wire = Wire::new();
-    wire.add(50, |_| ());
-    wire.serve(0);
-    wire.add(90, |_| ());
+    let mut network = Wire::new();
+    network.add(50, |_| ());
+    network.serve(0);
+    network.add(90, |_| ());
     let mut times = Vec::new();
-    let mut told = Vec::new();
-    while wire.now < 600 * SECOND {
-        wire.run(SECOND / 10);
-        for (_, output) in std::mem::take(&mut wire.said) {
+    let mut reported = Vec::new();
+    while network.now < 600 * SECOND {
+        network.run(SECOND / 10);
+        for (_, output) in std::mem::take(&mut network.said) {
             if let Output::Asked(asking) = output {
                 let refusal = Refusal {
                     to: asking.from,
@@ -18,14 +18,14 @@ fn refusals_are_told_and_asked_again_after_growing_pauses() {
                     is_final: false,
                     reason: "full".into(),
                 };
-                let frame = wire.machines[0].refuse(refusal, wire.now);
-                let out = wire.machines[1].receive(&frame, wire.now);
-                let [Output::Refused(reason, pause)] = &out[..] else {
-                    panic!("{out:?}")
+                let frame = network.machines[0].refuse(refusal, network.now);
+                let events = network.machines[1].receive(&frame, network.now);
+                let [Output::Refused(reason, pause)] = &events[..] else {
+                    panic!("{events:?}")
                 };
                 assert_eq!(reason, "full");
-                told.push(pause.as_secs());
-                times.push(wire.now);
+                reported.push(pause.as_secs());
+                times.push(network.now);
             }
         }
     }
@@ -38,34 +38,34 @@ fn refusals_are_told_and_asked_again_after_growing_pauses() {
         "{pauses:?}"
     );
     assert!((15..20).contains(&pauses[0]), "{pauses:?}");
-    assert_eq!(told[..4], [15, 30, 60, 120]);
+    assert_eq!(reported[..4], [15, 30, 60, 120]);
 }
 
 #[test]
 fn a_doubt_about_a_place_is_told_and_so_are_its_end_and_another_master() {
-    let mut wire = Wire::new();
-    wire.add(50, |_| ());
-    wire.serve(0);
-    wire.add(90, |_| ());
-    wire.machines[1].set_offered([10, 254, 1, 1].into());
-    wire.machines[1].set_master([10, 254, 1, 9].into());
-    let mut told = Vec::new();
-    while wire.now < 1300 * SECOND {
-        wire.run(SECOND / 10);
-        for (_, output) in std::mem::take(&mut wire.said) {
+    let mut network = Wire::new();
+    network.add(50, |_| ());
+    network.serve(0);
+    network.add(90, |_| ());
+    network.machines[1].set_offered([10, 254, 1, 1].into());
+    network.machines[1].set_master([10, 254, 1, 9].into());
+    let mut reported = Vec::new();
+    while network.now < 1300 * SECOND {
+        network.run(SECOND / 10);
+        for (_, output) in std::mem::take(&mut network.said) {
             let Output::Asked(asking) = output else {
                 continue;
             };
             let to = asking.from;
             let echo = asking.nonce;
-            let frame = if wire.now < 300 * SECOND {
+            let frame = if network.now < 300 * SECOND {
                 let refusal = Refusal {
                     to,
                     echo,
                     is_final: false,
                     reason: "another port?".into(),
                 };
-                wire.machines[0].refuse(refusal, wire.now)
+                network.machines[0].refuse(refusal, network.now)
             } else {
                 let offer = Offer {
                     to,
@@ -76,21 +76,21 @@ fn a_doubt_about_a_place_is_told_and_so_are_its_end_and_another_master() {
                     host_key: "k".into(),
                     time: 0,
                 };
-                wire.machines[0].offer(offer, wire.now)
+                network.machines[0].offer(offer, network.now)
             };
-            let now = wire.now;
-            told.extend(wire.machines[1].receive(&frame, now));
+            let now = network.now;
+            reported.extend(network.machines[1].receive(&frame, now));
         }
     }
     let doubt = Output::Refused("another port?".into(), Duration::from_mins(10));
     assert_eq!(
-        told,
+        reported,
         [
             doubt,
             Output::Confirmed,
             Output::MasterMoved([10, 254, 0, 1].into())
         ],
-        "and a place that stands is nothing to tell"
+        "and an identity that stays valid is not reported"
     );
-    assert_eq!(wire.phases()[1], Phase::Offered);
+    assert_eq!(network.phases()[1], Phase::Offered);
 }
