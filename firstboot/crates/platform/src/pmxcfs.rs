@@ -159,12 +159,15 @@ pub fn claims_writable(root: &Sysroot) -> bool {
     is_mounted(root) && mode & OWNER_MAY_WRITE != 0
 }
 
-/// Replaces a file on pmxcfs, which has neither owners nor modes, by way of a temporary
-/// file next to it. Missing directories are created. When this returns, the cluster has the file; while pmxcfs has
-/// no quorum or no contact with the cluster, the error is [`Class::TryLater`].
+/// Replaces a file on pmxcfs, which has neither owners nor modes, by renaming a temporary file.
+/// Missing directories are created.
+///
+/// When this returns, the cluster has the file. While pmxcfs has no quorum or no contact with the
+/// cluster, the error is [`Class::TryLater`].
 pub fn write_shared(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("write {shown} before"));
+
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = path.with_file_name(format!("{name}.tmp.{}", std::process::id()));
     let directory_created = path.parent().map_or(Ok(()), create_while_mounted);
@@ -176,6 +179,7 @@ pub fn write_shared(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
         // The first error is the one to report; the leftover may not even exist.
         let _ = std::fs::remove_file(&temporary);
     }
+
     written.with_context(|| format!("writing {shown}"))?;
     failpoint::hit(&format!("write {shown} after"));
     Ok(())

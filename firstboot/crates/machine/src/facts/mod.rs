@@ -30,20 +30,24 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Reads the facts. Which NICs are used also depends on the node's site file; without one, the
-    /// defaults apply.
-    pub fn gather(root: &Sysroot, runner: &dyn Runner) -> Self {
+    /// Reads the facts. `rules` is the site's `network.ports`, which decides which NICs are used.
+    pub fn gather_with_rules(root: &Sysroot, runner: &dyn Runner, rules: &PortRules) -> Self {
         let facts = Self {
             hardware: Hardware::read(root),
             nics: nics::read(root, runner),
         };
+        facts.under(rules)
+    }
 
-        // There is no site file during the installation, and the commands that need one report its errors.
+    /// As [`Self::gather_with_rules`], for a caller that has no site at hand. The rules are those of the
+    /// node's site file, or the defaults if there is none.
+    pub fn gather(root: &Sysroot, runner: &dyn Runner) -> Self {
+        // A missing site file is normal here, and the commands that need one report its errors.
         let rules = match cias_site::load_of_node(&root.path(installed::FILE)) {
             Ok(loaded) => loaded.site.network.ports,
             Err(_) => PortRules::default(),
         };
-        facts.under(&rules)
+        Self::gather_with_rules(root, runner, &rules)
     }
 
     /// Decides again which NICs are used, by the `network.ports` of another site file.

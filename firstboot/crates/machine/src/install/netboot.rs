@@ -185,8 +185,8 @@ mod tests {
 
     /// The files that the kernel has unpacked, with a region of `site` bytes.
     fn arrived(site: usize) -> (tempfile::TempDir, Sysroot) {
-        let folder = tempfile::tempdir().unwrap();
-        let root = Sysroot::new(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let root = Sysroot::new(directory.path());
         let about = About {
             region: AT,
             memory: 1600,
@@ -198,12 +198,12 @@ mod tests {
             .unwrap();
         std::fs::write(root.path(SITE), vec![7; site]).unwrap();
         std::fs::write(root.path(PROGRAM), "").unwrap();
-        (folder, root)
+        (directory, root)
     }
 
     #[test]
     fn the_site_comes_to_its_place_and_nothing_is_left_beside_the_image() {
-        let (folder, root) = arrived(region::SIZE);
+        let (directory, root) = arrived(region::SIZE);
         prepare(&root, 1536).unwrap();
         let mut image = Vec::new();
         File::open(root.path(IMAGE))
@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(
             (
                 image.len() as u64,
-                std::fs::read_dir(folder.path()).unwrap().count()
+                std::fs::read_dir(directory.path()).unwrap().count()
             ),
             (BYTES, 1)
         );
@@ -234,7 +234,7 @@ mod tests {
             ),
             (0, 4000, "have not arrived whole: this server has 4000 MiB"),
         ] {
-            let (_folder, root) = arrived(site);
+            let (_directory, root) = arrived(site);
             let error = format!("{:#}", prepare(&root, memory).unwrap_err());
             assert!(error.contains(wanted), "{error}");
             assert!(root.has(SITE), "something was removed");

@@ -181,8 +181,8 @@ mod tests {
 
     #[test]
     fn the_gateways_archive_is_kept_with_its_ending_if_the_medium_has_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| directory.path().join(name);
         keep_gateway(&at("site.bin"), &at("dump/cias-gateway")).unwrap();
         assert!(!at("dump").exists());
         std::fs::write(at("gateway.vma.lzo"), "archive").unwrap();
@@ -195,8 +195,8 @@ mod tests {
 
     #[test]
     fn the_marker_comes_last_and_secrets_are_for_root_only() {
-        let folder = tempfile::tempdir().unwrap();
-        let target = folder.path().join("target");
+        let directory = tempfile::tempdir().unwrap();
+        let target = directory.path().join("target");
         for path in ["etc", "boot", "root", "var/log"] {
             std::fs::create_dir_all(target.join(path)).unwrap();
         }
@@ -211,9 +211,9 @@ mod tests {
             manifest_sha256: String::new(),
             site_toml: cias_site::testing::example(),
         };
-        let region = folder.path().join("site.bin");
+        let region = directory.path().join("site.bin");
         std::fs::write(&region, region::encode(&payload).unwrap()).unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let at = |name: &str| directory.path().join(name);
         std::fs::create_dir_all(target.join("etc/rc3.d")).unwrap();
         for link in [
             "S02moosefs-master",

@@ -39,7 +39,7 @@ pub fn preinstall(options: &Options) -> Result<Option<Turn>> {
     let source = Source::machine(&host).below(&root);
 
     let (payload, site) = preinstall::payload(&options.region)?;
-    let facts = Facts::gather(&root, &host).under(&site.network.ports);
+    let facts = Facts::gather_with_rules(&root, &host, &site.network.ports);
     log::info!("network ports: {}", ports::sentence(&facts.nics));
 
     let decision = preinstall::decide(&system, &source, &facts.who(), options)?;

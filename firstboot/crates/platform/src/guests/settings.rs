@@ -1,8 +1,9 @@
 //! The one reader of a guest's configuration file.
 //!
-//! It follows `parse_vm_config` and `parse_ovz_config` of Proxmox VE 3.2: the last line with a key
-//! wins, snapshots do not count, and `1`, `on`, `yes` and `true` mean the same in any case. Unlike
-//! them it does not validate other values, so that a disk on an odd line is never overlooked.
+//! The rules are those of `parse_vm_config` and `parse_ovz_config` in Proxmox VE 3.2: the last line
+//! with a key wins, snapshots do not count, and `1`, `on`, `yes` and `true` mean the same in any
+//! case. Unlike Proxmox VE, this reader validates no other values, so that a disk on an odd line is
+//! never overlooked.
 
 use std::time::Duration;
 

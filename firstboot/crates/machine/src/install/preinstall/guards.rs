@@ -64,7 +64,7 @@ pub fn guard(disk: &Disk, all: &[Disk]) -> Result<()> {
                 return Err(Class::Refused.error(format!(
                     "{here} carries {mine} of {name}, which has another member on {there}: nothing was written; \
                      take {there} out or clear both by hand, then start again"
-)));
+                )));
             }
         }
 

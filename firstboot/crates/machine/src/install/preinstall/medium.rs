@@ -168,8 +168,8 @@ mod tests {
 
     /// Install media with one added file and one stock package, and the payload of their region.
     fn medium() -> (tempfile::TempDir, Sysroot, Payload) {
-        let folder = tempfile::tempdir().unwrap();
-        let root = Sysroot::new(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let root = Sysroot::new(directory.path());
         for (path, bytes) in [
             ("/cias/cias-firstboot", "abc"),
             ("/proxmox/packages/a.deb", "123456789"),
@@ -178,7 +178,7 @@ mod tests {
             fs::write(root.path(path), bytes).unwrap();
         }
         let payload = with_manifest(&root, &manifest());
-        (folder, root, payload)
+        (directory, root, payload)
     }
 
     fn manifest() -> Value {
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_medium_as_it_was_built_passes_and_tells_how_far_it_is() {
-        let (_folder, root, payload) = medium();
+        let (_directory, root, payload) = medium();
         let mut progress = Vec::new();
         assert_eq!(
             compare(&root, &payload, |percent| progress.push(percent)).unwrap(),
@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn a_changed_or_missing_file_is_refused_and_named() {
         for path in [MANIFEST, "/cias/cias-firstboot", "/proxmox/packages/a.deb"] {
-            let (_folder, root, payload) = medium();
+            let (_directory, root, payload) = medium();
             let mut bytes = fs::read(root.path(path)).unwrap();
             bytes[1] ^= 1;
             fs::write(root.path(path), bytes).unwrap();
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn a_package_that_gave_way_to_a_newer_one_is_not_looked_for() {
-        let (_folder, root, _) = medium();
+        let (_directory, root, _) = medium();
         let old = json!({"path": "/proxmox/packages/old.deb", "bytes": 9, "crc32": "cbf43926"});
         let mut manifest = manifest();
         manifest["installed"].as_array_mut().unwrap().push(old);
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_manifest_without_files_of_the_vendors_is_enough() {
-        let (_folder, root, _) = medium();
+        let (_directory, root, _) = medium();
         let mut manifest = manifest();
         manifest.as_object_mut().unwrap().remove("installed");
         let payload = with_manifest(&root, &manifest);

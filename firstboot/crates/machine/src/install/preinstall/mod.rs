@@ -317,8 +317,8 @@ fn write_answers(answers: &Answers, path: &Path) -> Result<()> {
         ..answers.clone()
     };
 
-    if let Some(folder) = path.parent() {
-        files::make_folder(folder, 0o700)?;
+    if let Some(directory) = path.parent() {
+        files::make_folder(directory, 0o700)?;
     }
     files::write(path, serde_json::to_string(&answers)?, 0o600)
 }
