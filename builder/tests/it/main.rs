@@ -10,6 +10,7 @@ mod customize;
 mod deb;
 mod diff;
 mod embedded_site;
+mod examples;
 mod gateway;
 mod iso9660;
 mod maintainer_scripts;

@@ -1,0 +1,44 @@
+//! The example sites in docs/examples work as their headers say.
+
+use std::fs;
+use std::path::Path;
+
+use crate::bench::Bench;
+
+#[test]
+fn each_example_site_passes_check_without_a_warning() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples");
+    let examples: Vec<_> = fs::read_dir(directory)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
+    assert!(examples.len() >= 2, "{examples:?}");
+
+    for example in examples {
+        let bench = Bench::new();
+        let hash = format!("$6$salt${}", "a".repeat(86));
+        let init = bench.run(&[
+            "init",
+            "--force",
+            "--out",
+            "site.toml",
+            "--secrets",
+            "secrets.toml",
+            "--password-hash",
+            &hash,
+            "--mail",
+            "admin@example.com",
+            "--accept-eula",
+        ]);
+        assert!(init.status.success(), "{init:?}");
+        fs::copy(&example, bench.path().join("site.toml")).unwrap();
+
+        let check = bench.run(&["check", "site.toml", "--iso", "in.iso"]);
+        assert!(check.status.success(), "{}: {check:?}", example.display());
+        assert!(
+            !String::from_utf8_lossy(&check.stderr).contains("warning"),
+            "{}: {check:?}",
+            example.display()
+        );
+    }
+}
