@@ -7,18 +7,18 @@ use anyhow::Result;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::Output;
-use super::commands::print;
+use super::print::print_coloured;
 use crate::converge::anew;
 use crate::diagnostics::doctor;
 use crate::host::system::Sysroot;
 use crate::operations::watch::{self, Watcher};
 use crate::operations::{
-    Manner, Member, Outcome, apply, chunkserver_auth, leave, maintenance, order, rebuild, remove,
-    revert, rotate, site_maintenance, upgrade,
+    Manner, Member, Outcome, apply, chunkserver_auth, leave, maintenance, rebuild, remove, revert,
+    rotate, run_operation, serve_request, site_maintenance, upgrade,
 };
 use crate::site::values;
 
-/// The exit codes that most of them have, and their examples.
+/// The exit codes that most operations share, followed by `examples`.
 fn help(examples: &[&str]) -> String {
     format!(
         "Exit codes: 0 done or shown; 1 failed; 3 a name or a file is wrong; 5 refused;\n\
@@ -27,10 +27,9 @@ fn help(examples: &[&str]) -> String {
     )
 }
 
-/// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Operation {
-    /// Find what is wrong in the cluster, and say what mends it
+    /// Find what is wrong in the cluster, and how to repair it
     ///
     /// Examines all nodes within 5 seconds, from any node and without quorum too. Needs root.
     #[command(after_long_help = "\
@@ -41,60 +40,58 @@ Examples:
   cias doctor
   cias doctor --fix")]
     Doctor {
-        /// Also do what cannot lose data, after showing it
+        /// Also make the repairs that cannot lose data, announcing each
         #[arg(long)]
         fix: bool,
         /// Wait five times as long for each answer, for busy nodes; --fix always does
         #[arg(long)]
         patient: bool,
-        /// How to print.
         #[command(flatten)]
         output: Output,
     },
-    /// Free a node for repairs or the site for work on a switch, or end that
+    /// Start or end maintenance of a node, or of the whole site
     ///
-    /// The node's running guests and the Master's role go to other nodes, once it has no chunk's only copy. Until `off` it takes no
-    /// guests, raises no alarm and is not removed; then its guests come back. Needs root.
+    /// The node's running guests and the Master's role move to other nodes, once the node holds no chunk's
+    /// only copy. Until `off` it accepts no guests, raises no alarm and is not removed; then its guests
+    /// come back. Needs root.
     #[command(after_long_help = help(&["cias maintenance on", "cias maintenance off", "cias maintenance on --site"]))]
     Maintenance {
         /// Whether it begins or ends
         state: State,
-        /// Another node than this one, which may be silent; `on` only marks it
+        /// Another node than this one, which may be unreachable; `on` only marks it
         node: Option<String>,
-        /// The whole site: no guest moves or is frozen, and the watchers rest
+        /// The whole site, for work on a switch: no guest moves or is frozen, and the watchers pause
         #[arg(long, conflicts_with_all = ["node", "force"])]
         site: bool,
         /// Begin although this node has the only copy of a chunk
         #[arg(long)]
         force: bool,
-        /// How to print.
         #[command(flatten)]
         output: Output,
     },
-    /// Have this node give all away and leave the cluster for good
+    /// Evacuate this node, and leave the cluster for good
     ///
-    /// Moves its guests and the Master's role, waits until its chunks are on other nodes, leaves, mails and powers off. Needs root.
+    /// Moves the node's guests and the Master's role, waits until its chunks are on other nodes, leaves,
+    /// sends a mail and powers off. Needs root.
     #[command(after_long_help = help(&["cias leave --dry-run", "cias leave --mail night-shift@example.com"]))]
     Leave {
         /// Also mail this address at the end
         #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| values::mail(text).map_err(|wanted| format!("wanted {wanted}")))]
         mail: Option<String>,
-        /// Run on alone afterwards
+        /// Stay on afterwards, as a stand-alone server
         #[arg(long)]
         stay: bool,
-        /// How it is called.
         #[command(flatten)]
         how: How,
     },
     /// Take a node out of the cluster for good
     ///
-    /// One that answers leaves by itself. The guests of one that is off are moved or restored first; if it boots again, it joins as a
-    /// new node. Works on any node. Needs root.
+    /// A node that answers is asked to leave. If the node is off, its guests are first moved or restored;
+    /// if it boots again, it joins as a new node. Works on any node. Needs root.
     #[command(after_long_help = help(&["cias remove pve-rack-a-1-2"]))]
     Remove {
         /// Its name or address
         node: String,
-        /// How it is called.
         #[command(flatten)]
         how: How,
     },
@@ -106,29 +103,28 @@ Examples:
     Revert {
         /// The copy, as the mail names it; without it, all copies are listed
         copy: Option<String>,
-        /// How it is called.
         #[command(flatten)]
         how: How,
     },
-    /// Found the cluster anew, if it cannot be mended
+    /// Create the cluster again, if it cannot be repaired
     ///
-    /// Saves each node's database, founds the cluster here with the freshest files, and joins the others. Running guests run on; those
-    /// whose disks are gone come back from their newest archive. Deletes nothing. Needs root.
+    /// Saves each node's database, creates the cluster on this node from the freshest files, and joins the
+    /// others. Running guests keep running; those whose disks are gone are restored from their newest
+    /// archive. Deletes nothing. Needs root.
     #[command(after_long_help = help(&["cias rebuild --dry-run", "cias rebuild --without pve-rack-a-1-2"]))]
     Rebuild {
         /// A node that is off for good, and is removed; may be repeated
         #[arg(long, value_name = "NODE")]
         without: Vec<String>,
-        /// How it is called.
         #[command(flatten)]
         how: How,
     },
-    /// Have a watcher look once; the agent does that every few minutes
+    /// Run a watcher once; the agent does so every few minutes
     ///
     /// Needs root.
     #[command(after_long_help = help(&["cias watch power --dry-run", "cias watch nodes --dry-run --later 30"]))]
     Watch {
-        /// Which one
+        /// The watcher to run
         watcher: Watcher,
         /// Only say what it would do
         #[arg(long)]
@@ -136,7 +132,6 @@ Examples:
         /// As if it were so many minutes later
         #[arg(long, value_name = "MINUTES", default_value_t = 0)]
         later: u16,
-        /// How to print.
         #[command(flatten)]
         output: Output,
     },
@@ -145,17 +140,16 @@ Examples:
     Site(SiteFile),
     /// Replace the site's secrets on all nodes
     ///
-    /// Afterwards old media and removed nodes are refused. All nodes must answer. Needs root.
+    /// Afterwards old install media and removed nodes are refused. All nodes must answer. Needs root.
     #[command(after_long_help = help(&["cias rotate"]))]
     Rotate {
-        /// Where the site file for new media goes
+        /// Where to write the site file for new install media
         #[arg(long, value_name = "FILE", default_value = "/root/site-rotated.toml")]
         out: PathBuf,
-        /// How it is called.
         #[command(flatten)]
         how: How,
     },
-    /// Require chunkservers to authenticate, or stop that
+    /// Turn the authentication of chunkservers on or off
     ///
     /// New clusters require it from the start. `on` first checks that every node has the code, so all must answer. Connected
     /// chunkservers stay connected. Version 1.6.27 of the storage cannot do this. Needs root.
@@ -163,7 +157,6 @@ Examples:
     ChunkserverAuth {
         /// Whether it is required
         state: State,
-        /// How it is called.
         #[command(flatten)]
         how: How,
     },
@@ -179,22 +172,20 @@ Examples:
         /// Install what each node had before its last upgrade
         #[arg(long, conflicts_with = "package")]
         back: bool,
-        /// How it is called.
         #[command(flatten)]
         how: How,
     },
-    /// Do a part of another node's operation
+    /// Answer a request of another node's operation
     #[command(hide = true)]
     Obey,
     /// Answer another node's doctor
     #[command(hide = true)]
     Consult,
-    /// Hold the boot back until it is known that this node was not removed; init runs it
+    /// Delay the boot until it is known that this node was not removed; init runs it
     #[command(hide = true)]
     AwaitVerdict,
 }
 
-/// What `site` does.
 #[derive(Debug, Subcommand)]
 pub enum SiteFile {
     /// Give all nodes this site file
@@ -204,18 +195,16 @@ pub enum SiteFile {
     Apply {
         /// The new file
         file: PathBuf,
-        /// How it is called.
         #[command(flatten)]
         how: How,
     },
 }
 
-/// Whether something, such as maintenance, begins or ends.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum State {
-    /// It begins
+    /// Start it
     On,
-    /// It ends
+    /// End it
     Off,
 }
 
@@ -243,9 +232,9 @@ impl How {
 }
 
 pub(super) fn dispatch(root: &Sysroot, operation: Operation) -> Result<()> {
-    let run = |name: &str, output: Output, work: &dyn Fn(&Member) -> Result<Outcome>| {
-        let outcome = Member::run(root, &format!("cias {name}"), work)?;
-        print(output.json, &outcome, || outcome.lines().join("\n") + "\n")
+    let run = |name: &str, output: Output, operation: &dyn Fn(&Member) -> Result<Outcome>| {
+        let report = run_operation(root, &format!("cias {name}"), operation)?;
+        print_report(output, &report)
     };
     match operation {
         Operation::Doctor {
@@ -254,7 +243,8 @@ pub(super) fn dispatch(root: &Sysroot, operation: Operation) -> Result<()> {
             output,
         } => {
             let report = doctor::run(root, fix, patient)?;
-            print(output.json, &report, || report.show()).and_then(|()| report.judge())
+            print_diagnosis(output, &report)?;
+            report.judge()
         }
         Operation::Maintenance {
             state,
@@ -308,8 +298,38 @@ pub(super) fn dispatch(root: &Sysroot, operation: Operation) -> Result<()> {
         Operation::Upgrade { package, how, .. } => run("upgrade", how.output, &|member| {
             upgrade::run(member, package.as_deref(), how.manner())
         }),
-        Operation::Obey => order::obey(root),
+        Operation::Obey => serve_request(root),
         Operation::Consult => doctor::consult(root),
         Operation::AwaitVerdict => anew::await_verdict(root),
     }
+}
+
+fn print_report(output: Output, report: &Outcome) -> Result<()> {
+    let render = || report.lines().join("\n") + "\n";
+    print_coloured(output.json, report, render, |palette, line| {
+        if line.starts_with(Outcome::FOLLOW_UP_PREFIX) {
+            palette.warning(line)
+        } else {
+            line.to_owned()
+        }
+    })
+}
+
+/// Findings are red. Their remedies, which are indented, stay plain.
+fn print_diagnosis(output: Output, report: &doctor::Report) -> Result<()> {
+    let is_healthy = report.judge().is_ok();
+    print_coloured(
+        output.json,
+        report,
+        || report.show(),
+        |palette, line| {
+            if is_healthy {
+                palette.ok(line)
+            } else if line.starts_with(' ') {
+                line.to_owned()
+            } else {
+                palette.error(line)
+            }
+        },
+    )
 }

@@ -1,12 +1,11 @@
-//! Gives the guests that are still on a dead node to living ones, before that node is removed: stopped guests, and
-//! those that have found no room.
+//! Before a dead node is removed, hands its remaining guests to live nodes. Failover has left these
+//! behind: stopped guests, and those for which no node had enough memory.
 
 use anyhow::Result;
-use serde::{Deserialize, Serialize};
 
-use super::evacuate::Arrival;
-use super::member::{Member, Outcome};
-use super::order::Order;
+use super::member::Member;
+use super::report::Outcome;
+use super::request::{self, Adoption, Arrival};
 use crate::cluster::peers;
 use crate::host::files;
 use crate::host::outcome::Class;
@@ -18,14 +17,6 @@ use crate::master::guests::volume::Volume;
 use crate::master::guests::{carry, moves};
 use crate::master::steward;
 use crate::services::guests::own::Kind;
-
-/// What a guest's new node is told.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Adoption {
-    /// The dead node.
-    from: String,
-    arrival: Arrival,
-}
 
 /// The newest archive that belongs to `guest`; the error says why there is none.
 pub(super) fn own_archive(member: &Member, guest: &Config) -> Result<Archive> {
@@ -45,7 +36,7 @@ pub(super) fn all(member: &Member, from: &str) -> Result<Outcome> {
     let mut done = Outcome::default();
 
     for kind in Kind::ALL {
-        // A restore that was cut short has left only the configuration that was put aside.
+        // An interrupted restore leaves only the configuration that was set aside.
         for id in config::put_aside(root, from, kind) {
             put_back(member, kind, from, id)?;
         }
@@ -62,7 +53,8 @@ pub(super) fn all(member: &Member, from: &str) -> Result<Outcome> {
     Ok(done)
 }
 
-/// Gives a guest that no node has back to the dead node.
+/// Gives the configuration that was set aside back to the dead node, unless another node has the
+/// guest by now.
 fn put_back(member: &Member, kind: Kind, from: &str, id: u32) -> Result<()> {
     let root = member.root;
     let aside = config::aside_of(kind, from, id);
@@ -72,6 +64,7 @@ fn put_back(member: &Member, kind: Kind, from: &str, id: u32) -> Result<()> {
     files::remove(&root.path(&moves::adoption_marker(kind, from, id)))
 }
 
+/// Chooses a node for one guest, has that node adopt it, and returns a line for the report.
 fn adopt(member: &Member, nodes: &mut Room, from: &str, guest: &Config) -> Result<String> {
     let root = member.root;
     let &Config { id, kind, .. } = guest;
@@ -81,20 +74,25 @@ fn adopt(member: &Member, nodes: &mut Room, from: &str, guest: &Config) -> Resul
         Some(own_archive(member, guest)?.path)
     };
 
+    // A guest that fits nowhere still moves, but stays off.
     let may_start = guest.starts_at_boot && !guest.has_devices;
-    let with_room = if may_start {
+    let target_with_memory = if may_start {
         nodes.choose(id, guest.memory).ok()
     } else {
         None
     };
-    let starts = with_room.is_some();
-    let to = with_room
+    let starts = target_with_memory.is_some();
+    let to = target_with_memory
         .or_else(|| nodes.choose(id, 0).ok())
         .unwrap_or_else(|| nodes.master.clone());
     let peer = peers::find(root, &to)?;
 
+    // A restore needs the guest's ID to be free, so the configuration is set aside for it.
     if archive.is_some() {
-        files::write_shared(&root.path(&moves::adoption_marker(kind, from, id)), "")?;
+        cias_platform::pmxcfs::write_shared(
+            &root.path(&moves::adoption_marker(kind, from, id)),
+            "",
+        )?;
         files::rename(
             &root.path(&kind.file(from, id)),
             &root.path(&config::aside_of(kind, from, id)),
@@ -103,25 +101,23 @@ fn adopt(member: &Member, nodes: &mut Room, from: &str, guest: &Config) -> Resul
         moves::reassign(root, kind, id, from, &to)?;
     }
 
-    member.say(&format!("guest {id} goes to {to}"));
+    log::info!("guest {id} goes to {to}");
     let arrival = Arrival {
         id,
         kind,
         archive,
         starts,
     };
-    match member.order(
-        &peer,
-        Order::Adopt(Adoption {
-            from: from.to_owned(),
-            arrival: arrival.clone(),
-        }),
-    ) {
-        // An earlier version can start any guest and restore a VM, whose archive was compared above.
+    let adoption = Adoption {
+        from: from.to_owned(),
+        arrival: arrival.clone(),
+    };
+    match member.order(&peer, request::AdoptGuest(adoption)) {
+        // An earlier version can start any guest, and restore a VM. The archive was matched above.
         Err(error)
             if is_older_version(&error) && (kind == Kind::Machine || arrival.archive.is_none()) =>
         {
-            member.order::<()>(&peer, Order::Receive(arrival.clone()))?;
+            member.order(&peer, request::ReceiveGuest(arrival.clone()))?;
             Ok(sentence(member, &to, &arrival, &[]))
         }
         answer => answer,
@@ -132,7 +128,7 @@ fn is_older_version(error: &anyhow::Error) -> bool {
     Class::of(error) == Class::Refused && error.to_string().contains("has an older version")
 }
 
-/// On the new node: restores and starts a guest as told, and returns a sentence about it.
+/// On the new node: restores and starts a guest as requested, and returns a line for the report.
 pub(super) fn receive(member: &Member, adoption: Adoption) -> Result<String> {
     let me = &member.place.name;
     let Adoption { from, mut arrival } = adoption;
@@ -156,32 +152,32 @@ pub(super) fn receive(member: &Member, adoption: Adoption) -> Result<String> {
 
 /// Restores a VM for a Master of an earlier version, which does not name the dead node.
 pub(super) fn restore_for_older_master(member: &Member, id: u32, archive: &str) -> Result<()> {
-    let mut candidates: Vec<String> = member
-        .root
-        .names("/etc/pve/nodes")
+    let mut candidates: Vec<String> = pmxcfs::node_names(member.root)
         .iter()
         .map(|node| config::aside(node, id))
         .collect();
     candidates.retain(|file| member.root.has(file));
-    match &candidates[..] {
-        [previous] => restore(member, previous, archive).map(drop),
-        _ => anyhow::bail!(
+    let [previous] = &candidates[..] else {
+        anyhow::bail!(
             "found {} earlier configurations of guest {id}, wanted one",
             candidates.len()
-        ),
-    }
+        );
+    };
+
+    restore(member, previous, archive)?;
+    Ok(())
 }
 
-fn restore(member: &Member, previous: &str, planned: &str) -> Result<Archive> {
+fn restore(member: &Member, previous_config: &str, planned_archive: &str) -> Result<Archive> {
     let restore = Restore {
         system: member.system,
         me: &member.place.name,
-        previous,
+        previous: previous_config,
         is_lost: &Volume::is_local,
         gateway: member.site.gateway_vm(),
         trigger: Trigger::Requested,
     };
-    restore.run(planned)
+    restore.run(planned_archive)
 }
 
 fn sentence(member: &Member, node: &str, arrival: &Arrival, notes: &[String]) -> String {

@@ -1,13 +1,13 @@
 //! `cias site apply`: gives all nodes a new site file, one by one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use serde::{Deserialize, Serialize};
 
-use super::member::{Manner, Member, Outcome, refused};
-use super::order::Order;
+use super::member::{Manner, Member, refused};
+use super::report::Outcome;
+use super::request::{self, Difference};
 use crate::cluster::enrol::site_copy;
 use crate::converge::provision;
 use crate::facts::Facts;
@@ -20,10 +20,10 @@ use crate::state::role::Office;
 /// Each node's file before the last change.
 const BEFORE: &str = "/etc/cias/site.toml.before";
 
-/// The number of VRRP.
+/// The key of VRRP's virtual router ID.
 const VRID: &str = "network.vrid";
 
-/// Keys that a cluster keeps for its life.
+/// Keys that can never change once the cluster exists.
 const FIXED: [&str; 5] = [
     "site.cluster_name",
     "site.domain",
@@ -32,7 +32,7 @@ const FIXED: [&str; 5] = [
     "network.founder",
 ];
 
-/// Keys that only the stage *identity* reads.
+/// Keys that only the `identity` stage reads.
 const IDENTITY: [&str; 5] = [
     "network.gateway",
     "network.dns",
@@ -59,87 +59,86 @@ const PLACES: [&str; 4] = [
     "nodes.name_pattern",
 ];
 
-/// What a new file means for one node.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Difference {
-    /// The keys that change.
-    keys: Vec<String>,
-    /// What `cias run` then does.
-    todo: Vec<String>,
-}
-
 /// Applies the site file at `path`.
 pub fn run(member: &Member, path: &Path, manner: Manner) -> Result<Outcome> {
     let text = site::load_of_node(path)?.text;
     let text = site_copy::without_key(&text).unwrap_or(text);
     let _lock = member.lock()?;
     let members = member.members()?;
+
     let mut plan = Outcome::default();
-    let mut changed = Vec::new();
+    let mut changed_keys = BTreeSet::new();
     for peer in &members {
-        let Difference { keys, todo } = member.order(peer, Order::Compare(text.clone()))?;
-        plan.steps.push(format!(
-            "{}: {}",
-            peer.name,
-            if keys.is_empty() {
-                "no key changes".to_owned()
-            } else {
-                format!("changes {}", keys.join(", "))
-            }
-        ));
-        plan.steps.extend(
-            todo.iter()
-                .map(|sentence| format!("{}: {sentence}", peer.name)),
-        );
-        changed.extend(keys);
+        let name = &peer.name;
+        let Difference { keys, todo } =
+            member.order(peer, request::CompareSiteFile(text.clone()))?;
+        if keys.is_empty() {
+            plan.steps.push(format!("{name}: no key changes"));
+        } else {
+            plan.steps
+                .push(format!("{name}: changes {}", keys.join(", ")));
+        }
+        plan.steps
+            .extend(todo.iter().map(|step| format!("{name}: {step}")));
+        changed_keys.extend(keys);
     }
-    changed.sort();
-    changed.dedup();
-    for (keys, when) in [
-        (
-            &IDENTITY[..],
-            "after `cias run --stage identity --again` and a reboot of each node",
-        ),
-        (&INSTALLATION, "only for servers that are installed with it"),
-        (&PLACES, "only for servers that join later"),
-    ] {
-        let late = changed
-            .iter()
-            .filter(|key| keys.iter().any(|start| key.starts_with(start)));
-        plan.left
-            .extend(late.map(|key| format!("{key} counts {when}")));
-    }
+    plan.left = delayed_effects(&changed_keys);
     if !member.may_begin(manner, &plan, "yes")? {
         return Ok(plan);
     }
-    // Two numbers of VRRP on the wire would be two nodes with the Master's addresses.
-    let is_in_step = changed.iter().any(|key| key == VRID);
+
+    // With two virtual router IDs on the wire, two nodes would hold the VIP. So a new ID takes effect
+    // only after keepalived has stopped on all nodes but the Master.
+    let changes_vrid = changed_keys.contains(VRID);
     for peer in &members {
-        member.say(&format!("{} gets the file", peer.name));
-        let then = if is_in_step {
-            Order::RestKeepalived
-        } else {
-            Order::Converge
+        log::info!("{} gets the file", peer.name);
+        let update_node = || {
+            member.order(peer, request::InstallSiteFile(text.clone()))?;
+            if changes_vrid {
+                member.order(peer, request::StopKeepalived)
+            } else {
+                member.order(peer, request::Converge)
+            }
         };
-        let done = member
-            .order::<()>(peer, Order::Install(text.clone()))
-            .and_then(|()| member.order::<()>(peer, then));
-        done.with_context(|| {
+        update_node().with_context(|| {
             format!(
                 "stopped at {}: the same command goes on, and {BEFORE} there is the old file",
                 peer.name
             )
         })?;
     }
-    members
-        .iter()
-        .rev()
-        .filter(|_| is_in_step)
-        .try_for_each(|peer| member.order::<()>(peer, Order::Converge))?;
+    if changes_vrid {
+        for peer in members.iter().rev() {
+            member.order(peer, request::Converge)?;
+        }
+    }
+
     Ok(Outcome {
         steps: vec![format!("all {} nodes have the site file", members.len())],
         left: plan.left,
     })
+}
+
+/// Says of each changed key that does not take effect at once when it does.
+fn delayed_effects(changed_keys: &BTreeSet<String>) -> Vec<String> {
+    let delays = [
+        (
+            &IDENTITY[..],
+            "after `cias run --stage identity --again` and a reboot of each node",
+        ),
+        (&INSTALLATION, "only for servers that are installed with it"),
+        (&PLACES, "only for servers that join later"),
+    ];
+
+    let mut lines = Vec::new();
+    for (prefixes, when) in delays {
+        for key in changed_keys {
+            if prefixes.iter().any(|prefix| key.starts_with(prefix)) {
+                lines.push(format!("{key} counts {when}"));
+            }
+        }
+    }
+    lines
 }
 
 /// The value of each key, secret or not.
@@ -160,6 +159,8 @@ fn values(site: &Site) -> Result<BTreeMap<String, String>> {
             None => all.extend([(section.clone(), value.to_string())]),
         }
     }
+
+    // Serialising a site leaves its secrets out.
     let secrets = &site.secrets;
     let hidden = [
         (
@@ -195,23 +196,25 @@ fn values(site: &Site) -> Result<BTreeMap<String, String>> {
     Ok(all)
 }
 
-/// The keys that differ; refused if one of them cannot be changed.
+/// The keys that differ. Refuses if one of them cannot be changed.
 fn changes(old: &Site, new: &Site) -> Result<Vec<String>> {
     let old = values(old)?;
     let new = values(new)?;
-    let both = old
+    let all_keys = old
         .keys()
         .chain(new.keys().filter(|key| !old.contains_key(*key)));
-    let keys: Vec<String> = both
+    let keys: Vec<String> = all_keys
         .filter(|key| old.get(*key) != new.get(*key))
         .cloned()
         .collect();
+
     if let Some(key) = keys.iter().find(|key| FIXED.contains(&key.as_str())) {
         return Err(refused(format!(
             "{key}: found {}, wanted {}, which the cluster has for good",
             new[key], old[key]
         )));
     }
+
     if let Some(key) = keys
         .iter()
         .find(|key| ["site.secrets", "site.secrets.disk_key"].contains(&key.as_str()))
@@ -224,47 +227,52 @@ fn changes(old: &Site, new: &Site) -> Result<Vec<String>> {
     Ok(keys)
 }
 
-/// Reads a text as this node would read its file.
+/// Parses `text` exactly as this node would load its site file.
 fn parse(member: &Member, text: &str) -> Result<Site> {
     let path = member
         .root
         .path(&format!("/run/cias/site-{}.toml", std::process::id()));
+
     files::write(&path, text, 0o600)?;
     let loaded = site::load_of_node(&path);
-    files::remove(&path).and(loaded).map(|loaded| loaded.site)
+    files::remove(&path)?;
+    Ok(loaded?.site)
 }
 
-/// What this text would change here; refused if it changes what cannot be changed.
+/// What `text` would change on this node. Refuses a change that cannot be made.
 pub(super) fn compare(member: &Member, text: &str) -> Result<Difference> {
-    let site = parse(member, text)?;
+    let new = parse(member, text)?;
     let root = member.root;
-    let before = site::load_of_node(&member.root.path(installed::FILE))?.site;
-    let mut keys = changes(&before, &site)?;
+    let current = site::load_of_node(&member.root.path(installed::FILE))?.site;
+    let mut keys = changes(&current, &new)?;
     let state = journal::read(root)?.unwrap_or_default();
     let who = Facts::gather(root, member.system.runner).who();
-    let place = |site: &Site| Ok::<_, anyhow::Error>(site.founder_place(site.machine(&who)?));
-    if before.is_founder(&who) != site.is_founder(&who) {
+    let founder_identity =
+        |new: &Site| Ok::<_, anyhow::Error>(new.founder_place(new.machine(&who)?));
+
+    if current.is_founder(&who) != new.is_founder(&who) {
         return Err(refused(
             "role.founder: it would take the pin from this node, or give it to it: a node keeps its role",
         ));
     }
-    if state.role == Some(Role::Founder) && place(&before)? != place(&site)? {
+    if state.role == Some(Role::Founder) && founder_identity(&current)? != founder_identity(&new)? {
         return Err(refused(format!(
             "it would make this founder {}: a node keeps its name and address, so give it an entry of nodes.machine with its rack",
-            place(&site)?.fqdn
+            founder_identity(&new)?.fqdn
         )));
     }
-    // An earlier try may have been cut short between the new file and the new number.
-    let number = format!("virtual_router_id {}", keepalived::conf::vrid(&site)?);
-    let is_behind = |conf: String| conf.lines().all(|line| line.trim() != number);
-    if root
+
+    // An earlier run may have been interrupted after it installed the file, but before keepalived
+    // got the new virtual router ID.
+    let vrid_line = format!("virtual_router_id {}", keepalived::conf::vrid(&new)?);
+    let has_stale_vrid = root
         .attribute(keepalived::conf::FILE)
-        .is_some_and(is_behind)
-        && !keys.iter().any(|key| key == VRID)
-    {
+        .is_some_and(|conf| conf.lines().all(|line| line.trim() != vrid_line));
+    if has_stale_vrid && !keys.iter().any(|key| key == VRID) {
         keys.push(VRID.to_owned());
     }
-    let steps = provision::steps(&site, &state, Office::of(member.root, state.role));
+
+    let steps = provision::steps(&new, &state, Office::of(member.root, state.role));
     let todo = steps
         .iter()
         .map(|step| Ok(step.check(member.system)?.todo))
@@ -275,18 +283,19 @@ pub(super) fn compare(member: &Member, text: &str) -> Result<Difference> {
     })
 }
 
-/// Makes this text the site file.
+/// Makes `text` this node's site file, and keeps the old one.
 pub(super) fn install(member: &Member, text: &str) -> Result<()> {
     let path = member.root.path(installed::FILE);
     if files::is(&path, text, 0o600) {
         return Ok(());
     }
+
     parse(member, text)?;
     files::copy(&path, &member.root.path(BEFORE))?;
     member.restarting(|| files::write_if_changed(&path, text, 0o600))
 }
 
-/// Ends keepalived until the next `cias run`, unless this node has the Master's addresses.
+/// Stops keepalived until the next `cias run`, unless this node holds the VIP.
 pub(super) fn rest_keepalived(member: &Member) -> Result<()> {
     if port::has(member.site.network.vip)? {
         Ok(())

@@ -2,15 +2,17 @@
 
 use anyhow::{Context, Result};
 
-use super::member::{Manner, Member, Outcome, refused};
-use super::order::Order;
+use super::member::{Manner, Member, refused};
+use super::report::Outcome;
+use super::request;
 use crate::cluster::disk;
 use crate::cluster::peers::Peer;
 use crate::services::moosefs::conf::File;
 use crate::services::moosefs::daemon::Daemon;
 use crate::services::moosefs::{auth, detect};
 
-/// Makes the metadata server ask for the code, or stop asking. It asks only once every chunkserver has the code.
+/// Makes the metadata server require the authentication code, or stop requiring it. The code is
+/// only required once every chunkserver has it.
 pub fn run(member: &Member, is_required: bool, manner: Manner) -> Result<Outcome> {
     let _lock = member.lock()?;
     match detect::dialect(member.root)? {
@@ -31,9 +33,9 @@ pub fn run(member: &Member, is_required: bool, manner: Manner) -> Result<Outcome
     // Turning it off must work while a node is down or has an earlier release: it may be the one that is locked out.
     let mut nodes = member.members()?;
     if is_required {
-        nodes
-            .iter()
-            .try_for_each(|node| require_code(member, node))?;
+        for node in &nodes {
+            require_code(member, node)?;
+        }
     } else {
         nodes.retain(|node| member.hears(&node.name));
     }
@@ -52,15 +54,15 @@ pub fn run(member: &Member, is_required: bool, manner: Manner) -> Result<Outcome
     disk::sync(member.root)?;
     // The Master comes first. The others need the setting only when they take over.
     for node in nodes.iter().rev() {
-        member.say(&format!("{} updates its configuration", node.name));
-        member.order::<()>(node, Order::Converge)?;
+        log::info!("{} updates its configuration", node.name);
+        member.order(node, request::Converge)?;
     }
     Ok(plan)
 }
 
 fn require_code(member: &Member, node: &Peer) -> Result<()> {
     let name = &node.name;
-    let is_ready: bool = member.order(node, Order::CanAuthenticate).with_context(|| {
+    let is_ready = member.order(node, request::CanAuthenticate).with_context(|| {
         format!("asking {name} whether it can authenticate (every node must be up and have this release)")
     })?;
     if is_ready {

@@ -1,11 +1,12 @@
-//! Has the chunks on this node's disks copied to the other nodes.
+//! Drains this node: has `MooseFS` copy the chunks on its disks to the other nodes.
 
 use std::time::Duration;
 
 use anyhow::Result;
 
 use super::evacuate::estimate;
-use super::member::{Member, Outcome, refused};
+use super::member::{Member, refused};
+use super::report::Outcome;
 use crate::facts::disks::human;
 use crate::host::outcome::Class;
 use crate::host::{clock, files};
@@ -13,41 +14,49 @@ use crate::services::moosefs::chunks::{Server, Usage};
 use crate::services::moosefs::conf::DRAINING;
 use crate::services::moosefs::rival;
 
-/// The time between two looks.
 pub(super) const LOOK: Duration = Duration::from_secs(3);
 
 /// The least time between two lines of progress.
 pub(super) const TELL: Duration = Duration::from_secs(30);
 
-/// So many looks in a row must find nothing to copy: a chunkserver reports its chunks bit by bit.
+/// How many polls in a row must agree, because a chunkserver reports its chunks bit by bit.
 pub(super) const SURE: u32 = 4;
 
-/// How long it may go without progress. The metadata server visits each chunk only every five minutes, or less often.
+/// How long a drain may go without progress. The metadata server visits each chunk every five
+/// minutes at best.
 const STALLED: Duration = Duration::from_hours(1);
 
-/// This node's chunkserver, and the others that take chunks.
+/// This node's chunkserver, if it is connected, and the others that accept chunks.
 pub(super) fn servers(member: &Member, server: &Server) -> Result<(Option<Usage>, Vec<Usage>)> {
     let (own, others): (Vec<_>, Vec<_>) = server
         .usage()?
         .into_iter()
-        .filter(|each| each.is_connected)
-        .partition(|each| each.address == member.place.address);
+        .filter(|usage| usage.is_connected)
+        .partition(|usage| usage.address == member.place.address);
     Ok((
         own.first().copied(),
-        others.into_iter().filter(|each| each.size > 0).collect(),
+        others.into_iter().filter(|usage| usage.size > 0).collect(),
     ))
 }
 
-/// What the `others` have free, if that is too little for the chunks of this node's chunkserver.
+/// The free space of the `others`, if that is too little for this node's chunks.
 fn lacking_room(own: Usage, others: &[Usage], goal: usize) -> Option<u64> {
-    let free = others.iter().map(|each| each.free).sum();
-    // With fewer nodes than copies the others have each chunk already, and a drain that was begun has used room.
-    (others.is_empty() || own.size > 0 && others.len() >= goal && own.held > free).then_some(free)
+    let free = others.iter().map(|usage| usage.free).sum();
+
+    // A drain that has begun has already used up some of that space.
+    let is_draining = own.size == 0;
+    // With fewer nodes than copies, the others have every chunk already.
+    let needs_new_copies = !is_draining && others.len() >= goal;
+    if others.is_empty() || (needs_new_copies && own.held > free) {
+        Some(free)
+    } else {
+        None
+    }
 }
 
-/// What is to be copied; refused if there is no room for it.
+/// Says what will be copied. Refuses if the other nodes lack the space.
 pub fn plan(member: &Member) -> Result<Outcome> {
-    // Those chunks may be newer than any other copy, and would leave with this node.
+    // Chunks of a rival history may be newer than any other copy, and would leave with this node.
     if let Some(why) = rival::kept_out(member.root) {
         return Err(refused(why));
     }
@@ -61,6 +70,7 @@ pub fn plan(member: &Member) -> Result<Outcome> {
             ))),
         };
     };
+
     let goal = usize::from(member.site.moosefs.goal);
     if let Some(free) = lacking_room(own, &others, goal) {
         return Err(refused(format!(
@@ -69,20 +79,21 @@ pub fn plan(member: &Member) -> Result<Outcome> {
             human(own.held)
         )));
     }
+
     let mut plan = Outcome::of([format!(
         "its chunks are copied to other nodes: up to {}, and five minutes more",
         estimate(own.held)
     )]);
-    plan.left.extend((others.len() < goal).then(|| {
-        format!(
+    if others.len() < goal {
+        plan.left.push(format!(
             "chunks keep {} of {goal} copies until you add a node",
             others.len()
-        )
-    }));
+        ));
+    }
     Ok(plan)
 }
 
-/// How many chunks still need this node; nothing while the metadata server cannot tell.
+/// How many chunks still depend on this node. `None` while the metadata server cannot tell.
 fn needed(member: &Member, server: &Server) -> Option<u64> {
     let (own, others) = servers(member, server).ok()?;
     // Chunks that were lost before do not come back by waiting, unless they are here.
@@ -91,9 +102,13 @@ fn needed(member: &Member, server: &Server) -> Option<u64> {
     } else {
         0
     };
-    let short = server.matrix(false).ok()?.short(others.len().max(1));
-    own.is_none_or(|own| own.size == 0)
-        .then(|| short.saturating_sub(lost))
+    let undergoal = server.matrix(false).ok()?.short(others.len().max(1));
+
+    // The counts mean nothing until the metadata server knows that this node is draining.
+    if own.is_some_and(|own| own.size > 0) {
+        return None;
+    }
+    Some(undergoal.saturating_sub(lost))
 }
 
 /// Returns once each chunk has as many copies elsewhere as it can have.
@@ -101,22 +116,32 @@ pub fn run(member: &Member) -> Result<()> {
     files::write(&member.root.path(DRAINING), "", 0o644)?;
     member.converge()?;
     let server = Server::of(member.root, &member.site)?;
-    let mut last = None;
-    let mut changed = clock::monotonic();
-    let mut sure = 0;
-    let mut told = None;
-    while sure < SURE {
+
+    let mut last_count = None;
+    let mut last_progress_at = clock::monotonic();
+    let mut last_logged_at = None;
+    let mut polls_at_zero = 0;
+    while polls_at_zero < SURE {
         member.system.runner.sleep(LOOK)?;
-        let now = needed(member, &server);
-        sure = if now == Some(0) { sure + 1 } else { 0 };
-        if let Some(count) = now.filter(|_| now != last) {
-            if told.is_none_or(|told| clock::since(told) >= TELL) {
-                member.say(&format!("chunks still to be copied: {count}"));
-                told = Some(clock::monotonic());
+        let remaining = needed(member, &server);
+        polls_at_zero = if remaining == Some(0) {
+            polls_at_zero + 1
+        } else {
+            0
+        };
+
+        if let Some(count) = remaining
+            && remaining != last_count
+        {
+            if last_logged_at.is_none_or(|at| clock::since(at) >= TELL) {
+                log::info!("chunks still to be copied: {count}");
+                last_logged_at = Some(clock::monotonic());
             }
-            (last, changed) = (now, clock::monotonic());
+            last_count = remaining;
+            last_progress_at = clock::monotonic();
         }
-        if clock::since(changed) > STALLED {
+
+        if clock::since(last_progress_at) > STALLED {
             return Err(Class::TryLater.error(
                 "no chunk was copied for an hour: `cias doctor` may tell why; `cias leave` goes on, \
                  `cias maintenance off` calls it off",

@@ -1,21 +1,22 @@
-//! A living node gives its guests and the Master's role to the others.
+//! Evacuates a live node: its guests and the Master's role move to other nodes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde::{Deserialize, Serialize};
+use cias_platform::guests::commands;
 
-use super::member::{Member, Outcome, refused};
+use super::member::{Member, refused};
 use super::migration::Migration;
-use super::order::Order;
+use super::report::Outcome;
+use super::request::{self, Arrival, Trip};
 use crate::cluster::members::Members;
 use crate::cluster::{conf, disk, peers};
 use crate::facts::disks::human;
 use crate::host::files;
 use crate::host::outcome::Class;
-use crate::host::runner::Command;
+
 use crate::master::guard::view::View;
 use crate::master::guests::carry::{self, COPY};
 use crate::master::guests::config::{self, Config};
@@ -24,40 +25,22 @@ use crate::master::guests::plan::Room;
 use crate::master::{steward, switch};
 use crate::services::guests::own::{self, Kind};
 
-/// The trip that is under way. Without it nobody would start a guest that was shut down for it.
+/// Records the running migration. After a crash, nothing else would restart a guest that was shut
+/// down for it.
 const UNDER_WAY: &str = "/var/lib/cias/trip.json";
 
-/// What a Gigabit port carries, in bytes a second.
 const RATE: u64 = 100_000_000;
 
-/// One guest's way to another node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Trip {
-    pub id: u32,
-    pub kind: Kind,
-    pub to: String,
-}
-
-/// What a guest's new node does with it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Arrival {
-    pub id: u32,
-    pub kind: Kind,
-    /// It is made from this archive, unless it is there already.
-    pub archive: Option<String>,
-    pub starts: bool,
-}
-
-/// What is to be done.
+/// The plan for moving everything off this node.
 pub struct Evacuation {
     /// The next Master, if this node is the present one.
     heir: Option<String>,
     pub trips: Vec<Trip>,
-    /// The same for people.
+    /// The plan as it is shown.
     pub plan: Outcome,
 }
 
-/// A size with the time that it takes.
+/// A size, with the time that copying it takes.
 pub fn estimate(bytes: u64) -> String {
     let size = if bytes < 1_000_000_000 {
         format!("{} MB", bytes.div_ceil(1_000_000))
@@ -70,38 +53,42 @@ pub fn estimate(bytes: u64) -> String {
     )
 }
 
-/// The voter with the highest priority among the nodes that take guests.
+/// The voter with the highest priority among the nodes that accept guests.
 fn heir(view: &View, nodes: &Room) -> Result<String> {
-    let fit = view.living().filter(|(id, card)| {
-        view.is_voter(*id) && card.priority > 0 && nodes.free.contains_key(&card.name)
+    let candidates = view.living().filter(|(id, status)| {
+        view.is_voter(*id) && status.priority > 0 && nodes.free.contains_key(&status.name)
     });
-    let best = fit.max_by_key(|(_, card)| (card.priority, Reverse(card.address)));
-    best.map(|(_, card)| card.name.clone()).ok_or_else(|| {
+    let best = candidates.max_by_key(|(_, status)| (status.priority, Reverse(status.address)));
+    best.map(|(_, status)| status.name.clone()).ok_or_else(|| {
         refused("this node is the Master, and no other one is heard that has a vote and a priority above 0")
     })
 }
 
 impl Evacuation {
-    /// Finds a node for each guest that runs, the largest first, and for the others if it `takes_all`.
-    pub fn plan(member: &Member, takes_all: bool) -> Result<Self> {
+    /// Finds a node for each running guest, the largest first. Stopped guests move only with
+    /// `include_stopped`. Refuses if any of them cannot move.
+    pub fn plan(member: &Member, include_stopped: bool) -> Result<Self> {
         let root = member.root;
         let me = &member.place.name;
         let view = member.view()?;
-        if let Some(old) = peers::all(root)
+        if let Some(outdated) = peers::all(root)
             .iter()
             .find(|peer| peer.keys.is_none() && view.hears(&peer.name))
         {
             return Err(refused(format!(
                 "{} has joined just now, or has an earlier version of cias-firstboot: install this one there with `dpkg -i`",
-                old.name
+                outdated.name
             )));
         }
-        let mut nodes = steward::room(root, &view, &[]);
-        nodes.free.remove(me);
-        let heir = (nodes.master == *me)
-            .then(|| heir(&view, &nodes))
-            .transpose()?;
-        nodes.master = heir.clone().unwrap_or(nodes.master);
+
+        let mut capacity = steward::room(root, &view, &[]);
+        capacity.free.remove(me);
+        let mut successor = None;
+        if capacity.master == *me {
+            let name = heir(&view, &capacity)?;
+            capacity.master.clone_from(&name);
+            successor = Some(name);
+        }
 
         let mut trips = Vec::new();
         let mut plan = Outcome::default();
@@ -111,24 +98,27 @@ impl Evacuation {
                 "guest {id} runs here but belongs to another node: `cias doctor` tells more"
             ));
         }
-        for guest in guests.iter().filter(|guest| takes_all || guest.is_running) {
+        for guest in guests
+            .iter()
+            .filter(|guest| include_stopped || guest.is_running)
+        {
             let id = guest.id;
             let migration = guest.inspect(member)?;
             let target = if migration.obstacles.is_empty() {
-                choose_target(member, &mut nodes, guest, &migration)?
+                choose_target(member, &mut capacity, guest, &migration)?
             } else {
                 Err(migration.obstacles.clone())
             };
 
             match target {
                 Ok(to) => {
-                    let way = match (guest.is_running, migration.is_live) {
+                    let downtime = match (guest.is_running, migration.is_live) {
                         (true, true) => "while it runs",
                         (true, false) => "and is SHUT DOWN meanwhile",
                         (false, _) => "and stays off",
                     };
                     plan.steps.push(format!(
-                        "guest {id} goes to {to} {way}: {}",
+                        "guest {id} goes to {to} {downtime}: {}",
                         estimate(migration.bytes)
                     ));
                     trips.push(Trip {
@@ -150,28 +140,36 @@ impl Evacuation {
         if !plan.left.is_empty() {
             return Err(refused(plan.left.join("; ")));
         }
-        plan.steps
-            .extend(heir.iter().map(|heir| format!("{heir} becomes the Master")));
-        Ok(Self { heir, trips, plan })
+        if let Some(successor) = &successor {
+            plan.steps.push(format!("{successor} becomes the Master"));
+        }
+        Ok(Self {
+            heir: successor,
+            trips,
+            plan,
+        })
     }
 
-    /// Moves the guests one by one, and then the role.
+    /// Moves the guests one by one, and then the Master's role.
     pub fn carry_out(&self, member: &Member) -> Result<Outcome> {
         resume(member)?;
         let mut done = Outcome::default();
-        for trip in &self.trips {
-            if Some(trip.id) == member.site.gateway_vm() && trip.kind == Kind::Machine {
-                renew_archives(member, trip.id)?;
+
+        for migration in &self.trips {
+            if Some(migration.id) == member.site.gateway_vm() && migration.kind == Kind::Machine {
+                renew_archives(member, migration.id)?;
             }
-            send(member, trip)?;
+            send(member, migration)?;
             done.steps
-                .push(format!("guest {} is on {}", trip.id, trip.to));
+                .push(format!("guest {} is on {}", migration.id, migration.to));
         }
-        if let Some(heir) = &self.heir {
-            switch::switch(member.root, Some(heir), true)?;
-            done.steps.push(format!("{heir} is the Master"));
+
+        if let Some(successor) = &self.heir {
+            switch::switch(member.root, Some(successor), true)?;
+            done.steps.push(format!("{successor} is the Master"));
         }
-        switch::release(member.root).map(|_| done)
+        switch::release(member.root)?;
+        Ok(done)
     }
 }
 
@@ -179,14 +177,14 @@ impl Evacuation {
 struct OwnGuest {
     id: u32,
     config: Config,
-    /// It runs, or was shut down for a migration that was cut short.
+    /// The guest runs, or was shut down for a migration that was interrupted.
     is_running: bool,
-    /// Its lock is that of such a migration.
+    /// The guest's migration was interrupted, which explains a lock on it.
     is_resumed: bool,
 }
 
 impl OwnGuest {
-    /// What its migration involves, with all that speaks against it.
+    /// What migrating this guest involves, and everything that prevents it.
     fn inspect(&self, member: &Member) -> Result<Migration> {
         let mut migration = Migration::inspect(
             member.system,
@@ -210,11 +208,13 @@ impl OwnGuest {
     }
 }
 
-/// This node's guests, the gateway first and then the largest; and those that run here without being its own.
+/// Returns this node's guests, the gateway VM first and then by size, and the IDs of stray guests,
+/// which run here but belong to another node.
 fn own_guests(member: &Member) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
     let root = member.root;
     let me = &member.place.name;
     let resumed = root.json::<Trip>(UNDER_WAY).map(|trip| trip.id);
+
     let mut guests = Vec::new();
     let mut strays = BTreeSet::new();
     for kind in Kind::ALL {
@@ -232,6 +232,7 @@ fn own_guests(member: &Member) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
                 id,
                 config,
                 is_running: running.contains(&id) || is_resumed,
+
                 is_resumed,
             });
         }
@@ -245,7 +246,7 @@ fn own_guests(member: &Member) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
 /// Reserves memory for a guest on the best node that can take it, or returns why each node cannot.
 fn choose_target(
     member: &Member,
-    nodes: &mut Room,
+    capacity: &mut Room,
     guest: &OwnGuest,
     migration: &Migration,
 ) -> Result<Result<String, Vec<String>>> {
@@ -254,7 +255,7 @@ fn choose_target(
     } else {
         0
     };
-    let mut candidates = nodes.clone();
+    let mut candidates = capacity.clone();
     let mut reasons = Vec::new();
     loop {
         let to = match candidates.choose(guest.id, memory) {
@@ -267,7 +268,7 @@ fn choose_target(
         if let Some(reason) = objection_to_target(member, guest, migration, &to)? {
             reasons.push(reason);
         } else {
-            nodes.free.insert(to.clone(), free);
+            capacity.free.insert(to.clone(), free);
             return Ok(Ok(to));
         }
     }
@@ -302,83 +303,60 @@ fn objection_to_target(
     }
 }
 
-/// Backs the gateway up, and has each node that is heard take the archive onto its own disk.
+/// Backs the gateway VM up, and has each reachable node copy the archive to its own disk.
 fn renew_archives(member: &Member, gateway: u32) -> Result<()> {
-    member.say("the gateway is backed up, and each node takes the archive");
-    let options = [
-        "-mode",
-        "snapshot",
-        "-compress",
-        "0",
-        "-storage",
-        "mfs-backup",
-    ];
-    member.system.runner.run(
-        &Command::new("vzdump")
-            .arg(gateway.to_string())
-            .args(options)
-            .limit(COPY),
-    )?;
+    log::info!("the gateway is backed up, and each node takes the archive");
+    let backup = commands::back_up(gateway, "mfs-backup").limit(COPY);
+    member.system.runner.run(&backup)?;
+
     let view = member.view()?;
-    let mut heard = peers::all(member.root)
-        .into_iter()
-        .filter(|peer| view.hears(&peer.name));
-    heard.try_for_each(|peer| member.order::<String>(&peer, Order::KeepGateway).map(drop))
+    for peer in peers::all(member.root) {
+        if view.hears(&peer.name) {
+            member.order(&peer, request::KeepGatewayArchive)?;
+        }
+    }
+    Ok(())
 }
 
-/// Starts the guest of the last trip where it is now.
+/// Waits for the recorded migration to end, and starts its guest on whichever node has it now.
 fn resume(member: &Member) -> Result<()> {
     let root = member.root;
     let Some(Trip { id, kind, .. }) = root.json(UNDER_WAY) else {
         return Ok(());
     };
-    let number = id.to_string();
-    let migrates = |words: &[&str]| words.windows(2).any(|pair| pair == ["migrate", &number]);
+
+    let id_arg = id.to_string();
+    let is_migration = |argv: &[&str]| argv.windows(2).any(|pair| pair == ["migrate", &id_arg]);
     member.until("the last migration", COPY, || {
-        root.processes(migrates).is_empty().then_some(())
+        root.processes(is_migration).is_empty().then_some(())
     })?;
+
     if let Some(owner) = peers::all(root)
         .iter()
         .find(|peer| root.has(&kind.file(&peer.name, id)))
     {
-        member.order::<()>(
-            owner,
-            Order::Receive(Arrival {
-                id,
-                kind,
-                archive: None,
-                starts: true,
-            }),
-        )?;
+        let arrival = Arrival {
+            id,
+            kind,
+            archive: None,
+            starts: true,
+        };
+        member.order(owner, request::ReceiveGuest(arrival))?;
     }
     files::remove(&root.path(UNDER_WAY))
 }
 
-/// Shuts a guest down, and ends it if it has not done so after two minutes.
-pub fn shutdown(kind: Kind, id: u32) -> Command {
-    kind.program()
-        .args([
-            "shutdown",
-            &id.to_string(),
-            "-timeout",
-            "120",
-            "-forceStop",
-            "1",
-        ])
-        .limit(Duration::from_mins(4))
-}
-
-/// Migrates a guest of this node. One that ran runs afterwards: here again, if it could not go.
-pub fn send(member: &Member, trip: &Trip) -> Result<()> {
+/// Migrates a guest of this node. A running guest runs afterwards too: here, if the migration failed.
+pub fn send(member: &Member, planned: &Trip) -> Result<()> {
     let root = member.root;
     let runner = member.system.runner;
-    let Trip { id, kind, to } = trip;
+    let Trip { id, kind, to } = planned;
     resume(member)?;
     if root.has(&kind.file(to, *id)) {
         return Ok(());
     }
 
-    // Hours may have passed since the plan, and the way back from a maintenance has none.
+    // Check again: hours may have passed since the plan, and `cias maintenance off` makes no plan.
     let config = Config::read(root, &kind.file(&member.place.name, *id))?;
     let is_running = own::running(member.system, *kind)?.contains(id);
     let guest = OwnGuest {
@@ -397,24 +375,26 @@ pub fn send(member: &Member, trip: &Trip) -> Result<()> {
         )));
     }
 
-    member.say(&format!("guest {id} goes to {to}"));
-    let mut migrate = kind
-        .program()
-        .args(["migrate", &id.to_string(), to])
-        .limit(COPY);
+    log::info!("guest {id} goes to {to}");
     if is_running {
-        files::write(&root.path(UNDER_WAY), serde_json::to_vec(trip)?, 0o600)?;
-        if migration.is_live {
-            migrate = migrate.args(["-online", "1"]);
-        } else {
-            runner.run(&shutdown(*kind, *id))?;
+        files::write(&root.path(UNDER_WAY), serde_json::to_vec(planned)?, 0o600)?;
+        if !migration.is_live {
+            runner.run(&commands::shut_down_or_kill(*kind, *id))?;
         }
     }
-    let said = migrate.failure(&runner.output(&migrate)?);
+    let migrate = if migration.is_live {
+        commands::migrate_live(*kind, *id, to)
+    } else {
+        commands::migrate(*kind, *id, to)
+    };
+    let migrate = migrate.limit(COPY);
+
+    // Where the configuration is afterwards decides, not the exit code.
+    let failure = migrate.failure(&runner.output(&migrate)?);
     resume(member)?;
     ensure!(
         root.has(&kind.file(to, *id)),
-        "guest {id} has not gone to {to}, and is here as before: {said}"
+        "guest {id} has not gone to {to}, and is here as before: {failure}"
     );
     disk::sync(root)
 }
@@ -430,20 +410,17 @@ pub fn receive(member: &Member, arrival: &Arrival) -> Result<()> {
         starts,
     } = arrival;
     if let Some(archive) = archive
-        .as_ref()
-        .filter(|_| config::owner(member.root, *id).is_none())
+        && config::owner(member.root, *id).is_none()
     {
         super::adopt::restore_for_older_master(member, *id, archive)?;
     }
+
     if !starts || own::running(system, *kind)?.contains(id) {
         return Ok(());
     }
     match kind {
         Kind::Machine => carry::start(system, me, *id),
-        Kind::Container => system
-            .runner
-            .run(&kind.program().args(["start", &id.to_string()]))
-            .map(drop),
+        Kind::Container => system.runner.run(&commands::start(*kind, *id)).map(drop),
     }
     .with_context(|| format!("starting guest {id}"))
 }

@@ -1,19 +1,23 @@
-//! The Master takes a node without guests out of all lists: the end of `cias leave` and of `cias remove`.
+//! The last step of `cias leave` and `cias remove`: the Master takes a node that has no guests any
+//! more out of all lists.
 
 use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cias_platform::cluster::pvecm;
+use cias_platform::pmxcfs::cias::{PENDING_REMOVALS, REMOVED_NODES_DIR};
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
-use super::member::{Member, Outcome, SETTLE};
-use super::order::Order;
-use crate::cluster::create::pvecm;
+use super::member::{Member, SETTLE};
+use super::report::Outcome;
+use super::request::{self, Farewell};
+
 use crate::cluster::enrol::{keys, store};
 use crate::cluster::members::Members;
 use crate::cluster::peers::{self, Keys};
-use crate::cluster::{FOLDER, conf, credentials, disk, ledger_store, torn};
+use crate::cluster::{conf, credentials, disk, ledger_store, torn};
 use crate::election::ledger::{Entry, State};
 use crate::host::files;
 use crate::host::outcome::Class;
@@ -21,92 +25,78 @@ use crate::notify::{self, event};
 use crate::services::guests::own::Kind;
 use crate::services::moosefs::chunks::Server;
 
-/// What is to be told of a node that goes.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Farewell {
-    pub name: String,
-    /// Who gets a mail besides the administrator.
-    pub mail: Option<String>,
-    pub done: Outcome,
-}
-
-/// What is kept in `/etc/pve` from the first step to the last, so that any Master can go on.
+/// Stays in `/etc/pve` from the first step of a removal to the last, so that any Master can finish it.
 #[derive(Serialize, Deserialize)]
 struct Record {
     farewell: Farewell,
-    /// The node has gone by itself.
+    /// The node has left by `cias leave`, rather than being removed.
     has_left: bool,
     keys: Option<Keys>,
     is_told: bool,
 }
 
-fn records() -> String {
-    format!("{FOLDER}/going")
-}
-
-/// Waits until no other node is being removed.
+/// Waits until no other node is being removed, and takes the removal lock.
 pub(super) fn turn(member: &Member) -> Result<Flock<File>> {
     files::lock_in_turn(&member.root.path("/run/cias/remove.lock"))
 }
 
-/// The place with this name or address, also a retired one.
-pub(super) fn entry(member: &Member, typed: &str) -> Result<Entry> {
+/// The ledger's entry with this name or address, even a retired one.
+pub(super) fn entry(member: &Member, name_or_address: &str) -> Result<Entry> {
     let ledger = ledger_store::read(member.root)?;
     let found = ledger
         .entries()
-        .find(|entry| peers::is_meant(typed, &entry.place.name, entry.place.address));
+        .find(|entry| peers::is_meant(name_or_address, &entry.place.name, entry.place.address));
     found.cloned().ok_or_else(|| {
         let names = conf::nodes(member.root).join(", ");
         Class::BadInput.error(format!(
-            "found the node {typed:?}, wanted one of the cluster: {names}"
+            "found the node {name_or_address:?}, wanted one of the cluster: {names}"
         ))
     })
 }
 
 pub(super) fn await_offline(member: &Member, name: &str) -> Result<()> {
-    let is_offline = || {
-        Members::read(member.root)
-            .ok()?
-            .filter(|members| !members.is_online(name))
-            .map(drop)
-    };
     member.until(
         &format!("Proxmox VE to count {name} as offline"),
         Duration::from_mins(1),
-        is_offline,
+        || {
+            let members = Members::read(member.root).ok()??;
+            (!members.is_online(name)).then_some(())
+        },
     )
 }
 
-/// Forgets a node that has given all away. Any other member passes that on to the Master.
-pub(super) fn departed(member: &Member, farewell: Farewell) -> Result<Outcome> {
+/// Forgets a node that has handed everything over. Any node but the Master forwards the request.
+pub(super) fn departed(member: &Member, notice: Farewell) -> Result<Outcome> {
     let master = member.master()?;
     if master.name != member.place.name {
-        return member.order(&master, Order::Forget(farewell));
+        return member.order(&master, request::ForgetNode(notice));
     }
-    let _turn = turn(member)?;
-    await_offline(member, &farewell.name)?;
-    run(member, &entry(member, &farewell.name)?, farewell, true)
+
+    let _removal_lock = turn(member)?;
+    await_offline(member, &notice.name)?;
+    run(member, &entry(member, &notice.name)?, notice, true)
 }
 
-/// Finishes what was cut short. A silent node that still has its place is judged anew.
+/// Finishes removals that were interrupted. If a dead node was not retired yet, its removal is
+/// dropped instead, so that the watcher decides again.
 pub(super) fn resume(member: &Member) -> Result<Outcome> {
     let root = member.root;
-    let _turn = turn(member)?;
+    let _removal_lock = turn(member)?;
     let mut done = Outcome::default();
-    for file in root
-        .names(&records())
-        .iter()
-        .map(|name| format!("{}/{name}", records()))
-    {
+
+    for name in root.names(PENDING_REMOVALS) {
+        let file = format!("{PENDING_REMOVALS}/{name}");
         let Some(Record {
-            farewell, has_left, ..
+            farewell: notice,
+            has_left,
+            ..
         }) = root.json(&file)
         else {
             continue;
         };
-        let entry = entry(member, &farewell.name)?;
+        let entry = entry(member, &notice.name)?;
         if has_left || entry.state == State::Retired {
-            done.add(run(member, &entry, farewell, has_left)?);
+            done.add(run(member, &entry, notice, has_left)?);
         } else {
             files::remove(&root.path(&file))?;
         }
@@ -114,45 +104,48 @@ pub(super) fn resume(member: &Member) -> Result<Outcome> {
     Ok(done)
 }
 
-/// Does it, in the caller's [`turn`].
+/// Removes the node from the ledger and the cluster. The caller holds the removal lock.
 pub(super) fn run(
     member: &Member,
     entry: &Entry,
-    farewell: Farewell,
+    notice: Farewell,
     has_left: bool,
 ) -> Result<Outcome> {
     let root = member.root;
     let name = &entry.place.name;
     let address = entry.place.address;
-    let file = format!("{}/{name}", records());
-    let folder = format!("/etc/pve/nodes/{name}");
+    let record_file = format!("{PENDING_REMOVALS}/{name}");
+    let node_directory = pmxcfs::node_dir(name);
+
     member.until("a quorum", SETTLE, || member.quorum())?;
-    let joined_with = store::key_of(root, entry.machine)?.map(|key| Keys {
+    let join_keys = store::key_of(root, entry.machine)?.map(|key| Keys {
         root: key,
         host: Vec::new(),
     });
-    let mut record = root.json(&file).unwrap_or_else(|| Record {
-        farewell,
+    let mut record = root.json(&record_file).unwrap_or_else(|| Record {
+        farewell: notice,
         has_left,
-        keys: Keys::of(root, name).or(joined_with),
-        is_told: entry.state == State::Retired && !root.has(&folder),
+        keys: Keys::of(root, name).or(join_keys),
+        is_told: entry.state == State::Retired && !root.has(&node_directory),
     });
-    files::write_shared(&root.path(&file), serde_json::to_vec(&record)?)?;
+    cias_platform::pmxcfs::write_shared(&root.path(&record_file), serde_json::to_vec(&record)?)?;
+
     // From here on the node starts no service of the cluster if it boots.
     ledger_store::change(root, |ledger| Ok(ledger.set(address, State::Retired)))?;
     torn::undo(member.system)?;
     if conf::nodes(root).contains(name) {
-        let said = pvecm(member.system.runner, &["delnode", name], |call| call)?;
+        let output = pvecm::attempt(member.system.runner, &pvecm::remove_node(name))?;
         ensure!(
             !conf::nodes(root).contains(name),
-            "`pvecm delnode {name}` has not done it: {said}"
+            "`pvecm delnode {name}` has not done it: {output}"
         );
     }
+
     let mut done = record.farewell.done.clone();
     done.steps.push(format!(
         "{name} is no member any more, and {address} is retired"
     ));
-    done.left.extend(clean(member, entry, &folder)?);
+    done.left.extend(clean(member, entry, &node_directory)?);
     if !record.is_told {
         if record.keys.is_none() {
             done.left.push(format!(
@@ -162,18 +155,26 @@ pub(super) fn run(
         }
         tell(member, &record, &mut done);
         record.is_told = true;
-        files::write_shared(&root.path(&file), serde_json::to_vec(&record)?)?;
+        cias_platform::pmxcfs::write_shared(
+            &root.path(&record_file),
+            serde_json::to_vec(&record)?,
+        )?;
     }
-    files::remove_folder(&root.path(&folder))?;
-    // The machine may be back as another node, with the same keys.
-    if let (Some(own), None) = (&record.keys, ledger_store::read(root)?.of(entry.machine)) {
-        [credentials::KNOWN, keys::FILE]
-            .iter()
-            .try_for_each(|file| forget_keys(member, file, own))?;
+
+    files::remove_folder(&root.path(&node_directory))?;
+    // The server may have rejoined as another node, with the same keys.
+    let has_rejoined = ledger_store::read(root)?.of(entry.machine).is_some();
+    if let Some(node_keys) = &record.keys
+        && !has_rejoined
+    {
+        forget_keys(member, credentials::KNOWN, node_keys)?;
+        forget_keys(member, keys::FILE, node_keys)?;
     }
-    files::remove(&root.path(&file))?;
+
+    files::remove(&root.path(&record_file))?;
     disk::sync(root)?;
-    member.members().map(|_| done)
+    member.members()?;
+    Ok(done)
 }
 
 fn tell(member: &Member, record: &Record, done: &mut Outcome) {
@@ -183,47 +184,45 @@ fn tell(member: &Member, record: &Record, done: &mut Outcome) {
     } else {
         (event::Kind::Removed, "was removed")
     };
-    let way_out = "see to what is left to you, if anything";
-    let event = member.event(kind, &format!("{name} {verb}"), way_out, &done.lines());
+    let remedy = "see to what is left to you, if anything";
+    let event = member.event(kind, &format!("{name} {verb}"), remedy, &done.lines());
     notify::tell(member.system, &member.site, event.clone());
+
     if let Some(address) = mail
-        .clone()
-        .filter(|address| address != notify::mail::to(&member.site))
+        && address != notify::mail::to(&member.site)
     {
-        done.left
-            .extend(notify::mail_to(member.system, &member.site, address, event));
+        let failure = notify::mail_to(member.system, &member.site, address.clone(), event);
+        done.left.extend(failure);
     }
 }
 
-/// Takes the lines with any of a node's keys out of a file in `/etc/pve`.
+/// Removes the lines that contain any of a node's keys from a file in `/etc/pve`.
 pub(super) fn forget_keys(member: &Member, file: &str, keys: &Keys) -> Result<()> {
     let path = member.root.path(file);
     let text = files::edited(&path)?.unwrap_or_default();
-    let stays = |line: &&str| {
-        !keys
-            .host
-            .iter()
-            .chain([&keys.root])
-            .any(|key| line.contains(key))
-    };
-    files::write_shared(
-        &path,
-        files::encoded(&text.split_inclusive('\n').filter(stays).collect::<String>()),
-    )
+    let has_key =
+        |line: &str| line.contains(&keys.root) || keys.host.iter().any(|key| line.contains(key));
+    let remaining: String = text
+        .split_inclusive('\n')
+        .filter(|line| !has_key(line))
+        .collect();
+    cias_platform::pmxcfs::write_shared(&path, files::encoded(&remaining))
 }
 
-/// Cleans what a node leaves behind, and returns what it does not clean.
-fn clean(member: &Member, entry: &Entry, folder: &str) -> Result<Vec<String>> {
+/// Cleans up what a node leaves behind, and returns what the administrator has to see to.
+fn clean(member: &Member, entry: &Entry, node_directory: &str) -> Result<Vec<String>> {
     let root = member.root;
     let name = &entry.place.name;
     let mut left = Vec::new();
-    let kept = format!("{FOLDER}/removed/{name}");
+
+    // Keep the configurations of the guests that could not be moved.
+    let kept = format!("{REMOVED_NODES_DIR}/{name}");
     for kind in Kind::ALL.map(Kind::folder) {
-        for file in root.names(&format!("{folder}/{kind}")) {
-            // pmxcfs takes any `NUMBER.conf` for a guest, wherever it lies.
-            files::write_shared(
+        for file in root.names(&format!("{node_directory}/{kind}")) {
+            // The prefix keeps pmxcfs from taking the file for a guest, as it does any `NUMBER.conf`.
+            cias_platform::pmxcfs::write_shared(
                 &root.path(&format!("{kept}/{kind}-{file}")),
-                std::fs::read(root.path(&format!("{folder}/{kind}/{file}")))?,
+                std::fs::read(root.path(&format!("{node_directory}/{kind}/{file}")))?,
             )?;
         }
     }
@@ -232,43 +231,42 @@ fn clean(member: &Member, entry: &Entry, folder: &str) -> Result<Vec<String>> {
             .iter()
             .map(|file| format!("{kept}/{file} is of a guest whose disks are on {name}")),
     );
+
     files::remove(&root.path(&peers::maintenance(name)))?;
-    for file in
-        ["storage.cfg", "vzdump.cron", "cluster.conf"].map(|file| format!("/etc/pve/{file}"))
-    {
-        let text = root.attribute(&file).unwrap_or_default();
-        left.extend(
-            text.split([' ', ',', '\n', '"'])
-                .any(|word| word == name)
-                .then(|| format!("{file} still names {name}")),
-        );
+    for file in [
+        pmxcfs::STORAGE_CFG,
+        pmxcfs::BACKUP_SCHEDULE,
+        pmxcfs::CLUSTER_CONF,
+    ] {
+        let text = root.attribute(file).unwrap_or_default();
+        if text.split([' ', ',', '\n', '"']).any(|word| word == name) {
+            left.push(format!("{file} still names {name}"));
+        }
     }
+
     let server = Server::of(root, &member.site)?;
-    let is_forgotten = || {
-        server.forget(entry.place.address).ok()?;
-        server
+    let address = entry.place.address;
+    let forgotten = member.until("MooseFS", Duration::from_secs(30), || {
+        server.forget(address).ok()?;
+        let is_listed = server
             .usage()
             .ok()?
             .iter()
-            .all(|each| each.address != entry.place.address)
-            .then_some(())
-    };
-    if member
-        .until("MooseFS", Duration::from_secs(30), is_forgotten)
-        .is_err()
-    {
+            .any(|usage| usage.address == address);
+        (!is_listed).then_some(())
+    });
+    if forgotten.is_err() {
         left.push(format!(
             "MooseFS still lists its chunkserver: run `cias remove {name}` again later"
         ));
     }
-    let missing = server
-        .matrix(true)
-        .map(|matrix| matrix.missing())
-        .unwrap_or_default();
-    left.extend((missing > 0).then(|| {
-        format!(
+
+    match server.matrix(true).map(|matrix| matrix.missing()) {
+        Ok(0) => {}
+        Ok(missing) => left.push(format!(
             "{missing} chunks have no copy: they are back once its data disks are in another node"
-        )
-    }));
+        )),
+        Err(error) => log::debug!("cannot count the chunks without a copy: {error:#}"),
+    }
     Ok(left)
 }

@@ -25,7 +25,8 @@ const STALLED: Duration = Duration::from_mins(12);
 /// The other nodes' chunkservers, as far as they matter for a maintenance.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Others {
-    /// How many belong to nodes in maintenance and still count as regular copies. They may go off at any moment.
+    /// How many belong to nodes in maintenance and still count as regular copies. These may go off
+    /// at any moment.
     unreliable: usize,
     /// Why no copies will be made, so that waiting is useless.
     obstacle: Option<String>,
@@ -61,9 +62,9 @@ impl Others {
     }
 }
 
-/// Returns once every chunk of this node has a copy on a node that is not in maintenance, or refuses. If copies had to
-/// be made it returns true, and the disks stay drained until [`end_drain`]: `MooseFS` would delete copies beyond a
-/// file's goal again.
+/// Returns once every chunk of this node has a copy on a node that is not in maintenance, or
+/// refuses. Returns true if copies had to be made. The disks then stay drained until
+/// [`end_drain`], or `MooseFS` would delete the copies beyond a file's goal again.
 pub fn ensure_copied(member: &Member) -> Result<bool> {
     let root = member.root;
     if detect::dialect(root)?.is_none() {
@@ -71,23 +72,24 @@ pub fn ensure_copied(member: &Member) -> Result<bool> {
     }
 
     let server = Server::of(root, &member.site)?;
-    let unknown =
+    let asking =
         "asking MooseFS whether this node has the only copy of a chunk (--force skips that)";
-    let usage = server.usage().context(unknown)?;
-    if !usage
-        .iter()
-        .any(|each| each.address == member.place.address && each.is_connected && each.held > 0)
-    {
+    let usage = server.usage().context(asking)?;
+    if !usage.iter().any(|chunkserver| {
+        chunkserver.address == member.place.address
+            && chunkserver.is_connected
+            && chunkserver.held > 0
+    }) {
         return Ok(false);
     }
 
     let others = Others::of(&member.place.name, &peers::all(root), &usage);
-    let chunks = server.matrix(true).context(unknown)?;
-    let is_another_draining = usage
-        .iter()
-        .any(|each| each.is_connected && each.size == 0 && each.held > 0);
-    if chunks.with_at_most(others.unreliable + 1) == chunks.with_at_most(0) && !is_another_draining
-    {
+    let chunks = server.matrix(true).context(asking)?;
+    let is_another_draining = usage.iter().any(|chunkserver| {
+        chunkserver.is_connected && chunkserver.size == 0 && chunkserver.held > 0
+    });
+    let is_any_at_risk = chunks.with_at_most(others.unreliable + 1) != chunks.with_at_most(0);
+    if !is_any_at_risk && !is_another_draining {
         return Ok(false);
     }
 
@@ -95,7 +97,7 @@ pub fn ensure_copied(member: &Member) -> Result<bool> {
     if !was_draining {
         files::write(&root.path(DRAINING), FOR_MAINTENANCE, 0o644)?;
     }
-    member.say("some chunks have few copies: finding out whether they depend on this node");
+    log::info!("some chunks have few copies: finding out whether they depend on this node");
     let has_copied = member
         .converge()
         .and_then(|()| wait_for_copies(member, &server, &others));
@@ -107,21 +109,23 @@ pub fn ensure_copied(member: &Member) -> Result<bool> {
 
 /// Waits until no chunk depends on this node's draining disks, and returns whether any did.
 fn wait_for_copies(member: &Member, server: &Server, others: &Others) -> Result<bool> {
-    let mut last = None;
-    let mut changed = clock::monotonic();
+    let mut last_count = None;
+    let mut last_change_at = clock::monotonic();
     let mut repeats = 0;
-    let mut told = None;
+    let mut last_logged_at = None;
     loop {
         member.system.runner.sleep(LOOK)?;
         let count = dependent_chunks(member, server, others.unreliable);
-        if count != last {
-            (last, changed, repeats) = (count, clock::monotonic(), 0);
+        if count != last_count {
+            last_count = count;
+            last_change_at = clock::monotonic();
+            repeats = 0;
         }
         repeats += 1;
 
-        let is_stalled = clock::since(changed) > STALLED;
+        let is_stalled = clock::since(last_change_at) > STALLED;
         match (count, &others.obstacle) {
-            (Some(0), _) if repeats >= SURE => return Ok(told.is_some()),
+            (Some(0), _) if repeats >= SURE => return Ok(last_logged_at.is_some()),
             (Some(count @ 1..), Some(obstacle)) if repeats >= SURE => {
                 return Err(only_copy(count, obstacle));
             }
@@ -132,11 +136,12 @@ fn wait_for_copies(member: &Member, server: &Server, others: &Others) -> Result<
                     &format!("MooseFS has copied none for {minutes} minutes"),
                 ));
             }
-            (Some(count @ 1..), _) if told.is_none_or(|told| clock::since(told) >= TELL) => {
-                member.say(&format!(
-                    "chunks whose only safe copy is on this node: {count}"
-                ));
-                told = Some(clock::monotonic());
+            (Some(count @ 1..), _)
+                if last_logged_at
+                    .is_none_or(|last_logged_at| clock::since(last_logged_at) >= TELL) =>
+            {
+                log::info!("chunks whose only safe copy is on this node: {count}");
+                last_logged_at = Some(clock::monotonic());
             }
             (None, _) if is_stalled => {
                 return Err(refused(
@@ -155,11 +160,14 @@ fn only_copy(count: u64, why: &str) -> anyhow::Error {
     ))
 }
 
-/// How many chunks on draining disks have no more regular copies than there are `unreliable` chunkservers. Nothing
-/// while the metadata server does not answer, or does not know yet that this node drains.
+/// How many chunks on draining disks have no more regular copies than there are `unreliable`
+/// chunkservers. `None` while the metadata server does not answer, or does not know yet that this
+/// node is draining.
 fn dependent_chunks(member: &Member, server: &Server, unreliable: usize) -> Option<u64> {
     let (own, _) = drain::servers(member, server).ok()?;
-    own.filter(|own| own.size == 0)?;
+    if own?.size > 0 {
+        return None;
+    }
 
     let regular = server.matrix(false).ok()?;
     let all = server.matrix(true).ok()?;
@@ -171,7 +179,7 @@ fn dependent_chunks(member: &Member, server: &Server, unreliable: usize) -> Opti
     (0..=unreliable).map(dependent).max()
 }
 
-/// Has this node's disks take chunks again.
+/// Lets this node's disks accept chunks again.
 pub fn end_drain(member: &Member) -> Result<()> {
     files::remove(&member.root.path(DRAINING))?;
     member.converge()
@@ -196,14 +204,16 @@ pub fn end_leftover_drain(member: &Member) -> Result<bool> {
     {
         return Ok(false);
     }
-    end_drain(member).map(|()| true)
+
+    end_drain(member)?;
+    Ok(true)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The other nodes `b`, `c`, ... by words, as `a` judges them.
+    /// The nodes `b`, `c`, ..., each described by keywords, as `a` sees them.
     fn others(nodes: &[&str]) -> Others {
         let mut peers = Vec::new();
         let mut servers = Vec::new();

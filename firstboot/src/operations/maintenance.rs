@@ -1,36 +1,41 @@
-//! `cias maintenance`: a node takes no guests, raises no alarm and is not removed.
+//! `cias maintenance`: a node in maintenance accepts no guests, raises no alarm and is not removed.
 
 use anyhow::Result;
 
-use super::evacuate::{Evacuation, Trip};
+use super::evacuate::Evacuation;
 use super::last_copies;
-use super::member::{Member, Outcome};
-use super::order::Order;
+use super::member::Member;
+use super::report::Outcome;
+use super::request::{self, Trip};
 use crate::cluster::{disk, peers};
 use crate::host::files;
 use crate::master::guests::config::Config;
 use crate::master::guests::volume::Volume;
 use crate::services::moosefs::conf::DRAINING;
 
-/// Marks a node. The mark has the trips of its guests, for their way back.
-pub(super) fn mark(member: &Member, name: &str, more: &[Trip]) -> Result<()> {
+/// Marks a node as in maintenance. The marker lists where its guests go, so that they can return.
+pub(super) fn mark(member: &Member, name: &str, new_migrations: &[Trip]) -> Result<()> {
     let file = peers::maintenance(name);
-    let mut trips: Vec<Trip> = member.root.json(&file).unwrap_or_default();
-    trips.retain(|old| more.iter().all(|new| new.id != old.id));
-    files::write_shared(
+    let mut migrations: Vec<Trip> = member.root.json(&file).unwrap_or_default();
+    migrations.retain(|old| new_migrations.iter().all(|new| new.id != old.id));
+    migrations.extend_from_slice(new_migrations);
+
+    cias_platform::pmxcfs::write_shared(
         &member.root.path(&file),
-        serde_json::to_vec(&[&trips, more].concat())?,
+        serde_json::to_vec(&migrations)?,
     )?;
     disk::sync(member.root)?;
-    member.members().map(drop)
+    member.members()?;
+    Ok(())
 }
 
 fn unmark(member: &Member, name: &str) -> Result<()> {
     files::remove(&member.root.path(&peers::maintenance(name)))?;
-    member.members().map(drop)
+    member.members()?;
+    Ok(())
 }
 
-/// The nodes that were in maintenance when the members were last read.
+/// The nodes that were in maintenance when the peers were last refreshed.
 fn marked_nodes(member: &Member) -> Vec<String> {
     peers::all(member.root)
         .into_iter()
@@ -39,12 +44,13 @@ fn marked_nodes(member: &Member) -> Vec<String> {
         .collect()
 }
 
-/// Begins it for this node, whose guests go. Unless it `is_forced`, no chunk may depend on this node. Another `node`,
-/// which may be unreachable, is only marked.
+/// Starts maintenance on this node and migrates its guests away. Unless `is_forced`, no chunk may
+/// depend on this node. If `node` names another node, which may be unreachable, it is only marked.
 pub fn on(member: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcome> {
     let _lock = member.lock()?;
     member.members()?;
     let name = peers::find(member.root, node.unwrap_or(&member.place.name))?.name;
+
     let mut done = Outcome::default();
     if name == member.place.name {
         let mut evacuation = Evacuation::plan(member, false)?;
@@ -53,7 +59,7 @@ pub fn on(member: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcom
             done.steps.push(format!(
                 "the chunks that only {name} had were copied to other nodes"
             ));
-            // That has taken minutes.
+            // Copying has taken minutes, so the plan may be stale.
             evacuation = Evacuation::plan(member, false)?;
         }
 
@@ -71,17 +77,17 @@ pub fn on(member: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcom
         }
 
         done.add(evacuation.carry_out(member)?);
-        let warning =
-            |silent| format!("leave {name} on until {silent} is back: the others have no majority");
-        done.left.extend(member.missed().map(warning));
+        if let Some(unreachable) = member.missed() {
+            done.left.push(format!(
+                "leave {name} on until {unreachable} is back: the others have no majority"
+            ));
+        }
     } else {
         mark(member, &name, &[])?;
-        done.left.extend(
-            member
-                .view()?
-                .hears(&name)
-                .then(|| format!("`cias maintenance on` on {name} moves its guests")),
-        );
+        if member.view()?.hears(&name) {
+            done.left
+                .push(format!("`cias maintenance on` on {name} moves its guests"));
+        }
     }
     done.steps.push(format!(
         "{name} is in maintenance until `cias maintenance off`"
@@ -89,7 +95,8 @@ pub fn on(member: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcom
     Ok(done)
 }
 
-/// Ends it, and calls a `cias leave` off that was cut short. The guests come back, but for the gateway.
+/// Ends maintenance, which also cancels an interrupted `cias leave`. All guests but the gateway VM
+/// come back.
 pub fn off(member: &Member, node: Option<&str>) -> Result<Outcome> {
     let root = member.root;
     let _lock = member.lock()?;
@@ -97,45 +104,51 @@ pub fn off(member: &Member, node: Option<&str>) -> Result<Outcome> {
     let name = peers::find(root, node.unwrap_or(&member.place.name))?.name;
     let file = peers::maintenance(&name);
     let mut done = Outcome::default();
+
     if name == member.place.name && root.has(DRAINING) {
         last_copies::end_drain(member)?;
     }
-    let is_heard = member.view()?.hears(&name);
+
+    let is_reachable = member.view()?.hears(&name);
     for Trip { id, kind, to } in root.json::<Vec<Trip>>(&file).unwrap_or_default() {
-        // One that has moved on since stays where it is.
+        // A guest that has moved on since stays where it is.
         let host = members
             .iter()
             .find(|peer| peer.name == to && root.has(&kind.file(&to, id)));
-        let Some(host) = host.filter(|_| Some(id) != member.site.gateway_vm()) else {
+        let Some(host) = host else {
             continue;
         };
-        if !is_heard {
-            done.left
-                .push(format!("guest {id} stays on {to}, as {name} is silent"));
+        if Some(id) == member.site.gateway_vm() {
             continue;
         }
-        member.say(&format!("guest {id} comes back from {to}"));
+        if !is_reachable {
+            done.left.push(format!(
+                "guest {id} stays on {to}, as {name} is unreachable"
+            ));
+            continue;
+        }
+
+        log::info!("guest {id} comes back from {to}");
         let guest = Config::read(root, &kind.file(&to, id))?;
         let has_local_files = guest.volumes.iter().any(Volume::is_local);
-        let send = if has_local_files {
-            Order::SendWithoutOverwriting
-        } else {
-            Order::Send
+        let migration = Trip {
+            id,
+            kind,
+            to: name.clone(),
         };
-        match member.order(
-            host,
-            send(Trip {
-                id,
-                kind,
-                to: name.clone(),
-            }),
-        ) {
+        let sent = if has_local_files {
+            member.order(host, request::SendGuestWithoutOverwriting(migration))
+        } else {
+            member.order(host, request::SendGuest(migration))
+        };
+        match sent {
             Ok(()) => done.steps.push(format!("guest {id} is on {name}")),
             Err(error) => done
                 .left
                 .push(format!("guest {id} has not come back: {error:#}")),
         }
     }
+
     unmark(member, &name)?;
     done.steps.push(format!("{name} is not in maintenance"));
     Ok(done)

@@ -5,102 +5,67 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nix::fcntl::Flock;
-use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
+use super::report::Outcome;
+use super::request::{AnyRequest, Request};
 use crate::cluster::liveness;
 use crate::cluster::members::Members;
-use crate::cluster::mismatch;
 use crate::cluster::peers::{self, Peer};
+use crate::cluster::{mismatch, remote};
 use crate::host::outcome::Class;
 use crate::host::system::{Sysroot, System};
-use crate::host::wait::await_until;
-use crate::host::{clock, command, files};
+use crate::host::wait::Wait;
+use crate::host::{clock, files};
 use crate::master::bring_up::{self, Ended};
 use crate::master::guard::state::Phase;
 use crate::master::guard::view::View;
 use crate::notify::event::Kind;
 use crate::notify::{self, Event};
-use crate::site::{NodeAddress, Site, installed};
+use crate::site::{NodeAddress, Site};
+use crate::state::pause;
 use crate::state::role::is_voting;
-use crate::state::{journal, pause};
 
-/// The log of all operations.
 pub const LOG: &str = "/var/log/cias/operations.log";
 
-/// How long the cluster may take to get over a change.
+/// How long the cluster may take to settle after a change.
 pub const SETTLE: Duration = Duration::from_mins(4);
 
-/// How a command was called.
+/// Whether a command asks before it carries out its plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manner {
-    /// It only says what it would do.
+    /// Only show the plan.
     DryRun,
-    /// It says that, and asks.
+    /// Show the plan, and have the user type a word.
     Asking,
-    /// It says that, and begins.
+    /// Show the plan, and begin.
     Unasked,
 }
 
-/// What a command has done, or would do.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outcome {
-    /// One sentence for each thing.
-    pub steps: Vec<String>,
-    /// What is left to a person.
-    pub left: Vec<String>,
-}
-
-impl Outcome {
-    pub(super) fn of(steps: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        Self {
-            steps: steps.into_iter().map(Into::into).collect(),
-            left: Vec::new(),
-        }
-    }
-
-    pub(super) fn add(&mut self, more: Self) {
-        self.steps.extend(more.steps);
-        self.left.extend(more.left);
-    }
-
-    /// For people.
-    pub fn lines(&self) -> Vec<String> {
-        self.steps
-            .iter()
-            .cloned()
-            .chain(self.left.iter().map(|line| format!("left to you: {line}")))
-            .collect()
-    }
-}
-
-/// The error of a command that does not begin.
+/// The error of a command that refuses to begin.
 pub fn refused(why: impl std::fmt::Display) -> anyhow::Error {
     Class::Refused.error(format!("refused: {why}"))
 }
 
-/// This node.
+/// The node on which this process runs.
 pub struct Member<'a> {
     pub(super) system: &'a System<'a>,
     pub(super) root: &'a Sysroot,
     pub(super) site: Site,
     pub(super) place: NodeAddress,
+    /// Answers a request to this very node. The handlers use this type, so it cannot name them.
+    pub(super) handle_request: fn(&Member, AnyRequest) -> Result<Value>,
 }
 
 impl Member<'_> {
-    /// Does the `work` of the command that a person types so.
-    pub fn run<T>(
-        root: &Sysroot,
-        typed: &str,
-        work: impl FnOnce(&Member) -> Result<T>,
-    ) -> Result<T> {
-        command::logged(root, typed, LOG, |system| {
-            work(&Member {
-                system,
-                root,
-                site: installed::load(root)?,
-                place: journal::place(root)?,
-            })
-        })
+    /// Sends a request to a node, which may be this one, and waits for the reply.
+    pub(super) fn order<R: Request>(&self, peer: &Peer, request: R) -> Result<R::Reply> {
+        let request: AnyRequest = request.into();
+        if peer.name == self.place.name {
+            let reply = (self.handle_request)(self, request)?;
+            return Ok(serde_json::from_value(reply)?);
+        }
+        remote::call(self.system, peer, "obey", &request, request.timeout())
     }
 
     /// Keeps other operations from beginning on this node.
@@ -110,18 +75,17 @@ impl Member<'_> {
         })
     }
 
-    pub(super) fn say(&self, line: &str) {
-        self.system.log.say(line);
-    }
-
-    /// Shows the plan, and has `word` typed. False in a dry run, whose result is the plan.
+    /// Shows the plan and, if asked to, has the user type `word`. Returns false in a dry run, whose
+    /// result is the plan.
     pub(super) fn may_begin(&self, manner: Manner, plan: &Outcome, word: &str) -> Result<bool> {
         if manner == Manner::DryRun {
             return Ok(false);
         }
-        plan.lines()
-            .iter()
-            .for_each(|line| self.say(&format!("plan: {line}")));
+
+        for line in plan.lines() {
+            log::info!("plan: {line}");
+        }
+
         if manner == Manner::Asking {
             eprintln!("Type {word} to go on:");
             let mut typed = String::new();
@@ -138,22 +102,23 @@ impl Member<'_> {
         Ok(true)
     }
 
-    /// Waits until `look` finds something.
+    /// Polls until `check` returns a value. `what` names the awaited thing in the error.
     pub(super) fn until<T>(
         &self,
         what: &str,
-        limit: Duration,
-        look: impl FnMut() -> Option<T>,
+        timeout: Duration,
+        mut check: impl FnMut() -> Option<T>,
     ) -> Result<T> {
-        await_until(self.system.runner, limit, look)?.ok_or_else(|| {
+        let found = Wait::new(self.system.runner, timeout).until_some(|| Ok(check()))?;
+        found.ok_or_else(|| {
             Class::TryLater.error(format!(
                 "waited {} s in vain for {what}: `cias doctor` may tell why, and the same command goes on",
-                limit.as_secs()
+                timeout.as_secs()
             ))
         })
     }
 
-    /// What the guard knows, once a Master serves.
+    /// Waits until a Master serves, and returns the elector's view of the cluster.
     pub(super) fn view(&self) -> Result<View> {
         if let Some(why) = mismatch::explanation(self.root) {
             return Err(refused(format!(
@@ -165,43 +130,47 @@ impl Member<'_> {
                 "the nodes do not vote yet, so that nobody knows for sure which are alive: `cias status` tells why",
             ));
         }
-        let serves = |view: &View| {
+
+        let has_serving_master = |view: &View| {
             view.leader()
-                .is_some_and(|(_, card)| card.phase == Phase::Master)
+                .is_some_and(|(_, status)| status.phase == Phase::Master)
         };
         self.until("a Master", Duration::from_secs(30), || {
-            View::read(self.root).filter(serves)
+            View::read(self.root).filter(has_serving_master)
         })
     }
 
-    /// Does this node live, by its guard or by Proxmox VE? One of an earlier version has no guard.
+    /// Whether the elector or Proxmox VE sees that node alive. An earlier version has no elector.
     pub(super) fn hears(&self, name: &str) -> bool {
         View::read(self.root).is_some_and(|view| view.hears(name))
             || Members::read(self.root)
                 .is_ok_and(|members| members.is_some_and(|all| all.is_online(name)))
     }
 
-    /// The silent members, if they are at least half of the others: without this node there is no majority then.
+    /// Names the unreachable nodes if they are at least half of the others, so that no majority
+    /// remains without this node.
     pub(super) fn missed(&self) -> Option<String> {
-        let mut others: Vec<String> = peers::all(self.root)
-            .into_iter()
-            .map(|peer| peer.name)
+        let mut others = peers::all(self.root);
+        others.retain(|peer| peer.name != self.place.name);
+        let unreachable: Vec<&str> = others
+            .iter()
+            .map(|peer| peer.name.as_str())
+            .filter(|name| !self.hears(name))
             .collect();
-        others.retain(|name| *name != self.place.name);
-        let count = others.len();
-        others.retain(|name| !self.hears(name));
-        (!others.is_empty() && others.len() * 2 >= count).then(|| others.join(", "))
+
+        if unreachable.is_empty() || unreachable.len() * 2 < others.len() {
+            return None;
+        }
+        Some(unreachable.join(", "))
     }
 
-    /// The Master.
     pub(super) fn master(&self) -> Result<Peer> {
-        peers::find(
-            self.root,
-            &self.view()?.leader().context("there is no Master")?.1.name,
-        )
+        let view = self.view()?;
+        let (_, status) = view.leader().context("there is no Master")?;
+        peers::find(self.root, &status.name)
     }
 
-    /// Who is online, if a new probe proves that `/etc/pve` takes writes.
+    /// Who is online, provided that a fresh probe proves that `/etc/pve` accepts writes.
     pub(super) fn quorum(&self) -> Option<Members> {
         liveness::prove(self.root, liveness::MEMBERSHIP_CHANGE).ok()?;
         Members::read(self.root)
@@ -209,13 +178,14 @@ impl Member<'_> {
             .filter(|members| members.is_quorate_in(&self.site.site.cluster_name))
     }
 
-    /// All members of a cluster with quorum, the Master last.
+    /// Rereads the cluster's nodes and returns them, the Master last. Fails without quorum.
     pub(super) fn members(&self) -> Result<Vec<Peer>> {
         pause::check(self.root)?;
         if self.quorum().is_none() || !peers::refresh(self.root, &self.place.name)? {
             return Err(Class::TryLater
                 .error("this node is in no cluster with quorum: `cias doctor` tells why"));
         }
+
         let master = View::last(self.root)
             .and_then(|view| view.leader()?.1.address)
             .unwrap_or(self.site.network.founder);
@@ -224,12 +194,12 @@ impl Member<'_> {
         Ok(all)
     }
 
-    /// Runs `cias run`, and again while it only waits.
+    /// Runs `cias run`, and repeats it for as long as it says "try later".
     pub(super) fn converge(&self) -> Result<()> {
-        let begin = clock::monotonic();
+        let started = clock::monotonic();
         loop {
             match bring_up::provision(self.system) {
-                Ended::TryLater(_) if clock::since(begin) < SETTLE => {
+                Ended::TryLater(_) if clock::since(started) < SETTLE => {
                     self.system.runner.sleep(Duration::from_secs(2))?;
                 }
                 Ended::TryLater(why) => {
@@ -243,55 +213,47 @@ impl Member<'_> {
         }
     }
 
-    /// Makes a `change` of program or site file, and waits until init has started guard and steward anew.
+    /// Makes a `change` to the program or the site file, which returns whether anything changed.
+    /// If so, waits until init has restarted the elector and the failover manager.
     pub(super) fn restarting(&self, change: impl FnOnce() -> Result<bool>) -> Result<()> {
-        let residents = || {
-            self.root.processes(|words| matches!(words, [program, "guard" | "steward", ..] if program.ends_with("cias-firstboot")))
-        };
-        let old = residents();
-        if !change()? || !is_voting(self.root) {
+        let old_daemons = self.root.processes(is_elector_or_failover_manager);
+        let has_changed = change()?;
+        if !has_changed || !is_voting(self.root) {
             return Ok(());
         }
-        let are_new = || {
-            residents()
-                .iter()
-                .filter(|process| !old.contains(process))
-                .count()
-                >= 2
-        };
-        let since = self.until("a new guard", Duration::from_secs(40), || {
-            are_new().then(clock::monotonic)
+
+        let restarted_at = self.until("a new election daemon", Duration::from_secs(40), || {
+            let mut daemons = self.root.processes(is_elector_or_failover_manager);
+            daemons.retain(|pid| !old_daemons.contains(pid));
+            (daemons.len() >= 2).then(clock::monotonic)
         })?;
-        self.until("its first word", Duration::from_secs(20), || {
-            View::read(self.root)
-                .filter(|view| view.at > since)
-                .map(drop)
-        })
+        self.until("its first status", Duration::from_secs(20), || {
+            View::read(self.root).filter(|view| view.at > restarted_at)
+        })?;
+        Ok(())
     }
 
-    pub(super) fn event(
-        &self,
-        kind: Kind,
-        subject: &str,
-        way_out: &str,
-        lines: &[String],
-    ) -> Event {
+    pub(super) fn event(&self, kind: Kind, subject: &str, remedy: &str, lines: &[String]) -> Event {
         Event::report(
             kind,
             &self.site,
             &notify::here(self.root),
             subject,
-            way_out,
+            remedy,
             lines,
         )
     }
 
-    /// Tells the administrator.
-    pub(super) fn tell(&self, kind: Kind, subject: &str, way_out: &str, lines: &[String]) {
+    /// Notifies the administrator.
+    pub(super) fn tell(&self, kind: Kind, subject: &str, remedy: &str, lines: &[String]) {
         notify::tell(
             self.system,
             &self.site,
-            self.event(kind, subject, way_out, lines),
+            self.event(kind, subject, remedy, lines),
         );
     }
+}
+
+fn is_elector_or_failover_manager(argv: &[&str]) -> bool {
+    matches!(argv, [program, "guard" | "steward", ..] if program.ends_with("cias-firstboot"))
 }

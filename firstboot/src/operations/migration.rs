@@ -24,13 +24,13 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 /// What a migration of one guest involves.
 #[derive(Debug, Default)]
 pub struct Migration {
-    /// Why it would be refused, whatever the target; each with its remedy.
+    /// Why the migration would be refused, whatever the target. Each reason names its remedy.
     pub obstacles: Vec<String>,
     /// The guest keeps running meanwhile.
     pub is_live: bool,
     /// How many bytes are copied: the memory of a live migration, else the local disks.
     pub bytes: u64,
-    /// The storages that it needs and that are limited to certain nodes, with those nodes.
+    /// The storages that the guest needs and that are limited to certain nodes, with those nodes.
     limited_storages: BTreeMap<String, Vec<String>>,
 }
 
@@ -74,7 +74,7 @@ impl Migration {
 
     /// A storage that the guest needs and that `node` does not have.
     pub fn storage_missing_on(&self, node: &str) -> Option<&str> {
-        let lacks = |nodes: &[String]| nodes.iter().all(|each| each != node);
+        let lacks = |nodes: &[String]| nodes.iter().all(|allowed| allowed != node);
         self.limited_storages
             .iter()
             .find(|(_, nodes)| lacks(nodes))
@@ -200,14 +200,18 @@ impl Inspection<'_> {
         None
     }
 
-    /// Every image with the guest's number on this node's local directories. A migration copies them all, used or not.
+    /// Every image with the guest's ID on this node's local directory storages. A migration copies
+    /// them all, used or not.
     fn local_images(&mut self) -> BTreeMap<String, String> {
         let mut images = BTreeMap::new();
-        let mut holders = BTreeSet::new();
+        let mut used_storages = BTreeSet::new();
         for (storage_name, storage) in &self.storages {
             let is_usable = !is_set(storage, "disable") && is_available_on(storage, self.me);
             let is_local = Location::of(storage) == Location::Local;
-            let Some(path) = storage.values.get("path").filter(|_| is_usable && is_local) else {
+            if !is_usable || !is_local {
+                continue;
+            }
+            let Some(path) = storage.values.get("path") else {
                 continue;
             };
 
@@ -221,12 +225,12 @@ impl Inspection<'_> {
                         format!("{storage_name}:{}/{file}", self.id),
                         format!("{directory}/{file}"),
                     );
-                    holders.insert(storage_name.clone());
+                    used_storages.insert(storage_name.clone());
                 }
             }
         }
 
-        for storage_name in holders {
+        for storage_name in used_storages {
             self.require_storage(&storage_name);
         }
         images
@@ -235,7 +239,7 @@ impl Inspection<'_> {
     fn check_container(&mut self, guest: &Config) {
         let default = format!("{LOCAL_STORAGE_PATH}/private/{}", self.id);
         let private = guest.files.first().unwrap_or(&default);
-        let holds_it = |storage: &Storage| {
+        let holds_container = |storage: &Storage| {
             let containers = storage
                 .values
                 .get("path")
@@ -245,7 +249,7 @@ impl Inspection<'_> {
         let Some(name) = self
             .storages
             .iter()
-            .find(|(_, storage)| holds_it(storage))
+            .find(|(_, storage)| holds_container(storage))
             .map(|(name, _)| name.clone())
         else {
             return self.refuse(format!(
@@ -270,9 +274,9 @@ impl Inspection<'_> {
             Some(storage) if is_set(storage, "disable") => "is disabled",
             Some(storage) if !is_available_on(storage, self.me) => "is not available on this node",
             Some(usable) => {
-                self.found
-                    .limited_storages
-                    .extend(nodes_of(usable).map(|nodes| (name.to_owned(), nodes)));
+                if let Some(nodes) = nodes_of(usable) {
+                    self.found.limited_storages.insert(name.to_owned(), nodes);
+                }
                 return storage;
             }
         };
@@ -321,10 +325,11 @@ fn nodes_of(storage: &Storage) -> Option<Vec<String>> {
 }
 
 fn is_available_on(storage: &Storage, node: &str) -> bool {
-    nodes_of(storage).is_none_or(|nodes| nodes.iter().any(|each| each == node))
+    nodes_of(storage).is_none_or(|nodes| nodes.iter().any(|allowed| allowed == node))
 }
 
-/// Is this a qcow2 image that depends on another one? Its header then has the offset of that one's name.
+/// Whether this qcow2 image has a backing file. Bytes 8 to 15 of the header are the offset of that
+/// file's name.
 fn has_backing_file(image: &Path) -> bool {
     let mut header = [0; 16];
     let is_read = std::fs::File::open(image)

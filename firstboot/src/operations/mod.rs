@@ -1,4 +1,5 @@
-//! What changes a running cluster (docs/operations.md). Each command may be killed at any moment and run again.
+//! The commands that change a running cluster (docs/operations.md). Each may be killed at any
+//! moment and run again.
 
 mod adopt;
 pub mod apply;
@@ -11,14 +12,18 @@ pub mod leave;
 pub mod maintenance;
 mod member;
 mod migration;
-pub mod order;
 pub mod rebuild;
 pub mod remove;
+mod report;
+mod request;
 pub mod revert;
 pub mod rotate;
+mod serve;
 pub mod site_maintenance;
 mod ticket_key;
 pub mod upgrade;
 pub mod watch;
 
-pub use member::{Manner, Member, Outcome};
+pub use member::{Manner, Member};
+pub use report::Outcome;
+pub use serve::{run_operation, serve_request};

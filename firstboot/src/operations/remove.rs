@@ -3,9 +3,10 @@
 use anyhow::Result;
 
 use super::adopt;
-use super::forget::{self, Farewell, await_offline, entry};
-use super::member::{Manner, Member, Outcome, SETTLE, refused};
-use super::order::Order;
+use super::forget::{self, await_offline, entry};
+use super::member::{Manner, Member, SETTLE, refused};
+use super::report::Outcome;
+use super::request::{self, Farewell, LeaveOptions};
 use crate::cluster::enrol::{returning, store};
 use crate::cluster::peers::{self, Keys};
 use crate::cluster::{conf, liveness};
@@ -19,44 +20,54 @@ use crate::master::guests::moves::{self, Move, Way};
 use crate::services::guests::own::Kind;
 use crate::state::pause;
 
-/// Removes the node with this name or address. One that is heard leaves by itself.
-pub fn run(member: &Member, typed: &str, manner: Manner) -> Result<Outcome> {
+/// Removes the node with this name or address. A node that is reachable is asked to leave instead.
+pub fn run(member: &Member, name_or_address: &str, manner: Manner) -> Result<Outcome> {
     pause::check(member.root)?;
     liveness::refuse_false_quorum(member.root)?;
-    let Entry { place, state, .. } = entry(member, typed)?;
+    let Entry { place, state, .. } = entry(member, name_or_address)?;
     let name = &place.name;
-    let (doer, plan, order) = if state == State::Member && member.view()?.hears(name) {
-        let peer = peers::find(member.root, name)?;
-        let plan = member.order(&peer, Order::Leave { is_dry_run: true })?;
-        (peer, plan, Order::Leave { is_dry_run: false })
-    } else if state == State::Retired {
-        let plan = Outcome::of([format!(
-            "{name} is no member any more: what it has left behind is cleaned"
-        )]);
-        (member.master()?, plan, Order::Remove(name.clone()))
+
+    let is_alive = state == State::Member && member.view()?.hears(name);
+    let executor = if is_alive {
+        peers::find(member.root, name)?
     } else {
-        (
-            member.master()?,
-            plan(member, name)?,
-            Order::Remove(name.clone()),
-        )
+        member.master()?
+    };
+    let plan = if is_alive {
+        member.order(&executor, request::Leave(LeaveOptions { is_dry_run: true }))?
+    } else if state == State::Retired {
+        Outcome::of([format!(
+            "{name} is no member any more: what it has left behind is cleaned"
+        )])
+    } else {
+        plan(member, name)?
     };
     if !member.may_begin(manner, &plan, name)? {
         return Ok(plan);
     }
-    member.say(&format!(
+
+    log::info!(
         "{} does it; {} there shows how far it is",
-        doer.name,
+        executor.name,
         super::member::LOG
-    ));
-    let done = member.order(&doer, order)?;
-    peers::refresh(member.root, &member.place.name).map(|_| done)
+    );
+    let done = if is_alive {
+        member.order(
+            &executor,
+            request::Leave(LeaveOptions { is_dry_run: false }),
+        )?
+    } else {
+        member.order(&executor, request::RemoveDeadNode(name.clone()))?
+    };
+    peers::refresh(member.root, &member.place.name)?;
+    Ok(done)
 }
 
 fn plan(member: &Member, name: &str) -> Result<Outcome> {
     let mut plan = Outcome::of([format!(
         "{name} is silent. MAKE SURE THAT IT IS OFF: a guest that runs twice destroys its disks"
     )]);
+
     for kind in Kind::ALL {
         for id in config::owned_of(member.root, name, kind)? {
             let guest = Config::read(member.root, &kind.file(name, id))?;
@@ -83,6 +94,7 @@ fn plan(member: &Member, name: &str) -> Result<Outcome> {
             }
         }
     }
+
     plan.steps.push(format!(
         "{name} is taken out of the cluster, and its address is never given again"
     ));
@@ -92,64 +104,76 @@ fn plan(member: &Member, name: &str) -> Result<Outcome> {
 /// On the Master: removes a node that is off.
 pub(super) fn dead(member: &Member, name: &str) -> Result<Outcome> {
     let root = member.root;
-    let _turn = forget::turn(member)?;
+    let _removal_lock = forget::turn(member)?;
     let entry = entry(member, name)?;
     let is_retired = entry.state == State::Retired;
-    // Guests may take hours to move, so this is asked before each step that cannot be undone.
-    let require_silence = || {
-        let view = member.view()?;
-        if !view.is_master || view.hears(name) && !is_retired {
-            return Err(refused(format!(
-                "{name} is heard again, or the Master has changed"
-            )));
-        }
-        liveness::refuse_false_quorum(root)
-    };
-    require_silence()?;
-    let mut had = config::owned(root, name)?;
-    had.extend(config::owned_of(root, name, Kind::Container)?);
+    require_still_dead(member, name, is_retired)?;
+
+    let mut guests_before = config::owned(root, name)?;
+    guests_before.extend(config::owned_of(root, name, Kind::Container)?);
     if !is_retired && conf::nodes(root).iter().any(|node| node == name) {
-        member.say(&format!(
-            "waits until {name} has been silent for long enough, and its guests have moved"
-        ));
-        await_offline(member, name)?;
-        dead::declare(&member.site, member.place.address, name)?;
-        member.until("the steward", SETTLE, || {
-            (Report::last(root).gone.get(name) == Some(&Certainty::Declared)).then_some(())
-        })?;
-        // A container with a shared directory has left already, and a node of an earlier version never ends its move.
-        let is_under_way = |each: &Move| {
-            each.from == name && (each.kind == Kind::Machine || each.way != Way::Shared)
-        };
-        member.until("the guests", COPY, || {
-            (!moves::open(root).iter().any(is_under_way)).then_some(())
-        })?;
+        fail_guests_over(member, name)?;
     }
-    let moved = had.iter().filter_map(|id| {
-        let (owner, _) = config::find(root, *id).filter(|(owner, _)| owner != name)?;
-        Some(format!("guest {id} is on {owner}"))
-    });
-    let mut done = Outcome::of(moved);
-    require_silence()?;
+    let mut done = Outcome::default();
+    for id in guests_before {
+        if let Some((owner, _)) = config::find(root, id)
+            && owner != name
+        {
+            done.steps.push(format!("guest {id} is on {owner}"));
+        }
+    }
+
+    require_still_dead(member, name, is_retired)?;
     done.add(adopt::all(member, name)?);
-    require_silence()?;
-    let key = Keys::of(root, name)
+
+    require_still_dead(member, name, is_retired)?;
+    let root_key = Keys::of(root, name)
         .map(|keys| keys.root)
         .or(store::key_of(root, entry.machine)?);
-    if let Some(key) = key.filter(|_| !is_retired) {
-        returning::allow(root, entry.machine, &key)?;
+    if !is_retired && let Some(root_key) = root_key {
+        returning::allow(root, entry.machine, &root_key)?;
         done.left.push(format!(
             "{name} may join again as a new node: if it was stolen or given away, `cias rotate`"
         ));
     }
-    forget::run(
-        member,
-        &entry,
-        Farewell {
-            name: name.to_owned(),
-            mail: None,
-            done,
-        },
-        false,
-    )
+
+    let notice = Farewell {
+        name: name.to_owned(),
+        mail: None,
+        done,
+    };
+    forget::run(member, &entry, notice, false)
+}
+
+/// Refuses if the node is back, or this one is no longer the Master. Guests may take hours to move,
+/// so this is checked before each step that cannot be undone.
+fn require_still_dead(member: &Member, name: &str, is_retired: bool) -> Result<()> {
+    let view = member.view()?;
+    let is_back = view.hears(name) && !is_retired;
+    if !view.is_master || is_back {
+        return Err(refused(format!(
+            "{name} is heard again, or the Master has changed"
+        )));
+    }
+    liveness::refuse_false_quorum(member.root)
+}
+
+/// Declares the node dead, and waits until the failover manager has moved its guests.
+fn fail_guests_over(member: &Member, name: &str) -> Result<()> {
+    let root = member.root;
+    log::info!("waits until {name} has been silent for long enough, and its guests have moved");
+    await_offline(member, name)?;
+
+    dead::declare(&member.site, member.place.address, name)?;
+    member.until("the failover manager", SETTLE, || {
+        (Report::last(root).gone.get(name) == Some(&Certainty::Declared)).then_some(())
+    })?;
+
+    // A container on shared storage has left already, and if its new node has an earlier version,
+    // that node never closes the move.
+    let is_under_way =
+        |open: &Move| open.from == name && (open.kind == Kind::Machine || open.way != Way::Shared);
+    member.until("the guests", COPY, || {
+        (!moves::open(root).iter().any(is_under_way)).then_some(())
+    })
 }

@@ -2,29 +2,17 @@
 //! that nothing is lost.
 
 use anyhow::Result;
-use serde::{Deserialize, Serialize};
+use cias_platform::guests::commands;
 
-use super::evacuate;
-use super::member::{Manner, Member, Outcome, refused};
-use super::order::Order;
+use super::member::{Manner, Member, refused};
+use super::report::Outcome;
+use super::request::{self, RevertStep};
 use crate::cluster::{conf, peers};
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::master::guests::config::{self, Config};
 use crate::master::guests::set_aside::{self, SetAsideCopy};
 use crate::master::guests::{archive, carry, moves};
-
-/// What one node does for a revert.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) enum Step {
-    /// The node of the copy with this name checks that it is usable.
-    Check(String),
-    /// The guest's node shuts it down and sets it aside.
-    SetAside(u32),
-    /// The node of the copy with this name makes it the guest, and starts it.
-    Reinstate(String),
-}
 
 /// Lists the copies that were set aside.
 pub fn list(member: &Member) -> Result<Outcome> {
@@ -44,9 +32,12 @@ pub fn run(member: &Member, name: &str, manner: Manner) -> Result<Outcome> {
     member.members()?;
     let copy = find(member, name)?;
     let id = copy.id;
-    let keeper = peers::find(member.root, &copy.node)?;
+    let copy_holder = peers::find(member.root, &copy.node)?;
     let owner = present_owner(member, &copy)?;
-    let mut plan: Outcome = member.order(&keeper, Order::Revert(Step::Check(copy.name.clone())))?;
+    let mut plan: Outcome = member.order(
+        &copy_holder,
+        request::Revert(RevertStep::Check(copy.name.clone())),
+    )?;
 
     if let Some(owner) = &owner {
         plan.steps.insert(
@@ -60,16 +51,21 @@ pub fn run(member: &Member, name: &str, manner: Manner) -> Result<Outcome> {
         return Ok(plan);
     }
 
-    // The question may have waited for a long time.
+    // Look up the owner again: the confirmation may have taken a long time.
     let mut done = Outcome::default();
     if let Some(owner) = present_owner(member, &copy)? {
         done = member.order(
             &peers::find(member.root, &owner)?,
-            Order::Revert(Step::SetAside(id)),
+            request::Revert(RevertStep::SetAside(id)),
         )?;
-        done.steps.iter().for_each(|step| member.say(step));
+        for step in &done.steps {
+            log::info!("{step}");
+        }
     }
-    done.add(member.order(&keeper, Order::Revert(Step::Reinstate(copy.name)))?);
+    done.add(member.order(
+        &copy_holder,
+        request::Revert(RevertStep::Reinstate(copy.name)),
+    )?);
     Ok(done)
 }
 
@@ -93,7 +89,7 @@ fn find(member: &Member, name: &str) -> Result<SetAsideCopy> {
 fn present_owner(member: &Member, copy: &SetAsideCopy) -> Result<Option<String>> {
     let root = member.root;
     let id = copy.id;
-    if moves::open(root).iter().any(|each| each.id == id) {
+    if moves::open(root).iter().any(|open| open.id == id) {
         return Err(Class::TryLater.error(format!("guest {id} is being moved just now")));
     }
     let Some((owner, kind)) = config::find(root, id) else {
@@ -123,13 +119,12 @@ fn present_owner(member: &Member, copy: &SetAsideCopy) -> Result<Option<String>>
     Ok(Some(owner))
 }
 
-/// Does this node's step.
-pub(super) fn carry_out(member: &Member, step: &Step) -> Result<Outcome> {
+pub(super) fn carry_out(member: &Member, step: &RevertStep) -> Result<Outcome> {
     member.members()?;
     match step {
-        Step::Check(name) => check(member, &find(member, name)?),
-        Step::SetAside(id) => set_present_copy_aside(member, *id),
-        Step::Reinstate(name) => reinstate(member, &find(member, name)?),
+        RevertStep::Check(name) => check(member, &find(member, name)?),
+        RevertStep::SetAside(id) => set_present_copy_aside(member, *id),
+        RevertStep::Reinstate(name) => reinstate(member, &find(member, name)?),
     }
 }
 
@@ -162,7 +157,10 @@ fn set_present_copy_aside(member: &Member, id: u32) -> Result<Outcome> {
     }
 
     if carry::is_running(member.system, kind, id)? {
-        member.system.runner.run(&evacuate::shutdown(kind, id))?;
+        member
+            .system
+            .runner
+            .run(&commands::shut_down_or_kill(kind, id))?;
     }
     anyhow::ensure!(
         !carry::is_running(member.system, kind, id)?,

@@ -1,17 +1,16 @@
 //! `cias rotate`: replaces the site's secrets on all nodes.
 
-use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
+use cias_platform::pmxcfs::cias::FORMER_KEYS;
 use sha2::{Digest, Sha256};
 use toml_edit::{DocumentMut, value};
 
 use super::apply;
-use super::member::{Manner, Member, Outcome, refused};
-use super::order::Order;
+use super::member::{Manner, Member, refused};
+use super::report::Outcome;
+use super::request::{self, NewSecrets};
 use super::ticket_key;
 use crate::cluster::disk;
 use crate::cluster::enrol::returning;
@@ -29,32 +28,12 @@ use crate::site::{self, installed};
 /// The new secrets, until all nodes have them.
 const UNDER_WAY: &str = "/var/lib/cias/rotation.json";
 
-/// The site keys of before, one on each line.
-const FORMER: &str = "/etc/pve/priv/cias/former-keys";
-
-/// So many of the last ones still get an answer from the Master.
+/// How many of the most recent former keys still get an answer from the Master.
 const ANSWERED: usize = 8;
-
-/// New values for `site.secrets`, with the site key that they replace.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Keys {
-    former: String,
-    values: Vec<(String, String)>,
-}
-
-impl Keys {
-    /// The new site key.
-    fn key(&self) -> &str {
-        self.values
-            .iter()
-            .find(|(name, _)| name == "key")
-            .map_or("", |(_, key)| key)
-    }
-}
 
 /// The site keys that old media may have.
 pub fn former_keys(root: &Sysroot) -> Vec<String> {
-    root.attribute(FORMER)
+    root.attribute(FORMER_KEYS)
         .unwrap_or_default()
         .lines()
         .rev()
@@ -63,77 +42,51 @@ pub fn former_keys(root: &Sysroot) -> Vec<String> {
         .collect()
 }
 
-/// Rotates, and writes the site file for new media to `out`.
+/// Replaces the secrets, and writes the site file for new install media to `out`.
 pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
     let root = member.root;
     let _lock = member.lock()?;
     let members = member.members()?;
-    // Another node may have rotated since.
-    let begun = root
-        .json::<Keys>(UNDER_WAY)
-        .filter(|keys| [&*keys.former, keys.key()].contains(&&*member.site.secrets.key));
-    let is_own =
-        |keys: &Keys| std::fs::read_to_string(out).is_ok_and(|text| text.contains(keys.key()));
-    if out.exists() && !begun.as_ref().is_some_and(is_own) {
+
+    // Continue an interrupted rotation, unless another node has rotated the secrets since.
+    let current_key = &member.site.secrets.key;
+    let interrupted = root
+        .json::<NewSecrets>(UNDER_WAY)
+        .filter(|secrets| secrets.former == *current_key || secrets.site_key() == current_key);
+    let was_written_by = |secrets: &NewSecrets| {
+        std::fs::read_to_string(out).is_ok_and(|text| text.contains(secrets.site_key()))
+    };
+    if out.exists() && !interrupted.as_ref().is_some_and(was_written_by) {
         return Err(refused(format!(
             "{} is there already: move it away, or name another file with --out",
             out.display()
         )));
     }
-    // A node that kept the old key would be cut off.
-    members
-        .iter()
-        .try_for_each(|peer| member.order::<IgnoredAny>(peer, Order::Version).map(drop))?;
-    let mut plan = Outcome::of([format!(
-        "all {} nodes get a new site key, join key, enrolment key and VRRP password; writers may wait for some seconds",
-        members.len()
-    )]);
-    plan.steps.push(
-        "Proxmox VE gets a new ticket key: everybody has to log in to its web interface again"
-            .to_owned(),
-    );
-    plan.steps.extend(member.site.gateway.as_ref().map(|gateway| match gateway.kind {
-        Kind::Appliance => "the gateway VM is shut down, gets new keys and is started: the LAN is cut off from the WAN meanwhile".to_owned(),
-        Kind::Zentyal3 => "the Master gets a new key for its login to the gateway VM".to_owned(),
-    }));
-    plan.left.push(format!(
-        "take {} off this node and build new media with it: it has the only copy of the join key",
-        out.display()
-    ));
-    plan.left.extend(member.site.network.witness.map(|witness| {
-        format!("give the witness at {witness} its new key: `cias witness --print-key`")
-    }));
+    // Every node must answer: one that kept the old key would be cut off.
+    for peer in &members {
+        member.order(peer, request::GetVersions)?;
+    }
+
+    let mut plan = plan_rotation(member, members.len(), out);
     if !member.may_begin(manner, &plan, "yes")? {
         return Ok(plan);
     }
-    let mut keys = begun.map_or_else(|| draw(member), Ok)?;
-    files::write(&root.path(UNDER_WAY), serde_json::to_vec(&keys)?, 0o600)?;
-    files::write(out, with_keys(member, &keys)?, 0o600)?;
-    keys.values
-        .iter_mut()
-        .filter(|(key, _)| key == "join_key")
-        .for_each(|(_, secret)| FORGOTTEN.clone_into(secret));
+
+    let mut secrets = match interrupted {
+        Some(secrets) => secrets,
+        None => draw(member)?,
+    };
+    files::write(&root.path(UNDER_WAY), serde_json::to_vec(&secrets)?, 0o600)?;
+    files::write(out, with_keys(member, &secrets)?, 0o600)?;
+
+    // The private join key belongs on install media only, never on a node.
+    for (name, secret) in &mut secrets.values {
+        if name == "join_key" {
+            FORGOTTEN.clone_into(secret);
+        }
+    }
     returning::forget_all(root)?;
-    // With two passwords on the wire two nodes would take the Master's addresses.
-    members
-        .iter()
-        .try_for_each(|peer| member.order::<()>(peer, Order::RestKeepalived))?;
-    let former = root.text(FORMER).unwrap_or_default();
-    if !former.contains(&keys.former) {
-        files::write_shared(&root.path(FORMER), format!("{former}{}\n", keys.former))?;
-    }
-    disk::sync(root)?;
-    // All at once, since guards with different keys do not hear each other.
-    let changed = outcome::all(crew::each(&members, members.len(), |peer| {
-        member.order(peer, Order::Rekey(keys.clone()))
-    }));
-    changed.context(
-        "not all nodes have the new keys, and their guests may be frozen: run `cias rotate` here again",
-    )?;
-    for peer in members.iter().rev() {
-        member.say(&format!("{} sets its services up anew", peer.name));
-        member.order::<()>(peer, Order::Converge)?;
-    }
+    distribute_secrets(member, &members, &secrets)?;
 
     plan.left.extend(ticket_key::rotate(member, &members)?);
     // Last, because the administrator's own session may pass through the gateway VM.
@@ -151,6 +104,68 @@ pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
     })
 }
 
+fn plan_rotation(member: &Member, node_count: usize, out: &Path) -> Outcome {
+    let mut plan = Outcome::of([format!(
+        "all {node_count} nodes get a new site key, join key, enrolment key and VRRP password; writers may wait for some seconds"
+    )]);
+    plan.steps.push(
+        "Proxmox VE gets a new ticket key: everybody has to log in to its web interface again"
+            .to_owned(),
+    );
+    if let Some(gateway) = &member.site.gateway {
+        let step = match gateway.kind {
+            Kind::Appliance => {
+                "the gateway VM is shut down, gets new keys and is started: the LAN is cut off from the WAN meanwhile"
+            }
+            Kind::Zentyal3 => "the Master gets a new key for its login to the gateway VM",
+        };
+        plan.steps.push(step.to_owned());
+    }
+
+    plan.left.push(format!(
+        "take {} off this node and build new media with it: it has the only copy of the join key",
+        out.display()
+    ));
+    if let Some(witness) = member.site.network.witness {
+        plan.left.push(format!(
+            "give the witness at {witness} its new key: `cias witness --print-key`"
+        ));
+    }
+    plan
+}
+
+/// Installs the secrets on all `members`, of which the Master is the last.
+fn distribute_secrets(member: &Member, members: &[Peer], secrets: &NewSecrets) -> Result<()> {
+    let root = member.root;
+    // With two VRRP passwords on the wire, two nodes would take the VIP.
+    for peer in members {
+        member.order(peer, request::StopKeepalived)?;
+    }
+
+    let former = root.text(FORMER_KEYS).unwrap_or_default();
+    if !former.contains(&secrets.former) {
+        cias_platform::pmxcfs::write_shared(
+            &root.path(FORMER_KEYS),
+            format!("{former}{}\n", secrets.former),
+        )?;
+    }
+    disk::sync(root)?;
+
+    // All nodes at once, because electors with different keys do not hear each other.
+    let replies = crew::each(members, members.len(), |peer| {
+        member.order(peer, request::InstallSecrets(secrets.clone()))
+    });
+    outcome::all(replies).context(
+"not all nodes have the new keys, and their guests may be frozen: run `cias rotate` here again",
+)?;
+
+    for peer in members.iter().rev() {
+        log::info!("{} sets its services up again", peer.name);
+        member.order(peer, request::Converge)?;
+    }
+    Ok(())
+}
+
 /// Replaces the keys of the gateway VM, and returns what is left to the administrator.
 fn rotate_gateway_keys(member: &Member, master: &Peer) -> Result<Option<String>> {
     let Some(gateway) = &member.site.gateway else {
@@ -165,11 +180,8 @@ fn rotate_gateway_keys(member: &Member, master: &Peer) -> Result<Option<String>>
     }
 
     gateway_keys::discard(member.root)?;
-    member.say(&format!(
-        "{} gives the gateway VM its new keys",
-        master.name
-    ));
-    let reason = match member.order::<()>(master, Order::Converge) {
+    log::info!("{} gives the gateway VM its new keys", master.name);
+    let reason = match member.order(master, request::Converge) {
         Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
         Err(error) => format!("{error:#}"),
         Ok(()) if gateway_keys::are_in_force(member.root)? => return Ok(None),
@@ -180,27 +192,26 @@ fn rotate_gateway_keys(member: &Member, master: &Peer) -> Result<Option<String>>
     )))
 }
 
-fn draw(member: &Member) -> Result<Keys> {
-    let mut random = [0; 64];
-    std::fs::File::open("/dev/urandom")
-        .and_then(|mut file| file.read_exact(&mut random))
-        .context("reading /dev/urandom")?;
+fn draw(member: &Member) -> Result<NewSecrets> {
+    let random = cias_host::random::bytes::<64>()?;
     let [key, password] =
         [&random[..32], &random[32..]].map(|bytes| format!("{:x}", Sha256::digest(bytes)));
     let mut values = vec![
         ("key".to_owned(), key),
         ("vrrp_password".to_owned(), password[..8].to_owned()),
     ];
-    // Data disks that are moved, or outlive an installation, must not pass for another site's.
+    // The disk key stays: data disks that are moved, or outlive an installation, must not look like
+    // another site's.
     values.push((
         "disk_key".to_owned(),
         member.site.secrets.key_of_disks().to_owned(),
     ));
-    let folder = member.root.path("/run/cias/rotation");
-    files::remove_folder(&folder)?;
-    files::make_folder(&folder, 0o700)?;
+
+    let scratch = member.root.path("/run/cias/rotation");
+    files::remove_folder(&scratch)?;
+    files::make_folder(&scratch, 0o700)?;
     for name in ["join_key", "enrol_host_key"] {
-        let file = folder.join(name);
+        let file = scratch.join(name);
         let options = [
             "-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", "", "-C", name, "-f",
         ];
@@ -217,19 +228,21 @@ fn draw(member: &Member) -> Result<Keys> {
                 .to_owned(),
         ));
     }
-    files::remove_folder(&folder)?;
-    Ok(Keys {
+    files::remove_folder(&scratch)?;
+
+    Ok(NewSecrets {
         former: member.site.secrets.key.clone(),
         values,
     })
 }
 
-/// This node's site file with these secrets. The number of VRRP stays, although it followed from the old key.
-fn with_keys(member: &Member, keys: &Keys) -> Result<String> {
+/// This node's site file with these secrets. The virtual router ID was derived from the old key, so
+/// it is written out to keep it.
+fn with_keys(member: &Member, secrets: &NewSecrets) -> Result<String> {
     let mut document: DocumentMut = site::load_of_node(&member.root.path(installed::FILE))?
         .text
         .parse()?;
-    for (key, secret) in &keys.values {
+    for (key, secret) in &secrets.values {
         document["site"]["secrets"][key] = value(secret);
     }
     document["network"]["vrid"] = value(i64::from(vrid(&member.site)?));
@@ -237,6 +250,6 @@ fn with_keys(member: &Member, keys: &Keys) -> Result<String> {
 }
 
 /// Puts the secrets into this node's site file.
-pub(super) fn rekey(member: &Member, keys: &Keys) -> Result<()> {
-    apply::install(member, &with_keys(member, keys)?)
+pub(super) fn rekey(member: &Member, secrets: &NewSecrets) -> Result<()> {
+    apply::install(member, &with_keys(member, secrets)?)
 }

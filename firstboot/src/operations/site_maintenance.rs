@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::member::{Member, Outcome};
-use super::order::Order;
+use super::member::Member;
+use super::report::Outcome;
+use super::request;
 use crate::cluster::peers::{self, Peer};
 use crate::host::outcome::Class;
 use crate::host::{crew, outcome};
@@ -15,10 +16,9 @@ use crate::master::guests::site_maintenance;
 /// How long the nodes may take to confirm the change in their heartbeats.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How many nodes are asked at the same time.
 const PARALLEL: usize = 32;
 
-/// Begins it on all nodes that are reachable, and returns once the switch may go off.
+/// Starts site maintenance on all reachable nodes, and returns once the switch may go off.
 pub fn on(member: &Member) -> Result<Outcome> {
     let _lock = member.lock()?;
     let view = member.view()?;
@@ -27,13 +27,15 @@ pub fn on(member: &Member) -> Result<Outcome> {
         .partition(|peer| view.hears(&peer.name));
 
     // A node of an earlier version does not know this request. It refuses before any node has changed.
-    for answer in crew::each(&reachable, PARALLEL, |peer| {
-        member.order::<bool>(peer, Order::IsInSiteMaintenance)
-    }) {
-        answer?;
+    let replies = crew::each(&reachable, PARALLEL, |peer| {
+        member.order(peer, request::IsInSiteMaintenance)
+    });
+    for reply in replies {
+        reply?;
     }
+
     outcome::all(crew::each(&reachable, PARALLEL, |peer| {
-        member.order(peer, Order::SiteMaintenance(true))
+        member.order(peer, request::SetSiteMaintenance(true))
     }))?;
 
     member.until(
@@ -43,7 +45,7 @@ pub fn on(member: &Member) -> Result<Outcome> {
             let view = View::read(member.root)?;
             let has_confirmed = |peer: &Peer| {
                 view.hosts()
-                    .any(|(card, heartbeat)| card.name == peer.name && heartbeat.is_suspended)
+                    .any(|(status, heartbeat)| status.name == peer.name && heartbeat.is_suspended)
             };
             reachable.iter().all(has_confirmed).then_some(())
         },
@@ -61,12 +63,12 @@ pub fn on(member: &Member) -> Result<Outcome> {
     Ok(done)
 }
 
-/// Ends it on all nodes. That needs neither a Master nor quorum.
+/// Ends site maintenance on all nodes. Needs neither a Master nor quorum.
 pub fn off(member: &Member) -> Result<Outcome> {
     let _lock = member.lock()?;
     let peers = peers::all(member.root);
     let answers = crew::each(&peers, PARALLEL, |peer| {
-        member.order::<()>(peer, Order::SiteMaintenance(false))
+        member.order(peer, request::SetSiteMaintenance(false))
     });
 
     // A node of an earlier version refuses the request, and was never in such a maintenance.
@@ -84,7 +86,6 @@ pub fn off(member: &Member) -> Result<Outcome> {
     Ok(Outcome::of(["the site is not in maintenance"]))
 }
 
-/// Begins or ends it on this node.
 pub(super) fn set(member: &Member, is_on: bool) -> Result<()> {
     if is_on {
         site_maintenance::begin(member.root)

@@ -2,15 +2,16 @@
 //! login as root to the web interface.
 
 use anyhow::{Result, bail};
+use cias_platform::init::{self, ServiceAction};
 
 use super::member::Member;
-use super::order::Order;
+use super::request;
 use crate::cluster::disk;
 use crate::cluster::peers::Peer;
+use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::System;
-use crate::host::{files, service};
 
 /// The services that read the keys once, and keep them in memory.
 const WEB_SERVICES: [&str; 3] = ["pvedaemon", "pveproxy", "spiceproxy"];
@@ -25,7 +26,7 @@ pub(super) fn rotate(member: &Member, members: &[Peer]) -> Result<Vec<String>> {
     let mut left = Vec::new();
     for peer in members {
         // A node of an earlier version does not know this request, which must not keep the others from restarting.
-        match member.order::<()>(peer, Order::RestartWebServices) {
+        match member.order(peer, request::RestartWebServices) {
             Ok(()) => {}
             Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
             Err(error) => left.push(format!(
@@ -62,11 +63,11 @@ fn replace_keys(system: &System) -> Result<()> {
         .run(&Command::new("openssl").args(["rsa", "-in", &private, "-pubout", "-out", &public]))?;
 
     for (from, to) in [
-        (public, "authkey.pub"),
-        (private, "priv/authkey.key"),
-        (csrf, "pve-www.key"),
+        (public, pmxcfs::TICKET_PUBLIC_KEY),
+        (private, pmxcfs::TICKET_KEY),
+        (csrf, pmxcfs::CSRF_KEY),
     ] {
-        files::write_shared(&root.path(&format!("/etc/pve/{to}")), std::fs::read(from)?)?;
+        cias_platform::pmxcfs::write_shared(&root.path(to), std::fs::read(from)?)?;
     }
     disk::sync(root)?;
     files::remove_folder(&root.path(SCRATCH))
@@ -74,15 +75,14 @@ fn replace_keys(system: &System) -> Result<()> {
 
 /// Restarts this node's web services. Guests and running tasks go on.
 pub(super) fn restart_web_services(system: &System) -> Result<()> {
-    let mut complaints = Vec::new();
-    for name in service::installed(&system.root).filter(|name| WEB_SERVICES.contains(name)) {
-        complaints.extend(
-            service::invoke(system, name, "restart")?
-                .map(|complaint| format!("{name}: {complaint}")),
-        );
+    let mut failures = Vec::new();
+    for name in init::installed(&system.root).filter(|name| WEB_SERVICES.contains(name)) {
+        if let Some(stderr) = init::control(system, name, ServiceAction::Restart)? {
+            failures.push(format!("{name}: {stderr}"));
+        }
     }
-    if !complaints.is_empty() {
-        bail!("could not restart {}", complaints.join("; "));
+    if !failures.is_empty() {
+        bail!("could not restart {}", failures.join("; "));
     }
     Ok(())
 }
@@ -90,29 +90,23 @@ pub(super) fn restart_web_services(system: &System) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::log::Log;
-    use crate::host::runner::fake::Fake;
     use crate::host::runner::{Host, Runner};
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn a_ticket_that_the_old_key_has_signed_is_refused() {
         let tree = Tree::from_text(
             "/etc/pve/local -> nodes/a\n/etc/pve/pve-www.key = old\n/etc/pve/ticket = PVE:root@pam\n",
         );
-        let host = Host::new(|_| ());
-        let log = Log::silent();
-        let system = System {
-            root: tree.root(),
-            runner: &host,
-            log: &log,
-        };
-        let openssl_succeeds = |words: &str| {
+        let host = cias_platform::programs::quiet_runner();
+        let system = System::new(tree.root(), &host);
+        let openssl_succeeds = |arguments: &str| {
             let line = format!(
-                "cd {} && openssl dgst {words} ticket",
+                "cd {} && openssl dgst {arguments} ticket",
                 tree.root().path("/etc/pve").display()
             );
-            Host::unchecked(|_| ())
+            Host::unrestricted()
                 .run(&Command::new("sh").args(["-c", &line]))
                 .is_ok()
         };

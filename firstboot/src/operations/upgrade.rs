@@ -1,16 +1,17 @@
 //! `cias upgrade`: installs another version of this program on all nodes, one by one.
 
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde::{Deserialize, Serialize};
+use cias_platform::packages;
+use cias_platform::pmxcfs::cias::LAST_UPGRADE;
 use sha2::{Digest, Sha256};
 
-use super::member::{Manner, Member, Outcome};
-use super::order::Order;
+use super::member::{Manner, Member};
+use super::report::Outcome;
+use super::request::{self, Versions};
 use crate::cluster::disk;
 use crate::host::files;
 use crate::host::outcome::Class;
@@ -22,61 +23,53 @@ const PACKAGE: &str = "cias-firstboot";
 /// The package that is being installed.
 const NEXT: &str = "/var/lib/cias/next.deb";
 
-/// The one that the last upgrade has installed.
+/// The package that the last upgrade installed.
 const CURRENT: &str = "/var/lib/cias/current.deb";
 
-/// The one before that.
+/// The package to roll back to.
 const PREVIOUS: &str = "/var/lib/cias/previous.deb";
 
 /// No package of ours is nearly as large.
 const LARGEST: u64 = 64 << 20;
 
-/// The checksum of the package of the last upgrade that has begun, on whichever node.
-const LAST: &str = "/etc/pve/priv/cias/upgrade";
-
-/// What a node has.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Versions {
-    installed: String,
-    /// What it had before the last upgrade, if that has reached it.
-    before: Option<String>,
-}
-
-/// Installs the package at `path`; without one, takes the last upgrade back.
+/// Installs the package at `path` on all nodes. Without a path, rolls the last upgrade back.
 pub fn run(member: &Member, path: Option<&Path>, manner: Manner) -> Result<Outcome> {
-    let (new, package) = path.map(|path| read(member, path)).transpose()?.unzip();
+    let (new_version, package) = path.map(|path| read(member, path)).transpose()?.unzip();
     let _lock = member.lock()?;
     let members = member.members()?;
+
     let mut plan = Outcome::default();
-    let mut due = Vec::new();
+    let mut to_update = Vec::new();
     for peer in &members {
-        let Versions { installed, before } = member.order(peer, Order::Version)?;
-        plan.steps.push(match new.clone().or(before) {
-            Some(to) => {
-                due.push(peer);
-                format!("{} goes from {installed} to {to}", peer.name)
-            }
-            None => format!(
-                "{} keeps {installed}: it has no upgrade to take back",
-                peer.name
-            ),
-        });
+        let Versions { installed, before } = member.order(peer, request::GetVersions)?;
+        let name = &peer.name;
+        if let Some(target) = new_version.clone().or(before) {
+            to_update.push(peer);
+            plan.steps
+                .push(format!("{name} goes from {installed} to {target}"));
+        } else {
+            plan.steps.push(format!(
+                "{name} keeps {installed}: it has no upgrade to take back"
+            ));
+        }
     }
-    if due.is_empty() || !member.may_begin(manner, &plan, "yes")? {
+    if to_update.is_empty() || !member.may_begin(manner, &plan, "yes")? {
         return Ok(plan);
     }
+
     if let Some(package) = &package {
-        files::write_shared(&member.root.path(LAST), checksum(package))?;
+        cias_platform::pmxcfs::write_shared(&member.root.path(LAST_UPGRADE), checksum(package))?;
         disk::sync(member.root)?;
     }
-    let text = package.map(|package| STANDARD.encode(package));
+
+    let encoded = package.map(|package| STANDARD.encode(package));
     let mut done = Outcome::default();
-    for peer in due {
-        member.say(&format!("{} installs", peer.name));
+    for peer in to_update {
+        log::info!("{} installs", peer.name);
         let version = member
-            .order::<String>(peer, Order::Upgrade(text.clone()))
+            .order(peer, request::InstallPackage(encoded.clone()))
             .with_context(|| {
-                let back = if text.is_some() && !done.steps.is_empty() {
+                let back = if encoded.is_some() && !done.steps.is_empty() {
                     "; `cias upgrade --back` takes them back"
                 } else {
                     ""
@@ -96,9 +89,8 @@ fn checksum(package: &[u8]) -> String {
     format!("{:x}", Sha256::digest(package))
 }
 
-/// A field of a package.
 fn field(member: &Member, path: &Path, name: &str) -> Result<String> {
-    let call = Command::new("dpkg-deb").args(["-f", &path.display().to_string(), name]);
+    let call = packages::print_field(path, name);
     Ok(member.system.runner.run(&call)?.stdout.trim().to_owned())
 }
 
@@ -111,12 +103,14 @@ fn read(member: &Member, path: &Path) -> Result<(String, Vec<u8>)> {
             path.display()
         ))
     };
+
     if !path
         .metadata()
         .is_ok_and(|file| file.is_file() && file.len() <= LARGEST)
     {
         return Err(bad(format!("no file of up to {} MiB", LARGEST >> 20)));
     }
+
     let field = |name| field(member, &path, name);
     match field("Package") {
         Ok(name) if name == PACKAGE => Ok((field("Version")?, std::fs::read(&path)?)),
@@ -125,33 +119,31 @@ fn read(member: &Member, path: &Path) -> Result<(String, Vec<u8>)> {
     }
 }
 
-/// Our paragraph in dpkg's list.
+/// This package's paragraph in dpkg's status file.
 fn record(member: &Member) -> String {
-    let all = member
-        .root
-        .attribute("/var/lib/dpkg/status")
-        .unwrap_or_default();
+    let all = member.root.attribute(packages::FILE).unwrap_or_default();
     all.split("\n\n")
         .find(|record| record.starts_with(&format!("Package: {PACKAGE}\n")))
         .unwrap_or_default()
         .to_owned()
 }
 
-/// This node's versions.
 pub(super) fn version(member: &Member) -> Versions {
     let root = member.root;
-    let last = member.root.attribute(LAST);
+    let last = member.root.attribute(LAST_UPGRADE);
     let is_last = |file: &&str| {
         std::fs::read(root.path(file)).is_ok_and(|package| Some(checksum(&package)) == last)
     };
-    // What is left of an earlier upgrade would take a node further back than the others.
-    let before = [NEXT, CURRENT]
-        .iter()
-        .any(is_last)
-        .then(|| field(member, &root.path(PREVIOUS), "Version").ok());
+    // Roll back only the last upgrade: the leftovers of an earlier one would take this node further
+    // back than the others.
+    let before = if [NEXT, CURRENT].iter().any(is_last) {
+        field(member, &root.path(PREVIOUS), "Version").ok()
+    } else {
+        None
+    };
     Versions {
         installed: installed(member),
-        before: before.flatten(),
+        before,
     }
 }
 
@@ -163,31 +155,25 @@ fn installed(member: &Member) -> String {
         .to_owned()
 }
 
-/// Installs a package here, or else the previous one. This process stays the old program, and puts that back if the
-/// node does not work with the new one.
+/// Installs a package on this node or, without one, the previous package. This process remains the
+/// old program, and reinstalls that if the node does not work with the new one.
 pub(super) fn install(member: &Member, package: Option<&str>) -> Result<String> {
     let root = member.root;
-    let back = || {
-        dpkg(member, PREVIOUS)?;
-        [NEXT, CURRENT, PREVIOUS]
-            .iter()
-            .try_for_each(|file| files::remove(&root.path(file)))
-    };
     match package
         .map(|package| STANDARD.decode(package))
         .transpose()?
     {
-        None if root.has(PREVIOUS) => back()?,
+        None if root.has(PREVIOUS) => roll_back(member)?,
         None => {}
         Some(bytes) if has(member, &bytes) => {}
         Some(bytes) => {
-            // After a try that was cut short the way back is there already.
+            // After an interrupted attempt the previous package exists already.
             if !root.has(NEXT) {
                 repack(member).context("packing the installed version for the way back")?;
             }
             files::write(&root.path(NEXT), bytes, 0o600)?;
             if let Err(error) = dpkg(member, NEXT) {
-                back().with_context(|| {
+                roll_back(member).with_context(|| {
                     format!("the new version failed ({error:#}), and so did {PREVIOUS}")
                 })?;
                 anyhow::bail!("the new version failed, and the old one is back: {error:#}");
@@ -198,7 +184,15 @@ pub(super) fn install(member: &Member, package: Option<&str>) -> Result<String> 
     Ok(installed(member))
 }
 
-/// Has an upgrade installed this very package here, and nobody another one since?
+fn roll_back(member: &Member) -> Result<()> {
+    dpkg(member, PREVIOUS)?;
+    for file in [NEXT, CURRENT, PREVIOUS] {
+        files::remove(&member.root.path(file))?;
+    }
+    Ok(())
+}
+
+/// Whether an upgrade has installed this very package here, and nobody has replaced it since.
 fn has(member: &Member, package: &[u8]) -> bool {
     let current = member.root.path(CURRENT);
     !member.root.has(NEXT)
@@ -209,16 +203,12 @@ fn has(member: &Member, package: &[u8]) -> bool {
 /// Installs a package, and waits until the node works with it.
 fn dpkg(member: &Member, file: &str) -> Result<()> {
     let runner = member.system.runner;
-    let dpkg = Command::new("dpkg").args([
-        "--force-confold",
-        "-i",
-        &member.root.path(file).display().to_string(),
-    ]);
+    let install = packages::install(&member.root.path(file));
     member.restarting(|| {
-        runner.run(&dpkg.limit(Duration::from_mins(10)))?;
-        runner
-            .run(&Command::new(PACKAGE).arg("status"))
-            .map(|_| true)
+        runner.run(&install)?;
+        // Does the new program run at all?
+        runner.run(&Command::new(PACKAGE).arg("status"))?;
+        Ok(true)
     })?;
     if is_voting(member.root) {
         member.view()?;
@@ -226,13 +216,14 @@ fn dpkg(member: &Member, file: &str) -> Result<()> {
     member.converge()
 }
 
-/// Makes [`PREVIOUS`] from the installed files: the vendor's installer keeps no package.
+/// Builds [`PREVIOUS`] from the installed files, because Proxmox's installer keeps no package.
 fn repack(member: &Member) -> Result<()> {
     let root = member.root;
-    let info = format!("/var/lib/dpkg/info/{PACKAGE}");
+    let info = format!("{}/{PACKAGE}", packages::DPKG_INFO_DIR);
     let tree = root.path("/var/lib/cias/repack");
     files::remove_folder(&tree)?;
     files::make_folder(&tree.join("DEBIAN"), 0o755)?;
+
     for path in root
         .text(&format!("{info}.list"))?
         .lines()
@@ -247,7 +238,8 @@ fn repack(member: &Member) -> Result<()> {
             Err(_) => files::copy(&from, &to)?,
         }
     }
-    // A package must have each of its files of configuration, of which a person may have removed one.
+
+    // A package must contain every conffile that it lists, and the administrator may have removed one.
     let listed = root
         .attribute(&format!("{info}.conffiles"))
         .unwrap_or_default();
@@ -257,6 +249,7 @@ fn repack(member: &Member) -> Result<()> {
         .flat_map(|path| [path, "\n"])
         .collect();
     files::write(&tree.join("DEBIAN/conffiles"), kept, 0o644)?;
+
     for name in ["postinst", "postrm", "prerm"] {
         files::copy(
             &root.path(&format!("{info}.{name}")),
@@ -267,7 +260,7 @@ fn repack(member: &Member) -> Result<()> {
     let is_control = |line: &&str| {
         !["Status:", "Config-Version:", "Conffiles:", " /"]
             .iter()
-            .any(|own| line.starts_with(own))
+            .any(|prefix| line.starts_with(prefix))
     };
     files::write(
         &tree.join("DEBIAN/control"),
@@ -277,13 +270,13 @@ fn repack(member: &Member) -> Result<()> {
             .collect::<String>(),
         0o644,
     )?;
-    let made = tree.with_extension("deb");
-    member.system.runner.run(
-        &Command::new("dpkg-deb")
-            .args(["-Zgzip", "-b"])
-            .args([&tree, &made].map(|path| path.display().to_string())),
-    )?;
-    files::copy(&made, &root.path(PREVIOUS))?;
-    files::remove(&made)?;
+
+    let package = tree.with_extension("deb");
+    member
+        .system
+        .runner
+        .run(&packages::build(&tree, &package))?;
+    files::copy(&package, &root.path(PREVIOUS))?;
+    files::remove(&package)?;
     files::remove_folder(&tree)
 }

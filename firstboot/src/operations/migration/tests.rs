@@ -1,9 +1,9 @@
 //! One case for each refusal of `qm migrate` and `pvectl migrate`.
 
 use super::*;
-use crate::host::runner::fake::Fake;
 use crate::tree::Tree;
 use crate::tree::cluster::put;
+use cias_platform::programs::Fake;
 
 const STORAGES: &str = "dir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n\ndir: fast\n\tpath /srv/fast\n\tnodes a,b\n\n\
                         lvm: volumes\n\tvgname vg\n\ndir: off\n\tpath /srv/off\n\tdisable\n\n\

@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_platform::storage;
 
-use crate::cluster::MOUNT;
-use crate::host::runner::Command;
 use crate::host::system::Sysroot;
 use crate::host::{files, mounts};
 use crate::master::guests::archive::{self, Trigger};
 use crate::master::guests::carry;
 use crate::master::guests::config::{self, Config};
 use crate::master::guests::restore::Restore;
-use crate::operations::member::{Member, Outcome};
+use crate::operations::member::Member;
+use crate::operations::report::Outcome;
 use crate::services::guests::own::{self, Guest, Kind};
-use crate::services::moosefs::steps::{Mounted, mounted};
+use crate::services::moosefs::mount_point::is_moosefs_mounted;
 
-/// What is added to the name of a configuration, so that its number is free for a restore.
+/// Appended to the name of a guest's configuration, so that its ID is free for a restore.
 const ASIDE: &str = ".gone";
 
 /// Restores those of this node's guests whose disks are gone, and starts those that start at boot.
@@ -24,14 +24,15 @@ pub fn revive(member: &Member) -> Result<Outcome> {
     let root = member.root;
     let me = &member.place.name;
     let mut done = Outcome::default();
-    // The restore of an earlier try may have been cut short.
+    // An earlier run may have been interrupted during a restore.
     put_back(member)?;
-    // It mounts each NAS, which nothing has done after a boot without the cluster's files.
-    let _ = member.system.runner.output(
-        &Command::new("pvesm")
-            .arg("status")
-            .limit(Duration::from_mins(1)),
-    );
+
+    // Listing the storages mounts each NAS, which nothing has done after a boot without `/etc/pve`.
+    let mount_all = storage::mount_all().limit(Duration::from_mins(1));
+    if let Err(error) = member.system.runner.output(&mount_all) {
+        log::warn!("cannot activate the storages: {error:#}");
+    }
+
     for kind in Kind::ALL {
         let running = own::running(member.system, kind)?;
         for guest in own::all(root)?
@@ -46,9 +47,12 @@ pub fn revive(member: &Member) -> Result<Outcome> {
             }
         }
     }
-    put_back(member).map(|()| done)
+
+    put_back(member)?;
+    Ok(done)
 }
 
+/// Returns a line for the report, unless the guest needed neither a restore nor a start.
 fn revive_one(member: &Member, guest: &Guest) -> Result<Option<String>> {
     let root = member.root;
     let me = &member.place.name;
@@ -59,16 +63,16 @@ fn revive_one(member: &Member, guest: &Guest) -> Result<Option<String>> {
         ..
     } = guest;
     anyhow::ensure!(
-        !guest.is_on_moosefs || mounted(root) == Mounted::MooseFs,
+        !guest.is_on_moosefs || is_moosefs_mounted(root),
         "it stays off, as MooseFS is not mounted: `cias doctor` tells why"
     );
 
     let file = kind.file(me, id);
-    let settings = Config::read(root, &file)?;
+    let config = Config::read(root, &file)?;
     let mut step = starts.then(|| format!("guest {id} runs on {me}"));
-    if let Some(disk) = settings.files.iter().find(|disk| is_gone(root, disk)) {
+    if let Some(disk) = config.files.iter().find(|disk| is_gone(root, disk)) {
         let restored =
-            restore(member, &settings).with_context(|| format!("its disk {disk} is gone"))?;
+            restore(member, &config).with_context(|| format!("its disk {disk} is gone"))?;
         step = Some(restored);
     }
 
@@ -78,7 +82,7 @@ fn revive_one(member: &Member, guest: &Guest) -> Result<Option<String>> {
     Ok(step)
 }
 
-/// Restores the disks of a guest that are gone, and returns a sentence about it. The others stay attached.
+/// Restores a guest's lost disks, and returns a line for the report. Its other disks stay attached.
 fn restore(member: &Member, guest: &Config) -> Result<String> {
     let root = member.root;
     let me = &member.place.name;
@@ -87,7 +91,7 @@ fn restore(member: &Member, guest: &Config) -> Result<String> {
     let planned = archive::newest(root, kind, id, gateway)
         .context("no archive of it was found on MooseFS or a NAS")?;
 
-    // Asked beforehand, as a restored disk may get the name of the lost one.
+    // Decide before the restore, because a restored disk may get the name of the lost one.
     let mut lost = guest.volumes.clone();
     lost.retain(|volume| volume.path.as_ref().is_some_and(|path| is_gone(root, path)));
 
@@ -116,7 +120,7 @@ fn put_back(member: &Member) -> Result<()> {
     let root = member.root;
     let me = &member.place.name;
     for kind in Kind::ALL {
-        let names = root.names(&format!("{MOUNT}/nodes/{me}/{}", kind.folder()));
+        let names = root.names(&kind.config_dir(me));
         let aside = names.iter().filter_map(|name| {
             name.strip_suffix(ASIDE)?
                 .strip_suffix(".conf")?
@@ -131,13 +135,13 @@ fn put_back(member: &Member) -> Result<()> {
     Ok(())
 }
 
-/// A disk on a storage that is not mounted is not gone.
+/// A disk is lost if its storage is there and its file is not.
 fn is_gone(root: &Sysroot, disk: &str) -> bool {
-    let holds = |mount: &mounts::Mount| {
+    let holds_disk = |mount: &mounts::Mount| {
         mount.point.starts_with("/mnt/") && disk.starts_with(&format!("{}/", mount.point))
     };
-    let is_reached = !disk.starts_with("/mnt/") || mounts::all(root).iter().any(holds);
-    is_reached && root.path(disk).try_exists().is_ok_and(|exists| !exists)
+    let is_storage_there = !disk.starts_with("/mnt/") || mounts::all(root).iter().any(holds_disk);
+    is_storage_there && root.path(disk).try_exists().is_ok_and(|exists| !exists)
 }
 
 #[cfg(test)]

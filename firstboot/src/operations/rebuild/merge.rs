@@ -1,40 +1,19 @@
-//! Makes one `/etc/pve` of those that the nodes have. Pure.
+//! Merges the nodes' copies of `/etc/pve` into one. Does no I/O.
 //!
-//! The freshest one counts, and each that is still written to. One that only lags does not: it would bring back
-//! what was deleted since. One that froze when its cman ended counts only if no node has continued its history.
+//! The freshest copy is a source, and so is every copy that is still writable. A copy that merely
+//! lags is not, because it would bring back what was deleted since. A copy that froze when its cman
+//! died is a source only if no node has continued its history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use crate::cluster::snapshot::File;
+use crate::operations::request::Holdings;
 
-use crate::cluster::snapshot::{File, Snapshot};
-
-/// What belongs to the old cluster alone.
+/// These belong to the old cluster alone, and are not carried over.
 const DROPPED: [&str; 3] = ["cluster.conf", "priv/lock/", "priv/cias/moves/"];
 
-/// What one node has.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Holdings {
-    pub files: Snapshot,
-    /// Its `/etc/pve` takes writes.
-    pub is_written_to: bool,
-    /// If its pmxcfs claims a quorum but takes no writes: the nodes that were online when it froze.
-    #[serde(default)]
-    pub frozen_with: Option<Vec<String>>,
-    /// The guests that run there.
-    pub running: BTreeSet<u32>,
-    /// The guests that have files on its own disk.
-    pub local: BTreeSet<u32>,
-    /// Its list of members.
-    pub members: Vec<String>,
-    /// The node that has begun a rebuild there.
-    pub rebuilder: Option<String>,
-    /// Why it cannot take part now.
-    pub obstacle: Option<String>,
-}
-
 impl Holdings {
-    /// Is it frozen, and had it the same history as one of these `nodes` until then?
+    /// Whether this copy is frozen, and shared its history with one of `nodes` until then.
     fn froze_with_any(&self, nodes: &[&String]) -> bool {
         self.frozen_with
             .iter()
@@ -48,123 +27,167 @@ impl Holdings {
 pub struct Merged {
     /// The text of each path.
     pub files: BTreeMap<String, String>,
-    /// The nodes whose files count.
+    /// The nodes whose copies were used.
     pub sources: Vec<String>,
-    /// What a person should look at.
+    /// What the administrator should check.
     pub doubts: Vec<String>,
 }
 
-/// Node, folder and number, if this is the path of a guest's configuration.
-pub fn guest(path: &str) -> Option<(&str, &str, u32)> {
+/// The parts of `nodes/NODE/DIRECTORY/ID.conf`.
+pub struct GuestPath<'a> {
+    pub node: &'a str,
+    directory: &'a str,
+    pub id: u32,
+}
+
+pub fn guest(path: &str) -> Option<GuestPath<'_>> {
     match path.split('/').collect::<Vec<_>>()[..] {
-        ["nodes", node, kind @ ("qemu-server" | "openvz"), name] => {
-            Some((node, kind, name.strip_suffix(".conf")?.parse().ok()?))
+        ["nodes", node, directory @ ("qemu-server" | "openvz"), name] => {
+            let id = name.strip_suffix(".conf")?.parse().ok()?;
+            Some(GuestPath {
+                node,
+                directory,
+                id,
+            })
         }
         _ => None,
     }
 }
 
-/// One node's version of a file: that node, the path and the file.
-type Version<'a> = (&'a String, &'a String, &'a File);
+/// One node's version of a file.
+struct FileVersion<'a> {
+    node: &'a str,
+    path: &'a str,
+    file: &'a File,
+}
 
-/// The result, or why a person must decide.
+/// Merges the holdings of all nodes. The error says why the administrator must decide.
 pub fn merge(all: &BTreeMap<String, Holdings>) -> Result<Merged, String> {
+    // Oldest first. A copy without a ledger is an empty database, and has no history.
     let mut by_age: Vec<_> = all
         .iter()
-        .filter(|(_, each)| each.files.has_ledger())
+        .filter(|(_, holdings)| holdings.files.has_ledger())
         .collect();
-    by_age.sort_by_key(|(_, each)| (each.files.time(), each.is_written_to));
-    let writers: Vec<&String> = by_age
+    by_age.sort_by_key(|(_, holdings)| (holdings.files.time(), holdings.is_written_to));
+    let writable: Vec<&String> = by_age
         .iter()
-        .filter(|(_, each)| each.is_written_to)
+        .filter(|(_, holdings)| holdings.is_written_to)
         .map(|(name, _)| *name)
         .collect();
-    // A frozen copy may have the newest file of all, if the others have deleted that since.
-    let freshest = by_age
+    // A frozen copy may have the newest file of all, if the others have deleted that file since.
+    let &(freshest, _) = by_age
         .iter()
-        .rfind(|(_, each)| !each.froze_with_any(&writers));
-    let freshest = freshest
-        .ok_or("no node has the cluster's files, nor a copy of them")?
-        .0;
+        .rfind(|(_, holdings)| !holdings.froze_with_any(&writable))
+        .ok_or("no node has the cluster's files, nor a copy of them")?;
+
     let mut merged = Merged::default();
-    // A guest is the same file in whichever node's folder it lies.
-    let mut versions: BTreeMap<String, Vec<Version>> = BTreeMap::new();
-    for (name, each) in by_age {
-        let has_own_history = each.frozen_with.is_some()
-            && !each.froze_with_any(&writers)
-            && !each.froze_with_any(&[freshest]);
-        let counts = each.is_written_to || name == freshest || has_own_history;
-        merged.sources.extend(counts.then(|| name.clone()));
-        for (path, file) in &each.files.0 {
-            let id = guest(path).map(|(.., id)| id);
-            if counts || id.is_some_and(|id| each.running.contains(&id)) {
+    let mut versions: BTreeMap<String, Vec<FileVersion>> = BTreeMap::new();
+    for (node, holdings) in by_age {
+        let has_own_history = holdings.frozen_with.is_some()
+            && !holdings.froze_with_any(&writable)
+            && !holdings.froze_with_any(&[freshest]);
+        let is_source = holdings.is_written_to || node == freshest || has_own_history;
+        if is_source {
+            merged.sources.push(node.clone());
+        }
+
+        for (path, file) in &holdings.files.0 {
+            let guest_id = guest(path).map(|parts| parts.id);
+            let is_running_guest = guest_id.is_some_and(|id| holdings.running.contains(&id));
+            if is_source || is_running_guest {
+                // A guest's configuration is the same file, whichever node's directory it is in.
+                let label = guest_id.map_or_else(|| path.clone(), |id| format!("guest {id}"));
                 versions
-                    .entry(id.map_or_else(|| path.clone(), |id| format!("guest {id}")))
+                    .entry(label)
                     .or_default()
-                    .push((name, path, file));
+                    .push(FileVersion { node, path, file });
             }
         }
     }
-    for (what, found) in versions {
-        let Some((name, path, file)) = found.iter().max_by_key(|(.., file)| file.time) else {
-            continue;
-        };
-        if what == "cluster.conf"
-            && ["<rm", "<fence", "<totem", "transport="]
-                .iter()
-                .any(|own| file.text.contains(own))
-        {
-            merged.doubts.push(
-                "cluster.conf is made anew: enter your own settings again, such as fencing"
-                    .to_owned(),
-            );
-        }
-        if DROPPED.iter().any(|dropped| path.starts_with(dropped)) {
-            continue;
-        }
-        if found.iter().any(|(.., other)| other.text != file.text) && !path.ends_with("/cias.json")
-        {
-            merged.doubts.push(format!(
-                "{what} differs between the nodes: that of {name} is the newest, and is taken"
-            ));
-        }
-        let path = match guest(path) {
-            Some((node, kind, id)) => format!(
-                "nodes/{}/{kind}/{id}.conf",
-                owner(all, id, node, &file.text)?
-            ),
-            None => (*path).clone(),
-        };
-        merged.files.insert(path, file.text.clone());
+
+    for (label, versions) in versions {
+        merged.take_newest(&label, &versions, all)?;
     }
     Ok(merged)
 }
 
-/// The node on which a guest runs; else the one that has its local disks; else the one that was `named` last.
+impl Merged {
+    /// Adds the newest of the `versions` of one file, which warnings call `label`.
+    fn take_newest(
+        &mut self,
+        label: &str,
+        versions: &[FileVersion],
+        all: &BTreeMap<String, Holdings>,
+    ) -> Result<(), String> {
+        let Some(&FileVersion { node, path, file }) =
+            versions.iter().max_by_key(|version| version.file.time)
+        else {
+            return Ok(());
+        };
+
+        let custom_settings = ["<rm", "<fence", "<totem", "transport="];
+        if label == "cluster.conf"
+            && custom_settings
+                .iter()
+                .any(|setting| file.text.contains(setting))
+        {
+            self.doubts.push(
+                "cluster.conf is made anew: enter your own settings again, such as fencing"
+                    .to_owned(),
+            );
+        }
+        if DROPPED.iter().any(|prefix| path.starts_with(prefix)) {
+            return Ok(());
+        }
+
+        let differs = versions.iter().any(|other| other.file.text != file.text);
+        if differs && !path.ends_with("/cias.json") {
+            self.doubts.push(format!(
+                "{label} differs between the nodes: that of {node} is the newest, and is taken"
+            ));
+        }
+
+        let new_path = match guest(path) {
+            Some(GuestPath {
+                node,
+                directory,
+                id,
+            }) => {
+                let new_owner = owner(all, id, node, &file.text)?;
+                format!("nodes/{new_owner}/{directory}/{id}.conf")
+            }
+            None => path.to_owned(),
+        };
+        self.files.insert(new_path, file.text.clone());
+        Ok(())
+    }
+}
+
+/// The node on which a guest runs, else the one that has its local disks, else its `last_owner`.
 fn owner<'a>(
     all: &'a BTreeMap<String, Holdings>,
     id: u32,
-    named: &'a str,
-    text: &str,
+    last_owner: &'a str,
+    config: &str,
 ) -> Result<&'a str, String> {
-    let those = |has: fn(&Holdings) -> &BTreeSet<u32>| {
+    let nodes_with = |guests_of: fn(&Holdings) -> &BTreeSet<u32>| {
         all.iter()
-            .filter(|(_, each)| has(each).contains(&id))
+            .filter(|(_, holdings)| guests_of(holdings).contains(&id))
             .map(|(name, _)| name.as_str())
             .collect::<Vec<_>>()
     };
     let is_local =
         |line: &str| line.contains(&format!(" local:{id}/")) && !line.starts_with("unused");
-    // What another node has of a guest of a lost node is only left over from earlier.
-    let goes_by_disks = all.contains_key(named)
-        && (text.lines().any(is_local) || text.contains("/var/lib/vz/private"));
-    match (
-        &those(|each| &each.running)[..],
-        &those(|each| &each.local)[..],
-    ) {
+    // If the last owner is lost, the guest's disks on another node are only leftovers.
+    let follows_disks = all.contains_key(last_owner)
+        && (config.lines().any(is_local) || config.contains("/var/lib/vz/private"));
+
+    let running_on = nodes_with(|holdings| &holdings.running);
+    let disks_on = nodes_with(|holdings| &holdings.local);
+    match (&running_on[..], &disks_on[..]) {
         ([node], _) => Ok(node),
-        ([], [node]) if goes_by_disks => Ok(node),
-        ([], _) => Ok(named),
+        ([], [node]) if follows_disks => Ok(node),
+        ([], _) => Ok(last_owner),
         (nodes, _) => Err(format!(
             "guest {id} runs on {}: end it on all but one",
             nodes.join(" and ")
@@ -175,8 +198,10 @@ fn owner<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::snapshot::Snapshot;
 
-    /// Words: `writable`, `runs`, `disk`, `frozen` beside `a` or `frozen-alone`, `at=TIME` of its ledger, and `OWNER@TIME` of guest 101.
+    /// Keywords: `writable`, `runs`, `disk`, `frozen` (together with `a`) or `frozen-alone`, `at=TIME`
+    /// of the ledger, and `OWNER@TIME` of guest 101.
     fn holdings(words: &str) -> Holdings {
         let guests = |word| words.contains(word).then_some(101).into_iter().collect();
         let file = |time: &str| File {
@@ -286,7 +311,11 @@ mod tests {
             ),
         ] {
             let shown = |(path, text): (&String, &String)| {
-                Some(format!("{}@{}", guest(path)?.0, text.rsplit('/').next()?))
+                Some(format!(
+                    "{}@{}",
+                    guest(path)?.node,
+                    text.rsplit('/').next()?
+                ))
             };
             let merged =
                 merge(&[("a".to_owned(), holdings(a)), ("b".to_owned(), holdings(b))].into());

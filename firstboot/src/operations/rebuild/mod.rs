@@ -1,5 +1,5 @@
-//! `cias rebuild`: founds the cluster of Proxmox VE anew on this node, from the freshest files that any member has.
-//! `MooseFS` and the guard are not touched, and guests run on.
+//! `cias rebuild`: creates the Proxmox VE cluster again on this node, from the freshest files that
+//! any node has. `MooseFS` and the elector are not touched, and guests keep running.
 
 mod guests;
 mod merge;
@@ -8,33 +8,34 @@ pub(super) mod part;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
+use cias_platform::cluster::pvecm;
 use serde::{Deserialize, Serialize};
 
-use self::merge::{Holdings, Merged};
-use super::member::{Manner, Member, Outcome, SETTLE, refused};
-use super::order::Order;
-use crate::cluster::create::pvecm;
+use self::merge::Merged;
+use super::member::{Manner, Member, SETTLE, refused};
+use super::report::Outcome;
+use super::request::{self, Holdings};
+
 use crate::cluster::peers::{self, Peer};
-use crate::cluster::{MOUNT, database, disk, lone};
+use crate::cluster::{database, disk, lone};
 use crate::host::{crew, files};
 use crate::master::guard::view::View;
 use crate::notify::event;
 
-/// The rebuild that is under way.
 const JOURNAL: &str = "/var/lib/cias/rebuild.json";
 
-/// So many nodes are asked at a time.
 const CREW: usize = 16;
 
+/// How far the rebuild has come, so that an interrupted one can continue.
 #[derive(Default, Serialize, Deserialize)]
 struct Journal {
-    /// The members of the new cluster.
+    /// The nodes of the new cluster.
     members: Vec<Peer>,
-    /// Those that are off for good.
+    /// The nodes that are off for good.
     lost: BTreeSet<String>,
-    /// What is left to a person, once the new cluster is founded.
+    /// The warnings of the merge. `Some` once the new cluster has been created.
     founded: Option<Vec<String>>,
-    /// The members that have joined it.
+    /// The nodes that have joined the new cluster.
     joined: BTreeSet<String>,
 }
 
@@ -43,7 +44,6 @@ impl Journal {
         files::write(&member.root.path(JOURNAL), serde_json::to_vec(self)?, 0o600)
     }
 
-    /// The members that have yet to join the `founder`.
     fn outside(&self, founder: &str) -> Vec<Peer> {
         self.members
             .iter()
@@ -52,7 +52,7 @@ impl Journal {
             .collect()
     }
 
-    /// What is still to do. There is nothing `merged` once the cluster is founded.
+    /// What is still to do. `merged` is `None` once the cluster has been created.
     fn plan(&self, founder: &str, merged: Option<Merged>) -> Outcome {
         let mut plan = Outcome::of([match &merged {
             Some(Merged { sources, .. }) => format!(
@@ -62,6 +62,7 @@ impl Journal {
             ),
             None => format!("{founder} has founded the cluster, and goes on"),
         }]);
+
         let Merged { files, doubts, .. } = merged.unwrap_or_default();
         plan.steps.extend(
             self.outside(founder)
@@ -70,20 +71,22 @@ impl Journal {
         );
         let guests = files.keys().filter_map(|path| merge::guest(path));
         plan.steps
-            .extend(guests.map(|(node, _, id)| format!("guest {id} belongs to {node}")));
+            .extend(guests.map(|guest| format!("guest {} belongs to {}", guest.id, guest.node)));
         plan.steps.push(
             "guests that start at boot are started; one whose disk is gone is RESTORED first"
                 .to_owned(),
         );
-        let removed =
-            |name| format!("{name} MUST BE OFF: it is removed, and its guests go to the others");
-        plan.steps.extend(self.lost.iter().map(removed));
+        for name in &self.lost {
+            plan.steps.push(format!(
+                "{name} MUST BE OFF: it is removed, and its guests go to the others"
+            ));
+        }
         plan.left = doubts;
         plan
     }
 }
 
-/// Rebuilds, or goes on with that. The nodes `without` are off for good.
+/// Starts or continues a rebuild. The nodes in `without` are off for good.
 pub fn run(member: &Member, without: &[String], manner: Manner) -> Result<Outcome> {
     let root = member.root;
     let me = &member.place.name;
@@ -97,9 +100,12 @@ pub fn run(member: &Member, without: &[String], manner: Manner) -> Result<Outcom
             "this node has never been in a cluster with quorum under this version, and knows no members",
         ));
     }
-    for typed in without {
-        if !journal.lost.contains(typed) {
-            journal.lost.insert(peers::find(root, typed)?.name);
+
+    for name_or_address in without {
+        if !journal.lost.contains(name_or_address) {
+            journal
+                .lost
+                .insert(peers::find(root, name_or_address)?.name);
         }
     }
     for name in &journal.lost {
@@ -112,28 +118,34 @@ pub fn run(member: &Member, without: &[String], manner: Manner) -> Result<Outcom
     journal
         .members
         .retain(|peer| !journal.lost.contains(&peer.name));
-    let merged = journal
-        .founded
-        .is_none()
-        .then(|| merge::merge(&gather(member, &journal)?).map_err(refused));
-    let plan = journal.plan(me, merged.transpose()?);
+
+    let merged = if journal.founded.is_none() {
+        let holdings = gather(member, &journal)?;
+        Some(merge::merge(&holdings).map_err(refused)?)
+    } else {
+        None
+    };
+    let plan = journal.plan(me, merged);
     if !member.may_begin(manner, &plan, &member.site.site.cluster_name)? {
         return Ok(plan);
     }
+
     journal.write(member)?;
     let done = carry_out(member, &mut journal)
         .context("the rebuild is not complete, and `cias rebuild` here goes on")?;
-    let way_out = format!(
+
+    let remedy = format!(
         "check the guests; {} on each node has what was there before",
         database::SAVED
     );
     member.tell(
         event::Kind::Rebuilt,
         "the cluster was rebuilt",
-        &way_out,
+        &remedy,
         &done.lines(),
     );
-    files::remove(&root.path(JOURNAL)).map(|()| done)
+    files::remove(&root.path(JOURNAL))?;
+    Ok(done)
 }
 
 fn carry_out(member: &Member, journal: &mut Journal) -> Result<Outcome> {
@@ -143,20 +155,23 @@ fn carry_out(member: &Member, journal: &mut Journal) -> Result<Outcome> {
         .find(|peer| peer.name == member.place.name)
         .cloned();
     let founder = founder.context("this node is no member")?;
+
     if journal.founded.is_none() {
         journal.founded = Some(found(member, journal)?);
         journal.write(member)?;
     }
+
     for peer in journal.outside(&founder.name) {
-        member.say(&format!("{} joins", peer.name));
+        log::info!("{} joins", peer.name);
         regain_quorum(member)?;
-        member.order::<()>(&peer, Order::Join(founder.clone()))?;
+        member.order(&peer, request::JoinRebuiltCluster(founder.clone()))?;
         journal.joined.insert(peer.name);
         journal.write(member)?;
     }
     if !journal.lost.is_empty() {
         regain_quorum(member)?;
     }
+
     let mut done = Outcome {
         steps: vec![format!(
             "the cluster is founded anew, and has the nodes {}",
@@ -164,14 +179,16 @@ fn carry_out(member: &Member, journal: &mut Journal) -> Result<Outcome> {
         )],
         left: journal.founded.clone().unwrap_or_default(),
     };
-    member.say("each node sees to its services and guests");
-    for resumed in crew::each(&journal.members, CREW, |peer| {
-        member.order(peer, Order::Resume)
-    }) {
-        done.add(resumed?);
+
+    log::info!("each node sees to its services and guests");
+    let replies = crew::each(&journal.members, CREW, |peer| {
+        member.order(peer, request::ResumeAfterRebuild)
+    });
+    for reply in replies {
+        done.add(reply?);
     }
     for name in &journal.lost {
-        done.add(member.order(&member.master()?, Order::Remove(name.clone()))?);
+        done.add(member.order(&member.master()?, request::RemoveDeadNode(name.clone()))?);
     }
     Ok(done)
 }
@@ -184,17 +201,18 @@ fn names(peers: &[Peer]) -> String {
         .join(", ")
 }
 
-/// A join that was cut short, or a node that died after its own, has left a vote that is missing now.
+/// Lowers the expected votes if quorum is lost. An interrupted join, or a node that died after
+/// joining, leaves a vote that is missing.
 fn regain_quorum(member: &Member) -> Result<()> {
     if member.quorum().is_none() {
         lone::expect_one(member.system.runner)?;
     }
-    member
-        .until("a quorum", SETTLE, || member.quorum())
-        .map(drop)
+    member.until("a quorum", SETTLE, || member.quorum())?;
+    Ok(())
 }
 
-/// Asks each member what it has. All must answer: a silent one may run guests, and would come back with the old cluster.
+/// Asks each node for its holdings. All must answer: an unreachable one may run guests, and would
+/// come back with the old cluster.
 fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holdings>> {
     let Journal { members, lost, .. } = journal;
     if let Some(old) = members.iter().find(|peer| peer.keys.is_none()) {
@@ -203,9 +221,10 @@ fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holding
             old.name
         )));
     }
+
     let mut all = BTreeMap::new();
     let answers = crew::each(members, CREW, |peer| {
-        member.order::<Holdings>(peer, Order::Holdings)
+        member.order(peer, request::GetHoldings)
     });
     for (peer, answer) in members.iter().zip(answers) {
         let holdings = answer.map_err(|error| {
@@ -214,10 +233,9 @@ fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holding
                 peer.name
             ))
         })?;
-        if let Some(other) = holdings
-            .rebuilder
-            .as_ref()
-            .filter(|other| **other != member.place.name && !lost.contains(*other))
+        if let Some(other) = &holdings.rebuilder
+            && *other != member.place.name
+            && !lost.contains(other)
         {
             return Err(refused(format!(
                 "{other} has begun a rebuild: `cias rebuild` there goes on"
@@ -228,49 +246,53 @@ fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holding
         }
         all.insert(peer.name.clone(), holdings);
     }
+
     let view = View::read(member.root);
     let heard = view
         .iter()
         .flat_map(View::hosts)
-        .map(|(card, _)| &card.name);
-    let mut named = heard.chain(all.values().flat_map(|holdings| &holdings.members));
-    if let Some(new) = named.find(|name| !all.contains_key(*name) && !lost.contains(*name)) {
+        .map(|(status, _)| &status.name);
+    let mut known_elsewhere = heard.chain(all.values().flat_map(|holdings| &holdings.members));
+    if let Some(unknown) =
+        known_elsewhere.find(|name| !all.contains_key(*name) && !lost.contains(*name))
+    {
         return Err(refused(format!(
-            "this node does not have {new} as a member, and others do: run it on one of those"
+            "this node does not have {unknown} as a member, and others do: run it on one of those"
         )));
     }
     Ok(all)
 }
 
-/// Takes the old cluster apart, founds the new one here, and returns what is left to a person.
+/// Dissolves the old cluster, creates the new one on this node, and returns the merge's warnings.
 fn found(member: &Member, journal: &Journal) -> Result<Vec<String>> {
     let root = member.root;
     let me = &member.place.name;
-    member.say("each node sets its database aside");
+    log::info!("each node sets its database aside");
     let dissolved = crew::each(&journal.members, CREW, |peer| {
-        member.order(peer, Order::Dissolve(me.clone()))
+        member.order(peer, request::DissolveCluster(me.clone()))
     });
     dissolved.into_iter().collect::<Result<()>>()?;
-    // Asked anew, because the old cluster has taken writes since the plan was shown.
+
+    // Gather again, because the old cluster has accepted writes since the plan was shown.
     let all = gather(member, journal)?;
     let archive = save(member, &all)?;
     let Merged {
         files, mut doubts, ..
     } = merge::merge(&all).map_err(refused)?;
-    member.say("this node founds the cluster");
-    // Before it is a cluster, so that nobody ever sees one without its ledger and its guests.
+
+    log::info!("this node founds the cluster");
+    // The files come first, so that nobody ever sees a cluster without its ledger and its guests.
     for (path, text) in &files {
-        files::write_shared(&root.path(&format!("{MOUNT}/{path}")), files::encoded(text))?;
+        cias_platform::pmxcfs::write_shared(&root.path(&pmxcfs::path(path)), files::encoded(text))?;
     }
-    let said = pvecm(
-        member.system.runner,
-        &["create", &member.site.site.cluster_name],
-        |call| call.limit(SETTLE),
-    )?;
-    member.until(&format!("the new cluster ({said})"), SETTLE, || {
+
+    let create = pvecm::create(&member.site.site.cluster_name).limit(SETTLE);
+    let output = pvecm::attempt(member.system.runner, &create)?;
+    member.until(&format!("the new cluster ({output})"), SETTLE, || {
         member.quorum()
     })?;
     disk::sync_membership(root)?;
+
     if !doubts.is_empty() {
         doubts.push(format!(
             "compare what each node had, which is in {archive} on {me}"
@@ -279,7 +301,7 @@ fn found(member: &Member, journal: &Journal) -> Result<Vec<String>> {
     Ok(doubts)
 }
 
-/// Keeps each node's `/etc/pve` in a tar file that a person can read, and returns its path.
+/// Keeps each node's `/etc/pve` in a tar file for the administrator, and returns its path.
 fn save(member: &Member, all: &BTreeMap<String, Holdings>) -> Result<String> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, holdings) in all {
@@ -294,9 +316,11 @@ fn save(member: &Member, all: &BTreeMap<String, Holdings>) -> Result<String> {
             archive.append_data(&mut header, format!("{name}/{path}"), &bytes[..])?;
         }
     }
+
     let path = format!(
         "{}/etc-pve.tar",
         database::new_folder(member.root, "all-nodes")?
     );
-    files::write(&member.root.path(&path), archive.into_inner()?, 0o600).map(|()| path)
+    files::write(&member.root.path(&path), archive.into_inner()?, 0o600)?;
+    Ok(path)
 }

@@ -4,26 +4,31 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_platform::cluster::{COROSYNC_KEY, pvecm};
+use cias_platform::pmxcfs;
 
-use super::merge::Holdings;
-use crate::cluster::create::pvecm;
 use crate::cluster::enrol::protocol::Welcome;
 use crate::cluster::join::{ADD, trust};
 use crate::cluster::liveness::{self, NotLive};
 use crate::cluster::members::{self, Members};
 use crate::cluster::peers::{self, Peer};
 use crate::cluster::snapshot::Snapshot;
-use crate::cluster::{MOUNT, daemons, database, disk};
+use crate::cluster::{daemons, database, disk};
 use crate::host::system::Sysroot;
 use crate::host::{files, mounts};
 use crate::master::bring_up;
 use crate::master::guests::processes;
-use crate::operations::member::{Member, Outcome, SETTLE};
-use crate::services::moosefs::steps::{Mounted, mounted};
+use crate::operations::member::{Member, SETTLE};
+use crate::operations::report::Outcome;
+use crate::operations::request::Holdings;
+use crate::services::moosefs::mount_point::is_moosefs_mounted;
 use crate::state::pause::REBUILDING;
 
-/// What this node had when a rebuild took it apart.
+/// This node's holdings at the moment when a rebuild dissolved its cluster.
 const HAD: &str = "/var/lib/cias/rebuild-holdings.json";
+
+/// How long a join may take to show. Each poll includes a probe, which may hang for half a minute.
+const JOIN_VISIBLE_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// What this node has: its `/etc/pve`, or else its last copy of that. Changes nothing.
 pub fn holdings(member: &Member) -> Holdings {
@@ -33,53 +38,63 @@ pub fn holdings(member: &Member) -> Holdings {
         .map(|error| error.to_string());
     let rebuilder = root.attribute(REBUILDING);
     let running = running(root);
-    if let Some(had) = rebuilder.as_ref().and_then(|_| root.json(HAD)) {
+    if rebuilder.is_some()
+        && let Some(saved) = root.json(HAD)
+    {
         return Holdings {
             running,
             rebuilder,
             obstacle,
-            ..had
+            ..saved
         };
     }
-    let answers = mounts::answers(member.system, members::FILE, Duration::from_secs(20));
-    // A file may go while the folder is read.
-    let live = (0..3)
-        .filter(|_| answers)
-        .find_map(|_| Snapshot::take(root).ok())
-        .filter(Snapshot::has_ledger);
-    let has_files = |folder: &str| {
-        let numbers = root
-            .names(folder)
-            .into_iter()
-            .filter(|id| !root.names(&format!("{folder}/{id}")).is_empty());
-        numbers
-            .filter_map(|id| id.parse().ok())
-            .collect::<Vec<u32>>()
-    };
+
+    let live = live_snapshot(member);
     let proof = match live {
         Some(_) => liveness::prove_without_hanging(member.system, liveness::MEMBERSHIP_CHANGE),
         None => Err(NotLive::ReadOnly),
     };
-    let is_frozen = matches!(proof, Err(NotLive::Frozen(_) | NotLive::Hangs));
+    let frozen_with = if matches!(proof, Err(NotLive::Frozen(_) | NotLive::Hangs)) {
+        let members = Members::read(root).ok().flatten().unwrap_or_default();
+        Some(members.online())
+    } else {
+        None
+    };
+
     Holdings {
         is_written_to: proof.is_ok(),
-        frozen_with: is_frozen.then(|| {
-            Members::read(root)
-                .ok()
-                .flatten()
-                .unwrap_or_default()
-                .online()
-        }),
+        frozen_with,
         files: live.or_else(|| Snapshot::kept(root)).unwrap_or_default(),
         running,
-        local: ["/var/lib/vz/images", "/var/lib/vz/private"]
-            .into_iter()
-            .flat_map(has_files)
-            .collect(),
+        local: guests_with_local_files(root),
         members: peers::all(root).into_iter().map(|peer| peer.name).collect(),
         rebuilder,
         obstacle,
     }
+}
+
+/// The content of `/etc/pve`, unless that hangs, cannot be read, or is an empty database.
+fn live_snapshot(member: &Member) -> Option<Snapshot> {
+    if !mounts::answers(member.system, pmxcfs::MEMBERS_FILE, Duration::from_secs(20)) {
+        return None;
+    }
+    // Retry, because a file may vanish while the directory is being read.
+    let snapshot = (0..3).find_map(|_| Snapshot::take(member.root).ok());
+    snapshot.filter(Snapshot::has_ledger)
+}
+
+fn guests_with_local_files(root: &Sysroot) -> BTreeSet<u32> {
+    let mut guests = BTreeSet::new();
+    for directory in ["/var/lib/vz/images", "/var/lib/vz/private"] {
+        for name in root.names(directory) {
+            if let Ok(id) = name.parse::<u32>()
+                && !root.names(&format!("{directory}/{name}")).is_empty()
+            {
+                guests.insert(id);
+            }
+        }
+    }
+    guests
 }
 
 /// The guests that run here, found without `/etc/pve`. The kernel lists its containers, and the host as number 0.
@@ -94,16 +109,17 @@ fn running(root: &Sysroot) -> BTreeSet<u32> {
         .collect()
 }
 
-/// Has this node stand alone with an empty database, for the rebuild by `founder`.
+/// Leaves the old cluster and starts with an empty database, for the rebuild by `founder`.
 pub fn dissolve(member: &Member, founder: &str) -> Result<()> {
-    // The new cluster is made of this, also if another node has to begin anew.
+    // The new cluster is made from these holdings, even if another node has to start the rebuild over.
     files::write_if_changed(
         &member.root.path(HAD),
         serde_json::to_vec(&holdings(member))?,
         0o600,
     )?;
     files::write(&member.root.path(REBUILDING), founder, 0o644)?;
-    database::renew(member.system, "rebuild", None).map(drop)
+    database::renew(member.system, "rebuild", None)?;
+    Ok(())
 }
 
 /// Joins the new cluster, unless this node is in it.
@@ -113,13 +129,15 @@ pub fn join(member: &Member, founder: &Peer) -> Result<()> {
             .quorum()
             .filter(|members| members.is_online(&founder.name))
     };
+
     if has_joined().is_none() {
-        if members::has_cluster(member.root)
-            || member.root.has(daemons::AUTHKEY)
-            || !member.root.has(&format!("{MOUNT}/local"))
-        {
+        let needs_empty_database = members::has_cluster(member.root)
+            || member.root.has(COROSYNC_KEY)
+            || !member.root.has(pmxcfs::LOCAL_NODE_LINK);
+        if needs_empty_database {
             dissolve(member, &founder.name)?;
         }
+
         let host_keys = founder
             .keys
             .clone()
@@ -136,33 +154,37 @@ pub fn join(member: &Member, founder: &Peer) -> Result<()> {
                 warning: None,
             },
         )?;
-        let said = pvecm(
+
+        let output = pvecm::attempt(
             member.system.runner,
-            &["add", &founder.address.to_string()],
-            |call| call.limit(ADD),
+            &pvecm::join(founder.address).limit(ADD),
         )?;
-        member.until(&format!("the join ({said})"), daemons::SEEN, has_joined)?;
+        member.until(
+            &format!("the join ({output})"),
+            JOIN_VISIBLE_TIMEOUT,
+            has_joined,
+        )?;
     }
     disk::sync_membership(member.root)
 }
 
-/// Has this node work as before, with its guests.
+/// Starts this node's services and guests again after the rebuild.
 pub fn resume(member: &Member) -> Result<Outcome> {
     files::remove(&member.root.path(REBUILDING))?;
     files::remove(&member.root.path(HAD))?;
     member.until("a quorum", SETTLE, || member.members().ok())?;
     daemons::restart(member.system, &database::READERS)?;
-    // After a boot without a cluster this mounts MooseFS. It may fail for a guest that is yet to be restored.
-    if mounted(member.root) != Mounted::MooseFs {
+
+    // After a boot without a cluster, `cias run` mounts MooseFS. Its result does not matter yet: it may
+    // fail for a guest that is still to be restored, and runs again below.
+    if !is_moosefs_mounted(member.root) {
         bring_up::provision(member.system);
     }
+
     let mut done = super::guests::revive(member)?;
-    done.left.extend(
-        member
-            .converge()
-            .err()
-            .map(|error| format!("{}: {error:#}", member.place.name)),
-    );
+    if let Err(error) = member.converge() {
+        done.left.push(format!("{}: {error:#}", member.place.name));
+    }
     Ok(done)
 }
 

@@ -1,5 +1,7 @@
-//! Mails what the doctor finds: the Master for all nodes, and a node that hears no Master for itself.
+//! Mails what the doctor finds. The Master reports for all nodes. A node that cannot reach it
+//! reports its own findings.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use anyhow::Result;
@@ -10,33 +12,34 @@ use crate::master::guard::view::View;
 use crate::master::guests::site_maintenance;
 use crate::notify::event::Kind;
 use crate::notify::gist;
-use crate::operations::member::Outcome;
+use crate::operations::report::Outcome;
 use crate::state::journal;
 use crate::state::role::{Office, is_voting};
 
-/// A finding is mailed when so many looks in a row have it. A node that boots has many for a moment.
+/// A finding is mailed once this many checks in a row have it. A booting node has many for a moment.
 const LOOKS: u32 = 2;
 
 /// After so many checks, which are 12 hours, one mail says that the site is still in maintenance.
 const CHECKS_UNTIL_REMINDER: u32 = 144;
 
-pub(super) fn look(look: &Look) -> Result<Outcome> {
-    let member = look.member;
-    let root = look.member.root;
+pub(super) fn look(pass: &Look) -> Result<Outcome> {
+    let member = pass.member;
+    let root = pass.member.root;
     let is_master = Office::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
-    if !is_master
-        && (!is_voting(root) || View::read(root).is_some_and(|view| view.leader().is_some()))
-    {
-        look.note(&())?;
-        return Ok(Outcome::of(["the Master watches the health of all nodes"]));
+    let hears_no_master =
+        is_voting(root) && View::read(root).is_none_or(|view| view.leader().is_none());
+    if !is_master && !hears_no_master {
+        pass.note(&())?;
+        return Ok(pass.idle("the Master watches the health of all nodes"));
     }
     if site_maintenance::is_on(root) {
-        return remind_of_site_maintenance(look);
+        return remind_of_site_maintenance(pass);
     }
 
     let mut findings = doctor::examine(member.system, false)?;
     findings.retain(|finding| is_master || finding.node == member.place.name);
-    let key = |finding: &Finding| {
+
+    let key_of = |finding: &Finding| {
         format!(
             "{} {} {:?}",
             finding.node,
@@ -44,55 +47,73 @@ pub(super) fn look(look: &Look) -> Result<Outcome> {
             finding.cure
         )
     };
-    let before: BTreeMap<String, u32> = look.recall();
-    let count = |finding: &Finding| {
-        before
-            .get(&key(finding))
+    let previous_counts: BTreeMap<String, u32> = pass.recall();
+    let count_of = |finding: &Finding| {
+        previous_counts
+            .get(&key_of(finding))
             .map_or(1, |count| count.saturating_add(1))
     };
-    let new: Vec<String> = findings
+    let new_findings: Vec<String> = findings
         .iter()
-        .filter(|finding| count(finding) == LOOKS)
+        .filter(|finding| count_of(finding) == LOOKS)
         .flat_map(Finding::lines)
         .collect();
-    if look.acts && !new.is_empty() {
+
+    for finding in &findings {
+        let checks = count_of(finding);
+        let verdict = match checks.cmp(&LOOKS) {
+            Ordering::Less => "may be transient",
+            Ordering::Equal => "is mailed",
+            Ordering::Greater => "was mailed before",
+        };
+        log::debug!(
+            "watch health: seen {checks} times in a row, so it {verdict}: {}: {}",
+            finding.node,
+            finding.found
+        );
+    }
+    if pass.acts && !new_findings.is_empty() {
+        log::info!("watch health: mails the findings that {LOOKS} checks in a row have seen");
         member.tell(
             Kind::Findings,
             "the doctor has found something",
             "`cias doctor` shows all findings as they are now",
-            &new,
+            &new_findings,
         );
     }
-    look.note(
-        &findings
-            .iter()
-            .map(|finding| (key(finding), count(finding)))
-            .collect::<BTreeMap<_, _>>(),
-    )?;
-    Ok(if new.is_empty() {
-        Outcome::of(["nothing new is to be mailed"])
+
+    let counts: BTreeMap<_, _> = findings
+        .iter()
+        .map(|finding| (key_of(finding), count_of(finding)))
+        .collect();
+    pass.note(&counts)?;
+    Ok(if new_findings.is_empty() {
+        pass.idle("nothing new is to be mailed")
     } else {
-        Outcome::of(new)
+        Outcome::of(new_findings)
     })
 }
 
 /// Mails no findings, and keeps their counts so that old ones are not mailed again afterwards.
-fn remind_of_site_maintenance(look: &Look) -> Result<Outcome> {
-    let mut counts: BTreeMap<String, u32> = look.recall();
+fn remind_of_site_maintenance(pass: &Look) -> Result<Outcome> {
+    let mut counts: BTreeMap<String, u32> = pass.recall();
     let checks = counts.entry("site maintenance".to_owned()).or_default();
     *checks = checks.saturating_add(1);
 
-    if look.acts && *checks == CHECKS_UNTIL_REMINDER {
+    if pass.acts && *checks == CHECKS_UNTIL_REMINDER {
+        log::info!(
+            "watch health: mails a reminder, because the site maintenance has lasted 12 hours"
+        );
         let lines = [
             "for 12 hours no guest of a failed node would have been started elsewhere".to_owned(),
         ];
-        look.member.tell(
+        pass.member.tell(
             Kind::Findings,
             "the site is still in maintenance",
             "`cias maintenance off --site`",
             &lines,
         );
     }
-    look.note(&counts)?;
-    Ok(Outcome::of([SITE_MAINTENANCE]))
+    pass.note(&counts)?;
+    Ok(pass.idle(SITE_MAINTENANCE))
 }

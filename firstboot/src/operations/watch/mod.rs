@@ -1,4 +1,4 @@
-//! `cias watch`: one look of a watcher. The agent repeats each at its interval.
+//! `cias watch`: runs a watcher once. The agent repeats each watcher at its interval.
 
 mod health;
 pub(super) mod mounts;
@@ -12,7 +12,8 @@ use anyhow::Result;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::member::{Member, Outcome};
+use super::member::Member;
+use super::report::Outcome;
 use crate::host::{clock, files};
 use crate::master::guests::site_maintenance;
 use crate::state::pause;
@@ -21,21 +22,19 @@ use crate::state::pause;
 const SITE_MAINTENANCE: &str =
     "nothing is watched: the site is in maintenance until `cias maintenance off --site`";
 
-/// What is watched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Watcher {
     /// On the Master: restore the guests of a long unreachable node, and remove it
     Nodes,
-    /// Shut down in order in a power cut
+    /// Shut down cleanly in a power cut
     Power,
-    /// Mount anew what hangs only on this node
+    /// Remount what hangs only on this node
     Mounts,
-    /// Mail what `cias doctor` finds anew
+    /// Mail the new findings of `cias doctor`
     Health,
 }
 
 impl Watcher {
-    /// All of them.
     pub const ALL: [Self; 4] = [Self::Nodes, Self::Power, Self::Mounts, Self::Health];
 
     /// As on the command line.
@@ -48,31 +47,49 @@ impl Watcher {
         }
     }
 
-    /// The time between two looks.
     pub fn interval(self) -> Duration {
-        Duration::from_mins(if matches!(self, Self::Power | Self::Mounts) {
-            3
-        } else {
-            5
-        })
+        match self {
+            Self::Power | Self::Mounts => Duration::from_mins(3),
+            Self::Nodes | Self::Health => Duration::from_mins(5),
+        }
     }
 }
 
-/// One look.
+/// One run of a watcher.
 struct Look<'a> {
     member: &'a Member<'a>,
-    /// The time, by a clock that nobody sets.
+    watcher: Watcher,
+    /// The monotonic time, plus `time_offset`.
     now: Duration,
-    /// How far that is set ahead.
+    /// How far `--later` has set the clock ahead.
     later: Duration,
-    /// Unless it acts, it is a dry run.
+    /// False in a dry run.
     acts: bool,
-    /// What the last look has noted. A boot forgets it, and all terms begin anew.
+    /// Holds the watcher's state between runs. A reboot clears it, so that all timeouts restart.
     file: String,
 }
 
 impl Look<'_> {
-    /// Since when something counts that this look finds first. A dry run shows what follows if it lasts.
+    /// Logs why there is nothing to do, and returns that as the report.
+    fn idle(&self, reason: &str) -> Outcome {
+        log::debug!("watch {}: {reason}", self.watcher.name());
+        Outcome::of([reason])
+    }
+
+    /// Logs a decision with its reason, and returns its text. Call this before acting on the
+    /// decision, which may fail or power the node off.
+    fn decide(&self, decision: String) -> String {
+        let level = if self.acts {
+            log::Level::Info
+        } else {
+            log::Level::Debug
+        };
+        log::log!(level, "watch {}: {decision}", self.watcher.name());
+        decision
+    }
+
+    /// The start time of a condition that this run is the first to see. A dry run backdates it, to
+    /// show what follows if the condition lasts.
     fn begin(&self) -> Duration {
         if self.acts {
             self.now
@@ -85,20 +102,20 @@ impl Look<'_> {
         self.member.root.json(&self.file).unwrap_or_default()
     }
 
-    fn note(&self, memory: &impl Serialize) -> Result<()> {
-        if self.acts {
-            files::write(
-                &self.member.root.path(&self.file),
-                serde_json::to_vec(memory)?,
-                0o644,
-            )
-        } else {
-            Ok(())
+    /// Saves the state for the next run, unless this is a dry run. `&()` clears the state.
+    fn note(&self, state: &impl Serialize) -> Result<()> {
+        if !self.acts {
+            return Ok(());
         }
+        files::write(
+            &self.member.root.path(&self.file),
+            serde_json::to_vec(state)?,
+            0o644,
+        )
     }
 }
 
-/// Looks once, as if it were so much `later`.
+/// Runs a watcher once, as if it were so much `later`.
 pub fn run(
     member: &Member,
     watcher: Watcher,
@@ -107,9 +124,11 @@ pub fn run(
 ) -> Result<Outcome> {
     pause::check(member.root)?;
     let file = format!("/run/cias/watch-{}.json", watcher.name());
-    let _turn = files::lock_in_turn(&member.root.path(&file).with_extension("lock"))?;
-    let look = Look {
+    let _lock = files::lock_in_turn(&member.root.path(&file).with_extension("lock"))?;
+
+    let pass = Look {
         member,
+        watcher,
         now: clock::monotonic() + later,
         later,
         acts: !is_dry_run,
@@ -117,12 +136,12 @@ pub fn run(
     };
     match watcher {
         Watcher::Nodes | Watcher::Mounts if site_maintenance::is_on(member.root) => {
-            look.note(&())?;
-            Ok(Outcome::of([SITE_MAINTENANCE]))
+            pass.note(&())?;
+            Ok(pass.idle(SITE_MAINTENANCE))
         }
-        Watcher::Nodes => nodes::look(&look),
-        Watcher::Power => power::look(&look),
-        Watcher::Mounts => mounts::look(&look),
-        Watcher::Health => health::look(&look),
+        Watcher::Nodes => nodes::look(&pass),
+        Watcher::Power => power::look(&pass),
+        Watcher::Mounts => mounts::look(&pass),
+        Watcher::Health => health::look(&pass),
     }
 }

@@ -1,9 +1,10 @@
-//! Mounts anew what hangs on this node while another node reads it.
+//! Remounts a shared storage that hangs on this node while another node can read it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 use nix::sys::signal::{Signal, kill};
 
 use super::Look;
@@ -14,15 +15,15 @@ use crate::host::runner::Command;
 use crate::master::guard::view::View;
 use crate::master::guests::processes;
 use crate::notify::event::Kind;
-use crate::operations::member::{Member, Outcome};
-use crate::operations::order::Order;
-use crate::services::moosefs::steps::POINT;
+use crate::operations::member::Member;
+use crate::operations::report::Outcome;
+use crate::operations::request;
 
-/// How long a mount may be silent: before another node is asked, and once more afterwards.
+/// How long a mount may take to answer: before another node is asked, and once more afterwards.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// How long it must hang while another node reads. Guests lose their disks with the old mount, and a locked chunk alone
-/// may hold a client up for two minutes.
+/// How long a mount must hang while another node reads it. Guests lose their disks with the old
+/// mount, and a locked chunk alone may hold a client up for two minutes.
 const TERM: Duration = Duration::from_mins(3);
 
 /// Is something mounted at `point`, and does it answer?
@@ -31,95 +32,115 @@ pub(in crate::operations) fn reads(member: &Member, point: &str) -> bool {
         && answers(member.system, point, PATIENCE)
 }
 
-pub(super) fn look(look: &Look) -> Result<Outcome> {
-    let member = look.member;
-    let mut done = Outcome::default();
+pub(super) fn look(pass: &Look) -> Result<Outcome> {
+    let member = pass.member;
     if View::last(member.root).is_some_and(|view| !view.guests.frozen.is_empty()) {
-        look.note(&())?;
-        return Ok(Outcome::of([
-            "the guard keeps this node from its storages while its guests are frozen",
-        ]));
+        pass.note(&())?;
+        return Ok(pass.idle(
+            "the election daemon keeps this node from its storages while its guests are frozen",
+        ));
     }
-    let (before, mut after): (BTreeMap<String, Duration>, _) = (look.recall(), BTreeMap::new());
-    for point in shared_mounts(member.root)
-        .iter()
-        .filter(|point| !reads(member, point))
-    {
-        let mut others = peers::all(member.root)
-            .into_iter()
-            .filter(|peer| peer.name != member.place.name)
-            .take(3);
-        let Some(reader) = others.find(|peer| {
-            member
-                .order(peer, Order::Reads(point.clone()))
-                .unwrap_or(false)
-        }) else {
-            done.left.push(format!(
-                "{point} hangs, and no other node reads it: see to its server"
-            ));
-            continue;
-        };
-        // Its server may have come back just now.
+
+    // For each mount point, since when it hangs.
+    let hanging_before: BTreeMap<String, Duration> = pass.recall();
+    let mut hanging_now = BTreeMap::new();
+    let mut done = Outcome::default();
+    for point in &shared_mounts(member.root) {
         if reads(member, point) {
             continue;
         }
-        let since = before.get(point).copied().unwrap_or(look.begin());
-        let reader = reader.name;
-        if look.now < since + TERM {
-            after.insert(point.clone(), since);
-            done.steps.push(format!(
-                "{point} hangs while {reader} reads it: the next look mounts it anew"
-            ));
+        let Some(reader) = find_reader(member, point) else {
+            done.left.push(pass.decide(format!(
+                "{point} hangs, and no other node reads it: see to its server"
+            )));
+            continue;
+        };
+        // The storage's server may have come back just now.
+        if reads(member, point) {
+            log::debug!("watch mounts: {point} answers again");
             continue;
         }
-        let sentence = format!("{point} hangs while {reader} reads it, and is mounted anew");
-        if look.acts {
-            let guests: Vec<u32> = processes::running(member.root).into_keys().collect();
-            let mounted = remount(member, point);
-            let lines = [
-                sentence.clone(),
-                mounted.as_ref().map_or_else(
-                    |error| format!("{error:#}"),
-                    |()| format!("guests on this node: {guests:?}"),
-                ),
-            ];
-            member.tell(
-                Kind::Remounted,
-                &format!("{point} hung on {}", member.place.name),
-                "stop and start each guest that has a disk there",
-                &lines,
-            );
-            mounted?;
+
+        let since = hanging_before.get(point).copied().unwrap_or(pass.begin());
+        if pass.now < since + TERM {
+            hanging_now.insert(point.clone(), since);
+            done.steps.push(pass.decide(format!(
+                "{point} hangs while {reader} reads it: the next look mounts it anew"
+            )));
+            continue;
         }
-        done.steps.push(sentence);
+
+        let decision = pass.decide(format!(
+            "{point} hangs while {reader} reads it, and is mounted anew"
+        ));
+        if pass.acts {
+            remount_and_notify(member, point, &decision)?;
+        }
+        done.steps.push(decision);
     }
-    look.note(&after)?;
+
+    pass.note(&hanging_now)?;
     Ok(if done == Outcome::default() {
-        Outcome::of(["no mount hangs"])
+        pass.idle("no mount hangs")
     } else {
         done
     })
 }
 
+/// Asks up to three other nodes, and returns the name of the first that can read the mount.
+fn find_reader(member: &Member, point: &str) -> Option<String> {
+    let others = peers::all(member.root)
+        .into_iter()
+        .filter(|peer| peer.name != member.place.name);
+    for peer in others.take(3) {
+        match member.order(&peer, request::CanReadMount(point.to_owned())) {
+            Ok(true) => return Some(peer.name),
+            Ok(false) => log::debug!("{} cannot read {point} either", peer.name),
+            Err(error) => log::debug!("cannot ask whether {point} is readable: {error:#}"),
+        }
+    }
+    None
+}
+
+fn remount_and_notify(member: &Member, point: &str, decision: &str) -> Result<()> {
+    let guests: Vec<u32> = processes::running(member.root).into_keys().collect();
+    let remounted = remount(member, point);
+
+    let result = match &remounted {
+        Ok(()) => format!("guests on this node: {guests:?}"),
+        Err(error) => format!("{error:#}"),
+    };
+    member.tell(
+        Kind::Remounted,
+        &format!("{point} hung on {}", member.place.name),
+        "stop and start each guest that has a disk there",
+        &[decision.to_owned(), result],
+    );
+    remounted
+}
+
 fn remount(member: &Member, point: &str) -> Result<()> {
-    // The old client must not bring its writes to the disks later.
-    let is_client = |words: &[&str]| {
-        words[0].contains("mfsmount")
-            && words
+    // Kill the old client, so that it cannot deliver its pending writes later.
+    let is_client = |argv: &[&str]| {
+        argv[0].contains("mfsmount")
+            && argv
                 .iter()
-                .flat_map(|word| word.split([' ', ')']))
-                .any(|word| word == point)
+                .flat_map(|arg| arg.split([' ', ')']))
+                .any(|arg| arg == point)
     };
     for process in member.root.processes(is_client) {
+        // This fails only if the client has ended by itself.
         let _ = kill(process, Signal::SIGKILL);
     }
+
     member.system.runner.output(&Command::new("umount").args([
         "--no-canonicalize",
         "-f",
         "-l",
         point,
     ]))?;
-    if point == POINT {
+
+    if point == MOOSEFS_MOUNT_POINT {
         member.converge()?;
     }
     // Proxmox VE mounts a NAS by itself.

@@ -16,91 +16,101 @@ use crate::master::guard::view::{Certainty, Report, View};
 use crate::master::guests::config::{self, Config, Disks};
 use crate::master::guests::moves;
 use crate::notify::event;
-use crate::operations::member::{Member, Outcome};
+use crate::operations::member::Member;
+use crate::operations::report::Outcome;
 use crate::operations::{forget, last_copies, remove};
 use crate::services::guests::own::Kind;
 use crate::services::moosefs::chunks::Server;
 
-/// One silence of one node.
+/// One period in which a node is unreachable.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Silence {
-    /// When it was first found.
+    /// When the watcher first saw the outage.
     since: Duration,
-    /// When the guard last heard the node. With another time it is another silence.
+    /// When the elector last heard the node. If this changes, a new outage has begun.
     heard: Option<Duration>,
-    /// Another node was silent at the same time.
+    /// Another node was unreachable at the same time.
     had_company: bool,
     is_told: bool,
-    /// The restores of its guests were requested. One that fails is not repeated at each check.
+    /// Restores of the node's guests were requested. One that fails is not repeated at each check.
     #[serde(default)]
     has_restored: bool,
 }
 
-pub(super) fn look(look: &Look) -> Result<Outcome> {
-    let member = look.member;
+pub(super) fn look(pass: &Look) -> Result<Outcome> {
+    let member = pass.member;
     let mut done = Outcome::default();
-    if look.acts && last_copies::end_leftover_drain(member)? {
-        member.say("this node's disks take chunks again, as it is not in maintenance");
+    if pass.acts && last_copies::end_leftover_drain(member)? {
+        log::info!("this node's disks take chunks again, as it is not in maintenance");
     }
 
     let Some(view) = View::read(member.root).filter(|view| view.is_master) else {
-        look.note(&())?;
-        return Ok(Outcome::of(["only an elected Master watches the nodes"]));
+        pass.note(&())?;
+        return Ok(pass.idle("only an elected Master watches the nodes"));
     };
-    if look.acts {
+    if pass.acts {
         done.add(forget::resume(member)?);
     }
-    let all = member.members().unwrap_or_else(|_| peers::all(member.root));
-    let silent: Vec<_> = all
+
+    let all = member.members().unwrap_or_else(|error| {
+        log::debug!("watch nodes: uses the last known list of nodes: {error:#}");
+        peers::all(member.root)
+    });
+    let unreachable: Vec<_> = all
         .iter()
         .filter(|peer| !member.hears(&peer.name))
         .collect();
-    let (before, mut after): (BTreeMap<String, Silence>, _) = (look.recall(), BTreeMap::new());
-    let term = Duration::from_mins(member.site.watch.minutes.into());
-    for peer in &silent {
+    let outages_before: BTreeMap<String, Silence> = pass.recall();
+    let mut outages_now = BTreeMap::new();
+    let timeout = Duration::from_mins(member.site.watch.minutes.into());
+
+    for peer in &unreachable {
         let name = &peer.name;
-        if peer.in_maintenance || term.is_zero() {
-            let why = if term.is_zero() {
+        if peer.in_maintenance || timeout.is_zero() {
+            let why = if timeout.is_zero() {
                 "watch.minutes is 0"
             } else {
                 "it is in maintenance"
             };
             done.steps
-                .push(format!("{name} is silent, and stays: {why}"));
+                .push(pass.decide(format!("{name} is silent, and stays: {why}")));
             continue;
         }
+
         let heard = last_word(&view, name).map(|other| other.heard);
-        let known = before
+        let known = outages_before
             .get(name)
             .copied()
             .filter(|known| known.heard == heard);
-        let mut silence = known.unwrap_or(Silence {
-            since: look.begin(),
+        let mut outage = known.unwrap_or(Silence {
+            since: pass.begin(),
             heard,
             had_company: false,
             is_told: false,
             has_restored: false,
         });
-        silence.had_company |= silent.len() > 1;
-        let left = (silence.since + term).saturating_sub(look.now);
-        if left.is_zero() {
-            done.add(conclude(look, &view, name, all.len(), &mut silence));
+        outage.had_company |= unreachable.len() > 1;
+
+        let remaining = (outage.since + timeout).saturating_sub(pass.now);
+        if remaining.is_zero() {
+            done.add(conclude(pass, &view, name, all.len(), &mut outage));
         } else {
-            let minutes = left.as_secs().div_ceil(60);
+            let minutes = remaining.as_secs().div_ceil(60);
             done.steps
-                .push(format!("{name} is silent, and has {minutes} more minutes"));
+                .push(pass.decide(format!("{name} is silent, and has {minutes} more minutes")));
         }
-        after.insert(name, silence);
+        outages_now.insert(name, outage);
     }
-    look.note(&after)?;
+
+    pass.note(&outages_now)?;
     Ok(if done == Outcome::default() {
-        Outcome::of(["all nodes are heard"])
+        pass.idle("all nodes are heard")
     } else {
         done
     })
 }
 
-/// What the guard has last heard of this node.
+/// What the elector last heard from this node.
 fn last_word<'v>(view: &'v View, name: &str) -> Option<&'v Peer> {
     view.peers
         .values()
@@ -108,52 +118,67 @@ fn last_word<'v>(view: &'v View, name: &str) -> Option<&'v Peer> {
         .max_by_key(|other| other.heard)
 }
 
-/// Removes this one of `count` nodes, whose time is over. If that may not be or fails, one mail says why.
-fn conclude(look: &Look, view: &View, name: &str, count: usize, silence: &mut Silence) -> Outcome {
-    let member = look.member;
-    let removed =
-        objection(member, view, name, count, *silence).and_then(|objection| match objection {
-            Some(objection) => anyhow::bail!(objection),
-            None => restore_or_remove(look, name, silence),
-        });
-    removed.unwrap_or_else(|why| {
-        let done = Outcome {
-            steps: vec![format!("{name} is silent, and is not removed: {why:#}")],
-            left: vec![format!("if it is off for good: `cias remove {name}`")],
-        };
-        if look.acts && !std::mem::replace(&mut silence.is_told, true) {
-            member.tell(
-                event::Kind::NodesSilent,
-                &format!("{name} is silent"),
-                &done.left[0],
-                &done.steps,
-            );
-        }
-        done
-    })
+/// Restores or removes a node whose timeout has expired. If that is not allowed or fails, one mail
+/// says why.
+fn conclude(
+    pass: &Look,
+    view: &View,
+    name: &str,
+    node_count: usize,
+    outage: &mut Silence,
+) -> Outcome {
+    let member = pass.member;
+    let attempt = match objection(member, view, name, node_count, *outage) {
+        Ok(None) => restore_or_remove(pass, name, outage),
+        Ok(Some(objection)) => Err(anyhow::anyhow!(objection)),
+        Err(error) => Err(error),
+    };
+    let why = match attempt {
+        Ok(done) => return done,
+        Err(why) => why,
+    };
+
+    let remedy = format!("if it is off for good: `cias remove {name}`");
+    let steps = vec![pass.decide(format!("{name} is silent, and is not removed: {why:#}"))];
+    if pass.acts && !outage.is_told {
+        outage.is_told = true;
+        member.tell(
+            event::Kind::NodesSilent,
+            &format!("{name} is silent"),
+            &remedy,
+            &steps,
+        );
+    }
+    Outcome {
+        steps,
+        left: vec![remedy],
+    }
 }
 
-/// Takes the next step for a node that nothing else keeps. It is removed only once all its local guests were restored.
-fn restore_or_remove(look: &Look, name: &str, silence: &mut Silence) -> Result<Outcome> {
-    let member = look.member;
+/// Takes the next step for a node against whose removal nothing speaks. The node is removed only
+/// once all its local guests have been restored.
+fn restore_or_remove(pass: &Look, name: &str, outage: &mut Silence) -> Result<Outcome> {
+    let member = pass.member;
     let is_moving = moves::open(member.root)
         .iter()
-        .any(|each| each.from == name);
+        .any(|open| open.from == name);
     let local_guests = guests_with_local_disks(member.root, name)?;
 
-    match next_step(is_moving, &local_guests, silence.has_restored) {
-        Step::Wait => Ok(Outcome::of([format!(
+    match next_step(is_moving, &local_guests, outage.has_restored) {
+        Step::Wait => Ok(Outcome::of([pass.decide(format!(
             "{name} is silent, and its guests are moving to other nodes"
-        )])),
+        ))])),
         Step::Restore => {
-            if look.acts {
+            let decision = pass.decide(format!(
+                "{name} is silent: its local guests are restored, and then it is removed"
+            ));
+            if pass.acts {
                 dead::request_restore(&member.site, member.place.address, name)?;
                 // If a guest cannot be restored, that is news even after an earlier mail.
-                (silence.has_restored, silence.is_told) = (true, false);
+                outage.has_restored = true;
+                outage.is_told = false;
             }
-            Ok(Outcome::of([format!(
-                "{name} is silent: its local guests are restored, and then it is removed"
-            )]))
+            Ok(Outcome::of([decision]))
         }
         Step::Keep => {
             let ids: Vec<String> = local_guests.iter().map(u32::to_string).collect();
@@ -162,12 +187,17 @@ fn restore_or_remove(look: &Look, name: &str, silence: &mut Silence) -> Result<O
                 ids.join(", ")
             )
         }
-        Step::Remove if look.acts => remove::dead(member, name),
+        Step::Remove if pass.acts => {
+            log::info!(
+                "watch nodes: removes {name}: it has been unreachable for longer than watch.minutes, and has no guest with a local disk"
+            );
+            remove::dead(member, name)
+        }
         Step::Remove => Ok(Outcome::of([format!("{name} is removed")])),
     }
 }
 
-/// What the watcher does next with a node whose time is over.
+/// What the watcher does next with a node whose timeout has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Wait,
@@ -196,7 +226,7 @@ fn guests_with_local_disks(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> 
             .is_ok_and(|guest| guest.disks == Disks::Shared)
     });
 
-    let names = root.names(&format!("/etc/pve/nodes/{node}/{}", Kind::Machine.folder()));
+    let names = root.names(&Kind::Machine.config_dir(node));
     let set_aside = names
         .iter()
         .filter_map(|file| file.strip_suffix(".conf.dead")?.parse::<u32>().ok());
@@ -204,24 +234,26 @@ fn guests_with_local_disks(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> 
     Ok(guests)
 }
 
-/// Why the node is not removed without a person. What cannot be found out is an error, so that the node stays.
+/// Why the node must not be removed automatically. Whatever cannot be found out is an error, so
+/// that the node stays.
 fn objection(
     member: &Member,
     view: &View,
     name: &str,
-    count: usize,
-    silence: Silence,
+    node_count: usize,
+    outage: Silence,
 ) -> Result<Option<&'static str>> {
     let root = member.root;
-    let machines = config::owned(root, name)?;
+    let vms = config::owned(root, name)?;
     let is_unsure = Report::last(root)
         .gone
         .get(name)
         .is_none_or(|gone| *gone == Certainty::Unsure);
+
     let objections = [
-        (count <= 2, "the site has only two nodes"),
+        (node_count <= 2, "the site has only two nodes"),
         (
-            silence.had_company,
+            outage.had_company,
             "several nodes were silent at once, as when a switch or a fuse fails",
         ),
         (
@@ -237,13 +269,14 @@ fn objection(
             "it has containers, which may still run",
         ),
         (
-            !machines.is_empty() && !member.site.guests.restart(),
+            !vms.is_empty() && !member.site.guests.restart(),
             "it has guests, and guests.takeover is \"leave\"",
         ),
     ];
     if let Some((_, why)) = objections.into_iter().find(|(holds, _)| *holds) {
         return Ok(Some(why));
     }
+
     let missing = Server::of(root, &member.site)?.matrix(true)?.missing();
     Ok((missing > 0).then_some("it may have the only copy of some chunks"))
 }

@@ -1,8 +1,9 @@
-//! Ends all in order while the batteries last: the guests of all nodes, the nodes, and the Master last.
+//! Shuts down cleanly while the batteries last: the guests of all nodes, the nodes, the Master last.
 
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_platform::guests::commands;
 use serde::{Deserialize, Serialize};
 
 use super::Look;
@@ -13,103 +14,119 @@ use crate::host::{crew, outcome};
 use crate::master::guard::halt;
 use crate::master::guests::acpi;
 use crate::notify::event;
-use crate::operations::evacuate;
-use crate::operations::member::{Member, Outcome};
-use crate::operations::order::Order;
+
+use crate::operations::member::Member;
+use crate::operations::report::Outcome;
+use crate::operations::request;
 use crate::services::guests::own::{self, Kind};
 
-/// How much longer a node waits that hears the Master. The guests of the others still need its chunkserver.
+/// How much longer a node waits if it hears the Master. The guests of the other nodes still need
+/// its chunkserver.
 const DEFERENCE: Duration = Duration::from_mins(9);
 
 /// How long a UPS must report a low battery before anything is shut down. No firmware powers a server on again after
 /// a wrong reading, because the mains never failed.
 const CONFIRM: Duration = Duration::from_secs(30);
 
-/// The time between two readings meanwhile.
+/// The time between two readings while a low battery is being confirmed.
 const READING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a VM may take to shut down without `qm`.
 const GUEST_SHUTDOWN: Duration = Duration::from_mins(2);
 
+const MAX_PARALLEL_REQUESTS: usize = 128;
+
 #[derive(Default, Serialize, Deserialize)]
 struct Memory {
     signs: Signs,
-    /// Since when the power is off.
     since: Option<Duration>,
 }
 
-pub(super) fn look(look: &Look) -> Result<Outcome> {
-    let (member, before): (_, Memory) = (look.member, look.recall());
+pub(super) fn look(pass: &Look) -> Result<Outcome> {
+    let member = pass.member;
+    let previous: Memory = pass.recall();
     if member.site.power.minutes == 0 {
-        look.note(&())?;
-        return Ok(Outcome::of([
-            "the power is not watched: power.minutes is 0",
-        ]));
+        pass.note(&())?;
+        return Ok(pass.idle("the power is not watched: power.minutes is 0"));
     }
-    let mut signs = before.signs.look(member);
-    if signs.ups == Some(Ups::Low) && look.acts {
-        member.say(&format!(
+
+    let mut signs = previous.signs.look(member);
+    if signs.ups == Some(Ups::Low) && pass.acts {
+        log::info!(
             "the UPS reports a low battery, and is read for {} s more",
             CONFIRM.as_secs()
-        ));
+        );
         signs.ups = confirm_low_battery(member.system.runner, || ups(member))?;
     }
-    let since = signs.cut().map(|_| before.since.unwrap_or(look.begin()));
-    look.note(&Memory { signs, since })?;
-    let report = |is_news: bool, subject: &str, sentence: String| {
-        let done = Outcome::of([sentence]);
-        if is_news && look.acts {
-            let way_out = "if it is no power cut: power.minutes = 0 in /etc/cias/site.toml";
+
+    log::debug!("watch power: observed {signs:?}");
+    let off_since = if signs.cut().is_some() {
+        Some(previous.since.unwrap_or(pass.begin()))
+    } else {
+        None
+    };
+    pass.note(&Memory {
+        signs,
+        since: off_since,
+    })?;
+
+    let report = |is_news: bool, subject: &str, message: String| {
+        let done = Outcome::of([pass.decide(message)]);
+        if is_news && pass.acts {
+            let remedy = "if it is no power cut: power.minutes = 0 in /etc/cias/site.toml";
             member.tell(
                 event::Kind::Power,
                 &format!("{}: {subject}", member.place.name),
-                way_out,
+                remedy,
                 &done.steps,
             );
         }
         done
     };
-    let Some((why, since)) = signs.cut().zip(since) else {
-        let called_off = if before.since.is_some() {
-            " again, and the shutdown is called off"
+
+    let Some((why, off_since)) = signs.cut().zip(off_since) else {
+        return Ok(if previous.since.is_some() {
+            report(
+                true,
+                "the power is back",
+                "the power is on again, and the shutdown is called off".to_owned(),
+            )
         } else {
-            ""
-        };
-        return Ok(report(
-            before.since.is_some(),
-            "the power is back",
-            format!("the power is on{called_off}"),
-        ));
+            pass.idle("the power is on")
+        });
     };
-    let left = time_left(
+
+    let remaining = time_left(
         signs,
         member.site.power.minutes,
-        look.now.saturating_sub(since),
+        pass.now.saturating_sub(off_since),
     );
     let who = if signs.is_master {
         "the site"
     } else {
         "this node"
     };
-    if !left.is_zero() {
-        let sentence = format!(
+    if !remaining.is_zero() {
+        let message = format!(
             "{why}: {who} shuts down in {} minutes",
-            left.as_secs().div_ceil(60)
+            remaining.as_secs().div_ceil(60)
         );
         return Ok(report(
-            before.since.is_none(),
+            previous.since.is_none(),
             "the power seems to be off",
-            sentence,
+            message,
         ));
     }
+
     let done = report(true, "shuts down", format!("{why}: {who} shuts down now"));
-    if look.acts {
+    if pass.acts {
         shut_down(member, signs.is_master)?;
     }
     Ok(done)
 }
 
-/// Reads a UPS that has just reported a low battery for [`CONFIRM`] more, and returns the first reading that differs.
+/// Keeps reading a UPS that has just reported a low battery, for [`CONFIRM`]. Returns the first
+/// reading that differs, if any does.
 fn confirm_low_battery(
     runner: &dyn Runner,
     mut read: impl FnMut() -> Option<Ups>,
@@ -124,40 +141,40 @@ fn confirm_low_battery(
     Ok(Some(Ups::Low))
 }
 
-/// How long a node with these signs still runs, after the power has been `off` for so long.
-fn time_left(signs: Signs, minutes: u16, off: Duration) -> Duration {
+/// How long a node with these signs still runs, after the power has been off for `off_for`.
+fn time_left(signs: Signs, minutes: u16, off_for: Duration) -> Duration {
     if signs.ups == Some(Ups::Low) {
         return Duration::ZERO;
     }
-    let deference = if signs.others && !signs.is_master {
+    let extra = if signs.others && !signs.is_master {
         DEFERENCE
     } else {
         Duration::ZERO
     };
-    (Duration::from_mins(minutes.into()) + deference).saturating_sub(off)
+    (Duration::from_mins(minutes.into()) + extra).saturating_sub(off_for)
 }
 
-/// Shuts this node down, and as the Master all others that have no mains. Nothing that fails keeps the rest running.
+/// Shuts this node down and, as the Master, all others that have no mains power. A step that fails
+/// is logged, and does not stop the shutdown.
 fn shut_down(member: &Member, is_master: bool) -> Result<()> {
     let warn = |result: Result<()>| {
         if let Err(error) = result {
-            member.say(&format!("warning: {error:#}"));
+            log::warn!("{error:#}");
         }
     };
-    let order_all = |nodes: &[Peer], order: Order| {
-        warn(outcome::all(crew::each(nodes, 128, |peer| {
-            member.order(peer, order.clone())
-        })));
-    };
 
-    let is_heard = |peer: &Peer| member.hears(&peer.name);
+    let is_reachable = |peer: &Peer| member.hears(&peer.name);
     let (me, mut others): (Vec<Peer>, Vec<Peer>) = peers::all(member.root)
         .into_iter()
         .partition(|peer| peer.name == member.place.name);
-    others.retain(|peer| is_master && is_heard(peer));
+    others.retain(|peer| is_master && is_reachable(peer));
+    // A node that cannot say whether it has mains power is shut down.
     let (spared, others): (Vec<Peer>, Vec<Peer>) = others
         .into_iter()
-        .partition(|peer| member.order(peer, Order::IsOnMains).unwrap_or(false));
+        .partition(|peer| member.order(peer, request::IsOnMains).unwrap_or(false));
+    for peer in &spared {
+        log::info!("{} stays on, because its UPS has mains power", peer.name);
+    }
 
     // The nodes then keep their votes, so that any majority can start the site again.
     let is_whole_site = is_master && spared.is_empty();
@@ -165,12 +182,21 @@ fn shut_down(member: &Member, is_master: bool) -> Result<()> {
         warn(halt::announce_site_shutdown(member.root));
     }
 
-    order_all(&[&me[..], &others].concat(), Order::StopGuests);
-    order_all(&others, Order::PowerOff);
+    let all = [&me[..], &others].concat();
+    warn(outcome::all(crew::each(
+        &all,
+        MAX_PARALLEL_REQUESTS,
+        |peer| member.order(peer, request::StopGuests),
+    )));
+    warn(outcome::all(crew::each(
+        &others,
+        MAX_PARALLEL_REQUESTS,
+        |peer| member.order(peer, request::PowerOff),
+    )));
 
     // In a shutdown of the whole site the others stay up until the Master has ended its services, too.
     if !is_whole_site {
-        let are_off = || (!others.iter().any(is_heard)).then_some(());
+        let are_off = || (!others.iter().any(is_reachable)).then_some(());
         warn(member.until("the other nodes", Duration::from_mins(3), are_off));
     }
     off(member)
@@ -191,7 +217,7 @@ pub(in crate::operations) fn stop_guests(member: &Member) -> Result<()> {
     }
 
     outcome::all(crew::each(&guests, 64, |&(kind, id)| {
-        match system.runner.run(&evacuate::shutdown(kind, id)) {
+        match system.runner.run(&commands::shut_down_or_kill(kind, id)) {
             // `qm` refuses a VM that is locked, or whose configuration it cannot read.
             Err(_) if kind == Kind::Machine => acpi::shut_down(system, id, GUEST_SHUTDOWN),
             result => result.map(drop),
@@ -199,19 +225,15 @@ pub(in crate::operations) fn stop_guests(member: &Member) -> Result<()> {
     }))
 }
 
-/// Has init switch this machine off.
 pub(in crate::operations) fn off(member: &Member) -> Result<()> {
-    member
-        .system
-        .runner
-        .run(&Command::new("poweroff"))
-        .map(drop)
+    member.system.runner.run(&Command::new("poweroff"))?;
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn a_low_battery_counts_only_if_every_reading_of_30_seconds_agrees() {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{address_conflict, peers};
@@ -30,10 +31,10 @@ pub enum Ups {
     Low,
 }
 
-/// One sign of life.
+/// Whether something answers now, and whether it ever has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Sign {
-    /// It was never there since the boot, so that its silence says nothing.
+    /// Not seen since the boot, so that its absence means nothing.
     #[default]
     Never,
     Silent,
@@ -50,26 +51,26 @@ impl Sign {
     }
 }
 
-/// All that a node sees.
+/// Everything that a node can observe about the power.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signs {
     #[serde(skip)]
     pub ups: Option<Ups>,
     pub carrier: Sign,
-    /// The router outside, and those of `power.targets` that are in the LAN.
+    /// The upstream router, and those of `power.targets` that are in the LAN.
     pub upstream: Sign,
-    /// The other ones, which are reached through a gateway.
+    /// Whether any other of `power.targets` answers.
     pub internet: bool,
-    /// It hears the Master; the Master hears any other node.
+    /// On the Master, whether it hears any other node. Elsewhere, whether the node hears the Master.
     pub others: bool,
     pub is_master: bool,
-    /// If it is one of several nodes: how many of its guests need none of the others.
+    /// In a cluster of several nodes: how many of this node's guests need no other node.
     #[serde(skip)]
     pub independent_guests: usize,
 }
 
 impl Signs {
-    /// Why the power counts as off; nothing if it does not. docs/operations.md has this as a table.
+    /// Why the power counts as off, if it does. docs/operations.md has these rules as a table.
     pub fn cut(self) -> Option<&'static str> {
         match self.ups {
             Some(Ups::Mains) => None,
@@ -87,20 +88,18 @@ impl Signs {
         }
     }
 
-    /// The signs now, after these.
+    /// Observes the signs again. `self` remembers what has answered before.
     pub fn look(self, member: &Member) -> Self {
         let root = member.root;
         let network = &member.site.network;
         let all = peers::all(member.root);
-        let is_master = Office::of(
-            root,
-            journal::read(root)
-                .ok()
-                .flatten()
-                .and_then(|state| state.role),
-        )
-        .is_master();
-        // Whoever repairs a node or a switch pulls cables.
+        let role = journal::read(root)
+            .ok()
+            .flatten()
+            .and_then(|state| state.role);
+        let is_master = Office::of(root, role).is_master();
+
+        // Whoever repairs a node or a switch pulls cables, so only the UPS counts then.
         let in_maintenance = all
             .iter()
             .any(|peer| peer.name == member.place.name && peer.in_maintenance);
@@ -111,36 +110,36 @@ impl Signs {
                 ..Self::default()
             };
         }
-        let ours: Vec<Ipv4Addr> = (all.iter().map(|peer| peer.address))
+
+        // The cluster's own addresses say nothing about the mains.
+        let own_addresses: Vec<Ipv4Addr> = (all.iter().map(|peer| peer.address))
             .chain(port::addresses().iter().map(|own| own.address))
             .chain([network.vip, network.gateway])
             .collect();
-        let targets = member
-            .site
-            .power
-            .targets
-            .iter()
-            .copied()
-            .filter(|address| !ours.contains(address));
-        let targets: Vec<Ipv4Addr> = targets.collect();
+        let mut targets = member.site.power.targets.clone();
+        targets.retain(|address| !own_addresses.contains(address));
         let answers = crew::each(&targets, 16, |address| {
             let ping =
                 Command::new("ping").args(["-n", "-c", "1", "-w", "5", &address.to_string()]);
             member.system.runner.run(&ping).is_ok().then_some(*address)
         });
-        let (near, far): (Vec<_>, Vec<_>) = answers
+        let (in_lan, beyond_lan): (Vec<_>, Vec<_>) = answers
             .into_iter()
             .flatten()
             .partition(|address| network.lan.contains(*address));
-        let is_near = near
+        let answers_in_lan = in_lan
             .iter()
             .any(|address| !is_a_guests(root, *address, neighbour(root, *address)));
-        // By address resolution, as only the Master has an address in that network.
-        let router = network.wan_gateway.filter(|router| !ours.contains(router));
-        let resolves = router.map_or(Ok(false), |router| {
+
+        // The router is asked by ARP, because only the Master has an address in its network.
+        let router = network
+            .wan_gateway
+            .filter(|router| !own_addresses.contains(router));
+        let router_answers = router.map_or(Ok(false), |router| {
             let holder = address_conflict::holder(BRIDGE, router);
             holder.map(|mac| mac.is_some() && !is_a_guests(root, router, mac))
         });
+
         let others = if is_voting(root) && !is_master {
             View::read(root).is_some_and(|view| view.leader().is_some())
         } else {
@@ -149,12 +148,13 @@ impl Signs {
                 (is_master || peer.address == network.founder) && member.hears(&peer.name)
             })
         };
+
         Self {
             ups: ups(member),
             carrier: self.carrier.then(port::has_carrier(root, BRIDGE)),
-            // A question that could not be asked says nothing.
-            upstream: resolves.map_or(Sign::Never, |resolves| {
-                self.upstream.then(resolves || is_near)
+            // A probe that could not be sent says nothing.
+            upstream: router_answers.map_or(Sign::Never, |router_answers| {
+                self.upstream.then(router_answers || answers_in_lan)
             }),
             internet: !far.is_empty(),
             others,
@@ -170,17 +170,16 @@ impl Signs {
 
 /// Counts the guests of this node that the loss of the other nodes does not stop at once.
 fn independent_guests(root: &Sysroot) -> usize {
-    let pulse = View::read(root)
+    let heartbeat = View::read(root)
         .map(|view| view.guests.pulse)
         .unwrap_or_default();
-    let frozen = pulse.frozen_guests();
+    let frozen = heartbeat.frozen_guests();
 
-    let mut machines = own::alive(root, Kind::Machine);
-    machines.retain(|id| !frozen.contains(id) || pulse.handling(*id) == Handling::Local);
-    machines.len() + own::alive(root, Kind::Container).len()
+    let mut vms = own::alive(root, Kind::Machine);
+    vms.retain(|id| !frozen.contains(id) || heartbeat.handling(*id) == Handling::Local);
+    vms.len() + own::alive(root, Kind::Container).len()
 }
 
-/// The Ethernet address that the kernel has for a neighbour.
 fn neighbour(root: &Sysroot, address: Ipv4Addr) -> Option<String> {
     let table = root.attribute("/proc/net/arp")?;
     let beginning = format!("{address} ");
@@ -190,31 +189,38 @@ fn neighbour(root: &Sysroot, address: Ipv4Addr) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Is it a guest of any node that has answered for this address, with this Ethernet address?
+/// Whether the host that answered for this IP address, with this MAC address, is a guest of any node.
 fn is_a_guests(root: &Sysroot, address: Ipv4Addr, mac: Option<String>) -> bool {
     let address = address.to_string();
     let mac = mac.map(|mac| mac.to_lowercase());
-    let has_it = |text: String| {
-        let mut addresses = text.lines().filter(|line| line.starts_with("IP_ADDRESS="));
+    let mentions_address = |config: String| {
+        let mut addresses = config
+            .lines()
+            .filter(|line| line.starts_with("IP_ADDRESS="));
         mac.as_ref()
-            .is_some_and(|mac| text.to_lowercase().contains(mac))
+            .is_some_and(|mac| config.to_lowercase().contains(mac))
             || addresses.any(|line| line.split(['"', ' ']).any(|word| word == address))
     };
-    let nodes = root.names("/etc/pve/nodes");
-    let mut folders = nodes
-        .iter()
-        .flat_map(|node| Kind::ALL.map(|kind| format!("/etc/pve/nodes/{node}/{}", kind.folder())));
-    folders.any(|folder| {
-        root.names(&folder)
-            .iter()
-            .filter_map(|name| root.attribute(&format!("{folder}/{name}")))
-            .any(has_it)
-    })
+
+    for node in pmxcfs::node_names(root) {
+        for kind in Kind::ALL {
+            let directory = kind.config_dir(&node);
+            let names = root.names(&directory);
+            let mut configs = names
+                .iter()
+                .filter_map(|name| root.attribute(&format!("{directory}/{name}")));
+            if configs.any(mentions_address) {
+                return true;
+            }
+        }
+    }
+    false
 }
 
-/// What apcupsd or NUT say. Of several the best counts: a server with two power supplies needs one.
+/// What apcupsd or NUT say. Of several UPSes the best counts, because a server with two power
+/// supplies needs only one.
 pub fn ups(member: &Member) -> Option<Ups> {
-    let ask = |command: Command| {
+    let stdout_of = |command: Command| {
         member
             .system
             .runner
@@ -222,18 +228,18 @@ pub fn ups(member: &Member) -> Option<Ups> {
             .map(|output| output.stdout)
             .unwrap_or_default()
     };
-    let apc = ask(Command::new("apcaccess").arg("status"));
+    let apc = stdout_of(Command::new("apcaccess").arg("status"));
 
     // `upsc -l` knows only a server on this node. A client of another host's server names its UPS in upsmon.conf.
-    let local = ask(Command::new("upsc").arg("-l"));
+    let served_here = stdout_of(Command::new("upsc").arg("-l"));
     let upsmon = member.root.attribute(UPSMON_CONF).unwrap_or_default();
-    let mut names: BTreeSet<&str> = local.lines().collect();
+    let mut names: BTreeSet<&str> = served_here.lines().collect();
     names.extend(upsmon.lines().filter_map(monitored_ups));
     names.extend(member.site.power.ups.iter().map(String::as_str));
 
     let nut = names
         .into_iter()
-        .filter_map(|name| status(&ask(Command::new("upsc").args([name, "ups.status"]))));
+        .filter_map(|name| status(&stdout_of(Command::new("upsc").args([name, "ups.status"]))));
     apc.lines()
         .filter(|line| line.starts_with("STATUS"))
         .filter_map(status)
@@ -254,16 +260,16 @@ fn monitored_ups(line: &str) -> Option<&str> {
 }
 
 fn status(line: &str) -> Option<Ups> {
-    let has = |words: [&str; 2]| line.split_whitespace().any(|word| words.contains(&word));
-    match (
-        has(["ONLINE", "OL"]) || has(["CAL"; 2]),
-        has(["ONBATT", "OB"]),
-        has(["LOWBATT", "LB"]),
-    ) {
-        (true, ..) => Some(Ups::Mains),
-        (_, true, false) => Some(Ups::Battery),
-        (_, true, true) => Some(Ups::Low),
-        _ => None,
+    let has_any = |flags: &[&str]| line.split_whitespace().any(|flag| flags.contains(&flag));
+    // A UPS that calibrates itself runs on its battery, although the mains is there.
+    if has_any(&["ONLINE", "OL", "CAL"]) {
+        Some(Ups::Mains)
+    } else if !has_any(&["ONBATT", "OB"]) {
+        None
+    } else if has_any(&["LOWBATT", "LB"]) {
+        Some(Ups::Low)
+    } else {
+        Some(Ups::Battery)
     }
 }
 

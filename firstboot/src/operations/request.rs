@@ -1,0 +1,279 @@
+//! The requests by which one node has another do its part of an operation, and their replies.
+//!
+//! Nodes of different versions exchange them as JSON, so neither a request nor a reply may change
+//! its form. [`super::serve`] has the receiving side.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::report::Outcome;
+use crate::cluster::peers::Peer;
+use crate::cluster::snapshot::Snapshot;
+use crate::services::guests::own::Kind;
+
+/// Ties a request to the type of its reply, for the sender and the receiver alike.
+pub(super) trait Request: Into<AnyRequest> {
+    type Reply: Serialize + DeserializeOwned;
+}
+
+/// Turns each line `"name on the wire" => Name(Payload) -> Reply;` into a struct that implements
+/// [`Request`], and a variant of [`AnyRequest`].
+macro_rules! requests {
+    ($($(#[$doc:meta])* $wire:literal => $name:ident $(($field:ident: $payload:ty))? -> $reply:ty;)*) => {
+        /// A request as it travels.
+        #[derive(Serialize, Deserialize)]
+        pub(super) enum AnyRequest {
+            $(#[serde(rename = $wire)] $name $(($payload))?,)*
+        }
+
+        $(
+            $(#[$doc])*
+            pub(super) struct $name $((pub $payload))?;
+
+            impl Request for $name {
+                type Reply = $reply;
+            }
+
+            impl From<$name> for AnyRequest {
+                fn from($name $(($field))?: $name) -> Self {
+                    Self::$name $(($field))?
+                }
+            }
+        )*
+    };
+}
+
+requests! {
+    // Guests
+    /// Start a guest that has just arrived.
+    "receive" => ReceiveGuest(arrival: Arrival) -> ();
+    /// Migrate a guest to another node.
+    "send" => SendGuest(migration: Trip) -> ();
+    /// Like [`SendGuest`], but unknown to release 0.1.0, which would overwrite files on the target.
+    "send-without-overwriting" => SendGuestWithoutOverwriting(migration: Trip) -> ();
+    /// Restore and start a guest of a dead node. The reply is a line for the report.
+    "adopt" => AdoptGuest(adoption: Adoption) -> String;
+    /// Copy the newest archive of the gateway VM to the local disk.
+    "keep-gateway" => KeepGatewayArchive -> String;
+    /// Do one step of `cias revert`.
+    "revert" => Revert(step: RevertStep) -> Outcome;
+
+    // Membership
+    /// Run `cias leave`.
+    "leave" => Leave(options: LeaveOptions) -> Outcome;
+    /// To the Master: remove the dead node of this name.
+    "remove" => RemoveDeadNode(name: String) -> Outcome;
+    /// Take a node that has left out of all lists. Any node forwards this to the Master.
+    "forget" => ForgetNode(notice: Farewell) -> Outcome;
+
+    // `cias maintenance --site`
+    "is-in-site-maintenance" => IsInSiteMaintenance -> bool;
+    "site-maintenance" => SetSiteMaintenance(is_on: bool) -> ();
+
+    // `cias rebuild`
+    "holdings" => GetHoldings -> Holdings;
+    /// Leave the old cluster and set its database aside.
+    "dissolve" => DissolveCluster(founder: String) -> ();
+    "join" => JoinRebuiltCluster(founder: Peer) -> ();
+    /// Start services and guests again.
+    "resume" => ResumeAfterRebuild -> Outcome;
+
+    // The watchers
+    "reads" => CanReadMount(mount_point: String) -> bool;
+    "is-on-mains" => IsOnMains -> bool;
+    "stop-guests" => StopGuests -> ();
+    "power-off" => PowerOff -> ();
+
+    // Configuration
+    /// Run `cias run`.
+    "converge" => Converge -> ();
+    "compare" => CompareSiteFile(text: String) -> Difference;
+    "install" => InstallSiteFile(text: String) -> ();
+    "rekey" => InstallSecrets(secrets: NewSecrets) -> ();
+    /// Stop keepalived until the next `cias run`, unless the node holds the VIP.
+    "rest-keepalived" => StopKeepalived -> ();
+    "restart-web-services" => RestartWebServices -> ();
+    /// Would the node's chunkserver be accepted if authentication were required?
+    "can-authenticate" => CanAuthenticate -> bool;
+
+    // `cias upgrade`
+    "version" => GetVersions -> Versions;
+    /// Install this package, which is in base64, or roll back. The reply is the installed version.
+    "upgrade" => InstallPackage(package: Option<String>) -> String;
+}
+
+impl AnyRequest {
+    /// How long the sender waits for the reply.
+    pub(super) fn timeout(&self) -> Duration {
+        match self {
+            Self::GetHoldings
+            | Self::CanReadMount(_)
+            | Self::IsOnMains
+            | Self::PowerOff
+            | Self::GetVersions => Duration::from_mins(1),
+            Self::IsInSiteMaintenance | Self::SetSiteMaintenance(_) => Duration::from_mins(2),
+            Self::StopGuests | Self::CompareSiteFile(_) | Self::CanAuthenticate => {
+                Duration::from_mins(5)
+            }
+            // The rest may copy disks.
+            _ => Duration::from_hours(24 * 30),
+        }
+    }
+
+    /// Whether this request must wait for an earlier one, which is still running if the command
+    /// that sent it was killed.
+    pub(super) fn needs_lock(&self) -> bool {
+        matches!(
+            self,
+            Self::ReceiveGuest(_)
+                | Self::DissolveCluster(_)
+                | Self::JoinRebuiltCluster(_)
+                | Self::InstallSiteFile(_)
+                | Self::InstallSecrets(_)
+                | Self::InstallPackage(_)
+                | Self::AdoptGuest(_)
+                | Self::Revert(_)
+        )
+    }
+}
+
+/// The migration of one guest to another node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Trip {
+    pub id: u32,
+    pub kind: Kind,
+    pub to: String,
+}
+
+/// What a guest's new node does with it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Arrival {
+    pub id: u32,
+    pub kind: Kind,
+    /// The archive to restore the guest from, unless the guest exists already.
+    pub archive: Option<String>,
+    pub starts: bool,
+}
+
+/// The handover of a dead node's guest to a live node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Adoption {
+    /// The dead node.
+    pub from: String,
+    pub arrival: Arrival,
+}
+
+/// What one node does for `cias revert`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum RevertStep {
+    /// The node that holds the copy with this name checks that it is usable.
+    Check(String),
+    /// The guest's node shuts the guest down and sets it aside.
+    SetAside(u32),
+    /// The node that holds the copy with this name makes it the guest again, and starts it.
+    Reinstate(String),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct LeaveOptions {
+    pub is_dry_run: bool,
+}
+
+/// What the mail about a node that has left, or was removed, will say.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Farewell {
+    pub name: String,
+    /// A recipient besides the administrator.
+    pub mail: Option<String>,
+    /// What has been done so far.
+    pub done: Outcome,
+}
+
+/// What one node can contribute to a rebuild.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Holdings {
+    /// The node's `/etc/pve`, or its last copy of that.
+    pub files: Snapshot,
+    /// The node's `/etc/pve` accepts writes.
+    pub is_written_to: bool,
+    /// If pmxcfs claims quorum but accepts no writes: the nodes that were online when it froze.
+    #[serde(default)]
+    pub frozen_with: Option<Vec<String>>,
+    /// The guests that run on the node.
+    pub running: BTreeSet<u32>,
+    /// The guests that have files on the node's own disk.
+    pub local: BTreeSet<u32>,
+    /// The cluster's nodes, as this one knows them.
+    pub members: Vec<String>,
+    /// The node whose rebuild has already reached this one.
+    pub rebuilder: Option<String>,
+    /// Why the node cannot take part now.
+    pub obstacle: Option<String>,
+}
+
+/// What a new site file would change on one node.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Difference {
+    /// The keys that change.
+    pub keys: Vec<String>,
+    /// What `cias run` would then do.
+    pub todo: Vec<String>,
+}
+
+/// New values for `site.secrets`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct NewSecrets {
+    /// The site key that is being replaced.
+    pub former: String,
+    /// The name and the value of each secret.
+    pub values: Vec<(String, String)>,
+}
+
+impl NewSecrets {
+    pub(super) fn site_key(&self) -> &str {
+        self.values
+            .iter()
+            .find(|(name, _)| name == "key")
+            .map_or("", |(_, key)| key)
+    }
+}
+
+/// The versions of this program on one node.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Versions {
+    pub installed: String,
+    /// The version before the last upgrade, if that upgrade has reached the node.
+    pub before: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_have_their_released_form_on_the_wire() {
+        let step = RevertStep::SetAside(101);
+        let cases: [(AnyRequest, &str); 6] = [
+            (GetHoldings.into(), r#""holdings""#),
+            (StopKeepalived.into(), r#""rest-keepalived""#),
+            (
+                CanReadMount("/mnt/mfs".into()).into(),
+                r#"{"reads":"/mnt/mfs"}"#,
+            ),
+            (InstallPackage(None).into(), r#"{"upgrade":null}"#),
+            (
+                Leave(LeaveOptions { is_dry_run: true }).into(),
+                r#"{"leave":{"is_dry_run":true}}"#,
+            ),
+            (Revert(step).into(), r#"{"revert":{"set-aside":101}}"#),
+        ];
+        for (request, json) in cases {
+            assert_eq!(serde_json::to_string(&request).unwrap(), json);
+            assert!(serde_json::from_str::<AnyRequest>(json).is_ok(), "{json}");
+        }
+    }
+}
