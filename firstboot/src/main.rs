@@ -3,18 +3,25 @@
 use std::process::ExitCode;
 
 use cias_firstboot::cli::{self, commands};
+use cias_firstboot::host::logging::{self, Verbosity};
 use cias_firstboot::host::{outcome, startup};
 use cias_firstboot::install::netboot;
 use clap::Parser;
 
+const LOG_PREFIX: &str = "cias: ";
+
 fn main() -> ExitCode {
-    // So early in a boot there is nothing yet of what the check wants.
+    // This comes before the startup check, which needs things that do not exist so early in a boot.
     if netboot::is_called(std::env::args_os().next().as_deref()) {
+        logging::init(LOG_PREFIX, Verbosity::default());
         netboot::start();
     }
     if let Err(error) = startup::check() {
         return outcome::conclude(Err(error));
     }
-    let line = cli::Cli::try_parse_from(cli::arguments(std::env::args_os()));
-    outcome::conclude(commands::dispatch(outcome::parsed(line)))
+
+    let arguments = cli::arguments(std::env::args_os());
+    let command_line = outcome::parsed(cli::Cli::try_parse_from(arguments));
+    logging::init(LOG_PREFIX, command_line.verbosity);
+    outcome::conclude(commands::dispatch(command_line))
 }

@@ -1,22 +1,19 @@
-//! From the parsed command line to the function that does it.
+//! Calls the function that implements the parsed command.
 
-use std::io::Write;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use serde::Serialize;
+use anyhow::Result;
 
+use super::print::{print, print_line};
 use crate::cli::{self, Cli, Command};
 use crate::cluster::enrol::policy::Standing;
 use crate::cluster::enrol::{manage, serve};
 use crate::converge::{adopt, plan, run};
 use crate::election::simulate::{self, Request};
 use crate::facts::disks::Source;
-use crate::host::log::Log;
-use crate::host::outcome::{self, Class};
+use crate::host::outcome::Class;
 use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
-use crate::host::text::{line, lines};
 use crate::install::survey::Survey;
 use crate::install::{postinstall, preinstall, unattended};
 use crate::master::guard::{process, simulate as guard, witness};
@@ -26,10 +23,8 @@ use crate::services::{backup, inventory};
 use crate::status::{Status, banner};
 use crate::{agent, diagnostics, notify};
 
-/// How often a long simulation says how far it is, in runs.
 const TELL_EACH: u64 = 250;
 
-/// Does what the command line says.
 pub fn dispatch(cli: Cli) -> Result<()> {
     let root = Sysroot::new(cli.root);
     match cli.command {
@@ -51,19 +46,15 @@ pub fn dispatch(cli: Cli) -> Result<()> {
             print(output.json, &status, || status.to_string())
         }
         Command::Facts(output) => {
-            let log = Log::silent();
-            let host = Host::new(|line| log.note(line));
-            let system = System {
-                root: root.clone(),
-                runner: &host,
-                log: &log,
-            };
+            let host = cias_platform::programs::quiet_runner();
+            let system = System::new(root.clone(), &host);
+            let _muted = cias_host::logging::mute();
             let survey = Survey::gather(&system, &Source::machine(&host).below(&root))?;
             print(output.json, &survey, || survey.report.show())
         }
-        Command::Enrol(what) => enrol(&root, what),
+        Command::Enrol(command) => enrol(&root, command),
         Command::Operation(operation) => cli::operations::dispatch(&root, operation),
-        Command::Gateway(what) => cli::gateway::dispatch(&root, what),
+        Command::Gateway(command) => cli::gateway::dispatch(&root, command),
         Command::Guard => process::run(&root),
         Command::Steward => steward::run(&root),
         Command::Witness(cli::Witness {
@@ -71,95 +62,103 @@ pub fn dispatch(cli: Cli) -> Result<()> {
             listen,
             ..
         }) => witness::run(&key, listen),
-        Command::Witness(_) => tell(&witness::key(&root)?),
-        Command::Promote(given) if given.alone => {
-            tell(&switch::go_on_alone(&root, std::io::stdin().lock())?)
+        Command::Witness(_) => print_line(&witness::key(&root)?),
+        Command::Promote(options) if options.alone => {
+            print_line(&switch::go_on_alone(&root, std::io::stdin().lock())?)
         }
         Command::Promote(_) => transitions::moved(&root, Moved::Here),
         Command::Demote => transitions::moved(&root, Moved::Away),
-        Command::BackupGateway(given) => {
-            tell(&backup::run(&root, Duration::from_mins(given.wait))?)
+        Command::BackupGateway(options) => {
+            print_line(&backup::run(&root, Duration::from_mins(options.wait))?)
         }
-        Command::ExportVms => tell(&inventory::export::run(&root, role::is_master)?),
-        Command::Switch(given) => tell(&switch::switch(&root, given.node.as_deref(), given.force)?),
-        Command::Dead(given) => tell(&dead::run(&root, &given.node, std::io::stdin().lock())?),
-        Command::Thaw => tell(&thaw::run(&root, std::io::stdin().lock())?),
-        Command::RivalChunks(given) => cli::rival_chunks::run(&root, &given),
-        Command::Release => tell(&switch::release(&root)?),
+        Command::ExportVms => print_line(&inventory::export::run(&root, role::is_master)?),
+        Command::Switch(options) => print_line(&switch::switch(
+            &root,
+            options.node.as_deref(),
+            options.force,
+        )?),
+        Command::Dead(options) => {
+            print_line(&dead::run(&root, &options.node, std::io::stdin().lock())?)
+        }
+        Command::Thaw => print_line(&thaw::run(&root, std::io::stdin().lock())?),
+        Command::RivalChunks(options) => cli::rival_chunks::run(&root, &options),
+        Command::Release => print_line(&switch::release(&root)?),
         Command::Notify(cli::Notify::Test(output)) => {
             let tested = notify::test::test(&root)?;
             print(output.json, &tested, || tested.show())?;
             tested.judge()
         }
         Command::EndServices => services::shut_down(&root),
-        Command::CheckMaster(given) if given.look => role::look(&root, given.keep),
+        Command::CheckMaster(options) if options.look => role::look(&root, options.keep),
         Command::WriteIssue => banner::restore(&root),
         Command::CheckMaster(_) => role::check(&root),
-        Command::Setup(given) => adopt::setup(&adopt::Request {
+        Command::Setup(options) => adopt::setup(&adopt::Request {
             root,
-            site: given.site,
-            yes: given.yes,
-            keep_file: given.keep_file,
+            site: options.site,
+            yes: options.yes,
+            keep_file: options.keep_file,
         }),
-        Command::Support(given) => {
+        Command::Support(options) => {
             let written = diagnostics::support(&diagnostics::Request {
                 root,
-                out: given.out,
+                out: options.out,
             })?;
-            print(given.json, &written, || diagnostics::show(&written))
+            print(options.json, &written, || diagnostics::show(&written))
         }
-        Command::Simulate(given) => simulate(&given),
+        Command::Simulate(options) => simulate(&options),
         Command::Install => unattended::install(),
-        Command::Preinstall(given) => {
+        Command::Preinstall(args) => {
             let defaults = preinstall::Options::default();
             let options = preinstall::Options {
-                region: given.region,
-                answers: given.answers,
-                dry_run: given.dry_run,
+                region: args.region,
+                answers: args.answers,
+                dry_run: args.dry_run,
                 ..defaults
             };
-            unattended::preinstall(&options).map(drop)
+            unattended::preinstall(&options)?;
+            Ok(())
         }
-        Command::Postinstall(given) => {
+        Command::Postinstall(args) => {
             let defaults = postinstall::Options::default();
             let options = postinstall::Options {
-                target: given.target,
-                region: given.region,
+                target: args.target,
+                region: args.region,
                 ..defaults
             };
-            postinstall::postinstall(&options, &Host::new(|said| eprintln!("{}", line(said))))
+            // Each command goes to standard error, which is the installer's log.
+            let runner = Host::checked(cias_platform::programs::TABLE, |line| {
+                eprintln!("{}", cias_host::text::line(line))
+            });
+            postinstall::postinstall(&options, &runner)
         }
     }
 }
 
-fn enrol(root: &Sysroot, what: cli::Enrol) -> Result<()> {
-    match what {
-        cli::Enrol::Serve(given) => serve::serve(&serve::Request {
+fn enrol(root: &Sysroot, command: cli::Enrol) -> Result<()> {
+    match command {
+        cli::Enrol::Serve(options) => serve::serve(&serve::Request {
             root: root.clone(),
-            time_scale: given.hurry,
+            time_scale: options.hurry,
         }),
         cli::Enrol::List(output) => {
             let list = manage::list(root)?;
             print(output.json, &list, || list.to_string())
         }
-        cli::Enrol::Open { minutes } => tell(&manage::open(root, minutes)?),
-        cli::Enrol::Close => tell(&manage::close(root)?),
-        cli::Enrol::Approve(whom) => tell(&manage::decide(root, &whom.who, Standing::Approved)?),
-        cli::Enrol::Deny(whom) => tell(&manage::decide(root, &whom.who, Standing::Denied)?),
+        cli::Enrol::Open { minutes } => print_line(&manage::open(root, minutes)?),
+        cli::Enrol::Close => print_line(&manage::close(root)?),
+        cli::Enrol::Approve(server) => {
+            print_line(&manage::decide(root, &server.who, Standing::Approved)?)
+        }
+        cli::Enrol::Deny(server) => {
+            print_line(&manage::decide(root, &server.who, Standing::Denied)?)
+        }
     }
 }
 
-/// Says what was done.
-fn tell(sentence: &str) -> Result<()> {
-    std::io::stdout()
-        .write_all(format!("{}\n", lines(sentence)).as_bytes())
-        .context("writing to standard output")
-}
-
-/// A counter-example is a result, and a failure.
-fn simulate(given: &cli::Simulate) -> Result<()> {
-    if let Some(cli::SimulatePart::Guard(given)) = &given.part {
-        return simulate_guard(given);
+/// Prints the report, and fails if it has a counter-example.
+fn simulate(options: &cli::Simulate) -> Result<()> {
+    if let Some(cli::SimulatePart::Guard(options)) = &options.part {
+        return simulate_guard(options);
     }
     let cli::Simulate {
         runs,
@@ -168,7 +167,7 @@ fn simulate(given: &cli::Simulate) -> Result<()> {
         small,
         defect,
         ..
-    } = *given;
+    } = *options;
     let request = Request {
         runs,
         seed,
@@ -176,42 +175,44 @@ fn simulate(given: &cli::Simulate) -> Result<()> {
         small,
         defect,
     };
-    if given.events {
+
+    if options.events {
         tell_events(&simulate::trace(&request).events);
     }
+
     let report = simulate::simulate(&request, |done| tell_progress(done, runs))?;
-    print(given.json, &report, || report.show())?;
-    let broken = report
-        .counter_example
-        .as_ref()
-        .map(|found| (found.seed, found.broken.as_str()));
-    broken.map_or(Ok(()), |(seed, what)| Err(broke(seed, what)))
+    print(options.json, &report, || report.show())?;
+    match &report.counter_example {
+        Some(example) => Err(broke(example.seed, &example.broken)),
+        None => Ok(()),
+    }
 }
 
-fn simulate_guard(given: &cli::SimulateGuard) -> Result<()> {
+fn simulate_guard(options: &cli::SimulateGuard) -> Result<()> {
     let cli::SimulateGuard {
         runs,
         seed,
         nodes,
         defect,
         ..
-    } = *given;
+    } = *options;
     let request = guard::Request {
         runs,
         seed,
         nodes,
         defect,
     };
-    if given.events {
+
+    if options.events {
         tell_events(&guard::trace(&request));
     }
+
     let report = guard::simulate(&request, |done| tell_progress(done, runs))?;
-    print(given.json, &report, || report.show())?;
-    let broken = report
-        .counter_example
-        .as_ref()
-        .map(|found| (found.seed, found.broken.as_str()));
-    broken.map_or(Ok(()), |(seed, what)| Err(broke(seed, what)))
+    print(options.json, &report, || report.show())?;
+    match &report.counter_example {
+        Some(example) => Err(broke(example.seed, &example.broken)),
+        None => Ok(()),
+    }
 }
 
 fn tell_events(events: &[String]) {
@@ -221,27 +222,13 @@ fn tell_events(events: &[String]) {
 }
 
 fn tell_progress(done: u64, runs: u64) {
-    if done.is_multiple_of(TELL_EACH) {
+    if done.is_multiple_of(TELL_EACH) && cias_host::logging::is_shown(log::Level::Info) {
         eprintln!("{done} of {runs} runs done");
     }
 }
 
-fn broke(seed: u64, what: &str) -> anyhow::Error {
-    Class::Failed.error(format!("the run with seed {seed} broke a promise: {what}"))
-}
-
-/// Data goes to standard output.
-pub(super) fn print(json: bool, value: &impl Serialize, text: impl Fn() -> String) -> Result<()> {
-    let text = || lines(&text());
-    let text = if json {
-        serde_json::to_string_pretty(value).context("writing JSON")? + "\n"
-    } else {
-        text()
-    };
-    if json {
-        outcome::has_answered();
-    }
-    std::io::stdout()
-        .write_all(text.as_bytes())
-        .context("writing to standard output")
+fn broke(seed: u64, invariant: &str) -> anyhow::Error {
+    Class::Failed.error(format!(
+        "the run with seed {seed} broke a promise: {invariant}"
+    ))
 }

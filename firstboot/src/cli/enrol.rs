@@ -5,14 +5,13 @@ use clap::{Args, Subcommand};
 use super::Output;
 use crate::cluster::enrol::policy;
 
-/// What `enrol` is to do.
 #[derive(Debug, Subcommand)]
 pub enum Enrol {
     /// Open the window in which servers may join
     ///
-    /// Only with enrol.mode = "window". A window that is open is given a new end.
+    /// Only with enrol.mode = "window". If the window is open already, it gets a new end.
     #[command(after_long_help = "\
-Exit codes: 0 opened; 1 it cannot be kept; 3 the mode has no window; 6 no
+Exit codes: 0 opened; 1 it cannot be saved; 3 the mode has no window; 6 no
 cluster, or no quorum.
 
 Examples:
@@ -24,20 +23,20 @@ Examples:
     },
     /// Close the window
     ///
-    /// Joins that are under way go on.
+    /// Joins that are in progress continue.
     #[command(after_long_help = "\
-Exit codes: 0 closed, also if it was; 1 it cannot be kept; 3 the mode has no
+Exit codes: 0 closed, also if it was; 1 it cannot be saved; 3 the mode has no
 window; 6 no cluster, or no quorum.
 
 Examples:
   cias enrol close")]
     Close,
-    /// Let a server in, and take a denial back
+    /// Let a server in, or take a denial back
     ///
-    /// With enrol.mode = "approve" it may join from now on; it asks again by itself. In any mode it lifts what `cias enrol deny`
-    /// said.
+    /// With enrol.mode = "approve" the server may join from now on; it asks again by itself. In any
+    /// mode this lifts `cias enrol deny`.
     #[command(after_long_help = "\
-Exit codes: 0 approved; 1 it cannot be kept; 3 no such machine, or several; 6 no
+Exit codes: 0 approved; 1 it cannot be saved; 3 no such server, or several; 6 no
 cluster, or no quorum.
 
 Examples:
@@ -46,15 +45,15 @@ Examples:
     Approve(Whom),
     /// Keep a server out, whatever the mode is
     ///
-    /// It is told so when it asks. A node that has joined stays in the cluster.
+    /// The server is refused when it asks. A node that has joined stays in the cluster.
     #[command(after_long_help = "\
-Exit codes: 0 denied; 1 it cannot be kept; 3 no such machine, or several; 6 no
+Exit codes: 0 denied; 1 it cannot be saved; 3 no such server, or several; 6 no
 cluster, or no quorum.
 
 Examples:
   cias enrol deny pve-rack-a-1-1")]
     Deny(Whom),
-    /// Show the mode, the window, and every server that has a place
+    /// Show the mode, the window, and every server in the address ledger
     #[command(after_long_help = "\
 Exit codes: 0 shown; 1 it cannot be read; 3 an entry is broken; 6 no cluster.
 
@@ -67,7 +66,7 @@ Examples:
     Serve(Serve),
 }
 
-/// A server that has a place.
+/// A server in the address ledger.
 #[derive(Debug, Args)]
 pub struct Whom {
     /// Its name, address, MAC address, serial number or machine id
@@ -75,7 +74,6 @@ pub struct Whom {
     pub who: String,
 }
 
-/// Options of `enrol serve`.
 #[derive(Debug, Args)]
 pub struct Serve {
     /// Divide all waits by N (for tests, with --root)

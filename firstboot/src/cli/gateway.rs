@@ -9,13 +9,12 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::Output;
-use super::commands::print;
+use super::print::{print, print_coloured};
 use crate::gateway::edit::{self, Action, Row, Setting};
 use crate::gateway::forwards::Table;
 use crate::gateway::load::{self, Loaded};
 use crate::gateway::render::Rendered;
 use crate::gateway::{FILE, appliance, change, copy, names, script, store};
-use crate::host::log::Log;
 use crate::host::outcome::Class;
 use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
@@ -39,75 +38,73 @@ pub fn changes(examples: &[&str]) -> String {
     )
 }
 
-/// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Gateway {
-    /// Report all that is wrong in a router.toml
+    /// Report everything that is wrong in a router.toml
     ///
-    /// Each finding has its line and column. Warnings, such as a day of expiry that has passed, go to standard error.
+    /// Each finding has its line and column. Warnings, such as an expiry date that has passed, go to
+    /// standard error.
     #[command(after_long_help = reads(&["cias gateway check", "cias gateway check router.toml --json"]))]
     Check(Reading),
-    /// Write the files of firewall, proxy and DNS, and use none
+    /// Generate the files for firewall, proxy and DNS, without applying them
     #[command(after_long_help = reads(&["cias gateway render router.toml --out rendered"]))]
     Render {
-        /// The folder for them
+        /// The directory for the files
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
-        /// What to read.
         #[command(flatten)]
         reading: Reading,
     },
-    /// Show which port outside leads where
+    /// Show where each WAN port is forwarded to
     #[command(after_long_help = reads(&["cias gateway table"]))]
     Table(Reading),
     /// Show the names as lines of /etc/hosts
     ///
-    /// They serve clients until the domain is delegated to the gateway.
+    /// Clients can use these lines until the domain is delegated to the gateway.
     #[command(after_long_help = reads(&["cias gateway hosts", "cias gateway hosts --inside"]))]
     Hosts {
-        /// The names in the LAN, instead of those for the world
+        /// Show the LAN names instead of the public ones
         #[arg(long)]
         inside: bool,
-        /// What to read.
         #[command(flatten)]
         reading: Reading,
     },
-    /// Put an edited router.toml in force
+    /// Apply an edited router.toml
     ///
-    /// The Master keeps it as a new version. The gateway checks it, switches, tests itself, and goes back on failure.
-    /// Open connections stay. Works on any node and in the gateway. Needs root.
+    /// The Master stores the file as a new version. The gateway VM checks it, switches over, tests
+    /// itself, and rolls back on failure. Open connections survive. Works on any node and in the
+    /// gateway VM. Needs root.
     #[command(after_long_help = changes(&["cias gateway apply", "cias gateway apply router.toml"]))]
     Apply(Reading),
     /// Add, change or remove a guest
     ///
-    /// Its address and its ports follow from its number: 101 has 10.0.1.1 and the ports 101xx. Needs root.
+    /// The guest's address and ports follow from its ID: 101 has 10.0.1.1 and the ports 101xx. Needs
+    /// root.
     #[command(after_long_help = changes(&[
         "cias gateway vm add 101 --domain www.example.com",
         "cias gateway vm set 101 --set services.rdp.enable=true",
         "cias gateway vm remove 101",
     ]))]
     Vm {
-        /// What to do.
         #[command(flatten)]
         editing: Editing,
-        /// The guest's number, or its address
+        /// The guest's ID, or its address
         vmid: String,
-        /// Its name outside
+        /// Its public name
         #[arg(long, value_name = "NAME")]
         domain: Option<String>,
-        /// Its card, which then gets its address by DHCP
+        /// Its MAC address, if it is to get its IP address by DHCP
         #[arg(long)]
         mac: Option<String>,
-        /// An outside address of its own, with all ports
+        /// A WAN address of its own, with all ports
         #[arg(long, value_name = "IP")]
         direct: Option<String>,
     },
     /// Add, change or remove a NAS
     ///
-    /// Those of site.toml are there by themselves. Needs root.
+    /// Each NAS in site.toml is there automatically. Needs root.
     #[command(after_long_help = changes(&["cias gateway nas add store --ip 10.253.1.1 --domain nas.example.com"]))]
     Nas {
-        /// What to do.
         #[command(flatten)]
         editing: Editing,
         /// Its host name
@@ -115,26 +112,24 @@ pub enum Gateway {
         /// Its address in the LAN
         #[arg(long)]
         ip: Option<String>,
-        /// Its name outside
+        /// Its public name
         #[arg(long, value_name = "NAME")]
         domain: Option<String>,
     },
-    /// Add, change or remove a name that leads to a URL
+    /// Add, change or remove a redirect from a name to a URL
     #[command(after_long_help = changes(&["cias gateway redirect add old.example.com --url https://www.example.org"]))]
     Redirect {
-        /// What to do.
         #[command(flatten)]
         editing: Editing,
         /// The name
         domain: String,
-        /// Where it leads; if that has no path, the request's is added
+        /// The target; if it has no path, the request's path is appended
         #[arg(long)]
         url: Option<String>,
     },
-    /// Add, change or remove a name for any address
+    /// Add, change or remove a DNS name for any address
     #[command(after_long_help = changes(&["cias gateway dns add mail.example.com --ip 192.168.56.250"]))]
     Dns {
-        /// What to do.
         #[command(flatten)]
         editing: Editing,
         /// The name
@@ -149,7 +144,7 @@ pub enum Gateway {
     /// Print a version of router.toml
     #[command(after_long_help = reads(&["cias gateway show", "cias gateway show 1"]))]
     Show {
-        /// Its number; else the newest
+        /// The version's number; by default the newest
         version: Option<u64>,
     },
     /// Go back to an earlier version
@@ -157,9 +152,8 @@ pub enum Gateway {
     /// Its text becomes a new version, so that this can be undone, too. Needs root.
     #[command(after_long_help = changes(&["cias gateway rollback", "cias gateway rollback 7"]))]
     Rollback {
-        /// Its number; else one step back, and a further one each time
+        /// The version's number; by default one step back, and a further one each time
         version: Option<u64>,
-        /// How to print.
         #[command(flatten)]
         output: Output,
     },
@@ -190,12 +184,10 @@ pub enum Gateway {
     },
 }
 
-/// What a command reads, and how it prints.
 #[derive(Debug, Args)]
 pub struct Reading {
-    /// The file; else /etc/cias-router/router.toml
+    /// The file; by default /etc/cias-router/router.toml
     file: Option<PathBuf>,
-    /// How to print.
     #[command(flatten)]
     output: Output,
 }
@@ -211,7 +203,7 @@ impl Reading {
     }
 }
 
-/// What all commands that change a row have.
+/// The options of all commands that change an entry.
 #[derive(Debug, Args)]
 pub struct Editing {
     /// What to do
@@ -219,13 +211,12 @@ pub struct Editing {
     /// Give any key of the row a value, as meta.contact=Anna or port=8080
     #[arg(long, value_name = "KEY=VALUE", value_parser = edit::setting)]
     set: Vec<Setting>,
-    /// Delete a key, so that its default counts
+    /// Delete a key, so that its default applies
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
-    /// Only change this file, and put nothing in force
+    /// Only edit this file, and apply nothing
     #[arg(long)]
     file: Option<PathBuf>,
-    /// How to print.
     #[command(flatten)]
     output: Output,
 }
@@ -240,6 +231,7 @@ impl Editing {
             .chain(self.set)
             .chain(self.unset.into_iter().map(|key| (key, None)))
             .collect();
+
         let verb = match (self.action, settings.is_empty()) {
             (Action::Set, true) => {
                 return Err(Class::Usage
@@ -254,6 +246,7 @@ impl Editing {
             (Action::Set, _) => "set",
             (Action::Remove, _) => "remove",
         };
+
         let edit = |text: &str| edit::row(text, self.action, row, &settings);
         let done = if let Some(file) = &self.file {
             change::edit_file(system, file, edit)?
@@ -275,16 +268,11 @@ pub fn words(name: &OsStr) -> Option<Vec<OsString>> {
     )
 }
 
-/// Does what the command line says.
 pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
-    // Only the gateway runs programs for these commands, and it is no wheezy.
-    let log = Log::stderr();
-    let host = Host::unchecked(|_| ());
-    let system = &System {
-        root: root.clone(),
-        runner: &host,
-        log: &log,
-    };
+    // Only the gateway VM runs programs for these commands, and the list of allowed programs is a node's.
+    let host = Host::unrestricted();
+    let system = &System::new(root.clone(), &host);
+
     if let Gateway::Apply(_)
     | Gateway::Versions(_)
     | Gateway::Show { .. }
@@ -295,7 +283,8 @@ pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
     {
         root.needs_root("cias gateway")?;
     }
-    let tell = |json: bool, done: change::Done| print(json, &done, || done.to_string());
+
+    let print_change = |json: bool, done: change::Done| print(json, &done, || done.to_string());
     match command {
         Gateway::Check(reading) => check(system, &reading),
         Gateway::Render { out, reading } => {
@@ -326,7 +315,7 @@ pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
                 names::show(&hosts)
             })
         }
-        Gateway::Apply(reading) => tell(
+        Gateway::Apply(reading) => print_change(
             reading.output.json,
             change::apply(system, &reading.path(root))?,
         ),
@@ -361,21 +350,25 @@ pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
             let all = store::versions(root)?;
             let listed: Vec<_> = all
                 .iter()
-                .map(|one| json!({"version": one.number, "time": one.time, "note": one.note}))
+                .map(|version| json!({"version": version.number, "time": version.time, "note": version.note}))
                 .collect();
-            let line =
-                |one: &store::Version| format!("{:>4}  {}  {}\n", one.number, one.time, one.note);
+            let line = |version: &store::Version| {
+                format!(
+                    "{:>4}  {}  {}\n",
+                    version.number, version.time, version.note
+                )
+            };
             print(output.json, &json!({"versions": listed}), || {
                 all.iter().map(line).collect()
             })
         }
-        // Not filtered as other output is: it must stay the file that it is.
+        // Printed unfiltered, because it must stay the exact file.
         Gateway::Show { version } => Ok(std::io::Write::write_all(
             &mut std::io::stdout(),
             copy::shown(root, version)?.as_bytes(),
         )?),
         Gateway::Rollback { version, output } => {
-            tell(output.json, change::rollback(system, version)?)
+            print_change(output.json, change::rollback(system, version)?)
         }
         Gateway::Status(output) => {
             let status = change::Status::read(root)?;
@@ -386,7 +379,7 @@ pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
         }
         Gateway::Adopt => {
             let version = appliance::adopt(system, std::io::stdin().lock())?;
-            tell(
+            print_change(
                 false,
                 change::Done {
                     version: Some(version),
@@ -418,14 +411,16 @@ fn check(system: &System, reading: &Reading) -> Result<()> {
             return Err(load::refusal(&file, &findings));
         }
     };
+
     for warning in &warnings {
-        system.log.say(&format!("warning: {warning}"));
+        log::warn!("{warning}");
     }
+
     let machines = router.machines.len();
     let ports = Table::of(&router).forwards.len();
     let names = names::outside(&router).len();
     let result = json!({"ok": true, "findings": [], "warnings": warnings, "machines": machines, "ports": ports, "names": names});
-    print(json, &result, || {
-        format!("{file} is fine: {machines} machine(s), {ports} port(s), {names} name(s)\n")
-    })
+    let summary =
+        || format!("{file} is fine: {machines} machine(s), {ports} port(s), {names} name(s)\n");
+    print_coloured(json, &result, summary, |palette, line| palette.ok(line))
 }

@@ -1,4 +1,4 @@
-//! The options of the commands that make a node of a server.
+//! The options of the commands that turn a server into a node.
 
 use std::path::PathBuf;
 
@@ -6,24 +6,22 @@ use clap::Args;
 
 use crate::converge::node::Stage;
 
-/// Options of `run`.
 #[derive(Debug, Args)]
 pub struct Run {
     /// Run one stage only
     #[arg(long, value_enum)]
     pub stage: Option<Stage>,
-    /// Write the files of a settled identity anew
+    /// Write the host name and network files again
     ///
-    /// Without it a settled identity is left alone, with all that was changed by hand since. A reboot then brings the
-    /// network up by the new files.
+    /// Without this option they are written only once, so that manual changes survive. The new files
+    /// take effect at the next reboot.
     #[arg(long)]
     pub again: bool,
 }
 
-/// Options of `setup`.
 #[derive(Debug, Args)]
 pub struct Setup {
-    /// The site file; else /etc/cias/site.toml, or site.toml in this folder
+    /// The site file; by default /etc/cias/site.toml, or site.toml in this directory
     #[arg(long, value_name = "FILE")]
     pub site: Option<PathBuf>,
     /// Begin without waiting for Enter
@@ -31,13 +29,12 @@ pub struct Setup {
     pub yes: bool,
     /// Leave the join key in the site file
     ///
-    /// Without it the key is removed from the file, and from a second one with the secrets, once this node has joined; all else in it
-    /// stays. A file on another file system, as a stick, is left alone in any case.
+    /// Without this option the key is removed from the site file, and from a separate file of secrets,
+    /// once this node has joined. A file on another file system, such as a USB drive, is never changed.
     #[arg(long)]
     pub keep_file: bool,
 }
 
-/// Options of `preinstall`.
 #[derive(Debug, Args)]
 pub struct Preinstall {
     /// The site's region
@@ -51,7 +48,6 @@ pub struct Preinstall {
     pub dry_run: bool,
 }
 
-/// Options of `postinstall`.
 #[derive(Debug, Args)]
 pub struct Postinstall {
     /// Where the installed system is mounted

@@ -7,41 +7,38 @@ use clap::Args;
 
 use crate::master::guard::wire::WITNESS_PORT;
 
-/// Options of `promote`.
 #[derive(Debug, Args)]
 pub struct Promote {
     /// Become the Master without a majority
     ///
-    /// For the last node of a cluster whose others are off for good. It says what it will do, and wants the cluster's name typed.
+    /// For the last node of a cluster whose other nodes are off for good. Says what it will do, and asks
+    /// you to type the cluster's name.
     #[arg(long)]
     pub alone: bool,
 }
 
-/// Options of `switch`.
 #[derive(Debug, Args)]
 pub struct Switch {
-    /// Name or address of the new Master; else this node
+    /// Name or address of the new Master; by default this node
     pub node: Option<String>,
-    /// Switch although the node has the priority 0, or a chunkserver is away
+    /// Switch even if the node has priority 0, or a chunkserver is offline
     #[arg(long)]
     pub force: bool,
 }
 
-/// Options of `witness`.
 #[derive(Debug, Args)]
 pub struct Witness {
-    /// The file with its key
+    /// The file with the witness's key
     #[arg(long, value_name = "FILE", required_unless_present = "print_key")]
     pub key: Option<PathBuf>,
     /// On a node, as root: print that key
     #[arg(long, conflicts_with = "key")]
     pub print_key: bool,
-    /// Where it listens; the nodes send to the default's UDP port
+    /// Where to listen; the nodes send to the default UDP port
     #[arg(long, value_name = "ADDRESS:PORT", default_value_t = (Ipv4Addr::UNSPECIFIED, WITNESS_PORT).into())]
     pub listen: SocketAddr,
 }
 
-/// Options of `dead`.
 #[derive(Debug, Args)]
 pub struct Dead {
     /// Name of the node that is off

@@ -1,5 +1,5 @@
-//! A person types what a message says, so that each command in one is there, on the node or where the message says it is.
-
+//! People type what a message tells them to. So every command in a message must exist, on the node
+//! or where the message says.
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use super::Cli;
 use cias_host::testing::sources::product_sources;
 
-/// What the boot scripts of the target know, of those that messages name (docs/facts.md 16, 17).
+/// The actions that the init scripts support (docs/facts.md 16, 17), of the services in messages.
 const ACTIONS: [(&str, &[&str]); 6] = [
     ("cman", &["start", "stop"]),
     ("keepalived", &["start", "stop", "restart", "reload"]),
@@ -17,7 +17,8 @@ const ACTIONS: [(&str, &[&str]); 6] = [
     ("rgmanager", &["start", "stop"]),
 ];
 
-/// Programs of the workstation. A message that has a person run one of them says where, or only tells what it is that one makes.
+/// Programs that a node lacks. A message must say where to run them, unless it only describes their
+/// output.
 const ELSEWHERE: [&str; 2] = ["cias-builder", "openssl"];
 
 /// Why the command in `quoted`, which stands between these two texts, cannot be run as it is.
@@ -31,22 +32,22 @@ fn fault(before: &str, quoted: &str, after: &str) -> Option<String> {
     match words[..] {
         ["cias" | "cias-firstboot", _, ..] => {
             let error = Cli::command().try_get_matches_from(&words).err()?;
-            let is_there = [
+            let exists = [
                 ErrorKind::MissingRequiredArgument,
                 ErrorKind::MissingSubcommand,
                 ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand,
                 ErrorKind::DisplayHelp,
             ];
-            (!is_there.contains(&error.kind())).then(|| error.to_string())
+            (!exists.contains(&error.kind())).then(|| error.to_string())
         }
         ["service", name, action] if name != "x" => {
             let known = ACTIONS.iter().find(|(known, _)| *known == name);
-            let is_there = known.is_some_and(|(_, actions)| actions.contains(&action));
-            (!is_there).then(|| format!("the boot script of {name} knows no {action}"))
+            let exists = known.is_some_and(|(_, actions)| actions.contains(&action));
+            (!exists).then(|| format!("the boot script of {name} knows no {action}"))
         }
         [program, _, ..] if ELSEWHERE.contains(&program) => {
-            let is_told = before.ends_with("as ") || after.starts_with(" on your workstation");
-            (!is_told).then(|| format!("{program} is on no node"))
+            let says_where = before.ends_with("as ") || after.starts_with(" on your workstation");
+            (!says_where).then(|| format!("{program} is on no node"))
         }
         _ => None,
     }
@@ -88,10 +89,27 @@ fn a_command_that_is_not_there_is_seen() {
 
 #[test]
 fn messages_name_just_what_is_there() {
-let mut all = Vec::new();
-for file in product_sources() {
-let code: Vec<&str> = file.text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-for fault in faults(&code.join("\n")) { all.push(format!("{}: {fault}", file.path)); }
+    let mut all = Vec::new();
+    for file in product_sources() {
+        let code: Vec<&str> = file
+            .text
+            .lines()
+            .filter(|line| !line.trim_start().starts_with("//"))
+            .collect();
+        for fault in faults(&code.join("\n")) {
+            all.push(format!("{}: {fault}", file.path));
+        }
+    }
+    assert!(all.is_empty(), "{}", all.join("\n"));
 }
-assert!(all.is_empty(), "{}", all.join("\n"));
+
+#[test]
+fn messages_point_to_no_document_that_a_node_lacks() {
+    for file in product_sources() {
+        for line in file.text.lines() {
+            let code = line.split("//").next().unwrap_or_default();
+            let names_a_document = code.contains("docs/") && code.contains(".md");
+            assert!(!names_a_document, "{}: {line}", file.path);
+        }
+    }
 }

@@ -3,10 +3,12 @@
 pub mod commands;
 mod enrol;
 mod gateway;
+mod help;
 mod install;
 mod master;
 mod notify;
 mod operations;
+mod print;
 mod rival_chunks;
 mod simulate;
 
@@ -15,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::host::logging::Verbosity;
 use crate::host::outcome::EXIT_CODES;
 use crate::services::inventory::names;
 
@@ -24,15 +27,16 @@ pub use master::{Dead, Promote, Switch, Witness};
 pub use notify::Notify;
 pub use simulate::{Simulate, SimulateGuard, SimulatePart};
 
-/// Turns a freshly installed Proxmox VE server into a node of its cluster
+/// Sets up and operates a node of a Proxmox VE cluster
 ///
-/// Every boot runs it; by hand it is needed only to look, and after something was put right. `cias-firstboot` is the
-/// same program. Results go to standard output, errors to standard error, one line each; every command that was run
-/// stands in /var/log/cias/firstboot.log.
+/// A node sets itself up at every boot, so most days you need only `status` and `doctor`.
+/// `cias-firstboot` is the same program. Results go to standard output and errors to standard error,
+/// one line each. The logs are in /var/log/cias.
 #[derive(Debug, Parser)]
 #[command(name = "cias", version, max_term_width = 80, after_help = EXIT_CODES)]
+#[command(help_template = help::template())]
 pub struct Cli {
-    /// Folder that stands for / (for tests; commands still run on this machine)
+    /// Directory that stands for / (for tests; commands still run on this machine)
     #[arg(
         long,
         global = true,
@@ -41,21 +45,22 @@ pub struct Cli {
         value_name = "DIR"
     )]
     pub root: PathBuf,
-    /// What to do.
+    #[command(flatten)]
+    pub verbosity: Verbosity,
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What to do.
+// A new command also needs a place in `help::GROUPS`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Settle the identity and provision the node; every boot runs it
+    /// Set up this node's identity and services; runs at every boot
     ///
-    /// Goes on where it was interrupted. What is done already is left as it is. Needs root.
+    /// Continues where it was interrupted, and leaves alone what is done already. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done; 1 a step failed; 3 /etc/cias/site.toml is missing or wrong;
-4 a program is missing; 5 the place in the cluster would change; 6 it waits, or
-another `cias run` is at work.
+4 a program is missing; 5 the node's name or address would change; 6 it waits,
+or another `cias run` is at work.
 
 Examples:
   cias run
@@ -71,11 +76,12 @@ Exit codes: 0 shown; 1 not root; 3 /etc/cias/site.toml is missing or wrong;
 Examples:
   cias plan")]
     Plan(Output),
-    /// Show how far this node is
+    /// Show the state of this node and the cluster
     ///
-    /// Says name, address and state (pending, working, interrupted, done, failed or waiting), the reason and the way
-    /// out; then, to root, all nodes of the cluster; then the addresses of the management pages: of the nodes that are
-    /// there, or else of the founder, the Master and this node. Anybody may ask.
+    /// Shows this node's name, address and state (pending, working, interrupted, done, failed or
+    /// waiting), with the reason and the remedy. Root also sees all nodes of the cluster. Last come the
+    /// addresses of the web interfaces: of the nodes that are online, or else of the founder, the Master
+    /// and this node. Any user may run it.
     #[command(after_long_help = "\
 Exit codes: 0 shown, whatever the state is; 1 the journal is not readable;
 3 another version wrote it.
@@ -84,11 +90,12 @@ Examples:
   cias status
   cias status --json")]
     Status(Output),
-    /// Find the other servers and settle who founds; init keeps it running
+    /// Find the other servers, and create or join the cluster
     ///
-    /// Speaks raw Ethernet on bond0, or on vmbr0 once that has it, until the servers of the site have elected one
-    /// founder or a Master has given this one a place; then it runs `cias run`. `cias status` shows what it says, and
-    /// /var/log/cias/agent.log keeps it. Needs root.
+    /// Sends raw Ethernet frames on bond0, or on vmbr0 once that exists, until the site's servers have
+    /// elected a founder or a Master has given this server its name and address. Then it runs
+    /// `cias run`. init keeps the agent running. `cias status` shows its state, and its log is
+    /// /var/log/cias/agent.log. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 told to stop; 1 it cannot go on; 3 /etc/cias/site.toml is missing
 or wrong; 6 the agent runs already.
@@ -96,13 +103,14 @@ or wrong; 6 the agent runs already.
 Examples:
   cias agent --help")]
     Agent(Agent),
-    /// Say who may join the cluster
+    /// Control which servers may join the cluster
     ///
-    /// `enrol.mode` in site.toml says who may: open (all servers of the site), window (those that ask while it is open),
-    /// list (those with an entry in [[nodes.machine]]) or approve (those that an administrator let in). Works on any node
-    /// of a cluster with quorum, and counts at once. Needs root.
+    /// `enrol.mode` in site.toml says who may join: open (all servers of the site), window (those that
+    /// ask while the window is open), list (those with an entry in [[nodes.machine]]) or approve (those
+    /// that an administrator has approved). Works on any node of a cluster with quorum, and takes effect
+    /// at once. Needs root.
     #[command(after_long_help = "\
-Exit codes: 0 done or shown; 1 it cannot be kept; 3 no such machine, or the mode
+Exit codes: 0 done or shown; 1 it cannot be saved; 3 no such server, or the mode
 does not ask for it; 6 no cluster, or no quorum.
 
 Examples:
@@ -111,31 +119,34 @@ Examples:
   cias enrol approve pve-rack-a-1-1")]
     #[command(subcommand)]
     Enrol(Enrol),
-    /// Give guests names and ports at the gateway, VM 100
+    /// Give guests public names and ports at the gateway VM
     ///
-    /// One file, router.toml, says what the gateway forwards, proxies, names and leases. The Master keeps it, every node has a
-    /// copy in /etc/cias-router, and a change is in force within seconds.
+    /// One file, router.toml, says what the gateway VM forwards, proxies, names and leases. The Master
+    /// keeps the file, every node has a copy in /etc/cias-router, and a change takes effect within
+    /// seconds.
     #[command(subcommand, after_long_help = gateway::changes(&["cias gateway vm add 101 --domain www.example.com", "cias gateway table"]))]
     Gateway(gateway::Gateway),
-    /// Vote for the Master, and hold its lease; init keeps it running
+    /// Run the election daemon, which votes for the Master
     ///
-    /// A node is the Master while a majority has voted for it within the last 3 seconds; otherwise its kernel closes the ports of the
-    /// metadata server. The nodes begin to vote once there are two and each has a guard. `cias status` shows the votes, and
-    /// /var/log/cias/master.log keeps what happened. Needs root.
+    /// A node is the Master while a majority has voted for it within the last 3 seconds; otherwise its
+    /// kernel closes the ports of the metadata server. The nodes begin to vote once there are two and each
+    /// runs this daemon. init keeps it running. `cias status` shows the votes, and the log is
+    /// /var/log/cias/master.log. Needs root.
     #[command(after_long_help = "\
-Exit codes: 0 its program or the site file was replaced; 1 not root; 6 the guard
-runs already.
+Exit codes: 0 its program or the site file was replaced; 1 not root; 6 the
+daemon runs already.
 
 Examples:
   cias guard --help")]
     Guard,
-    /// Bring about what the guard has decided; init keeps it running
+    /// Run the failover manager, which acts on the election's result; init keeps it running
     #[command(hide = true)]
     Steward,
     /// Be the third voter of a site with two nodes
     ///
-    /// Runs on any Linux outside of the cluster, as any user, at the address that `network.witness` names. It only votes, and knows
-    /// no other secret of the site than its own key. Its last vote is kept beside the key, on a disk that must survive a restart.
+    /// Runs on any Linux outside the cluster, as any user, at the address that `network.witness` names.
+    /// The witness only votes, and knows no secret of the site but its own key. Its last vote is stored
+    /// next to the key, on a disk that must survive a restart.
     #[command(after_long_help = "\
 Exit codes: 0 the key is printed; 1 it cannot listen or write; 3 the key is
 missing or wrong; 5 its file of votes is damaged; 6 it runs already.
@@ -144,35 +155,37 @@ Examples:
   cias witness --print-key
   cias witness --key witness.key")]
     Witness(Witness),
-    /// Follow the Master's addresses to this node, or go on alone
+    /// Take the Master's routes, or become the Master alone
     ///
-    /// keepalived runs it. If the role address is still here after half a second, what comes from the site's address outside leaves by
-    /// the gateway there from then on. The metadata server follows once this node has the votes. Needs root.
+    /// keepalived runs this when the VIP arrives. If the VIP is still here after half a second, traffic
+    /// from the site's WAN address leaves by the upstream router from then on. The metadata server
+    /// follows once this node has the votes. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done, or the address is not here; 1 a command failed;
 3 /etc/cias/site.toml is missing or wrong; 4 a program is missing; with --alone:
-5 refused, and nothing was changed; 6 the guard is silent.
+5 refused, and nothing was changed; 6 the election daemon does not answer.
 
 Examples:
   cias promote")]
     Promote(Promote),
-    /// Follow the Master's addresses: they have left this node
+    /// Give up the Master's routes, after the VIP has left
     ///
-    /// keepalived runs it. Takes away what `cias promote` added, and before the nodes vote it ends the metadata server; while the role address is here it
-    /// refuses. Needs root.
+    /// keepalived runs this. It removes what `cias promote` added and, in a cluster that does not vote
+    /// yet, stops the metadata server. Refuses while this node holds the VIP. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done, or nothing was there; 1 a command failed;
-3 /etc/cias/site.toml is missing or wrong; 4 a program is missing; 5 the role
-address is still here.
+3 /etc/cias/site.toml is missing or wrong; 4 a program is missing; 5 the VIP is
+still here.
 
 Examples:
   cias demote")]
     Demote,
-    /// Take the newest archive of the gateway onto this node's own disk
+    /// Copy the gateway VM's newest archive to the local disk
     ///
-    /// Copies the newest archive of the guest 100 that is finished from /mnt/mfs/backup/dump to /var/lib/vz/dump/zentyal.tar.vma, from which the gateway
-    /// is restored where its owner is dead. While a backup is being made it waits for its end. The one that was kept stays until
-    /// the new one is whole; an archive that is there already is not copied again. Cron runs it on every node. Needs root.
+    /// Copies the newest complete archive of guest 100 from /mnt/mfs/backup/dump to
+    /// /var/lib/vz/dump/zentyal.tar.vma, from which the gateway VM is restored if its node dies. Waits for
+    /// a running backup to end. The old copy stays until the new one is complete, and an archive that is
+    /// there already is not copied again. Cron runs this on every node. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 taken, there already, or no archive is there yet; 1 it cannot be
 copied, or is no archive; 4 a program is missing; 6 MooseFS is not mounted, or a
@@ -182,11 +195,12 @@ Examples:
   cias backup-gateway
   cias backup-gateway --wait 0")]
     BackupGateway(BackupGateway),
-    /// Bring the management folders up to date, on the Master
+    /// On the Master, update the lists of addresses and guests
     ///
-    /// Writes the cluster's addresses (cias-network.conf) and its guests with their nodes (`pve_master_vmid.conf`) to /data/cias and /mnt/mfs/cias, and copies
-    /// them to /data/cias of every node that is there. What somebody added to cias-network.conf in the Master's /data/cias
-    /// stays. On another node than the Master it does nothing. Cron runs it on every node, every five minutes. Needs root.
+    /// Writes the cluster's addresses (cias-network.conf) and its guests with their nodes
+    /// (`pve_master_vmid.conf`) to /data/cias and /mnt/mfs/cias, and copies them to /data/cias on every
+    /// node that is online. Lines that you add to cias-network.conf in the Master's /data/cias are kept.
+    /// Does nothing on other nodes. Cron runs this on every node, every five minutes. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 up to date, or this node is not the Master; 1 a node did not get
 it; 3 /etc/cias/site.toml is missing or wrong; 4 a program is missing; 6 MooseFS
@@ -197,33 +211,36 @@ Examples:
     ExportVms,
     /// Make a node the Master by hand
     ///
-    /// The Master closes its ports and ends its metadata server in order, and the other node goes on with every change. Writers wait
-    /// for some seconds. That node then has the priority 254 until `cias release`. Of the guests only VM 100 moves. Works on any node;
+    /// The Master closes its ports and stops its metadata server cleanly, and the other node continues
+    /// without losing a change. Writers wait for some seconds. The new Master has priority 254 until
+    /// `cias release`. The gateway VM is the only guest that moves. Works on any node;
     /// `dlll_cias-switch_to_master.sh` is the same. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 the node is the Master; 1 it did not take over; 3 no such node, or
 /etc/cias/site.toml is missing or wrong; 5 refused, and nothing was changed;
-6 the guard is silent.
+6 the election daemon does not answer.
 
 Examples:
   cias switch")]
     Switch(Switch),
-    /// End the priority of a switch by hand
+    /// Drop the raised priority that `cias switch` gave
     ///
     /// The Master stays the Master, unless its own priority is 0, but no longer takes the role back after a failure. Works on any
     /// node. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done, or nothing was to do; 1 a node did not answer;
-3 /etc/cias/site.toml is missing or wrong; 6 the guard is silent.
+3 /etc/cias/site.toml is missing or wrong; 6 the election daemon does not
+answer.
 
 Examples:
   cias release")]
     Release,
-    /// Say that a node is off, so that its virtual machines start elsewhere
+    /// Declare a node dead, so that its guests start elsewhere
     ///
-    /// For guests that do not move by themselves, or not yet: those with a local disk (they are restored from a backup), containers, those on
-    /// iSCSI, those of a node without an armed watchdog, and all in a site with `guests.takeover = "leave"`. It says what will happen, and wants
-    /// the node's name typed. Needs root.
+    /// For guests that do not fail over by themselves, or not yet: those with a local disk (they are
+    /// restored from a backup), containers, those on iSCSI, those of a node without an armed watchdog, and
+    /// all guests in a site with `guests.takeover = "leave"`. Says what will happen, and asks you to type
+    /// the node's name. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 the Master has taken it; 3 no such node; 5 the node is heard,
 or another name was typed; 6 there is no Master.
@@ -231,53 +248,55 @@ or another name was typed; 6 there is no Master.
 Examples:
   cias dead pve-rack-a-1-2")]
     Dead(Dead),
-    /// Let this node's frozen virtual machines run without a Master's word
+    /// Resume this node's frozen VMs without a Master's grant
     ///
-    /// A last resort for when the other nodes are off, or cannot be asked. If another node has started one of them, or does so later, it runs twice
-    /// and destroys its disks. It says why they are frozen, and wants this node's name typed. It lasts until a Master is heard again. Needs root.
+    /// A last resort for when the other nodes are off or unreachable. If another node has started one of
+    /// these VMs, or does so later, the VM runs twice and destroys its disks. Says why they are frozen, and
+    /// asks you to type this node's name. Lasts until a Master is heard again. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 they run, or none was frozen; 5 one of them runs on another node,
-or another name was typed; 6 this node's guard does not answer.
+or another name was typed; 6 this node's election daemon does not answer.
 
 Examples:
   cias thaw")]
     Thaw,
-    /// Decide about chunks that this node has written under a rival history
+    /// Decide about chunks that were written in a split brain
     ///
-    /// A node that went on while another one ran `cias promote --alone` keeps its chunkserver out when it returns. Without a decision this
-    /// shows how many chunks that concerns. Needs root.
+    /// A node that kept running while another one ran `cias promote --alone` keeps its chunkserver out
+    /// when it returns. Without a decision, this shows how many chunks are affected. Needs root.
     #[command(after_long_help = rival_chunks::HELP)]
     RivalChunks(rival_chunks::RivalChunks),
-    /// What looks after a running cluster.
     #[command(flatten)]
     Operation(operations::Operation),
-    /// See whether messages reach the administrator
+    /// Test whether messages reach the administrator
     ///
-    /// A node tells of a founding, of each join and refusal, and of its own failures: by mail to `notify.mail` (else `site.mail`), and by a
-    /// POST to `notify.webhook` if the site file has one. What is not taken is kept in /var/lib/cias/notify and tried again by the agent for three
+    /// A node reports the creation of the cluster, each join and refusal, and its own failures: by mail to
+    /// `notify.mail` (else `site.mail`), and by a POST to `notify.webhook` if the site file has one. A
+    /// message that is not accepted is queued in /var/lib/cias/notify, and the agent retries it for three
     /// days. Needs root.
     #[command(after_long_help = "\
-Exit codes: 0 all ways took it; 1 not root, or a way is wrong for good;
-3 /etc/cias/site.toml is missing or wrong; 6 a way did not take it now.
+Exit codes: 0 all channels accepted it; 1 not root, or a channel failed for
+good; 3 /etc/cias/site.toml is missing or wrong; 6 a channel did not accept it
+now.
 
 Examples:
   cias notify test")]
     #[command(subcommand)]
     Notify(Notify),
-    /// End what `MooseFS` runs here, the mount first; the boot script's word for it when the machine goes down
+    /// Unmount `MooseFS` and stop its daemons; the init script runs this at shutdown
     #[command(hide = true)]
     EndServices,
-    /// Put this node's state above the login prompt; init's word for it behind the last boot script
+    /// Show this node's state above the login prompt; init runs this after the last boot script
     #[command(hide = true)]
     WriteIssue,
-    /// Say whether this node may have the Master's addresses, and why not
+    /// Say whether this node may hold the VIP, or why not
     #[command(hide = true)]
     CheckMaster(CheckMaster),
-    /// Show what this machine is
+    /// Show this server's hardware
     ///
-    /// Prints hardware, network ports and disks, and what the machine lacks to be a Master. Sizes are in MiB and GiB,
-    /// in JSON in bytes. From the JSON `cias-builder match` tells what an installation would do here; for that any Linux
-    /// will do. Needs root to see everything.
+    /// Prints hardware, NICs and disks, and what the server lacks to be a Master. Sizes are in MiB and
+    /// GiB, and in JSON in bytes. From the JSON, `cias-builder match` predicts what an installation would
+    /// do here; for that, any Linux will do. Needs root to see everything.
     #[command(after_long_help = "\
 Exit codes: 0 shown; 1 the disks cannot be listed.
 
@@ -285,13 +304,14 @@ Examples:
   cias facts
   cias facts --json")]
     Facts(Output),
-    /// Make a node of this server, on which Proxmox VE 3.2 was installed by hand
+    /// Turn a hand-installed Proxmox VE 3.2 server into a node
     ///
-    /// Does what the unattended installation would have done: looks whether the server may become a node, asks for what the
-    /// site file lacks, shows the plan with every disk that would be formatted, and waits for Enter. Then the server
-    /// gets its name, address, bond and data disks; its old database is kept beside the new one. A power cut or
-    /// a lost connection is made good by the next boot or call. Once it has joined, the site's join key is on it no more, and in the
-    /// site file neither. `dlll_cias-setup.sh [SITE]` is the same. Needs root.
+    /// Does what the unattended installation would have done: checks whether the server may become a
+    /// node, asks for what the site file lacks, shows the plan with every disk that would be formatted,
+    /// and waits for Enter. Then the server gets its name, address, bond and data disks; its old database
+    /// is kept next to the new one. After a power cut or a lost connection, the next boot or call
+    /// continues. Once the node has joined, the join key is removed from it and from the site file.
+    /// `dlll_cias-setup.sh [SITE]` is the same. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done; 1 it failed, or another key than Enter; 3 the site file is
 missing or wrong; 5 refused: the reasons are listed; 6 it waits for a Master,
@@ -301,12 +321,12 @@ Examples:
   cias setup --site site.toml
   cias setup --yes")]
     Setup(Setup),
-    /// Make one bundle of logs and facts for somebody who helps
+    /// Bundle logs and facts for a support request
     ///
-    /// Collects what `status`, `facts` and `plan` say, the journal, our logs and the end of the system's, the network's,
-    /// disks' and cluster's files and the versions of packages. Keys, passwords, hashes and the path of the webhook
-    /// are taken out of every text; names, addresses and public keys stay. What is missing is listed in manifest.json.
-    /// Prints the path. Needs root.
+    /// Collects the output of `status`, `facts` and `plan`, the journal, the logs of CIAS and the end of
+    /// the system's, the configuration of network, disks and cluster, and the versions of packages. Keys,
+    /// passwords, hashes and the path of the webhook are redacted; names, addresses and public keys stay.
+    /// manifest.json lists what is missing. Prints the bundle's path. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 written; 1 not root, or it cannot be written; 5 a file of that
 name is there.
@@ -315,12 +335,12 @@ Examples:
   cias support
   cias support --out for-help.tar.gz --json")]
     Support(Support),
-    /// Try discovery and election on a simulated wire, many times
+    /// Simulate discovery and elections on a faulty network
     ///
-    /// The very code that nodes run decides who founds and who gets which place, while frames are lost, come late, twice or
-    /// from an attacker's recording, nodes fail and the wire is cut. Each run follows from its seed. It ends at the
-    /// first run in which two nodes found at once, an address is given twice or somebody never settles, and
-    /// prints what happened in it. Touches nothing of this machine.
+    /// Runs the real code that elects the founder and assigns addresses, while frames are lost, delayed,
+    /// duplicated or replayed by an attacker, nodes fail and the network is cut. Each run follows from its
+    /// seed. Stops at the first run in which two nodes create a cluster at once, an address is given twice
+    /// or a node never settles, and prints that run's events. Changes nothing on this machine.
     #[command(after_long_help = "\
 Exit codes: 0 all runs held; 1 one did not: its seed and its events are shown.
 
@@ -339,10 +359,9 @@ Examples:
     Postinstall(Postinstall),
 }
 
-/// Options of `support`.
 #[derive(Debug, Args)]
 pub struct Support {
-    /// Where the bundle goes; else /root/cias-support-HOST-TIME.tar.gz
+    /// Where to write the bundle; by default /root/cias-support-HOST-TIME.tar.gz
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
     /// Print path, size and manifest as JSON
@@ -350,7 +369,6 @@ pub struct Support {
     pub json: bool,
 }
 
-/// Options of `agent`.
 #[derive(Debug, Args)]
 pub struct Agent {
     /// Divide all waits by N (for tests, with --root)
@@ -358,7 +376,6 @@ pub struct Agent {
     pub hurry: u32,
 }
 
-/// Options of `backup-gateway`.
 #[derive(Debug, Args)]
 pub struct BackupGateway {
     /// How many minutes to wait for the end of a backup, up to a day
@@ -366,18 +383,16 @@ pub struct BackupGateway {
     pub wait: u64,
 }
 
-/// Options of `check-master`.
 #[derive(Debug, Args)]
 pub struct CheckMaster {
-    /// Look here, however long it takes, instead of in another process
+    /// Check in this process, however long it takes
     #[arg(long, hide = true)]
     pub look: bool,
-    /// Keep what is found for keepalived's health script
+    /// Save the result for keepalived's health script
     #[arg(long, hide = true, requires = "look")]
     pub keep: bool,
 }
 
-/// How to print.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Output {
     /// Print JSON
@@ -385,19 +400,18 @@ pub struct Output {
     pub json: bool,
 }
 
-/// What was typed, as this program reads it: called by a name of the original plan it is the sub-command that this stands for.
-pub fn arguments(typed: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
-    let mut rest = typed.into_iter();
-    let name = rest.next().unwrap_or_default();
-    let mut rest = rest.peekable();
-    let words = Path::new(&name)
+/// Returns the arguments to parse. If the program was called through a link that has the name of one
+/// of the original design's scripts, that name is replaced by the equivalent subcommand.
+pub fn arguments(argv: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let mut rest = argv.into_iter().peekable();
+    let program = rest.next().unwrap_or_default();
+    let subcommand = Path::new(&program)
         .file_name()
         .and_then(|name| names::words(name, rest.peek()).or_else(|| gateway::words(name)));
-    words
-        .unwrap_or_else(|| vec![name])
-        .into_iter()
-        .chain(rest)
-        .collect()
+
+    let mut expanded = subcommand.unwrap_or_else(|| vec![program]);
+    expanded.extend(rest);
+    expanded
 }
 
 #[cfg(test)]

@@ -4,17 +4,17 @@ use clap::Subcommand;
 
 use super::Output;
 
-/// What `notify` is to do.
 #[derive(Debug, Subcommand)]
 pub enum Notify {
-    /// Send a test message now, by every way that the site file names
+    /// Send a test message now, on every channel that the site file names
     ///
-    /// Prints for each way where the message went and whether it was taken, or why not; of the webhook the host alone. A mail that sendmail took
-    /// may still wait in the queue of postfix: `mailq` shows it. A test is not kept and not tried again. Needs root.
+    /// Prints for each channel where the message went, and whether it was accepted or why not. Of a
+    /// webhook only the host is shown. A mail that sendmail accepted may still wait in postfix's queue:
+    /// `mailq` shows it. A failed test is not retried. Needs root.
     #[command(after_long_help = "\
-Exit codes: 0 all ways took it; 1 not root, or a way is wrong for good (a webhook
-that answers 404); 3 /etc/cias/site.toml is missing or wrong; 6 a way did not
-take it now.
+Exit codes: 0 all channels accepted it; 1 not root, or a channel failed for good
+(a webhook that answers 404); 3 /etc/cias/site.toml is missing or wrong;
+6 a channel did not accept it now.
 
 Examples:
   cias notify test

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 
-use super::commands::print;
+use super::print::print;
 use crate::host::system::Sysroot;
 use crate::master::rival_chunks::{self, Situation};
 
@@ -17,18 +17,16 @@ Examples:
   cias rival-chunks
   cias rival-chunks set-aside";
 
-/// Options of `rival-chunks`.
 #[derive(Debug, Args)]
 pub struct RivalChunks {
-    /// What becomes of the chunks; without it nothing is changed
+    /// What to do with the chunks; without it, nothing is changed
     #[arg(value_enum)]
     pub decision: Option<Decision>,
-    /// Print what the decision is about as JSON
+    /// Print the situation as JSON
     #[arg(long, conflicts_with = "decision")]
     pub json: bool,
 }
 
-/// What a person can decide.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Decision {
     /// Move the chunks that were changed since the split aside, and let the others in
@@ -37,13 +35,13 @@ pub enum Decision {
     Admit,
 }
 
-pub(super) fn run(root: &Sysroot, given: &RivalChunks) -> Result<()> {
-    let done = match given.decision {
+pub(super) fn run(root: &Sysroot, options: &RivalChunks) -> Result<()> {
+    let done = match options.decision {
         Some(Decision::SetAside) => rival_chunks::set_aside(root)?,
         Some(Decision::Admit) => rival_chunks::admit(root, std::io::stdin().lock())?,
         None => {
             let situation = Situation::read(root)?;
-            return print(given.json, &situation, || situation.show());
+            return print(options.json, &situation, || situation.show());
         }
     };
     print(false, &done, || format!("{done}\n"))

@@ -5,11 +5,10 @@ use clap::{Args, Subcommand};
 use crate::election::simulate::Defect;
 use crate::master::guard::simulate as guard;
 
-/// Options of `simulate`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Simulate {
-    /// What is simulated in place of the election.
+    /// Without a subcommand, the election of the founder is simulated.
     #[command(subcommand)]
     pub part: Option<SimulatePart>,
     /// How many runs
@@ -18,16 +17,16 @@ pub struct Simulate {
     /// Seed of the first run; the others follow
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
-    /// Nodes in each run; else most runs have 2 to 32, one in 399 has 1270
+    /// Nodes in each run; by default most runs have 2 to 32, and one in 399 has 1270
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(2..=1270))]
     pub nodes: Option<u16>,
-    /// No run with 1270 nodes, each of which takes half a minute
+    /// Skip the runs with 1270 nodes, each of which takes half a minute
     #[arg(long, conflicts_with = "nodes")]
     pub small: bool,
-    /// Do something wrong on purpose, to see that it is found
+    /// Inject a defect, to check that the simulation finds it
     #[arg(long, value_enum)]
     pub defect: Option<Defect>,
-    /// Show the events of the first run, whatever comes of it
+    /// Show the events of the first run, even if it passes
     #[arg(long)]
     pub events: bool,
     /// Print JSON
@@ -35,10 +34,9 @@ pub struct Simulate {
     pub json: bool,
 }
 
-/// What `simulate` can do besides the election.
 #[derive(Debug, Subcommand)]
 pub enum SimulatePart {
-    /// Simulate how the nodes agree who is the Master
+    /// Simulate the election of the Master
     ///
     /// Runs the real election daemons and guest leases of 2 to 5 nodes on simulated machines, with and without a witness.
     /// Nodes join, leave, reboot, hang or do not hear each other, some of them for ever, and an administrator switches,
@@ -54,7 +52,6 @@ Examples:
     Guard(SimulateGuard),
 }
 
-/// Options of `simulate guard`.
 #[derive(Debug, Args)]
 pub struct SimulateGuard {
     /// How many runs
@@ -63,13 +60,13 @@ pub struct SimulateGuard {
     /// Seed of the first run; the others follow
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
-    /// Nodes in each run; else 2 to 5
+    /// Nodes in each run; by default 2 to 5
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=5))]
     pub nodes: Option<u8>,
-    /// Do something wrong on purpose, to see that it is found
+    /// Inject a defect, to check that the simulation finds it
     #[arg(long, value_enum)]
     pub defect: Option<guard::Defect>,
-    /// Show the events of the first run, whatever comes of it
+    /// Show the events of the first run, even if it passes
     #[arg(long)]
     pub events: bool,
     /// Print JSON

@@ -9,6 +9,18 @@ fn the_command_line_is_sound() {
 }
 
 #[test]
+fn verbosity_may_follow_any_command_but_not_contradict_itself() {
+    let parse = |line: &str| Cli::try_parse_from(line.split(' '));
+    assert!(parse("cias --verbose status").unwrap().verbosity.verbose);
+    assert!(
+        parse("cias site apply site.toml --quiet")
+            .unwrap()
+            .verbosity
+            .quiet
+    );
+    assert!(parse("cias status --verbose --quiet").is_err());
+}
+#[test]
 fn the_plans_names_are_sub_commands_and_setup_takes_a_site_file() {
     let read = |words: &[&str]| -> Vec<String> {
         let typed = words.iter().map(OsString::from);

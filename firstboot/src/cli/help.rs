@@ -1,0 +1,134 @@
+//! The top-level `--help`, which groups the commands by who needs them. clap has no headings for
+//! subcommands, so the list is built here from their definitions.
+
+use clap::Subcommand;
+
+const WIDTH: usize = 80;
+
+/// Each heading with its commands, the everyday ones first.
+const GROUPS: [(&str, &[&str]); 6] = [
+    (
+        "Everyday commands",
+        &["status", "doctor", "maintenance", "enrol", "gateway"],
+    ),
+    (
+        "Changing the cluster",
+        &[
+            "site",
+            "upgrade",
+            "switch",
+            "release",
+            "leave",
+            "remove",
+            "rotate",
+            "chunkserver-auth",
+        ],
+    ),
+    (
+        "After a failure",
+        &[
+            "dead",
+            "promote",
+            "thaw",
+            "revert",
+            "rival-chunks",
+            "rebuild",
+            "support",
+        ],
+    ),
+    (
+        "Setting a server up",
+        &["facts", "setup", "plan", "run", "notify", "witness"],
+    ),
+    (
+        "Run by init, cron and keepalived",
+        &[
+            "agent",
+            "guard",
+            "watch",
+            "demote",
+            "backup-gateway",
+            "export-vms",
+        ],
+    ),
+    ("For developers", &["simulate"]),
+];
+
+/// clap's default template, with the groups in place of its list of commands.
+pub(super) fn template() -> String {
+    let program = super::Command::augment_subcommands(clap::Command::new("cias"));
+    let names = GROUPS.iter().flat_map(|(_, names)| names.iter());
+    let name_width = names.map(|name| name.len()).max().unwrap_or_default();
+
+    let mut lines = vec!["{about-with-newline}\n{usage-heading} {usage}".to_owned()];
+    for (heading, names) in GROUPS {
+        lines.push(format!("\n{heading}:"));
+        for name in names {
+            let summary = program
+                .find_subcommand(name)
+                .and_then(clap::Command::get_about);
+            let summary = summary.map(ToString::to_string).unwrap_or_default();
+            lines.extend(wrap(&format!("  {name:name_width$} "), &summary));
+        }
+    }
+    lines.push("\n`cias help` with the name of a command explains that command.".to_owned());
+    lines.push("\nOptions:\n{options}{after-help}".to_owned());
+    lines.join("\n")
+}
+
+/// Fills lines with `text`. The first begins with `label`, and the others are indented to match.
+fn wrap(label: &str, text: &str) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut line = label.to_owned();
+    for word in text.split_whitespace() {
+        if line.len() + 1 + word.len() > WIDTH {
+            lines.push(line);
+            line = " ".repeat(label.len());
+        }
+        line.push(' ');
+        line.push_str(word);
+    }
+    lines.push(line);
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::cli::Cli;
+
+    #[test]
+    fn every_visible_command_is_in_exactly_one_group() {
+        let program = Cli::command();
+        let visible = program
+            .get_subcommands()
+            .filter(|command| !command.is_hide_set());
+        let mut visible: Vec<&str> = visible.map(clap::Command::get_name).collect();
+        let mut grouped: Vec<&str> = GROUPS
+            .iter()
+            .flat_map(|(_, names)| names.iter().copied())
+            .collect();
+
+        visible.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, visible);
+    }
+
+    #[test]
+    fn help_begins_with_the_everyday_commands_and_keeps_the_options() {
+        let help = Cli::command().render_help().to_string();
+
+        let first_group = "\n\nEveryday commands:\n  status            Show the state of this node";
+        for expected in [
+            first_group,
+            "Usage: cias",
+            "--verbose",
+            "--quiet",
+            "Exit codes",
+        ] {
+            assert!(help.contains(expected), "{expected}: {help}");
+        }
+    }
+}
