@@ -1,9 +1,10 @@
-//! Does another machine answer for this node's address? Two sites on one wire with the same addresses would
-//! fight over them, and each would take the other's guests and storage for its own.
+//! Detects by ARP whether another machine uses this node's address. Two sites on one LAN with the same
+//! addresses would fight over them, and each would take the other's guests and storage for its own.
 //!
-//! As in RFC 5227, the question names no address of the sender, so that nobody learns a wrong one.
+//! As in RFC 5227, a probe has no sender address, so that no ARP cache learns a wrong one.
 
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
@@ -19,163 +20,188 @@ use crate::site::{Site, installed};
 use crate::state::step::{Finding, Step};
 use crate::state::{journal, port_delay};
 
-/// The port that carries the address.
+/// The interface that carries the node's address.
 const BRIDGE: &str = "vmbr0";
 
 /// Address resolution (RFC 826).
 const ETHERTYPE: u16 = 0x0806;
 
-/// How often it is asked: one question may be lost.
+/// How many probes must go unanswered, since one may be lost.
 const QUESTIONS: u32 = 3;
 
-/// How long after each question an answer is awaited.
+/// How long to wait for a reply after each probe.
 const PATIENCE: Duration = Duration::from_millis(700);
 
-/// The same in a [`glance`].
+/// How long [`glance`] waits for a reply after each probe.
 const GLANCE: Duration = Duration::from_millis(150);
 
 /// An Ethernet address.
 type Mac = [u8; 6];
 
-/// The head of a question: Ethernet, IPv4, addresses of six and four bytes, operation 1.
+/// The header of an ARP request: Ethernet, IPv4, addresses of six and four bytes, operation 1.
 const HEAD: [u8; 8] = [0, 1, 8, 0, 6, 4, 0, 1];
 
-/// The wanted Ethernet address in a [`knock`].
+/// The target MAC address that marks a [`knock`].
 const KNOCK: Mac = [0xff; 6];
 
+const ARP_PACKET_LENGTH: usize = 28;
+const OPERATION: usize = 7;
+const OPERATION_REQUEST: u8 = 1;
+const SENDER_IP: Range<usize> = 14..18;
+const TARGET_MAC: Range<usize> = 18..24;
+const TARGET_IP: Range<usize> = 24..28;
+
+/// An ARP probe, which says that the sender is about to take `address`.
 fn question(from: Mac, address: Ipv4Addr) -> Vec<u8> {
     [&HEAD[..], &from, &[0; 4], &[0; 6], &address.octets()].concat()
 }
 
-/// A question that only wants an answer. The field that a probe leaves empty tells it from one
-/// of a machine that is about to take the address.
+/// An ARP request that only wants a reply. Its target MAC address, which a probe leaves empty, tells it
+/// apart from the probe of a machine that is about to take the address.
 fn knock(from: Mac, address: Ipv4Addr) -> Vec<u8> {
     [&HEAD[..], &from, &[0; 4], &KNOCK, &address.octets()].concat()
 }
 
-/// Who sent this packet, if it is one of address resolution.
+/// The sender's MAC address; `None` if the packet is not ARP for IPv4 over Ethernet.
 fn sender(packet: &[u8]) -> Option<Mac> {
-    let (kind, rest) = packet.get(..28)?.split_at(8);
-    (kind[..7] == HEAD[..7]).then(|| rest.first_chunk().copied())?
+    let (header, body) = packet.get(..ARP_PACKET_LENGTH)?.split_at(HEAD.len());
+    if header[..OPERATION] != HEAD[..OPERATION] {
+        return None;
+    }
+    body.first_chunk().copied()
 }
 
-/// Who says in this packet that it has the address, or is about to take it.
+/// The sender's MAC address, if the packet says that it has `address` or is about to take it.
 fn claims(packet: &[u8], address: Ipv4Addr) -> Option<Mac> {
-    let wanted = address.octets();
     let mac = sender(packet)?;
-    let kind = packet[7];
-    let sender = &packet[14..18];
-    let target = &packet[24..28];
-    let is_probe = kind == 1 && sender == [0; 4] && target == wanted && packet[18..24] != KNOCK;
-    (sender == wanted || is_probe).then_some(mac)
+    let address = address.octets();
+    let has_address = packet[SENDER_IP] == address;
+    let is_probe = packet[OPERATION] == OPERATION_REQUEST
+        && packet[SENDER_IP] == [0; 4]
+        && packet[TARGET_IP] == address
+        && packet[TARGET_MAC] != KNOCK;
+    (has_address || is_probe).then_some(mac)
 }
 
-/// Looks whether another machine on the wire of the port `name` has `address`, and returns the sentence for
-/// people if one has.
+fn format_mac(mac: Mac) -> String {
+    cias_host::mac::Mac(mac).to_string()
+}
+
+/// Checks whether another machine on the LAN of `interface` has `address`, and returns a message for
+/// the administrator if one has.
 ///
-/// A switch port may pass nothing at first, and then silence proves nothing. If `surely`, silence counts only
-/// once another machine's packet came through the port, or once the port must be open.
+/// A switch port may block at first, and then silence proves nothing. With `wait_for_forwarding`, silence
+/// counts only once another machine's packet has arrived, or once the forwarding delay must be over.
 pub fn find(
     system: &System,
-    name: &str,
+    interface: &str,
     address: Ipv4Addr,
-    surely: bool,
+    wait_for_forwarding: bool,
 ) -> Result<Option<String>> {
-    let Some(link) = Link::of_type(name, ETHERTYPE)? else {
+    let Some(link) = Link::of_type(interface, ETHERTYPE)? else {
         return Ok(None);
     };
-    let own = own_addresses()?;
+    let own_macs = own_addresses()?;
     let site = installed::load(&system.root).ok();
-    // An answer of any of these proves that the port passes packets.
-    let others: Vec<Ipv4Addr> = site
-        .as_ref()
-        .map_or(Vec::new(), |site| {
-            vec![site.network.gateway, site.network.vip, site.network.founder]
-        })
-        .into_iter()
-        .filter(|other| *other != address)
-        .collect();
-    let opens = if surely {
+
+    // A reply from any of these proves that the switch port forwards.
+    let mut neighbours = Vec::new();
+    if let Some(site) = &site {
+        neighbours.extend([site.network.gateway, site.network.vip, site.network.founder]);
+        neighbours.retain(|neighbour| *neighbour != address);
+    }
+    let forwards_at = if wait_for_forwarding {
         port_delay::until(&system.root)
     } else {
         Duration::ZERO
     };
-    let mut port = Port {
+
+    let mut progress = Port {
         is_open: false,
         questions: QUESTIONS,
     };
-    let mut is_told = false;
-    while port.questions > 0 {
+    let mut has_logged_wait = false;
+    while progress.questions > 0 {
         // Fails if this program was asked to stop meanwhile.
         system.runner.sleep(Duration::ZERO)?;
         link.send(&question(link.address(), address))?;
-        for other in others.iter().filter(|_| !port.is_open) {
-            link.send(&knock(link.address(), *other))?;
+        if !progress.is_open {
+            for neighbour in &neighbours {
+                link.send(&knock(link.address(), *neighbour))?;
+            }
         }
-        let end = Instant::now() + PATIENCE;
-        let mut opened = false;
-        while let Some(left) = end
+
+        let deadline = Instant::now() + PATIENCE;
+        let mut saw_first_packet = false;
+        while let Some(remaining) = deadline
             .checked_duration_since(Instant::now())
-            .filter(|left| !left.is_zero())
+            .filter(|remaining| !remaining.is_zero())
         {
             match link.receive()? {
                 Received::Frame(packet) => {
-                    let Some(from) = sender(&packet).filter(|mac| !own.contains(mac)) else {
+                    let Some(from) = sender(&packet).filter(|mac| !own_macs.contains(mac)) else {
                         continue;
                     };
                     if claims(&packet, address).is_some() {
-                        let holder = from.map(|byte| format!("{byte:02x}")).join(":");
-                        return Ok(Some(sentence(address, &holder, site.as_ref())));
+                        return Ok(Some(sentence(address, &format_mac(from), site.as_ref())));
                     }
-                    opened = !port.is_open;
-                    if opened {
+                    if !progress.is_open {
+                        saw_first_packet = true;
                         break;
                     }
                 }
-                Received::Nothing => wait(&link, left)?,
+                Received::Nothing => wait(&link, remaining)?,
                 Received::Lost => return Ok(None),
             }
         }
-        port.asked(opened, port_delay::now() >= opens);
-        if !port.is_open && port.questions == QUESTIONS && !is_told {
-            is_told = true;
-            system.log.say(&format!(
-                "nothing comes through {name} yet, and a switch may pass nothing for the first {} s: waits for an answer before {address} counts as free",
+
+        progress.asked(saw_first_packet, port_delay::now() >= forwards_at);
+        if !progress.is_open && progress.questions == QUESTIONS && !has_logged_wait {
+            has_logged_wait = true;
+            log::info!(
+                "nothing comes through {interface} yet, and a switch may pass nothing for the first {} s: waits for an answer before {address} counts as free",
                 port_delay::LONGEST.as_secs()
-            ));
+            );
         }
     }
     Ok(None)
 }
 
-/// The Ethernet address of the other machine on the wire of the port `name` that answers for `address`. Unlike in
-/// [`find`], one that only asks for it does not count: nodes may ask at the same time.
-pub fn holder(name: &str, address: Ipv4Addr) -> Result<Option<String>> {
-    holder_within(name, address, PATIENCE)
+/// The MAC address of another machine on the LAN of `interface` that answers for `address`. Unlike in
+/// [`find`], a machine that only probes for it does not count: nodes may probe at the same time.
+pub fn holder(interface: &str, address: Ipv4Addr) -> Result<Option<String>> {
+    holder_within(interface, address, PATIENCE)
 }
 
-/// The same in half a second, for an address that this node has had for long.
+/// Like [`holder`], but takes half a second. For an address that this node has had for a long time.
 pub fn glance(address: Ipv4Addr) -> Result<Option<String>> {
     holder_within(BRIDGE, address, GLANCE)
 }
 
-fn holder_within(name: &str, address: Ipv4Addr, patience: Duration) -> Result<Option<String>> {
-    let Some(link) = Link::of_type(name, ETHERTYPE)? else {
+fn holder_within(
+    interface: &str,
+    address: Ipv4Addr,
+    reply_timeout: Duration,
+) -> Result<Option<String>> {
+    let Some(link) = Link::of_type(interface, ETHERTYPE)? else {
         return Ok(None);
     };
-    let own = own_addresses()?;
+    let own_macs = own_addresses()?;
+
     for _ in 0..QUESTIONS {
         link.send(&knock(link.address(), address))?;
-        let end = Instant::now() + patience;
-        while let Some(left) = end.checked_duration_since(Instant::now()) {
+        let deadline = Instant::now() + reply_timeout;
+        while let Some(remaining) = deadline.checked_duration_since(Instant::now()) {
             match link.receive()? {
                 Received::Frame(packet) => {
-                    let from = sender(&packet).filter(|_| packet[14..18] == address.octets());
-                    if let Some(from) = from.filter(|mac| !own.contains(mac)) {
-                        return Ok(Some(from.map(|byte| format!("{byte:02x}")).join(":")));
+                    if let Some(from) = sender(&packet)
+                        && packet[SENDER_IP] == address.octets()
+                        && !own_macs.contains(&from)
+                    {
+                        return Ok(Some(format_mac(from)));
                     }
                 }
-                Received::Nothing => wait(&link, left)?,
+                Received::Nothing => wait(&link, remaining)?,
                 Received::Lost => return Ok(None),
             }
         }
@@ -183,25 +209,24 @@ fn holder_within(name: &str, address: Ipv4Addr, patience: Duration) -> Result<Op
     Ok(None)
 }
 
-/// What is known about the port.
 #[derive(Debug, PartialEq, Eq)]
 struct Port {
-    /// Another machine's packet came through it.
+    /// Another machine's packet has come through the switch port.
     is_open: bool,
-    /// How many questions must still go unanswered before the address counts as free.
+    /// How many probes must still go unanswered before the address counts as free.
     questions: u32,
 }
 
 impl Port {
-    /// Counts a question whose time is over. `opened`: the first packet of another machine came meanwhile, so
-    /// earlier questions may be lost. `must_pass`: no switch keeps a port closed for so long.
-    fn asked(&mut self, opened: bool, must_pass: bool) {
-        if opened {
+    /// Counts a probe whose time is over. If this round `saw_first_packet` of another machine, earlier
+    /// probes may have been lost. `delay_is_over` says that no switch blocks a port for this long.
+    fn asked(&mut self, saw_first_packet: bool, delay_is_over: bool) {
+        if saw_first_packet {
             *self = Self {
                 is_open: true,
                 questions: QUESTIONS,
             };
-        } else if self.is_open || must_pass {
+        } else if self.is_open || delay_is_over {
             self.questions -= 1;
         }
     }
@@ -216,51 +241,49 @@ fn wait(link: &Link, left: Duration) -> Result<()> {
     }
 }
 
-/// The Ethernet addresses of all ports, since a bond may send by any.
+/// The MAC addresses of all interfaces, since a bond may send with any of them.
 fn own_addresses() -> Result<Vec<Mac>> {
-    let ports = nix::ifaddrs::getifaddrs().context("listing the network ports")?;
-    Ok(ports
-        .filter_map(|port| port.address?.as_link_addr()?.addr())
+    let interfaces = nix::ifaddrs::getifaddrs().context("listing the network ports")?;
+    Ok(interfaces
+        .filter_map(|interface| interface.address?.as_link_addr()?.addr())
         .collect())
 }
 
 fn sentence(address: Ipv4Addr, holder: &str, site: Option<&Site>) -> String {
-    let serial = site.and_then(|site| {
-        site.role
-            .founder_serial
-            .as_ref()
-            .filter(|_| address == site.network.founder)
-    });
-    let shared = serial.map_or(String::new(), |serial| {
+    let serial_hint = if let Some(site) = site
+        && let Some(serial) = &site.role.founder_serial
+        && address == site.network.founder
+    {
         format!(
             "; if that is a server of the same chassis, both have the serial number {serial}, and role.founder must pin one of them by a MAC address"
         )
-    });
+    } else {
+        String::new()
+    };
     format!(
         "{address} is this node's address and the machine with the network port {holder} answers for it: another site on this wire may use the same \
-         addresses; give one of the two sites other ones (network.founder and nodes.rows in site.toml) and install it anew, or take that machine off the wire{shared}"
+         addresses; give one of the two sites other ones (network.founder and nodes.rows in site.toml) and install it anew, or take that machine off the wire{serial_hint}"
     )
 }
 
-/// Makes sure that nobody else has the node's address. If this step was done before, it only warns: a node
-/// must not end its services because a stranger was plugged in.
+/// Makes sure that no other machine has the node's address. If this step was done before, it only warns:
+/// a node must not stop its services because a stranger was plugged in.
 pub struct Alone;
 
-/// The step's name.
 pub const STEP: &str = "look whether the address is free";
 
 impl Alone {
-    /// Looks for another machine with the address. If this step was done before, it does not wait until
-    /// silence proves anything.
+    /// Looks for another machine with the address. If this step was done before, the search does not wait
+    /// for the switch port's forwarding delay.
     fn look(system: &System) -> Result<Option<String>> {
         let state = journal::read(&system.root)?.unwrap_or_default();
-        let Some(place) = state.place else {
+        let Some(identity) = state.place else {
             return Ok(None);
         };
         if !system.root.has(&format!("/sys/class/net/{BRIDGE}")) {
             return Ok(None);
         }
-        find(system, BRIDGE, place.address, !Self::was_done(system)?)
+        find(system, BRIDGE, identity.address, !Self::was_done(system)?)
     }
 
     fn was_done(system: &System) -> Result<bool> {
@@ -280,47 +303,39 @@ impl Step for Alone {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let Some(found) = Self::look(system)? else {
+        let Some(conflict) = Self::look(system)? else {
             return Ok(Finding::done());
         };
         if Self::was_done(system)? {
             return Ok(Finding {
                 todo: Vec::new(),
-                warnings: vec![found],
+                warnings: vec![conflict],
             });
         }
         Ok(Finding::todo(format!(
-            "take {BRIDGE} down and stop, because {found}"
+            "take {BRIDGE} down and stop, because {conflict}"
         )))
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        let Some(found) = Self::look(system)? else {
+        let Some(conflict) = Self::look(system)? else {
             return Ok(Vec::new());
         };
         system.runner.run(&Command::new("ifdown").arg(BRIDGE))?;
         Err(Class::Refused.error(format!(
-            "{found}; {BRIDGE} was taken down, `ifup {BRIDGE}` brings it up again"
+            "{conflict}; {BRIDGE} was taken down, `ifup {BRIDGE}` brings it up again"
         )))
     }
 }
 
-/// Tells all machines on `port` that this one has `address`.
-pub fn announce(port: &str, address: Ipv4Addr) -> Result<()> {
-    let Some(link) = Link::of_type(port, ETHERTYPE)? else {
+/// Sends a gratuitous ARP on `interface`, which tells all machines that this one has `address`.
+pub fn announce(interface: &str, address: Ipv4Addr) -> Result<()> {
+    let Some(link) = Link::of_type(interface, ETHERTYPE)? else {
         return Ok(());
     };
-    link.send(
-        &[
-            &HEAD[..],
-            &link.address(),
-            &address.octets(),
-            &[0; 6],
-            &address.octets(),
-        ]
-        .concat(),
-    )
-    .map(drop)
+    let octets = address.octets();
+    link.send(&[&HEAD[..], &link.address(), &octets, &[0; 6], &octets].concat())?;
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,77 +1,66 @@
-//! The step *found the cluster*: `pvecm create` on the founder, and what is left to do after a power cut in
-//! it.
+//! The step that creates the cluster: `pvecm create` on the founder, and the recovery after a power cut
+//! during that command.
 
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_platform::cluster::{database, pvecm, stack, start_cman};
 
-use super::daemons::{self, AUTHKEY};
-use super::keys;
 use super::membership::{self, Seen, Stand};
+use super::{daemons, keys};
+use crate::host::hosts;
 use crate::host::outcome::Class;
-use crate::host::runner::{Command, Runner};
 use crate::host::system::System;
-use crate::host::{files, hosts};
 use crate::site::{NodeAddress, Site};
 use crate::state::step::{Finding, Step};
 
 /// How long `pvecm create` may take.
 const CREATE: Duration = Duration::from_mins(3);
 
-/// The step.
 pub struct Found {
     name: String,
     place: NodeAddress,
 }
 
 impl Found {
-    /// For the founder at `place`.
-    pub fn new(site: &Site, place: &NodeAddress) -> Self {
+    pub fn new(site: &Site, identity: &NodeAddress) -> Self {
         Self {
             name: site.site.cluster_name.clone(),
-            place: place.clone(),
+            place: identity.clone(),
         }
     }
 
-    /// Makes the cluster. What `pvecm` says is told only if the cluster is not seen afterwards.
+    /// Creates the cluster. The output of `pvecm` is reported only if the cluster does not appear.
     fn create(&self, system: &System) -> Result<()> {
         hosts::require(&system.root, &self.place.name, self.place.address)?;
         keys::keep(&system.root)?;
-        let authkey = system.root.path(AUTHKEY);
-        if authkey.exists() {
-            // Left over from an earlier cluster, or from a `pvecm create` that a power cut ended.
-            system.log.note(&format!(
-                "{AUTHKEY} is left over and renamed to {AUTHKEY}.before"
-            ));
-            files::rename(&authkey, &system.root.path(&format!("{AUTHKEY}.before")))?;
-        }
-        let complaint = pvecm(system.runner, &["create", &self.name], |call| {
-            call.limit(CREATE)
-        })?;
-        self.confirm(system, &complaint)
+
+        database::set_aside_stale_key(&system.root)?;
+
+        let failure = pvecm::attempt(system.runner, &pvecm::create(&self.name).limit(CREATE))?;
+        self.confirm(system, &failure)
     }
 
-    /// Completes a `pvecm create` that was cut off.
+    /// Completes a `pvecm create` that was interrupted.
     fn go_on(&self, system: &System) -> Result<()> {
         keys::keep(&system.root)?;
         // A file system that was mounted before there was a cluster does not know of it.
-        daemons::service(system, &["pve-cluster", "restart"])?;
-        daemons::await_mount(system)?;
-        let complaint = daemons::service(system, &["cman", "start"])?;
-        self.confirm(system, &complaint)
+        stack::restart_pmxcfs(system)?;
+        let failure = start_cman(system)?;
+        self.confirm(system, &failure)
     }
 
-    fn confirm(&self, system: &System, complaint: &str) -> Result<()> {
+    fn confirm(&self, system: &System, failure: &str) -> Result<()> {
         if daemons::await_members(system, &self.name, &[], daemons::SEEN)? {
             return Ok(());
         }
-        let said = if complaint.is_empty() {
+        let output = if failure.is_empty() {
             "no error"
         } else {
-            complaint
+            failure
         };
         Err(Class::TryLater.error(format!(
-            "the cluster {} was made, but /etc/pve/.members does not show it with quorum after {} s (its start said: {said}): `cman_tool status` and \
+            "the cluster {} was made, but /etc/pve/.members does not show it with quorum after {} s (its start said: {output}): `cman_tool status` and \
              /var/log/cluster/corosync.log tell more",
             self.name,
             daemons::SEEN.as_secs()
@@ -85,10 +74,10 @@ impl Step for Found {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let found = membership::stand(&Seen::look(&system.root), &self.name);
-        match found {
+        let state = membership::stand(&Seen::look(&system.root), &self.name);
+        match state {
             Stand::Done => Ok(Finding::done()),
-            Stand::Foreign(_) | Stand::Left(_) => Err(daemons::refuse(&found, &self.name)),
+            Stand::Foreign(_) | Stand::Left(_) => Err(daemons::refuse(&state, &self.name)),
             _ => Ok(Finding::todo(format!(
                 "found the cluster {} with this node",
                 self.name
@@ -105,25 +94,6 @@ impl Step for Found {
         }
         daemons::conclude(system, &self.name)?;
         Ok(Vec::new())
-    }
-}
-
-/// Runs `pvecm` without a terminal, at which it would ask, and outside of the cluster's file system; returns
-/// its complaint. Its exit code proves nothing (docs/facts.md 16). Fails only if this program is asked to
-/// stop. `limit` sets how long it may run.
-pub fn pvecm(
-    runner: &dyn Runner,
-    words: &[&str],
-    limit: impl FnOnce(Command) -> Command,
-) -> Result<String> {
-    let call = Command::new("pvecm")
-        .args(words.iter().copied())
-        .env("HOME", "/root")
-        .inside("/");
-    match runner.output(&limit(call)) {
-        Ok(output) => Ok(output.failure()),
-        Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
-        Err(error) => Ok(format!("{error:#}")),
     }
 }
 
@@ -172,7 +142,7 @@ mod tests {
     fn a_founder_whose_pmxcfs_is_frozen_is_not_done() {
         let node = Node::new();
         node.run(step(&node).as_ref(), &node.commands()).unwrap();
-        crate::cluster::liveness::tests::freeze(&node.root());
+        crate::cluster::liveness::testing::freeze(&node.root());
         assert_fails(
             node.run(step(&node).as_ref(), &node.commands()),
             Class::TryLater,
@@ -212,7 +182,11 @@ mod tests {
     #[test]
     fn what_a_former_life_left_is_put_aside_and_a_name_without_its_address_refused() {
         let node = Node::new();
-        std::fs::write(node.root().path(AUTHKEY), "old").unwrap();
+        std::fs::write(
+            node.root().path(cias_platform::cluster::COROSYNC_KEY),
+            "old",
+        )
+        .unwrap();
         node.run(step(&node).as_ref(), &node.commands()).unwrap();
         assert_eq!(
             node.root()

@@ -1,66 +1,62 @@
-//! What founding and joining have in common: the services that a cluster is made of, and what follows once it
-//! is there.
+//! What the steps that create and join the cluster have in common: reading the membership state,
+//! waiting for quorum, and finishing once the node is a member.
 
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::outcome::Class;
+use cias_host::runner::Command;
+use cias_host::system::System;
+use cias_host::wait::Wait;
+pub use cias_platform::cluster::COROSYNC_KEY as AUTHKEY; // shim
+use cias_platform::cluster::members::Members;
+pub use cias_platform::cluster::stack::restart; // shim
+use cias_platform::cluster::{cman, credentials, disk, liveness, stack, start_cman, torn};
 
-use super::members::{self, Members};
 use super::membership::{self, Seen, Stand};
-use super::{cman, credentials, disk, enrol, keys, last_cluster, liveness, torn};
-use crate::host::outcome::Class;
-use crate::host::runner::Command;
-use crate::host::system::System;
-use crate::host::wait::await_until;
+use super::{enrol, keys, last_cluster};
 
-/// How long the cluster may take to be seen once its services were started.
+/// How long the cluster may take to appear once its services were started.
 pub const SEEN: Duration = Duration::from_mins(1);
 
-/// How long a node that was in a cluster, or half in it, waits for quorum: the others may just be starting.
+/// How long a member or a half-joined node waits for quorum: the others may just be starting.
 pub const QUORUM: Duration = Duration::from_secs(90);
 
-/// How long the cluster's file system may take to be mounted.
-const MOUNT: Duration = Duration::from_secs(30);
+/// The remedy for a cluster without quorum.
+pub const NO_QUORUM: &str = "power on more of its nodes, and `pvecm status` here counts them";
 
-/// How long a service may take; cman waits at most 105 s itself (docs/facts.md 16).
-const SERVICE: Duration = Duration::from_mins(3);
-
-/// The key of the cluster's messages.
-pub const AUTHKEY: &str = "/var/lib/pve-cluster/corosync.authkey";
-
-/// The way out for a cluster without quorum.
-pub const NO_QUORUM: &str = "switch on more of its nodes, and `pvecm status` here counts them";
-
-/// The state of this node's membership in the cluster `name`. Fails if a person must decide, or if something
-/// must be waited for. Starts the cluster's file system if it is not there.
+/// The state of this node's membership in the cluster `name`, after the repairs that are needed to know
+/// it: pmxcfs is started, and a missing `cluster.conf` is restored. Fails if an administrator must decide.
 pub fn stand(system: &System, name: &str) -> Result<Stand> {
-    let mut found = membership::stand(&Seen::look(&system.root), name);
-    if found == Stand::Unmounted {
-        service(system, &["pve-cluster", "start"])?;
-        await_mount(system)?;
-        found = membership::stand(&Seen::look(&system.root), name);
+    let root = &system.root;
+    let read_state = || membership::stand(&Seen::look(root), name);
+
+    let mut state = read_state();
+    if state == Stand::Unmounted {
+        stack::start_pmxcfs(system)?;
+        state = read_state();
     }
-    if found == Stand::Torn {
+    if state == Stand::Torn {
         torn::mend(system)?;
-        found = membership::stand(&Seen::look(&system.root), name);
+        state = read_state();
     }
-    if found == Stand::Alone {
-        // A rollback may have been cut off before it restored them.
-        if keys::are_kept(&system.root) {
-            keys::restore(&system.root)?;
-            disk::sync(&system.root)?;
-            keys::forget(&system.root)?;
-        }
+
+    // A rollback may have been interrupted before it restored root's keys.
+    if state == Stand::Alone && keys::are_kept(root) {
+        keys::restore(root)?;
+        disk::sync(root)?;
+        keys::forget(root)?;
     }
-    match &found {
-        Stand::Foreign(_) | Stand::Left(_) => Err(refuse(&found, name)),
-        _ => Ok(found),
+
+    match &state {
+        Stand::Foreign(_) | Stand::Left(_) => Err(refuse(&state, name)),
+        _ => Ok(state),
     }
 }
 
-/// The sentence for a node that a person must look at.
-pub fn refuse(stand: &Stand, name: &str) -> anyhow::Error {
-    Class::Refused.error(match stand {
+/// The error for a node that is in another cluster, or was removed from this one.
+pub fn refuse(state: &Stand, name: &str) -> anyhow::Error {
+    Class::Refused.error(match state {
         Stand::Foreign(other) => format!(
             "/etc/pve/cluster.conf: found the cluster {other:?}, wanted {name:?} (site.cluster_name) or none: a node is in one cluster; correct the \
              site file, or install this node anew"
@@ -73,69 +69,46 @@ pub fn refuse(stand: &Stand, name: &str) -> anyhow::Error {
     })
 }
 
-/// Waits until the cluster's file system is there.
-pub fn await_mount(system: &System) -> Result<()> {
-    let there = await_until(system.runner, MOUNT, || {
-        membership::is_there(&system.root).then_some(())
-    })?;
-    there.ok_or_else(|| {
-        Class::TryLater.error(
-            "the cluster's file system is not mounted at /etc/pve: `service pve-cluster status` and /var/log/syslog tell why",
-        )
-    })
-}
-
-/// Calls a service's script and returns its complaint, if any. Whether it worked is checked elsewhere.
+// obsolete
 pub fn service(system: &System, words: &[&str]) -> Result<String> {
     let call = Command::new("service")
         .args(words.iter().copied())
-        .limit(SERVICE);
+        .limit(Duration::from_mins(3));
     Ok(system.runner.output(&call)?.failure())
 }
 
-/// Restarts those of the services that are installed. A failure is only logged, since they can be started by
-/// hand.
-pub fn restart(system: &System, services: &[&str]) -> Result<()> {
-    let is_there = |service: &&&str| system.root.has(&format!("/etc/init.d/{service}"));
-    for name in services.iter().filter(is_there) {
-        let complaint = service(system, &[name, "restart"])?;
-        if !complaint.is_empty() {
-            system
-                .log
-                .note(&format!("warning: {name} was not restarted: {complaint}"));
-        }
-    }
-    Ok(())
-}
-
-/// Waits until this node and `others` are seen in the cluster `name`, with quorum.
+/// Waits until this node and `others` are online in the cluster `name`, with a proven quorum. Returns
+/// whether that happened within `limit`.
 pub fn await_members(
     system: &System,
     name: &str,
     others: &[&str],
     limit: Duration,
 ) -> Result<bool> {
-    let look = || {
-        let members = Members::read(&system.root).ok().flatten()?;
-        let are_shown =
+    Wait::new(system.runner, limit).until(|| {
+        // `.members` cannot be read while pmxcfs restarts.
+        let Ok(Some(members)) = Members::read(&system.root) else {
+            return Ok(false);
+        };
+        let are_online =
             members.is_quorate_in(name) && others.iter().all(|other| members.is_online(other));
-        (are_shown && members::is_writable(&system.root)).then_some(())
-    };
-    Ok(await_until(system.runner, limit, look)?.is_some())
+        Ok(are_online && liveness::is_writable(&system.root))
+    })
 }
 
 /// For a member without quorum: starts cman if it does not run, and waits. A member never leaves its cluster
 /// by itself.
 pub fn await_quorum(system: &System, name: &str) -> Result<()> {
     if cman::has_ended(&system.root) {
-        // Only the doctor can tell whether the nodes still have one history, so the restart is left to those who ask it.
+        // Only the doctor can tell whether the nodes still have one history, so the restart is
+        // left to the callers that consult it.
         return Err(Class::TryLater.error(
             "cman has ended: the agent starts it again if that is safe, and `cias doctor` tells what stands in the way",
         ));
     }
 
     // If cman runs already, this starts what it left out while there was no quorum (docs/facts.md 16).
-    service(system, &["cman", "start"])?;
+    start_cman(system)?;
     if await_members(system, name, &[], QUORUM)? {
         return Ok(());
     }
@@ -150,6 +123,7 @@ pub fn conclude(system: &System, name: &str) -> Result<()> {
     liveness::poll(&system.root)?;
     keys::restore(&system.root)?;
     credentials::complete(system)?;
+
     // From here on this node relies on the cluster to remember it.
     disk::sync_membership(&system.root)?;
     last_cluster::remember(&system.root, name)?;

@@ -4,59 +4,59 @@
 
 use anyhow::Result;
 
-use super::members;
 use crate::host::files;
 use crate::host::ssh_keys;
 use crate::host::system::Sysroot;
 
-/// Root's file on this node.
 const OWN: &str = "/root/.ssh/authorized_keys";
-
-/// The cluster's file.
-const SHARED: &str = "/etc/pve/priv/authorized_keys";
 
 /// The copy of root's keys from before this node was in a cluster.
 const KEPT: &str = "/var/lib/cias/authorized_keys.before";
 
-/// Copies root's keys, unless an earlier try did: after that the file holds more than the node's own.
+/// Backs up root's keys, unless an earlier try did: after that, the file holds more than the node's own.
 pub fn keep(root: &Sysroot) -> Result<()> {
     if are_kept(root) {
         return Ok(());
     }
+
     let path = root.path(KEPT);
-    if let Some(folder) = path.parent() {
-        files::make_folder(folder, 0o755)?;
+    if let Some(directory) = path.parent() {
+        files::make_folder(directory, 0o755)?;
     }
     let text = files::edited(&root.path(OWN))?.unwrap_or_default();
     files::write(&path, files::encoded(&text), 0o600)
 }
 
-/// Is there a copy?
 pub fn are_kept(root: &Sysroot) -> bool {
     root.has(KEPT)
 }
 
-/// Adds the copied keys to the file that counts now. The copy stays.
+/// Adds the backed-up keys to the file that sshd reads now. The backup stays.
 pub fn restore(root: &Sysroot) -> Result<()> {
-    let kept = files::edited(&root.path(KEPT))?.unwrap_or_default();
-    let is_shared = members::is_mounted(root)
+    let backup = files::edited(&root.path(KEPT))?.unwrap_or_default();
+    let is_shared = pmxcfs::is_mounted(root)
         && std::fs::read_link(root.path(OWN))
             .is_ok_and(|target| target.ends_with("priv/authorized_keys"));
-    let path = root.path(if is_shared { SHARED } else { OWN });
-    let found = files::edited(&path)?.unwrap_or_default();
-    let text = ssh_keys::with_lines_of(&found, &kept);
-    if text == found {
+    let path = root.path(if is_shared {
+        pmxcfs::AUTHORIZED_KEYS
+    } else {
+        OWN
+    });
+    let current = files::edited(&path)?.unwrap_or_default();
+    let text = ssh_keys::with_lines_of(&current, &backup);
+    if text == current {
         return Ok(());
     }
+
     let bytes = files::encoded(&text);
     if is_shared {
-        files::write_shared(&path, bytes)
+        cias_platform::pmxcfs::write_shared(&path, bytes)
     } else {
         files::write(&path, bytes, 0o600)
     }
 }
 
-/// Deletes the copy once the keys are restored, so that a key that a person removes later stays removed.
+/// Deletes the backup once the keys are restored, so that a key that is removed later stays removed.
 pub fn forget(root: &Sysroot) -> Result<()> {
     files::remove(&root.path(KEPT))
 }
@@ -78,7 +78,7 @@ mod tests {
             let target = if link.is_empty() {
                 own.clone()
             } else {
-                root.path(SHARED)
+                root.path(pmxcfs::AUTHORIZED_KEYS)
             };
             if !link.is_empty() {
                 std::fs::remove_file(&own).unwrap();

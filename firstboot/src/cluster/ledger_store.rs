@@ -4,31 +4,27 @@
 use std::io::ErrorKind;
 
 use anyhow::{Context, Result};
+use cias_platform::pmxcfs::cias::LEDGER_DIR;
 
-use super::{FOLDER, disk, members};
+use super::{disk, members};
 use crate::election::ledger::Ledger;
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
 use crate::state::runtime;
 
-/// The folder of the rows' files.
-fn folder() -> String {
-    format!("{FOLDER}/ledger")
-}
-
-/// Reads the whole ledger, which is empty before a place was given. Without the cluster's file system this is
-/// [`Class::TryLater`]: a ledger that cannot be seen is no empty one.
+/// Reads the whole ledger, which is empty until an identity was assigned. Without the cluster file system
+/// this is [`Class::TryLater`]: a ledger that cannot be seen is not an empty one.
 pub fn read(root: &Sysroot) -> Result<Ledger> {
     if !members::is_mounted(root) {
         return Err(Class::TryLater.error(
             "the cluster's file system is not mounted at /etc/pve, so the ledger cannot be read: `service pve-cluster status` tells why",
         ));
     }
+
     let mut ledger = Ledger::default();
-    let folder = folder();
-    // A folder that is missing is an empty ledger; one that cannot be read is an error.
-    let mut rows = match std::fs::read_dir(root.path(&folder)) {
+    // A missing directory is an empty ledger; an unreadable one is an error.
+    let mut rows = match std::fs::read_dir(root.path(LEDGER_DIR)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(ledger),
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(not_root()),
         entries => entries
@@ -37,15 +33,16 @@ pub fn read(root: &Sysroot) -> Result<Ledger> {
                     .map(|entry| Ok(entry?.file_name()))
                     .collect::<std::io::Result<Vec<_>>>()
             })
-            .with_context(|| format!("reading {folder}"))?,
+            .with_context(|| format!("reading {LEDGER_DIR}"))?,
     };
     rows.sort();
+
     for name in rows
         .iter()
         .filter_map(|name| name.to_str())
         .filter(|name| name.parse::<u8>().is_ok())
     {
-        let file = format!("{folder}/{name}");
+        let file = format!("{LEDGER_DIR}/{name}");
         let text =
             std::fs::read_to_string(root.path(&file)).with_context(|| format!("reading {file}"))?;
         ledger.read(&file, &text)?;
@@ -59,27 +56,27 @@ pub fn not_root() -> anyhow::Error {
         .error("only root may read the ledger, which says who is in the cluster: use su or sudo")
 }
 
-/// Writes what changed since `before`. When this returns, the cluster has it; without quorum it is
-/// [`Class::TryLater`].
+/// Writes the rows that changed since `before`. When this returns, the cluster has them. Without quorum
+/// the error is [`Class::TryLater`].
 fn write(root: &Sysroot, before: &Ledger, after: &Ledger) -> Result<()> {
     let old = before.files()?;
     let new = after.files()?;
     for (row, text) in new.iter().filter(|(row, text)| old.get(row) != Some(text)) {
-        files::write_shared(&root.path(&format!("{}/{row}", folder())), text)?;
+        cias_platform::pmxcfs::write_shared(&root.path(&format!("{LEDGER_DIR}/{row}")), text)?;
     }
     Ok(())
 }
 
-/// Whoever changes the ledger on this node holds the lock on this file. Other nodes do not change it: they
-/// are not the Master.
+/// Serializes changes of the ledger on this node. Only the Master changes it, so a local lock is enough.
 const LOCK: &str = "/run/cias/ledger.lock";
 
-/// Reads the ledger, changes it and writes what changed, while no other process of this node does. Nothing is
-/// written if `change` fails. When this returns, the cluster has it, and so has this node's disk: only then
-/// may a place be given.
+/// Reads the ledger, applies `change` and writes the result, all under the ledger's lock. Nothing is
+/// written if `change` fails. When this returns, both the cluster and this node's disk have the change:
+/// only then may an identity be handed out.
 pub fn change<T>(root: &Sysroot, change: impl FnOnce(&mut Ledger) -> Result<T>) -> Result<T> {
     files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
-    let _turn = files::lock_in_turn(&root.path(LOCK))?;
+    let _lock = files::lock_in_turn(&root.path(LOCK))?;
+
     let before = read(root)?;
     let mut after = before.clone();
     let value = change(&mut after)?;

@@ -1,9 +1,9 @@
-//! A Master that is the only node of its cluster, and has lost its quorum all the same.
+//! Restores the quorum of a Master that is the only node of its cluster.
 //!
-//! A removed node that boots once more with its old files votes again, and makes the Master expect as many
-//! votes as it does. When it is gone, the Master has no quorum, and nobody can join (docs/facts.md 16).
-//! `pvecm expected 1` helps, but is right only if no other node can have a vote. So all sources that list
-//! members must agree.
+//! A removed node that boots once more with its old files votes again, and makes the Master expect as
+//! many votes as it does. When it is gone, the Master has no quorum, and nobody can join
+//! (docs/facts.md 16). `pvecm expected 1` helps, but is safe only if no other node can have a vote. So
+//! all sources that list members must agree.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -14,104 +14,107 @@ use super::members::{self, Members};
 use super::{conf, ledger_store};
 use crate::election::MachineId;
 use crate::election::ledger::{Entry, State};
-use crate::host::log::Log;
 use crate::host::outcome::Class;
-use crate::host::runner::{Command, Runner};
+use crate::host::runner::Runner;
 use crate::host::system::System;
-use crate::host::wait::await_until;
+use crate::host::wait::Wait;
 use crate::site::NodeAddress;
+use cias_platform::cluster::pvecm;
 
-/// The pause before the next try.
 const REST: Duration = Duration::from_secs(30);
 
 /// How long the command may take.
 const COMMAND: Duration = Duration::from_mins(1);
 
-/// How long quorum may take to come after it.
+/// How long quorum may take to return after `pvecm expected 1`.
 const COMES: Duration = Duration::from_secs(10);
 
-/// Makes one vote enough for quorum, until cman starts anew or another node joins.
+/// Makes one vote enough for quorum, until cman restarts or another node joins.
 pub fn expect_one(runner: &dyn Runner) -> Result<()> {
-    runner
-        .run(&Command::new("pvecm").args(["expected", "1"]).limit(COMMAND))
-        .map(drop)
+    runner.run(&pvecm::expect_one_vote().limit(COMMAND))?;
+    Ok(())
 }
 
-/// When `pvecm expected` was last tried since the quorum was lost.
+/// Remembers when `pvecm expected` was last tried since the quorum was lost.
 #[derive(Debug, Default)]
 pub struct Regained(Mutex<Option<Instant>>);
 
 impl Regained {
-    /// Restores the quorum of the founder `me` at `place` if it is the only member, and reports it.
+    /// Restores the quorum of the founder `me`, which has this `identity`, if it is the only member.
     pub fn keep(
         &self,
         system: &System,
         cluster: &str,
         members: &Members,
         me: MachineId,
-        place: &NodeAddress,
+        identity: &NodeAddress,
     ) -> Result<()> {
         let root = &system.root;
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_try = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // Before the ledger is read: most of the time there is nothing to regain.
         if !members.lacks_quorum_in(cluster) {
-            *last = None;
+            *last_try = None;
             return Ok(());
         }
+
         let ledger = ledger_store::read(root)?;
         let configured = [conf::nodes(root), conf::copied_nodes(root)];
-        if !is_alone(members, &configured, ledger.of(me), place) {
+        if !is_alone(members, &configured, ledger.of(me), identity) {
             return Ok(());
         }
-        if last.is_some_and(|last| last.elapsed() < REST) {
+        if last_try.is_some_and(|last_try| last_try.elapsed() < REST) {
             return Ok(());
         }
-        let is_first = last.replace(Instant::now()).is_none();
-        let tell = if is_first { Log::say } else { Log::note };
-        tell(
-            system.log,
-            "this Master is the only node of its cluster and has no quorum, as after a removed node that booted once more: one vote is enough again",
+
+        let level = if last_try.is_none() {
+            log::Level::Info
+        } else {
+            log::Level::Debug
+        };
+        *last_try = Some(Instant::now());
+        log::log!(
+            level,
+            "this Master is the only node of its cluster and has no quorum, as after a removed node that booted once more: one vote is enough again"
         );
         expect_one(system.runner)?;
-        let came = await_until(system.runner, COMES, || {
-            members::is_writable(root).then_some(())
-        })?;
-        came.ok_or_else(|| {
-            Class::TryLater.error(format!(
-                "`pvecm expected 1` did not bring the quorum back within {} s: `pvecm status` tells who votes; a removed node must be off, or installed anew",
-                COMES.as_secs()
-            ))
-        })
+
+        if Wait::new(system.runner, COMES).until(|| Ok(members::is_writable(root)))? {
+            return Ok(());
+        }
+        Err(Class::TryLater.error(format!(
+            "`pvecm expected 1` did not bring the quorum back within {} s: `pvecm status` tells who votes; a removed node must be off, or installed anew",
+            COMES.as_secs()
+)))
     }
 }
 
-/// Is the founder at `place` the only member, by both copies of the list of nodes, by who is online, and by
-/// its entry in the ledger?
+/// Is the founder with this `identity` the only member, according to both copies of `cluster.conf`, to
+/// who is online, and to its entry in the ledger?
 fn is_alone(
     members: &Members,
     configured: &[Vec<String>],
     entry: Option<&Entry>,
-    place: &NodeAddress,
+    identity: &NodeAddress,
 ) -> bool {
-    let is_only_node = |nodes: &Vec<String>| nodes.as_slice() == [place.name.as_str()];
-    members.name == place.name
+    let is_only_node = |nodes: &Vec<String>| nodes.as_slice() == [identity.name.as_str()];
+    members.name == identity.name
         && configured.iter().all(is_only_node)
         && members
             .nodes
             .keys()
-            .all(|name| *name == place.name || !members.is_online(name))
+            .all(|name| *name == identity.name || !members.is_online(name))
         && entry.is_some_and(|entry| {
             entry.state == State::Member
-                && (entry.place.address, &entry.place.name) == (place.address, &place.name)
+                && (entry.place.address, &entry.place.name) == (identity.address, &identity.name)
         })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::tree::Tree;
     use crate::tree::cluster::{NAME, conf, join};
+    use cias_platform::programs::Fake;
 
     const ME: MachineId = MachineId([1; 16]);
 

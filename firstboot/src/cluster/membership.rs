@@ -1,97 +1,92 @@
-//! The state of a node's membership in its cluster. Pure but for [`Seen::look`].
+//! The state of a node's membership in its cluster. Only [`Seen::look`] does I/O.
 //!
-//! The one question that must not be answered wrongly: is this node a member that only waits for the others,
-//! or was its join cut off? A member never takes itself out of the cluster for lack of quorum; a half-joined
-//! node must. So the membership is recorded in a file, which is written once the cluster was seen with this
+//! One question must never be answered wrongly: is this node a member that only waits for the others, or
+//! was its join interrupted? A member never takes itself out of the cluster for lack of quorum; a
+//! half-joined node must. So the membership is recorded in a file, once the cluster was seen with this
 //! node in it.
 
 use super::members::{self, CONF, COPY, Members};
 use super::{conf, credentials, keys, last_cluster, torn};
 use crate::host::system::Sysroot;
 
-/// The cluster's file system on this node.
+/// The state of the cluster file system on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Files {
-    /// It is not there.
     #[default]
     Away,
-    /// It is there, but an edit that was cut off has left it without the cluster's list of nodes.
+    /// Mounted, but an interrupted edit has left it without `cluster.conf`.
     Torn,
-    /// It is there.
     There,
 }
 
 /// What this node sees of its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// The cluster's file system.
     pub files: Files,
     /// The cluster that this node is configured for; empty if its name cannot be read.
     pub cluster: Option<String>,
-    /// It has a proven quorum, and this node is online in it.
+    /// The cluster has a proven quorum, and this node is online in it.
     pub is_quorate: bool,
     /// The cluster that this node was a member of, by its own record.
     pub remembered: Option<String>,
-    /// The steps after a join are not done: root's keys from before are still kept, or something is missing
-    /// that `pvecm` makes last.
+    /// The steps after a join are not done: the backup of root's keys still exists, or one of the files
+    /// that `pvecm` creates last is missing.
     pub is_unfinished: bool,
 }
 
 impl Seen {
-    /// Reads it from the node's files.
     pub fn look(root: &Sysroot) -> Self {
         // If it cannot be read, the file system is just being mounted or unmounted.
         let members = Members::read(root).ok().flatten();
-        let told = members
-            .as_ref()
-            .and_then(|members| members.cluster.as_ref());
-        let shows_quorum = members
-            .as_ref()
-            .zip(told)
-            .is_some_and(|(all, told)| all.is_quorate_in(&told.name));
-        let is_quorate = shows_quorum && members::is_writable(root);
-        let configured = [CONF, COPY].into_iter().find(|path| root.has(path));
+        let mut cluster = None;
+        let mut is_quorate = false;
+        if let Some(members) = &members
+            && let Some(reported) = &members.cluster
+        {
+            cluster = Some(reported.name.clone());
+            is_quorate = members.is_quorate_in(&reported.name) && members::is_writable(root);
+        } else if let Some(path) = [CONF, COPY].into_iter().find(|path| root.has(path)) {
+            cluster = Some(conf::cluster(&root.attribute(path).unwrap_or_default()));
+        }
+
         Self {
             files: match members {
                 None => Files::Away,
                 Some(_) if torn::is_torn(root) => Files::Torn,
                 Some(_) => Files::There,
             },
-            cluster: told.map(|told| told.name.clone()).or_else(|| {
-                configured.map(|path| conf::cluster(&root.attribute(path).unwrap_or_default()))
-            }),
+            cluster,
             is_quorate,
             remembered: last_cluster::read(root),
-            // An error counts as unfinished, so that the next step reads it again and reports it.
-            is_unfinished: keys::are_kept(root) || is_quorate && !credentials::are_complete(root),
+            // An error counts as unfinished, so that the next step reads the files again and reports it.
+            is_unfinished: keys::are_kept(root) || (is_quorate && !credentials::are_complete(root)),
         }
     }
 }
 
-/// The state of a node's membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stand {
     /// A member, and all is done.
     Done,
     /// A member, but the steps after the join are not done.
     Arrived,
-    /// The cluster's file system is not there, so nothing can be said.
+    /// The cluster file system is not mounted, so nothing is known.
     Unmounted,
-    /// An edit that was cut off has left it without the cluster's list of nodes.
+    /// An interrupted edit has left the node without `cluster.conf`.
     Torn,
     /// In another cluster.
     Foreign(String),
-    /// It was a member of that cluster, and is in none now: it was removed.
+    /// The node was a member of that cluster and is in none now, so it was removed.
     Left(String),
-    /// A member without quorum: it waits for the others.
+    /// A member without quorum, which waits for the others.
     Lost,
-    /// Configured for the cluster, and never seen in it.
+    /// Configured for the cluster, but never seen in it.
     Half,
     /// In no cluster.
     Alone,
 }
 
-/// The state of a node that saw `seen`, in the cluster `name`.
+/// Classifies what a node has `seen`, given that it belongs in the cluster `name`.
 pub fn stand(seen: &Seen, name: &str) -> Stand {
     let is_remembered = seen.remembered.as_deref() == Some(name);
     match (&seen.cluster, &seen.remembered) {
@@ -105,11 +100,6 @@ pub fn stand(seen: &Seen, name: &str) -> Stand {
         (None, Some(before)) => Stand::Left(before.clone()),
         (None, None) => Stand::Alone,
     }
-}
-
-/// Is the cluster's file system there now?
-pub fn is_there(root: &Sysroot) -> bool {
-    members::is_mounted(root) && Members::read(root).is_ok_and(|members| members.is_some())
 }
 
 #[cfg(test)]

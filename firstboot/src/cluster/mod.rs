@@ -1,20 +1,20 @@
-//! The cluster of Proxmox VE as this node sees it: who is a member, whether there is quorum, and the files
-//! that all nodes share.
+//! How a node becomes and stays a member of the cluster: creation, enrolment and join, the ledger, and
+//! the lists of nodes. What is specific to Proxmox VE is in [`cias_platform::cluster`].
 
 pub mod address_conflict;
-pub mod cman;
+pub use cias_platform::cluster::cman; // shim
 pub use cias_platform::cluster::conf; // shim
 pub mod create;
-pub mod credentials;
+pub use cias_platform::cluster::credentials; // shim
 pub mod daemons;
 pub mod database;
-pub mod disk;
+pub use cias_platform::cluster::disk; // shim
 pub mod enrol;
 pub mod join;
 pub mod keys;
 pub mod last_cluster;
 pub mod ledger_store;
-pub mod liveness;
+pub use cias_platform::cluster::liveness; // shim
 pub mod lone;
 pub mod members;
 pub mod membership;
@@ -23,17 +23,17 @@ pub mod nodes;
 pub mod peers;
 pub mod probe;
 pub mod remote;
-pub mod size;
-pub mod snapshot;
+pub use cias_platform::cluster::size; // shim
+pub use cias_platform::cluster::snapshot; // shim
 #[cfg(test)]
 pub(crate) mod testing;
-pub mod torn;
+pub use cias_platform::cluster::torn; // shim
 
-/// Where the cluster's file system is mounted.
-pub const MOUNT: &str = "/etc/pve";
+#[cfg(test)]
+mod credentials_tests;
+#[cfg(test)]
+mod torn_tests;
 
-/// A link that is there only while it is mounted (docs/facts.md 15).
-pub const MOUNTED: &str = "/etc/pve/local";
-
-/// Our own folder on it; only root may read below `priv`.
-pub const FOLDER: &str = "/etc/pve/priv/cias";
+pub use cias_platform::pmxcfs::LOCAL_NODE_LINK as MOUNTED; // shim
+pub use cias_platform::pmxcfs::MOUNT_POINT as MOUNT; // shim
+pub use cias_platform::pmxcfs::cias::DIR as FOLDER; // shim

@@ -1,10 +1,13 @@
-//! All nodes of the cluster, as any of them knows them: from the ledger, from `.members`, and from what each
-//! node's agent leaves on the cluster's file system.
+//! The list of all nodes of the cluster. Any node can compile it from the ledger, from `.members`, and
+//! from the status that each node's agent publishes on the cluster file system.
 
 use std::fmt;
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
+
+use cias_host::clock;
+use cias_platform::pmxcfs;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -12,65 +15,54 @@ use serde::{Deserialize, Serialize};
 use super::members::{self, Members};
 use super::{MOUNTED, last_cluster, ledger_store, mismatch};
 use crate::election::ledger::State;
-use crate::host::files;
 use crate::host::system::Sysroot;
 use crate::host::text::write_line;
 
-/// How often a node writes that it is there: each write goes to all nodes.
+/// How often a node publishes its status. Kept rare, because each write goes to all nodes.
 pub const EVERY: Duration = Duration::from_mins(5);
 
-/// What a node writes about itself for the others.
+/// What a node publishes about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contact {
     /// Version of the program.
     pub version: String,
     /// `Master` or `node`.
     pub role: String,
-    /// When it was written, in seconds since 1970.
+    /// When this was written, in Unix time.
     pub at: u64,
 }
 
-/// A node in the list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Row {
-    /// Host name.
     pub name: String,
     /// `Master` or `node`.
     pub role: String,
-    /// Its own address.
+    /// The node's own address, not the VIP.
     pub address: Ipv4Addr,
     /// `offered`, `member` or `retired`, as the ledger has it.
     pub place: &'static str,
-    /// It takes part in the cluster now.
     pub online: bool,
-    /// Version of its program, if it told one.
+    /// The version of the node's program, if it has published one.
     pub version: Option<String>,
-    /// When it told so, in seconds since 1970.
+    /// When the node last published its status, in Unix time.
     pub last_contact: Option<u64>,
-    /// What it does without, because its `MooseFS` or keepalived differs from the cluster's.
+    /// What the node does without, because its `MooseFS` or keepalived differs from the cluster's.
     pub package_mismatch: Option<&'static str>,
 }
 
-/// The word for a node's role.
 pub fn role(is_master: bool) -> &'static str {
     if is_master { "Master" } else { "node" }
 }
 
-fn file(name: &str) -> String {
-    format!("/etc/pve/nodes/{name}/cias.json")
-}
-
-/// Writes this node's [`Contact`] for the others.
+/// Publishes this node's [`Contact`] for the others.
 pub fn leave_word(root: &Sysroot, name: &str, is_master: bool) -> Result<()> {
     let contact = Contact {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         role: role(is_master).to_owned(),
-        at: SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |time| time.as_secs()),
+        at: clock::unix_now(),
     };
-    let text = serde_json::to_string(&contact).context("writing the node's word as JSON")?;
-    files::write_shared(&root.path(&file(name)), text + "\n")
+    let text = serde_json::to_string(&contact).context("writing the node's status as JSON")?;
+    cias_platform::pmxcfs::write_shared(&root.path(&pmxcfs::cias::node_status(name)), text + "\n")
 }
 
 /// All nodes by address, also those that were removed; none on a node that was never in a cluster. An error
@@ -86,31 +78,34 @@ pub fn read(root: &Sysroot) -> Result<Vec<Row>> {
     if !members::is_mounted(root) && last_cluster::read(root).is_none() {
         return Ok(Vec::new());
     }
+
     let ledger = ledger_store::read(root)?;
     let members = Members::read(root)?.unwrap_or_default();
     let row = |entry: &crate::election::ledger::Entry| {
         let name = &entry.place.name;
-        let told = root
-            .attribute(&file(name))
+        let published = root
+            .attribute(&pmxcfs::cias::node_status(name))
             .and_then(|text| serde_json::from_str::<Contact>(&text).ok());
         let online = entry.state == State::Member && members.is_online(name);
         Row {
             name: name.clone(),
-            role: told
+            role: published
                 .as_ref()
-                .map_or_else(|| "node".to_owned(), |told| told.role.clone()),
+                .map_or_else(|| "node".to_owned(), |published| published.role.clone()),
             address: entry.place.address,
             place: entry.state.name(),
             online,
-            version: told.as_ref().map(|told| told.version.clone()),
-            last_contact: told.map(|told| told.at),
+            version: published
+                .as_ref()
+                .map(|published| published.version.clone()),
+            last_contact: published.map(|published| published.at),
             package_mismatch: mismatch::published(root, name).map(|mismatch| mismatch.summary()),
         }
     };
     Ok(ledger.entries().map(row).collect())
 }
 
-/// Writes the list for people; `now` is in seconds since 1970.
+/// Writes the list as a table. `now` is in Unix time.
 pub fn show(rows: &[Row], now: u64, out: &mut fmt::Formatter<'_>) -> fmt::Result {
     for row in rows {
         let state = if row.online {
@@ -120,7 +115,7 @@ pub fn show(rows: &[Row], now: u64, out: &mut fmt::Formatter<'_>) -> fmt::Result
         } else {
             row.place
         };
-        let told = match (&row.version, row.last_contact) {
+        let published = match (&row.version, row.last_contact) {
             (Some(version), Some(at)) => {
                 format!("version {version}, {} min ago", now.saturating_sub(at) / 60)
             }
@@ -135,7 +130,7 @@ pub fn show(rows: &[Row], now: u64, out: &mut fmt::Formatter<'_>) -> fmt::Result
         let role = &row.role;
         write_line(
             out,
-            format_args!("  {address:<15} {name:<28} {role:<7} {state:<8} {told}{lacks}"),
+            format_args!("  {address:<15} {name:<28} {role:<7} {state:<8} {published}{lacks}"),
         )?;
     }
     Ok(())

@@ -1,15 +1,16 @@
 //! Each node's own list of the members, with their ssh keys.
 //!
-//! Proxmox VE keeps those keys in `/etc/pve`, so that its nodes cannot reach each other just when that is broken.
-//! This list is on the node's own disk, and follows `/etc/pve` while there is quorum.
+//! Proxmox VE keeps those keys in `/etc/pve`, so its nodes cannot reach each other just when that is
+//! broken. This list is on the node's own disk, and follows `/etc/pve` while there is quorum.
 
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
 use super::enrol::keys::PublicKey;
-use super::{FOLDER, conf, ledger_store, members};
+use super::{conf, ledger_store, members};
 use crate::election::ledger::State;
 use crate::host::files;
 use crate::host::outcome::Class;
@@ -23,20 +24,20 @@ pub const KNOWN_HOSTS: &str = "/var/lib/cias/known_hosts";
 /// sshd reads this file after `authorized_keys`, which is a link into `/etc/pve`.
 const AUTHORIZED: &str = "/root/.ssh/authorized_keys2";
 
-/// The comment of our lines in it.
+/// The comment that marks our lines in [`AUTHORIZED`].
 const MARK: &str = " cias-member\n";
 
-/// A node's public keys, each as kind and key.
+/// A node's public keys, each as type and key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keys {
-    /// That of its root.
+    /// The key of the node's root.
     pub root: String,
-    /// Those of its sshd.
+    /// The host keys of the node's sshd.
     pub host: Vec<String>,
 }
 
 impl Keys {
-    /// This node's, once it has them.
+    /// This node's keys; `None` until its root has one.
     pub fn own(root: &Sysroot) -> Option<Self> {
         let read = |path: &str| Some(PublicKey::read(&root.attribute(path)?).ok()?.bare());
         let host = ["rsa", "ecdsa"].map(|kind| read(&format!("/etc/ssh/ssh_host_{kind}_key.pub")));
@@ -46,32 +47,27 @@ impl Keys {
         })
     }
 
-    /// Those that the node of this name has published.
+    /// The keys that the node `name` has published.
     pub fn of(root: &Sysroot, name: &str) -> Option<Self> {
-        root.json(&Self::file(name))
-    }
-
-    fn file(name: &str) -> String {
-        format!("/etc/pve/nodes/{name}/cias-keys.json")
+        root.json(&pmxcfs::cias::node_keys(name))
     }
 }
 
-/// A member.
+/// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
-    /// Its host name.
     pub name: String,
-    /// Its own address.
+    /// The node's own address, not the VIP.
     pub address: Ipv4Addr,
-    /// Its keys; earlier versions publish none.
+    /// `None` for a node with an earlier version, which publishes no keys.
     pub keys: Option<Keys>,
-    /// It takes no guests, and may be silent.
+    /// The node takes no guests, and may be unreachable.
     pub in_maintenance: bool,
 }
 
 /// The file that exists while a node is in maintenance.
 pub fn maintenance(name: &str) -> String {
-    format!("{FOLDER}/maintenance/{name}")
+    format!("{}/{name}", pmxcfs::cias::MAINTENANCE_DIR)
 }
 
 /// All members by address, this node among them.
@@ -79,7 +75,7 @@ pub fn all(root: &Sysroot) -> Vec<Peer> {
     root.json(FILE).unwrap_or_default()
 }
 
-/// Does what a person has `typed` mean the node with this name and address?
+/// Does what the administrator has `typed` name the node with this name and address?
 pub fn is_meant(typed: &str, name: &str, address: Ipv4Addr) -> bool {
     typed
         .split('.')
@@ -90,66 +86,90 @@ pub fn is_meant(typed: &str, name: &str, address: Ipv4Addr) -> bool {
 
 /// The member with this name or address.
 pub fn find(root: &Sysroot, typed: &str) -> Result<Peer> {
-    let all = all(root);
-    all.iter()
+    let peers = all(root);
+    if let Some(peer) = peers
+        .iter()
         .find(|peer| is_meant(typed, &peer.name, peer.address))
-        .cloned()
-        .ok_or_else(|| {
-            let names: Vec<&str> = all.iter().map(|peer| &*peer.name).collect();
-            Class::BadInput.error(format!(
-                "found the node {typed:?}, wanted a member of the cluster: {}",
-                names.join(", ")
-            ))
-        })
+    {
+        return Ok(peer.clone());
+    }
+
+    let names: Vec<&str> = peers.iter().map(|peer| &*peer.name).collect();
+    Err(Class::BadInput.error(format!(
+        "found the node {typed:?}, wanted a member of the cluster: {}",
+        names.join(", ")
+    )))
 }
 
-/// Publishes the keys of this node, `me`, and renews its list. Returns whether `/etc/pve` could be believed.
+/// Publishes the keys of this node, `me`, and updates its list from `/etc/pve`. Returns false, and does
+/// nothing, if `/etc/pve` has no quorum or does not list this node.
 pub fn refresh(root: &Sysroot, me: &str) -> Result<bool> {
     if !members::is_writable(root) {
         return Ok(false);
     }
+
     let ledger = ledger_store::read(root)?;
-    let names = conf::nodes(root);
-    let known = all(root);
-    let both = ledger
+    let configured = conf::nodes(root);
+    let old_peers = all(root);
+    let identities: Vec<_> = ledger
         .entries()
-        .filter(|entry| entry.state == State::Member && names.contains(&entry.place.name));
-    let places: Vec<_> = both.map(|entry| &entry.place).collect();
-    if places.iter().all(|place| place.name != me) {
+        .filter(|entry| entry.state == State::Member && configured.contains(&entry.place.name))
+        .map(|entry| &entry.place)
+        .collect();
+    if identities.iter().all(|identity| identity.name != me) {
         return Ok(false);
     }
-    if let Some(own) = Keys::own(root).filter(|own| Some(own) != Keys::of(root, me).as_ref()) {
-        files::write_shared(&root.path(&Keys::file(me)), serde_json::to_vec(&own)?)?;
+
+    if let Some(own_keys) = Keys::own(root)
+        && Keys::of(root, me).as_ref() != Some(&own_keys)
+    {
+        pmxcfs::write_shared(
+            &root.path(&pmxcfs::cias::node_keys(me)),
+            serde_json::to_vec(&own_keys)?,
+        )?;
     }
-    let last = |name: &str| known.iter().find(|peer| peer.name == name)?.keys.clone();
-    let peers = places.iter().map(|place| Peer {
-        name: place.name.clone(),
-        address: place.address,
-        keys: Keys::of(root, &place.name).or_else(|| last(&place.name)),
-        in_maintenance: root.has(&maintenance(&place.name)),
-    });
-    keep(root, &peers.collect::<Vec<_>>()).map(|()| true)
+
+    let old_keys = |name: &str| {
+        old_peers
+            .iter()
+            .find(|peer| peer.name == name)?
+            .keys
+            .clone()
+    };
+    let peers: Vec<Peer> = identities
+        .iter()
+        .map(|identity| Peer {
+            name: identity.name.clone(),
+            address: identity.address,
+            keys: Keys::of(root, &identity.name).or_else(|| old_keys(&identity.name)),
+            in_maintenance: root.has(&maintenance(&identity.name)),
+        })
+        .collect();
+    keep(root, &peers)?;
+    Ok(true)
 }
 
-/// Makes this the list. A person's lines among root's keys stay.
+/// Saves the list, and the ssh files that follow from it. An administrator's own keys stay.
 pub fn keep(root: &Sysroot, peers: &[Peer]) -> Result<()> {
-    let _turn = files::lock_in_turn(&root.path(FILE).with_extension("lock"))?;
+    let _lock = files::lock_in_turn(&root.path(FILE).with_extension("lock"))?;
     files::make_folder(&root.path("/root/.ssh"), 0o700)?;
+
     let found = files::edited(&root.path(AUTHORIZED))?.unwrap_or_default();
     let mut authorized: String = found
         .split_inclusive('\n')
         .filter(|line| !line.ends_with(MARK))
         .collect();
     files::end_line(&mut authorized);
-    let mut hosts = String::new();
-    for (address, keys) in peers
-        .iter()
-        .filter_map(|peer| Some((peer.address.to_string(), peer.keys.as_ref()?)))
-    {
+    let mut known_hosts = String::new();
+    for peer in peers {
+        let Some(keys) = &peer.keys else { continue };
+        let address = peer.address.to_string();
         authorized.extend(["from=\"", &address, "\" ", &keys.root, MARK]);
-        hosts.extend(keys.host.iter().flat_map(|key| [&address, " ", key, "\n"]));
+        known_hosts.extend(keys.host.iter().flat_map(|key| [&address, " ", key, "\n"]));
     }
+
     files::write_if_changed(&root.path(AUTHORIZED), files::encoded(&authorized), 0o600)?;
-    files::write_if_changed(&root.path(KNOWN_HOSTS), hosts, 0o600)?;
-    files::write_if_changed(&root.path(FILE), serde_json::to_vec(peers)?, 0o600).map(drop)
+    files::write_if_changed(&root.path(KNOWN_HOSTS), known_hosts, 0o600)?;
+    files::write_if_changed(&root.path(FILE), serde_json::to_vec(peers)?, 0o600)?;
+    Ok(())
 }

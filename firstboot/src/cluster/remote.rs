@@ -1,6 +1,6 @@
-//! Has another member do something: ssh starts this program there, and request and answer are JSON.
+//! Remote calls to another member: ssh starts this program there, and request and reply are JSON.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -8,18 +8,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::peers::{KNOWN_HOSTS, Peer};
-use crate::host::outcome::Class;
+use crate::host::outcome::{Class, RemoteError, RemoteResult};
 use crate::host::runner::Command;
 use crate::host::system::System;
 use crate::state::journal;
 
-/// A value, or the exit code and sentence of an error.
-type Answer<T> = Result<T, (i32, String)>;
-
-/// A login as root on a member. The caller adds the command.
+/// An ssh login as root on a member. The caller adds the command.
 pub fn ssh(system: &System, peer: &Peer) -> Result<Command> {
-    let own = format!("BindAddress={}", journal::place(&system.root)?.address);
-    let known = format!(
+    let bind_address = format!("BindAddress={}", journal::place(&system.root)?.address);
+    let known_hosts = format!(
         "UserKnownHostsFile={}",
         system.root.path(KNOWN_HOSTS).display()
     );
@@ -28,11 +25,12 @@ pub fn ssh(system: &System, peer: &Peer) -> Result<Command> {
         "StrictHostKeyChecking=yes",
         "ConnectTimeout=20",
         "ServerAliveInterval=20",
-        &own,
+        &bind_address,
     ];
     if peer.keys.is_some() {
-        options.extend([&known, "GlobalKnownHostsFile=/dev/null"]);
+        options.extend([&known_hosts, "GlobalKnownHostsFile=/dev/null"]);
     }
+
     Ok(Command::new("ssh")
         .arg("-T")
         .args(options.into_iter().flat_map(|option| ["-o", option]))
@@ -41,7 +39,7 @@ pub fn ssh(system: &System, peer: &Peer) -> Result<Command> {
         .inside("/"))
 }
 
-/// Gives `request` to the hidden `command` on a member, and waits for at most `limit`.
+/// Sends `request` to the hidden `command` on a member, and waits at most `limit` for the reply.
 pub fn call<T: DeserializeOwned>(
     system: &System,
     peer: &Peer,
@@ -51,33 +49,27 @@ pub fn call<T: DeserializeOwned>(
 ) -> Result<T> {
     let ssh = ssh(system, peer)?.args(["/usr/sbin/cias-firstboot", command]);
     let name = &peer.name;
-    let silent = |why: String| Class::TryLater.error(format!("{name} does not answer: {why}"));
     let mut dialog = system.runner.converse(&ssh.limit(limit))?;
-    let mut text = String::new();
-    let sent = serde_json::to_vec(request)?;
-    // If ssh has ended, its complaint says more than these two errors.
-    let _ = std::io::Write::write_all(&mut dialog.input(), &sent);
-    let _ = dialog.output().read_to_string(&mut text);
+    let request = serde_json::to_vec(request)?;
+    let mut stdout = String::new();
+    // These two fail only if ssh has ended, and then its stderr says more.
+    let _ = dialog.input().write_all(&request);
+    let _ = dialog.output().read_to_string(&mut stdout);
     let ended = dialog.end();
-    // Root's shell may greet before the answer.
-    let Ok(answer) = serde_json::from_str::<Answer<T>>(text.lines().last().unwrap_or_default())
-    else {
-        return Err(match ended {
-            Ok(output) if output.code == Class::Usage as i32 => Class::Refused.error(format!(
-                "{name} has an older version of cias-firstboot: install this one there with `dpkg -i`"
-            )),
-            Ok(output) => silent(output.failure()),
-            Err(_) => silent(format!("ssh was ended after {} s", limit.as_secs())),
-        });
-    };
-    answer.map_err(|(code, sentence)| {
-        let class = Class::FINAL
-            .into_iter()
-            .chain([Class::TryLater])
-            .find(|class| *class as i32 == code);
-        class
-            .unwrap_or(Class::Failed)
-            .error(format!("{name}: {sentence}"))
+
+    // Root's shell may print a greeting before the reply.
+    let last_line = stdout.lines().last().unwrap_or_default();
+    if let Ok(reply) = serde_json::from_str::<RemoteResult<T>>(last_line) {
+        return reply.map_err(|error| error.into_error_from(name));
+    }
+
+    let unreachable = |why: String| Class::TryLater.error(format!("{name} does not answer: {why}"));
+    Err(match ended {
+        Ok(output) if output.code == Class::Usage as i32 => Class::Refused.error(format!(
+            "{name} has an older version of cias-firstboot: install this one there with `dpkg -i`"
+        )),
+        Ok(output) => unreachable(output.failure()),
+        Err(_) => unreachable(format!("ssh was ended after {} s", limit.as_secs())),
     })
 }
 
@@ -88,8 +80,10 @@ pub fn serve<R: DeserializeOwned, T: Serialize>(work: impl FnOnce(R) -> Result<T
         std::io::stdin().lock(),
     ))
     .map_err(|_| Class::Usage.error("found a request that this version does not know"))?;
-    let answer: Answer<T> =
-        work(request).map_err(|error| (Class::of(&error) as i32, format!("{error:#}")));
-    let line = format!("\n{}\n", serde_json::to_string(&answer)?);
-    std::io::Write::write_all(&mut std::io::stdout(), line.as_bytes()).context("answering")
+
+    let reply: RemoteResult<T> = work(request).map_err(RemoteError::from);
+    let line = format!("\n{}\n", serde_json::to_string(&reply)?);
+    std::io::stdout()
+        .write_all(line.as_bytes())
+        .context("answering")
 }

@@ -1,4 +1,4 @@
-//! Stand-in: a node whose `pvecm`, cman and cluster file system are a few files in a folder. For tests only.
+//! A stand-in for tests: a node whose `pvecm`, cman and cluster file system are a few files in a directory.
 
 use std::fs;
 use std::sync::Arc;
@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::ledger_store;
 use crate::election::MachineId;
 use crate::election::ledger::{Entry, State};
-use crate::host::runner::fake::Fake;
 use crate::host::system::Sysroot;
 use crate::site::testing::example_site;
 use crate::site::{NodeAddress, Site};
@@ -16,6 +15,7 @@ use crate::state::step::Step;
 use crate::state::step::tests::run;
 use crate::tree::Tree;
 use crate::tree::cluster::{self, NAME, conf, members};
+use cias_platform::programs::Fake;
 
 pub(super) const ADMIN: &str = "ssh-rsa ADMIN admin";
 
@@ -30,12 +30,12 @@ pub(super) struct World {
 }
 
 impl World {
-    /// Has the other nodes answer from now on, or be silent.
+    /// Makes the other nodes reachable or unreachable.
     pub(super) fn has_others(&self, do_answer: bool) {
         self.has_others.store(do_answer, Ordering::SeqCst);
     }
 
-    /// Has `pvecm` end too early from now on.
+    /// Makes `pvecm` end too early from now on.
     pub(super) fn ends_early(&self) {
         self.ends_early.store(true, Ordering::SeqCst);
     }
@@ -53,7 +53,7 @@ impl World {
         self.root.has(path)
     }
 
-    /// `/etc/pve/.members` as it would be now.
+    /// Writes `/etc/pve/.members` as it would be now.
     fn show(&self) {
         if !self.has("/etc/pve/local") {
             return self.remove("/etc/pve/.members");
@@ -172,7 +172,7 @@ impl World {
         }
     }
 
-    /// The power comes back.
+    /// Simulates a reboot after a power cut.
     pub(super) fn boot(&self) {
         self.stop_cman();
         self.stop_filesystem();
@@ -181,7 +181,6 @@ impl World {
     }
 }
 
-/// The node.
 pub(super) struct Node {
     tree: Tree,
     pub(super) world: World,
@@ -205,7 +204,7 @@ impl Node {
             ends_early: Arc::default(),
         };
         world.boot();
-        let place = NodeAddress {
+        let identity = NodeAddress {
             address: [10, 254, 1, 1].into(),
             name: "me".into(),
             fqdn: "me.example.com".into(),
@@ -214,7 +213,7 @@ impl Node {
             tree,
             world,
             site: example_site(),
-            place,
+            place: identity,
         }
     }
 
@@ -224,9 +223,9 @@ impl Node {
 
     /// The node's commands, which change its [`World`].
     pub(super) fn commands(&self) -> Fake {
-        let does = |world: &World, deed: fn(&World)| {
+        let does = |world: &World, action: fn(&World)| {
             let world = world.clone();
-            move || deed(&world)
+            move || action(&world)
         };
         let key = self.root().path("/root/.ssh/.id_rsa.cias-new");
         Fake::default()
@@ -269,7 +268,8 @@ impl Node {
 
     /// Runs a step once with those commands, as the engine does.
     pub(super) fn run(&self, step: &dyn Step, commands: &Fake) -> anyhow::Result<()> {
-        run(step, &commands.on(self.root())).map(drop)
+        run(step, &commands.on(self.root()))?;
+        Ok(())
     }
 
     /// Asserts that the node is a complete member.
@@ -286,8 +286,8 @@ impl Node {
         );
     }
 
-    /// Cuts the power before and after each command of `step` in turn; the next boot must make a member of
-    /// the node.
+    /// Cuts the power before and after each command of `step` in turn. The next boot must make the node a
+    /// member.
     pub(super) fn survives_cuts(
         step: impl Fn(&Self) -> Box<dyn Step>,
         commands: impl Fn(&Self) -> Fake,
@@ -320,32 +320,32 @@ pub(crate) fn master() -> (Tree, Site) {
     );
     let site = example_site();
     write_members(&tree, 1);
-    let place = site.founder_place(None);
+    let identity = site.founder_place(None);
     Journal::open(&tree.root())
         .unwrap()
         .update(|state| {
             state.role = Some(Role::Founder);
-            state.place = Some(place.clone());
+            state.place = Some(identity.clone());
         })
         .unwrap();
-    enter(&tree, place, 1, State::Member);
+    enter(&tree, identity, 1, State::Member);
     (tree, site)
 }
 
-/// Writes who is there, as the cluster's file system shows it.
+/// Writes `.members` for a cluster of one node.
 pub(crate) fn write_members(tree: &Tree, quorate: u8) {
     cluster::join(tree.path(), "me", quorate, &[("me", 1)]);
 }
 
 /// Enters a machine into the ledger.
-pub(crate) fn enter(tree: &Tree, place: NodeAddress, port: u8, state: State) {
+pub(crate) fn enter(tree: &Tree, identity: NodeAddress, port: u8, state: State) {
     std::fs::create_dir_all(tree.root().path("/run/cias")).unwrap();
     let machine = MachineId::of(&[format!("52:54:00:00:00:{port:02x}")]).unwrap();
     ledger_store::change(&tree.root(), |ledger| {
         ledger.enter(Entry {
             machine,
             state,
-            place,
+            place: identity,
             serial: None,
         })
     })

@@ -1,15 +1,15 @@
-//! Public keys of nodes, and the file in which the cluster keeps them: `/etc/pve/priv/authorized_keys`. Pure.
+//! The nodes' public keys, and the file in which the cluster keeps them. No I/O.
 //!
-//! A key that gets in there opens root's shell on every node, so a line from the wire is taken apart and
-//! written anew.
+//! A key in that file opens root's shell on every node, so a line from the network is never copied: it
+//! is parsed, and a new line is written.
 
 use crate::host::files;
 use crate::host::ssh_keys::Key;
 
 /// Where the cluster's nodes find each other's keys.
-pub const FILE: &str = "/etc/pve/priv/authorized_keys";
+pub const FILE: &str = cias_platform::pmxcfs::AUTHORIZED_KEYS;
 
-/// The kinds that OpenSSH 6.0 and the vendor's `ssh-keygen` make (docs/facts.md 11).
+/// The key types that OpenSSH 6.0 and Proxmox's `ssh-keygen` generate (docs/facts.md 11).
 const KINDS: [&str; 4] = [
     "ssh-rsa",
     "ecdsa-sha2-nistp256",
@@ -17,10 +17,10 @@ const KINDS: [&str; 4] = [
     "ecdsa-sha2-nistp521",
 ];
 
-/// The longest line: RSA with 16384 bits.
+/// Enough for RSA with 16384 bits.
 const LONGEST: usize = 4096;
 
-/// Fewest bytes of an RSA modulus: the 2048 bits of the vendor's `ssh-keygen`.
+/// The 2048 bits of Proxmox's `ssh-keygen`.
 const MODULUS: usize = 256;
 
 /// A public key that was parsed and found complete.
@@ -31,8 +31,8 @@ pub struct PublicKey {
 }
 
 impl PublicKey {
-    /// Judges one line: a kind, a key, and maybe a comment, which is forgotten. On failure says what was
-    /// found.
+    /// Parses and validates one line: a type, a key, and maybe a comment, which is dropped. The error
+    /// describes what was found instead.
     pub fn read(line: &str) -> Result<Self, String> {
         let line = line.trim_end_matches('\n');
         if line.len() > LONGEST {
@@ -41,6 +41,7 @@ impl PublicKey {
         if line.chars().any(char::is_control) {
             return Err("more than one line, or control characters".to_owned());
         }
+
         let first = line.split(' ').next().unwrap_or_default();
         let kind = KINDS
             .into_iter()
@@ -51,11 +52,12 @@ impl PublicKey {
                     crate::site::shown_value(first)
                 )
             })?;
-        let is_whole = |key: &Key| {
+
+        let is_complete = |key: &Key| {
             key.number()
                 .is_some_and(|number| kind != "ssh-rsa" || number.len() >= MODULUS)
         };
-        let key = Key::read(line).filter(is_whole).ok_or_else(|| {
+        let key = Key::read(line).filter(is_complete).ok_or_else(|| {
             format!("a key that is no whole {kind} key of at least the usual length")
         })?;
         Ok(Self {
@@ -64,17 +66,17 @@ impl PublicKey {
         })
     }
 
-    /// The line for the node of that name.
+    /// The `authorized_keys` line for the node `name`.
     pub fn line(&self, name: &str) -> String {
         format!("{} {} root@{name}", self.kind, self.blob)
     }
 
-    /// Kind and key, as a file of known hosts has them.
+    /// Type and key without a comment, as in `known_hosts`.
     pub fn bare(&self) -> String {
         format!("{} {}", self.kind, self.blob)
     }
 
-    /// A line of the file that has this key and is not the line for the node `name`.
+    /// A line of the file that has this key but is not the line for the node `name`.
     pub fn taken_in<'t>(&self, text: &'t str, name: &str) -> Option<&'t str> {
         text.lines()
             .find(|line| self.is_on(line) && *line != self.line(name))
@@ -84,13 +86,16 @@ impl PublicKey {
     pub fn added_to(&self, text: &str, name: &str) -> String {
         let line = self.line(name);
         let comment = format!("root@{name}");
-        let is_it = |other: &str| other.trim_end() == line;
-        let stays =
-            |other: &&str| is_it(other) || !(self.is_on(other) || has_comment(other, &comment));
+        let is_wanted_line = |other: &str| other.trim_end() == line;
+        let stays = |other: &&str| {
+            let is_superseded = self.is_on(other) || has_comment(other, &comment);
+            is_wanted_line(other) || !is_superseded
+        };
+
         let kept: Vec<&str> = text.split_inclusive('\n').filter(stays).collect();
         let mut text = kept.concat();
         files::end_line(&mut text);
-        if !kept.into_iter().any(is_it) {
+        if !kept.into_iter().any(is_wanted_line) {
             text.extend([&line, "\n"]);
         }
         text

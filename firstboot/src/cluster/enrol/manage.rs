@@ -1,10 +1,10 @@
-//! `cias enrol open`, `close`, `approve`, `deny` and `list`: what an administrator says about who may join.
+//! `cias enrol open`, `close`, `approve`, `deny` and `list`: the administrator's control over who may join.
 
 use std::fmt;
 use std::net::Ipv4Addr;
-use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Result;
+use cias_host::clock;
 use serde::Serialize;
 
 use super::policy::{Admissions, Application, Standing};
@@ -17,15 +17,15 @@ use crate::host::system::Sysroot;
 use crate::host::text::write_line;
 use crate::site::{HardwareId, Site, installed};
 
-/// Opens the window for `minutes`; returns a sentence for people.
+/// Opens the enrolment window for `minutes`, and returns the message to print.
 pub fn open(root: &Sysroot, minutes: u32) -> Result<String> {
     needs_window(&installed::load(root)?)?;
-    let until = store::now() + u64::from(minutes) * 60;
+    let until = clock::unix_now() + u64::from(minutes) * 60;
     store::set_window(root, until)?;
     Ok(format!("servers may join until {}", time(until)))
 }
 
-/// Closes the window; returns a sentence for people.
+/// Closes the enrolment window, and returns the message to print.
 pub fn close(root: &Sysroot) -> Result<String> {
     needs_window(&installed::load(root)?)?;
     store::set_window(root, 0)?;
@@ -43,34 +43,28 @@ fn needs_window(site: &Site) -> Result<()> {
     )))
 }
 
-/// Approves or denies the one machine that `who` means; returns a sentence for people.
-pub fn decide(root: &Sysroot, who: &str, standing: Standing) -> Result<String> {
+/// Approves or denies the one server that `selector` names, and returns the message to print.
+pub fn decide(root: &Sysroot, selector: &str, approval: Standing) -> Result<String> {
     let site = installed::load(root)?;
     let ledger = ledger_store::read(root)?;
     let admissions = store::read(root)?;
-    let machine = find(&machines(&ledger, &admissions), who)?.clone();
-    let Machine {
-        id,
-        name,
-        address,
-        macs,
-        serial,
-        ..
-    } = machine;
-    let who = HardwareId { macs, serial };
-    store::set(
-        root,
-        &Application {
-            machine: id,
-            standing,
-            name: name.clone(),
-            address,
-            who,
-            since: store::now(),
+    let server = find(&machines(&ledger, &admissions), selector)?.clone();
+    let name = server.name;
+    let application = Application {
+        machine: server.id,
+        standing: approval,
+        name: name.clone(),
+        address: server.address,
+        who: HardwareId {
+            macs: server.macs,
+            serial: server.serial,
         },
-    )?;
-    let is_member = machine.place == State::Member.name();
-    Ok(match standing {
+        since: clock::unix_now(),
+    };
+    store::set(root, &application)?;
+
+    let is_member = server.place == State::Member.name();
+    Ok(match approval {
         Standing::Denied if is_member => format!(
             "{name} is denied, and has joined already: it stays in the cluster, and may not join it anew"
         ),
@@ -91,40 +85,35 @@ pub fn decide(root: &Sysroot, who: &str, standing: Standing) -> Result<String> {
 pub struct List {
     /// `enrol.mode`.
     pub mode: String,
-    /// Until when the window is open, if it is, in seconds since 1970.
+    /// Until when the window is open, if it is, in Unix time.
     pub open_until: Option<u64>,
     /// Sorted by address.
     pub machines: Vec<Machine>,
 }
 
-/// A machine with a place.
+/// A server that has an identity in the ledger.
 #[derive(Clone, Debug, Serialize)]
 pub struct Machine {
-    /// Its id.
     pub id: MachineId,
-    /// Its host name.
     pub name: String,
-    /// Its address.
     pub address: Ipv4Addr,
-    /// Its network cards, once it has asked.
+    /// Empty until the server has asked to join.
     pub macs: Vec<String>,
-    /// Its serial number.
     pub serial: Option<String>,
     /// `offered` or `member`.
     pub place: &'static str,
-    /// `pending`, `approved` or `denied`, if it asked or was decided about.
+    /// `pending`, `approved` or `denied`; `None` if the server has neither asked nor been decided about.
     pub standing: Option<Standing>,
-    /// Since when it has that standing, in seconds since 1970.
+    /// Since when the server has that approval, in Unix time.
     pub since: Option<u64>,
 }
 
-/// Reads the list.
 pub fn list(root: &Sysroot) -> Result<List> {
     let site = installed::load(root)?;
     let ledger = ledger_store::read(root)?;
     let admissions = store::read(root)?;
-    let open_until = (site.enrol.mode == "window" && admissions.is_open(store::now()))
-        .then_some(admissions.until);
+    let is_window_open = site.enrol.mode == "window" && admissions.is_open(clock::unix_now());
+    let open_until = is_window_open.then_some(admissions.until);
     Ok(List {
         mode: site.enrol.mode,
         open_until,
@@ -140,9 +129,10 @@ impl fmt::Display for List {
             ("window", None) => writeln!(out, ", closed")?,
             _ => writeln!(out)?,
         }
+
         for machine in &self.machines {
             let standing = machine.standing.map_or("-", Standing::name);
-            let marks: Vec<&str> = machine
+            let hardware_ids: Vec<&str> = machine
                 .macs
                 .iter()
                 .chain(&machine.serial)
@@ -156,32 +146,36 @@ impl fmt::Display for List {
                 ..
             } = machine;
             let address = address.to_string();
-            let marks = marks.join(" ");
+            let hardware_ids = hardware_ids.join(" ");
             write_line(
                 out,
-                format_args!("{address:<15} {name:<24} {place:<8} {standing:<8} {id} {marks}"),
+                format_args!(
+                    "{address:<15} {name:<24} {place:<8} {standing:<8} {id} {hardware_ids}"
+                ),
             )?;
         }
         Ok(())
     }
 }
 
-/// All machines that have a place and were not removed, with what was decided about them.
+/// All servers in the ledger that were not removed, with what was decided about them.
 fn machines(ledger: &Ledger, admissions: &Admissions) -> Vec<Machine> {
     let machine = |entry: &crate::election::ledger::Entry| {
-        let said = admissions.applications.get(&entry.machine);
+        let application = admissions.applications.get(&entry.machine);
         Machine {
             id: entry.machine,
             name: entry.place.name.clone(),
             address: entry.place.address,
-            macs: said.map(|said| said.who.macs.clone()).unwrap_or_default(),
+            macs: application
+                .map(|application| application.who.macs.clone())
+                .unwrap_or_default(),
             serial: entry
                 .serial
                 .clone()
-                .or_else(|| said.and_then(|said| said.who.serial.clone())),
+                .or_else(|| application.and_then(|application| application.who.serial.clone())),
             place: entry.state.name(),
-            standing: said.map(|said| said.standing),
-            since: said.map(|said| said.since),
+            standing: application.map(|application| application.standing),
+            since: application.map(|application| application.since),
         }
     };
     ledger
@@ -191,25 +185,27 @@ fn machines(ledger: &Ledger, admissions: &Admissions) -> Vec<Machine> {
         .collect()
 }
 
-/// The one machine that `who` means.
-fn find<'a>(machines: &'a [Machine], who: &str) -> Result<&'a Machine> {
-    let lower = who.to_ascii_lowercase();
-    // A machine is known by its lowest MAC address even before it has told all of them.
-    let by_mac = MachineId::of(std::slice::from_ref(&lower));
-    let means = |machine: &&Machine| {
-        machine.name == lower
-            || machine.address.to_string() == who
-            || machine.id.to_string() == lower
-            || machine.macs.contains(&lower)
+/// The one server that `selector` names.
+fn find<'a>(machines: &'a [Machine], selector: &str) -> Result<&'a Machine> {
+    let lowercase = selector.to_ascii_lowercase();
+    // A machine id follows from the lowest MAC address, so that matches even before the server has asked.
+    let by_mac = MachineId::of(std::slice::from_ref(&lowercase));
+    let is_selected = |machine: &&Machine| {
+        machine.name == lowercase
+            || machine.address.to_string() == selector
+            || machine.id.to_string() == lowercase
+            || machine.macs.contains(&lowercase)
             || by_mac == Some(machine.id)
-            || machine.serial.as_deref() == Some(who)
+            || machine.serial.as_deref() == Some(selector)
     };
-    let found: Vec<&Machine> = machines.iter().filter(means).collect();
-    let (what, candidates) = match found[..] {
+    let found: Vec<&Machine> = machines.iter().filter(is_selected).collect();
+
+    let (problem, candidates) = match found[..] {
         [one] => return Ok(one),
         [] => ("no server", machines.iter().collect()),
         _ => ("several servers", found),
     };
+
     let listed: Vec<String> = candidates
         .iter()
         .map(|machine| {
@@ -220,18 +216,18 @@ fn find<'a>(machines: &'a [Machine], who: &str) -> Result<&'a Machine> {
         })
         .collect();
     let listed = if listed.is_empty() {
-        "no server has a place yet".to_owned()
+        "no server has an address yet".to_owned()
     } else {
         listed.join("; ")
     };
     Err(Class::BadInput.error(format!(
-        "found {what} by {}, wanted the name, address, MAC address, serial number or machine id of one of: {listed}",
-        crate::site::shown_value(who)
+        "found {problem} by {}, wanted the name, address, MAC address, serial number or machine id of one of: {listed}",
+        crate::site::shown_value(selector)
     )))
 }
 
 fn time(seconds: u64) -> String {
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
+    humantime::format_rfc3339_seconds(clock::from_unix(seconds)).to_string()
 }
 
 #[cfg(test)]
@@ -291,7 +287,7 @@ mod tests {
             find(&[], "x")
                 .unwrap_err()
                 .to_string()
-                .contains("no server has a place yet")
+                .contains("no server has an address yet")
         );
     }
 }

@@ -1,5 +1,5 @@
-//! Enrolment: how a node with a place is let into the cluster, over ssh and one node at a time
-//! (docs/cluster.md).
+//! Enrolment: how a server with an identity is admitted to the cluster, over ssh and one server at a
+//! time (docs/cluster.md).
 
 pub mod keys;
 pub mod manage;
@@ -11,27 +11,19 @@ pub mod service;
 pub mod site_copy;
 pub mod store;
 
-use std::fmt::Write;
-
 use anyhow::Result;
 
-use crate::host::files;
 use crate::host::system::System;
+use crate::host::{files, hex};
 use crate::site::{installed, region};
 
-/// The site's tag, by which a node of another site is told apart: a keyed hash in hexadecimal digits. `key`
-/// is the site's.
+/// A keyed hash of the site's `key`, in hexadecimal, that tells the nodes of different sites apart.
 pub fn tag(key: &str) -> Result<String> {
-    let mut text = String::new();
-    for byte in region::keyed_hash(key, "cias enrol", b"")? {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    Ok(text)
+    Ok(hex::encode(region::keyed_hash(key, "cias enrol", b"")?))
 }
 
-/// Removes the join key from this node once it is in the cluster, so that nobody can join with a stolen disk.
-/// All else in the site file stays as it is, comments too.
+/// Removes the join key from this node once it is in the cluster, so that nobody can join with a stolen
+/// disk. Everything else in the site file stays as it is, comments included.
 pub fn forget_join_key(system: &System) -> Result<()> {
     files::remove(&system.root.path("/run/cias/join/key"))?;
     let path = system.root.path(installed::FILE);
@@ -44,10 +36,10 @@ pub fn forget_join_key(system: &System) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::site::testing::example;
     use crate::site::{from_text, keys as keys_of_site};
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn a_node_forgets_the_join_key_and_nothing_else_and_an_image_needs_it() {

@@ -1,4 +1,4 @@
-//! Who may join: `enrol.mode`, and what an administrator said about single machines. Pure.
+//! Who may join: `enrol.mode`, and the administrator's decisions about single servers. No I/O.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -9,24 +9,21 @@ use serde::{Deserialize, Serialize};
 use crate::election::MachineId;
 use crate::site::{HardwareId, Site};
 
-/// The longest window, in minutes. One that seems longer was opened by a clock that is wrong, and counts as
-/// closed.
+/// A window that seems to be longer was opened by a wrong clock, and counts as closed.
 pub const LONGEST: u32 = 1440;
 
-/// What was decided about a machine.
+/// What was decided about a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Standing {
-    /// It asked, and nobody has answered yet.
+    /// The server has asked, and nobody has answered yet.
     Pending,
-    /// It may join.
     Approved,
-    /// It may not, whatever the mode is.
+    /// The server may not join, whatever the mode is.
     Denied,
 }
 
 impl Standing {
-    /// As it is shown.
     pub fn name(self) -> &'static str {
         match self {
             Self::Pending => "pending",
@@ -36,64 +33,60 @@ impl Standing {
     }
 }
 
-/// A machine that asked or was decided about.
+/// A server that has asked to join or was decided about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Application {
-    /// The machine.
     pub machine: MachineId,
-    /// What was decided about it.
     pub standing: Standing,
-    /// Its host name, by the ledger.
+    /// The server's host name in the ledger.
     pub name: String,
-    /// Its address, by the ledger.
+    /// The server's address in the ledger.
     pub address: Ipv4Addr,
-    /// NICs and serial number, as it told; empty before it asked.
+    /// NICs and serial number as the server reported them; empty until it has asked.
     pub who: HardwareId,
-    /// When this was written, in seconds since 1970.
+    /// When this was written, in Unix time.
     pub since: u64,
 }
 
-/// All that the nodes share about enrolment.
+/// The enrolment state that all nodes share.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Admissions {
-    /// Until when the window is open, in seconds since 1970; 0 if it is closed.
+    /// Until when the window is open, in Unix time; 0 if it is closed.
     pub until: u64,
-    /// By machine.
     pub applications: BTreeMap<MachineId, Application>,
 }
 
 impl Admissions {
-    /// Is the window open at `now`, in seconds since 1970?
+    /// Is the window open at `now`, in Unix time?
     pub fn is_open(&self, now: u64) -> bool {
         now < self.until && self.until - now <= u64::from(LONGEST) * 60
     }
 }
 
-/// May it join?
+/// Whether a server may join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Yes.
     Passes,
-    /// No, and why.
+    /// Refused, with a keyword for the reason and the message.
     Refused(&'static str, String),
-    /// Not before an administrator approves it; the request is to be kept.
+    /// An administrator must approve the server first, so its request is to be stored.
     Pends(String),
 }
 
-/// Judges the machine that the ledger knows under `name`.
+/// Applies the enrolment policy to the server that the ledger knows under `name`.
 pub fn judge(
     site: &Site,
     admissions: &Admissions,
     machine: MachineId,
-    who: &HardwareId,
+    hardware: &HardwareId,
     name: &str,
     now: u64,
 ) -> Result<Verdict> {
-    let standing = admissions
+    let approval = admissions
         .applications
         .get(&machine)
         .map(|application| application.standing);
-    if standing == Some(Standing::Denied) {
+    if approval == Some(Standing::Denied) {
         return Ok(Verdict::Refused(
             "denied",
             format!(
@@ -101,6 +94,7 @@ pub fn judge(
             ),
         ));
     }
+
     Ok(match site.enrol.mode.as_str() {
         "open" => Verdict::Passes,
         "window" if admissions.is_open(now) => Verdict::Passes,
@@ -108,20 +102,20 @@ pub fn judge(
             "closed",
             "enrol.mode is \"window\", and the window is closed: `cias enrol open --minutes 30` on the Master opens it".to_owned(),
         ),
-        "list" if site.machine(who)?.is_some() => Verdict::Passes,
+        "list" if site.machine(hardware)?.is_some() => Verdict::Passes,
         "list" => {
-            let marks: Vec<&str> = who.macs.iter().chain(&who.serial).map(String::as_str).collect();
+            let hardware_ids: Vec<&str> = hardware.macs.iter().chain(&hardware.serial).map(String::as_str).collect();
             Verdict::Refused(
                 "unlisted",
                 format!(
                     "enrol.mode is \"list\", and found {}, wanted a MAC address or serial number of a [[nodes.machine]] in the Master's \
                      /etc/cias/site.toml: add an entry there",
-                    crate::site::shown_value(&marks.join(", "))
+                    crate::site::shown_value(&hardware_ids.join(", "))
                 ),
             )
         }
         // "approve". A mode that is unknown here would be treated the same, since asking a person is safe.
-        _ if standing == Some(Standing::Approved) => Verdict::Passes,
+        _ if approval == Some(Standing::Approved) => Verdict::Passes,
         _ => Verdict::Pends(format!(
             "enrol.mode is \"approve\", and nobody has approved {name} yet: `cias enrol approve {name}` on the Master lets it in"
         )),

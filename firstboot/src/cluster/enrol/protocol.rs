@@ -1,8 +1,8 @@
-//! What a node and the Master say to each other in one session of ssh: a JSON object in each line.
+//! The messages between a joining node and the Master in one ssh session: one JSON value per line.
 //!
-//! The session lasts as long as the join, and with it the Master's lock: a node that dies ends its session,
-//! and the Master takes back what it had begun for it. The join key that opened the session proves the site,
-//! and no more.
+//! The session lasts as long as the join, and so does the Master's join lock. If the node dies, its
+//! session ends, and the Master rolls back what it had begun. The join key that opened the session
+//! proves only that the node belongs to the site.
 
 use std::io::{BufRead, Read, Write};
 use std::net::Ipv4Addr;
@@ -15,17 +15,15 @@ use crate::election::MachineId;
 use crate::host::outcome::Class;
 use crate::site::HardwareId;
 
-/// The version that is spoken.
 pub const VERSION: u32 = 1;
 
-/// The longest line, in bytes: the other side might never end one.
+/// Limits a line, because the other side might never end one.
 const MOST: u64 = 16 << 10;
 
-/// What the node says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FromNode {
-    /// "Let me in." The first line.
+    /// The request to join, which is the first line.
     Ask(Ask),
     /// `.members` shows this node in the cluster.
     Joined,
@@ -33,47 +31,43 @@ pub enum FromNode {
     Failed(String),
 }
 
-/// Who wants in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ask {
     /// Version of this protocol.
     pub version: u32,
-    /// The site's tag: a keyed hash, so that a node of another site with this site's join key is told apart.
+    /// The site's tag, which exposes a node of another site that has this site's join key.
     pub site: String,
-    /// The machine.
     pub machine: MachineId,
-    /// NICs and serial number, for the list of enrolment.
+    /// NICs and serial number, for `cias enrol list`.
     pub who: HardwareId,
     /// Version of Proxmox VE.
     pub release: String,
-    /// The address that it was given.
+    /// The address that the node was given.
     pub address: Ipv4Addr,
-    /// The host name that it was given.
+    /// The host name that the node was given.
     pub name: String,
-    /// The public key of its root, one line.
+    /// The public key of the node's root, as one line.
     pub key: String,
 }
 
-/// What the Master says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FromMaster {
     /// Not yet: another node is joining. Another line follows.
     Wait(String),
-    /// No. The session ends.
+    /// The node may not join. The session ends.
     Refused(Refused),
-    /// Come in: the node's key is accepted from now on.
+    /// The node may join, and its key is accepted from now on.
     Welcome(Welcome),
     /// The Master sees the node as a member. The session ends.
     Confirmed,
 }
 
-/// A refusal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refused {
-    /// The sentence for the node's screen.
+    /// The message for the node's screen.
     pub reason: String,
-    /// Is it final, so that asking again is useless?
+    /// Asking again is useless.
     pub is_final: bool,
 }
 
@@ -82,27 +76,27 @@ pub struct Refused {
 pub struct Welcome {
     /// The Master's host name.
     pub master: String,
-    /// The Master's own address, not the one that moves with the role.
+    /// The Master's own address, not the VIP.
     pub address: Ipv4Addr,
-    /// Its public host keys for the usual port, one line each (`ssh-rsa AAAA...`).
+    /// The public host keys of the Master's regular sshd, one line each (`ssh-rsa AAAA...`).
     pub host_keys: Vec<String>,
     /// Name of the cluster.
     pub cluster: String,
-    /// What the person at the node should know of this cluster, if anything. Older Masters do not say it.
+    /// A warning for the administrator at the node. Older Masters send none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
 
-/// Writes one line.
-pub fn tell(out: &mut impl Write, what: &impl Serialize) -> Result<()> {
-    let mut line = serde_json::to_vec(what).context("writing a line of the enrolment as JSON")?;
+pub fn tell(out: &mut impl Write, message: &impl Serialize) -> Result<()> {
+    let mut line =
+        serde_json::to_vec(message).context("writing a line of the enrolment as JSON")?;
     line.push(b'\n');
     out.write_all(&line)
         .and_then(|()| out.flush())
         .context("writing to the other side of the enrolment")
 }
 
-/// Reads one line; `None` when the other side has ended. A line that is too long or unknown is
+/// Reads one line; `None` once the other side has ended. A line that is too long or unknown is
 /// [`Class::BadInput`].
 pub fn hear<T: DeserializeOwned>(input: &mut impl BufRead) -> Result<Option<T>> {
     let mut line = Vec::new();
@@ -113,17 +107,19 @@ pub fn hear<T: DeserializeOwned>(input: &mut impl BufRead) -> Result<Option<T>> 
     if line.is_empty() {
         return Ok(None);
     }
-    let whole = line.last() == Some(&b'\n');
-    if !whole && line.len() as u64 <= MOST {
+
+    let is_complete = line.last() == Some(&b'\n');
+    if !is_complete && line.len() as u64 <= MOST {
         // The other side ended within a line, as after a power cut.
         return Ok(None);
     }
+
     let refuse = |why: String| {
         Class::BadInput.error(format!(
             "the other side of the enrolment sent {why}, wanted a line of version {VERSION} of its protocol: use the same version of cias-firstboot on both"
         ))
     };
-    if !whole {
+    if !is_complete {
         return Err(refuse(format!(
             "more than {MOST} bytes without an end of line"
         )));

@@ -1,59 +1,57 @@
-//! Removed nodes that may join again by themselves. A member has no join key any more, so its root's key stands for
-//! that until a server has joined with it, or until `cias rotate`.
+//! Removed nodes that may join again by themselves. A member no longer has the join key, so its root's
+//! key takes that role until a server has joined with it, or until `cias rotate`.
 
 use anyhow::Result;
+use cias_platform::pmxcfs::cias::RETURNING_DIR;
 
 use super::keys::PublicKey;
 use crate::election::MachineId;
 use crate::host::files;
 use crate::host::system::Sysroot;
 
-const FOLDER: &str = "/etc/pve/priv/cias/returning";
-
-/// How the Master's refusal of a retired place ends if the machine may come back.
+/// The end of the Master's refusal of a retired identity, if the server may come back.
 pub const INVITATION: &str = "this server restarts, sets its files aside and joins as a new node";
 
 fn file(machine: MachineId) -> String {
-    format!("{FOLDER}/{machine}")
+    format!("{RETURNING_DIR}/{machine}")
 }
 
-/// Lets a machine ask to join with this key.
+/// Lets a server ask to join with this key.
 pub fn allow(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
-    files::write_shared(&root.path(&file(machine)), key)
+    cias_platform::pmxcfs::write_shared(&root.path(&file(machine)), key)
 }
 
-/// May it?
 pub fn is_allowed(root: &Sysroot, machine: MachineId) -> bool {
     root.has(&file(machine))
 }
 
-/// A machine has joined with this key. With a new main board it is another one than was removed.
+/// Withdraws the permission once a server has joined with `key`. The key is compared as well as the
+/// machine id, because a server with a new main board has another id than the one that was removed.
 pub fn forget(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
-    let bare = |line: &str| PublicKey::read(line).ok().map(|key| key.bare());
-    let files = root
-        .names(FOLDER)
-        .into_iter()
-        .map(|name| format!("{FOLDER}/{name}"));
-    let is_used = |path: &String| {
-        root.attribute(path)
-            .is_some_and(|line| bare(&line) == bare(key))
-    };
-    files
-        .filter(|path| *path == file(machine) || is_used(path))
-        .try_for_each(|path| files::remove(&root.path(&path)))
+    let without_comment = |line: &str| PublicKey::read(line).ok().map(|key| key.bare());
+    for name in root.names(RETURNING_DIR) {
+        let path = format!("{RETURNING_DIR}/{name}");
+        let is_used = path == file(machine)
+            || root
+                .attribute(&path)
+                .is_some_and(|line| without_comment(&line) == without_comment(key));
+        if is_used {
+            files::remove(&root.path(&path))?;
+        }
+    }
+    Ok(())
 }
 
-/// None may.
 pub fn forget_all(root: &Sysroot) -> Result<()> {
-    files::remove_folder(&root.path(FOLDER))
+    files::remove_folder(&root.path(RETURNING_DIR))
 }
 
-/// The keys of all that may.
+/// The keys of all servers that may return.
 pub fn keys(root: &Sysroot) -> Vec<String> {
-    let names = root.names(FOLDER);
+    let names = root.names(RETURNING_DIR);
     let lines = names
         .iter()
-        .filter_map(|name| root.attribute(&format!("{FOLDER}/{name}")));
+        .filter_map(|name| root.attribute(&format!("{RETURNING_DIR}/{name}")));
     lines
         .filter_map(|line| PublicKey::read(&line).ok())
         .map(|key| key.bare())

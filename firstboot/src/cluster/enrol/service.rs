@@ -4,7 +4,8 @@
 //! Whoever holds the join key can do what `cias enrol serve` does for it, and nothing else: no shell, no
 //! terminal, no forwarding. The system's sshd knows nothing of that key.
 
-pub mod keywords;
+#[cfg(test)]
+mod keywords;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -17,13 +18,11 @@ use crate::host::outcome::Class;
 use crate::host::render::render;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::host::wait::await_until;
+use crate::host::wait::Wait;
 use crate::site::Site;
 use crate::state::runtime;
 
-/// Where its files are.
 pub const FOLDER: &str = "/etc/cias/enrol";
-/// Its configuration.
 pub const CONFIG: &str = "/etc/cias/enrol/sshd_config";
 /// What the join key runs.
 pub const COMMAND: &str = "/usr/sbin/cias-firstboot enrol serve";
@@ -31,22 +30,21 @@ pub const COMMAND: &str = "/usr/sbin/cias-firstboot enrol serve";
 /// Written by sshd once it listens.
 const PID_FILE: &str = "/run/cias/enrol-sshd.pid";
 
-/// The folder to which sshd confines its unprivileged process. Debian's start script of the usual sshd makes
-/// it, and may not have run.
+/// The directory to which sshd confines its unprivileged process. The init script of Debian's regular
+/// sshd creates it, but may not have run.
 const PRIVILEGE_SEPARATION: &str = "/run/sshd";
 
 /// How long sshd may take until it listens.
 const START: Duration = Duration::from_secs(10);
 
-/// A file of the service.
 struct Item {
     path: String,
     text: String,
     mode: u32,
 }
 
-/// Keeps the service running with the site's keys at `listen`, an address that this node has now. If it runs
-/// with the same files, it is left alone.
+/// Makes sure that the service runs with the site's keys at `listen`, an address that this node has now.
+/// A service that already runs with the same files is left alone.
 pub fn keep(system: &System, site: &Site, listen: Ipv4Addr) -> Result<()> {
     keep_for(system, site, listen, COMMAND)
 }
@@ -61,8 +59,9 @@ pub fn keep_for(system: &System, site: &Site, listen: Ipv4Addr, command: &str) -
     if !changed && runs(root) {
         return Ok(());
     }
-    // Ended before the files change: if this is cut off in between, it would else run with the old ones for
-    // ever.
+
+    // Stopped before the files change. Otherwise an interruption in between would leave it running with
+    // the old files for ever.
     end(system)?;
     files::make_folder(&root.path(FOLDER), 0o700)?;
     for item in &items {
@@ -70,6 +69,7 @@ pub fn keep_for(system: &System, site: &Site, listen: Ipv4Addr, command: &str) -
     }
     files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
     files::make_folder(&root.path(PRIVILEGE_SEPARATION), 0o755)?;
+
     let config = root.path(CONFIG).display().to_string();
     system
         .runner
@@ -89,8 +89,10 @@ pub fn keep_for(system: &System, site: &Site, listen: Ipv4Addr, command: &str) -
     system
         .runner
         .run(&Command::new("start-stop-daemon").args(start))?;
+
     // sshd goes to the background before it listens, so its exit code says nothing.
-    if await_until(system.runner, START, || runs(root).then_some(()))?.is_none() {
+    let is_listening = Wait::new(system.runner, START).until(|| Ok(runs(root)))?;
+    if !is_listening {
         return Err(Class::Failed.error(format!(
             "the enrolment's sshd does not listen on {listen} port {}, wanted it within {} s: `/usr/sbin/sshd -D -e -f {config}` tells why \
              (an address that this node does not have, a port that is taken)",
@@ -98,14 +100,11 @@ pub fn keep_for(system: &System, site: &Site, listen: Ipv4Addr, command: &str) -
             START.as_secs()
         )));
     }
-    system.log.note(&format!(
-        "enrol: listens on {listen} port {}",
-        site.enrol.port
-    ));
+    log::debug!("enrol: listens on {listen} port {}", site.enrol.port);
     Ok(())
 }
 
-/// Ends the service. Joins that are under way go on to their end.
+/// Stops the service. Joins that are under way run to their end.
 pub fn end(system: &System) -> Result<()> {
     if !runs(&system.root) {
         return Ok(());
@@ -123,8 +122,8 @@ pub fn end(system: &System) -> Result<()> {
     ];
     system
         .runner
-        .run(&Command::new("start-stop-daemon").args(stop))
-        .map(drop)
+        .run(&Command::new("start-stop-daemon").args(stop))?;
+    Ok(())
 }
 
 fn runs(root: &Sysroot) -> bool {
@@ -137,6 +136,7 @@ fn items(root: &Sysroot, site: &Site, listen: Ipv4Addr, command: &str) -> Result
         "port": site.enrol.port, "listen": listen, "folder": shown(FOLDER), "pid_file": shown(PID_FILE), "command": command,
         "keys": ([vec![site.secrets.join_key_public.clone()], super::returning::keys(root)].concat()),
     });
+
     let config = render(
         "sshd_config",
         include_str!("../../../../overlay/templates/enrol-sshd_config.j2"),
@@ -163,9 +163,9 @@ fn items(root: &Sysroot, site: &Site, listen: Ipv4Addr, command: &str) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::site::testing::example_site;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
     use std::os::unix::fs::PermissionsExt;
 
     const LISTEN: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 254);
@@ -186,17 +186,18 @@ mod tests {
             .filter(|line| !line.starts_with('#'))
             .map(|line| line.split(' ').next().unwrap())
             .collect();
-        for word in &used {
+        for keyword in &used {
             assert!(
-                keywords::TABLE.iter().any(|row| row.keyword == *word),
-                "{word}"
+                keywords::TABLE
+                    .iter()
+                    .any(|(allowed, _)| allowed == keyword),
+                "{keyword}"
             );
         }
-        for row in keywords::TABLE {
+        for (keyword, _) in keywords::TABLE {
             assert!(
-                used.contains(&row.keyword),
-                "{} is in the table and not used",
-                row.keyword
+                used.contains(keyword),
+                "{keyword} is in the table and not used"
             );
         }
         assert!(

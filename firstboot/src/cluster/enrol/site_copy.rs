@@ -1,8 +1,8 @@
-//! The site file that `cias setup` was given. It is the operator's, but on this node it must not keep the
-//! join key once the node has joined.
+//! The site file that `cias setup` was given. That file is the administrator's, but on this node it must
+//! not keep the join key once the node has joined.
 //!
-//! It may be the only copy, with recent changes, so nothing but the key is removed from it. A file on another
-//! file system, such as a stick, does not belong to this node and stays as it is.
+//! The file may be the only copy, with recent changes, so nothing but the key is removed from it. A file
+//! on another file system, such as a USB drive, does not belong to this node and stays as it is.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -16,42 +16,43 @@ use crate::site::decode::{Decoded, WANTED, decode};
 use crate::site::installed;
 use crate::site::keys::FORGOTTEN;
 
-/// The files that are to forget the key: a list in JSON.
+/// A JSON list of the files from which the key is to be removed.
 const NOTE: &str = "/var/lib/cias/given-site.json";
 
 /// The given site files that hold the join key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Given {
-    /// They lie on the node's own file system.
+    /// Those on the node's own file system.
     pub here: Vec<PathBuf>,
-    /// They lie on another one.
+    /// Those on another file system.
     pub elsewhere: Vec<PathBuf>,
 }
 
 impl Given {
-    /// The site file at `path` and the second one that it may name, if they hold the join key. The installed
-    /// site file is left out.
+    /// The site file at `path` and the secrets file that it may name, if they hold the join key. The
+    /// installed site file is left out.
     pub fn look(root: &Sysroot, path: &Path) -> Self {
         let installed = root.path(installed::FILE).canonicalize().ok();
-        let own = std::fs::metadata(root.path("/"))
+        let root_device = std::fs::metadata(root.path("/"))
             .map(|root| root.dev())
             .ok();
-        let second = read(path).ok().and_then(|site| {
+        let secrets_file = read(path).ok().and_then(|site| {
             let name = site.get("site")?.get("secrets_file")?.as_str()?;
             Some(path.with_file_name(name))
         });
-        let all = std::iter::once(path.to_owned()).chain(second);
-        let holders = all
+
+        let candidates = std::iter::once(path.to_owned()).chain(secrets_file);
+        let holders = candidates
             .filter(|path| holds_key(path))
             .filter_map(|path| path.canonicalize().ok());
         let (here, elsewhere) = holders
             .filter(|path| Some(path) != installed.as_ref())
-            .partition(|path| std::fs::metadata(path).ok().map(|file| file.dev()) == own);
+            .partition(|path| std::fs::metadata(path).ok().map(|file| file.dev()) == root_device);
         Self { here, elsewhere }
     }
 
-    /// Notes these files, so that the key is removed from them once this node has joined. If there are none,
-    /// an earlier note is deleted.
+    /// Records the local files, so that the key is removed from them once this node has joined. If there
+    /// are none, an earlier record is deleted.
     pub fn note(&self, root: &Sysroot) -> Result<()> {
         if self.here.is_empty() {
             return files::remove(&root.path(NOTE));
@@ -61,7 +62,7 @@ impl Given {
         files::write(&root.path(NOTE), text, 0o600)
     }
 
-    /// What [`Given::note`] noted.
+    /// What [`Given::note`] has recorded.
     pub fn noted(root: &Sysroot) -> Self {
         let list = root
             .attribute(NOTE)
@@ -73,7 +74,7 @@ impl Given {
     }
 }
 
-/// Removes the key from the noted files. A failure is reported, and does not stop the join.
+/// Removes the key from the recorded files. A failure is logged, and does not stop the join.
 pub(super) fn forget(system: &System) -> Result<()> {
     for path in Given::noted(&system.root)
         .here
@@ -81,30 +82,32 @@ pub(super) fn forget(system: &System) -> Result<()> {
         .filter(|path| path.exists())
     {
         let is_plain = std::fs::symlink_metadata(&path).is_ok_and(|file| file.is_file());
-        let done = if is_plain {
+        let removed = if is_plain {
             forget_in(&path)
         } else {
             Err(anyhow::anyhow!("found no plain file"))
         };
-        if let Err(error) = done {
-            system.log.say(&format!(
-                "warning: the join key was not removed from {}, which `cias setup` was given: {error:#}: remove the file from this node",
+        if let Err(error) = removed {
+            log::warn!(
+                "the join key was not removed from {}, which `cias setup` was given: {error:#}: remove the file from this node",
                 path.display()
-            ));
+            );
         }
     }
     files::remove(&system.root.path(NOTE))
 }
 
-/// Does the file hold the join key?
 pub fn holds_key(path: &Path) -> bool {
     read(path).is_ok_and(|mut site| key(&mut site).is_some())
 }
 
-/// Removes the join key from a site file; all else stays as it is, comments too. A file in UTF-16 becomes
-/// UTF-8.
+/// Removes the join key from a site file. Everything else stays as it is, comments included. A file in
+/// UTF-16 becomes UTF-8.
 pub(super) fn forget_in(path: &Path) -> Result<()> {
-    without(read(path)?).map_or(Ok(()), |text| files::rewrite(path, text))
+    match without(read(path)?) {
+        Some(text) => files::rewrite(path, text),
+        None => Ok(()),
+    }
 }
 
 /// The text of a site file without the join key; `None` if it holds none.

@@ -1,41 +1,19 @@
-//! The files of enrolment on the cluster's file system: the window, and one file for each machine, so that
+//! The enrolment's files on the cluster file system: the window, and one file for each server, so that
 //! two nodes that write at once do not overwrite each other's changes.
 
-use std::time::SystemTime;
-
 use anyhow::{Context, Result};
+use cias_platform::pmxcfs::cias::{ENROL_KEYS_DIR, ENROL_SERVERS_DIR, ENROL_WINDOW};
 use serde::{Deserialize, Serialize};
 
 use super::policy::{Admissions, Application};
-use crate::cluster::{FOLDER, disk, members};
+use crate::cluster::{disk, members};
 use crate::election::MachineId;
-use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
 
-/// Content of the window's file.
 #[derive(Default, Serialize, Deserialize)]
 struct Window {
     until: u64,
-}
-
-fn window() -> String {
-    format!("{FOLDER}/enrol/window")
-}
-
-fn machines() -> String {
-    format!("{FOLDER}/enrol/machines")
-}
-
-fn keys() -> String {
-    format!("{FOLDER}/enrol/keys")
-}
-
-/// Now, in seconds since 1970.
-pub fn now() -> u64 {
-    SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs())
 }
 
 /// Reads everything; [`Class::TryLater`] without the cluster's file system.
@@ -45,8 +23,9 @@ pub fn read(root: &Sysroot) -> Result<Admissions> {
             "the cluster's file system is not mounted at /etc/pve, so nobody knows who may join: `service pve-cluster status` tells why",
         ));
     }
-    let until = if root.has(&window()) {
-        parse::<Window>(root, &window())?.until
+
+    let until = if root.has(ENROL_WINDOW) {
+        parse::<Window>(root, ENROL_WINDOW)?.until
     } else {
         0
     };
@@ -54,14 +33,14 @@ pub fn read(root: &Sysroot) -> Result<Admissions> {
         until,
         ..Admissions::default()
     };
-    let folder = machines();
+
     // A name with a dot is a file that is still being written.
     for name in root
-        .names(&folder)
+        .names(ENROL_SERVERS_DIR)
         .into_iter()
         .filter(|name| !name.contains('.'))
     {
-        let application: Application = parse(root, &format!("{folder}/{name}"))?;
+        let application: Application = parse(root, &format!("{ENROL_SERVERS_DIR}/{name}"))?;
         admissions
             .applications
             .insert(application.machine, application);
@@ -77,23 +56,22 @@ fn parse<T: for<'a> Deserialize<'a>>(root: &Sysroot, file: &str) -> Result<T> {
     })
 }
 
-/// Opens the window until `until`, in seconds since 1970; 0 closes it.
+/// Opens the window until `until`, in Unix time; 0 closes it.
 pub fn set_window(root: &Sysroot, until: u64) -> Result<()> {
-    put(root, &window(), &Window { until })
+    put(root, ENROL_WINDOW, &Window { until })
 }
 
-/// Writes what is known of a machine.
 pub fn set(root: &Sysroot, application: &Application) -> Result<()> {
     put(
         root,
-        &format!("{}/{}", machines(), application.machine),
+        &format!("{ENROL_SERVERS_DIR}/{}", application.machine),
         application,
     )
 }
 
-/// The public key that a machine was let in with.
+/// The public key with which a server was admitted.
 pub fn key_of(root: &Sysroot, machine: MachineId) -> Result<Option<String>> {
-    let file = format!("{}/{machine}", keys());
+    let file = format!("{ENROL_KEYS_DIR}/{machine}");
     if root.has(&file) {
         parse(root, &file).map(Some)
     } else {
@@ -101,9 +79,9 @@ pub fn key_of(root: &Sysroot, machine: MachineId) -> Result<Option<String>> {
     }
 }
 
-/// Stores the public key that a machine is let in with.
+/// Stores the public key with which a server is admitted.
 pub fn set_key(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
-    put(root, &format!("{}/{machine}", keys()), &key)
+    put(root, &format!("{ENROL_KEYS_DIR}/{machine}"), &key)
 }
 
 fn put(root: &Sysroot, file: &str, value: &impl Serialize) -> Result<()> {
@@ -112,8 +90,9 @@ fn put(root: &Sysroot, file: &str, value: &impl Serialize) -> Result<()> {
             "the cluster's file system is not mounted at /etc/pve, so nothing can be kept: `service pve-cluster status` tells why",
         ));
     }
+
     let text = serde_json::to_string(value).context("writing JSON")? + "\n";
-    files::write_shared(&root.path(file), text)?;
+    cias_platform::pmxcfs::write_shared(&root.path(file), text)?;
     // A machine that was denied must stay so after a power cut.
     disk::sync(root)
 }

@@ -1,4 +1,4 @@
-//! The step *join the cluster*: the Master lets this node in, `pvecm add`, and the rollback if that fails.
+//! The step that joins the cluster: admission by the Master, `pvecm add`, and the rollback if that fails.
 
 mod rollback;
 mod session;
@@ -8,17 +8,16 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_platform::cluster::{cman, database, pvecm, start_cman};
 
 use self::session::Session;
-use super::create::pvecm;
-use super::daemons::{self, AUTHKEY};
 use super::enrol::protocol::{Ask, FromNode, VERSION, Welcome};
 use super::membership::{self, Seen, Stand};
 use super::probe::{self, Outcome};
-use super::{enrol, keys, mismatch};
+use super::{daemons, enrol, keys, mismatch};
 use crate::facts::Facts;
 use crate::host::outcome::Class;
-use crate::host::runner::{Cancel, Command};
+use crate::host::runner::Cancel;
 use crate::host::system::System;
 use crate::host::{files, hosts};
 use crate::site::{NodeAddress, Site};
@@ -30,13 +29,12 @@ use crate::state::step::{Finding, Step};
 /// How long `pvecm add` may take: by itself it waits for quorum for ever.
 pub const ADD: Duration = Duration::from_mins(5);
 
-/// Asks whether multicast passes; tests replace it.
+/// Checks whether multicast passes; tests replace it.
 type Probe = fn(&str, &str, Ipv4Addr) -> Result<Outcome>;
 
 /// Prepares the node for the cluster's storages, once its packages were compared with the Master's.
 type Prepare = fn(&System) -> Result<()>;
 
-/// The step.
 pub struct Join {
     site: Site,
     place: NodeAddress,
@@ -45,11 +43,10 @@ pub struct Join {
 }
 
 impl Join {
-    /// For the node at `place`.
-    pub fn new(site: &Site, place: &NodeAddress, prepare: Prepare) -> Self {
+    pub fn new(site: &Site, identity: &NodeAddress, prepare: Prepare) -> Self {
         Self {
             site: site.clone(),
-            place: place.clone(),
+            place: identity.clone(),
             probe: probe::probe,
             prepare,
         }
@@ -59,65 +56,66 @@ impl Join {
         &self.site.site.cluster_name
     }
 
-    /// Asks the Master to let this node in, and joins.
+    /// Asks the Master to admit this node, and joins.
     fn join(&self, system: &System) -> Result<()> {
         hosts::require(&system.root, &self.place.name, self.place.address)?;
         let facts = Facts::gather(&system.root, system.runner);
-        let who = facts.who();
+        let hardware = facts.who();
         let state = journal::read(&system.root)?.unwrap_or_default();
         let machine = state
-            .id(&who.macs)
+            .id(&hardware.macs)
             .context("found no physical Ethernet port")?;
-        let master = match agent::read(&system.root, &who)? {
-            Found::Mine(memory) => memory.offer.map(|offer| offer.master),
+        let offering_master = match agent::read(&system.root, &hardware)? {
+            Found::Mine(agent_state) => agent_state.offer.map(|offer| offer.master),
             Found::Nothing | Found::Unusable(_) => None,
         };
-        let ask = Ask {
+        let request = Ask {
             version: VERSION,
             site: enrol::tag(&self.site.secrets.key)?,
             machine,
-            who,
+            who: hardware,
             release: facts.hardware.pve_version.unwrap_or_default(),
             address: self.place.address,
             name: self.place.name.clone(),
             key: trust::own_key(system)?,
         };
-        let session = Session::open(system, &self.site, master.unwrap_or(self.site.network.vip))?;
-        let meanwhile = system.root.path(MEANWHILE);
-        let wait = |reason: &str| {
+
+        let session = Session::open(
+            system,
+            &self.site,
+            offering_master.unwrap_or(self.site.network.vip),
+        )?;
+        let waiting_for_file = system.root.path(MEANWHILE);
+        let admission = session.ask(request, |reason| {
             let sentence = format!("the Master has this node wait: {reason}");
-            system.log.say(&sentence);
-            files::write(&meanwhile, sentence, 0o644)
-        };
-        let asked = session.ask(ask, wait);
-        files::remove(&meanwhile)?;
-        let (mut session, welcome) = asked?;
-        system
-            .log
-            .say(&format!("the Master {} lets this node in", welcome.master));
+            log::info!("{sentence}");
+            files::write(&waiting_for_file, sentence, 0o644)
+        });
+        files::remove(&waiting_for_file)?;
+        let (mut session, welcome) = admission?;
+        log::info!("the Master {} lets this node in", welcome.master);
         if let Some(warning) = &welcome.warning {
-            system
-                .log
-                .say(&format!("warning: {}", crate::site::visible(warning)));
+            log::warn!("{}", crate::site::visible(warning));
         }
+
         if let Err(error) = self.enter(system, &welcome, session.gone()) {
             if Class::of(&error) != Class::Interrupted {
-                // If the session has ended, the Master knows already.
+                // Sending fails only if the session has ended, and then the Master knows already.
                 let _ = session.tell(&FromNode::Failed(format!("{error:#}")));
             }
             return Err(error);
         }
-        if !session.confirmed() {
-            system
-                .log
-                .say("the Master did not confirm the join; what /etc/pve/.members shows counts");
+
+        let is_confirmed = session.confirmed();
+        if !is_confirmed {
+            log::info!("the Master did not confirm the join; what /etc/pve/.members shows counts");
         }
         Ok(())
     }
 
-    /// The steps from the Master's welcome to the membership. `pvecm add` is ended once the session is
-    /// `gone`.
-    fn enter(&self, system: &System, welcome: &Welcome, gone: Cancel) -> Result<()> {
+    /// Everything from the Master's welcome to the membership. `pvecm add` is killed once
+    /// `session_ended` is set.
+    fn enter(&self, system: &System, welcome: &Welcome, session_ended: Cancel) -> Result<()> {
         if welcome.cluster != self.cluster() {
             return Err(Class::Refused.error(format!(
                 "the Master {} has the cluster {:?}, wanted {:?} (site.cluster_name): one ISO makes one site",
@@ -138,18 +136,15 @@ impl Join {
             rollback::roll_back(system)?;
         }
         keys::keep(&system.root)?;
-        // Left over from an earlier cluster: if it is there, `pvecm` refuses.
-        let authkey = system.root.path(AUTHKEY);
-        if authkey.exists() {
-            files::rename(&authkey, &system.root.path(&format!("{AUTHKEY}.before")))?;
-        }
-        // Without the Master, `pvecm add` would hang while it copies; and a Master that is back has already
-        // undone this join.
-        let limit = |call: Command| {
-            call.limit(ADD)
-                .until(gone, "the session with the Master ended")
-        };
-        let complaint = pvecm(system.runner, &["add", &welcome.address.to_string()], limit)?;
+        database::set_aside_stale_key(&system.root)?;
+
+        // Without the Master, `pvecm add` would hang while it copies files, and a Master that is back has
+        // already rolled this join back.
+        let add = pvecm::join(welcome.address)
+            .limit(ADD)
+            .until(session_ended, "the session with the Master ended");
+        let failure = pvecm::attempt(system.runner, &add)?;
+
         let others = [welcome.master.as_str()];
         // If `pvecm add` has configured nothing, there is nothing to wait for, and other nodes wait to join.
         let limit = if rollback::is_needed(&system.root) {
@@ -160,22 +155,22 @@ impl Join {
         if daemons::await_members(system, self.cluster(), &others, limit)? {
             return Ok(());
         }
-        let said = if complaint.is_empty() {
-            "no error".to_owned()
+
+        let output = if failure.is_empty() {
+            "no error"
         } else {
-            complaint
+            &failure
         };
         let mut reason = format!(
-            "`pvecm add {}` did not make this node a member that sees {}, and was rolled back; it said: {said}; /var/log/cluster/corosync.log tells more",
+            "`pvecm add {}` did not make this node a member that sees {}, and was rolled back; it said: {output}; /var/log/cluster/corosync.log tells more",
             welcome.address, welcome.master,
         );
-        if rollback::is_needed(&system.root)
-            && let Err(error) = rollback::roll_back(system)
-        {
-            if Class::of(&error) == Class::Interrupted {
-                return Err(error);
+        if rollback::is_needed(&system.root) {
+            match rollback::roll_back(system) {
+                Ok(()) => {}
+                Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+                Err(error) => reason = format!("{reason}; rolling back failed: {error:#}"),
             }
-            reason = format!("{reason}; rolling back failed: {error:#}");
         }
         Err(Class::TryLater.error(reason))
     }
@@ -183,10 +178,11 @@ impl Join {
     /// Without multicast the join would wait for ever, and after it each node would be alone.
     fn require_multicast(&self, system: &System, welcome: &Welcome) -> Result<()> {
         let outcome = (self.probe)(&self.site.secrets.key, self.cluster(), self.place.address)?;
-        system.log.note(&format!(
+        log::debug!(
             "multicast probe: {} asked, {} answered",
-            outcome.asked, outcome.answered
-        ));
+            outcome.asked,
+            outcome.answered
+        );
         if outcome.passes() {
             return Ok(());
         }
@@ -197,14 +193,14 @@ impl Join {
             welcome.master,
             outcome.answered,
             outcome.asked,
-            probe::group(self.cluster())
+            cman::multicast_group(self.cluster())
         )))
     }
 
-    /// Continues a join that was cut off: first waits for quorum, since the other nodes may just be starting,
-    /// then joins anew.
+    /// Continues a join that was interrupted. First waits for quorum, since the other nodes may just be
+    /// starting, and then joins again.
     fn recover(&self, system: &System) -> Result<()> {
-        daemons::service(system, &["cman", "start"])?;
+        start_cman(system)?;
         if daemons::await_members(system, self.cluster(), &[], daemons::QUORUM)? {
             return Ok(());
         }
@@ -218,10 +214,10 @@ impl Step for Join {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let found = membership::stand(&Seen::look(&system.root), self.cluster());
-        match found {
+        let state = membership::stand(&Seen::look(&system.root), self.cluster());
+        match state {
             Stand::Done => Ok(Finding::done()),
-            Stand::Foreign(_) | Stand::Left(_) => Err(daemons::refuse(&found, self.cluster())),
+            Stand::Foreign(_) | Stand::Left(_) => Err(daemons::refuse(&state, self.cluster())),
             _ => Ok(Finding::todo(format!(
                 "join the cluster {}",
                 self.cluster()
@@ -241,8 +237,8 @@ impl Step for Join {
     }
 }
 
-/// Makes a failure one that is retried: what went wrong between two machines may work the next time, and
-/// nobody is there to start it again.
+/// Turns a plain failure into one that is retried: what went wrong between two machines may work the
+/// next time, and nobody is there to start it again.
 fn later(error: anyhow::Error) -> anyhow::Error {
     if Class::of(&error) == Class::Failed {
         Class::TryLater.error(format!("{error:#}"))

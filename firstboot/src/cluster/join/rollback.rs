@@ -1,48 +1,36 @@
-//! The rollback of a join that failed: this node stands alone again, with an empty database of its own, and
-//! can join anew (docs/facts.md 16).
+//! Rolls back a join that failed: this node stands alone again, with an empty database of its own, and
+//! can join again (docs/facts.md 16).
 
 use anyhow::Result;
+use cias_host::system::{Sysroot, System};
+use cias_platform::cluster::{database, disk, members, stack, stop_cman_and_withdraw_vote};
 
-use crate::cluster::daemons::{self, AUTHKEY};
-use crate::cluster::{database, disk, keys, members};
-use crate::host::files;
-use crate::host::system::{Sysroot, System};
-
-const DATABASE: &str = "/var/lib/pve-cluster";
+use crate::cluster::keys;
 
 /// The prefix that the old database's files get; the next rollback replaces them.
-const ASIDE: &str = "cias-before-";
+const OLD_DATABASE_PREFIX: &str = "cias-before-";
 
 /// Is there anything of a cluster on this node?
 pub fn is_needed(root: &Sysroot) -> bool {
     members::has_cluster(root)
 }
 
-/// Takes this node out of the cluster that it is configured for. If it is cut off, it is repeated from the
-/// beginning: the configuration is removed after the database, and until then the node counts as half-joined.
+/// Takes this node out of the cluster that it is configured for. An interrupted rollback is repeated from
+/// the beginning: the configuration goes after the database, and until then the node counts as half-joined.
 pub fn roll_back(system: &System) -> Result<()> {
     let root = &system.root;
-    system
-        .log
-        .say("the join is rolled back: this node stands alone again");
-    // With `remove` the other nodes lower their quorum. It complains if cman does not run, which does not
-    // matter.
-    daemons::service(system, &["cman", "stop", "remove"])?;
-    daemons::service(system, &["pve-cluster", "stop"])?;
-    // The main file last: a journal that is left beside a new database would be replayed into it.
-    let mut names: Vec<String> = root.names(DATABASE);
-    names.retain(|name| name.starts_with("config.db"));
-    for name in names.iter().rev() {
-        let path = |prefix: &str| root.path(&format!("{DATABASE}/{prefix}{name}"));
-        files::rename(&path(""), &path(ASIDE))?;
-    }
-    files::remove(&root.path("/etc/cluster/cluster.conf"))?;
-    files::remove(&root.path(AUTHKEY))?;
-    daemons::service(system, &["pve-cluster", "start"])?;
-    daemons::await_mount(system)?;
+    log::info!("the join is rolled back: this node stands alone again");
+
+    // The other nodes lower their quorum. The script complains if cman does not run, which does not matter.
+    stop_cman_and_withdraw_vote(system)?;
+    stack::stop_pmxcfs(system)?;
+    database::discard(root, OLD_DATABASE_PREFIX)?;
+
+    stack::start_pmxcfs(system)?;
     keys::restore(root)?;
-    daemons::restart(system, &database::READERS)?;
-    // The next try copies the keys anew: a person may remove one in the meantime.
+    stack::restart(system, &stack::READERS)?;
+
+    // The next try backs the keys up again: an administrator may remove one in the meantime.
     disk::sync(root)?;
     keys::forget(root)
 }

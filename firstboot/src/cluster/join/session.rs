@@ -1,5 +1,5 @@
-//! The session with the Master: one ssh to the enrolment's own sshd, with the site's join key and that sshd's
-//! host key pinned. It lasts as long as the join.
+//! The joining node's session with the Master: one ssh connection to the enrolment's own sshd, with the
+//! site's join key and that sshd's host key pinned. The session lasts as long as the join.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -16,16 +16,15 @@ use crate::host::system::System;
 use crate::site::Site;
 use crate::site::keys::FORGOTTEN;
 
-/// In memory, so that it does not survive a power cut.
+/// On a tmpfs, so that the join key does not survive a power cut.
 const FOLDER: &str = "/run/cias/join";
 
-/// The Master's name in our list of host keys, whatever its address.
+/// The Master's name in our `known_hosts`, whatever its address.
 const ALIAS: &str = "cias-enrol";
 
-/// The longest that a join may take, with all that join before it.
+/// Covers this join and all that are queued before it.
 const LIMIT: Duration = Duration::from_hours(2);
 
-/// The session.
 pub struct Session {
     conversation: Dialog,
     master: Ipv4Addr,
@@ -43,59 +42,64 @@ impl Drop for KeyFile {
 }
 
 impl Session {
-    /// Opens it to the Master at `master`.
     pub fn open(system: &System, site: &Site, master: Ipv4Addr) -> Result<Self> {
         let path = |name: &str| system.root.path(&format!("{FOLDER}/{name}"));
         let key = path("key");
-        let known = path("known_hosts");
+        let known_hosts = path("known_hosts");
         files::make_folder(&system.root.path(FOLDER), 0o700)?;
-        // A node that was removed has no join key any more, and the Master knows its own.
-        let has_none = site.secrets.join_key == FORGOTTEN;
-        let secret = if has_none {
+
+        // A node that was removed has no join key any more, and the Master accepts its root's key instead.
+        let lacks_join_key = site.secrets.join_key == FORGOTTEN;
+        let secret = if lacks_join_key {
             system.root.text(trust::KEY)?
         } else {
             site.secrets.join_key.clone()
         };
         files::write(&key, format!("{}\n", secret.trim()), 0o600)?;
         files::write(
-            &known,
+            &known_hosts,
             format!("{ALIAS} {}\n", site.secrets.enrol_host_key_public.trim()),
             0o600,
         )?;
-        let mut call = Command::new("ssh").args(["-T", "-p", &site.enrol.port.to_string(), "-i"]);
-        call = call.arg(key.display().to_string());
+
+        let mut ssh = Command::new("ssh").args(["-T", "-p", &site.enrol.port.to_string(), "-i"]);
+        ssh = ssh.arg(key.display().to_string());
         for option in [
             "BatchMode=yes",
             "IdentitiesOnly=yes",
             "StrictHostKeyChecking=yes",
-            &format!("UserKnownHostsFile={}", known.display()),
+            &format!("UserKnownHostsFile={}", known_hosts.display()),
             "GlobalKnownHostsFile=/dev/null",
             &format!("HostKeyAlias={ALIAS}"),
             "ConnectTimeout=30",
             "ServerAliveInterval=10",
             "ServerAliveCountMax=3",
         ] {
-            call = call.args(["-o", option]);
+            ssh = ssh.args(["-o", option]);
         }
-        let call = call
+        let ssh = ssh
             .arg(format!("root@{master}"))
             .env("HOME", "/root")
             .inside("/")
             .limit(LIMIT);
         Ok(Self {
-            conversation: system.runner.converse(&call)?,
+            conversation: system.runner.converse(&ssh)?,
             master,
             _key: KeyFile(key),
         })
     }
 
-    /// Asks, and waits until the Master lets this node in. What the Master says meanwhile goes to `wait`.
-    pub fn ask(mut self, ask: Ask, wait: impl Fn(&str) -> Result<()>) -> Result<(Self, Welcome)> {
+    /// Sends the request, and waits until the Master admits this node. Reasons for waiting go to `on_wait`.
+    pub fn ask(
+        mut self,
+        request: Ask,
+        on_wait: impl Fn(&str) -> Result<()>,
+    ) -> Result<(Self, Welcome)> {
         // If this fails, the session has ended, and the reason follows below.
-        let _ = self.tell(&FromNode::Ask(ask));
+        let _ = self.tell(&FromNode::Ask(request));
         loop {
             match self.hear()? {
-                Some(FromMaster::Wait(reason)) => wait(&crate::site::visible(&reason))?,
+                Some(FromMaster::Wait(reason)) => on_wait(&crate::site::visible(&reason))?,
                 Some(FromMaster::Welcome(welcome)) => return Ok((self, welcome)),
                 Some(FromMaster::Refused(refused)) => {
                     let class = if refused.is_final {
@@ -125,16 +129,17 @@ impl Session {
         self.conversation.gone()
     }
 
-    /// Tells the Master something.
-    pub fn tell(&mut self, what: &FromNode) -> Result<()> {
-        protocol::tell(&mut self.conversation.input(), what)
+    pub fn tell(&mut self, message: &FromNode) -> Result<()> {
+        protocol::tell(&mut self.conversation.input(), message)
     }
 
-    /// Tells the Master that this node has joined, and waits until the Master sees it, too. If the session
-    /// has ended, that does not matter: `.members` counts.
+    /// Tells the Master that this node has joined, and returns whether the Master confirms it. A session
+    /// that has ended does no harm: what counts is `.members`.
     pub fn confirmed(mut self) -> bool {
-        self.tell(&FromNode::Joined).is_ok()
-            && matches!(self.hear(), Ok(Some(FromMaster::Confirmed)))
+        if self.tell(&FromNode::Joined).is_err() {
+            return false;
+        }
+        matches!(self.hear(), Ok(Some(FromMaster::Confirmed)))
     }
 
     fn hear(&mut self) -> Result<Option<FromMaster>> {

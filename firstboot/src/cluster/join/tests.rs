@@ -7,7 +7,7 @@ use super::super::testing::Node;
 use super::*;
 use crate::cluster::enrol::protocol::{FromMaster, Refused, hear, tell};
 use crate::host::testing::assert_fails;
-use crate::host::runner::fake::Fake;
+use cias_platform::programs::Fake;
 
 const PASSES: Probe = |_, _, own| {
     assert_eq!(own, Ipv4Addr::new(10, 254, 1, 1));
@@ -34,20 +34,20 @@ fn step(node: &Node) -> Box<dyn Step> {
     })
 }
 
-/// What the Master heard from the node.
+/// What the Master received from the node.
 type Heard = Arc<Mutex<Vec<FromNode>>>;
 
 fn master(commands: Fake, answers: Vec<FromMaster>) -> (Fake, Heard) {
-    let heard = Heard::default();
-    let record = heard.clone();
+    let received = Heard::default();
+    let record = received.clone();
     let commands =
         commands
             .prints(ASK_PACKAGES, "keepalived: no\n")
             .speaks(move |mut stream: UnixStream| {
                 let mut input = BufReader::new(stream.try_clone().unwrap());
-                while let Ok(Some(said)) = hear::<FromNode>(&mut input) {
-                    record.lock().unwrap().push(said.clone());
-                    match said {
+                while let Ok(Some(message)) = hear::<FromNode>(&mut input) {
+                    record.lock().unwrap().push(message.clone());
+                    match message {
                         FromNode::Ask(_) => answers
                             .iter()
                             .for_each(|answer| tell(&mut stream, answer).unwrap()),
@@ -56,11 +56,12 @@ fn master(commands: Fake, answers: Vec<FromMaster>) -> (Fake, Heard) {
                     }
                     if answers.is_empty() || matches!(answers.last(), Some(FromMaster::Refused(_)))
                     {
-                        return drop(stream.shutdown(std::net::Shutdown::Both));
+                        drop(stream.shutdown(std::net::Shutdown::Both));
+                        return;
                     }
                 }
             });
-    (commands, heard)
+    (commands, received)
 }
 
 fn welcome(cluster: &str) -> FromMaster {
@@ -98,19 +99,19 @@ fn a_node_joins_wherever_the_power_goes() {
 #[test]
 fn the_master_hears_who_asks_and_the_joined_node_leaves_no_key_behind() {
     let node = Node::new();
-    let (commands, heard) = master(node.commands(), vec![welcome("DLLL-CIAS")]);
+    let (commands, received) = master(node.commands(), vec![welcome("DLLL-CIAS")]);
     node.run(step(&node).as_ref(), &commands).unwrap();
     node.is_member("joined");
-    let heard = heard.lock().unwrap();
-    let FromNode::Ask(ask) = &heard[0] else {
-        panic!("{heard:?}")
+    let received = received.lock().unwrap();
+    let FromNode::Ask(ask) = &received[0] else {
+        panic!("{received:?}")
     };
     assert_eq!(
         (ask.name.as_str(), ask.key.as_str()),
         ("me", "ssh-rsa OWN me")
     );
     assert_eq!(ask.site, enrol::tag(&node.site.secrets.key).unwrap());
-    assert_eq!(heard[1..], [FromNode::Joined]);
+    assert_eq!(received[1..], [FromNode::Joined]);
     assert!(!node.root().has("/run/cias/join/key"));
     assert_eq!(
         node.root().text("/root/.ssh/known_hosts").unwrap(),
@@ -168,7 +169,7 @@ fn a_refusal_has_its_class_and_changes_nothing() {
 #[test]
 fn without_multicast_nothing_is_begun_and_the_master_is_told() {
     let node = Node::new();
-    let (commands, heard) = master(node.commands(), vec![welcome("DLLL-CIAS")]);
+    let (commands, received) = master(node.commands(), vec![welcome("DLLL-CIAS")]);
     let step = Join {
         probe: SILENCE,
         ..Join::new(&node.site, &node.place, |_| Ok(()))
@@ -186,7 +187,7 @@ fn without_multicast_nothing_is_begun_and_the_master_is_told() {
             .any(|line| line.starts_with("pvecm"))
     );
     assert!(
-        matches!(&heard.lock().unwrap()[1], FromNode::Failed(reason) if reason.contains("239.192.141.238"))
+        matches!(&received.lock().unwrap()[1], FromNode::Failed(reason) if reason.contains("239.192.141.238"))
     );
 }
 
@@ -204,7 +205,7 @@ fn another_sites_master_is_refused() {
 fn what_does_not_become_a_member_is_rolled_back_and_joins_the_next_time() {
     let node = Node::new();
     node.world.has_others(false);
-    let (commands, heard) = master(
+    let (commands, received) = master(
         node.commands().fails("pvecm add", 1, "no luck"),
         vec![welcome("DLLL-CIAS")],
     );
@@ -230,7 +231,7 @@ fn what_does_not_become_a_member_is_rolled_back_and_joins_the_next_time() {
             .has("/var/lib/pve-cluster/cias-before-config.db")
     );
     assert!(matches!(
-        heard.lock().unwrap().last(),
+        received.lock().unwrap().last(),
         Some(FromNode::Failed(_))
     ));
     node.world.has_others(true);

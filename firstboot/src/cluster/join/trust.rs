@@ -19,43 +19,44 @@ pub(super) const KEY: &str = "/root/.ssh/id_rsa";
 const PUBLIC: &str = "/root/.ssh/id_rsa.pub";
 const KNOWN: &str = "/root/.ssh/known_hosts";
 
-/// Where a new key is made, so that a power cut leaves no half key under the final name.
+/// Where a new key is generated, so that a power cut leaves no partial key under the final name.
 const HALF: &str = "/root/.ssh/.id_rsa.cias-new";
 
-/// The public key of this node's root, made unless it is there; `pvecm` looks for it under this name.
+/// The public key of this node's root, generated if there is none. `pvecm` expects it under this name.
 pub fn own_key(system: &System) -> Result<String> {
     let root = &system.root;
     let shown = |path: &str| root.path(path).display().to_string();
     if !root.has(KEY) {
         files::make_folder(&root.path(FOLDER), 0o700)?;
-        let half_public = format!("{HALF}.pub");
+        let partial_public = format!("{HALF}.pub");
         files::remove(&root.path(HALF))?;
-        files::remove(&root.path(&half_public))?;
-        let make =
+        files::remove(&root.path(&partial_public))?;
+        let generate =
             Command::new("ssh-keygen").args(["-q", "-t", "rsa", "-b", "2048", "-N", "", "-f"]);
-        system.runner.run(&make.arg(shown(HALF)))?;
+        system.runner.run(&generate.arg(shown(HALF)))?;
         // The private key last: once it is there, the pair counts as complete.
-        files::rename(&root.path(&half_public), &root.path(PUBLIC))?;
+        files::rename(&root.path(&partial_public), &root.path(PUBLIC))?;
         files::rename(&root.path(HALF), &root.path(KEY))?;
     }
-    let found = root
+
+    let stored = root
         .attribute(PUBLIC)
         .filter(|key| Key::read(key).is_some() && !key.contains('\n'));
-    if let Some(key) = found {
+    if let Some(key) = stored {
         return Ok(key);
     }
-    let told = system.runner.run(
+
+    let output = system.runner.run(
         &Command::new("ssh-keygen")
             .args(["-y", "-f"])
             .arg(shown(KEY)),
     )?;
-    let key = told.stdout.trim().to_owned();
+    let key = output.stdout.trim().to_owned();
     files::write(&root.path(PUBLIC), format!("{key}\n"), 0o644)?;
     Ok(key)
 }
 
-/// Has root know the Master by the keys of its welcome and by no other, and tries whether the Master lets
-/// root in.
+/// Pins the Master's host keys from its welcome, and verifies that the Master lets root log in.
 pub fn know(system: &System, welcome: &Welcome) -> Result<()> {
     write_host_keys(system, welcome)?;
     try_ssh(system, welcome.address)
@@ -64,30 +65,31 @@ pub fn know(system: &System, welcome: &Welcome) -> Result<()> {
 /// Replaces the Master's lines in root's `known_hosts` by the keys of its welcome.
 pub(super) fn write_host_keys(system: &System, welcome: &Welcome) -> Result<()> {
     let lines = lines(welcome)?;
-    let known = system.root.path(KNOWN);
-    if known.exists() {
+    let known_hosts = system.root.path(KNOWN);
+    if known_hosts.exists() {
         for name in [welcome.address.to_string(), welcome.master.clone()] {
-            // It fails if the file does not have this host, which is no error.
-            let call = Command::new("ssh-keygen")
+            // The command fails if the file does not have this host, which is no error.
+            let remove_host = Command::new("ssh-keygen")
                 .args(["-R", &name, "-f"])
-                .arg(known.display().to_string());
-            system.runner.output(&call)?;
+                .arg(known_hosts.display().to_string());
+            system.runner.output(&remove_host)?;
         }
     }
+
     files::make_folder(&system.root.path(FOLDER), 0o700)?;
-    let mut text = files::edited(&known)?.unwrap_or_default();
+    let mut text = files::edited(&known_hosts)?.unwrap_or_default();
     files::end_line(&mut text);
-    files::write(&known, files::encoded(&(text + &lines)), 0o600)
+    files::write(&known_hosts, files::encoded(&(text + &lines)), 0o600)
 }
 
 fn try_ssh(system: &System, address: Ipv4Addr) -> Result<()> {
-    let call = Command::new("ssh")
+    let login = Command::new("ssh")
         .args(["-o", "BatchMode=yes", "-o", "ConnectTimeout=30"])
         .arg(format!("root@{address}"))
         .arg("true")
         .env("HOME", "/root")
         .limit(Duration::from_mins(2));
-    system.runner.run(&call).with_context(|| {
+    system.runner.run(&login).with_context(|| {
         format!(
             "the Master at {address} does not let root of this node in, although it took its key"
         )
@@ -95,11 +97,12 @@ fn try_ssh(system: &System, address: Ipv4Addr) -> Result<()> {
     Ok(())
 }
 
-/// The lines for the Master. What comes from the other side must not smuggle in another line.
+/// The `known_hosts` lines for the Master. Text from the network must not smuggle in another line.
 fn lines(welcome: &Welcome) -> Result<String> {
     let bad = |what: String| Class::BadInput.error(format!("the Master's welcome: {what}"));
     values::label(&welcome.master)
         .map_err(|wanted| bad(format!("found the name {:?}, {wanted}", welcome.master)))?;
+
     let mut text = String::new();
     for key in &welcome.host_keys {
         if key.chars().any(char::is_control)

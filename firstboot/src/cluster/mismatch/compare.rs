@@ -1,4 +1,4 @@
-//! Decides whether a node's `MooseFS` and keepalived fit its cluster, and words the result. Pure.
+//! Decides whether a node's `MooseFS` and keepalived fit its cluster, and explains the result. No I/O.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,9 +13,9 @@ const SHIPPED_SERIES: &str = "4";
 /// The storage and failover software of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Software {
-    /// The release series of its `MooseFS`, such as `1.6`, `3.0` or `4`; `None` without `MooseFS`.
+    /// The release series of the node's `MooseFS`, such as `1.6`, `3.0` or `4`; `None` without `MooseFS`.
     pub moosefs: Option<String>,
-    /// Whether it has keepalived. The version does not matter, because all speak the same VRRP.
+    /// Whether the node has keepalived. The version does not matter, because all speak the same VRRP.
     pub keepalived: bool,
 }
 
@@ -30,7 +30,11 @@ impl Software {
             .map(|package| series(package.version))
             .collect();
 
-        let moosefs = (!all_series.is_empty()).then(|| all_series.join(" and "));
+        let moosefs = if all_series.is_empty() {
+            None
+        } else {
+            Some(all_series.join(" and "))
+        };
         Self {
             moosefs,
             keepalived,
@@ -100,7 +104,10 @@ pub struct Mismatch {
 impl Mismatch {
     /// The difference between `node` and the `cluster` whose Master is `master`; `None` if they match.
     pub fn between(node: Software, cluster: Software, master: &str) -> Option<Self> {
-        (node != cluster).then(|| Self {
+        if node == cluster {
+            return None;
+        }
+        Some(Self {
             master: master.to_owned(),
             cluster,
             node,
@@ -123,15 +130,15 @@ impl Mismatch {
 
     /// What differs, what follows from it, and the remedy.
     pub fn explanation(&self) -> String {
-        let mut here = Vec::new();
-        let mut there = Vec::new();
+        let mut node_has = Vec::new();
+        let mut cluster_has = Vec::new();
         if self.excludes_storage() {
-            here.push(self.node.moosefs_in_words());
-            there.push(self.cluster.moosefs_in_words());
+            node_has.push(self.node.moosefs_in_words());
+            cluster_has.push(self.cluster.moosefs_in_words());
         }
         if self.node.keepalived != self.cluster.keepalived {
-            here.push(self.node.keepalived_in_words().to_owned());
-            there.push(self.cluster.keepalived_in_words().to_owned());
+            node_has.push(self.node.keepalived_in_words().to_owned());
+            cluster_has.push(self.cluster.keepalived_in_words().to_owned());
         }
 
         let storage = if self.excludes_storage() {
@@ -143,8 +150,8 @@ impl Mismatch {
             "this node has {}, but the cluster has {} (on {}). So this node {storage}never holds the VIP and \
              never becomes Master. Build matching install media with {}, or use dpkg to give this node the \
              same packages as the cluster",
-            here.join(" and "),
-            there.join(" and "),
+            node_has.join(" and "),
+            cluster_has.join(" and "),
             self.master,
             self.cluster.build_command()
         )

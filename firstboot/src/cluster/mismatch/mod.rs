@@ -82,7 +82,7 @@ pub fn record(root: &Sysroot, mismatch: Option<&Mismatch>) -> Result<()> {
 
 /// Where the node `name` publishes a copy of its record for the other nodes.
 pub fn published_file(name: &str) -> String {
-    format!("/etc/pve/nodes/{name}/cias-package-mismatch.json")
+    cias_platform::pmxcfs::cias::package_mismatch(name)
 }
 
 /// The difference that the node `name` has published.

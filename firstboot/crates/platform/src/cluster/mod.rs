@@ -1,8 +1,18 @@
 //! The cluster stack of Proxmox VE 3.2: cman, corosync and `pvecm`.
 
+pub mod cman;
 pub mod conf;
+pub mod credentials;
+pub mod database;
+pub mod disk;
+pub mod liveness;
 pub mod members;
+mod processes;
 pub mod pvecm;
+pub mod size;
+pub mod snapshot;
+pub mod stack;
+pub mod torn;
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};

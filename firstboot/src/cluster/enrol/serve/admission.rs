@@ -1,4 +1,4 @@
-//! Decides by a machine's request and what the Master knows whether it is let in now. Pure.
+//! Decides from a join request and what the Master knows whether the server is admitted now. No I/O.
 
 use crate::cluster::enrol::keys::PublicKey;
 use crate::cluster::enrol::policy::{self, Admissions, Verdict};
@@ -11,35 +11,29 @@ use crate::site::{Site, shown_value};
 
 /// What the Master knows.
 pub struct Knows<'a> {
-    /// Its site file.
     pub site: &'a Site,
-    /// Its own version of Proxmox VE.
+    /// The Master's own version of Proxmox VE.
     pub release: Option<&'a str>,
-    /// What the cluster's file system says, if it is there.
+    /// `None` if the cluster file system is not mounted.
     pub members: Option<&'a Members>,
-    /// Who has which place.
     pub ledger: &'a Ledger,
-    /// The window, and what was decided about machines.
     pub admissions: &'a Admissions,
-    /// When the node asked, in seconds since 1970.
+    /// When the node asked, in Unix time.
     pub asked: u64,
 }
 
-/// A refusal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// One word for it, the same for the same reason.
+    /// A keyword for the reason, used in the log and to deduplicate mails.
     pub kind: &'static str,
-    /// The sentence.
     pub reason: String,
-    /// Asking again is without use.
+    /// Asking again is useless.
     pub is_final: bool,
-    /// The request is to be kept, for an administrator.
+    /// The request is to be stored for an administrator's approval.
     pub pends: bool,
 }
 
 impl Refusal {
-    /// A refusal that may change later.
     pub fn for_now(kind: &'static str, reason: impl Into<String>) -> Self {
         Self {
             kind,
@@ -57,15 +51,17 @@ impl Refusal {
     }
 }
 
-/// How a node asks for its place anew.
-const ANEW: &str = "install the node anew, with cias.reinstall on the kernel line of its medium: it then asks for a place anew";
+const ANEW: &str = "install the node anew, with cias.reinstall on the kernel line of its install media: it then asks for a new identity";
 
-/// Returns the machine's entry in the ledger and its key if it may join, else the refusal.
-pub fn judge(ask: &Ask, knows: &Knows) -> Result<(Entry, PublicKey), Refusal> {
-    origin(ask, knows)?;
-    let entry = place(ask, knows.ledger)?;
+/// Returns the server's entry in the ledger and its key if it may join, else the refusal.
+pub fn judge(request: &Ask, context: &Knows) -> Result<(Entry, PublicKey), Refusal> {
+    origin(request, context)?;
+    let entry = place(request, context.ledger)?;
     let name = &entry.place.name;
-    if knows.members.is_some_and(|members| members.is_online(name)) {
+    if context
+        .members
+        .is_some_and(|members| members.is_online(name))
+    {
         return Err(Refusal::for_now(
             "online",
             format!(
@@ -74,13 +70,14 @@ pub fn judge(ask: &Ask, knows: &Knows) -> Result<(Entry, PublicKey), Refusal> {
             ),
         ));
     }
+
     let verdict = policy::judge(
-        knows.site,
-        knows.admissions,
-        ask.machine,
-        &ask.who,
+        context.site,
+        context.admissions,
+        request.machine,
+        &request.who,
         name,
-        knows.asked,
+        context.asked,
     )
     .map_err(|error| Refusal::for_now("site", format!("{error:#}")))?;
     match verdict {
@@ -93,10 +90,12 @@ pub fn judge(ask: &Ask, knows: &Knows) -> Result<(Entry, PublicKey), Refusal> {
             });
         }
     }
-    if let Some(Room::None(reason)) = knows.members.map(|members| room(members, name)) {
+
+    if let Some(Room::None(reason)) = context.members.map(|members| room(members, name)) {
         return Err(Refusal::for_now("full", reason));
     }
-    let key = PublicKey::read(&ask.key).map_err(|found| {
+
+    let key = PublicKey::read(&request.key).map_err(|found| {
         Refusal::for_now(
             "key",
             format!(
@@ -109,53 +108,56 @@ pub fn judge(ask: &Ask, knows: &Knows) -> Result<(Entry, PublicKey), Refusal> {
 }
 
 /// Checks the versions of the protocol and of Proxmox VE, the site, and that the Master's cluster has quorum.
-fn origin(ask: &Ask, knows: &Knows) -> Result<(), Refusal> {
-    if ask.version != VERSION {
+fn origin(request: &Ask, context: &Knows) -> Result<(), Refusal> {
+    if request.version != VERSION {
         return Err(Refusal::for_now(
             "version",
             format!(
                 "the node speaks version {} of the enrolment, wanted {VERSION}: use the same version of cias-firstboot on both",
-                ask.version
+                request.version
             ),
         ));
     }
-    let own = tag(&knows.site.secrets.key).map_err(|error| {
+
+    let own_tag = tag(&context.site.secrets.key).map_err(|error| {
         Refusal::for_now(
             "site",
             format!("the Master cannot tell its own site: {error:#}"),
         )
     })?;
-    if ask.site != own {
+    if request.site != own_tag {
         return Err(Refusal::for_good(
             "site",
             format!(
                 "the node is of another site, though it has this one's join key: found the tag {}, wanted {}: install it from this site's image",
-                shown_value(&ask.site.chars().take(8).collect::<String>()),
-                shown_value(&own.chars().take(8).collect::<String>())
+                shown_value(&request.site.chars().take(8).collect::<String>()),
+                shown_value(&own_tag.chars().take(8).collect::<String>())
             ),
         ));
     }
-    if knows.release != Some(&*ask.release) {
+
+    if context.release != Some(&*request.release) {
         return Err(Refusal::for_now(
             "release",
             format!(
                 "the node has Proxmox VE {}, wanted {} as on the Master: bring both to the same version, the older one first",
-                shown_value(&ask.release),
-                knows
+                shown_value(&request.release),
+                context
                     .release
                     .unwrap_or("any, and the Master has none installed")
             ),
         ));
     }
-    let cluster = &knows.site.site.cluster_name;
-    if !knows
+
+    let cluster = &context.site.site.cluster_name;
+    if !context
         .members
         .is_some_and(|members| members.is_quorate_in(cluster))
     {
         return Err(Refusal::for_now(
             "quorum",
             format!(
-                "the Master is no online member of the cluster {cluster} with quorum, so nobody can be let in: switch on more of its nodes; \
+                "the Master is no online member of the cluster {cluster} with quorum, so nobody can be let in: power on more of its nodes; \
                  `pvecm status` on the Master counts them"
             ),
         ));
@@ -163,34 +165,42 @@ fn origin(ask: &Ask, knows: &Knows) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks that the ledger gives the machine the place that it claims.
-fn place(ask: &Ask, ledger: &Ledger) -> Result<Entry, Refusal> {
-    let address = ask.address;
-    let name = shown_value(&ask.name);
-    let at = ledger
+/// Checks that the ledger gives the server the identity that it claims.
+fn place(request: &Ask, ledger: &Ledger) -> Result<Entry, Refusal> {
+    let address = request.address;
+    let name = shown_value(&request.name);
+    let entry_at_address = ledger
         .entries()
         .find(|entry| entry.place.address == address);
-    if at.is_some_and(|entry| entry.machine == ask.machine && ledger.is_retired(address)) {
+    if entry_at_address
+        .is_some_and(|entry| entry.machine == request.machine && ledger.is_retired(address))
+    {
         return Err(Refusal::for_good(
             "retired",
             format!(
-                "the place {name} with {address} was retired when its node was removed, and is given to nobody again: {ANEW}"
+                "the identity {name} with {address} was retired when its node was removed, and is given to nobody again: {ANEW}"
             ),
         ));
     }
-    let Some(entry) = ledger.of(ask.machine) else {
-        let whose = at.map_or("nobody's".to_owned(), |entry| {
+
+    let Some(entry) = ledger.of(request.machine) else {
+        let owner = entry_at_address.map_or("nobody's".to_owned(), |entry| {
             format!("machine {}'s", entry.machine)
         });
         return Err(Refusal::for_now(
-            if at.is_some() { "taken" } else { "unknown" },
+            if entry_at_address.is_some() {
+                "taken"
+            } else {
+                "unknown"
+            },
             format!(
-                "the ledger has no place for machine {}, which says that it is {name} with {address}; that address is {whose}: {ANEW}",
-                ask.machine
+                "the ledger has no entry for machine {}, which says that it is {name} with {address}; that address is {owner}: {ANEW}",
+                request.machine
             ),
         ));
     };
-    if entry.place.address != address || entry.place.name != ask.name {
+
+    if entry.place.address != address || entry.place.name != request.name {
         return Err(Refusal::for_now(
             "taken",
             format!(
@@ -199,6 +209,7 @@ fn place(ask: &Ask, ledger: &Ledger) -> Result<Entry, Refusal> {
             ),
         ));
     }
+
     if let Some(other) = ledger.namesake(&entry.place) {
         return Err(Refusal::for_now(
             "taken",

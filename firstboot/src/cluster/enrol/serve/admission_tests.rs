@@ -1,4 +1,4 @@
-//! Every refusal, in the order of the questions.
+//! Every refusal, in the order of the checks.
 
 use super::*;
 use crate::cluster::enrol::policy::{Application, Standing};
@@ -18,7 +18,7 @@ fn members(cluster: &str, quorate: u8, newcomer: u8) -> Members {
     .unwrap()
 }
 
-/// The site, and a ledger in which our machine and another one have places.
+/// The site, and a ledger with entries for our server and another one.
 fn known() -> (Site, Ledger) {
     let site = example_site();
     let mut ledger = Ledger::default();
@@ -72,73 +72,76 @@ struct Case {
     admissions: Admissions,
 }
 
+type Change = fn(&mut Case);
+
+/// The refusal's keyword (empty if the server is admitted), whether it is final, and what causes it.
+const REFUSALS: [(&str, bool, Change); 20] = [
+    ("", false, |_| ()),
+    ("version", false, |case| case.ask.version += 1),
+    ("site", true, |case| case.ask.site = "00".repeat(32)),
+    ("release", false, |case| case.ask.release = "3.3-1".into()),
+    ("release", false, |case| case.release = None),
+    ("quorum", false, |case| case.members = None),
+    ("quorum", false, |case| {
+        case.members = Some(members("DLLL-CIAS", 0, 0));
+    }),
+    ("quorum", false, |case| {
+        case.members = Some(members("OTHER", 1, 0));
+    }),
+    ("unknown", false, |case| case.ledger = Ledger::default()),
+    ("taken", false, |case| case.ask.machine = MachineId([9; 16])),
+    ("taken", false, |case| {
+        case.ask.address = [10, 254, 1, 2].into();
+    }),
+    ("taken", false, |case| {
+        case.ask.name = "pve-rack-a-1-2".into();
+    }),
+    ("taken", false, |case| {
+        let id = "09".repeat(16);
+        let line = format!(
+            r#"{{"machine":"{id}","state":"member","address":"10.254.9.9","name":"pve-rack-a-1-1","fqdn":"x"}}"#
+        );
+        case.ledger.read("9", &line).unwrap();
+    }),
+    ("retired", true, |case| {
+        case.ledger.set(case.ask.address, State::Retired);
+    }),
+    ("retired", true, |case| {
+        case.ledger.set(case.ask.address, State::Retired);
+        case.ledger.grant(ID, &case.ask.who, &case.site).unwrap();
+    }),
+    ("online", false, |case| {
+        case.members = Some(members("DLLL-CIAS", 1, 1));
+    }),
+    ("closed", false, |case| {
+        case.site.enrol.mode = "window".into();
+    }),
+    ("denied", false, |case| {
+        let who = HardwareId::default();
+        let address = case.ask.address;
+        let name = case.ask.name.clone();
+        let denied = Application {
+            machine: ID,
+            standing: Standing::Denied,
+            name,
+            address,
+            who,
+            since: 0,
+        };
+        case.admissions.applications.insert(ID, denied);
+    }),
+    ("full", false, |case| {
+        let nodes = &mut case.members.as_mut().unwrap().nodes;
+        nodes.extend((1..=127).map(|number| (format!("n{number}"), Node::default())));
+    }),
+    ("key", false, |case| {
+        case.ask.key = format!("command=\"sh\" {}", case.ask.key);
+    }),
+];
+
 #[test]
 fn each_reason_has_its_word_and_only_what_never_changes_is_final() {
-    type Change = fn(&mut Case);
-    let table: [(&str, bool, Change); 20] = [
-        ("", false, |_| ()),
-        ("version", false, |case| case.ask.version += 1),
-        ("site", true, |case| case.ask.site = "00".repeat(32)),
-        ("release", false, |case| case.ask.release = "3.3-1".into()),
-        ("release", false, |case| case.release = None),
-        ("quorum", false, |case| case.members = None),
-        ("quorum", false, |case| {
-            case.members = Some(members("DLLL-CIAS", 0, 0))
-        }),
-        ("quorum", false, |case| {
-            case.members = Some(members("OTHER", 1, 0))
-        }),
-        ("unknown", false, |case| case.ledger = Ledger::default()),
-        ("taken", false, |case| case.ask.machine = MachineId([9; 16])),
-        ("taken", false, |case| {
-            case.ask.address = [10, 254, 1, 2].into()
-        }),
-        ("taken", false, |case| {
-            case.ask.name = "pve-rack-a-1-2".into()
-        }),
-        ("taken", false, |case| {
-            let id = "09".repeat(16);
-            let line = format!(
-                r#"{{"machine":"{id}","state":"member","address":"10.254.9.9","name":"pve-rack-a-1-1","fqdn":"x"}}"#
-            );
-            case.ledger.read("9", &line).unwrap();
-        }),
-        ("retired", true, |case| {
-            case.ledger.set(case.ask.address, State::Retired);
-        }),
-        ("retired", true, |case| {
-            case.ledger.set(case.ask.address, State::Retired);
-            case.ledger.grant(ID, &case.ask.who, &case.site).unwrap();
-        }),
-        ("online", false, |case| {
-            case.members = Some(members("DLLL-CIAS", 1, 1))
-        }),
-        ("closed", false, |case| {
-            case.site.enrol.mode = "window".into()
-        }),
-        ("denied", false, |case| {
-            let who = HardwareId::default();
-            let address = case.ask.address;
-            let name = case.ask.name.clone();
-            let denied = Application {
-                machine: ID,
-                standing: Standing::Denied,
-                name,
-                address,
-                who,
-                since: 0,
-            };
-            case.admissions.applications.insert(ID, denied);
-        }),
-        ("full", false, |case| {
-            let nodes = &mut case.members.as_mut().unwrap().nodes;
-            nodes.extend((1..=127).map(|number| (format!("n{number}"), Node::default())));
-        }),
-        ("key", false, |case| {
-            case.ask.key = format!("command=\"sh\" {}", case.ask.key)
-        }),
-    ];
-    for (kind, is_final, change) in table {
+    for (kind, is_final, change) in REFUSALS {
         let (site, ledger) = known();
         let mut case = Case {
             ask: ask(&site),
@@ -157,7 +160,7 @@ fn each_reason_has_its_word_and_only_what_never_changes_is_final() {
             members,
             admissions,
         } = &case;
-        let knows = Knows {
+        let context = Knows {
             site,
             release: *release,
             members: members.as_ref(),
@@ -165,7 +168,7 @@ fn each_reason_has_its_word_and_only_what_never_changes_is_final() {
             admissions,
             asked: 1_400_000_000,
         };
-        match judge(ask, &knows) {
+        match judge(ask, &context) {
             Ok((entry, _)) => assert_eq!((kind, entry.machine), ("", ID)),
             Err(refusal) => {
                 assert_eq!(
@@ -195,7 +198,7 @@ fn what_is_not_approved_yet_is_kept_and_what_is_wrong_otherwise_is_not() {
     site.enrol.mode = "approve".into();
     let members = members("DLLL-CIAS", 1, 0);
     let admissions = Admissions::default();
-    let knows = Knows {
+    let context = Knows {
         site: &site,
         release: Some("3.2-4"),
         members: Some(&members),
@@ -203,7 +206,7 @@ fn what_is_not_approved_yet_is_kept_and_what_is_wrong_otherwise_is_not() {
         admissions: &admissions,
         asked: 0,
     };
-    let refusal = judge(&ask(&site), &knows).unwrap_err();
+    let refusal = judge(&ask(&site), &context).unwrap_err();
     assert!(refusal.pends && !refusal.is_final);
     assert!(
         refusal
@@ -216,5 +219,5 @@ fn what_is_not_approved_yet_is_kept_and_what_is_wrong_otherwise_is_not() {
         release: "3.1".into(),
         ..ask(&site)
     };
-    assert!(!judge(&other, &knows).unwrap_err().pends);
+    assert!(!judge(&other, &context).unwrap_err().pends);
 }

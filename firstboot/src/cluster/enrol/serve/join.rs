@@ -1,15 +1,17 @@
 //! The Master's side of a join, from the welcome to the end, and the clean-up after one that failed.
 
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_platform::cluster::pvecm;
+use cias_platform::programs;
 
 use super::refuse::about;
 use super::talk::{Heard, Talk};
 use super::{LIMIT, Session};
 use crate::cluster::enrol::keys::{self, PublicKey};
-use crate::cluster::enrol::protocol::{Ask, FromMaster, FromNode, Refused, Welcome};
+use crate::cluster::enrol::protocol::{Ask, FromMaster, FromNode, Welcome};
 use crate::cluster::enrol::{returning, store};
 use crate::cluster::members::{self, Members};
 use crate::cluster::probe::Responder;
@@ -18,44 +20,42 @@ use crate::cluster::{conf, disk, ledger_store, lone};
 use crate::election::ledger::{Entry, State};
 use crate::host::files;
 use crate::host::outcome::Class;
-use crate::host::runner::Command;
+use crate::host::wait::Wait;
 use crate::notify::Event;
 
-/// How long the cluster may take to show a node that says that it has joined.
+/// How long the cluster may take to show a node that says it has joined.
 const SEEN: Duration = Duration::from_mins(1);
 
-/// How long the cluster may still show a dead node: it misses the token for some 10 s before it believes it.
+/// How long the cluster may still show a dead node: cman waits some 10 s for the token first.
 const FADES: Duration = Duration::from_secs(30);
 
-/// How often to look at the cluster.
 const LOOK: Duration = Duration::from_millis(250);
 
 /// How long a command of the cluster may take.
-const COMMAND: Duration = Duration::from_mins(1);
+const PVECM_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How a join ended.
 enum End {
     /// The node says that it has joined.
     Joined,
-    /// The node says that it has failed, or sent something else than the end of its join.
+    /// The node says that it has failed, or sent an unexpected message.
     Failed(String),
-    /// The connection or the time ended before the node told the end of its join.
+    /// The connection ended or the time ran out before the node reported a result.
     Gone(&'static str),
 }
 
 impl Session<'_> {
-    /// Lets the node in, and undoes everything unless the cluster sees it in the end. The caller holds the
-    /// lock.
+    /// Admits the node, and rolls everything back unless the cluster sees it in the end. The caller
+    /// holds the join lock.
     pub(super) fn join(
         &self,
-        ask: &Ask,
+        request: &Ask,
         entry: &Entry,
         key: &PublicKey,
-        talk: &mut Talk<impl Write>,
+        connection: &mut Talk<impl Write>,
     ) {
         let name = &entry.place.name;
-        // After a power cut of the Master in an earlier session of this node, `pvecm add` would fail on what
-        // is left.
+        // If the Master lost power during an earlier session of this node, `pvecm add` would fail on the
+        // leftovers.
         let ready = self
             .take_back(entry, key)
             .and_then(|()| self.welcome(entry, key));
@@ -63,9 +63,10 @@ impl Session<'_> {
             Ok(welcome) => welcome,
             Err(error) => {
                 let reason = format!("the Master is not ready to let {name} in: {error:#}");
-                return self.fail(ask, entry, key, &reason, talk);
+                return self.fail(request, entry, key, &reason, connection);
             }
         };
+
         // Answers the node's multicast probe until the session ends.
         let responder = Responder::start(
             &self.site.secrets.key,
@@ -73,69 +74,71 @@ impl Session<'_> {
             welcome.address,
         );
         if let Err(error) = &responder {
-            self.note(&format!("warning: multicast cannot be answered: {error:#}"));
+            log::debug!("enrol: warning: multicast cannot be answered: {error:#}");
         }
-        self.note(&format!("{name} is let in"));
-        let end = if talk.tell(&FromMaster::Welcome(welcome)) {
-            self.await_end(talk)
+
+        log::debug!("enrol: {name} is let in");
+        let is_connected = connection.tell(&FromMaster::Welcome(welcome));
+        let outcome = if is_connected {
+            self.await_end(connection)
         } else {
             End::Gone("its connection ended")
         };
-        match end {
-            End::Joined => match self.confirm(entry) {
-                Ok(()) => {
-                    let _gone = talk.tell(&FromMaster::Confirmed);
-                    self.tell_joined(ask, name);
-                }
-                Err(error) => self.fail(ask, entry, key, &format!("{error:#}"), talk),
-            },
-            End::Failed(why) => {
-                self.fail(
-                    ask,
-                    entry,
-                    key,
-                    &format!("the join of {name} failed: {why}"),
-                    talk,
-                );
+
+        match self.conclude(entry, outcome, connection) {
+            Ok(()) => self.tell_joined(request, name),
+            Err(reason) => self.fail(request, entry, key, &reason, connection),
+        }
+    }
+
+    /// Records the node as a member if it has joined. Otherwise returns the reason why it has not.
+    fn conclude(
+        &self,
+        entry: &Entry,
+        outcome: End,
+        connection: &mut Talk<impl Write>,
+    ) -> Result<(), String> {
+        let name = &entry.place.name;
+        match outcome {
+            End::Joined => {
+                self.confirm(entry).map_err(|error| format!("{error:#}"))?;
+                // The node is a member even if it does not get this message.
+                connection.tell(&FromMaster::Confirmed);
+                Ok(())
             }
-            // The node may have joined, and its connection ended before it could say so.
-            End::Gone(why) if self.stays_online(name) => match self.confirm(entry) {
-                Ok(()) => {
-                    self.note(&format!(
-                        "{why} before {name} said so, and the cluster sees it"
-                    ));
-                    self.tell_joined(ask, name);
-                }
-                Err(error) => self.fail(ask, entry, key, &format!("{error:#}"), talk),
-            },
+            End::Failed(why) => Err(format!("the join of {name} failed: {why}")),
             End::Gone(why) => {
-                self.fail(
-                    ask,
-                    entry,
-                    key,
-                    &format!("the join of {name} came to nothing: {why} before {name} had joined"),
-                    talk,
-                );
+                // The node may have joined, and lost its connection before it could say so.
+                if !self.stays_online(name) {
+                    return Err(format!(
+                        "the join of {name} came to nothing: {why} before {name} had joined"
+                    ));
+                }
+                self.confirm(entry).map_err(|error| format!("{error:#}"))?;
+                log::debug!("enrol: {why} before {name} said so, and the cluster sees it");
+                Ok(())
             }
         }
     }
 
-    fn tell_joined(&self, ask: &Ask, name: &str) {
-        self.note(&format!("{name} has joined"));
-        if let Err(error) = returning::forget(&self.system.root, ask.machine, &ask.key) {
-            self.note(&format!("warning: {error:#}"));
+    fn tell_joined(&self, request: &Ask, name: &str) {
+        log::debug!("enrol: {name} has joined");
+        if let Err(error) = returning::forget(&self.system.root, request.machine, &request.key) {
+            log::debug!("enrol: warning: {error:#}");
         }
+
         let members = Members::read(&self.system.root).ok().flatten();
         let warning = members.and_then(|members| warning(&members, name));
         if let Some(warning) = &warning {
-            self.note(&format!("warning: {warning}"));
+            log::debug!("enrol: warning: {warning}");
         }
-        let mut about = about(ask);
+
+        let mut about = about(request);
         about.extend(warning.map(|text| format!("Warning: {text}")));
         self.tell(Event::joined(self.site, name, &about));
     }
 
-    /// Accepts the key, and gathers what the node needs.
+    /// Authorizes the key, and gathers what the node needs for `pvecm add`.
     fn welcome(&self, entry: &Entry, key: &PublicKey) -> Result<Welcome> {
         let root = &self.system.root;
         let members =
@@ -143,6 +146,7 @@ impl Session<'_> {
         let address = members.nodes.get(&members.name).and_then(|node| node.ip).with_context(|| {
             format!("{} does not tell this Master's own address: `service pve-cluster restart` makes it look anew", members::FILE)
         })?;
+
         let host_keys: Vec<String> = root
             .names("/etc/ssh")
             .into_iter()
@@ -155,6 +159,7 @@ impl Session<'_> {
             !host_keys.is_empty(),
             "found no public host key of ssh in /etc/ssh (ssh_host_*_key.pub), wanted RSA or ECDSA: `dpkg-reconfigure openssh-server` makes them"
         );
+
         self.accept(entry, key)?;
         let cluster = self.site.site.cluster_name.clone();
         let warning = warning(&members, &entry.place.name);
@@ -167,25 +172,26 @@ impl Session<'_> {
         })
     }
 
-    /// Is this the key that the machine was let in with before? The file alone does not tell: `pvecm add`
-    /// runs `ssh-copy-id`, which adds the key under another comment.
+    /// Is this the key with which the server was admitted before? `authorized_keys` alone does not tell:
+    /// `pvecm add` runs `ssh-copy-id`, which adds the key under another comment.
     fn is_own(&self, entry: &Entry, key: &PublicKey) -> Result<bool> {
         Ok(store::key_of(&self.system.root, entry.machine)?.is_some_and(|own| own == key.bare()))
     }
 
-    /// Adds the key to the file. Somebody with the join key could send another machine's public key, and have
-    /// it removed with the join that fails. So a key that is there already must be the machine's own.
+    /// Adds the key to `authorized_keys`. Somebody with the join key could send another machine's public
+    /// key, and have it removed by a join that fails. So a key that is already there must be the
+    /// server's own.
     fn accept(&self, entry: &Entry, key: &PublicKey) -> Result<()> {
         let name = &entry.place.name;
-        let own = self.is_own(entry, key)?;
+        let is_own_key = self.is_own(entry, key)?;
         self.edit_keys(|text| {
-            if let (false, Some(line)) = (own, key.taken_in(text, name)) {
-                let whose = line.split_ascii_whitespace().next_back().unwrap_or_default();
+if !is_own_key && let Some(line) = key.taken_in(text, name) {
+                let comment = line.split_ascii_whitespace().next_back().unwrap_or_default();
                 return Err(Class::Refused.error(format!(
                     "its public key stands in {} already, with the comment {}: a node makes a key of its own; remove /root/.ssh/id_rsa and \
                      id_rsa.pub on the node, or the line on the Master if it is left over",
                     keys::FILE,
-                    crate::site::shown_value(whose)
+                    crate::site::shown_value(comment)
                 )));
             }
             // Stored before the file is written: after a power cut in between, the key still counts as the
@@ -200,14 +206,14 @@ impl Session<'_> {
         let text = files::edited(&path)?.unwrap_or_default();
         let new = edit(&text)?;
         if new != text {
-            files::write_shared(&path, files::encoded(&new))?;
+            cias_platform::pmxcfs::write_shared(&path, files::encoded(&new))?;
         }
         // A key that was taken out must not open anything after a power cut.
         disk::sync(&self.system.root)
     }
 
-    fn await_end(&self, talk: &Talk<impl Write>) -> End {
-        match talk.hear(self.wait(LIMIT)) {
+    fn await_end(&self, connection: &Talk<impl Write>) -> End {
+        match connection.hear(self.wait(LIMIT)) {
             Heard::Line(FromNode::Joined) => End::Joined,
             Heard::Line(FromNode::Failed(why)) => End::Failed(crate::site::shown_value(&why)),
             Heard::Line(FromNode::Ask(_)) => {
@@ -226,18 +232,13 @@ impl Session<'_> {
             .is_some_and(|members| members.is_online(name))
     }
 
-    /// Waits until `what` is true, but no longer than `limit`; returns whether it is.
-    fn until(&self, limit: Duration, mut what: impl FnMut() -> bool) -> bool {
-        let end = Instant::now() + self.wait(limit);
-        loop {
-            if what() {
-                return true;
-            }
-            if Instant::now() >= end {
-                return false;
-            }
-            std::thread::sleep(LOOK);
-        }
+    /// Waits until `condition` holds, but no longer than `limit`. Returns whether it holds.
+    fn until(&self, limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
+        // A runner of its own cannot be interrupted, so the wait cannot fail: a join must be confirmed or
+        // rolled back even if this process is asked to stop.
+        let runner = programs::quiet_runner();
+        let wait = Wait::new(&runner, self.wait(limit)).every(LOOK);
+        wait.until(|| Ok(condition())).unwrap_or(false)
     }
 
     /// Is the node still online after the time in which a dead one would disappear?
@@ -245,8 +246,8 @@ impl Session<'_> {
         !self.until(FADES, || !self.is_online(name))
     }
 
-    /// Waits until the cluster sees the node, and enters it into the ledger. That is retried, since quorum
-    /// may be lost for a moment while a node joins.
+    /// Waits until the cluster sees the node, and marks it as a member in the ledger. The write is
+    /// retried, since quorum may be lost for a moment while a node joins.
     fn confirm(&self, entry: &Entry) -> Result<()> {
         let name = &entry.place.name;
         let seen = self.until(SEEN, || self.is_online(name));
@@ -257,12 +258,13 @@ impl Session<'_> {
                 SEEN.as_secs()
             )));
         }
-        let mut entered = Ok(());
+
+        let mut recorded = Ok(());
         self.until(SEEN, || {
-            entered = self.enter(entry);
-            entered.is_ok()
+            recorded = self.enter(entry);
+            recorded.is_ok()
         });
-        entered.with_context(|| format!("entering {name} as a member into the ledger"))
+        recorded.with_context(|| format!("entering {name} as a member into the ledger"))
     }
 
     fn enter(&self, entry: &Entry) -> Result<()> {
@@ -272,34 +274,29 @@ impl Session<'_> {
         })
     }
 
-    /// Undoes what the join left, and tells the log, the node and the administrator.
+    /// Rolls the join back, and reports the failure to the log, the node and the administrator.
     fn fail(
         &self,
-        ask: &Ask,
+        request: &Ask,
         entry: &Entry,
         key: &PublicKey,
         reason: &str,
-        talk: &mut Talk<impl Write>,
+        connection: &mut Talk<impl Write>,
     ) {
         let name = &entry.place.name;
-        self.note(reason);
+        log::debug!("enrol: {reason}");
         // A dead node is still shown for a while. The node hears of the failure only after the clean-up, so
         // that it does not ask again before.
         self.until(FADES, || !self.is_online(name));
-        let left = self.take_back(entry, key);
-        let reason = match left {
+        let reason = match self.take_back(entry, key) {
             Ok(()) => reason.to_owned(),
-            Err(error) => {
-                format!(
-                    "{reason}; what it left cannot be taken back now, which the next try does: {error:#}"
-                )
-            }
+            Err(error) => format!(
+                "{reason}; what it left cannot be taken back now, which the next try does: {error:#}"
+            ),
         };
-        let _gone = talk.tell(&FromMaster::Refused(Refused {
-            reason: reason.clone(),
-            is_final: false,
-        }));
-        self.tell(Event::not_joined(self.site, name, &reason, &about(ask)));
+
+        connection.refuse(&reason, false);
+        self.tell(Event::not_joined(self.site, name, &reason, &about(request)));
     }
 
     /// Removes a node that is not online from the cluster's configuration, and its key. A node that was a
@@ -309,20 +306,22 @@ impl Session<'_> {
         let root = &self.system.root;
         let name = &entry.place.name;
         if self.is_online(name) {
-            self.note(&format!("{name} is online, so nothing is taken back"));
+            log::debug!("enrol: {name} is online, so nothing is taken back");
             return Ok(());
         }
+
         let nodes = conf::nodes(root);
         if entry.state != State::Member && nodes.iter().any(|node| node == name) {
             self.is_nobody_elses(entry)?;
             self.regain_quorum(name, &nodes)?;
-            self.note(&format!(
-                "{name} is in the cluster's configuration and never joined: it is taken out"
-            ));
+            log::debug!(
+                "enrol: {name} is in the cluster's configuration and never joined: it is taken out"
+            );
             self.system
                 .runner
-                .run(&Command::new("pvecm").args(["delnode", name]).limit(COMMAND))?;
+                .run(&pvecm::remove_node(name).limit(PVECM_TIMEOUT))?;
         }
+
         // A key that this machine was never let in with is somebody else's.
         if self.is_own(entry, key)? {
             self.edit_keys(|text| Ok(key.removed_from(text)))?;
@@ -330,8 +329,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Fails if another entry of the ledger has the same name, since the cluster knows nodes by nothing else,
-    /// or if the ledger cannot be read.
+    /// Fails if another entry of the ledger has the same name, since the cluster knows nodes only by
+    /// name, or if the ledger cannot be read.
     fn is_nobody_elses(&self, entry: &Entry) -> Result<()> {
         let ledger = ledger_store::read(&self.system.root)?;
         let Some(other) = ledger.namesake(&entry.place) else {
@@ -353,16 +352,14 @@ impl Session<'_> {
         if !is_left_alone(nodes, members::is_writable(root)) {
             return Ok(());
         }
-        self.note(&format!(
-            "without {name} this Master is the only node: one vote is enough again"
-        ));
+        log::debug!("enrol: without {name} this Master is the only node: one vote is enough again");
         lone::expect_one(self.system.runner)?;
         self.until(FADES, || members::is_writable(root));
         Ok(())
     }
 }
 
-/// What people should know about the size of a cluster that the node `name` is or will be in.
+/// The warning about the size of a cluster that the node `name` is or will be in, if one is due.
 fn warning(members: &Members, name: &str) -> Option<String> {
     match room(members, name) {
         Room::Little(sentence) => Some(sentence),
@@ -370,8 +367,8 @@ fn warning(members: &Members, name: &str) -> Option<String> {
     }
 }
 
-/// Does a Master that was the only node lack quorum because the second node never came? Then nobody else can
-/// have the second vote. With more nodes that is not certain, and a person decides.
+/// Does a Master that was the only node lack quorum because the second node never arrived? Then nobody
+/// else can have the second vote. With more nodes that is not certain, and an administrator decides.
 fn is_left_alone(nodes: &[String], is_writable: bool) -> bool {
     !is_writable && nodes.len() == 2
 }

@@ -16,14 +16,14 @@ pub(super) struct Slots {
     count: usize,
 }
 
-/// Sessions that have not said yet what they want. Nodes do so at once.
+/// Sessions that have not sent their request yet. Real nodes send it at once.
 pub(super) const SILENT: Slots = Slots {
     folder: "/run/cias/enrol-silent",
     count: 128,
 };
 
-/// Sessions that wait for their turn. That is more than can join within the longest wait, and a node that is
-/// refused asks again by itself.
+/// Sessions that wait for the join lock. That is more than can join within the longest wait, and a
+/// node that is refused asks again by itself.
 pub(super) const WAITING: Slots = Slots {
     folder: "/run/cias/enrol-waiting",
     count: 64,
@@ -32,8 +32,8 @@ pub(super) const WAITING: Slots = Slots {
 impl Slots {
     /// Takes a slot until the returned lock is dropped; [`Class::TryLater`] if all are taken.
     pub(super) fn take(&self, root: &Sysroot) -> Result<Flock<File>> {
-        let folder = root.path(self.folder);
-        files::make_folder(&folder, 0o700)?;
+        let directory = root.path(self.folder);
+        files::make_folder(&directory, 0o700)?;
         let busy = || {
             format!(
                 "{} other sessions are before this one, which are all that there may be: ask again",
@@ -41,7 +41,7 @@ impl Slots {
             )
         };
         for number in 0..self.count {
-            match files::lock(&folder.join(number.to_string()), busy) {
+            match files::lock(&directory.join(number.to_string()), busy) {
                 Err(error) if Class::of(&error) == Class::TryLater => {}
                 other => return other,
             }

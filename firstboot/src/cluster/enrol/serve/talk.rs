@@ -1,5 +1,5 @@
-//! The Master's end of a session: reads the node's lines with a time limit, which plain reading does not
-//! have.
+//! The Master's end of the connection to a joining node. A thread reads the node's lines, because plain
+//! reading has no timeout.
 
 use std::io::{BufReader, Read, Write};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -7,37 +7,34 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::cluster::enrol::protocol::{FromMaster, FromNode, hear, tell};
+use crate::cluster::enrol::protocol::{FromMaster, FromNode, Refused, hear, tell};
 
-/// What was received.
 #[derive(Debug)]
 pub enum Heard {
-    /// A line.
     Line(FromNode),
     /// The node or its connection has ended.
     End,
-    /// Something that is no line of the protocol.
+    /// Something that is not a line of the protocol.
     Strange(anyhow::Error),
-    /// Nothing in that time.
     Nothing,
 }
 
-/// A session with a node.
 pub struct Talk<W> {
     lines: Receiver<Result<FromNode>>,
     out: W,
 }
 
 impl<W: Write> Talk<W> {
-    /// Reads `input` from now on, on a thread that ends with it.
+    /// Starts a thread that reads `input` until it ends.
     pub fn new(input: impl Read + Send + 'static, out: W) -> Self {
-        let (send, lines) = channel();
+        let (sender, lines) = channel();
         std::thread::spawn(move || {
             let mut input = BufReader::new(input);
             // Reading ends after an invalid line, or once nobody receives the lines any more.
             while let Some(line) = hear(&mut input).transpose() {
-                let strange = line.is_err();
-                if send.send(line).is_err() || strange {
+                let is_invalid = line.is_err();
+                let is_delivered = sender.send(line).is_ok();
+                if is_invalid || !is_delivered {
                     break;
                 }
             }
@@ -55,9 +52,17 @@ impl<W: Write> Talk<W> {
         }
     }
 
-    /// Sends a line; false if the node is gone.
-    pub fn tell(&mut self, what: &FromMaster) -> bool {
-        tell(&mut self.out, what).is_ok()
+    /// Sends a message. Returns false if the node is gone.
+    pub fn tell(&mut self, message: &FromMaster) -> bool {
+        tell(&mut self.out, message).is_ok()
+    }
+
+    /// Sends a refusal, which ends the session. A node that is already gone does not need it.
+    pub fn refuse(&mut self, reason: &str, is_final: bool) {
+        self.tell(&FromMaster::Refused(Refused {
+            reason: reason.to_owned(),
+            is_final,
+        }));
     }
 }
 
@@ -68,8 +73,8 @@ mod tests {
     #[test]
     fn lines_then_what_is_none_then_the_end() {
         let input = &b"\"joined\"\n\"what\"\n\"joined\"\n"[..];
-        let talk = Talk::new(input, Vec::new());
-        let hear = || talk.hear(Duration::from_secs(30));
+        let connection = Talk::new(input, Vec::new());
+        let hear = || connection.hear(Duration::from_secs(30));
         assert!(matches!(hear(), Heard::Line(FromNode::Joined)));
         assert!(matches!(hear(), Heard::Strange(_)));
         assert!(matches!(hear(), Heard::End));
@@ -78,9 +83,9 @@ mod tests {
     #[test]
     fn who_says_nothing_is_not_waited_for() {
         let (read, _write) = std::io::pipe().unwrap();
-        let talk = Talk::new(read, Vec::new());
+        let connection = Talk::new(read, Vec::new());
         assert!(matches!(
-            talk.hear(Duration::from_millis(10)),
+            connection.hear(Duration::from_millis(10)),
             Heard::Nothing
         ));
     }

@@ -5,6 +5,10 @@
 //! makes the round trip through corosync shows the difference.
 
 mod prober;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(all(not(test), feature = "testing"))]
+pub use testing as tests; // obsolete
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,23 +17,23 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::outcome::Class;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 
 use self::prober::{Prober, Timing};
 use super::members;
-use crate::host::files;
-use crate::host::outcome::Class;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
+use crate::pmxcfs;
 
-/// How long a write may hang in a sound cluster: all writes wait until cman has noticed that a node is gone,
-/// which takes up to 22 s.
+/// How long a write may hang in a healthy cluster: all writes wait until cman has noticed that a node is
+/// gone, which takes up to 22 s.
 pub const MEMBERSHIP_CHANGE: Duration = Duration::from_secs(30);
 
-/// The directory that a probe tries to remove. The kernel locks its parent while a probe hangs, so that
-/// holds nothing else.
-pub const PROBE: &str = "/etc/pve/priv/cias/liveness/probe";
+/// The directory that a probe tries to remove. The kernel locks its parent while a probe hangs, so the
+/// parent holds nothing else.
+pub const PROBE: &str = pmxcfs::cias::LIVENESS_PROBE;
 
 const TIMING: Timing = Timing {
     renew_after: Duration::from_secs(10),
@@ -41,18 +45,18 @@ const TIMING: Timing = Timing {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NotLive {
-    /// It is not mounted, or says itself that it has no quorum.
+    /// The file system is not mounted, or admits that it has no quorum.
     ReadOnly,
-    /// It claims to have quorum, and a write fails with this error.
+    /// The file system claims to have quorum, but a write fails with this error.
     Frozen(String),
-    /// It claims to have quorum, and a write does not end in time.
+    /// The file system claims to have quorum, but a write does not finish in time.
     Hangs,
 }
 
 impl fmt::Display for NotLive {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::ReadOnly => out.write_str(files::NO_QUORUM),
+            Self::ReadOnly => out.write_str(pmxcfs::NO_QUORUM),
             Self::Frozen(error) => write!(
                 out,
                 "/etc/pve shows quorum but takes no writes ({error}), so its files may be old: `cias doctor` tells why"
@@ -72,16 +76,28 @@ impl From<NotLive> for anyhow::Error {
 
 /// Proves that `/etc/pve` has every change that was made before this call. Waits for at most `limit`.
 pub fn prove(root: &Sysroot, limit: Duration) -> Result<(), NotLive> {
-    prober(root)?.map_or(Ok(()), |prober| prober.prove(limit))
+    match prober(root)? {
+        Some(prober) => prober.prove(limit),
+        None => Ok(()),
+    }
 }
 
-/// The same for callers that poll: a proof of the last [`MEMBERSHIP_CHANGE`] counts, and is renewed in the
-/// background. So a process sends one probe in ten seconds, and waits for none while a node dies.
+/// Like [`prove`], for callers that poll: a proof from the last [`MEMBERSHIP_CHANGE`] counts, and is renewed
+/// in the background. So a process sends one probe in ten seconds, and waits for none while a node dies.
 pub fn poll(root: &Sysroot) -> Result<(), NotLive> {
-    prober(root)?.map_or(Ok(()), |prober| prober.poll())
+    match prober(root)? {
+        Some(prober) => prober.poll(),
+        None => Ok(()),
+    }
 }
 
-/// As [`prove`], for a command that must end in time. A process cannot end while one of its threads hangs in
+/// Whether this node stands alone, or a recent probe has proven its quorum. A decision that cannot be
+/// undone needs a new proof, by [`prove`].
+pub fn is_writable(root: &Sysroot) -> bool {
+    poll(root).is_ok()
+}
+
+/// Like [`prove`], for a command that must end in time. A process cannot end while one of its threads hangs in
 /// pmxcfs, so another process tries first.
 pub fn prove_without_hanging(system: &System, limit: Duration) -> Result<(), NotLive> {
     let Some(prober) = prober(&system.root)? else {
@@ -110,7 +126,7 @@ pub fn refuse_false_quorum(root: &Sysroot) -> Result<()> {
 fn prober(root: &Sysroot) -> Result<Option<Arc<Prober>>, NotLive> {
     static PROBERS: Mutex<BTreeMap<PathBuf, Arc<Prober>>> = Mutex::new(BTreeMap::new());
 
-    if !members::claims_writable(root) {
+    if !pmxcfs::claims_writable(root) {
         return Err(NotLive::ReadOnly);
     }
     if !members::has_cluster(root) {
@@ -128,56 +144,40 @@ fn prober(root: &Sysroot) -> Result<Option<Arc<Prober>>, NotLive> {
 fn probe(root: &Sysroot) -> Result<(), NotLive> {
     let directory = &root.path(PROBE);
 
-    let mut answer = files::probe_shared(directory);
+    let mut answer = crate::pmxcfs::probe_shared(directory);
     // A change of membership overtook the probe. The next one gets the answer of the new membership.
     if answer
         .as_ref()
         .is_err_and(|error| error.raw_os_error() == Some(Errno::EPERM as i32))
     {
-        answer = files::probe_shared(directory);
+        answer = crate::pmxcfs::probe_shared(directory);
     }
 
     match answer {
         Ok(()) => Ok(()),
         // The quorum or the mount has gone since the caller looked.
-        Err(_) if !members::claims_writable(root) => Err(NotLive::ReadOnly),
+        Err(_) if !pmxcfs::claims_writable(root) => Err(NotLive::ReadOnly),
         Err(error) => Err(NotLive::Frozen(error.to_string())),
     }
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
+    use cias_host::testing::Tree;
+
+    use super::testing::{freeze, member};
     use super::*;
-    use crate::host::runner::fake::Fake;
-    use crate::tree::{Tree, cluster};
-
-    /// Makes the probes of a plain directory fail while all else looks sound, as under a dead cman.
-    pub(crate) fn freeze(root: &Sysroot) {
-        files::remove_folder(&root.path(PROBE)).unwrap();
-        cluster::put(&root.path(PROBE), "");
-        // The process may still trust an earlier proof.
-        assert!(matches!(
-            prove(root, MEMBERSHIP_CHANGE),
-            Err(NotLive::Frozen(_))
-        ));
-    }
-
-    /// A member of a cluster of two with quorum.
-    pub(crate) fn member() -> Tree {
-        let tree = Tree::from_text("/run/cias/\n/var/lib/cias/\n/etc/init.d/cman = x\n");
-        cluster::join(tree.path(), "a", 1, &[("a", 1), ("b", 1)]);
-        tree
-    }
+    use crate::programs::Fake;
 
     #[test]
     fn a_quorum_that_takes_no_writes_is_not_trusted() {
         let tree = member();
         let root = tree.root();
-        assert!(members::is_writable(&root));
+        assert!(is_writable(&root));
         refuse_false_quorum(&root).unwrap();
 
         freeze(&root);
-        assert!(members::claims_writable(&root) && !members::is_writable(&root));
+        assert!(pmxcfs::claims_writable(&root) && !is_writable(&root));
         assert_eq!(
             Class::of(&refuse_false_quorum(&root).unwrap_err()),
             Class::TryLater

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use super::NotLive;
 
-/// For how long [`Prober::poll`] goes by the last result.
+/// For how long [`Prober::poll`] relies on the last result.
 #[derive(Clone, Copy)]
 pub(super) struct Timing {
-    /// A success that is older is renewed in the background.
+    /// An older success is renewed in the background.
     pub renew_after: Duration,
-    /// A success that is older does not count. A probe that takes longer hangs.
+    /// An older success does not count, and a probe that takes longer counts as hanging.
     pub trust_for: Duration,
-    /// A failure that is older does not count.
+    /// An older failure does not count.
     pub retry_after: Duration,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Prober {
 
 #[derive(Default)]
 struct State {
-    /// When the probe began that has not ended yet.
+    /// When the probe that is still running began.
     running_since: Option<Instant>,
     last: Option<Finished>,
 }
@@ -52,21 +52,25 @@ impl Prober {
 
     /// The result of a probe that begins after this call, if that comes within `limit`.
     pub fn prove(self: &Arc<Self>, limit: Duration) -> Result<(), NotLive> {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let mut state = self.lock();
         loop {
-            if let Some(last) = state.last.as_ref().filter(|last| last.began >= asked) {
+            if let Some(last) = state
+                .last
+                .as_ref()
+                .filter(|last| last.began >= requested_at)
+            {
                 return last.result.clone();
             }
 
             self.start_unless_running(&mut state);
-            let left = limit.saturating_sub(asked.elapsed());
-            if left.is_zero() {
+            let remaining = limit.saturating_sub(requested_at.elapsed());
+            if remaining.is_zero() {
                 return Err(NotLive::Hangs);
             }
             state = self
                 .probe_ended
-                .wait_timeout(state, left)
+                .wait_timeout(state, remaining)
                 .unwrap_or_else(PoisonError::into_inner)
                 .0;
         }

@@ -1,35 +1,29 @@
-//! The cluster's database on this node's disk.
+//! Makes writes to `/etc/pve` durable on this node's disk.
 //!
-//! A write below `/etc/pve` is not on the disk when it returns: `SQLite` keeps it in a journal that nobody
-//! syncs, and a power cut of the whole site can undo up to half a minute (docs/facts.md 15). So [`sync`] must
-//! be called before anything relies on such a write: before a place is given out, or before this node deletes
-//! its own copy.
+//! A write below `/etc/pve` is not on the disk when it returns: `SQLite` keeps it in a write-ahead log
+//! that nobody syncs, and a site-wide power cut can undo up to half a minute (docs/facts.md 15). So
+//! [`sync`] must be called before anything relies on such a write: before an identity is handed out, or
+//! before this node deletes its own copy.
 
 use std::fs::File;
 use std::io::{Error, ErrorKind};
 
 use anyhow::{Context, Result};
+use cias_host::system::Sysroot;
+use cias_host::{failpoint, files};
 
-use super::daemons::AUTHKEY;
-use super::members::COPY;
-use crate::host::system::Sysroot;
-use crate::host::{failpoint, files};
-
-/// The database, into which its journal is folded now and then.
-const DATABASE: &str = "/var/lib/pve-cluster/config.db";
-
-/// The journal.
-const JOURNAL: &str = "/var/lib/pve-cluster/config.db-wal";
+use super::COROSYNC_KEY;
+use super::conf::LOCAL_COPY;
+use super::database::{DATABASE, DATABASE_WAL};
 
 /// Files beside the database that a node needs to return to its cluster; `pvecm` copies them without a sync.
-const MEMBERSHIP: [&str; 2] = [COPY, AUTHKEY];
+const MEMBERSHIP_FILES: [&str; 2] = [LOCAL_COPY, COROSYNC_KEY];
 
 /// Syncs all that was written below `/etc/pve` so far to this node's disk.
 pub fn sync(root: &Sysroot) -> Result<()> {
     failpoint::hit("sync /etc/pve before");
-    // SQLite syncs both when it folds the journal into the database, so a journal that is gone has left
-    // nothing unsynced.
-    let synced = match sync_file(root, JOURNAL) {
+    // SQLite syncs both files at a checkpoint, so a write-ahead log that is gone has left nothing unsynced.
+    let synced = match sync_file(root, DATABASE_WAL) {
         Err(error) if error.kind() == ErrorKind::NotFound => sync_file(root, DATABASE),
         other => other,
     };
@@ -41,9 +35,9 @@ pub fn sync(root: &Sysroot) -> Result<()> {
     Ok(())
 }
 
-/// The same, with all else that makes this node a member.
+/// Like [`sync`], and also syncs everything else that makes this node a member.
 pub fn sync_membership(root: &Sysroot) -> Result<()> {
-    for path in MEMBERSHIP {
+    for path in MEMBERSHIP_FILES {
         sync_file(root, path).with_context(|| format!("syncing {path}"))?;
         files::sync_folder_of(&root.path(path))?;
     }

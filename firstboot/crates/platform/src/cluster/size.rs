@@ -1,26 +1,24 @@
-//! How many nodes a cluster may have. What counts is who is in it, not how many places the site has. Pure.
+//! How many nodes a cluster may have. What counts is its members, not the site's addresses. No I/O.
 
 use super::members::Members;
 
 /// Clusters of this generation were tested with up to so many nodes (docs/facts.md 16).
 const TESTED: usize = 32;
 
-/// The daemons that fence nodes and manage locks, `fenced` and `dlm_controld`, have room for so many nodes,
-/// and write past its end with more.
+/// `fenced` and `dlm_controld` have arrays for so many nodes, and write past their end with more.
 const MOST: usize = 128;
 
-/// Is there room for one more?
+/// Whether the cluster can take one more node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Room {
-    /// Yes.
     Enough,
-    /// Yes, with this warning for people.
+    /// The node fits, with this warning.
     Little(String),
-    /// No, for this reason.
+    /// The node does not fit, for this reason.
     None(String),
 }
 
-/// Is there room for the node `name` beside the members, be they online or not?
+/// Can the cluster take the node `name` beside its members, be they online or not?
 pub fn room(members: &Members, name: &str) -> Room {
     let others = members.nodes.keys().filter(|other| *other != name).count();
     let count = others + 1;

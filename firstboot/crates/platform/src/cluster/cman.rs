@@ -1,0 +1,116 @@
+//! cman: its multicast group, and its restart after it has exited while pmxcfs kept running.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cias_host::outcome::Class;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
+
+use super::liveness::{self, NotLive};
+use super::members::Members;
+use super::{COROSYNC_LOG, is_cman_installed, processes, start_cman};
+
+/// While this file exists, only an administrator starts cman. A reboot removes it.
+pub const KEEP_STOPPED: &str = "/run/cias/keep-cman-stopped";
+
+/// How long pmxcfs may take to connect to a new cman. It tries every few seconds.
+const RECONNECT: Duration = Duration::from_secs(30);
+
+/// Has cman exited since pmxcfs was started? Before cman's first start, `.members` shows no cluster.
+pub fn has_ended(root: &Sysroot) -> bool {
+    is_cman_installed(root)
+        && matches!(Members::read(root), Ok(Some(members)) if members.cluster.is_some())
+        && !processes::is_running(root, "corosync")
+}
+
+/// Starts cman, and waits until pmxcfs has noticed. Quorum may need more nodes than this one.
+pub fn start(system: &System) -> Result<()> {
+    let root = &system.root;
+    let failure = start_cman(system)?;
+    ensure!(
+        !has_ended(root),
+        "cman does not start ({failure}): {COROSYNC_LOG} tells why"
+    );
+
+    let has_reconnected = Wait::new(system.runner, RECONNECT).until(|| {
+        Ok(matches!(
+            liveness::poll(root),
+            Ok(()) | Err(NotLive::ReadOnly)
+        ))
+    })?;
+    if !has_reconnected {
+        return Err(Class::TryLater
+            .error("cman runs again, but /etc/pve takes no writes yet: `cias doctor` tells why"));
+    }
+    Ok(())
+}
+
+/// The group that cman uses for the cluster `name`, if its configuration names none: `generate_cluster_id`
+/// and the default address in cman/daemon/cman-preconfig.c (docs/facts.md 16).
+pub fn multicast_group(name: &str) -> Ipv4Addr {
+    let id = name.bytes().fold(0_u16, |id, byte| {
+        id.wrapping_shl(1).wrapping_add(u16::from(byte))
+    });
+    let [high, _] = id.to_be_bytes();
+    // cman's code has 255 here, not 256.
+    let low = u8::try_from(id % 0xFF).unwrap_or_default();
+    Ipv4Addr::new(239, 192, high, low)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::liveness::testing::{freeze, member};
+    use crate::pmxcfs;
+    use crate::programs::Fake;
+    use cias_host::testing::assert_fails;
+    use cias_host::testing::cluster::put;
+
+    fn run_corosync(root: &Sysroot) {
+        put(&root.path("/proc/7/cmdline"), "corosync\0-f\0");
+    }
+
+    #[test]
+    fn cman_has_ended_only_if_pmxcfs_has_seen_it_before() {
+        let tree = member();
+        assert!(has_ended(&tree.root()));
+        run_corosync(&tree.root());
+        assert!(!has_ended(&tree.root()));
+
+        let booting = member();
+        put(
+            &booting.root().path(pmxcfs::MEMBERS_FILE),
+            r#"{"nodename": "a", "version": 0}"#,
+        );
+        assert!(!has_ended(&booting.root()));
+    }
+
+    #[test]
+    fn a_start_counts_once_cman_runs_and_pmxcfs_takes_writes() {
+        let tree = member();
+        let root = tree.root();
+        let fails = Fake::default().fails("service cman start", 1, "no such node");
+        assert_fails(start(&fails.on(tree.root())), Class::Failed, "no such node");
+
+        let works = Fake::default().does("service cman start", move || run_corosync(&root));
+        start(&works.on(tree.root())).unwrap();
+        assert_eq!(works.lines(), ["service cman start"]);
+
+        freeze(&tree.root());
+        assert_fails(
+            start(&works.on(tree.root())),
+            Class::TryLater,
+            "takes no writes yet",
+        );
+    }
+
+    #[test]
+    fn the_multicast_group_follows_from_the_clusters_name() {
+        assert_eq!(
+            multicast_group("DLLL-CIAS"),
+            Ipv4Addr::new(239, 192, 141, 238)
+        );
+    }
+}

@@ -1,0 +1,161 @@
+//! What `pvecm` creates for a node once its cluster has quorum: the certificate of its web interface,
+//! its host key in the list that all nodes share, and the link through which ssh reads that list.
+//!
+//! A `pvecm add` that was interrupted before this leaves a member whose web interface does not work and
+//! that no other node can reach by ssh. Proxmox's own scripts do not repair all of that
+//! (docs/facts.md 16). No exit code shows it, so the files are checked.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::outcome::Class;
+use cias_host::ssh_keys::Key;
+use cias_host::system::{Sysroot, System};
+
+use super::members::Members;
+use super::{pvecm, stack};
+pub use crate::pmxcfs::KNOWN_HOSTS as KNOWN; // shim
+use crate::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK, KNOWN_HOSTS};
+
+/// Where ssh looks for the host keys that all nodes know: a link to [`KNOWN_HOSTS`].
+pub const KNOWN_HOSTS_LINK: &str = "/etc/ssh/ssh_known_hosts";
+
+/// How long `pvecm updatecerts` may take.
+const UPDATE: Duration = Duration::from_mins(3);
+
+/// Services that read the certificate when they start.
+const READERS: [&str; 2] = ["pvedaemon", "pveproxy"];
+
+/// The files of this node that are missing or incomplete: `pvecm` writes them in place, so a power cut can
+/// leave a part.
+pub fn missing(root: &Sysroot) -> Result<Vec<String>> {
+    let name = Members::read(root)?.unwrap_or_default().name;
+    let mut missing = Vec::new();
+    for path in pair(&name) {
+        // A complete file has this line, whatever else a person added.
+        if !text(root, &path)?
+            .lines()
+            .any(|line| line.starts_with("-----END "))
+        {
+            missing.push(path);
+        }
+    }
+
+    let known = text(root, KNOWN_HOSTS)?;
+    let is_known = |own: &String| {
+        known
+            .lines()
+            .filter_map(Key::read)
+            .any(|key| key.material == own)
+    };
+    if !own_keys(root).iter().any(is_known) {
+        missing.push(KNOWN_HOSTS.to_owned());
+    }
+
+    if !std::fs::read_link(root.path(KNOWN_HOSTS_LINK))
+        .is_ok_and(|target| target.ends_with("priv/known_hosts"))
+    {
+        missing.push(KNOWN_HOSTS_LINK.to_owned());
+    }
+    Ok(missing)
+}
+
+/// Is nothing left for [`complete`] to do? What cannot be read counts as missing.
+pub fn are_complete(root: &Sysroot) -> bool {
+    root.has(BACKUP_SCHEDULE_LINK) && missing(root).is_ok_and(|missing| missing.is_empty())
+}
+
+/// Creates what is missing, including the link without which this node would make no backups.
+pub fn complete(system: &System) -> Result<()> {
+    let root = &system.root;
+    // Proxmox VE creates this link at the very end of the start of pve-cluster.
+    if !root.has(BACKUP_SCHEDULE_LINK) {
+        files::make_folder(&root.path("/etc/cron.d"), 0o755)?;
+        files::symlink(&root.path(BACKUP_SCHEDULE_LINK), BACKUP_SCHEDULE)?;
+    }
+
+    let missing_files = missing(root)?;
+    if missing_files.is_empty() {
+        return Ok(());
+    }
+    log::info!(
+        "this node lacks what `pvecm` makes last, and gets it now: {}",
+        missing_files.join(", ")
+    );
+
+    let pair = pair(&Members::read(root)?.unwrap_or_default().name);
+    // `pvecm` leaves existing files alone, even empty ones. If the key is broken, its certificate is useless,
+    // too.
+    let broken = pair
+        .iter()
+        .position(|path| missing_files.contains(path))
+        .map_or(&[][..], |first| &pair[first..]);
+    for path in broken {
+        files::remove(&root.path(path))?;
+    }
+
+    // `pvecm updatecerts` also imports the host keys from a plain file that stands in the link's place.
+    let failure = pvecm::attempt(system.runner, &pvecm::update_certificates().limit(UPDATE))?;
+
+    let still_missing: Vec<String> = missing(root)?
+        .into_iter()
+        .filter(|path| path != KNOWN_HOSTS_LINK)
+        .collect();
+    if !still_missing.is_empty() {
+        let output = if failure.is_empty() {
+            "no error"
+        } else {
+            &failure
+        };
+        return Err(Class::TryLater.error(format!(
+            "`pvecm updatecerts` did not make {}, without which this node's page and ssh between the nodes do not work (it said: {output}): \
+             run it by hand to see more",
+            still_missing.join(", ")
+        )));
+    }
+
+    if !broken.is_empty() {
+        stack::restart(system, &READERS)?;
+    }
+    if missing_files.iter().any(|path| path == KNOWN_HOSTS_LINK) {
+        link(root)?;
+    }
+    Ok(())
+}
+
+/// Points ssh at the host keys that all nodes share. A file in the link's place is kept as `.before`.
+fn link(root: &Sysroot) -> Result<()> {
+    let path = root.path(KNOWN_HOSTS_LINK);
+    if root.has(KNOWN_HOSTS_LINK) {
+        files::rename(&path, &root.path(&format!("{KNOWN_HOSTS_LINK}.before")))?;
+    }
+    files::symlink(&path, KNOWN_HOSTS)
+}
+
+/// The paths of the node's TLS key and certificate.
+fn pair(name: &str) -> [String; 2] {
+    [
+        pmxcfs::node_tls_key(name),
+        pmxcfs::node_tls_certificate(name),
+    ]
+}
+
+/// The text of a file; empty if it does not exist. An unreadable file is an error, since it may be intact.
+fn text(root: &Sysroot, path: &str) -> Result<String> {
+    match std::fs::read_to_string(root.path(path)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+        text => text.with_context(|| format!("reading {path}")),
+    }
+}
+
+/// This node's public host keys, without type and comment.
+fn own_keys(root: &Sysroot) -> Vec<String> {
+    let names = root.names("/etc/ssh").into_iter();
+    names
+        .filter(|file| file.starts_with("ssh_host_") && file.ends_with("_key.pub"))
+        .filter_map(|file| root.attribute(&format!("/etc/ssh/{file}")))
+        .filter_map(|line| Key::read(&line).map(|key| key.material.to_owned()))
+        .collect()
+}

@@ -1,0 +1,137 @@
+//! The files behind pmxcfs: its `SQLite` database, and the two files that make a node a member. They may
+//! only be changed while pmxcfs is stopped.
+
+use std::path::Path;
+
+use anyhow::Result;
+use cias_host::files;
+use cias_host::outcome::Class;
+use cias_host::runner::Command;
+use cias_host::system::Sysroot;
+use serde::{Deserialize, Serialize};
+
+use super::conf::LOCAL_COPY;
+use super::{COROSYNC_KEY, cman, liveness};
+use crate::pmxcfs::{self, CLUSTER_CONF, MOUNT_POINT};
+
+const DATABASE_DIR: &str = "/var/lib/pve-cluster";
+pub const DATABASE: &str = "/var/lib/pve-cluster/config.db";
+pub(super) const DATABASE_WAL: &str = "/var/lib/pve-cluster/config.db-wal";
+const DATABASE_SHM: &str = "/var/lib/pve-cluster/config.db-shm";
+
+/// The write-ahead log comes first: one that is left beside a new database would be replayed into it.
+const DATABASE_AND_MEMBERSHIP_FILES: [&str; 5] = [
+    DATABASE_WAL,
+    DATABASE_SHM,
+    DATABASE,
+    LOCAL_COPY,
+    COROSYNC_KEY,
+];
+
+/// What a member needs to fetch the database from the other nodes.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Membership {
+    conf: String,
+    key: Vec<u8>,
+}
+
+impl Membership {
+    /// Reads this node's files for another node, which is about to give up its database for ours. So a
+    /// node with a frozen pmxcfs refuses.
+    pub fn read(root: &Sysroot) -> Result<Self> {
+        if cman::has_ended(root) {
+            return Err(Class::TryLater.error(
+                "its cman has ended, so it cannot pass its database on: `service cman start` there",
+            ));
+        }
+        liveness::refuse_false_quorum(root)?;
+
+        Ok(Self {
+            conf: root.text(CLUSTER_CONF)?,
+            key: std::fs::read(root.path(COROSYNC_KEY))?,
+        })
+    }
+
+    /// Writes the files, so that this node starts as a member and gets the others' database.
+    pub fn install(&self, root: &Sysroot) -> Result<()> {
+        files::write(&root.path(COROSYNC_KEY), &self.key, 0o400)?;
+        files::make_folder(&root.path("/etc/cluster"), 0o755)?;
+        files::write(&root.path(LOCAL_COPY), files::encoded(&self.conf), 0o640)
+    }
+}
+
+/// Moves the database and the membership files into `directory`.
+pub fn set_aside(root: &Sysroot, directory: &str) -> Result<()> {
+    // All are copied before the first is removed, so that one directory has a database with its log.
+    for path in DATABASE_AND_MEMBERSHIP_FILES {
+        let name = path.rsplit('/').next().unwrap_or(path);
+        files::copy(&root.path(path), &root.path(&format!("{directory}/{name}")))?;
+    }
+
+    // FUSE does not mount over files that a program has written there meanwhile.
+    for name in root.names(MOUNT_POINT) {
+        files::rename(
+            &root.path(&pmxcfs::path(&name)),
+            &root.path(&format!("{directory}/stray-{name}")),
+        )?;
+    }
+
+    for path in DATABASE_AND_MEMBERSHIP_FILES {
+        files::remove(&root.path(path))?;
+    }
+    Ok(())
+}
+
+/// Puts `prefix` before the names of the database's files, and then removes the membership files.
+pub fn discard(root: &Sysroot, prefix: &str) -> Result<()> {
+    let mut names = root.names(DATABASE_DIR);
+    names.retain(|name| name.starts_with("config.db"));
+    // The main file last: a write-ahead log that is left beside a new database would be replayed into it.
+    for name in names.iter().rev() {
+        files::rename(
+            &root.path(&format!("{DATABASE_DIR}/{name}")),
+            &root.path(&format!("{DATABASE_DIR}/{prefix}{name}")),
+        )?;
+    }
+
+    files::remove(&root.path(LOCAL_COPY))?;
+    files::remove(&root.path(COROSYNC_KEY))
+}
+
+/// Renames a corosync key that is left over from an earlier cluster or an interrupted `pvecm`, because
+/// `pvecm` refuses to run while there is one.
+pub fn set_aside_stale_key(root: &Sysroot) -> Result<()> {
+    let key = root.path(COROSYNC_KEY);
+    if !key.exists() {
+        return Ok(());
+    }
+    log::debug!("{COROSYNC_KEY} is left over and renamed to {COROSYNC_KEY}.before");
+    files::rename(&key, &root.path(&format!("{COROSYNC_KEY}.before")))
+}
+
+/// The command that builds a new `database` from the files in `directory` (docs/facts.md 10).
+pub fn create_from(directory: &Path, database: &Path) -> Command {
+    Command::new("create_pmxcfs_db")
+        .arg(directory.display().to_string())
+        .arg(database.display().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::liveness::testing::{freeze, member};
+    use cias_host::testing::assert_fails;
+
+    #[test]
+    fn only_a_live_node_offers_its_database() {
+        let tree = member();
+        let offer = || Membership::read(&tree.root()).map(drop);
+        assert_fails(offer(), Class::TryLater, "cman has ended");
+
+        cias_host::testing::cluster::put(&tree.root().path("/proc/7/cmdline"), "corosync\0-f\0");
+        offer().unwrap();
+
+        freeze(&tree.root());
+        assert_fails(offer(), Class::TryLater, "takes no writes");
+    }
+}

@@ -1,0 +1,101 @@
+//! The repair of what an interrupted `pvecm` has left out, on a simulated node.
+
+use cias_host::outcome::Class;
+use cias_platform::cluster::credentials::{KNOWN_HOSTS_LINK, missing};
+use cias_platform::pmxcfs::{BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK, KNOWN_HOSTS};
+
+use super::create::Found;
+use super::testing::Node;
+
+const KEY: &str = "/etc/pve/nodes/me/pve-ssl.key";
+const PEM: &str = "/etc/pve/nodes/me/pve-ssl.pem";
+
+/// A member with all of the files.
+fn member() -> Node {
+    let node = Node::new();
+    node.run(&Found::new(&node.site, &node.place), &node.commands())
+        .unwrap();
+    assert_eq!(missing(&node.root()).unwrap(), [""; 0]);
+    node
+}
+
+#[test]
+fn a_member_gets_what_pvecm_did_not_come_to_at_the_next_run() {
+    let step = |node: &Node| Found::new(&node.site, &node.place);
+    let updates = "pvecm updatecerts";
+    let restart = "service pveproxy restart";
+    for (path, left, lacking, wanted) in [
+        (KEY, None, &[KEY][..], &[updates, restart][..]),
+        // The write was cut off.
+        (
+            KEY,
+            Some("-----BEGIN RSA PRIVATE KEY-----\n"),
+            &[KEY],
+            &[updates, restart],
+        ),
+        (KEY, Some(""), &[KEY], &[updates, restart]),
+        (PEM, Some(""), &[PEM], &[updates, restart]),
+        (KNOWN_HOSTS, None, &[KNOWN_HOSTS], &[updates]),
+        (
+            KNOWN_HOSTS,
+            Some("|1|salt|hash ssh-rsa OTHER\n"),
+            &[KNOWN_HOSTS],
+            &[updates],
+        ),
+        // A plain file, as before the node was in a cluster.
+        (
+            KNOWN_HOSTS_LINK,
+            Some("|1|salt|hash ssh-rsa OTHER\n"),
+            &[KNOWN_HOSTS_LINK],
+            &[updates],
+        ),
+        (KNOWN_HOSTS_LINK, None, &[KNOWN_HOSTS_LINK], &[updates]),
+    ] {
+        let node = member();
+        std::fs::create_dir_all(node.root().path("/etc/init.d")).unwrap();
+        std::fs::write(node.root().path("/etc/init.d/pveproxy"), "").unwrap();
+        let changed = node.root().path(path);
+        std::fs::remove_file(&changed).unwrap();
+        if let Some(text) = left {
+            std::fs::write(&changed, text).unwrap();
+        }
+        assert_eq!(missing(&node.root()).unwrap(), lacking, "{path} {left:?}");
+        let commands = node.commands();
+        node.run(&step(&node), &commands).unwrap();
+        assert_eq!(commands.lines(), wanted, "{path} {left:?}");
+        assert_eq!(missing(&node.root()).unwrap(), [""; 0], "{path} {left:?}");
+        node.is_member(path);
+    }
+}
+
+#[test]
+fn a_member_whose_cron_does_not_find_the_backups_is_not_done() {
+    let node = member();
+    std::fs::remove_file(node.root().path(BACKUP_SCHEDULE_LINK)).unwrap();
+    node.run(&Found::new(&node.site, &node.place), &node.commands())
+        .unwrap();
+    assert_eq!(
+        std::fs::read_link(node.root().path(BACKUP_SCHEDULE_LINK))
+            .unwrap()
+            .to_str(),
+        Some(BACKUP_SCHEDULE)
+    );
+}
+
+#[test]
+fn what_cannot_be_made_is_named_and_tried_again() {
+    let node = member();
+    std::fs::remove_file(node.root().path(PEM)).unwrap();
+    let commands =
+        cias_platform::programs::Fake::default().fails("pvecm updatecerts", 255, "no openssl");
+    let error = node
+        .run(&Found::new(&node.site, &node.place), &commands)
+        .unwrap_err();
+    assert_eq!(Class::of(&error), Class::TryLater);
+    assert!(
+        error.to_string().contains(PEM) && error.to_string().contains("no openssl"),
+        "{error:#}"
+    );
+    node.run(&Found::new(&node.site, &node.place), &node.commands())
+        .unwrap();
+}
