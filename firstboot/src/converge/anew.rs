@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_platform::{command, pmxcfs};
 
 use super::adopt;
-use crate::cluster::{database, last_cluster, members, peers};
+use crate::cluster::{database, last_cluster, peers};
 use crate::host::system::{Sysroot, System};
-use crate::host::wait::await_until;
-use crate::host::{command, files, log};
+use crate::host::wait::Wait;
+use crate::host::{files, logging};
 use crate::master::guard::view::View;
 use crate::services::{keepalived, moosefs};
 use crate::site::installed;
@@ -26,25 +27,32 @@ pub fn await_verdict(root: &Sysroot) -> Result<()> {
     // Only nodes that vote are ever removed.
     let may_be_removed =
         role::is_voting(root) && peers::all(root).len() > 1 && pause::check(root).is_ok();
-    if !may_be_removed || members::is_mounted(root) {
+    if !may_be_removed || pmxcfs::is_mounted(root) {
         return Ok(());
     }
 
-    command::logged(root, "cias await-verdict", log::FILE, |system| {
-        let is_told = || root.has(runtime::CONFIRMED) || root.has(pause::ANEW);
-        let company = || View::read(root).filter(|view| view.living().count() > 1);
-        // The port of the switch may pass nothing at first.
-        let is_heard = || (is_told() || company().is_some()).then_some(());
-        if await_until(system.runner, port_delay::LONGEST, is_heard)?.is_some() {
-            let is_known =
-                || (is_told() || company().is_some_and(|view| has_vote(&view))).then_some(());
-            await_until(system.runner, MASTER, is_known)?;
-        }
-        await_until(system.runner, RESTART, || {
-            (!root.has(pause::ANEW)).then_some(())
-        })
-        .map(drop)
-    })
+    command::logged(
+        root,
+        "cias await-verdict",
+        logging::FIRSTBOOT_LOG,
+        |system| {
+            let has_verdict = || root.has(runtime::CONFIRMED) || root.has(pause::ANEW);
+            let view_with_peers = || View::read(root).filter(|view| view.living().count() > 1);
+
+            // The switch port may block at first.
+            let hears_cluster = Wait::new(system.runner, port_delay::LONGEST)
+                .until(|| Ok(has_verdict() || view_with_peers().is_some()))?;
+            if hears_cluster {
+                Wait::new(system.runner, MASTER).until(|| {
+                    Ok(has_verdict() || view_with_peers().is_some_and(|view| has_vote(&view)))
+                })?;
+            }
+
+            // A removed node is about to reboot, and must not start the cluster's services first.
+            Wait::new(system.runner, RESTART).until(|| Ok(!root.has(pause::ANEW)))?;
+            Ok(())
+        },
+    )
 }
 
 /// Is this node in the newest voter set? Every majority knows that set, and a removed node is not in it.
@@ -73,7 +81,7 @@ pub(super) fn forget_the_past(system: &System, journal: &mut Journal) -> Result<
     adopt::hold_services(system)?;
 
     let backup_dir = database::new_folder(root, "removed")?;
-    database::set_aside(root, &backup_dir)?;
+    cias_platform::cluster::database::set_aside(root, &backup_dir)?;
     let guest_disks_dir = format!("/var/lib/vz/removed-{name}");
     for kind in ["images", "private"] {
         move_all(
@@ -96,9 +104,9 @@ pub(super) fn forget_the_past(system: &System, journal: &mut Journal) -> Result<
         files::remove(&root.path(path))?;
     }
     journal.update(|state| *state = State::default())?;
-    system.log.say(&format!(
+    log::info!(
         "this server is no longer {name}: its guests' disks are in {guest_disks_dir}, its database in {backup_dir}"
-    ));
+    );
     files::remove(&root.path(pause::ANEW))
 }
 

@@ -51,7 +51,7 @@ pub fn plan_identity(site: &Site, system: &System) -> Result<Plan> {
 
     // If the disk cannot be identified, the server waits all the same.
     let shortfalls =
-        || minimum::look_or_say(&system.root, &facts.hardware, |line| system.log.note(line));
+        || minimum::look_or_say(&system.root, &facts.hardware, |line| log::debug!("{line}"));
     let settled = identity::settle(site, &facts, decision.as_ref(), shortfalls)?;
     Plan::new(site, &facts, settled, &existing)
 }
@@ -59,9 +59,9 @@ pub fn plan_identity(site: &Site, system: &System) -> Result<Plan> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::site::testing::example_site;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn a_file_that_cannot_be_read_is_not_taken_for_one_that_is_not_there() {

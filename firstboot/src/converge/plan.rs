@@ -6,8 +6,6 @@ use serde::Serialize;
 use super::adopt::rename;
 use super::node::{self, Stage};
 use super::{identity, provision};
-use crate::host::log::Log;
-use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
 use crate::host::text::write_line;
 use crate::site::{Site, installed};
@@ -56,13 +54,9 @@ pub fn plan(root: &Sysroot) -> Result<Planned> {
 /// Plans what `cias setup` does with `site`: the steps that prepare the renaming, then both stages.
 pub fn with_setup(root: &Sysroot, site: &Site) -> Result<Planned> {
     let mut planned = plan_for(root, site)?;
-    let log = Log::silent();
-    let host = Host::new(|line| log.note(line));
-    let system = System {
-        root: root.clone(),
-        runner: &host,
-        log: &log,
-    };
+    let _muted = cias_host::logging::mute();
+    let host = cias_platform::programs::runner();
+    let system = System::new(root.clone(), &host);
     let steps = look(&rename::steps(site), &system)?;
     planned.stages.insert(
         0,
@@ -76,13 +70,9 @@ pub fn with_setup(root: &Sysroot, site: &Site) -> Result<Planned> {
 }
 
 fn plan_for(root: &Sysroot, site: &Site) -> Result<Planned> {
-    let log = Log::silent();
-    let host = Host::new(|line| log.note(line));
-    let system = System {
-        root: root.clone(),
-        runner: &host,
-        log: &log,
-    };
+    let _muted = cias_host::logging::mute();
+    let host = cias_platform::programs::runner();
+    let system = System::new(root.clone(), &host);
 
     let plan = node::plan_identity(site, &system)?;
     let state = journal::read(root)?.unwrap_or_default();

@@ -1,5 +1,6 @@
 //! `cias run`: carries out the stages, at the first boot and at every later one.
 
+use std::cell::OnceCell;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -9,16 +10,15 @@ use super::identity::{self, Plan};
 use super::node::{self, Stage};
 use super::{adopt, anew, network, provision};
 use crate::facts::Facts;
-use crate::host::files;
 use crate::host::interrupt::Interrupt;
-use crate::host::log::{self, Log};
+use crate::host::logging;
 use crate::host::outcome::Class;
-use crate::host::runner::{Command, Host};
+use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::master::bring_up::Ended;
 use crate::master::step_down::withdraw;
 use crate::notify::{self, Event};
-use crate::site::installed;
+use crate::site::{NodeAddress, Site, installed};
 use crate::state::agent::{self, Stopped};
 use crate::state::journal::{self, Journal, Progress, State};
 use crate::state::role::Office;
@@ -39,35 +39,43 @@ pub struct Request {
     pub again: bool,
 }
 
+/// The site file, loaded once and only when it is needed: a node with a complete identity must get its
+/// network at boot even if the file is broken.
+#[derive(Default)]
+struct LazySite(OnceCell<Site>);
+
+impl LazySite {
+    fn get(&self, root: &Sysroot) -> Result<&Site> {
+        if let Some(site) = self.0.get() {
+            return Ok(site);
+        }
+        let site = installed::load(root)?;
+        Ok(self.0.get_or_init(|| site))
+    }
+}
+
 /// Runs the stages asked for. Even after an error, the console then shows how far the node is.
 pub fn run(request: &Request) -> Result<()> {
     request.root.needs_root("cias run")?;
-    let log_path = request.root.path(log::FILE);
     let mut journal = Journal::open(&request.root)?;
-    if let Some(directory) = log_path.parent() {
-        files::make_folder(directory, 0o755)?;
-    }
-    let log = Log::to_file(&log_path)?;
+    let _log = cias_platform::command::open_log(&request.root.path(logging::FIRSTBOOT_LOG))?;
     let interrupt = Interrupt::install()?;
-    let host = Host::new(|line| log.note(line)).stopped_by(interrupt.stop());
-    let system = System {
-        root: request.root.clone(),
-        runner: &host,
-        log: &log,
-    };
+    let host = cias_platform::programs::runner().stopped_by(interrupt.stop());
+    let system = System::new(request.root.clone(), &host);
 
     anew::forget_the_past(&system, &mut journal)?;
     let stopped = agent::stopped(&system.root, system.runner)?;
+    let site = LazySite::default();
     let result = match &stopped {
         Some(stopped) => refuse_a_stopped_one(&system, stopped),
-        None => stages(request, &system, &mut journal),
+        None => stages(request, &system, &site, &mut journal),
     };
 
     if let Err(error) = &result {
-        log.note(&format!("error: {error:#}"));
+        logging::record_error(&format!("{error:#}"));
         // The agent has already reported the stop.
         if stopped.is_none() {
-            tell(&system, journal.state(), error);
+            tell(&system, &site, journal.state(), error);
         }
     }
 
@@ -77,14 +85,19 @@ pub fn run(request: &Request) -> Result<()> {
     result
 }
 
-fn stages(request: &Request, system: &System, journal: &mut Journal) -> Result<()> {
+fn stages(
+    request: &Request,
+    system: &System,
+    site: &LazySite,
+    journal: &mut Journal,
+) -> Result<()> {
     for stage in Stage::ALL {
         if request.stage.is_some_and(|only| only != stage) {
             continue;
         }
         let result = match stage {
-            Stage::Identity => settle_identity(request.again, system, journal),
-            Stage::Provision => provision(system, journal),
+            Stage::Identity => settle_identity(request.again, system, site, journal),
+            Stage::Provision => provision(system, site, journal),
         };
         let Err(error) = result else { continue };
 
@@ -105,22 +118,22 @@ fn stages(request: &Request, system: &System, journal: &mut Journal) -> Result<(
 }
 
 /// Notifies the administrator of a failure, unless the node only waits or was interrupted.
-fn tell(system: &System, state: &State, error: &anyhow::Error) {
+fn tell(system: &System, site: &LazySite, state: &State, error: &anyhow::Error) {
     if matches!(Class::of(error), Class::TryLater | Class::Interrupted) {
         return;
     }
     // If the site file cannot be loaded, there is no address to write to.
-    let Ok(site) = installed::load(&system.root) else {
+    let Ok(site) = site.get(&system.root) else {
         return;
     };
 
     let reason = format!("{error:#}");
     let step = failed_step(state, error);
-    let mut event = Event::step_failed(&site, &notify::here(&system.root), step, &reason);
+    let mut event = Event::step_failed(site, &notify::here(&system.root), step, &reason);
     if !Class::FINAL.contains(&Class::of(error)) {
         event = event.tried_again();
     }
-    notify::tell_once(system, &site, event);
+    notify::tell_once(system, site, event);
 }
 
 /// The name of the step that raised `error`, or else of the stage that failed.
@@ -137,7 +150,12 @@ fn failed_step<'a>(state: &'a State, error: &'a anyhow::Error) -> &'a str {
 
 /// Runs the stage *identity*. A complete identity is left alone unless `again` is set, because an
 /// administrator may have changed the network since.
-fn settle_identity(again: bool, system: &System, journal: &mut Journal) -> Result<()> {
+fn settle_identity(
+    again: bool,
+    system: &System,
+    site: &LazySite,
+    journal: &mut Journal,
+) -> Result<()> {
     let mut ids = marks(system);
     if server::compare(journal.state(), &ids) != Server::Same {
         // The drivers of the known NICs may still be loading.
@@ -150,26 +168,37 @@ fn settle_identity(again: bool, system: &System, journal: &mut Journal) -> Resul
         if server::is_left_alone(journal.state())
             && let Some(identity) = &journal.state().place
         {
-            system.log.say(&format!(
+            log::info!(
                 "identity: settled as {} with {}",
-                identity.fqdn, identity.address
-            ));
-            return keep_identity(system, journal, ids);
+                identity.fqdn,
+                identity.address
+            );
+            return keep_identity(system, site, journal, ids);
         }
     }
-    write_identity(system, journal)
+    write_identity(system, site, journal)
 }
 
 /// Keeps a complete identity, and only follows changes of the hardware.
-fn keep_identity(system: &System, journal: &mut Journal, ids: Marks) -> Result<()> {
+fn keep_identity(
+    system: &System,
+    site: &LazySite,
+    journal: &mut Journal,
+    ids: Marks,
+) -> Result<()> {
     let hardware = server::compare(journal.state(), &ids);
     if hardware != Server::Same {
-        match server::take_ports(system, journal, ids) {
+        let switched = site
+            .get(&system.root)
+            .and_then(|site| server::take_ports(system, site, journal, ids));
+        match switched {
             // The unchanged NICs prove that this is the same server, and they carry its address.
             Err(error)
                 if hardware == Server::SomePorts && Class::of(&error) != Class::Interrupted =>
             {
-                system.log.say(&format!("warning: some network ports were replaced, and the node is left as it is: {error:#}"));
+                log::warn!(
+                    "some network ports were replaced, and the node is left as it is: {error:#}"
+                );
             }
             result => result?,
         }
@@ -183,17 +212,17 @@ fn keep_identity(system: &System, journal: &mut Journal, ids: Marks) -> Result<(
 }
 
 /// Plans the identity, records it in the journal and writes its files.
-fn write_identity(system: &System, journal: &mut Journal) -> Result<()> {
+fn write_identity(system: &System, site: &LazySite, journal: &mut Journal) -> Result<()> {
     let has_run = server::has_run(journal.state());
     if let Some(obstacle) = adopt::obstacle(&system.root, journal.state()) {
         return Err(Class::Refused.error(obstacle));
     }
 
     settle_devices(system);
-    let site = installed::load(&system.root)?;
+    let site = site.get(&system.root)?;
     identity::names::mend(system);
-    network::prepare_sshd(system, &site);
-    adopt::resume(system, journal, &site)?;
+    network::prepare_sshd(system, site);
+    adopt::resume(system, journal, site)?;
     if has_run {
         agent::adopt(
             &system.root,
@@ -201,8 +230,8 @@ fn write_identity(system: &System, journal: &mut Journal) -> Result<()> {
         )?;
     }
 
-    let plan = node::plan_identity(&site, system)?;
-    system.log.say(&format!("network ports: {}", plan.ports));
+    let plan = node::plan_identity(site, system)?;
+    log::info!("network ports: {}", plan.ports);
     if has_run {
         refuse_another_place(&plan, journal)?;
     }
@@ -231,9 +260,7 @@ fn settle_devices(system: &System) {
         .arg("settle")
         .arg(format!("--timeout={}", SETTLE.as_secs()));
     if let Err(error) = system.runner.run(&settling.limit(SETTLE * 2)) {
-        system.log.say(&format!(
-            "warning: not all devices may be there yet: {error:#}"
-        ));
+        log::warn!("not all devices may be there yet: {error:#}");
     }
 }
 
@@ -243,9 +270,7 @@ fn refuse_a_stopped_one(system: &System, stopped: &Stopped) -> Result<()> {
     if !stopped.is_retired {
         let withdrawal = withdraw(system);
         if let Ended::Failed(reason) = withdrawal {
-            system
-                .log
-                .say(&format!("warning: not all was given up: {reason}"));
+            log::warn!("not all was given up: {reason}");
         }
     }
     Err(Class::Refused.error(format!("{}; {}", stopped.reason, status::out_of_a_stop())))
@@ -258,7 +283,7 @@ fn refuse_another_place(plan: &Plan, journal: &Journal) -> Result<()> {
         return Ok(());
     }
 
-    let show = |identity: Option<&crate::site::NodeAddress>| match identity {
+    let show = |identity: Option<&NodeAddress>| match identity {
         Some(identity) => format!("{} with {}", identity.fqdn, identity.address),
         None => "no identity".to_owned(),
     };
@@ -270,7 +295,7 @@ fn refuse_another_place(plan: &Plan, journal: &Journal) -> Result<()> {
     )))
 }
 
-fn provision(system: &System, journal: &mut Journal) -> Result<()> {
+fn provision(system: &System, site: &LazySite, journal: &mut Journal) -> Result<()> {
     pause::check(&system.root)?;
     if !journal.state().is_settled() {
         return Err(Class::TryLater.error(
@@ -278,9 +303,9 @@ fn provision(system: &System, journal: &mut Journal) -> Result<()> {
         ));
     }
 
-    let site = installed::load(&system.root)?;
+    let site = site.get(&system.root)?;
     let steps = provision::steps(
-        &site,
+        site,
         journal.state(),
         Office::of(&system.root, journal.state().role),
     );

@@ -72,9 +72,9 @@ fn plain(text: &str) -> String {
 mod tests {
     use super::super::event::Here;
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::host::system::Sysroot;
     use crate::site::testing::{example_site, example_with};
+    use cias_platform::programs::Fake;
 
     #[test]
     fn a_mail_in_full() {

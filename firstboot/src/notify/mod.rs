@@ -14,6 +14,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::Result;
+use cias_host::clock::unix_now;
 use serde::{Deserialize, Serialize};
 
 use crate::host::files;
@@ -124,18 +125,16 @@ pub fn tell(system: &System, site: &Site, event: Event) -> Vec<Way> {
         match channel.send(system, site, &from, &event) {
             None | Some(Sent::Taken) => {}
             Some(Sent::Never(reason)) => {
-                note(system, channel, &event, &format!("was not taken: {reason}"));
+                note(channel, &event, &format!("was not taken: {reason}"));
             }
             Some(Sent::Later(reason)) => {
                 note(
-                    system,
                     channel,
                     &event,
                     &format!("was not sent and is kept: {reason}"),
                 );
-                if let Err(error) = queue::keep(system, channel, &from, &event, now()) {
+                if let Err(error) = queue::keep(system, channel, &from, &event, unix_now()) {
                     note(
-                        system,
                         channel,
                         &event,
                         &format!("could not be kept and is lost: {error:#}"),
@@ -164,14 +163,14 @@ pub fn mail_to(system: &System, site: &Site, address: String, event: Event) -> O
 pub fn tell_once(system: &System, site: &Site, event: Event) -> Vec<Way> {
     let key = format!("{:?} {}", event.event, gist(&event.reason));
     let created = files::make_folder(&system.root.path(queue::FOLDER), 0o700);
-    match created.and_then(|()| is_new(&system.root.path(TOLD), &key, now())) {
+    match created.and_then(|()| is_new(&system.root.path(TOLD), &key, unix_now())) {
         Ok(true) => tell(system, site, event),
         Ok(false) => Vec::new(),
         Err(error) => {
-            system.log.note(&format!(
+            log::debug!(
                 "warning: {:?} is not sent, because it cannot be recorded: {error:#}",
                 event.subject
-            ));
+            );
             Vec::new()
         }
     }
@@ -216,28 +215,21 @@ fn stamped(mut event: Event) -> Event {
     event
 }
 
-fn now() -> u64 {
-    SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .map_or(0, |time| time.as_secs())
-}
-
 /// Logs a warning about a message that was not delivered.
-fn note(system: &System, channel: Way, event: &Event, outcome: &str) {
-    system.log.note(&format!(
+fn note(channel: Way, event: &Event, outcome: &str) {
+    log::debug!(
         "warning: the {} {:?} {outcome}",
         channel.word(),
         event.subject
-    ));
+    );
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::log::Log;
-    use crate::host::runner::fake::Fake;
     use crate::site::testing::{example_site, example_with};
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn the_same_is_mailed_once_an_hour_and_not_more_than_so_much() {
@@ -265,17 +257,14 @@ mod tests {
     fn what_is_not_taken_stops_nothing_is_logged_and_kept_for_its_way_alone() {
         let tree = Tree::from_text("/etc/hostname = n\n");
         let fake = Fake::default().fails("sendmail", 75, "queue full");
-        let log = Log::to_file(&tree.path().join("log")).unwrap();
-        let system = System {
-            log: &log,
-            ..fake.on(tree.root())
-        };
+        let log = cias_host::testing::CapturedLog::start();
+        let system = fake.on(tree.root());
         let site = example_with("[notify]\nwebhook = \"http://10.0.0.9/T0KEN\"\n");
         let event = Event::test(&site, &here(&system.root));
         assert_eq!((event.node.as_str(), event.role.as_str()), ("n", "server"));
         assert_eq!(tell(&system, &site, event), [Way::Mail]);
         assert_eq!(fake.lines().len(), 2, "{:?}", fake.lines());
-        let log = system.root.text("/log").unwrap();
+        let log = log.text();
         assert!(
             log.contains("the mail \"a test of the notifications\" was not sent and is kept"),
             "{log}"

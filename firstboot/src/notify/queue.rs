@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result};
+use cias_host::clock::unix_now;
 use serde::{Deserialize, Serialize};
 
-use super::{Event, Sent, Way, note, now};
+use super::{Event, Sent, Way, note};
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
 use crate::site::Site;
@@ -55,9 +56,9 @@ pub(super) fn keep(
     let excess = (names.len() + 1).saturating_sub(MOST);
     for name in &names[..excess] {
         let subject = read(root, name).map_or_else(|_| name.clone(), |item| item.event.subject);
-        system.log.note(&format!(
+        log::debug!(
             "warning: the message {subject:?} is dropped: {MOST} wait in {FOLDER}, and it is the oldest"
-        ));
+        );
         files::remove(&root.path(&path(name)))?;
     }
 
@@ -180,7 +181,7 @@ impl Courier {
                 // Warn once for each message, not once for each pass.
                 let is_first_failure = self.done.insert(name.to_owned());
                 if is_first_failure {
-                    system.log.note(&format!("warning: {error:#}"));
+                    log::debug!("warning: {error:#}");
                 }
             }
         }
@@ -191,18 +192,15 @@ impl Courier {
         let item = match read(&system.root, name) {
             Ok(item) => item,
             Err(error) => {
-                system
-                    .log
-                    .note(&format!("warning: a kept message is dropped: {error:#}"));
+                log::debug!("warning: a kept message is dropped: {error:#}");
                 return true;
             }
         };
 
         let channel = item.way;
         let event = &item.event;
-        if item.since >= SANE && now().saturating_sub(item.since) > AGE {
+        if item.since >= SANE && unix_now().saturating_sub(item.since) > AGE {
             note(
-                system,
                 channel,
                 event,
                 &format!("is dropped: it waited for {} days", AGE / 86400),
@@ -213,16 +211,15 @@ impl Courier {
         match channel.send(system, site, &item.from, event) {
             Some(Sent::Taken) => {
                 self.rests.remove(&channel);
-                system.log.note(&format!(
+                log::debug!(
                     "the {} {:?} was sent after all",
                     channel.word(),
                     event.subject
-                ));
+                );
             }
             Some(Sent::Later(reason)) => {
                 let pause = self.rest(channel, at).as_secs();
                 note(
-                    system,
                     channel,
                     event,
                     &format!("was not sent and is tried again in {pause} s: {reason}"),
@@ -230,10 +227,9 @@ impl Courier {
                 return false;
             }
             Some(Sent::Never(reason)) => {
-                note(system, channel, event, &format!("is dropped: {reason}"))
+                note(channel, event, &format!("is dropped: {reason}"));
             }
             None => note(
-                system,
                 channel,
                 event,
                 "is dropped: the site has no webhook any more",

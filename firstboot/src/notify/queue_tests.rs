@@ -1,10 +1,9 @@
 use super::*;
-use crate::host::log::Log;
 use crate::host::runner::Output;
-use crate::host::runner::fake::Fake;
 use crate::notify::here;
 use crate::site::testing::{example_site, example_with};
 use crate::tree::Tree;
+use cias_platform::programs::Fake;
 
 const HOOK: &str = "[notify]\nwebhook = \"http://10.0.0.9/T0KEN\"\n";
 
@@ -28,7 +27,7 @@ fn the_pauses_grow_and_what_is_taken_is_gone() {
             Way::Mail,
             "n",
             &event(&site, &system.root, reason),
-            now(),
+            unix_now(),
         )
         .unwrap();
     }
@@ -65,7 +64,14 @@ fn each_way_rests_on_its_own() {
     let fake = Fake::default().fails("wget", 4, "");
     let system = fake.on(tree.root());
     for way in [Way::Webhook, Way::Mail] {
-        keep(&system, way, "n", &event(&site, &system.root, "why"), now()).unwrap();
+        keep(
+            &system,
+            way,
+            "n",
+            &event(&site, &system.root, "why"),
+            unix_now(),
+        )
+        .unwrap();
     }
     let mut sender = Courier::new(1);
     sender.failed(Way::Webhook);
@@ -83,20 +89,17 @@ fn each_way_rests_on_its_own() {
 #[test]
 fn it_is_bounded_in_count_and_in_age_and_what_is_refused_for_good_is_dropped() {
     let tree = Tree::from_text("/etc/hostname = n\n");
-    let log = Log::to_file(&tree.path().join("log")).unwrap();
+    let log = cias_host::testing::CapturedLog::start();
     let site = example_with(HOOK);
     let fake = Fake::default().fails("sendmail", 65, "no such address");
-    let system = System {
-        log: &log,
-        ..fake.on(tree.root())
-    };
+    let system = fake.on(tree.root());
     let count = u64::try_from(MOST).unwrap() + 3;
     for number in 0..count {
         let event = event(&site, &system.root, "why");
-        keep(&system, Way::Mail, "n", &event, now() - count + number).unwrap();
+        keep(&system, Way::Mail, "n", &event, unix_now() - count + number).unwrap();
     }
     assert_eq!(names(&system.root).len(), MOST);
-    let text = system.root.text("/log").unwrap();
+    let text = log.text();
     assert_eq!(
         text.matches("is dropped: 100 wait in /var/lib/cias/notify")
             .count(),
@@ -112,7 +115,7 @@ fn it_is_bounded_in_count_and_in_age_and_what_is_refused_for_good_is_dropped() {
         Way::Webhook,
         "n",
         &event(&site, &system.root, "old"),
-        now() - AGE - 60,
+        unix_now() - AGE - 60,
     )
     .unwrap();
     // Kept while the clock was still in 1970: its age is unknown, so it is sent.
@@ -132,7 +135,7 @@ fn it_is_bounded_in_count_and_in_age_and_what_is_refused_for_good_is_dropped() {
         "{lines:?}"
     );
     assert!(names(&system.root).is_empty());
-    let text = system.root.text("/log").unwrap();
+    let text = log.text();
     assert!(
         text.contains("is dropped: it waited for 3 days") && !text.contains("T0KEN"),
         "{text}"
@@ -151,7 +154,7 @@ fn a_kept_message_is_roots_alone_and_holds_no_url() {
         Way::Webhook,
         "n",
         &event(&site, &system.root, "why"),
-        now(),
+        unix_now(),
     )
     .unwrap();
     let file = system.root.path(&path(&names(&system.root)[0]));
@@ -179,15 +182,11 @@ fn a_kept_message_is_roots_alone_and_holds_no_url() {
 #[test]
 fn a_message_whose_file_cannot_be_removed_is_sent_once_and_keeps_no_other_waiting() {
     let tree = Tree::from_text("/etc/hostname = n\n");
-    let log = Log::silent();
     let root = tree.root();
     let site = example_site();
-    for since in [now() - 1, now()] {
-        let system = System {
-            root: root.clone(),
-            runner: &Fake::default(),
-            log: &log,
-        };
+    for since in [unix_now() - 1, unix_now()] {
+        let fake = Fake::default();
+        let system = fake.on(root.clone());
         keep(&system, Way::Mail, "n", &event(&site, &root, "why"), since).unwrap();
     }
     let file = root.path(&path(&names(&root)[0]));

@@ -1,11 +1,10 @@
 use std::os::unix::fs::PermissionsExt;
 
 use super::*;
-use crate::host::log::Log;
-use crate::host::runner::fake::Fake;
 use crate::site::from_text;
 use crate::site::testing::{example, example_site};
 use crate::tree::Tree;
+use cias_platform::programs::Fake;
 
 /// `main.cf` as Proxmox's installer writes it, and one setting that an administrator added.
 const BEFORE: &str = "myhostname=n.example.com\nmydestination = $myhostname, localhost\nrelayhost =\ninet_interfaces = loopback-only\nmessage_size_limit = 7\n";
@@ -102,11 +101,8 @@ fn a_comment_in_another_encoding_stays_byte_for_byte() {
 fn the_password_is_in_a_file_of_roots_and_nowhere_else_and_goes_with_its_user() {
     let tree = node();
     let fake = Fake::default();
-    let log = Log::to_file(&tree.path().join("log")).unwrap();
-    let system = System {
-        log: &log,
-        ..fake.on(tree.root())
-    };
+    let log = cias_host::testing::CapturedLog::start();
+    let system = fake.on(tree.root());
     Relay::new(&site(true)).unwrap().apply(&system).unwrap();
     assert!(settle(&tree, &fake, &site(true)).is_empty());
     let text = main_cf(&tree);
@@ -128,7 +124,7 @@ fn the_password_is_in_a_file_of_roots_and_nowhere_else_and_goes_with_its_user() 
         std::fs::metadata(&table).unwrap().permissions().mode() & 0o7777,
         0o600
     );
-    let said = fake.lines().join("\n") + &tree.root().text("/log").unwrap() + &text;
+    let said = fake.lines().join("\n") + &log.text() + &text;
     assert!(!said.contains("correct-horse9"), "{said}");
     // A table that others may read is no longer a secret.
     std::fs::set_permissions(&table, PermissionsExt::from_mode(0o644)).unwrap();

@@ -4,9 +4,7 @@ use anyhow::Result;
 use serde::Serialize;
 
 use super::{Event, Sent, Way, here, host, mail, stamped};
-use crate::host::log::Log;
 use crate::host::outcome::Class;
-use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
 use crate::host::text::write_line;
 use crate::site::values::host_of;
@@ -33,13 +31,9 @@ pub struct Tried {
 /// Sends the test message. A failed one is not queued: a test that arrives tomorrow proves nothing.
 pub fn test(root: &Sysroot) -> Result<Tested> {
     let site = installed::load(root)?;
-    let log = Log::silent();
-    let runner = Host::new(|line| log.note(line));
-    let system = System {
-        root: root.clone(),
-        runner: &runner,
-        log: &log,
-    };
+    let _muted = cias_host::logging::mute();
+    let runner = cias_platform::programs::runner();
+    let system = System::new(root.clone(), &runner);
     Ok(send(&system, &site))
 }
 
@@ -118,9 +112,9 @@ impl Tested {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::site::testing::example_with;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn each_way_says_what_became_of_it_and_the_worst_decides() {

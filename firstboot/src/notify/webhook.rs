@@ -25,7 +25,7 @@ pub fn post(system: &System, url: &str, event: &Event) -> Sent {
 
     let removals = [&body, &wget_log].map(|name| files::remove(&system.root.path(name)));
     if let Err(error) = outcome::all(removals) {
-        system.log.note(&format!("warning: {error:#}"));
+        log::debug!("warning: {error:#}");
     }
     result.unwrap_or_else(|error| Sent::Later(format!("{error:#}")))
 }
@@ -107,10 +107,9 @@ fn judge(output: &Output, status: Option<u16>) -> Sent {
 mod tests {
     use super::super::event::Here;
     use super::*;
-    use crate::host::log::Log;
-    use crate::host::runner::fake::Fake;
     use crate::site::testing::example_site;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     const URL: &str = "https://alarm.example.com/T0KEN";
 
@@ -169,7 +168,7 @@ mod tests {
     fn the_url_is_in_no_line_no_log_and_no_file() {
         let tree = Tree::from_text("/");
         let root = tree.root();
-        let log = Log::to_file(&tree.path().join("log")).unwrap();
+        let log = cias_host::testing::CapturedLog::start();
         let (body, said) = names();
         let seen = root.path(&body);
         let told = root.path(&said);
@@ -184,10 +183,7 @@ mod tests {
             )
             .unwrap();
         });
-        let system = System {
-            log: &log,
-            ..fake.on(root.clone())
-        };
+        let system = fake.on(root.clone());
         let site = example_site();
         let event = Event::test(
             &site,
@@ -201,7 +197,7 @@ mod tests {
         };
         assert!(reason.starts_with("the webhook answered 410: "), "{reason}");
         let lines = fake.lines().join("\n");
-        for text in [&lines, &reason, &root.text("/log").unwrap()] {
+        for text in [&lines, &reason, &log.text()] {
             assert!(
                 !text.contains("T0KEN") && !text.contains("alarm.example.com"),
                 "{text}"

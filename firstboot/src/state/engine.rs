@@ -46,7 +46,7 @@ pub fn run(
     let boot = boot(&system.root);
     let resumed = resumed(stage, steps, boot.as_deref(), journal.state());
     if let Some(resumed) = &resumed {
-        system.log.say(&format!("{stage}: {resumed}"));
+        log::info!("{stage}: {resumed}");
     }
 
     journal.update(|state| {
@@ -73,7 +73,7 @@ pub fn run(
                 return Err(error);
             }
 
-            system.log.say(&format!("{stage} failed at {error:#}"));
+            log::info!("{stage} failed at {error:#}");
             journal.update(|state| {
                 let record = state.stage_mut(stage);
                 record.steps[index].progress = Progress::Failed;
@@ -165,9 +165,9 @@ fn run_step(
 
     let mut finding = step.check(system).context("looking what is to be done")?;
     if !finding.todo.is_empty() {
-        system.log.say(&position.to_string());
+        log::info!("{position}");
         for sentence in &finding.todo {
-            system.log.note(&format!("to do: {sentence}"));
+            log::debug!("to do: {sentence}");
         }
         journal.update(|state| {
             let record = state.stage_mut(stage);
@@ -183,7 +183,7 @@ fn run_step(
     }
 
     for warning in &finding.warnings {
-        system.log.say(&format!("warning: {warning}"));
+        log::warn!("{warning}");
     }
 
     journal.update(|state| {
@@ -213,10 +213,9 @@ mod tests {
     use std::cell::RefCell;
 
     use super::*;
-    use crate::host::log::Log;
-    use crate::host::runner::fake::Fake;
     use crate::host::system::Sysroot;
-    use crate::tree::Tree;
+    use cias_host::testing::{CapturedLog, Tree};
+    use cias_platform::programs::Fake;
 
     /// Makes a file; fails while `/broken` is there.
     struct Touch<'a> {
@@ -263,13 +262,8 @@ mod tests {
                 }) as Box<dyn Step>
             })
             .collect();
-        let log = Log::to_file(&root.path("log")).unwrap();
         let runner = Fake::default();
-        let system = System {
-            root: root.clone(),
-            runner: &runner,
-            log: &log,
-        };
+        let system = System::new(root.clone(), &runner);
         let result = run(
             "identity",
             &steps,
@@ -282,6 +276,7 @@ mod tests {
 
     #[test]
     fn a_failed_stage_is_resumed_at_the_step_that_failed() {
+        let log = CapturedLog::start();
         let tree = Tree::from_text("/broken = yes\n");
         let root = tree.root();
         let (result, applied) = go(&root, &["a", "b", "c", "d"]);
@@ -316,8 +311,7 @@ mod tests {
         result.unwrap();
         assert_eq!(applied, ["c", "d"]);
         assert!(
-            root.text("log")
-                .unwrap()
+            log.text()
                 .contains("identity: resumed at step 3 of 4 after a failure")
         );
         let stage = journal::read(&root)
@@ -356,6 +350,7 @@ mod tests {
     #[test]
     fn a_second_run_changes_nothing_not_even_the_journal() {
         use std::os::unix::fs::MetadataExt;
+        let log = CapturedLog::start();
         let tree = Tree::from_text("");
         let root = tree.root();
         go(&root, &["a", "b"]).0.unwrap();
@@ -365,7 +360,7 @@ mod tests {
         result.unwrap();
         assert!(applied.is_empty());
         assert_eq!(inode(&root), before);
-        assert!(!root.text("log").unwrap().contains("resumed"));
+        assert!(!log.text().contains("resumed"));
     }
 
     #[test]

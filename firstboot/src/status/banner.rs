@@ -60,7 +60,7 @@ pub fn show(system: &System, status: &Status) -> Result<()> {
         )?;
     }
 
-    system.log.say(&status.headline());
+    log::info!("{}", status.headline());
     // A terminal has just shown the log. During a boot, stderr may be on one console only, or on none.
     if !std::io::stderr().is_terminal() {
         let kernel_cmdline = system.root.text("/proc/cmdline").unwrap_or_default();

@@ -7,7 +7,6 @@ pub mod web_urls;
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 use serde::Serialize;
@@ -351,10 +350,7 @@ impl fmt::Display for Status {
 
         if !self.nodes.is_empty() {
             write_line(out, format_args!("nodes of the cluster:"))?;
-            let now = SystemTime::now()
-                .duration_since(UNIX_EPOCH)
-                .map_or(0, |time| time.as_secs());
-            nodes::show(&self.nodes, now, out)?;
+            nodes::show(&self.nodes, cias_host::clock::unix_now(), out)?;
         }
         if let Some(why) = &self.nodes_hidden {
             write_line(

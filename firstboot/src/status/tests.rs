@@ -213,13 +213,8 @@ fn the_status_and_the_final_message_show_the_addresses_in_the_wan() {
         ..journal_of(Progress::Done, Some(Progress::Done))
     };
 
-    let runner = crate::host::runner::Host::unchecked(|_| ());
-    let log = crate::host::log::Log::to_file(&root.path("/log")).unwrap();
-    let system = crate::host::system::System {
-        root: root.clone(),
-        runner: &runner,
-        log: &log,
-    };
+    let runner = cias_host::runner::Host::unrestricted();
+    let system = cias_host::system::System::new(root.clone(), &runner);
     banner::show(&system, &Status::of(&done, false)).unwrap();
 
     for text in [

@@ -4,11 +4,12 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_platform::cluster::{COROSYNC_KEY, conf};
+use cias_platform::guests::list::GuestList;
+use cias_platform::pmxcfs;
 
-use crate::cluster::MOUNTED;
 use crate::facts::{Facts, Nic};
 use crate::host::system::Sysroot;
-use crate::services::inventory::guests;
 use crate::site::Site;
 use crate::state::journal::{self, State};
 
@@ -16,11 +17,7 @@ use crate::state::journal::{self, State};
 const RELEASE: &str = "3.2";
 
 /// Files that a cluster may have left on a node (docs/facts.md 16).
-const OF_A_CLUSTER: [&str; 3] = [
-    "/etc/pve/cluster.conf",
-    "/etc/cluster/cluster.conf",
-    "/var/lib/pve-cluster/corosync.authkey",
-];
+const OF_A_CLUSTER: [&str; 3] = [pmxcfs::CLUSTER_CONF, conf::LOCAL_COPY, COROSYNC_KEY];
 
 /// What the preconditions are checked against.
 #[derive(Clone, Debug, Default)]
@@ -45,12 +42,12 @@ impl Seen {
     pub fn look(root: &Sysroot, facts: &Facts) -> Result<Self> {
         Ok(Self {
             pve: facts.hardware.pve_version.clone(),
-            mounted: root.has(MOUNTED),
+            mounted: root.has(pmxcfs::LOCAL_NODE_LINK),
             of_a_cluster: OF_A_CLUSTER
                 .into_iter()
                 .filter(|path| root.has(path))
                 .collect(),
-            guests: guests::read(root)
+            guests: GuestList::read(root)
                 .ok()
                 .map(|list| list.ids.keys().map(ToString::to_string).collect()),
             journal: journal::read(root)?.unwrap_or_default(),

@@ -14,16 +14,17 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
+use cias_platform::cluster::stack::PMXCFS_SERVICE;
+use cias_platform::init;
 
 use super::node::Stage;
 use super::{plan, run};
 use crate::cluster::enrol::site_copy::Given;
 use crate::facts::Facts;
-use crate::host::log::Log;
+use crate::host::files;
 use crate::host::outcome::Class;
-use crate::host::runner::{Command, Host};
+use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::host::{files, service};
 use crate::master::bring_up::{self, Ended};
 use crate::site::installed::FILE as SITE;
 use crate::site::{Loaded, Site};
@@ -47,14 +48,8 @@ pub struct Request {
 pub fn setup(request: &Request) -> Result<()> {
     let root = &request.root;
     root.needs_root("cias setup")?;
-    let log = Log::stderr();
-    let quiet = Log::silent();
-    let host = Host::new(|line| quiet.note(line));
-    let system = System {
-        root: root.clone(),
-        runner: &host,
-        log: &log,
-    };
+    let host = cias_platform::programs::runner();
+    let system = System::new(root.clone(), &host);
     let state = journal::read(root)?.unwrap_or_default();
 
     let given = if is_begun(&state) {
@@ -62,7 +57,7 @@ pub fn setup(request: &Request) -> Result<()> {
         if request.keep_file {
             Given::default().note(root)?;
         }
-        log.say("setup: it was begun before and is gone on with");
+        log::info!("setup: it was begun before and is gone on with");
         given
     } else {
         confirm_and_begin(&system, request, &state)?
@@ -70,7 +65,7 @@ pub fn setup(request: &Request) -> Result<()> {
 
     let result = go_on(&system);
     for sentence in secrets::left(root, &given) {
-        log.say(&format!("setup: {sentence}"));
+        log::info!("setup: {sentence}");
     }
     result
 }
@@ -127,8 +122,8 @@ fn go_on(system: &System) -> Result<()> {
     }
     identity?;
 
-    system.log.say(
-        "setup: services and data disks follow, which may take minutes; /var/log/cias/firstboot.log tells",
+    log::info!(
+        "setup: services and data disks follow, which may take minutes; /var/log/cias/firstboot.log tells"
     );
     match bring_up::arrive(system) {
         Ended::Done | Ended::Left | Ended::Withdrawn => Ok(()),
@@ -149,13 +144,14 @@ pub fn resume(system: &System, journal: &mut Journal, site: &Site) -> Result<()>
 
 /// Why the identity cannot be settled: Proxmox VE runs under another name, and `cias setup` was not started.
 pub fn obstacle(root: &Sysroot, journal: &State) -> Option<String> {
-    let by_hand = journal.place.is_none() && service::starts(root, "pve-cluster");
-    (by_hand && journal.stage(rename::STAGE).is_none()).then(|| {
-        format!(
-            "Proxmox VE was installed here by hand and has run under the name {}: `cias setup` looks whether it may be renamed, and does it",
-            root.attribute("/etc/hostname").unwrap_or_default()
-        )
-    })
+    let was_installed_by_hand = journal.place.is_none() && init::starts(root, PMXCFS_SERVICE);
+    if !was_installed_by_hand || journal.stage(rename::STAGE).is_some() {
+        return None;
+    }
+    Some(format!(
+        "Proxmox VE was installed here by hand and has run under the name {}: `cias setup` looks whether it may be renamed, and does it",
+        root.attribute("/etc/hostname").unwrap_or_default()
+    ))
 }
 
 /// Is the stage `setup` in the journal and unfinished?
@@ -191,15 +187,13 @@ fn look(system: &System, site: &Site) -> Result<()> {
     }
 
     for warning in survey.warnings() {
-        system.log.say(&format!("warning: {warning}"));
+        log::warn!("{warning}");
     }
 
     let gateway = site.network.gateway.to_string();
     let ping = Command::new("ping").args(["-n", "-c", "1", "-w", "3", &gateway]);
     if let Err(error) = system.runner.run(&ping) {
-        system.log.say(&format!(
-            "warning: the gateway {gateway} does not answer: {error:#}"
-        ));
+        log::warn!("the gateway {gateway} does not answer: {error:#}");
     }
     Ok(())
 }
@@ -219,9 +213,9 @@ fn bring_up(system: &System) -> Result<()> {
     if system.root.has("/sys/class/net/bond0") {
         return Ok(());
     }
-    system
-        .log
-        .say("setup: the network changes now: what came in by the old address is cut off, and all goes on");
+    log::info!(
+        "setup: the network changes now: what came in by the old address is cut off, and all goes on"
+    );
 
     // `vmbr0` may be down already; what counts is that it comes up by the new file.
     system.runner.output(&Command::new("ifdown").arg("vmbr0"))?;

@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
+use cias_platform::cluster::database::{self, DATABASE};
+use cias_platform::init::{self, HELD_LIST, ServiceAction, starts};
+use cias_platform::pmxcfs::{self, LOCAL_NODE_LINK, MOUNT_POINT};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{MOUNT, MOUNTED};
 use crate::host::files;
 use crate::host::outcome::Class;
-use crate::host::runner::Command;
-use crate::host::service::{self, HELD_LIST, starts};
 use crate::host::ssh_keys;
 use crate::host::system::{Sysroot, System};
 use crate::site::Site;
@@ -37,7 +37,6 @@ const KEEP: &str = "/var/lib/cias/kept.json";
 const LAID: &str = "/var/lib/cias/fresh";
 /// This file exists once the new database is in place.
 const RENEWED: &str = "/var/lib/cias/database-renewed";
-const DATABASE: &str = "/var/lib/pve-cluster/config.db";
 const FRESH: &str = "/var/lib/pve-cluster/config.db.cias-new";
 /// The old database is kept, in case a person misses something.
 const BEFORE: &str = "/var/lib/pve-cluster/config.db.before-cias";
@@ -76,19 +75,19 @@ impl Step for Keep {
         if system.root.has(KEEP) {
             return Ok(Finding::done());
         }
-        if !system.root.has(MOUNTED) {
+        if !system.root.has(LOCAL_NODE_LINK) {
             return Err(Class::TryLater.error(format!(
-                "{MOUNT} is not mounted, and users and settings are still to be kept from it: `service pve-cluster start`, then `cias run`"
+                "{MOUNT_POINT} is not mounted, and users and settings are still to be kept from it: `service pve-cluster start`, then `cias run`"
             )));
         }
 
         let existing = KEPT
             .into_iter()
             .chain([KEYS])
-            .filter(|name| system.root.has(&format!("{MOUNT}/{name}")));
+            .filter(|name| system.root.has(&pmxcfs::path(name)));
         Ok(Finding {
             todo: existing
-                .map(|name| format!("keep {MOUNT}/{name}"))
+                .map(|name| format!("keep {MOUNT_POINT}/{name}"))
                 .chain([format!("write {KEEP}")])
                 .collect(),
             warnings: Vec::new(),
@@ -97,7 +96,7 @@ impl Step for Keep {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let read = |name: &str| {
-            let path = format!("{MOUNT}/{name}");
+            let path = pmxcfs::path(name);
             if system.root.has(&path) {
                 system.root.text(&path).map(Some)
             } else {
@@ -135,7 +134,7 @@ impl Step for Hold {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let enabled = service::installed(&system.root)
+        let enabled = init::installed(&system.root)
             .rev()
             .filter(|service| starts(&system.root, service));
         Ok(Finding {
@@ -148,16 +147,14 @@ impl Step for Hold {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        let installed: Vec<&str> = service::installed(root).rev().collect();
+        let installed: Vec<&str> = init::installed(root).rev().collect();
         files::write(&root.path(HELD_LIST), installed.join("\n") + "\n", 0o644)?;
         // Dependent services first: insserv does not disable one that an enabled script requires.
         for service in installed
             .into_iter()
             .filter(|service| starts(root, service))
         {
-            system
-                .runner
-                .run(&Command::new("update-rc.d").args([service, "disable"]))?;
+            init::disable(system.runner, service)?;
         }
         Ok(Vec::new())
     }
@@ -172,9 +169,9 @@ impl Step for Stop {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let mounted = system.root.has(MOUNTED);
+        let mounted = system.root.has(LOCAL_NODE_LINK);
         Ok(if mounted {
-            Finding::todo(format!("stop all that use {MOUNT}, and unmount it"))
+            Finding::todo(format!("stop all that use {MOUNT_POINT}, and unmount it"))
         } else {
             Finding::done()
         })
@@ -182,8 +179,8 @@ impl Step for Stop {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let mut warnings = Vec::new();
-        for name in service::installed(&system.root).rev() {
-            if let Some(stderr) = service::invoke(system, name, "stop")? {
+        for name in init::installed(&system.root).rev() {
+            if let Some(stderr) = init::control(system, name, ServiceAction::Stop)? {
                 // What counts is that the file system is unmounted, and the next check finds that out.
                 warnings.push(format!("{name} did not stop: {stderr}"));
             }
@@ -279,9 +276,7 @@ impl Step for Renew {
         }
 
         files::remove(&new_database)?;
-        let command = Command::new("create_pmxcfs_db")
-            .arg(staging_dir.display().to_string())
-            .arg(new_database.display().to_string());
+        let command = database::create_from(&staging_dir, &new_database);
         system.runner.run(&command)?;
 
         // SQLite's WAL and shared-memory files belong to the old database, and must be renamed first.

@@ -81,12 +81,12 @@ pub fn mend(system: &System) {
     for (nic, name) in proper(&facts.nics).filter(|(nic, name)| nic.name != *name) {
         let rename = Command::new("ip").args(["link", "set", "dev", &nic.name, "name", &name]);
         match system.runner.run(&rename) {
-            Ok(_) => system.log.say(&format!("the network port {} is {name} from now on", nic.name)),
-            Err(error) => system.log.say(&format!(
-                "warning: the network port {} is not used before it has a proper name, which is {name} from the next boot on; then `cias run \
+            Ok(_) => log::info!("the network port {} is {name} from now on", nic.name),
+            Err(error) => log::warn!(
+                "the network port {} is not used before it has a proper name, which is {name} from the next boot on; then `cias run \
                  --stage identity --again` takes it in: {error:#}",
                 nic.name
-            )),
+            ),
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::facts::disks::{Source, own};
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::system::System;
-use crate::site::installed;
+use crate::site::{Site, installed};
 use crate::state::journal::{self, Journal, NIC, Progress, SERIAL, State};
 
 /// How this server compares with the one in the journal.
@@ -59,9 +59,7 @@ impl Marks {
             .below(&system.root)
             .system_marks()
             .unwrap_or_else(|error| {
-                system.log.note(&format!(
-                    "warning: it cannot be told which disk the system is on: {error:#}"
-                ));
+                log::debug!("warning: it cannot be told which disk the system is on: {error:#}");
                 Vec::new()
             });
         Self {
@@ -178,11 +176,10 @@ pub fn require_same(system: &System, facts: &Facts, known: &State) -> Result<()>
 
 /// Switches a settled node to the NICs that it has now. No other file of its identity is written, since
 /// an administrator may have changed it. The site must still give the node the same name and address.
-pub fn take_ports(system: &System, journal: &mut Journal, ids: Marks) -> Result<()> {
+pub fn take_ports(system: &System, site: &Site, journal: &mut Journal, ids: Marks) -> Result<()> {
     let all_new = compare(journal.state(), &ids) == Server::OtherPorts;
-    let site = installed::load(&system.root)?;
     names::mend(system);
-    let plan = node::plan_identity(&site, system)?;
+    let plan = node::plan_identity(site, system)?;
     let facts = Facts::gather(&system.root, system.runner);
 
     let state = journal.state();
@@ -227,10 +224,10 @@ pub fn take_ports(system: &System, journal: &mut Journal, ids: Marks) -> Result<
             "found {now}, and {INTERFACES} has them for something else than a bond: see to it that vmbr0 has one"
         ),
     };
-    system.log.say(&format!(
+    log::info!(
         "identity: {} {has}: {taken}, before {before}",
         identity.fqdn
-    ));
+    );
     Ok(())
 }
 

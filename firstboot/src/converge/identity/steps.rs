@@ -3,11 +3,11 @@
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::Result;
+use cias_platform::init::{self, HELD_LIST, held};
 
 use super::ports::{INTERFACES, RULES};
 use crate::host::files;
 use crate::host::runner::Command;
-use crate::host::service::{HELD_LIST, held};
 use crate::host::system::{Sysroot, System};
 use crate::state::step::{Finding, Step};
 
@@ -167,23 +167,21 @@ impl Step for Release {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let held =
-            held(&system.root).map(|service| format!("let {service} start in its runlevels"));
-        let list = system
-            .root
-            .has(HELD_LIST)
-            .then(|| format!("remove {HELD_LIST}"));
+        let mut todo: Vec<String> = held(&system.root)
+            .map(|service| format!("let {service} start in its runlevels"))
+            .collect();
+        if system.root.has(HELD_LIST) {
+            todo.push(format!("remove {HELD_LIST}"));
+        }
         Ok(Finding {
-            todo: held.chain(list).collect(),
+            todo,
             warnings: Vec::new(),
         })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         for service in held(&system.root) {
-            system
-                .runner
-                .run(&Command::new("update-rc.d").args([service, "enable"]))?;
+            init::enable(system.runner, service)?;
         }
         files::remove(&system.root.path(HELD_LIST))?;
         Ok(Vec::new())
@@ -193,8 +191,8 @@ impl Step for Release {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn held_services_are_released_after_those_they_need() {

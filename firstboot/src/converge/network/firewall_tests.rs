@@ -10,8 +10,6 @@ use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn};
 use super::firewall;
 use crate::cluster::peers::{self, Peer};
 use crate::host::iptables::testing::{in_new_network, shell};
-use crate::host::log::Log;
-use crate::host::runner::Host;
 use crate::host::system::System;
 use crate::site::testing::example_with;
 use crate::tree::Tree;
@@ -59,8 +57,7 @@ fn on_master(test: impl FnOnce(&System) + Send) {
         let tree = Tree::from_text(
             "/usr/sbin/mfsmaster = x\n/sbin/iptables-restore = x\n/var/lib/cias/\n",
         );
-        let host = Host::new(|_| ());
-        let log = Log::silent();
+        let host = cias_platform::programs::quiet_runner();
         shell(&format!(
             "ip link add vmbr0 up type bridge forward_delay 0
              for address in {OWN}/8 {VIP}/32 {WAN}/24; do ip address add $address dev vmbr0; done"
@@ -68,11 +65,7 @@ fn on_master(test: impl FnOnce(&System) + Send) {
         let _listeners: Vec<_> = PORTS
             .map(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap())
             .collect();
-        test(&System {
-            root: tree.root(),
-            runner: &host,
-            log: &log,
-        });
+        test(&System::new(tree.root(), &host));
     });
 }
 

@@ -16,9 +16,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 
 use crate::host::files;
-use crate::host::log::Log;
 use crate::host::outcome::Class;
-use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
 use crate::master::default_route;
 use crate::site::{Site, installed};
@@ -155,21 +153,15 @@ pub fn prepare_sshd(system: &System, site: &Site) {
         Err(error) => Err(error),
     };
     if let Err(error) = configured {
-        system
-            .log
-            .note(&format!("warning: could not configure sshd yet: {error:#}"));
+        log::debug!("warning: could not configure sshd yet: {error:#}");
     }
 }
 
 /// Applies the settings that are due, for the agent.
 pub fn maintain(root: &Sysroot) -> Result<()> {
-    let host = Host::new(|_| ());
-    let log = Log::silent();
-    let system = System {
-        root: root.clone(),
-        runner: &host,
-        log: &log,
-    };
+    let host = cias_platform::programs::quiet_runner();
+    let _muted = cias_host::logging::mute();
+    let system = System::new(root.clone(), &host);
     let step = NetworkSettings::new(&installed::load(root)?);
 
     if !step.due(&system)?.is_empty() {
@@ -185,10 +177,10 @@ pub fn maintain(root: &Sysroot) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::site::testing::example_site;
     use crate::state::step::tests::run;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn a_firewall_that_cannot_be_set_up_is_a_warning_and_stops_no_other_setting() {

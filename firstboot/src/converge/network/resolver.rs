@@ -44,10 +44,10 @@ fn new_text(system: &System, site: &Site) -> Result<Option<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::master::default_route::tests::{WAN, site_with_gateway};
     use crate::site::testing::example_with;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn only_a_node_that_depends_on_the_gateway_vm_gets_a_second_name_server() {

@@ -4,9 +4,10 @@
 //! seconds while that is down, and `cias doctor` would report every node as broken.
 
 use anyhow::Result;
+use cias_platform::init::{self, ServiceAction};
 
+use crate::host::files;
 use crate::host::system::System;
-use crate::host::{files, service};
 use crate::site::Site;
 use crate::state::runtime;
 
@@ -39,10 +40,11 @@ pub(super) fn apply(system: &System, _site: &Site) -> Result<()> {
         )?;
     }
 
-    if root.runs("/var/run/sshd.pid", "sshd")
-        && let Some(complaint) = service::invoke(system, "ssh", "reload")?
-    {
-        anyhow::bail!("`invoke-rc.d ssh reload` failed: {complaint}");
+    if root.runs("/var/run/sshd.pid", "sshd") {
+        let failure = init::control(system, "ssh", ServiceAction::Reload)?;
+        if let Some(stderr) = failure {
+            anyhow::bail!("`invoke-rc.d ssh reload` failed: {stderr}");
+        }
     }
     files::remove(&root.path(RELOAD_PENDING))
 }
@@ -58,9 +60,9 @@ fn sets_use_dns(config: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::site::testing::example_site;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     fn node(config: &str) -> Tree {
         let tree = Tree::from_text(
