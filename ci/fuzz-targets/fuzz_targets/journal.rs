@@ -1,6 +1,6 @@
 #![no_main]
 
-#[path = "../replay.rs"]
+#[path = "../replay/mod.rs"]
 #[allow(dead_code, reason = "each target uses its part")]
 mod replay;
 

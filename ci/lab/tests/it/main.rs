@@ -7,7 +7,7 @@ mod docs;
 mod documents;
 mod drift;
 mod grammar;
-#[path = "../../../fuzz-targets/replay.rs"]
+#[path = "../../../fuzz-targets/replay/mod.rs"]
 mod inputs;
 #[path = "../../../../builder/tests/common/mod.rs"]
 #[allow(dead_code, reason = "the builder's tests use the rest")]

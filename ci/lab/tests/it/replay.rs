@@ -33,12 +33,13 @@ fn feed(what: &str, bytes: &[u8], target: Target) {
 
 #[test]
 fn every_input_of_the_corpora_is_met_without_a_panic() {
-    let targets: [(&str, Target); 5] = [
+    let targets: [(&str, Target); 6] = [
         ("iso", inputs::iso),
         ("deb", inputs::deb),
         ("hello", inputs::hello),
         ("site", inputs::site),
         ("journal", inputs::journal),
+        ("channel", inputs::channel::feed),
     ];
     for (name, target) in targets {
         for file in corpus(name) {
@@ -48,6 +49,31 @@ fn every_input_of_the_corpora_is_met_without_a_panic() {
                 target,
             );
         }
+    }
+}
+
+/// A fuzzer whose seeds are all refused at the first byte would test nothing.
+#[test]
+fn the_corpora_have_inputs_that_are_accepted() {
+    type IsAccepted = fn(&[u8]) -> bool;
+    let targets: [(&str, IsAccepted); 4] = [
+        ("election", |bytes| inputs::election::feed(bytes) == 8),
+        ("router", inputs::router::feed),
+        ("ext", |bytes| {
+            inputs::disks::read_ext(bytes).is_some_and(|names| names.contains(&"etc".to_owned()))
+        }),
+        ("ntfs", |bytes| {
+            inputs::disks::read_ntfs(bytes)
+                .is_some_and(|names| names.contains(&"Windows".to_owned()))
+        }),
+    ];
+
+    for (name, is_accepted) in targets {
+        let accepted = corpus(name)
+            .into_iter()
+            .filter(|file| is_accepted(&std::fs::read(file).unwrap()))
+            .count();
+        assert!(accepted > 0, "no input of the corpus {name} is accepted");
     }
 }
 

@@ -1,6 +1,11 @@
 //! What is done with one input of each kind: by the fuzzer, and by the test that replays what the fuzzer found. Nothing here
 //! may panic, go on for ever, or ask for memory that the input does not justify.
 
+pub mod channel;
+pub mod disks;
+pub mod election;
+pub mod router;
+
 use std::io::Read;
 use std::time::Duration;
 
