@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use crate::election::MachineId;
 use cias_election::master::voters::WITNESS_ID;
 
-/// The number of the witness. Nodes have the numbers below it.
+/// The index of the witness. The nodes have the indexes below it.
 pub(super) const WITNESS: usize = 5;
 
-/// How many servers a run has, with the witness. Those that it does not need stay off.
+/// How many servers a run has, including the witness. Those that the run does not need stay off.
 pub(super) const SERVERS: usize = WITNESS + 1;
 
-/// The machine id of the server with this number.
 pub(super) fn id(server: usize) -> MachineId {
     if server == WITNESS {
         WITNESS_ID
@@ -20,12 +19,10 @@ pub(super) fn id(server: usize) -> MachineId {
     }
 }
 
-/// The number of the server with this machine id.
 pub(super) fn number(id: MachineId) -> usize {
     usize::from(id.0[0]).min(WITNESS)
 }
 
-/// The host name of a server.
 pub(super) fn name(server: usize) -> &'static str {
     ["node0", "node1", "node2", "node3", "node4", "witness"][server]
 }
@@ -35,7 +32,6 @@ pub(super) fn name(server: usize) -> &'static str {
 pub(super) struct Group(u8);
 
 impl Group {
-    /// The servers that pass the test.
     pub fn of(test: impl Fn(usize) -> bool) -> Self {
         let mut group = Self::default();
         for server in 0..SERVERS {
@@ -45,11 +41,11 @@ impl Group {
     }
 
     pub fn set(&mut self, server: usize, is_in: bool) {
-        self.0 = self.0 & !(1 << server) | u8::from(is_in) << server;
+        self.0 = (self.0 & !(1 << server)) | (u8::from(is_in) << server);
     }
 
     pub fn has(self, server: usize) -> bool {
-        self.0 >> server & 1 == 1
+        (self.0 >> server) & 1 == 1
     }
 
     pub fn includes(self, other: Self) -> bool {
@@ -68,7 +64,7 @@ impl Group {
         (0..SERVERS).filter(move |server| self.has(*server))
     }
 
-    /// Its servers but the witness.
+    /// The servers in this set, except the witness.
     pub fn nodes(self) -> impl Iterator<Item = usize> {
         (0..WITNESS).filter(move |server| self.has(*server))
     }
@@ -77,7 +73,7 @@ impl Group {
         self.servers().map(id).collect()
     }
 
-    /// All its subsets but the empty one.
+    /// All non-empty subsets.
     pub fn subsets(self) -> impl Iterator<Item = Self> {
         (1..=self.0)
             .map(Self)

@@ -1,8 +1,9 @@
 //! The simulated machine under an election daemon.
 //!
-//! A call of the daemon returns at once, but the real one may stall between any two things that it does. So each
-//! effect is queued with its time, a stall moves the daemon's clock on, and the world applies the effects when
-//! they are due. A daemon that is killed meanwhile never has the remaining ones.
+//! A call into the simulated daemon returns at once, but the real daemon may stall between any two of its
+//! effects. So each effect is queued with its time, a stall advances the daemon's clock, and the
+//! simulation applies the effects when they are due. If the daemon is killed meanwhile, the remaining
+//! effects never happen.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,23 +21,21 @@ use cias_election::master::memory::Memory;
 use cias_election::master::memory::SaveMemory;
 use cias_election::master::wire::{Halt, Letter, Word};
 
-/// How long a machine has run when its programs start.
+/// The uptime of a machine when its programs start.
 const BOOT_TIME: Duration = Duration::from_secs(20);
 
-/// One effect in so many comes after a stall, in runs that have stalls.
+/// In runs with stalls, one effect in this many comes after a stall.
 const EFFECTS_PER_STALL: u16 = 1000;
 
-/// What one frame says.
 #[derive(Clone)]
 pub(super) enum Body {
     Letter(Rc<Letter>),
     Word(Rc<Word>),
-    /// The receiver is to repeat this time.
+    /// The receiver must echo this time, which stands in for a nonce.
     Challenge(Duration),
     Proof(Duration),
 }
 
-/// Something that a daemon does.
 pub(super) enum Effect {
     Save(Box<Memory>),
     Publish(Rc<View>),
@@ -47,7 +46,7 @@ pub(super) enum Effect {
     DisarmWatchdog,
 }
 
-/// What a daemon has done and the world has not yet seen. All times are the world's.
+/// What a daemon has done that has not taken effect yet. All times are the simulation's.
 pub(super) struct Timeline {
     /// How far the daemon has got.
     pub now: Duration,
@@ -83,14 +82,14 @@ impl Timeline {
 /// A machine's monotonic clock.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Clock {
-    /// When the machine's programs started, in the world's time.
+    /// When the machine's programs started, in the simulation's time.
     pub booted: Duration,
-    /// How many milliseconds it counts in a second.
+    /// How many milliseconds this clock counts in a second.
     pub speed: u32,
 }
 
 impl Clock {
-    /// What it shows at the world's time `now`.
+    /// What this clock shows at the simulation's time `now`.
     pub fn read(self, now: Duration) -> Duration {
         BOOT_TIME + now.saturating_sub(self.booted) * self.speed / 1000
     }
@@ -103,7 +102,7 @@ pub(super) enum GuestState {
     Frozen,
 }
 
-/// What the daemon can read of its machine. A boot begins with a new one.
+/// What the daemon can read from its machine. Each boot begins with a new one.
 #[derive(Default)]
 pub(super) struct SimulatedMachine {
     pub clock: Clock,
@@ -114,23 +113,23 @@ pub(super) struct SimulatedMachine {
     pub guests: BTreeMap<u32, GuestState>,
     pub has_vip: bool,
     pub halt: Option<Halt>,
-    /// init has told the daemon to end.
+    /// init has told the daemon to exit.
     pub is_ending: bool,
     /// The daemon that runs now has opened the watchdog.
     pub has_watchdog: bool,
 }
 
 impl SimulatedMachine {
-    /// The daemon's way to its disk. A write takes some milliseconds.
+    /// Saves the daemon's state to the simulated disk. A write takes a few milliseconds.
     pub fn disk(&self) -> SaveMemory {
         let timeline = self.timeline.clone();
-        Box::new(move |memory| {
+        Box::new(move |state| {
             let mut timeline = timeline.borrow_mut();
             ensure!(!timeline.is_read_only, "the disk is read-only");
 
-            let took = Duration::from_millis(timeline.rng.u64(5..50));
-            timeline.now += took;
-            timeline.add(Effect::Save(Box::new(memory.clone())));
+            let write_time = Duration::from_millis(timeline.rng.u64(5..50));
+            timeline.now += write_time;
+            timeline.add(Effect::Save(Box::new(state.clone())));
             Ok(())
         })
     }
@@ -174,13 +173,13 @@ impl Platform for SimulatedMachine {
         Ok(self.has_vip)
     }
 
-    fn send_letter(&mut self, to: Option<MachineId>, letter: Letter) -> Result<()> {
-        self.add(Effect::Send(to, Body::Letter(Rc::new(letter))));
+    fn send_letter(&mut self, to: Option<MachineId>, envelope: Letter) -> Result<()> {
+        self.add(Effect::Send(to, Body::Letter(Rc::new(envelope))));
         Ok(())
     }
 
-    fn send_word(&mut self, to: Option<MachineId>, word: Word) -> Result<()> {
-        self.add(Effect::Send(to, Body::Word(Rc::new(word))));
+    fn send_word(&mut self, to: Option<MachineId>, message: Word) -> Result<()> {
+        self.add(Effect::Send(to, Body::Word(Rc::new(message))));
         Ok(())
     }
 
@@ -189,7 +188,7 @@ impl Platform for SimulatedMachine {
         Ok(())
     }
 
-    /// A guest's process has the guest's number.
+    /// A guest's process id is its guest id.
     fn running_guests(&self) -> BTreeMap<u32, Pid> {
         self.guests
             .keys()

@@ -1,8 +1,9 @@
 //! `cias simulate guard`: runs the election daemons of a cluster, with their guest leases, on simulated machines.
 //!
-//! The daemon is the real [`Process`](super::process), and the decisions about guests are the failover manager's own.
-//! Stand-ins play the kernel, the network, keepalived, the metadata server, Proxmox VE and the administrator.
-//! Everything that happens in a run is drawn from its seed, so one number repeats a failure event by event.
+//! The daemon is the real one, and the decisions about guests are the failover manager's own. That is why
+//! this simulator is not in `cias-election`. Stand-ins play the kernel, the network, keepalived, the
+//! metadata server, Proxmox VE and the administrator. Everything that happens in a run is drawn from its
+//! seed, so one number reproduces a failure event by event.
 
 mod group;
 mod machine;
@@ -20,16 +21,13 @@ use crate::election::simulate::runs;
 pub use plan::{Defect, Plan};
 pub use report::Report;
 
-/// What is simulated.
 #[derive(Clone, Copy, Debug)]
 pub struct Request {
-    /// How many runs.
     pub runs: u64,
-    /// Seed of the first run; the others follow.
+    /// The seed of the first run. The others use the following seeds.
     pub seed: u64,
-    /// The most nodes in each run; drawn if not given.
+    /// The maximum number of nodes in each run; drawn at random if not given.
     pub nodes: Option<u8>,
-    /// A defect that is built in on purpose.
     pub defect: Option<Defect>,
 }
 
@@ -39,19 +37,19 @@ impl Request {
     }
 }
 
-/// Does all runs. `progress` hears how many are done.
-pub fn simulate(request: &Request, progress: impl Fn(u64) + Sync) -> Result<Report> {
-    let run = |index| world::run(&request.plan(index), false);
+/// Does all runs. `progress` is called with the number of finished ones.
+pub fn simulate(options: &Request, progress: impl Fn(u64) + Sync) -> Result<Report> {
+    let run = |index| world::run(&options.plan(index), false);
     let outcomes = runs::all(
-        request.runs,
+        options.runs,
         run,
         |outcome| outcome.broken.is_some(),
         progress,
     )?;
-    Ok(Report::of(request, &outcomes))
+    Ok(Report::of(options, &outcomes))
 }
 
 /// The events of the first run.
-pub fn trace(request: &Request) -> Vec<String> {
-    world::run(&request.plan(0), true).events
+pub fn trace(options: &Request) -> Vec<String> {
+    world::run(&options.plan(0), true).events
 }

@@ -1,6 +1,6 @@
 //! What happens in one run, all of it drawn from its seed.
 
-mod dice;
+mod generator;
 
 use std::fmt;
 use std::time::Duration;
@@ -12,25 +12,25 @@ use self::dice::Dice;
 use super::group::name;
 use crate::site::RestoreTime;
 
-/// The cluster has formed by then, and the schedule begins.
+/// By this time the cluster has formed, and the schedule begins.
 pub(super) const FORMED: Duration = Duration::from_secs(20);
 
 /// The end of a fault that never ends.
 pub(super) const NEVER: Duration = Duration::MAX;
 
-/// A thing done wrong on purpose, to show that the simulation would find it.
+/// A bug that is built in on purpose, to show that the simulation would find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Defect {
-    /// The kernel closes nothing by itself.
+    /// The firewall lease never expires.
     NoLease,
-    /// The kernel closes the ports later than a vote is free.
+    /// The firewall lease lasts longer than a vote is bound.
     LongGate,
-    /// The kernel's term begins with the answer and not before the question.
+    /// The lease's timer starts with the answer, instead of before the request.
     TermFromAnswer,
-    /// A guard that restarts votes for anybody at once.
+    /// An election daemon that restarts votes for anybody at once.
     ForgottenVote,
-    /// A machine that restarts has forgotten in which reign it voted.
+    /// A server that reboots has forgotten in which term it voted.
     ForgottenReign,
     /// Clients get in before another node has the new metadata, and the next Master does not notice.
     NoCopy,
@@ -39,32 +39,30 @@ pub enum Defect {
 /// Whom a fault or a command concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
-    /// A node or the witness, by its number.
+    /// A node or the witness, by its index.
     Server(usize),
     /// The Master of that time, if there is one.
     Master,
-    /// All nodes.
     All,
 }
 
-/// Something that fails.
+/// Something that goes wrong with a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// It loses power.
     PowerCut,
-    /// It shuts down cleanly.
+    /// The server shuts down cleanly.
     Shutdown,
-    /// It hears nobody, and nobody hears it.
+    /// The server can neither send nor receive.
     Cut,
-    /// It is heard, and hears nobody.
+    /// The server can send, but not receive.
     Deaf,
-    /// It hears all, and nobody hears it.
+    /// The server can receive, but not send.
     Mute,
-    /// It and this other server do not hear each other.
+    /// The server and this other one do not hear each other.
     ApartFrom(usize),
-    /// It does not hear this other server, which hears it.
+    /// The server does not hear this other one, which does hear it.
     DeafTo(usize),
-    /// All that runs on it stands still; its clock goes on.
+    /// All programs on the server stand still, while its clock runs on.
     Hang,
     /// The election daemon alone stands still.
     DaemonStalls,
@@ -76,7 +74,7 @@ pub(super) enum Fault {
     CorosyncCut,
     /// The daemon cannot save its votes.
     ReadOnlyDisk,
-    /// Its site file says `guests.takeover = "leave"`, and those of the others do not.
+    /// The server's site file says `guests.takeover = "leave"`, and those of the others do not.
     TakeoverLeave,
 }
 
@@ -147,22 +145,19 @@ impl fmt::Display for Step {
 /// What goes wrong in the background while the schedule lasts.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Noise {
-    /// Share of the frames that are lost.
+    /// The share of frames that are lost.
     pub loss: f64,
-    /// The longest delay of a frame.
     pub delay: Duration,
-    /// Now and then a daemon stands still for up to so long between two things that it does.
+    /// Now and then a daemon stalls for up to this long between two of its effects.
     pub stall: Duration,
 }
 
-/// A run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Everything else is drawn from it.
     pub(super) seed: u64,
     /// How many nodes take part.
     pub(super) nodes: usize,
-    /// How many of them the cluster begins with. The others may join.
+    /// How many nodes the cluster begins with. The others may join later.
     pub(super) first_nodes: usize,
     pub(super) has_witness: bool,
     /// The site's `guests.restore_minutes`.
@@ -194,10 +189,10 @@ impl Plan {
     /// Draws a plan, with `nodes` nodes if given.
     pub fn draw(seed: u64, nodes: Option<u8>, defect: Option<Defect>) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let drawn = [2, 2, 3, 3, 3, 4, 5][rng.usize(..7)];
-        let nodes = nodes.map_or(drawn, usize::from);
+        let drawn_nodes = [2, 2, 3, 3, 3, 4, 5][rng.usize(..7)];
+        let nodes = nodes.map_or(drawn_nodes, usize::from);
         let has_witness = rng.u8(..5) < 2;
-        let mut dice = Dice {
+        let mut generator = Dice {
             rng,
             nodes,
             has_witness,
@@ -209,10 +204,10 @@ impl Plan {
             ..Self::scripted(nodes, Vec::new())
         };
 
-        match dice.rng.u8(..18) {
+        match generator.rng.u8(..18) {
             0 if nodes > 2 => {
                 plan.steps.push(Step::fault(
-                    dice.start(),
+                    generator.start(),
                     NEVER,
                     Target::Master,
                     Fault::PowerCut,
@@ -220,34 +215,37 @@ impl Plan {
                 plan.is_measured = true;
                 return plan;
             }
-            1..4 => plan.steps = dice.last_node(),
-            4..6 => plan.steps = dice.replacement(),
+            1..4 => plan.steps = generator.last_node(),
+            4..6 => plan.steps = generator.replacement(),
             6..8 if nodes > 2 => {
-                plan.first_nodes = dice.rng.usize(2..nodes);
-                let join = |node| Step::command(dice.start(), Target::Server(node), Command::Join);
+                plan.first_nodes = generator.rng.usize(2..nodes);
+                let join =
+                    |node| Step::command(generator.start(), Target::Server(node), Command::Join);
                 plan.steps = (plan.first_nodes..nodes).map(join).collect();
             }
-            8 => plan.steps = dice.contested_voter(),
-            9..11 => plan.steps = dice.shutdowns(),
-            11 | 12 => plan.steps = dice.disturbed_election(),
-            13 => plan.steps = dice.former_master_returns(),
-            _ => plan.steps.push(dice.any_step()),
+            8 => plan.steps = generator.contested_voter(),
+            9..11 => plan.steps = generator.shutdowns(),
+            11 | 12 => plan.steps = generator.disturbed_election(),
+            13 => plan.steps = generator.former_master_returns(),
+            _ => plan.steps.push(generator.any_step()),
         }
-        for _ in 0..dice.rng.usize(..5) {
-            plan.steps.push(dice.any_step());
+
+        for _ in 0..generator.rng.usize(..5) {
+            plan.steps.push(generator.any_step());
         }
         plan.steps.sort_by_key(|step| step.from);
 
-        plan.restore = match dice.rng.u8(..6) {
+        plan.restore = match generator.rng.u8(..6) {
             0 => RestoreTime::Minutes(0),
             1 => RestoreTime::Minutes(2),
             _ => RestoreTime::Auto,
         };
-        if dice.rng.bool() {
+
+        if generator.rng.bool() {
             plan.noise = Noise {
-                loss: [0.0, 0.01, 0.1][dice.rng.usize(..3)],
-                delay: Duration::from_millis([0, 100, 200][dice.rng.usize(..3)]),
-                stall: Duration::from_millis([0, 1000, 4000, 10_000][dice.rng.usize(..4)]),
+                loss: [0.0, 0.01, 0.1][generator.rng.usize(..3)],
+                delay: Duration::from_millis([0, 100, 200][generator.rng.usize(..3)]),
+                stall: Duration::from_millis([0, 1000, 4000, 10_000][generator.rng.usize(..4)]),
             };
         }
         plan

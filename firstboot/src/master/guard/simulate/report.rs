@@ -13,84 +13,74 @@ use super::{Request, trace};
 /// How long nobody could write after the Master alone had lost power, in seconds.
 #[derive(Clone, Debug, Serialize)]
 pub struct Gap {
-    /// In how many runs.
     pub runs: usize,
-    /// The shortest.
     pub least: f64,
-    /// The median.
     pub median: f64,
-    /// The longest.
     pub most: f64,
 }
 
 /// A run that broke a rule.
 #[derive(Clone, Debug, Serialize)]
 pub struct CounterExample {
-    /// Its seed.
     pub seed: u64,
-    /// Number of nodes.
     pub nodes: usize,
-    /// The command that repeats it.
+    /// The command that repeats the run.
     pub again: String,
     /// The rule that was broken.
     pub broken: String,
     /// The faults and commands of the run.
     pub schedule: Vec<String>,
-    /// What happened, in its order.
     pub events: Vec<String>,
 }
 
-/// The result of all runs.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// How many runs were done.
     pub runs: usize,
-    /// The defect that was built in on purpose.
     pub defect: Option<Defect>,
-    /// How long nobody could write.
     pub gap: Option<Gap>,
-    /// The first run that broke something.
+    /// The run with the lowest seed that broke a rule.
     pub counter_example: Option<CounterExample>,
 }
 
 impl Report {
-    pub(super) fn of(request: &Request, outcomes: &[Outcome]) -> Self {
+    pub(super) fn of(options: &Request, outcomes: &[Outcome]) -> Self {
         let broken = outcomes
             .iter()
-            .filter(|one| one.broken.is_some())
-            .min_by_key(|one| one.seed);
-        let counter_example = broken.map(|one| CounterExample {
-            seed: one.seed,
-            nodes: one.nodes,
-            again: again(request, one.seed),
-            broken: one.broken.clone().unwrap_or_default(),
-            schedule: Plan::draw(one.seed, request.nodes, request.defect).schedule(),
+            .filter(|outcome| outcome.broken.is_some())
+            .min_by_key(|outcome| outcome.seed);
+        let counter_example = broken.map(|outcome| CounterExample {
+            seed: outcome.seed,
+            nodes: outcome.nodes,
+            again: again(options, outcome.seed),
+            broken: outcome.broken.clone().unwrap_or_default(),
+            schedule: Plan::draw(outcome.seed, options.nodes, options.defect).schedule(),
             events: trace(&Request {
-                seed: one.seed,
-                ..*request
+                seed: outcome.seed,
+                ..*options
             }),
         });
-        let mut gaps: Vec<Duration> = outcomes.iter().filter_map(|one| one.gap).collect();
-        gaps.sort();
-        let at = |index: usize| gaps.get(index).map(Duration::as_secs_f64);
-        let gap = at(0)
-            .zip(at(gaps.len() / 2))
-            .zip(at(gaps.len().saturating_sub(1)));
-        let gap = gap.map(|((least, median), most)| Gap {
-            runs: gaps.len(),
-            least,
-            median,
-            most,
-        });
+
+        let mut outages: Vec<Duration> =
+            outcomes.iter().filter_map(|outcome| outcome.gap).collect();
+        outages.sort();
+        let gap = match (outages.first(), outages.last()) {
+            (Some(min), Some(max)) => Some(Gap {
+                runs: outages.len(),
+                least: min.as_secs_f64(),
+                median: outages[outages.len() / 2].as_secs_f64(),
+                most: max.as_secs_f64(),
+            }),
+            _ => None,
+        };
+
         Self {
             runs: outcomes.len(),
-            defect: request.defect,
+            defect: options.defect,
             gap,
             counter_example,
         }
     }
 
-    /// As text.
     pub fn show(&self) -> String {
         let mut text = format!("{} runs\n", self.runs);
         if let Some(Gap {
@@ -105,10 +95,11 @@ impl Report {
                 "seconds without a Master after it alone lost power, in {runs} runs: least {least:.1}, median {median:.1}, most {most:.1}"
             );
         }
+
         match &self.counter_example {
             None => {
                 text +=
-                    "never two Masters, no term lost, no guest twice, and always a Master again\n"
+                    "never two Masters, no term lost, no guest twice, and always a Master again\n";
             }
             Some(found) => {
                 let _ = writeln!(
@@ -130,12 +121,11 @@ impl Report {
     }
 }
 
-/// The command that repeats the run with this seed.
-fn again(request: &Request, seed: u64) -> String {
-    let nodes = request
+fn again(options: &Request, seed: u64) -> String {
+    let nodes = options
         .nodes
         .map_or(String::new(), |nodes| format!(" --nodes {nodes}"));
-    let defect = request.defect.and_then(|defect| defect.to_possible_value());
+    let defect = options.defect.and_then(|defect| defect.to_possible_value());
     let defect = defect.map_or(String::new(), |defect| {
         format!(" --defect {}", defect.get_name())
     });

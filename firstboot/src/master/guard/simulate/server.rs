@@ -26,13 +26,13 @@ use cias_election::master::state::SLOTS;
 use cias_election::master::timing::Timing;
 use cias_election::master::wire::Word;
 
-/// The packet filter and the watchdog. All times are those of the machine's own clock.
+/// The firewall and the watchdog. All times are on the machine's own clock.
 #[derive(Default)]
 pub(super) struct Kernel {
     stamps: [Option<Duration>; SLOTS],
     grants: [bool; SLOTS],
     pub admitted: Option<Admitted>,
-    /// The nodes whose VRRP advertisements it drops, and until when.
+    /// The nodes whose VRRP advertisements are dropped, and until when.
     ignored: (Vec<Ipv4Addr>, Duration),
     /// When the watchdog resets the machine, if it is armed.
     pub reset_at: Option<Duration>,
@@ -52,22 +52,22 @@ impl Kernel {
                 }
             }
             Filter::Close => self.grants.fill(false),
-            Filter::Admit(who) => self.admitted = Some(who),
+            Filter::Admit(admitted) => self.admitted = Some(admitted),
             Filter::IgnoreAdverts(nodes) => self.ignored = (nodes, clock + Timing::default().gate),
             _ => {}
         }
     }
 
-    /// Are the metadata server's ports open? They are if a slot has a grant and a young stamp.
+    /// Are the metadata server's ports open? They are if some slot has a grant and a running timer.
     pub fn is_open(&self, clock: Duration, defect: Option<Defect>) -> bool {
-        let term = match defect {
+        let lease = match defect {
             Some(Defect::NoLease) => Duration::MAX,
             Some(Defect::LongGate) => Duration::from_secs(10),
             _ => Timing::default().gate,
         };
-        let is_young =
-            |stamp: Option<Duration>| stamp.is_some_and(|at| clock.saturating_sub(at) < term);
-        (0..SLOTS).any(|slot| self.grants[slot] && is_young(self.stamps[slot]))
+        let is_running =
+            |timer: Option<Duration>| timer.is_some_and(|at| clock.saturating_sub(at) < lease);
+        (0..SLOTS).any(|slot| self.grants[slot] && is_running(self.stamps[slot]))
     }
 
     pub fn drops_adverts_of(&self, address: Ipv4Addr, clock: Duration) -> bool {
@@ -75,21 +75,21 @@ impl Kernel {
     }
 }
 
-/// What outlasts a power cut.
+/// What survives a power cut.
 #[derive(Default)]
 pub(super) struct Disk {
     pub votes: Option<Memory>,
-    /// The terms of all histories that its metadata descends from, the newest last.
+    /// The terms of all histories that the local metadata descends from, the newest last.
     pub histories: Vec<Reign>,
     pub cluster_files: ClusterFiles,
-    /// The nodes from which it has taken guests as the Master.
+    /// The nodes from which this one has taken guests as the Master.
     pub taken_from: Group,
     /// `cias switch` has chosen this node.
     pub is_manual: bool,
 }
 
 impl Disk {
-    /// The term that began the history of its metadata.
+    /// The term that began the history of the local metadata.
     pub fn history(&self) -> Reign {
         self.histories.last().copied().unwrap_or_default()
     }
@@ -105,7 +105,7 @@ pub(super) enum Daemon<'s> {
     Witness(Box<Seat>),
 }
 
-/// What a power cut ends.
+/// What a power cut wipes out.
 #[derive(Default)]
 pub(super) struct Boot<'s> {
     pub is_on: bool,
@@ -124,7 +124,7 @@ pub(super) struct Boot<'s> {
     pub guest_manager: GuestManager,
     /// When a clean shutdown ends the services, or has done so.
     pub shutdown: Option<Duration>,
-    /// It has voted for another node or been the Master since the boot.
+    /// The server has voted for another node or been the Master since its boot.
     pub has_taken_part: bool,
 }
 
@@ -136,12 +136,12 @@ pub(super) struct Server<'s> {
 }
 
 impl<'s> Server<'s> {
-    /// What its own clock shows.
+    /// What the server's own clock shows.
     pub fn clock(&self, now: Duration) -> Duration {
         self.boot.machine.clock.read(now)
     }
 
-    /// The daemon's view, unless the daemon is silent.
+    /// The daemon's view, unless it is stale.
     pub fn fresh_view(&self, now: Duration) -> Option<Rc<View>> {
         self.boot
             .view
@@ -159,7 +159,7 @@ impl<'s> Server<'s> {
         self.boot.respawn = Some(now);
     }
 
-    /// Ends the daemon at once. What it was about to do is not done.
+    /// Kills the daemon. Its queued effects never happen.
     pub fn kill_daemon(&mut self) {
         self.boot.daemon = None;
         self.boot.machine.has_watchdog = false;
@@ -178,37 +178,38 @@ impl<'s> Server<'s> {
         self.boot.next_look = now;
 
         let mut rng = fastrand::Rng::with_seed(machine.draw().0);
-        let draw = Box::new(move || Nonce(rng.u64(..)));
+        let nonces = Box::new(move || Nonce(rng.u64(..)));
         let mut started = machine.now();
         if defect == Some(Defect::ForgottenVote) {
             started = started.saturating_sub(Timing::default().vote);
         }
 
         let last = self.boot.view.as_deref().cloned();
-        let serves = last.as_ref().and_then(|last| last.serves);
+        let serving_term = last.as_ref().and_then(|last| last.serves);
         let is_boot = last.is_none() && self.number != WITNESS;
         let votes = self.disk.votes.clone();
-        let seat = Seat::new(
+        let participant = Seat::new(
             id(self.number),
             votes,
             machine.disk(),
-            serves,
+            serving_term,
             is_boot,
-            draw,
+            nonces,
             started,
         );
         if self.number == WITNESS {
-            self.boot.daemon = Some(Daemon::Witness(Box::new(seat)));
+            self.boot.daemon = Some(Daemon::Witness(Box::new(participant)));
             return Ok(());
         }
 
-        let mut process = Process::new(site, self.place, std::mem::take(machine), seat, last)?;
+        let mut process =
+            Process::new(site, self.place, std::mem::take(machine), participant, last)?;
         std::mem::swap(machine, &mut process.platform);
         self.boot.daemon = Some(Daemon::Node(Box::new(process)));
         Ok(())
     }
 
-    /// Lends the machine to the node's daemon for one call. Between calls the stand-ins change it.
+    /// Lends the machine to the node's daemon for one call. Between calls, the stand-ins change the machine.
     pub fn call<T>(
         &mut self,
         call: impl FnOnce(&mut Process<'s, SimulatedMachine>) -> T,
@@ -222,20 +223,20 @@ impl<'s> Server<'s> {
         Some(result)
     }
 
-    /// Hands a frame to the daemon. Returns whether a look is due at once.
-    pub fn hear(&mut self, from: MachineId, body: Body) -> Result<bool> {
-        if let Some(Daemon::Witness(seat)) = &mut self.boot.daemon {
+    /// Hands a frame to the daemon. Returns whether a tick is due at once.
+    pub fn hear(&mut self, from: MachineId, frame: Body) -> Result<bool> {
+        if let Some(Daemon::Witness(participant)) = &mut self.boot.daemon {
             let machine = &self.boot.machine;
-            let reply = match body {
-                Body::Letter(letter) => Some(witness::answer(
-                    seat,
+            let reply = match frame {
+                Body::Letter(envelope) => Some(witness::answer(
+                    participant,
                     from,
-                    Rc::unwrap_or_clone(letter),
+                    Rc::unwrap_or_clone(envelope),
                     machine.now(),
                 )?),
-                Body::Word(word) => match *word {
+                Body::Word(message) => match *message {
                     Word::Pulse(heartbeat, _) => {
-                        witness::answer_heartbeat(seat, from, heartbeat, machine.now())
+                        witness::answer_heartbeat(participant, from, heartbeat, machine.now())
                     }
                     Word::GoOn(_) => None,
                 },
@@ -247,17 +248,17 @@ impl<'s> Server<'s> {
             return Ok(false);
         }
 
-        let heard = self.call(|process| match body {
-            Body::Letter(letter) => process.hear_letter(from, Rc::unwrap_or_clone(letter)),
-            Body::Word(word) => process
-                .hear_word(from, Rc::unwrap_or_clone(word))
+        let is_tick_due = self.call(|process| match frame {
+            Body::Letter(envelope) => process.hear_letter(from, Rc::unwrap_or_clone(envelope)),
+            Body::Word(message) => process
+                .hear_word(from, Rc::unwrap_or_clone(message))
                 .map(|()| false),
             Body::Challenge(_) | Body::Proof(_) => Ok(false),
         });
-        heard.unwrap_or(Ok(false))
+        is_tick_due.unwrap_or(Ok(false))
     }
 
-    /// The server that it last voted for.
+    /// The server that this one last voted for.
     pub fn voted_for(&self) -> Option<usize> {
         self.disk.votes.as_ref()?.ballot.to.map(number)
     }

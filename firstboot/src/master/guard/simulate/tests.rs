@@ -5,8 +5,8 @@ use super::*;
 use crate::host::failpoint::leaving_out;
 use crate::site::RestoreTime;
 
-/// A search begins at a seed that is known to show the fault, so it ends at once. It goes on for so many seeds,
-/// because each change of the daemon or of the simulator changes the runs.
+/// How many seeds a search tries. It begins at a seed that is known to show the fault, so it normally
+/// ends at once. But every change to the daemon or the simulator changes the runs.
 const SEARCHED_SEEDS: u64 = 100;
 
 const TWO_MASTERS: &str = "have their ports open at the same time";
@@ -143,7 +143,7 @@ fn a_local_guest_runs_on_when_its_node_is_cut_off_right_after_a_third_one_has_jo
     });
 }
 
-/// Nobody has to know a fault to find it: the drawn schedules come upon each one.
+/// A fault need not be known to be found: the random schedules hit each one.
 #[test]
 fn drawn_schedules_miss_each_precaution_of_the_election() {
     let precautions: [(&'static [&'static str], u64); 3] = [

@@ -25,13 +25,13 @@ use super::server::{Boot, Disk, Server};
 use crate::site::{self, NodeAddress, Site};
 use cias_election::master::message::{Ballot, Reign};
 
-/// The time between two turns of all daemons.
+/// Every daemon gets one turn in each tick.
 const TICK: Duration = Duration::from_millis(50);
 
-/// The failover manager's stand-in has a turn at every so many ticks.
+/// The failover manager's stand-in gets a turn once in this many ticks.
 const MANAGER_TICKS: u32 = 5;
 
-/// The ticks of a second. Proxmox VE, the administrator and the checks of liveness have a turn in each.
+/// Proxmox VE, the administrator and the liveness checks get one turn a second.
 const SECOND_TICKS: u32 = 20;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -39,12 +39,9 @@ const SECOND: Duration = Duration::from_secs(1);
 /// How long a machine takes from a reset until its programs start.
 const RESET_TIME: Duration = Duration::from_secs(15);
 
-/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Its seed.
     pub seed: u64,
-    /// Number of nodes.
     pub nodes: usize,
     /// How long nobody could write after the Master alone had lost power.
     pub gap: Option<Duration>,
@@ -54,29 +51,39 @@ pub struct Outcome {
     pub events: Vec<String>,
 }
 
+/// A fault that has begun and is not over yet.
+struct ActiveFault {
+    fault: Fault,
+    victims: Group,
+    until: Duration,
+}
+
+/// The last write of a client.
+#[derive(Clone, Copy)]
+struct LastWrite {
+    term: Reign,
+    time: Duration,
+}
+
 struct World<'s> {
     plan: &'s Plan,
     site: &'s Site,
-    /// The same with `guests.takeover = "leave"`.
+    /// The site with `guests.takeover = "leave"`.
     leaving_site: &'s Site,
     rng: fastrand::Rng,
     now: Duration,
     ticks: u32,
-    /// When the schedule is over.
     calm: Duration,
     servers: Vec<Server<'s>>,
     /// The servers that are installed and were not removed.
     installed: Group,
     /// When each server that is off may start, unless a fault keeps it off.
     restarts: [Duration; SERVERS],
-    /// The steps that have not begun.
     waiting: Vec<Step>,
-    /// The faults that last, with those who suffer.
-    faults: Vec<(Fault, Group, Duration)>,
+    faults: Vec<ActiveFault>,
     /// For each server, those that receive its frames.
     receivers: [Group; SERVERS],
-    /// The last term in which a client wrote, and when it last did.
-    written: (Reign, Duration),
+    written: LastWrite,
     /// The longest time in which no client could write.
     longest_gap: Duration,
     progress: checks::Progress,
@@ -89,18 +96,18 @@ pub(super) fn run(plan: &Plan, traced: bool) -> Outcome {
     let mut site = site::defaults();
     site.network.witness = plan.has_witness.then_some(Ipv4Addr::new(192, 0, 2, 100));
     site.guests.restore_minutes = plan.restore;
-    let mut leaving_site = site.clone();
-    "leave".clone_into(&mut leaving_site.guests.takeover);
+    let mut site_without_takeover = site.clone();
+    "leave".clone_into(&mut site_without_takeover.guests.takeover);
 
-    let place = |(server, last)| NodeAddress {
+    let identity = |(server, last)| NodeAddress {
         address: Ipv4Addr::new(192, 0, 2, last),
         name: name(server).to_owned(),
         fqdn: name(server).to_owned(),
     };
-    let places: Vec<NodeAddress> = (0..SERVERS).zip(1..).map(place).collect();
-    let server = |(number, place)| Server {
+    let identities: Vec<NodeAddress> = (0..SERVERS).zip(1..).map(identity).collect();
+    let server = |(number, identity)| Server {
         number,
-        place,
+        place: identity,
         disk: Disk::default(),
         boot: Boot::default(),
     };
@@ -108,18 +115,21 @@ pub(super) fn run(plan: &Plan, traced: bool) -> Outcome {
     let mut world = World {
         plan,
         site: &site,
-        leaving_site: &leaving_site,
+        leaving_site: &site_without_takeover,
         rng: fastrand::Rng::with_seed(!plan.seed),
         now: Duration::ZERO,
         ticks: 0,
         calm: plan.calm_after(),
-        servers: places.iter().enumerate().map(server).collect(),
+        servers: identities.iter().enumerate().map(server).collect(),
         installed: Group::default(),
         restarts: [Duration::ZERO; SERVERS],
         waiting: plan.steps.clone(),
         faults: Vec::new(),
         receivers: [Group::default(); SERVERS],
-        written: (0, FORMED),
+        written: LastWrite {
+            term: 0,
+            time: FORMED,
+        },
         longest_gap: Duration::ZERO,
         progress: checks::Progress::default(),
         broken: None,
@@ -147,9 +157,9 @@ impl<'s> World<'s> {
         self.ticks += 1;
         self.follow_schedule();
 
-        for at in 0..SERVERS {
-            if self.servers[at].boot.is_on {
-                self.run_server(at);
+        for index in 0..SERVERS {
+            if self.servers[index].boot.is_on {
+                self.run_server(index);
             }
         }
         self.check_safety();
@@ -162,50 +172,50 @@ impl<'s> World<'s> {
         }
     }
 
-    fn run_server(&mut self, at: usize) {
-        self.apply_effects(at);
-        let server = &self.servers[at];
+    fn run_server(&mut self, index: usize) {
+        self.apply_effects(index);
+        let server = &self.servers[index];
         if server
             .boot
             .kernel
             .reset_at
             .is_some_and(|due| server.clock(self.now) >= due)
         {
-            self.power_off(at, "is reset by its watchdog");
+            self.power_off(index, "is reset by its watchdog");
             return;
         }
-        if self.suffers(at, Fault::Hang) {
+        if self.suffers(index, Fault::Hang) {
             return;
         }
 
-        if at != WITNESS {
-            self.run_keepalived(at);
+        if index != WITNESS {
+            self.run_keepalived(index);
         }
-        self.run_daemon(at);
-        if at != WITNESS && self.ticks.is_multiple_of(MANAGER_TICKS) {
-            self.manage_metadata(at);
+        self.run_daemon(index);
+        if index != WITNESS && self.ticks.is_multiple_of(MANAGER_TICKS) {
+            self.manage_metadata(index);
         }
         if self.ticks.is_multiple_of(SECOND_TICKS) {
-            if at != WITNESS {
-                self.manage_guests(at);
+            if index != WITNESS {
+                self.manage_guests(index);
             }
-            self.continue_shutdown(at);
+            self.continue_shutdown(index);
         }
     }
 
     /// Ends the faults that are over, and begins those that are due.
     fn follow_schedule(&mut self) {
         let now = self.now;
-        if self.faults.iter().any(|(_, _, until)| *until <= now) {
-            let over: Vec<_> = self
-                .faults
-                .extract_if(.., |(_, _, until)| *until <= now)
-                .collect();
-            for (fault, victims, _) in over {
-                for at in victims.servers() {
-                    self.note(at, format_args!("{fault:?} is over"));
+        let ended: Vec<_> = self
+            .faults
+            .extract_if(.., |active| active.until <= now)
+            .collect();
+        if !ended.is_empty() {
+            for ActiveFault { fault, victims, .. } in ended {
+                for index in victims.servers() {
+                    self.note(index, format_args!("{fault:?} is over"));
                     if fault == Fault::TakeoverLeave {
-                        self.edit_site(at);
+                        self.edit_site(index);
                     }
                 }
             }
@@ -222,47 +232,51 @@ impl<'s> World<'s> {
     }
 
     fn targets(&self, target: Target) -> Group {
-        Group::of(|at| match target {
-            Target::Server(server) => at == server,
-            Target::Master => self.master() == Some(at),
-            Target::All => at != WITNESS && self.installed.has(at),
+        Group::of(|index| match target {
+            Target::Server(server) => index == server,
+            Target::Master => self.master() == Some(index),
+            Target::All => index != WITNESS && self.installed.has(index),
         })
     }
 
     fn begin_fault(&mut self, fault: Fault, victims: Group, until: Duration) {
-        for at in victims.servers() {
-            self.note(at, format_args!("{fault:?} begins"));
+        for index in victims.servers() {
+            self.note(index, format_args!("{fault:?} begins"));
             match fault {
-                Fault::PowerCut => self.power_off(at, "is off"),
-                Fault::Shutdown => self.begin_shutdown(at),
-                Fault::KeepalivedKilled => self.stop_keepalived(at),
-                Fault::TakeoverLeave => self.edit_site(at),
+                Fault::PowerCut => self.power_off(index, "is off"),
+                Fault::Shutdown => self.begin_shutdown(index),
+                Fault::KeepalivedKilled => self.stop_keepalived(index),
+                Fault::TakeoverLeave => self.edit_site(index),
                 _ => {}
             }
         }
-        self.faults.push((fault, victims, until));
+        self.faults.push(ActiveFault {
+            fault,
+            victims,
+            until,
+        });
         self.connect();
     }
 
-    fn suffers(&self, at: usize, fault: Fault) -> bool {
+    fn suffers(&self, index: usize, fault: Fault) -> bool {
         self.faults
             .iter()
-            .any(|(found, victims, _)| *found == fault && victims.has(at))
+            .any(|active| active.fault == fault && active.victims.has(index))
     }
 
     /// The site file of this node.
-    fn site_of(&self, at: usize) -> &'s Site {
-        if self.suffers(at, Fault::TakeoverLeave) {
+    fn site_of(&self, index: usize) -> &'s Site {
+        if self.suffers(index, Fault::TakeoverLeave) {
             self.leaving_site
         } else {
             self.site
         }
     }
 
-    /// Upon a change of the site file the daemon ends, and init starts it again.
-    fn edit_site(&mut self, at: usize) {
-        let boot = &mut self.servers[at].boot;
-        boot.machine.is_ending |= boot.daemon.is_some() && at != WITNESS;
+    /// When the site file changes, the daemon exits and init starts it again.
+    fn edit_site(&mut self, index: usize) {
+        let boot = &mut self.servers[index].boot;
+        boot.machine.is_ending |= boot.daemon.is_some() && index != WITNESS;
     }
 
     /// What goes wrong in the background now.
@@ -274,43 +288,43 @@ impl<'s> World<'s> {
         }
     }
 
-    fn power_off(&mut self, at: usize, why: &str) {
-        self.note(at, format_args!("{why}"));
-        let server = &mut self.servers[at];
+    fn power_off(&mut self, index: usize, why: &str) {
+        self.note(index, format_args!("{why}"));
+        let server = &mut self.servers[index];
         server.boot = Boot::default();
         if let Some(votes) = &mut server.disk.votes
             && self.plan.defect == Some(Defect::ForgottenReign)
         {
             votes.ballot = Ballot::default();
         }
-        self.restarts[at] = self.now + RESET_TIME;
+        self.restarts[index] = self.now + RESET_TIME;
         self.connect();
     }
 
-    /// Starts the servers that are off for no reason any more.
+    /// Powers on the servers that no longer have a reason to be off.
     fn start_servers(&mut self) {
-        for at in self.installed.servers() {
-            if self.servers[at].boot.is_on || self.now < self.restarts[at] {
+        for index in self.installed.servers() {
+            if self.servers[index].boot.is_on || self.now < self.restarts[index] {
                 continue;
             }
-            if self.suffers(at, Fault::PowerCut)
-                || self.suffers(at, Fault::Shutdown)
-                || self.must_stay_off(at)
+            if self.suffers(index, Fault::PowerCut)
+                || self.suffers(index, Fault::Shutdown)
+                || self.must_stay_off(index)
             {
                 continue;
             }
-            self.note(at, format_args!("boots"));
-            self.servers[at].power_on(self.now, &mut self.rng);
+            self.note(index, format_args!("boots"));
+            self.servers[index].power_on(self.now, &mut self.rng);
             self.connect();
         }
     }
 
-    fn note(&mut self, at: usize, what: fmt::Arguments) {
+    fn note(&mut self, index: usize, what: fmt::Arguments) {
         if let Some(events) = &mut self.events {
             events.push(format!(
                 "{:>8.2} {} {what}",
                 self.now.as_secs_f64(),
-                name(at)
+                name(index)
             ));
         }
     }

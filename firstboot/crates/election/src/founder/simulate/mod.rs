@@ -1,7 +1,7 @@
-//! `cias simulate`: discovery and election as a node runs them, over a simulated wire, many times.
+//! `cias simulate`: runs the founder's election many times over a simulated network.
 //!
-//! Everything that happens in a run is drawn from its seed, so one number repeats a counter-example and shows
-//! it event by event.
+//! Everything that happens in a run is drawn from its seed, so one number reproduces a counter-example
+//! event by event.
 
 mod life;
 mod node;
@@ -17,49 +17,45 @@ pub use plan::{Defect, Plan};
 pub use report::Report;
 pub use world::Outcome;
 
-/// One run in this many has as many nodes as the largest pool. Odd, so that their seeds are odd and even in
-/// turn ([`Plan::draw`]).
+/// One run in this many has as many nodes as the largest pool. The number is odd, so that the seeds of
+/// those runs alternate between odd and even ([`Plan::draw`]).
 const LARGE_EACH: u64 = 399;
 
-/// What is simulated.
 #[derive(Clone, Copy, Debug)]
 pub struct Request {
-    /// How many runs.
     pub runs: u64,
-    /// Seed of the first run; the others follow.
+    /// The seed of the first run. The others use the following seeds.
     pub seed: u64,
-    /// Nodes in each run; drawn if not given.
+    /// The number of nodes in each run; drawn at random if not given.
     pub nodes: Option<u16>,
-    /// No run is large.
+    /// Leave out the large runs.
     pub small: bool,
-    /// A defect that is built in on purpose.
     pub defect: Option<Defect>,
 }
 
-/// Does all runs. `progress` hears how many are done.
-pub fn simulate(request: &Request, progress: impl Fn(u64) + Sync) -> Result<Report> {
-    let run = |index| world::run(&plan_of(request, index), false);
+/// Does all runs. `progress` is called with the number of finished ones.
+pub fn simulate(options: &Request, progress: impl Fn(u64) + Sync) -> Result<Report> {
+    let run = |index| world::run(&plan_of(options, index), false);
     let outcomes = runs::all(
-        request.runs,
+        options.runs,
         run,
         |outcome| outcome.broken.is_some(),
         progress,
     )?;
-    Ok(Report::of(request, &outcomes))
+    Ok(Report::of(options, &outcomes))
 }
 
-/// The plan of the run with this index.
-fn plan_of(request: &Request, index: u64) -> Plan {
-    let seed = request.seed.wrapping_add(index);
+fn plan_of(options: &Request, index: u64) -> Plan {
+    let seed = options.seed.wrapping_add(index);
     let is_large =
-        request.nodes.is_none() && !request.small && index % LARGE_EACH == LARGE_EACH - 1;
+        options.nodes.is_none() && !options.small && index % LARGE_EACH == LARGE_EACH - 1;
     let large = is_large.then_some(plan::LARGEST);
-    Plan::draw(seed, request.nodes.or(large), request.defect)
+    Plan::draw(seed, options.nodes.or(large), options.defect)
 }
 
 /// Repeats the first run and records its events.
-pub fn trace(request: &Request) -> Outcome {
-    world::run(&plan_of(request, 0), true)
+pub fn trace(options: &Request) -> Outcome {
+    world::run(&plan_of(options, 0), true)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! One simulated node: its state machine while it runs, and what its disk keeps.
+//! One simulated server: its state machine while it runs, and what its disk keeps.
 
 use std::time::Duration;
 
@@ -9,17 +9,15 @@ use crate::founder::timing::Timing;
 use crate::founder::{Draw, MachineId, Nonce};
 use cias_site::{HardwareId, NodeAddress};
 
-/// What a node's disk keeps.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
     pub progress: Progress,
     pub place: Option<NodeAddress>,
     pub is_member: bool,
-    /// The cluster that it founded or got its place from.
+    /// The cluster that the server has created, or that has assigned its identity.
     pub cluster: Option<usize>,
 }
 
-/// A node.
 pub(super) struct Node {
     pub number: usize,
     pub priority: u8,
@@ -28,13 +26,11 @@ pub(super) struct Node {
     pub machine: Option<ElectionState>,
     /// Counts the boots, so that events of an earlier one are ignored.
     pub boot: u32,
-    /// The time of its next scheduled tick.
     pub ticks: Option<Duration>,
-    /// It yielded, and what it began as founder may still be running.
+    /// The server has yielded, and its setup as the founder may still be running.
     pub in_doubt: bool,
-    /// Its cable is in.
     pub is_plugged: bool,
-    /// When its switch port begins to pass frames.
+    /// When its switch port begins to forward frames.
     pub opens: Duration,
 }
 
@@ -53,17 +49,17 @@ impl Node {
         }
     }
 
-    /// Does its switch port pass frames now?
+    /// Does the server's switch port forward frames now?
     pub fn is_heard(&self, now: Duration) -> bool {
         self.is_plugged && now >= self.opens
     }
 
-    /// Its cable is pulled, or back.
-    pub fn plug(&mut self, is_in: bool, plan: &Plan, now: Duration) {
-        self.is_plugged = is_in;
+    /// Plugs the network cable in, or pulls it.
+    pub fn plug(&mut self, is_plugged: bool, plan: &Plan, now: Duration) {
+        self.is_plugged = is_plugged;
         self.opens = now + plan.deaf;
-        if let Some(machine) = &mut self.machine {
-            machine.set_carrier(is_in, now);
+        if let Some(election) = &mut self.machine {
+            election.set_carrier(is_plugged, now);
         }
     }
 
@@ -82,22 +78,22 @@ impl Node {
     }
 
     pub fn phase(&self) -> Option<Phase> {
-        self.machine.as_ref().map(|machine| machine.rank().phase)
+        self.machine.as_ref().map(|election| election.rank().phase)
     }
 
     pub fn is_founder(&self) -> bool {
         self.machine
             .as_ref()
-            .is_some_and(|machine| machine.rank().is_founder())
+            .is_some_and(|election| election.rank().is_founder())
     }
 
-    /// Switches it on.
     pub fn start(&mut self, plan: &Plan, now: Duration) {
         self.boot += 1;
         self.in_doubt = false;
+
         let seed = plan.seed
-            ^ u64::from(self.boot) << 32
-            ^ u64::try_from(self.number).unwrap_or_default() << 40;
+            ^ (u64::from(self.boot) << 32)
+            ^ (u64::try_from(self.number).unwrap_or_default() << 40);
         let me = Me {
             id: self.id(),
             may_found: self.priority > 0,
@@ -110,16 +106,19 @@ impl Node {
         if plan.defect == Some(Defect::NoListening) {
             timing.listen = Duration::ZERO;
         }
-        let mut machine = ElectionState::new(me, timing, draw(plan.defect, seed), seed, now);
-        machine.set_carrier(self.is_plugged, now);
+
+        let mut election = ElectionState::new(me, timing, draw(plan.defect, seed), seed, now);
+        election.set_carrier(self.is_plugged, now);
         self.opens = now + plan.deaf;
-        if let Some(place) = &self.disk.place {
-            machine.set_offered(place.address);
+        if let Some(identity) = &self.disk.place {
+            election.set_offered(identity.address);
         }
         if self.disk.is_member {
-            machine.set_member(false, now);
+            election.set_member(false, now);
         }
-        (self.machine, self.ticks) = (Some(machine), None);
+
+        self.machine = Some(election);
+        self.ticks = None;
     }
 }
 

@@ -5,26 +5,24 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// As many nodes as the largest pool has places (docs/facts.md 12).
+/// The size of the largest address pool (docs/facts.md 12).
 pub const LARGEST: u16 = 1270;
 
-/// A site with more nodes than this is large.
 const MANY: usize = 256;
 
-/// A thing done wrong on purpose, to show that the simulation would find it.
+/// A bug that is built in on purpose, to show that the simulation would find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Defect {
-    /// Machines do not listen before they claim.
+    /// Servers do not listen before they claim.
     NoListening,
-    /// Machines use one number over and over, so recorded frames count as new.
+    /// Servers use one nonce over and over, so replayed frames count as fresh.
     ReusedNonce,
-    /// A Master that restarts has forgotten whom it gave which place.
+    /// A Master that restarts has forgotten which addresses it assigned.
     LedgerNotPersisted,
 }
 
 impl Defect {
-    /// All of them.
     pub const ALL: [Self; 3] = [
         Self::NoListening,
         Self::ReusedNonce,
@@ -32,7 +30,6 @@ impl Defect {
     ];
 }
 
-/// Who fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Victim {
     /// A node by its number.
@@ -41,69 +38,54 @@ pub enum Victim {
     Leader,
 }
 
-/// A node that fails.
 #[derive(Clone, Copy, Debug)]
 pub struct Crash {
-    /// When.
     pub at: Duration,
-    /// Who.
     pub victim: Victim,
-    /// When it is switched on again; a Master always is.
+    /// When the server is powered on again. A Master always is.
     pub back: Option<Duration>,
-    /// Its disks are wiped and it is installed anew.
+    /// The server comes back with wiped disks and a new installation.
     pub reinstalled: bool,
 }
 
-/// A time in which two halves of the wire do not hear each other.
+/// A period in which two parts of the network do not hear each other.
 #[derive(Clone, Copy, Debug)]
 pub struct Cut {
-    /// When it begins.
     pub from: Duration,
-    /// When it ends.
     pub to: Duration,
     /// Nodes below this number are on one side.
     pub below: usize,
 }
 
-/// A node whose cable is out for a while.
+/// A period in which one server's cable is unplugged.
 #[derive(Clone, Copy, Debug)]
 pub struct Loose {
-    /// Whose.
     pub node: usize,
-    /// When it is pulled.
     pub from: Duration,
-    /// When it is back.
     pub to: Duration,
 }
 
-/// A run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Everything else is drawn from it.
     pub seed: u64,
-    /// When each node is switched on.
+    /// When each server is powered on.
     pub boots: Vec<Duration>,
-    /// The priority of each.
     pub priorities: Vec<u8>,
-    /// Share of the frames that are lost on their way to one receiver.
+    /// The share of frames that are lost on their way to one receiver.
     pub loss: f64,
-    /// Share that arrives twice.
+    /// The share of frames that arrive twice.
     pub twice: f64,
-    /// The longest delay. Each frame has its own, so they overtake each other.
+    /// Each frame has a delay of its own, so frames overtake each other.
     pub delay: Duration,
-    /// Nodes that fail.
     pub crashes: Vec<Crash>,
-    /// A cut of the wire.
     pub cut: Option<Cut>,
-    /// How long a switch port passes nothing after its link came up.
+    /// How long a switch port forwards nothing after its link came up.
     pub deaf: Duration,
-    /// A loose cable.
     pub loose: Option<Loose>,
     /// The time between two frames that an attacker replays.
     pub replay: Option<Duration>,
     /// The attacker also replays an old frame of a leader right behind each new one.
     pub shadows: bool,
-    /// A defect that is built in on purpose.
     pub defect: Option<Defect>,
 }
 
@@ -111,14 +93,15 @@ impl Plan {
     /// Draws a plan, with `nodes` nodes if given.
     pub fn draw(seed: u64, nodes: Option<u16>, defect: Option<Defect>) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
-        // Always drawn, so that a seed gives the same plan if the number is given.
-        let drawn = rng.u16(2..=32);
-        let nodes = usize::from(nodes.unwrap_or(drawn));
+        // Always drawn, so that a seed gives the same plan whether or not the number is given.
+        let drawn_nodes = rng.u16(2..=32);
+        let nodes = usize::from(nodes.unwrap_or(drawn_nodes));
         let seconds = |rng: &mut fastrand::Rng, from: u64, to: u64| {
             Duration::from_millis(rng.u64(from * 1000..=to * 1000))
         };
+
         // Ten simulated minutes of a large site take minutes to compute and show nothing more.
-        let (spreads, haste) = if nodes > MANY {
+        let (spreads, speedup) = if nodes > MANY {
             ([0, 1, 1, 10, 60], 4)
         } else {
             ([0, 1, 10, 120, 600], 1)
@@ -130,6 +113,7 @@ impl Plan {
             1 => (0..nodes).map(|_| [0, 50][rng.usize(0..2)]).collect(),
             _ => vec![50; nodes],
         };
+
         let crashes = if rng.u8(0..10) < 4 {
             rng.usize(1..=3)
         } else {
@@ -145,10 +129,10 @@ impl Plan {
             let (from, to) = if victim == Victim::Leader && rng.bool() {
                 (70, 200)
             } else {
-                (0, 600 / haste)
+                (0, 600 / speedup)
             };
             let at = seconds(&mut rng, from, to);
-            let back = (rng.u8(0..4) > 0).then(|| at + seconds(&mut rng, 1, 400 / haste));
+            let back = (rng.u8(0..4) > 0).then(|| at + seconds(&mut rng, 1, 400 / speedup));
             Crash {
                 at,
                 victim,
@@ -157,27 +141,30 @@ impl Plan {
             }
         });
         let crashes = crashes.collect();
+
         let cut = (rng.u8(0..6) == 0).then(|| {
-            let from = seconds(&mut rng, 0, 300 / haste);
+            let from = seconds(&mut rng, 0, 300 / speedup);
             Cut {
                 from,
-                to: from + seconds(&mut rng, 5, 600 / haste),
+                to: from + seconds(&mut rng, 5, 600 / speedup),
                 below: rng.usize(1..nodes.max(2)),
             }
         });
-        // A generator of its own, so that adding these ports changed nothing else in a seed's plan.
-        let mut own = fastrand::Rng::with_seed(!seed);
-        let deaf = Duration::from_secs([0, 0, 30][own.usize(0..3)]);
-        // Large sites measure how long settling takes, without such ports.
+
+        // A separate generator, so that the cable faults do not change the rest of a seed's plan.
+        let mut cable_rng = fastrand::Rng::with_seed(!seed);
+        let deaf = Duration::from_secs([0, 0, 30][cable_rng.usize(0..3)]);
+        // Large sites measure how long settling takes, so their ports have no delay.
         let deaf = if nodes > MANY { Duration::ZERO } else { deaf };
-        let loose = (own.u8(0..6) == 0).then(|| {
-            let from = seconds(&mut own, 0, 200);
+        let loose = (cable_rng.u8(0..6) == 0).then(|| {
+            let from = seconds(&mut cable_rng, 0, 200);
             Loose {
-                node: own.usize(0..nodes),
+                node: cable_rng.usize(0..nodes),
                 from,
-                to: from + seconds(&mut own, 1, 200),
+                to: from + seconds(&mut cable_rng, 1, 200),
             }
         });
+
         let plan = Self {
             seed,
             boots,
@@ -193,7 +180,8 @@ impl Plan {
             shadows: rng.u8(0..4) == 0,
             defect,
         };
-        // Every other large site is switched on together and nothing fails, to measure how long settling
+
+        // Every other large site is powered on at once and has no failures, to measure how long settling
         // takes.
         if nodes > MANY && seed % 2 == 1 {
             let boots = (0..nodes).map(|_| seconds(&mut rng, 0, 1)).collect();
@@ -223,12 +211,12 @@ impl Plan {
             .unwrap_or_default()
     }
 
-    /// Does nothing fail in it? Frames may still be lost or late.
+    /// Does nothing fail in this run? Frames may still be lost or late.
     pub fn is_quiet(&self) -> bool {
         self.crashes.is_empty() && self.apart().is_none()
     }
 
-    /// Begin and end of the time in which not all nodes hear each other.
+    /// The start and the end of the period in which not all servers hear each other.
     pub fn apart(&self) -> Option<(Duration, Duration)> {
         let cut = self.cut.map(|cut| (cut.from, cut.to));
         let loose = self.loose.map(|loose| (loose.from, loose.to + self.deaf));
@@ -239,7 +227,7 @@ impl Plan {
         ))
     }
 
-    /// Are all nodes switched on within a second?
+    /// Are all servers powered on within a second?
     pub fn is_together(&self) -> bool {
         self.boots.iter().all(|at| *at <= Duration::from_secs(1))
     }

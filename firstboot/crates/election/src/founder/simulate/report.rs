@@ -13,90 +13,81 @@ use super::{Request, trace};
 /// How many of a counter-example's last events are shown.
 const MOST_EVENTS: usize = 200;
 
-/// Settle times of the quiet runs with this many nodes, all switched on together.
+/// Settle times of the quiet runs within a range of node counts, all powered on together.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
-    /// Least number of nodes.
+    /// The smallest node count.
     pub from: usize,
-    /// Greatest number of nodes.
+    /// The largest node count.
     pub to: usize,
-    /// Number of runs.
     pub runs: usize,
-    /// From the last boot until all had a place, in seconds: the fastest run.
+    /// Seconds from the last boot until every server had an identity, in the fastest run.
     pub least: f64,
-    /// The median.
     pub median: f64,
-    /// The slowest run.
     pub most: f64,
-    /// Frames per node, the median of all runs.
+    /// The median over all runs.
     pub frames_per_node: f64,
 }
 
 /// A run that broke a rule.
 #[derive(Clone, Debug, Serialize)]
 pub struct CounterExample {
-    /// Its seed.
     pub seed: u64,
-    /// Number of nodes.
     pub nodes: usize,
-    /// The command that repeats it. It names the number of nodes, which for a large run does not follow from
-    /// the seed.
+    /// The command that repeats the run. It names the number of nodes, which for a large run does not
+    /// follow from the seed.
     pub again: String,
     /// The rule that was broken.
     pub broken: String,
-    /// What happened, in its order.
     pub events: Vec<String>,
 }
 
-/// The result of all runs.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// How many runs were done.
     pub runs: usize,
-    /// In how many of them nothing failed.
+    /// The number of runs in which nothing failed.
     pub quiet: usize,
-    /// The defect that was built in on purpose.
     pub defect: Option<Defect>,
-    /// By the number of nodes.
     pub table: Vec<Row>,
-    /// The first run that broke something.
+    /// The run with the lowest seed that broke a rule.
     pub counter_example: Option<CounterExample>,
 }
 
 impl Report {
-    pub(super) fn of(request: &Request, outcomes: &[Outcome]) -> Self {
+    pub(super) fn of(options: &Request, outcomes: &[Outcome]) -> Self {
         let broken = outcomes
             .iter()
-            .filter(|one| one.broken.is_some())
-            .min_by_key(|one| one.seed);
-        let counter_example = broken.map(|one| {
+            .filter(|outcome| outcome.broken.is_some())
+            .min_by_key(|outcome| outcome.seed);
+        let counter_example = broken.map(|outcome| {
             // Run it again to record its events.
-            let same = Request {
-                seed: one.seed,
-                nodes: u16::try_from(one.nodes).ok(),
-                ..*request
+            let failed_run = Request {
+                seed: outcome.seed,
+                nodes: u16::try_from(outcome.nodes).ok(),
+                ..*options
             };
-            let mut events = trace(&same).events;
+            let mut events = trace(&failed_run).events;
             let surplus = events.len().saturating_sub(MOST_EVENTS);
             events.drain(..surplus);
-            let broken = one.broken.clone().unwrap_or_default();
-            let again = again(one, request.defect);
+            let broken = outcome.broken.clone().unwrap_or_default();
+            let again = again(outcome, options.defect);
             CounterExample {
-                seed: one.seed,
-                nodes: one.nodes,
+                seed: outcome.seed,
+                nodes: outcome.nodes,
                 again,
                 broken,
                 events,
             }
         });
+
         let timed: Vec<&Outcome> = outcomes
             .iter()
-            .filter(|one| one.quiet && one.together)
+            .filter(|outcome| outcome.quiet && outcome.together)
             .collect();
         Self {
             runs: outcomes.len(),
-            quiet: outcomes.iter().filter(|one| one.quiet).count(),
-            defect: request.defect,
+            quiet: outcomes.iter().filter(|outcome| outcome.quiet).count(),
+            defect: options.defect,
             table: [(2, 3), (4, 8), (9, 16), (17, 32), (33, 300), (301, 1270)]
                 .into_iter()
                 .filter_map(|(from, to)| row(&timed, from, to))
@@ -105,7 +96,6 @@ impl Report {
         }
     }
 
-    /// As text.
     pub fn show(&self) -> String {
         let mut text = format!(
             "{} runs, {} of them quiet (frames lost and late, nothing fails)\n",
@@ -113,7 +103,7 @@ impl Report {
         );
         if !self.table.is_empty() {
             text +=
-                "seconds from power-on of all together until all have a place, in quiet runs:\n";
+                "seconds from power-on of all together until all have an address, in quiet runs:\n";
             text += "     nodes   runs   least  median    most   frames per node\n";
         }
         for row in &self.table {
@@ -123,9 +113,10 @@ impl Report {
                 row.from, row.to, row.runs, row.least, row.median, row.most, row.frames_per_node
             );
         }
+
         match &self.counter_example {
             None => {
-                text += "never two founders without a cut, no address twice, everyone settled\n"
+                text += "never two founders without a cut, no address twice, everyone settled\n";
             }
             Some(found) => {
                 let _ = writeln!(
@@ -143,7 +134,6 @@ impl Report {
     }
 }
 
-/// The command that repeats this run.
 fn again(run: &Outcome, defect: Option<Defect>) -> String {
     let defect = defect.and_then(|defect| defect.to_possible_value());
     let defect = defect.map_or(String::new(), |defect| {
@@ -155,17 +145,20 @@ fn again(run: &Outcome, defect: Option<Defect>) -> String {
     )
 }
 
-fn row(all: &[&Outcome], from: usize, to: usize) -> Option<Row> {
-    let here: Vec<&&Outcome> = all
+fn row(outcomes: &[&Outcome], from: usize, to: usize) -> Option<Row> {
+    let in_range: Vec<&&Outcome> = outcomes
         .iter()
-        .filter(|one| (from..=to).contains(&one.nodes))
+        .filter(|outcome| (from..=to).contains(&outcome.nodes))
         .collect();
-    let mut times: Vec<Duration> = here.iter().filter_map(|one| one.settled).collect();
+    let mut times: Vec<Duration> = in_range
+        .iter()
+        .filter_map(|outcome| outcome.settled)
+        .collect();
     times.sort();
     #[expect(clippy::cast_precision_loss, reason = "frames of a run are few")]
-    let mut frames: Vec<f64> = here
+    let mut frames: Vec<f64> = in_range
         .iter()
-        .map(|one| one.frames as f64 / one.nodes as f64)
+        .map(|outcome| outcome.frames as f64 / outcome.nodes as f64)
         .collect();
     frames.sort_by(f64::total_cmp);
     Some(Row {

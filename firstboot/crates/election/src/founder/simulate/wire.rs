@@ -1,4 +1,4 @@
-//! The simulated wire: what is sent reaches each node late, twice or not at all.
+//! The simulation's event queue, through which a frame reaches each server late, twice or not at all.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -7,24 +7,23 @@ use std::time::Duration;
 
 use crate::founder::frame::Frame;
 
-/// Receivers of one frame get it in this many portions, each after a time of its own.
+/// The receivers of a frame get it in this many batches, each with a delay of its own.
 const PORTIONS: usize = 4;
 
-/// An event of the simulation.
 pub(super) enum Event {
-    /// A node is switched on.
+    /// A server is powered on.
     Boot { node: usize, reinstalled: bool },
-    /// A node fails: the crash at this index of the plan's list.
+    /// The crash at this index of the plan happens.
     Crash(usize),
-    /// A node's cable is pulled, or back.
+    /// A server's cable is plugged in, or pulled.
     Cable { node: usize, is_in: bool },
-    /// A machine's tick; ignored after a reboot.
+    /// Ignored if the server has rebooted since.
     Tick { node: usize, boot: u32 },
-    /// A founder gets a step further, or a node joins.
+    /// A founder makes progress, or a server joins.
     Step { node: usize, boot: u32 },
     /// The members agree on another Master.
     Takeover { cluster: usize },
-    /// One portion of the receivers gets a frame. `sender` is `None` for a replayed one.
+    /// One batch of the receivers gets a frame. `sender` is `None` for a replayed frame.
     Portion {
         frame: Rc<Frame>,
         sender: Option<usize>,
@@ -38,7 +37,7 @@ pub(super) enum Event {
     },
     /// The attacker replays an old frame.
     Replay,
-    /// The plan is over. This event has all nodes checked once more, even if none is left that causes others.
+    /// The plan is over. This makes the run check all servers once more, even if no other event is left.
     Calm,
 }
 
@@ -90,7 +89,7 @@ impl Agenda {
         self.heap.pop().map(|Reverse(due)| (due.at, due.event))
     }
 
-    /// Sends a frame to all; each portion of them gets it after a time of up to `delay`.
+    /// Sends a frame to all servers. Each batch gets it after a random time of up to `delay`.
     pub fn send(
         &mut self,
         frame: &Rc<Frame>,
@@ -99,23 +98,23 @@ impl Agenda {
         delay: Duration,
         rng: &mut fastrand::Rng,
     ) {
-        for portion in 0..PORTIONS {
-            let late = delay.mul_f64(rng.f64());
+        for batch in 0..PORTIONS {
+            let latency = delay.mul_f64(rng.f64());
             self.add(
-                now + late,
+                now + latency,
                 Event::Portion {
                     frame: frame.clone(),
                     sender,
-                    portion,
+                    portion: batch,
                 },
             );
         }
     }
 }
 
-/// Does a node belong to a portion of the receivers of a frame?
-pub(super) fn is_in(node: usize, portion: usize, frame: &Frame) -> bool {
-    // The portions differ from frame to frame.
+/// Does `node` belong to this batch of the frame's receivers?
+pub(super) fn is_in(node: usize, batch: usize, frame: &Frame) -> bool {
+    // The batches differ from frame to frame.
     let number = usize::try_from(frame.nonce.0 & 0xff).unwrap_or_default();
-    (node + number).wrapping_mul(7) / 3 % PORTIONS == portion
+    (node + number).wrapping_mul(7) / 3 % PORTIONS == batch
 }

@@ -1,4 +1,4 @@
-//! One run: nodes, the wire and what must hold at every moment.
+//! One run: the servers, the network, and the rules that must hold at every moment.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -18,32 +18,29 @@ use crate::founder::rank::Phase;
 /// one serves, within five minutes; replayed frames may delay that a little.
 const PATIENCE: Duration = Duration::from_mins(15);
 
-/// The same for a run in which nothing fails.
+/// The limit for a run in which nothing fails.
 const QUIET: Duration = Duration::from_mins(7);
 
-/// How long after a cut two founders may still not have met.
+/// How long after a partition two founders may still not have met.
 const MEETING: Duration = Duration::from_mins(3);
 
 /// The most frames of each kind that the simulated attacker records.
 const MOST_RECORDED: usize = 500;
 
-/// The attacker only replays frames older than this; no nonce is valid for so long.
+/// The attacker only replays frames older than this. No nonce stays valid so long.
 const OLD: Duration = Duration::from_secs(10);
 
-/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Its seed.
     pub seed: u64,
-    /// Number of nodes.
     pub nodes: usize,
-    /// Nothing failed in it.
+    /// Nothing failed in this run.
     pub quiet: bool,
-    /// All nodes were switched on within a second.
+    /// All servers were powered on within a second.
     pub together: bool,
     /// From the last boot until all had settled.
     pub settled: Option<Duration>,
-    /// Frames sent.
+    /// The number of frames sent.
     pub frames: u64,
     /// The first rule that was broken.
     pub broken: Option<String>,
@@ -51,11 +48,11 @@ pub struct Outcome {
     pub events: Vec<String>,
 }
 
-/// A cluster: its members share the ledger.
+/// The members of a cluster share one ledger.
 #[derive(Default)]
 pub(super) struct Cluster {
     pub ledger: Ledger,
-    /// The node that is its Master, or was the last one.
+    /// The current Master, or the last one.
     pub master: Option<usize>,
 }
 
@@ -67,7 +64,7 @@ pub(super) struct World<'a> {
     by_id: BTreeMap<MachineId, usize>,
     pub agenda: Agenda,
     pub clusters: Vec<Cluster>,
-    /// Which node took the offer of an address, by cluster and address.
+    /// Which server accepted the offer of an address, by cluster and address.
     pub given: BTreeMap<(usize, Ipv4Addr), usize>,
     /// The frames that the attacker recorded: those of leaders, then the others.
     recorded: [Vec<(Duration, Rc<Frame>)>; 2],
@@ -80,13 +77,13 @@ pub(super) struct World<'a> {
 pub(super) fn run(plan: &Plan, traced: bool) -> Outcome {
     let mut world = World::new(plan, traced);
     let settled = world.go();
-    let first = plan.boots.iter().max().copied().unwrap_or_default();
+    let last_boot = plan.boots.iter().max().copied().unwrap_or_default();
     Outcome {
         seed: plan.seed,
         nodes: plan.boots.len(),
         quiet: plan.is_quiet(),
         together: plan.is_together(),
-        settled: settled.map(|at| at.saturating_sub(first)),
+        settled: settled.map(|at| at.saturating_sub(last_boot)),
         frames: world.frames,
         broken: world.broken,
         events: world.events.unwrap_or_default(),
@@ -102,9 +99,10 @@ impl<'a> World<'a> {
             .map(|(number, priority)| Node::new(number, *priority))
             .collect();
         let by_id = nodes.iter().map(|node| (node.id(), node.number)).collect();
-        let mut agenda = Agenda::default();
+
+        let mut queue = Agenda::default();
         for (node, at) in plan.boots.iter().enumerate() {
-            agenda.add(
+            queue.add(
                 *at,
                 Event::Boot {
                     node,
@@ -113,24 +111,25 @@ impl<'a> World<'a> {
             );
         }
         for (index, crash) in plan.crashes.iter().enumerate() {
-            agenda.add(crash.at, Event::Crash(index));
+            queue.add(crash.at, Event::Crash(index));
         }
         if let Some(Loose { node, from, to }) = plan.loose {
-            agenda.add(from, Event::Cable { node, is_in: false });
-            agenda.add(to, Event::Cable { node, is_in: true });
+            queue.add(from, Event::Cable { node, is_in: false });
+            queue.add(to, Event::Cable { node, is_in: true });
         }
         // A moment later, so that it comes after all other events of that time.
         agenda.add(plan.calm_after() + Duration::from_millis(1), Event::Calm);
         if let Some(pause) = plan.replay {
-            agenda.add(pause, Event::Replay);
+            queue.add(pause, Event::Replay);
         }
+
         Self {
             plan,
             rng: fastrand::Rng::with_seed(plan.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)),
             now: Duration::ZERO,
             nodes,
             by_id,
-            agenda,
+            agenda: queue,
             clusters: Vec::new(),
             given: BTreeMap::new(),
             recorded: [Vec::new(), Vec::new()],
@@ -148,12 +147,14 @@ impl<'a> World<'a> {
             } else {
                 PATIENCE
             };
+
         while let Some((at, event)) = self.agenda.next() {
             self.now = at;
             if at > end {
                 self.fail(&format!("not all have settled after {}", clock(end)));
             }
-            let checks = !matches!(
+
+            let may_have_settled = !matches!(
                 event,
                 Event::Portion { .. } | Event::Again { .. } | Event::Replay
             );
@@ -161,7 +162,8 @@ impl<'a> World<'a> {
             if self.broken.is_some() {
                 return None;
             }
-            if checks
+
+            if may_have_settled
                 && at >= self.plan.calm_after()
                 && self.nodes.iter().all(|node| self.has_settled(node))
             {
@@ -173,30 +175,29 @@ impl<'a> World<'a> {
     }
 
     fn has_settled(&self, node: &Node) -> bool {
-        let Some(machine) = &node.machine else {
+        let Some(election) = &node.machine else {
             return true;
         };
-        match machine.rank().phase {
+        match election.rank().phase {
             Phase::Serving | Phase::Offered | Phase::Member => true,
             Phase::Stopped => !self.plan.is_quiet(),
             _ => {
-                machine.is_hopeless(self.now)
-                    && self.plan.priorities.iter().all(|priority| *priority == 0)
-                    || self.is_orphan(node)
+                let nobody_may_create = self.plan.priorities.iter().all(|priority| *priority == 0);
+                (election.is_hopeless(self.now) && nobody_may_create) || self.is_orphan(node)
             }
         }
     }
 
-    /// Does this node rightly wait for a person? That is so if no node is left that may found, or if all that
-    /// is left of a cluster is nodes that wait for it. No machine may decide that.
+    /// Is this server right to wait for an administrator? It is if no server is left that may create a
+    /// cluster, or if all that is left of a cluster is nodes that wait for it. No server may decide that.
     fn is_orphan(&self, node: &Node) -> bool {
         let live = || self.nodes.iter().filter(|other| other.machine.is_some());
-        let has_traces =
+        let cluster_exists =
             live().any(|other| matches!(other.phase(), Some(Phase::Offered | Phase::Member)));
-        let nobody_may = live().all(|other| other.priority == 0);
+        let nobody_may_create = live().all(|other| other.priority == 0);
         let no_leader = !live().any(Node::is_founder);
         let waits = matches!(node.phase(), Some(Phase::Candidate));
-        !self.plan.is_quiet() && waits && no_leader && (has_traces || nobody_may)
+        !self.plan.is_quiet() && waits && no_leader && (cluster_exists || nobody_may_create)
     }
 
     fn happen(&mut self, event: Event) {
@@ -220,8 +221,8 @@ impl<'a> World<'a> {
             Event::Portion {
                 frame,
                 sender,
-                portion,
-            } => self.arrive(&frame, sender, portion),
+                portion: batch,
+            } => self.arrive(&frame, sender, batch),
             Event::Again {
                 frame,
                 node,
@@ -232,23 +233,28 @@ impl<'a> World<'a> {
         }
     }
 
-    fn tick(&mut self, at: usize, boot: u32) {
+    fn tick(&mut self, index: usize, boot: u32) {
         let now = self.now;
-        let node = &mut self.nodes[at];
+        let node = &mut self.nodes[index];
         if node.boot != boot || node.ticks != Some(now) {
             return;
         }
+
         node.ticks = None;
-        let out = node.machine.as_mut().map(|machine| machine.tick(now));
-        self.carry_out(at, out.unwrap_or_default());
-        self.wake(at);
+        let events = node.machine.as_mut().map(|election| election.tick(now));
+        self.carry_out(index, events.unwrap_or_default());
+        self.wake(index);
     }
 
-    /// Schedules the machine's next tick, unless an earlier one is scheduled.
-    pub(super) fn wake(&mut self, at: usize) {
+    /// Schedules the server's next tick, unless an earlier one is scheduled.
+    pub(super) fn wake(&mut self, index: usize) {
         let now = self.now;
-        let node = &mut self.nodes[at];
-        let Some(due) = node.machine.as_ref().map(|machine| machine.due().max(now)) else {
+        let node = &mut self.nodes[index];
+        let Some(due) = node
+            .machine
+            .as_ref()
+            .map(|election| election.due().max(now))
+        else {
             return;
         };
         if node.ticks.is_none_or(|ticks| due < ticks) {
@@ -256,14 +262,14 @@ impl<'a> World<'a> {
             self.agenda.add(
                 due,
                 Event::Tick {
-                    node: at,
+                    node: index,
                     boot: node.boot,
                 },
             );
         }
     }
 
-    /// The attacker can't sign, but replays a recorded frame: mostly a leader's, which has the most effect.
+    /// The attacker cannot sign, but replays a recorded frame: mostly a leader's, which has the most effect.
     fn replay(&mut self) {
         let kind = usize::from(self.rng.u8(0..4) == 0);
         let is_old = |at: Duration| self.now.saturating_sub(at) > OLD;
@@ -281,9 +287,11 @@ impl<'a> World<'a> {
         }
     }
 
-    fn arrive(&mut self, frame: &Rc<Frame>, sender: Option<usize>, portion: usize) {
-        for at in 0..self.nodes.len() {
-            if sender == Some(at) || !is_in(at, portion, frame) || self.nodes[at].machine.is_none()
+    fn arrive(&mut self, frame: &Rc<Frame>, sender: Option<usize>, batch: usize) {
+        for index in 0..self.nodes.len() {
+            if sender == Some(index)
+                || !is_in(index, batch, frame)
+                || self.nodes[index].machine.is_none()
             {
                 continue;
             }
@@ -296,90 +304,99 @@ impl<'a> World<'a> {
                     late,
                     Event::Again {
                         frame: frame.clone(),
-                        node: at,
+                        node: index,
                         sender,
                     },
                 );
             }
-            self.deliver(frame, at, sender);
+            self.deliver(frame, index, sender);
         }
     }
 
-    fn deliver(&mut self, frame: &Frame, at: usize, sender: Option<usize>) {
+    fn deliver(&mut self, frame: &Frame, index: usize, sender: Option<usize>) {
         if let (Some(cut), Some(from)) = (self.plan.cut, sender)
             && (cut.from..cut.to).contains(&self.now)
-            && (from < cut.below) != (at < cut.below)
+            && (from < cut.below) != (index < cut.below)
         {
             return;
         }
+
         let now = self.now;
-        if !self.nodes[at].is_heard(now) {
+        if !self.nodes[index].is_heard(now) {
             return;
         }
-        let Some(machine) = &mut self.nodes[at].machine else {
+        let Some(election) = &mut self.nodes[index].machine else {
             return;
         };
-        let due = machine.due();
-        let out = machine.receive(frame, now);
-        let sooner = machine.due() < due;
-        if !out.is_empty() {
-            self.carry_out(at, out);
+
+        let due = election.due();
+        let events = election.receive(frame, now);
+        let sooner = election.due() < due;
+        if !events.is_empty() {
+            self.carry_out(index, events);
         }
         if sooner {
-            self.wake(at);
+            self.wake(index);
         }
     }
 
-    pub(super) fn carry_out(&mut self, at: usize, out: Vec<Output>) {
-        for output in out {
+    pub(super) fn carry_out(&mut self, index: usize, events: Vec<Output>) {
+        for output in events {
             match output {
-                Output::Send(frame) => self.send(at, frame),
+                Output::Send(frame) => self.send(index, frame),
                 Output::Phase(phase) => {
-                    self.tell(at, &format!("is {} now", phase.name()));
-                    if phase == Phase::Founder && !self.nodes[at].is_heard(self.now) {
+                    self.tell(index, &format!("is {} now", phase.name()));
+                    if phase == Phase::Founder && !self.nodes[index].is_heard(self.now) {
                         self.fail(&format!(
-                            "node {at} founds while nothing passes its switch port"
+                            "node {index} becomes the founder while nothing passes its switch port"
                         ));
                     }
                     self.check_founders();
                 }
-                Output::Elected => self.begin_founding(at),
-                Output::Asked(asking) => self.answer(at, &asking),
-                Output::Offered(offer) => self.take_place(at, offer),
+                Output::Elected => self.begin_founding(index),
+                Output::Asked(asking) => self.answer(index, &asking),
+                Output::Offered(offer) => self.take_place(index, offer),
                 Output::Yielded(other) => {
-                    self.tell_of(at, "is to yield to", other);
-                    self.end_founding(at);
+                    self.tell_of(index, "is to yield to", other);
+                    self.end_founding(index);
                 }
-                Output::Stopped(other) => self.tell_of(at, "stops for", other),
-                Output::Rival(other) => self.tell_of(at, "has a rival:", other),
+                Output::Stopped(other) => self.tell_of(index, "stops for", other),
+                Output::Rival(other) => self.tell_of(index, "has a rival:", other),
                 Output::Retired(reason) => {
-                    self.fail(&format!("node {at} lost its place: {reason}"))
+                    self.fail(&format!("node {index} lost its address: {reason}"));
                 }
-                Output::Refused(reason, _) => self.tell(at, &format!("is refused: {reason}")),
-                Output::MasterMoved(_) => self.tell(at, "has another Master"),
-                Output::Confirmed => self.tell(at, "has its place confirmed"),
-                Output::Twin => self.fail(&format!("node {at} met itself")),
+                Output::Refused(reason, _) => self.tell(index, &format!("is refused: {reason}")),
+                Output::MasterMoved(_) => self.tell(index, "has another Master"),
+                Output::Confirmed => self.tell(index, "has its address confirmed"),
+                Output::Twin => self.fail(&format!("node {index} met itself")),
             }
         }
     }
 
-    pub(super) fn send(&mut self, at: usize, frame: Frame) {
+    pub(super) fn send(&mut self, index: usize, frame: Frame) {
         self.frames += 1;
-        if !self.nodes[at].is_heard(self.now) {
+        if !self.nodes[index].is_heard(self.now) {
             return;
         }
         let frame = Rc::new(frame);
+
         if self.plan.replay.is_some() {
             let leads = matches!(&frame.body, Body::Hello(hello) if hello.rank.is_founder());
-            let place = self.rng.usize(0..MOST_RECORDED);
+            let slot = self.rng.usize(0..MOST_RECORDED);
             let recorded = &mut self.recorded[usize::from(!leads)];
-            match recorded.get_mut(place) {
+            match recorded.get_mut(slot) {
                 Some(old) => *old = (self.now, frame.clone()),
                 None => recorded.push((self.now, frame.clone())),
             }
         }
-        self.agenda
-            .send(&frame, Some(at), self.now, self.plan.delay, &mut self.rng);
+
+        self.agenda.send(
+            &frame,
+            Some(index),
+            self.now,
+            self.plan.delay,
+            &mut self.rng,
+        );
         let leads = matches!(&frame.body, Body::Hello(hello) if hello.rank.is_founder());
         if leads && self.plan.replay.is_some() && self.plan.shadows {
             self.shadow(&frame);
@@ -414,24 +431,25 @@ impl<'a> World<'a> {
             apart.is_some_and(|(from, to)| self.now >= from && self.now < to + MEETING);
         let all_serve = founders
             .iter()
-            .all(|at| self.nodes[*at].phase() == Some(Phase::Serving));
+            .all(|index| self.nodes[*index].phase() == Some(Phase::Serving));
         let were_apart = apart.is_some_and(|(from, _)| self.now >= from);
-        if founders.len() > 1 && !may_be_two && !(were_apart && all_serve) {
-            self.fail(&format!("nodes {founders:?} found at the same time"));
+        let is_excused = may_be_two || (were_apart && all_serve);
+        if founders.len() > 1 && !is_excused {
+            self.fail(&format!("nodes {founders:?} are founders at the same time"));
         }
     }
 
-    fn tell_of(&mut self, at: usize, what: &str, other: MachineId) {
+    fn tell_of(&mut self, index: usize, what: &str, other: MachineId) {
         let name = self
             .by_id
             .get(&other)
             .map_or("nobody".to_owned(), |other| format!("node {other}"));
-        self.tell(at, &format!("{what} {name}"));
+        self.tell(index, &format!("{what} {name}"));
     }
 
-    pub(super) fn tell(&mut self, at: usize, what: &str) {
+    pub(super) fn tell(&mut self, index: usize, what: &str) {
         if let Some(events) = &mut self.events {
-            events.push(format!("{} node {at} {what}", clock(self.now)));
+            events.push(format!("{} node {index} {what}", clock(self.now)));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Draws the parts of a schedule: single steps, and sequences that chance would hardly ever make.
+//! Draws the parts of a schedule: single steps, and sequences that chance alone would hardly produce.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::{Command, FORMED, Fault, NEVER, Step, Target};
 use crate::master::guard::simulate::group::WITNESS;
 
-/// The random numbers for a cluster of this size.
 pub(super) struct Dice {
     pub rng: fastrand::Rng,
     pub nodes: usize,
@@ -51,7 +50,8 @@ impl Dice {
             4..9 => Target::Server(self.server()),
             _ => Target::All,
         };
-        let (fault, may_last) = match self.rng.u8(..26) {
+
+        let (fault, may_be_permanent) = match self.rng.u8(..26) {
             0..9 => (self.network_fault(), true),
             9..12 => (Fault::PowerCut, target != Target::All),
             12..14 => (Fault::Shutdown, target != Target::All),
@@ -77,9 +77,10 @@ impl Dice {
                 );
             }
         };
+
         let until = match self.rng.u8(..4) {
-            0 if may_last => NEVER,
-            1 if may_last => from + self.seconds(20..100),
+            0 if may_be_permanent => NEVER,
+            1 if may_be_permanent => from + self.seconds(20..100),
             _ => from + self.seconds(1..20),
         };
         Step::fault(from, until, target, fault)
@@ -87,23 +88,23 @@ impl Dice {
 
     /// All nodes but one fail. That one is promoted, and the others return, some of them with a broken network.
     pub fn last_node(&mut self) -> Vec<Step> {
-        let last = self.node();
+        let survivor = self.node();
         let failure = self.start();
         let promotion = failure + self.seconds(5..30);
         let mut steps = vec![Step::command(
             promotion,
-            Target::Server(last),
+            Target::Server(survivor),
             Command::PromoteAlone,
         )];
 
         let witness = self.has_witness.then_some(WITNESS);
         for server in (0..self.nodes)
             .chain(witness)
-            .filter(|server| *server != last)
+            .filter(|server| *server != survivor)
         {
             let target = Target::Server(server);
-            let back = promotion + self.seconds(10..100);
-            steps.push(Step::fault(failure, back, target, Fault::PowerCut));
+            let returns_at = promotion + self.seconds(10..100);
+            steps.push(Step::fault(failure, returns_at, target, Fault::PowerCut));
             if server != WITNESS {
                 steps.push(Step::command(
                     promotion + self.seconds(0..20),
@@ -113,8 +114,8 @@ impl Dice {
             }
             if self.rng.bool() {
                 steps.push(Step::fault(
-                    back,
-                    back + self.seconds(10..160),
+                    returns_at,
+                    returns_at + self.seconds(10..160),
                     target,
                     self.network_fault(),
                 ));
@@ -188,8 +189,8 @@ impl Dice {
     pub fn former_master_returns(&mut self) -> Vec<Step> {
         let from = self.start();
         let outage = from + self.seconds(10..30);
-        let back = outage + self.seconds(5..30);
-        let mut steps = vec![Step::fault(from, back, Target::Server(0), Fault::Cut)];
+        let returns_at = outage + self.seconds(5..30);
+        let mut steps = vec![Step::fault(from, returns_at, Target::Server(0), Fault::Cut)];
         for node in 1..self.nodes {
             steps.push(Step::fault(
                 outage,

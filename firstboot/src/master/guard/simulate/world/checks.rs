@@ -1,9 +1,9 @@
-//! What must hold at every moment of a run, and what must come to hold in the end.
+//! Safety, which must hold at every moment of a run, and liveness, which must hold in the end.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{SECOND, World};
+use super::{LastWrite, SECOND, World};
 use crate::master::guard::lease::Admitted;
 use crate::master::guard::simulate::group::{Group, WITNESS, id, name};
 use crate::master::guard::simulate::machine::GuestState;
@@ -11,27 +11,26 @@ use crate::master::guard::simulate::plan::{FORMED, Fault, Noise};
 use cias_election::master::message::Reign;
 use cias_election::master::timing::Timing;
 
-/// A majority that stays connected for so long has a Master. The time of the restore is not counted.
+/// A majority that stays connected for this long has a Master. The time of the restore is not counted.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A run goes on for at least so long after its schedule, which is enough for the guests of a silent node to move.
+/// Long enough for the guests of an unreachable node to move.
 const AFTERMATH: Duration = Duration::from_mins(1);
 
-/// All is well again so long after the schedule: two minutes for the last Master to return after a boot, and two
-/// for the takeover and the guests.
+/// All must be well again this long after the schedule: two minutes of waiting for the last Master after
+/// a boot, and two for the takeover and the guests.
 const PATIENCE: Duration = Duration::from_mins(4);
 
-/// A run ends when all has been well for so long.
+/// A run ends when all has been well for this long.
 const STEADY: Duration = Duration::from_secs(20);
 
-/// The numbers of all guests lie closer together than this.
+/// All guest ids lie closer together than this.
 const GUEST_SLOTS: usize = 32;
 
 #[derive(Default)]
 pub(super) struct Progress {
     /// For how long each connected majority has been without a Master.
     waits: BTreeMap<Group, Duration>,
-    /// When something was last amiss.
     amiss: Duration,
     /// The node of the last `cias promote --alone`, and the version of its voter set before that.
     pub promotion: Option<(usize, Option<(Reign, u64)>)>,
@@ -40,9 +39,9 @@ pub(super) struct Progress {
 }
 
 impl World<'_> {
-    /// Does the kernel of this node let packets through to its metadata server?
-    fn is_open(&self, at: usize) -> bool {
-        let server = &self.servers[at];
+    /// Does this node's firewall let packets through to its metadata server?
+    fn is_open(&self, index: usize) -> bool {
+        let server = &self.servers[index];
         server.boot.is_on
             && server
                 .boot
@@ -51,21 +50,21 @@ impl World<'_> {
     }
 
     /// Does the metadata server of this node let clients write?
-    fn serves(&self, at: usize) -> bool {
-        let boot = &self.servers[at].boot;
+    fn serves(&self, index: usize) -> bool {
+        let boot = &self.servers[index].boot;
         let is_ready = boot.metadata.runs
             && boot.machine.has_vip
             && boot.kernel.admitted == Some(Admitted::All);
-        is_ready && self.is_open(at) && !self.suffers(at, Fault::Hang)
+        is_ready && self.is_open(index) && !self.suffers(index, Fault::Hang)
     }
 
     /// The node that clients use.
     pub(super) fn master(&self) -> Option<usize> {
-        (0..WITNESS).find(|at| self.serves(*at))
+        (0..WITNESS).find(|index| self.serves(*index))
     }
 
     pub(super) fn check_safety(&mut self) {
-        let open = Group::of(|at| self.is_open(at));
+        let open = Group::of(|index| self.is_open(index));
         if open.count() > 1 {
             let names: Vec<&str> = open.nodes().map(name).collect();
             self.fail(format_args!(
@@ -73,7 +72,7 @@ impl World<'_> {
                 names.join(" and ")
             ));
         }
-        if let Some(master) = open.nodes().find(|at| self.serves(*at)) {
+        if let Some(master) = open.nodes().find(|index| self.serves(*index)) {
             self.write(master);
         }
         if let Some(what) = self.duplicate_guest() {
@@ -81,9 +80,12 @@ impl World<'_> {
         }
     }
 
-    /// A client writes, and finds all that was written before.
+    /// A client writes, and must find everything that was written before.
     fn write(&mut self, master: usize) {
-        let (last_term, last_write) = self.written;
+        let LastWrite {
+            term: last_term,
+            time: last_write,
+        } = self.written;
         let server = &mut self.servers[master];
         server.boot.has_taken_part = true;
         let term = server.disk.history();
@@ -97,25 +99,28 @@ impl World<'_> {
             self.note(master, format_args!("serves in term {term}"));
         }
         self.longest_gap = self.longest_gap.max(self.now.saturating_sub(last_write));
-        self.written = (term, self.now);
+        self.written = LastWrite {
+            term,
+            time: self.now,
+        };
     }
 
     fn duplicate_guest(&self) -> Option<String> {
         let mut hosts = [None; GUEST_SLOTS];
-        for at in (0..WITNESS).filter(|at| !self.suffers(*at, Fault::Hang)) {
-            let guests = &self.servers[at].boot.machine.guests;
+        for index in (0..WITNESS).filter(|index| !self.suffers(*index, Fault::Hang)) {
+            let guests = &self.servers[index].boot.machine.guests;
             for (guest, _) in guests
                 .iter()
                 .filter(|(_, state)| **state == GuestState::Running)
             {
-                if let Some(other) = hosts[*guest as usize % GUEST_SLOTS].replace(at)
-                    && !self.is_starting(at, *guest)
+                let previous_host = hosts[*guest as usize % GUEST_SLOTS].replace(index);
+                if let Some(other) = previous_host
                     && !self.is_starting(other, *guest)
                 {
                     return Some(format!(
                         "guest {guest} runs twice: on {} and on {}",
                         name(other),
-                        name(at)
+                        name(index)
                     ));
                 }
             }
@@ -123,27 +128,29 @@ impl World<'_> {
         None
     }
 
-    /// Due each second.
+    /// Called once a second.
     pub(super) fn check_liveness(&mut self) {
         if self.now < FORMED {
             return;
         }
+
         let majorities = if self.master().is_some() {
             Vec::new()
         } else {
             self.connected_majorities()
         };
         self.check_election_time(&majorities);
+
         if self.now + STEADY < self.calm + AFTERMATH + self.plan.restore_time() {
             self.progress.amiss = self.now;
             return;
         }
 
-        let amiss = match self.master() {
+        let problem = match self.master() {
             Some(master) => self.lacking_vote(master),
             None => majorities.first().map(|_| "nobody can write".to_owned()),
         };
-        if let Some(what) = amiss.or_else(|| self.needlessly_frozen(self.master())) {
+        if let Some(what) = problem.or_else(|| self.needlessly_frozen(self.master())) {
             self.progress.amiss = self.now;
             if self.now > self.calm + PATIENCE + self.plan.restore_time() {
                 self.fail(format_args!("long after the last fault, {what}"));
@@ -160,7 +167,7 @@ impl World<'_> {
             self.progress.waits.clear();
             return;
         }
-        if (0..WITNESS).any(|at| self.is_open(at)) {
+        if (0..WITNESS).any(|index| self.is_open(index)) {
             return;
         }
 
@@ -182,9 +189,9 @@ impl World<'_> {
         }
     }
 
-    /// Does all run on this server, apart from its network?
-    pub(super) fn is_healthy(&self, at: usize) -> bool {
-        let boot = &self.servers[at].boot;
+    /// Does everything on this server work, leaving its network aside?
+    pub(super) fn is_healthy(&self, index: usize) -> bool {
+        let boot = &self.servers[index].boot;
         let faults = [
             Fault::Hang,
             Fault::DaemonStalls,
@@ -193,12 +200,13 @@ impl World<'_> {
         ];
         boot.daemon.is_some()
             && boot.shutdown.is_none()
-            && !faults.iter().any(|fault| self.suffers(at, *fault))
+            && !faults.iter().any(|fault| self.suffers(index, *fault))
     }
 
-    /// The groups of healthy servers that hear each other and have what it takes to elect a Master.
+    /// The sets of healthy servers that hear each other and have what it takes to elect a Master.
     fn connected_majorities(&self) -> Vec<Group> {
-        let healthy = Group::of(|at| self.is_healthy(at) && self.servers[at].disk.votes.is_some());
+        let healthy =
+            Group::of(|index| self.is_healthy(index) && self.servers[index].disk.votes.is_some());
         healthy
             .subsets()
             .filter(|group| self.is_connected(*group) && self.can_elect(*group))
@@ -206,56 +214,60 @@ impl World<'_> {
     }
 
     fn can_elect(&self, group: Group) -> bool {
-        // The group also learns of newer voter sets and metadata from the servers that one of it hears.
-        let heard = Group::of(|at| group.servers().any(|member| self.receivers[at].has(member)));
-        let memories = || {
+        // The group also learns of newer voter sets and metadata from any server that one of its members hears.
+        let heard = Group::of(|index| {
+            group
+                .servers()
+                .any(|member| self.receivers[index].has(member))
+        });
+        let votes_files = || {
             heard
                 .servers()
-                .filter_map(|at| self.servers[at].disk.votes.as_ref())
+                .filter_map(|index| self.servers[index].disk.votes.as_ref())
         };
-        let Some(roster) = memories()
+        let Some(voter_set) = votes_files()
             .map(|votes| &votes.roster)
-            .max_by_key(|roster| roster.version)
+            .max_by_key(|voter_set| voter_set.version)
         else {
             return false;
         };
         let is_known = group
             .servers()
-            .any(|at| self.servers[at].disk.roster() == Some(roster));
+            .any(|index| self.servers[index].disk.roster() == Some(voter_set));
         if !is_known
-            || !roster.voters.is_majority(&group.ids())
-            || !group.servers().all(|at| roster.voters.has(id(at)))
+            || !voter_set.voters.is_majority(&group.ids())
+            || !group.servers().all(|index| voter_set.voters.has(id(index)))
         {
             return false;
         }
 
         // After a boot, a node that is a majority by itself waits until it has heard another one.
-        let is_awake = |at: usize| {
+        let is_awake = |index: usize| {
             let is_peer = |other: usize| {
-                other != at && self.is_healthy(other) && self.servers[other].disk.votes.is_some()
+                other != index && self.is_healthy(other) && self.servers[other].disk.votes.is_some()
             };
-            self.servers[at].boot.has_taken_part
+            self.servers[index].boot.has_taken_part
                 || heard
                     .servers()
-                    .any(|other| is_peer(other) && self.can_talk(at, other))
+                    .any(|other| is_peer(other) && self.can_talk(index, other))
         };
         if group.count() == 1 && !group.nodes().any(is_awake) {
             return false;
         }
 
-        let known = memories()
+        let known = votes_files()
             .map(|votes| votes.mark.history)
             .max()
             .unwrap_or_default();
         group
             .nodes()
-            .any(|at| self.servers[at].disk.history() >= known)
+            .any(|index| self.servers[index].disk.history() >= known)
     }
 
-    /// After a boot, a node waits for the last Master, whose disk knows most.
+    /// After a boot, a node waits for the last Master, whose disk has the newest metadata.
     fn waits_after_boot(&self, group: Group) -> bool {
-        group.nodes().all(|at| {
-            let boot = &self.servers[at].boot;
+        group.nodes().all(|index| {
+            let boot = &self.servers[index].boot;
             let uptime = self.now.saturating_sub(boot.machine.clock.booted);
             !boot.has_taken_part && uptime < Timing::default().returns.mul_f64(1.02)
         })
@@ -269,11 +281,15 @@ impl World<'_> {
             .as_ref()
             .filter(|_| self.is_healthy(master))?;
         let members = self.servers[master].boot.machine.report.members.as_ref()?;
-        let lacks_vote = |at: &usize| {
-            let ballot = self.servers[*at].disk.votes.as_ref().map(|own| own.ballot);
-            let is_member = members.contains(&id(*at)) && ballot.is_some();
-            let counts = votes.roster.voters.has(id(*at)) && ballot == Some(votes.ballot);
-            is_member && self.is_healthy(*at) && self.can_talk(master, *at) && !counts
+        let lacks_vote = |index: &usize| {
+            let ballot = self.servers[*index]
+                .disk
+                .votes
+                .as_ref()
+                .map(|own| own.ballot);
+            let is_member = members.contains(&id(*index)) && ballot.is_some();
+            let counts = votes.roster.voters.has(id(*index)) && ballot == Some(votes.ballot);
+            is_member && self.is_healthy(*index) && self.can_talk(master, *index) && !counts
         };
         let node = (0..WITNESS).find(lacks_vote)?;
         Some(format!("{} has not got its vote back", name(node)))

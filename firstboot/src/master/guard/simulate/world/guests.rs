@@ -1,4 +1,4 @@
-//! A stand-in of the failover manager's work on guests, and of Proxmox VE, which starts them at boot.
+//! A stand-in for the failover manager's work on guests, and for Proxmox VE, which starts them at boot.
 //!
 //! The decisions are the real ones of `master::guests`. This file reads and writes the simulated `/etc/pve` for them.
 
@@ -17,12 +17,12 @@ use crate::master::guests::takeover::{self, Candidate, Decision};
 use crate::site::RestoreTime;
 use cias_election::master::terms::automatic_restore_delay;
 
-/// Each node begins with a guest on shared storage and one on a local disk. Those of node 0 have these numbers.
+/// Each node begins with one guest on shared storage and one on a local disk. Node 0's have these ids.
 const FIRST_SHARED: u32 = 101;
 const FIRST_LOCAL: u32 = 111;
 
 /// How long a guest's firmware runs before it touches a disk or the network. A guest that Proxmox VE starts on a
-/// node without a lease is frozen only at the daemon's next look.
+/// node without a lease is frozen only at the daemon's next tick.
 const FIRMWARE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -62,43 +62,43 @@ pub(super) fn first_owners(members: Group) -> BTreeMap<u32, usize> {
 }
 
 impl World<'_> {
-    /// Due each second.
-    pub(super) fn manage_guests(&mut self, at: usize) {
-        if self.has_quorum(at) {
-            self.servers[at].boot.machine.report.members =
-                Some(self.servers[at].disk.cluster_files.members.ids());
+    /// Called once a second.
+    pub(super) fn manage_guests(&mut self, index: usize) {
+        if self.has_quorum(index) {
+            self.servers[index].boot.machine.report.members =
+                Some(self.servers[index].disk.cluster_files.members.ids());
         }
-        if self.servers[at].boot.shutdown.is_none() {
-            self.start_at_boot(at);
+        if self.servers[index].boot.shutdown.is_none() {
+            self.start_at_boot(index);
         }
 
-        let Some(view) = self.servers[at]
+        let Some(view) = self.servers[index]
             .fresh_view(self.now)
             .filter(|view| view.roster.is_some())
         else {
             return;
         };
-        self.rehome(at, &view);
-        self.host_guests(at, &view);
+        self.rehome(index, &view);
+        self.host_guests(index, &view);
     }
 
     /// Does the storage of this guest answer on this node?
-    fn has_storage(&self, at: usize, guest: u32) -> bool {
+    fn has_storage(&self, index: usize, guest: u32) -> bool {
         is_local(guest)
             || self
                 .master()
-                .is_some_and(|master| self.can_talk(at, master))
+                .is_some_and(|master| self.can_talk(index, master))
     }
 
-    fn start_guest(&mut self, at: usize, guest: u32) {
-        self.note(at, format_args!("starts guest {guest}"));
-        self.servers[at]
+    fn start_guest(&mut self, index: usize, guest: u32) {
+        self.note(index, format_args!("starts guest {guest}"));
+        self.servers[index]
             .boot
             .machine
             .guests
             .entry(guest)
             .or_insert(GuestState::Running);
-        self.servers[at]
+        self.servers[index]
             .boot
             .guest_manager
             .started
@@ -106,8 +106,8 @@ impl World<'_> {
     }
 
     /// Has this guest been started so recently that it cannot have done anything yet?
-    pub(super) fn is_starting(&self, at: usize, guest: u32) -> bool {
-        self.servers[at]
+    pub(super) fn is_starting(&self, index: usize, guest: u32) -> bool {
+        self.servers[index]
             .boot
             .guest_manager
             .started
@@ -116,69 +116,69 @@ impl World<'_> {
     }
 
     /// Proxmox VE waits for quorum, and then starts one guest after the other. It knows nothing of leases.
-    fn start_at_boot(&mut self, at: usize) {
-        let server = &self.servers[at];
-        let mut rest = server
+    fn start_at_boot(&mut self, index: usize) {
+        let server = &self.servers[index];
+        let mut remaining = server
             .disk
             .cluster_files
             .owners
             .range(server.boot.guest_manager.started_up_to..);
-        let next = rest
-            .find(|(_, owner)| **owner == at)
+        let next = remaining
+            .find(|(_, owner)| **owner == index)
             .map(|(guest, _)| *guest);
-        if server.boot.guest_manager.started_up_to == u32::MAX || !self.has_quorum(at) {
+        if server.boot.guest_manager.started_up_to == u32::MAX || !self.has_quorum(index) {
             return;
         }
 
         match next {
-            None => self.servers[at].boot.guest_manager.started_up_to = u32::MAX,
-            Some(guest) if self.has_storage(at, guest) => {
-                self.start_guest(at, guest);
-                self.servers[at].boot.guest_manager.started_up_to = guest + 1;
+            None => self.servers[index].boot.guest_manager.started_up_to = u32::MAX,
+            Some(guest) if self.has_storage(index, guest) => {
+                self.start_guest(index, guest);
+                self.servers[index].boot.guest_manager.started_up_to = guest + 1;
             }
             Some(_) => {}
         }
     }
 
-    /// What `steward::rehome` does.
-    fn rehome(&mut self, at: usize, view: &View) {
-        let Some(members) = self.members(at) else {
+    /// The Master's part: gives the guests of lost nodes to other nodes.
+    fn rehome(&mut self, index: usize, view: &View) {
+        let Some(members) = self.members(index) else {
             return;
         };
-        let site = self.site_of(at);
-        self.servers[at]
+        let site = self.site_of(index);
+        self.servers[index]
             .boot
             .guest_manager
             .silence
             .see(site, &members, view.at);
-        self.forget_taken(at, view);
+        self.forget_taken(index, view);
         if !view.is_master {
             return;
         }
 
-        let gone = self.servers[at]
+        let lost = self.servers[index]
             .boot
             .guest_manager
             .silence
             .gone(site, view, &members);
-        if !self.claims_quorum(at) && silence::may_lower_quorum(&members, &gone) {
-            self.note(at, format_args!("runs `pvecm expected 1`"));
-            self.servers[at].boot.corosync.expects_one = true;
+        if !self.claims_quorum(index) && silence::may_lower_quorum(&members, &lost) {
+            self.note(index, format_args!("runs `pvecm expected 1`"));
+            self.servers[index].boot.corosync.expects_one = true;
         }
-        if !self.has_quorum(at) || !view.guests.pulse.has_life {
+        if !self.has_quorum(index) || !view.guests.pulse.has_life {
             return;
         }
 
         for node in 0..WITNESS {
-            if let Some(gone) = gone.get(name(node)) {
-                self.evacuate(at, view, node, gone);
+            if let Some(lost) = lost.get(name(node)) {
+                self.evacuate(index, view, node, lost);
             }
         }
     }
 
-    fn evacuate(&mut self, at: usize, view: &View, node: usize, gone: &Gone) {
-        let site = self.site_of(at);
-        let files = &self.servers[at].disk.cluster_files;
+    fn evacuate(&mut self, index: usize, view: &View, node: usize, lost: &Gone) {
+        let site = self.site_of(index);
+        let files = &self.servers[index].disk.cluster_files;
         let restore_delay = automatic_restore_delay(site, files.members.count(), false);
         let may_take = |guest: &u32| {
             let config = config(*guest);
@@ -187,26 +187,27 @@ impl World<'_> {
                 config: &config,
                 was_arriving: files.open_moves.contains(guest),
             };
-            takeover::decide(site, gone, restore_delay, &candidate) == Decision::Take
+            takeover::decide(site, lost, restore_delay, &candidate) == Decision::Take
         };
         let due: Vec<u32> = files.guests_of(node).filter(may_take).collect();
 
-        let has_room = |node: &usize| {
-            view.hosts()
-                .any(|(card, pulse)| card.name == name(*node) && pulse.has_life && !card.is_leaving)
+        let can_host = |node: &usize| {
+            view.hosts().any(|(status, heartbeat)| {
+                status.name == name(*node) && heartbeat.has_life && !status.is_leaving
+            })
         };
         for guest in due {
-            let hosts: Vec<usize> = (0..WITNESS).filter(has_room).collect();
+            let hosts: Vec<usize> = (0..WITNESS).filter(can_host).collect();
             let Some(to) = self.rng.choice(hosts) else {
                 return;
             };
 
             self.note(
-                at,
+                index,
                 format_args!("gives guest {guest} of {} to {}", name(node), name(to)),
             );
-            self.servers[at].disk.taken_from.set(node, true);
-            self.change_files(at, |files| {
+            self.servers[index].disk.taken_from.set(node, true);
+            self.change_files(index, |files| {
                 files.owners.insert(guest, to);
                 files.open_moves.insert(guest);
                 files.taken.insert((node, guest));
@@ -215,29 +216,30 @@ impl World<'_> {
     }
 
     /// Forgets what was taken from each node that has a lease again, and only guests of its own.
-    fn forget_taken(&mut self, at: usize, view: &View) {
-        let disk = &self.servers[at].disk;
-        if disk.taken_from.count() == 0 && disk.cluster_files.taken.is_empty()
-            || !self.has_quorum(at)
-        {
+    fn forget_taken(&mut self, index: usize, view: &View) {
+        let disk = &self.servers[index].disk;
+        let is_nothing_taken = disk.taken_from.count() == 0 && disk.cluster_files.taken.is_empty();
+        if is_nothing_taken || !self.has_quorum(index) {
             return;
         }
 
         let caught_up = Group::of(|node| {
             let is_own = |guest: &u32| disk.cluster_files.owners.get(guest) == Some(&node);
-            view.hosts().any(|(card, pulse)| {
-                card.name == name(node) && pulse.has_life && pulse.guests.iter().all(is_own)
+            view.hosts().any(|(status, heartbeat)| {
+                status.name == name(node)
+                    && heartbeat.has_life
+                    && heartbeat.guests.iter().all(is_own)
             })
         });
-        let has_news = disk
+        let has_stale_entries = disk
             .cluster_files
             .taken
             .iter()
             .any(|(node, _)| caught_up.has(*node));
-        self.servers[at].disk.taken_from = disk.taken_from.without(caught_up);
-        if has_news && view.is_master {
-            self.change_files(at, |files| {
-                files.taken.retain(|(node, _)| !caught_up.has(*node))
+        self.servers[index].disk.taken_from = disk.taken_from.without(caught_up);
+        if has_stale_entries && view.is_master {
+            self.change_files(index, |files| {
+                files.taken.retain(|(node, _)| !caught_up.has(*node));
             });
         }
     }
@@ -266,34 +268,35 @@ impl World<'_> {
 
     /// Names a guest that is frozen although nothing speaks against its running.
     pub(super) fn needlessly_frozen(&self, master: Option<usize>) -> Option<String> {
-        let is_in_touch =
+        let is_reachable =
             |one: usize, other: usize| self.is_healthy(other) && self.can_talk(one, other);
-        let can_ask = |at: usize, master: usize| {
+        let can_ask = |index: usize, master: usize| {
             let members = self.servers[master].disk.cluster_files.members;
-            let vouches =
-                |node: usize| is_in_touch(at, node) && !self.servers[node].disk.taken_from.has(at);
-            is_in_touch(at, master)
+            let vouches = |node: usize| {
+                is_reachable(index, node) && !self.servers[node].disk.taken_from.has(index)
+            };
+            is_reachable(index, master)
                 && (self.has_quorum(master)
-                    || members.nodes().all(vouches) && self.was_never_removed())
+                    || (members.nodes().all(vouches) && self.was_never_removed()))
         };
-        let is_never_restored = |at: usize, guest: u32| {
+        let is_never_restored = |index: usize, guest: u32| {
             let is_at_home = (FIRST_LOCAL..)
                 .zip(0..WITNESS)
-                .any(|home| home == (guest, at));
+                .any(|home| home == (guest, index));
             let was_taken = self
                 .servers
                 .iter()
-                .any(|server| server.disk.cluster_files.taken.contains(&(at, guest)));
+                .any(|server| server.disk.cluster_files.taken.contains(&(index, guest)));
             is_at_home && !was_taken && self.plan.restore == RestoreTime::Auto
         };
 
-        for at in (0..WITNESS).filter(|at| self.is_healthy(*at)) {
-            for (guest, state) in &self.servers[at].boot.machine.guests {
+        for index in (0..WITNESS).filter(|index| self.is_healthy(*index)) {
+            for (guest, state) in &self.servers[index].boot.machine.guests {
                 if *state == GuestState::Frozen
-                    && (master.is_some_and(|master| can_ask(at, master))
-                        || is_never_restored(at, *guest))
+                    && (master.is_some_and(|master| can_ask(index, master))
+                        || is_never_restored(index, *guest))
                 {
-                    return Some(format!("guest {guest} stays frozen on {}", name(at)));
+                    return Some(format!("guest {guest} stays frozen on {}", name(index)));
                 }
             }
         }

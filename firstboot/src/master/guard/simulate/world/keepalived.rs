@@ -1,4 +1,4 @@
-//! A stand-in of keepalived 1.2.2 with our configuration, which gives one node the VIP.
+//! A stand-in for keepalived 1.2.2 with our configuration, which gives one node the VIP.
 
 use std::time::Duration;
 
@@ -6,78 +6,81 @@ use super::{SECOND, World};
 use crate::master::guard::simulate::plan::Fault;
 use crate::services::keepalived::conf::{INTERVAL, MANUAL};
 
-/// The health check fails after so many failures in a row, and passes again after [`RISE`] successes.
+/// The health check fails after this many failures in a row, and passes again after [`RISE`] successes.
 const FALL: u8 = 3;
 const RISE: u8 = 2;
 
-/// All times are the world's.
+/// All times are the simulation's.
 #[derive(Default)]
 pub(in crate::master::guard::simulate) struct Keepalived {
     pub runs: bool,
-    /// What the health check says; nothing before its first run.
+    /// What the health check says; `None` before its first run.
     is_healthy: Option<bool>,
     /// How many results in a row have said otherwise.
     contrary_results: u8,
     next_check: Duration,
     next_advert: Duration,
-    /// When it last heard another node that has the VIP.
+    /// When this node last heard another one that has the VIP.
     heard: Duration,
 }
 
 impl World<'_> {
-    pub(super) fn priority(&self, at: usize) -> u8 {
-        if self.servers[at].disk.is_manual {
+    pub(super) fn priority(&self, index: usize) -> u8 {
+        if self.servers[index].disk.is_manual {
             MANUAL
         } else {
-            [100, 90, 80, 70, 60][at]
+            [100, 90, 80, 70, 60][index]
         }
     }
 
-    pub(super) fn stop_keepalived(&mut self, at: usize) {
-        self.servers[at].boot.keepalived = Keepalived::default();
-        self.set_vip(at, false);
+    pub(super) fn stop_keepalived(&mut self, index: usize) {
+        self.servers[index].boot.keepalived = Keepalived::default();
+        self.set_vip(index, false);
     }
 
-    fn set_vip(&mut self, at: usize, has_vip: bool) {
-        if self.servers[at].boot.machine.has_vip != has_vip {
-            self.servers[at].boot.machine.has_vip = has_vip;
+    fn set_vip(&mut self, index: usize, has_vip: bool) {
+        if self.servers[index].boot.machine.has_vip != has_vip {
+            self.servers[index].boot.machine.has_vip = has_vip;
             self.note(
-                at,
+                index,
                 format_args!("{} the VIP", if has_vip { "takes" } else { "gives up" }),
             );
         }
     }
 
-    pub(super) fn run_keepalived(&mut self, at: usize) {
+    pub(super) fn run_keepalived(&mut self, index: usize) {
         let now = self.now;
-        if !self.servers[at].boot.keepalived.runs {
+        if !self.servers[index].boot.keepalived.runs {
             return;
         }
-        if now >= self.servers[at].boot.keepalived.next_check {
-            self.check_health(at);
+        if now >= self.servers[index].boot.keepalived.next_check {
+            self.check_health(index);
         }
 
-        let timeout = 3 * SECOND + SECOND * u32::from(255 - self.priority(at)) / 256;
-        let keepalived = &mut self.servers[at].boot.keepalived;
+        let timeout = 3 * SECOND + SECOND * u32::from(255 - self.priority(index)) / 256;
+        let keepalived = &mut self.servers[index].boot.keepalived;
         if keepalived.is_healthy != Some(true) {
             keepalived.heard = now;
-            self.set_vip(at, false);
+            self.set_vip(index, false);
         } else if now > keepalived.heard + timeout {
-            self.set_vip(at, true);
+            self.set_vip(index, true);
         }
 
-        let boot = &mut self.servers[at].boot;
+        let boot = &mut self.servers[index].boot;
         if boot.machine.has_vip && now >= boot.keepalived.next_advert {
             boot.keepalived.next_advert = now + SECOND;
-            for other in self.receivers[at].nodes().filter(|other| *other != at) {
-                self.hear_advert(other, at);
+            for other in self.receivers[index]
+                .nodes()
+                .filter(|other| *other != index)
+            {
+                self.hear_advert(other, index);
             }
         }
     }
 
     /// `cias check-master`. Before the nodes vote, only the founder passes it.
-    fn check_health(&mut self, at: usize) {
-        let server = &mut self.servers[at];
+    fn check_health(&mut self, index: usize) {
+        let server = &mut self.servers[index];
         let passes = if server.disk.votes.is_some() {
             server
                 .fresh_view(self.now)
@@ -104,20 +107,20 @@ impl World<'_> {
     }
 
     /// Of two nodes with the VIP the better one keeps it. Only a node that was chosen by hand takes it from another.
-    fn hear_advert(&mut self, at: usize, sender: usize) {
-        let server = &self.servers[at];
+    fn hear_advert(&mut self, index: usize, sender: usize) {
+        let server = &self.servers[index];
         let is_dropped = server
             .boot
             .kernel
             .drops_adverts_of(self.servers[sender].place.address, server.clock(self.now));
-        if is_dropped || self.suffers(at, Fault::Hang) {
+        if is_dropped || self.suffers(index, Fault::Hang) {
             return;
         }
 
-        let is_better = (self.priority(sender), sender) > (self.priority(at), at);
-        if is_better || !server.boot.machine.has_vip && !server.disk.is_manual {
-            self.servers[at].boot.keepalived.heard = self.now;
-            self.set_vip(at, false);
+        let is_better = (self.priority(sender), sender) > (self.priority(index), index);
+        if is_better || (!server.boot.machine.has_vip && !server.disk.is_manual) {
+            self.servers[index].boot.keepalived.heard = self.now;
+            self.set_vip(index, false);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! A stand-in of the failover manager's work on the metadata: its report, the takeover, and following a new history.
+//! A stand-in for the failover manager's work on the metadata: its report, the takeover, and following a
+//! new history.
 
 use std::time::Duration;
 
@@ -15,18 +16,17 @@ const TAKEOVER_PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(in crate::master::guard::simulate) struct Metadata {
-    /// The metadata server runs.
     pub runs: bool,
-    /// The term of the takeover that is under way, and when its present stage ends at the latest.
+    /// The term of the takeover that is under way, and the deadline of its current stage.
     takeover: Option<(Reign, Duration)>,
 }
 
 impl World<'_> {
-    pub(super) fn manage_metadata(&mut self, at: usize) {
-        let priority = self.priority(at);
-        let server = &mut self.servers[at];
+    pub(super) fn manage_metadata(&mut self, index: usize) {
+        let priority = self.priority(index);
+        let server = &mut self.servers[index];
         let clock = server.clock(self.now);
-        let is_founder = at == 0 && server.disk.votes.is_none() && self.written.0 == 0;
+        let is_founder = index == 0 && server.disk.votes.is_none() && self.written.term == 0;
         server.boot.metadata.runs |= is_founder;
 
         let report = &mut server.boot.machine.report;
@@ -39,47 +39,47 @@ impl World<'_> {
         if server.disk.votes.is_none() || view.as_ref().is_some_and(|view| !view.rests) {
             server.boot.keepalived.runs = true;
         } else {
-            self.stop_keepalived(at);
+            self.stop_keepalived(index);
         }
 
-        let wanted = view.as_ref().and_then(|view| view.serves.or(view.takes()));
-        if let Some((term, _)) = self.servers[at].boot.metadata.takeover
-            && (wanted != Some(term) || self.servers[at].boot.machine.report.is_leaving)
+        let leading_term = view.as_ref().and_then(|view| view.serves.or(view.takes()));
+        if let Some((term, _)) = self.servers[index].boot.metadata.takeover
+            && (leading_term != Some(term) || self.servers[index].boot.machine.report.is_leaving)
         {
-            self.reach(at, term, Stage::Lost);
+            self.reach(index, term, Stage::Lost);
         }
 
         let Some(view) = view.filter(|view| view.roster.is_some()) else {
             return;
         };
-        match wanted {
-            Some(term) if !self.servers[at].boot.machine.report.is_leaving => {
-                self.lead(at, &view, term)
+        match leading_term {
+            Some(term) if !self.servers[index].boot.machine.report.is_leaving => {
+                self.lead(index, &view, term);
             }
             _ => {
-                self.servers[at].boot.metadata.runs = false;
-                self.follow(at, &view);
+                self.servers[index].boot.metadata.runs = false;
+                self.follow(index, &view);
             }
         }
     }
 
-    fn reach(&mut self, at: usize, term: Reign, stage: Stage) {
+    fn reach(&mut self, index: usize, term: Reign, stage: Stage) {
         let until = match stage {
             Stage::Begun => Some(self.now + Duration::from_millis(self.rng.u64(300..2500))),
             Stage::Started | Stage::Ready => Some(self.now + TAKEOVER_PEER_TIMEOUT),
             _ => None,
         };
-        let boot = &mut self.servers[at].boot;
+        let boot = &mut self.servers[index].boot;
         boot.metadata.takeover = until.map(|until| (term, until));
         boot.machine.report.stage = Some((term, stage));
         if until.is_none() {
-            self.note(at, format_args!("takeover of term {term}: {stage:?}"));
+            self.note(index, format_args!("takeover of term {term}: {stage:?}"));
         }
     }
 
     /// Takes the role over, or keeps it.
-    fn lead(&mut self, at: usize, view: &View, term: Reign) {
-        let boot = &mut self.servers[at].boot;
+    fn lead(&mut self, index: usize, view: &View, term: Reign) {
+        let boot = &mut self.servers[index].boot;
         let is_due = boot
             .metadata
             .takeover
@@ -87,63 +87,66 @@ impl World<'_> {
         match boot.machine.report.stage_of(term) {
             None if view.card.phase == Phase::Taker => {
                 boot.metadata.runs = false;
-                self.reach(at, term, Stage::Begun);
+                self.reach(index, term, Stage::Begun);
             }
-            None | Some(Stage::Ready) if !boot.metadata.runs => self.reach(at, term, Stage::Lost),
+            None | Some(Stage::Ready) if !boot.metadata.runs => {
+                self.reach(index, term, Stage::Lost)
+            }
             Some(Stage::Begun) if is_due => {
-                let stage = if self.restore(at, view, term) {
+                let stage = if self.restore(index, view, term) {
                     Stage::Started
                 } else {
                     Stage::Failed
                 };
-                self.reach(at, term, stage);
+                self.reach(index, term, stage);
             }
             Some(Stage::Started) => {
-                let mut others = view.living().filter(|(_, card)| {
-                    card.address.is_some() && card.ballot.to.is_some() && !card.is_leaving
+                let mut others = view.living().filter(|(_, status)| {
+                    status.address.is_some() && status.ballot.to.is_some() && !status.is_leaving
                 });
                 if is_due
-                    || others
-                        .all(|(id, card)| card.history >= term || !self.can_talk(at, number(id)))
+                    || others.all(|(id, status)| {
+                        status.history >= term || !self.can_talk(index, number(id))
+                    })
                 {
-                    self.servers[at].boot.machine.report.mark = Mark {
+                    self.servers[index].boot.machine.report.mark = Mark {
                         history: term,
                         version: 0,
                     };
-                    self.reach(at, term, Stage::Ready);
+                    self.reach(index, term, Stage::Ready);
                 }
             }
             Some(Stage::Ready) if view.serves == Some(term) => boot.metadata.takeover = None,
-            Some(Stage::Ready) if is_due => self.reach(at, term, Stage::Failed),
+            Some(Stage::Ready) if is_due => self.reach(index, term, Stage::Failed),
             None if term == FIRST => {
                 boot.machine.report.mark = Mark {
                     history: FIRST,
                     version: 0,
-                }
+                };
             }
             _ => {}
         }
     }
 
     /// Begins a new history with the newest metadata of a majority. Returns false if that cannot be had.
-    fn restore(&mut self, at: usize, view: &View, term: Reign) -> bool {
-        let Some(roster) = &view.roster else {
+    fn restore(&mut self, index: usize, view: &View, term: Reign) -> bool {
+        let Some(voter_set) = &view.roster else {
             return false;
         };
         let answered = Group::of(|other| {
-            let card = view
+            let status = view
                 .living()
                 .find(|(living, _)| *living == id(other))
-                .map(|(_, card)| card);
+                .map(|(_, status)| status);
             let was_master = view
                 .peers
                 .get(&id(other))
                 .is_some_and(|peer| peer.card.phase == Phase::Master);
             if other == WITNESS {
-                return card.is_some();
+                return status.is_some();
             }
-            self.can_talk(at, other)
-                && (was_master || card.is_some_and(|card| card.ballot.to.is_some()))
+            self.can_talk(index, other)
+                && (was_master || status.is_some_and(|status| status.ballot.to.is_some()))
         });
         let Some(source) = answered
             .nodes()
@@ -153,14 +156,14 @@ impl World<'_> {
         };
 
         let newest = self.servers[source].disk.history();
-        let takes_any = roster.is_forced || self.plan.defect == Some(Defect::NoCopy);
+        let takes_any = voter_set.is_forced || self.plan.defect == Some(Defect::NoCopy);
         let is_recent = takes_any || newest >= view.card.mark.history;
-        if !roster.voters.is_majority(&answered.ids()) || !is_recent || newest >= term {
+        if !voter_set.voters.is_majority(&answered.ids()) || !is_recent || newest >= term {
             return false;
         }
 
         self.note(
-            at,
+            index,
             format_args!(
                 "restores the metadata of term {newest} from {}",
                 name(source)
@@ -168,29 +171,31 @@ impl World<'_> {
         );
         let mut histories = self.servers[source].disk.histories.clone();
         histories.push(term);
-        if roster.is_forced {
-            // The administrator has accepted the loss of all that only the silent nodes have.
-            self.written.0 = newest;
+        if voter_set.is_forced {
+            // The administrator has accepted the loss of everything that only the unreachable nodes have.
+            self.written.term = newest;
         }
-        self.servers[at].disk.histories = histories;
-        self.servers[at].boot.metadata.runs = true;
+        self.servers[index].disk.histories = histories;
+        self.servers[index].boot.metadata.runs = true;
         true
     }
 
     /// Fetches the leader's history if this node has an older one. That takes a second on average.
-    fn follow(&mut self, at: usize, view: &View) {
-        let Some((leader, card)) = view.leader() else {
+    fn follow(&mut self, index: usize, view: &View) {
+        let Some((leader, status)) = view.leader() else {
             return;
         };
         let leader = number(leader);
-        if card.history <= self.servers[at].disk.history() || card.history != card.ballot.reign {
+        if status.history <= self.servers[index].disk.history()
+            || status.history != status.ballot.reign
+        {
             return;
         }
 
         if self.plan.defect == Some(Defect::NoCopy) {
-            self.servers[at].boot.machine.report.history = card.history;
-        } else if self.can_talk(at, leader) && self.rng.u8(..4) == 0 {
-            self.servers[at].disk.histories = self.servers[leader].disk.histories.clone();
+            self.servers[index].boot.machine.report.history = status.history;
+        } else if self.can_talk(index, leader) && self.rng.u8(..4) == 0 {
+            self.servers[index].disk.histories = self.servers[leader].disk.histories.clone();
         }
     }
 }

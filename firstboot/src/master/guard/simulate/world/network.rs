@@ -1,4 +1,4 @@
-//! A stand-in of the network, which loses and delays frames, and of the handshake of `guard::wire`.
+//! A stand-in for the network, which loses and delays frames, and for the channel's handshake.
 //!
 //! The real handshake signs and encodes each frame, which would take most of a run's time.
 
@@ -19,17 +19,17 @@ const SOCKET_FRAMES: usize = 100;
 struct Frame {
     arrival: Duration,
     from: usize,
-    /// When the sender's daemon started, which tells its runs apart.
+    /// When the sender's daemon started, which distinguishes its runs.
     run: Duration,
     body: Body,
 }
 
-/// A daemon's socket, and what it knows of the senders.
+/// A daemon's socket, and what the daemon knows about the senders.
 #[derive(Default)]
 pub(in crate::master::guard::simulate) struct Inbox {
     started: Duration,
     frames: VecDeque<Frame>,
-    /// For each sender, the run whose frames are believed, and when the last one was read.
+    /// For each sender, the run whose frames are trusted, and when the last one was read.
     believed: [Option<(Duration, Duration)>; SERVERS],
 }
 
@@ -54,15 +54,15 @@ impl World<'_> {
     }
 
     fn is_blocked(&self, from: usize, to: usize) -> bool {
-        let of_sender = [Fault::Cut, Fault::Mute, Fault::ApartFrom(to)];
-        let of_receiver = [
+        let sender_faults = [Fault::Cut, Fault::Mute, Fault::ApartFrom(to)];
+        let receiver_faults = [
             Fault::Cut,
             Fault::Deaf,
             Fault::ApartFrom(from),
             Fault::DeafTo(from),
         ];
-        of_sender.iter().any(|fault| self.suffers(from, *fault))
-            || of_receiver.iter().any(|fault| self.suffers(to, *fault))
+        sender_faults.iter().any(|fault| self.suffers(from, *fault))
+            || receiver_faults.iter().any(|fault| self.suffers(to, *fault))
     }
 
     /// Can the programs of two servers have a connection?
@@ -79,8 +79,8 @@ impl World<'_> {
     }
 
     pub(super) fn send(&mut self, from: usize, to: Option<MachineId>, body: &Body) {
-        if let Body::Letter(letter) = body
-            && let Message::Vote { reign, .. } = letter.message
+        if let Body::Letter(envelope) = body
+            && let Message::Vote { reign, .. } = envelope.message
             && reign != NO_TERM
         {
             self.servers[from].boot.has_taken_part = true;
@@ -108,21 +108,21 @@ impl World<'_> {
         }
     }
 
-    /// Hands the frames that have arrived to the daemon. Returns whether a look is due at once.
-    pub(super) fn read_frames(&mut self, at: usize) -> bool {
+    /// Hands the frames that have arrived to the daemon. Returns whether a tick is due at once.
+    pub(super) fn read_frames(&mut self, index: usize) -> bool {
         let now = self.now;
         let is_recent = |then: Duration| now.saturating_sub(then) < Timing::default().silent;
-        let mut is_news = false;
+        let mut is_tick_due = false;
 
-        while let Some(frame) = self.servers[at]
+        while let Some(frame) = self.servers[index]
             .boot
             .inbox
             .frames
             .pop_front_if(|frame| frame.arrival <= now)
         {
-            let server = &mut self.servers[at];
+            let server = &mut self.servers[index];
             let sender = id(frame.from);
-            let believed = &mut server.boot.inbox.believed[frame.from];
+            let trusted = &mut server.boot.inbox.believed[frame.from];
             match frame.body {
                 Body::Challenge(time) => {
                     server
@@ -130,13 +130,13 @@ impl World<'_> {
                         .machine
                         .add(Effect::Send(Some(sender), Body::Proof(time)));
                 }
-                Body::Proof(time) if is_recent(time) => *believed = Some((frame.run, now)),
+                Body::Proof(time) if is_recent(time) => *trusted = Some((frame.run, now)),
                 Body::Proof(_) => {}
-                body if believed.is_some_and(|(run, last)| run == frame.run && is_recent(last)) => {
-                    *believed = Some((frame.run, now));
+                body if trusted.is_some_and(|(run, last)| run == frame.run && is_recent(last)) => {
+                    *trusted = Some((frame.run, now));
                     match server.hear(sender, body) {
-                        Ok(is_due) => is_news |= is_due,
-                        Err(error) => self.restart_daemon(at, &error),
+                        Ok(is_due) => is_tick_due |= is_due,
+                        Err(error) => self.restart_daemon(index, &error),
                     }
                 }
                 _ => server
@@ -145,6 +145,6 @@ impl World<'_> {
                     .add(Effect::Send(Some(sender), Body::Challenge(now))),
             }
         }
-        is_news
+        is_tick_due
     }
 }

@@ -1,10 +1,10 @@
-//! A stand-in of the administrator, who heeds the warnings of the commands: only a node that is really off is
-//! called dead or left behind by `cias promote --alone`.
+//! A stand-in for the administrator, who heeds the commands' warnings: only a node that is really off is
+//! declared dead or left behind by `cias promote --alone`.
 
 use std::time::Duration;
 
 use super::guests::first_owners;
-use super::{ClusterFiles, World};
+use super::{ActiveFault, ClusterFiles, World};
 use crate::master::guard::halt::must_wait_before_power_off;
 use crate::master::guard::simulate::group::{Group, SERVERS, WITNESS, id};
 use crate::master::guard::simulate::plan::{Action, Command, Fault};
@@ -19,15 +19,15 @@ use cias_election::master::wire::Halt;
 /// How long a node that shuts down waits for the others to take its vote back.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// How long it waits in a shutdown of the whole site.
+/// How long a node waits during a shutdown of the whole site.
 const SITE_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(285);
 
 impl World<'_> {
     pub(super) fn install_first_servers(&mut self) {
-        let members = Group::of(|at| at < self.plan.first_nodes);
+        let members = Group::of(|index| index < self.plan.first_nodes);
         let owners = first_owners(members);
-        for at in members.nodes() {
-            let disk = &mut self.servers[at].disk;
+        for index in members.nodes() {
+            let disk = &mut self.servers[index].disk;
             disk.histories = vec![FIRST];
             disk.cluster_files = ClusterFiles {
                 members,
@@ -42,13 +42,17 @@ impl World<'_> {
     /// Runs the commands that are due. One that is refused is tried again until its time is over.
     pub(super) fn run_commands(&mut self) {
         for step in std::mem::take(&mut self.waiting) {
-            let is_done = match step.action {
-                Action::Command(command) if step.from <= self.now => {
-                    let target = self.targets(step.target).nodes().next();
-                    self.now >= step.until || target.is_some_and(|at| self.run_command(command, at))
+            let mut is_done = false;
+            if let Action::Command(command) = step.action
+                && step.from <= self.now
+            {
+                if self.now >= step.until {
+                    continue;
                 }
-                _ => false,
-            };
+                if let Some(index) = self.targets(step.target).nodes().next() {
+                    is_done = self.run_command(command, index);
+                }
+            }
             if !is_done {
                 self.waiting.push(step);
             }
@@ -56,52 +60,52 @@ impl World<'_> {
     }
 
     /// Returns false if the command is refused.
-    fn run_command(&mut self, command: Command, at: usize) -> bool {
+    fn run_command(&mut self, command: Command, index: usize) -> bool {
         let is_done = match command {
-            Command::Switch => self.switch(at),
-            Command::Release => self.release(at),
-            Command::PromoteAlone => self.promote_alone(at),
-            Command::Dead => !self.servers[at].boot.is_on && self.declare_dead(at),
-            Command::Remove => self.remove(at),
-            Command::Join => self.join(at),
+            Command::Switch => self.switch(index),
+            Command::Release => self.release(index),
+            Command::PromoteAlone => self.promote_alone(index),
+            Command::Dead => !self.servers[index].boot.is_on && self.declare_dead(index),
+            Command::Remove => self.remove(index),
+            Command::Join => self.join(index),
         };
         if is_done {
-            self.note(at, format_args!("command {command:?} is accepted"));
+            self.note(index, format_args!("command {command:?} is accepted"));
         }
         is_done
     }
 
-    fn switch(&mut self, at: usize) -> bool {
-        let Some(view) = self.servers[at].fresh_view(self.now) else {
+    fn switch(&mut self, index: usize) -> bool {
+        let Some(view) = self.servers[index].fresh_view(self.now) else {
             return false;
         };
         let has_other_master = view
             .leader()
-            .is_some_and(|(id, card)| id != view.me && card.phase == Phase::Master);
+            .is_some_and(|(id, status)| id != view.me && status.phase == Phase::Master);
         if !has_other_master || refusal_of_switch(&view, view.me).is_some() {
             return false;
         }
-        self.release(at);
-        self.servers[at].disk.is_manual = true;
+        self.release(index);
+        self.servers[index].disk.is_manual = true;
         true
     }
 
-    fn release(&mut self, at: usize) -> bool {
+    fn release(&mut self, index: usize) -> bool {
         for node in 0..WITNESS {
-            if self.can_talk(at, node) {
+            if self.can_talk(index, node) {
                 self.servers[node].disk.is_manual = false;
             }
         }
-        self.servers[at].boot.is_on
+        self.servers[index].boot.is_on
     }
 
-    fn promote_alone(&mut self, at: usize) -> bool {
-        let Some(view) = self.servers[at].fresh_view(self.now) else {
+    fn promote_alone(&mut self, index: usize) -> bool {
+        let Some(view) = self.servers[index].fresh_view(self.now) else {
             return false;
         };
         let is_off_or_heard = |other: usize| {
             let is_heard = view.living().any(|(living, _)| living == id(other));
-            !self.servers[other].boot.is_on || is_heard && self.can_talk(at, other)
+            !self.servers[other].boot.is_on || (is_heard && self.can_talk(index, other))
         };
         if view.roster.is_none()
             || refusal_of_promote(&view).is_some()
@@ -119,27 +123,30 @@ impl World<'_> {
         {
             return false;
         }
-        self.servers[at].boot.machine.requests.insert(ALONE);
+        self.servers[index].boot.machine.requests.insert(ALONE);
         self.progress.promotion = Some((
-            at,
-            self.servers[at].disk.roster().map(|roster| roster.version),
+            index,
+            self.servers[index]
+                .disk
+                .roster()
+                .map(|voter_set| voter_set.version),
         ));
         true
     }
 
     /// Are the servers of the group more than half of the voters that this server knows?
-    fn could_outvote(&self, at: usize, group: Group) -> bool {
-        self.servers[at].disk.roster().is_some_and(|roster| {
+    fn could_outvote(&self, index: usize, group: Group) -> bool {
+        self.servers[index].disk.roster().is_some_and(|voter_set| {
             let voters = group
                 .servers()
-                .filter(|server| roster.voters.has(id(*server)));
-            voters.count() * 2 > roster.voters.count()
+                .filter(|server| voter_set.voters.has(id(*server)));
+            voters.count() * 2 > voter_set.voters.count()
         })
     }
 
     /// After `cias promote --alone`, servers that know nothing of it must not return in such numbers that they
     /// are a majority among themselves. No program could keep them from electing a second Master.
-    pub(super) fn must_stay_off(&self, at: usize) -> bool {
+    pub(super) fn must_stay_off(&self, index: usize) -> bool {
         let Some((promoted, before)) = self.progress.promotion else {
             return false;
         };
@@ -147,7 +154,7 @@ impl World<'_> {
             self.servers[server]
                 .disk
                 .roster()
-                .map(|roster| roster.version)
+                .map(|voter_set| voter_set.version)
         };
         let term = |server: usize| version(server).map_or(0, |(term, _)| term);
         let is_unaware = |server: usize| {
@@ -155,10 +162,10 @@ impl World<'_> {
         };
 
         let unaware = Group::of(|server| {
-            is_unaware(server) && (server == at || self.servers[server].boot.is_on)
+            is_unaware(server) && (server == index || self.servers[server].boot.is_on)
         });
-        at != promoted
-            && unaware.has(at)
+        index != promoted
+            && unaware.has(index)
             && unaware
                 .servers()
                 .any(|server| self.could_outvote(server, unaware))
@@ -170,38 +177,39 @@ impl World<'_> {
     }
 
     /// `cias remove` of a node that is off and has no guest left.
-    fn remove(&mut self, at: usize) -> bool {
+    fn remove(&mut self, index: usize) -> bool {
         let Some(master) = self.quorate_master() else {
             return false;
         };
         let has_guests = self.servers[master]
             .disk
             .cluster_files
-            .guests_of(at)
+            .guests_of(index)
             .next()
             .is_some();
-        if self.servers[at].boot.is_on || !self.installed.has(at) || has_guests {
+        if self.servers[index].boot.is_on || !self.installed.has(index) || has_guests {
             return false;
         }
-        self.change_files(master, |files| files.members.set(at, false));
-        self.installed.set(at, false);
+        self.change_files(master, |files| files.members.set(index, false));
+        self.installed.set(index, false);
         true
     }
 
-    /// An installation takes far longer than the Master needs to take the vote of a removed node.
-    fn join(&mut self, at: usize) -> bool {
+    /// Refused while the server still is a voter: a real installation takes far longer than the Master
+    /// needs to take a removed node's vote away.
+    fn join(&mut self, index: usize) -> bool {
         let Some(master) = self.quorate_master() else {
             return false;
         };
         let was_voter = self.servers[master]
             .disk
             .roster()
-            .is_some_and(|roster| roster.voters.has(id(at)));
-        if self.installed.has(at) || was_voter {
+            .is_some_and(|voter_set| voter_set.voters.has(id(index)));
+        if self.installed.has(index) || was_voter {
             return false;
         }
 
-        self.change_files(master, |files| files.members.set(at, true));
+        self.change_files(master, |files| files.members.set(index, true));
         let Disk {
             histories,
             cluster_files,
@@ -212,19 +220,19 @@ impl World<'_> {
             cluster_files: cluster_files.clone(),
             ..Disk::default()
         };
-        self.servers[at].disk = disk;
-        self.installed.set(at, true);
-        for (fault, victims, _) in &mut self.faults {
+        self.servers[index].disk = disk;
+        self.installed.set(index, true);
+        for ActiveFault { fault, victims, .. } in &mut self.faults {
             if matches!(fault, Fault::PowerCut | Fault::Shutdown) {
-                victims.set(at, false);
+                victims.set(index, false);
             }
         }
         true
     }
 
     /// init enters runlevel 0. The guests take some seconds to shut down.
-    pub(super) fn begin_shutdown(&mut self, at: usize) {
-        let boot = &mut self.servers[at].boot;
+    pub(super) fn begin_shutdown(&mut self, index: usize) {
+        let boot = &mut self.servers[index].boot;
         if boot.is_on && boot.shutdown.is_none() {
             boot.shutdown = Some(self.now + Duration::from_secs(self.rng.u64(..8)));
             boot.machine.halt = Some(Halt::Node);
@@ -232,8 +240,8 @@ impl World<'_> {
     }
 
     /// Ends the services, upon which the daemon gives the node's vote back, and then powers off.
-    pub(super) fn continue_shutdown(&mut self, at: usize) {
-        let server = &mut self.servers[at];
+    pub(super) fn continue_shutdown(&mut self, index: usize) {
+        let server = &mut self.servers[index];
         let Some(waited) = server
             .boot
             .shutdown
@@ -245,7 +253,7 @@ impl World<'_> {
             server.boot.machine.guests.clear();
             server.boot.metadata.runs = false;
             server.boot.machine.report.is_leaving = true;
-            self.note(at, format_args!("has ended its services"));
+            self.note(index, format_args!("has ended its services"));
             return;
         }
 
@@ -258,7 +266,7 @@ impl World<'_> {
             waited < timeout && must_wait_before_power_off(&view)
         });
         if !is_needed {
-            self.power_off(at, "has shut down");
+            self.power_off(index, "has shut down");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A stand-in of corosync and of `/etc/pve`: who is online, who has quorum, and which node owns which guest.
+//! A stand-in for corosync and `/etc/pve`: who is online, who has quorum, and which node owns which guest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -11,16 +11,16 @@ use crate::cluster::members::Members;
 use crate::master::guard::simulate::group::{Group, WITNESS, name};
 use crate::master::guard::simulate::plan::Fault;
 
-/// How long corosync takes to go on without a node that has fallen silent. `/etc/pve` hangs meanwhile.
+/// How long corosync takes to drop an unreachable node. `/etc/pve` hangs meanwhile.
 const LOSS_TIME: Duration = Duration::from_secs(22);
 
-/// How long it takes to admit a node.
+/// How long corosync takes to admit a node.
 const JOIN_TIME: Duration = Duration::from_secs(2);
 
 /// A node's copy of `/etc/pve`.
 #[derive(Clone, Default)]
 pub(in crate::master::guard::simulate) struct ClusterFiles {
-    /// When it was last changed. Of two copies the later one wins.
+    /// Of two copies, the one that was changed later wins.
     pub changed: Duration,
     pub members: Group,
     /// The node of each guest.
@@ -42,9 +42,9 @@ impl ClusterFiles {
 
 #[derive(Default)]
 pub(in crate::master::guard::simulate) struct Corosync {
-    /// The nodes that it counts as online.
+    /// The nodes that corosync counts as online.
     pub ring: Group,
-    /// Since when the nodes that it reaches have been others than those.
+    /// Since when the reachable nodes have differed from `ring`.
     unsettled_since: Option<Duration>,
     /// `pvecm expected 1` is in force, until a node joins the ring.
     pub expects_one: bool,
@@ -55,30 +55,33 @@ pub(in crate::master::guard::simulate) struct Corosync {
 impl World<'_> {
     /// Divides the nodes into rings in which each hears all others, the largest one first.
     pub(super) fn form_rings(&mut self) {
-        let mut rest = Group::of(|at| {
-            at != WITNESS && self.servers[at].boot.is_on && !self.suffers(at, Fault::Hang)
+        let mut unassigned = Group::of(|index| {
+            index != WITNESS && self.servers[index].boot.is_on && !self.suffers(index, Fault::Hang)
         });
-        let cut_off = Group::of(|at| self.suffers(at, Fault::CorosyncCut));
-        while rest.count() > 0 {
+        let cut_off = Group::of(|index| self.suffers(index, Fault::CorosyncCut));
+        while unassigned.count() > 0 {
             let is_ring = |ring: &Group| {
-                ring.count() == 1 || self.is_connected(*ring) && ring.without(cut_off) == *ring
+                ring.count() == 1 || (self.is_connected(*ring) && ring.without(cut_off) == *ring)
             };
-            let ring = Some(rest).filter(is_ring).or_else(|| {
-                rest.subsets()
+            let ring = if is_ring(&unassigned) {
+                Some(unassigned)
+            } else {
+                unassigned
+                    .subsets()
                     .filter(is_ring)
                     .max_by_key(|ring| ring.count())
-            });
+            };
             let Some(ring) = ring else { return };
             self.form_ring(ring);
-            rest = rest.without(ring);
+            unassigned = unassigned.without(ring);
         }
     }
 
     fn form_ring(&mut self, ring: Group) {
         let now = self.now;
         let mut due = now;
-        for at in ring.nodes() {
-            let corosync = &mut self.servers[at].boot.corosync;
+        for index in ring.nodes() {
+            let corosync = &mut self.servers[index].boot.corosync;
             if corosync.ring == ring {
                 corosync.unsettled_since = None;
                 continue;
@@ -94,62 +97,65 @@ impl World<'_> {
             return;
         }
 
-        for at in ring.nodes() {
-            let corosync = &mut self.servers[at].boot.corosync;
+        for index in ring.nodes() {
+            let corosync = &mut self.servers[index].boot.corosync;
             corosync.expects_one &= corosync.ring.includes(ring);
             corosync.ring = ring;
             corosync.unsettled_since = None;
         }
         if let Some(newest) = ring
             .nodes()
-            .max_by_key(|at| self.servers[*at].disk.cluster_files.changed)
+            .max_by_key(|index| self.servers[*index].disk.cluster_files.changed)
         {
             self.spread_files(newest);
         }
     }
 
     fn spread_files(&mut self, from: usize) {
-        for at in self.servers[from].boot.corosync.ring.nodes() {
-            if self.servers[at].disk.cluster_files.changed
+        for index in self.servers[from].boot.corosync.ring.nodes() {
+            if self.servers[index].disk.cluster_files.changed
                 < self.servers[from].disk.cluster_files.changed
             {
-                self.servers[at].disk.cluster_files = self.servers[from].disk.cluster_files.clone();
+                self.servers[index].disk.cluster_files =
+                    self.servers[from].disk.cluster_files.clone();
             }
         }
     }
 
     /// What `/etc/pve` says of its quorum, which may be outdated.
-    pub(super) fn claims_quorum(&self, at: usize) -> bool {
-        let ring = self.servers[at].boot.corosync.ring;
-        ring.count() * 2 > self.servers[at].disk.cluster_files.members.count()
+    pub(super) fn claims_quorum(&self, index: usize) -> bool {
+        let ring = self.servers[index].boot.corosync.ring;
+        ring.count() * 2 > self.servers[index].disk.cluster_files.members.count()
             || ring
                 .nodes()
                 .any(|node| self.servers[node].boot.corosync.expects_one)
     }
 
     /// Does `/etc/pve` take writes on this node?
-    pub(super) fn has_quorum(&self, at: usize) -> bool {
-        let ring = self.servers[at].boot.corosync.ring;
+    pub(super) fn has_quorum(&self, index: usize) -> bool {
+        let ring = self.servers[index].boot.corosync.ring;
         let agrees = |node: usize| {
             let corosync = &self.servers[node].boot.corosync;
-            corosync.ring == ring && corosync.unsettled_since.is_none() && self.can_talk(at, node)
+            corosync.ring == ring
+                && corosync.unsettled_since.is_none()
+                && self.can_talk(index, node)
         };
-        self.claims_quorum(at) && ring.nodes().all(agrees)
+        self.claims_quorum(index) && ring.nodes().all(agrees)
     }
 
     /// Changes `/etc/pve` on a node that has quorum.
-    pub(super) fn change_files(&mut self, at: usize, change: impl FnOnce(&mut ClusterFiles)) {
-        let files = &mut self.servers[at].disk.cluster_files;
+    pub(super) fn change_files(&mut self, index: usize, change: impl FnOnce(&mut ClusterFiles)) {
+        let files = &mut self.servers[index].disk.cluster_files;
         change(files);
         files.changed = self.now.max(files.changed + Duration::from_nanos(1));
-        self.spread_files(at);
+        self.spread_files(index);
     }
 
     /// `/etc/pve/.members` of this node.
-    pub(super) fn members(&mut self, at: usize) -> Option<Rc<Members>> {
-        let is_quorate = self.claims_quorum(at);
-        let members = self.servers[at].disk.cluster_files.members;
-        let corosync = &mut self.servers[at].boot.corosync;
+    pub(super) fn members(&mut self, index: usize) -> Option<Rc<Members>> {
+        let is_quorate = self.claims_quorum(index);
+        let members = self.servers[index].disk.cluster_files.members;
+        let corosync = &mut self.servers[index].boot.corosync;
         let state = (members, corosync.ring, is_quorate);
 
         if corosync
@@ -164,7 +170,7 @@ impl World<'_> {
                 )
             };
             let file = json!({
-                "nodename": name(at),
+                "nodename": name(index),
                 "cluster": { "name": self.site.site.cluster_name, "quorate": u8::from(is_quorate) },
                 "nodelist": members.nodes().map(entry).collect::<BTreeMap<_, _>>(),
             });

@@ -1,4 +1,4 @@
-//! A stand-in of what `steward::hosting` does for a node's own guests.
+//! A stand-in for what the failover manager does for a node's own guests.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,17 +14,17 @@ use cias_election::master::terms::{self, Handling, Terms};
 const CLASSIFICATION_INTERVAL: Duration = Duration::from_secs(10);
 
 impl World<'_> {
-    pub(super) fn host_guests(&mut self, at: usize, view: &View) {
-        self.classify(at, view);
+    pub(super) fn host_guests(&mut self, index: usize, view: &View) {
+        self.classify(index, view);
         if !view.guests.pulse.has_life {
-            self.revive(at, view);
+            self.revive(index, view);
             return;
         }
 
         for guest in &view.guests.frozen {
-            if self.has_storage(at, *guest) {
-                let clock = self.servers[at].clock(self.now);
-                self.servers[at]
+            if self.has_storage(index, *guest) {
+                let clock = self.servers[index].clock(self.now);
+                self.servers[index]
                     .boot
                     .machine
                     .report
@@ -34,32 +34,32 @@ impl World<'_> {
             }
         }
         if !view.card.is_leaving {
-            self.start_arrivals(at, view);
+            self.start_arrivals(index, view);
         }
     }
 
     /// Tells the daemon which guests it need not freeze at once.
-    fn classify(&mut self, at: usize, view: &View) {
-        let boot = &self.servers[at].boot;
+    fn classify(&mut self, index: usize, view: &View) {
+        let boot = &self.servers[index].boot;
         let is_unchanged = boot.machine.guests.keys().eq(&view.guests.pulse.guests);
         if is_unchanged && self.now < boot.guest_manager.next_classification {
             return;
         }
 
-        let files = &self.servers[at].disk.cluster_files;
+        let files = &self.servers[index].disk.cluster_files;
         let restore_delay =
-            terms::automatic_restore_delay(self.site_of(at), files.members.count(), false);
+            terms::automatic_restore_delay(self.site_of(index), files.members.count(), false);
         let local_grace = restore_delay.map(terms::local_grace);
         let handling = |guest| (guest, Handling::of(&config(guest), false, local_grace));
         let guests = files
-            .guests_of(at)
+            .guests_of(index)
             .map(handling)
             .filter(|(_, handling)| *handling != Handling::Movable)
             .collect();
         let has_majority =
-            self.has_quorum(at) && boot.corosync.ring.count() * 2 > files.members.count();
+            self.has_quorum(index) && boot.corosync.ring.count() * 2 > files.members.count();
 
-        let server = &mut self.servers[at];
+        let server = &mut self.servers[index];
         let clock = server.clock(self.now);
         let hosted = &mut server.boot.machine.report.hosted;
         hosted.terms = Terms {
@@ -74,7 +74,7 @@ impl World<'_> {
     }
 
     /// Gets the node's lease back, once it has no guest of another node.
-    fn revive(&mut self, at: usize, view: &View) {
+    fn revive(&mut self, index: usize, view: &View) {
         let Some(master) = view.leader().map(|(id, _)| number(id)) else {
             return;
         };
@@ -82,9 +82,9 @@ impl World<'_> {
             .fresh_view(self.now)
             .is_some_and(|own| own.leads.is_some());
 
-        if leads && self.answers_requests(master, at) && self.has_quorum(master) {
+        if leads && self.answers_requests(master, index) && self.has_quorum(master) {
             let present = Present {
-                machines: self.servers[at]
+                machines: self.servers[index]
                     .boot
                     .machine
                     .guests
@@ -94,28 +94,33 @@ impl World<'_> {
                 frozen: view.guests.frozen.clone(),
                 ..Present::default()
             };
-            let answer = self.ownership(master, at);
+            let answer = self.ownership(master, index);
             match comparison::compare(&answer, &present, false) {
                 Action::Wait(_) => return,
                 Action::Reset(_) => {
-                    return self.power_off(at, "resets itself, because guests were taken from it");
+                    return self
+                        .power_off(index, "resets itself, because guests were taken from it");
                 }
-                // A guest that is taken off the network serves nobody, just as one that is killed.
+                // A guest that is disconnected from the network serves nobody, just like one that is killed.
                 Action::Resume { kill, disconnect } => {
-                    let guests = &mut self.servers[at].boot.machine.guests;
+                    let guests = &mut self.servers[index].boot.machine.guests;
                     guests.retain(|guest, _| !kill.contains(guest) && !disconnect.contains(guest));
                 }
             }
 
-            let listed_here = self.servers[at].disk.cluster_files.guests_of(at).collect();
+            let listed_here = self.servers[index]
+                .disk
+                .cluster_files
+                .guests_of(index)
+                .collect();
             if !comparison::outdated(&answer, &listed_here).is_empty() {
                 return;
             }
-        } else if !self.do_all_members_vouch(at, view) {
+        } else if !self.do_all_members_vouch(index, view) {
             return;
         }
 
-        let server = &mut self.servers[at];
+        let server = &mut self.servers[index];
         server.boot.machine.report.revived = Some(server.clock(self.now));
     }
 
@@ -148,40 +153,46 @@ impl World<'_> {
     }
 
     /// Does every node that could have been the Master say that it has taken no guest from this one?
-    fn do_all_members_vouch(&self, at: usize, view: &View) -> bool {
-        let members = self.servers[at].boot.machine.report.members.as_ref();
+    fn do_all_members_vouch(&self, index: usize, view: &View) -> bool {
+        let members = self.servers[index].boot.machine.report.members.as_ref();
         let known = Group::of(|node| {
             let is_member = members.is_some_and(|members| members.contains(&id(node)));
-            node == at || is_member || view.peers.contains_key(&id(node)) || view.is_voter(id(node))
+            node == index
+                || is_member
+                || view.peers.contains_key(&id(node))
+                || view.is_voter(id(node))
         });
         let runs_elsewhere = view
             .hosts()
             .skip(1)
-            .any(|(_, pulse)| !pulse.guests.is_disjoint(&view.guests.frozen));
+            .any(|(_, heartbeat)| !heartbeat.guests.is_disjoint(&view.guests.frozen));
 
         let vouches = |node: usize| {
             view.hears(name(node))
-                && self.answers_requests(node, at)
-                && !self.servers[node].disk.taken_from.has(at)
+                && self.answers_requests(node, index)
+                && !self.servers[node].disk.taken_from.has(index)
         };
         !runs_elsewhere && known.nodes().all(vouches)
     }
 
     /// Starts the guests that the Master has given to this node.
-    fn start_arrivals(&mut self, at: usize, view: &View) {
-        let files = &self.servers[at].disk.cluster_files;
+    fn start_arrivals(&mut self, index: usize, view: &View) {
+        let files = &self.servers[index].disk.cluster_files;
         let arrivals: Vec<u32> = files
             .open_moves
             .iter()
             .copied()
-            .filter(|guest| files.owners[guest] == at)
+            .filter(|guest| files.owners[guest] == index)
             .collect();
 
         for guest in arrivals {
-            let runs_elsewhere = view.hosts().skip(1).any(|(_, pulse)| pulse.runs(guest));
-            if !runs_elsewhere && self.has_quorum(at) && self.has_storage(at, guest) {
-                self.start_guest(at, guest);
-                self.change_files(at, |files| {
+            let runs_elsewhere = view
+                .hosts()
+                .skip(1)
+                .any(|(_, heartbeat)| heartbeat.runs(guest));
+            if !runs_elsewhere && self.has_quorum(index) && self.has_storage(index, guest) {
+                self.start_guest(index, guest);
+                self.change_files(index, |files| {
                     files.open_moves.remove(&guest);
                 });
             }
