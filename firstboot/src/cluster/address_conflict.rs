@@ -35,7 +35,7 @@ const PATIENCE: Duration = Duration::from_millis(700);
 /// How long [`glance`] waits for a reply after each probe.
 const GLANCE: Duration = Duration::from_millis(150);
 
-/// An Ethernet address.
+/// A MAC address as it stands in a packet.
 type Mac = [u8; 6];
 
 /// The header of an ARP request: Ethernet, IPv4, addresses of six and four bytes, operation 1.
@@ -87,13 +87,32 @@ fn format_mac(mac: Mac) -> String {
     cias_host::mac::Mac(mac).to_string()
 }
 
+/// Like `probe_for_conflict`, for a caller that has not loaded the site file.
+pub fn find(
+    system: &System,
+    interface: &str,
+    address: Ipv4Addr,
+    wait_for_forwarding: bool,
+) -> Result<Option<String>> {
+    // The site only speeds the search up and improves the message.
+    let site = installed::load(&system.root).ok();
+    probe_for_conflict(
+        system,
+        site.as_ref(),
+        interface,
+        address,
+        wait_for_forwarding,
+    )
+}
+
 /// Checks whether another machine on the LAN of `interface` has `address`, and returns a message for
 /// the administrator if one has.
 ///
 /// A switch port may block at first, and then silence proves nothing. With `wait_for_forwarding`, silence
 /// counts only once another machine's packet has arrived, or once the forwarding delay must be over.
-pub fn find(
+fn probe_for_conflict(
     system: &System,
+    site: Option<&Site>,
     interface: &str,
     address: Ipv4Addr,
     wait_for_forwarding: bool,
@@ -102,11 +121,10 @@ pub fn find(
         return Ok(None);
     };
     let own_macs = own_addresses()?;
-    let site = installed::load(&system.root).ok();
 
     // A reply from any of these proves that the switch port forwards.
     let mut neighbours = Vec::new();
-    if let Some(site) = &site {
+    if let Some(site) = site {
         neighbours.extend([site.network.gateway, site.network.vip, site.network.founder]);
         neighbours.retain(|neighbour| *neighbour != address);
     }
@@ -143,7 +161,7 @@ pub fn find(
                         continue;
                     };
                     if claims(&packet, address).is_some() {
-                        return Ok(Some(sentence(address, &format_mac(from), site.as_ref())));
+                        return Ok(Some(sentence(address, &format_mac(from), site)));
                     }
                     if !progress.is_open {
                         saw_first_packet = true;
@@ -268,14 +286,20 @@ fn sentence(address: Ipv4Addr, holder: &str, site: Option<&Site>) -> String {
 
 /// Makes sure that no other machine has the node's address. If this step was done before, it only warns:
 /// a node must not stop its services because a stranger was plugged in.
-pub struct Alone;
+pub struct Alone {
+    site: Site,
+}
 
 pub const STEP: &str = "look whether the address is free";
 
 impl Alone {
+    pub fn new(site: &Site) -> Self {
+        Self { site: site.clone() }
+    }
+
     /// Looks for another machine with the address. If this step was done before, the search does not wait
     /// for the switch port's forwarding delay.
-    fn look(system: &System) -> Result<Option<String>> {
+    fn look(&self, system: &System) -> Result<Option<String>> {
         let state = journal::read(&system.root)?.unwrap_or_default();
         let Some(identity) = state.place else {
             return Ok(None);
@@ -283,7 +307,15 @@ impl Alone {
         if !system.root.has(&format!("/sys/class/net/{BRIDGE}")) {
             return Ok(None);
         }
-        find(system, BRIDGE, identity.address, !Self::was_done(system)?)
+
+        let is_first_time = !Self::was_done(system)?;
+        probe_for_conflict(
+            system,
+            Some(&self.site),
+            BRIDGE,
+            identity.address,
+            is_first_time,
+        )
     }
 
     fn was_done(system: &System) -> Result<bool> {
@@ -303,7 +335,7 @@ impl Step for Alone {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let Some(conflict) = Self::look(system)? else {
+        let Some(conflict) = self.look(system)? else {
             return Ok(Finding::done());
         };
         if Self::was_done(system)? {
@@ -318,7 +350,7 @@ impl Step for Alone {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        let Some(conflict) = Self::look(system)? else {
+        let Some(conflict) = self.look(system)? else {
             return Ok(Vec::new());
         };
         system.runner.run(&Command::new("ifdown").arg(BRIDGE))?;

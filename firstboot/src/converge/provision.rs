@@ -26,7 +26,7 @@ use crate::state::step::{Finding, Step};
 /// The stage's steps for `site` on the node that `state` describes, in order. A server without an
 /// identity has no cluster steps yet.
 pub fn steps(site: &Site, state: &State, master_role: Office) -> Vec<Box<dyn Step>> {
-    let mut steps: Vec<Box<dyn Step>> = vec![Box::new(Alone)];
+    let mut steps: Vec<Box<dyn Step>> = vec![Box::new(Alone::new(site))];
     // Early, so that failures of later steps can be mailed.
     if let Some(relay) = Relay::new(site) {
         steps.push(Box::new(relay));
