@@ -30,7 +30,7 @@ pub const ETHERTYPE: u16 = 0x88B6;
 pub const WITNESS_PORT: u16 = 9423;
 
 /// The kind in the frame header. The lower numbers belong to the founder's election.
-const KIND: u8 = 6;
+pub const KIND: u8 = 6;
 
 /// The most frames of one sender that may be lost in a row. A larger gap means that it has restarted.
 const LOST: u64 = 1 << 16;

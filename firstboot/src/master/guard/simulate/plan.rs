@@ -1,6 +1,6 @@
 //! What happens in one run, all of it drawn from its seed.
 
-mod generator;
+mod dice;
 
 use std::fmt;
 use std::time::Duration;

@@ -1,7 +1,9 @@
 //! Tests of the election across nodes, releases and restarts.
 
 mod cluster;
+mod elector;
 mod mixed;
+mod properties;
 mod released;
 mod seats;
 
